@@ -52,6 +52,10 @@ needs:
 needs-redis:
 	$(call need,command -v redis-server,redis-server)
 
+.PHONY: needs-pebble
+needs-pebble:
+	$(call need,command -v pebble && command -v python3 && command -v openssl,pebble python3 openssl)
+
 .PHONY: needs-postgres
 needs-postgres:
 	$(call need,ls /usr/lib/postgresql/*/bin/initdb,postgresql)
@@ -163,7 +167,7 @@ FOR_TESTS := --features muster/sabotage$(,)muster/next-version$(,)muster-simulat
 needs-all: needs web manifests
 
 .PHONY: needs-clients
-needs-clients: needs-redis needs-postgres
+needs-clients: needs-redis needs-postgres needs-pebble
 	$(call need,command -v chromium,chromium)
 	tests/interop/run /dev/null none
 
@@ -173,10 +177,11 @@ test-programs: needs web
 	cargo build --workspace --locked $(FOR_TESTS) --bin muster-sabotaged --bin muster-next --test broken --test upgrades
 
 .PHONY: test-code
-test-code: quick needs-redis needs-postgres
+test-code: quick needs-redis needs-postgres needs-pebble
 	$(TEST) --lib
 	$(TEST) --doc
 	SEEDS=100 $(TEST) --profile dev --test '*'
+	tests/certificates.py $(QUICK) first
 
 .PHONY: test-simulation
 test-simulation: needs web
@@ -208,6 +213,11 @@ test-outages: harness $(if $(filter redis postgres,$(STORE)),needs-$(STORE)) ## 
 test-limits: quick ## 5,000 contacts, 500 rooms and 2,000 occupants with default limits, on one node and on three; CASES="contacts rooms occupants"
 	$(call need,command -v python3,python3)
 	for nodes in 1 3; do tests/limits.py $(QUICK) var/limits $$nodes $(CASES) || exit; done
+
+.PHONY: test-acme
+test-acme: $(if $(MUSTER),,quick) needs-redis needs-pebble ## Certificates against pebble on one node and three, and `muster doctor` with coturn; MUSTER= names another binary
+	$(call need,command -v turnserver,coturn)
+	tests/certificates.py $(or $(MUSTER),$(QUICK))
 
 .PHONY: test-clients
 test-clients: test-interop test-browser

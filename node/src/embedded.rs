@@ -27,6 +27,7 @@ const PAGES: &[Page] = pages![
     Deploy "containers" "Containers" "docs/containers.md",
     Deploy "kubernetes" "Kubernetes" "docs/kubernetes.md",
     Deploy "proxies" "Load balancers and proxies" "docs/proxies.md",
+    Deploy "certificates" "Certificates" "docs/certificates.md",
     Deploy "storage" "Storage" "docs/storage.md",
     Deploy "files" "File uploads" "docs/files.md",
     Deploy "federation" "Federation" "docs/federation.md",

@@ -83,22 +83,26 @@ impl Io {
         Ok(())
     }
 
-    /// Turns a plaintext connection into the server's side of TLS.
+    /// Turns a plaintext connection into the server's side of TLS. `local` is the domain that the peer has addressed.
     ///
     /// # Errors
     /// OpenSSL is out of memory, or the connection is not plain TCP.
-    pub fn accept_tls(&mut self, context: &SslContextRef) -> io::Result<()> {
+    pub fn accept_tls(&mut self, context: &SslContextRef, local: Option<&str>) -> io::Result<()> {
         let mut ssl = Ssl::new(context)?;
+        if let Some(local) = local {
+            super::certificate_selection::select(&mut ssl, local)?;
+        }
         ssl.set_accept_state();
         self.wrap(ssl)
     }
 
-    /// Turns a plaintext connection into the client's side of TLS, for another server.
+    /// Turns a plaintext connection into the client's side of TLS, from the domain `local` to another server.
     ///
     /// # Errors
     /// As [`Io::accept_tls`].
-    pub fn connect_tls(&mut self, context: &SslContextRef, domain: &str) -> io::Result<()> {
+    pub fn connect_tls(&mut self, context: &SslContextRef, local: &str, domain: &str) -> io::Result<()> {
         let mut ssl = Ssl::new(context)?;
+        super::certificate_selection::select(&mut ssl, local)?;
         ssl.set_connect_state();
         ssl.set_hostname(domain)?;
         // XEP-0368 §4.

@@ -2,6 +2,7 @@
 
 mod ack_coalescing;
 mod backlog;
+pub(crate) mod certificate_selection;
 mod effects;
 pub mod fence;
 mod io;
@@ -181,9 +182,9 @@ impl Socket {
     /// Starts TLS.
     fn start_tls(&mut self) -> std::io::Result<()> {
         let context = self.listener.context().ok_or(std::io::ErrorKind::NotFound)?;
-        match &self.attempt {
-            Some(attempt) => self.io.connect_tls(&context, &jid::dns_name(attempt.outgoing.to.as_str())),
-            None => self.io.accept_tls(&context),
+        match self.attempt.as_ref().map(|attempt| &attempt.outgoing) {
+            Some(ends) => self.io.connect_tls(&context, &ends.from, &jid::dns_name(ends.to.as_str())),
+            None => self.io.accept_tls(&context, self.stream.domain()),
         }
     }
 

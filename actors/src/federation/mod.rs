@@ -2,6 +2,7 @@
 
 pub(crate) mod dane;
 mod dial;
+pub(crate) mod name_servers;
 pub(crate) mod peer_metrics;
 mod resolver;
 mod srv;

@@ -150,7 +150,7 @@ pub(super) fn ip_literal(host: &str) -> Option<IpAddr> {
 }
 
 /// The addresses that need no query: literals, /etc/hosts, and `localhost` (RFC 6761 §6.3).
-fn static_addresses(host: &str) -> Vec<IpAddr> {
+pub(super) fn static_addresses(host: &str) -> Vec<IpAddr> {
     if let Some(address) = ip_literal(host) {
         return vec![address];
     }

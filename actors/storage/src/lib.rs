@@ -4,6 +4,7 @@
 //! answers are awaited does not matter.
 
 mod budget;
+mod clock;
 mod compression;
 mod config;
 #[cfg(test)]
@@ -30,6 +31,7 @@ use async_trait::async_trait;
 use muster_cluster::ViewRegister;
 use muster_store::{Query, QueueState, Reply, Write};
 
+pub use clock::{ClockOffset, clock_offset};
 pub use compression::CompressedArchives;
 pub use config::{Config, Kind, Synchronous, Topology};
 pub use error::StartError;

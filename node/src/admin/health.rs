@@ -9,8 +9,9 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::settings;
-use crate::config::Config;
-use crate::runtime::{metrics, tls};
+use crate::config::{CertificateFiles, Config};
+use crate::runtime::certificates::{self, Certificates, Problem, Source};
+use crate::runtime::metrics;
 
 /// The share of used file descriptors that causes a warning, in percent.
 const DESCRIPTORS_WARN: u64 = 80;
@@ -23,6 +24,9 @@ pub(crate) struct NodeHealth {
     ready: Option<String>,
     #[schema(inline)]
     certificates: Vec<Certificate>,
+    /// The problems of those certificates.
+    #[serde(default)]
+    certificate_warnings: Vec<Warning>,
     warnings: Vec<String>,
     /// The app servers to which push notifications fail, by domain: `reason`, `failures`, and the time `at` of the last failure.
     #[serde(default)]
@@ -41,28 +45,55 @@ struct Certificate {
     days: i32,
 }
 
-#[derive(Serialize, ToSchema)]
+/// A problem with its fix.
+#[derive(Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub(crate) struct Warning {
-    level: Severity,
-    what: String,
-    fix: String,
+    pub(crate) level: Severity,
+    pub(crate) what: String,
+    pub(crate) fix: String,
 }
 
-#[derive(Serialize, ToSchema)]
+/// The result of a check, the worst first. A warning is never `skipped` or `ok`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
-enum Severity {
+pub(crate) enum Severity {
     Error,
     Warning,
+    Skipped,
+    Ok,
 }
 
-pub(crate) fn of_node(system: &System, config: &Config) -> NodeHealth {
-    let certificates = tls::expiries(config).into_iter().map(|expiry| Certificate {
-        file: expiry.file.display().to_string(),
-        purpose: expiry.purpose.to_owned(),
-        until: expiry.until,
-        days: expiry.days,
-    });
-    let mut warnings = tls::warnings(config);
+impl From<Problem> for Warning {
+    fn from(Problem { is_error, what, fix }: Problem) -> Self {
+        Self { level: if is_error { Severity::Error } else { Severity::Warning }, what, fix }
+    }
+}
+
+impl Certificate {
+    fn new(certificate: &certificates::Certificate, purpose: String) -> Self {
+        let until = certificate.leaf.not_after().to_string();
+        Self { file: certificate.origin(), purpose, until, days: certificate.days_left() }
+    }
+}
+
+/// The certificates of the domains without the temporary ones, and that of the links.
+fn expiries(config: &Config, certificates: &Certificates) -> Vec<Certificate> {
+    let mut all = Vec::new();
+    for (domain, certificate) in certificates.in_use() {
+        let purpose = if certificates.domains.len() == 1 { "clients" } else { &domain.name };
+        if certificate.source != Source::Temporary {
+            all.push(Certificate::new(&certificate, purpose.to_owned()));
+        }
+    }
+    if let Some((certificate, key)) = config.cluster.certificate.clone().zip(config.cluster.key.clone()) {
+        let of_links = certificates::Certificate::read(&CertificateFiles { certificate, key });
+        all.extend(of_links.map(|certificate| Certificate::new(&certificate, "other nodes".to_owned())));
+    }
+    all
+}
+
+pub(crate) fn of_node(system: &System, config: &Config, certificates: &Certificates) -> NodeHealth {
+    let mut warnings = Vec::new();
     let (open, limit) = metrics::descriptors();
     if limit > 0 && open * 100 / limit >= DESCRIPTORS_WARN {
         warnings.push(format!(
@@ -72,7 +103,8 @@ pub(crate) fn of_node(system: &System, config: &Config) -> NodeHealth {
     NodeHealth {
         version: env!("CARGO_PKG_VERSION").to_owned(),
         ready: system.is_ready().err().map(str::to_owned),
-        certificates: certificates.collect(),
+        certificates: expiries(config, certificates),
+        certificate_warnings: certificates.problems().into_iter().map(Warning::from).collect(),
         warnings,
         push: system.failing_app_servers(),
         settings: settings::fingerprint(config),
@@ -88,6 +120,25 @@ fn settings_differ(nodes: &[&NodeHealth]) -> bool {
     nodes
         .iter()
         .any(|one| nodes.iter().any(|other| one.version == other.version && one.settings != other.settings))
+}
+
+/// The problems of certificates. A problem that only some nodes have names them.
+fn certificate_warnings(nodes: &BTreeMap<String, Option<NodeHealth>>) -> Vec<Warning> {
+    let answers =
+        || nodes.iter().filter_map(|(node, health)| Some((node, &health.as_ref()?.certificate_warnings)));
+    let mut all = Vec::new();
+    for problem in answers().flat_map(|(_, problems)| problems) {
+        let affected = answers().filter(|(_, problems)| problems.contains(problem));
+        let affected: Vec<_> = affected.map(|(node, _)| node.as_str()).collect();
+        let mut problem = problem.clone();
+        if affected.len() < answers().count() {
+            problem.what = format!("{}: {}", affected.join(", "), problem.what);
+        }
+        if !all.contains(&problem) {
+            all.push(problem);
+        }
+    }
+    all
 }
 
 /// One warning for each app server to which push notifications fail.
@@ -162,6 +213,7 @@ pub(crate) fn warnings(status: &Status, nodes: &BTreeMap<String, Option<NodeHeal
     }
     let answers: Vec<_> = nodes.values().flatten().collect();
     warnings.extend(push_warnings(&answers));
+    warnings.extend(certificate_warnings(nodes));
     if settings_differ(&answers) {
         let fix = "Users get different answers from different nodes. The page Settings shows what differs. Change the files, and start \
                    the nodes again, one after the other.";

@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 use super::queued_messages::QueuedMessagesCache;
 use super::{AdminState, health, member_events, settings, traffic};
 use crate::config::Config;
+use crate::runtime::certificates::Certificates;
 use crate::runtime::drain;
 
 /// The subject of a request between nodes.
@@ -56,7 +57,12 @@ impl Topic {
 }
 
 /// Records the metrics and member events of this node, and answers the requests of all nodes.
-pub(crate) async fn serve_requests(system: System, state: Arc<AdminState>, config: Config) {
+pub(crate) async fn serve_requests(
+    system: System,
+    state: Arc<AdminState>,
+    config: Config,
+    certificates: Arc<Certificates>,
+) {
     actix_rt::spawn(traffic::sample(state.clone()));
     actix_rt::spawn(member_events::watch_members(system.clone(), state.clone()));
     let queued_messages = Arc::new(QueuedMessagesCache::default());
@@ -66,7 +72,7 @@ pub(crate) async fn serve_requests(system: System, state: Arc<AdminState>, confi
         let answer = match topic {
             Some(Topic::Events) => state.events.to_json(),
             Some(Topic::Traffic) => json!(state.traffic.last_hour()),
-            Some(Topic::Health) => json!(health::of_node(&system, &config)),
+            Some(Topic::Health) => json!(health::of_node(&system, &config, &certificates)),
             Some(Topic::Settings) => settings::of_node(&config),
             Some(Topic::QueuedMessages) => {
                 actix_rt::spawn(queued_messages.clone().answer(system.clone(), request));

@@ -10,11 +10,20 @@ use utoipa::ToSchema;
 use crate::config::{Config, Setting, Source};
 
 /// Sections that should be the same at all nodes.
-const SHARED_SECTIONS: [&str; 7] =
-    ["admin.admins", "admin.viewers", "archive.", "component.", "domain.", "limits.", "rooms."];
+const SHARED_SECTIONS: [&str; 9] = [
+    "acme.enabled",
+    "acme.directory_url",
+    "admin.admins",
+    "admin.viewers",
+    "archive.",
+    "component.",
+    "domain.",
+    "limits.",
+    "rooms.",
+];
 /// Keys in these sections that can differ between machines.
-const PER_NODE_KEYS: [&str; 4] =
-    [".secret_file", ".web_url", ".logins_per_second_max", ".logins_at_once_max"];
+const PER_NODE_KEYS: [&str; 6] =
+    [".secret_file", ".certificate", ".key", ".web_url", ".logins_per_second_max", ".logins_at_once_max"];
 
 /// The answer of a node.
 #[derive(Serialize, Deserialize)]

@@ -9,6 +9,7 @@ macro_rules! say {
 }
 
 mod archive;
+mod certificate;
 mod cluster;
 mod generate;
 mod init;
@@ -67,6 +68,9 @@ enum Command {
     /// Message archives: sizes, export of a user's data, removal
     #[command(subcommand)]
     Archive(archive::Command),
+    /// Certificates of the domains: list, renew
+    #[command(subcommand)]
+    Certificate(certificate::Command),
     /// The cluster as this machine's node sees it, and its recovery after a restore
     #[command(subcommand)]
     Cluster(cluster::Command),
@@ -111,6 +115,7 @@ pub fn run(cli: Cli) -> ExitCode {
         Command::Check(file) => serve::check(&file),
         Command::User(command) => user::run(command),
         Command::Archive(command) => archive::run(command),
+        Command::Certificate(command) => certificate::run(command),
         Command::Cluster(command) => cluster::run(command),
         Command::Node(command) => cluster::run_node(command),
         Command::Up(up) => up::up(&up),

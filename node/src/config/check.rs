@@ -176,7 +176,16 @@ fn tls(sections: &Sections, errors: &mut ConfigErrors) {
         let kinds = [Kind::Client, Kind::Component, Kind::Server, Kind::Http, Kind::Upload];
         kinds.contains(&listener.kind) && listener.encryption() != ListenerTls::None
     };
-    let wanted = federates || sections.listener.iter().any(is_encrypted);
+    let is_provided = sections.acme.enabled
+        || !sections.domain.is_empty() && sections.domain.iter().all(|domain| domain.certificate.is_some());
+    let is_half_given = sections.tls.certificate.is_some() != sections.tls.key.is_some();
+    let is_used = federates || sections.listener.iter().any(is_encrypted);
+    let wanted = is_used && (is_half_given || !is_provided);
+    for (index, domain) in sections.domain.iter().enumerate() {
+        let is_given = domain.certificate.is_some() || domain.key.is_some();
+        certificate_and_key(&format!("domain.{index}"), is_given, &domain.certificate, &domain.key, errors);
+    }
+    super::acme::check(sections, errors);
     certificate_and_key("tls", wanted, &sections.tls.certificate, &sections.tls.key, errors);
     if let Some(ca) = &sections.tls.client_ca {
         certificates("tls.client_ca", ca, errors);
@@ -197,7 +206,7 @@ fn certificate_and_key(
 ) {
     let mut missing = |name: &str, file: &Option<std::path::PathBuf>| {
         if wanted && file.is_none() {
-            let fix = "name a PEM file; certbot creates one, see \"A production server\" in the README";
+            let fix = "name a PEM file; docs/certificates.md explains files and [acme]";
             errors.at(&format!("{section}.{name}"), "is needed by the listeners", fix);
         }
     };
@@ -223,7 +232,7 @@ fn certificate_and_key(
     }
 }
 
-fn certificates(path: &str, file: &Path, errors: &mut ConfigErrors) -> Vec<X509> {
+pub(super) fn certificates(path: &str, file: &Path, errors: &mut ConfigErrors) -> Vec<X509> {
     let pem = match std::fs::read(file) {
         Ok(pem) => pem,
         Err(error) => {

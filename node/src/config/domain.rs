@@ -1,6 +1,7 @@
 //! The domains of the configuration.
 
 use std::collections::{BTreeMap, HashMap};
+use std::path::PathBuf;
 
 use jid::BareJid;
 use muster_features::server::contact_addresses::PURPOSES;
@@ -17,7 +18,7 @@ use super::urls::host_of;
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(super) struct Domain {
-    name: String,
+    pub(super) name: String,
     conference: String,
     pubsub: String,
     upload: String,
@@ -31,6 +32,23 @@ pub(super) struct Domain {
     invitations: Inviters,
     web_url: String,
     contacts: BTreeMap<String, Vec<String>>,
+    pub(super) certificate: Option<PathBuf>,
+    pub(super) key: Option<PathBuf>,
+}
+
+/// The PEM files of a certificate.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CertificateFiles {
+    /// The certificate, followed by its intermediate certificates.
+    pub certificate: PathBuf,
+    /// Its private key.
+    pub key: PathBuf,
+}
+
+impl Domain {
+    pub(super) fn certificate_files(&self) -> Option<CertificateFiles> {
+        Some(CertificateFiles { certificate: self.certificate.clone()?, key: self.key.clone()? })
+    }
 }
 
 impl Default for Domain {
@@ -50,6 +68,8 @@ impl Default for Domain {
             invitations: Inviters::Admins,
             web_url: String::new(),
             contacts: BTreeMap::new(),
+            certificate: None,
+            key: None,
         }
     }
 }

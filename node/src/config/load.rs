@@ -42,6 +42,7 @@ pub(super) fn sections(text: &str, environment: &[(String, String)], faults: &mu
         upload: section(&mut table, "upload", faults),
         calls: section(&mut table, "calls", faults),
         tls: section(&mut table, "tls", faults),
+        acme: section(&mut table, "acme", faults),
         auth: section(&mut table, "auth", faults),
         storage: section(&mut table, "storage", faults),
         cluster: section(&mut table, "cluster", faults),

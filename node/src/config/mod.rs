@@ -3,6 +3,7 @@
 //! [`Config::load`] turns both into validated values. An error names the file, the line and the fix. `muster.toml` at the root
 //! documents every key.
 
+mod acme;
 mod admin;
 mod calls;
 mod check;
@@ -27,8 +28,11 @@ mod urls;
 
 use std::path::{Path, PathBuf};
 
+pub use acme::Acme;
+pub(crate) use acme::is_public_name;
 pub use admin::Admin;
 pub use calls::Calls;
+pub use domain::CertificateFiles;
 pub use error::{ConfigError, ConfigIssue};
 pub use peers::{Certificates, Component, Federation, Peer};
 pub use receivers::{RedisStream, Webhook, receivers};
@@ -63,6 +67,10 @@ pub struct Config {
     pub listeners: Vec<Listener>,
     /// Certificates for clients.
     pub tls: Tls,
+    /// The certificate files of each domain, in the order of `options.domains`.
+    pub domain_certificates: Vec<Option<CertificateFiles>>,
+    /// Certificates from a certificate authority.
+    pub acme: Acme,
     /// The settings of authentication.
     pub auth: Auth,
     /// The settings of the store.
@@ -150,6 +158,8 @@ impl Config {
             peers: sections.peer,
             listeners: sections.listener,
             tls: sections.tls,
+            domain_certificates: sections.domain.iter().map(domain::Domain::certificate_files).collect(),
+            acme: sections.acme,
             auth: sections.auth,
             storage: Storage { compresses_archives: sections.archive.compressed, ..sections.storage },
             cluster: sections.cluster,

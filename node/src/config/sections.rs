@@ -11,6 +11,7 @@ use muster_proto::room::config::Defaults;
 use muster_proto::sasl::ITERATIONS;
 use serde::{Deserialize, Serialize};
 
+use super::acme::Acme;
 use super::admin::Admin;
 use super::calls::Calls;
 use super::domain::Domain;
@@ -33,6 +34,7 @@ pub(super) struct Sections {
     pub(super) upload: Upload,
     pub(super) calls: Calls,
     pub(super) tls: Tls,
+    pub(super) acme: Acme,
     pub(super) auth: Auth,
     pub(super) storage: Storage,
     pub(super) cluster: Cluster,
@@ -387,6 +389,7 @@ impl Sections {
             &mut self.tls.certificate,
             &mut self.tls.key,
             &mut self.tls.client_ca,
+            &mut self.acme.ca,
             &mut self.federation.ca,
             &mut self.auth.secret_file,
             &mut self.upload.secret_key_file,
@@ -401,7 +404,8 @@ impl Sections {
         let secrets = self.component.iter_mut().filter_map(|component| component.secret_file.as_mut());
         let keys = self.webhook.iter_mut().filter_map(|webhook| webhook.secret_file.as_mut());
         let passwords = self.redis_stream.iter_mut().filter_map(|stream| stream.password_file.as_mut());
-        let keys = keys.chain(passwords);
+        let of_domains = self.domain.iter_mut().flat_map(|domain| [&mut domain.certificate, &mut domain.key]);
+        let keys = keys.chain(passwords).chain(of_domains.flatten());
         let admin = self.admin.paths().into_iter().flatten();
         for path in optional.into_iter().flatten().chain(given).chain(secrets).chain(admin).chain(keys) {
             *path = directory.join(&*path);

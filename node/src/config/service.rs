@@ -24,10 +24,12 @@ pub enum Service {
     Metrics,
     /// The liveness and readiness probes.
     Health,
+    /// Answers to the challenges of a certificate authority (RFC 8555 §8.3), and redirects to HTTPS. It is never a default.
+    Acme,
 }
 
 impl Service {
-    /// All services.
+    /// The services that a listener can have by default.
     pub const ALL: [Self; 9] = [
         Self::Chat,
         Self::Websocket,

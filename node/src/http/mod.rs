@@ -1,5 +1,6 @@
 //! HTTP: the services of each listener, their access rules and their paths.
 
+mod acme;
 pub(crate) mod api;
 pub mod assets;
 mod bodies;
@@ -38,6 +39,7 @@ use actix_web::web::{self, Data, ServiceConfig};
 use actix_web::{App, Error, HttpResponse};
 
 use crate::config::Service;
+use crate::runtime::acme::CHALLENGE_PATH;
 pub(crate) use connection::Connection;
 pub(crate) use site::Site;
 use state::Shared;
@@ -77,6 +79,7 @@ fn app(
         .app_data(Data::from(shared))
         .app_data(Data::from(site.clone()))
         .app_data(site.clients.clone())
+        .configure(|app| acme::routes(app, &site))
         .configure(|app| upload::routes(app, &site))
         .configure(|app| routes(app, &site))
         .wrap(from_fn(refuse_unknown_hosts))
@@ -136,15 +139,17 @@ fn routes(app: &mut ServiceConfig, site: &Site) {
     }
 }
 
-/// Answers only requests that name this server in their `Host` header. Probes may use any name, because their answers
+/// Answers only requests that name this server in their `Host` header. Probes and challenges may use any name, because their answers
 /// are not secret.
 async fn refuse_unknown_hosts(
     request: ServiceRequest,
     next: Next<impl MessageBody + 'static>,
 ) -> Result<ServiceResponse<BoxBody>, Error> {
     let (site, head) = (request.app_data::<Data<Site>>(), request.head());
-    let is_for_us = site.is_some_and(|site| site.allows_host(head) || site.is_for_files(head));
-    if is_for_us || matches!(request.path(), "/live" | "/ready") {
+    let is_for_us =
+        site.is_some_and(|site| site.allows_host(head) || site.is_for_files(head) || site.only_redirects());
+    let path = request.path();
+    if is_for_us || matches!(path, "/live" | "/ready") || path.starts_with(CHALLENGE_PATH) {
         return Ok(next.call(request).await?.map_into_boxed_body());
     }
     let message = "This server does not have this name. If it should, add the name to hosts in its [[listener]] (muster.toml).\n";

@@ -26,6 +26,8 @@ pub(crate) struct Site {
     origins: Vec<String>,
     /// Whether its clients use TLS, which ends here or at a proxy.
     pub(crate) is_secure: bool,
+    /// The public port of HTTPS, for redirects.
+    pub(super) https_port: u16,
     /// The limits of a stanza.
     pub(super) limits: Limits,
     /// The settings of the listener.
@@ -61,6 +63,7 @@ impl Site {
             files: config.upload.host().zip(files).filter(|_| listener.services().contains(&Service::Upload)),
             origins: origins.collect(),
             is_secure: listener.encryption() != ListenerTls::None || listener.needs_proxy_tls(),
+            https_port: super::acme::https_port(config),
             limits: config.options.limits.clone(),
             settings: listener.clone(),
             clients: Data::new(Clients::new(listener)),
@@ -79,6 +82,7 @@ impl Site {
             files: None,
             origins: vec![],
             is_secure: false,
+            https_port: 0,
             limits: Limits::default(),
             settings: Listener::default(),
             clients: Data::new(Clients::new(&Listener::default())),
@@ -91,6 +95,13 @@ impl Site {
 
     pub(crate) fn serves(&self, service: Service) -> bool {
         self.services.contains(&service)
+    }
+
+    /// Whether the listener has no pages, and redirects to HTTPS. Its answers are not secret, so any host name is allowed.
+    pub(super) fn only_redirects(&self) -> bool {
+        let has_pages =
+            self.services.iter().any(|service| ![Service::Acme, Service::Health].contains(service));
+        self.serves(Service::Acme) && !self.is_secure && !has_pages
     }
 
     /// Whether the request names the host of uploaded files.

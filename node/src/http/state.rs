@@ -9,6 +9,7 @@ use muster_actors::System;
 use super::api::{Access, SentMessages};
 use crate::admin::AdminState;
 use crate::config::{Config, Node};
+use crate::runtime::certificates::Certificates;
 
 /// The time without a heartbeat after which `/live` reports that the event loop hangs.
 const HEARTBEAT_AGE_MAX: Duration = Duration::from_secs(10);
@@ -30,12 +31,14 @@ pub(crate) struct Shared {
     pub(crate) sent: SentMessages,
     /// The state that this node keeps for administrators.
     pub(crate) admin: Arc<AdminState>,
+    /// The certificates of the domains.
+    pub(crate) certificates: Arc<Certificates>,
     /// The `[node]` settings, for the timeouts of a drain.
     pub(crate) node: Node,
 }
 
 impl Shared {
-    pub(crate) fn new(config: &Config, token: String) -> Self {
+    pub(crate) fn new(config: &Config, token: String, certificates: Arc<Certificates>) -> Self {
         Self {
             system: OnceLock::new(),
             started: Instant::now(),
@@ -46,6 +49,7 @@ impl Shared {
             access: Access::new(config),
             sent: SentMessages::default(),
             admin: Arc::default(),
+            certificates,
             node: config.node.clone(),
         }
     }

@@ -74,12 +74,17 @@ fn write_random(path: &Path) -> io::Result<String> {
     let mut bytes = [0; 32];
     openssl::rand::rand_priv_bytes(&mut bytes)?;
     let text = HEXLOWER.encode(&bytes);
+    write_private(path, text.as_bytes())?;
+    Ok(text)
+}
+
+/// Creates or replaces a file that only this user can read.
+pub(crate) fn write_private(path: &Path, content: &[u8]) -> io::Result<()> {
     // The file is written under another name and renamed, so that neither a reader nor a restart finds half of it.
     let fresh = path.with_extension("new");
     let _ = std::fs::remove_file(&fresh);
     let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&fresh)?;
-    file.write_all(text.as_bytes())?;
+    file.write_all(content)?;
     file.sync_all()?;
-    std::fs::rename(fresh, path)?;
-    Ok(text)
+    std::fs::rename(fresh, path)
 }

@@ -34,12 +34,8 @@ fn describe() {
     super::listen::describe();
     super::proxy_protocol::describe();
     super::events::describe();
+    super::certificates::describe();
     describe_gauge!("muster_build_info", Unit::Count, "Always 1; its label is the version of the software.");
-    describe_gauge!(
-        "muster_certificate_days_left",
-        Unit::Count,
-        "Days until the certificate that clients see expires; negative when it has."
-    );
     describe_gauge!("process_start_time_seconds", Unit::Seconds, "When the process started, since 1970.");
     describe_counter!("process_cpu_seconds_total", Unit::Seconds, "CPU time used, user and system.");
     describe_gauge!("process_resident_memory_bytes", Unit::Bytes, "Memory in use.");

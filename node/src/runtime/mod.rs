@@ -1,5 +1,7 @@
 //! The runtime provides what the actors of a node need: sockets, certificates, files, logs, metrics and the delivery of events.
 
+pub(crate) mod acme;
+pub(crate) mod certificates;
 pub(crate) mod data_dir;
 pub(crate) mod drain;
 pub(crate) mod duplicate_id;

@@ -428,6 +428,11 @@ impl Stream {
         matches!(self.state, State::Closed)
     }
 
+    /// The local domain that the peer has addressed in its header.
+    pub fn domain(&self) -> Option<&str> {
+        self.domain.as_deref()
+    }
+
     /// The id of its last header (RFC 6120 §4.7.3), which clients log too.
     pub fn id(&self) -> String {
         format!("{:032x}", u128::from_be_bytes(self.id))

@@ -344,6 +344,8 @@ pub mod collection {
     pub const HISTORY: Collection = "history";
     /// Map of a queue of a webhook: one field per event (address, time), value JSON.
     pub const EVENTS: Collection = "events";
+    /// Map of a domain: its ACME certificate and the state of its renewal. The owners `acme` and `acme-challenges` hold the rest.
+    pub const CERTIFICATES: Collection = "certificates";
     /// Document of an address or an invitation: the lock of an operation on accounts, JSON.
     pub const LOCK: Collection = "lock";
     /// Map of a domain: revocations that no session has confirmed, field = bare JID and device, value JSON.
@@ -363,7 +365,7 @@ pub mod collection {
     /// Map of an administrator: the invitations made for other owners, field = owner, slash, id; value = the invitation as JSON.
     pub const ISSUED_INVITATIONS: Collection = "issued-invitations";
     /// All collections.
-    pub const ALL: [Collection; 39] = [
+    pub const ALL: [Collection; 40] = [
         CREDENTIALS,
         ACCOUNTS,
         DISABLED,
@@ -391,6 +393,7 @@ pub mod collection {
         PERSISTENT_ROOMS,
         HISTORY,
         EVENTS,
+        CERTIFICATES,
         LOCK,
         REVOCATIONS,
         REMOVALS,

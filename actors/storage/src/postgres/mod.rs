@@ -15,9 +15,9 @@ mod worker;
 
 use std::sync::Arc;
 
-use super::StartError;
 use super::config::Config;
 use super::remote::{self, RemoteStore};
+use super::{ClockOffset, StartError};
 use server::Server;
 use worker::StoreWorker;
 
@@ -37,4 +37,11 @@ pub async fn open(config: &Config) -> Result<RemoteStore, StartError> {
         Ok::<_, StartError>((workers, true))
     };
     remote::worker::open(config, "store-postgres", |slot, workers| usize::from(slot) % workers, connect).await
+}
+
+/// Reads the clock of the primary.
+pub(super) async fn clock_offset(config: &Config) -> Result<ClockOffset, String> {
+    let server = Server::new(config).map_err(|error| error.to_string())?;
+    let reading = async { ClockOffset::measure(server.connect().await?.time()).await };
+    reading.await.map_err(|error| errors::text(&error))
 }

@@ -67,6 +67,11 @@ impl ToSql for Value<'_> {
 }
 
 impl Session {
+    /// The time of the server, in seconds since 1970.
+    pub(super) async fn time(&self) -> Result<f64, Error> {
+        self.client.query_one("SELECT extract(epoch FROM clock_timestamp())::float8", &[]).await?.try_get(0)
+    }
+
     /// A connection without prepared statements.
     pub(super) fn new(client: Client) -> Self {
         Self { client, prepared: Vec::new() }

@@ -17,10 +17,10 @@ mod worker;
 
 use std::sync::Arc;
 
-use super::StartError;
 use super::config::Config;
 use super::remote::{self, RemoteStore};
-use server::Server;
+use super::{ClockOffset, StartError};
+use server::{Link, Server};
 use worker::StoreWorker;
 
 /// The number of workers for a Redis Cluster. Each has its own connections, and is blocked while it waits for a failed server.
@@ -43,4 +43,21 @@ async fn connect(mut server: Server) -> Result<(Vec<StoreWorker>, bool), StartEr
     let count = if server.is_cluster() { CLUSTER_WORKERS } else { 1 };
     let worker = |number| StoreWorker::new(Arc::clone(&server), cluster_slot::slot_of_worker(number, count));
     Ok(((0..count).map(worker).collect(), !server.is_cluster()))
+}
+
+/// Reads the clock of the master, or of one server of a Redis Cluster.
+pub(super) async fn clock_offset(config: &Config) -> Result<ClockOffset, String> {
+    let server = Server::new(config).map_err(|error| error.to_string())?;
+    let link = server.connect().await.map_err(|error| error.to_string())?;
+    let reading = async {
+        // A Redis Cluster would send the command TIME to all its masters. A script goes to one.
+        let mut time = ::redis::cmd("EVAL");
+        time.arg("return redis.call('TIME')").arg(0);
+        let (seconds, microseconds): (f64, f64) = match link {
+            Link::Single(mut connection) => time.query_async(&mut connection).await?,
+            Link::Cluster(mut connection) => time.query_async(&mut connection).await?,
+        };
+        Ok::<_, ::redis::RedisError>(seconds + microseconds / 1e6)
+    };
+    ClockOffset::measure(reading).await.map_err(|error| error.to_string())
 }

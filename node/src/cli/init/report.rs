@@ -8,7 +8,7 @@ use super::plan::Plan;
 use crate::admin::password_links::PasswordLink;
 use crate::cli::shell;
 use crate::config::Config;
-use crate::runtime::tls;
+use crate::runtime::certificates;
 
 /// The whole output.
 pub(super) fn text(
@@ -126,7 +126,7 @@ fn commands(plan: &Plan<'_>) -> Vec<String> {
 
 /// Conditions that would keep the new server from working.
 fn warnings(plan: &Plan<'_>, config: &Config, owner: Option<&Owner>) -> Vec<String> {
-    let mut warnings = if plan.uses_acme() { vec![] } else { tls::warnings(config) };
+    let mut warnings = certificates::file_warnings(config);
     let options = &plan.options.certificates;
     let files =
         [&options.certificate, &options.key, &options.acme_ca].into_iter().flatten().chain([&config.file]);

@@ -15,14 +15,15 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::Command;
 use crate::admin::{rpc, users};
-use crate::config::{Config, Kind, Listener, ListenerTls, Tls};
+use crate::config::{Config, Kind, Listener, ListenerTls};
 use crate::http::state::Shared;
 use crate::http::{self, Site, upload};
+use crate::runtime::certificates::Certificates;
 use crate::runtime::data_dir::DataDir;
 use crate::runtime::error::StartError;
 use crate::runtime::tls::TlsError;
 use crate::runtime::{
-    drain, duplicate_id, events, file_store, listen, log, members_file, metrics, setup, tls,
+    acme, drain, duplicate_id, events, file_store, listen, log, members_file, metrics, setup, tls,
 };
 
 type CommandReceiver = mpsc::UnboundedReceiver<Command>;
@@ -40,8 +41,10 @@ pub(crate) async fn run(
     listen::raise_descriptor_limit();
     metrics::start();
     upload::describe();
-    let clients = ClientListeners::bind(&config)?;
-    let sites = bind_http(&config)?;
+    let certificates = &shared.certificates;
+    actix_rt::spawn(certificates.clone().report());
+    let clients = ClientListeners::bind(&config, certificates)?;
+    let sites = bind_http(&config, certificates)?;
     let mut addresses = clients.addresses();
     addresses.extend(sites.iter().filter_map(|(_, socket)| Some((Kind::Http, socket.local_addr().ok()?))));
     let mut listeners: Vec<_> = sites.iter().map(|(site, _)| site.listener.clone()).collect();
@@ -57,8 +60,8 @@ pub(crate) async fn run(
     let mut setup = setup::setup(&config)?;
     extend(&mut setup);
     setup.cluster.lock = data_dir.lock.clone();
-    let uploads = uploads.serve(&config)?;
-    setup.federation = federation(&config)?;
+    let uploads = uploads.serve(&config, certificates)?;
+    setup.federation = federation(&config, certificates)?;
     let outgoing = setup.federation.iter().flat_map(|it| [it.starttls.clone(), it.direct.clone()]);
     listeners.extend(outgoing);
     // The caller may have gone already.
@@ -77,14 +80,20 @@ pub(crate) async fn run(
     }
     shared.set_system(system.clone());
     events::start(&system, &config);
-    actix_rt::spawn(rpc::serve_requests(system.clone(), shared.admin.clone(), config.clone()));
+    acme::start(&system, &config, certificates.clone())?;
+    actix_rt::spawn(rpc::serve_requests(
+        system.clone(),
+        shared.admin.clone(),
+        config.clone(),
+        certificates.clone(),
+    ));
     tracing::info!(version = env!("CARGO_PKG_VERSION"), "the node is running");
     // This thread accepts bursts of connections, so it gets a lower priority than the others. Threads that it has already started
     // keep their priority.
     priority::lower_priority();
     listeners.extend(clients.accept(&system));
     let end = tokio::select! {
-        () = handle_commands(&config, &listeners, &uploads, &system, &mut command_receiver) => Ok(()),
+        () = handle_commands(&config, &listeners, certificates, &system, &mut command_receiver) => Ok(()),
         started = system.replaced() => {
             system.storage().close().await;
             system.kill();
@@ -102,7 +111,7 @@ pub(crate) async fn run(
 async fn handle_commands(
     config: &Config,
     listeners: &[Arc<ClientListener>],
-    uploads: &upload::RunningListeners,
+    certificates: &Arc<Certificates>,
     system: &System,
     command_receiver: &mut CommandReceiver,
 ) {
@@ -114,12 +123,12 @@ async fn handle_commands(
                 let now = tls::changed_at(config);
                 if now != modified {
                     modified = now;
-                    reload_certificates(config, listeners, uploads, system);
+                    reload_certificates(config, listeners, certificates, system);
                 }
             }
             command = command_receiver.recv() => match command {
                 Some(Command::Reload) => {
-                    reload_certificates(config, listeners, uploads, system);
+                    reload_certificates(config, listeners, certificates, system);
                     reload_settings(config);
                 }
                 Some(Command::Stop) => {
@@ -134,14 +143,21 @@ async fn handle_commands(
 fn reload_certificates(
     config: &Config,
     listeners: &[Arc<ClientListener>],
-    uploads: &upload::RunningListeners,
+    certificates: &Arc<Certificates>,
     system: &System,
 ) {
-    if config.tls.certificate.is_some() {
-        let contexts = tls::context(&config.tls)
-            .and_then(|xmpp| Ok((xmpp, tls::web_context(&config.tls)?, tls::server_context(config)?)))
-            .map_err(StartError::from)
-            .and_then(|contexts| uploads.reload(config).map(|()| contexts));
+    for error in certificates.reload_files() {
+        tracing::error!(%error, "the new certificate is not used; the old one stays");
+    }
+    // New contexts have the current certificate authorities of clients and of other servers.
+    if listeners.iter().any(|listener| listener.context().is_some()) {
+        let contexts = tls::context(&config.tls, certificates).and_then(|xmpp| {
+            Ok((
+                xmpp,
+                tls::web_context(&config.tls, certificates)?,
+                tls::server_context(config, certificates)?,
+            ))
+        });
         match contexts {
             Ok((xmpp, http, servers)) => {
                 for listener in listeners {
@@ -154,9 +170,10 @@ fn reload_certificates(
                 }
                 tracing::info!("certificates were reloaded; new connections use them");
             }
-            Err(error) => tracing::error!(%error, "the new certificate is not used; the old one stays"),
+            Err(error) => {
+                tracing::error!(%error, "the new certificate authorities are not used; the old ones stay")
+            }
         }
-        tls::warnings(config).iter().for_each(|warning| tracing::error!("{warning}"));
     }
     let links = setup::link_certificates(config).map_err(StartError::from);
     match links.and_then(|links| Ok(links.map(|links| system.reload_links(&links)).transpose()?)) {
@@ -203,8 +220,11 @@ fn bind(listener: &Listener) -> Result<TcpListener, StartError> {
     listen::bind(listener.address).map_err(failed)
 }
 
-fn bind_http(config: &Config) -> Result<Vec<(Arc<Site>, StdListener)>, StartError> {
-    let context = context(config, &[Kind::Http], tls::web_context)?;
+fn bind_http(
+    config: &Config,
+    certificates: &Arc<Certificates>,
+) -> Result<Vec<(Arc<Site>, StdListener)>, StartError> {
+    let context = context(config, &[Kind::Http], || tls::web_context(&config.tls, certificates))?;
     let files = upload::Files::open(config)?;
     let sites = config.listeners(Kind::Http).map(|listener| {
         let tls = muster_actors::ListenerTls::WebSocket;
@@ -259,21 +279,21 @@ impl listen::AdmissionPolicy for Acceptor {
 fn context(
     config: &Config,
     kinds: &[Kind],
-    build: fn(&Tls) -> Result<SslContext, TlsError>,
+    build: impl FnOnce() -> Result<SslContext, TlsError>,
 ) -> Result<Option<SslContext>, StartError> {
     let is_encrypted = config
         .listeners
         .iter()
         .any(|listener| kinds.contains(&listener.kind) && listener.encryption() != ListenerTls::None);
-    Ok(is_encrypted.then(|| build(&config.tls)).transpose()?)
+    Ok(is_encrypted.then(build).transpose()?)
 }
 
 /// The TLS settings of outgoing server connections, if federation is enabled.
-fn federation(config: &Config) -> Result<Option<Federation>, StartError> {
+fn federation(config: &Config, certificates: &Arc<Certificates>) -> Result<Option<Federation>, StartError> {
     if !config.federates() {
         return Ok(None);
     }
-    let context = tls::server_context(config)?;
+    let context = tls::server_context(config, certificates)?;
     let outgoing = |tls| {
         let listener = ClientListener::new(tls, false, Some(context.clone()));
         Arc::new(listener.with_profile(Profile::Server))
@@ -298,11 +318,14 @@ fn streams(config: &Config) -> impl Iterator<Item = (&Listener, Profile)> {
 struct ClientListeners(Vec<(Listener, TcpListener, Arc<ClientListener>)>);
 
 impl ClientListeners {
-    fn bind(config: &Config) -> Result<Self, StartError> {
-        let context = context(config, &[Kind::Client, Kind::Component], tls::context)?;
-        let servers =
-            config.listeners(Kind::Server).next().map(|_| tls::server_context(config)).transpose()?;
-        tls::warnings(config).iter().for_each(|warning| tracing::error!("{warning}"));
+    fn bind(config: &Config, certificates: &Arc<Certificates>) -> Result<Self, StartError> {
+        let context =
+            context(config, &[Kind::Client, Kind::Component], || tls::context(&config.tls, certificates))?;
+        let servers = config
+            .listeners(Kind::Server)
+            .next()
+            .map(|_| tls::server_context(config, certificates))
+            .transpose()?;
         let bound = streams(config).map(|(listener, profile)| {
             let tls = match listener.encryption() {
                 ListenerTls::StartTls => muster_actors::ListenerTls::StartTls,

@@ -13,7 +13,7 @@ use super::user::with_store;
 use super::{ConfigFile, Failure, to_failure};
 use crate::config::Config;
 use crate::runtime::error::StartError;
-use crate::runtime::{data_dir, log, setup, tls};
+use crate::runtime::{certificates, data_dir, log, setup};
 pub use node::{Command, Node, Running};
 
 /// Runs a node until a signal ends it.
@@ -59,7 +59,7 @@ pub(super) fn serve(file: &ConfigFile) -> Result<(), Failure> {
 /// Prints everything that is wrong with the configuration.
 pub(super) fn check(file: &ConfigFile) -> Result<(), Failure> {
     let config = file.load()?;
-    for warning in tls::warnings(&config) {
+    for warning in certificates::file_warnings(&config) {
         say!("warning: {warning}");
     }
     match check_store(&config) {

@@ -11,6 +11,7 @@ use tokio::sync::{mpsc, oneshot};
 use super::lifecycle;
 use crate::config::{Config, Kind};
 use crate::http::state::Shared;
+use crate::runtime::certificates::Certificates;
 use crate::runtime::data_dir::DataDir;
 use crate::runtime::error::StartError;
 
@@ -48,7 +49,7 @@ impl Node {
         let (commands, command_receiver) = mpsc::unbounded_channel();
         let (bound, is_bound) = oneshot::channel();
         let data_dir = DataDir::open(&config)?;
-        let shared = Arc::new(Shared::new(&config, data_dir.token.clone()));
+        let shared = Arc::new(Shared::new(&config, data_dir.token.clone(), Certificates::load(&config)?));
         let thread = std::thread::Builder::new().name(format!("node {}", config.node.id));
         let inside = shared.clone();
         let thread = thread

@@ -7,6 +7,7 @@ mod access;
 mod accounts;
 mod archives;
 mod caller;
+pub(crate) mod certificates;
 mod cluster;
 mod error;
 mod invitations;
@@ -139,6 +140,10 @@ static OPERATIONS: &[Operation] = operations! {
     get "/cluster/settings" READ => cluster::settings;
     /// The 100 sessions with the most unacknowledged messages. Their clients are disconnected, or do not read.
     get "/cluster/waiting" by_handler(Scope::Read) => cluster::waiting;
+    /// The certificate of each domain on this node, with the last errors of ACME.
+    get "/certificates" READ => certificates::list;
+    /// Orders missing, incomplete and due certificates now (ACME). `GET /certificates` shows the result.
+    post "/certificates/renew" NODES => certificates::renew;
     /// Removes a node that is down from the cluster permanently. 409: the node is not down.
     delete "/nodes/{node}" NODES => cluster::remove;
     /// `drain` hands everything over; `return` ends a drain; `kill` and `start` need a cluster of `muster up`.

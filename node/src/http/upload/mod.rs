@@ -9,17 +9,16 @@ use std::time::Duration;
 
 use actix_web::dev::ServerHandle;
 use actix_web::{HttpResponse, guard, web};
-use arc_swap::ArcSwap;
 use metrics::{Unit, describe_counter};
 use muster_proto::upload::Upload;
 use tokio::net::TcpSocket;
 
 use super::Site;
 use crate::config::{Config, Kind, Listener, ListenerTls};
+use crate::runtime::certificates::Certificates;
 use crate::runtime::error::StartError;
 use crate::runtime::file_store::FileDirectory;
-use crate::runtime::setup;
-use crate::runtime::tls::{self, CurrentContext};
+use crate::runtime::{setup, tls};
 
 /// Connections that the kernel may hold until they are accepted.
 const BACKLOG: u32 = 1024;
@@ -32,7 +31,6 @@ pub(crate) struct BoundListeners(Vec<(TcpListener, Listener)>);
 /// The running listeners.
 pub(crate) struct RunningListeners {
     servers: Vec<ServerHandle>,
-    context: Option<CurrentContext>,
 }
 
 /// Resources that requests need.
@@ -109,18 +107,20 @@ impl BoundListeners {
     ///
     /// # Errors
     /// The certificate, the directory or a thread cannot be used.
-    pub(crate) fn serve(self, config: &Config) -> Result<RunningListeners, StartError> {
-        let mut serving = RunningListeners { servers: Vec::new(), context: None };
+    pub(crate) fn serve(
+        self,
+        config: &Config,
+        certificates: &Arc<Certificates>,
+    ) -> Result<RunningListeners, StartError> {
+        let mut serving = RunningListeners { servers: Vec::new() };
         let Some(files) = Files::open(config)? else { return Ok(serving) };
         if let Some(directory) = files.directory.clone() {
             actix_rt::spawn(sweep(directory));
         }
         for (socket, listener) in self.0 {
             let is_encrypted = listener.encryption() != ListenerTls::None;
-            if is_encrypted && serving.context.is_none() {
-                serving.context = Some(Arc::new(ArcSwap::from_pointee(tls::http_context(&config.tls)?)));
-            }
-            let context = serving.context.clone().filter(|_| is_encrypted);
+            let context = is_encrypted.then(|| tls::http_context(&config.tls, certificates).map(Arc::new));
+            let context = context.transpose()?;
             let server =
                 server::start(socket, &listener, files.clone(), context).map_err(StartError::Thread)?;
             serving.servers.push(server.handle());
@@ -131,17 +131,6 @@ impl BoundListeners {
 }
 
 impl RunningListeners {
-    /// Reloads the certificate for new connections.
-    ///
-    /// # Errors
-    /// The new certificate cannot be used. The old one stays in use.
-    pub(crate) fn reload(&self, config: &Config) -> Result<(), StartError> {
-        if let Some(context) = &self.context {
-            context.store(Arc::new(tls::http_context(&config.tls)?));
-        }
-        Ok(())
-    }
-
     /// Ends uploads and downloads.
     pub(crate) async fn stop(self) {
         for server in self.servers {

@@ -3,6 +3,7 @@
 use std::io;
 use std::net::TcpListener;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use actix_http::{HttpService, Protocol};
@@ -11,13 +12,13 @@ use actix_web::App;
 use actix_web::dev::{AppConfig, Server};
 use actix_web::middleware::from_fn;
 use actix_web::web::Data;
+use openssl::ssl::SslContext;
 use tokio::net::TcpStream;
 
 use super::{Files, requests};
 use crate::config::Listener;
 use crate::http::clients::{self, Clients};
 use crate::http::{Connection, security_headers};
-use crate::runtime::tls::CurrentContext;
 
 /// The timeout for the head of a request.
 const HEAD_TIME_MAX: Duration = Duration::from_secs(5);
@@ -31,7 +32,7 @@ pub(super) fn start(
     listener: TcpListener,
     settings: &Listener,
     files: Data<Files>,
-    tls: Option<CurrentContext>,
+    tls: Option<Arc<SslContext>>,
 ) -> io::Result<Server> {
     let (threads, connections_max) = (settings.threads, settings.connection_limit());
     let is_local = settings.is_local();
@@ -52,7 +53,7 @@ pub(super) fn start(
             async move {
                 let http = Rc::new(http.new_service(()).await?);
                 Ok::<_, ()>(into_service(move |mut tcp: TcpStream| {
-                    let (http, tls) = (http.clone(), tls.as_ref().map(|context| context.load_full()));
+                    let (http, tls) = (http.clone(), tls.clone());
                     let clients = clients.clone();
                     async move {
                         let Some((peer, _permit)) = clients.admit(&mut tcp).await else { return Ok(()) };

@@ -1,0 +1,184 @@
+//! Certificates from a certificate authority (ACME, RFC 8555).
+//!
+//! Each node copies the certificates from the store. One node orders and renews them: the owner of the name `acme` on the
+//! ring. After its death the next owner continues. The challenges are in the store, so any node can answer them.
+
+mod http_client;
+mod order;
+mod renewal;
+mod store;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use jid::Jid;
+use muster_actors::System;
+use muster_cluster::{Member, State};
+use muster_proto::store::StoreError;
+
+use super::certificates::{Certificate, Certificates, DomainCertificate, Names};
+use super::setup::{SetupError, derive_secret};
+use crate::config::{Acme, Config, is_public_name};
+use store::{CERTIFICATE, NODE, NodeNames, Store, to_json};
+pub(crate) use store::{RenewalRequest, key_authorization, request_renewal};
+
+/// The path below which an authority requests the answers to its challenges.
+pub(crate) const CHALLENGE_PATH: &str = "/.well-known/acme-challenge/";
+/// A token that every node answers with [`PROBE_ANSWER`]. It shows that port 80 of a name leads to Muster.
+pub(crate) const PROBE_TOKEN: &str = "muster-doctor";
+/// The answer to [`PROBE_TOKEN`].
+pub(crate) const PROBE_ANSWER: &str = "Muster answers challenges here.\n";
+/// The interval at which the store is read.
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// The same while a domain has no certificate.
+const FIRST_POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The task of a node that copies and renews certificates.
+struct Renewer {
+    system: System,
+    /// The id of this node.
+    node: String,
+    settings: Acme,
+    store: Store,
+}
+
+/// The state of that task for one domain.
+#[derive(Default)]
+struct DomainState {
+    /// The encrypted record that was read last, and the time of its order. `None`: it cannot be decrypted.
+    last_record: Option<(Vec<u8>, Option<u64>)>,
+    /// The time of the last DNS lookup of refused names, in seconds since 1970.
+    dns_checked: u64,
+}
+
+/// Keeps the certificates of this node up to date as long as it runs.
+///
+/// # Errors
+/// The secret of the server cannot be read.
+pub(crate) fn start(
+    system: &System,
+    config: &Config,
+    certificates: Arc<Certificates>,
+) -> Result<(), SetupError> {
+    if certificates.domains.iter().any(|domain| domain.is_acme) {
+        let store = Store { storage: system.storage(), secret: derive_secret(config, "acme")? };
+        let (node, settings) = (config.node.id.clone(), config.acme.clone());
+        actix_rt::spawn(Renewer { system: system.clone(), node, settings, store }.run(certificates));
+    }
+    Ok(())
+}
+
+impl Renewer {
+    async fn run(self, certificates: Arc<Certificates>) {
+        let domains = certificates.domains.iter().filter(|domain| domain.is_acme);
+        let mut domains: Vec<_> = domains.map(|domain| (domain, DomainState::default())).collect();
+        loop {
+            for (domain, state) in &mut domains {
+                let error = match self.update(domain, state).await {
+                    Err(error) => Some(error.to_string()),
+                    Ok(()) if matches!(state.last_record, Some((_, None))) => {
+                        Some("its record in the store cannot be decrypted".to_owned())
+                    }
+                    Ok(()) => None,
+                };
+                domain.sync_error.store(error.map(Arc::new));
+            }
+            let is_complete = domains.iter().all(|(domain, _)| domain.issued().is_some());
+            tokio::time::sleep(if is_complete { POLL_INTERVAL } else { FIRST_POLL_INTERVAL }).await;
+        }
+    }
+
+    /// Reads the records of a domain, and renews its certificate if that is the task of this node.
+    async fn update(&self, domain: &DomainCertificate, state: &mut DomainState) -> Result<(), StoreError> {
+        let mut records = self.store.read(&domain.name).await?;
+        let stored = self.receive(domain, state, records.certificate.take());
+        domain.status.store(Arc::new(records.status.clone()));
+
+        let members: Vec<_> = self.system.members().into_iter().map(|seen| seen.member).collect();
+        let Some(me) = members.iter().find(|member| member.node.as_str() == self.node) else { return Ok(()) };
+        let names = domain.names.clone().into_iter().filter(|(name, _)| is_public_name(name)).collect();
+        let own = NodeNames { incarnation: me.incarnation.0, names };
+        if records.nodes.get(&self.node) != Some(&own) {
+            self.store.set(&domain.name, &format!("{NODE}{}", self.node), to_json(&own)).await?;
+            records.nodes.insert(self.node.clone(), own);
+        }
+        if self.system.is_ready().is_err()
+            || self.responsible_node(&members, &records.nodes) != Some(&self.node)
+        {
+            return Ok(());
+        }
+
+        // The store lacks the certificate after a failed write, a restore from a backup, or a change of the secret.
+        if domain.issued().is_some_and(|own| Some(own.issued()) > stored) {
+            self.publish(domain).await?;
+            state.last_record = None;
+        }
+        let mut names = Names::new();
+        for (node, record) in records.nodes {
+            if !members.iter().any(|member| member.node.as_str() == node) {
+                self.store.remove(&domain.name, &format!("{NODE}{node}")).await?;
+                continue;
+            }
+            for (name, is_required) in record.names {
+                *names.entry(name).or_default() |= is_required;
+            }
+        }
+        if renewal::is_ordering_elsewhere(&records.status, &members, me) {
+            return Ok(());
+        }
+        let renewal = renewal::Renewal { renewer: self, domain, names, status: records.status };
+        renewal.run(records.request, me.incarnation.0, state).await
+    }
+
+    /// Uses the stored certificate unless this node has a newer one. Returns the time of its order, if it is readable.
+    fn receive(
+        &self,
+        domain: &DomainCertificate,
+        state: &mut DomainState,
+        record: Option<Vec<u8>>,
+    ) -> Option<u64> {
+        if state.last_record.as_ref().map(|(last, _)| last) != record.as_ref() {
+            state.last_record = record.map(|record| {
+                let clear = self.store.decrypt(&domain.name, &record);
+                let certificate = clear.and_then(|clear| Certificate::from_record(&clear));
+                let issued = certificate.as_ref().map(Certificate::issued);
+                let is_newer = |new: &Certificate| {
+                    domain.issued().is_none_or(|own| new.issued() >= own.issued() && new.leaf != own.leaf)
+                };
+                certificate.into_iter().filter(is_newer).for_each(|new| domain.install(new));
+                (record, issued)
+            });
+        }
+        state.last_record.as_ref()?.1
+    }
+
+    /// Writes the certificate of this node to the store.
+    async fn publish(&self, domain: &DomainCertificate) -> Result<(), StoreError> {
+        let Some(record) = domain.issued().and_then(|certificate| certificate.to_record()) else {
+            return Ok(());
+        };
+        self.store.set(&domain.name, CERTIFICATE, self.store.encrypt(&domain.name, &record)?).await
+    }
+
+    /// The first node on the ring that is up and uses ACME for the domain. Nodes without slots follow by name.
+    fn responsible_node<'a>(
+        &self,
+        members: &[Member],
+        nodes: &'a BTreeMap<String, NodeNames>,
+    ) -> Option<&'a String> {
+        let preference = self.system.ring(&Jid::new("acme").ok()?).preference;
+        let is_running = |(_, record): &(&String, &NodeNames)| {
+            members
+                .iter()
+                .any(|member| member.state == State::Up && member.incarnation.0 == record.incarnation)
+        };
+        let running = nodes.iter().filter(is_running).map(|(node, _)| node);
+        running.min_by_key(|node| preference.iter().position(|other| other == *node).unwrap_or(usize::MAX))
+    }
+}
+
+/// Converts any error into one of the ACME library.
+fn other(error: impl std::fmt::Display) -> instant_acme::Error {
+    instant_acme::Error::Other(error.to_string().into())
+}
