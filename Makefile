@@ -231,6 +231,11 @@ test-browser: quick ## The dashboard and the web chat in Chromium, while nodes a
 	$(call need,command -v chromium,chromium)
 	tests/interop/browser $(QUICK)
 
+.PHONY: test-monitoring
+test-monitoring: $(if $(MUSTER),,quick) ## The alert rules and the Grafana dashboard, against a Prometheus that scrapes three nodes; MUSTER= names another binary
+	$(call need,command -v prometheus && command -v promtool && command -v python3,prometheus python3)
+	tests/monitoring.py $(or $(MUSTER),$(QUICK)) $(TARGET)/monitoring
+
 .PHONY: test-gajim
 test-gajim: web $(if $(MUSTER),,quick) ## Gajim and the web chat exchange OMEMO messages and pictures while a node is killed; MUSTER= names another binary
 	$(call need,command -v chromium && command -v xvfb-run && command -v xauth && command -v dbus-run-session && dpkg -s gajim-omemo,chromium xvfb xauth dbus gajim gajim-omemo)

@@ -38,8 +38,7 @@ const COUNTERS: &[(&str, &str)] = &[
     ("muster_read_waits_total", "Times that a connection was not read at once, by reason (see docs/operations.md)."),
     ("muster_rooms_delayed_total", "Times that a room delayed its input because links were congested."),
     ("muster_bursts_slowed_total", "Times that bursts of clients and busy rooms were slowed down, because a node had a backlog."),
-    ("muster_over_budget_total",
-        "Stanzas of accounts over a rate limit, by its setting and whether they were delayed or refused."),
+    (OVER_BUDGET, "Stanzas of accounts over a rate limit, by its setting and whether they were delayed or refused."),
     ("muster_archive_removed_total", "Messages removed from archives that exceeded a limit."),
     ("muster_archive_removed_bytes_total", "Bytes removed from archives that exceeded a limit."),
     ("muster_stanzas_over_limit_total", "Stanzas refused for their size, depth or expansion, by direction."),
@@ -49,6 +48,8 @@ const COUNTERS: &[(&str, &str)] = &[
     ("muster_poison_refused_total", "Possible poison messages that were refused, by reason."),
     ("muster_panics_total", "Steps that panicked: each is a bug; please report it."),
     ("muster_logins_total", "Successful logins."),
+    ("muster_resumptions_total", "Sessions that clients have resumed on this node (XEP-0198)."),
+    ("muster_resumption_failures_total", "Attempts to resume a session that no longer exists."),
     ("muster_login_failures_total", "Failed logins."),
     ("muster_logins_throttled_total", "Logins refused by the rate limit for failed logins."),
     ("muster_connections_refused_total", "Connections refused because their address has too many."),
@@ -59,7 +60,27 @@ const COUNTERS: &[(&str, &str)] = &[
     ("muster_keys_recalled_total", "Logins checked with cached keys because the store was unavailable."),
 ];
 
-/// Registers the description of each metric.
+/// The first label of each counter that has labels, with its known values. Other values appear with their first event.
+#[rustfmt::skip]
+const LABELS: &[(&str, &str, &[&str])] = &[
+    ("muster_stanzas_total", "kind", &STANZA_KINDS),
+    ("muster_read_waits_total", "reason", &crate::overload::read_gate::LABELS),
+    ("muster_stanzas_over_limit_total", "direction", &["in", "out"]),
+    ("muster_refused_total", "condition", &["resource-constraint", "internal-server-error", "feature-not-implemented"]),
+    ("muster_poison_refused_total", "reason", &["repetitions", "quarantine"]),
+    ("muster_dropped_total", "what", &[
+        "acting", "admin_request", "answer", "awaited", "backed", "confirmed", "crash_log", "delivery", "fanout", "forget",
+        "keys_changed", "lacking", "parked", "queue_state", "said", "slots_moved", "to_socket", "unreadable",
+    ]),
+    (OVER_BUDGET, "limit", &[
+        "sent_bytes_per_minute_max", "sent_bytes_per_day_max", "work_per_minute_max", "resume_queue_max",
+        "room_sent_bytes_per_minute_max", "room_presences_per_minute_max",
+    ]),
+];
+const STANZA_KINDS: [&str; 3] = ["message", "presence", "iq"];
+const OVER_BUDGET: &str = "muster_over_budget_total";
+
+/// Registers the description of each metric. All counters start at zero, so that an alert sees their first increase.
 pub fn describe() {
     crate::storage::measured::describe();
     crate::federation::peer_metrics::describe();
@@ -70,15 +91,27 @@ pub fn describe() {
     for &(name, help) in COUNTERS {
         let unit = if name.ends_with("_bytes_total") { Unit::Bytes } else { Unit::Count };
         describe_counter!(name, unit, help);
+        let Some(&(_, label, values)) = LABELS.iter().find(|(labelled, ..)| *labelled == name) else {
+            counter!(name).increment(0);
+            continue;
+        };
+        for &value in values {
+            if name == OVER_BUDGET {
+                for what in ["delayed", "refused"] {
+                    counter!(name, label => value, "what" => what).increment(0);
+                }
+            } else {
+                counter!(name, label => value).increment(0);
+            }
+        }
     }
 }
 
 /// A client sent a stanza.
 pub fn stanza(kind: Kind) {
     // The counters are looked up once, because a look-up costs more than the count.
-    static STANZAS: LazyLock<[Counter; 3]> = LazyLock::new(|| {
-        ["message", "presence", "iq"].map(|kind| counter!("muster_stanzas_total", "kind" => kind))
-    });
+    static STANZAS: LazyLock<[Counter; 3]> =
+        LazyLock::new(|| STANZA_KINDS.map(|kind| counter!("muster_stanzas_total", "kind" => kind)));
     let index = match kind {
         Kind::Message(_) => 0,
         Kind::Presence(_) => 1,
@@ -93,7 +126,7 @@ pub fn over_budget(context: &NodeContext, excess: &BudgetExcess) {
         return crate::federation::peer_metrics::limited(excess);
     }
     let what = if excess.is_refused { "refused" } else { "delayed" };
-    counter!("muster_over_budget_total", "limit" => excess.limit, "what" => what).increment(1);
+    counter!(OVER_BUDGET, "limit" => excess.limit, "what" => what).increment(1);
     if excess.is_logged {
         let (jid, limit) = (context.redacted(&excess.account), excess.limit);
         tracing::info!(%jid, limit, "an account exceeds a rate limit; its stanzas are refused for a while");

@@ -1,6 +1,6 @@
 //! All metrics of the cluster, with their descriptions and units.
 
-use metrics::{Unit, describe_counter, describe_gauge};
+use metrics::{Unit, counter, describe_counter, describe_gauge, gauge};
 
 pub(crate) const EPOCH: &str = "muster_cluster_epoch";
 pub(crate) const MEMBERS: &str = "muster_cluster_members";
@@ -27,8 +27,29 @@ pub(crate) const DATAGRAMS: &str = "muster_gossip_datagrams_total";
 pub(crate) const DROPPED: &str = "muster_gossip_dropped_total";
 pub(crate) const ALIVE: &str = "muster_gossip_alive";
 
-/// Registers the description of each metric.
+/// The label of each counter that has one, with its known values. Other values appear with their first event.
+#[rustfmt::skip]
+const LABELS: [(&str, &str, &[&str]); 7] = [
+    (PROPOSALS, "outcome", &["agreed", "outrun", "unknown"]),
+    (MESSAGES, "direction", &["in", "out"]),
+    (BYTES, "direction", &["in", "out"]),
+    (DATAGRAMS, "direction", &["in", "out"]),
+    (DROPPED, "reason", &["short", "version", "seal", "unreadable", "unsealed", "unsent"]),
+    (UNREADABLE, "kind", &["unknown"]),
+    (REFUSED, "reason", &[
+        "io", "tls", "name", "oversized", "version", "frame", "timeout", "busy", "reset", "cluster", "incarnation", "stranger", "turn",
+    ]),
+];
+
+/// Registers the description of each metric. All counters start at zero, so that an alert sees their first increase.
 pub(crate) fn describe() {
+    for name in [REGISTER_ERRORS, SUSPICIONS, STALLS, FENCED, LOST, FULL] {
+        counter!(name).increment(0);
+    }
+    for (name, label, values) in LABELS {
+        values.iter().for_each(|value| counter!(name, label => *value).increment(0));
+    }
+    gauge!(LINKS).increment(0);
     describe_gauge!(EPOCH, Unit::Count, "Epoch of the view that this node knows");
     describe_gauge!(MEMBERS, Unit::Count, "Members of the view, by state");
     describe_gauge!(SLOTS, Unit::Count, "Slots of this node, by role and copy (owner or backup)");

@@ -297,6 +297,16 @@ tests:
       - { eval_time: 12m, expr: 'count by (instance) (ALERTS{alertname="MusterCertificateExpiring", alertstate="firing"})',
           exp_samples: [{ labels: '{instance="a"}', value: 1 }] }
 
+  - name: MusterCertificateRenewalFails
+    interval: 1m
+    input_series:
+      - { series: 'muster_certificate_renewal_failures{job="muster", instance="a", domain="a.example"}', values: 0x9 2x60 }
+      - { series: 'muster_certificate_renewal_failures{job="muster", instance="a", domain="b.example"}', values: 0x9 1x5 0x55 }
+    promql_expr_test:
+      - { eval_time: 39m, expr: 'count by (domain) (ALERTS{alertname="MusterCertificateRenewalFails", alertstate="firing"})', exp_samples: [] }
+      - { eval_time: 41m, expr: 'count by (domain) (ALERTS{alertname="MusterCertificateRenewalFails", alertstate="firing"})',
+          exp_samples: [{ labels: '{domain="a.example"}', value: 1 }] }
+
   - name: MusterFederationFailing
     interval: 1m
     input_series:

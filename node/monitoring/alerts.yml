@@ -216,7 +216,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: A certificate of the node {{ $labels.instance }} expires in {{ $value }} days.
-          description: Renew the certificate. The node loads a new file without a restart.
+          description: Run "muster doctor", which names the certificate. Replace its file, or repair the renewal by ACME. No restart is needed.
 
       - alert: MusterCertificateExpiring
         expr: muster_certificate_days_left < 3
@@ -225,6 +225,16 @@ groups:
         annotations:
           summary: A certificate of the node {{ $labels.instance }} expires within three days, or has expired.
           description: Renew the certificate now. Clients and other servers refuse an expired certificate.
+
+      - alert: MusterCertificateRenewalFails
+        expr: max by (namespace, job, domain) (muster_certificate_renewal_failures) > 0
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: ACME does not issue a certificate for {{ $labels.domain }}.
+          description: >-
+            Run "muster doctor" for the error of the certificate authority. Check the DNS records and port 80. The old certificate stays
+            in use.
 
       - alert: MusterFederationFailing
         expr: |-

@@ -69,8 +69,8 @@ fn every_metric_is_in_the_documentation() {
     assert!(told.values().all(|line| !line.ends_with("|  |")), "a metric has no help: {told:?}");
     let list = told.values().map(|line| format!("{line}\n")).collect::<String>();
     let page = format!(
-        "# Metrics\n\n`/metrics` of each HTTP listener has these, in Prometheus' text format. `docs/operations.md` says which to watch \
-         and what to do. A test keeps this list true.\n\n| metric | kind | unit | |\n|---|---|---|---|\n{list}"
+        "# Metrics\n\n`/metrics` has these metrics, in Prometheus' text format. [Monitoring](monitoring.md) has alert rules \
+         and a dashboard for them. A test keeps this list true.\n\n| metric | kind | unit | |\n|---|---|---|---|\n{list}"
     );
     let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/metrics.md");
     if std::env::var_os("MUSTER_BLESS").is_some() {

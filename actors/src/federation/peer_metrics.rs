@@ -10,6 +10,8 @@ use muster_proto::machine::BudgetExcess;
 
 /// The number of domains whose names are labels.
 const NAMES_MAX: usize = 200;
+/// The label of all further domains.
+const OTHER: &str = "other";
 
 /// The counters of one connection to another server. The connection counts as open until this is dropped.
 pub(crate) struct ConnectionMetrics {
@@ -18,7 +20,7 @@ pub(crate) struct ConnectionMetrics {
     connections: Gauge,
 }
 
-/// Registers the description of each metric.
+/// Registers the description of each metric, and the series of the domain `other`.
 pub(crate) fn describe() {
     describe_gauge!(
         "muster_federation_connections",
@@ -40,12 +42,23 @@ pub(crate) fn describe() {
         Unit::Count,
         "Stanzas of domains over a limit, by domain, limit and whether they were delayed or refused."
     );
+    drop(ConnectionMetrics::labelled(OTHER.into()));
+    counter!("muster_federation_failures_total", "domain" => OTHER).increment(0);
+    for limit in ["bytes_per_minute_max", "stanzas_per_minute_max"] {
+        for what in ["delayed", "refused"] {
+            counter!("muster_federation_limited_total", "domain" => OTHER, "limit" => limit, "what" => what)
+                .increment(0);
+        }
+    }
 }
 
 impl ConnectionMetrics {
     /// Counts an established connection to the server of this domain.
     pub(crate) fn new(domain: &str) -> Self {
-        let domain = label(domain);
+        Self::labelled(label(domain))
+    }
+
+    fn labelled(domain: String) -> Self {
         let stanzas = |direction| counter!("muster_federation_stanzas_total", "domain" => domain.clone(), "direction" => direction);
         let connections = gauge!("muster_federation_connections", "domain" => domain.clone());
         connections.increment(1.0);
@@ -91,7 +104,7 @@ fn label(domain: &str) -> String {
     let mut names = NAMES.lock().unwrap_or_else(PoisonError::into_inner);
     if !names.contains(domain) {
         if names.len() >= NAMES_MAX {
-            return "other".into();
+            return OTHER.into();
         }
         names.insert(domain.into());
     }

@@ -30,7 +30,7 @@ pub enum WaitReason {
 }
 
 /// The labels of the metric, in the order of [`WaitReason`].
-const LABELS: [&str; 7] = [
+pub(crate) const LABELS: [&str; 7] = [
     "login",
     "connection_rate_limit",
     "account_rate_limit",

@@ -13,6 +13,7 @@ pub(crate) async fn metrics(shared: Data<Shared>) -> HttpResponse {
     if let Some(system) = shared.system() {
         system.storage().is_reachable();
     }
+    ::metrics::gauge!("muster_ready").set(u8::from(shared.is_ready().is_ok()));
     HttpResponse::Ok().content_type("text/plain; version=0.0.4; charset=utf-8").body(metrics::render())
 }
 

@@ -46,6 +46,7 @@ pub fn describe() {
         Unit::Count,
         "Failures to accept a connection, mostly for lack of file descriptors."
     );
+    counter!("muster_accept_errors_total").increment(0);
 }
 
 /// Raises the soft limit of open files to the hard limit, because each connection needs a file descriptor.

@@ -35,6 +35,11 @@ fn describe() {
     super::proxy_protocol::describe();
     super::events::describe();
     super::certificates::describe();
+    describe_gauge!(
+        "muster_ready",
+        Unit::Count,
+        "1 if this node accepts clients, as /ready reports, else 0."
+    );
     describe_gauge!("muster_build_info", Unit::Count, "Always 1; its label is the version of the software.");
     describe_gauge!("process_start_time_seconds", Unit::Seconds, "When the process started, since 1970.");
     describe_counter!("process_cpu_seconds_total", Unit::Seconds, "CPU time used, user and system.");

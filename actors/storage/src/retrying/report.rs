@@ -15,7 +15,7 @@ const REFUSED: &str = "muster_storage_writes_refused_total";
 /// Interval of log lines during an outage.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Describes the metrics of the queue.
+/// Describes the metrics of the queue, and starts them at zero.
 pub(crate) fn describe() {
     describe_gauge!(BYTES, Unit::Bytes, "Bytes of queries and writes that wait for the store.");
     describe_gauge!(OLDEST, Unit::Seconds, "Age of the oldest query or write that waits for the store.");
@@ -35,6 +35,18 @@ pub(crate) fn describe() {
         Unit::Count,
         "Acknowledged writes repeated after the connection to Redis was lost, by outcome (written, stale, failed)."
     );
+    for name in [RETRIES, LATE] {
+        counter!(name).increment(0);
+    }
+    for why in ["full", "time", "stale", "failed"] {
+        counter!(REFUSED, "why" => why).increment(0);
+    }
+    for outcome in ["written", "stale", "failed"] {
+        counter!("muster_storage_rewritten_total", "outcome" => outcome).increment(0);
+    }
+    for name in [BYTES, OLDEST] {
+        gauge!(name).increment(0);
+    }
 }
 
 /// The state of an outage.

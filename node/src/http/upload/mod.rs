@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use actix_web::dev::ServerHandle;
 use actix_web::{HttpResponse, guard, web};
-use metrics::{Unit, describe_counter};
+use metrics::{Unit, counter, describe_counter};
 use muster_proto::upload::Upload;
 use tokio::net::TcpSocket;
 
@@ -73,6 +73,8 @@ pub(crate) fn describe() {
         Unit::Bytes,
         "Bytes of files that users have uploaded to this node."
     );
+    counter!("muster_uploads_total").increment(0);
+    counter!("muster_uploaded_bytes_total").increment(0);
 }
 
 /// Binds the listeners.

@@ -113,7 +113,16 @@ pub(crate) fn start(system: &System, config: &Config) {
     let webhooks = config.webhooks.iter().filter_map(Webhook::new).map(Arc::new).map(Receiver::Webhook);
     let streams =
         config.redis_streams.iter().filter_map(RedisStream::new).map(Box::new).map(Receiver::RedisStream);
-    for receiver in webhooks.chain(streams).map(Arc::new) {
+    let receivers: Vec<_> = webhooks.chain(streams).map(Arc::new).collect();
+    // Without a receiver, the counters exist with an empty label.
+    for name in receivers.iter().map(|receiver| receiver.name()).chain(receivers.is_empty().then_some("")) {
+        for metric in
+            ["muster_events_sent_total", "muster_events_refused_total", "muster_events_dropped_total"]
+        {
+            metrics::counter!(metric, "receiver" => name.to_owned()).increment(0);
+        }
+    }
+    for receiver in receivers {
         for number in 0..QUEUES {
             actix_rt::spawn(send_all(system.clone(), config.node.id.clone(), receiver.clone(), number));
         }

@@ -1,0 +1,42 @@
+//! The counters of a new process.
+
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+
+use super::Scene;
+
+/// Ends the process, also if the test fails.
+struct Process(Child);
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        let _ = self.0.kill().and_then(|()| self.0.wait());
+    }
+}
+
+/// Prometheus computes no increase for the first value of a series, so an alert would miss the first event.
+#[test]
+fn every_documented_counter_exists_from_the_start() {
+    let scene = Scene::new("");
+    let url = format!("http://{}/metrics", scene.config().admin_listener().unwrap().address);
+    let mut serve = Command::new(env!("CARGO_BIN_EXE_muster"));
+    serve.arg("serve").arg("--config").arg(&scene.config).stdout(Stdio::null()).stderr(Stdio::null());
+    let _process = Process(serve.spawn().unwrap());
+    let agent: ureq::Agent = ureq::Agent::config_builder().proxy(None).build().into();
+    let start = Instant::now();
+    let text = loop {
+        let text = agent.get(&url).call().ok().and_then(|mut answer| answer.body_mut().read_to_string().ok());
+        if let Some(text) = text.filter(|text| text.contains("\nmuster_ready 1")) {
+            break text;
+        }
+        assert!(start.elapsed() < Duration::from_secs(60), "the node is not ready");
+        std::thread::sleep(Duration::from_millis(20));
+    };
+    let rows = include_str!("../../../docs/metrics.md").lines().filter(|row| row.contains("| counter |"));
+    let documented: Vec<_> = rows.filter_map(|row| row.split('`').nth(1)).collect();
+    assert!(documented.len() > 40);
+    let exists = |name: &str| text.lines().any(|line| line.split([' ', '{']).next() == Some(name));
+    let missing: Vec<_> = documented.into_iter().filter(|name| !exists(name)).collect();
+    assert!(missing.is_empty(), "start these counters at zero where they are described: {missing:?}");
+    assert!(text.contains("muster_storage_writes_refused_total{why=\"full\"} 0"));
+}
