@@ -13,6 +13,7 @@ use muster_proto::options::Options;
 use tokio::sync::Notify;
 
 use crate::accounts::AccountProviders;
+use crate::admin_lists::{OnlineIndex, PeerErrors};
 use crate::admin_rpc::Requests;
 use crate::connection::fence::Fence;
 use crate::connection::registry::SocketRegistry;
@@ -69,6 +70,10 @@ pub struct NodeContext {
     pub rate_limits: RateLimits,
     /// App servers to which push notifications fail.
     pub push_failures: PushFailures,
+    /// The accounts of this node that have a session.
+    pub online: OnlineIndex,
+    /// The last errors of connections to other servers and components.
+    pub peer_errors: PeerErrors,
     /// Administrative requests.
     pub requests: Requests,
     /// Limits for concurrent logins.
@@ -144,6 +149,8 @@ impl NodeContext {
             quarantine: Quarantine::default(),
             login_admission,
             rate_limits,
+            online: OnlineIndex::default(),
+            peer_errors: PeerErrors::default(),
             push_failures: PushFailures::default(),
             requests: Requests::default(),
             leaving: AtomicBool::new(false),

@@ -1,6 +1,7 @@
 //! Connections, sessions and rooms as supervised actors. Decisions are made in `proto`.
 
 mod accounts;
+mod admin_lists;
 mod admin_rpc;
 mod connection;
 mod context;
@@ -36,6 +37,7 @@ mod transport;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 pub use accounts::{AccountHost, AccountProviders, Accounts, CacheLimits, FileDeleter};
+pub use admin_lists::{OnlineAccount, PageRange, PeerError, PeerStatus};
 pub use admin_rpc::{AdminRequest, RequestError};
 pub use connection::AcceptedStream;
 pub use connection::certificate_selection::select_certificates;

@@ -1,16 +1,12 @@
 //! The sessions of this node whose clients do not take their messages, for administrators.
 
-use std::time::Duration;
-
 use muster_proto::session::{QueuedMessages, Session};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 
+use crate::admin_lists::INSPECT_TIME_MAX;
 use crate::context::now;
 use crate::system::System;
-
-/// The time limit for all sessions to answer. A busy one is left out.
-const INSPECT_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// Keeps only the sessions with the most messages.
 pub fn keep_longest(found: &mut Vec<QueuedMessages>, limit: usize) {
@@ -20,7 +16,7 @@ pub fn keep_longest(found: &mut Vec<QueuedMessages>, limit: usize) {
 
 impl System {
     /// The sessions that this node owns and that have the most waiting messages, at most `limit`. It asks every session
-    /// once, which takes about a microsecond for each.
+    /// once, which takes about a microsecond for each. A busy session is left out.
     pub async fn longest_queues(&self, limit: usize) -> Vec<QueuedMessages> {
         let (found, mut reports) = mpsc::unbounded_channel();
         let now = now();

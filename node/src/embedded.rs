@@ -35,6 +35,7 @@ const PAGES: &[Page] = pages![
     Deploy "components" "Gateways and bots" "docs/components.md",
 
     Operate "operations" "Operations" "docs/operations.md",
+    Operate "monitoring" "Monitoring" "docs/monitoring.md",
     Operate "dashboard" "Dashboard" "docs/dashboard.md",
     Operate "accounts" "Accounts" "docs/accounts.md",
     Operate "invitations" "Invitations" "docs/invitations.md",
@@ -46,6 +47,7 @@ const PAGES: &[Page] = pages![
     Reference "api" "HTTP API" "docs/api.md",
     Reference "events" "Webhooks and events" "docs/events.md",
     Reference "metrics" "Metrics" "docs/metrics.md",
+    Reference "alerts" "Alert rules" "node/monitoring/alerts.yml",
     Reference "messages" "Messages and blocking" "docs/messages.md",
     Reference "addresses" "Addresses" "docs/addresses.md",
     Reference "pubsub" "Publish-subscribe" "docs/pubsub.md",
@@ -67,6 +69,7 @@ macro_rules! files {
 
 const FILES: &[(&str, &[u8])] = files!(
     "index.html" "admin.css" "api.js" "cluster.js" "dom.js" "health.js" "invitations.js" "list.js"
+    "room-settings.js" "servers.js"
     "main.js" "parts.js" "ring.js" "rooms.js" "settings.js" "traffic.js" "users.js" "words.js"
 );
 

@@ -2,6 +2,8 @@
 
 #![allow(clippy::unwrap_used)] // all of it is a test
 
+#[path = "api/live.rs"]
+mod live;
 #[path = "api/password_links.rs"]
 mod password_links;
 #[path = "api/push.rs"]

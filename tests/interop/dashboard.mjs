@@ -1,60 +1,232 @@
-// The dashboard in Chromium: an administrator logs in, sees three nodes, invites somebody, looks at the settings, kills the one that serves the page, sees the others go on, and
-// starts it again.
-// Usage: node dashboard.mjs DIR PORT [SCREENSHOTS]   (the folder of `make up`; the HTTP port of node-0)
+// The dashboard in Chromium. An administrator invites somebody, moderates a room, disconnects a user, reads the errors of other servers,
+// kills the node that serves the page and starts it again. Names and error texts contain HTML, which must be shown as text.
+// Usage: node dashboard.mjs DIR PORT [SCREENSHOTS]   (the directory of the cluster that `browser` starts; the HTTP port of node-0)
+import assert from "node:assert/strict";
+import { createHash } from "node:crypto";
+import { once } from "node:events";
 import { readFileSync } from "node:fs";
+import { connect, createServer } from "node:net";
 import { chromium } from "playwright-core";
 
 const [dir, port, pictures] = process.argv.slice(2);
-const [, password] = readFileSync(`${dir}/accounts`, "utf8").match(/^admin@\S+ (\S+)$/m);
+const base = port - 58;
+const secret = (file, name) => readFileSync(`${dir}/${file}`, "utf8").match(new RegExp(`^${name}\\S+ (\\S+)$`, "m"))[1];
+const HTML = "<img src=x onerror=alert(1)>", XML = HTML.replace("<", "&lt;");
+const ROOM = "hall@conference.localhost";
+const header = (namespace, to) => `<stream:stream xmlns='${namespace}' xmlns:stream='http://etherx.jabber.org/streams' to='${to}' id='1' version='1.0'>`;
+
 // As root, and only then, Chromium does not start with its sandbox.
 const args = process.getuid() === 0 ? ["--no-sandbox"] : [];
 const browser = await chromium.launch({ executablePath: process.env.CHROMIUM ?? "/usr/bin/chromium", args });
-const page = await browser.newPage({ viewport: { width: 1100, height: 800 } });
+const WIDE = { width: 1100, height: 800 }, NARROW = { width: 375, height: 700 };
+const page = await browser.newPage({ viewport: WIDE });
+page.setDefaultTimeout(60_000);
 const faults = [];
 page.on("pageerror", (error) => faults.push(error));
 
-const row = (node, state) => page.waitForSelector(`tr[data-node=${node}][data-state=${state}]`, { timeout: 20_000 });
-const picture = async (name) => pictures && page.screenshot({ path: `${pictures}/${name}.png` });
+const sees = (selector, state = "visible") => page.waitForSelector(selector, { state });
+const row = (node, state) => sees(`tr[data-node=${node}][data-state=${state}]`);
+const press = (text, within = "main") => page.click(`${within} button:text-is("${text}")`);
+const open = (hash) => page.click(`a[href="#/${hash}"]`);
+
+/** Checks that the page has no injected element and fits a phone. */
+async function inspect(name) {
+  assert.equal(await page.locator("img").count(), 0, `${name} shows text as HTML`);
+  for (const [suffix, size] of [["-narrow", NARROW], ["", WIDE]]) {
+    await page.setViewportSize(size);
+    assert.ok(await page.evaluate(() => document.documentElement.scrollWidth <= innerWidth), `${name}${suffix} is too wide`);
+    if (pictures) await page.screenshot({ path: `${pictures}/${name}${suffix}.png`, fullPage: !name.startsWith("manual") });
+  }
+}
+
+/** An XMPP connection without TLS. `expect` waits for a text, and consumes all input up to it. */
+function xmpp(port) {
+  const socket = connect(port, "127.0.0.1").setEncoding("utf8").on("error", () => {});
+  let input = "";
+  socket.on("data", (data) => (input += data));
+  async function expect(pattern) {
+    let found;
+    while (!(found = input.match(pattern))) await once(socket, "data");
+    input = input.slice(found.index + found[0].length);
+    return found;
+  }
+  return { send: (xml) => socket.write(xml), expect, close: () => socket.destroy() };
+}
+
+async function client(name, node) {
+  const user = xmpp(base - 1 + 10 * node);
+  const credentials = btoa(`\0${name}\0${secret("accounts", name)}`);
+  user.send(`${header("jabber:client", "localhost")}<auth xmlns='urn:ietf:params:xml:ns:xmpp-sasl' mechanism='PLAIN'>${credentials}</auth>`);
+  await user.expect("<success");
+  user.send(`${header("jabber:client", "localhost")}<iq type='set' id='b'><bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'/></iq>`);
+  await user.expect("</iq>");
+  return { ...user, join: (nick) => user.send(`<presence to='${ROOM}/${nick}'><x xmlns='http://jabber.org/protocol/muc'/></presence>`) };
+}
+
+async function logIn(name, password = secret("accounts", name)) {
+  await page.fill("input[name=jid]", name);
+  await page.fill("input[name=password]", password);
+  await page.press("input[name=password]", "Enter");
+}
+
+await page.goto(`http://localhost:${port}/`);
+await page.click('a[href="/manual"]');
+await page.fill("input[name=q]", "store fails");
+await page.press("input[name=q]", "Enter");
+await sees(".results mark");
+await inspect("manual-search");
+await page.click('.results a[href="/manual/operations#the-store-fails"]');
+await sees("h2:target");
+await sees('.sidebar a[aria-current]:text-is("Operations")');
+await inspect("manual");
+console.log("the search of the manual leads to a section");
 
 await page.goto(`http://localhost:${port}/`);
 await page.click('a[href="/admin"]');
-await page.fill("input[name=jid]", "admin");
-await page.fill("input[name=password]", "wrong");
-await page.press("input[name=password]", "Enter");
-await page.waitForSelector('.error:has-text("wrong")');
-await page.fill("input[name=password]", password);
-await page.press("input[name=password]", "Enter");
+await logIn("admin", "wrong");
+await sees('.error:has-text("wrong")');
+await logIn("admin");
 for (const node of ["node-0", "node-1", "node-2"]) await row(node, "up");
-await picture("dashboard");
+await inspect("dashboard");
 console.log("an administrator sees three nodes");
 
-await page.click('a[href="#/users"]');
-await page.click('a[href="#/users/invitations"]');
-await page.click('button:has-text("Invite a user")');
+await open("users");
+await open("users/invitations");
+await press("Invite a user");
 await page.fill("dialog input[name=name]", "nurse");
 await page.press("dialog input[name=name]", "Enter");
-await page.waitForSelector('.entry:has-text("nurse@")');
+await sees('.entry:has-text("nurse@")');
 // The link is in the clipboard, or in a dialog if the browser does not allow that.
 await page.keyboard.press("Escape");
-await page.click('.entry:has-text("nurse@") button:has-text("Revoke")');
-await page.click('dialog button:has-text("Revoke")');
-await page.waitForSelector('.entry:has-text("nurse@")', { state: "detached" });
-await page.click('a[href="#/health"]');
-await page.click('a[href="#/health/settings"]');
+await press("Revoke", '.entry:has-text("nurse@")');
+await press("Revoke", "dialog");
+await sees('.entry:has-text("nurse@")', "detached");
+await open("health");
+await open("health/settings");
 await page.fill("input[type=search]", "resources_max");
-await page.waitForSelector('.settings dt:text-is("resources_max")');
-await page.click('a[href="#/cluster"]');
+await sees('.settings dt:text-is("resources_max")');
 console.log("they invite somebody, revoke that, and look at the settings");
 
-await page.click('tr[data-node=node-0] button:has-text("Kill")');
+const [romeo, juliet] = await Promise.all([client("romeo", 1), client("juliet", 2)]);
+await open("rooms");
+await press("Create a room");
+await page.fill("dialog input[name=name]", HTML);
+await page.fill("dialog input[name=jid]", "hall");
+await press("Create", "dialog");
+await sees(`.list a:has-text("${HTML}")`);
+await inspect("rooms");
+romeo.join(XML);
+juliet.join("Juliet");
+await Promise.all([romeo.expect("<subject"), juliet.expect("<subject")]);
+await page.click(`.list a:has-text("${HTML}")`);
+await sees(`th:has-text("${HTML}")`);
+await inspect("room");
+await press("Role", 'tr[data-key="Juliet"]');
+await page.selectOption("dialog select", "visitor");
+await press("Save", "dialog");
+await juliet.expect("role='visitor'");
+await press("Kick", 'tr[data-key="Juliet"]');
+await press("Kick", "dialog");
+await juliet.expect("code='307'");
+await press("Ban", 'tr:has-text("romeo@")');
+await page.fill("dialog input[name=reason]", HTML);
+await press("Ban", "dialog");
+await romeo.expect("code='301'");
+await page.click('.views a:text-is("Affiliations")');
+await sees(`tr:has-text("romeo@"):has-text("banned"):has-text("${HTML}")`);
+await inspect("room-affiliations");
+await press("Change", 'tr:has-text("romeo@")');
+await page.selectOption("dialog select", "member");
+await press("Save", "dialog");
+await sees('tr:has-text("romeo@"):has-text("member")');
+await page.click('.views a:text-is("Configuration")');
+await page.fill('[name="muc#roomconfig_roomname"]', "The hall");
+await page.check('[name="muc#roomconfig_membersonly"]');
+await page.selectOption('[name="muc#roomconfig_whois"]', "anyone");
+await page.fill('[name="muc#roomconfig_roomowners"]', "capulet@localhost\n");
+await press("Save");
+await sees('h1:text-is("The hall")');
+await sees('.facts:has-text("capulet@localhost")');
+await inspect("room-configuration");
+juliet.join("Juliet");
+romeo.join("Romeo");
+await Promise.all([juliet.expect("<registration-required"), romeo.expect("code='100'")]);
+console.log("they kick and ban occupants on other nodes, lift the ban, and configure the room");
+
+await open("users");
+await open("users/online");
+await sees('tr:has-text("romeo@"):has-text("node-1")');
+await sees('tr:has-text("juliet@"):has-text("node-2")');
+await inspect("online");
+await page.fill("input[type=search]", "jul");
+await sees('tr:has-text("romeo@")', "detached");
+await press("Disconnect");
+await press("Disconnect", "dialog");
+await juliet.expect("</stream:stream>");
+await sees('p:has-text("No address begins")');
+await page.goto(`http://localhost:${port}/admin#/users/juliet@localhost`);
+await press("Disable");
+await press("Enable");
+await press("Reset link");
+const link = await page.inputValue("dialog input[name=link]");
+await inspect("reset-link");
+await page.keyboard.press("Escape");
+assert.match(await (await page.request.get(link)).text(), /juliet@localhost[^]*type="password"/);
+console.log("they see who is online, disconnect, disable and enable a user, and create a password link");
+
+const refusal = `<stream:error><policy-violation xmlns='urn:ietf:params:xml:ns:xmpp-streams'/><text xmlns='urn:ietf:params:xml:ns:xmpp-streams'>${XML}</text></stream:error>`;
+const hostile = createServer((socket) => socket.on("error", () => {}).once("data", () => socket.end(header("jabber:server", "localhost") + refusal)));
+await once(hostile.listen(base + 8, "127.0.0.1"), "listening");
+romeo.send("<message to='tybalt@hostile.example'><body>Peace</body></message>");
+await romeo.expect("<remote-server-");
+hostile.close();
+await open("servers");
+await sees(`tr:has-text("hostile.example"):has-text("disconnected"):has-text("${HTML}")`);
+await inspect("servers");
+const bot = xmpp(base + 14);
+bot.send(header("jabber:component:accept", "bot.localhost"));
+const [, id] = await bot.expect(/ id='([^']+)'/);
+bot.send(`<handshake>${createHash("sha1").update(id + secret("components", "bot")).digest("hex")}</handshake>`);
+await bot.expect("<handshake/>");
+await open("servers/components");
+await sees('tr:has-text("bot.localhost") .state:text-is("connected")');
+await inspect("components");
+bot.close();
+console.log("they see the error of another server, and a component");
+
+await open("traffic");
+await sees('figure[data-key="Memory"] .unit:text-matches("^[MG]B$")');
+await sees('figure[data-key="Memory"] .x-axis text:text-matches("[0-9][:.][0-9][0-9]")');
+assert.equal(await page.locator(".y-axis text").count(), 3 * (await page.locator("figure").count()));
+await inspect("traffic");
+console.log("the charts have axes");
+
+await open("cluster");
+await press("Kill", "tr[data-node=node-0]");
 await row("node-0", "down");
 if (new URL(page.url()).port === port) throw new Error("the page did not move to another node");
-await page.waitForSelector('.events .failed:has-text("node-0")', { timeout: 20_000 });
-await picture("dashboard-failover");
+await sees('.events .failed:has-text("node-0")');
+await inspect("dashboard-failover");
 console.log("the node was killed, and the dashboard goes on at another one");
 
-await page.click('tr[data-node=node-0] button:has-text("Start")');
+await press("Start", "tr[data-node=node-0]");
 await row("node-0", "up");
 console.log("the node is back");
+
+await press("Log out", "header");
+await logIn("juliet");
+await open("users");
+await open("users/online");
+await sees('tr:has-text("romeo@")');
+assert.equal(await page.locator("main button").count(), 0);
+await open("rooms");
+await page.click('.list a:has-text("The hall")');
+await page.click('.views a:text-is("Configuration")');
+await sees('[name="muc#roomconfig_roomname"]:disabled');
+assert.equal(await page.locator("main button").count(), 0);
+console.log("a viewer sees the same, and can change nothing");
+
+romeo.close();
+juliet.close();
 await browser.close();
 if (faults.length) throw faults[0];

@@ -11,7 +11,7 @@ use muster_proto::sasl::{Failure, Refusal};
 use muster_proto::session::{SessionRequest, SmEvent};
 use muster_proto::stanza::{Condition, Stanza, Trace};
 use muster_proto::store::StoreError;
-use muster_proto::stream::{CloseReason, Effect, Input, Registrant, StreamCondition, StreamError};
+use muster_proto::stream::{CloseReason, Effect, Input, Profile, Registrant, StreamCondition, StreamError};
 
 use super::unacked_events::SessionEvent;
 use super::{Socket, State, close_reason_text};
@@ -111,6 +111,7 @@ impl Socket {
     fn on_stream_closed(&mut self, ending: &CloseReason, ctx: &mut Context<Self>) {
         let (jid, stream, why) = (self.redacted_jid(), self.stream.id(), close_reason_text(ending));
         self.attempt.iter_mut().for_each(|attempt| attempt.failed(&why));
+        self.record_peer_error(ending);
         if let CloseReason::Failed(StreamError {
             condition: StreamCondition::RemoteConnectionFailed,
             text,
@@ -133,6 +134,17 @@ impl Socket {
         self.begin_close(ending.is_resumable(), ctx);
     }
 
+    /// Remembers why the stream of another server or a component has ended, unless that is normal.
+    fn record_peer_error(&self, ending: &CloseReason) {
+        let why = match (self.listener.profile, ending) {
+            (Profile::Client, _) | (_, CloseReason::Closed) | (Profile::Server, CloseReason::Lost) => return,
+            (Profile::Component, CloseReason::Lost) => "the connection was lost".to_owned(),
+            (_, CloseReason::Failed(error)) if error.condition == StreamCondition::SystemShutdown => return,
+            (_, CloseReason::Failed(error)) => error.to_string(),
+        };
+        self.stream.account().inspect(|domain| self.context.record_peer_error(domain.as_str(), &why));
+    }
+
     /// The account for a log line, if one has logged in.
     fn redacted_jid(&self) -> Option<String> {
         self.stream.account().map(|account| self.context.redacted(account).to_string())
@@ -143,6 +155,9 @@ impl Socket {
             (account.map(|account| self.context.redacted(account).to_string()), self.stream.id());
         let reason = &*refusal.reason;
         tracing::info!(peer = %self.peer(), jid, mechanism, reason, %stream, "login failed");
+        if let (Profile::Component, Some(domain)) = (self.listener.profile, account) {
+            self.context.record_peer_error(domain.as_str(), &format!("{reason} (from {})", self.peer()));
+        }
         // Only failures that can be password guesses count against the address and the account.
         let is_guess = matches!(refusal.failure, Failure::NotAuthorized | Failure::InvalidAuthzid);
         if is_guess {

@@ -4,7 +4,7 @@
 //! decisions are in the machine.
 
 mod backpressure;
-mod call;
+pub(crate) mod call;
 mod client_inputs;
 mod effects;
 mod fair_queue;

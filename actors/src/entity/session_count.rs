@@ -22,5 +22,8 @@ impl<M: EntityKind> EntityActor<M> {
         if before != now {
             self.context.kinds.of::<M>().recount_sessions(before, now);
         }
+        if before.sessions != now.sessions {
+            self.context.online.recount(&self.address, before.sessions, now.sessions);
+        }
     }
 }

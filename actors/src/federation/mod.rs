@@ -285,6 +285,10 @@ impl Attempt {
         if !matches!(self.receiver, ResultReceiver::Nobody) {
             let (from, to) = (&self.outgoing.from, self.outgoing.to.as_str());
             peer_metrics::failed(to);
+            // Anybody can send a dialback key for any domain, and could displace the errors that concern our users.
+            if let ResultReceiver::Domain = self.receiver {
+                self.context.record_peer_error(to, why);
+            }
             tracing::info!(%from, to, why, "another server could not be reached");
         }
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use muster_actors::System;
+use muster_actors::{AdminRequest, PageRange, System};
 use muster_cluster::State;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -28,10 +28,14 @@ pub(crate) enum Topic {
     CancelDrain,
     /// A session of the dashboard has ended.
     Logout,
+    /// A page of online accounts. The argument of this topic and the next two is a [`PageRange`].
+    Online,
+    Servers,
+    Components,
 }
 
 impl Topic {
-    const ALL: [Self; 8] = [
+    const ALL: [Self; 11] = [
         Self::Events,
         Self::Traffic,
         Self::Health,
@@ -40,6 +44,9 @@ impl Topic {
         Self::Drain,
         Self::CancelDrain,
         Self::Logout,
+        Self::Online,
+        Self::Servers,
+        Self::Components,
     ];
 
     pub(crate) fn name(self) -> &'static str {
@@ -52,6 +59,9 @@ impl Topic {
             Self::Drain => "drain",
             Self::CancelDrain => "return",
             Self::Logout => "logout",
+            Self::Online => "online",
+            Self::Servers => "servers",
+            Self::Components => "components",
         }
     }
 }
@@ -68,7 +78,8 @@ pub(crate) async fn serve_requests(
     let queued_messages = Arc::new(QueuedMessagesCache::default());
     let mut requests = system.admin_requests();
     while let Some(request) = requests.recv().await {
-        let topic = Topic::ALL.into_iter().find(|topic| topic.name() == &*request.text);
+        let (name, _) = split(&request.text);
+        let topic = Topic::ALL.into_iter().find(|topic| topic.name() == name);
         let answer = match topic {
             Some(Topic::Events) => state.events.to_json(),
             Some(Topic::Traffic) => json!(state.traffic.last_hour()),
@@ -76,6 +87,10 @@ pub(crate) async fn serve_requests(
             Some(Topic::Settings) => settings::of_node(&config),
             Some(Topic::QueuedMessages) => {
                 actix_rt::spawn(queued_messages.clone().answer(system.clone(), request));
+                continue;
+            }
+            Some(topic @ (Topic::Online | Topic::Servers | Topic::Components)) => {
+                actix_rt::spawn(answer_with_page(system.clone(), topic, request));
                 continue;
             }
             Some(Topic::Drain) => {
@@ -107,17 +122,42 @@ pub(crate) async fn serve_requests(
     }
 }
 
+/// The name of the topic of a request, and its argument.
+fn split(request: &str) -> (&str, &str) {
+    request.split_once(' ').unwrap_or((request, ""))
+}
+
+async fn answer_with_page(system: System, topic: Topic, request: AdminRequest) {
+    let answer = match (serde_json::from_str::<PageRange>(split(&request.text).1), topic) {
+        (Ok(range), Topic::Online) => json!(system.online_accounts(&range).await),
+        (Ok(range), Topic::Servers) => json!(system.servers(&range).await),
+        (Ok(range), Topic::Components) => json!(system.components(&range).await),
+        _ => Value::Null,
+    };
+    request.answer(answer.to_string());
+}
+
 /// The answers of all running nodes, by name; `None` if there is no readable answer.
 pub(crate) async fn query_all<T: DeserializeOwned>(
     system: &System,
     topic: Topic,
 ) -> BTreeMap<String, Option<T>> {
+    query_all_with(system, topic, "").await
+}
+
+/// The same for a topic with an argument.
+pub(crate) async fn query_all_with<T: DeserializeOwned>(
+    system: &System,
+    topic: Topic,
+    argument: &str,
+) -> BTreeMap<String, Option<T>> {
     /// The timeout of a request. A node that has just died causes this delay.
     const TIME_MAX: Duration = Duration::from_secs(2);
+    let request = format!("{} {argument}", topic.name());
+    let request = request.trim_end();
     let members = system.members().into_iter().map(|seen| seen.member);
     let queries = members.filter(|member| member.state != State::Down).map(|member| async move {
-        let answer =
-            tokio::time::timeout(TIME_MAX, system.request_node(member.incarnation.0, topic.name())).await;
+        let answer = tokio::time::timeout(TIME_MAX, system.request_node(member.incarnation.0, request)).await;
         let answer = answer.ok().and_then(Result::ok);
         let answer = answer.and_then(|text| serde_json::from_str(&text).ok());
         (member.node.to_string(), answer)

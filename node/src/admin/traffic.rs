@@ -110,8 +110,7 @@ impl Traffic {
     pub(crate) fn last_hour(&self) -> NodeTraffic {
         let history = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let series = SERIES.iter().enumerate().map(|(index, (name, ..))| {
-            let values =
-                history.samples.iter().map(|sample| (f64::from(sample[index]) * 100.0).round() / 100.0);
+            let values = history.samples.iter().map(|sample| (f64::from(sample[index]) * 1e5).round() / 1e5);
             ((*name).to_owned(), values.collect())
         });
         NodeTraffic { until: history.at, step: SAMPLE_INTERVAL.as_secs(), series: series.collect() }

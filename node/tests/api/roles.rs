@@ -62,13 +62,15 @@ const CHANGES: [&str; 12] = [
 const READERS: &str = "capulet appointed viewer read";
 const ALL_READERS: &str = "capulet appointed montague viewer read";
 const HALL: &str = "hall@conference.capulet.lit";
+const BAN: &str = r#"POST /rooms/{jid}/affiliations {"jid":"tybalt@mantua.lit","affiliation":"outcast"}"#;
 const SEND_TO: &str = r#"POST /messages {"to":"{jid}","body":"a"}"#;
 const SEND_AS: &str = r#"POST /messages {"to":"a@mantua.lit","from":"{jid}","body":"a"}"#;
 
 /// Further requests, each with its target and roles. All routes that no table names concern the cluster.
-const OTHERS: [(&str, &str, &str); 16] = [
+const OTHERS: [(&str, &str, &str); 22] = [
     ("GET /session", "", ALL_READERS),
     ("GET /accounts", "", ALL_READERS),
+    ("GET /online", "", ALL_READERS),
     ("GET /rooms", "", ALL_READERS),
     ("GET /cluster/waiting", "", ALL_READERS),
     ("GET /accounts/{jid}", "root2@capulet.lit", READERS),
@@ -77,6 +79,11 @@ const OTHERS: [(&str, &str, &str); 16] = [
     ("DELETE /invitations/{token}", "", "capulet appointed montague accounts"),
     (r#"POST /rooms {"jid":"{jid}"}"#, HALL, "capulet appointed rooms"),
     ("GET /rooms/{jid}", HALL, READERS),
+    ("GET /rooms/{jid}/configuration", HALL, READERS),
+    ("GET /rooms/{jid}/affiliations", HALL, READERS),
+    (r#"PATCH /rooms/{jid}/configuration {"values":{}}"#, HALL, "capulet appointed rooms"),
+    (BAN, HALL, "capulet appointed rooms"),
+    (r#"POST /rooms/{jid}/roles {"nick":"a","role":"none"}"#, HALL, "capulet appointed rooms"),
     (SEND_TO, HALL, "capulet appointed messages"),
     ("DELETE /rooms/{jid}/archive", HALL, "capulet appointed rooms"),
     ("DELETE /rooms/{jid}", HALL, "capulet appointed rooms"),
@@ -294,6 +301,8 @@ fn the_audit_log_names_every_account() {
         api.send(&vec![("authorization", api.token.clone())], &request.replace("{jid}", &jid));
         assert!(is_logged("node token", &jid), "{request}");
     }
+    api.send(&vec![("authorization", api.token.clone())], &BAN.replace("{jid}", HALL));
+    assert!(is_logged("affiliation outcast", &format!("{HALL} tybalt@mantua.lit")));
     let many: Vec<_> = (0..101).map(|index| format!("many{index}@capulet.lit")).collect();
     let disable = command("disable-user", &many.iter().map(String::as_str).collect::<Vec<_>>());
     assert!(succeeds(

@@ -3,18 +3,10 @@
 import { call, session } from "./api.js";
 import { h } from "./dom.js";
 import { list } from "./list.js";
-import { action, ask, attempt, confirm, say } from "./parts.js";
+import { action, ask, attempt, confirm, copy, say, showLink } from "./parts.js";
 import { date } from "./words.js";
 
-async function copy(link) {
-  try {
-    await navigator.clipboard.writeText(link);
-    say("The link is in the clipboard.");
-  } catch {
-    // Only encrypted pages and those of this machine may use the clipboard.
-    ask({ title: "The link of the invitation", fields: [{ label: "Link", name: "link", value: link, readonly: true }], button: "Done", work: () => true });
-  }
-}
+const share = (link) => copy(link).then(() => say("The link is in the clipboard."), () => void showLink("The link of the invitation", null, link));
 
 /** Shows the form for an invitation, and creates it. */
 export async function invite() {
@@ -31,7 +23,7 @@ export async function invite() {
       domain: domain ?? session.domains[0], days: Number(days),
     }),
   });
-  if (made) await copy(made.page ?? made.uri);
+  if (made) await share(made.page ?? made.uri);
   return made;
 }
 
@@ -49,7 +41,7 @@ export function invitations(owner) {
       return h("div", { class: "entry" },
         h("span", null, what, " ", h("small", null, `until ${date(Date.parse(one.expires) / 1000)}`)),
         !one.used_by && h("span", { class: "buttons" },
-          action("accounts", "Copy the link", () => attempt(() => copy(one.page ?? one.uri)), "", `for ${what}`),
+          action("accounts", "Copy the link", () => attempt(() => share(one.page ?? one.uri)), "", `for ${what}`),
           action("accounts", "Revoke", revoke, "danger", what)));
     },
   });

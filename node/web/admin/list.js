@@ -2,34 +2,45 @@
 
 import { get } from "./api.js";
 import { h, update } from "./dom.js";
+import { table } from "./parts.js";
 
-/** `path`, `query` and `key` name the request and its list; `row` draws an entry; `empty` is said if there is none. */
-export function list({ path, query: more = {}, key, id = "jid", row, empty, placeholder }) {
-  const state = { prefix: "", entries: null, next: null, error: null };
+/** The largest page of the API. A longer list is not refreshed by itself. */
+const PAGE_MAX = 1000;
+
+/**
+ * `path`, `query` and `key` name the request and its list; `row` draws an entry; `empty` is said if there is none.
+ * With `columns` the list is a table called `label`, and `row` gives the cells. `summary` makes a text from the last response.
+ * A `live` list is first read by `look`, which the page calls again and again.
+ */
+export function list({ path, query: more = {}, key, id = "jid", row, empty, placeholder, columns, label, summary, live }) {
+  const state = { prefix: "", entries: null, page: null };
   const body = h("div", { class: "list" });
-  let asked = 0;
+  let asked = 0, pending = 0;
 
-  async function read(after) {
+  /** Reads the page after an address, or all that is shown again. */
+  async function load(after) {
     const mine = ++asked;
-    const query = new URLSearchParams({ ...more, ...(state.prefix && { prefix: state.prefix }), ...(after && { after }) });
-    try {
-      const page = await get(`${path}?${query}`);
-      if (mine !== asked) return;
-      Object.assign(state, { entries: after ? [...state.entries, ...page[key]] : page[key], next: page.next, error: null });
-    } catch (error) {
-      if (mine === asked) state.error = error.message;
-    }
+    const limit = Math.min(PAGE_MAX, Math.max(50, after ? 0 : state.entries?.length ?? 0));
+    const query = new URLSearchParams({ ...more, limit, ...(state.prefix && { prefix: state.prefix }), ...(after && { after }) });
+    pending += 1;
+    const page = await get(`${path}?${query}`).finally(() => (pending -= 1));
+    if (mine !== asked) return;
+    Object.assign(state, { entries: after ? [...state.entries, ...page[key]] : page[key], page });
     draw();
   }
 
+  const read = (after) => load(after).catch((error) => update(body, h("p", { class: "error" }, error.message)));
+
   function draw() {
-    if (state.error) return update(body, h("p", { class: "error" }, state.error));
-    if (!state.entries) return;
+    const { entries, page, prefix } = state;
+    const all = () => (columns
+      ? table(label, columns, entries.map((entry) => h("tr", { "data-key": entry[id] }, row(entry))))
+      : h("ul", null, entries.map((entry) => h("li", { "data-key": entry[id] }, row(entry)))));
     update(body,
-      state.entries.length
-        ? h("ul", null, state.entries.map((entry) => h("li", { "data-key": entry[id] }, row(entry))))
-        : h("p", { class: "soft" }, state.prefix ? `No address begins with “${state.prefix}”.` : empty),
-      state.next && h("button", { type: "button", onclick: () => read(state.next) }, "Show more"));
+      page.unanswered?.length > 0 && h("p", { class: "error", "data-key": "unanswered" }, `The list is incomplete: no answer from ${page.unanswered.join(", ")}.`),
+      summary && entries.length > 0 && h("p", { class: "soft", "data-key": "summary" }, summary(page)),
+      entries.length ? all() : h("p", { class: "soft" }, prefix ? `No address begins with “${prefix}”.` : empty),
+      page.next && h("button", { type: "button", onclick: () => read(page.next) }, "Show more"));
   }
 
   let typing;
@@ -41,6 +52,6 @@ export function list({ path, query: more = {}, key, id = "jid", row, empty, plac
       typing = setTimeout(() => read(), 150);
     },
   });
-  read();
-  return { search, body, refresh: () => read() };
+  if (!live) read();
+  return { search, body, refresh: () => read(), look: () => pending > 0 || state.entries?.length > PAGE_MAX || load() };
 }

@@ -6,10 +6,11 @@ import { h, update } from "./dom.js";
 import { health } from "./health.js";
 import { attempt } from "./parts.js";
 import { rooms } from "./rooms.js";
+import { servers } from "./servers.js";
 import { traffic } from "./traffic.js";
 import { users } from "./users.js";
 
-const PAGES = { cluster: ["Cluster", cluster], users: ["Users", users], rooms: ["Rooms", rooms], traffic: ["Traffic", traffic], health: ["Health", health] };
+const PAGES = { cluster: ["Cluster", cluster], users: ["Users", users], rooms: ["Rooms", rooms], servers: ["Servers", servers], traffic: ["Traffic", traffic], health: ["Health", health] };
 const top = document.getElementById("top");
 const main = document.getElementById("main");
 let timer, shown = 0;
@@ -18,8 +19,8 @@ let timer, shown = 0;
 const pages = () => (session.cluster ? PAGES : { users: PAGES.users, rooms: PAGES.rooms });
 
 function place() {
-  const [, name, entry] = location.hash.split("/");
-  return Object.hasOwn(pages(), name) ? [name, entry && decodeURIComponent(entry)] : [Object.keys(pages())[0]];
+  const [, name, entry, view] = location.hash.split("/");
+  return Object.hasOwn(pages(), name) ? [name, entry && decodeURIComponent(entry), view] : [Object.keys(pages())[0]];
 }
 
 /** Puts a page in place of the one before. If the focus was there, it moves to the new one. */
@@ -40,12 +41,12 @@ function navigation(current) {
 function show() {
   clearTimeout(timer);
   const mine = ++shown;
-  const [name, entry] = place();
+  const [name, entry, view] = place();
   const [title, page] = PAGES[name];
   document.title = `${entry ?? title} · Muster`;
   navigation(name);
   const fresh = h("div", { class: "page" });
-  const { look, every } = page(fresh, entry);
+  const { look, every } = page(fresh, entry, view);
   let missed = 0;
   if (!look) put(fresh);
 

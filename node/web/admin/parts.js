@@ -31,6 +31,11 @@ export async function attempt(work, done) {
 export const action = (scope, text, onclick, kind = "", of = null) =>
   may(scope) && h("button", { type: "button", class: kind, "aria-label": of && `${text} ${of}`, onclick }, text);
 
+/** An input, or a choice if the field has `options`: texts by value. */
+const control = ({ options, ...field }) => (options
+  ? h("select", { name: field.name }, Object.entries(options).map(([value, text]) => h("option", { value, selected: value === field.value }, text)))
+  : h("input", { autocomplete: "off", ...field }));
+
 /** Asks with a form. `work` gets the values; the dialog stays open while it is refused. */
 export function ask({ title, text, fields = [], button, kind = "main", work, done }) {
   return new Promise((resolve) => {
@@ -53,17 +58,26 @@ export function ask({ title, text, fields = [], button, kind = "main", work, don
     },
     h("h2", { id: "dialog-title" }, title),
     text && h("p", null, text),
-    fields.map(({ label, hint, ...field }) =>
-      h("label", null, label, h("input", { autocomplete: "off", ...field }), hint && h("small", null, hint))),
+    fields.map(({ label, hint, ...field }) => h("label", null, label, control(field), hint && h("small", null, hint))),
     error,
     h("div", { class: "buttons" }, h("button", { type: "button", onclick: () => dialog.close() }, "Cancel"), submit));
     dialog.replaceChildren(form);
     dialog.setAttribute("aria-labelledby", "dialog-title");
     dialog.onclose = () => resolve(null);
     dialog.showModal();
-    (form.querySelector("input") ?? submit).focus();
+    (form.querySelector("input, select") ?? submit).focus();
   });
 }
+
+/** Copies a link to the clipboard. Only encrypted pages and those of this machine may use it. */
+export const copy = async (link) => navigator.clipboard.writeText(link);
+
+/** Shows a link, with a button that copies it. */
+export const showLink = (title, text, link) => ask({
+  title, text, fields: [{ label: "Link", name: "link", value: link, readonly: true, onfocus: (event) => event.target.select() }],
+  button: "Copy", done: "The link is in the clipboard.",
+  work: () => copy(link).catch(() => Promise.reject(new Error("The browser does not allow this. Please copy the link by hand."))),
+});
 
 /** Asks before something that cannot be undone. */
 export const confirm = (title, text, button, method, path, done) =>

@@ -1,15 +1,21 @@
-// Rooms and their occupants.
+// Rooms, and the moderation of their occupants.
 
 import { call, get, session } from "./api.js";
 import { h, update } from "./dom.js";
 import { list } from "./list.js";
-import { action, ask, confirm, facts, table } from "./parts.js";
+import { action, ask, confirm, facts, table, views } from "./parts.js";
+import { AFFILIATIONS, affiliations, configuration } from "./room-settings.js";
 import { count } from "./words.js";
+
+const VIEWS = new Map([["affiliations", affiliations], ["configuration", configuration]]);
+const ROLES = { moderator: "moderator", participant: "participant", visitor: "visitor, who cannot write" };
+/** The number of occupants that are shown at once. */
+const OCCUPANTS_MAX = 100;
 
 const at = (jid) => `/rooms/${encodeURIComponent(jid)}`;
 
-export function rooms(main, jid) {
-  return jid ? room(main, jid) : all(main);
+export function rooms(main, jid, view) {
+  return jid ? room(main, jid, view) : all(main);
 }
 
 function all(main) {
@@ -37,7 +43,7 @@ function all(main) {
   return {};
 }
 
-function room(main, jid) {
+function room(main, jid, view) {
   const remove = async () => {
     const text = "All occupants are removed, and the history and member list are deleted. This cannot be undone.";
     if (await confirm(`Delete ${jid}?`, text, "Delete", "DELETE", at(jid), "The room was deleted.")) location.hash = "#/rooms";
@@ -48,30 +54,70 @@ function room(main, jid) {
     work: ({ body }) => call("POST", "/messages", { to: jid, body }),
   });
 
+  const reason = { label: "Reason", name: "reason", hint: "Optional. Occupants can see it." };
+  const moderate = (route, dialog, change) =>
+    ask({ fields: [reason], kind: "danger", ...dialog, work: (values) => call("POST", `${at(jid)}/${route}`, { ...values, ...change }) })
+      .then((done) => done && refresh());
+  const kick = ({ nick }) => moderate("roles",
+    { title: `Kick ${nick}?`, text: "The user leaves the room, and can enter it again.", button: "Kick", done: "The occupant was kicked." },
+    { nick, role: "none" });
+  const ban = (who) => moderate("affiliations",
+    { title: `Ban ${who.jid}?`, text: "The user leaves the room, and cannot enter it until you lift the ban under Affiliations.", button: "Ban", done: "The user was banned." },
+    { jid: who.jid, affiliation: "outcast" });
+  const setRole = ({ nick, role }) => moderate("roles",
+    { title: `The role of ${nick}`, fields: [{ label: "Role", name: "role", options: ROLES, value: role }, reason], kind: "main", button: "Save", done: "The role was changed." },
+    { nick });
+
+  const occupant = (who) => h("tr", { "data-key": who.nick },
+    h("th", { scope: "row", class: "name" }, h("bdi", null, who.nick)),
+    h("td", { class: "state-cell" }, who.role, who.affiliation !== "none" && h("small", null, AFFILIATIONS[who.affiliation])),
+    h("td", { class: "long name" }, who.jid),
+    h("td", { class: "number" }, count(who.clients)),
+    h("td", { class: "actions" },
+      action("rooms", "Role", () => setRole(who), "", `of ${who.nick}`),
+      action("rooms", "Kick", () => kick(who), "danger", who.nick),
+      action("rooms", "Ban", () => ban(who), "danger", who.nick)));
+
+  let room = null;
+  const [head, occupants] = [h("div"), h("div", { class: "list" })];
+  const search = h("input", { type: "search", placeholder: "Search by nickname or address", "aria-label": "Search by nickname or address", oninput: drawOccupants });
+
+  function drawOccupants() {
+    const text = search.value.trim().toLowerCase();
+    const found = room.occupants.filter((who) => who.nick.toLowerCase().includes(text) || who.jid.includes(text));
+    update(occupants,
+      found.length
+        ? table("Occupants", ["Nickname", "Role", "Address", "Clients", ""], found.slice(0, OCCUPANTS_MAX).map(occupant))
+        : h("p", { class: "soft" }, text ? "No occupant matches." : "The room is empty."),
+      found.length > OCCUPANTS_MAX && h("p", { class: "soft" }, `These are ${OCCUPANTS_MAX} of ${count(found.length)} occupants. The search finds the others.`));
+  }
+
   async function look() {
-    const room = await get(at(jid));
+    room = await get(at(jid));
     const is = [
       room.public ? "public" : "hidden", room.members_only ? "members-only" : "open",
       room.password && "password-protected", room.moderated && "moderated", room.persistent ? "persistent" : "temporary",
     ];
-    update(main,
+    const here = `#${at(jid)}`;
+    update(head,
       h("p", null, h("a", { href: "#/rooms" }, "Rooms")),
       h("div", { class: "title" }, h("h1", null, room.name || jid.split("@")[0]),
         h("div", { class: "buttons" }, action("messages", "Send a message", send), action("rooms", "Delete", remove, "danger"))),
-      h("p", { class: "soft" }, jid),
-      room.description && h("p", null, room.description),
+      h("p", { class: "soft name" }, jid),
+      room.description && h("p", { class: "name" }, room.description),
       facts(
         room.subject && ["subject", room.subject],
         ["kind", is.filter(Boolean).join(", ")],
         ["owners", room.owners.join(", ") || "the administrators"],
         ["members", count(room.members)],
         room.banned > 0 && ["banned", count(room.banned)]),
-      h("h2", null, "Occupants"),
-      room.occupants.length
-        ? table("Occupants", ["Name", "Address", "Role", "Clients"], room.occupants.map((who) => h("tr", { "data-key": who.nick },
-          h("th", { scope: "row" }, who.nick), h("td", { class: "long" }, who.jid), h("td", null, who.role), h("td", { class: "number" }, count(who.clients)))))
-        : h("p", { class: "soft" }, "The room is empty."));
+      views("Room", VIEWS.has(view) ? `${here}/${view}` : here,
+        [here, "Occupants"], [`${here}/affiliations`, "Affiliations"], [`${here}/configuration`, "Configuration"]));
+    drawOccupants();
   }
 
+  // A temporary room ends with its last occupant. The next look reports that.
+  const refresh = () => look().catch(() => {});
+  main.append(head, ...(VIEWS.get(view)?.(at(jid), refresh) ?? [search, occupants]));
   return { look, every: 5_000 };
 }

@@ -2,48 +2,77 @@
 
 import { get } from "./api.js";
 import { h, update } from "./dom.js";
-import { bytes, clock, count, duration } from "./words.js";
+import { clock } from "./words.js";
 
-const WIDTH = 320, HEIGHT = 72;
+/** The size of a chart, and the edges of its plot. */
+const WIDTH = 320, HEIGHT = 140, LEFT = 38, RIGHT = 312, TOP = 22, BOTTOM = 118;
 
 const sum = (values) => values.reduce((sum, value) => sum + value, 0);
-const perSecond = (value) => `${count(value < 10 ? Math.round(value * 10) / 10 : Math.round(value))}/s`;
+const number = new Intl.NumberFormat("en", { notation: "compact", maximumSignificantDigits: 3 });
 
-/** Title, how the figures of one node become one value, how the nodes are joined, and how the value is read. */
+/** A unit is a function of the greatest value. It gives a divisor, the text of the axis, and the suffix of a value. */
+const unit = (axis, suffix) => () => [1, axis, suffix];
+const byteUnit = (per) => (most) => {
+  const power = Math.min(4, Math.floor(Math.log10(Math.max(1, most)) / 3));
+  const name = ["B", "kB", "MB", "GB", "TB"][power] + per;
+  return [1000 ** power, name, ` ${name}`];
+};
+
+/** Title, how the figures of one node become one value, how the nodes are joined, and the unit. */
 const CHARTS = [
-  ["Messages", (at) => at("messages"), sum, perSecond],
-  ["Connections", (at) => at("connections"), sum, count],
-  ["Logins", (at) => at("logins"), sum, perSecond],
-  ["Failed logins", (at) => at("login_failures"), sum, perSecond],
-  ["Errors", (at) => at("refused") + at("store_errors"), sum, perSecond],
-  ["Store latency", (at) => (at("store_requests") ? (1000 * at("store_seconds")) / at("store_requests") : 0), (all) => Math.max(...all), (ms) => (ms ? duration(ms) : "–")],
-  ["Traffic between nodes", (at) => at("link_bytes"), sum, (value) => `${bytes(value)}/s`],
-  ["CPU", (at) => at("cpu"), sum, (value) => `${count(Math.round(value * 100))} % of a core`],
-  ["Memory", (at) => at("memory"), sum, bytes],
+  ["Messages", (at) => at("messages"), sum, unit("messages/s", "/s")],
+  ["Connections", (at) => at("connections"), sum, unit("connections", "")],
+  ["Logins", (at) => at("logins"), sum, unit("logins/s", "/s")],
+  ["Failed logins", (at) => at("login_failures"), sum, unit("logins/s", "/s")],
+  ["Errors", (at) => at("refused") + at("store_errors"), sum, unit("errors/s", "/s")],
+  ["Store latency", (at) => (at("store_requests") ? (1000 * at("store_seconds")) / at("store_requests") : 0), (all) => Math.max(...all), unit("ms", " ms")],
+  ["Traffic between nodes", (at) => at("link_bytes"), sum, byteUnit("/s")],
+  ["CPU", (at) => 100 * at("cpu"), sum, unit("% of a core", " %")],
+  ["Memory", (at) => at("memory"), sum, byteUnit("")],
 ];
 
-function line(values, most) {
-  const x = (index) => ((index / Math.max(1, values.length - 1)) * WIDTH).toFixed(1);
-  const y = (value) => (HEIGHT - 2 - (value / most) * (HEIGHT - 8)).toFixed(1);
-  return values.map((value, index) => `${index ? "L" : "M"}${x(index)} ${y(value)}`).join("");
+/** The top of an axis: a round number that is at least `most`, and whose half is round, too. */
+function axisTop(most) {
+  const power = 10 ** Math.floor(Math.log10(most || 2));
+  return power * [2, 4, 6, 8, 10].find((factor) => power * factor >= (most || 2));
 }
 
-function chart([title, figure, join, read], nodes, length) {
-  const values = Array.from({ length }, (_, index) => {
+/** At most four round times in a period, in seconds since 1970, each with its label. */
+function timeTicks(from, until) {
+  const step = [10, 30, 60, 120, 300, 600, 900].find((seconds) => (until - from) / seconds < 4) ?? 1800;
+  const first = Math.ceil(from / step) * step;
+  const times = Array.from({ length: Math.floor((until - first) / step) + 1 }, (_, index) => first + index * step);
+  const format = { hour: "2-digit", minute: "2-digit", second: step < 60 ? "2-digit" : undefined, hourCycle: "h23" };
+  return times.map((time) => [time, new Date(time * 1000).toLocaleTimeString([], format)]);
+}
+
+function chart([title, figure, join, unitFor], nodes, { length, from, until }) {
+  const raw = Array.from({ length }, (_, index) => {
     const one = ({ series }) => {
       const offset = series.messages.length - length + index;
       return offset < 0 ? 0 : figure((name) => series[name]?.[offset] ?? 0);
     };
     return join(nodes.map(one));
   });
-  const most = Math.max(...values, 0), now = values.at(-1) ?? 0;
-  const path = line(values, most || 1);
+  const [divisor, axis, suffix] = unitFor(Math.max(...raw));
+  const values = raw.map((value) => value / divisor);
+  const most = Math.max(...values), top = axisTop(most), read = (value) => number.format(value) + suffix;
+  const x = (share) => LEFT + share * (RIGHT - LEFT), y = (value) => BOTTOM - (value / top) * (BOTTOM - TOP);
+  const path = values.map((value, index) => `${index ? "L" : "M"}${x(index / (length - 1)).toFixed(1)} ${y(value).toFixed(1)}`).join("");
   return h("figure", { "data-key": title },
-    h("figcaption", null, title, h("b", null, read(now))),
-    h("svg", { viewBox: `0 0 ${WIDTH} ${HEIGHT}`, preserveAspectRatio: "none", role: "img", "aria-label": `${title}: ${read(now)} now, ${read(most)} at most in the last hour` },
-      h("path", { "data-key": "area", class: "area", d: `${path}L${WIDTH} ${HEIGHT}L0 ${HEIGHT}Z` }),
-      h("path", { "data-key": "line", class: "line", d: path })),
-    h("small", null, most ? `at most ${read(most)}` : "none"));
+    h("figcaption", null, title, h("b", null, read(values.at(-1)))),
+    h("svg", { viewBox: `0 0 ${WIDTH} ${HEIGHT}`, role: "img", "aria-label": `${title}: ${read(values.at(-1))} now, ${read(most)} at most in the last hour` },
+      h("text", { class: "unit", x: 0, y: 10 }, axis),
+      h("g", { "data-key": "y", class: "y-axis" }, [0, top / 2, top].map((value) => [
+        h("line", { x1: LEFT, x2: RIGHT, y1: y(value), y2: y(value) }),
+        h("text", { x: LEFT - 6, y: y(value) + 4 }, number.format(value)),
+      ])),
+      h("g", { "data-key": "x", class: "x-axis" }, timeTicks(from, until).map(([time, label]) => {
+        const at = x((time - from) / (until - from));
+        return [h("line", { x1: at, x2: at, y1: BOTTOM, y2: BOTTOM + 5 }), h("text", { x: at, y: HEIGHT - 4 }, label)];
+      })),
+      h("path", { "data-key": "area", class: "area", d: `${path}V${BOTTOM}H${LEFT}Z` }),
+      h("path", { "data-key": "line", class: "line", d: path })));
 }
 
 export function traffic(main) {
@@ -52,13 +81,14 @@ export function traffic(main) {
     const known = Object.values(nodes).filter((node) => node?.series);
     const length = Math.max(0, ...known.map((node) => node.series.messages.length));
     const until = Math.max(0, ...known.map((node) => node.until)), step = known[0]?.step ?? 10;
+    const from = until - (length - 1) * step;
     update(main,
       h("h1", null, "Traffic"),
       length < 2
         ? h("p", { class: "soft" }, "The nodes have just started. The first data appears in half a minute.")
         : [
-          h("p", { class: "soft" }, `All nodes together, from ${clock((until - length * step) * 1000)} to ${clock(until * 1000)}.`),
-          h("div", { class: "charts" }, CHARTS.map((which) => chart(which, known, length))),
+          h("p", { class: "soft" }, `All nodes together, from ${clock(from * 1000)} to ${clock(until * 1000)}.`),
+          h("div", { class: "charts" }, CHARTS.map((which) => chart(which, known, { length, from, until }))),
         ]);
   }
   return { look, every: 10_000 };

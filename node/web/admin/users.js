@@ -4,7 +4,7 @@ import { call, get, may, session } from "./api.js";
 import { h, update } from "./dom.js";
 import { invitations, invite } from "./invitations.js";
 import { list } from "./list.js";
-import { action, ask, attempt, confirm, facts, table, views } from "./parts.js";
+import { action, ask, attempt, confirm, facts, showLink, table, views } from "./parts.js";
 import { ago, count, date, plural } from "./words.js";
 
 const at = (jid) => `/accounts/${encodeURIComponent(jid)}`;
@@ -12,6 +12,7 @@ const at = (jid) => `/accounts/${encodeURIComponent(jid)}`;
 /** An entry with an @ is an account; the others are views of many. */
 export function users(main, entry) {
   if (entry?.includes("@")) return user(main, entry);
+  if (entry === "online") return online(main);
   if (entry === "waiting") return waiting(main);
   if (entry === "invitations" && may("accounts")) return invited(main);
   return all(main, entry === "disabled");
@@ -20,7 +21,7 @@ export function users(main, entry) {
 const head = (view, ...buttons) => [
   h("div", { class: "title" }, h("h1", null, "Users"), h("div", { class: "buttons" }, buttons)),
   views("Users", `#/users${view}`,
-    ["#/users", "All"], ["#/users/disabled", "Disabled"], ["#/users/waiting", "Queued messages"],
+    ["#/users", "All"], ["#/users/online", "Online"], ["#/users/disabled", "Disabled"], ["#/users/waiting", "Queued messages"],
     may("accounts") && ["#/users/invitations", "Invitations"]),
 ];
 
@@ -45,6 +46,28 @@ function all(main, onlyDisabled) {
   update(main, head(onlyDisabled ? "/disabled" : "", action("accounts", "Create an account", add, "main")));
   main.append(accounts.search, accounts.body);
   return {};
+}
+
+const disconnect = (jid) =>
+  confirm(`Disconnect ${jid}?`, "All sessions end. Clients can log in again, unless you disable the account.", "Disconnect", "DELETE", `${at(jid)}/sessions`, "The sessions were ended.");
+
+/** The accounts that have a session on any node. */
+function online(main) {
+  const accounts = list({
+    path: "/online", key: "accounts", live: true, placeholder: "Search by address", empty: "Nobody is online.",
+    label: "Online users", columns: ["Address", "Sessions", "Connected to", "Since", ""],
+    summary: ({ total }) => `${plural(total, "user is", "users are")} online.`,
+    row: ({ jid, sessions, resumable, nodes, since, guest }) => [
+      h("th", { scope: "row", class: "long name" }, guest ? [jid, h("small", null, "guest")] : h("a", { href: `#/users/${encodeURIComponent(jid)}` }, jid)),
+      h("td", { class: "number" }, count(sessions), resumable > 0 && h("small", null, `${count(resumable)} resumable`)),
+      h("td", { class: "half name" }, nodes.join(", ") || "–"),
+      h("td", { title: since && date(since) }, since ? ago(since) : "–"),
+      h("td", { class: "actions" }, action("accounts", "Disconnect", () => disconnect(jid).then(accounts.refresh), "", jid)),
+    ],
+  });
+  update(main, head("/online"));
+  main.append(accounts.search, accounts.body);
+  return { look: accounts.look, every: 5_000 };
 }
 
 /** Stored messages, and sessions whose clients do not confirm what they get. */
@@ -113,6 +136,13 @@ function user(main, jid) {
     work: (body) => call("PATCH", at(jid), body), done: "The password was set.",
   });
 
+  const passwordLink = async () => {
+    const link = await attempt(() => call("POST", `${at(jid)}/password-link`));
+    if (!link) return;
+    const text = `Send this link to ${jid}, who chooses a new password there. It works once, until ${date(Date.parse(link.expires) / 1000)}, and replaces earlier links.`;
+    await showLink("Password reset link", text, new URL(link.url, location.origin).href);
+  };
+
   const remove = async () => {
     const text = "The account, its messages, contacts, files and settings are deleted, and its contacts are notified. This cannot be undone.";
     if (await confirm(`Delete ${jid}?`, text, "Delete", "DELETE", at(jid), `${jid} was deleted.`)) location.hash = "#/users";
@@ -126,6 +156,8 @@ function user(main, jid) {
         h("h1", null, jid),
         may("accounts") && h("div", { class: "buttons" },
           action("accounts", "Password", password),
+          account.enabled && action("accounts", "Reset link", passwordLink),
+          clients.length > 0 && action("accounts", "Disconnect", () => disconnect(jid).then(look)),
           account.enabled
             ? action("accounts", "Disable", () => change({ enabled: false }, "The account was disabled."))
             : action("accounts", "Enable", () => change({ enabled: true }, "The account was enabled.")),

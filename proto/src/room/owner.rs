@@ -32,7 +32,10 @@ impl Room {
         if self.affiliation(user, env) < Affiliation::Owner {
             return out.refuse(iq, owners_only());
         }
-        self.form_requested(out);
+        // The dashboard only looks at the form. Its request must not keep a new room locked.
+        if !env.options.is_host_address(user) {
+            self.form_requested(out);
+        }
         let people = |var: &str, label: &str, affiliation: Affiliation| {
             Field::new(FieldKind::JidMulti, var)
                 .label(label)

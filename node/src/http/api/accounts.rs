@@ -1,9 +1,11 @@
 //! Accounts: lists, details, creation, changes and deletion.
 
+use std::collections::BTreeMap;
+
 use actix_web::web::{Bytes, Data, Json, Path, Query, ReqData};
 use futures_util::future::try_join_all;
 use jid::BareJid;
-use muster_actors::System;
+use muster_actors::{PageRange, System};
 use muster_proto::accounts::AccountQuery::List;
 use muster_proto::accounts::Selection;
 use muster_proto::machine::Read;
@@ -19,10 +21,11 @@ use serde_json::{Value, json};
 use utoipa::{IntoParams, ToSchema};
 
 use super::caller::Caller;
+use super::connections::{Cursor, DomainFilter};
 use super::error::{ApiError, check_stanza};
 use super::{ApiResult, Created, Done, WithStatus};
 use crate::admin::password_links::{self, PasswordLink};
-use crate::admin::users::{self, Users};
+use crate::admin::users::{self, UserError, Users};
 use crate::http::state::Shared;
 
 /// The default and the maximum number of entries on one page.
@@ -36,21 +39,6 @@ pub struct NewAccount {
     pub jid: String,
     /// The password in clear text.
     pub password: String,
-}
-
-/// The parameters of a page in a list that is sorted by address.
-#[derive(Deserialize, IntoParams)]
-pub(super) struct PageQuery {
-    /// Only addresses with this prefix.
-    #[serde(default)]
-    prefix: String,
-    /// Only addresses after this one: `next` of the previous page.
-    #[serde(default)]
-    after: String,
-    /// The maximum number of entries: 50 by default, at most 1000.
-    limit: Option<usize>,
-    /// Only addresses of this domain.
-    domain: Option<String>,
 }
 
 /// The filter of a list of accounts.
@@ -145,29 +133,21 @@ struct Device {
     since: u64,
 }
 
-impl PageQuery {
-    /// A page of addresses from the lists of these domains, and whether there are more.
-    pub(super) async fn read(
-        self,
-        system: &System,
-        query: fn(String, FieldRange) -> Read,
-        names: Vec<String>,
-    ) -> Result<(Vec<String>, bool), ApiError> {
-        let limit = self.limit.unwrap_or(PAGE).clamp(1, PAGE_MAX);
-        let domain = self.domain;
-        let mut found = Vec::new();
-        // Each list is sorted. One extra entry is read from each, to detect a further page.
-        for name in names.into_iter().filter(|name| domain.as_ref().is_none_or(|domain| domain == name)) {
-            let (prefix, after) = (self.prefix.to_lowercase(), self.after.clone());
-            let names = FieldRange { prefix, after, limit: limit + 1 };
-            let Reply::Map(some) = system.providers().read(query(name, names)).await? else { continue };
-            found.extend(some.into_iter().map(|(jid, _)| jid));
-        }
-        found.sort_unstable();
-        let has_more = found.len() > limit;
-        found.truncate(limit);
-        Ok((found, has_more))
+/// A page of addresses from the sorted lists of these domains, and the value of `after` for the next page.
+pub(super) async fn read_page(
+    system: &System,
+    query: fn(String, FieldRange) -> Read,
+    cursor: &Cursor,
+    domains: Vec<String>,
+) -> Result<(Vec<String>, Option<String>), ApiError> {
+    let PageRange { prefix, after, limit, domains } = cursor.range(domains);
+    let mut found = BTreeMap::new();
+    for domain in domains {
+        let names = FieldRange { prefix: prefix.clone(), after: after.clone(), limit };
+        let Reply::Map(some) = system.providers().read(query(domain, names)).await? else { continue };
+        found.extend(some.into_iter().map(|(jid, _)| (jid.clone(), jid)));
     }
+    Ok(cursor.page(found))
 }
 
 pub(super) fn users(shared: &Shared) -> Result<(System, Users), ApiError> {
@@ -179,7 +159,8 @@ pub(super) fn users(shared: &Shared) -> Result<(System, Users), ApiError> {
 pub(super) async fn list(
     caller: ReqData<Caller>,
     shared: Data<Shared>,
-    page_query: Query<PageQuery>,
+    cursor: Query<Cursor>,
+    domain: Query<DomainFilter>,
     filter: Query<AccountFilter>,
 ) -> ApiResult<AccountPage> {
     let (system, _) = users(&shared)?;
@@ -189,8 +170,8 @@ pub(super) async fn list(
         (None, Some(true)) => |domain, names| Ask::Names(Key::new(collection::WAITING, domain), names).into(),
         _ => return Err(ApiError::bad_request("either enabled=false or waiting=true can be given")),
     };
-    let (found, has_more) =
-        page_query.into_inner().read(&system, query, caller.permitted(&shared.domains)).await?;
+    let (found, next) =
+        read_page(&system, query, &cursor, domain.select(caller.permitted(&shared.domains))).await?;
     let is_disabled = async |jid: &String| match BareJid::stored(jid) {
         Ok(address) => system.providers().is_disabled(&address).await,
         Err(_) => Ok(false),
@@ -212,7 +193,6 @@ pub(super) async fn list(
         }
         accounts.push(account);
     }
-    let next = found.last().filter(|_| has_more).cloned();
     Ok(Json(AccountPage { accounts, next }))
 }
 
@@ -320,9 +300,18 @@ pub(super) async fn remove(shared: Data<Shared>, jid: Path<String>) -> ApiResult
     Ok(Json(Done {}))
 }
 
+async fn has_sessions(system: &System, jid: &BareJid) -> bool {
+    inspect::<Value>(system, jid, "account").await.is_ok_and(|account| account["clients"][0].is_object())
+}
+
 pub(super) async fn end_sessions(shared: Data<Shared>, jid: Path<String>) -> ApiResult {
     let (system, users) = users(&shared)?;
-    system.order(&users.existing(&jid).await?, Order::EndStreams).await?;
+    let account = match users.existing(&jid).await {
+        // A guest has sessions without an account.
+        Err(UserError::Unknown(guest)) if has_sessions(&system, &guest).await => guest,
+        account => account?,
+    };
+    system.order(&account, Order::EndStreams).await?;
     Ok(Json(Done {}))
 }
 

@@ -34,11 +34,13 @@ pub(super) struct Caller {
     options: Arc<Options>,
     /// The addresses that the request acts on. Clones share them.
     subjects: Rc<RefCell<Vec<BareJid>>>,
+    /// What the request changes, if its path does not say so.
+    change: Rc<RefCell<Option<String>>>,
 }
 
 impl Caller {
     pub(super) fn new(credential: Credential, scope: Scope, options: Arc<Options>) -> Self {
-        Self { credential, scope, options, subjects: Rc::default() }
+        Self { credential, scope, options, subjects: Rc::default(), change: Rc::default() }
     }
 
     pub(super) fn name(&self) -> &str {
@@ -117,12 +119,18 @@ impl Caller {
         self.subjects.borrow_mut().push(address);
     }
 
+    /// Names the kind of change in the audit log. The text must contain no secret.
+    pub(super) fn record_change(&self, change: String) {
+        self.change.replace(Some(change));
+    }
+
     /// Writes the audit log of the request. A request on the Unix socket has no `peer`.
     pub(super) fn audit(&self, peer: Option<IpAddr>, method: &Method, path: &str, status: StatusCode) {
         let peer = peer.map(tracing::field::display);
+        let change = self.change.take();
         let log = |subject: Option<String>| {
             let (who, status) = (self.name(), status.as_u16());
-            tracing::info!(target: "muster::audit", who, %method, path, subject, status, peer, "administration");
+            tracing::info!(target: "muster::audit", who, %method, path, subject, change, status, peer, "administration");
         };
         let subjects = self.subjects.take();
         if subjects.is_empty() {

@@ -9,11 +9,13 @@ mod archives;
 mod caller;
 pub(crate) mod certificates;
 mod cluster;
+mod connections;
 mod error;
 mod invitations;
 mod messages;
 mod openapi;
 mod processes;
+mod room_admin;
 mod rooms;
 mod rosters;
 mod sessions;
@@ -148,6 +150,12 @@ static OPERATIONS: &[Operation] = operations! {
     delete "/nodes/{node}" NODES => cluster::remove;
     /// `drain` hands everything over; `return` ends a drain; `kill` and `start` need a cluster of `muster up`.
     post "/nodes/{node}/{action}" NODES => cluster::act;
+    /// A page of the other servers with a connection or a recent error, sorted by domain.
+    get "/servers" READ => connections::servers;
+    /// A page of the configured components, sorted by domain.
+    get "/components" READ => connections::components;
+    /// A page of the accounts that have a session on any node, sorted by address.
+    get "/online" by_handler(Scope::Read) => connections::online;
     /// A page of accounts, sorted by address.
     get "/accounts" by_handler(Scope::Read) => accounts::list;
     /// Creates an account.
@@ -188,6 +196,16 @@ static OPERATIONS: &[Operation] = operations! {
     get "/rooms/{jid}" by_path(Scope::Read) => rooms::show;
     /// Destroys a room (XEP-0045 §10.9).
     delete "/rooms/{jid}" by_path(Scope::Rooms) => rooms::remove;
+    /// The configuration form of a room, without its password.
+    get "/rooms/{jid}/configuration" by_path(Scope::Read) => room_admin::configuration;
+    /// Changes fields of the configuration form.
+    patch "/rooms/{jid}/configuration" by_path(Scope::Rooms) => room_admin::configure;
+    /// A page of the owners, administrators, members and banned users of a room, sorted by address.
+    get "/rooms/{jid}/affiliations" by_path(Scope::Read) => room_admin::affiliations;
+    /// Sets the affiliation of a user. `outcast` bans the user, or a whole domain.
+    post "/rooms/{jid}/affiliations" by_path(Scope::Rooms) => room_admin::set_affiliation;
+    /// Sets the role of an occupant. `none` kicks the occupant.
+    post "/rooms/{jid}/roles" by_path(Scope::Rooms) => room_admin::set_role;
     /// Removes all archived messages of a room.
     delete "/rooms/{jid}/archive" by_path(Scope::Rooms) => archives::erase_of_room;
     /// Sends a message to an account or a room. Answers when it is replicated, stored or delivered; a refusal is an error.

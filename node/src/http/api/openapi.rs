@@ -104,7 +104,7 @@ macro_rules! tuples {
     )*};
 }
 
-tuples!(()(A)(A B)(A B C)(A B C D));
+tuples!(()(A)(A B)(A B C)(A B C D)(A B C D E));
 
 /// The result of a handler.
 pub(super) trait Response {

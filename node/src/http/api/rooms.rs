@@ -11,8 +11,9 @@ use muster_proto::xml::{Build, el};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::accounts::{Address, PageQuery, inspect};
+use super::accounts::{Address, inspect, read_page};
 use super::caller::Caller;
+use super::connections::{Cursor, DomainFilter};
 use super::error::{ApiError, check_stanza};
 use super::{ApiResult, Created, Done, WithStatus, system};
 use crate::http::state::Shared;
@@ -61,13 +62,13 @@ pub(super) struct Room {
     admins: Vec<String>,
     members: u64,
     banned: u64,
-    occupants: Vec<Occupant>,
+    pub(super) occupants: Vec<Occupant>,
 }
 
 #[derive(Serialize, Deserialize, ToSchema)]
-struct Occupant {
-    nick: String,
-    jid: String,
+pub(super) struct Occupant {
+    pub(super) nick: String,
+    pub(super) jid: String,
     role: String,
     affiliation: String,
     clients: u64,
@@ -86,12 +87,13 @@ pub(super) fn room(shared: &Shared, jid: &str) -> Result<BareJid, ApiError> {
 pub(super) async fn list(
     caller: ReqData<Caller>,
     shared: Data<Shared>,
-    page_query: Query<PageQuery>,
+    cursor: Query<Cursor>,
+    domain: Query<DomainFilter>,
 ) -> ApiResult<RoomPage> {
     let system = system(&shared)?;
     let query = |domain, names| Ask::Names(Key::new(collection::ROOMS, domain), names).into();
-    let (found, has_more) =
-        page_query.into_inner().read(&system, query, caller.permitted(&shared.conferences)).await?;
+    let (found, next) =
+        read_page(&system, query, &cursor, domain.select(caller.permitted(&shared.conferences))).await?;
     let storage = system.storage();
     let listing = |jid: &String| {
         let domain = jid.rsplit_once('@').map_or("", |(_, domain)| domain);
@@ -104,7 +106,6 @@ pub(super) async fn list(
         let Listing { name, public, is_open: open, .. } = Listing::from_json(&listing);
         rooms.push(ListedRoom { jid: jid.clone(), name, public, open });
     }
-    let next = found.last().filter(|_| has_more).cloned();
     Ok(Json(RoomPage { rooms, next }))
 }
 
@@ -129,7 +130,7 @@ pub(super) async fn create(
         .with_some("owner", owner.as_ref().map(|owner| owner.as_str()))
         .with_some("public", new.public.map(|public| public.to_string()))
         .with_some("members-only", new.members_only.map(|only| only.to_string()));
-    set(&shared, &room, &payload).await?;
+    request(&shared, IqType::Set, &room, &payload).await?;
     Ok(WithStatus(Address { jid: room.to_string() }))
 }
 
@@ -137,11 +138,17 @@ pub(super) async fn remove(shared: Data<Shared>, jid: Path<String>) -> ApiResult
     let room = room(&shared, &jid)?;
     let reason = el("reason", ns::MUC_OWNER).text_of("An administrator has removed this room.");
     let destroy = el("destroy", ns::MUC_OWNER).child(reason);
-    set(&shared, &room, &el("query", ns::MUC_OWNER).child(destroy)).await?;
+    request(&shared, IqType::Set, &room, &el("query", ns::MUC_OWNER).child(destroy)).await?;
     Ok(Json(Done {}))
 }
 
-async fn set(shared: &Shared, room: &BareJid, payload: &minidom::Element) -> Result<(), ApiError> {
-    let request = Stanza::iq(IqType::Set, "", Some(payload)).with_to(room.clone());
-    check_stanza(system(shared)?.request(request).await?).map(drop)
+/// Sends a request to a room in the name of the server, and returns the result.
+pub(super) async fn request(
+    shared: &Shared,
+    kind: IqType,
+    room: &BareJid,
+    payload: &minidom::Element,
+) -> Result<Stanza, ApiError> {
+    let request = Stanza::iq(kind, "", Some(payload)).with_to(room.clone());
+    check_stanza(system(shared)?.request(request).await?)
 }
