@@ -22,6 +22,8 @@ macro_rules! pages {
 const PAGES: &[Page] = pages![
     Start "readme" "About Muster" "README.md",
     Start "install" "One server" "docs/install.md",
+    Start "try" "Try Muster" "docs/try.md",
+    Start "configuration" "Configuration" "docs/configuration.md",
     Start "web" "Web chat" "docs/web.md",
 
     Deploy "containers" "Containers" "docs/containers.md",
@@ -56,6 +58,7 @@ const PAGES: &[Page] = pages![
     Reference "chaos-sqlite" "Fault report: SQLite" "docs/chaos/sqlite.md",
     Reference "chaos-redis" "Fault report: Redis" "docs/chaos/redis.md",
     Reference "architecture" "Architecture" "ARCHITECTURE.md",
+    Reference "testing" "Tests" "docs/testing.md",
     Reference "contributing" "Contributing" "CONTRIBUTING.md",
     Reference "vulnerabilities" "Reporting vulnerabilities" "SECURITY.md",
     Reference "changelog" "Changes" "CHANGELOG.md",
