@@ -280,8 +280,8 @@ tests:
   - name: MusterCertificateExpiresSoon
     interval: 1m
     input_series:
-      - { series: 'muster_certificate_days_left{job="muster", instance="a"}', values: 60x9 13x60 }
-      - { series: 'muster_certificate_days_left{job="muster", instance="b"}', values: 60x70 }
+      - { series: 'muster_certificate_expiry_seconds{job="muster", instance="a"}', values: 1296000x9 1123200x60 }
+      - { series: 'muster_certificate_expiry_seconds{job="muster", instance="b"}', values: 1296000x70 }
     promql_expr_test:
       - { eval_time: 24m, expr: 'count by (instance) (ALERTS{alertname="MusterCertificateExpiresSoon", alertstate="firing"})', exp_samples: [] }
       - { eval_time: 26m, expr: 'count by (instance) (ALERTS{alertname="MusterCertificateExpiresSoon", alertstate="firing"})',
@@ -290,11 +290,11 @@ tests:
   - name: MusterCertificateExpiring
     interval: 1m
     input_series:
-      - { series: 'muster_certificate_days_left{job="muster", instance="a"}', values: 10x9 -1x60 }
-      - { series: 'muster_certificate_days_left{job="muster", instance="b"}', values: 10x70 }
+      - { series: 'muster_certificate_expiry_seconds{job="muster", instance="a"}', values: 345600x9 -1x60 }
+      - { series: 'muster_certificate_expiry_seconds{job="muster", instance="b"}', values: 345600x70 }
     promql_expr_test:
-      - { eval_time: 10m, expr: 'count by (instance) (ALERTS{alertname="MusterCertificateExpiring", alertstate="firing"})', exp_samples: [] }
-      - { eval_time: 12m, expr: 'count by (instance) (ALERTS{alertname="MusterCertificateExpiring", alertstate="firing"})',
+      - { eval_time: 14m, expr: 'count by (instance) (ALERTS{alertname="MusterCertificateExpiring", alertstate="firing"})', exp_samples: [] }
+      - { eval_time: 16m, expr: 'count by (instance) (ALERTS{alertname="MusterCertificateExpiring", alertstate="firing"})',
           exp_samples: [{ labels: '{instance="a"}', value: 1 }] }
 
   - name: MusterCertificateRenewalFails

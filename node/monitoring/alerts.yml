@@ -211,19 +211,19 @@ groups:
   - name: muster-services
     rules:
       - alert: MusterCertificateExpiresSoon
-        expr: muster_certificate_days_left < 14
+        expr: muster_certificate_expiry_seconds < 14 * 86400
         for: 15m
         labels: { severity: warning }
         annotations:
-          summary: A certificate of the node {{ $labels.instance }} expires in {{ $value }} days.
-          description: Run "muster doctor", which names the certificate. Replace its file, or repair the renewal by ACME. No restart is needed.
+          summary: The certificate of {{ $labels.domain }} on the node {{ $labels.instance }} expires within 14 days.
+          description: Replace the certificate file, or repair the renewal by ACME; the page Health has its error. No restart is needed.
 
       - alert: MusterCertificateExpiring
-        expr: muster_certificate_days_left < 3
-        for: 1m
+        expr: muster_certificate_expiry_seconds < 3 * 86400
+        for: 5m
         labels: { severity: critical }
         annotations:
-          summary: A certificate of the node {{ $labels.instance }} expires within three days, or has expired.
+          summary: The certificate of {{ $labels.domain }} on the node {{ $labels.instance }} is not valid, or expires within 3 days.
           description: Renew the certificate now. Clients and other servers refuse an expired certificate.
 
       - alert: MusterCertificateRenewalFails
@@ -233,8 +233,8 @@ groups:
         annotations:
           summary: ACME does not issue a certificate for {{ $labels.domain }}.
           description: >-
-            Run "muster doctor" for the error of the certificate authority. Check the DNS records and port 80. The old certificate stays
-            in use.
+            The page Health of the dashboard has the error of the certificate authority. Check the DNS records and port 80. The old
+            certificate stays in use.
 
       - alert: MusterFederationFailing
         expr: |-

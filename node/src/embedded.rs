@@ -21,11 +21,11 @@ macro_rules! pages {
 /// The pages in the order of the sidebar: part, address, title and file.
 const PAGES: &[Page] = pages![
     Start "readme" "About Muster" "README.md",
-    Start "install" "One server" "docs/install.md",
     Start "try" "Try Muster" "docs/try.md",
     Start "configuration" "Configuration" "docs/configuration.md",
     Start "web" "Web chat" "docs/web.md",
 
+    Deploy "install" "One server" "docs/install.md",
     Deploy "containers" "Containers" "docs/containers.md",
     Deploy "kubernetes" "Kubernetes" "docs/kubernetes.md",
     Deploy "proxies" "Load balancers and proxies" "docs/proxies.md",

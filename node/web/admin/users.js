@@ -59,9 +59,9 @@ function online(main) {
     summary: ({ total }) => `${plural(total, "user is", "users are")} online.`,
     row: ({ jid, sessions, resumable, nodes, since, guest }) => [
       h("th", { scope: "row", class: "long name" }, guest ? [jid, h("small", null, "guest")] : h("a", { href: `#/users/${encodeURIComponent(jid)}` }, jid)),
-      h("td", { class: "number" }, count(sessions), resumable > 0 && h("small", null, `${count(resumable)} resumable`)),
+      h("td", { class: "number half" }, count(sessions), resumable > 0 && h("small", null, `${count(resumable)} resumable`)),
       h("td", { class: "half name" }, nodes.join(", ") || "–"),
-      h("td", { title: since && date(since) }, since ? ago(since) : "–"),
+      h("td", { class: "half", title: since && date(since) }, since ? ago(since) : "–"),
       h("td", { class: "actions" }, action("accounts", "Disconnect", () => disconnect(jid).then(accounts.refresh), "", jid)),
     ],
   });

@@ -61,11 +61,6 @@ pub(crate) struct DomainCertificate {
 /// Registers the metrics of certificates.
 pub(crate) fn describe() {
     describe_gauge!(
-        "muster_certificate_days_left",
-        Unit::Count,
-        "Days until the first of the certificates that clients see expires; negative when it has."
-    );
-    describe_gauge!(
         "muster_certificate_expiry_seconds",
         Unit::Seconds,
         "Time until the certificate of a domain expires; negative when it has, 0 for a temporary one."
@@ -167,10 +162,8 @@ impl Certificates {
 
     #[allow(clippy::cast_precision_loss)] // metrics are floating point
     fn record_metrics(&self) {
-        let mut days = Vec::new();
         for (domain, certificate) in self.in_use() {
             let is_temporary = certificate.source == Source::Temporary;
-            days.push(if is_temporary { 0 } else { certificate.days_left() });
             let seconds = if is_temporary { 0 } else { certificate.seconds_left() };
             gauge!("muster_certificate_expiry_seconds", "domain" => domain.name.clone()).set(seconds as f64);
             if domain.is_acme {
@@ -178,9 +171,6 @@ impl Certificates {
                 let failures = if status.is_failing() { status.failures } else { 0 };
                 gauge!("muster_certificate_renewal_failures", "domain" => domain.name.clone()).set(failures);
             }
-        }
-        if let Some(days) = days.into_iter().min() {
-            gauge!("muster_certificate_days_left").set(days);
         }
     }
 }
