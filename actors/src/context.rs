@@ -17,6 +17,7 @@ use crate::admin_lists::{OnlineIndex, PeerErrors};
 use crate::admin_rpc::Requests;
 use crate::connection::fence::Fence;
 use crate::connection::registry::SocketRegistry;
+use crate::diagnostics::{LoginHistory, Tracer};
 use crate::entity::Backpressure;
 use crate::entity::panic_guard::PanicGuard;
 use crate::executor::Executor;
@@ -74,6 +75,10 @@ pub struct NodeContext {
     pub online: OnlineIndex,
     /// The last errors of connections to other servers and components.
     pub peer_errors: PeerErrors,
+    /// Recent logins and failures.
+    pub logins: LoginHistory,
+    /// The traces of addresses.
+    pub tracer: Tracer,
     /// Administrative requests.
     pub requests: Requests,
     /// Limits for concurrent logins.
@@ -152,6 +157,8 @@ impl NodeContext {
             online: OnlineIndex::default(),
             peer_errors: PeerErrors::default(),
             push_failures: PushFailures::default(),
+            logins: LoginHistory::default(),
+            tracer: Tracer::default(),
             requests: Requests::default(),
             leaving: AtomicBool::new(false),
             draining: AtomicBool::new(false),

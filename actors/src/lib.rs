@@ -5,6 +5,7 @@ mod admin_lists;
 mod admin_rpc;
 mod connection;
 mod context;
+pub mod diagnostics;
 mod entity;
 mod executor;
 mod federation;

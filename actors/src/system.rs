@@ -401,6 +401,7 @@ impl System {
         let mut tables = self.cluster.watch();
         loop {
             let table = tables.borrow_and_update().clone();
+            self.context.share_traces(&table);
             self.context.apply_table(table);
             // Only members are told of a change, and a node that died may have told only some of them.
             self.context.settings_outdated.notify_one();
@@ -445,6 +446,7 @@ impl System {
     fn discard_state(&self, why: &str) {
         self.context.kinds.iter().for_each(|registry| registry.discard_all());
         self.context.deliveries.clear();
+        self.context.logins.clear();
         self.context.handovers.clear();
         self.context.kinds.iter().for_each(|registry| registry.replicas.clear());
         let why = StreamError::with_text(StreamCondition::SystemShutdown, why);

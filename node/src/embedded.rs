@@ -38,6 +38,7 @@ const PAGES: &[Page] = pages![
 
     Operate "operations" "Operations" "docs/operations.md",
     Operate "monitoring" "Monitoring" "docs/monitoring.md",
+    Operate "troubleshooting" "Troubleshooting" "docs/troubleshooting.md",
     Operate "dashboard" "Dashboard" "docs/dashboard.md",
     Operate "accounts" "Accounts" "docs/accounts.md",
     Operate "invitations" "Invitations" "docs/invitations.md",
@@ -74,6 +75,7 @@ const FILES: &[(&str, &[u8])] = files!(
     "index.html" "admin.css" "api.js" "cluster.js" "dom.js" "health.js" "invitations.js" "list.js"
     "room-settings.js" "servers.js"
     "main.js" "parts.js" "ring.js" "rooms.js" "settings.js" "traffic.js" "users.js" "words.js"
+    "logins.js" "trace.js"
 );
 
 #[cfg(test)]

@@ -2,6 +2,8 @@
 
 #![allow(clippy::unwrap_used)] // all of it is a test
 
+#[path = "api/diagnostics.rs"]
+mod diagnostics;
 #[path = "api/live.rs"]
 mod live;
 #[path = "api/password_links.rs"]
@@ -20,6 +22,7 @@ use serde_json::{Value, json};
 
 struct Api {
     running: Option<Running>,
+    config: Config,
     folder: tempfile::TempDir,
     address: SocketAddr,
     agent: ureq::Agent,
@@ -40,6 +43,10 @@ impl Api {
 
     /// A node with these further sections in its configuration.
     fn with(sections: &str) -> Self {
+        Self::with_environment(sections, &[])
+    }
+
+    fn with_environment(sections: &str, environment: &[(String, String)]) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
         let tokens = folder.path().join("tokens");
@@ -49,13 +56,14 @@ impl Api {
             "[node]\ndata = \"data\"\n[storage]\npath = \"db\"\n\
              [[listener]]\nkind = \"http\"\naddress = \"{address}\"\nserves = [\"admin\", \"dashboard\", \"chat\", \"websocket\"]\n{sections}"
         );
-        let config = Config::parse(&folder.path().join("muster.toml"), &text, &[]).unwrap();
+        let config = Config::parse(&folder.path().join("muster.toml"), &text, environment).unwrap();
         let running = Node::start(config.clone()).unwrap();
         assert!(running.wait_until_ready(Duration::from_secs(20)));
         let agent = ureq::Agent::config_builder().http_status_as_error(false).proxy(None).build();
         let token = format!("Bearer {}", std::fs::read_to_string(config.admin_token_file()).unwrap());
         let mut api = Self {
             running: Some(running),
+            config,
             folder,
             address,
             agent: agent.into(),
@@ -64,6 +72,13 @@ impl Api {
         };
         api.document = api.call("GET", "/openapi.json", &[], &Value::Null).1;
         api
+    }
+
+    fn restart(&mut self) {
+        self.running.take().unwrap().stop().unwrap();
+        let running = self.running.insert(Node::start(self.config.clone()).unwrap());
+        assert!(running.wait_until_ready(Duration::from_secs(20)));
+        self.token = format!("Bearer {}", std::fs::read_to_string(self.config.admin_token_file()).unwrap());
     }
 
     fn call(&self, method: &str, path: &str, headers: &[(&str, &str)], body: &Value) -> Answer {

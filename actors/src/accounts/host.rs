@@ -136,7 +136,12 @@ impl AccountEnvironment for AccountHost {
     }
 
     async fn change(&self, address: &BareJid, change: Change<'_>, related: Vec<Write>) -> Outcome {
-        self.providers.change(address, change, related).await
+        let is_removal = matches!(change, Change::Remove);
+        self.providers.change(address, change, related).await?;
+        if let (true, HostProcess::Node(context)) = (is_removal, &self.process) {
+            context.erase_logins(address);
+        }
+        Ok(())
     }
 
     async fn delete_file(&self, place: FileLocation) -> bool {

@@ -91,19 +91,19 @@ impl AccountProviders {
             && self.provider_of(address.domain().as_str()).verify_password(address, password).await?)
     }
 
-    /// The credentials of an enabled account, if this is its password. An unknown account costs `iterations` of PBKDF2.
-    pub async fn authenticate(
+    /// The credentials of an account if it exists, and whether this is its password. An unknown account costs `iterations` of PBKDF2.
+    pub async fn check_password(
         &self,
         address: &BareJid,
         password: &str,
         iterations: u32,
-    ) -> Result<Option<Credentials>, StoreError> {
+    ) -> Result<(Option<Credentials>, bool), StoreError> {
         let found = self.scram_keys(address).await?;
         let is_right = match self.capabilities(address.domain().as_str()).verifies(found.as_ref()) {
             true => self.verify_password(address, password).await?,
             false => key_derivation::is_password(password, found.clone(), iterations).await?,
         };
-        Ok(found.filter(|found| is_right && !found.disabled))
+        Ok((found, is_right))
     }
 
     /// The addresses of all accounts of a domain, sorted.

@@ -19,6 +19,16 @@ fn jid(name: &str) -> BareJid {
     BareJid::of(name, DOMAIN).unwrap()
 }
 
+/// The credentials of an enabled account, if this is its password.
+async fn authenticate(
+    providers: &AccountProviders,
+    address: &BareJid,
+    password: &str,
+) -> Result<Option<Credentials>, StoreError> {
+    let (found, is_right) = providers.check_password(address, password, 2).await?;
+    Ok(found.filter(|found| is_right && !found.disabled))
+}
+
 fn keys(password: &str) -> Credentials {
     Credentials::derive(password, [1; 32], 2).unwrap()
 }
@@ -97,7 +107,7 @@ async fn reads_hold(providers: &AccountProviders) {
         {
             assert!(provider.mechanisms().contains(&hash) && sasl::is_password("old", found.as_ref(), 2));
         }
-        let logged_in = providers.authenticate(&address, "old", 2).await.unwrap();
+        let logged_in = authenticate(providers, &address, "old").await.unwrap();
         assert_eq!(logged_in.is_some(), disabled == Some(false));
     }
     let names =
@@ -148,13 +158,9 @@ async fn changes_hold(providers: &AccountProviders) {
     assert_eq!(providers.all(DOMAIN).await.unwrap(), ["juliet@capulet.lit", "tybalt@capulet.lit"]);
     assert_eq!(provider.count(DOMAIN, Selection::Disabled).await, Ok(1));
     assert!(provider.scram_keys(&jid("juliet")).await.unwrap().unwrap().sha512.is_some());
-    assert_eq!(
-        providers.authenticate(&jid("tybalt"), "new", 2).await,
-        Ok(None),
-        "the account stays disabled"
-    );
+    assert_eq!(authenticate(providers, &jid("tybalt"), "new").await, Ok(None), "the account stays disabled");
     providers.change(&jid("tybalt"), Change::Disable(false), vec![]).await.unwrap();
-    assert!(providers.authenticate(&jid("tybalt"), "new", 2).await.unwrap().is_some());
+    assert!(authenticate(providers, &jid("tybalt"), "new").await.unwrap().is_some());
     assert_eq!(provider.verify_password(&jid("tybalt"), "old").await, Ok(false));
 }
 
@@ -194,7 +200,7 @@ async fn only_current_keys_that_were_read_lately_are_known_while_the_provider_is
     };
     providers.cache.read(jid("tybalt").as_str(), changed_meanwhile, |_| true).await.unwrap();
     providers.storage().close().await;
-    assert_eq!(providers.authenticate(&jid("romeo"), "1", 2).await, Ok(Some(keys("1"))));
+    assert_eq!(authenticate(&providers, &jid("romeo"), "1").await, Ok(Some(keys("1"))));
     for name in ["nurse", "paris", "tybalt", "juliet"] {
         assert!(providers.scram_keys(&jid(name)).await.is_err(), "{name}");
     }

@@ -11,10 +11,13 @@ use muster_proto::sasl::{Failure, Refusal};
 use muster_proto::session::{SessionRequest, SmEvent};
 use muster_proto::stanza::{Condition, Stanza, Trace};
 use muster_proto::store::StoreError;
-use muster_proto::stream::{CloseReason, Effect, Input, Profile, Registrant, StreamCondition, StreamError};
+use muster_proto::stream::{
+    CloseReason, Effect, Input, LoginMethod, Profile, Registrant, StreamCondition, StreamError,
+};
 
 use super::unacked_events::SessionEvent;
 use super::{Socket, State, close_reason_text};
+use crate::diagnostics::RATE_LIMITED;
 use crate::federation::dane::PeerCertificates;
 use crate::key_derivation;
 use crate::overload::login_admission::{AdmissionResult, LoginPriority};
@@ -55,14 +58,9 @@ impl Socket {
                 }));
             }
             Effect::VerifyPassword(check) => self.verify_password(check, ctx),
-            Effect::LoggedIn(account) => {
-                metrics::counter!("muster_logins_total").increment(1);
-                if self.take_attempt().as_ref() == Some(&account) {
-                    self.context.rate_limits.succeeded(self.peer(), &account);
-                }
-            }
-            Effect::LoginFailed { account, mechanism, refusal } => {
-                self.on_login_failed(account.as_ref(), &mechanism, &refusal);
+            Effect::LoggedIn(account, method) => self.on_logged_in(&account, method),
+            Effect::LoginFailed { account, method, refusal } => {
+                self.on_login_failed(account.as_ref(), method, &refusal);
             }
             Effect::VerifyDialback(claim) => {
                 // The current read has borrowed `io`, so the peer's certificates are available only afterwards.
@@ -131,6 +129,9 @@ impl Socket {
                 tracing::debug!(socket = self.id.number, %stream, peer = %self.peer(), jid, why, "stream ended")
             }
         }
+        if let CloseReason::Failed(error) = ending {
+            self.record_no_session(error.text.as_deref().unwrap_or(error.condition.name()));
+        }
         self.begin_close(ending.is_resumable(), ctx);
     }
 
@@ -150,14 +151,24 @@ impl Socket {
         self.stream.account().map(|account| self.context.redacted(account).to_string())
     }
 
-    fn on_login_failed(&mut self, account: Option<&BareJid>, mechanism: &str, refusal: &Refusal) {
+    fn on_logged_in(&mut self, account: &BareJid, method: LoginMethod) {
+        metrics::counter!("muster_logins_total").increment(1);
+        if self.take_attempt().as_ref() == Some(account) {
+            self.context.rate_limits.succeeded(self.peer(), account);
+        }
+        self.record_login(account, method);
+    }
+
+    fn on_login_failed(&mut self, account: Option<&BareJid>, method: LoginMethod, refusal: &Refusal) {
         let (jid, stream) =
             (account.map(|account| self.context.redacted(account).to_string()), self.stream.id());
-        let reason = &*refusal.reason;
+        let limit = self.take_limit().filter(|_| refusal.failure == Failure::TemporaryAuthFailure);
+        let (mechanism, reason) = (&*method.mechanism, limit.unwrap_or(&*refusal.reason));
         tracing::info!(peer = %self.peer(), jid, mechanism, reason, %stream, "login failed");
         if let (Profile::Component, Some(domain)) = (self.listener.profile, account) {
             self.context.record_peer_error(domain.as_str(), &format!("{reason} (from {})", self.peer()));
         }
+        self.record_login_failure(account, &method, reason);
         // Only failures that can be password guesses count against the address and the account.
         let is_guess = matches!(refusal.failure, Failure::NotAuthorized | Failure::InvalidAuthzid);
         if is_guess {
@@ -176,6 +187,7 @@ impl Socket {
 
     /// Counts a login attempt, and looks up the keys of the account when the rate limit allows it.
     fn look_up(&mut self, account: BareJid, ctx: &mut Context<Self>) {
+        self.take_limit();
         if !self.listener.rate_limited {
             return self.fetch_keys(account, ctx);
         }
@@ -192,6 +204,7 @@ impl Socket {
             }
             Err(TooManyFailures) => {
                 metrics::counter!("muster_logins_throttled_total").increment(1);
+                self.note_limit(RATE_LIMITED);
                 let throttled = Err(StoreError::Unavailable("too many failed logins".into()));
                 self.feed(Input::Credentials(throttled), ctx);
             }
@@ -202,17 +215,18 @@ impl Socket {
         let entered = self.with_login_permit(LoginPriority::Authenticate, ctx, |socket, ctx| {
             let providers = socket.context.providers.clone();
             let revision = providers.cache.revision();
-            let answer = async move { providers.scram_keys(&account).await };
-            ctx.spawn(answer.into_actor(socket).map(move |found, socket, ctx| {
+            let answer = async move { (providers.scram_keys(&account).await, account) };
+            ctx.spawn(answer.into_actor(socket).map(move |(found, account), socket, ctx| {
                 socket.set_login_permit(None);
                 if let Ok(Some(credentials)) = &found {
-                    socket.note_credentials(revision, credentials);
+                    socket.note_credentials(revision, account, credentials);
                 }
                 socket.feed(Input::Credentials(found), ctx);
                 socket.wake();
             }));
         });
         if !entered {
+            self.note_limit("the node has too many logins at once (limits.logins_at_once_max)");
             let full = Err(StoreError::Unavailable("too many logins".into()));
             self.feed(Input::Credentials(full), ctx);
         }

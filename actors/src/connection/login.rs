@@ -28,6 +28,8 @@ pub(super) struct LoginState {
     charged: Option<BareJid>,
     /// The name of the client's stored tokens, if the client has used or received one.
     token: Option<String>,
+    /// The facts for the login history.
+    pub(super) notes: super::login_history::LoginNotes,
 }
 
 impl Socket {
@@ -64,10 +66,11 @@ impl Socket {
     }
 
     /// Notes the result of a look-up that began at this revision.
-    pub(super) fn note_credentials(&mut self, revision: u64, found: &Credentials) {
+    pub(super) fn note_credentials(&mut self, revision: u64, account: BareJid, found: &Credentials) {
         if let Some(login) = &mut self.login {
             login.revision.get_or_insert(revision);
             login.keys = Some(found.fingerprint());
+            login.notes.found = Some(account);
         }
     }
 

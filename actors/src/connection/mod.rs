@@ -9,6 +9,7 @@ mod io;
 mod key_upgrades;
 pub mod listener;
 mod login;
+mod login_history;
 mod reading;
 pub mod registry;
 mod session_messages;

@@ -21,6 +21,7 @@ impl Socket {
         self.sid = NonZeroU64::new(sid);
         self.unacked.answered();
         self.admission.release_permit();
+        self.record_resource(jid);
         if let Some(login) = self.login.take() {
             ctx.cancel_future(login.timer);
         }
@@ -108,6 +109,7 @@ impl Socket {
                 self.end(StreamError::session_ended(), ctx);
             }
             ToSocket::Refused(error) => {
+                self.record_no_session(error.text.as_deref().unwrap_or(error.condition.name()));
                 self.clear_session();
                 self.feed(Input::Refused(error), ctx);
             }
@@ -121,11 +123,7 @@ impl Socket {
             }
             ToSocket::NotEnabled(condition) => self.feed(Input::NotEnabled(condition), ctx),
             ToSocket::Resumed(how) => self.resumed(*how, ctx),
-            ToSocket::NotResumed(h) => {
-                metrics::counter!("muster_resumption_failures_total").increment(1);
-                self.clear_session();
-                self.feed(Input::NotResumed(h), ctx);
-            }
+            ToSocket::NotResumed(h) => self.not_resumed(h, ctx),
             ToSocket::Ack(h) => self.stream.write_handled(h, self.unsent.delayed_buffer()),
             ToSocket::SmStanza(number, stanza) => {
                 tracing::trace!(
@@ -162,6 +160,14 @@ impl Socket {
         }
         self.feed(Input::Resumed(how), ctx);
         self.reset_if_killed();
+    }
+
+    /// The session cannot continue. The client may bind a new resource.
+    fn not_resumed(&mut self, h: Option<u32>, ctx: &mut Context<Self>) {
+        metrics::counter!("muster_resumption_failures_total").increment(1);
+        self.record_no_resumption(h.is_some());
+        self.clear_session();
+        self.feed(Input::NotResumed(h), ctx);
     }
 
     /// All output is flushed. If the peer sends no acknowledgements, the session can now drop the stanzas.

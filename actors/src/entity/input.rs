@@ -8,6 +8,8 @@ use muster_proto::session::{Input, SessionRequest, SmEvent};
 use muster_proto::stanza::{Condition, Facts, Kind, MessageType, Stanza};
 use muster_proto::stream::{StreamCondition, StreamError};
 
+use super::registry::MUST_DELIVER_MAX;
+use super::{BLOCKED_STEPS_MAX, EntityActor, EntityKind};
 use crate::context::NodeContext;
 use crate::poison::{Fingerprint, Reason};
 use crate::replication::completion::DeliveryContext;
@@ -109,6 +111,23 @@ pub fn without_stanza(input: Input) -> Option<Input> {
 /// A copy of a request for an acknowledgement, to handle it a second time.
 pub fn copy_ack_request(input: &Input) -> Option<Input> {
     matches!(input, Input::SmEvent { event: SmEvent::AckRequested(_), .. }).then(|| input.clone())
+}
+
+impl<M: EntityKind> EntityActor<M> {
+    /// Returns the input, unless this entity must refuse it now.
+    pub(super) fn admit(&self, input: Input, delivery: DeliveryContext) -> Option<(Input, DeliveryContext)> {
+        let is_owed = || matches!(&input, Input::Stanza(stanza) if must_be_delivered(stanza));
+        let held_max = || if !M::FANS_OUT && is_owed() { MUST_DELIVER_MAX } else { BLOCKED_STEPS_MAX };
+        let condition = if self.context.panic_guard.is_over_budget(self.address.as_str()) {
+            Condition::InternalServerError
+        } else if (self.is_blocked && self.held.len() >= held_max()) || self.replica.is_replica_overdue() {
+            Condition::ResourceConstraint
+        } else {
+            return self.check_quarantine(input, delivery);
+        };
+        self.context.refuse(input, condition, delivery);
+        None
+    }
 }
 
 impl NodeContext {

@@ -19,6 +19,7 @@ pub mod registry;
 mod replica;
 mod session_count;
 mod timer;
+mod trace;
 pub mod unacked_inputs;
 mod writes;
 
@@ -38,6 +39,7 @@ use muster_proto::stanza::Condition;
 use muster_proto::store::{Reply, StoreError};
 
 use crate::context::NodeContext;
+use crate::diagnostics::Observation;
 use crate::entity::mailbox::{DeferredCall, Envelope, Mailbox, Recipient};
 use crate::entity::queries::PendingQueries;
 use crate::entity::unacked_inputs::UnackedInputs;
@@ -310,7 +312,8 @@ impl<M: EntityKind> EntityActor<M> {
         // The error for a failed step must be reported before the waiting request is confirmed.
         let unconfirmed = is_awaited.then(|| delivery.completion.clone());
         let done = counts_safe.then(|| self.unacked.take_reports());
-        let stepped = self.step(ctx, delivery, |machine, env, out| {
+        let observation = self.observe(Some(&input));
+        let stepped = self.observed_step(ctx, delivery, observation, |machine, env, out| {
             for done in done.into_iter().flatten() {
                 client_inputs::report(machine, done, done.is_due, out);
             }
@@ -328,27 +331,12 @@ impl<M: EntityKind> EntityActor<M> {
         unconfirmed.into_iter().for_each(|completion| completion.settle());
     }
 
-    /// Returns the input, unless this entity must refuse it now.
-    fn admit(&self, input: Input, delivery: DeliveryContext) -> Option<(Input, DeliveryContext)> {
-        let is_owed = || matches!(&input, Input::Stanza(stanza) if input::must_be_delivered(stanza));
-        let held_max =
-            || if !M::FANS_OUT && is_owed() { registry::MUST_DELIVER_MAX } else { BLOCKED_STEPS_MAX };
-        let condition = if self.context.panic_guard.is_over_budget(self.address.as_str()) {
-            Condition::InternalServerError
-        } else if (self.is_blocked && self.held.len() >= held_max()) || self.replica.is_replica_overdue() {
-            Condition::ResourceConstraint
-        } else {
-            return self.check_quarantine(input, delivery);
-        };
-        self.context.refuse(input, condition, delivery);
-        None
-    }
-
     /// Runs one step of the machine, replicates its changes and performs its effects.
-    fn step(
+    fn observed_step(
         &mut self,
         ctx: &mut Context<Self>,
         mut delivery: DeliveryContext,
+        observation: Option<Box<Observation>>,
         step: impl FnOnce(&mut M, &Env<'_>, &mut Out<M>),
     ) -> bool {
         let State::Ready(machine) = &mut self.state else { return false };
@@ -362,6 +350,9 @@ impl<M: EntityKind> EntityActor<M> {
             self.replica.require_snapshot(&context);
             delivery.completion.settle();
             return false;
+        }
+        if let Some(observation) = observation {
+            observation.finish(machine.as_ref(), &out, &context);
         }
         if let Some(excess) = &out.budget_excess {
             crate::metrics::over_budget(&context, excess);

@@ -473,6 +473,7 @@ fn without_body() -> Vec<NodeMessage> {
         NodeMessage::DropReplica { kind, address: address() },
         NodeMessage::ViewAck { epoch },
         NodeMessage::WriteQueue(QueueState::Full),
+        NodeMessage::Diagnostics("{}".into()),
         NodeMessage::KeysChanged { account: "juliet@capulet.lit".into() },
         NodeMessage::RequestSlots { epoch, role, slots: vec![2] },
         NodeMessage::Unreadable { number: 251 },

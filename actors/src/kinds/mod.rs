@@ -17,7 +17,7 @@ use muster_cluster::{Body, BodyError, Role};
 use muster_proto::component::Component;
 use muster_proto::hooks::Features;
 use muster_proto::host::Host;
-use muster_proto::machine::{Machine, Out};
+use muster_proto::machine::{Env, Machine, Out};
 use muster_proto::options::Options;
 use muster_proto::pubsub::PubsubNode;
 use muster_proto::remote_domain::RemoteDomain;
@@ -27,6 +27,7 @@ use muster_proto::stanza::Stanza;
 use serde::{Deserialize, Serialize};
 
 use crate::context::NodeContext;
+use crate::diagnostics::Peer;
 use crate::entity::mailbox::Recipient;
 use crate::entity::registry::EntityRegistry;
 use crate::entity::{Call, EntityActor, EntitySnapshot};
@@ -80,6 +81,21 @@ pub trait EntityKind: Machine<Input: EntityInput> + Clone + Send + Unpin {
     /// The number of devices that stay in rooms without a session, for operators.
     fn sleeping_devices(&self, _features: &Features) -> usize {
         0
+    }
+
+    /// The connections of the entity, for traces.
+    fn peers(&self) -> Vec<Peer<'_>> {
+        Vec::new()
+    }
+
+    /// Whether the user has blocked the sender of this stanza, for traces.
+    fn blocks(&self, _stanza: &Stanza, _env: &Env<'_>) -> bool {
+        false
+    }
+
+    /// Whether the address is that of an account that does not exist, for traces.
+    fn is_unknown_account(&self) -> bool {
+        false
     }
 
     /// Whether a connection has the session of that number here.

@@ -7,6 +7,7 @@ use muster_proto::remote_domain::RemoteDomain;
 use muster_proto::stanza::Stanza;
 
 use super::{EntityKind, KindId};
+use crate::diagnostics::Peer;
 
 impl EntityKind for RemoteDomain {
     const ID: KindId = KindId(2);
@@ -18,6 +19,10 @@ impl EntityKind for RemoteDomain {
 
     fn records(&self) -> usize {
         Self::unconfirmed_count(self)
+    }
+
+    fn peers(&self) -> Vec<Peer<'_>> {
+        self.connections.iter().map(Peer::external).collect()
     }
 
     fn has_connection(&self, sid: u64) -> bool {

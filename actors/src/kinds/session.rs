@@ -2,12 +2,13 @@
 
 use jid::{BareJid, Jid};
 use muster_proto::hooks::Features;
-use muster_proto::machine::Out;
+use muster_proto::machine::{Env, Out};
 use muster_proto::options::Options;
 use muster_proto::session::Session;
 use muster_proto::stanza::Stanza;
 
 use super::{EntityKind, KindId};
+use crate::diagnostics::Peer;
 
 impl EntityKind for Session {
     const ID: KindId = KindId(0);
@@ -27,6 +28,18 @@ impl EntityKind for Session {
 
     fn sleeping_devices(&self, features: &Features) -> usize {
         features.sleeping_devices(self)
+    }
+
+    fn peers(&self) -> Vec<Peer<'_>> {
+        self.resources.iter().map(Peer::client).collect()
+    }
+
+    fn blocks(&self, stanza: &Stanza, env: &Env<'_>) -> bool {
+        env.features.withholds(self, stanza, env)
+    }
+
+    fn is_unknown_account(&self) -> bool {
+        !self.exists
     }
 
     fn has_connection(&self, sid: u64) -> bool {

@@ -105,6 +105,7 @@ impl NodeContext {
             NodeMessage::Steps(_) => {}
             NodeMessage::ViewAck { epoch } => self.handle_view_ack(from, epoch),
             NodeMessage::WriteQueue(state) => drop(self.store_outage.report(from, state)),
+            NodeMessage::Diagnostics(json) => self.handle_diagnostics(&json),
             NodeMessage::KeysChanged { account } => self.providers.cache.evict(&account),
             NodeMessage::DropReplica { kind, address } => self.drop_replica(from, kind, &address),
         }

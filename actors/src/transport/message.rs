@@ -173,6 +173,8 @@ pub enum NodeMessage {
     },
     /// The state of the sender's queue of writes. It is repeated twice a second unless it is normal.
     WriteQueue(QueueState),
+    /// News about traces or the login history, as JSON: see [`crate::diagnostics`].
+    Diagnostics(#[serde(with = "wire::VariantSince::<8>")] Box<str>),
     /// For tests of upgrades. The next version has one more kind of message.
     #[cfg(feature = "next-version")]
     Steps(#[serde(with = "wire::VariantSince::<{ wire::NEXT }>")] u64),
@@ -248,7 +250,7 @@ impl NodeMessage {
                 None
             }
             Self::ReplicaAck { .. } | Self::ReplicaNack { .. } | Self::Unreadable { .. } => None,
-            Self::Request { .. } | Self::Response { .. } => None,
+            Self::Request { .. } | Self::Response { .. } | Self::Diagnostics(_) => None,
             #[cfg(feature = "next-version")]
             Self::Steps(_) => None,
         }

@@ -5,12 +5,14 @@ mod auth_password;
 pub(crate) mod dev_cluster;
 pub(crate) mod health;
 pub(crate) mod invitations;
+pub(crate) mod logins;
 pub(crate) mod member_events;
 pub(crate) mod password_links;
 pub(crate) mod queued_messages;
 pub(crate) mod rpc;
 pub(crate) mod sessions;
 pub(crate) mod settings;
+pub(crate) mod traces;
 pub(crate) mod traffic;
 pub(crate) mod users;
 

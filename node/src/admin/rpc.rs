@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::queued_messages::QueuedMessagesCache;
-use super::{AdminState, health, member_events, settings, traffic};
+use super::{AdminState, health, member_events, settings, traces, traffic};
 use crate::config::Config;
 use crate::runtime::certificates::Certificates;
 use crate::runtime::drain;
@@ -32,10 +32,14 @@ pub(crate) enum Topic {
     Online,
     Servers,
     Components,
+    /// The login history of the account in the argument.
+    Logins,
+    /// The events of a trace. The argument has its id and a cursor.
+    Trace,
 }
 
 impl Topic {
-    const ALL: [Self; 11] = [
+    const ALL: [Self; 13] = [
         Self::Events,
         Self::Traffic,
         Self::Health,
@@ -47,6 +51,8 @@ impl Topic {
         Self::Online,
         Self::Servers,
         Self::Components,
+        Self::Logins,
+        Self::Trace,
     ];
 
     pub(crate) fn name(self) -> &'static str {
@@ -62,6 +68,8 @@ impl Topic {
             Self::Online => "online",
             Self::Servers => "servers",
             Self::Components => "components",
+            Self::Logins => "logins",
+            Self::Trace => "trace",
         }
     }
 }
@@ -78,7 +86,7 @@ pub(crate) async fn serve_requests(
     let queued_messages = Arc::new(QueuedMessagesCache::default());
     let mut requests = system.admin_requests();
     while let Some(request) = requests.recv().await {
-        let (name, _) = split(&request.text);
+        let (name, argument) = split(&request.text);
         let topic = Topic::ALL.into_iter().find(|topic| topic.name() == name);
         let answer = match topic {
             Some(Topic::Events) => state.events.to_json(),
@@ -115,6 +123,8 @@ pub(crate) async fn serve_requests(
                 state.sessions.clear_cache();
                 Value::Null
             }
+            Some(Topic::Logins) => json!(system.logins().of(argument)),
+            Some(Topic::Trace) => json!(traces::of_node(&system, argument)),
             // A newer node can send requests that this version does not know.
             None => Value::Null,
         };

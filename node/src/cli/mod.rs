@@ -11,6 +11,7 @@ macro_rules! say {
 mod archive;
 mod certificate;
 mod cluster;
+mod diagnostics;
 mod generate;
 mod init;
 mod password;
@@ -62,9 +63,11 @@ enum Command {
     Serve(ConfigFile),
     /// Report every error in a configuration, with its fix
     Check(ConfigFile),
-    /// Accounts: add, invite, remove, password, reset-link, list, import
+    /// Accounts: add, invite, remove, password, reset-link, logins, list, import
     #[command(subcommand)]
     User(user::Command),
+    /// Follow the stanzas of one address on all nodes: their ids and outcomes, never their content
+    Trace(diagnostics::TraceCommand),
     /// Message archives: sizes, export of a user's data, removal
     #[command(subcommand)]
     Archive(archive::Command),
@@ -114,6 +117,7 @@ pub fn run(cli: Cli) -> ExitCode {
         Command::Serve(file) => serve::serve(&file),
         Command::Check(file) => serve::check(&file),
         Command::User(command) => user::run(command),
+        Command::Trace(command) => diagnostics::trace(&command),
         Command::Archive(command) => archive::run(command),
         Command::Certificate(command) => certificate::run(command),
         Command::Cluster(command) => cluster::run(command),

@@ -70,6 +70,13 @@ pub(super) enum Command {
         #[command(flatten)]
         file: ConfigFile,
     },
+    /// Show the recent logins of an account on all nodes, and the reasons of failures
+    Logins {
+        /// The address of the account
+        jid: String,
+        #[command(flatten)]
+        file: ConfigFile,
+    },
     /// List all accounts
     List {
         #[command(flatten)]
@@ -93,6 +100,7 @@ pub(super) fn run(command: Command) -> Result<(), Failure> {
         Command::Invite { name, from, domain, days, file } => {
             invite(&file.load()?, &NewInvitation { name, from, domain, days })
         }
+        Command::Logins { jid, file } => super::diagnostics::logins(&file, &jid),
         Command::List { file } => list(&file.load()?),
         Command::Import { accounts, file } => import(&file.load()?, &accounts),
     }
@@ -112,7 +120,12 @@ fn add(config: &Config, jid: &str, password: String) -> Result<(), Failure> {
 fn remove(config: &Config, jid: &str) -> Result<(), Failure> {
     match Remote::find(config)? {
         Some(node) => drop(node.delete(&format!("/accounts/{}", uri::encode(jid)))?.into_result()?),
-        None => drop(with_users(config, async |users| users.remove(jid).await)?),
+        None => {
+            let account = with_users(config, async |users| users.remove(jid).await)?;
+            crate::admin::logins::erase_saved(config, &account).map_err(|error| {
+                to_failure(format!("{jid} was removed, but not its saved logins: {error}"))
+            })?;
+        }
     }
     say!("{jid}: removed");
     Ok(())

@@ -10,7 +10,7 @@ use super::error::ConfigErrors;
 use super::tokens;
 
 /// The HTTP API and the dashboard.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Admin {
     /// A Unix socket for the API, in addition to HTTP listeners. Only the node's user can connect.
@@ -21,8 +21,23 @@ pub struct Admin {
     pub admins: Vec<String>,
     /// Accounts that may log in to the dashboard and change nothing.
     pub viewers: Vec<String>,
+    /// The days for which the logins of accounts are listed. 0: no login is recorded.
+    pub login_history_days: u16,
     /// The directory of a development cluster, whose nodes the dashboard may kill and start.
     pub cluster_directory: Option<PathBuf>,
+}
+
+impl Default for Admin {
+    fn default() -> Self {
+        Self {
+            socket: None,
+            tokens_file: None,
+            admins: vec![],
+            viewers: vec![],
+            login_history_days: 7,
+            cluster_directory: None,
+        }
+    }
 }
 
 impl Admin {

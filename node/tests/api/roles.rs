@@ -44,7 +44,7 @@ const TARGETS: [(&str, &str); 6] = [
 ];
 
 /// The requests that change an account: method, route, and body.
-const CHANGES: [&str; 12] = [
+const CHANGES: [&str; 13] = [
     r#"POST /accounts {"jid":"{jid}","password":""}"#,
     "POST /accounts/import {jid} \u{7}",
     r#"PATCH /accounts/{jid} {"password":"taken over"}"#,
@@ -56,6 +56,7 @@ const CHANGES: [&str; 12] = [
     "PUT /accounts/{jid}/roster/{contact} {}",
     "DELETE /accounts/{jid}/roster/{contact}",
     r#"POST /invitations {"from":"{jid}","days":1}"#,
+    r#"POST /traces {"jid":"{jid}","seconds":1}"#,
     "GET /invitations?owner={jid}",
 ];
 
@@ -67,7 +68,7 @@ const SEND_TO: &str = r#"POST /messages {"to":"{jid}","body":"a"}"#;
 const SEND_AS: &str = r#"POST /messages {"to":"a@mantua.lit","from":"{jid}","body":"a"}"#;
 
 /// Further requests, each with its target and roles. All routes that no table names concern the cluster.
-const OTHERS: [(&str, &str, &str); 22] = [
+const OTHERS: [(&str, &str, &str); 26] = [
     ("GET /session", "", ALL_READERS),
     ("GET /accounts", "", ALL_READERS),
     ("GET /online", "", ALL_READERS),
@@ -76,6 +77,10 @@ const OTHERS: [(&str, &str, &str); 22] = [
     ("GET /accounts/{jid}", "root2@capulet.lit", READERS),
     ("GET /accounts/{jid}/roster", "user2@capulet.lit", READERS),
     ("DELETE /accounts/{jid}", "%72oot2%40capulet.lit", ""),
+    ("GET /accounts/{jid}/logins", "user2@capulet.lit", READERS),
+    ("GET /traces", "", "capulet appointed montague accounts"),
+    ("GET /traces/{id}", "", "capulet appointed montague accounts"),
+    ("DELETE /traces/{id}", "", "capulet appointed montague accounts"),
     ("DELETE /invitations/{token}", "", "capulet appointed montague accounts"),
     (r#"POST /rooms {"jid":"{jid}"}"#, HALL, "capulet appointed rooms"),
     ("GET /rooms/{jid}", HALL, READERS),

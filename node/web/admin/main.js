@@ -7,16 +7,17 @@ import { health } from "./health.js";
 import { attempt } from "./parts.js";
 import { rooms } from "./rooms.js";
 import { servers } from "./servers.js";
+import { trace } from "./trace.js";
 import { traffic } from "./traffic.js";
 import { users } from "./users.js";
 
-const PAGES = { cluster: ["Cluster", cluster], users: ["Users", users], rooms: ["Rooms", rooms], servers: ["Servers", servers], traffic: ["Traffic", traffic], health: ["Health", health] };
+const PAGES = { cluster: ["Cluster", cluster], users: ["Users", users], rooms: ["Rooms", rooms], servers: ["Servers", servers], traffic: ["Traffic", traffic], health: ["Health", health], trace: ["Troubleshooting", trace] };
 const top = document.getElementById("top");
 const main = document.getElementById("main");
 let timer, shown = 0;
 
 /** The administrator of a domain does not see the pages about the cluster. */
-const pages = () => (session.cluster ? PAGES : { users: PAGES.users, rooms: PAGES.rooms });
+const pages = () => (session.cluster ? PAGES : { users: PAGES.users, rooms: PAGES.rooms, trace: PAGES.trace });
 
 function place() {
   const [, name, entry, view] = location.hash.split("/");

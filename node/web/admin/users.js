@@ -4,6 +4,7 @@ import { call, get, may, session } from "./api.js";
 import { h, update } from "./dom.js";
 import { invitations, invite } from "./invitations.js";
 import { list } from "./list.js";
+import { withLogins } from "./logins.js";
 import { action, ask, attempt, confirm, facts, showLink, table, views } from "./parts.js";
 import { ago, count, date, plural } from "./words.js";
 
@@ -11,7 +12,7 @@ const at = (jid) => `/accounts/${encodeURIComponent(jid)}`;
 
 /** An entry with an @ is an account; the others are views of many. */
 export function users(main, entry) {
-  if (entry?.includes("@")) return user(main, entry);
+  if (entry?.includes("@")) return withLogins(main, entry, user);
   if (entry === "online") return online(main);
   if (entry === "waiting") return waiting(main);
   if (entry === "invitations" && may("accounts")) return invited(main);

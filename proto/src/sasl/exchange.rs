@@ -78,6 +78,8 @@ pub struct Exchange {
     owner: Option<TokenOwner>,
     /// The client's tokens before and after this login, if it used one.
     used: Option<(ClientTokens, ClientTokens)>,
+    /// The lookup has found the account.
+    exists: bool,
     /// An administrator has disabled the account.
     is_disabled: bool,
     /// Set if the account lacks keys.
@@ -118,6 +120,7 @@ impl Exchange {
             account: None,
             owner: None,
             used: None,
+            exists: false,
             is_disabled: false,
             upgrade: None,
             new_keys: None,
@@ -147,7 +150,7 @@ impl Exchange {
     pub fn handle_credentials(&mut self, credentials: Result<Option<Credentials>, StoreError>) -> Step {
         let state = std::mem::replace(&mut self.state, State::Finished);
         if let Ok(Some(found)) = &credentials {
-            self.is_disabled = found.disabled;
+            (self.exists, self.is_disabled) = (true, found.disabled);
             let can_upgrade = found.has_keys() && !self.context.provider.is_read_only;
             self.upgrade =
                 Upgrade::of(found, &self.context.nonce, self.context.iterations).filter(|_| can_upgrade);
@@ -185,7 +188,7 @@ impl Exchange {
         let step = match (std::mem::replace(&mut self.state, State::Finished), found) {
             (State::Tokens(proof), Ok(Some(tokens))) => self.check(&proof, tokens, now),
             (_, Err(error)) => Err(Failure::TemporaryAuthFailure.because(error.to_string())),
-            _ => Err(Failure::NotAuthorized.because("the client has no token")),
+            _ => Err(Failure::NotAuthorized.because("the token was revoked, or the client never had one")),
         };
         self.or_failure(step)
     }
@@ -345,6 +348,9 @@ impl Exchange {
     fn proof(&mut self, challenged: AwaitingProof, known: bool, message: &str) -> Result<Step, Refusal> {
         match challenged.finish(message) {
             Err(Failure::MalformedRequest) => Err(Failure::MalformedRequest.into()),
+            Ok(_) | Err(_) if !known && self.exists => {
+                Err(Failure::NotAuthorized.because("the account has no keys for this mechanism"))
+            }
             Ok(_) | Err(_) if !known => Err(Failure::NotAuthorized.because(NO_ACCOUNT)),
             Ok(proof) => self.success(Some(proof.into_bytes())),
             Err(failure) => Err(failure.because("the password or the channel binding is wrong")),

@@ -136,8 +136,8 @@ impl ClientTokens {
         };
         let is_new = fits(&self.new);
         let used = is_new.clone().or_else(|| fits(&self.current));
-        let (secret, expires) =
-            used.ok_or_else(|| Failure::NotAuthorized.because("the token is not valid"))?;
+        let why = "the token is wrong, or a new password or a newer token has replaced it";
+        let (secret, expires) = used.ok_or_else(|| Failure::NotAuthorized.because(why))?;
         if expires <= now {
             return Err(Failure::CredentialsExpired.because("the token has expired"));
         }

@@ -17,6 +17,8 @@ use crate::write_queue::{self, QueueState};
 
 /// Memory of nodes that counts as one record, in bytes.
 const RECORD_BYTES: usize = 64;
+/// The text of the error for a client above `limits.resources_max`.
+pub const TOO_MANY_CLIENTS: &str = "Too many of your clients are connected. Please close one of them.";
 
 /// A bound resource.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -206,8 +208,7 @@ impl Session {
         let others = self.resources.iter().filter(|resource| resource.jid != jid).count();
         if others >= env.options.limits.resources_max {
             // RFC 6120 §7.6.2.1.
-            let text = "Too many of your clients are connected. Please close one of them.";
-            return Err(Condition::ResourceConstraint.text(text));
+            return Err(Condition::ResourceConstraint.text(TOO_MANY_CLIENTS));
         }
         Ok(jid)
     }

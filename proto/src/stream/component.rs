@@ -52,7 +52,8 @@ impl Stream {
         let is_right = expected.as_bytes().ct_eq(received.trim().to_ascii_lowercase().as_bytes());
         if secret.is_none() || !bool::from(is_right) {
             let refusal = Failure::NotAuthorized.because("the secret of the component is wrong");
-            out.push(Effect::LoginFailed { account: Some(domain), mechanism: "handshake".into(), refusal });
+            let method = super::LoginMethod { mechanism: "handshake".into(), software: None };
+            out.push(Effect::LoginFailed { account: Some(domain), method, refusal });
             return Err(StreamCondition::NotAuthorized.into());
         }
         self.raise_size_limit(env);

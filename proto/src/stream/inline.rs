@@ -72,6 +72,14 @@ impl InlineRequests {
         }
     }
 
+    /// The program and the device that the client has named (XEP-0388 §2.3).
+    pub(super) fn software(&self) -> Option<String> {
+        match (&self.token.software, &self.token.device) {
+            (Some(software), Some(device)) => Some(format!("{software} on {device}")),
+            (software, device) => software.as_ref().or(device.as_ref()).cloned(),
+        }
+    }
+
     /// The name under which the client's tokens are stored.
     pub(super) fn client(&self) -> Option<String> {
         self.agent.as_deref().map(client_name)

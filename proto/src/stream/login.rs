@@ -14,6 +14,15 @@ use crate::sasl::upgrade::Upgrade;
 use crate::sasl::{Credentials, Exchange, Failure, Mechanism, Refusal, SaslContext, Step, account_named};
 use crate::xml::{Build, el};
 
+/// How a client has tried to log in.
+#[derive(Clone, Debug, Default)]
+pub struct LoginMethod {
+    /// The mechanism that the client requested. It may be unknown.
+    pub mechanism: String,
+    /// The program and the device, as the client has named them.
+    pub software: Option<String>,
+}
+
 /// A login in progress.
 #[derive(Debug)]
 pub(super) struct LoginState {
@@ -36,6 +45,12 @@ impl LoginState {
     fn take_upgrade(&mut self) -> Option<Upgrade> {
         let wants = self.requests.as_ref().is_some_and(|requests| requests.upgrade);
         self.exchange.take_upgrade().filter(|_| wants)
+    }
+
+    /// The mechanism and the client of this login.
+    pub(super) fn method(&self) -> LoginMethod {
+        let software = self.requests.as_ref().and_then(|requests| requests.software());
+        LoginMethod { mechanism: self.exchange.mechanism().name().to_owned(), software }
     }
 
     /// The namespace of this login's elements.
@@ -80,9 +95,11 @@ impl Stream {
             (State::Unauthenticated, "abort") => Failure::Aborted,
             _ => Failure::MalformedRequest,
         };
-        let named = || name(element.attr("mechanism").unwrap_or_default());
-        let mechanism =
-            begun.as_ref().map_or_else(named, |begun| begun.exchange.mechanism().name().to_owned());
+        let named = || LoginMethod {
+            mechanism: name(element.attr("mechanism").unwrap_or_default()),
+            software: InlineRequests::read(element).software(),
+        };
+        let method = begun.as_ref().map_or_else(named, |begun| begun.method());
         let account = match begun {
             Some(begun) => begun.exchange.account().cloned(),
             None => initial(element)
@@ -90,7 +107,7 @@ impl Stream {
                 .flatten()
                 .and_then(|message| account_named(&message, self.domain.as_deref().unwrap_or_default())),
         };
-        self.refuse_login(ns, failure.into(), mechanism, account, env, out)
+        self.refuse_login(ns, failure.into(), method, account, env, out)
     }
 
     fn start_login(&mut self, element: &Element, env: &Env<'_>) -> Result<(Box<LoginState>, Step), Failure> {
@@ -198,7 +215,7 @@ impl Stream {
                 if let Some(upgrade) = login.take_upgrade() {
                     return Ok(Self::start_task(login, upgrade, data, out));
                 }
-                out.push(Effect::LoggedIn(account.clone()));
+                out.push(Effect::LoggedIn(account.clone(), login.method()));
                 if let Some(keys) = login.exchange.take_new_keys() {
                     out.push(Effect::SaveKeys { account: account.clone(), keys });
                 }
@@ -214,8 +231,7 @@ impl Stream {
                 Ok(State::Reopening)
             }
             Step::Failure(refusal, account) => {
-                let mechanism = login.exchange.mechanism().name().to_owned();
-                self.refuse_login(ns, refusal, mechanism, account, env, out)
+                self.refuse_login(ns, refusal, login.method(), account, env, out)
             }
         }
     }
@@ -234,7 +250,7 @@ impl Stream {
         &mut self,
         ns: &'static str,
         refusal: Refusal,
-        mechanism: String,
+        method: LoginMethod,
         account: Option<BareJid>,
         env: &Env<'_>,
         out: &mut Output<'_>,
@@ -244,7 +260,7 @@ impl Stream {
             named.credentials = None;
         }
         let failure = refusal.failure;
-        out.push(Effect::LoginFailed { account, mechanism, refusal });
+        out.push(Effect::LoginFailed { account, method, refusal });
         out.element(&el("failure", ns).child(Element::bare(failure.name(), ns::SASL)));
         self.failures += 1;
         if self.failures >= env.options.limits.login_attempts_max {

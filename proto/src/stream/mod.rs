@@ -29,6 +29,7 @@ use jid::{BareJid, FullJid};
 
 pub use error::{CloseReason, StreamCondition, StreamError};
 pub use framing::Framing;
+pub use login::LoginMethod;
 pub use management::WriteOutcome;
 pub use muster_xml::stream::Profile;
 pub use register::Registrant;
@@ -185,13 +186,13 @@ pub enum Effect {
     /// The peer has answered whether the dialback key is valid. The stream was opened only for this request.
     Verified(bool),
     /// The client has authenticated as this account.
-    LoggedIn(BareJid),
+    LoggedIn(BareJid, LoginMethod),
     /// A login failed: for rate limits, metrics and the log.
     LoginFailed {
         /// The account, if the client has named it. It may not exist.
         account: Option<BareJid>,
-        /// The mechanism that the client requested. It may be unknown.
-        mechanism: String,
+        /// The mechanism and the client.
+        method: LoginMethod,
         /// The reason.
         refusal: Refusal,
     },

@@ -5,7 +5,7 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use minidom::Element;
 
 use super::framing::Output;
-use super::login::{LoginState, decode};
+use super::login::{LoginMethod, LoginState, decode};
 use super::{Effect, State, Stream, StreamCondition, StreamError};
 use crate::machine::Env;
 use crate::ns;
@@ -82,7 +82,8 @@ impl Stream {
             _ => return Err(StreamCondition::PolicyViolation.into()),
         };
         let account = task.login.exchange.account().cloned();
-        self.refuse_login(ns::SASL2, failure.into(), TASK.to_owned(), account, env, out)
+        let method = LoginMethod { mechanism: TASK.to_owned(), ..task.login.method() };
+        self.refuse_login(ns::SASL2, failure.into(), method, account, env, out)
     }
 
     /// Continues after the keys were written. `Ok(false)`: the password has changed during the login. If the store is

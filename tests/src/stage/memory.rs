@@ -180,7 +180,7 @@ impl Machines {
             Effect::Order(to, order) => self.world.session_input(to.as_str(), session::Input::Order(order)),
             Effect::SaveKeys { .. } | Effect::VerifyPassword(_) => panic!("accounts in memory have all keys"),
             Effect::Derive(derivation) => self.feed(number, Input::Derived(derivation.run())),
-            Effect::LoggedIn(_) | Effect::LoginFailed { .. } | Effect::TooLarge { .. } => {}
+            Effect::LoggedIn(..) | Effect::LoginFailed { .. } | Effect::TooLarge { .. } => {}
             Effect::CheckInvitation(_) => {
                 self.feed(number, Input::InvitationChecked(Err(Condition::ItemNotFound.into())))
             }

@@ -14,7 +14,7 @@ use tokio::net::TcpListener;
 use tokio::sync::{mpsc, oneshot};
 
 use super::Command;
-use crate::admin::{rpc, users};
+use crate::admin::{logins, rpc, users};
 use crate::config::{Config, Kind, Listener, ListenerTls};
 use crate::http::state::Shared;
 use crate::http::{self, Site, upload};
@@ -74,6 +74,7 @@ pub(crate) async fn run(
     if let Some(files) = &system.options().upload {
         system.delete_files_with(file_store::deleter(&config, files));
     }
+    logins::start(&system, &config);
     actix_rt::spawn(users::resume_operations(system.clone()));
     if let Some(file) = &config.cluster.members_file {
         actix_rt::spawn(members_file::remove_unlisted(system.clone(), file.clone()));
@@ -100,6 +101,7 @@ pub(crate) async fn run(
             Err(started.map_or_else(StartError::Conflict, |started| duplicate_id::record(&config, started)))
         }
     };
+    logins::save(&system, &config);
     uploads.stop().await;
     for server in http_servers {
         server.stop(false).await;

@@ -10,6 +10,7 @@ mod caller;
 pub(crate) mod certificates;
 mod cluster;
 mod connections;
+mod diagnostics;
 mod error;
 mod invitations;
 mod messages;
@@ -172,6 +173,8 @@ static OPERATIONS: &[Operation] = operations! {
     post "/accounts/{jid}/password-link" by_path(Scope::Accounts) => accounts::password_link;
     /// Removes all archived messages of an account.
     delete "/accounts/{jid}/archive" by_path(Scope::Accounts) => archives::erase_of_account;
+    /// The recent logins and failures that named an account, from all nodes. Works while the store is unavailable.
+    get "/accounts/{jid}/logins" by_path(Scope::Read) => diagnostics::logins;
     /// Ends all sessions of an account.
     delete "/accounts/{jid}/sessions" by_path(Scope::Accounts) => accounts::end_sessions;
     /// Ends the session of one client.
@@ -208,6 +211,14 @@ static OPERATIONS: &[Operation] = operations! {
     post "/rooms/{jid}/roles" by_path(Scope::Rooms) => room_admin::set_role;
     /// Removes all archived messages of a room.
     delete "/rooms/{jid}/archive" by_path(Scope::Rooms) => archives::erase_of_room;
+    /// The running traces. A trace shows who writes to whom, so the scope is `accounts`.
+    get "/traces" by_handler(Scope::Accounts) => diagnostics::traces;
+    /// Starts to trace the stanzas of an address on all nodes. 409: too many traces run.
+    post "/traces" by_handler(Scope::Accounts) => diagnostics::start;
+    /// The next events of a trace that the caller has started. They never contain the content of a stanza.
+    get "/traces/{id}" by_handler(Scope::Accounts) => diagnostics::events;
+    /// Stops a trace. Its events stay readable for five minutes.
+    delete "/traces/{id}" by_handler(Scope::Accounts) => diagnostics::stop;
     /// Sends a message to an account or a room. Answers when it is replicated, stored or delivered; a refusal is an error.
     post "/messages" by_handler(Scope::Messages) => messages::send;
 };

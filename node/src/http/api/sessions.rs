@@ -2,11 +2,14 @@
 
 use actix_web::cookie::{Cookie, SameSite, time};
 use actix_web::http::StatusCode;
+use actix_web::http::header::USER_AGENT;
 use actix_web::web::{Data, Json, ReqData};
 use actix_web::{CustomizeResponder, HttpRequest, Responder};
 use jid::BareJid;
-use muster_actors::now;
+use muster_actors::diagnostics::{LoginAttempt, LoginResult, RATE_LIMITED};
+use muster_actors::{System, now};
 use muster_proto::authorization::Target;
+use muster_proto::sasl::Credentials;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -86,25 +89,60 @@ pub(super) async fn log_in(
     let jid = if jid.contains('@') { jid } else { format!("{jid}@{}", shared.domains[0]) };
     let account = BareJid::new(&jid).map_err(|_| wrong_credentials())?;
     let system = shared.system().ok_or_else(ApiError::starting)?;
-    let wait = system.login_attempt(peer, &account).ok_or_else(|| {
-        ApiError::new(StatusCode::TOO_MANY_REQUESTS, "too many logins have failed: please wait a minute")
-    })?;
-    tokio::time::sleep(wait).await;
-    let stored = system.providers().authenticate(&account, &password, system.iterations()).await?;
-    tracing::info!(target: "muster::audit", who = %account, %peer, right = stored.is_some(), "login to the dashboard");
-    let credentials = stored.ok_or_else(wrong_credentials)?;
-    system.login_succeeded(peer, &account);
+    let client = request.headers().get(USER_AGENT).and_then(|value| value.to_str().ok());
+    let attempt = LoginAttempt {
+        account: &account,
+        address: peer,
+        transport: "dashboard",
+        mechanism: "password",
+        client,
+    };
+    let credentials = authenticate(&system, &attempt, &password).await?;
     let token = SessionToken::new(account.clone());
     let caller = Caller::new(Credential::Session(token.clone()), Scope::Read, shared.access.options.clone());
     if !caller.has_scope(Scope::Read) {
+        system.record_login(
+            &attempt,
+            LoginResult::Failed { reason: "the account is not an administrator", exists: true },
+        );
         let why = format!(
             "{account} is not an administrator: name it in admins of [admin] or a [[domain]], or in [admin] viewers"
         );
         return Err(ApiError::new(StatusCode::FORBIDDEN, why));
     }
     shared.admin.sessions.begin(&*system.storage(), &token, &credentials, now()).await?;
+    system.record_login(&attempt, LoginResult::Succeeded);
     let cookie = cookie(token.to_string(), SESSION_SECONDS.into(), site.is_secure);
     Ok(Json(describe_session(&caller, &shared, &site)).customize().add_cookie(&cookie))
+}
+
+/// Checks a password within the rate limits. Only the login history gets the reason of a failure.
+async fn authenticate(
+    system: &System,
+    attempt: &LoginAttempt<'_>,
+    password: &str,
+) -> Result<Credentials, ApiError> {
+    let (account, peer) = (attempt.account, attempt.address);
+    let record = |reason: &str, exists| system.record_login(attempt, LoginResult::Failed { reason, exists });
+    let wait = system.login_attempt(peer, account).ok_or_else(|| {
+        record(RATE_LIMITED, false);
+        ApiError::new(StatusCode::TOO_MANY_REQUESTS, "too many logins have failed: please wait a minute")
+    })?;
+    tokio::time::sleep(wait).await;
+    let checked = system.providers().check_password(account, password, system.iterations()).await;
+    let result = match checked.inspect_err(|error| record(&error.to_string(), false))? {
+        (None, _) => Err(("there is no such account", false)),
+        (Some(_), false) => Err(("the password is wrong", true)),
+        (Some(found), true) if found.disabled => Err(("the account is disabled", true)),
+        (Some(found), true) => Ok(found),
+    };
+    tracing::info!(target: "muster::audit", who = %account, %peer, right = result.is_ok(), "login to the dashboard");
+    let credentials = result.map_err(|(reason, exists)| {
+        record(reason, exists);
+        wrong_credentials()
+    })?;
+    system.login_succeeded(peer, account);
+    Ok(credentials)
 }
 
 fn wrong_credentials() -> ApiError {

@@ -26,7 +26,7 @@ fn logs_in(requests: &str) -> Scene {
     scene.answers(Input::Credentials(Ok(juliet())));
     let Effect::Derive(derivation) = scene.next() else { panic!() };
     scene.answers(Input::Derived(derivation.run()));
-    assert!(matches!(scene.next(), Effect::LoggedIn(_)));
+    assert!(matches!(scene.next(), Effect::LoggedIn(..)));
     scene
 }
 
@@ -201,7 +201,7 @@ fn a_client_gets_a_token_logs_in_with_it_and_ends_it() {
     let token = heard.split_once(" token='").unwrap().1.split_once('\'').unwrap().0;
 
     let mut scene = uses_token(token, &stored, "");
-    assert!(matches!(scene.next(), Effect::LoggedIn(_)));
+    assert!(matches!(scene.next(), Effect::LoggedIn(..)));
     let Effect::SaveTokens { tokens: Some(stored), .. } = scene.next() else { panic!() };
     scene.answers(Input::TokensSaved(Ok(())));
     let proof = STANDARD.encode(Hash::Sha256.hmac(token.as_bytes(), b"Responder"));
@@ -210,7 +210,7 @@ fn a_client_gets_a_token_logs_in_with_it_and_ends_it() {
     assert!(!heard.contains("<token"), "{heard}");
     // Used again, it changes nothing in the store.
     let mut scene = uses_token(token, &stored, "");
-    assert!(matches!(scene.next(), Effect::LoggedIn(_)));
+    assert!(matches!(scene.next(), Effect::LoggedIn(..)));
     scene.hears();
     // A revocation must find the session, whichever resource the client requests.
     scene.says(&format!(
@@ -221,12 +221,15 @@ fn a_client_gets_a_token_logs_in_with_it_and_ends_it() {
     assert!(resource.unwrap().starts_with("r/"));
 
     let mut scene = uses_token(token, &stored, "invalidate='true'");
-    assert!(matches!(scene.next(), Effect::LoggedIn(_)));
+    assert!(matches!(scene.next(), Effect::LoggedIn(..)));
     assert!(matches!(scene.next(), Effect::SaveTokens { tokens: None, .. }));
     scene.answers(Input::TokensSaved(Ok(())));
     assert!(matches!(scene.next(), Effect::Order(_, crate::session::Order::LogOut(_))));
     let mut scene = uses_token("another", &stored, "");
-    assert_eq!(scene.fails_to_log_in().2, "the token is not valid");
+    assert_eq!(
+        scene.fails_to_log_in().2,
+        "the token is wrong, or a new password or a newer token has replaced it"
+    );
 }
 
 #[test]

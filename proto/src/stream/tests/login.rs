@@ -32,7 +32,9 @@ fn a_password_is_looked_up_and_derived_and_then_the_stream_starts_again() {
     let Effect::Derive(derivation) = scene.next() else { panic!() };
     assert!(scene.effects.is_empty());
     scene.answers(Input::Derived(derivation.run()));
-    assert!(matches!(scene.next(), Effect::LoggedIn(account) if is_account(&account, "juliet@capulet.lit")));
+    assert!(
+        matches!(scene.next(), Effect::LoggedIn(account, _) if is_account(&account, "juliet@capulet.lit"))
+    );
     assert_eq!(scene.hears(), format!("<success {SASL}/>{GREETING}{BIND}"));
     assert!(scene.stream.account().is_some_and(|account| is_account(account, "juliet@capulet.lit")));
 }
@@ -58,7 +60,7 @@ fn scram_runs_over_the_wire() {
     let proof: Vec<u8> = key.iter().zip(signature).map(|(a, b)| a ^ b).collect();
     let last = format!("{last},p={}", STANDARD.encode(proof));
     scene.says(&format!("<response {SASL}>{}</response>", STANDARD.encode(last)));
-    assert!(matches!(scene.next(), Effect::LoggedIn(_)));
+    assert!(matches!(scene.next(), Effect::LoggedIn(..)));
     let heard = scene.hears();
     let proof = heard.split_once('>').unwrap().1.split_once('<').unwrap().0;
     assert!(STANDARD.decode(proof).unwrap().starts_with(b"v="), "{heard}");
@@ -141,7 +143,7 @@ fn external_and_anonymous_logins_work_where_they_are_allowed() {
     scene.says(&format!("<auth {SASL} mechanism='EXTERNAL'>=</auth>"));
     assert!(matches!(scene.next(), Effect::Lookup(_)));
     scene.answers(Input::Credentials(Ok(juliet())));
-    assert!(matches!(scene.next(), Effect::LoggedIn(_)));
+    assert!(matches!(scene.next(), Effect::LoggedIn(..)));
 
     let mut scene = greeted(Channel::Plain);
     scene.says(&format!("<auth {SASL} mechanism='ANONYMOUS'/>"));
@@ -152,7 +154,7 @@ fn external_and_anonymous_logins_work_where_they_are_allowed() {
     scene.says(&header);
     assert!(scene.hears().contains("<mechanism>ANONYMOUS<"));
     scene.says(&format!("<auth {SASL} mechanism='ANONYMOUS'>=</auth>"));
-    assert!(matches!(scene.next(), Effect::LoggedIn(account) if account.domain().as_str() == "masks.lit"));
+    assert!(matches!(scene.next(), Effect::LoggedIn(account, _) if account.domain().as_str() == "masks.lit"));
     scene.says(&header);
     scene.effects.clear();
     scene.says("<iq type='set' id='b'><bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'/></iq>");

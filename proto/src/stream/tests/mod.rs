@@ -130,8 +130,8 @@ impl Scene {
     /// The next effect is a login that failed: account, mechanism and reason.
     fn fails_to_log_in(&mut self) -> (Option<String>, String, String) {
         match self.next() {
-            Effect::LoginFailed { account, mechanism, refusal } => {
-                (account.map(|account| account.to_string()), mechanism, refusal.reason.into_owned())
+            Effect::LoginFailed { account, method, refusal } => {
+                (account.map(|account| account.to_string()), method.mechanism, refusal.reason.into_owned())
             }
             other => panic!("{other:?}"),
         }

@@ -73,14 +73,14 @@ fn a_client_derives_the_keys_that_its_account_lacks() {
     assert!(scene.effects.is_empty(), "the client is not logged in before the keys are stored");
     let stored = keys.add_to(&serde_json::to_vec(&old()).unwrap()).unwrap();
     scene.answers(Input::KeysSaved(Ok(true)));
-    assert!(matches!(scene.next(), Effect::LoggedIn(_)));
+    assert!(matches!(scene.next(), Effect::LoggedIn(..)));
     let heard = scene.hears();
     assert!(heard.starts_with("<success xmlns='urn:xmpp:sasl:2'><authorization-identifier>"), "{heard}");
 
     // Now the account has all keys, and the client gets no task.
     let mut scene = Scene::on(Channel::Plain);
     scram(&mut scene, serde_json::from_slice(&stored).unwrap(), &wish());
-    assert!(matches!(scene.next(), Effect::LoggedIn(_)));
+    assert!(matches!(scene.next(), Effect::LoggedIn(..)));
 }
 
 #[test]
@@ -88,7 +88,7 @@ fn clients_that_know_no_tasks_log_in_as_before() {
     for requests in ["", "<upgrade xmlns='urn:xmpp:sasl:upgrade:0'>UPGR-BLOOP2</upgrade>"] {
         let mut scene = Scene::on(Channel::Plain);
         scram(&mut scene, old(), requests);
-        assert!(matches!(scene.next(), Effect::LoggedIn(_)));
+        assert!(matches!(scene.next(), Effect::LoggedIn(..)));
     }
 }
 
@@ -107,7 +107,7 @@ fn a_password_that_changes_meanwhile_ends_the_log_in() {
     scene.hears();
     upgrades(&mut scene);
     scene.answers(Input::KeysSaved(Err(StoreError::Unavailable("gone".into()))));
-    assert!(matches!(scene.next(), Effect::LoggedIn(_)));
+    assert!(matches!(scene.next(), Effect::LoggedIn(..)));
 }
 
 #[test]
@@ -149,7 +149,7 @@ fn the_server_derives_lacking_keys_from_a_password() {
     scene.answers(Input::Credentials(Ok(Some(old()))));
     let Effect::Derive(derivation) = scene.next() else { panic!() };
     scene.answers(Input::Derived(derivation.run()));
-    assert!(matches!(scene.next(), Effect::LoggedIn(_)));
+    assert!(matches!(scene.next(), Effect::LoggedIn(..)));
     assert!(matches!(scene.next(), Effect::SaveKeys { .. }));
     assert!(scene.hears().starts_with("<success "), "the client does not wait for the store");
     scene.answers(Input::KeysSaved(Ok(true)));

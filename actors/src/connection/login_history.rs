@@ -1,0 +1,94 @@
+//! Reports the logins of a connection and their failures to the login history.
+
+use jid::{BareJid, FullJid};
+use muster_proto::session::resources::TOO_MANY_CLIENTS;
+use muster_proto::stream::{Framing, LoginMethod};
+
+use super::Socket;
+use super::listener::ListenerTls;
+use crate::diagnostics::{LoginAttempt, LoginResult};
+
+/// The facts about a login in progress that the history needs.
+#[derive(Default)]
+pub(super) struct LoginNotes {
+    /// The last account that a lookup has found.
+    pub(super) found: Option<BareJid>,
+    /// The limit that has refused the last lookup.
+    limit: Option<&'static str>,
+    /// Set after the client has authenticated.
+    method: Option<LoginMethod>,
+}
+
+impl Socket {
+    /// Notes that a limit of this node refuses the lookup. The stream would name the store as the reason.
+    pub(super) fn note_limit(&mut self, reason: &'static str) {
+        self.login.iter_mut().for_each(|login| login.notes.limit = Some(reason));
+    }
+
+    /// The limit that has refused the last lookup.
+    pub(super) fn take_limit(&mut self) -> Option<&'static str> {
+        self.login.as_mut()?.notes.limit.take()
+    }
+
+    /// The client has authenticated. Guests have no history, because each of their logins has another address.
+    pub(super) fn record_login(&mut self, account: &BareJid, method: LoginMethod) {
+        if self.has_found(account) {
+            self.record(account, &method, LoginResult::Succeeded);
+            self.login.iter_mut().for_each(|login| login.notes.method = Some(method.clone()));
+        }
+    }
+
+    /// The client could not authenticate.
+    pub(super) fn record_login_failure(&self, account: Option<&BareJid>, method: &LoginMethod, reason: &str) {
+        if let Some(account) = account {
+            self.record(account, method, LoginResult::Failed { reason, exists: self.has_found(account) });
+        }
+    }
+
+    /// The client that has authenticated has a session now.
+    pub(super) fn record_resource(&self, jid: &FullJid) {
+        self.record_after_login(LoginResult::Bound(jid.resource().as_str()));
+    }
+
+    /// The client that has authenticated gets no session. `text` is the error that the client gets.
+    pub(super) fn record_no_session(&self, text: &str) {
+        let reason = match text {
+            TOO_MANY_CLIENTS => "too many devices are connected (limits.resources_max)".to_owned(),
+            text => format!("the client got no session: {text}"),
+        };
+        self.record_after_login(LoginResult::Failed { reason: &reason, exists: true });
+    }
+
+    /// The client that has authenticated cannot resume its session.
+    pub(super) fn record_no_resumption(&self, has_expired: bool) {
+        let reason = match has_expired {
+            true => "the resumption failed: the session has expired",
+            false => "the resumption failed: the session has ended or is unknown",
+        };
+        self.record_after_login(LoginResult::Failed { reason, exists: true });
+    }
+
+    fn record_after_login(&self, result: LoginResult<'_>) {
+        let method = self.login.as_ref().and_then(|login| login.notes.method.as_ref());
+        if let Some((account, method)) = self.stream.account().zip(method) {
+            self.record(account, method, result);
+        }
+    }
+
+    fn has_found(&self, account: &BareJid) -> bool {
+        self.login.as_ref().is_some_and(|login| login.notes.found.as_ref() == Some(account))
+    }
+
+    fn record(&self, account: &BareJid, method: &LoginMethod, result: LoginResult<'_>) {
+        let transport = match (self.stream.framing(), self.listener.tls) {
+            (Framing::Elements, _) => "BOSH",
+            (Framing::WebSocket, _) => "WebSocket",
+            _ if !self.stream.is_encrypted() => "TCP without TLS",
+            (_, ListenerTls::StartTls) => "STARTTLS",
+            _ => "direct TLS",
+        };
+        let (mechanism, client) = (&*method.mechanism, method.software.as_deref());
+        let attempt = LoginAttempt { account, address: self.peer(), transport, mechanism, client };
+        self.context.record_login(&attempt, result);
+    }
+}

@@ -1,0 +1,435 @@
+//! The login history: recent logins and failures of each account, with their reasons.
+//!
+//! A node records the attempts at its own listeners, and copies them to one other node. Three tables have separate limits.
+//! So failures never displace successful logins, and guessed names never displace the failures of real accounts.
+
+use std::collections::{BTreeSet, HashMap, VecDeque};
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex, OnceLock};
+
+use jid::BareJid;
+use muster_proto::machine::Timestamp;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::printable;
+use crate::{lock, network};
+
+/// The reason for an attempt over a limit for failed logins.
+pub const RATE_LIMITED: &str =
+    "rate limit: too many logins have failed from this IP address or for this account";
+/// The number of records of one account in a table. A further one replaces the oldest.
+const PER_ACCOUNT_MAX: usize = 20;
+/// The number of those failures that one IP address can have.
+const FAILURES_PER_ADDRESS_MAX: usize = 8;
+/// An attempt is counted in the record of an equal attempt that is at most this old, in milliseconds.
+const REPETITION_MILLIS: u64 = 600_000;
+/// The number of records of each table that one message copies.
+const COPIES_MAX: usize = 1_000;
+const DAY_MILLIS: u64 = 86_400_000;
+
+/// The tables.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+enum Category {
+    Successes,
+    /// Failures of accounts that exist.
+    Failures,
+    /// Failures for names that the node has not found, or has not looked up.
+    UnknownNames,
+}
+
+impl Category {
+    const ALL: [Self; 3] = [Self::Successes, Self::Failures, Self::UnknownNames];
+
+    /// The number of records in the table. Above it, the account with the oldest last attempt loses its records.
+    fn records_max(self) -> usize {
+        match self {
+            Self::Successes => 50_000,
+            Self::Failures => 10_000,
+            Self::UnknownNames => 2_000,
+        }
+    }
+}
+
+/// An attempt to log in.
+#[derive(Clone, Copy, Debug)]
+pub struct LoginAttempt<'a> {
+    /// The account that the client has named.
+    pub account: &'a BareJid,
+    /// The IP address of the client.
+    pub address: IpAddr,
+    /// The kind of the connection.
+    pub transport: &'a str,
+    /// The mechanism that the client has requested.
+    pub mechanism: &'a str,
+    /// The name that the client has given itself.
+    pub client: Option<&'a str>,
+}
+
+/// The result of an attempt.
+#[derive(Clone, Copy, Debug)]
+pub enum LoginResult<'a> {
+    /// The client has authenticated.
+    Succeeded,
+    /// The client that has authenticated has bound or resumed this resource.
+    Bound(&'a str),
+    /// The attempt has failed.
+    Failed {
+        /// The reason, for operators.
+        reason: &'a str,
+        /// Whether the account is known to exist.
+        exists: bool,
+    },
+}
+
+/// A login or a failure. Equal attempts that are less than ten minutes apart share a record.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct LoginRecord {
+    /// The time of the last attempt, in milliseconds since 1970.
+    pub at: u64,
+    /// The time of the first attempt, in milliseconds since 1970.
+    pub since: u64,
+    /// The number of attempts.
+    pub count: u32,
+    /// The node that had the connection.
+    pub node: String,
+    /// The IP address of the client.
+    #[schema(value_type = String)]
+    pub address: IpAddr,
+    /// `STARTTLS`, `direct TLS`, `TCP without TLS`, `WebSocket`, `BOSH` or `dashboard`.
+    pub transport: String,
+    /// The SASL mechanism, or `password` for the dashboard.
+    pub mechanism: String,
+    /// The name that the client has given itself.
+    pub client: Option<String>,
+    /// The resource of the last session.
+    pub resource: Option<String>,
+    /// The reason of the failure. Null: the login has succeeded.
+    pub failure: Option<String>,
+}
+
+impl LoginRecord {
+    /// Whether two records describe equal attempts.
+    fn is_like(&self, other: &Self) -> bool {
+        (&self.node, self.address, &self.transport, &self.mechanism, &self.client, &self.failure)
+            == (&other.node, other.address, &other.transport, &other.mechanism, &other.client, &other.failure)
+    }
+
+    /// Adds this record to a list. Of two copies of one record, the list keeps the later one.
+    pub fn merge_into(self, records: &mut Vec<Self>) {
+        let progress = |it: &Self| (it.count, it.resource.is_some());
+        match records.iter_mut().find(|known| known.since == self.since && known.is_like(&self)) {
+            Some(known) if progress(known) > progress(&self) => {}
+            Some(known) => *known = self,
+            None => records.push(self),
+        }
+    }
+}
+
+/// Records of one account, for another node or for a file.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct LoginCopy {
+    /// The account.
+    pub account: String,
+    category: Category,
+    records: Vec<LoginRecord>,
+}
+
+/// The records of one account in a table.
+#[derive(Default)]
+struct AccountRecords {
+    records: Vec<LoginRecord>,
+    /// The records from this time on must be copied.
+    uncopied_since: Option<u64>,
+}
+
+impl AccountRecords {
+    fn newest(&self) -> u64 {
+        self.records.iter().map(|record| record.at).max().unwrap_or_default()
+    }
+
+    /// Removes the oldest records above the limits.
+    fn trim(&mut self) {
+        self.records.sort_by_key(|record| record.at);
+        for index in (0..self.records.len()).rev() {
+            let (record, newer) = (&self.records[index], &self.records[index + 1..]);
+            let is_neighbour = |other: &&LoginRecord| network(other.address) == network(record.address);
+            if newer.len() >= PER_ACCOUNT_MAX
+                || record.failure.is_some()
+                    && newer.iter().filter(is_neighbour).count() >= FAILURES_PER_ADDRESS_MAX
+            {
+                self.records.remove(index);
+            }
+        }
+        self.records.shrink_to_fit();
+    }
+}
+
+/// The records of one [`Category`].
+#[derive(Default)]
+struct LoginTable {
+    accounts: HashMap<Arc<str>, AccountRecords>,
+    /// The accounts by the time of their last attempt.
+    by_age: BTreeSet<(u64, Arc<str>)>,
+    /// The number of records.
+    len: usize,
+    /// The accounts with records that must be copied, the most urgent first.
+    uncopied: VecDeque<Arc<str>>,
+}
+
+impl LoginTable {
+    fn remove(&mut self, account: &str) -> Option<(Arc<str>, AccountRecords)> {
+        let (name, entry) = self.accounts.remove_entry(account)?;
+        self.by_age.remove(&(entry.newest(), name.clone()));
+        self.len -= entry.records.len();
+        Some((name, entry))
+    }
+
+    /// Changes the records of an account, and applies the limits. Returns the name of the account.
+    fn change(&mut self, account: &str, max: usize, change: impl FnOnce(&mut AccountRecords)) -> Arc<str> {
+        let (name, mut entry) = self.remove(account).unwrap_or_else(|| (account.into(), Default::default()));
+        change(&mut entry);
+        entry.trim();
+        if !entry.records.is_empty() {
+            self.len += entry.records.len();
+            self.by_age.insert((entry.newest(), name.clone()));
+            self.accounts.insert(name.clone(), entry);
+        }
+        while self.len > max
+            && let Some((_, oldest)) = self.by_age.pop_first()
+        {
+            self.remove(&oldest);
+        }
+        name
+    }
+
+    /// Adds an attempt. A record with the count 0 only names the resource of the last equal attempt.
+    fn add(&mut self, account: &str, max: usize, new: LoginRecord) {
+        let mut is_queued = false;
+        let name = self.change(account, max, |entry| {
+            is_queued = entry.uncopied_since.is_some();
+            entry.uncopied_since = Some(entry.uncopied_since.map_or(new.at, |since| since.min(new.at)));
+            let is_repeated =
+                |old: &&mut LoginRecord| old.at + REPETITION_MILLIS > new.at && old.is_like(&new);
+            match entry.records.iter_mut().rfind(is_repeated) {
+                Some(old) => {
+                    (old.at, old.count) = (new.at, old.count.saturating_add(new.count));
+                    old.resource = new.resource.or(old.resource.take());
+                }
+                None if new.count > 0 => entry.records.push(new),
+                None => {}
+            }
+        });
+        if !is_queued {
+            self.uncopied.push_front(name);
+            self.uncopied.truncate(max);
+        }
+    }
+
+    fn take_uncopied(&mut self, category: Category, copies: &mut Vec<LoginCopy>) {
+        let mut count = 0;
+        while count < COPIES_MAX
+            && let Some(account) = self.uncopied.pop_front()
+        {
+            if let Some(entry) = self.accounts.get_mut(&account)
+                && let Some(since) = entry.uncopied_since.take()
+            {
+                let records: Vec<_> = entry.records.iter().filter(|it| it.at >= since).cloned().collect();
+                count += records.len();
+                copies.push(LoginCopy { account: account.to_string(), category, records });
+            }
+        }
+    }
+}
+
+/// A node's part of the login history: its own records, and copies from other nodes.
+#[derive(Default)]
+pub struct LoginHistory {
+    /// The name of this node, and the lifetime of a record in milliseconds. Not set: nothing is recorded.
+    settings: OnceLock<(String, u64)>,
+    tables: Mutex<[LoginTable; 3]>,
+}
+
+impl LoginHistory {
+    pub(super) fn turn_on(&self, node: &str, days: u16) {
+        if days > 0 {
+            self.settings.get_or_init(|| (node.to_owned(), u64::from(days) * DAY_MILLIS));
+        }
+    }
+
+    pub(super) fn is_on(&self) -> bool {
+        self.settings.get().is_some()
+    }
+
+    /// Adds an attempt. The work is the same whether the account exists or not.
+    pub(super) fn record(&self, attempt: &LoginAttempt<'_>, result: LoginResult<'_>, now: Timestamp) {
+        let Some((node, _)) = self.settings.get() else { return };
+        let (count, resource, failure) = match result {
+            LoginResult::Succeeded => (1, None, None),
+            LoginResult::Bound(resource) => (0, Some(printable(resource)), None),
+            LoginResult::Failed { reason, .. } => (1, None, Some(printable(reason))),
+        };
+        let record = LoginRecord {
+            at: now.0,
+            since: now.0,
+            count,
+            node: node.clone(),
+            address: attempt.address.to_canonical(),
+            transport: attempt.transport.to_owned(),
+            mechanism: printable(attempt.mechanism),
+            client: attempt.client.map(printable),
+            resource,
+            failure,
+        };
+        let (account, mut tables) = (attempt.account.as_str(), lock(&self.tables));
+        let is_in = |category: Category| tables[category as usize].accounts.contains_key(account);
+        let category = match result {
+            LoginResult::Succeeded | LoginResult::Bound(_) => Category::Successes,
+            LoginResult::Failed { exists, .. } => {
+                match exists | is_in(Category::Successes) | is_in(Category::Failures) {
+                    true => Category::Failures,
+                    false => Category::UnknownNames,
+                }
+            }
+        };
+        tables[category as usize].add(account, category.records_max(), record);
+    }
+
+    /// The records of an account that this node has.
+    pub fn of(&self, account: &str) -> Vec<LoginRecord> {
+        let (oldest, tables) = (self.oldest(crate::now()), lock(&self.tables));
+        let entries = tables.iter().filter_map(|table| table.accounts.get(account));
+        entries.flat_map(|entry| &entry.records).filter(|record| record.at >= oldest).cloned().collect()
+    }
+
+    /// All records.
+    pub fn export(&self) -> Vec<LoginCopy> {
+        let mut copies = Vec::new();
+        for (category, table) in Category::ALL.into_iter().zip(lock(&self.tables).iter()) {
+            for (account, entry) in &table.accounts {
+                copies.push(LoginCopy {
+                    account: account.to_string(),
+                    category,
+                    records: entry.records.clone(),
+                });
+            }
+        }
+        copies
+    }
+
+    /// Adds records of another node, or of an earlier process.
+    pub fn merge(&self, copies: Vec<LoginCopy>) {
+        for LoginCopy { account, category, records } in copies.into_iter().filter(|_| self.is_on()) {
+            lock(&self.tables)[category as usize].change(&account, category.records_max(), |entry| {
+                records.into_iter().for_each(|record| record.merge_into(&mut entry.records));
+            });
+        }
+    }
+
+    /// The next records that no other node has got from this one.
+    pub(super) fn take_uncopied(&self) -> Vec<LoginCopy> {
+        let mut copies = Vec::new();
+        for (category, table) in Category::ALL.into_iter().zip(lock(&self.tables).iter_mut()) {
+            table.take_uncopied(category, &mut copies);
+        }
+        copies
+    }
+
+    /// Marks all records as not copied.
+    pub(super) fn copy_again(&self) {
+        for table in lock(&self.tables).iter_mut() {
+            table.accounts.values_mut().for_each(|entry| entry.uncopied_since = Some(0));
+            table.uncopied = table.by_age.iter().rev().map(|(_, account)| account.clone()).collect();
+        }
+    }
+
+    /// Removes the records that have exceeded their lifetime.
+    pub(super) fn expire(&self, now: Timestamp) {
+        let oldest = self.oldest(now);
+        for table in lock(&self.tables).iter_mut() {
+            let has_old =
+                |(_, it): &(_, &AccountRecords)| it.records.first().is_some_and(|it| it.at < oldest);
+            let due: Vec<_> =
+                table.accounts.iter().filter(has_old).map(|(name, _)| Arc::clone(name)).collect();
+            for account in due {
+                table.change(&account, usize::MAX, |entry| entry.records.retain(|it| it.at >= oldest));
+            }
+        }
+    }
+
+    pub(super) fn erase(&self, account: &str) {
+        lock(&self.tables).iter_mut().for_each(|table| drop(table.remove(account)));
+    }
+
+    /// Forgets all records. A node that was cut off may have missed the removal of accounts.
+    pub(crate) fn clear(&self) {
+        *lock(&self.tables) = Default::default();
+    }
+
+    fn oldest(&self, now: Timestamp) -> u64 {
+        self.settings.get().map_or(0, |(_, lifetime)| now.0.saturating_sub(*lifetime))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const JULIET: &str = "juliet@capulet.lit";
+    const WRONG: LoginResult<'_> = LoginResult::Failed { reason: "wrong", exists: true };
+
+    fn history(node: &str) -> LoginHistory {
+        let history = LoginHistory::default();
+        history.turn_on(node, 1);
+        history
+    }
+
+    /// Records an attempt from the IP address with this number. Each mechanism gets its own record.
+    fn attempt(
+        history: &LoginHistory,
+        account: &str,
+        address: u32,
+        mechanism: &str,
+        result: LoginResult<'_>,
+    ) {
+        let (account, address) = (&BareJid::new(account).unwrap(), IpAddr::from(address.to_be_bytes()));
+        let attempt = LoginAttempt { account, address, transport: "BOSH", mechanism, client: None };
+        history.record(&attempt, result, crate::now());
+    }
+
+    #[test]
+    fn an_attacker_displaces_neither_successes_nor_the_failures_of_others() {
+        let history = history("a");
+        attempt(&history, JULIET, 1, "PLAIN", LoginResult::Succeeded);
+        attempt(&history, JULIET, 1, "PLAIN", WRONG);
+        for number in 0..2_500 {
+            attempt(&history, JULIET, 2, &format!("M{number}"), WRONG);
+            let unknown = LoginResult::Failed { reason: "unknown", exists: false };
+            attempt(&history, &format!("u{number}@capulet.lit"), 2, "PLAIN", unknown);
+        }
+        assert_eq!(
+            lock(&history.tables).each_ref().map(|it| it.len),
+            [1, 1 + FAILURES_PER_ADDRESS_MAX, 2_000]
+        );
+        assert_eq!(lock(&history.tables).each_ref().map(|it| it.uncopied.len()), [1, 1, 2_000]);
+        assert_eq!(history.of(JULIET).iter().filter(|record| record.mechanism == "PLAIN").count(), 2);
+        (0..100).for_each(|address| attempt(&history, JULIET, address, "PLAIN", WRONG));
+        assert_eq!(history.of(JULIET).len(), 1 + PER_ACCOUNT_MAX);
+        history.expire(Timestamp(crate::now().0 + DAY_MILLIS + 1));
+        assert!(lock(&history.tables).iter().all(|table| table.len == 0 && table.by_age.is_empty()));
+    }
+
+    #[test]
+    fn equal_attempts_share_a_record_also_in_its_copy() {
+        let (one, other) = (history("a"), history("b"));
+        for result in [LoginResult::Succeeded, LoginResult::Succeeded, LoginResult::Bound("phone")] {
+            attempt(&one, JULIET, 1, "PLAIN", result);
+            other.merge(one.take_uncopied());
+        }
+        let copies = other.of(JULIET);
+        assert_eq!((copies.len(), copies[0].count, copies[0].resource.as_deref()), (1, 2, Some("phone")));
+        assert!(one.take_uncopied().is_empty() && other.take_uncopied().is_empty());
+        other.copy_again();
+        assert_eq!(other.take_uncopied()[0].records, copies);
+    }
+}

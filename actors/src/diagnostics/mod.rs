@@ -1,0 +1,213 @@
+//! Diagnostics for administrators: the login history of accounts, and traces of addresses.
+//!
+//! Both are in the memory of the nodes, so they work while the store is unavailable. The node that answers an administrator
+//! collects the parts of all nodes.
+
+mod logins;
+mod observation;
+mod trace;
+
+use std::collections::HashMap;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use jid::BareJid;
+use muster_cluster::{State, Table};
+use serde::{Deserialize, Serialize};
+
+use crate::context::{NodeContext, now};
+use crate::system::System;
+use crate::transport::message::NodeMessage;
+pub use logins::{LoginAttempt, LoginCopy, LoginHistory, LoginRecord, LoginResult, RATE_LIMITED};
+pub(crate) use observation::Observation;
+pub use observation::Peer;
+pub use trace::{TooManyTraces, Trace, TraceDirection, TraceEvent, TraceOutcome, TracePage, Tracer};
+
+/// The interval at which a node copies logins and repeats its traces.
+const TICK: Duration = Duration::from_millis(500);
+/// The interval at which expired logins are removed, in ticks: ten minutes.
+const EXPIRY_TICKS: u32 = 1_200;
+/// The maximum length of a text in a record, in characters.
+const TEXT_CHARS_MAX: usize = 160;
+
+/// A message to another node.
+#[derive(Serialize, Deserialize)]
+enum Update {
+    /// The traces that the sender knows.
+    Traces(Vec<Trace>),
+    /// Records for the receiver to keep.
+    Logins(Vec<LoginCopy>),
+    /// This account was removed.
+    Removed(String),
+}
+
+impl Update {
+    fn to_message(&self) -> NodeMessage {
+        NodeMessage::Diagnostics(serde_json::to_string(self).expect("an update is plain data").into())
+    }
+}
+
+/// Shortens a text of a peer, and escapes the characters that could control a terminal or reorder a line.
+fn printable(text: &str) -> String {
+    let mut escaped = text.escape_debug();
+    let mut short: String = escaped.by_ref().take(TEXT_CHARS_MAX).collect();
+    short.extend(escaped.next().map(|_| '…'));
+    match short.contains('\\') {
+        true => short.replace("\\'", "'").replace("\\\"", "\""),
+        false => short,
+    }
+}
+
+impl NodeContext {
+    /// Handles an update of another node. An update of a newer version may be unknown.
+    pub fn handle_diagnostics(&self, json: &str) {
+        match serde_json::from_str(json) {
+            Ok(Update::Traces(traces)) => self.tracer.merge(traces, now()),
+            Ok(Update::Logins(copies)) => self.logins.merge(copies),
+            Ok(Update::Removed(account)) => self.logins.erase(&account),
+            Err(_) => self.count_dropped("diagnostics"),
+        }
+    }
+
+    /// Sends the traces to the members of a view. Links keep the order, so a new node has them before its first entity.
+    pub fn share_traces(&self, table: &Table) {
+        let traces = self.tracer.all();
+        if traces.is_empty() {
+            return;
+        }
+        let update = Update::Traces(traces);
+        let members = table.view().members.iter().filter(|member| member.state != State::Down);
+        for node in members.map(|member| member.incarnation.0).filter(|node| *node != self.me()) {
+            // The next tick repeats the message.
+            drop(self.send(node, update.to_message()));
+        }
+    }
+
+    /// Adds an attempt to the login history, if it names an account of a hosted domain.
+    pub fn record_login(&self, attempt: &LoginAttempt<'_>, result: LoginResult<'_>) {
+        if self.is_account(attempt.account) {
+            self.logins.record(attempt, result, now());
+        }
+    }
+
+    /// Erases the login history of an account on all nodes.
+    pub fn erase_logins(&self, account: &BareJid) {
+        if !self.logins.is_on() {
+            return;
+        }
+        self.logins.erase(account.as_str());
+        for node in self.others() {
+            // A node that cannot be reached leaves the cluster, and then forgets all logins.
+            drop(self.send(node, Update::Removed(account.to_string()).to_message()));
+        }
+    }
+
+    /// The other members in the order of their names, beginning after this node.
+    fn successors(&self) -> Vec<u64> {
+        let table = self.table();
+        let members = table.view().members.iter().filter(|member| member.state != State::Down);
+        let mut members: Vec<_> = members.map(|it| (it.node.to_string(), it.incarnation.0)).collect();
+        members.sort();
+        let own = members.iter().position(|(_, node)| *node == self.me()).unwrap_or_default();
+        members.rotate_left(own);
+        members.into_iter().map(|(_, node)| node).filter(|node| *node != self.me()).collect()
+    }
+
+    /// Copies records to the first successor that takes them.
+    fn copy_logins(&self, successors: &[u64]) {
+        let copies = self.logins.take_uncopied();
+        if !copies.is_empty() && !successors.is_empty() {
+            let update = Update::Logins(copies);
+            if !successors.iter().any(|node| self.send(*node, update.to_message()).is_ok()) {
+                self.count_dropped("diagnostics");
+            }
+        }
+    }
+}
+
+/// Copies logins, and expires logins and traces, while the node runs.
+async fn run(context: Weak<NodeContext>) {
+    let mut known = Vec::new();
+    for tick in (0..EXPIRY_TICKS).cycle() {
+        tokio::time::sleep(TICK).await;
+        let Some(context) = context.upgrade() else { return };
+        context.tracer.merge(Vec::new(), now());
+        context.share_traces(&context.table());
+        let successors = context.successors();
+        if successors != known {
+            // The node with the other copy of a record may be gone.
+            context.logins.copy_again();
+            known = successors;
+        }
+        context.copy_logins(&known);
+        if tick == 0 {
+            context.logins.expire(now());
+        }
+    }
+}
+
+impl System {
+    /// Starts the login history of the node with this name, and the expiry of traces. With 0 days no login is recorded.
+    pub fn start_diagnostics(&self, node: &str, login_days: u16) {
+        self.context().logins.turn_on(node, login_days);
+        actix_rt::spawn(run(Arc::downgrade(self.context())));
+    }
+
+    /// This node's part of the login history.
+    pub fn logins(&self) -> &LoginHistory {
+        &self.context().logins
+    }
+
+    /// Adds an attempt that did not come over XMPP to the login history.
+    pub fn record_login(&self, attempt: &LoginAttempt<'_>, result: LoginResult<'_>) {
+        self.context().record_login(attempt, result);
+    }
+
+    /// The traces that run, and those that have ended recently.
+    pub fn traces(&self) -> Vec<Trace> {
+        self.context().tracer.all()
+    }
+
+    /// Starts a trace, and waits until the other nodes have it.
+    ///
+    /// # Errors
+    /// Too many traces run.
+    pub async fn start_trace(
+        &self,
+        jid: &BareJid,
+        who: &str,
+        time: Duration,
+    ) -> Result<Trace, TooManyTraces> {
+        let trace = self.context().tracer.start(jid, who, time, now())?;
+        self.publish_traces().await;
+        Ok(trace)
+    }
+
+    /// Ends a trace on all nodes. Its events stay readable for some minutes.
+    pub async fn stop_trace(&self, trace: Trace) {
+        let now = now();
+        self.context().tracer.merge(vec![Trace { until: now.0, stopped: true, ..trace }], now);
+        self.publish_traces().await;
+    }
+
+    /// The events of a trace that this node has recorded. `positions` has the reader's position in each node's buffer.
+    pub fn trace_page(&self, id: &str, positions: &HashMap<u32, u64>) -> Option<TracePage> {
+        self.context().tracer.page(id, positions)
+    }
+
+    async fn publish_traces(&self) {
+        self.context().share_traces(&self.context().table());
+        self.context().await_nodes().await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn texts_of_peers_are_short_and_cannot_control_a_terminal() {
+        assert_eq!(printable("a\u{1b}[2J\n\u{9b}\u{202e}'ж\"नमस्ते"), "a\\u{1b}[2J\\n\\u{9b}\\u{202e}'ж\"नमस्ते");
+        assert_eq!(printable(&"\u{7f}".repeat(1_000)).chars().count(), TEXT_CHARS_MAX + 1);
+    }
+}

@@ -1,0 +1,276 @@
+//! Traces of addresses. Every node knows all traces, and keeps the events of its own entities in a ring buffer for each.
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use jid::{BareJid, Jid};
+use muster_proto::machine::Timestamp;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::lock;
+
+/// The number of traces that can run in the cluster.
+const RUNNING_MAX: usize = 16;
+/// The number of those that one administrator or token can have started.
+const RUNNING_PER_CALLER_MAX: usize = 4;
+/// The number of traces that a node keeps, including those that have ended.
+const KEPT_MAX: usize = 32;
+/// The time for which the events of a trace stay readable after its end, in milliseconds.
+const KEPT_MILLIS: u64 = 300_000;
+/// The number of events that a node keeps for a trace. A further one replaces the oldest.
+const EVENTS_MAX: usize = 2_000;
+/// The number of events in one answer of a node.
+const PAGE_EVENTS_MAX: usize = 500;
+
+/// A trace of an address.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Trace {
+    /// Its random id.
+    pub id: String,
+    /// The account, room, component or other server.
+    pub jid: String,
+    /// The administrator or token that has started it.
+    pub who: String,
+    /// Its start, in milliseconds since 1970.
+    pub since: u64,
+    /// Its end, in milliseconds since 1970.
+    pub until: u64,
+    /// Whether an administrator has ended it early.
+    pub stopped: bool,
+}
+
+impl Trace {
+    /// Whether the trace records events at this time.
+    pub fn is_running(&self, now: Timestamp) -> bool {
+        !self.stopped && now.0 < self.until
+    }
+}
+
+/// A trace cannot start.
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+#[error(
+    "too many traces run: the limits are {RUNNING_PER_CALLER_MAX} for each administrator and {RUNNING_MAX} in the \
+     cluster. Stop one, or wait until one expires"
+)]
+pub struct TooManyTraces;
+
+/// Whether the traced address receives or sends a stanza.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+#[allow(missing_docs)]
+pub enum TraceDirection {
+    In,
+    Out,
+}
+
+/// What the server has done with a stanza. The manual explains each value, in Troubleshooting.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+#[allow(missing_docs)]
+pub enum TraceOutcome {
+    Routed,
+    Delivered,
+    Queued,
+    Acknowledged,
+    StoredOffline,
+    Archived,
+    Pushed,
+    PushFailed,
+    Sent,
+    Confirmed,
+    Bounced,
+    Blocked,
+    RateLimited,
+    Refused,
+    NotDelivered,
+    Handled,
+}
+
+/// One outcome of a stanza. Texts are shortened, and their control characters are escaped.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct TraceEvent {
+    /// The time, in milliseconds since 1970.
+    pub at: u64,
+    /// The node that has handled the stanza. The reader sets it.
+    pub node: String,
+    /// The account, room or domain that has handled the stanza.
+    #[schema(value_type = String)]
+    pub entity: BareJid,
+    /// Seen from the traced address.
+    pub direction: TraceDirection,
+    /// The element and its type, such as `message chat`. Null: a push notification without a stanza.
+    pub kind: Option<String>,
+    /// The sender.
+    pub from: Option<String>,
+    /// The receiver.
+    pub to: Option<String>,
+    /// The id of the stanza.
+    pub id: Option<String>,
+    /// What has happened.
+    pub outcome: TraceOutcome,
+    /// The condition, if the stanza was refused or is an error.
+    pub error: Option<String>,
+    /// The device, the limit, or the reason.
+    pub detail: Option<String>,
+}
+
+/// Events of one node.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct TracePage {
+    /// The random number of the node's buffer.
+    pub buffer: u32,
+    /// The position after these events.
+    pub next: u64,
+    /// The number of events that were replaced before the reader came.
+    pub lost: u64,
+    /// Whether the buffer has later events.
+    pub has_more: bool,
+    /// The events, oldest first.
+    pub events: Vec<TraceEvent>,
+}
+
+/// The events of a trace on this node.
+pub(super) struct EventBuffer {
+    /// The traced address.
+    jid: String,
+    /// Distinguishes the buffers of all nodes and processes.
+    number: u32,
+    /// The number of replaced events, and the others.
+    events: Mutex<(u64, VecDeque<TraceEvent>)>,
+}
+
+impl EventBuffer {
+    /// Whether an address is the traced one, one of its resources, or an address of the traced domain.
+    pub(super) fn covers(&self, jid: Option<&Jid>) -> bool {
+        jid.is_some_and(|jid| {
+            jid.as_str().split('/').next() == Some(self.jid.as_str()) || jid.domain().as_str() == self.jid
+        })
+    }
+
+    pub(super) fn push(&self, event: TraceEvent) {
+        let (replaced, events) = &mut *lock(&self.events);
+        if events.len() >= EVENTS_MAX {
+            events.pop_front();
+            *replaced += 1;
+        }
+        events.push_back(event);
+    }
+}
+
+/// The traces of a node.
+#[derive(Default)]
+pub struct Tracer {
+    /// Whether `running` has an entry. Steps read nothing else while it has none.
+    is_on: AtomicBool,
+    running: ArcSwap<Vec<Arc<EventBuffer>>>,
+    all: Mutex<Vec<(Trace, Arc<EventBuffer>)>>,
+}
+
+impl Tracer {
+    /// Whether any trace runs.
+    #[inline]
+    pub(crate) fn is_on(&self) -> bool {
+        self.is_on.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn running(&self) -> Arc<Vec<Arc<EventBuffer>>> {
+        self.running.load_full()
+    }
+
+    pub(super) fn all(&self) -> Vec<Trace> {
+        lock(&self.all).iter().map(|(trace, _)| trace.clone()).collect()
+    }
+
+    pub(super) fn start(
+        &self,
+        jid: &BareJid,
+        who: &str,
+        time: Duration,
+        now: Timestamp,
+    ) -> Result<Trace, TooManyTraces> {
+        let mut all = lock(&self.all);
+        let running = || all.iter().map(|(trace, _)| trace).filter(|trace| trace.is_running(now));
+        if running().count() >= RUNNING_MAX
+            || running().filter(|trace| trace.who == who).count() >= RUNNING_PER_CALLER_MAX
+        {
+            return Err(TooManyTraces);
+        }
+        let trace = Trace {
+            id: format!("{:016x}", rand::random::<u64>()),
+            jid: jid.to_string(),
+            who: who.to_owned(),
+            since: now.0,
+            until: now.0.saturating_add(time.as_secs().saturating_mul(1_000)),
+            stopped: false,
+        };
+        self.update(&mut all, vec![trace.clone()], now);
+        Ok(trace)
+    }
+
+    /// Adds traces, and ends those that have expired. The end of a trace wins over an older message about it.
+    pub(super) fn merge(&self, traces: Vec<Trace>, now: Timestamp) {
+        self.update(&mut lock(&self.all), traces, now);
+    }
+
+    fn update(&self, all: &mut Vec<(Trace, Arc<EventBuffer>)>, traces: Vec<Trace>, now: Timestamp) {
+        for trace in traces {
+            match all.iter_mut().find(|(known, _)| known.id == trace.id) {
+                Some((known, _)) => {
+                    (known.until, known.stopped) =
+                        (known.until.min(trace.until), known.stopped | trace.stopped);
+                }
+                None => {
+                    let (jid, number) = (trace.jid.clone(), rand::random());
+                    all.push((trace, Arc::new(EventBuffer { jid, number, events: Mutex::default() })));
+                }
+            }
+        }
+        all.retain(|(trace, _)| now.0 < trace.until.saturating_add(KEPT_MILLIS));
+        all.sort_by_key(|(trace, _)| std::cmp::Reverse(trace.until));
+        all.truncate(KEPT_MAX);
+        let running: Vec<_> =
+            all.iter().filter(|(it, _)| it.is_running(now)).map(|(_, it)| it.clone()).collect();
+        if self.is_on() || !running.is_empty() {
+            self.is_on.store(!running.is_empty(), Ordering::Relaxed);
+            self.running.store(Arc::new(running));
+        }
+    }
+
+    /// `None`: this node does not know the trace.
+    pub(super) fn page(&self, id: &str, positions: &HashMap<u32, u64>) -> Option<TracePage> {
+        let buffer = lock(&self.all).iter().find(|(trace, _)| trace.id == id)?.1.clone();
+        let (replaced, all) = &*lock(&buffer.events);
+        let (position, end) = (positions.get(&buffer.number).copied(), replaced + all.len() as u64);
+        let first = position.unwrap_or_default().clamp(*replaced, end);
+        let skipped = usize::try_from(first - replaced).unwrap_or(usize::MAX);
+        let events: Vec<_> = all.iter().skip(skipped).take(PAGE_EVENTS_MAX).cloned().collect();
+        let (next, lost) =
+            (first + events.len() as u64, replaced.saturating_sub(position.unwrap_or_default()));
+        Some(TracePage { buffer: buffer.number, next, lost, has_more: next < end, events })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn traces_are_limited_and_expire_and_an_old_message_does_not_restart_one() {
+        let (tracer, jid) = (Tracer::default(), BareJid::new("juliet@capulet.lit").unwrap());
+        let start = |who: usize| tracer.start(&jid, &who.to_string(), Duration::from_secs(1), Timestamp(0));
+        let first = start(0).unwrap();
+        tracer.merge(vec![Trace { stopped: true, ..first.clone() }, first], Timestamp(0));
+        assert!(!tracer.is_on());
+        assert_eq!((0..9).filter(|_| start(0).is_ok()).count(), RUNNING_PER_CALLER_MAX);
+        assert_eq!((1..99).filter(|who| start(*who).is_ok()).count(), RUNNING_MAX - RUNNING_PER_CALLER_MAX);
+        assert!(tracer.is_on());
+        tracer.merge(vec![], Timestamp(1_000));
+        assert!(!tracer.is_on() && !tracer.all().is_empty());
+        tracer.merge(vec![], Timestamp(1_000 + KEPT_MILLIS));
+        assert!(tracer.all().is_empty());
+    }
+}

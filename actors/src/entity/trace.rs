@@ -1,0 +1,33 @@
+//! Shows the steps of an entity to the traces of administrators: see [`crate::diagnostics`].
+
+use actix::Context;
+use muster_proto::machine::{Env, Out};
+use muster_proto::session::Input;
+
+use super::{EntityActor, EntityKind, State};
+use crate::diagnostics::Observation;
+use crate::replication::completion::DeliveryContext;
+
+impl<M: EntityKind> EntityActor<M> {
+    /// Begins to observe the next step. Without a trace this is one atomic load.
+    #[inline]
+    pub(super) fn observe(&self, input: Option<&Input>) -> Option<Box<Observation>> {
+        match &self.state {
+            State::Ready(machine) if self.context.tracer.is_on() => {
+                Observation::begin(&self.context, &self.address, machine.as_ref(), input)
+            }
+            _ => None,
+        }
+    }
+
+    /// Runs a step without an input, for example for a timer or an answer of the store.
+    pub(super) fn step(
+        &mut self,
+        ctx: &mut Context<Self>,
+        delivery: DeliveryContext,
+        step: impl FnOnce(&mut M, &Env<'_>, &mut Out<M>),
+    ) -> bool {
+        let observation = self.observe(None);
+        self.observed_step(ctx, delivery, observation, step)
+    }
+}

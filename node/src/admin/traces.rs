@@ -1,0 +1,67 @@
+//! Reads the events of a trace from all nodes.
+
+use std::collections::HashMap;
+
+use muster_actors::diagnostics::{Trace, TraceEvent, TracePage};
+use muster_actors::{System, now};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::rpc::{Topic, query_all_with};
+
+/// The number of buffers that a cursor can name. Each start of a node adds one.
+const BUFFERS_MAX: usize = 1_024;
+
+/// The next events of a trace.
+#[derive(Serialize, Deserialize, ToSchema)]
+pub(crate) struct TraceEvents {
+    /// Oldest first.
+    pub(crate) events: Vec<TraceEvent>,
+    /// The value of `after` for the next request.
+    pub(crate) next: String,
+    /// The number of events that full buffers have dropped since the previous request.
+    pub(crate) lost: u64,
+    /// Whether further events can be read at once.
+    pub(crate) more: bool,
+    /// Whether the trace still records events.
+    pub(crate) running: bool,
+    /// The nodes that have not answered, or run an older version.
+    pub(crate) missing: Vec<String>,
+}
+
+/// The position of a reader in the buffer of each node, from text such as `17-4.93-0`. Malformed parts are ignored.
+fn positions(cursor: &str) -> HashMap<u32, u64> {
+    let position = |part: &str| {
+        let (buffer, next) = part.split_once('-')?;
+        Some((buffer.parse().ok()?, next.parse().ok()?))
+    };
+    cursor.split('.').take(BUFFERS_MAX).filter_map(position).collect()
+}
+
+fn cursor(positions: &HashMap<u32, u64>) -> String {
+    positions.iter().map(|(buffer, next)| format!("{buffer}-{next}")).collect::<Vec<_>>().join(".")
+}
+
+/// Answers the request of [`read`] with the events of this node.
+pub(super) fn of_node(system: &System, request: &str) -> Option<TracePage> {
+    let (id, cursor) = request.split_once(' ').unwrap_or((request, ""));
+    system.trace_page(id, &positions(cursor))
+}
+
+/// The events after a cursor. An empty cursor stands for the start of the trace.
+pub(crate) async fn read(system: &System, trace: &Trace, after: &str) -> TraceEvents {
+    let (mut positions, running) = (positions(after), trace.is_running(now()));
+    let request = format!("{} {}", trace.id, cursor(&positions));
+    let (mut events, mut missing, mut lost, mut more) = (Vec::new(), Vec::new(), 0, false);
+    for (node, page) in query_all_with::<TracePage>(system, Topic::Trace, &request).await {
+        let Some(page) = page else {
+            missing.push(node);
+            continue;
+        };
+        positions.insert(page.buffer, page.next);
+        (lost, more) = (lost + page.lost, more || page.has_more);
+        events.extend(page.events.into_iter().map(|event| TraceEvent { node: node.clone(), ..event }));
+    }
+    events.sort_by_key(|event| event.at);
+    TraceEvents { events, next: cursor(&positions), lost, more, running, missing }
+}
