@@ -6,7 +6,7 @@ mod systemd;
 
 use futures_util::FutureExt;
 use muster_actors::storage;
-use muster_cluster::admission;
+use muster_cluster::{Conflict, admission};
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::user::with_store;
@@ -79,11 +79,18 @@ fn check_store(config: &Config) -> Result<(), Failure> {
     }
     let mut cluster = setup::cluster(config).map_err(StartError::from)?;
     cluster.lock = data_dir::inspect_lock(config);
+    // In a container, a sandboxed service sees another boot id than this command, so the ids of their locks differ.
+    let is_running = cluster.lock.as_ref().is_some_and(|lock| !lock.is_held) && cluster.network.is_none();
     // The view is in the main store. Opening the store for archives could create its file.
     let mut config = config.clone();
     config.storage.archive = None;
     with_store(&config, async |storage| match admission::check(&cluster, &*storage.register()).await {
         Ok(()) => Ok(()),
+        Err(muster_cluster::StartError::Conflict(Conflict::StandAlone(node)))
+            if is_running && node == cluster.node =>
+        {
+            Ok(())
+        }
         Err(muster_cluster::StartError::Register(error)) => Err(to_failure(error)),
         Err(error) => Err(StartError::from(muster_actors::StartError::from(error)).into()),
     })
