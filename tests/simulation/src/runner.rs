@@ -278,12 +278,13 @@ async fn direct(scene: FaultTargets, script: Script, mut rng: Rng) -> Outcome {
     oracle.set_phase(Phase::Rest);
     let settle = if single { SETTLE } else { SETTLE_LONG };
     sleep(settle.min(REST)).await;
-    look_under_way(&scene, &oracle);
+    look_under_way(&scene, &oracle).await;
     sleep(settle.saturating_sub(REST)).await;
     sleepers.iter().for_each(|role| begin(role, &mut rng));
     oracle.set_phase(Phase::Last);
     let last = Instant::now();
-    sleep(Duration::from_secs(2)).await;
+    // Each client sends its last messages within one and a half of its intervals.
+    sleep(Duration::from_millis(roles.iter().map(|role| role.pace * 3 / 2).fold(2_000, u64::max))).await;
     while !oracle.is_served(&roles) && last.elapsed() < SERVICE_TIME_MAX {
         sleep(Duration::from_millis(200)).await;
     }
@@ -320,16 +321,21 @@ fn heal(scene: &FaultTargets) {
     }
 }
 
-/// Checks that no delivery is in progress after a long time without messages.
-fn look_under_way(scene: &FaultTargets, oracle: &Oracle) {
-    for place in 0..scene.nodes.count() {
-        let Some(status) = scene.nodes.status(place) else { continue };
+/// Checks that no delivery is in progress after a long time without messages. Pings continue during that time, so each
+/// node must be idle at one of several moments.
+async fn look_under_way(scene: &FaultTargets, oracle: &Oracle) {
+    let busy = |place: usize| {
+        let status = scene.nodes.status(place)?;
         let (slots, owed) = (status.slots_arriving + status.slots_leaving, status.deliveries_unconfirmed);
-        if slots + owed > 0 {
-            let what = format!("n{place} has {slots} slots and {owed} deliveries under way");
-            oracle.fault(Invariant::NothingUnderWay, &what);
-        }
+        (slots + owed > 0)
+            .then(|| (place, format!("n{place} has {slots} slots and {owed} deliveries under way")))
+    };
+    let mut found: Vec<_> = (0..scene.nodes.count()).filter_map(busy).collect();
+    for _ in 0..4 {
+        sleep(Duration::from_millis(130)).await;
+        found.retain(|(place, _)| busy(*place).is_some());
     }
+    found.iter().for_each(|(_, what)| oracle.fault(Invariant::NothingUnderWay, what));
 }
 
 fn converged(scene: &FaultTargets, oracle: &Oracle) -> u64 {
