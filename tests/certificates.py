@@ -302,7 +302,8 @@ def federation():
     with socket.create_server(('127.0.0.1', PORT['peer'])) as server, contextlib.ExitStack() as connections:
         server.settimeout(HANG_SECONDS)
         for local, remote, expected in [('mantua.lit', 'a', from_file), (DOMAIN, 'b', until('it arrives', node.certificate))]:
-            node.get('admin', '/api/v1/messages', method='POST', body={'from': local, 'to': f'x@{remote}.peer.lit', 'body': 'a'})
+            assert node.get('admin', '/api/v1/accounts', method='POST', body={'jid': f'a@{local}', 'password': 'wherefore art'})[0] == 201
+            node.get('admin', '/api/v1/messages', method='POST', body={'from': f'a@{local}', 'to': f'b@{remote}.peer.lit', 'body': 'a'})
             tls = connections.enter_context(context.wrap_socket(server.accept()[0], server_side=True))
             assert tls.getpeercert(binary_form=True) == expected, local
 

@@ -37,6 +37,7 @@ const PAGES: &[Page] = pages![
     Deploy "components" "Gateways and bots" "docs/components.md",
 
     Operate "operations" "Operations" "docs/operations.md",
+    Operate "doctor" "Checking a server" "docs/doctor.md",
     Operate "monitoring" "Monitoring" "docs/monitoring.md",
     Operate "troubleshooting" "Troubleshooting" "docs/troubleshooting.md",
     Operate "dashboard" "Dashboard" "docs/dashboard.md",

@@ -26,7 +26,7 @@ pub(crate) struct NodeHealth {
     certificates: Vec<Certificate>,
     /// The problems of those certificates.
     #[serde(default)]
-    certificate_warnings: Vec<Warning>,
+    certificate_warnings: Vec<Finding>,
     warnings: Vec<String>,
     /// The app servers to which push notifications fail, by domain: `reason`, `failures`, and the time `at` of the last failure.
     #[serde(default)]
@@ -45,15 +45,38 @@ struct Certificate {
     days: i32,
 }
 
-/// A problem with its fix.
-#[derive(Clone, PartialEq, Serialize, Deserialize, ToSchema)]
-pub(crate) struct Warning {
+/// The subject of a finding.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Check {
+    Cluster,
+    Dns,
+    Certificates,
+    Ports,
+    Federation,
+    Turn,
+    Clocks,
+    Store,
+    Uploads,
+}
+
+/// One result of a check.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+pub(crate) struct Finding {
+    pub(crate) check: Check,
     pub(crate) level: Severity,
     pub(crate) what: String,
+    /// The action that resolves it; empty if none is needed.
     pub(crate) fix: String,
 }
 
-/// The result of a check, the worst first. A warning is never `skipped` or `ok`.
+impl Check {
+    pub(crate) fn finding(self, level: Severity, what: impl Into<String>, fix: impl Into<String>) -> Finding {
+        Finding { check: self, level, what: what.into(), fix: fix.into() }
+    }
+}
+
+/// The result of a check, the worst first. Only probes give `skipped` and `ok`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Severity {
@@ -63,9 +86,9 @@ pub(crate) enum Severity {
     Ok,
 }
 
-impl From<Problem> for Warning {
+impl From<Problem> for Finding {
     fn from(Problem { is_error, what, fix }: Problem) -> Self {
-        Self { level: if is_error { Severity::Error } else { Severity::Warning }, what, fix }
+        Check::Certificates.finding(if is_error { Severity::Error } else { Severity::Warning }, what, fix)
     }
 }
 
@@ -104,15 +127,15 @@ pub(crate) fn of_node(system: &System, config: &Config, certificates: &Certifica
         version: env!("CARGO_PKG_VERSION").to_owned(),
         ready: system.is_ready().err().map(str::to_owned),
         certificates: expiries(config, certificates),
-        certificate_warnings: certificates.problems().into_iter().map(Warning::from).collect(),
+        certificate_warnings: certificates.problems().into_iter().map(Finding::from).collect(),
         warnings,
         push: system.failing_app_servers(),
         settings: settings::fingerprint(config),
     }
 }
 
-fn warning(level: Severity, what: String, fix: &str) -> Warning {
-    Warning { level, what, fix: fix.to_owned() }
+fn warning(level: Severity, what: String, fix: &str) -> Finding {
+    Check::Cluster.finding(level, what, fix)
 }
 
 /// Whether two nodes of one version have different settings. Versions are not compared, because they can have different keys.
@@ -123,7 +146,7 @@ fn settings_differ(nodes: &[&NodeHealth]) -> bool {
 }
 
 /// The problems of certificates. A problem that only some nodes have names them.
-fn certificate_warnings(nodes: &BTreeMap<String, Option<NodeHealth>>) -> Vec<Warning> {
+fn certificate_warnings(nodes: &BTreeMap<String, Option<NodeHealth>>) -> Vec<Finding> {
     let answers =
         || nodes.iter().filter_map(|(node, health)| Some((node, &health.as_ref()?.certificate_warnings)));
     let mut all = Vec::new();
@@ -142,7 +165,7 @@ fn certificate_warnings(nodes: &BTreeMap<String, Option<NodeHealth>>) -> Vec<War
 }
 
 /// One warning for each app server to which push notifications fail.
-fn push_warnings(nodes: &[&NodeHealth]) -> Vec<Warning> {
+fn push_warnings(nodes: &[&NodeHealth]) -> Vec<Finding> {
     let mut reports: Vec<_> = nodes.iter().flat_map(|node| &node.push).collect();
     reports.sort_by_key(|(_, server)| server.at);
     let mut servers = BTreeMap::new();
@@ -184,7 +207,7 @@ fn push_advice(reason: PushFailure) -> (&'static str, &'static str) {
 }
 
 /// Warnings about the cluster, and those of its nodes.
-pub(crate) fn warnings(status: &Status, nodes: &BTreeMap<String, Option<NodeHealth>>) -> Vec<Warning> {
+pub(crate) fn warnings(status: &Status, nodes: &BTreeMap<String, Option<NodeHealth>>) -> Vec<Finding> {
     let mut warnings = Vec::new();
     if !status.register_reachable {
         let fix = "Sessions continue. Check the store and the network to it; logins of new users and changes wait until then.";

@@ -3,6 +3,7 @@
 pub(crate) mod archives;
 mod auth_password;
 pub(crate) mod dev_cluster;
+pub(crate) mod doctor;
 pub(crate) mod health;
 pub(crate) mod invitations;
 pub(crate) mod logins;

@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::queued_messages::QueuedMessagesCache;
-use super::{AdminState, health, member_events, settings, traces, traffic};
+use super::{AdminState, doctor, health, member_events, settings, traces, traffic};
 use crate::config::Config;
 use crate::runtime::certificates::Certificates;
 use crate::runtime::drain;
@@ -23,6 +23,10 @@ pub(crate) enum Topic {
     Traffic,
     Health,
     Settings,
+    /// The time of the node.
+    Clock,
+    /// A download through the node. A space and the description of the file follow the name.
+    Download,
     QueuedMessages,
     Drain,
     CancelDrain,
@@ -39,11 +43,13 @@ pub(crate) enum Topic {
 }
 
 impl Topic {
-    const ALL: [Self; 13] = [
+    const ALL: [Self; 15] = [
         Self::Events,
         Self::Traffic,
         Self::Health,
         Self::Settings,
+        Self::Clock,
+        Self::Download,
         Self::QueuedMessages,
         Self::Drain,
         Self::CancelDrain,
@@ -61,6 +67,8 @@ impl Topic {
             Self::Traffic => "traffic",
             Self::Health => "health",
             Self::Settings => "settings",
+            Self::Clock => "clock",
+            Self::Download => "download",
             Self::QueuedMessages => "waiting",
             Self::Drain => "drain",
             Self::CancelDrain => "return",
@@ -93,6 +101,16 @@ pub(crate) async fn serve_requests(
             Some(Topic::Traffic) => json!(state.traffic.last_hour()),
             Some(Topic::Health) => json!(health::of_node(&system, &config, &certificates)),
             Some(Topic::Settings) => settings::of_node(&config),
+            Some(Topic::Clock) => json!(doctor::reading()),
+            Some(Topic::Download) => {
+                actix_rt::spawn(doctor::answer_download(
+                    system.clone(),
+                    config.clone(),
+                    argument.to_owned(),
+                    request,
+                ));
+                continue;
+            }
             Some(Topic::QueuedMessages) => {
                 actix_rt::spawn(queued_messages.clone().answer(system.clone(), request));
                 continue;

@@ -12,6 +12,7 @@ mod archive;
 mod certificate;
 mod cluster;
 mod diagnostics;
+mod doctor;
 mod generate;
 mod init;
 mod password;
@@ -63,6 +64,8 @@ enum Command {
     Serve(ConfigFile),
     /// Report every error in a configuration, with its fix
     Check(ConfigFile),
+    /// Check DNS, certificates, ports, federation, TURN, clocks, the store and uploads, and say what to do
+    Doctor(doctor::Doctor),
     /// Accounts: add, invite, remove, password, reset-link, logins, list, import
     #[command(subcommand)]
     User(user::Command),
@@ -116,6 +119,7 @@ pub fn run(cli: Cli) -> ExitCode {
         Command::Init(init) => init::run(&init),
         Command::Serve(file) => serve::serve(&file),
         Command::Check(file) => serve::check(&file),
+        Command::Doctor(options) => doctor::run(&options),
         Command::User(command) => user::run(command),
         Command::Trace(command) => diagnostics::trace(&command),
         Command::Archive(command) => archive::run(command),

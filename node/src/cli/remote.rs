@@ -23,6 +23,8 @@ pub(super) struct Remote {
     agent: ureq::Agent,
     base: String,
     authorization: String,
+    /// The timeout of GET and POST requests.
+    time_max: Duration,
 }
 
 /// The answer of a node.
@@ -72,18 +74,37 @@ impl Remote {
 
     pub(super) fn over_tcp(address: SocketAddr, token: &str) -> Self {
         let base = format!("http://{address}{PATH}");
-        Self { agent: settings().into(), base, authorization: format!("Bearer {token}") }
+        Self {
+            agent: settings().into(),
+            base,
+            authorization: format!("Bearer {token}"),
+            time_max: RESPONSE_TIME_MAX,
+        }
     }
 
     fn over_unix_socket(socket: &Path, token: &str) -> Self {
         let connector = UnixConnector(socket.to_path_buf());
         let agent = ureq::Agent::with_parts(settings(), connector, DefaultResolver::default());
         // The address only fills the `Host` header.
-        Self { agent, base: format!("http://127.0.0.1{PATH}"), authorization: format!("Bearer {token}") }
+        Self {
+            agent,
+            base: format!("http://127.0.0.1{PATH}"),
+            authorization: format!("Bearer {token}"),
+            time_max: RESPONSE_TIME_MAX,
+        }
+    }
+
+    pub(super) fn with_timeout(self, time_max: Duration) -> Self {
+        Self { time_max, ..self }
     }
 
     pub(super) fn get(&self, path: &str) -> Result<Response, Failure> {
-        let request = self.agent.get(format!("{}{path}", self.base));
+        let request = self
+            .agent
+            .get(format!("{}{path}", self.base))
+            .config()
+            .timeout_global(Some(self.time_max))
+            .build();
         read_response(request.header("authorization", &self.authorization).call())
     }
 
@@ -93,7 +114,12 @@ impl Remote {
     }
 
     pub(super) fn post(&self, path: &str, body: &impl Serialize) -> Result<Response, Failure> {
-        let request = self.agent.post(format!("{}{path}", self.base));
+        let request = self
+            .agent
+            .post(format!("{}{path}", self.base))
+            .config()
+            .timeout_global(Some(self.time_max))
+            .build();
         read_response(request.header("authorization", &self.authorization).send_json(body))
     }
 

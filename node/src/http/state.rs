@@ -8,6 +8,7 @@ use muster_actors::System;
 
 use super::api::{Access, SentMessages};
 use crate::admin::AdminState;
+use crate::admin::doctor::Doctor;
 use crate::config::{Config, Node};
 use crate::runtime::certificates::Certificates;
 
@@ -33,6 +34,8 @@ pub(crate) struct Shared {
     pub(crate) admin: Arc<AdminState>,
     /// The certificates of the domains.
     pub(crate) certificates: Arc<Certificates>,
+    /// The checks of the health page.
+    pub(crate) doctor: Doctor,
     /// The `[node]` settings, for the timeouts of a drain.
     pub(crate) node: Node,
 }
@@ -49,6 +52,7 @@ impl Shared {
             access: Access::new(config),
             sent: SentMessages::default(),
             admin: Arc::default(),
+            doctor: Doctor::new(config.clone(), certificates.clone()),
             certificates,
             node: config.node.clone(),
         }

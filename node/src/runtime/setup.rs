@@ -160,7 +160,7 @@ pub(crate) fn derive_secret(config: &Config, purpose: &str) -> Result<[u8; 32], 
 }
 
 /// Removes trailing line ends, which editors add to a file.
-fn trimmed(mut secret: Vec<u8>) -> Vec<u8> {
+pub(crate) fn trimmed(mut secret: Vec<u8>) -> Vec<u8> {
     while secret.last().is_some_and(|byte| b"\r\n".contains(byte)) {
         secret.pop();
     }

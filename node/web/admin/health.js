@@ -1,19 +1,54 @@
-// Errors and warnings with their fixes, and the certificates.
+// Errors and warnings with their fixes, the checks of `muster doctor`, and the certificates.
 
-import { get } from "./api.js";
+import { call, get } from "./api.js";
 import { h, update } from "./dom.js";
-import { table, views } from "./parts.js";
+import { action, attempt, table, views } from "./parts.js";
 import { settings } from "./settings.js";
-import { plural } from "./words.js";
+import { ago, plural } from "./words.js";
 
 const expiry = (days) => (days < 0 ? `expired ${plural(-days, "day")} ago` : `in ${plural(days, "day")}`);
 
 const head = (view) => views("Health", `#/health${view}`, ["#/health", "Status"], ["#/health/settings", "Settings"]);
 
+const CHECKS = { dns: "DNS", certificates: "Certificates", ports: "Ports", federation: "Federation", turn: "TURN", clocks: "Clocks", store: "Store", uploads: "Uploads" };
+const RESULTS = { error: "Error", warning: "Warning", ok: "Passed", skipped: "Not checked" };
+
+const isProblem = ({ level }) => level === "error" || level === "warning";
+
+/** A row for each check, with its worst result. Its problems are in the list above the table. */
+const checks = (findings) => table("Checks", ["Check", "Result", "Details"], Object.entries(CHECKS).map(([name, title]) => {
+  const own = findings.filter(({ check }) => check === name);
+  const worst = Object.keys(RESULTS).find((level) => own.some((finding) => finding.level === level)) ?? "skipped";
+  return h("tr", { "data-key": name },
+    h("th", { scope: "row" }, title),
+    h("td", { class: `state-cell ${isProblem({ level: worst }) ? "bad" : ""}` }, RESULTS[worst]),
+    h("td", { class: "wide" }, own.filter((finding) => !isProblem(finding)).map(({ level, what, fix }) =>
+      h("div", { class: level === "skipped" && "soft" }, `${what} ${fix}`))));
+}));
+
 export function health(main, entry) {
   if (entry === "settings") return settings(main, [h("h1", null, "Settings"), head("/settings")]);
+  let status, report, failure, isChecking = false;
+
+  /** The probes can take some seconds, so the page does not wait for them. */
+  async function check(request) {
+    isChecking = true;
+    draw();
+    await request().then((answer) => { [report, failure] = [answer, null]; }, (error) => { failure = error.message; });
+    isChecking = false;
+    draw();
+  }
+
   async function look() {
-    const { warnings, nodes } = await get("/cluster/health");
+    status = await get("/cluster/health");
+    if (isChecking) draw();
+    else check(() => get("/cluster/checks"));
+  }
+
+  function draw() {
+    const { nodes } = status;
+    const findings = [...status.warnings, ...(report?.findings ?? [])];
+    const warnings = findings.filter(isProblem).sort((one, other) => one.level.localeCompare(other.level));
     const certificates = Object.entries(nodes).flatMap(([node, health]) =>
       (health?.certificates ?? []).map((certificate) => ({ node, ...certificate })));
     certificates.sort((one, other) => one.days - other.days);
@@ -26,6 +61,14 @@ export function health(main, entry) {
       !warnings.length && h("p", { class: "soft" }, "All nodes and the store are available, and no certificate expires soon."),
       h("ul", { class: "warnings" }, warnings.map(({ level, what, fix }) =>
         h("li", { "data-key": what, class: level }, h("b", null, what), fix && h("p", null, fix)))),
+      h("h2", null, "Checks"),
+      h("p", { class: failure ? "error" : "soft" }, failure ?? (report ? `Last run on ${report.node}: ${ago(report.at)}. ` : "The checks are running. "),
+        report && action("nodes", "Check again", async () => {
+          const answer = await attempt(() => call("POST", "/cluster/checks", {}), "The checks have ended.");
+          if (answer) report = answer;
+          draw();
+        })),
+      report && checks(findings),
       certificates.length > 0 && [
         h("h2", null, "Certificates"),
         table("Certificates", ["Expires", "Used for", "Nodes", "Files"], groups.map((group) => {

@@ -71,23 +71,7 @@ pub(crate) async fn run(
         system = System::start(setup) => system?,
         () = until_stop(&mut command_receiver) => return Err(StartError::Stopped),
     };
-    if let Some(files) = &system.options().upload {
-        system.delete_files_with(file_store::deleter(&config, files));
-    }
-    logins::start(&system, &config);
-    actix_rt::spawn(users::resume_operations(system.clone()));
-    if let Some(file) = &config.cluster.members_file {
-        actix_rt::spawn(members_file::remove_unlisted(system.clone(), file.clone()));
-    }
-    shared.set_system(system.clone());
-    events::start(&system, &config);
-    acme::start(&system, &config, certificates.clone())?;
-    actix_rt::spawn(rpc::serve_requests(
-        system.clone(),
-        shared.admin.clone(),
-        config.clone(),
-        certificates.clone(),
-    ));
+    start_tasks(&system, &config, &shared)?;
     tracing::info!(version = env!("CARGO_PKG_VERSION"), "the node is running");
     // This thread accepts bursts of connections, so it gets a lower priority than the others. Threads that it has already started
     // keep their priority.
@@ -107,6 +91,28 @@ pub(crate) async fn run(
         server.stop(false).await;
     }
     end
+}
+
+/// Starts the tasks that need the actors.
+fn start_tasks(system: &System, config: &Config, shared: &Shared) -> Result<(), StartError> {
+    if let Some(files) = &system.options().upload {
+        system.delete_files_with(file_store::deleter(config, files));
+    }
+    logins::start(system, config);
+    actix_rt::spawn(users::resume_operations(system.clone()));
+    if let Some(file) = &config.cluster.members_file {
+        actix_rt::spawn(members_file::remove_unlisted(system.clone(), file.clone()));
+    }
+    shared.set_system(system.clone());
+    events::start(system, config);
+    acme::start(system, config, shared.certificates.clone())?;
+    actix_rt::spawn(rpc::serve_requests(
+        system.clone(),
+        shared.admin.clone(),
+        config.clone(),
+        shared.certificates.clone(),
+    ));
+    Ok(())
 }
 
 /// Executes commands and reloads changed certificates, until the node is stopped.

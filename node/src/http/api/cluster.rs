@@ -15,7 +15,7 @@ use utoipa::{IntoParams, ToSchema};
 use super::caller::Caller;
 use super::error::ApiError;
 use super::{ApiResult, Done, WithStatus, processes, system};
-use crate::admin::health::{self, NodeHealth, Warning};
+use crate::admin::health::{self, Finding, NodeHealth};
 use crate::admin::member_events::{self, Event};
 use crate::admin::queued_messages;
 use crate::admin::rpc::{Topic, query_all};
@@ -120,7 +120,7 @@ pub(super) struct ClusterTraffic {
 
 #[derive(Serialize, ToSchema)]
 pub(super) struct ClusterHealth {
-    warnings: Vec<Warning>,
+    warnings: Vec<Finding>,
     #[schema(schema_with = by_node::<NodeHealth>)]
     nodes: BTreeMap<String, Option<NodeHealth>>,
 }

@@ -8,6 +8,7 @@ mod accounts;
 mod archives;
 mod caller;
 pub(crate) mod certificates;
+mod checks;
 mod cluster;
 mod connections;
 mod diagnostics;
@@ -139,6 +140,10 @@ static OPERATIONS: &[Operation] = operations! {
     get "/cluster/traffic" READ => cluster::traffic;
     /// Warnings with their fixes, and certificates.
     get "/cluster/health" READ => cluster::health;
+    /// The findings of `muster doctor`. The probes run only if the last report is some minutes old.
+    get "/cluster/checks" READ => checks::show;
+    /// Runs the probes of `muster doctor` now. They take 12 seconds at most.
+    post "/cluster/checks" NODES => checks::run;
     /// The settings of all nodes, with the source of each. Secrets are not shown.
     get "/cluster/settings" READ => cluster::settings;
     /// The 100 sessions with the most unacknowledged messages. Their clients are disconnected, or do not read.

@@ -1,0 +1,60 @@
+//! Writes a record to the store, reads it, and removes it.
+
+use std::io;
+use std::time::Instant;
+
+use muster_actors::storage::{self, Batch, Kind, Storage};
+use muster_proto::store::{Key, Query, Reply, StoreError, Write, collection};
+
+use super::network::in_time;
+use super::{Check, Run, Severity};
+
+pub(super) async fn check(run: &Run<'_>) {
+    let config = &run.config.storage;
+    if config.kind == Kind::Memory {
+        let fix = "Set storage.kind to \"sqlite\", \"postgres\" or \"redis\".";
+        run.add(Check::Store, Severity::Warning, "The store is in memory, so a restart loses all data.", fix);
+    }
+    if run.system.is_none() && config.kind == Kind::Sqlite && matches!(config.path.try_exists(), Ok(false)) {
+        let what = format!("{} does not exist yet. The node creates it at its start.", config.path.display());
+        return run.add(Check::Store, Severity::Skipped, what, "");
+    }
+    let probe = async {
+        let storage = match run.system {
+            Some(system) => system.storage(),
+            None => storage::open(config).await.map_err(io::Error::other)?,
+        };
+        let started = Instant::now();
+        let result = round_trip(&*storage).await.map(|()| started.elapsed()).map_err(io::Error::other);
+        if run.system.is_none() {
+            storage.close().await;
+        }
+        result
+    };
+    match in_time(probe).await {
+        Ok(time) => run.pass(
+            Check::Store,
+            format!("The store writes, reads and removes a record in {} ms.", time.as_millis()),
+        ),
+        Err(error) => {
+            let fix = "Check that the store runs and has free space, the network to it, and the settings in [storage].";
+            run.add(Check::Store, Severity::Error, format!("The store cannot be used: {error}."), fix);
+        }
+    }
+}
+
+async fn round_trip(storage: &dyn Storage) -> Result<(), StoreError> {
+    let owner = format!("doctor-{:016x}", rand::random::<u64>());
+    let (key, value) = (Key::new(collection::LOCK, owner.as_str()), b"{}".to_vec());
+    // Requests take effect in the order of the calls. So the record is removed even if nobody waits for the answers.
+    let written = storage.write(Batch::unfenced(vec![Write::Put(key.clone(), value.clone())]));
+    let read = storage.query(Query::Document(key.clone()));
+    let removed = storage.write(Batch::unfenced(vec![Write::Remove(key)]));
+    written.await?;
+    if read.await? != Reply::Document(Some(value)) {
+        return Err(StoreError::Failed("a written record cannot be read".to_owned()));
+    }
+    removed.await?;
+    // Archives can have a store of their own.
+    storage.query(Query::Count(Key::new(collection::ARCHIVE, owner))).await.map(drop)
+}
