@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use openssl::ssl::{SslConnector, SslMethod};
 use postgres_openssl::MakeTlsConnector;
-use tokio_postgres::config::{SslMode, TargetSessionAttrs};
+use tokio_postgres::config::{LoadBalanceHosts, SslMode, TargetSessionAttrs};
 
 use super::super::config::Config;
 use super::super::error::StartError;
@@ -40,9 +40,12 @@ impl Server {
             settings.ssl_mode(SslMode::Disable);
         }
         let timeout = config.timeout();
+        // A machine that is lost or hangs does not refuse connections. It must not use up each attempt to find the primary.
+        let hosts = u32::try_from(settings.get_hosts().len()).unwrap_or(u32::MAX).max(1);
         settings
             .application_name("muster")
-            .connect_timeout(timeout)
+            .load_balance_hosts(LoadBalanceHosts::Random)
+            .connect_timeout(timeout / hosts)
             .tcp_user_timeout(timeout)
             .target_session_attrs(TargetSessionAttrs::ReadWrite);
         Ok(Self { settings, tls: connector(config)?, timeout })

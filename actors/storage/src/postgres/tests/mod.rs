@@ -114,3 +114,18 @@ fn a_standby_takes_over_with_all_acknowledged_writes() {
         assert_eq!(StoreUnderTest(store).page("a@x", all()).await.len(), 50);
     });
 }
+
+#[test]
+fn a_silent_server_does_not_hide_the_primary() {
+    let primary = Server::start();
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    contract::run(async {
+        let url =
+            format!("postgres://muster@{},127.0.0.1:{}/postgres", silent.local_addr().unwrap(), primary.port);
+        let store = open(&Config { url, timeout_ms: 500, ..Config::default() }).await;
+        let until = Instant::now() + Duration::from_secs(60);
+        while store.write(put("a@x", "1")).await != Ok(()) {
+            assert!(Instant::now() < until, "the primary is not found");
+        }
+    });
+}
