@@ -1,6 +1,7 @@
 //! The command line of `muster-chaos`.
 
 use std::io::Write;
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -27,6 +28,8 @@ enum Command {
     Replay(Replay),
     /// Check that each server that is broken on purpose is caught. The server must have the build feature `sabotage`
     Prove(Prove),
+    /// Put load on a cluster that another program starts and breaks, and check all invariants. `make test-deployment` uses it
+    Attach(Attach),
     /// List all faults, loads and invariants
     List,
 }
@@ -82,6 +85,16 @@ struct PathArgs {
 }
 
 #[derive(Args)]
+struct Attach {
+    /// The STARTTLS port of the cluster: a loopback address, or one that is reserved for documentation (RFC 5737)
+    target: SocketAddr,
+    /// The domain of the cluster
+    domain: String,
+    #[command(flatten)]
+    run: Run,
+}
+
+#[derive(Args)]
 struct Replay {
     /// A report.json, or a seed
     what: String,
@@ -109,6 +122,7 @@ pub fn harness() -> ExitCode {
         Command::Prove(Prove { seed, minutes, place }) => {
             self_test::prove(&place.muster, &place.out, seed, minutes)
         }
+        Command::Attach(attach) => run_attached(&attach),
         Command::List => {
             // A closed pipe is not an error.
             let _ = list(&mut std::io::stdout().lock());
@@ -137,6 +151,12 @@ fn run_plan(plan: &Plan, place: PathArgs) -> anyhow::Result<bool> {
     std::fs::create_dir_all(&place.out).with_context(|| place.out.display().to_string())?;
     let history = trial::run(plan, &place)?;
     Ok(verdict::judge_and_report(plan, &history, &place.out)?.is_empty())
+}
+
+fn run_attached(Attach { target, domain, run }: &Attach) -> anyhow::Result<bool> {
+    let (plan, out) = (run.plan(), &run.place.out);
+    let history = trial::external::run(&plan, domain, *target, out)?;
+    Ok(verdict::judge_and_report(&plan, &history, out)?.is_empty())
 }
 
 impl Run {
@@ -183,7 +203,7 @@ impl Run {
         let line = ["muster-chaos".to_owned(), "run".to_owned(), format!("--seed={seed}")];
         match Cli::parse_from(line).command {
             Command::Run(run) => run,
-            Command::Replay(_) | Command::Prove(_) | Command::List => unreachable!("the line says run"),
+            _ => unreachable!("the line says run"),
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Where clients connect to, and from which addresses.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use anyhow::bail;
 
@@ -45,12 +45,13 @@ impl Targets {
         Self { addresses: addresses.to_vec(), sources: SourceAddresses::One, placement: PairPlacement::Apart }
     }
 
-    /// Refuses targets on other machines.
+    /// Refuses targets on other machines. Addresses for documentation (RFC 5737) exist only in the network namespaces of tests.
     pub(super) fn check(&self) -> anyhow::Result<()> {
         if self.addresses.is_empty() {
             bail!("no target is given");
         }
-        match self.addresses.iter().find(|target| !target.ip().is_loopback()) {
+        let is_near = |ip: IpAddr| ip.is_loopback() || matches!(ip, IpAddr::V4(ip) if ip.is_documentation());
+        match self.addresses.iter().find(|target| !is_near(target.ip())) {
             Some(far) => bail!("{far} is not on this machine: only loopback addresses are measured"),
             None => Ok(()),
         }

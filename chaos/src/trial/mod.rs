@@ -1,6 +1,7 @@
 //! One run: a cluster with traffic, faults, recovery, a restart of all nodes, and the verdict.
 
 mod archives;
+pub mod external;
 mod federation;
 mod injector;
 mod monitor;
@@ -85,16 +86,15 @@ pub fn run(plan: &Plan, place: &TrialPaths) -> anyhow::Result<History> {
     if directory.exists() {
         std::fs::remove_dir_all(&directory).with_context(|| directory.display().to_string())?;
     }
-    let mut accounts = Accounts {
-        domain: DOMAIN.into(),
-        password: "chaos-password".into(),
-        resource: "here".into(),
-        first: 0,
-        remote: RemoteAccounts::default(),
-    };
+    let mut accounts = accounts_of(DOMAIN);
     let (shared_history, signals) = (SharedHistory::default(), Arc::new(Signals::default()));
-    let mut driver =
-        TrafficDriver::new(traffic_of(plan)?, plan.nodes, plan.seed, shared_history.clone(), signals.clone());
+    let mut driver = TrafficDriver::new(
+        traffic_of(plan, DOMAIN)?,
+        plan.nodes,
+        plan.seed,
+        shared_history.clone(),
+        signals.clone(),
+    );
     accounts.remote =
         RemoteAccounts { domain: REMOTE_DOMAIN.into(), numbers: driver.remote_clients(), odd: false };
     let config = TestbedConfig {
@@ -150,6 +150,15 @@ pub fn run(plan: &Plan, place: &TrialPaths) -> anyhow::Result<History> {
     Ok(history)
 }
 
+fn accounts_of(domain: &str) -> Accounts {
+    Accounts {
+        domain: domain.into(),
+        password: "chaos-password".into(),
+        resource: "here".into(),
+        ..Accounts::default()
+    }
+}
+
 /// How all clients behave.
 fn settings(accounts: Accounts) -> ClientSettings {
     ClientSettings {
@@ -183,9 +192,9 @@ fn restart(testbed: &mut Testbed, shared_history: &SharedHistory) -> anyhow::Res
     testbed.wait_until_ready(&all)
 }
 
-fn traffic_of(plan: &Plan) -> anyhow::Result<Vec<Box<dyn Traffic>>> {
+fn traffic_of(plan: &Plan, domain: &str) -> anyhow::Result<Vec<Box<dyn Traffic>>> {
     let size =
-        Size { conference: format!("conference.{DOMAIN}"), domain: DOMAIN.into(), factor: plan.factor };
+        Size { conference: format!("conference.{domain}"), domain: domain.into(), factor: plan.factor };
     let (mut all, mut first) = (Vec::new(), 0);
     for name in &plan.loads {
         let kind = traffic::ALL.iter().find(|kind| kind.name == name);
