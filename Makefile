@@ -209,6 +209,20 @@ OUTAGES := store-outage,outage-crash,outage-crash-all,crash-all$(if $(filter sql
 test-outages: harness $(if $(filter redis postgres,$(STORE)),needs-$(STORE)) ## Outages of STORE for OUTAGE_SECONDS (600) each, with and without deaths of nodes
 	$(CHAOS) run --muster $(QUICK) --out var/outages $(EACH_ONCE) --store $(STORE) --fault $(OUTAGES) --outage-seconds $(OUTAGE_SECONDS)
 
+WEED := $(TOOLS)/seaweedfs/bin/weed
+# Debian has no package of SeaweedFS, so it comes from conda-forge.
+$(WEED):
+	@micromamba create -q -y -p $(abspath $(TOOLS))/seaweedfs -c conda-forge --override-channels seaweedfs=4.18 || \
+	  { echo "please install micromamba, or name the program of SeaweedFS: WEED=path" >&2; exit 1; }
+
+DEPLOYMENT_PACKAGES := haproxy keepalived nginx libnginx-mod-stream etcd-server patroni python3-etcd curl gettext-base iproute2 openssl
+
+.PHONY: test-deployment
+test-deployment: $(if $(MUSTER),,quick) needs-postgres $(WEED) ## Break each part of the reference deployment under load, as root; FAULTS= UPGRADE_TO= MUSTER=
+	$(call need,dpkg -s $(DEPLOYMENT_PACKAGES),$(DEPLOYMENT_PACKAGES))
+	$(BUILD) --bin muster-chaos
+	$(SUDO) env FAULTS=$(FAULTS) UPGRADE_TO=$(UPGRADE_TO) python3 -B tests/deployment/run.py $(or $(MUSTER),$(QUICK)) $(CHAOS) $(WEED) var/deployment
+
 .PHONY: test-limits
 test-limits: quick ## 5,000 contacts, 500 rooms and 2,000 occupants with default limits, on one node and on three; CASES="contacts rooms occupants"
 	$(call need,command -v python3,python3)

@@ -27,6 +27,8 @@ const PAGES: &[Page] = pages![
 
     Deploy "install" "One server" "docs/install.md",
     Deploy "containers" "Containers" "docs/containers.md",
+    Deploy "deployment" "Reference deployment" "docs/deployment.md",
+    Deploy "availability" "Availability" "docs/availability.md",
     Deploy "kubernetes" "Kubernetes" "docs/kubernetes.md",
     Deploy "proxies" "Load balancers and proxies" "docs/proxies.md",
     Deploy "certificates" "Certificates" "docs/certificates.md",
