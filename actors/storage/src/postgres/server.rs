@@ -58,7 +58,13 @@ impl Server {
 
     /// Connects to the primary. The connection ends when the session is dropped.
     pub(super) async fn connect(&self) -> Result<Session, tokio_postgres::Error> {
-        let (client, connection) = self.settings.connect(self.tls.clone()).await?;
+        let (client, connection) = loop {
+            // `connect_timeout` covers only TCP. After a server that accepts and then hangs, the next attempt has a new order.
+            let attempt = self.settings.connect(self.tls.clone());
+            if let Ok(connected) = tokio::time::timeout(self.timeout * 2, attempt).await {
+                break connected?;
+            }
+        };
         tokio::spawn(async move {
             if let Err(error) = connection.await {
                 tracing::debug!(error = errors::text(&error), "a connection to PostgreSQL ended");
