@@ -38,7 +38,7 @@ const COUNTERS: &[(&str, &str)] = &[
     ("muster_read_waits_total", "Times that a connection was not read at once, by reason (see docs/operations.md)."),
     ("muster_rooms_delayed_total", "Times that a room delayed its input because links were congested."),
     ("muster_bursts_slowed_total", "Times that bursts of clients and busy rooms were slowed down, because a node had a backlog."),
-    (OVER_BUDGET, "Stanzas of accounts over a rate limit, by its setting and whether they were delayed or refused."),
+    (OVER_BUDGET, "Stanzas over a rate limit, delayed or refused, by its setting or room_passwords for wrong passwords of rooms."),
     ("muster_archive_removed_total", "Messages removed from archives that exceeded a limit."),
     ("muster_archive_removed_bytes_total", "Bytes removed from archives that exceeded a limit."),
     ("muster_stanzas_over_limit_total", "Stanzas refused for their size, depth or expansion, by direction."),

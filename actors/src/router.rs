@@ -190,7 +190,7 @@ impl NodeContext {
                 return self.deliver_or_refuse(owner, table, routed, delivery);
             }
             // Each node tells its own entities.
-            Input::NodeLost(_) | Input::AddressesLost(_) => return,
+            Input::NodeLost(_) | Input::AddressesLost(_) | Input::Shutdown => return,
             input => {
                 NodeMessage::Input { epoch: self.epoch(), origin: delivery.origin, kind, address, input }
             }

@@ -2,6 +2,7 @@
 
 mod leaving;
 mod members;
+mod restart;
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};

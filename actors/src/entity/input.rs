@@ -62,7 +62,7 @@ pub fn stanza(input: &Input) -> Option<&Stanza> {
     match input {
         Input::Stanza(stanza) | Input::Client { stanza, .. } => Some(stanza),
         Input::SmEvent { event: SmEvent::Stanza(_, stanza), .. } => Some(stanza),
-        Input::Login { .. } | Input::SmEvent { .. } | Input::Closed { .. } => None,
+        Input::Login { .. } | Input::SmEvent { .. } | Input::Closed { .. } | Input::Shutdown => None,
         Input::Reattach { .. } | Input::NodeLost(_) | Input::AddressesLost(_) | Input::Order(_) => None,
     }
 }
@@ -93,7 +93,7 @@ pub fn fingerprint(address: &BareJid, input: &Input) -> Option<Fingerprint> {
         Input::Reattach { sid, socket, .. } => Fingerprint::of_event(address, &(sid, socket)),
         Input::Closed { socket, .. } => Fingerprint::of_event(address, socket),
         Input::Order(order) => Fingerprint::of_event(address, order),
-        Input::NodeLost(_) | Input::AddressesLost(_) => return None,
+        Input::NodeLost(_) | Input::AddressesLost(_) | Input::Shutdown => return None,
     })
 }
 
@@ -165,7 +165,11 @@ impl NodeContext {
             Input::SmEvent { socket, .. } | Input::Login { socket, .. } | Input::Reattach { socket, .. } => {
                 self.send_to_socket(socket, too_busy());
             }
-            Input::Closed { .. } | Input::NodeLost(_) | Input::AddressesLost(_) | Input::Order(_) => {}
+            Input::Closed { .. }
+            | Input::NodeLost(_)
+            | Input::AddressesLost(_)
+            | Input::Order(_)
+            | Input::Shutdown => {}
         }
     }
 

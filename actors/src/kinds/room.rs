@@ -29,6 +29,7 @@ impl EntityInput for room::Input {
         match input {
             Input::Stanza(stanza) => Some(Self::Stanza(stanza)),
             Input::AddressesLost(lost) => Some(Self::AddressesLost(lost)),
+            Input::Shutdown => Some(Self::Shutdown),
             _ => None,
         }
     }

@@ -45,6 +45,9 @@ impl System {
         let context = &self.context;
         let until = Instant::now() + LEAVE_TIME_MAX;
         wait_while("slots", until, || self.slots_to_hand_over()).await;
+        if self.is_last() {
+            self.announce_shutdown().await;
+        }
         let why = StreamError::with_text(
             StreamCondition::SystemShutdown,
             "this node is being stopped; please connect again",
@@ -91,13 +94,16 @@ impl System {
         member.state == State::Up && member.incarnation.0 != self.context.me()
     }
 
+    /// Whether no node is up that could take over from this draining one.
+    fn is_last(&self) -> bool {
+        self.cluster.table().view().members.iter().all(|member| member.state != State::Up)
+    }
+
     /// The number of slots that must move away. All slots, as long as the view of the drain is not applied.
     fn slots_to_hand_over(&self) -> usize {
         let table = self.cluster.table();
-        let is_up = |member: &&Member| member.state == State::Up;
-        let is_alone = table.view().members.iter().filter(is_up).count() == 0;
         match self.context.epoch() < table.epoch() {
-            _ if is_alone => 0,
+            _ if self.is_last() => 0,
             true => usize::from(Slot::COUNT),
             false => self.context.handovers.leaving_count(),
         }

@@ -10,6 +10,13 @@ use crate::ns;
 use crate::session::Session;
 use crate::stanza::{Facts, IqType, Kind, MessageType, PresenceType, Stanza};
 
+/// The namespace of encryption markers (XEP-0380), without its version.
+const EME: &str = "urn:xmpp:eme:";
+
+/// Payloads that some clients send with an empty body. Without one of them, an empty body counts as text.
+const SIGNALS: Facts =
+    Facts::CHAT_STATE.union(Facts::RECEIPT).union(Facts::MARKER).union(Facts::KEY_TRANSPORT);
+
 /// The class of a stanza's content. A stanza with several payloads has the class of the most important one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Content {
@@ -109,7 +116,8 @@ pub fn classify(stanza: &Stanza) -> Class<'_> {
 }
 
 fn message_content(message: &Stanza, kind: MessageType) -> Content {
-    let has = |facts| message.facts.intersects(facts);
+    let facts = payload_facts(message);
+    let has = |wanted| facts.intersects(wanted);
     match kind {
         _ if has(Facts::RESULT) => Content::ArchiveResult,
         _ if has(Facts::CARBON) => Content::Carbon,
@@ -125,11 +133,46 @@ fn message_content(message: &Stanza, kind: MessageType) -> Content {
         _ if has(Facts::KEY_TRANSPORT) => Content::KeyTransport,
         _ if has(Facts::PUBSUB_EVENT) => Content::Event,
         _ if has(Facts::RECEIPT | Facts::MARKER) => Content::Receipt,
-        _ if message.facts.only_chat_state() => Content::Typing,
-        _ if !Facts::INCIDENTAL.contains(message.facts) => Content::Other,
+        _ if facts.only_chat_state() => Content::Typing,
+        _ if !Facts::INCIDENTAL.contains(facts) => Content::Other,
         _ if has(Facts::MUC_USER) => Content::RoomStatus,
         _ => Content::Empty,
     }
+}
+
+/// The facts of a message without an empty body, and without an encryption marker (XEP-0380) that has no payload beside it.
+fn payload_facts(message: &Stanza) -> Facts {
+    let mut facts = message.facts;
+    let may_have_void = match facts.contains(Facts::BODY) {
+        true => facts.intersects(SIGNALS) && !begins_with_text(message),
+        false => {
+            facts.contains(Facts::ENCRYPTED) && memchr::memmem::find(&message.inner, EME.as_bytes()).is_some()
+        }
+    };
+    if !may_have_void {
+        return facts;
+    }
+    let is_void = |child: &Element| match child.name() {
+        "body" => child.text().is_empty() && child.children().next().is_none(),
+        _ => child.ns().starts_with(EME),
+    };
+    let children = message.children();
+    let rest: Vec<_> =
+        children.iter().filter(|it| !is_void(it)).map(|it| Facts::of(it.name(), &it.ns())).collect();
+    // An unknown child can be the payload of an unknown kind of encryption.
+    let marker = if rest.contains(&Facts::OTHER) { Facts::empty() } else { Facts::ENCRYPTED | Facts::OTHER };
+    facts.remove((Facts::BODY | marker) - rest.into_iter().collect::<Facts>());
+    facts
+}
+
+/// Whether text follows the first start tag of a body. So the usual message is not parsed.
+fn begins_with_text(message: &Stanza) -> bool {
+    // Most messages begin with their body.
+    let start = message.inner.starts_with(b"<body").then_some(0);
+    let body =
+        start.or_else(|| memchr::memmem::find(&message.inner, b"<body")).map(|at| &message.inner[at..]);
+    body.and_then(|body| body.get(memchr::memchr(b'>', body)? - 1..))
+        .is_some_and(|rest| matches!(rest, [before, b'>', after, ..] if *before != b'/' && *after != b'<'))
 }
 
 fn starts_call(child: &Element) -> bool {

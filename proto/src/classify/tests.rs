@@ -70,6 +70,21 @@ const PAYLOADS: &[(&str, Content)] = &[
     ("<received xmlns='urn:xmpp:receipts' id='1'/>", C::Receipt),
     (DISPLAYED, C::Receipt),
     (TYPING, C::Typing),
+    ("<body/><paused xmlns='http://jabber.org/protocol/chatstates'/>", C::Typing),
+    ("<paused xmlns='http://jabber.org/protocol/chatstates'/><body xml:lang='en'></body>", C::Typing),
+    (
+        "<paused xmlns='http://jabber.org/protocol/chatstates'/><encryption xmlns='urn:xmpp:eme:0'/>",
+        C::Typing,
+    ),
+    (
+        "<body/><gone xmlns='http://jabber.org/protocol/chatstates'/><encryption xmlns='urn:xmpp:eme:0'/>",
+        C::Typing,
+    ),
+    ("<body/><received xmlns='urn:xmpp:receipts' id='1'/><encryption xmlns='urn:xmpp:eme:0'/>", C::Receipt),
+    ("<body/><encrypted xmlns='urn:xmpp:omemo:2'><header/></encrypted>", C::KeyTransport),
+    ("<body/><encrypted xmlns='urn:xmpp:omemo:2'><payload>AA</payload></encrypted>", C::Text),
+    ("<body/><body xml:lang='it'>Zitto!</body>", C::Text),
+    ("<body><![CDATA[Hist!]]></body>", C::Text),
     (EVENT, C::Event),
     ("<move xmlns='urn:example:chess'><payload/></move>", C::Other),
 ];
@@ -232,7 +247,7 @@ fn the_type_and_the_hints_decide_where_a_message_is_stored() {
 
 #[test]
 fn a_message_from_a_node_of_version_7_has_the_same_class() {
-    for (payload, content) in PAYLOADS.iter().filter(|(payload, _)| !payload.contains("<body>")) {
+    for (payload, content) in PAYLOADS.iter().filter(|(payload, _)| !payload.contains("<body")) {
         let mut old = stanza(&message(ROMEO, "chat", &format!("{payload}{}", ADDITIONS[4])));
         old.facts = Facts::OTHER;
         let _version = crate::wire::VersionGuard::new(7);

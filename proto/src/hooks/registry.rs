@@ -2,7 +2,7 @@
 //!
 //! Each hook point has one list of hooks, in the order of the features. A hook point without hooks costs almost nothing.
 
-use jid::BareJid;
+use jid::{BareJid, FullJid};
 use minidom::Element;
 
 use super::room::RoomHooks;
@@ -179,6 +179,7 @@ pub struct Hooks {
     host_filters: Vec<OnHostStanza>,
     events: [Vec<OnEvent>; HookPoint::Timer as usize + 1],
     hides: Vec<HidesPresence>,
+    hidden_resources: Option<fn(&Session) -> Vec<FullJid>>,
     withholds: Vec<fn(&Session, &Stanza, &Env<'_>) -> bool>,
     inactive: Vec<fn(&Resource) -> bool>,
     sleeping: Option<fn(&Session) -> usize>,
@@ -283,6 +284,11 @@ impl Hooks {
     /// Registers a rule that hides the account's presence from a subscribed contact.
     pub fn hide_presence(&mut self, hides: impl Fn(&Session, &BareJid) -> bool + Send + Sync + 'static) {
         self.hides.push(Box::new(hides));
+    }
+
+    /// Names single resources of other users that must not see the account's presence.
+    pub fn hide_presence_from_resources(&mut self, resources: fn(&Session) -> Vec<FullJid>) {
+        self.hidden_resources = Some(resources);
     }
 
     /// Registers a rule that withholds stanzas from all clients of the account. The rule also applies to queued stanzas.
@@ -460,6 +466,11 @@ impl Features {
     /// Whether no client of the account may get this stanza.
     pub fn withholds(&self, session: &Session, stanza: &Stanza, env: &Env<'_>) -> bool {
         self.hooks.withholds.iter().any(|withholds| withholds(session, stanza, env))
+    }
+
+    /// The single resources of other users that must not see the account's presence.
+    pub(crate) fn hidden_resources(&self, session: &Session) -> Vec<FullJid> {
+        self.hooks.hidden_resources.map_or_else(Vec::new, |resources| resources(session))
     }
 
     /// Whether the account's presence is hidden from a contact who is subscribed to it.

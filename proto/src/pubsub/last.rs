@@ -9,16 +9,18 @@
 //! | an explicit subscription | the request, and later each probe or report of the subscriber ([`super::watch`]) |
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use jid::Jid;
 use minidom::Element;
+use serde::{Deserialize, Serialize};
 
 use super::config::SendLast;
 use super::container::NodeContainer;
 use super::nodes::{Item, Node, Nodes, content_location};
 use super::rights::{is_subscribed, may_be_notified, may_read_as};
 use super::{notify, remote};
-use crate::hooks::{Cx, Event, Verdict};
+use crate::hooks::{Cx, Event, State, Verdict};
 use crate::machine::{Env, Out, Timestamp};
 use crate::session::Session;
 use crate::stanza::{Kind, PresenceType, Stanza};
@@ -32,14 +34,76 @@ pub const AT_LOGIN: &str = "last-items";
 pub const ADDITIONAL: &str = "interests";
 /// How often a query is repeated while the store is unavailable.
 pub(super) const RETRIES_MAX: u32 = 20;
+/// The readers whose last items can wait at one account, and those of them that can belong to one contact.
+const DELAYED_MAX: usize = 1_024;
+const DELAYED_OF_CONTACT_MAX: usize = 32;
 
 /// The reason for which a reader gets the events of a node.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 enum Basis {
     /// The capabilities of a client request the node. The session of a local reader checks this again.
     Interest,
     /// The reader has subscribed.
     Subscription,
+}
+
+/// The readers whose last items wait for the rate limit of their contact, oldest first.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct DelayedItems(Vec<DelayedReader>);
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct DelayedReader {
+    to: Jid,
+    basis: Basis,
+    /// The names of the nodes. Their items are selected when they are sent.
+    names: BTreeSet<String>,
+    due: Timestamp,
+}
+
+impl State for DelayedItems {
+    /// The index of an entry to remove, and a new entry.
+    type Change = (Option<usize>, Option<DelayedReader>);
+    const NAME: &'static str = "delayed-last-items";
+
+    fn apply(&mut self, (removed, new): Self::Change) {
+        if let Some(index) = removed.filter(|index| *index < self.0.len()) {
+            self.0.remove(index);
+        }
+        self.0.extend(new);
+    }
+
+    fn next_timer(&self) -> Option<Timestamp> {
+        self.0.iter().map(|reader| reader.due).min()
+    }
+}
+
+fn delayed(session: &Session) -> &[DelayedReader] {
+    session.features.get::<DelayedItems>().map_or(&[], |all| &all.0)
+}
+
+/// Lets a reader wait. In a full list, it replaces the oldest client of the same contact, which has probably gone.
+fn delay(cx: &mut Cx<'_, '_>, to: &Jid, basis: Basis, names: Vec<String>, wait: Duration) {
+    let due = Timestamp(cx.env.now.0 + u64::try_from(wait.as_millis()).unwrap_or_default() + 1);
+    let mut new = DelayedReader { to: to.clone(), basis, names: names.into_iter().collect(), due };
+    let (all, contact) = (delayed(cx.session), to.to_bare());
+    let same = all.iter().position(|it| it.to == *to && it.basis == basis);
+    new.names.extend(same.into_iter().flat_map(|index| all[index].names.iter().cloned()));
+    let of_contact: Vec<_> = (0..all.len()).filter(|index| all[*index].to.to_bare() == contact).collect();
+    let is_full = same.is_none() && (all.len() >= DELAYED_MAX || of_contact.len() >= DELAYED_OF_CONTACT_MAX);
+    let replaced = if is_full { of_contact.first().copied() } else { same };
+    if !is_full || replaced.is_some() {
+        cx.change::<DelayedItems>(&(replaced, Some(new)));
+    }
+    cx.session.report_items(contact, is_full, cx.env, cx.out);
+}
+
+/// Sends the delayed last items whose time has come.
+pub fn send_delayed(cx: &mut Cx<'_, '_>, _: &Event<'_>) {
+    while let Some(index) = delayed(cx.session).iter().position(|reader| reader.due <= cx.env.now) {
+        let DelayedReader { to, basis, names, .. } = delayed(cx.session)[index].clone();
+        cx.change::<DelayedItems>(&(Some(index), None));
+        send(cx.session, names.into_iter().collect(), &to, basis, cx.env, cx.out);
+    }
 }
 
 /// The child of a probe that requests the last items of these nodes. `name` is [`AT_LOGIN`] or [`ADDITIONAL`].
@@ -171,19 +235,20 @@ fn send<C: NodeContainer>(
     out: &mut Out<C>,
 ) {
     let (mut events, mut stored, mut bytes) = (vec![], vec![], 0);
-    for name in names {
-        let Some((node, item)) = sendable_item(session, &name, to, env) else { continue };
+    for name in &names {
+        let Some((node, item)) = sendable_item(session, name, to, env) else { continue };
         bytes += item.bytes;
         match node.last.as_deref().or((!node.config.payloads).then_some("")) {
-            Some(payload) => events.push(event(session, &name, node, item, payload.as_bytes())),
-            None => stored.push((name, item.at)),
+            Some(payload) => events.push(event(session, name, node, item, payload.as_bytes())),
+            None => stored.push((name.clone(), item.at)),
         }
     }
     if let Some((account, out)) = session.account_mut(out)
         && !account.is_own(to)
-        && !account.may_get_items(&to.to_bare(), bytes, env, out)
+        && let wait = account.delay_of_items(&to.to_bare(), bytes, env)
+        && !wait.is_zero()
     {
-        return;
+        return delay(&mut Cx::of_account(account, env, out), to, basis, names, wait);
     }
     deliver(session, events, to, basis, env, out);
     if !stored.is_empty() {

@@ -4,6 +4,7 @@ use jid::BareJid;
 
 use super::Room;
 use super::affiliations::Affiliation;
+use super::occupants::Occupant;
 use crate::machine::Env;
 use crate::stanza::{Condition, Stanza, StanzaError};
 
@@ -23,6 +24,20 @@ impl Room {
         self.config.public
             || self.affiliation(user, env) >= Affiliation::Member
             || self.shows_content(user, env)
+    }
+
+    /// Whether a user sees the real addresses of occupants: now, or after entering if the user is absent.
+    pub fn shows_addresses(&self, user: &BareJid, env: &Env<'_>) -> bool {
+        match self.has_user(user) {
+            true => self.occupants.of_user(user).any(|occupant| self.sees_jids(occupant.role)),
+            false => self.sees_jids(self.affiliation(user, env).default_role(&self.config)),
+        }
+    }
+
+    /// The occupants whose presence shows a user in the room their real addresses.
+    pub fn identified_occupants(&self, user: &BareJid, env: &Env<'_>) -> impl Iterator<Item = &Occupant> {
+        let is_shown = self.has_user(user) && self.shows_addresses(user, env);
+        self.occupants.iter().filter(move |occupant| is_shown && self.config.broadcasts(occupant.role))
     }
 
     /// Whether the room is listed, and every user who is not banned can enter it.

@@ -176,7 +176,7 @@ impl Room {
             Stanza::message(MessageType::Normal).with_from(self.address.clone()).with_to(to.clone()).with(&x);
         message.id = id;
         if shown != *from {
-            SealedSender::add(&mut message, from, &to, env);
+            SealedSender::add(&mut message, from, &to, false, env);
         }
         self.note_private(&to.to_bare(), &message, env);
         out.route(message);

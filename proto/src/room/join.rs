@@ -312,6 +312,7 @@ impl Room {
         self.commit(Change::Renamed(old.nick().to_owned(), jid.clone()), out);
         self.commit(Change::Presence(from.clone(), self.shown_to_others(from, stanza, env)), out);
         let Some(new) = self.occupants.by_session(from).cloned() else { return };
+        new.sessions.iter().for_each(|session| self.update_kept_session(&session.jid, out));
         let notice = Notice { id: stanza.id.clone(), ..Notice::default() };
         self.send_presence(&new, &new.shown().presence, &notice, Audience::Others, env, out);
         self.send_presence(&new, &new.shown().presence, &notice, Audience::Own, env, out);

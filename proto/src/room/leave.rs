@@ -8,9 +8,11 @@ use super::join::reflected;
 use super::occupants::Occupant;
 use super::pending_broadcasts::OccupantUpdate;
 use super::{Change, Room};
+use crate::accounts::references::is_local;
 use crate::hooks::RoomEvent;
 use crate::machine::{Env, Machine, Out};
 use crate::ns;
+use crate::options::Options;
 use crate::session::LostAddresses;
 use crate::stanza::Stanza;
 use crate::xml::{Build, el};
@@ -40,20 +42,47 @@ impl Room {
         }
     }
 
-    /// The sessions of these accounts ended with their node.
+    /// The sessions of these accounts ended with their node. Kept sessions stay, because the store has them.
     pub(super) fn remove_lost_users(&mut self, lost: &LostAddresses, env: &Env<'_>, out: &mut Out<Self>) {
-        let gone: Vec<_> = self.occupants.iter().filter(|occupant| lost(&occupant.user)).cloned().collect();
+        let sessions = self.occupants.iter().filter(|it| lost(&it.user)).flat_map(|it| &it.sessions);
+        let gone = sessions.filter(|session| !self.keeps(&session.jid)).map(|session| session.jid.clone());
+        self.remove_sessions(gone.collect(), 333, env, out);
+    }
+
+    /// The occupants that other servers and components serve.
+    pub fn external_occupants(&self, options: &Options) -> impl Iterator<Item = &Occupant> {
+        self.occupants.iter().filter(|occupant| !is_local(&occupant.user, options))
+    }
+
+    /// The service stops (§11.2). Local clients learn that from the end of their streams; all others are told.
+    pub(super) fn remove_external_users(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
+        let mut gone = vec![];
+        for occupant in self.external_occupants(env.options) {
+            self.send_presence(occupant, &unavailable(), &Notice::codes(&[332]), Audience::Own, env, out);
+            gone.extend(occupant.sessions.iter().map(|session| session.jid.clone()));
+        }
+        self.remove_sessions(gone, 332, env, out);
+    }
+
+    /// Removes sessions without telling them. The others get this status code for each occupant that has no session left.
+    pub(super) fn remove_sessions(
+        &mut self,
+        sessions: Vec<FullJid>,
+        code: u16,
+        env: &Env<'_>,
+        out: &mut Out<Self>,
+    ) {
         // All of them are removed first, so that the room sends no presence to connections that are gone.
-        for occupant in &gone {
-            occupant
-                .sessions
-                .iter()
-                .for_each(|session| self.remove_session(occupant, &session.jid, env, out));
+        let mut gone = vec![];
+        for session in sessions {
+            let Some(occupant) = self.occupants.by_session(&session).cloned() else { continue };
+            self.remove_session(&occupant, &session, env, out);
+            gone.extend((occupant.sessions.len() == 1).then_some(occupant));
         }
         let updates = gone.into_iter().map(|who| {
             let was_shown = self.config.broadcasts(who.role);
             OccupantUpdate {
-                notice: Notice::codes(&[333]),
+                notice: Notice::codes(&[code]),
                 ..OccupantUpdate::of(Occupant { role: Role::None, ..who }, was_shown)
             }
         });
@@ -87,6 +116,7 @@ impl Room {
 
     fn remove_session(&mut self, occupant: &Occupant, session: &FullJid, env: &Env<'_>, out: &mut Out<Self>) {
         self.commit(Change::Left(session.clone()), out);
+        self.update_kept_session(session, out);
         self.notify_features(&RoomEvent::Left(&occupant.user), env, out);
     }
 

@@ -195,11 +195,8 @@ impl Room {
         let mut private = self.reflection(stanza.clone());
         private.from = Some(sender.jid.clone().into());
         private.push(&el("x", ns::MUC_USER));
-        // Otherwise the receiver could identify an anonymous sender by blocking addresses until its messages stop.
-        if let Some(from) =
-            stanza.from.as_ref().filter(|_| self.sees_jids(target.role) && target.user != sender.user)
-        {
-            SealedSender::add(&mut private, from, &target.user, env);
+        if let Some(from) = stanza.from.as_ref().filter(|_| target.user != sender.user) {
+            SealedSender::add(&mut private, from, &target.user, !self.sees_jids(target.role), env);
         }
         self.mark(&mut private, self.author(&sender.user, env), None, env);
         let user = target.user.clone();

@@ -18,6 +18,7 @@ mod features;
 pub mod history;
 mod invite;
 mod join;
+mod kept_sessions;
 mod key;
 mod leave;
 mod message;
@@ -114,6 +115,8 @@ pub enum Input {
     Stanza(Stanza),
     /// The sessions of these accounts ended with their node, so the accounts have left.
     AddressesLost(LostAddresses),
+    /// The last node of the cluster stops.
+    Shutdown,
 }
 
 /// Changes of the room's state. New variants are only appended.
@@ -169,6 +172,7 @@ pub enum Change {
 pub(crate) fn state_kinds() -> Vec<StateKind> {
     vec![
         StateKind::of::<delayed_presence::DelayedPresence>(),
+        StateKind::of::<kept_sessions::KeptSessions>(),
         StateKind::of::<key::RoomKey>(),
         StateKind::of::<pending_broadcasts::PendingBroadcasts>(),
         StateKind::of::<quota::QuotaOwner>(),
@@ -213,6 +217,7 @@ impl Machine for Room {
         match input {
             Input::Stanza(stanza) => self.handle_stanza(stanza, env, out),
             Input::AddressesLost(lost) => self.remove_lost_users(&lost, env, out),
+            Input::Shutdown => self.remove_external_users(env, out),
         }
         #[cfg(feature = "next-version")]
         crate::next::room(self, env, out);
@@ -297,6 +302,7 @@ impl Room {
         self.unlist_lost_room(out);
         if self.exists {
             self.create_key(env, out);
+            self.restore_kept_sessions(env, out);
         }
         let verdict =
             env.features.room_filter(RoomFilter::Incoming, &mut RoomCx { room: self, env, out }, &mut stanza);
@@ -338,6 +344,7 @@ impl Room {
             (IqType::Get, Some((ns::MUC_ADMIN, "query"))) => self.list(&iq, &user, env, out),
             (IqType::Get, Some((ns::MUC_OWNER, "query"))) => self.show_config(&iq, &user, env, out),
             (IqType::Get, Some((ns::REGISTER, "query"))) => self.show_registration(&iq, &user, env, out),
+            (IqType::Set, Some((ns::OCCUPANTS, "keep"))) => self.keep_session(&iq, env, out),
             (IqType::Set, Some((ns::MUC_ADMIN | ns::MUC_OWNER | ns::REGISTER, "query")))
                 if self.writing.is_busy() =>
             {

@@ -10,8 +10,9 @@ use super::broadcast::traced;
 use super::config::{Config, Whois};
 use super::history::History;
 use super::invite::Invitations;
+use super::kept_sessions::KeptSessions;
 use super::{Room, Subject};
-use crate::hooks::States;
+use crate::hooks::{State, States};
 use crate::machine::{Env, Out, Timestamp};
 use crate::stanza::{Condition, Stanza, StanzaError};
 use crate::store::{Key, Page, Query, Reply, StoreError, Write, collection};
@@ -336,7 +337,9 @@ impl Room {
         writes
             .extend(self.affiliations.iter().flat_map(|(user, entry)| self.entry_writes(user, Some(entry))));
         writes.extend(self.history_writes());
-        writes.extend(self.features.to_json().map(|(name, json)| self.feature_write(name, Some(json))));
+        let states = self.features.to_json().filter(|(name, _)| *name != KeptSessions::NAME);
+        writes.extend(states.map(|(name, json)| self.feature_write(name, Some(json))));
+        writes.extend(self.kept_session_writes());
         writes
     }
 

@@ -1,7 +1,5 @@
 //! Removed accounts. A later account with the same address inherits no right in the room, but a ban remains.
 
-use std::sync::Arc;
-
 use jid::BareJid;
 
 use super::affiliations::Affiliation;
@@ -9,7 +7,6 @@ use super::{Change, Room};
 use crate::accounts::references;
 use crate::hooks::RoomEvent;
 use crate::machine::{Effect, Env, Out};
-use crate::session::LostAddresses;
 use crate::stanza::Stanza;
 use crate::store::{Write, collection};
 
@@ -22,9 +19,8 @@ impl Room {
             return self.defer_request(notice.clone(), env, out);
         }
         if self.has_user(&user) {
-            let user = user.clone();
-            let lost: LostAddresses = Arc::new(move |other| *other == user);
-            self.remove_lost_users(&lost, env, out);
+            let sessions = self.occupants.of_user(&user).flat_map(|occupant| &occupant.sessions);
+            self.remove_sessions(sessions.map(|session| session.jid.clone()).collect(), 333, env, out);
         }
         if self.affiliations.get(&user).is_some_and(|entry| entry.affiliation != Affiliation::Outcast) {
             if self.config.persistent {

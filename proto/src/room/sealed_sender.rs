@@ -1,7 +1,7 @@
 //! The real sender of an invitation or a private message, in a form that only this cluster can compare with an address.
 //!
 //! The account of the receiver needs the sender to apply its user's rules. The element stays in stored messages, so that
-//! later rules apply too. It reveals nothing: its digests depend on a secret of the cluster and on a random salt.
+//! later rules apply too, unless the sender is anonymous. It reveals nothing: its digests depend on a secret of the cluster and on a random salt.
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use jid::Jid;
@@ -27,7 +27,9 @@ pub struct SealedSender {
 
 impl SealedSender {
     /// Adds the real sender to a message of a room, if the receiver has a local account.
-    pub(super) fn add(message: &mut Stanza, sender: &Jid, receiver: &Jid, env: &Env<'_>) {
+    ///
+    /// `is_once`: the element applies only when the message arrives: see [`SealedSender::expire`].
+    pub(super) fn add(message: &mut Stanza, sender: &Jid, receiver: &Jid, is_once: bool, env: &Env<'_>) {
         let Some(from) = message.from.as_ref().filter(|_| is_local(&receiver.to_bare(), env.options)) else {
             return;
         };
@@ -35,7 +37,19 @@ impl SealedSender {
         let context = format!("{salt} {from}");
         let forms: [&Jid; 3] = [sender, &user, &user.to_domain()];
         let digests = forms.map(|address| digest(&context, address, env.options)).join(" ");
-        message.push(&el("sender", ns::SEALED_SENDER).with("salt", salt).text_of(digests));
+        let element =
+            el("sender", ns::SEALED_SENDER).with("salt", salt).with_some("once", is_once.then_some("true"));
+        message.push(&element.text_of(digests));
+    }
+
+    /// Removes the sender of an anonymous message that has arrived. Otherwise its receiver could block one address after
+    /// another, until a waiting copy of the message disappears.
+    pub fn expire(stanza: &mut Stanza) {
+        if may_have(stanza) {
+            stanza.remove(Facts::METADATA, |child| {
+                child.has_ns(ns::SEALED_SENDER) && child.attr("once").is_some()
+            });
+        }
     }
 
     /// Reads the sender from the children of a message of a local room. The room adds its element after the author's.
@@ -53,14 +67,17 @@ impl SealedSender {
 
     /// The stanza as a client gets it, if that differs. Clients have no use for the element.
     pub(crate) fn removed_from(stanza: &Stanza) -> Option<Stanza> {
-        let may_have = stanza.facts.contains(Facts::MUC_USER | Facts::METADATA)
-            && matches!(stanza.kind, Kind::Message(kind) if kind != MessageType::Groupchat);
-        may_have.then(|| {
+        may_have(stanza).then(|| {
             let mut message = stanza.clone();
             message.remove(Facts::METADATA, |child| child.has_ns(ns::SEALED_SENDER));
             message
         })
     }
+}
+
+fn may_have(stanza: &Stanza) -> bool {
+    stanza.facts.contains(Facts::MUC_USER | Facts::METADATA)
+        && matches!(stanza.kind, Kind::Message(kind) if kind != MessageType::Groupchat)
 }
 
 fn digest(context: &str, address: &Jid, options: &Options) -> String {

@@ -103,6 +103,8 @@ struct ExtraBudgets {
     replayed: TokenBucket,
     /// The reserve for entering rooms.
     reserve: TokenBucket,
+    /// The time at which the work of ended sessions is paid for. Zero: there is no such debt.
+    repaid_at: Duration,
     /// The budgets of single users: publishers at nodes of the account, and contacts who get its last items.
     users: BTreeMap<String, TokenBucket>,
     refusals: TokenBucket,

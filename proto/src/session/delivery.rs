@@ -1,5 +1,6 @@
 //! Delivery of stanzas to an account: the rules of RFC 6121 §8.5 as one pure function, and its use.
 
+use super::hidden_presence::is_hidden_from;
 use super::{Change, Resource, Session};
 use crate::accounts::{AccountQuery, records};
 use crate::classify::classify;
@@ -247,7 +248,7 @@ impl Session {
     fn serve(&mut self, stanza: &Stanza, env: &Env<'_>, out: &mut Out<Self>) {
         match stanza.kind {
             Kind::Iq(_) => self.answer(AddressKind::Account, stanza, env, out),
-            Kind::Presence(PresenceType::Probe) => self.answer_probe(stanza, out),
+            Kind::Presence(PresenceType::Probe) => self.answer_probe(stanza, env, out),
             Kind::Presence(PresenceType::Error) => self.subscription_failed(stanza, env, out),
             Kind::Presence(_) => self.subscription_in(stanza, env, out),
             Kind::Message(_) => {}
@@ -256,14 +257,15 @@ impl Session {
 
     /// Delivers a stanza to a client of the account, through [`Filter::ToClient`].
     pub fn deliver(&mut self, sid: u64, mut stanza: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
-        if self.resource(sid).is_none() {
+        let Some(is_hidden) = self.resource(sid).map(|client| is_hidden_from(&mut stanza, &client.jid))
+        else {
             return;
-        }
+        };
         self.charge_answer(&stanza, env);
         self.transient.windows.note(sid, &stanza, env.now);
         let mut cx = Cx { address_kind: AddressKind::Account, session: self, sid: Some(sid), env, out };
         // This refusal concerns one client only, so the sender is not told.
-        if env.features.filter(Filter::ToClient, &mut cx, &mut stanza) == Verdict::Pass {
+        if !is_hidden && env.features.filter(Filter::ToClient, &mut cx, &mut stanza) == Verdict::Pass {
             self.write(sid, stanza, env, out);
         }
     }

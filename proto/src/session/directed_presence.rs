@@ -53,7 +53,7 @@ impl Session {
         if self.is_own(&to) {
             self.handle_inbound(stanza, env, out);
         } else {
-            out.route(stanza);
+            self.route_presence(stanza, env, out);
         }
     }
 

@@ -7,6 +7,7 @@ pub(crate) mod daily_quota;
 pub mod delivery;
 mod directed_presence;
 mod guests;
+mod hidden_presence;
 mod iq;
 mod negotiation;
 pub mod offline;
@@ -44,7 +45,7 @@ use crate::store::{Key, Page, Query, Reply, collection};
 
 pub use negotiation::manage;
 pub use offline::Offline;
-pub use pacing::ProbeScope;
+pub use pacing::{ProbeScope, REPORT_ID};
 pub use presence::gone_presence;
 pub use queued_messages::QueuedMessages;
 pub use removal::Generation;
@@ -169,6 +170,9 @@ pub enum Input {
     /// The sessions of these accounts, and these rooms, were lost with their nodes.
     #[serde(skip)]
     AddressesLost(LostAddresses),
+    /// The last node of the cluster stops.
+    #[serde(skip)]
+    Shutdown,
 }
 
 /// Tells whether the session of an account, or a room, is lost.
@@ -276,6 +280,7 @@ pub(crate) fn state_kinds() -> Vec<StateKind> {
         StateKind::of::<strangers::OfflineSenders>(),
         StateKind::of::<Generation>(),
         StateKind::of::<Nodes>(),
+        StateKind::of::<crate::pubsub::last::DelayedItems>(),
     ]
 }
 
@@ -356,7 +361,7 @@ impl Machine for Session {
             Input::Order(Order::LogOut(device)) => self.log_out(device, env, out),
             Input::Order(Order::EndStreams) => self.end_streams(env, out),
             Input::Order(Order::EndResource(name)) => self.end_resource(&name, env, out),
-            Input::Order(Order::Unreachable(_)) => {}
+            Input::Order(Order::Unreachable(_)) | Input::Shutdown => {}
             #[cfg(feature = "next-version")]
             Input::Order(Order::Steps(_)) => {}
         }

@@ -17,15 +17,15 @@ use super::{Change, Resource, Session};
 use crate::hooks::FeatureChange;
 use crate::machine::{Env, Machine, Out, Timestamp, ToSocket};
 use crate::ns;
-use crate::stanza::{Facts, IqType, Kind, PresenceType, Stanza};
+use crate::stanza::{Condition, Facts, IqType, Kind, PresenceType, Stanza};
 pub(super) use deferred::DeferredWork;
 use deferred::{DeferredChange, DeferredStanza, Precedes};
 pub use probes::ProbeScope;
 pub(super) use window::Windows;
 use window::{Expected, WINDOW};
 
-/// The id of [`ToSocket::ReportWritten`] for this module. No stored message has it.
-pub(super) const REPORT_ID: u64 = 0;
+/// The id of a [`ToSocket::ReportWritten`] that concerns no stored message.
+pub const REPORT_ID: u64 = 0;
 /// A client without stream management must have received this number of bytes before it causes more.
 const UNREPORTED_BYTES_MAX: usize = 256 * 1024;
 /// A managed client causes no more stanzas while its unacknowledged bytes exceed their limit divided by this number.
@@ -46,6 +46,11 @@ pub(super) fn is_join(stanza: &Stanza) -> bool {
 pub(super) fn is_archive_query(stanza: &Stanza) -> bool {
     stanza.kind == Kind::Iq(IqType::Set)
         && stanza.payload.as_ref().is_some_and(|payload| &*payload.ns == ns::MAM && &*payload.name == "query")
+}
+
+/// Whether the effect of the stanza outlasts the session.
+fn is_lasting(stanza: &Stanza) -> bool {
+    verb(stanza).is_some() || stanza.kind == Kind::Iq(IqType::Set) && !is_archive_query(stanza)
 }
 
 /// Whether the address is this bare address or one of its resources. Compares text, so it allocates nothing.
@@ -87,11 +92,14 @@ impl Session {
 
     fn defer(&mut self, sid: u64, stanza: &Stanza, is_in_debt: bool, env: &Env<'_>, out: &mut Out<Self>) {
         let all = self.resources.iter().filter_map(|client| client.features.get::<DeferredWork>());
-        let (count, bytes) = all.fold((1, stanza.content_bytes()), |(count, bytes), deferred| {
-            (count + deferred.stanzas.len(), bytes + deferred.bytes)
+        let points = if is_lasting(stanza) { self.cost_of(sid, stanza, env) } else { 0 };
+        let (count, bytes, all_points) = all.fold((1, stanza.content_bytes(), points), |sum, deferred| {
+            (sum.0 + deferred.stanzas.len(), sum.1 + deferred.bytes, sum.2 + deferred.points)
         });
         let count_max = env.options.limits.work_per_minute_max / POINTS_PER_DEFERRED;
-        let fits = count <= count_max && bytes <= DEFERRED_BYTES_MAX;
+        let fits = count <= count_max
+            && bytes <= DEFERRED_BYTES_MAX
+            && (points == 0 || self.may_owe(all_points, env));
         if let Err(error) = self.charge_deferral(sid, stanza, fits, env, out) {
             return self.bounce(sid, stanza, error, env, out);
         }
@@ -103,7 +111,7 @@ impl Session {
             None => Precedes::Requests,
         };
         let xml = String::from_utf8_lossy(&stanza.to_xml()).into_owned();
-        self.change_deferred(sid, &DeferredChange::Push(DeferredStanza { xml, precedes }), out);
+        self.change_deferred(sid, &DeferredChange::Push(DeferredStanza { xml, precedes, points }), out);
         self.transient.windows.entry(sid).wake_at(env.now);
     }
 
@@ -127,14 +135,28 @@ impl Session {
     /// Handles the deferred stanzas that have a lasting effect, because the session ends and they count as handled.
     pub(super) fn finish_deferred(&mut self, sid: u64, env: &Env<'_>, out: &mut Out<Self>) {
         for stanza in self.take_deferred(sid, out) {
-            if verb(&stanza).is_some() || stanza.kind == Kind::Iq(IqType::Set) && !is_archive_query(&stanza) {
+            if is_lasting(&stanza) {
                 self.handle_client(sid, stanza, true, env, out);
             }
         }
     }
 
+    /// Refuses the deferred stanzas of a client that has lost its access. It must not change anything, such as the password.
+    pub(super) fn refuse_deferred(&mut self, sid: u64, env: &Env<'_>, out: &mut Out<Self>) {
+        let stanzas = self.take_deferred(sid, out);
+        if !stanzas.is_empty() {
+            tracing::info!(
+                count = stanzas.len(),
+                "waiting requests were refused, because their client has lost its access"
+            );
+        }
+        let error = Condition::NotAuthorized
+            .text("This was not done, because your session was ended. Please log in and repeat it.");
+        stanzas.iter().for_each(|stanza| self.bounce(sid, stanza, error.clone(), env, out));
+    }
+
     /// Removes the deferred stanzas of a client, and returns them.
-    pub(super) fn take_deferred(&mut self, sid: u64, out: &mut Out<Self>) -> Vec<Stanza> {
+    fn take_deferred(&mut self, sid: u64, out: &mut Out<Self>) -> Vec<Stanza> {
         let Some(deferred) = self.deferred(sid) else { return vec![] };
         let count = deferred.stanzas.len();
         let stanzas = (0..count).filter_map(|index| deferred.stanza(index)).collect();

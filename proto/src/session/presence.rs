@@ -52,7 +52,7 @@ impl Session {
         let is_initial = self.resource(sid).is_some_and(|resource| !resource.is_available());
         self.commit(Change::Presence(sid, Some((stanza.clone(), priority))), out);
         let contacts = self.presence_subscribers(env);
-        fanout(&stanza, contacts, out);
+        self.fan_out_presence(&stanza, contacts, env, out);
         // The user's resources get the presence of each other and their own (§4.2.2).
         self.deliver_to_own_resources(&stanza, None, env, out);
         if is_initial {
@@ -91,7 +91,7 @@ impl Session {
             |jid: &Jid| !by_itself && jid.is_full() && env.options.domain(jid.domain().as_str()).is_none();
         let (rooms, others): (Vec<_>, Vec<_>) = directed.partition(may_confirm);
         to.extend(others);
-        fanout(stanza, to, out);
+        self.fan_out_presence(stanza, to, env, out);
         if !rooms.is_empty() {
             let mut for_rooms = stanza.clone();
             for_rooms.id = Some(ENDED_SESSION_ID.into());
@@ -138,7 +138,7 @@ impl Session {
     }
 
     /// Answers a probe (§4.3.2).
-    pub(super) fn answer_probe(&mut self, probe: &Stanza, out: &mut Out<Self>) {
+    pub(super) fn answer_probe(&mut self, probe: &Stanza, env: &Env<'_>, out: &mut Out<Self>) {
         let (Some(from), Some(to)) = (&probe.from, &probe.to) else { return };
         if !self.exists || !self.receives_broadcasts(from) {
             let no = Stanza::presence(PresenceType::Unsubscribed).with_from(self.address.clone());
@@ -151,7 +151,7 @@ impl Session {
             presences.push(Stanza::presence(PresenceType::Unavailable).with_from(to.clone()));
         }
         for presence in presences {
-            out.route(presence.with_to(from.clone()));
+            self.route_presence(presence.with_to(from.clone()), env, out);
         }
     }
 
@@ -179,7 +179,7 @@ impl Session {
             return;
         }
         for presence in self.available().filter_map(|resource| resource.presence.clone()) {
-            out.route(presence.with_to(contact.clone()));
+            self.route_presence(presence.with_to(contact.clone()), env, out);
         }
     }
 

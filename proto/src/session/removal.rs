@@ -63,8 +63,7 @@ impl Session {
         let reason = StreamError::with_text(StreamCondition::NotAuthorized, "please log in again");
         for sid in self.sids() {
             if self.resource(sid).is_some_and(|client| revocation.ends(client)) {
-                // A client without access must not change anything, such as the password.
-                self.take_deferred(sid, out);
+                self.refuse_deferred(sid, env, out);
                 self.end(sid, reason.clone(), env, out);
             }
         }
@@ -92,7 +91,7 @@ impl Session {
         let reason =
             StreamError::with_text(StreamCondition::NotAuthorized, "this account does not exist any more");
         for sid in self.sids() {
-            self.take_deferred(sid, out);
+            self.refuse_deferred(sid, env, out);
             self.end(sid, reason.clone(), env, out);
         }
         let mut cancellations = vec![];

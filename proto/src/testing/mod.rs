@@ -269,6 +269,11 @@ impl World {
         self.run_event(Event::Session(BareJid::new(account).expect("the test's JID is valid"), input));
     }
 
+    /// Passes an input to a room.
+    pub fn room_input(&mut self, address: &str, input: room::Input) {
+        self.run_event(Event::Room(BareJid::new(address).expect("the test's JID is valid"), input));
+    }
+
     /// Tells every machine in memory that these accounts and rooms are lost, and forgets them.
     pub fn lose(&mut self, lost: LostAddresses) {
         self.sessions.retain(|address, _| !lost(address));

@@ -280,6 +280,8 @@ pub mod collection {
     pub const OFFLINE: Collection = "offline";
     /// Map of a domain: one field per account with messages in [`OFFLINE`] (bare JID), value empty.
     pub const WAITING: Collection = "waiting";
+    /// Map of a domain: one field per account with devices that stay in rooms (bare JID), value empty.
+    pub const SLEEPING: Collection = "sleeping";
     /// Document of an account: its vCard as XML.
     pub const VCARD: Collection = "vcard";
     /// Map of an account: private XML (XEP-0049), field = name and namespace, value = the element.
@@ -365,7 +367,7 @@ pub mod collection {
     /// Map of an administrator: the invitations made for other owners, field = owner, slash, id; value = the invitation as JSON.
     pub const ISSUED_INVITATIONS: Collection = "issued-invitations";
     /// All collections.
-    pub const ALL: [Collection; 40] = [
+    pub const ALL: [Collection; 41] = [
         CREDENTIALS,
         ACCOUNTS,
         DISABLED,
@@ -373,6 +375,7 @@ pub mod collection {
         REQUESTS,
         OFFLINE,
         WAITING,
+        SLEEPING,
         VCARD,
         PRIVATE,
         FEATURES,

@@ -125,6 +125,10 @@ pub const INTERESTS: &str = "urn:muster:interests";
 pub const GUEST: &str = "urn:muster:guest";
 /// The real sender of a message that a local room relays to a local account.
 pub const SEALED_SENDER: &str = "urn:muster:sealed-sender";
+/// Requests of a local account to a local room about its occupants.
+pub const OCCUPANTS: &str = "urn:muster:occupants";
+/// The resources of a local account that must not get a presence.
+pub const HIDDEN: &str = "urn:muster:hidden";
 /// Avatars, the picture (XEP-0084).
 pub const AVATAR_DATA: &str = "urn:xmpp:avatar:data";
 /// Avatars, which picture is shown (XEP-0084).

@@ -21,6 +21,7 @@ use muster_proto::xml::{Build, el};
 use serde::{Deserialize, Serialize};
 
 use crate::is_own;
+use crate::room::retraction::in_accounts::corrects_retracted;
 
 /// The maximum number of addresses in each list of an account's preferences.
 const LISTED_MAX: usize = 1_000;
@@ -146,7 +147,12 @@ fn on_incoming(cx: &mut Cx<'_, '_>, message: &mut Stanza) -> Verdict {
     // A private message to the user's own nickname in a room was archived when it was sent.
     let is_reflected = || class.is_own(cx.session) && !is_own(cx, message);
     let is_skipped = || is_reflected() || super::push::ends_registration(cx.session, message);
-    if !class.is_for_account_archive() || !should_archive(cx, peer) || !is_accepted() || is_skipped() {
+    if !class.is_for_account_archive()
+        || !should_archive(cx, peer)
+        || !is_accepted()
+        || is_skipped()
+        || corrects_retracted(cx, message)
+    {
         archive::stamp(message, &cx.session.address, None);
         return Verdict::Pass;
     }
@@ -167,7 +173,11 @@ fn on_incoming(cx: &mut Cx<'_, '_>, message: &mut Stanza) -> Verdict {
 fn on_sent(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
     let Event::Sent(message) = event else { return };
     let is_to_self = message.to.as_ref().is_none_or(|to| cx.session.is_own(to));
-    if !is_to_self && classify(message).is_for_account_archive() && should_archive(cx, message.to.as_ref()) {
+    if !is_to_self
+        && classify(message).is_for_account_archive()
+        && should_archive(cx, message.to.as_ref())
+        && !corrects_retracted(cx, message)
+    {
         let id = archive::next_id(cx.session.last_archive_id, cx.env.now);
         store(cx, id, message);
     }

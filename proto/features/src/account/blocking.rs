@@ -6,12 +6,13 @@ mod indirect;
 
 use std::collections::BTreeSet;
 
-use jid::Jid;
+use jid::{FullJid, Jid};
 use minidom::Element;
 use muster_proto::classify::classify;
 use muster_proto::hooks::{AddressKind, Cx, Feature, Filter, Hooks, IqAnswer, Spec, State, Verdict};
 use muster_proto::machine::{Effect, Env, Machine, Out};
 use muster_proto::ns;
+use muster_proto::room::SealedSender;
 use muster_proto::session::strangers::Relation;
 use muster_proto::session::{self, ProbeScope, Session};
 use muster_proto::stanza::{
@@ -20,7 +21,8 @@ use muster_proto::stanza::{
 use muster_proto::xml::{Build, el};
 use serde::{Deserialize, Serialize};
 
-use super::reports;
+pub(super) use self::indirect::named_authors;
+use super::{reports, sleep};
 use crate::is_own;
 
 /// The maximum number of addresses that one account may block.
@@ -104,13 +106,23 @@ impl Feature for Blocking {
         hooks.iq_set(AddressKind::Account, ns::BLOCKING, "unblock", |cx, iq| unblock(cx, iq).into());
         hooks.filter(Filter::FromClient, outgoing);
         hooks.filter(Filter::ToAccount, incoming);
+        hooks.room_iq(IqType::Get, ns::OCCUPANTS, "find", indirect::find_in_room);
         hooks.withhold(is_withheld);
+        hooks.hide_presence_from_resources(blocked_resources);
         hooks.hide_presence(|session, contact| is_blocked(session, contact));
     }
 }
 
 fn is_blocked(session: &Session, jid: &Jid) -> bool {
     session.features.get::<Blocked>().is_some_and(|blocked| blocked.blocks(jid)) && !session.is_own(jid)
+}
+
+/// The blocked full addresses of other users.
+fn blocked_resources(session: &Session) -> Vec<FullJid> {
+    let all = session.features.get::<Blocked>().into_iter().flat_map(|blocked| &blocked.0);
+    all.filter(|jid| jid.is_full() && !session.is_own(jid))
+        .filter_map(|jid| jid.clone().try_into().ok())
+        .collect()
 }
 
 /// Whether the address is blocked, or is an occupant whose presence has shown a blocked address.
@@ -153,8 +165,11 @@ fn is_withheld(session: &Session, stanza: &Stanza, env: &Env<'_>) -> bool {
 /// §3.3: presence gets no answer. Other stanzas are answered as if the user were offline.
 fn incoming(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
     if !is_from_blocked(cx.session, stanza, cx.env) {
-        if matches!(stanza.kind, Kind::Presence(_)) {
-            indirect::record_occupant(cx, stanza);
+        match stanza.kind {
+            Kind::Presence(_) => indirect::record_occupant(cx, stanza),
+            Kind::Message(_) => SealedSender::expire(stanza),
+            Kind::Iq(IqType::Result) => indirect::record_found(cx, stanza),
+            Kind::Iq(_) => {}
         }
         return Verdict::Pass;
     }
@@ -164,7 +179,8 @@ fn incoming(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
         Kind::Message(kind)
             if kind == MessageType::Groupchat
                 || stanza.facts.contains(Facts::MUC_USER)
-                || cx.session.relation(stanza.from.as_ref()) == Relation::Room =>
+                || cx.session.relation(stanza.from.as_ref()) == Relation::Room
+                || stanza.from.as_ref().is_some_and(|from| sleep::is_of_room(cx.session, from)) =>
         {
             Verdict::Drop
         }

@@ -6,6 +6,7 @@
 
 mod mentions;
 mod occupancies;
+mod stored;
 
 use std::collections::BTreeSet;
 
@@ -25,6 +26,8 @@ use super::push;
 const SLEEP_MILLIS_MAX: u64 = 14 * 24 * 3_600_000;
 /// The interval at which the server checks that a sleeping device is still in its rooms: one hour.
 const CHECK_MILLIS: u64 = 3_600_000;
+/// The time after the loading of an account in which its first check begins.
+const FIRST_CHECK_MILLIS: u64 = 60_000;
 /// The time in which a device that is online again must join a room, or it leaves that room.
 const REJOIN_MILLIS: u64 = 60_000;
 /// The ended sessions of one account that stay in their rooms. A new one takes the place of the oldest.
@@ -51,9 +54,9 @@ struct Sleeper {
 }
 
 /// The next actions for a sleeper.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Schedule {
-    /// The time of the next self-pings.
+    /// The time of the next self-pings. Zero: the sleeper was just loaded from the store.
     check_at: Timestamp,
     /// While the device is online: the time at which it leaves the rooms that it has not joined again.
     leave_at: Option<Timestamp>,
@@ -61,7 +64,7 @@ struct Schedule {
     is_woken: bool,
 }
 
-/// The sleepers of an account, oldest first. Only additions and removals of sleepers are written to the store.
+/// The sleepers of an account, oldest first.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Sleepers(Vec<Sleeper>);
 
@@ -99,6 +102,15 @@ impl State for Sleepers {
 }
 
 impl Sleeper {
+    /// The sleeper that a client becomes if its session ends now. It needs a registration and a room.
+    fn of(session: &Session, client: &Resource, now: Timestamp) -> Option<Self> {
+        let registration = push::registration_of(session, client).filter(|_| !session.anonymous)?;
+        let occupancies = client.features.get::<Occupancies>()?.occupied_by(client);
+        occupancies.rooms().next()?;
+        let (jid, until) = (client.jid.clone(), Timestamp(now.0 + SLEEP_MILLIS_MAX));
+        Some(Self { sid: client.sid, jid, registration, occupancies, until, schedule: Schedule::default() })
+    }
+
     /// Whether a client is a later session of the same device.
     fn is_device(&self, session: &Session, client: &Resource) -> bool {
         let is_own = |number| self.registrations(session).contains(&number);
@@ -118,6 +130,7 @@ impl Feature for Sleep {
     fn register(&self, hooks: &mut Hooks) {
         hooks.state::<Occupancies>();
         hooks.state::<Sleepers>();
+        hooks.state::<stored::NextWrite>();
         hooks.sleeping_devices(|session| match sleepers(session) {
             [] => 0,
             all => all.iter().map(|sleeper| sleeper.registration).collect::<BTreeSet<_>>().len(),
@@ -136,7 +149,15 @@ impl Feature for Sleep {
         });
         let changes = [HookPoint::Available, HookPoint::Detached, HookPoint::Resumed, HookPoint::Closed];
         for point in changes.into_iter().chain([HookPoint::Timer]) {
-            hooks.on(point, |cx, _| reconcile(cx));
+            hooks.on(point, |cx, event| {
+                reconcile(cx);
+                // A stopping node closes the connections, and does not wait for timers.
+                if stored::next_write(cx)
+                    .is_some_and(|at| at <= cx.env.now || matches!(event, Event::Detached))
+                {
+                    stored::write(cx);
+                }
+            });
         }
     }
 }
@@ -156,16 +177,18 @@ fn select(session: &Session, is_selected: impl Fn(&Sleeper) -> bool) -> Vec<u64>
 /// A session ends. If its device has a registration, its rooms get no unavailable presence.
 fn on_session_closing(cx: &mut Cx<'_, '_>) {
     let Some(client) = cx.sid.and_then(|sid| cx.session.resource(sid)) else { return };
-    let Some(occupancies) = client.features.get::<Occupancies>().filter(|_| !cx.session.anonymous) else {
+    let Some(mut sleeper) = Sleeper::of(cx.session, client, cx.env.now) else {
+        // The store may have the client with rooms that it has left.
+        if client.features.get::<Occupancies>().is_some()
+            && push::registration_of(cx.session, client).is_some()
+        {
+            stored::write(cx);
+        }
         return;
     };
-    let Some(registration) = push::registration_of(cx.session, client) else { return };
-    let (sid, jid, occupancies) = (client.sid, client.jid.clone(), occupancies.occupied_by(client));
-    let addresses =
-        client.directed.iter().filter(|to| occupancies.of(to).is_some()).cloned().collect::<Vec<_>>();
-    if addresses.is_empty() {
-        return;
-    }
+    let sid = sleeper.sid;
+    let addresses: Vec<_> =
+        client.directed.iter().filter(|to| sleeper.occupancies.of(to).is_some()).cloned().collect();
     for address in addresses {
         cx.commit(session::Change::Directed(sid, address, false));
     }
@@ -174,14 +197,29 @@ fn on_session_closing(cx: &mut Cx<'_, '_>) {
         leave_all(cx, oldest);
     }
     // The random part spreads the checks of devices that lost their connections together.
-    let check_at = Timestamp(cx.env.now.0 + CHECK_MILLIS - cx.env.random % (CHECK_MILLIS / 2));
-    let schedule = Schedule { check_at, leave_at: None, is_woken: false };
-    let until = Timestamp(cx.env.now.0 + SLEEP_MILLIS_MAX);
-    cx.persist::<Sleepers>(&Change::Add(Sleeper { sid, jid, registration, occupancies, until, schedule }));
+    sleeper.schedule.check_at = Timestamp(cx.env.now.0 + CHECK_MILLIS - cx.env.random % (CHECK_MILLIS / 2));
+    cx.change::<Sleepers>(&Change::Add(sleeper));
+    stored::write(cx);
+}
+
+/// A registration was enabled or has ended.
+pub(super) fn on_registrations_changed(cx: &mut Cx<'_, '_>) {
+    reconcile(cx);
+    stored::update_clients(cx);
+}
+
+/// Whether the address belongs to a room in which a device of the account sleeps.
+pub(super) fn is_of_room(session: &Session, address: &Jid) -> bool {
+    sleepers(session).iter().any(|sleeper| sleeper.occupancies.of(address).is_some())
+}
+
+/// The rooms in which devices of the account sleep. A room can occur several times.
+pub(super) fn rooms(session: &Session) -> impl Iterator<Item = &BareJid> {
+    sleepers(session).iter().flat_map(|sleeper| sleeper.occupancies.rooms())
 }
 
 /// Updates the sleepers after a change of the registrations or the clients, and runs their timers.
-pub(crate) fn reconcile(cx: &mut Cx<'_, '_>) {
+fn reconcile(cx: &mut Cx<'_, '_>) {
     for sid in select(cx.session, |_| true) {
         leave_unwanted(cx, sid);
         let (session, now) = (&*cx.session, cx.env.now);
@@ -198,7 +236,10 @@ pub(crate) fn reconcile(cx: &mut Cx<'_, '_>) {
             leave_all(cx, sid);
             continue;
         }
-        if schedule.check_at <= now {
+        if schedule.check_at == Timestamp::default() {
+            // One message of a room can load thousands of accounts.
+            schedule.check_at = Timestamp(now.0 + cx.env.random % FIRST_CHECK_MILLIS);
+        } else if schedule.check_at <= now {
             let ping = Stanza::iq(IqType::Get, PING_ID, Some(&el("ping", ns::PING)));
             let ping = ping.with_from(sleeper.jid.clone());
             sleeper.occupancies.addresses().for_each(|address| cx.out.route(ping.clone().with_to(address)));
@@ -230,7 +271,17 @@ fn leave_all(cx: &mut Cx<'_, '_>, sid: u64) {
     let Some(sleeper) = find(cx.session, sid) else { return };
     let gone = gone_presence(sleeper.jid.clone());
     sleeper.occupancies.addresses().for_each(|address| cx.out.route(gone.clone().with_to(address)));
-    cx.persist::<Sleepers>(&Change::Remove(sid));
+    remove(cx, sid);
+}
+
+fn remove(cx: &mut Cx<'_, '_>, sid: u64) {
+    cx.change::<Sleepers>(&Change::Remove(sid));
+    stored::write(cx);
+}
+
+fn set_occupancy(cx: &mut Cx<'_, '_>, sid: u64, room: BareJid, occupancy: Option<Occupancy>) {
+    cx.change::<Sleepers>(&Change::Occupancy(sid, room, occupancy));
+    stored::write_later(cx);
 }
 
 fn leave(cx: &mut Cx<'_, '_>, sid: u64, room: &BareJid) {
@@ -245,8 +296,8 @@ fn leave(cx: &mut Cx<'_, '_>, sid: u64, room: &BareJid) {
 /// Removes a room of a sleeper without telling the room. The sleeper ends with its last room.
 fn remove_room(cx: &mut Cx<'_, '_>, sid: u64, room: &BareJid) {
     match find(cx.session, sid).is_some_and(|sleeper| sleeper.occupancies.rooms().all(|it| it == room)) {
-        true => cx.persist::<Sleepers>(&Change::Remove(sid)),
-        false => cx.change::<Sleepers>(&Change::Occupancy(sid, room.clone(), None)),
+        true => remove(cx, sid),
+        false => set_occupancy(cx, sid, room.clone(), None),
     }
 }
 
@@ -345,9 +396,7 @@ fn on_incoming(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
         }
         Kind::Presence(PresenceType::Available | PresenceType::Unavailable) => {
             match OwnPresence::read(stanza, Some(occupancy)) {
-                Some(OwnPresence::Renamed(occupancy)) => {
-                    cx.change::<Sleepers>(&Change::Occupancy(sid, room, Some(occupancy)))
-                }
+                Some(OwnPresence::Renamed(occupancy)) => set_occupancy(cx, sid, room, Some(occupancy)),
                 Some(OwnPresence::Removed) => remove_room(cx, sid, &room),
                 Some(OwnPresence::Lost) => on_room_lost(cx, sid, &room),
                 Some(OwnPresence::Joined(_)) | None => {}
@@ -398,5 +447,9 @@ fn is_not_joined_error(answer: &Stanza) -> bool {
     })
 }
 
+#[cfg(test)]
+mod blocking_tests;
+#[cfg(test)]
+mod restart_tests;
 #[cfg(test)]
 mod tests;

@@ -54,15 +54,23 @@ fn forward(room: &Room, original: &Stanza, env: &Env<'_>, out: &mut Out<Room>) {
     absent.dedup();
     absent.retain(|user| room.shows_content(user, env));
     let Some(message) = (!absent.is_empty()).then(|| parse(&original.to_xml())).flatten() else { return };
-    let delay = el("delay", ns::DELAY).with("stamp", datetime::stamp(env.now));
-    let forwarded = el("forwarded", ns::FORWARD).child(delay).child(message);
-    // The hint is necessary to store the message for an offline user.
-    let notice = Stanza::message(MessageType::Normal)
-        .with_from(room.address.clone())
-        .with(&el("mentions", ns::MENTIONS).child(forwarded))
-        .with(&el("store", ns::HINTS));
-    let told = (BYTES_MAX / notice.bytes()).clamp(1, NOTIFIED_MAX);
+    let notice = |message: Element| {
+        let delay = el("delay", ns::DELAY).with("stamp", datetime::stamp(env.now));
+        let forwarded = el("forwarded", ns::FORWARD).child(delay).child(message);
+        // The hint is necessary to store the message for an offline user.
+        Stanza::message(MessageType::Normal)
+            .with_from(room.address.clone())
+            .with(&el("mentions", ns::MENTIONS).child(forwarded))
+            .with(&el("store", ns::HINTS))
+    };
+    // A member who may know the author gets the real address, as from the archive. So the member's block list applies.
+    let author =
+        room.author_of(original).map(|it| el("item", ns::MUC_USER).with("jid", it.shown().jid.as_str()));
+    let signed = notice(message.clone().children_of(author.map(|item| el("x", ns::MUC_USER).child(item))));
+    let anonymous = notice(message);
+    let told = (BYTES_MAX / signed.bytes()).clamp(1, NOTIFIED_MAX);
     for user in absent.into_iter().take(told) {
+        let notice = if room.shows_addresses(&user, env) { &signed } else { &anonymous };
         out.route(notice.clone().with_to(user));
     }
 }

@@ -9,14 +9,16 @@
 use std::collections::BTreeMap;
 
 use jid::BareJid;
+use minidom::Element;
 use muster_proto::accounts::references;
 use muster_proto::hooks::{
     AddressKind, Cx, Feature, Filter, Hooks, RoomCx, RoomEvent, RoomHookPoint, Spec, State, Verdict,
 };
 use muster_proto::ns;
 use muster_proto::room::Room;
-use muster_proto::session::Generation;
+use muster_proto::session::{Generation, Session};
 use muster_proto::stanza::{Facts, Kind, PresenceType, Stanza};
+use muster_proto::xml::{Build, el};
 use serde::{Deserialize, Serialize};
 
 /// XEP-0421.
@@ -60,11 +62,15 @@ impl Feature for OccupantIds {
 fn add_generation(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
     if stanza.kind == Kind::Presence(PresenceType::Available) && cx.address_kind == AddressKind::Room {
         stanza.remove(Facts::OCCUPANT, |child| child.is("occupant-id", ns::OCCUPANT_ID));
-        if let Some(Generation(generation)) = cx.session.features.get() {
-            stanza.splice(to_xml(&generation.to_string()).as_bytes(), Facts::OCCUPANT);
-        }
+        generation(cx.session).iter().for_each(|element| stanza.push(element));
     }
     Verdict::Pass
+}
+
+/// The element that tells a local room the generation of an account.
+pub fn generation(session: &Session) -> Option<Element> {
+    let Generation(generation) = session.features.get()?;
+    Some(el("occupant-id", ns::OCCUPANT_ID).with("id", generation.to_string()))
 }
 
 /// Records the generation of a local user who enters a room.

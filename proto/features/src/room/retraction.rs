@@ -1,6 +1,7 @@
 //! Message Retraction (XEP-0424): the author of a message retracts it. The retraction is delivered like any message. In
 //! archives and in the history of rooms a tombstone replaces the retracted message.
 
+pub(crate) mod in_accounts;
 pub(super) mod in_rooms;
 pub(super) mod versions;
 
@@ -51,6 +52,7 @@ impl Feature for Retraction {
         }
         hooks.filter(Filter::ToAccount, on_incoming);
         hooks.on(HookPoint::Sent, on_sent);
+        hooks.state::<in_accounts::RetractedIds>();
         in_rooms::register(hooks);
     }
 }
@@ -118,6 +120,7 @@ fn retract_in_archive(cx: &mut Cx<'_, '_>, message: &Stanza) {
         remaining: if is_own(cx, message) { SEARCHED_MAX } else { SEARCHED_FOR_CONTACTS_MAX },
     };
     if cx.session.exists && !cx.session.anonymous {
+        in_accounts::remember(cx, message, [search.id.as_str()]);
         search.run(cx.session, cx.env, cx.out);
     }
 }
@@ -152,7 +155,7 @@ impl Search {
             false => session.try_charge_work(muster_proto::archive::reading_points(0), env),
         };
         if !may_read {
-            return self.finish(None, out);
+            return self.finish(None, &mut Cx::of_account(session, env, out));
         }
         let page = Page { before: self.before, limit: PAGE_SIZE, newest: true, ..Page::default() };
         let conversation = conversation::between(&self.key.owner, self.from.as_str(), self.to.as_str());
@@ -181,7 +184,10 @@ impl Search {
                         }
                         self.corrections.extend(tombstone.map(|it| (*id, corrected.to_owned(), it)));
                     }
-                    None if is_named => return self.finish(tombstone.map(|it| (*id, it)), out),
+                    None if is_named => {
+                        return self
+                            .finish(tombstone.map(|it| (*id, it)), &mut Cx::of_account(session, env, out));
+                    }
                     None => {}
                 }
             }
@@ -190,13 +196,13 @@ impl Search {
             if entries.len() == PAGE_SIZE && self.remaining > 0 {
                 self.run(session, env, out);
             } else {
-                self.finish(None, out);
+                self.finish(None, &mut Cx::of_account(session, env, out));
             }
         });
     }
 
     /// Writes the tombstones of the original, if it was found, and of the corrections that lead to it.
-    fn finish(self, original: Option<(u64, Stanza)>, out: &mut Out<Session>) {
+    fn finish(self, original: Option<(u64, Stanza)>, cx: &mut Cx<'_, '_>) {
         let (mut names, mut tombstones) = (BTreeSet::from([self.id]), Vec::from_iter(original));
         for (id, corrected, tombstone) in self.corrections.into_iter().rev() {
             if names.contains(&corrected) {
@@ -205,7 +211,8 @@ impl Search {
             }
         }
         if !tombstones.is_empty() {
-            out.persist(
+            in_accounts::remember(cx, &self.retraction, names.iter().map(String::as_str));
+            cx.out.persist(
                 tombstones.iter().map(|(id, it)| Write::Append(self.key.clone(), *id, it.to_xml())).collect(),
             );
         }

@@ -16,6 +16,9 @@ use crate::token_bucket::{Rate, TokenBucket};
 /// The time in which an empty reserve recovers.
 const RESERVE_PERIOD: Duration = Duration::from_secs(30 * 60);
 
+/// The debt of an account, together with the deferred work that the end of its sessions would execute, is at most this time.
+const OWED_MAX: Duration = Duration::from_secs(3 * 60);
+
 /// The reserve lets [`CLIENTS_FREE`] clients each discover and join the maximum number of rooms, and query their archives.
 fn reserve_rate(limits: &Limits) -> Rate {
     let rooms = (CLIENTS_FREE * limits.directed_presence_max) as u64;
@@ -73,6 +76,19 @@ impl Session {
         self.work_delay(sid, stanza, env) > DEBT_MAX
     }
 
+    /// The cost of a request or a presence, in points.
+    pub(in crate::session) fn cost_of(&self, sid: u64, stanza: &Stanza, env: &Env<'_>) -> u64 {
+        self.work_cost(sid, stanza, self.address_kind(stanza.to.as_ref(), env))
+    }
+
+    /// Whether the debt stays within [`OWED_MAX`] if these points are charged at once.
+    pub(in crate::session) fn may_owe(&self, points: u64, env: &Env<'_>) -> bool {
+        let (now, rate) = (Duration::from_millis(env.now.0), work_rate(&env.options.limits));
+        let mut work = self.transient.budget.work;
+        work.charge(points, &rate, now);
+        work.wait_time(0, &rate, now) <= OWED_MAX
+    }
+
     /// Charges the work of keeping a stanza for later, and slows down a client whose account is over its budget.
     ///
     /// # Errors
@@ -99,7 +115,7 @@ impl Session {
         }
     }
 
-    /// Charges a deferred stanza of a session that ends. The rate limit does not refuse it.
+    /// Charges a deferred stanza of a session that ends. The rate limit does not refuse it, and later sessions pay the debt.
     ///
     /// # Errors
     /// `policy-violation`: the stanza is not acceptable at any time.
@@ -111,20 +127,25 @@ impl Session {
         env: &Env<'_>,
     ) -> Result<(), StanzaError> {
         check_size(stanza, PRESENCE_BYTES_MAX)?;
-        self.charge_work(self.work_cost(sid, stanza, address_kind), env);
+        let (cost, budget) = (self.work_cost(sid, stanza, address_kind), &mut self.transient.budget);
+        budget.work.charge(cost, &work_rate(&env.options.limits), Duration::from_millis(env.now.0));
+        budget.extra.get_or_insert_default().repaid_at = budget.work.full_at();
         Ok(())
     }
 
-    /// The time at which the reserve has recovered. The session stays in memory until then, so a new login gives no new reserve.
+    /// The time at which the reserve has recovered and the debt is paid. The session stays in memory until then, so a new
+    /// login resets neither.
     pub(in crate::session) fn reserve_timer(&self) -> Option<Timestamp> {
-        let full_at = self.transient.budget.extra.as_ref()?.reserve.full_at();
+        let extra = self.transient.budget.extra.as_ref()?;
+        let full_at = extra.reserve.full_at().max(extra.repaid_at);
         (!full_at.is_zero()).then(|| Timestamp(u64::try_from(full_at.as_millis()).unwrap_or_default()))
     }
 
-    /// Forgets a reserve that has recovered.
+    /// Forgets a reserve that has recovered, and a debt that is paid.
     pub(in crate::session) fn expire_reserve(&mut self, env: &Env<'_>) {
         if self.reserve_timer().is_some_and(|due| due <= env.now) {
-            self.transient.budget.extra.get_or_insert_default().reserve = TokenBucket::default();
+            let extra = self.transient.budget.extra.get_or_insert_default();
+            (extra.reserve, extra.repaid_at) = (TokenBucket::default(), Duration::ZERO);
         }
     }
 }

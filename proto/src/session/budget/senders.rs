@@ -177,24 +177,29 @@ impl Session {
         false
     }
 
-    /// Whether a contact may get the last items of the account once more. Then it is charged for them.
-    pub(crate) fn may_get_items(
+    /// The time until a contact may get the last items of the account once more. Zero: it gets them now, and is charged.
+    pub(crate) fn delay_of_items(&mut self, contact: &BareJid, bytes: usize, env: &Env<'_>) -> Duration {
+        let (now, cost) = (Duration::from_millis(env.now.0), LAST_ITEMS_RATE.tokens.min(bytes as u64));
+        if bytes < ITEMS_FREE {
+            return Duration::ZERO;
+        }
+        let Some(bucket) = self.user_bucket(contact.as_str(), now) else { return MINUTE };
+        match bucket.take(cost, &LAST_ITEMS_RATE, now) {
+            true => Duration::ZERO,
+            false => bucket.wait_time(cost, &LAST_ITEMS_RATE, now).min(MINUTE),
+        }
+    }
+
+    /// Reports that last items for a contact were delayed or refused.
+    pub(crate) fn report_items(
         &mut self,
-        contact: &BareJid,
-        bytes: usize,
+        contact: BareJid,
+        is_refused: bool,
         env: &Env<'_>,
         out: &mut Out<Self>,
-    ) -> bool {
-        let (now, cost) = (Duration::from_millis(env.now.0), LAST_ITEMS_RATE.tokens.min(bytes as u64));
-        let may = bytes < ITEMS_FREE
-            || self
-                .user_bucket(contact.as_str(), now)
-                .is_some_and(|bucket| bucket.take(cost, &LAST_ITEMS_RATE, now));
-        if !may {
-            out.budget_excess =
-                Some(self.transient.budget.excess(contact.clone(), "work_per_minute_max", true, env));
-        }
-        may
+    ) {
+        out.budget_excess =
+            Some(self.transient.budget.excess(contact, "work_per_minute_max", is_refused, env));
     }
 
     /// The bucket of another user. `None`: too many users have used theirs lately.

@@ -19,6 +19,8 @@ pub(in crate::session) struct DeferredWork {
     pub(super) stanzas: VecDeque<DeferredStanza>,
     /// The size of the stanzas.
     pub(super) bytes: usize,
+    /// The sum of their points.
+    pub(super) points: u64,
     pub(super) probes: Vec<DeferredProbe>,
 }
 
@@ -27,6 +29,9 @@ pub(in crate::session) struct DeferredWork {
 pub(in crate::session) struct DeferredStanza {
     pub(super) xml: String,
     pub(super) precedes: Precedes,
+    /// The cost of the stanza if the end of the session executes it, and otherwise 0.
+    #[serde(default)]
+    pub(super) points: u64,
 }
 
 /// The later stanzas of the client that must not overtake a deferred stanza (RFC 6120 §10.1).
@@ -71,10 +76,13 @@ impl State for DeferredWork {
         match change {
             DeferredChange::Push(stanza) => {
                 self.bytes += stanza.xml.len();
+                self.points += stanza.points;
                 self.stanzas.push_back(stanza);
             }
             DeferredChange::Remove(index) => {
-                self.bytes -= self.stanzas.remove(index).map_or(0, |stanza| stanza.xml.len());
+                let Some(stanza) = self.stanzas.remove(index) else { return };
+                self.bytes -= stanza.xml.len();
+                self.points = self.points.saturating_sub(stanza.points);
             }
             DeferredChange::Probe(probe) => {
                 self.probes.retain(|other| other.xml != probe.xml);

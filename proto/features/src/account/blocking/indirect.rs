@@ -1,21 +1,27 @@
 //! Stanzas that a blocked user sends through a room: invitations and their refusals, private messages, requests, voice
 //! requests and mentions. Messages to all occupants pass, unless the user has blocked the address in the room.
 
+use std::collections::BTreeSet;
+
 use jid::Jid;
 use minidom::Element;
+use muster_proto::accounts::references::is_local;
 use muster_proto::form::Form;
-use muster_proto::hooks::{Cx, State};
+use muster_proto::hooks::{Cx, IqAnswer, RoomCx, State};
 use muster_proto::ns;
 use muster_proto::options::Options;
 use muster_proto::room::SealedSender;
 use muster_proto::session::Session;
-use muster_proto::stanza::{Facts, Kind, MessageType, PresenceType, Stanza};
+use muster_proto::stanza::{Condition, Facts, IqType, Kind, MessageType, PresenceType, Stanza};
+use muster_proto::xml::{Build, el};
 use serde::{Deserialize, Serialize};
 
-use super::{Blocked, is_blocked};
+use super::{Blocked, is_blocked, is_blocked_sender, sleep};
 
 /// The number of blocked occupants that an account remembers. A new one replaces the oldest.
 const OCCUPANTS_MAX: usize = 256;
+/// The id of a query for the blocked occupants of a local room.
+const FIND_ID: &str = "blocked-occupants";
 
 /// Occupants whose presence has shown a blocked real address: the address in the room, and the real one.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -43,7 +49,7 @@ pub(super) fn is_blocked_occupant(session: &Session, occupant: &Jid) -> bool {
 }
 
 /// The newest occupants of remote rooms whose presence has shown a real address. A later block applies to them.
-/// Local rooms need no such list, because they mark each private message with its sender.
+/// Local rooms need no such list, because the account can ask them.
 #[derive(Clone, Debug, Default)]
 struct RemoteOccupants(BlockedOccupants);
 
@@ -53,7 +59,9 @@ pub(super) fn record_occupant(cx: &mut Cx<'_, '_>, presence: &Stanza) {
         return;
     };
     let is_remote = cx.env.options.host(occupant.domain().as_str()).is_none();
-    if !is_remote && cx.session.features.get::<Blocked>().is_none() || cx.session.is_from_stranger(presence) {
+    if !is_remote && cx.session.features.get::<Blocked>().is_none()
+        || cx.session.is_from_stranger(presence) && !sleep::is_of_room(cx.session, occupant)
+    {
         return;
     }
     let shows_address = presence.kind == Kind::Presence(PresenceType::Available)
@@ -66,17 +74,61 @@ pub(super) fn record_occupant(cx: &mut Cx<'_, '_>, presence: &Stanza) {
     }
     let real = real.filter(|real| is_blocked(cx.session, real));
     if real.as_ref() != real_address(cx.session, occupant) {
-        cx.change::<BlockedOccupants>(&(occupant.clone(), real));
+        cx.persist::<BlockedOccupants>(&(occupant.clone(), real));
     }
 }
 
-/// Records the occupants of remote rooms that new entries of the list cover.
+/// Finds the present occupants that new entries of the list cover. Local rooms are asked for them.
 pub(super) fn block_known_occupants(cx: &mut Cx<'_, '_>, new: &Blocked) {
-    let Some(RemoteOccupants(known)) = cx.session.transient().existing() else { return };
-    let covered: Vec<_> = known.0.iter().filter(|(_, real)| new.blocks(real)).cloned().collect();
-    for (occupant, real) in covered {
-        cx.change::<BlockedOccupants>(&(occupant, Some(real)));
+    let known = cx.session.transient().existing().into_iter().flat_map(|RemoteOccupants(known)| &known.0);
+    let covered = known.filter(|(_, real)| new.blocks(real)).cloned().collect();
+    record_all(cx, covered);
+    let entered = cx.session.resources.iter().flat_map(|client| &client.directed).map(Jid::to_bare);
+    let mut rooms: BTreeSet<_> = entered.chain(sleep::rooms(cx.session).cloned()).collect();
+    rooms.retain(|room| room.node().is_some() && cx.env.options.conference(room.domain().as_str()).is_some());
+    let items = new.0.iter().map(|jid| el("item", ns::OCCUPANTS).with("jid", jid.as_str()));
+    let query = Stanza::iq(IqType::Get, FIND_ID, Some(&el("find", ns::OCCUPANTS).children_of(items)));
+    cx.session.charge_work((rooms.len() * (1 + query.content_bytes() / 1_024)) as u64, cx.env);
+    for room in rooms {
+        cx.out.route(query.clone().with_from(cx.session.address.clone()).with_to(room));
     }
+}
+
+/// Answers an account with the occupants that some addresses cover. Their presence has shown the user these addresses.
+pub(super) fn find_in_room(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> IqAnswer {
+    let user = iq.from.as_ref().filter(|from| from.is_bare()).map(Jid::to_bare);
+    let (Some(user), Some(find)) =
+        (user.filter(|it| is_local(it, cx.env.options)), iq.child("find", ns::OCCUPANTS))
+    else {
+        return IqAnswer::Error(Condition::Forbidden.into());
+    };
+    let list = Blocked(addresses(&find, "jid").collect());
+    let found = cx.room.identified_occupants(&user, cx.env).filter(|it| list.blocks(&it.shown().jid));
+    let items = found.take(OCCUPANTS_MAX).map(|occupant| {
+        el("item", ns::OCCUPANTS).with("nick", occupant.nick()).with("jid", occupant.shown().jid.as_str())
+    });
+    IqAnswer::Result(Some(el("find", ns::OCCUPANTS).children_of(items)))
+}
+
+/// Records the occupants in the answer of a local room to [`block_known_occupants`].
+pub(super) fn record_found(cx: &mut Cx<'_, '_>, answer: &Stanza) {
+    let is_room = |from: &&Jid| from.is_bare() && cx.env.options.conference(from.domain().as_str()).is_some();
+    let room = answer.from.as_ref().filter(|_| answer.id.as_deref() == Some(FIND_ID)).filter(is_room);
+    let Some((room, found)) = room.and_then(|it| Some((it.to_bare(), answer.child("find", ns::OCCUPANTS)?)))
+    else {
+        return;
+    };
+    let read = |item: &Element| {
+        Some((room.with_resource_str(item.attr("nick")?).ok()?.into(), Jid::new(item.attr("jid")?).ok()?))
+    };
+    record_all(cx, found.children().filter_map(read).collect());
+}
+
+/// Records occupants with their real addresses, with one write.
+fn record_all(cx: &mut Cx<'_, '_>, mut occupants: Vec<(Jid, Jid)>) {
+    let Some((last, real)) = occupants.pop() else { return };
+    occupants.into_iter().for_each(|(occupant, real)| cx.change::<BlockedOccupants>(&(occupant, Some(real))));
+    cx.persist::<BlockedOccupants>(&(last, Some(real)));
 }
 
 /// Whether a room relays the stanza for a blocked user.
@@ -87,24 +139,40 @@ pub(super) fn has_blocked_author(
     options: &Options,
 ) -> bool {
     let Some(from) = &stanza.from else { return false };
-    let kind = match stanza.kind {
+    match stanza.kind {
         Kind::Presence(_) | Kind::Message(MessageType::Groupchat) => return false,
         _ if is_blocked_occupant(session, from) => return true,
-        Kind::Iq(_) => return false,
-        Kind::Message(kind) => kind,
-    };
-    let may_be_of_room = kind == MessageType::Normal && from.is_bare() && stanza.facts.contains(Facts::OTHER);
-    if !may_be_of_room && !stanza.facts.contains(Facts::MUC_USER) {
-        return false;
+        _ if !may_be_relayed(stanza) => return false,
+        Kind::Message(_) | Kind::Iq(_) => {}
     }
     let children = stanza.children();
     let is_sealed_blocked = |sender: SealedSender| blocked.0.iter().any(|jid| sender.matches(jid, options));
-    children.iter().flat_map(|child| named_authors(from, child)).any(|author| is_blocked(session, &author))
+    children
+        .iter()
+        .flat_map(|child| authors_in(from, child))
+        .any(|author| is_blocked_sender(session, &author))
         || SealedSender::read(from, &children, options).is_some_and(is_sealed_blocked)
 }
 
+/// Whether the stanza can be a message that a room sends to one user for another.
+fn may_be_relayed(stanza: &Stanza) -> bool {
+    let is_of_room = || stanza.from.as_ref().is_some_and(Jid::is_bare) && stanza.facts.contains(Facts::OTHER);
+    match stanza.kind {
+        Kind::Presence(_) | Kind::Iq(_) | Kind::Message(MessageType::Groupchat) => false,
+        Kind::Message(kind) => {
+            stanza.facts.contains(Facts::MUC_USER) || kind == MessageType::Normal && is_of_room()
+        }
+    }
+}
+
+/// The addresses that a relayed message gives for its author, in the room or real. A real address comes last.
+pub fn named_authors(stanza: &Stanza) -> Vec<Jid> {
+    let Some(from) = stanza.from.as_ref().filter(|_| may_be_relayed(stanza)) else { return vec![] };
+    stanza.children().iter().flat_map(|child| authors_in(from, child)).collect()
+}
+
 /// The authors that a child of a room's message names.
-fn named_authors(from: &Jid, child: &Element) -> Vec<Jid> {
+fn authors_in(from: &Jid, child: &Element) -> Vec<Jid> {
     match (child.name(), child.ns().as_str()) {
         // An invitation or a refusal (XEP-0045 §7.8.2).
         ("x", ns::MUC_USER) if from.is_bare() => addresses(child, "from").collect(),
@@ -115,7 +183,10 @@ fn named_authors(from: &Jid, child: &Element) -> Vec<Jid> {
             form.and_then(|form| Jid::new(form.value("muc#jid")?).ok()).into_iter().collect()
         }
         ("mentions", ns::MENTIONS) => {
-            child.children().flat_map(|forwarded| addresses(forwarded, "from")).collect()
+            let messages = child.children().flat_map(Element::children);
+            let real = messages.filter_map(|message| message.get_child("x", ns::MUC_USER));
+            let occupants = child.children().flat_map(|forwarded| addresses(forwarded, "from"));
+            occupants.chain(real.flat_map(|x| addresses(x, "jid"))).collect()
         }
         _ => vec![],
     }

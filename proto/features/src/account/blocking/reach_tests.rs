@@ -149,6 +149,12 @@ fn no_way_through_a_room_of_another_server_reaches_the_user_or_causes_an_error()
     for way in [
         format!("<message from='{FAR}' {to}>{}</message>", user_x(&format!("<invite from='{ROMEO}/a'/>"))),
         format!("<message from='{FAR}' {to}>{}</message>", user_x(&format!("<decline from='{ROMEO}'/>"))),
+        format!("<message from='{FAR}' {to}>{}</message>", user_x(&format!("<invite from='{FAR}/Romeo'/>"))),
+        format!(
+            "<message from='{FAR}' {to}><mentions xmlns='{}'>{}</mentions></message>",
+            ns::MENTIONS,
+            forwarded.replace("Paris", "Romeo")
+        ),
         format!("<message from='{FAR}/Romeo' {to} type='chat'><body>Hist!</body></message>"),
         format!("<message from='{FAR}/Paris' {to} type='chat'><body>Hist!</body></message>"),
         format!("<message from='{FAR}/Paris' {to} type='groupchat'><body>Hist!</body></message>"),
@@ -172,11 +178,84 @@ fn no_way_through_a_room_of_another_server_reaches_the_user_or_causes_an_error()
 }
 
 #[test]
-fn a_block_does_not_identify_an_anonymous_occupant() {
-    let (mut world, juliet, romeo) = hall();
-    asks(&mut world, romeo, "block", &[JULIET]);
-    world.says(juliet, &format!("<message to='{HALL}/{MARK}' type='chat'><body>Hist!</body></message>"));
-    assert!(world.hears_xml(romeo).concat().contains("Hist!"));
+fn a_block_stops_new_private_messages_of_an_anonymous_occupant_and_leaves_no_trace() {
+    let private = format!("<message to='{HALL}/{MARK}' type='chat'><body>Hist!</body></message>");
+    for blocks_first in [true, false] {
+        let (mut world, juliet, romeo) = hall();
+        let id = world.enables(romeo, true, None).0.unwrap();
+        world.leaves(romeo);
+        let desk = world.bind("romeo@montague.lit/desk");
+        if !blocks_first {
+            world.says(juliet, &private);
+        }
+        asks(&mut world, desk, "block", &[JULIET]);
+        world.hears(juliet);
+        world.says(juliet, &private);
+        assert!(world.hears(juliet).is_empty());
+        // A message that waits must stay, or Romeo could try one address after another.
+        let romeo = world.resumes(ROMEO, &id, 0);
+        assert_eq!(world.hears_xml(romeo).concat().matches("Hist!").count(), usize::from(!blocks_first));
+        world.says(desk, &format!("<iq type='set' id='q'><query xmlns='{}'/></iq>", ns::MAM));
+        let archive = world.hears_xml(desk).concat();
+        assert!(
+            archive.contains("Hist!") != blocks_first && !archive.contains(ns::SEALED_SENDER),
+            "{archive}"
+        );
+    }
+}
+
+#[test]
+fn a_mention_by_a_blocked_user_is_forwarded_only_if_the_room_hides_its_author() {
+    for (whois, blocked, passes) in
+        [("anyone", JULIET, false), ("anyone", "paris@far.lit", true), ("moderators", JULIET, true)]
+    {
+        let (mut world, juliet, romeo) = verona();
+        join(&mut world, juliet, &format!("{HALL}/Juliet"));
+        let field =
+            |name, value| format!("<field var='muc#roomconfig_{name}'><value>{value}</value></field>");
+        let form = format!(
+            "<x xmlns='{}' type='submit'>{}{}</x>",
+            ns::DATA,
+            field("whois", whois),
+            field("forwardmentions", "1")
+        );
+        let member = format!("<item affiliation='member' jid='{ROMEO}' nick='R'/>");
+        for (ns, content) in [(ns::MUC_OWNER, form), (ns::MUC_ADMIN, member)] {
+            world.says(
+                juliet,
+                &format!("<iq to='{HALL}' type='set' id='c'><query xmlns='{ns}'>{content}</query></iq>"),
+            );
+        }
+        asks(&mut world, romeo, "block", &[blocked]);
+        let mention = format!("<reference xmlns='{}' type='mention' uri='xmpp:{ROMEO}'/>", ns::REFERENCE);
+        world.says(
+            juliet,
+            &format!("<message to='{HALL}' type='groupchat'><body>{MARK}</body>{mention}</message>"),
+        );
+        let heard = world.hears_xml(romeo).concat();
+        assert_eq!(
+            (heard.contains(MARK), heard.contains(JULIET)),
+            (passes, passes && whois == "anyone"),
+            "{heard}"
+        );
+    }
+}
+
+#[test]
+fn a_blocked_resource_of_a_contact_sees_no_later_presence() {
+    let (mut world, juliet, orchard) = verona();
+    let garden = world.enter(&format!("{ROMEO}/garden"));
+    asks(&mut world, juliet, "block", &[&format!("{ROMEO}/orchard"), "paris@far.lit/street"]);
+    for to in [String::new(), format!("to='{ROMEO}'")] {
+        world.says(juliet, &format!("<presence {to}><status>{MARK}</status></presence>"));
+        let heard = world.hears_xml(garden).concat();
+        assert!(heard.contains(MARK) && !heard.contains(ns::HIDDEN), "{heard}");
+        assert!(!world.hears_xml(orchard).concat().contains(MARK));
+    }
+    world.says(juliet, "<presence to='paris@far.lit'/>");
+    let sent: Vec<_> =
+        world.outside.iter().map(|it| (it.kind.type_name(), it.to.as_ref().unwrap().as_str())).collect();
+    assert_eq!(sent, [(None, "paris@far.lit"), (Some("unavailable"), "paris@far.lit/street")]);
 }
 
 #[test]

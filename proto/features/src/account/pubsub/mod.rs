@@ -45,6 +45,7 @@ impl Feature for Pep {
         hooks.on(HookPoint::Subscription, remote::observe);
         hooks.on(HookPoint::Delivered, last::answer_probe);
         hooks.on(HookPoint::Subscription, last::on_access_granted);
+        hooks.on(HookPoint::Timer, last::send_delayed);
         hooks.filter(Filter::ToAccount, last::answer_interests);
     }
 }

@@ -59,6 +59,9 @@ pub enum Reason {
 pub struct Alert {
     kind: AlertKind,
     from: Option<Jid>,
+    /// The user for whom a room has sent the stanza.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    author: Option<Jid>,
     id: Option<String>,
     /// The number of stanzas that the user should see; 0 if the app only has to update its display.
     count: u32,
@@ -82,11 +85,17 @@ impl Alert {
             _ => AlertKind::Message,
         };
         let id = stanza.id.as_deref().filter(|id| id.len() <= ID_BYTES_MAX).map(ToOwned::to_owned);
-        Some(Self { kind, from: stanza.from.clone(), id, count }).filter(|alert| !alert.is_blocked(session))
+        let author = blocking::named_authors(stanza).pop();
+        Some(Self { kind, from: stanza.from.clone(), author, id, count })
+            .filter(|alert| !alert.is_blocked(session))
     }
 
     fn is_blocked(&self, session: &Session) -> bool {
-        self.from.as_ref().is_some_and(|from| blocking::is_blocked_sender(session, from))
+        self.from.iter().chain(&self.author).any(|from| blocking::is_blocked_sender(session, from))
+    }
+
+    fn sender(&self) -> Option<&Jid> {
+        self.author.as_ref().or(self.from.as_ref())
     }
 
     fn is_call(&self) -> bool {
@@ -158,11 +167,6 @@ pub(super) fn ends_registration(session: &Session, message: &Stanza) -> bool {
     registrations::ended_by(session, message).is_some()
 }
 
-/// Whether a device or a program gets notifications for the account.
-pub(super) fn is_in_use(cx: &Cx<'_, '_>) -> bool {
-    has_registrations(cx.session) || events::is_wanted(cx, EventKind::PushNeeded)
-}
-
 /// The number of the newest registration of a client's device. It stays the same across logins.
 pub(super) fn registration_of(session: &Session, client: &Resource) -> Option<u64> {
     registrations::all(session).iter().rfind(|known| known.is_of(&client.jid)).map(|known| known.number)
@@ -180,7 +184,7 @@ pub(super) fn notify_sleeper(cx: &mut Cx<'_, '_>, jid: &FullJid, number: u64, st
     emit_push_needed(cx, Some(jid.resource().as_str()), Reason::Asleep, &alert);
     let budget = Budget { sender: Relation::Room, is_call: alert.is_call() };
     for number in registrations_of(cx.session, jid, number) {
-        outbox::send(cx, number, alert.count, Some(budget));
+        outbox::send(cx, number, &[&alert], Some(budget));
     }
 }
 
@@ -188,12 +192,12 @@ pub(super) fn notify_sleeper(cx: &mut Cx<'_, '_>, jid: &FullJid, number: u64, st
 pub(super) fn wake_sleeper(cx: &mut Cx<'_, '_>, jid: &FullJid, number: u64) {
     registrations_of(cx.session, jid, number)
         .into_iter()
-        .for_each(|number| outbox::send(cx, number, 0, None));
+        .for_each(|number| outbox::send(cx, number, &[], None));
 }
 
 /// Writes the event `push_needed`, if a program gets it. `client` is a resource.
 pub fn emit_push_needed(cx: &mut Cx<'_, '_>, client: Option<&str>, reason: Reason, alert: &Alert) {
-    let Alert { kind, from, id, count } = alert;
+    let Alert { kind, from, id, count, .. } = alert;
     events::emit(
         cx,
         EventKind::PushNeeded,
@@ -233,7 +237,7 @@ fn on_stanza(cx: &mut Cx<'_, '_>, stanza: &Stanza, recipients: &[u64]) {
     if !session.resources.iter().any(is_present) {
         emit_push_needed(cx, None, Reason::Offline, &alert);
     }
-    absent.into_iter().for_each(|number| outbox::send(cx, number, alert.count, Some(budget)));
+    absent.into_iter().for_each(|number| outbox::send(cx, number, &[&alert], Some(budget)));
     for (sid, is_asleep) in clients {
         match is_asleep {
             true if is_repeated => {}
@@ -273,14 +277,14 @@ fn notify_client(cx: &mut Cx<'_, '_>, sid: u64, new: Option<(&Alert, Budget)>) {
     let Some(client) = cx.session.resource(sid).filter(|_| new.is_some() || !earlier.is_empty()) else {
         return;
     };
-    let (jid, mut count) = (client.jid.clone(), 0_u32);
+    let (jid, mut alerts) = (client.jid.clone(), vec![]);
     let earlier = earlier.iter().map(|alert| (alert, Reason::Unacknowledged));
     for (alert, reason) in earlier.chain(new.map(|(alert, _)| (alert, Reason::Asleep))) {
         emit_push_needed(cx, Some(jid.resource().as_str()), reason, alert);
-        count = count.saturating_add(alert.count);
+        alerts.push(alert);
     }
     for number in registration_numbers(cx.session, sid) {
-        outbox::send(cx, number, count, new.map(|(_, budget)| budget));
+        outbox::send(cx, number, &alerts, new.map(|(_, budget)| budget));
     }
 }
 

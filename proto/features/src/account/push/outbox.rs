@@ -3,8 +3,10 @@
 //! The outbox keeps only the newest notification of each registration, because that one wakes the device for all earlier stanzas.
 //! It is replicated and not stored.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
+use jid::Jid;
 use muster_proto::form::{Field, Form, FormKind};
 use muster_proto::hooks::{Cx, State, Verdict};
 use muster_proto::machine::Timestamp;
@@ -18,8 +20,8 @@ use muster_proto::token_bucket::{Rate, TokenBucket};
 use muster_proto::xml::{self, Build, el};
 use serde::{Deserialize, Serialize};
 
-use super::DAY_MILLIS;
 use super::registrations::{self, Registration};
+use super::{Alert, DAY_MILLIS, blocking};
 
 /// The prefix of the ids of notifications.
 const ID_PREFIX: &str = "push-";
@@ -31,6 +33,8 @@ const DELAY_MILLIS: u64 = 10_000;
 const ERROR_BACKOFF_MILLIS: (u64, u64) = (2_000, 300_000);
 /// The first and the longest wait for an answer, in milliseconds. It is long, because the device may have been woken.
 const RESPONSE_TIMEOUT_MILLIS: (u64, u64) = (120_000, 3_600_000);
+/// The senders that a notification remembers. With more, it is repeated whatever the user blocks.
+const SENDERS_MAX: usize = 16;
 /// The conditions by which an app server rejects a registration, unless the error has the type `wait`.
 /// Other conditions, such as `service-unavailable` and `internal-server-error`, also occur during an outage.
 const PERMANENT_ERRORS: [Condition; 10] = [
@@ -58,12 +62,15 @@ pub(super) struct Budget {
 struct Buckets([[TokenBucket; 2]; 3]);
 
 /// A notification that the app server has not accepted yet.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Notification {
     /// The number of its registration.
     registration: u64,
     /// The number of stanzas that it announces. With 0, it wakes the app without an alert.
     messages: u32,
+    /// The senders of all stanzas since the last accepted notification. Empty: they are unknown, or too many.
+    #[serde(default)]
+    senders: BTreeSet<Jid>,
     /// The time of the newest of these stanzas.
     since: Timestamp,
     /// The number of times that it was repeated.
@@ -93,12 +100,19 @@ impl State for Outbox {
     }
 }
 
-fn all(session: &Session) -> impl Iterator<Item = Notification> {
-    session.features.get::<Outbox>().into_iter().flat_map(|outbox| &outbox.0).copied()
+impl Notification {
+    /// Whether the user has blocked all its senders meanwhile.
+    fn is_blocked(&self, session: &Session) -> bool {
+        !self.senders.is_empty() && self.senders.iter().all(|from| blocking::is_blocked_sender(session, from))
+    }
+}
+
+fn all(session: &Session) -> impl Iterator<Item = &Notification> {
+    session.features.get::<Outbox>().into_iter().flat_map(|outbox| &outbox.0)
 }
 
 fn find(session: &Session, registration: u64) -> Option<Notification> {
-    all(session).find(|notification| notification.registration == registration)
+    all(session).find(|notification| notification.registration == registration).cloned()
 }
 
 fn put(cx: &mut Cx<'_, '_>, notification: Notification) {
@@ -120,18 +134,26 @@ pub(super) fn remove_orphans(cx: &mut Cx<'_, '_>) {
     orphans.into_iter().for_each(|number| cancel(cx, number));
 }
 
-/// Notifies a registration of this number of new stanzas. The notification replaces one that waits.
+/// Notifies a registration of new stanzas, or only wakes its app. The notification replaces one that waits.
 ///
 /// A silent notification takes over the count of an unanswered alert, because that alert can still fail.
-pub(super) fn send(cx: &mut Cx<'_, '_>, registration: u64, messages: u32, budget: Option<Budget>) {
+pub(super) fn send(cx: &mut Cx<'_, '_>, registration: u64, alerts: &[&Alert], budget: Option<Budget>) {
     let Some(target) = registrations::find(cx.session, registration).cloned() else { return };
     let (now, old) = (cx.env.now, find(cx.session, registration));
+    let old = old.filter(|old| !old.is_blocked(cx.session));
+    let (old, messages) = (old.as_ref(), alerts.iter().fold(0_u32, |sum, it| sum.saturating_add(it.count)));
+    let new = alerts.iter().filter_map(|alert| alert.sender());
+    let mut senders: BTreeSet<_> = new.chain(old.iter().flat_map(|old| &old.senders)).cloned().collect();
+    if alerts.is_empty() || old.is_some_and(|old| old.senders.is_empty()) || senders.len() > SENDERS_MAX {
+        senders.clear();
+    }
     let waiting = old.filter(|old| old.request.is_none());
     let included = if messages == 0 { old } else { waiting };
     let messages = messages.saturating_add(included.map_or(0, |old| old.messages));
     let delayed = Timestamp(now.0 + DELAY_MILLIS);
     let due = waiting.map_or(delayed, |old| old.due.min(delayed));
-    let notification = Notification { registration, messages, since: now, retries: 0, request: None, due };
+    let notification =
+        Notification { registration, messages, senders, since: now, retries: 0, request: None, due };
     let is_allowed = budget.is_none_or(|Budget { sender, is_call }| {
         let Buckets(buckets) = cx.session.transient().value();
         buckets[sender as usize][usize::from(is_call)].take(1, &RATE, Duration::from_millis(now.0))
@@ -147,7 +169,7 @@ pub(super) fn send(cx: &mut Cx<'_, '_>, registration: u64, messages: u32, budget
 pub(super) fn retry(cx: &mut Cx<'_, '_>) {
     remove_orphans(cx);
     let now = cx.env.now;
-    for notification in all(cx.session).filter(|it| it.due <= now).collect::<Vec<_>>() {
+    for notification in all(cx.session).filter(|it| it.due <= now).cloned().collect::<Vec<_>>() {
         let Some(target) = registrations::find(cx.session, notification.registration).cloned() else {
             continue;
         };
@@ -156,6 +178,8 @@ pub(super) fn retry(cx: &mut Cx<'_, '_>) {
         }
         if notification.since.0 + DAY_MILLIS <= now.0 {
             report(cx, &target, PushOutcome::Failed(PushFailure::Abandoned));
+            cancel(cx, target.number);
+        } else if notification.is_blocked(cx.session) {
             cancel(cx, target.number);
         } else {
             publish(cx, &target, Notification { retries: notification.retries + 1, ..notification });

@@ -227,5 +227,5 @@ fn save(cx: &mut Cx<'_, '_>, iq: &Stanza, change: &Change) {
 /// Runs after a registration was enabled or has ended.
 fn on_change(cx: &mut Cx<'_, '_>) {
     super::outbox::remove_orphans(cx);
-    crate::account::sleep::reconcile(cx);
+    crate::account::sleep::on_registrations_changed(cx);
 }

@@ -7,7 +7,7 @@
 use muster_proto::hooks::{Cx, State};
 use muster_proto::machine::{Timestamp, ToSocket};
 use muster_proto::ns;
-use muster_proto::session::Resource;
+use muster_proto::session::{REPORT_ID, Resource};
 use muster_proto::sm_queue::is_ahead;
 use muster_proto::stanza::{IqType, Stanza};
 use muster_proto::xml::el;
@@ -77,7 +77,7 @@ pub(super) fn add(cx: &mut Cx<'_, '_>, sid: u64, alert: Alert, is_queued: bool) 
         Some(managed) => {
             if alert.is_call() {
                 // The connection requests an acknowledgement at once, and not after its usual second.
-                cx.out.socket(client.socket, ToSocket::ReportWritten(0));
+                cx.out.socket(client.socket, ToSocket::ReportWritten(REPORT_ID));
             }
             Some(managed.sent.wrapping_add(is_queued.into()))
         }

@@ -1,7 +1,7 @@
 //! The rooms that the clients of an account are in, and which of their messages cause a notification.
 //!
 //! The account learns a nickname from the presence that the room sends, and the type of the room from service discovery.
-//! It does so only if a device or a program gets its notifications.
+//! It does so only if a device has a push registration.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ use muster_proto::xml::el;
 use serde::{Deserialize, Serialize};
 
 use super::mentions::is_mentioned;
-use super::{Change, Sleepers, push, reconcile, sleepers};
+use super::{push, reconcile, set_occupancy, sleepers, stored};
 
 /// The id of a query for the type of a room.
 const TYPE_ID: &str = "sleep-type";
@@ -158,16 +158,23 @@ pub(super) fn set(cx: &mut Cx<'_, '_>, sid: u64, room: BareJid, occupancy: Optio
         let occupied = occupancies.occupied_by(client);
         occupancies.rooms().filter(move |room| occupied.get(room).is_none())
     });
-    let changes: Vec<_> = stale.map(|room| (room.clone(), None)).chain([(room, occupancy)]).collect();
+    let (is_stored, is_inside) = (push::registration_of(cx.session, client).is_some(), occupancy.is_some());
+    let changes: Vec<_> = stale.map(|room| (room.clone(), None)).chain([(room.clone(), occupancy)]).collect();
     for change in changes {
         cx.commit(session::Change::ClientFeature(sid, FeatureChange::new::<Occupancies>(&change)));
+    }
+    if is_stored {
+        stored::write_later(cx);
+        if is_inside {
+            stored::ask_to_keep(cx, sid, room);
+        }
     }
 }
 
 /// A client has sent a stanza. At the first registration the account looks for the rooms that its clients joined before.
 pub(super) fn on_sent(cx: &mut Cx<'_, '_>, stanza: &Stanza) {
     let is_enable = stanza.payload.as_ref().is_some_and(|it| *it.ns == *ns::PUSH && *it.name == *"enable");
-    if is_enable && !push::is_in_use(cx) {
+    if is_enable && !push::has_registrations(cx.session) {
         let directed = cx.session.resources.iter().flat_map(|client| &client.directed);
         let rooms: Vec<_> = directed.filter(|to| to.is_full()).map(Jid::to_bare).collect();
         rooms.into_iter().for_each(|room| query(cx, room, PROBE_ID));
@@ -207,7 +214,7 @@ fn on_presence(cx: &mut Cx<'_, '_>, presence: &Stanza, from: &Jid) {
         return;
     };
     let occupancies = client.features.get::<Occupancies>();
-    if occupancies.is_none() && !push::is_in_use(cx) {
+    if occupancies.is_none() && !push::has_registrations(cx.session) {
         return;
     }
     let (sid, room) = (client.sid, from.to_bare());
@@ -257,7 +264,7 @@ fn on_room_info(cx: &mut Cx<'_, '_>, answer: &Stanza, room: &BareJid) {
         let occupancy = Some(Occupancy { nick, is_private });
         match cx.session.resource(sid) {
             Some(_) => set(cx, sid, room.clone(), occupancy),
-            None => cx.change::<Sleepers>(&Change::Occupancy(sid, room.clone(), occupancy)),
+            None => set_occupancy(cx, sid, room.clone(), occupancy),
         }
     }
 }

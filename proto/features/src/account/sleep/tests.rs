@@ -5,24 +5,24 @@ use muster_proto::xml::Build;
 use super::*;
 use crate::testing::{Client, World};
 
-const JULIET: &str = "juliet@capulet.lit";
-const PHONE: &str = "juliet@capulet.lit/phone";
-const HALL: &str = "hall@conference.montague.lit";
-const INN: &str = "inn@muc.mantua.example";
-const ENABLE: &str =
+pub(super) const JULIET: &str = "juliet@capulet.lit";
+pub(super) const PHONE: &str = "juliet@capulet.lit/phone";
+pub(super) const HALL: &str = "hall@conference.montague.lit";
+pub(super) const INN: &str = "inn@muc.mantua.example";
+pub(super) const ENABLE: &str =
     "<iq id='e' type='set'><enable xmlns='urn:xmpp:push:0' jid='push.app.example' node='n'/></iq>";
-const PRIVATE: &[(&str, &str)] = &[("membersonly", "1"), ("whois", "moderators")];
-const PUBLIC: &[(&str, &str)] = &[("membersonly", "0"), ("whois", "moderators")];
+pub(super) const PRIVATE: &[(&str, &str)] = &[("membersonly", "1"), ("whois", "moderators")];
+pub(super) const PUBLIC: &[(&str, &str)] = &[("membersonly", "0"), ("whois", "moderators")];
 const DAY: u64 = 24 * 3_600;
 
 /// Romeo owns a room, and Juliet is a member.
-struct Scene {
-    world: World,
-    romeo: Client,
+pub(super) struct Scene {
+    pub(super) world: World,
+    pub(super) romeo: Client,
 }
 
 impl Scene {
-    fn new(settings: &[(&str, &str)]) -> Self {
+    pub(super) fn new(settings: &[(&str, &str)]) -> Self {
         let mut world = crate::testing::new_world();
         let romeo = world.enter("romeo@montague.lit/orchard");
         let mut scene = Self { world, romeo };
@@ -33,7 +33,7 @@ impl Scene {
     }
 
     /// The phone has joined the room, lost its connection, and not resumed.
-    fn asleep(settings: &[(&str, &str)]) -> Self {
+    pub(super) fn asleep(settings: &[(&str, &str)]) -> Self {
         let mut scene = Self::new(settings);
         let phone = scene.phone(PHONE);
         scene.join(phone, HALL, "Jul");
@@ -44,7 +44,7 @@ impl Scene {
         scene
     }
 
-    fn phone(&mut self, jid: &str) -> Client {
+    pub(super) fn phone(&mut self, jid: &str) -> Client {
         let phone = self.world.enter(jid);
         self.world.enables(phone, true, None);
         self.world.says(phone, ENABLE);
@@ -52,7 +52,7 @@ impl Scene {
     }
 
     /// Returns the stanzas that the join causes for the client.
-    fn join(&mut self, client: Client, room: &str, nick: &str) -> String {
+    pub(super) fn join(&mut self, client: Client, room: &str, nick: &str) -> String {
         self.world.hears(client);
         self.world.says(client, &format!("<presence to='{room}/{nick}'><x xmlns='{}'/></presence>", ns::MUC));
         let heard = self.world.hears_xml(client).concat();
@@ -60,16 +60,16 @@ impl Scene {
         heard
     }
 
-    fn acknowledge(&mut self, client: Client) {
+    pub(super) fn acknowledge(&mut self, client: Client) {
         self.world.counted(client).into_iter().for_each(|counts| self.world.acks(client, counts.received));
     }
 
-    fn request(&mut self, namespace: &str, content: &str) {
+    pub(super) fn request(&mut self, namespace: &str, content: &str) {
         let query = format!("<query xmlns='{namespace}'>{content}</query>");
         self.world.says(self.romeo, &format!("<iq to='{HALL}' type='set' id='q'>{query}</iq>"));
     }
 
-    fn configure(&mut self, settings: &[(&str, &str)]) {
+    pub(super) fn configure(&mut self, settings: &[(&str, &str)]) {
         let field = |(name, value): &(_, _)| {
             format!("<field var='muc#roomconfig_{name}'><value>{value}</value></field>")
         };
@@ -77,47 +77,47 @@ impl Scene {
         self.request(ns::MUC_OWNER, &format!("<x xmlns='jabber:x:data' type='submit'>{fields}</x>"));
     }
 
-    fn administer(&mut self, item: &str) {
+    pub(super) fn administer(&mut self, item: &str) {
         self.request(ns::MUC_ADMIN, item);
     }
 
     /// The notifications since the last call. The app server confirms them.
-    fn pushes(&mut self) -> Vec<String> {
+    pub(super) fn pushes(&mut self) -> Vec<String> {
         let mut pushes = push::tests::accept(&mut self.world);
         pushes.retain(|it| it.payload.as_ref().is_some_and(|payload| *payload.ns == *ns::PUBSUB));
         pushes.iter().map(|push| String::from_utf8(push.to_xml()).unwrap()).collect()
     }
 
     /// The number of notifications that a message to the room causes.
-    fn write(&mut self, client: Client, text: &str) -> usize {
+    pub(super) fn write(&mut self, client: Client, text: &str) -> usize {
         self.world
             .says(client, &format!("<message to='{HALL}' type='groupchat'><body>{text}</body></message>"));
         self.pushes().len()
     }
 
-    fn say(&mut self, text: &str) -> usize {
+    pub(super) fn say(&mut self, text: &str) -> usize {
         self.write(self.romeo, text)
     }
 
     /// The addresses of Juliet that the room knows.
-    fn occupants(&self) -> Vec<String> {
+    pub(super) fn occupants(&self) -> Vec<String> {
         let occupants =
             ["Jul", "Capulet"].into_iter().filter_map(|nick| self.world.room(HALL)?.occupant(nick));
         occupants.flat_map(|occupant| &occupant.sessions).map(|seat| seat.jid.to_string()).collect()
     }
 
-    fn sleeping(&self) -> usize {
+    pub(super) fn sleeping(&self) -> usize {
         self.world.session(JULIET).map_or(0, |session| self.world.features.sleeping_devices(session))
     }
 
     /// The stanzas for other servers since the last call.
-    fn outside(&mut self) -> String {
+    pub(super) fn outside(&mut self) -> String {
         let stanzas = std::mem::take(&mut self.world.outside);
         stanzas.iter().map(|stanza| String::from_utf8(stanza.to_xml()).unwrap()).collect()
     }
 
     /// The phone sleeps in a members-only room of another server, which has assigned the nickname.
-    fn asleep_at_the_inn() -> Self {
+    pub(super) fn asleep_at_the_inn() -> Self {
         let mut scene = Self::new(PUBLIC);
         let phone = scene.phone(PHONE);
         scene.join(phone, INN, "wish");
@@ -130,12 +130,12 @@ impl Scene {
         scene
     }
 
-    fn inn_tells(&mut self, kind: &str, codes: &str) {
+    pub(super) fn inn_tells(&mut self, kind: &str, codes: &str) {
         let x = format!("<x xmlns='{}'><status code='110'/>{codes}</x>", ns::MUC_USER);
         self.world.arrives(&format!("<presence from='{INN}/Jul' to='{PHONE}' {kind}>{x}</presence>"));
     }
 
-    fn inn_says(&mut self, nick: &str, more: &str) -> usize {
+    pub(super) fn inn_says(&mut self, nick: &str, more: &str) -> usize {
         let head = format!("from='{INN}/{nick}' to='{PHONE}' type='groupchat'");
         self.world.arrives(&format!("<message {head}><body>supper</body>{more}</message>"));
         self.pushes().len()
@@ -467,18 +467,4 @@ fn a_phone_that_has_lost_a_room_by_a_fault_is_woken() {
         scene.inn_tells("type='unavailable'", &format!("<status code='{code}'/>"));
         assert_eq!((scene.pushes().len(), scene.sleeping()), (pushes, 0), "{code}");
     }
-}
-
-#[test]
-fn a_sleeping_phone_survives_a_restart_of_all_nodes() {
-    let mut scene = Scene::asleep_at_the_inn();
-    scene.world.lose(std::sync::Arc::new(|_| true));
-    assert_eq!(scene.inn_says("host", ""), 1);
-
-    // A local room has lost its occupants. Any stanza loads the account, which then checks its rooms.
-    let mut scene = Scene::asleep(&[("persistentroom", "1")]);
-    scene.world.lose(std::sync::Arc::new(|_| true));
-    scene.world.arrives(&format!("<presence from='nurse@mantua.example/r' to='{JULIET}'/>"));
-    scene.world.wait(3_600);
-    assert_eq!((scene.pushes().is_empty(), scene.sleeping()), (false, 0));
 }

@@ -84,6 +84,40 @@ fn an_archive_of_an_account_loses_all_versions_of_a_retracted_message() {
 }
 
 #[test]
+fn archives_of_accounts_take_no_correction_of_a_retracted_message() {
+    let mut world = crate::testing::new_world();
+    let juliet = world.enter("juliet@capulet.lit/balcony");
+    let romeo = world.enter("romeo@montague.lit/orchard");
+    let item = "<item jid='romeo@montague.lit'/>";
+    world.says(juliet, &format!("<iq type='set' id='r'><query xmlns='{}'>{item}</query></iq>", ns::ROSTER));
+    let start = "<message to='juliet@capulet.lit' type='chat'";
+    let version = |id: &str, corrected: &str, body: &str| {
+        let replace = format!("<replace xmlns='urn:xmpp:message-correct:0' id='{corrected}'/>");
+        format!(
+            "{start} id='{id}'><body>{body}</body>{}</message>",
+            if corrected.is_empty() { "" } else { &replace }
+        )
+    };
+    for xml in [
+        version("a", "", "wrong"),
+        version("b", "a", "wrong"),
+        format!("{start} {}", retract("a", "r")),
+        version("c", "a", "wrong"),
+        version("d", "b", "wrong"),
+        version("e", "c", "wrong"),
+        // The client uses an id again.
+        version("a", "", "kept"),
+        version("f", "a", "kept"),
+    ] {
+        world.says(romeo, &xml);
+    }
+    for (client, owner) in [(juliet, "juliet@capulet.lit"), (romeo, "romeo@montague.lit")] {
+        let left = archive(&mut world, client, owner).concat();
+        assert_eq!((left.matches("wrong").count(), left.matches("kept").count()), (0, 2), "{left}");
+    }
+}
+
+#[test]
 fn strangers_and_other_people_retract_nothing() {
     let mut world = crate::testing::new_world();
     let juliet = world.enter("juliet@capulet.lit/balcony");

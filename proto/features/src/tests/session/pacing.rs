@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use muster_proto::machine::ToSocket;
 use muster_proto::ns;
-use muster_proto::session::{Input, Order, SmEvent};
+use muster_proto::session::{Input, Order, REPORT_ID, SmEvent};
 use muster_proto::stanza::{Facts, Kind, PresenceType};
 use muster_proto::store::{Key, Write, collection};
 
@@ -93,8 +93,8 @@ fn joins_wait_until_the_client_has_read_the_earlier_rooms() {
         match is_managed {
             true => world.acks(romeo, 2),
             false => {
-                assert!(world.takes(romeo).contains(&ToSocket::ReportWritten(0)));
-                world.handle_sm_event(romeo, SmEvent::Written(0));
+                assert!(world.takes(romeo).contains(&ToSocket::ReportWritten(REPORT_ID)));
+                world.handle_sm_event(romeo, SmEvent::Written(REPORT_ID));
             }
         }
         assert_eq!(receivers(&mut world).len(), 7);
@@ -237,8 +237,34 @@ fn deferred_changes_outlast_their_session_unless_it_has_lost_its_access() {
             false => world.closes(romeo),
         }
         assert_eq!(receivers(&mut world), if is_revoked { vec![] } else { vec!["hamlet@denmark.lit"] });
+        if is_revoked {
+            let answers = world.hears(romeo).iter().filter(|stanza| stanza.is_answer()).count();
+            assert_eq!(answers, 42, "each stanza has a result or an error");
+        }
         world.bind(ROMEO);
         let contacts = world.session("romeo@montague.lit").unwrap().roster.len();
         assert_eq!(contacts == 41, !is_revoked, "{contacts}");
     }
+}
+
+#[test]
+fn closing_sessions_again_and_again_does_not_exceed_the_rate_limit() {
+    let mut world = crate::testing::new_world();
+    // A request costs ten points, so the limit allows one in a second.
+    world.options.limits.work_per_minute_max = 600;
+    let (mut done, mut refused) = (0, 0);
+    for _ in 0..10 {
+        let romeo = world.bind(ROMEO);
+        for _ in 0..100 {
+            world.says(romeo, "<iq to='hamlet@denmark.lit' type='set' id='1'><x xmlns='urn:x'/></iq>");
+        }
+        refused += world.hears(romeo).len();
+        world.closes(romeo);
+        done += receivers(&mut world).len();
+        world.wait(12);
+    }
+    assert_eq!(done + refused, 1_000, "no request is dropped");
+    assert!((100..=120 + 180).contains(&done), "two minutes, and a debt of three: {done}");
+    world.wait(200);
+    assert!(world.session("romeo@montague.lit").is_none());
 }

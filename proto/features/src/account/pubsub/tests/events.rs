@@ -171,6 +171,41 @@ fn an_event_or_a_resumption_repeats_a_query_that_has_timed_out() {
 }
 
 #[test]
+fn a_resumption_repeats_an_open_query_whose_answer_may_be_lost() {
+    let (mut world, _) = scene();
+    let mut romeo = world.bind(ROMEO);
+    let id = world.enables(romeo, true, None).0.unwrap();
+    world.says(romeo, &presence(&["a"]));
+    let (mut count, mut queries) = (0, vec![]);
+    for _ in 0..5 {
+        let heard = world.hears(romeo);
+        count += heard.len() as u32;
+        queries.extend(heard.into_iter().filter(Stanza::is_request));
+        world.leaves(romeo);
+        romeo = world.resumes(ROMEO, &id, count);
+    }
+    assert_eq!(queries.len(), 3, "the open queries have a limit");
+    world.says_stanza(romeo, answer(&queries[2], &["a"]));
+    assert_eq!(events(&mut world, romeo), "a/1*");
+}
+
+#[test]
+fn last_items_over_the_rate_limit_come_later() {
+    let (mut world, juliet) = scene();
+    let nodes: Vec<_> = (0..15).map(|number| format!("n{number}")).collect();
+    for node in &nodes {
+        puts(&mut world, juliet, "", &format!("{node}/large"), &[]);
+        world.wait(5);
+    }
+    let nodes: Vec<_> = nodes.iter().map(String::as_str).collect();
+    let clients = [0; 4].map(|_| logs_in(&mut world, ROMEO, &nodes));
+    let count = |heard: &str| heard.matches("large").count();
+    assert_eq!(clients.each_ref().map(|(_, heard)| count(heard)), [15, 15, 0, 0]);
+    world.wait(60);
+    assert_eq!(clients.map(|(client, _)| count(&events(&mut world, client))), [0, 0, 15, 15]);
+}
+
+#[test]
 fn a_late_answer_repeats_the_query() {
     let (mut world, _) = scene();
     let romeo = world.bind(ROMEO);

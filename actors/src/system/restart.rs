@@ -1,0 +1,96 @@
+//! The stop and the start of a whole cluster: rooms tell their external occupants, and accounts check their rooms.
+
+use std::time::Duration;
+
+use jid::{BareJid, Jid};
+use muster_proto::component::Component;
+use muster_proto::remote_domain::RemoteDomain;
+use muster_proto::room::Room;
+use muster_proto::session::Input;
+use muster_proto::stanza::{IqType, Stanza};
+use muster_proto::store::{FieldRange, Key, Query, Reply, collection};
+use tokio::sync::mpsc;
+use tokio::time::{sleep, timeout};
+
+use super::System;
+use crate::entity::Call;
+use crate::kinds::EntityKind;
+use crate::replication::completion::DeliveryContext;
+
+/// The time that other servers and components have to confirm the last presences of rooms.
+const CONFIRM_TIME_MAX: Duration = Duration::from_secs(5);
+/// The interval between two steps of either task.
+const STEP: Duration = Duration::from_millis(100);
+/// The accounts that a node loads in one step: 200 in a second.
+const ACCOUNTS_PER_STEP: usize = 20;
+/// The pause after a failed query to the store.
+const RETRY: Duration = Duration::from_secs(5);
+
+impl System {
+    /// Rooms remove the occupants of other servers and components, and tell them why. Waits until these have confirmed it.
+    pub(super) async fn announce_shutdown(&self) {
+        let told = async {
+            if self.external_occupants().await == 0 {
+                return;
+            }
+            let shutdown = |_: &BareJid| Some(Call::Input(Input::Shutdown, DeliveryContext::default()));
+            self.context.kinds.of::<Room>().call_each(shutdown);
+            while self.external_occupants().await > 0
+                || self.sum(RemoteDomain::unconfirmed_count).await > 0
+                || self.sum(Component::unconfirmed_count).await > 0
+            {
+                sleep(STEP).await;
+            }
+        };
+        if timeout(CONFIRM_TIME_MAX, told).await.is_err() {
+            tracing::warn!("some servers have not confirmed that their users are no longer in the rooms");
+        }
+    }
+
+    async fn external_occupants(&self) -> usize {
+        let context = self.context.clone();
+        self.sum(move |room: &Room| room.external_occupants(&context.options).count()).await
+    }
+
+    /// Adds up a number of each entity of one kind on this node.
+    async fn sum<M: EntityKind>(&self, count: impl Fn(&M) -> usize + Send + Sync + 'static) -> usize {
+        let (sender, mut counts) = mpsc::unbounded_channel();
+        // The channel closes when the last entity has answered. The receiver may have gone after its time limit.
+        self.context.inspect(|_| true, move |machine: &M| _ = sender.send(count(machine)));
+        let mut sum = 0;
+        while let Some(count) = counts.recv().await {
+            sum += count;
+        }
+        sum
+    }
+
+    /// Loads the accounts with sleeping devices at a limited rate, so that their timers run after a restart of all nodes.
+    ///
+    /// Each starting node goes through all of them, because slots move while other nodes start.
+    pub async fn load_sleeping_accounts(self) {
+        for domain in &self.options().domains {
+            let (key, mut after) = (Key::new(collection::SLEEPING, domain.name.as_str()), String::new());
+            loop {
+                sleep(STEP).await;
+                if self.is_ready().is_err() {
+                    continue;
+                }
+                let range =
+                    FieldRange { after: after.clone(), limit: ACCOUNTS_PER_STEP, ..FieldRange::default() };
+                let Ok(Reply::Map(names)) =
+                    self.context.providers.read(Query::Names(key.clone(), range).into()).await
+                else {
+                    sleep(RETRY).await;
+                    continue;
+                };
+                for account in names.iter().filter_map(|(name, _)| BareJid::stored(name).ok()) {
+                    // An account ignores an answer that it has not asked for.
+                    let answer = Stanza::iq(IqType::Result, "load", None).with_from(account.to_domain());
+                    self.context.route(answer.with_to(Jid::from(account)), DeliveryContext::default());
+                }
+                let Some((last, _)) = names.into_iter().next_back() else { break };
+                after = last;
+            }
+        }
+    }
+}

@@ -1,0 +1,164 @@
+//! All nodes restart, or an entity is lost together with its replica.
+
+use std::sync::Arc;
+
+use muster_proto::sasl::Credentials;
+use muster_proto::session::{Input, Order};
+use muster_proto::store::collection::{CREDENTIALS, SLEEPING};
+
+use super::tests::*;
+use super::*;
+use crate::room::occupant_id;
+use crate::testing::{Client, World};
+
+const ROMEO: &str = "romeo@montague.lit/orchard";
+
+/// A persistent room, and a phone that has joined it.
+fn joined(settings: &[(&str, &str)]) -> (Scene, Client) {
+    let mut scene = Scene::new(&[settings, &[("persistentroom", "1")]].concat());
+    let phone = scene.phone(PHONE);
+    scene.join(phone, HALL, "Jul");
+    (scene, phone)
+}
+
+/// Only the store remains. Then Romeo joins again.
+fn restart(scene: &mut Scene) {
+    scene.world.lose(Arc::new(|_| true));
+    scene.romeo = scene.world.enter(ROMEO);
+    scene.join(scene.romeo, HALL, "Romeo");
+}
+
+#[test]
+fn local_rooms_notify_at_once_after_a_restart() {
+    type Rest = fn(&mut World, Client);
+    let states: [(&str, Rest); 3] =
+        [("closed", World::closes), ("detached", World::leaves), ("connected", |world, _| world.wait(5))];
+    for (settings, each) in [(PRIVATE, 1), (PUBLIC, 0)] {
+        for (state, rest) in states {
+            let (mut scene, phone) = joined(settings);
+            rest(&mut scene.world, phone);
+            for _ in 0..2 {
+                restart(&mut scene);
+                assert_eq!([scene.say("supper"), scene.say("Jul!")], [each, 1], "{settings:?} {state}");
+                scene.world.wait(2 * 3_600);
+                assert_eq!((scene.pushes().len(), scene.occupants()), (0, vec![PHONE.into()]), "{state}");
+            }
+        }
+    }
+}
+
+#[test]
+fn the_loss_of_the_account_or_of_the_room_does_not_end_the_sleep() {
+    for lost in [JULIET, HALL] {
+        let (mut scene, phone) = joined(PRIVATE);
+        scene.world.closes(phone);
+        scene.world.lose(Arc::new(move |address| address.as_str() == lost));
+        scene.join(scene.romeo, HALL, "Romeo");
+        assert_eq!(scene.say("supper"), 1, "{lost}");
+    }
+}
+
+#[test]
+fn the_store_follows_the_registration_the_room_and_the_nickname() {
+    let mut scene = Scene::new(&[("persistentroom", "0")]);
+    let phone = scene.world.enter(PHONE);
+    scene.join(phone, HALL, "Jul");
+    scene.world.says(phone, ENABLE);
+    scene.configure(&[("persistentroom", "1")]);
+    scene.world.says(phone, &format!("<presence to='{HALL}/Capulet'/>"));
+    scene.world.closes(phone);
+    restart(&mut scene);
+    assert_eq!([scene.say("Jul"), scene.say("Capulet")], [0, 1]);
+    assert!(scene.world.room(HALL).unwrap().occupant("Capulet").is_some());
+}
+
+#[test]
+fn a_phone_that_has_left_does_not_return_with_a_restart() {
+    type End = fn(&mut Scene, Client);
+    let ends: [(&str, End); 5] = [
+        ("left", |scene, phone| {
+            scene.world.says(phone, &format!("<presence to='{HALL}/Jul' type='unavailable'/>"))
+        }),
+        ("offline", |scene, phone| scene.world.says(phone, "<presence type='unavailable'/>")),
+        ("kicked", |scene, _| scene.administer("<item nick='Jul' role='none'/>")),
+        ("logged out", |scene, _| scene.world.session_input(JULIET, Input::Order(Order::EndStreams))),
+        ("removed", |scene, _| scene.world.session_input(JULIET, Input::Order(Order::Remove))),
+    ];
+    for (name, end) in ends {
+        let (mut scene, phone) = joined(PRIVATE);
+        scene.world.wait(5);
+        assert!(scene.world.store.has(SLEEPING, "capulet.lit"));
+        end(&mut scene, phone);
+        scene.world.wait(5);
+        restart(&mut scene);
+        assert_eq!((scene.occupants().len(), scene.say("Jul")), (0, 0), "{name}");
+        assert!(!scene.world.store.has(SLEEPING, "capulet.lit"), "{name}");
+    }
+}
+
+#[test]
+fn a_phone_that_wakes_after_a_restart_has_its_occupant_id_and_the_whole_room() {
+    for resource in ["phone", "other"] {
+        let mut scene = Scene::new(&[("persistentroom", "1")]);
+        let credentials =
+            Credentials { generation: Some(7), ..Credentials::derive("r0m30", [7; 32], 1).unwrap() };
+        scene.world.store.put(CREDENTIALS, JULIET, &serde_json::to_vec(&credentials).unwrap());
+        let phone = scene.phone(PHONE);
+        assert!(occupant_id::generation(scene.world.session(JULIET).unwrap()).is_some());
+        scene.join(phone, HALL, "Jul");
+        let id = |scene: &Scene| occupant_id::of(scene.world.room(HALL).unwrap(), &JULIET.parse().unwrap());
+        let before = id(&scene);
+        scene.world.closes(phone);
+        restart(&mut scene);
+        assert_eq!(id(&scene), before);
+        let jid = format!("{JULIET}/{resource}");
+        let phone = scene.phone(&jid);
+        let heard = scene.join(phone, HALL, "Jul");
+        assert!(heard.contains(&format!("from='{HALL}/Romeo'")) && heard.contains("<subject"), "{heard}");
+        assert_eq!((scene.occupants(), scene.sleeping()), (vec![jid], 0));
+    }
+}
+
+#[test]
+fn a_loaded_account_wakes_the_phone_if_its_temporary_room_has_ended() {
+    let mut scene = Scene::asleep(&[("persistentroom", "0")]);
+    scene.world.lose(Arc::new(|_| true));
+    scene.world.arrives(&format!("<iq from='capulet.lit' to='{JULIET}' type='result' id='load'/>"));
+    scene.world.wait(60);
+    assert_eq!((scene.pushes().is_empty(), scene.sleeping()), (false, 0));
+}
+
+#[test]
+fn a_room_of_another_server_notifies_after_a_restart() {
+    let mut scene = Scene::asleep_at_the_inn();
+    scene.world.lose(Arc::new(|_| true));
+    assert_eq!(scene.inn_says("host", ""), 1);
+}
+
+#[test]
+fn a_client_cannot_ask_a_room_to_keep_it_or_to_find_addresses() {
+    let (mut scene, _) = joined(PRIVATE);
+    for (kind, name) in [("set", "keep"), ("get", "find")] {
+        scene.world.hears(scene.romeo);
+        let payload = format!("<{name} xmlns='{}' resource='orchard'/>", ns::OCCUPANTS);
+        scene.world.says(scene.romeo, &format!("<iq to='{HALL}' type='{kind}' id='1'>{payload}</iq>"));
+        assert!(scene.world.hears_xml(scene.romeo)[0].contains("type='error'"), "{name}");
+    }
+}
+
+#[test]
+fn a_stopping_server_tells_only_the_occupants_of_other_servers() {
+    let (mut scene, phone) = joined(PUBLIC);
+    scene.world.closes(phone);
+    let join = format!("<x xmlns='{}'/>", ns::MUC);
+    scene
+        .world
+        .arrives(&format!("<presence from='friar@mantua.example/cell' to='{HALL}/Friar'>{join}</presence>"));
+    scene.outside();
+    scene.world.room_input(HALL, muster_proto::room::Input::Shutdown);
+    let told = scene.outside();
+    for part in ["to='friar@mantua.example/cell'", "type='unavailable'", "code='110'", "code='332'"] {
+        assert!(told.contains(part), "{told}");
+    }
+    assert_eq!((scene.occupants().len(), scene.world.room(HALL).unwrap().occupant_count()), (1, 2));
+}

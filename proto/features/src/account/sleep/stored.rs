@@ -1,0 +1,96 @@
+//! The part of the sleep that survives a restart of all nodes.
+//!
+//! A restart ends every session. So the store has the sleepers, and each client with a registration as the sleeper that it
+//! would become. Local rooms store these occupants too.
+
+use jid::BareJid;
+use muster_proto::hooks::{Cx, State};
+use muster_proto::machine::Timestamp;
+use muster_proto::ns;
+use muster_proto::stanza::{IqType, Stanza};
+use muster_proto::store::{Key, Write, collection};
+use muster_proto::xml::{Build, el};
+use serde::{Deserialize, Serialize};
+
+use super::occupancies::Occupancies;
+use super::{Schedule, Sleeper, Sleepers, push, sleepers};
+use crate::room::occupant_id;
+
+/// The delay of a write, in milliseconds. So all joins of a login cause few writes.
+const DELAY_MILLIS: u64 = 5_000;
+/// Written bytes for one point of `limits.work_per_minute_max`.
+const BYTES_PER_POINT: usize = 4 * 1024;
+
+/// The time of the next write, while the store is out of date.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct NextWrite(Option<Timestamp>);
+
+impl State for NextWrite {
+    type Change = Option<Timestamp>;
+    const NAME: &'static str = "sleepers-next-write";
+
+    fn apply(&mut self, at: Self::Change) {
+        self.0 = at;
+    }
+
+    fn next_timer(&self) -> Option<Timestamp> {
+        self.0
+    }
+}
+
+/// The time of the next write, if one is necessary.
+pub(super) fn next_write(cx: &Cx<'_, '_>) -> Option<Timestamp> {
+    cx.session.features.get::<NextWrite>()?.0
+}
+
+/// Notes that the store is out of date.
+pub(super) fn write_later(cx: &mut Cx<'_, '_>) {
+    if next_write(cx).is_none() {
+        cx.change::<NextWrite>(&Some(Timestamp(cx.env.now.0 + DELAY_MILLIS)));
+    }
+}
+
+/// Writes all sleepers, and the entry by which a starting node finds the account.
+pub(super) fn write(cx: &mut Cx<'_, '_>) {
+    if next_write(cx).is_some() {
+        cx.change::<NextWrite>(&None);
+    }
+    let session = &*cx.session;
+    let clients = session.resources.iter().filter_map(|client| Sleeper::of(session, client, cx.env.now));
+    let all = sleepers(session).iter().cloned().chain(clients);
+    let all = Sleepers(all.map(|sleeper| Sleeper { schedule: Schedule::default(), ..sleeper }).collect());
+    let (key, name) = (Key::new(collection::FEATURES, session.address.as_str()), Sleepers::NAME.to_owned());
+    let (index, account) =
+        (Key::new(collection::SLEEPING, session.address.domain().as_str()), session.address.to_string());
+    if all.0.is_empty() {
+        return cx.out.persist(vec![Write::RemoveField(key, name), Write::RemoveField(index, account)]);
+    }
+    let json = serde_json::to_vec(&all).expect("a sleeper is plain data");
+    cx.session.charge_work((json.len() / BYTES_PER_POINT) as u64, cx.env);
+    cx.out.persist(vec![Write::SetField(key, name, json), Write::SetField(index, account, vec![])]);
+}
+
+/// Asks a room to keep this client through a restart, if the room is local.
+pub(super) fn ask_to_keep(cx: &mut Cx<'_, '_>, sid: u64, room: BareJid) {
+    let is_local = cx.env.options.conference(room.domain().as_str()).is_some();
+    let Some(client) = cx.session.resource(sid).filter(|_| is_local) else { return };
+    let keep = el("keep", ns::OCCUPANTS).with("resource", client.jid.resource().as_str());
+    let iq =
+        Stanza::iq(IqType::Set, "sleep-keep", Some(&keep.children_of(occupant_id::generation(cx.session))));
+    cx.out.route(iq.with_from(cx.session.address.clone()).with_to(room));
+}
+
+/// A registration was enabled or has ended, so other clients may become sleepers.
+pub(super) fn update_clients(cx: &mut Cx<'_, '_>) {
+    let session = &*cx.session;
+    let clients = session.resources.iter().filter_map(|it| Some((it, it.features.get::<Occupancies>()?)));
+    if clients.clone().next().is_none() {
+        return;
+    }
+    let registered = clients.filter(|(client, _)| push::registration_of(session, client).is_some());
+    let rooms: Vec<_> =
+        registered.flat_map(|(client, all)| all.rooms().map(|room| (client.sid, room.clone()))).collect();
+    cx.session.charge_work(rooms.len() as u64, cx.env);
+    rooms.into_iter().for_each(|(sid, room)| ask_to_keep(cx, sid, room));
+    write(cx);
+}

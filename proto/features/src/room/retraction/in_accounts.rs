@@ -1,0 +1,70 @@
+//! The last retracted messages of an account's conversations. The archive takes no later correction of them.
+
+use std::collections::VecDeque;
+
+use data_encoding::HEXLOWER;
+use muster_proto::hooks::{Cx, State};
+use muster_proto::stanza::{Facts, Stanza};
+use serde::{Deserialize, Serialize};
+use sha1::{Digest, Sha1};
+
+use super::versions;
+
+/// The ids of retracted messages that an account remembers.
+const RETRACTED_MAX: usize = 200;
+
+/// The retracted messages, oldest first, each as a [`reference()`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct RetractedIds(VecDeque<String>);
+
+impl State for RetractedIds {
+    /// References, and whether they are added or removed.
+    type Change = (Vec<String>, bool);
+    const NAME: &'static str = "retracted-ids";
+
+    fn apply(&mut self, (references, is_added): Self::Change) {
+        self.0.retain(|known| !references.contains(known));
+        self.0.extend(references.into_iter().filter(|_| is_added));
+        self.0.drain(..self.0.len().saturating_sub(RETRACTED_MAX));
+    }
+}
+
+/// A hash of an id, and of the sender and the receiver of this message. Occupants of a room differ by their nicknames.
+fn reference(message: &Stanza, id: &str) -> String {
+    let [from, to] = [&message.from, &message.to].map(|jid| jid.as_ref().map_or("", |jid| jid.as_str()));
+    let [from, to] = [from, to].map(|jid| jid.split_once('/').unwrap_or((jid, "")));
+    let nick = if message.facts.contains(Facts::MUC_USER) { from.1 } else { "" };
+    HEXLOWER.encode(&Sha1::digest([from.0, nick, to.0, id].join("\n"))[..8])
+}
+
+fn is_known(cx: &Cx<'_, '_>, reference: &String) -> bool {
+    cx.session.features.get::<RetractedIds>().is_some_and(|known| known.0.contains(reference))
+}
+
+/// Remembers that the author of this message has retracted the messages with these ids.
+pub(super) fn remember<'a>(cx: &mut Cx<'_, '_>, message: &Stanza, ids: impl IntoIterator<Item = &'a str>) {
+    let references = ids.into_iter().take(RETRACTED_MAX).map(|id| reference(message, id));
+    let new: Vec<_> = references.filter(|reference| !is_known(cx, reference)).collect();
+    if !new.is_empty() && cx.session.exists {
+        cx.persist::<RetractedIds>(&(new, true));
+    }
+}
+
+/// Examines a message for the archive. Returns whether it corrects a retracted message.
+pub fn corrects_retracted(cx: &mut Cx<'_, '_>, message: &Stanza) -> bool {
+    if cx.session.features.get::<RetractedIds>().is_none() {
+        return false;
+    }
+    let element = message.facts.contains(Facts::AMENDMENT).then(|| message.to_element());
+    if element.as_ref().and_then(versions::corrected).is_some_and(|id| is_known(cx, &reference(message, id)))
+    {
+        // The next correction can name this one.
+        remember(cx, message, message.id.as_deref());
+        return true;
+    }
+    // A client can use an id again.
+    if let Some(own) = message.id.as_deref().map(|id| reference(message, id)).filter(|it| is_known(cx, it)) {
+        cx.persist::<RetractedIds>(&(vec![own], false));
+    }
+    false
+}

@@ -1,0 +1,123 @@
+//! Sessions of local users that stay in a persistent room through a restart of all nodes.
+//!
+//! The account of such a session stores its side too, and takes the stanzas of the room when the client is gone. The room
+//! restores the sessions when it is loaded, so a restart causes no joins and no presence.
+
+use std::collections::BTreeMap;
+
+use jid::{FullJid, Jid};
+use serde::{Deserialize, Serialize};
+
+use super::affiliations::Affiliation;
+use super::errors::not_inside;
+use super::join::nickname;
+use super::occupants::{Occupant, OccupantSession};
+use super::{Change, Room};
+use crate::accounts::references::is_local;
+use crate::hooks::{RoomEvent, State};
+use crate::machine::{Env, Machine, Out};
+use crate::ns;
+use crate::stanza::{PresenceType, Stanza};
+use crate::store::Write;
+
+/// The kept sessions, by real address. Each is in the room, so the limit of occupants bounds them.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct KeptSessions(BTreeMap<FullJid, KeptSession>);
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct KeptSession {
+    /// The occupant JID.
+    occupant: FullJid,
+    /// The presence that features get as the join of the restored session, as XML.
+    join: String,
+}
+
+impl State for KeptSessions {
+    type Change = (FullJid, Option<KeptSession>);
+    const NAME: &'static str = "kept-sessions";
+
+    fn apply(&mut self, (jid, session): Self::Change) {
+        match session {
+            Some(session) => self.0.insert(jid, session),
+            None => self.0.remove(&jid),
+        };
+    }
+
+    fn from_fields(fields: &[(&str, &str)]) -> Self {
+        let read = |(jid, json): &(&str, &str)| Some((jid.parse().ok()?, serde_json::from_str(json).ok()?));
+        Self(fields.iter().filter_map(read).collect())
+    }
+}
+
+impl Room {
+    fn kept_session(&self, jid: &FullJid) -> Option<&KeptSession> {
+        self.features.get::<KeptSessions>()?.0.get(jid)
+    }
+
+    /// Whether the session stays in the room when its account loses its state.
+    pub(super) fn keeps(&self, jid: &FullJid) -> bool {
+        self.kept_session(jid).is_some()
+    }
+
+    /// Answers the request of a local account to keep one of its sessions. No client can send from a bare address.
+    pub(super) fn keep_session(&mut self, iq: &Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+        let account = iq.from.as_ref().filter(|from| from.is_bare()).map(Jid::to_bare);
+        let request = || {
+            let keep = iq.child("keep", ns::OCCUPANTS)?;
+            let account = account.filter(|account| is_local(account, env.options))?;
+            let jid = account.with_resource_str(keep.attr("resource")?).ok()?;
+            let mut join = Stanza::presence(PresenceType::Available);
+            join.set_children(keep.children());
+            let occupant = self.occupants.by_session(&jid)?.jid.clone();
+            Some((jid, KeptSession { occupant, join: String::from_utf8(join.to_xml()).ok()? }))
+        };
+        let Some((jid, session)) = request() else { return out.refuse(iq, not_inside()) };
+        self.set_kept_session(&jid, Some(session), out);
+        out.route(iq.result(None));
+    }
+
+    /// Updates the store after a session has left or changed its nickname.
+    pub(super) fn update_kept_session(&mut self, jid: &FullJid, out: &mut Out<Self>) {
+        let Some(join) = self.kept_session(jid).map(|session| session.join.clone()) else { return };
+        let occupant = self.occupants.by_session(jid).map(|occupant| occupant.jid.clone());
+        self.set_kept_session(jid, occupant.map(|occupant| KeptSession { occupant, join }), out);
+    }
+
+    fn set_kept_session(&mut self, jid: &FullJid, session: Option<KeptSession>, out: &mut Out<Self>) {
+        if self.kept_session(jid) != session.as_ref() {
+            let json = session.as_ref().and_then(|session| serde_json::to_string(session).ok());
+            self.persist_field::<KeptSessions>(&(jid.clone(), session), jid.as_str(), json, out);
+        }
+    }
+
+    /// The writes of all kept sessions, for a room that becomes persistent.
+    pub(super) fn kept_session_writes(&self) -> impl Iterator<Item = Write> {
+        self.features.get::<KeptSessions>().into_iter().flat_map(|kept| &kept.0).map(|(jid, session)| {
+            self.feature_write(&format!("{}\n{jid}", KeptSessions::NAME), serde_json::to_string(session).ok())
+        })
+    }
+
+    /// Puts the kept sessions back into a room that was just loaded. Each gets the default role of its affiliation.
+    pub(super) fn restore_kept_sessions(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
+        if !self.occupants.is_empty() {
+            return;
+        }
+        let Some(KeptSessions(all)) = self.features.get().cloned() else { return };
+        let least = if self.config.members_only { Affiliation::Member } else { Affiliation::None };
+        for (jid, KeptSession { occupant, join }) in all {
+            let user = jid.to_bare();
+            let affiliation = self.affiliation(&user, env);
+            // The room may have ended between the write of a ban and the write of the departure.
+            let may_enter = affiliation >= least
+                && nickname(&occupant).and_then(|nick| self.nick_is_free(&nick, &user)).is_ok();
+            let (Ok(join), true) = (Stanza::parse(join.as_bytes()), may_enter) else {
+                self.set_kept_session(&jid, None, out);
+                continue;
+            };
+            self.notify_features(&RoomEvent::Joining(&user, &join), env, out);
+            let role = affiliation.default_role(&self.config);
+            let sessions = vec![OccupantSession { jid, presence: Stanza::presence(PresenceType::Available) }];
+            self.commit(Change::Entered(Occupant { jid: occupant, user, affiliation, role, sessions }), out);
+        }
+    }
+}

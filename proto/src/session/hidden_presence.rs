@@ -1,0 +1,68 @@
+//! Presence for a contact who must not get it at some resources.
+//!
+//! Presence goes to the bare address, and the contact's server distributes it. A local account gets the names of the resources
+//! and omits them. Another server cannot do that, so unavailable presence to these resources follows at once.
+
+use std::collections::BTreeSet;
+
+use jid::{FullJid, Jid};
+
+use super::Session;
+use super::pacing::belongs_to;
+use crate::accounts::references::is_local;
+use crate::machine::{Effect, Env, Out};
+use crate::ns;
+use crate::stanza::{Facts, Kind, PresenceType, Stanza};
+use crate::xml::{Build, el};
+
+impl Session {
+    /// Sends the presence of a client to many addresses.
+    pub(super) fn fan_out_presence(
+        &self,
+        presence: &Stanza,
+        mut to: Vec<Jid>,
+        env: &Env<'_>,
+        out: &mut Out<Self>,
+    ) {
+        let hidden = env.features.hidden_resources(self);
+        let accounts: BTreeSet<_> = hidden.iter().map(|resource| resource.to_bare()).collect();
+        for account in to.extract_if(.., |to| accounts.contains::<Jid>(to)) {
+            route(presence.clone().with_to(account), &hidden, env, out);
+        }
+        if !to.is_empty() {
+            out.effects.push(Effect::Fanout { stanza: presence.clone(), to });
+        }
+    }
+
+    /// Sends the presence of a client to the address in it.
+    pub(super) fn route_presence(&self, presence: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+        route(presence, &env.features.hidden_resources(self), env, out);
+    }
+}
+
+fn route(presence: Stanza, hidden: &[FullJid], env: &Env<'_>, out: &mut Out<Session>) {
+    let account = presence.to.as_ref().filter(|to| !hidden.is_empty() && to.is_bare()).map(Jid::to_bare);
+    let Some(account) = account else { return out.route(presence) };
+    let resources: Vec<_> = hidden.iter().filter(|jid| belongs_to(jid, &account)).collect();
+    if !resources.is_empty() && is_local(&account, env.options) {
+        let names = resources.iter().map(|jid| el("resource", ns::HIDDEN).text_of(jid.resource().as_str()));
+        return out.route(presence.with(&el("hidden", ns::HIDDEN).children_of(names)));
+    }
+    let from = presence.from.clone().filter(|_| presence.kind == Kind::Presence(PresenceType::Available));
+    out.route(presence);
+    let Some(gone) = from.map(|from| Stanza::presence(PresenceType::Unavailable).with_from(from)) else {
+        return;
+    };
+    resources.into_iter().for_each(|jid| out.route(gone.clone().with_to(jid.clone())));
+}
+
+/// Removes the names of hidden resources from a presence. Returns whether this client is among them.
+pub(super) fn is_hidden_from(stanza: &mut Stanza, client: &FullJid) -> bool {
+    if !matches!(stanza.kind, Kind::Presence(_)) || !stanza.inner.ends_with(b"</hidden>") {
+        return false;
+    }
+    let children = stanza.children();
+    stanza.remove(Facts::OTHER, |child| child.has_ns(ns::HIDDEN));
+    let mut names = children.iter().filter(|child| child.has_ns(ns::HIDDEN)).flat_map(|it| it.children());
+    names.any(|name| name.text() == client.resource().as_str())
+}
