@@ -36,6 +36,8 @@ impl System {
     /// Hands all slots over and closes the connections at a limited rate. The node accepts no new ones from now on. A second call waits
     /// for the same drain.
     pub async fn drain(&self) {
+        // Dialback needs incoming connections, so this comes before the node refuses them.
+        self.announce_shutdown().await;
         if !self.context.draining.swap(true, Ordering::AcqRel) {
             tracing::info!("draining: slots move first, then connections close");
         }
@@ -45,9 +47,8 @@ impl System {
         let context = &self.context;
         let until = Instant::now() + LEAVE_TIME_MAX;
         wait_while("slots", until, || self.slots_to_hand_over()).await;
-        if self.is_last() {
-            self.announce_shutdown().await;
-        }
+        // The other nodes may have begun to stop meanwhile.
+        self.announce_shutdown().await;
         let why = StreamError::with_text(
             StreamCondition::SystemShutdown,
             "this node is being stopped; please connect again",
@@ -94,9 +95,9 @@ impl System {
         member.state == State::Up && member.incarnation.0 != self.context.me()
     }
 
-    /// Whether no node is up that could take over from this draining one.
-    fn is_last(&self) -> bool {
-        self.cluster.table().view().members.iter().all(|member| member.state != State::Up)
+    /// Whether no other node is up that could take over from this one.
+    pub(super) fn is_last(&self) -> bool {
+        !self.cluster.table().view().members.iter().any(|member| self.is_other_up_member(member))
     }
 
     /// The number of slots that must move away. All slots, as long as the view of the drain is not applied.

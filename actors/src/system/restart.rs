@@ -27,10 +27,11 @@ const ACCOUNTS_PER_STEP: usize = 20;
 const RETRY: Duration = Duration::from_secs(5);
 
 impl System {
-    /// Rooms remove the occupants of other servers and components, and tell them why. Waits until these have confirmed it.
+    /// If this is the last node, rooms remove the occupants of other servers and components, and tell them why. Waits until
+    /// these have confirmed it.
     pub(super) async fn announce_shutdown(&self) {
         let told = async {
-            if self.external_occupants().await == 0 {
+            if !self.is_last() || self.external_occupants().await == 0 {
                 return;
             }
             let shutdown = |_: &BareJid| Some(Call::Input(Input::Shutdown, DeliveryContext::default()));
