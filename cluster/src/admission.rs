@@ -92,7 +92,7 @@ async fn checked_view(
     if let Some(member) = running {
         return Err(Conflict::StandAlone(member.node).into());
     }
-    match Identity::of(config).conflict(&view) {
+    match Conflict::find(config, &view) {
         None | Some(Conflict::StandAlone(_)) => Ok(view),
         Some(conflict) => Err(conflict.into()),
     }
@@ -113,7 +113,7 @@ fn is_locked(config: &Config, view: &View) -> bool {
 
 /// Older versions store no identity. Their running members answer gossip only if key and name are equal.
 async fn compare_by_gossip(network: &Network, view: &View) -> Result<(), StartError> {
-    let cipher = DatagramCipher::new(&network.gossip_key, &network.cluster_id)?;
+    let cipher = DatagramCipher::new(&network.keys, &network.cluster_id)?;
     let mut members: Vec<_> =
         view.members.iter().filter(|m| m.is_active() && m.gossip.is_some()).cloned().collect();
     for _ in 0..GOSSIP_ATTEMPTS {
@@ -144,7 +144,7 @@ pub async fn recover(
     if let Some(paused) = view.stand_alone().filter(|_| is_locked(config, &view)) {
         return Err(RecoverError::Alive(vec![paused.node.clone()]));
     }
-    let may_stay = identity.conflict(&view).is_none();
+    let may_stay = Conflict::find(config, &view).is_none();
     let (waiting, old): (Vec<_>, Vec<_>) =
         alive.into_iter().partition(|member| may_stay && !member.is_active());
     if !old.is_empty() {
@@ -180,7 +180,7 @@ pub async fn needs_recovery(
 ) -> Result<bool, RegisterError> {
     let view = load(register).await?;
     let has_others = view.members.iter().any(|member| !nodes.contains(&member.node.as_str()));
-    Ok(has_others || Identity::of(config).conflict(&view).is_some())
+    Ok(has_others || Conflict::find(config, &view).is_some())
 }
 
 async fn load(register: &dyn ViewRegister) -> Result<View, RegisterError> {

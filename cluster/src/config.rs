@@ -1,9 +1,14 @@
 //! The configuration of a node and its cluster. Every limit is finite.
 
-use std::net::SocketAddr;
+use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
-use crate::{Incarnation, Message, NodeId, Roles};
+use tokio::sync::mpsc;
+
+use crate::{Incarnation, Keyring, Message, NodeId, Roles};
+
+/// The first bytes of a machine that asks the link listener for credentials. No TLS handshake begins with the first of them.
+pub const JOIN_PREAMBLE: &[u8] = b"muster join 1\n";
 
 /// The identity of a node, and how it reaches others.
 #[derive(Clone, Debug)]
@@ -77,10 +82,12 @@ pub struct Network {
     /// Gossip addresses of other nodes, `host:port` each. Names are resolved every second until another node answers. The
     /// list may contain the node's own address.
     pub seeds: Vec<String>,
-    /// The key of the cluster, at least 32 bytes. A node without it can neither join nor read gossip.
-    pub gossip_key: Secret,
+    /// The keys of the cluster, at least 32 bytes each. A node without the primary key can neither join nor read gossip.
+    pub keys: Keyring,
     /// Certificates of the links.
     pub tls: TlsMaterial,
+    /// Receives the unread and unauthenticated connections that begin like [`JOIN_PREAMBLE`]. None: they are refused.
+    pub join_requests: Option<mpsc::Sender<TcpStream>>,
 }
 
 /// An address to bind and the address that others use. Port 0 takes any free port.

@@ -23,7 +23,7 @@ use crate::shared::Shared;
 use crate::simulation::Environment;
 use crate::wire::Control;
 use crate::{
-    Config, Identity, Incarnation, Liveness, Member, NodeId, Peer, Roles, State, Table, View, ViewRegister,
+    Config, Incarnation, Liveness, Member, NodeId, Peer, Roles, State, Table, View, ViewRegister,
     metrics as names,
 };
 use gossiping::{gossip, simulated_gossip};
@@ -153,7 +153,8 @@ impl<'a> MembershipDriver<'a> {
             tasks.spawn_local(link::send_pings(context.clone()));
         }
         if let Some(bound) = &resources.bound {
-            tasks.spawn_local(link::listen(context.clone(), bound.links.clone()));
+            let join_requests = network.and_then(|network| network.join_requests.clone());
+            tasks.spawn_local(link::listen(context.clone(), bound.links.clone(), join_requests));
             tasks.spawn_local(gossip(resources, bound, &me, context.clone()));
         }
         if let Some(environment) = &resources.environment {
@@ -165,7 +166,6 @@ impl<'a> MembershipDriver<'a> {
                 context.clone(),
             ));
         }
-        let identity = resources.environment.is_none().then(|| Identity::of(&resources.config));
         MembershipDriver {
             membership: Membership::new(
                 me,
@@ -173,7 +173,7 @@ impl<'a> MembershipDriver<'a> {
                 resources.is_stand_alone(),
                 &resources.config.limits,
             )
-            .with_identity(identity),
+            .with_identity(resources.environment.is_none().then(|| resources.config.clone())),
             resources,
             context,
             events,
@@ -265,7 +265,11 @@ impl<'a> MembershipDriver<'a> {
         match effect {
             Effect::Load => {
                 let register = self.resources.register.clone();
-                self.calls.spawn_local(load(register, self.context.me.incarnation));
+                self.calls.spawn_local(load(
+                    register,
+                    self.context.me.incarnation,
+                    self.resources.config.clone(),
+                ));
             }
             Effect::Propose { expected, view } => {
                 let register = self.resources.register.clone();

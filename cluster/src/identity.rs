@@ -1,11 +1,9 @@
 //! The identity of the cluster or stand-alone node that uses a store, and the rule that excludes other nodes. This
 //! module is pure.
 
-use data_encoding::HEXLOWER;
-use openssl::sha::sha256;
 use serde::{Deserialize, Serialize};
 
-use crate::{Config, Member, NodeId, State, View};
+use crate::{Config, Incarnation, Keyring, Member, NodeId, State, View};
 
 /// The user of a store. A node writes its identity into the view when it enters.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -15,7 +13,7 @@ pub enum Identity {
     Cluster {
         /// The name of the cluster.
         name: String,
-        /// 64 bits of a hash of the cluster key, in hexadecimal.
+        /// The [`Keyring::fingerprint`] of the primary key.
         key_fingerprint: String,
     },
     /// One node without a network. The store belongs to the node while its process lives.
@@ -54,8 +52,10 @@ pub enum Conflict {
     },
     /// The store belongs to a cluster with another key.
     #[error(
-        "the store belongs to a cluster with another key. Copy cluster.key_file from another node, or correct \
-         [storage]. To change the key, stop all nodes and run `muster cluster recover`"
+        "the store belongs to a cluster with another key. If the key was rotated while this node was down, run \
+         `muster cluster invite` on a running node and `muster join --rejoin TOKEN` here. Without cluster.ca_key, copy \
+         cluster.key_file from a running node instead. If the store is the wrong one, correct [storage]. If the key is lost, \
+         stop all nodes and run `muster cluster recover`"
     )]
     Key,
 }
@@ -67,20 +67,43 @@ impl Identity {
             let held = config.lock.as_ref().filter(|lock| lock.is_held);
             return Identity::StandAlone { lock: held.map(|lock| lock.id.clone()) };
         };
-        let hash = sha256(&[b"muster fingerprint ", &network.gossip_key.0[..]].concat());
-        let key_fingerprint = HEXLOWER.encode(&hash[..8]);
+        let key_fingerprint = Keyring::fingerprint(&network.keys.primary());
         Identity::Cluster { name: network.cluster_id.clone(), key_fingerprint }
     }
 
-    /// Why a node with this identity must not enter the view. Every member that is not down counts as alive.
-    pub(crate) fn conflict(&self, view: &View) -> Option<Conflict> {
+    /// The identity that a running node must store, because its primary key has changed. Only the first member that is up
+    /// stores it, so that nodes do not overwrite each other during a rotation.
+    pub(crate) fn update(config: &Config, me: Incarnation, view: &View) -> Option<Identity> {
+        view.members
+            .iter()
+            .find(|member| member.state == State::Up)
+            .filter(|first| first.incarnation == me)?;
+        let own = Identity::of(config);
+        match (&own, view.identity.as_ref()?) {
+            (Identity::Cluster { name, .. }, stored @ Identity::Cluster { name: stored_name, .. }) => {
+                (name == stored_name && own != *stored).then_some(own)
+            }
+            _ => None,
+        }
+    }
+}
+
+impl Conflict {
+    /// Why a node with this configuration must not enter the view. Every member that is not down counts as alive.
+    pub(crate) fn find(config: &Config, view: &View) -> Option<Conflict> {
         use Identity::{Cluster, StandAlone};
         let is_linked = |member: &Member| member.link.is_some() && member.state != State::Down;
-        match (self, &view.identity) {
+        let has_key = |fingerprint: &String| {
+            let keys = config.network.as_ref().map(|network| network.keys.keys()).unwrap_or_default();
+            keys.iter().any(|key| Keyring::fingerprint(key) == *fingerprint)
+        };
+        match (&Identity::of(config), &view.identity) {
             (Cluster { name, .. }, Some(Cluster { name: stored, .. })) if name != stored => {
                 Some(Conflict::Name { stored: stored.clone(), configured: name.clone() })
             }
-            (Cluster { .. }, Some(stored @ Cluster { .. })) => (self != stored).then_some(Conflict::Key),
+            (Cluster { .. }, Some(Cluster { key_fingerprint, .. })) => {
+                (!has_key(key_fingerprint)).then_some(Conflict::Key)
+            }
             // An older version wrote the view. A stand-alone node of that version must not end the nodes of a cluster.
             (Cluster { .. }, None) => None,
             (StandAlone { .. }, Some(Cluster { .. })) => Some(Conflict::NoNetwork),

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use crate::lease::Lease;
 use crate::map::HashSet;
-use crate::{Conflict, Identity, Incarnation, Limits, Member, NodeId, State, View};
+use crate::{Config, Conflict, Incarnation, Limits, Member, NodeId, State, View};
 use suspicion::{MISSING_AFTER, Suspicion};
 
 /// The register is read at this interval even without any news.
@@ -135,8 +135,8 @@ pub(crate) struct Membership {
     me: Member,
     /// The node has no network, so no other node can be up.
     is_stand_alone: bool,
-    /// The identity that this node writes into the view. None in a simulation.
-    identity: Option<Identity>,
+    /// The source of the identity that this node writes into the view. None in a simulation.
+    config: Option<Config>,
     desired_state: DesiredState,
     view: View,
     /// When this node received the view.
@@ -180,7 +180,7 @@ impl Membership {
             voted_against: HashSet::default(),
             me,
             is_stand_alone,
-            identity: None,
+            config: None,
             desired_state,
             view: View::default(),
             view_received_at: Duration::ZERO,
@@ -198,9 +198,9 @@ impl Membership {
         }
     }
 
-    /// The node enters only a view that permits this identity.
-    pub(crate) fn with_identity(self, identity: Option<Identity>) -> Membership {
-        Membership { identity, ..self }
+    /// The node enters only a view that permits the identity of this configuration.
+    pub(crate) fn with_identity(self, config: Option<Config>) -> Membership {
+        Membership { config, ..self }
     }
 
     /// The current view.
@@ -369,7 +369,8 @@ impl Membership {
             return self.end(Effect::Evicted, out);
         }
         let is_absent = view.member_of(self.me.incarnation).is_none();
-        if is_absent && let Some(conflict) = self.identity.as_ref().and_then(|mine| mine.conflict(&view)) {
+        if is_absent && let Some(conflict) = self.config.as_ref().and_then(|mine| Conflict::find(mine, &view))
+        {
             return self.end(Effect::Refused(conflict), out);
         }
         // A paused node can miss the view in which it was down. Its state is outdated all the same.

@@ -118,7 +118,7 @@ async fn run_incarnations(resources: &NodeResources, commands: &mut mpsc::Unboun
 
 async fn bind(config: &Config) -> Result<Option<BoundSockets>, StartError> {
     let Some(network) = &config.network else { return Ok(None) };
-    let cipher = DatagramCipher::new(&network.gossip_key, &network.cluster_id)?;
+    let cipher = DatagramCipher::new(&network.keys, &network.cluster_id)?;
     let Network { link, gossip, .. } = network;
     let links = TcpListener::bind(link.bind).await.map_err(|error| refused("links", link.bind, error))?;
     let socket = UdpSocket::bind(gossip.bind).await.map_err(|error| refused("gossip", gossip.bind, error))?;

@@ -15,6 +15,7 @@ mod outage;
 mod pause;
 mod poison;
 mod rolling;
+mod rotate;
 mod slow;
 mod store_failover;
 mod store_hung;
@@ -85,6 +86,7 @@ const BY_NAME: &[Fault] = &[
     outage::OUTAGE_CRASH,
     outage::OUTAGE_CRASH_ALL,
     crash_all::CRASH_ALL,
+    rotate::ROTATE,
     POISON,
 ];
 

@@ -131,15 +131,20 @@ impl Node {
         self.directory.join("log")
     }
 
-    /// Moves everything to the other nodes, as `muster node drain` does.
+    /// Runs a command of `muster` with the configuration of this node.
     ///
     /// # Errors
     /// The command fails or times out.
-    pub fn drain(&self) -> anyhow::Result<()> {
+    pub fn run(&self, words: [&str; 2]) -> anyhow::Result<()> {
         let mut command = Command::new(&self.program);
-        let done = command.args(["node", "drain", "--config"]).arg(&self.config).output()?;
+        let done = command.args(words).arg("--config").arg(&self.config).output()?;
         if !done.status.success() {
-            bail!("{} was not drained: {}", self.name, String::from_utf8_lossy(&done.stderr));
+            bail!(
+                "{}: `muster {}` failed: {}",
+                self.name,
+                words.join(" "),
+                String::from_utf8_lossy(&done.stderr)
+            );
         }
         Ok(())
     }

@@ -13,7 +13,7 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use crate::{Incarnation, Member, RegisterError, State, View, ViewRegister};
+use crate::{Identity, Incarnation, Member, RegisterError, State, View, ViewRegister};
 
 /// The pause between two reads of the answers.
 const READ_EVERY: Duration = Duration::from_millis(100);
@@ -43,6 +43,8 @@ impl Probe {
 /// The content of the register.
 pub(crate) struct Record {
     pub(crate) view: View,
+    /// The identity that replaces the stored one with the next write.
+    pub(crate) new_identity: Option<Identity>,
     probe: Probe,
     bytes: Vec<u8>,
 }
@@ -61,7 +63,12 @@ impl Record {
         }
         let Some(bytes) = register.load().await? else { return Ok(None) };
         let Stored { probe } = serde_json::from_slice(&bytes).map_err(malformed)?;
-        Ok(Some(Record { view: View::from_bytes(&bytes).map_err(malformed)?, probe, bytes }))
+        Ok(Some(Record {
+            view: View::from_bytes(&bytes).map_err(malformed)?,
+            new_identity: None,
+            probe,
+            bytes,
+        }))
     }
 
     /// Adds the answer of this member if the answer is missing. Returns whether the record must be written.
@@ -74,10 +81,13 @@ impl Record {
         is_missing
     }
 
-    /// Writes the probe, and keeps all other fields, also those of newer versions. False if the view has changed.
+    /// Writes the probe and a new identity, and keeps all other fields, also those of newer versions. False if the view has changed.
     pub(crate) async fn write(&self, register: &dyn ViewRegister) -> Result<bool, RegisterError> {
         let mut fields: Map<String, Value> = serde_json::from_slice(&self.bytes).map_err(malformed)?;
         fields.insert("probe".to_owned(), serde_json::to_value(&self.probe).map_err(malformed)?);
+        if let Some(identity) = &self.new_identity {
+            fields.insert("identity".to_owned(), serde_json::to_value(identity).map_err(malformed)?);
+        }
         let epoch = self.view.epoch;
         register.compare_and_set(epoch, epoch, Value::Object(fields).to_string().into_bytes()).await
     }

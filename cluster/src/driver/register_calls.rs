@@ -8,26 +8,27 @@ use tokio::time::timeout;
 use crate::admission::probe::Record;
 use crate::lease::PROMISE;
 use crate::membership::Input;
-use crate::{Incarnation, RegisterError, View, ViewRegister, metrics as names};
+use crate::{Config, Identity, Incarnation, RegisterError, View, ViewRegister, metrics as names};
 
 /// Time limit of a call to the register.
 const REGISTER_TIME_MAX: Duration = Duration::from_secs(3);
 
-/// Reads the view, and answers a process that asks which members are alive.
-pub(super) async fn load(register: Arc<dyn ViewRegister>, me: Incarnation) -> Input {
+/// Reads the view, answers a process that asks which members are alive, and stores the fingerprint of a new primary key.
+pub(super) async fn load(register: Arc<dyn ViewRegister>, me: Incarnation, config: Config) -> Input {
     let mut record = match timeout(REGISTER_TIME_MAX, Record::load(&*register)).await {
         Ok(Ok(Some(record))) => record,
         Ok(Ok(None)) => return Input::Loaded(None),
         Ok(Err(error)) => return unavailable(&error),
         Err(_) => return unavailable(&RegisterError("no answer in time".into())),
     };
-    if !record.answer(me) {
+    record.new_identity = Identity::update(&config, me, &record.view);
+    if !record.answer(me) && record.new_identity.is_none() {
         return Input::Loaded(Some(record.view));
     }
     let view = record.view.clone();
     tokio::task::spawn_local(async move {
         if let Ok(Err(error)) = timeout(REGISTER_TIME_MAX, record.write(&*register)).await {
-            tracing::debug!(%error, "the answer to a liveness probe is repeated after the next read");
+            tracing::debug!(%error, "a write to the register is repeated after the next read");
         }
     });
     Input::Loaded(Some(view))

@@ -20,15 +20,13 @@ use tokio::net::UdpSocket;
 
 use crate::log_throttle::LogThrottle;
 use crate::map::HashMap;
-use crate::{Secret, StartError, metrics as names};
+use crate::{Keyring, Secret, StartError, metrics as names};
 
 const VERSION: u8 = 1;
 const SALT: usize = 16;
 const NONCE: usize = 12;
 const TAG: usize = 16;
 const HEAD: usize = 1 + SALT + NONCE;
-/// Shortest cluster key.
-const KEY_MIN: usize = 32;
 /// Number of derived keys of other processes that are kept. Deriving a key costs more than decrypting a datagram.
 const KEYS_MAX: usize = 1024;
 const LABEL: &[u8] = b"muster gossip 1";
@@ -37,10 +35,12 @@ const DATAGRAM_MAX: usize = 65_507;
 /// The timeout for the answer to a single request.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(1);
 
-/// Encrypts and decrypts datagrams with the cluster's key.
+/// Encrypts datagrams with the primary key of the cluster, and decrypts them with any of its keys.
 #[derive(Clone)]
 pub(crate) struct DatagramCipher {
-    secret: Secret,
+    keyring: Keyring,
+    /// The keys of the keyring from which `key` and `keys` are derived.
+    secrets: Arc<Vec<Secret>>,
     cluster: String,
     salt: [u8; SALT],
     key: [u8; 32],
@@ -49,21 +49,23 @@ pub(crate) struct DatagramCipher {
 }
 
 impl DatagramCipher {
-    /// Takes the cluster's key and a fresh salt.
+    /// Takes the cluster's keys and a fresh salt.
     ///
     /// # Errors
-    /// The key is too short.
-    pub(crate) fn new(secret: &Secret, cluster: &str) -> Result<DatagramCipher, StartError> {
-        if secret.0.len() < KEY_MIN {
-            return Err(StartError::KeyTooShort(secret.0.len()));
+    /// A key is too short.
+    pub(crate) fn new(keyring: &Keyring, cluster: &str) -> Result<DatagramCipher, StartError> {
+        let secrets = keyring.keys();
+        if let Some(short) = secrets.iter().find(|secret| secret.0.len() < Keyring::KEY_BYTES_MIN) {
+            return Err(StartError::KeyTooShort(short.0.len()));
         }
         let fresh = || -> Result<DatagramCipher, ErrorStack> {
             let mut salt = [0; SALT];
             rand_bytes(&mut salt)?;
             Ok(DatagramCipher {
-                secret: secret.clone(),
+                keyring: keyring.clone(),
+                key: derive(&secrets[0], &salt)?,
+                secrets,
                 cluster: cluster.to_owned(),
-                key: derive(secret, &salt)?,
                 salt,
                 keys: HashMap::default(),
             })
@@ -71,7 +73,19 @@ impl DatagramCipher {
         fresh().map_err(|error| StartError::Tls { what: "gossip key", reason: error.to_string() })
     }
 
-    fn seal(&self, plain: &[u8]) -> Result<Vec<u8>, ErrorStack> {
+    /// Discards the derived keys if the keyring has changed.
+    fn follow_keyring(&mut self) -> Result<(), ErrorStack> {
+        let secrets = self.keyring.keys();
+        if !Arc::ptr_eq(&secrets, &self.secrets) {
+            self.key = derive(&secrets[0], &self.salt)?;
+            self.secrets = secrets;
+            self.keys.clear();
+        }
+        Ok(())
+    }
+
+    fn seal(&mut self, plain: &[u8]) -> Result<Vec<u8>, ErrorStack> {
+        self.follow_keyring()?;
         let mut nonce = [0; NONCE];
         rand_bytes(&mut nonce)?;
         let mut tag = [0; TAG];
@@ -96,18 +110,20 @@ impl DatagramCipher {
         let (head, rest) = datagram.split_at(HEAD);
         let (salt, nonce) = head[1..].split_first_chunk::<SALT>().ok_or("short")?;
         let (cipher, tag) = rest.split_at(rest.len() - TAG);
-        let known = self.keys.get(salt).copied();
-        let key = known.map_or_else(|| derive(&self.secret, salt), Ok).map_err(|_| "seal")?;
-        let plain =
-            decrypt_aead(Cipher::aes_256_gcm(), &key, Some(nonce), self.cluster.as_bytes(), cipher, tag)
-                .map_err(|_| "seal")?;
+        self.follow_keyring().map_err(|_| "seal")?;
+        let decrypt = |key: [u8; 32]| {
+            let cluster = self.cluster.as_bytes();
+            Some((key, decrypt_aead(Cipher::aes_256_gcm(), &key, Some(nonce), cluster, cipher, tag).ok()?))
+        };
+        // A known key fails after the sender has changed its primary key.
+        let derived = self.secrets.iter().filter_map(|secret| derive(secret, salt).ok());
+        let (key, plain) =
+            self.keys.get(salt).copied().into_iter().chain(derived).find_map(decrypt).ok_or("seal")?;
         // The key is kept only after it has decrypted a datagram. So an attacker's salts cost no memory.
-        if known.is_none() {
-            if self.keys.len() == KEYS_MAX {
-                self.keys.clear();
-            }
-            self.keys.insert(*salt, key);
+        if self.keys.len() == KEYS_MAX {
+            self.keys.clear();
         }
+        self.keys.insert(*salt, key);
         Ok(plain)
     }
 }
@@ -218,13 +234,27 @@ mod tests {
     use super::*;
 
     fn seal(key: u8, cluster: &str) -> DatagramCipher {
-        DatagramCipher::new(&Secret(vec![key; 32]), cluster).unwrap()
+        DatagramCipher::new(&Secret(vec![key; 32]).into(), cluster).unwrap()
     }
 
     #[test]
     fn nodes_of_a_cluster_can_decrypt_each_others_gossip() {
         let sealed = seal(1, "c").seal(b"hello").unwrap();
         assert_eq!(seal(1, "c").open(&sealed).unwrap(), b"hello");
+    }
+
+    #[test]
+    fn a_receiver_follows_each_step_of_a_rotation() {
+        let key = |byte| Secret(vec![byte; 32]);
+        let (mut sender, mut old, mut receiver) = (seal(1, "c"), seal(1, "c"), seal(1, "c"));
+        receiver.keyring.replace(&Keyring::new(key(1), vec![key(2)]));
+        assert!(receiver.open(&sender.seal(b"before").unwrap()).is_ok());
+        sender.keyring.replace(&Keyring::new(key(2), vec![key(1)]));
+        assert_eq!(old.open(&sender.seal(b"after").unwrap()), Err("seal"));
+        assert!(receiver.open(&sender.seal(b"after").unwrap()).is_ok());
+        assert!(receiver.open(&old.seal(b"accepted").unwrap()).is_ok());
+        receiver.keyring.replace(&key(2).into());
+        assert_eq!(receiver.open(&old.seal(b"retired").unwrap()), Err("seal"));
     }
 
     #[test]
@@ -237,6 +267,9 @@ mod tests {
         assert_eq!(seal(1, "c").open(&sealed), Err("seal"));
         sealed[0] = 0;
         assert_eq!(seal(1, "c").open(&sealed), Err("version"));
-        assert!(matches!(DatagramCipher::new(&Secret(vec![1; 31]), "c"), Err(StartError::KeyTooShort(31))));
+        assert!(matches!(
+            DatagramCipher::new(&Secret(vec![1; 31]).into(), "c"),
+            Err(StartError::KeyTooShort(31))
+        ));
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -17,14 +17,22 @@ use super::handshake::{self, LocalNode};
 use super::pending_handshakes::{PendingHandshakes, Permit};
 use super::stream::Stream;
 use super::{Event, LinkContext, LinkError, Remote};
+use crate::JOIN_PREAMBLE;
 use crate::simulation::Environment;
 use crate::wire::{Control, Hello, Refusal, Welcome};
 
 /// How long a non-member keeps its permit after a failed handshake. This limits the attempts of its address.
 const NON_MEMBER_PAUSE: Duration = Duration::from_secs(1);
 
+/// See [`Network::join_requests`](crate::Network::join_requests).
+type JoinRequests = Option<mpsc::Sender<std::net::TcpStream>>;
+
 /// Accepts connections until the task ends. The connections end with it.
-pub(crate) async fn listen(context: Arc<LinkContext>, listener: Arc<TcpListener>) {
+pub(crate) async fn listen(
+    context: Arc<LinkContext>,
+    listener: Arc<TcpListener>,
+    join_requests: JoinRequests,
+) {
     let handshakes = PendingHandshakes::new(context.limits.handshakes_max);
     let mut connections = JoinSet::new();
     loop {
@@ -47,7 +55,13 @@ pub(crate) async fn listen(context: Arc<LinkContext>, listener: Arc<TcpListener>
         };
         let source = from.ip().to_canonical();
         match handshakes.acquire(source, is_member(&context, source), context.now()) {
-            Some(permit) => drop(connections.spawn_local(serve_tcp(context.clone(), tcp, from, permit))),
+            Some(permit) => drop(connections.spawn_local(serve_tcp(
+                context.clone(),
+                tcp,
+                from,
+                permit,
+                join_requests.clone(),
+            ))),
             None => context.refused("busy", from, &"too many handshakes at once"),
         }
     }
@@ -81,10 +95,23 @@ fn is_member(context: &LinkContext, source: IpAddr) -> bool {
     source.is_loopback() || context.remotes.load().values().any(is_it)
 }
 
-async fn serve_tcp(context: Arc<LinkContext>, tcp: TcpStream, from: SocketAddr, permit: Permit) {
+async fn serve_tcp(
+    context: Arc<LinkContext>,
+    tcp: TcpStream,
+    from: SocketAddr,
+    permit: Permit,
+    join_requests: JoinRequests,
+) {
     let handshake = async {
-        tcp.readable().await?;
+        let mut first = [0];
+        tcp.peek(&mut first).await?;
         permit.has_sent_data();
+        if let Some(requests) = join_requests.filter(|_| JOIN_PREAMBLE.starts_with(&first)) {
+            if let Err(error) = requests.try_send(tcp.into_std()?) {
+                context.refused("busy", from, &format_args!("a request to join cannot wait: {error}"));
+            }
+            return Ok(None);
+        }
         authenticate(&context, Stream::accept(&context, tcp).await?).await
     };
     let authenticated = tokio::select! {

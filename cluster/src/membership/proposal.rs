@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use super::{DesiredState, Effect, Membership, RETRY_AFTER};
-use crate::{Incarnation, Member, NodeId, State, View};
+use crate::{Identity, Incarnation, Member, NodeId, State, View};
 
 /// After this time without an answer, the register counts as unreachable.
 const LATE_AFTER: Duration = Duration::from_secs(1);
@@ -170,7 +170,7 @@ impl Membership {
         let before = self.view.member(&self.me.node);
         let voter = before.is_some_and(|m| m.voter);
         let next = self.view.with(Member { state: State::Joining, voter, ..self.me.clone() });
-        View { identity: self.identity.clone(), ..next }
+        View { identity: self.config.as_ref().map(Identity::of), ..next }
     }
 
     fn view_without(&self, node: &NodeId) -> Option<View> {

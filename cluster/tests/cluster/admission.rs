@@ -36,7 +36,7 @@ impl Fixture {
 
     fn with_other_key(&self, name: &str) -> Config {
         let mut config = self.config(name);
-        config.network.as_mut().unwrap().gossip_key = Secret(vec![8; 32]);
+        config.network.as_mut().unwrap().keys = Secret(vec![8; 32]).into();
         config
     }
 

@@ -96,7 +96,8 @@ impl Fixture {
             gossip: any,
             link: any,
             seeds: self.seeds.lock().unwrap().clone(),
-            gossip_key: Secret(vec![7; 32]),
+            keys: Secret(vec![7; 32]).into(),
+            join_requests: None,
             tls: self.authority.issue(name),
         };
         Config { network: Some(network), ..Config::stand_alone(node) }

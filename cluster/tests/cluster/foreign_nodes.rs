@@ -64,7 +64,7 @@ async fn a_node_with_another_gossip_key_is_heard_by_nobody() {
     let stage = Fixture::new();
     let [a, _b] = stage.form(["a", "b"]).await;
     let mut config = stage.config("c");
-    config.network.as_mut().unwrap().gossip_key = Secret(vec![8; 32]);
+    config.network.as_mut().unwrap().keys = Secret(vec![8; 32]).into();
     // The identity in the view would refuse the node. Older versions write none.
     let view = View { identity: None, ..a.cluster.table().view().clone() };
     stage.register.roll_back(view.epoch, Some(view.to_bytes()));
@@ -90,7 +90,7 @@ async fn impossible_settings_are_reported_at_the_start() {
             .map(|_| ())
             .unwrap_err()
     };
-    assert!(matches!(start(&|n| n.gossip_key = Secret(vec![1])).await, StartError::KeyTooShort(1)));
+    assert!(matches!(start(&|n| n.keys = Secret(vec![1]).into()).await, StartError::KeyTooShort(1)));
     assert!(matches!(start(&|n| n.tls = stage.authority.issue("b")).await, StartError::CertificateName(..)));
     let other = stage.authority.issue("a");
     assert!(matches!(start(&|n| n.tls.key = other.key.clone()).await, StartError::Tls { .. }));

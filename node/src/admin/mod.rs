@@ -6,16 +6,22 @@ pub(crate) mod dev_cluster;
 pub(crate) mod doctor;
 pub(crate) mod health;
 pub(crate) mod invitations;
+pub(crate) mod join;
 pub(crate) mod logins;
 pub(crate) mod member_events;
 pub(crate) mod password_links;
 pub(crate) mod queued_messages;
+pub(crate) mod rotation;
 pub(crate) mod rpc;
 pub(crate) mod sessions;
 pub(crate) mod settings;
 pub(crate) mod traces;
 pub(crate) mod traffic;
 pub(crate) mod users;
+
+use std::sync::{Arc, OnceLock};
+
+use crate::runtime::credentials::Credentials;
 
 /// The state that one node keeps in memory for administrators.
 #[derive(Default)]
@@ -24,6 +30,8 @@ pub(crate) struct AdminState {
     traffic: traffic::Traffic,
     /// Recent events of the cluster's members.
     events: member_events::Events,
+    /// The keys and certificates of links. A stand-alone node has none.
+    pub(crate) credentials: OnceLock<Arc<Credentials>>,
     /// The sessions of the dashboard.
     pub(crate) sessions: sessions::SessionStore,
 }

@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::queued_messages::QueuedMessagesCache;
-use super::{AdminState, doctor, health, member_events, settings, traces, traffic};
+use super::{AdminState, doctor, health, member_events, rotation, settings, traces, traffic};
 use crate::config::Config;
 use crate::runtime::certificates::Certificates;
 use crate::runtime::drain;
@@ -30,6 +30,8 @@ pub(crate) enum Topic {
     QueuedMessages,
     Drain,
     CancelDrain,
+    /// A step of a rotation of the credentials. The argument has the new secrets.
+    Rotation,
     /// A session of the dashboard has ended.
     Logout,
     /// A page of online accounts. The argument of this topic and the next two is a [`PageRange`].
@@ -43,7 +45,7 @@ pub(crate) enum Topic {
 }
 
 impl Topic {
-    const ALL: [Self; 15] = [
+    const ALL: [Self; 16] = [
         Self::Events,
         Self::Traffic,
         Self::Health,
@@ -53,6 +55,7 @@ impl Topic {
         Self::QueuedMessages,
         Self::Drain,
         Self::CancelDrain,
+        Self::Rotation,
         Self::Logout,
         Self::Online,
         Self::Servers,
@@ -72,6 +75,7 @@ impl Topic {
             Self::QueuedMessages => "waiting",
             Self::Drain => "drain",
             Self::CancelDrain => "return",
+            Self::Rotation => "rotation",
             Self::Logout => "logout",
             Self::Online => "online",
             Self::Servers => "servers",
@@ -137,6 +141,7 @@ pub(crate) async fn serve_requests(
                 });
                 Value::Null
             }
+            Some(Topic::Rotation) => json!(rotation::execute(&system, state.credentials.get(), argument)),
             Some(Topic::Logout) => {
                 state.sessions.clear_cache();
                 Value::Null

@@ -1,16 +1,19 @@
-//! `muster cluster` and `muster node`: the status of the running node, and the removal of members.
+//! `muster cluster` and `muster node`: the status of the running node, new and removed members, and rotation.
 
 use std::path::Path;
 
-use clap::Subcommand;
+use clap::{Args, Subcommand};
 use muster_cluster::admission;
 use muster_proto::uri;
-use serde_json::Value;
+use serde_json::{Value, json};
 
+use super::first_node::{self, LinkOptions};
 use super::remote::Remote;
 use super::serve::is_store_missing;
 use super::user::with_store;
 use super::{ConfigFile, Failure, shell, to_failure};
+use crate::admin::join::MINUTES_DEFAULT;
+use crate::admin::rotation::{RotationOptions, RotationResult};
 use crate::runtime::{data_dir, setup};
 
 #[derive(Subcommand)]
@@ -30,6 +33,25 @@ pub(super) enum Command {
         #[command(flatten)]
         file: ConfigFile,
     },
+    /// Print a single-use token with which `muster join` adds a machine
+    Invite {
+        /// The lifetime of the token, 1 to 1440
+        #[arg(long, default_value_t = MINUTES_DEFAULT)]
+        minutes: u64,
+        #[command(flatten)]
+        file: ConfigFile,
+    },
+    /// Make a stand-alone server the first node of a cluster: write its credentials, and add lines to its configuration
+    Create {
+        #[command(flatten)]
+        options: LinkOptions,
+        #[command(flatten)]
+        file: ConfigFile,
+    },
+    /// Replace the cluster key on all nodes while they run
+    RotateKey(Rotate),
+    /// Replace the certificate authority, the certificates of all nodes and the cluster key while the nodes run
+    RotateCertificates(Rotate),
     /// Remove all old members from the store, and assign it to this configuration's cluster name and key. Use it after a
     /// restore onto other or fewer nodes. Refuses while old members are alive
     Recover {
@@ -39,6 +61,15 @@ pub(super) enum Command {
         #[command(flatten)]
         file: ConfigFile,
     },
+}
+
+#[derive(Args)]
+pub(super) struct Rotate {
+    /// Continue although nodes are down. They need `muster join --rejoin` afterwards
+    #[arg(long)]
+    force: bool,
+    #[command(flatten)]
+    file: ConfigFile,
 }
 
 #[derive(Subcommand)]
@@ -77,6 +108,10 @@ pub(super) fn run(command: Command) -> Result<(), Failure> {
                 }
             }
         }
+        Command::Invite { minutes, file } => invite(&file, minutes)?,
+        Command::Create { options, file } => first_node::create(&file, &options)?,
+        Command::RotateKey(options) => rotate(&options, false)?,
+        Command::RotateCertificates(options) => rotate(&options, true)?,
         Command::Recover { copy, file } => recover(&file, copy)?,
         Command::Ring { jid, file } => {
             let path = format!("/ring?jid={}", uri::encode(&jid));
@@ -100,7 +135,33 @@ pub(super) fn run_node(command: NodeCommand) -> Result<(), Failure> {
         NodeCommand::Remove { node, file } => {
             Remote::must_find(&file)?.delete(&format!("/nodes/{}", uri::encode(&node)))?.into_result()?;
             say!("{node} was removed from the cluster");
+            say!("Its credentials still work. To revoke them, run: muster cluster rotate-certificates");
         }
+    }
+    Ok(())
+}
+
+/// Prints the token alone on standard output, so that a script can take it.
+fn invite(file: &ConfigFile, minutes: u64) -> Result<(), Failure> {
+    let answer = Remote::must_find(file)?.post("/cluster/join-tokens", &json!({ "minutes": minutes }))?;
+    say!("{}", text(&answer.into_result()?["token"]));
+    eprintln!(
+        "\nOn the new machine, run: sudo muster join TOKEN\n\
+         The token works once, within {minutes} min. Keep it secret: it gives all keys and passwords of the cluster."
+    );
+    Ok(())
+}
+
+fn rotate(options: &Rotate, certificates: bool) -> Result<(), Failure> {
+    let request = RotationOptions { certificates, force: options.force };
+    let answer = Remote::must_find(&options.file)?.post("/cluster/rotation", &request)?.into_result()?;
+    let RotationResult { key, nodes, skipped } = serde_json::from_value(answer).map_err(to_failure)?;
+    let what = if certificates { "new certificates and the new key" } else { "the new key" };
+    say!("rotated: {what} (fingerprint {key}) on {}", nodes.join(", "));
+    for node in skipped {
+        say!(
+            "{node} was down. It needs a token from `muster cluster invite`, and then: muster join --rejoin TOKEN"
+        );
     }
     Ok(())
 }

@@ -13,8 +13,10 @@ mod certificate;
 mod cluster;
 mod diagnostics;
 mod doctor;
+mod first_node;
 mod generate;
 mod init;
+mod join;
 mod password;
 mod remote;
 pub(crate) mod serve;
@@ -60,6 +62,8 @@ pub struct Cli {
 enum Command {
     /// Write the configuration and the secrets of a new server, and create its first administrator
     Init(Box<init::Init>),
+    /// Make this machine a node of a running cluster, with a token from `muster cluster invite`
+    Join(Box<join::Join>),
     /// Run a node in the foreground until SIGTERM (drains, then exits). SIGHUP reloads certificates and the log level
     Serve(ConfigFile),
     /// Report every error in a configuration, with its fix
@@ -77,7 +81,7 @@ enum Command {
     /// Certificates of the domains: list, renew
     #[command(subcommand)]
     Certificate(certificate::Command),
-    /// The cluster as this machine's node sees it, and its recovery after a restore
+    /// The cluster: its status, tokens for further machines, rotation of its credentials, and recovery
     #[command(subcommand)]
     Cluster(cluster::Command),
     /// Drain this machine's node, or remove a node from the cluster
@@ -117,6 +121,7 @@ enum Failure {
 pub fn run(cli: Cli) -> ExitCode {
     let done = match cli.command {
         Command::Init(init) => init::run(&init),
+        Command::Join(options) => join::run(&options),
         Command::Serve(file) => serve::serve(&file),
         Command::Check(file) => serve::check(&file),
         Command::Doctor(options) => doctor::run(&options),

@@ -12,6 +12,7 @@ use openssl::x509::X509;
 
 use super::calls;
 use super::error::ConfigErrors;
+use super::key_file;
 use super::peers;
 use super::proxies;
 use super::receivers;
@@ -348,15 +349,15 @@ fn cluster(sections: &Sections, errors: &mut ConfigErrors) {
     }
     certificate_and_key("cluster", link, &cluster.certificate, &cluster.key, errors);
     match &cluster.ca {
-        Some(ca) => drop(certificates("cluster.ca", ca, errors)),
+        Some(ca) => authority_key(&cluster.ca_key, &certificates("cluster.ca", ca, errors), errors),
         None if link => errors.at("cluster.ca", "is needed by the link listener", "name a PEM file"),
         None => {}
     }
     if gossip && cluster.key_file.is_none() {
-        let fix = "run: openssl rand -hex 32 > cluster.key, and copy it to every node";
+        let fix = "copy it from another node; docs/cluster.md shows commands that write all of [cluster]";
         errors.at("cluster.key_file", "is needed by the gossip listener", fix);
     }
-    secret_file("cluster.key_file", &cluster.key_file, 32, errors);
+    key_file::check(sections, errors);
     if let Some(file) = &cluster.members_file
         && let Err(error) = std::fs::read_to_string(file)
     {
@@ -376,6 +377,20 @@ fn cluster(sections: &Sections, errors: &mut ConfigErrors) {
     if cluster.advertise.is_none() && (unspecified(Kind::Link) || unspecified(Kind::Gossip)) {
         let fix = "set it to this node's own address (MUSTER_CLUSTER__ADVERTISE in a container)";
         errors.at("cluster.advertise", "others cannot reach 0.0.0.0 or ::", fix);
+    }
+}
+
+/// Checks that `cluster.ca_key` belongs to one of the certificate authorities.
+fn authority_key(file: &Option<std::path::PathBuf>, authorities: &[X509], errors: &mut ConfigErrors) {
+    let key = match file.as_deref().map(read_secret) {
+        None => return,
+        Some(Ok(pem)) => PKey::private_key_from_pem_passphrase(&pem, b"").ok(),
+        Some(Err(error)) => return errors.at("cluster.ca_key", error.to_string(), secret::fix(&error)),
+    };
+    let mut public_keys = authorities.iter().filter_map(|authority| authority.public_key().ok());
+    if !key.is_some_and(|key| public_keys.any(|public| public.public_eq(&key))) {
+        let fix = "give a PEM file without a password, or remove the key";
+        errors.at("cluster.ca_key", "is not the key of a certificate in cluster.ca", fix);
     }
 }
 

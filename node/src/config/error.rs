@@ -61,6 +61,11 @@ impl ConfigErrors {
         self.origins.contains_key(path)
     }
 
+    /// Whether an environment variable sets this key.
+    pub(super) fn is_variable(&self, path: &str) -> bool {
+        matches!(self.origin(path), Some(Origin::Variable(_)))
+    }
+
     /// Adds an error at the location of this key, or of the nearest enclosing section that was written.
     pub(super) fn at(&mut self, path: &str, message: impl Into<String>, fix: impl Into<String>) {
         let mut ancestors = std::iter::successors(Some(path), |path| Some(path.rsplit_once('.')?.0));

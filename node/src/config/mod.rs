@@ -9,6 +9,7 @@ mod calls;
 mod check;
 mod domain;
 mod error;
+mod key_file;
 mod load;
 mod node_id;
 mod origin;
@@ -25,6 +26,7 @@ mod tests;
 pub(crate) mod tokens;
 mod upload;
 mod urls;
+mod written;
 
 use std::path::{Path, PathBuf};
 
@@ -34,13 +36,17 @@ pub use admin::Admin;
 pub use calls::Calls;
 pub use domain::CertificateFiles;
 pub use error::{ConfigError, ConfigIssue};
+pub(crate) use key_file::KeyFile;
+pub(crate) use node_id::host_name;
 pub use peers::{Certificates, Component, Federation, Peer};
 pub use receivers::{RedisStream, Webhook, receivers};
+pub(crate) use secret::trimmed;
 pub use secret::{SecretError, read_secret};
 pub use sections::{Auth, Cluster, Kind, Listener, ListenerTls, Log, LogFormat, Node, Role, Tls, TlsVersion};
 pub use service::Service;
 pub use settings::{Setting, Source};
 pub use upload::{Store, Upload};
+pub(crate) use written::WrittenSettings;
 
 use muster_actors::storage::Config as Storage;
 use muster_proto::federation::Federation as Federated;
@@ -53,6 +59,8 @@ pub struct Config {
     pub file: PathBuf,
     /// All settings with their sources, for administrators.
     pub settings: Vec<Setting>,
+    /// The settings that differ from the defaults, for a node that joins.
+    pub(crate) written: WrittenSettings,
     /// The identity of this node.
     pub node: Node,
     /// The domains, the limits and the other options of the protocol.
@@ -131,10 +139,12 @@ impl Config {
         }
         let domains = check::check(&sections, &mut errors);
         let settings = settings::all(&sections, &errors);
+        let written = WrittenSettings::new(&sections, &errors);
         errors.into_result()?;
         Ok(Self {
             file: file.to_path_buf(),
             settings,
+            written,
             node: sections.node,
             options: Options {
                 domains,

@@ -14,6 +14,11 @@ pub(super) fn default(cluster: &Cluster) -> String {
     choose(&host.unwrap_or_default(), &certificate_names(cluster).unwrap_or_default(), &cluster.name)
 }
 
+/// The name of a new node.
+pub(crate) fn host_name() -> String {
+    default(&Cluster::default())
+}
+
 fn choose(host: &str, certified: &[String], cluster: &str) -> String {
     let valid = |c: char| if c.is_ascii_alphanumeric() || c == '.' { c.to_ascii_lowercase() } else { '-' };
     let host: String = host.trim().chars().map(valid).take(NodeId::BYTES_MAX).collect();

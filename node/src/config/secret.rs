@@ -47,3 +47,11 @@ pub(super) fn fix(error: &SecretError) -> String {
         SecretError::Exposed { path, .. } => format!("run: chmod 600 {}", path.display()),
     }
 }
+
+/// Removes trailing line ends, which editors add to a file.
+pub(crate) fn trimmed(mut secret: Vec<u8>) -> Vec<u8> {
+    while secret.last().is_some_and(|byte| b"\r\n".contains(byte)) {
+        secret.pop();
+    }
+    secret
+}

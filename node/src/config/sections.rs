@@ -213,10 +213,12 @@ pub struct Auth {
 pub struct Cluster {
     /// The name of the cluster. Nodes with another cluster name are ignored.
     pub name: String,
-    /// The file of the key that encrypts gossip: at least 32 bytes, the same on every node.
+    /// The file of the keys that encrypt gossip, the same on every node.
     pub key_file: Option<PathBuf>,
     /// PEM file: authorities of the other nodes.
     pub ca: Option<PathBuf>,
+    /// PEM file: the private key of one of these authorities. With it, the node issues and renews certificates.
+    pub ca_key: Option<PathBuf>,
     /// PEM file: this node's certificate, which names its id.
     pub certificate: Option<PathBuf>,
     /// PEM file: its private key.
@@ -321,6 +323,7 @@ impl Default for Cluster {
             name: "muster".into(),
             key_file: None,
             ca: None,
+            ca_key: None,
             certificate: None,
             key: None,
             seeds: Vec::new(),
@@ -397,6 +400,7 @@ impl Sections {
             &mut self.cluster.key_file,
             &mut self.cluster.members_file,
             &mut self.cluster.ca,
+            &mut self.cluster.ca_key,
             &mut self.cluster.certificate,
             &mut self.cluster.key,
         ];

@@ -69,11 +69,14 @@ fn lock_id(config: &Config) -> Option<String> {
     Some(format!("{}:{}:{}", boot.trim(), directory.dev(), directory.ino()))
 }
 
-/// Writes 256 random bits in hexadecimal to a file that only this user can read, and returns the text.
+/// 256 random bits in hexadecimal.
+pub(crate) fn random_secret() -> String {
+    HEXLOWER.encode(&rand::random::<[u8; 32]>())
+}
+
+/// Writes a random secret to a file that only this user can read, and returns the text.
 fn write_random(path: &Path) -> io::Result<String> {
-    let mut bytes = [0; 32];
-    openssl::rand::rand_priv_bytes(&mut bytes)?;
-    let text = HEXLOWER.encode(&bytes);
+    let text = random_secret();
     write_private(path, text.as_bytes())?;
     Ok(text)
 }

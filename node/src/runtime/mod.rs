@@ -2,6 +2,7 @@
 
 pub(crate) mod acme;
 pub(crate) mod certificates;
+pub(crate) mod credentials;
 pub(crate) mod data_dir;
 pub(crate) mod drain;
 pub(crate) mod duplicate_id;

@@ -12,7 +12,7 @@ use muster_proto::options::Component;
 use muster_proto::upload::Upload;
 use openssl::sha::sha256;
 
-use crate::config::{Config, Kind, Role, SecretError, read_secret, receivers};
+use crate::config::{Config, KeyFile, Kind, Role, SecretError, read_secret, receivers, trimmed};
 use crate::runtime::duplicate_id;
 
 /// An error in the configuration, or in a file that has changed since the configuration was checked.
@@ -24,6 +24,9 @@ pub enum SetupError {
     /// A secret file cannot be used.
     #[error(transparent)]
     Secret(#[from] SecretError),
+    /// `cluster.key_file` cannot be used.
+    #[error("{0}")]
+    KeyFile(String),
     /// Another file cannot be read.
     #[error("{path} cannot be read: {error}", path = path.display())]
     Unreadable {
@@ -109,8 +112,9 @@ fn network(config: &Config) -> Result<Option<Network>, SetupError> {
         gossip: endpoint(gossip),
         link: endpoint(link),
         seeds: cluster.seeds.clone(),
-        gossip_key: Secret(trimmed(read_secret(key_file)?)),
+        keys: KeyFile::read(key_file).map_err(SetupError::KeyFile)?.keyring(),
         tls,
+        join_requests: None,
     }))
 }
 
@@ -155,14 +159,16 @@ pub(crate) fn upload(config: &Config) -> Result<Option<Arc<Upload>>, SetupError>
 /// and upload slots depend on that.
 pub(crate) fn derive_secret(config: &Config, purpose: &str) -> Result<[u8; 32], SetupError> {
     let mut text = format!("muster {purpose} ").into_bytes();
-    text.extend(trimmed(read_secret(&config.secret_file())?));
+    text.extend(auth_secret(config)?);
     Ok(sha256(&text))
 }
 
-/// Removes trailing line ends, which editors add to a file.
-pub(crate) fn trimmed(mut secret: Vec<u8>) -> Vec<u8> {
-    while secret.last().is_some_and(|byte| b"\r\n".contains(byte)) {
-        secret.pop();
+/// The secret from which all others are derived. A rotation of the cluster key does not change it.
+pub(crate) fn auth_secret(config: &Config) -> Result<Vec<u8>, SetupError> {
+    let file = config.secret_file();
+    if config.cluster.key_file.as_ref() != Some(&file) {
+        return Ok(trimmed(read_secret(&file)?));
     }
-    secret
+    let secret = KeyFile::read(&file).map_err(SetupError::KeyFile)?.auth.map(|secret| secret.0);
+    secret.ok_or_else(|| SetupError::KeyFile(format!("{} has no line \"auth\"", file.display())))
 }

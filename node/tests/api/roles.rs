@@ -68,7 +68,8 @@ const SEND_TO: &str = r#"POST /messages {"to":"{jid}","body":"a"}"#;
 const SEND_AS: &str = r#"POST /messages {"to":"a@mantua.lit","from":"{jid}","body":"a"}"#;
 
 /// Further requests, each with its target and roles. All routes that no table names concern the cluster.
-const OTHERS: [(&str, &str, &str); 26] = [
+const OTHERS: [(&str, &str, &str); 27] = [
+    ("POST /cluster/join-tokens {}", "", ""),
     ("GET /session", "", ALL_READERS),
     ("GET /accounts", "", ALL_READERS),
     ("GET /online", "", ALL_READERS),
@@ -218,7 +219,8 @@ fn each_role_may_do_exactly_what_the_table_says() {
     let callers: Vec<_> = ACCOUNTS.iter().map(|jid| (*jid, api.log_in(jid))).chain(programs).collect();
     for (request, roles) in table(&api) {
         for (caller, headers) in &callers {
-            let may = is_among(caller, roles);
+            // No account gets the secrets of the cluster.
+            let may = is_among(caller, roles) && !(request.contains("join-tokens") && caller.contains('@'));
             if !(may && request == "POST /drain") {
                 let Answer(status, answer, _) = api.send(headers, &request);
                 assert!(status != 401 && (status != 403) == may, "{caller}: {request}: {status} {answer}");

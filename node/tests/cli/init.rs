@@ -35,11 +35,6 @@ fn init_with_files(scene: &Scene) -> (String, u16) {
     (output, ports[0])
 }
 
-fn empty_scene() -> Scene {
-    let folder = tempfile::tempdir().unwrap();
-    Scene { config: folder.path().join("muster.toml"), folder }
-}
-
 /// Sends a request over TLS, and returns the response.
 fn https(port: u16, host: &str, request: &str, kind: &str, body: &str) -> String {
     let mut connector = SslConnector::builder(SslMethod::tls_client()).unwrap();
@@ -58,7 +53,7 @@ fn https(port: u16, host: &str, request: &str, kind: &str, body: &str) -> String
 
 #[test]
 fn the_new_server_serves_its_link_and_keeps_files_apart_from_pages() {
-    let scene = empty_scene();
+    let scene = Scene::empty();
     let (output, port) = init_with_files(&scene);
     for record in ["_xmpps-client._tcp.capulet.lit.", "_xmpp-server._tcp.conference.capulet.lit.", "3478/udp"]
     {
@@ -108,7 +103,7 @@ fn the_new_server_serves_its_link_and_keeps_files_apart_from_pages() {
 
 #[test]
 fn a_conflict_or_an_error_leaves_the_directory_as_it_was() {
-    let scene = empty_scene();
+    let scene = Scene::empty();
     let (directory, kept) = (scene.folder.path(), scene.file("turn.secret", "kept"));
     for (arguments, words) in [
         ("--domain capulet.lit --turn", "turn.secret"),
@@ -122,4 +117,23 @@ fn a_conflict_or_an_error_leaves_the_directory_as_it_was() {
         assert_eq!(std::fs::read_dir(directory).unwrap().count(), 1, "{arguments}");
     }
     assert_eq!(std::fs::read_to_string(kept).unwrap(), "kept");
+}
+
+#[test]
+fn a_store_that_does_not_answer_leaves_no_files() {
+    let scene = Scene::empty();
+    let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
+    let options = ["--domain=capulet.lit", "--name=a", "--advertise=127.0.0.1"];
+    assert!(init(scene.folder.path(), &options).1.contains("--postgres"));
+    let certificate = rcgen::generate_simple_self_signed(["capulet.lit".to_owned()]).unwrap();
+    let key = scene.file("tls.key", &certificate.signing_key.serialize_pem());
+    std::fs::set_permissions(&key, PermissionsExt::from_mode(0o600)).unwrap();
+    let files = ["--key", text(&key), "--certificate"];
+    let certificate = scene.file("tls.crt", &certificate.cert.pem());
+    let (is_done, output) = init(
+        scene.folder.path(),
+        &[&options[..], &files, &[text(&certificate), "--redis", &address]].concat(),
+    );
+    assert!(!is_done && output.contains("Redis"), "{output}");
+    assert_eq!(scene.folder.path().read_dir().unwrap().count(), 2);
 }

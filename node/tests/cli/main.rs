@@ -6,6 +6,7 @@ mod counters;
 #[path = "../../src/embedded.rs"]
 mod embedded;
 mod init;
+mod join;
 mod manual;
 mod membership;
 
@@ -34,6 +35,12 @@ impl Scene {
         let config = folder.path().join("muster.toml");
         std::fs::write(&config, text).unwrap();
         Self { folder, config }
+    }
+
+    /// A directory without a configuration.
+    fn empty() -> Self {
+        let folder = tempfile::tempdir().unwrap();
+        Self { config: folder.path().join("muster.toml"), folder }
     }
 
     fn muster(&self, arguments: &[&str], input: &str) -> Output {

@@ -11,13 +11,13 @@ use super::*;
 const PATIENCE: Duration = Duration::from_secs(60);
 
 impl Scene {
-    fn run(&self) -> Running {
+    pub(super) fn run(&self) -> Running {
         let running = Node::start(self.config()).unwrap();
         assert!(running.wait_until_ready(PATIENCE));
         running
     }
 
-    fn edit(&self, from: &str, to: &str) {
+    pub(super) fn edit(&self, from: &str, to: &str) {
         self.file("muster.toml", &std::fs::read_to_string(&self.config).unwrap().replace(from, to));
     }
 
@@ -26,7 +26,7 @@ impl Scene {
         self
     }
 
-    fn is_refused(&self, reason: &str) {
+    pub(super) fn is_refused(&self, reason: &str) {
         for command in ["check", "serve"] {
             let (code, words) = self.refuses(&[command], "");
             assert!(code == 64 && words.contains(reason), "{command}: {code} {words}");
@@ -52,7 +52,7 @@ fn members<const N: usize>(ids: [&str; N]) -> [Scene; N] {
     })
 }
 
-fn eventually(condition: impl Fn() -> bool) {
+pub(super) fn eventually(condition: impl Fn() -> bool) {
     let deadline = Instant::now() + PATIENCE;
     while !condition() {
         assert!(Instant::now() < deadline);

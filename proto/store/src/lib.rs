@@ -364,10 +364,12 @@ pub mod collection {
     pub const DISCARDED_FILES: Collection = "discarded-files";
     /// Map of the owner `cluster`: one field per recent crash of a node, with hashes of the inputs in progress, value JSON.
     pub const CRASHES: Collection = "crashes";
+    /// Document of the owner `cluster`: hashes of the tokens with which machines join, JSON.
+    pub const JOIN_TOKENS: Collection = "join-tokens";
     /// Map of an administrator: the invitations made for other owners, field = owner, slash, id; value = the invitation as JSON.
     pub const ISSUED_INVITATIONS: Collection = "issued-invitations";
     /// All collections.
-    pub const ALL: [Collection; 41] = [
+    pub const ALL: [Collection; 42] = [
         CREDENTIALS,
         ACCOUNTS,
         DISABLED,
@@ -405,6 +407,7 @@ pub mod collection {
         UPLOADS,
         DISCARDED_FILES,
         CRASHES,
+        JOIN_TOKENS,
         ISSUED_INVITATIONS,
         PUBSUB_NODES,
         PUBSUB_MEMBERSHIPS,

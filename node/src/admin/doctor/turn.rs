@@ -15,9 +15,8 @@ use tokio::net::UdpSocket;
 
 use super::network::{Stream, in_time};
 use super::{Check, Run, Severity};
-use crate::config::read_secret;
+use crate::config::{read_secret, trimmed};
 use crate::runtime::certificates::now;
-use crate::runtime::setup::trimmed;
 
 const MAGIC_COOKIE: [u8; 4] = [0x21, 0x12, 0xa4, 0x42];
 const HEADER_BYTES: usize = 20;

@@ -6,7 +6,6 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, fchown, lchown};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use data_encoding::HEXLOWER;
 use rustix::process::{Gid, Uid, geteuid};
 use rustix::thread::{set_thread_gid, set_thread_groups, set_thread_uid};
 
@@ -15,27 +14,22 @@ use crate::cli::{Failure, to_failure};
 /// The user that runs the service.
 pub(crate) const SERVICE_USER: &str = "muster";
 
-/// 256 random bits in hexadecimal.
-pub(crate) fn random_secret() -> String {
-    HEXLOWER.encode(&rand::random::<[u8; 32]>())
-}
-
 /// A file that is to be written.
 pub(crate) struct NewFile {
     path: PathBuf,
-    text: String,
+    content: Vec<u8>,
     mode: u32,
 }
 
 impl NewFile {
     /// A file that all users can read.
     pub(crate) fn public(path: PathBuf, text: String) -> Self {
-        Self { path, text, mode: 0o644 }
+        Self { path, content: text.into(), mode: 0o644 }
     }
 
     /// A file that only its owner can read.
-    pub(crate) fn secret(path: PathBuf, text: String) -> Self {
-        Self { path, text, mode: 0o600 }
+    pub(crate) fn secret(path: PathBuf, content: impl Into<Vec<u8>>) -> Self {
+        Self { path, content: content.into(), mode: 0o600 }
     }
 }
 
@@ -79,8 +73,8 @@ pub(crate) struct Transaction<'a> {
 }
 
 impl<'a> Transaction<'a> {
-    /// Writes the files, if none of them exists.
-    pub(crate) fn begin(files: &[NewFile], owner: Option<&'a Owner>) -> Result<Self, Failure> {
+    /// Creates the data directory and writes the files, if none of them exists.
+    pub(crate) fn begin(data: &Path, files: &[NewFile], owner: Option<&'a Owner>) -> Result<Self, Failure> {
         let existing = files.iter().filter(|file| file.path.symlink_metadata().is_ok());
         let existing: String = existing.map(|file| format!("  {}\n", file.path.display())).collect();
         if !existing.is_empty() {
@@ -90,6 +84,7 @@ impl<'a> Transaction<'a> {
             )));
         }
         let mut transaction = Self { owner, files: vec![], directories: vec![] };
+        transaction.create_directory(data, 0o750)?;
         files.iter().try_for_each(|file| transaction.add(file))?;
         Ok(transaction)
     }
@@ -104,12 +99,12 @@ impl<'a> Transaction<'a> {
         let mut file = OpenOptions::new().write(true).create_new(true).mode(new.mode).open(&new.path)?;
         self.files.push(new.path.clone());
         fchown(&file, self.owner.map(|owner| owner.user), self.owner.map(|owner| owner.groups[0]))?;
-        file.write_all(new.text.as_bytes())?;
+        file.write_all(&new.content)?;
         file.sync_all()
     }
 
     /// Creates a directory and its parents. An existing directory stays as it is.
-    pub(crate) fn create_directory(&mut self, path: &Path, mode: u32) -> Result<(), Failure> {
+    fn create_directory(&mut self, path: &Path, mode: u32) -> Result<(), Failure> {
         if path.is_dir() {
             return Ok(());
         }

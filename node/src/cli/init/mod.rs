@@ -1,27 +1,34 @@
 //! `muster init`: writes the configuration and the secrets of a new server, and creates its first administrator.
 
+mod cluster;
 mod coturn;
-mod files;
+pub(super) mod files;
 mod plan;
 mod report;
 mod settings;
 
 use std::net::IpAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::Args;
 
-use super::Failure;
 use super::serve::is_store_missing;
-use super::user::with_users;
+use super::user::{with_store, with_users};
+use super::{Failure, to_failure};
 use crate::admin::password_links::{self, OPERATOR, PasswordLink};
 use crate::admin::users::UserError;
 use crate::config::Config;
-use files::{NewFile, Owner, Transaction, random_secret};
+use crate::runtime::data_dir::random_secret;
+use files::{NewFile, Owner, Transaction};
 use plan::Plan;
 
 /// The directory of the configuration that the systemd unit uses.
-const SYSTEM_DIRECTORY: &str = "/etc/muster";
+pub(super) const SYSTEM_DIRECTORY: &str = "/etc/muster";
+
+/// The data directory, as the configuration in `directory` names it.
+pub(super) fn data_directory(directory: &Path) -> &'static str {
+    if directory == Path::new(SYSTEM_DIRECTORY) { "/var/lib/muster" } else { "data" }
+}
 
 /// The options of `muster init`.
 #[derive(Args)]
@@ -42,6 +49,8 @@ pub(super) struct Init {
     certificates: CertificateOptions,
     #[command(flatten)]
     network: NetworkOptions,
+    #[command(flatten)]
+    cluster: cluster::ClusterOptions,
 }
 
 /// The source of the certificate.
@@ -104,9 +113,13 @@ struct NetworkOptions {
 pub(super) fn run(init: &Init) -> Result<(), Failure> {
     let plan = Plan::new(init)?;
     let owner = Owner::of_service();
-    let mut transaction = Transaction::begin(&new_files(&plan), owner.as_ref())?;
+    let (mut files, data) = (new_files(&plan), plan.directory.join(data_directory(&plan.directory)));
+    files.extend(init.cluster.files(&plan.directory, &data)?);
+    let mut transaction = Transaction::begin(&data, &files, owner.as_ref())?;
     let config = Config::load(&plan.config_file())?;
-    transaction.create_directory(&config.node.data, 0o750)?;
+    if plan.advertise.is_some() && !init.cluster.reuse_store {
+        check_unused(&config)?;
+    }
     if is_store_missing(&config) {
         // An empty file is an empty database. SQLite gives its other files the owner and the mode of this one.
         transaction.add(&NewFile::secret(config.storage.path.clone(), String::new()))?;
@@ -115,6 +128,17 @@ pub(super) fn run(init: &Init) -> Result<(), Failure> {
     let written = transaction.commit();
     say!("{}", report::text(&plan, &config, &written, owner.as_ref(), &link));
     Ok(())
+}
+
+/// Refuses a shared store that other nodes use or have used. Their secrets differ from the new ones.
+fn check_unused(config: &Config) -> Result<(), Failure> {
+    match with_store(config, async |storage| storage.register().load().await.map_err(to_failure))? {
+        None => Ok(()),
+        Some(_) => Err(to_failure(
+            "nothing was written, because the store belongs to another server. To add this machine to its cluster, run \
+             `muster cluster invite` there and `muster join TOKEN` here. If all its machines are lost, add --reuse-store",
+        )),
+    }
 }
 
 fn new_files(plan: &Plan<'_>) -> Vec<NewFile> {

@@ -23,6 +23,8 @@ pub(super) struct Plan<'a> {
     pub(super) listen: IpAddr,
     /// The addresses at which the Internet reaches this machine, as far as they are known.
     pub(super) public_addresses: Vec<IpAddr>,
+    /// The address at which other nodes reach this one. `None`: it is a stand-alone server.
+    pub(super) advertise: Option<IpAddr>,
 }
 
 impl<'a> Plan<'a> {
@@ -51,6 +53,7 @@ impl<'a> Plan<'a> {
             host,
             listen,
             public_addresses,
+            advertise: options.cluster.advertise(options.network.listen)?,
         })
     }
 

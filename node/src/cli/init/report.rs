@@ -23,6 +23,10 @@ pub(super) fn text(
         true => ("sudo ", String::new()),
         false => ("", format!(" --config {}", shell::quote(&config.file))),
     };
+    let invite = plan
+        .advertise
+        .map(|_| format!("\nMore nodes: {sudo}muster cluster invite{option}"))
+        .unwrap_or_default();
     let warnings = warnings(plan, config, owner).into_iter().map(|warning| format!("\n\nwarning: {warning}"));
     format!(
         "Wrote these files:\n{}\n\
@@ -33,7 +37,7 @@ pub(super) fn text(
          Web chat:   {web_url}/chat\n\
          Dashboard:  {web_url}/admin\n\
          Check all:  {sudo}muster doctor{option}\n\
-         A new link: {sudo}muster user reset-link {admin}{option}{}",
+         A new link: {sudo}muster user reset-link {admin}{option}{invite}{}",
         indent(written.iter().map(|path| path.display().to_string())),
         indent(dns_records(plan)),
         indent(ports(plan)),
@@ -106,6 +110,13 @@ fn ports(plan: &Plan<'_>) -> Vec<String> {
         all.push((format!("{port}/udp {port}/tcp"), "calls (coturn)"));
         all.push((format!("{first}-{last}/udp"), "relayed calls (coturn)"));
     }
+    if plan.advertise.is_some() {
+        let links = &plan.options.cluster.links;
+        all.push((
+            format!("{}/tcp {}/udp", links.link_port, links.gossip_port),
+            "other nodes, and nobody else",
+        ));
+    }
     all.into_iter().map(|(ports, purpose)| format!("{ports:20} {purpose}")).collect()
 }
 
@@ -135,6 +146,11 @@ fn warnings(plan: &Plan<'_>, config: &Config, owner: Option<&Owner>) -> Vec<Stri
             "the user {SERVICE_USER} cannot read {}, so the service cannot start; change the permissions or the path",
             file.display()
         ));
+    }
+    if plan.advertise.is_some() && !plan.options.cluster.has_shared_uploads() {
+        let warning =
+            "other machines can join only if they mount upload.directory, or after you change [upload] to S3";
+        warnings.push(warning.to_owned());
     }
     let http_port = plan.options.network.http_port;
     if plan.uses_acme() && options.acme_directory.is_none() && http_port != 80 {

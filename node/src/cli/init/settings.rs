@@ -5,8 +5,8 @@ use std::path::Path;
 
 use toml::Value;
 
-use super::coturn;
 use super::plan::Plan;
+use super::{coturn, data_directory};
 
 /// The file of `auth.secret_file`.
 pub(super) const AUTH_SECRET: &str = "auth.secret";
@@ -26,7 +26,9 @@ pub(super) fn text(plan: &Plan<'_>) -> String {
     );
     let sections =
         [head, certificates(plan), data(plan)].into_iter().chain(calls(plan)).chain(listeners(plan));
-    sections.collect::<Vec<_>>().join("\n")
+    let data = Path::new(data_directory(&plan.directory));
+    let cluster = plan.advertise.map(|address| plan.options.cluster.links.settings(address, data));
+    sections.chain(cluster).collect::<Vec<_>>().join("\n")
 }
 
 fn certificates(plan: &Plan<'_>) -> String {
@@ -45,13 +47,15 @@ fn certificates(plan: &Plan<'_>) -> String {
 
 /// The places of the data, the database and the uploaded files.
 fn data(plan: &Plan<'_>) -> String {
-    let data = if plan.is_system() { "/var/lib/muster" } else { "data" };
+    let (data, options) = (data_directory(&plan.directory), &plan.options.cluster);
+    let (node, storage, upload) =
+        (options.node_settings(), options.storage_settings(data), options.upload_settings(data));
     let url = plan.url(&format!("upload.{}", plan.host));
     format!(
-        "[node]\ndata = \"{data}\"\n\n\
-         [storage]\npath = \"{data}/muster.db\"\n\n\
+        "[node]\n{node}data = \"{data}\"\n\n\
+         [storage]\n{storage}\n\
          # Files have their own host name, so browsers keep them apart from the chat and the dashboard.\n\
-         [upload]\nstore = \"directory\"\ndirectory = \"{data}/files\"\nurl = \"{url}\"\n"
+         [upload]\n{upload}url = \"{url}\"\n"
     )
 }
 
@@ -87,6 +91,6 @@ fn listeners(plan: &Plan<'_>) -> Vec<String> {
     all
 }
 
-fn absolute(path: &Path) -> Value {
+pub(super) fn absolute(path: &Path) -> Value {
     std::path::absolute(path).as_deref().unwrap_or(path).to_string_lossy().as_ref().into()
 }

@@ -14,7 +14,7 @@ use tokio::net::TcpListener;
 use tokio::sync::{mpsc, oneshot};
 
 use super::Command;
-use crate::admin::{logins, rpc, users};
+use crate::admin::{AdminState, join, logins, rpc, users};
 use crate::config::{Config, Kind, Listener, ListenerTls};
 use crate::http::state::Shared;
 use crate::http::{self, Site, upload};
@@ -23,7 +23,8 @@ use crate::runtime::data_dir::DataDir;
 use crate::runtime::error::StartError;
 use crate::runtime::tls::TlsError;
 use crate::runtime::{
-    acme, drain, duplicate_id, events, file_store, listen, log, members_file, metrics, setup, tls,
+    acme, credentials, drain, duplicate_id, events, file_store, listen, log, members_file, metrics, setup,
+    tls,
 };
 
 type CommandReceiver = mpsc::UnboundedReceiver<Command>;
@@ -57,9 +58,11 @@ pub(crate) async fn run(
     actix_rt::spawn(metrics::upkeep());
     let uploads = upload::bind(&config)?;
     addresses.extend(uploads.addresses());
+    credentials::renew(&config);
     let mut setup = setup::setup(&config)?;
     extend(&mut setup);
     setup.cluster.lock = data_dir.lock.clone();
+    let join_requests = join::server::attach(&config, &mut setup.cluster, &shared.admin);
     let uploads = uploads.serve(&config, certificates)?;
     setup.federation = federation(&config, certificates)?;
     let outgoing = setup.federation.iter().flat_map(|it| [it.starttls.clone(), it.direct.clone()]);
@@ -72,13 +75,14 @@ pub(crate) async fn run(
         () = until_stop(&mut command_receiver) => return Err(StartError::Stopped),
     };
     start_tasks(&system, &config, &shared)?;
+    actix_rt::spawn(join::server::serve(system.clone(), shared.admin.clone(), join_requests));
     tracing::info!(version = env!("CARGO_PKG_VERSION"), "the node is running");
     // This thread accepts bursts of connections, so it gets a lower priority than the others. Threads that it has already started
     // keep their priority.
     priority::lower_priority();
     listeners.extend(clients.accept(&system));
     let end = tokio::select! {
-        () = handle_commands(&config, &listeners, certificates, &system, &mut command_receiver) => Ok(()),
+        () = handle_commands(&config, &listeners, certificates, &system, &shared.admin, &mut command_receiver) => Ok(()),
         started = system.replaced() => {
             system.storage().close().await;
             system.kill();
@@ -122,13 +126,16 @@ async fn handle_commands(
     listeners: &[Arc<ClientListener>],
     certificates: &Arc<Certificates>,
     system: &System,
+    admin: &AdminState,
     command_receiver: &mut CommandReceiver,
 ) {
+    let maintain_credentials = || admin.credentials.get().map_or((), |credentials| credentials.maintain());
     let mut modified = tls::changed_at(config);
     let mut reload_timer = tokio::time::interval(Duration::from_secs(config.tls.reload_seconds));
     loop {
         tokio::select! {
             _ = reload_timer.tick() => {
+                maintain_credentials();
                 let now = tls::changed_at(config);
                 if now != modified {
                     modified = now;
@@ -137,6 +144,7 @@ async fn handle_commands(
             }
             command = command_receiver.recv() => match command {
                 Some(Command::Reload) => {
+                    maintain_credentials();
                     reload_certificates(config, listeners, certificates, system);
                     reload_settings(config);
                 }

@@ -11,6 +11,7 @@ use rcgen::{
 use super::directory::{write_public, write_secret};
 use super::plan::Plan;
 use super::{Failure, to_failure};
+use crate::runtime::credentials::{Authority, PemPair};
 
 /// Creates the missing authorities, and issues all certificates.
 pub(super) fn create(plan: &Plan) -> Result<(), Failure> {
@@ -20,12 +21,26 @@ pub(super) fn create(plan: &Plan) -> Result<(), Failure> {
     if plan.domain != "localhost" {
         names.push("localhost".to_owned());
     }
-    sign(&clients, &plan.domain, names, true, &plan.dir, "server")?;
-    let links = authority(&plan.dir, "cluster-ca", "Muster development cluster CA")?;
+    sign(&clients, &plan.domain, names, &plan.dir, "server")?;
+    let (certificate, key) = (plan.dir.join("cluster-ca.pem"), plan.dir.join("cluster-ca.key"));
+    if !certificate.is_file() || !key.is_file() {
+        write_pair(
+            &plan.dir,
+            "cluster-ca",
+            &Authority::generate().and_then(|new| new.to_pem()).map_err(to_failure)?,
+        )?;
+    }
+    let read = |path| std::fs::read(path).map_err(to_failure);
+    let links = Authority::parse(&read(certificate)?, &read(key)?).map_err(to_failure)?;
     for node in &plan.nodes {
-        sign(&links, &node.id, vec![node.id.clone()], false, &node.directory, "link")?;
+        write_pair(&node.directory, "link", &links.issue(&node.id).map_err(to_failure)?)?;
     }
     Ok(())
+}
+
+fn write_pair(directory: &Path, file: &str, pair: &PemPair) -> Result<(), Failure> {
+    write_secret(&directory.join(format!("{file}.key")), pair.key.as_bytes())?;
+    write_public(&directory.join(format!("{file}.pem")), pair.certificate.as_bytes())
 }
 
 /// Loads a certificate authority, or creates it.
@@ -54,16 +69,13 @@ fn sign(
     issuer: &Issuer<'static, KeyPair>,
     name: &str,
     names: Vec<String>,
-    loopback: bool,
     directory: &Path,
     file: &str,
 ) -> Result<(), Failure> {
     let pair = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(to_failure)?;
     let mut params = CertificateParams::new(names).map_err(to_failure)?;
-    if loopback {
-        let addresses = ["127.0.0.1", "::1"].into_iter().filter_map(|text| text.parse().ok());
-        params.subject_alt_names.extend(addresses.map(SanType::IpAddress));
-    }
+    let addresses = ["127.0.0.1", "::1"].into_iter().filter_map(|text| text.parse().ok());
+    params.subject_alt_names.extend(addresses.map(SanType::IpAddress));
     params.distinguished_name.push(DnType::CommonName, name);
     params.use_authority_key_identifier_extension = true;
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
@@ -74,6 +86,5 @@ fn sign(
     // Apple clients refuse certificates that are valid for more than 825 days.
     (params.not_before, params.not_after) = ((now - day).into(), (now + day * 820).into());
     let signed = params.signed_by(&pair, issuer).map_err(to_failure)?;
-    write_secret(&directory.join(format!("{file}.key")), pair.serialize_pem().as_bytes())?;
-    write_public(&directory.join(format!("{file}.pem")), signed.pem().as_bytes())
+    write_pair(directory, file, &PemPair { certificate: signed.pem(), key: pair.serialize_pem() })
 }

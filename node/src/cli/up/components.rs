@@ -1,8 +1,9 @@
 //! The components of a development cluster: a secret for each, kept in a file.
 
-use super::directory::{random_hex, write_secret};
+use super::directory::write_secret;
 use super::plan::Plan;
 use super::{Failure, to_failure};
+use crate::runtime::data_dir::random_secret;
 
 /// The file of a component's secret, in the directory of the cluster.
 pub(super) fn file(name: &str) -> String {
@@ -15,7 +16,7 @@ pub(super) fn create(plan: &Plan) -> Result<(), Failure> {
     for name in &plan.components {
         let path = plan.dir.join(file(name));
         if !path.is_file() {
-            write_secret(&path, random_hex().as_bytes())?;
+            write_secret(&path, random_secret().as_bytes())?;
         }
         let secret = std::fs::read_to_string(&path).map_err(to_failure)?;
         list.push_str(&format!("{name} {}\n", secret.trim()));

@@ -6,10 +6,9 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
-use data_encoding::HEXLOWER;
-
 use super::plan::{NodePlan, Plan};
 use super::{Failure, certificates, components, to_failure};
+use crate::runtime::data_dir::random_secret;
 
 /// Makes directories, certificates and keys.
 pub(super) fn create_files(plan: &Plan) -> Result<(), Failure> {
@@ -21,14 +20,9 @@ pub(super) fn create_files(plan: &Plan) -> Result<(), Failure> {
     components::create(plan)?;
     let key = plan.dir.join("cluster.key");
     if !key.is_file() {
-        write_secret(&key, random_hex().as_bytes())?;
+        write_secret(&key, random_secret().as_bytes())?;
     }
     Ok(())
-}
-
-/// 256 random bits.
-pub(super) fn random_hex() -> String {
-    HEXLOWER.encode(&rand::random::<[u8; 32]>())
 }
 
 /// A free port on loopback. Another program can take it before it is used.
@@ -101,7 +95,7 @@ pub(super) fn configure(plan: &Plan, node: &NodePlan, storage: &str) -> Result<s
          [admin]\nadmins = [\"admin@{domain}\"]\ncluster_directory = \"..\"\n\n\
          [tls]\ncertificate = \"../server.pem\"\nkey = \"../server.key\"\n\n\
          [cluster]\nname = \"{domain}\"\nkey_file = \"../cluster.key\"\nca = \"../cluster-ca.pem\"\n\
-         certificate = \"link.pem\"\nkey = \"link.key\"\nseeds = [{}]\n\n{storage}\n{}",
+         ca_key = \"../cluster-ca.key\"\ncertificate = \"link.pem\"\nkey = \"link.key\"\nseeds = [{}]\n\n{storage}\n{}",
         plan.upload.port(),
         seeds.join(", "),
         plan.settings,

@@ -5,10 +5,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use super::directory::{free_address, random_hex, write_secret};
+use super::directory::{free_address, write_secret};
 use super::nodes::Nodes;
 use super::plan::Plan;
 use super::{Failure, to_failure};
+use crate::runtime::data_dir::random_secret;
 
 /// How long the server may take to accept connections.
 const START_TIME_MAX: Duration = Duration::from_secs(30);
@@ -21,7 +22,7 @@ pub(super) async fn start(plan: &Plan, nodes: &mut Nodes) -> Result<String, Fail
         .map_err(|error| to_failure(format!("{}: {error}", directory.display())))?;
     let password = directory.join("password");
     if !data.join("PG_VERSION").is_file() {
-        write_secret(&password, random_hex().as_bytes())?;
+        write_secret(&password, random_secret().as_bytes())?;
         create(&directory, &data, &password)?;
     }
     let address = free_address()?;

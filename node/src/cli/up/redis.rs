@@ -4,10 +4,11 @@ use std::net::TcpStream;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use super::directory::{free_address, random_hex, write_secret};
+use super::directory::{free_address, write_secret};
 use super::nodes::Nodes;
 use super::plan::Plan;
 use super::{Failure, to_failure};
+use crate::runtime::data_dir::random_secret;
 
 /// The timeout for the start of the server, which loads its data first.
 const START_TIME_MAX: Duration = Duration::from_secs(30);
@@ -17,7 +18,7 @@ pub(super) async fn start(plan: &Plan, nodes: &mut Nodes) -> Result<String, Fail
     let directory = plan.dir.join("redis");
     std::fs::create_dir_all(&directory)
         .map_err(|error| to_failure(format!("{}: {error}", directory.display())))?;
-    let password = random_hex();
+    let password = random_secret();
     write_secret(&directory.join("password"), password.as_bytes())?;
     let address = free_address()?;
     let settings = format!(

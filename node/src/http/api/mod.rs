@@ -11,6 +11,7 @@ pub(crate) mod certificates;
 mod checks;
 mod cluster;
 mod connections;
+mod credentials;
 mod diagnostics;
 mod error;
 mod invitations;
@@ -152,6 +153,10 @@ static OPERATIONS: &[Operation] = operations! {
     get "/certificates" READ => certificates::list;
     /// Orders missing, incomplete and due certificates now (ACME). `GET /certificates` shows the result.
     post "/certificates/renew" NODES => certificates::renew;
+    /// Creates a single-use token for `muster join`. It needs an API token with all scopes.
+    post "/cluster/join-tokens" NODES => credentials::invite;
+    /// Replaces the cluster key, and optionally all link certificates, on all nodes. 409: the rotation is not complete.
+    post "/cluster/rotation" NODES => credentials::rotate;
     /// Removes a node that is down from the cluster permanently. 409: the node is not down.
     delete "/nodes/{node}" NODES => cluster::remove;
     /// `drain` hands everything over; `return` ends a drain; `kill` and `start` need a cluster of `muster up`.
