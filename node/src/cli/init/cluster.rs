@@ -57,7 +57,7 @@ pub(super) struct ClusterOptions {
     /// Keep uploaded files in this directory, which all machines mount
     #[arg(long, value_name = "DIR", conflicts_with = "s3_bucket")]
     upload_directory: Option<PathBuf>,
-    /// Keep uploaded files in this bucket, such as https://s3.example.org/muster
+    /// Keep uploaded files in this bucket, such as `https://s3.example.org/muster`
     #[arg(long, value_name = "URL", requires_all = ["s3_access_key", "s3_secret_file"])]
     s3_bucket: Option<String>,
     /// The region of the bucket
