@@ -303,9 +303,13 @@ impl Observation {
         let Some((sid, h, stanzas)) = self.acknowledged.take() else { return };
         let is_accepted = |peer: &&Peer<'_>| peer.sid == sid && peer.queue.is_some_and(|it| it.acked() == h);
         let Some(peer) = peers.iter().find(is_accepted) else { return };
-        let outcome =
-            if peer.client.is_some() { TraceOutcome::Acknowledged } else { TraceOutcome::Confirmed };
-        stanzas.iter().for_each(|stanza| self.add(stanza, outcome, peer.device()));
+        let (outcome, detail) = match peer.device() {
+            Some(device) => (TraceOutcome::Acknowledged, device),
+            None => {
+                (TraceOutcome::Confirmed, "only written, if the peer cannot acknowledge (XEP-0198)".into())
+            }
+        };
+        stanzas.iter().for_each(|stanza| self.add(stanza, outcome, Some(detail.clone())));
     }
 
     fn add_push(&mut self, PushReport { domain, outcome }: &PushReport) {

@@ -54,7 +54,7 @@ impl Trace {
 #[derive(Clone, Copy, Debug, thiserror::Error)]
 #[error(
     "too many traces run: the limits are {RUNNING_PER_CALLER_MAX} for each administrator and {RUNNING_MAX} in the \
-     cluster. Stop one, or wait until one expires"
+     cluster. Stop one on the dashboard's page Troubleshooting, or wait until one expires"
 )]
 pub struct TooManyTraces;
 

@@ -96,6 +96,7 @@ pub(super) fn trace(command: &TraceCommand) -> Result<(), Failure> {
     let _entered = runtime.enter();
     let listen = |kind| signal(kind).map_err(to_failure);
     let (mut interrupt, mut terminate) = (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
+    let mut hangup = listen(SignalKind::hangup())?;
     let trace: Trace =
         read(node.post("/traces", &json!({ "jid": command.address, "seconds": command.seconds }))?)?;
     eprintln!("Tracing {} on all nodes until {}. Ctrl-C stops the trace.", trace.jid, time(trace.until));
@@ -125,6 +126,7 @@ pub(super) fn trace(command: &TraceCommand) -> Result<(), Failure> {
             tokio::select! {
                 _ = interrupt.recv() => true,
                 _ = terminate.recv() => true,
+                _ = hangup.recv() => true,
                 () = tokio::time::sleep(pause) => false,
             }
         });
