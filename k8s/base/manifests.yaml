@@ -1,4 +1,4 @@
-# k8s/generate has written this file and muster.toml. Checksum: f9c32fadbbe573e11dfcad8f8101a6e3
+# k8s/generate has written this file and muster.toml. Checksum: 00c031082bcfbf32c579a8d6e89783f9
 ---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy

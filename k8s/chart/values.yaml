@@ -68,6 +68,8 @@ core:
 # The nodes that only serve connections. With 0 replicas there is no edge tier.
 edge:
   replicas: 0
+  # false: the core pods serve connections too. Upgrade with false before you remove the edge tier.
+  exclusive: true
   resources:
     requests: {cpu: 500m, memory: 256Mi}
     limits: {memory: 1Gi}

@@ -4,7 +4,8 @@
 {{- range $tierName, $suffix := include "muster.tiers" . | fromYaml }}
 {{- $tier := get $.Values $tierName }}
 {{- $selector := printf "%s\napp.kubernetes.io/component: %s" (include "muster.selector" $) $tierName }}
-{{- $roles := $.Values.edge.replicas | empty | ternary (list "edge" "core") (list $tierName) }}
+{{- $hasBothRoles := and (eq $tierName "core") (or (empty $.Values.edge.replicas) (not $.Values.edge.exclusive)) }}
+{{- $roles := $hasBothRoles | ternary (list "edge" "core") (list $tierName) }}
 ---
 # The pods start together, and find each other through the headless Service. The name of a pod is the id of its node.
 apiVersion: apps/v1

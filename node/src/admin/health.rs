@@ -217,7 +217,7 @@ pub(crate) fn warnings(status: &Status, nodes: &BTreeMap<String, Option<NodeHeal
         let member = &seen.seen.member;
         if member.state == State::Down {
             let what = format!("{} is down. Its accounts and rooms have moved to other nodes.", member.node);
-            let fix = "Start it again on its machine: muster serve. Its log says why it ended. If it is permanently gone, \
+            let fix = "Start it again on its machine: systemctl start muster. Its log says why it ended. If it is permanently gone, \
                        remove it on the page Cluster, or with: muster node remove.";
             warnings.push(warning(Severity::Error, what, fix));
         }

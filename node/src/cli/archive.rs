@@ -104,6 +104,7 @@ fn with_archives<T>(
     work: impl AsyncFnOnce(Archives) -> Result<T, ArchiveError>,
 ) -> Result<T, Failure> {
     let config = file.load()?;
+    super::owner::drop_privileges(&config)?;
     let domains = config.options.domains.clone();
     user::with_store(&config, async |storage| {
         let providers = muster_actors::AccountProviders::of_store(storage.clone());

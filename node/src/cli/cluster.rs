@@ -168,6 +168,7 @@ fn rotate(options: &Rotate, certificates: bool) -> Result<(), Failure> {
 
 fn recover(file: &ConfigFile, is_copy: bool) -> Result<(), Failure> {
     let config = file.load()?;
+    super::owner::drop_privileges(&config)?;
     if is_store_missing(&config) {
         return Err(to_failure(format!(
             "{} does not exist: restore it first",
@@ -197,7 +198,7 @@ fn restart_hint(own_config: &Path, node: &str) -> String {
     let beside = own_config.parent().and_then(Path::parent).map(|dir| dir.join(node).join("muster.toml"));
     match beside.filter(|config| config.is_file()) {
         Some(config) => format!("{node} is down. Start it again with:\n  {}", shell::serve(&config)),
-        None => format!("{node} is down. Start it again on its machine: muster serve --config FILE"),
+        None => format!("{node} is down. Start it again on its machine: systemctl start muster"),
     }
 }
 

@@ -8,7 +8,8 @@ use clap::Args;
 use muster_actors::storage::{Config as Storage, Kind as StoreKind};
 use muster_cluster::Secret;
 
-use super::init::files::{NewFile, Owner, Transaction};
+use super::init::files::{NewFile, Transaction};
+use super::owner::Owner;
 use super::{ConfigFile, Failure, to_failure};
 use crate::config::{Config, KeyFile, Kind};
 use crate::runtime::credentials::{Authority, PemPair};

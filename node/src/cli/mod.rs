@@ -17,6 +17,7 @@ mod first_node;
 mod generate;
 mod init;
 mod join;
+mod owner;
 mod password;
 mod remote;
 pub(crate) mod serve;

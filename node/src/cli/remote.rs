@@ -36,8 +36,9 @@ pub(super) enum Response {
 }
 
 impl Remote {
-    /// The node of this configuration, if it runs.
+    /// The node of this configuration, if it runs. From here on, a command of root has the rights of the service.
     pub(super) fn find(config: &Config) -> Result<Option<Self>, Failure> {
+        super::owner::drop_privileges(config)?;
         if let Some(path) = &config.admin.socket
             && UnixStream::connect(path).is_ok()
         {

@@ -100,6 +100,13 @@ fn routes(app: &mut ServiceConfig, site: &Site) {
     app.route("/", page::route().to(page::start))
         .route("/theme.css", page::route().to(page::theme))
         .route("/logo.svg", page::route().to(page::logo));
+    for (service, path) in
+        [(Service::Chat, "/chat"), (Service::Dashboard, "/admin"), (Service::Manual, "/manual")]
+    {
+        if site.serves(service) {
+            app.service(web::redirect(format!("{path}/"), path));
+        }
+    }
     if site.serves(Service::Health) {
         app.route("/live", web::get().to(health::live)).route("/ready", web::get().to(health::ready));
     }

@@ -191,3 +191,26 @@ fn a_cluster_whose_ports_are_in_use_is_told_free_ones() {
     assert_ne!(free, port);
     assert!(up(free).status.success(), "{words}");
 }
+
+#[test]
+fn a_command_of_root_does_not_follow_links_of_the_service_user() {
+    use std::os::unix::fs::{PermissionsExt, chown, symlink};
+    // Only root has rights to give up.
+    if !rustix::process::geteuid().is_root() {
+        return;
+    }
+    let scene = Scene::new("");
+    let (folder, data) = (scene.folder.path(), scene.folder.path().join("data"));
+    std::fs::set_permissions(folder, PermissionsExt::from_mode(0o755)).unwrap();
+    std::fs::create_dir(&data).unwrap();
+    chown(&data, Some(65_534), Some(65_534)).unwrap();
+    let config = std::fs::read_to_string(&scene.config).unwrap();
+    std::fs::write(&scene.config, config.replace("\"db\"", "\"data/db\"")).unwrap();
+
+    symlink(folder.join("made-by-root"), data.join("db")).unwrap();
+    assert!(!scene.muster(&["user", "add", "juliet@capulet.lit"], "wherefore\n").status.success());
+    assert!(!folder.join("made-by-root").exists());
+
+    std::fs::remove_file(data.join("db")).unwrap();
+    scene.says(&["user", "add", "juliet@capulet.lit"], "wherefore\n");
+}

@@ -1,18 +1,12 @@
 //! Creates a set of files completely or not at all. It never overwrites a file.
 
-use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::fs::{self, DirBuilder, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, fchown, lchown};
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
-use rustix::process::{Gid, Uid, geteuid};
-use rustix::thread::{set_thread_gid, set_thread_groups, set_thread_uid};
-
+use crate::cli::owner::Owner;
 use crate::cli::{Failure, to_failure};
-
-/// The user that runs the service.
-pub(crate) const SERVICE_USER: &str = "muster";
 
 /// A file that is to be written.
 pub(crate) struct NewFile {
@@ -30,38 +24,6 @@ impl NewFile {
     /// A file that only its owner can read.
     pub(crate) fn secret(path: PathBuf, content: impl Into<Vec<u8>>) -> Self {
         Self { path, content: content.into(), mode: 0o600 }
-    }
-}
-
-/// The user that gets the files.
-pub(crate) struct Owner {
-    user: u32,
-    /// The primary group is the first.
-    groups: Vec<u32>,
-}
-
-impl Owner {
-    /// [`SERVICE_USER`], if that user exists and this process runs as root.
-    pub(crate) fn of_service() -> Option<Self> {
-        let ids = |option| {
-            let output = Command::new("id").args([option, SERVICE_USER]).output().ok()?;
-            let text = String::from_utf8(output.stdout).ok()?;
-            let ids: Vec<u32> = text.split_whitespace().filter_map(|id| id.parse().ok()).collect();
-            (!ids.is_empty()).then_some(ids)
-        };
-        geteuid().is_root().then(|| Some(Self { user: ids("-u")?[0], groups: ids("-G")? }))?
-    }
-
-    /// Whether the kernel refuses this user to read a file. A thread takes the ids of the user and opens the file.
-    pub(crate) fn is_denied(&self, path: &Path) -> bool {
-        let open = || {
-            let groups: Vec<_> = self.groups.iter().copied().map(Gid::from_raw).collect();
-            set_thread_groups(&groups).ok()?;
-            set_thread_gid(groups[0]).ok()?;
-            set_thread_uid(Uid::from_raw(self.user)).ok()?;
-            File::open(path).err()
-        };
-        std::thread::scope(|scope| matches!(scope.spawn(open).join(), Ok(Some(_))))
     }
 }
 

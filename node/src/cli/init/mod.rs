@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 
+use super::owner::Owner;
 use super::serve::is_store_missing;
 use super::user::{with_store, with_users};
 use super::{Failure, to_failure};
@@ -19,7 +20,7 @@ use crate::admin::password_links::{self, OPERATOR, PasswordLink};
 use crate::admin::users::UserError;
 use crate::config::Config;
 use crate::runtime::data_dir::random_secret;
-use files::{NewFile, Owner, Transaction};
+use files::{NewFile, Transaction};
 use plan::Plan;
 
 /// The directory of the configuration that the systemd unit uses.

@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 
 use super::coturn;
-use super::files::{Owner, SERVICE_USER};
 use super::plan::Plan;
 use crate::admin::password_links::PasswordLink;
+use crate::cli::owner::{Owner, SERVICE_USER};
 use crate::cli::shell;
 use crate::config::Config;
 use crate::runtime::certificates;

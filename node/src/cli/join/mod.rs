@@ -13,7 +13,8 @@ use serde_json::Value;
 
 use super::first_node::NodeCredentials;
 use super::init::SYSTEM_DIRECTORY;
-use super::init::files::{NewFile, Owner, Transaction};
+use super::init::files::{NewFile, Transaction};
+use super::owner::Owner;
 use super::user::with_store;
 use super::{Failure, shell, to_failure};
 use crate::admin::join::token::JoinToken;

@@ -62,6 +62,7 @@ pub(super) fn check(file: &ConfigFile) -> Result<(), Failure> {
     for warning in certificates::file_warnings(&config) {
         say!("warning: {warning}");
     }
+    super::owner::drop_privileges(&config)?;
     match check_store(&config) {
         Err(Failure::Other(why)) => {
             say!("warning: the configuration was not compared with the store: {why}")
