@@ -7,7 +7,7 @@ use super::remote::{Remote, Response};
 use super::{ConfigFile, Failure, shell, to_failure};
 use crate::admin::doctor::{self, Report};
 use crate::admin::health::{Check, Finding, Severity};
-use crate::config::Config;
+use crate::config::{Config, ConfigError};
 use crate::runtime::certificates::Certificates;
 use crate::runtime::error::StartError;
 
@@ -30,8 +30,8 @@ pub(super) struct Doctor {
 }
 
 pub(super) fn run(options: &Doctor) -> Result<(), Failure> {
-    let config = options.file.load()?;
-    let report = match Remote::find(&config)?.map(|node| node.with_timeout(RESPONSE_TIME_MAX)) {
+    let (config, issues) = Config::load_despite_certificates(&options.file.config)?;
+    let mut report = match Remote::find(&config)?.map(|node| node.with_timeout(RESPONSE_TIME_MAX)) {
         Some(node) => match node.post("/cluster/checks", &json!({ "remote": options.remote })) {
             Ok(Response::Success(report)) => {
                 with_warnings(&node, serde_json::from_value(report).map_err(to_failure)?)?
@@ -43,6 +43,7 @@ pub(super) fn run(options: &Doctor) -> Result<(), Failure> {
             }
             Err(failure) => return Err(failure),
         },
+        None if !issues.is_empty() => return Err(Failure::Config(ConfigError { issues })),
         None if config.admin_listener().is_none() && config.admin.socket.is_none() => {
             let fix = "Add an http listener on a loopback address, or set socket in [admin].";
             without_node(&config, "No node can be asked, because it has no admin API.", fix)?
@@ -52,6 +53,10 @@ pub(super) fn run(options: &Doctor) -> Result<(), Failure> {
             without_node(&config, "No node answers on this machine.", &fix)?
         }
     };
+    report.extend(issues.into_iter().map(|issue| {
+        let what = format!("{}: {}. The node cannot start again.", issue.location, issue.message);
+        Check::Certificates.finding(Severity::Error, what, issue.fix)
+    }));
     match options.json {
         true => say!("{}", serde_json::to_string_pretty(&report).map_err(to_failure)?),
         false => show(&report),

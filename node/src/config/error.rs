@@ -17,6 +17,18 @@ pub struct ConfigIssue {
     pub fix: String,
 }
 
+impl ConfigIssue {
+    /// Whether the error is in `certificate` or `key` of `[tls]`, `[cluster]` or a domain.
+    pub(super) fn is_about_certificate(&self) -> bool {
+        let path = self.message.split(':').next().unwrap_or_default();
+        let steps: Vec<&str> = path.split('.').collect();
+        matches!(
+            steps.as_slice(),
+            ["tls" | "cluster", "certificate" | "key"] | ["domain", _, "certificate" | "key"]
+        )
+    }
+}
+
 /// All errors of a configuration.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub struct ConfigError {

@@ -114,15 +114,25 @@ impl Config {
     /// # Errors
     /// All errors, each with its location and its fix.
     pub fn load_with(file: &Path, environment: &[(String, String)]) -> Result<Self, ConfigError> {
-        let text = std::fs::read_to_string(file).map_err(|error| {
+        Self::parse(file, &Self::read(file)?, environment)
+    }
+
+    /// Like [`Self::load`], but returns the errors in certificates and their keys instead of failing. A running node keeps its
+    /// old certificates, so `muster doctor` can still ask it.
+    pub(crate) fn load_despite_certificates(file: &Path) -> Result<(Self, Vec<ConfigIssue>), ConfigError> {
+        let environment = std::env::vars().collect::<Vec<_>>();
+        Self::parse_tolerating(file, &Self::read(file)?, &environment, ConfigIssue::is_about_certificate)
+    }
+
+    fn read(file: &Path) -> Result<String, ConfigError> {
+        std::fs::read_to_string(file).map_err(|error| {
             let issue = ConfigIssue {
                 location: file.display().to_string(),
                 message: format!("cannot be read: {error}"),
                 fix: "create it with `muster init`, or name an existing, readable file with --config".into(),
             };
             ConfigError { issues: vec![issue] }
-        })?;
-        Self::parse(file, &text, environment)
+        })
     }
 
     /// Reads this text as if it were in `file`: paths in it are relative to that file's directory.
@@ -130,6 +140,16 @@ impl Config {
     /// # Errors
     /// All errors, each with its location and its fix.
     pub fn parse(file: &Path, text: &str, environment: &[(String, String)]) -> Result<Self, ConfigError> {
+        Self::parse_tolerating(file, text, environment, |_| false).map(|(config, _)| config)
+    }
+
+    /// Parses a configuration. If all errors are tolerated, they are returned with it.
+    fn parse_tolerating(
+        file: &Path,
+        text: &str,
+        environment: &[(String, String)],
+        is_tolerated: fn(&ConfigIssue) -> bool,
+    ) -> Result<(Self, Vec<ConfigIssue>), ConfigError> {
         let mut errors = error::ConfigErrors::new(file);
         let mut sections = load::sections(text, environment, &mut errors);
         sections.resolve_paths(file.parent().unwrap_or(Path::new(".")));
@@ -140,8 +160,11 @@ impl Config {
         let domains = check::check(&sections, &mut errors);
         let settings = settings::all(&sections, &errors);
         let written = WrittenSettings::new(&sections, &errors);
-        errors.into_result()?;
-        Ok(Self {
+        let issues = errors.into_result().err().map(|error| error.issues).unwrap_or_default();
+        if !issues.iter().all(is_tolerated) {
+            return Err(ConfigError { issues });
+        }
+        let config = Self {
             file: file.to_path_buf(),
             settings,
             written,
@@ -179,7 +202,8 @@ impl Config {
             calls: sections.calls,
             webhooks: sections.webhook,
             redis_streams: sections.redis_stream,
-        })
+        };
+        Ok((config, issues))
     }
 
     /// Whether federation is enabled.
