@@ -208,6 +208,10 @@ fn rejoin(token: &JoinToken, config: &Config) -> Result<(), Failure> {
             config.file.display()
         )));
     };
+    // Root must not follow a symbolic link that the service user has placed in the data directory.
+    if key_file.starts_with(&config.node.data) {
+        super::owner::drop_privileges(config)?;
+    }
     let mut paths = [key_file, ca, certificate, key].into_iter().chain(&cluster.ca_key);
     paths.try_for_each(|path| files::check_writable(path)).map_err(to_failure)?;
     let auth = (config.secret_file() == *key_file)
