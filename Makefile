@@ -1,4 +1,4 @@
-# `make up` starts a cluster on this machine, `make test` runs every test. `make help` lists the rest.
+# `make up` starts a cluster on this machine, `make test` runs the tests. `make help` lists the rest.
 SHELL := /bin/bash
 .DEFAULT_GOAL := help
 
@@ -30,10 +30,10 @@ OMEMO   := $(TARGET)/share/muster/omemo
 BUILD   := cargo build --workspace --locked --test tidy
 TEST    := cargo test --workspace --locked
 SUDO    := $(if $(filter 0,$(shell id -u)),,sudo)
-# What is installed when it is missing: only on Debian and its kin, and only then.
+# Installs the Debian packages $(2) if the command $(1) fails. Then disables the service $(3), which the installation has started.
 define need
 	@{ $(1); } >/dev/null 2>&1 || { echo "installing $(2)"; $(SUDO) apt-get update -qq && \
-	  DEBIAN_FRONTEND=noninteractive $(SUDO) apt-get install -y -qq --no-install-recommends $(2) >/dev/null; } || \
+	  DEBIAN_FRONTEND=noninteractive $(SUDO) apt-get install -y -qq --no-install-recommends $(2) >/dev/null$(if $(3), && { $(SUDO) systemctl disable --now $(3) >/dev/null 2>&1 || true; }); } || \
 	  { echo "please install: $(2)" >&2; exit 1; }
 endef
 
@@ -111,7 +111,8 @@ release: ## Build archive, Debian package, image, chart and SHA256SUMS in target
 .PHONY: test-package
 test-package: deb ## Follow docs/install.md in a clean Debian under systemd-nspawn, then upgrade and purge; needs root. MUSTER= names another binary
 	$(call need,command -v debootstrap && command -v systemd-nspawn && command -v pebble && command -v dnsmasq && command -v ip && command -v curl \
-	  && command -v chromium && command -v prosody && dpkg -s lua-unbound,debootstrap systemd-container pebble dnsmasq-base iproute2 curl chromium prosody lua-unbound)
+	  && command -v chromium && dpkg -s lua-unbound,debootstrap systemd-container pebble dnsmasq-base iproute2 curl chromium lua-unbound)
+	$(call need,command -v prosody,prosody,prosody)
 	[ -d $(TARGET)/browser/node_modules/playwright-core ] || \
 	  npm --prefix $(TARGET)/browser install --silent --no-audit --no-fund --ignore-scripts playwright-core@1.66.0
 	$(SUDO) env DEBIAN_MIRROR=$(DEBIAN_MIRROR) tests/package/run $(DEB) $(TARGET)/package $(TARGET)/browser/node_modules
@@ -147,11 +148,11 @@ down: ## Stop what `make up DETACH=1` started in DIR
 
 # Parts that are joined by + run at the same time. Chaos and clients mostly wait, and the simulation uses the idle processors.
 .PHONY: test
-test: ## Run every test
+test: ## Run all tests except the separate ones in docs/testing.md
 	@tests/run needs-all needs-clients+check test-programs test-code test-chaos+test-clients+test-simulation
 
 .PHONY: test-fast
-test-fast: ## Run every test but long simulations, chaos, and other people's clients
+test-fast: ## The same without long simulations, chaos, and the clients of other projects
 	@tests/run check test-code
 
 .PHONY: t
@@ -230,7 +231,7 @@ test-limits: quick ## 5,000 contacts, 500 rooms and 2,000 occupants with default
 
 .PHONY: test-acme
 test-acme: $(if $(MUSTER),,quick) needs-redis needs-pebble ## Certificates against pebble on one node and three, and `muster doctor` with coturn; MUSTER= names another binary
-	$(call need,command -v turnserver,coturn)
+	$(call need,command -v turnserver,coturn,coturn)
 	tests/certificates.py $(or $(MUSTER),$(QUICK))
 
 .PHONY: test-clients
