@@ -1,7 +1,7 @@
 //! Client State Indication (XEP-0352).
 
 use muster_tests::on_every_stage;
-use muster_tests::setup::{chat, gather};
+use muster_tests::setup::{chat, gather, listen_for};
 
 const HALL: &str = "hall@conference.capulet.lit";
 const TYPING: &str =
@@ -37,5 +37,15 @@ on_every_stage! {
         phone.hears(&format!("<presence from='{HALL}/Romeo' _='{{any}}'><status>held</status>{{any}}</presence>"));
         phone.hears(&format!("<presence from='{HALL}/Juliet' type='unavailable' _='{{any}}'>{{any}}</presence>"));
         romeo.forgets();
+    }
+
+    fn an_inactive_phone_learns_at_once_that_it_has_entered_a_room(stage: &mut Stage) {
+        let romeo = stage.enter("romeo@montague.lit/orchard");
+        let phone = stage.enter("juliet@capulet.lit/phone");
+        gather(HALL, &[(&romeo, "Romeo")]);
+        phone.says("<inactive xmlns='urn:xmpp:csi:0'/>");
+        phone.says(&format!("<presence to='{HALL}/Juliet'><x xmlns='http://jabber.org/protocol/muc'/></presence>"));
+        let own = format!("{HALL}/Juliet");
+        listen_for(&phone, |heard| heard.attr("from") == Some(own.as_str()) && heard.attr("type").is_none());
     }
 }

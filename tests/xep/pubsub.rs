@@ -247,4 +247,19 @@ on_every_stage! {
         juliet.asks(&MUSINGS.publish("rose", &[]), &MUSINGS.done());
         romeo.hears(&MUSINGS.items_event(&item("rose")));
     }
+
+    fn only_its_author_or_the_owner_retracts_a_comment(stage: &mut Stage) {
+        let juliet = stage.enter("juliet@capulet.lit/balcony");
+        let romeo = stage.enter("romeo@montague.lit/orchard");
+        let nurse = stage.enter("nurse@capulet.lit/kitchen");
+        let config = [("pubsub#publish_model", "open"), ("pubsub#max_items", "max")];
+        juliet.asks(&MUSINGS.create(&config), &MUSINGS.done());
+        for id in ["rose", "moon", "lark"] {
+            romeo.asks(&MUSINGS.publish(id, &[]), &MUSINGS.done());
+        }
+        nurse.asks(&MUSINGS.retract("rose"), &MUSINGS.refusal("auth forbidden"));
+        romeo.asks(&MUSINGS.retract("moon"), &MUSINGS.done());
+        juliet.asks(&MUSINGS.retract("lark"), &MUSINGS.done());
+        MUSINGS.has_items(&nurse, &["rose"]);
+    }
 }

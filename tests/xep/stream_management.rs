@@ -164,4 +164,19 @@ on_every_stage! {
         juliet.says("<a xmlns='urn:xmpp:sm:3' h='0'/>");
         juliet.leaves();
     }
+
+    fn presence_that_was_held_for_an_inactive_phone_comes_after_a_resumption(stage: &mut Stage) {
+        let romeo = stage.enter("romeo@montague.lit/orchard");
+        let phone = stage.enter("juliet@capulet.lit/phone");
+        let id = enable(&phone);
+        phone.says("<inactive xmlns='urn:xmpp:csi:0'/>");
+        phone.reaches("juliet@capulet.lit");
+        romeo.says("<presence to='{juliet}'><status>held</status></presence>");
+        romeo.reaches("juliet@capulet.lit");
+        phone.vanishes();
+
+        let again = come_back(stage, "juliet", "capulet.lit");
+        resume(&again, &id, 1, &resumed(&id, 1));
+        again.hears("<presence from='{romeo}' _='{any}'><status>held</status>{any}</presence>");
+    }
 }

@@ -337,4 +337,31 @@ mod tests {
         receive(&mut session);
         assert!(second.try_recv().unwrap().contains(DATA));
     }
+
+    #[test]
+    fn a_repeated_request_replaces_one_that_is_held() {
+        let mut session = Session::new("s".into(), &body(1)).unwrap();
+        let (mut first, mut second) = (request(&mut session, 1), request(&mut session, 1));
+        assert_eq!(first.try_recv().unwrap(), empty(RECOVERABLE));
+        receive(&mut session);
+        assert!(second.try_recv().unwrap().contains(DATA));
+    }
+
+    #[test]
+    fn stanzas_reach_the_stream_once_in_order_and_before_its_end() {
+        let mut session = Session::new("s".into(), &body(1)).unwrap();
+        for (rid, kind) in [(2, ""), (1, ""), (2, ""), (1, ""), (3, " type='terminate'")] {
+            let message = format!("<message xmlns='jabber:client'><body>line {rid}</body></message>");
+            let text = format!("<body xmlns='{}' rid='{rid}'{kind}>{message}</body>", ns::HTTP_BIND);
+            let body = Body::parse(text.as_bytes(), &Limits::default()).unwrap();
+            let (reply, _answered) = oneshot::channel();
+            session.handle_request(Request { body, reply });
+            session.respond_to_held();
+            assert!(!session.is_terminated, "{text}");
+        }
+        let sent = String::from_utf8_lossy(&session.to_stream);
+        let (stanzas, _) = sent.split_once("<close").unwrap();
+        let lines: String = stanzas.split("line ").skip(1).map(|rest| &rest[..1]).collect();
+        assert_eq!(lines, "123");
+    }
 }

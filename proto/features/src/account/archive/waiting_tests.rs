@@ -158,3 +158,22 @@ fn private_messages_of_the_holder_of_a_refused_or_former_nickname_are_archived()
         [Jid::new(&format!("{HALL}/Juliet")).unwrap()]
     );
 }
+
+#[test]
+fn bind_2_in_place_of_a_disconnected_session_loses_no_unacknowledged_message() {
+    for preference in [Preference::Always, Preference::Never] {
+        let mut world = new_world();
+        world.options.archive = preference;
+        world.account(JULIET);
+        let phone = bind_2(&mut world);
+        world.enables(phone, true, None);
+        world.says(phone, "<presence/>");
+        world.leaves(phone);
+        chat(&mut world, "1", "");
+        let phone = bind_2(&mut world);
+        world.says(phone, "<presence/>");
+        let (heard, archive) = (bodies(&mut world, phone), archived(&world));
+        assert!(heard == ["1"] || archive == ["1"], "{heard:?} {archive:?}");
+        assert!(heard.len() <= 1 && archive.len() <= 1, "{heard:?} {archive:?}");
+    }
+}

@@ -125,3 +125,48 @@ fn a_component_answers_in_place_of_the_server() {
     let heard = world.hears_xml(juliet).concat();
     assert!(heard.contains("id='d'") && heard.contains(">yes<"), "{heard}");
 }
+
+#[test]
+fn a_message_in_the_name_of_a_user_is_copied_and_archived_with_its_answer() {
+    let (mut world, bridge, juliet) = stage(all());
+    world.says(juliet, &format!("<iq id='c' type='set'><enable xmlns='{}'/></iq>", ns::CARBONS));
+    world.hears(juliet);
+    let message = format!(
+        "<message xmlns='jabber:client' type='chat' from='juliet@capulet.lit' to='zoe@{BRIDGE}'><body>Ay me</body></message>"
+    );
+    let forwarded = format!("<forwarded xmlns='urn:xmpp:forward:0'>{message}</forwarded>");
+    let privilege = format!("<privilege xmlns='urn:xmpp:privilege:2'>{forwarded}</privilege>");
+    world.says(bridge, &format!("<message from='{BRIDGE}' to='capulet.lit'>{privilege}</message>"));
+    let heard = world.hears_xml(juliet).concat();
+    assert!(heard.matches("<sent ").count() == 1 && heard.contains("Ay me"), "{heard}");
+
+    world.says(
+        bridge,
+        &format!("<message type='chat' from='zoe@{BRIDGE}/x' to='juliet@capulet.lit'><body>Hist!</body></message>"),
+    );
+    world.hears(juliet);
+    world.says(juliet, "<iq id='a' type='set'><query xmlns='urn:xmpp:mam:2'/></iq>");
+    let archive = world.hears_xml(juliet).concat();
+    assert_eq!(["Ay me", "Hist!"].map(|body| archive.matches(body).count()), [1, 1], "{archive}");
+}
+
+#[test]
+fn a_gateway_adds_a_bookmark_for_a_user() {
+    let requests = [(ns::PUBSUB.to_owned(), Access::Both)].into();
+    let (mut world, bridge, juliet) = stage(Rights { requests, ..all() });
+    let pubsub = |request: &str| format!("<pubsub xmlns='{}'>{request}</pubsub>", ns::PUBSUB);
+    let node = "urn:xmpp:bookmarks:1";
+    let item = format!("<item id='group@{BRIDGE}'><conference xmlns='{node}'/></item>");
+    let publish = pubsub(&format!("<publish node='{node}'>{item}</publish>"));
+    let inner = format!("<iq xmlns='jabber:client' id='x' type='set' to='juliet@capulet.lit'>{publish}</iq>");
+    let payload = format!("<privileged_iq xmlns='urn:xmpp:privilege:2'>{inner}</privileged_iq>");
+    let iq = format!("<iq id='p' type='set' from='{BRIDGE}' to='juliet@capulet.lit'>{payload}</iq>");
+    let heard = answer(&mut world, bridge, &iq);
+    assert!(heard.contains("id='x'") && !heard.contains("type='error'"), "{heard}");
+
+    world.hears(juliet);
+    let items = pubsub(&format!("<items node='{node}'/>"));
+    world.says(juliet, &format!("<iq id='i' type='get'>{items}</iq>"));
+    let heard = world.hears_xml(juliet).concat();
+    assert!(heard.contains(&format!("group@{BRIDGE}")), "{heard}");
+}
