@@ -142,7 +142,9 @@ fn a_message_in_the_name_of_a_user_is_copied_and_archived_with_its_answer() {
 
     world.says(
         bridge,
-        &format!("<message type='chat' from='zoe@{BRIDGE}/x' to='juliet@capulet.lit'><body>Hist!</body></message>"),
+        &format!(
+            "<message type='chat' from='zoe@{BRIDGE}/x' to='juliet@capulet.lit'><body>Hist!</body></message>"
+        ),
     );
     world.hears(juliet);
     world.says(juliet, "<iq id='a' type='set'><query xmlns='urn:xmpp:mam:2'/></iq>");
