@@ -114,7 +114,7 @@ pub struct PeerError {
     pub text: String,
 }
 
-/// What one node knows about another server or a component.
+/// The state of another server or a component, as one node sees it.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct PeerStatus {
     /// The number of established connections.

@@ -67,7 +67,7 @@ pub enum TraceDirection {
     Out,
 }
 
-/// What the server has done with a stanza. The manual explains each value, in Troubleshooting.
+/// The outcome of a stanza at the server. The manual explains each value, in Troubleshooting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 #[allow(missing_docs)]

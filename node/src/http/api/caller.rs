@@ -34,7 +34,7 @@ pub(super) struct Caller {
     options: Arc<Options>,
     /// The addresses that the request acts on. Clones share them.
     subjects: Rc<RefCell<Vec<BareJid>>>,
-    /// What the request changes, if its path does not say so.
+    /// A description of the change, for a request whose path does not name it.
     change: Rc<RefCell<Option<String>>>,
 }
 
