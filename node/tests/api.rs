@@ -15,10 +15,25 @@ mod roles;
 
 use std::net::{SocketAddr, TcpListener};
 use std::os::unix::fs::PermissionsExt;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use muster::{Config, Node, Running};
 use serde_json::{Value, json};
+
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// Repeats a check until it gives a value. Its error describes what it has seen.
+fn eventually<T>(mut check: impl FnMut() -> Result<T, String>) -> T {
+    let start = Instant::now();
+    loop {
+        match check() {
+            Ok(value) => return value,
+            Err(seen) => assert!(start.elapsed() < PATIENCE, "{seen}"),
+        }
+        // The API has a rate limit.
+        std::thread::sleep(Duration::from_millis(25));
+    }
+}
 
 struct Api {
     running: Option<Running>,

@@ -2,7 +2,6 @@
 
 use std::io::{Read, Write};
 use std::net::{TcpStream, UdpSocket};
-use std::time::Instant;
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use muster::config::Kind;
@@ -17,7 +16,6 @@ const COMPONENT: &str = "bot.capulet.lit";
 const PASSWORD: &str = "correct horse";
 /// The content of stanzas. No trace may contain it.
 const SECRET: &str = "nightingale";
-const PATIENCE: Duration = Duration::from_secs(60);
 
 const SETTINGS: &str = r#"
 [[listener]]
@@ -38,19 +36,6 @@ failures_per_account_max = 3
 
 fn free_port() -> String {
     TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port().to_string()
-}
-
-/// Repeats a check until it gives a value. Its error describes what it has seen.
-fn eventually<T>(mut check: impl FnMut() -> Result<T, String>) -> T {
-    let start = Instant::now();
-    loop {
-        match check() {
-            Ok(value) => return value,
-            Err(seen) => assert!(start.elapsed() < PATIENCE, "{seen}"),
-        }
-        // The API has a rate limit.
-        std::thread::sleep(Duration::from_millis(25));
-    }
 }
 
 /// The files that the nodes of a cluster share, and their addresses for gossip.

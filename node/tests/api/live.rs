@@ -2,7 +2,6 @@
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::time::Instant;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -85,16 +84,10 @@ fn start(kind: &str, more: &str, accounts: &[&str]) -> (Api, SocketAddr) {
 impl Api {
     /// Reads a route until its answer satisfies a condition.
     fn until(&self, route: &str, is_done: impl Fn(&Value) -> bool) -> Value {
-        let start = Instant::now();
-        loop {
+        eventually(|| {
             let answer = self.does("GET", route, route, Value::Null);
-            if is_done(&answer) {
-                return answer;
-            }
-            assert!(start.elapsed() < Duration::from_secs(60), "{answer}");
-            // The API has a rate limit.
-            std::thread::sleep(Duration::from_millis(20));
-        }
+            if is_done(&answer) { Ok(answer) } else { Err(answer.to_string()) }
+        })
     }
 
     /// Calls a route of the room.
