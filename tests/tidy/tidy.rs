@@ -176,9 +176,18 @@ const ARROWS: &[(&str, &[&str], &[&str])] = &[
     ),
     (
         "node",
-        &["muster-proto", "muster-features", "muster-cluster", "muster-actors"],
-        &["chitchat", "bincode", "redis", "rusqlite", "tokio-postgres"],
+        &[
+            "muster-proto",
+            "muster-features",
+            "muster-cluster",
+            "muster-actors",
+            "muster-import",
+            "muster-ldap",
+        ],
+        &["chitchat", "bincode", "redis", "rusqlite", "tokio-postgres", "ldap3", "mysql"],
     ),
+    ("node/import", &[], &["actix", "actix-rt", "redis"]),
+    ("node/ldap", &[], &["actix", "actix-rt", "minidom"]),
     ("tests", &["muster", "muster-features", "muster-proto"], &[]),
     (
         "tests/simulation",

@@ -1,0 +1,1 @@
+//! Readers for the data of other XMPP servers.
