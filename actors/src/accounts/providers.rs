@@ -155,7 +155,7 @@ impl AccountProviders {
         mut related: Vec<Write>,
     ) -> Outcome {
         let provider = self.provider_of(address.domain().as_str());
-        if provider.is_read_only() {
+        if provider.is_read_only() && !matches!(change, Change::Mirror(..)) {
             return Err(AccountError::ReadOnly);
         }
         let _invalidation = self.cache.invalidate(address.as_str());
@@ -164,6 +164,7 @@ impl AccountProviders {
             Change::SetPassword(new, old) => provider.set_password(address, new, old, &mut related).await?,
             Change::AddKeys(keys) => provider.add_keys(address, keys).await?,
             Change::Disable(disabled) => provider.disable(address, disabled, &mut related).await?,
+            Change::Mirror(..) => self.stored.apply(address, change, std::mem::take(&mut related)).await?,
             Change::Remove => provider.remove(address, &mut related).await?,
         }
         if !related.is_empty() {

@@ -18,7 +18,7 @@ use crate::storage::{Batch, Storage};
 pub(super) struct StoredAccounts(pub(super) Arc<dyn Storage>);
 
 impl StoredAccounts {
-    async fn apply(&self, address: &BareJid, change: Change<'_>, related: Vec<Write>) -> Outcome {
+    pub(super) async fn apply(&self, address: &BareJid, change: Change<'_>, related: Vec<Write>) -> Outcome {
         let write = |writes| self.0.write(Batch::unfenced(writes));
         stored::apply(address, change, related, |query| self.0.query(query), write).await
     }

@@ -61,7 +61,7 @@ impl Revocation {
     }
 
     /// The writes that record the revocation and remove the invitations.
-    async fn writes(
+    pub(super) async fn writes(
         &self,
         host: &impl AccountEnvironment,
         account: &BareJid,
@@ -104,7 +104,7 @@ impl Revocation {
     }
 
     /// Sends the recorded revocation to the session.
-    async fn enforce(self, host: &impl AccountEnvironment, account: &BareJid) -> Outcome {
+    pub(super) async fn enforce(self, host: &impl AccountEnvironment, account: &BareJid) -> Outcome {
         if !host.has_cluster() {
             return Ok(());
         }
@@ -144,8 +144,7 @@ pub(super) async fn set_password(
             break;
         }
         let mut writes = revocation.writes(host, address).await?;
-        writes
-            .extend([records::dashboard_sessions(address), tokens::key(address.as_str())].map(Write::Remove));
+        writes.extend(records::login_removals(address));
         match host.change(address, Change::SetPassword(new, &old), writes).await {
             Ok(()) => return revocation.enforce(host, address).await,
             Err(AccountError::Busy) => {}

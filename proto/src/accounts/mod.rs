@@ -8,12 +8,14 @@ mod access;
 mod creation;
 pub mod files;
 mod lock;
+pub mod mirror;
 mod provider;
 mod pubsub_upgrade;
 pub mod records;
 pub mod references;
 pub mod registration;
 mod removal;
+mod retirement;
 pub mod stored;
 
 use std::time::Duration;
@@ -23,6 +25,7 @@ use jid::BareJid;
 pub use self::access::Revocation;
 pub use self::creation::{invitation, register};
 pub use self::provider::{AccountQuery, Capabilities, Change, Selection};
+pub use self::retirement::retired_address;
 use crate::invitations::Token;
 use crate::machine::{Timestamp, store_error};
 use crate::options::Options;
@@ -125,6 +128,11 @@ pub enum AccountError {
     /// The provider of the domain's accounts is read-only.
     #[error("The accounts of this domain are managed in another system and cannot be changed here.")]
     ReadOnly,
+    /// The source of the account has disabled or removed the user.
+    #[error(
+        "This user is disabled or removed in the system that manages the account. Enable the user there."
+    )]
+    DisabledBySource,
     /// Another operation is in progress.
     #[error("Another change of this account is in progress. Please try again in a minute.")]
     Busy,
@@ -150,7 +158,9 @@ impl From<AccountError> for StanzaError {
             AccountError::NoInvitation => return registration::no_invitation(),
             AccountError::Exists => Condition::Conflict,
             AccountError::Unknown => Condition::RegistrationRequired,
-            AccountError::OtherName(_) | AccountError::ReadOnly => Condition::NotAllowed,
+            AccountError::OtherName(_) | AccountError::ReadOnly | AccountError::DisabledBySource => {
+                Condition::NotAllowed
+            }
             AccountError::Busy | AccountError::NotPurged | AccountError::Unconfirmed => {
                 Condition::ResourceConstraint
             }

@@ -61,6 +61,8 @@ pub enum Change<'a> {
     AddKeys(&'a NewKeys),
     /// Disables the account, or enables it again.
     Disable(bool),
+    /// Replaces the second credentials of a mirrored account, or creates it. The store makes this change for every provider.
+    Mirror(&'a Credentials, Option<&'a Credentials>),
     /// Removes the account.
     Remove,
 }

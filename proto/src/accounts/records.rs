@@ -2,7 +2,7 @@
 
 use jid::BareJid;
 
-use crate::sasl::Credentials;
+use crate::sasl::{Credentials, tokens};
 use crate::session::offline::waiting_index_key;
 use crate::store::{Key, Reply, StoreError, Write, collection};
 
@@ -49,6 +49,11 @@ pub(crate) fn closing_writes(address: &BareJid) -> Vec<Write> {
         [waiting_index_key(address), Key::new(collection::DIRECTORY, address.domain().as_str())];
     let leaves = directories.map(|directory| Write::RemoveField(directory, address.to_string()));
     [Write::Remove(dashboard_sessions(address))].into_iter().chain(leaves).collect()
+}
+
+/// The writes that remove everything with which a client logs in without the password.
+pub(super) fn login_removals(address: &BareJid) -> impl Iterator<Item = Write> {
+    [dashboard_sessions(address), tokens::key(address.as_str())].into_iter().map(Write::Remove)
 }
 
 /// The key of the account's sessions of the dashboard. A new password, a change of state and the removal end them.

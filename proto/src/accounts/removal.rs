@@ -9,11 +9,11 @@ use super::lock::Lock;
 use super::records;
 use super::{
     AccountEnvironment, AccountError, Change, Message, Outcome, Pages, RETRY_DELAY, Revocation, fields,
-    files, pubsub_upgrade, references, value,
+    files, mirror, pubsub_upgrade, references, value,
 };
 use crate::options::HostKind;
 use crate::runtime_settings::NodeBroadcast;
-use crate::sasl::Hash;
+use crate::sasl::{Credentials, Hash};
 use crate::session::Order;
 use crate::stanza::{PresenceType, Stanza};
 use crate::store::{Key, Query, StoreError, Write, collection};
@@ -47,15 +47,36 @@ pub(super) async fn close(host: &impl AccountEnvironment, address: &BareJid) -> 
     }
     let lock = Lock::take(host, address.as_str()).await?;
     let closed = async {
-        host.exists(address).await?.ok_or(AccountError::Unknown)?;
-        // The record comes first, because a batch is atomic only within one slot.
-        let record = Write::SetField(removals_key(address.domain().as_str()), address.to_string(), vec![]);
-        host.write(vec![record]).await?;
-        host.change(address, Change::Remove, records::closing_writes(address)).await
+        let found = host.exists(address).await?.ok_or(AccountError::Unknown)?;
+        record_and_close(host, address, &found).await
     }
     .await;
     lock.release(host).await;
     closed
+}
+
+/// Records the removal, and removes these credentials. The caller holds the lock.
+pub(super) async fn record_and_close(
+    host: &impl AccountEnvironment,
+    address: &BareJid,
+    found: &Credentials,
+) -> Outcome {
+    // The record comes first, because a batch is atomic only within one slot.
+    let record = Write::SetField(removals_key(address.domain().as_str()), address.to_string(), vec![]);
+    host.write(vec![record]).await?;
+    let mut writes = records::closing_writes(address);
+    writes.extend(mirror::change_notice(address, found.external.as_ref()));
+    host.change(address, Change::Remove, writes).await
+}
+
+/// Whether the removal of this account has begun and is not complete.
+pub(super) async fn is_recorded(
+    host: &impl AccountEnvironment,
+    address: &BareJid,
+) -> Result<bool, StoreError> {
+    Ok(value(host, Query::Field(removals_key(address.domain().as_str()), address.to_string()))
+        .await?
+        .is_some())
 }
 
 /// Purges a closed account. [`resume`] notifies the holders that do not confirm now.
@@ -104,7 +125,7 @@ async fn erase_without_cluster(host: &impl AccountEnvironment, address: &BareJid
 /// Completes the removal of an account, if one is recorded. Every step can be repeated.
 pub(super) async fn complete(host: &impl AccountEnvironment, address: &BareJid, lock: &Lock) -> Outcome {
     let records = removals_key(address.domain().as_str());
-    if value(host, Query::Field(records.clone(), address.to_string())).await?.is_none() {
+    if !is_recorded(host, address).await? {
         return Ok(());
     }
     host.change(address, Change::Remove, preparation_writes(host, address).await?).await?;

@@ -5,7 +5,7 @@
 use jid::BareJid;
 
 use super::{AccountError, AccountQuery, Change, Outcome, Selection};
-use crate::sasl::Credentials;
+use crate::sasl::{Credentials, External};
 use crate::store::{Key, Query, Reply, StoreError, Write, collection};
 
 /// The query of the store that answers a query about accounts.
@@ -59,6 +59,7 @@ where
             Ok(())
         }
         (Change::Disable(disabled), Some(after)) if after.disabled == disabled => Ok(()),
+        (Change::Mirror(new, _), Some(after)) if after == *new => Ok(()),
         (Change::Create(_), _) => Err(AccountError::Exists),
         (_, None) => Err(AccountError::Unknown),
         (_, Some(_)) => Err(AccountError::Busy),
@@ -86,13 +87,25 @@ pub fn writes(address: &BareJid, change: Change<'_>, before: Reply) -> Result<Ve
             (to_json(new), vec![entry(Selection::All, true), entry(Selection::Disabled, false)])
         }
         (Change::Create(_), Some(_)) => return Err(AccountError::Exists),
+        (Change::Mirror(new, expected), _) if expected == stored.as_ref().map(|_| &old) => {
+            (to_json(new), vec![entry(Selection::All, true), entry(Selection::Disabled, new.disabled)])
+        }
+        (Change::Mirror(..), _) => return Err(AccountError::Busy),
         (_, None) => return Err(AccountError::Unknown),
+        (Change::SetPassword(..), _) if old.external.is_some() => return Err(AccountError::ReadOnly),
         (Change::SetPassword(_, expected), _) if *expected != old => return Err(AccountError::Busy),
         (Change::SetPassword(new, _), _) => {
             let Credentials { disabled, generation, .. } = old;
             (to_json(&Credentials { disabled, generation, ..new.clone() }), vec![])
         }
         (Change::AddKeys(keys), Some(stored)) => (keys.add_to(stored).ok_or(AccountError::Busy)?, vec![]),
+        (Change::Disable(disabled), _) if old.external.as_ref().is_some_and(|it| !it.is_active()) => {
+            if !disabled {
+                return Err(AccountError::DisabledBySource);
+            }
+            let external = old.external.clone().map(|external| External { stays_disabled: true, ..external });
+            (to_json(&Credentials { external, ..old }), vec![])
+        }
         (Change::Disable(disabled), Some(stored)) => {
             let damaged = || StoreError::Failed("the credentials cannot be read; set a new password".into());
             (with_state(stored, disabled).ok_or_else(damaged)?, vec![entry(Selection::Disabled, disabled)])

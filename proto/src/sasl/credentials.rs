@@ -10,6 +10,7 @@ use sha1::Sha1;
 use sha2::{Digest, Sha256, Sha512};
 use subtle::ConstantTimeEq;
 
+use super::External;
 use super::upgrade::{NewKeys, Upgrade};
 
 /// The default number of PBKDF2 iterations for new passwords. A derivation takes some milliseconds of CPU time: on the
@@ -109,9 +110,12 @@ pub struct Credentials {
     /// Distinguishes the account from removed accounts of the same name. `None`: there were none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub generation: Option<u64>,
-    /// An administrator has disabled the account, so no client can log in.
+    /// An administrator or the source of the account has disabled it, so no client can log in.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub disabled: bool,
+    /// The system that manages the account. `None`: the account is local.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub external: Option<External>,
 }
 
 /// The keys of one SCRAM mechanism (RFC 5802 §3).
@@ -159,9 +163,10 @@ impl Credentials {
         self.original.into_iter().chain(Hash::ALL).find_map(|hash| Some((hash, self.keys(hash)?.clone())))
     }
 
-    /// A secret value that changes with the password, and only then.
+    /// A secret value that changes with the password, and only then. Without keys it is the id in the account's source.
     pub fn fingerprint(&self) -> Vec<u8> {
-        self.primary().map(|(_, keys)| keys.stored_key).unwrap_or_default()
+        let id = || self.external.as_ref().map(|external| external.id.clone().into_bytes());
+        self.primary().map(|(_, keys)| keys.stored_key).or_else(id).unwrap_or_default()
     }
 
     /// Whether the account has the keys of any hash.

@@ -5,6 +5,7 @@
 
 mod credentials;
 mod exchange;
+mod external;
 mod failure;
 mod mechanism;
 mod scram;
@@ -18,5 +19,6 @@ pub use credentials::{
     is_password, prepare,
 };
 pub use exchange::{Exchange, SaslContext, Step, account_named};
+pub use external::{External, ExternalState, Source};
 pub use failure::{Failure, Refusal};
 pub use mechanism::Mechanism;

@@ -315,6 +315,14 @@ pub mod collection {
     pub const SETTINGS: Collection = "settings";
     /// Map of an account: one field per persistent room that counts for it (bare JID), value empty. Rooms write it.
     pub const PERSISTENT_ROOMS: Collection = "persistent-rooms";
+    /// Map of a domain: the state of the synchronisation with its directory, and requests of administrators, value JSON.
+    pub const SYNC_STATE: Collection = "sync-state";
+    /// Map of a domain: what the synchronisation has stored for each user of the directory, field = bare JID, value JSON.
+    pub const SYNC_USERS: Collection = "sync-users";
+    /// Map of a domain: the same for each group of the directory, field = the id of the group, value JSON.
+    pub const SYNC_GROUPS: Collection = "sync-groups";
+    /// Map of a domain: accounts from the directory that the synchronisation must read again (bare JID), value empty.
+    pub const SYNC_CHANGES: Collection = "sync-changes";
     /// The collections that are deleted with an account.
     pub const OF_ACCOUNT: [Collection; 14] = [
         CREDENTIALS,
@@ -369,7 +377,7 @@ pub mod collection {
     /// Map of an administrator: the invitations made for other owners, field = owner, slash, id; value = the invitation as JSON.
     pub const ISSUED_INVITATIONS: Collection = "issued-invitations";
     /// All collections.
-    pub const ALL: [Collection; 42] = [
+    pub const ALL: [Collection; 46] = [
         CREDENTIALS,
         ACCOUNTS,
         DISABLED,
@@ -390,6 +398,10 @@ pub mod collection {
         RESERVATIONS,
         DIRECTORY,
         SETTINGS,
+        SYNC_STATE,
+        SYNC_USERS,
+        SYNC_GROUPS,
+        SYNC_CHANGES,
         ROOMS,
         ROOM_OCCUPANTS,
         ROOM,

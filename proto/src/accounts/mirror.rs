@@ -1,0 +1,157 @@
+//! Accounts that another system manages. Each is a stored account without keys, whose credentials have an [`External`].
+//!
+//! So messages and rosters never wait for the other system. An account without that marker is local, and no source can change it.
+
+use jid::BareJid;
+
+use super::lock::Lock;
+use super::{AccountEnvironment, AccountError, Change, Outcome, Revocation, records, removal, retirement};
+use super::{stored, value};
+use crate::sasl::{Credentials, External, Source};
+use crate::store::{Key, Query, StoreError, Write, collection};
+
+/// The number of attempts to change credentials that other operations change at the same time.
+const ATTEMPTS_MAX: usize = 8;
+/// An older version of an entry counts as a lagging replica for this many seconds. Then it counts as a restored backup.
+pub const LAG_SECONDS_MAX: u64 = 900;
+/// The field of [`state_key`] that exists while a mass removal waits for an administrator.
+pub const HOLD: &str = "hold";
+
+/// The key of the state of a domain's synchronisation.
+pub fn state_key(domain: &str) -> Key {
+    Key::new(collection::SYNC_STATE, domain)
+}
+
+/// The key of the accounts from a directory that have changed outside of the synchronisation.
+pub fn changes_key(domain: &str) -> Key {
+    Key::new(collection::SYNC_CHANGES, domain)
+}
+
+/// The write that makes the synchronisation read this account again, if the account is from a directory.
+pub(super) fn change_notice(address: &BareJid, external: Option<&External>) -> Option<Write> {
+    let notice = || Write::SetField(changes_key(address.domain().as_str()), address.to_string(), vec![]);
+    external.filter(|external| external.source == Source::Ldap).map(|_| notice())
+}
+
+/// Creates or updates the account of a user who logs in. Returns its credentials, which can be disabled.
+///
+/// Nothing is written if nothing has changed. The account of another id with this name is retired first: see [`apply`].
+///
+/// # Errors
+/// As [`apply`]. [`AccountError::Busy`] also means that the replacement of the account waits for an administrator.
+pub async fn mirror(
+    host: &impl AccountEnvironment,
+    address: &BareJid,
+    external: &External,
+) -> Result<Credentials, AccountError> {
+    let known = read(host, address).await?.and_then(|found| found.external);
+    if known.is_some_and(|known| known.source == external.source && known.id != external.id) {
+        let hold = Query::Field(state_key(address.domain().as_str()), HOLD.to_owned());
+        if value(host, hold).await?.is_some() {
+            return Err(AccountError::Busy);
+        }
+    }
+    let found = apply(host, address, external).await?;
+    let is_same_user = found.external.as_ref().is_some_and(|stored| stored.id == external.id);
+    is_same_user.then_some(found).ok_or(AccountError::Busy)
+}
+
+/// Makes the account agree with its source, unless the store has a newer version of the entry. Returns its credentials.
+///
+/// The loss of access and a new password end all sessions and tokens. If the name belonged to another id, the data of that user
+/// moves to a disabled account, and the name is purged.
+///
+/// # Errors
+/// [`AccountError::Exists`]: the account is local or belongs to another source. After other errors, repeat the call later.
+pub async fn apply(
+    host: &impl AccountEnvironment,
+    address: &BareJid,
+    external: &External,
+) -> Result<Credentials, AccountError> {
+    for _ in 0..ATTEMPTS_MAX {
+        let Some(found) = read(host, address).await? else {
+            create(host, address, external).await?;
+            continue;
+        };
+        let known = found.external.as_ref().filter(|known| known.source == external.source);
+        let known = known.ok_or(AccountError::Exists)?;
+        let is_recent = host.now().0 / 1_000 < known.modified.saturating_add(LAG_SECONDS_MAX);
+        let is_outdated = (1..known.modified).contains(&external.modified) && is_recent;
+        let is_same = (&known.id, known.state) == (&external.id, external.state)
+            && external.password_changed <= known.password_changed;
+        if is_same || is_outdated {
+            return Ok(found);
+        }
+        if known.id != external.id {
+            retirement::retire(host, address, &known.id).await?;
+            continue;
+        }
+        match update(host, address, &found, external).await {
+            // The store has recorded an unconfirmed revocation.
+            Ok(()) | Err(AccountError::Busy | AccountError::Unconfirmed) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Err(AccountError::Busy)
+}
+
+/// The stored account, without the provider and the cache.
+///
+/// # Errors
+/// The store failed.
+pub async fn read(
+    host: &impl AccountEnvironment,
+    address: &BareJid,
+) -> Result<Option<Credentials>, StoreError> {
+    Ok(stored::account(&host.query(stored::look_up(address)).await?))
+}
+
+/// Whether no account has ever had this name. `address` has no account now.
+///
+/// # Errors
+/// The store failed.
+pub async fn is_unused(host: &impl AccountEnvironment, address: &BareJid) -> Result<bool, StoreError> {
+    Ok(!removal::is_recorded(host, address).await? && removal::removed_at(host, address).await?.is_none())
+}
+
+/// Creates the account, unless it exists by now.
+async fn create(host: &impl AccountEnvironment, address: &BareJid, external: &External) -> Outcome {
+    let lock = Lock::take(host, address.as_str()).await?;
+    let created = async {
+        if read(host, address).await?.is_some() {
+            return Ok(());
+        }
+        removal::complete(host, address, &lock).await?;
+        let generation = removal::removed_at(host, address).await?;
+        let new = Credentials { generation, ..Credentials::default() }.mirroring(external);
+        lock.check(host)?;
+        let mut writes = records::creation_writes(address);
+        writes.extend(change_notice(address, Some(external)));
+        host.change(address, Change::Mirror(&new, None), writes).await
+    }
+    .await;
+    lock.release(host).await;
+    created
+}
+
+/// Stores new facts about the same user, and revokes access if they require it.
+pub(super) async fn update(
+    host: &impl AccountEnvironment,
+    address: &BareJid,
+    old: &Credentials,
+    external: &External,
+) -> Outcome {
+    let has_new_password =
+        old.external.as_ref().is_some_and(|old| external.password_changed > old.password_changed);
+    let revocation = (has_new_password || !external.is_active()).then(Revocation::default);
+    let mut writes = Vec::from_iter(change_notice(address, Some(external)));
+    if let Some(revocation) = &revocation {
+        writes.extend(revocation.writes(host, address).await?);
+        writes.extend(records::login_removals(address));
+    }
+    host.change(address, Change::Mirror(&old.mirroring(external), Some(old)), writes).await?;
+    match revocation {
+        Some(revocation) => revocation.enforce(host, address).await,
+        None => Ok(()),
+    }
+}

@@ -1,0 +1,80 @@
+//! The marker of an account that another system manages. [`crate::accounts::mirror`] stores it.
+
+use serde::{Deserialize, Serialize};
+
+use super::Credentials;
+
+/// The kind of system that manages an account.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Source {
+    /// An LDAP directory.
+    Ldap,
+    /// An OpenID provider.
+    Oidc,
+    /// A service that signs JSON Web Tokens.
+    Jwt,
+    /// A service that answers over HTTP.
+    Http,
+}
+
+/// The state of a user in the source. Only an active user can log in.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum ExternalState {
+    /// The user has access.
+    #[default]
+    Active,
+    /// The user is disabled, locked or expired.
+    Disabled,
+    /// The source no longer has the user under this name.
+    Removed,
+}
+
+/// What a source says about one user.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct External {
+    /// The source.
+    pub source: Source,
+    /// The id that the source never gives to another user: `entryUUID`, `objectGUID` or `sub`.
+    pub id: String,
+    /// The state of the user.
+    #[serde(default)]
+    pub state: ExternalState,
+    /// The last change of the password, in seconds since 1970. A later time revokes all access. Zero: unknown.
+    #[serde(default)]
+    pub password_changed: u64,
+    /// The last change of the entry, in seconds since 1970. An earlier time reveals a replica that lags. Zero: unknown.
+    #[serde(default)]
+    pub modified: u64,
+    /// An administrator of Muster has disabled the account too, so it stays disabled when the user is active again.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub stays_disabled: bool,
+}
+
+impl External {
+    /// An active user.
+    pub fn new(source: Source, id: impl Into<String>) -> Self {
+        let state = ExternalState::Active;
+        Self { source, id: id.into(), state, password_changed: 0, modified: 0, stays_disabled: false }
+    }
+
+    /// Whether the user has access.
+    pub fn is_active(&self) -> bool {
+        self.state == ExternalState::Active
+    }
+}
+
+impl Credentials {
+    /// These credentials with new facts from the source. An account that an administrator has disabled stays disabled.
+    pub fn mirroring(&self, external: &External) -> Self {
+        let old = self.external.as_ref();
+        let by_administrator = self.disabled && old.is_none_or(|old| old.is_active() || old.stays_disabled);
+        let external = External {
+            stays_disabled: by_administrator && !external.is_active(),
+            password_changed: external.password_changed.max(old.map_or(0, |old| old.password_changed)),
+            ..external.clone()
+        };
+        Self { disabled: by_administrator || !external.is_active(), external: Some(external), ..self.clone() }
+    }
+}
