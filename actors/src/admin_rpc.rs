@@ -256,8 +256,7 @@ impl System {
     pub async fn request(&self, request: Stanza) -> Result<Stanza, RequestError> {
         let context = self.context();
         let pending = PendingRequest::new(context);
-        let domain =
-            context.options.domains.first().map(|domain| &*domain.name).ok_or(RequestError::Unreachable)?;
+        let domain = context.options.domains.first().ok_or(RequestError::Unreachable)?.name.clone();
         let from = format!("{domain}/{RESOURCE_PREFIX}{}-{}", context.me(), pending.id);
         let from = Jid::new(&from).map_err(|_| RequestError::Unreachable)?;
         context.route(request.with_from(from).with_id(&pending.id.to_string()), DeliveryContext::default());

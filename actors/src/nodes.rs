@@ -105,7 +105,7 @@ impl NodeContext {
     }
 
     async fn read_settings(&self) {
-        for domain in &self.options.domains {
+        for domain in self.options.domains.iter() {
             let key = Key::new(collection::SETTINGS, domain.name.as_str());
             let revision = self.options.runtime_settings.revision(&domain.name);
             match self.storage.query(Query::Map(key)).await {

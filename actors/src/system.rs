@@ -17,9 +17,10 @@ use muster_cluster::simulation::{Environment, Pipe};
 use muster_cluster::{
     Cluster, Liveness, Load, MemberStatus, Phase, Role, Slot, TlsMaterial, TransitionError,
 };
+use muster_proto::domains::DomainRef;
 use muster_proto::hooks::{Feature, Features};
 use muster_proto::invitations::{Invitation, Token};
-use muster_proto::options::Options;
+use muster_proto::options::{Domain, Options};
 use muster_proto::room::Room;
 use muster_proto::stanza::StanzaError;
 use muster_proto::stream::{Registrant, StreamCondition, StreamError};
@@ -105,13 +106,15 @@ impl System {
     ///
     /// # Errors
     /// A fault that another attempt would not solve. The error names what to fix.
-    pub async fn start(mut setup: Setup) -> Result<Self, StartError> {
+    pub async fn start(setup: Setup) -> Result<Self, StartError> {
         metrics::describe();
         let storage = storage::open_when_reachable(&setup.storage).await?;
         let providers = AccountProviders::new(storage.clone(), setup.providers, setup.credential_cache);
-        for domain in &mut setup.options.domains {
-            domain.provider = providers.capabilities(&domain.name);
-        }
+        let with_provider = |domain: DomainRef| {
+            let provider = providers.capabilities(&domain.name);
+            (domain.name.clone(), Some(Domain { provider, ..Domain::clone(&domain) }))
+        };
+        setup.options.domains.apply(setup.options.domains.iter().map(with_provider));
         muster_cluster::admission::admit(&setup.cluster, &*storage.register()).await?;
         let arbiters =
             (0..setup.arbiters.max(1)).map(|_| Arbiter::try_new()).collect::<Result<Vec<_>, _>>()?;

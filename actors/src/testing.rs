@@ -50,7 +50,7 @@ pub async fn context(features: Features, limits: Limits) -> Arc<NodeContext> {
         ..Domain::default()
     };
     let context = Arc::new(NodeContext::new(ContextParts {
-        options: Options { domains: vec![domain], limits, ..Options::default() },
+        options: Options { domains: vec![domain].into(), limits, ..Options::default() },
         features,
         more_kinds: vec![],
         providers: crate::AccountProviders::of_store(storage.clone()),

@@ -3,6 +3,7 @@
 
 use jid::{BareJid, Jid};
 
+use crate::domains::DomainRef;
 use crate::options::{Access, Domain, Options, Rights};
 use crate::stanza::{IqType, Kind};
 
@@ -102,8 +103,8 @@ impl Options {
             Principal::Token(_) => false,
             Principal::Account(account) => self.is_domain_admin(account, domain),
         };
-        let has_scope_in =
-            |name| has_scope || (scope != Scope::Nodes && self.parent_domain(name).is_some_and(is_admin_of));
+        let is_admin_at = |name| self.domains.find(name).is_some_and(|(domain, _)| is_admin_of(&domain));
+        let has_scope_in = |name| has_scope || (scope != Scope::Nodes && is_admin_at(name));
         match target {
             _ if is_cluster_admin => true,
             Target::Cluster => has_scope,
@@ -115,7 +116,7 @@ impl Options {
                 has_scope_in(address.domain().as_str())
                     && !self.roles.admins.contains(address)
                     && (views_too || !is_viewer(address))
-                    && self.domains.iter().filter(|it| self.is_domain_admin(address, it)).all(is_admin_of)
+                    && self.administered_by(address).iter().all(|domain| is_admin_of(domain))
             }
         }
     }
@@ -126,26 +127,27 @@ impl Options {
     }
 
     /// Whether users cannot register this address, not even with an invitation. It has a role, or is a contact address
-    /// of a domain (XEP-0157) and so receives reports of abuse.
+    /// (XEP-0157) of its own domain or of a configured one, and so receives reports of abuse.
     pub fn is_reserved(&self, account: &BareJid) -> bool {
         let names_account = |uri: &String| {
             let address = uri.strip_prefix("xmpp:").and_then(|rest| rest.split('?').next());
             address.and_then(|address| Jid::new(address).ok()).is_some_and(|jid| jid.to_bare() == *account)
         };
-        self.domains.iter().any(|domain| {
-            self.allows(Principal::Account(account), Scope::Read, Target::Domain(&domain.name))
-                || domain.contacts.iter().flat_map(|(_, uris)| uris).any(names_account)
-        })
+        let mut domains = self.domains.configured().chain(self.domain(account.domain().as_str()));
+        self.allows(Principal::Account(account), Scope::Read, Target::Cluster)
+            || !self.administered_by(account).is_empty()
+            || domains.any(|domain| domain.contacts.iter().flat_map(|(_, uris)| uris).any(names_account))
+    }
+
+    /// The domains that name this account as an administrator. A domain can appear twice.
+    pub fn administered_by(&self, account: &BareJid) -> Vec<DomainRef> {
+        let mut domains = self.domains.administered_by(account);
+        let by_command = self.runtime_settings.administered_by(account.as_str());
+        domains.extend(by_command.iter().filter_map(|name| self.domain(name)));
+        domains
     }
 
     fn is_domain_admin(&self, account: &BareJid, domain: &Domain) -> bool {
         domain.admins.contains(account) || self.runtime_settings.is_admin(&domain.name, account.as_str())
-    }
-
-    /// The domain that has this name, or a service of this name.
-    fn parent_domain(&self, name: &str) -> Option<&Domain> {
-        self.domains.iter().find(|domain| {
-            [&domain.name, &domain.conference, &domain.pubsub, &domain.upload].iter().any(|it| *it == name)
-        })
     }
 }

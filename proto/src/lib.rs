@@ -9,6 +9,7 @@ pub mod classify;
 pub mod component;
 pub mod datetime;
 pub mod disco;
+pub mod domains;
 pub mod events;
 pub mod export;
 pub mod external;

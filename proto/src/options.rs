@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::archive::Preference;
 use crate::authorization::ClusterRoles;
+use crate::domains::{DomainRef, DomainState, Domains, Quota};
 use crate::federation::{Federation, parent_domain};
 use crate::machine::Timestamp;
 use crate::room::config::Defaults;
@@ -22,7 +23,7 @@ use crate::upload::Upload;
 #[derive(Clone, Debug)]
 pub struct Options {
     /// The domains that this cluster hosts.
-    pub domains: Vec<Domain>,
+    pub domains: Domains,
     /// Accounts with rights in the whole cluster.
     pub roles: ClusterRoles,
     /// Resource limits and rate limits.
@@ -62,7 +63,7 @@ pub struct Options {
 impl Default for Options {
     fn default() -> Self {
         Self {
-            domains: Vec::new(),
+            domains: Domains::default(),
             roles: ClusterRoles::default(),
             limits: Limits::default(),
             sasl_secret: [0; 32],
@@ -117,6 +118,14 @@ pub struct Domain {
     pub contacts: Vec<(String, Vec<String>)>,
     /// The abilities of the provider of its accounts. The node sets them when it starts.
     pub provider: crate::accounts::Capabilities,
+    /// The title of its web chat. Empty if it has none.
+    pub title: String,
+    /// The resources that it may use.
+    pub quota: Quota,
+    /// Whether it serves its users.
+    pub state: DomainState,
+    /// Whether it was added at run time. Otherwise it is in the configuration file.
+    pub is_stored: bool,
 }
 
 /// The users who may invite others to register an account.
@@ -365,13 +374,7 @@ impl Limits {
 impl Options {
     /// The kind of a name, if it is hosted here.
     pub fn host(&self, name: &str) -> Option<HostKind> {
-        self.domains.iter().find_map(|domain| match name {
-            _ if name == domain.name => Some(HostKind::Users),
-            _ if name == domain.conference => Some(HostKind::Rooms),
-            _ if name == domain.pubsub => Some(HostKind::PubSub),
-            _ if name == domain.upload => Some(HostKind::Upload),
-            _ => None,
-        })
+        self.domains.find(name).map(|(_, kind)| kind)
     }
 
     /// Whether the address is a hosted domain or service, without a local part. Clients and other servers cannot have such an
@@ -381,13 +384,13 @@ impl Options {
     }
 
     /// The domain of this name.
-    pub fn domain(&self, name: &str) -> Option<&Domain> {
-        self.domains.iter().find(|domain| domain.name == name)
+    pub fn domain(&self, name: &str) -> Option<DomainRef> {
+        self.domains.find(name).and_then(|(domain, kind)| (kind == HostKind::Users).then_some(domain))
     }
 
     /// The domain whose conference service has this name.
-    pub fn conference(&self, name: &str) -> Option<&Domain> {
-        self.domains.iter().find(|domain| domain.conference == name)
+    pub fn conference(&self, name: &str) -> Option<DomainRef> {
+        self.domains.find(name).and_then(|(domain, kind)| (kind == HostKind::Rooms).then_some(domain))
     }
 
     /// The component with this domain name.

@@ -4,8 +4,8 @@
 //! They are stored for each domain, and each node keeps a copy in [`LiveSettings`].
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, LazyLock, PoisonError, RwLock};
 
 use jid::Jid;
 use serde::{Deserialize, Serialize};
@@ -97,10 +97,11 @@ pub struct LiveSettings(Arc<Shared>);
 
 #[derive(Debug, Default)]
 struct Shared {
-    /// Whether any domain has a list of addresses. This is read for each stanza.
-    has_lists: AtomicBool,
-    /// Whether any domain has [`Settings::admins`]. Rooms ask this for each stanza.
-    has_admins: AtomicBool,
+    /// The number of domains with a list of addresses. This is read for each stanza.
+    with_lists: AtomicUsize,
+    /// The number of domains with [`Settings::admins`]. Rooms read this for each stanza.
+    with_admins: AtomicUsize,
+    /// Only the domains that have or had settings.
     domains: RwLock<HashMap<Box<str>, DomainEntry>>,
 }
 
@@ -115,18 +116,31 @@ struct DomainEntry {
 impl LiveSettings {
     /// The settings of a domain.
     pub fn for_domain(&self, domain: &str) -> Arc<Settings> {
+        static NONE: LazyLock<Arc<Settings>> = LazyLock::new(Arc::default);
         let domains = self.0.domains.read().unwrap_or_else(PoisonError::into_inner);
-        domains.get(domain).map(|known| known.settings.clone()).unwrap_or_default()
+        domains.get(domain).map_or(&*NONE, |known| &known.settings).clone()
     }
 
     /// Whether any domain has a list of addresses.
     pub fn has_lists(&self) -> bool {
-        self.0.has_lists.load(Ordering::Relaxed)
+        self.0.with_lists.load(Ordering::Relaxed) > 0
     }
 
     /// Whether a command has made this account an administrator of the domain.
     pub(crate) fn is_admin(&self, domain: &str, account: &str) -> bool {
-        self.0.has_admins.load(Ordering::Relaxed) && self.for_domain(domain).admins.contains(account)
+        self.0.with_admins.load(Ordering::Relaxed) > 0 && self.for_domain(domain).admins.contains(account)
+    }
+
+    /// The domains of which a command has made this account an administrator, sorted.
+    pub(crate) fn administered_by(&self, account: &str) -> BTreeSet<Box<str>> {
+        let domains = self.0.domains.read().unwrap_or_else(PoisonError::into_inner);
+        let found = domains.iter().filter(|(_, known)| known.settings.admins.contains(account));
+        found.map(|(name, _)| name.clone()).collect()
+    }
+
+    /// Forgets the settings of a domain that was removed.
+    pub fn remove(&self, domain: &str) {
+        self.update(domain, |known| *known = DomainEntry::default());
     }
 
     /// The number of calls of [`LiveSettings::set`] for a domain.
@@ -161,14 +175,19 @@ impl LiveSettings {
     fn update(&self, domain: &str, change: impl FnOnce(&mut DomainEntry)) {
         let mut domains = self.0.domains.write().unwrap_or_else(PoisonError::into_inner);
         let known = domains.entry(domain.into()).or_default();
+        let before = known.settings.clone();
         change(known);
         let fields = known.fields.clone().into_iter().collect();
         known.settings = serde_json::from_value(serde_json::Value::Object(fields)).unwrap_or_default();
-        let has_list =
-            |known: &DomainEntry| !known.settings.blocked.is_empty() || !known.settings.allowed.is_empty();
-        self.0.has_lists.store(domains.values().any(has_list), Ordering::Relaxed);
-        let has_admins = domains.values().any(|known| !known.settings.admins.is_empty());
-        self.0.has_admins.store(has_admins, Ordering::Relaxed);
+        let recount = |count: &AtomicUsize, has: fn(&Settings) -> bool| {
+            count.fetch_add(has(&known.settings).into(), Ordering::Relaxed);
+            count.fetch_sub(has(&before).into(), Ordering::Relaxed);
+        };
+        recount(&self.0.with_lists, |settings| !settings.blocked.is_empty() || !settings.allowed.is_empty());
+        recount(&self.0.with_admins, |settings| !settings.admins.is_empty());
+        if known.revision == 0 && known.fields.is_empty() {
+            domains.remove(domain);
+        }
     }
 }
 

@@ -69,7 +69,7 @@ impl System {
     ///
     /// Each starting node goes through all of them, because slots move while other nodes start.
     pub async fn load_sleeping_accounts(self) {
-        for domain in &self.options().domains {
+        for domain in self.options().domains.iter() {
             let (key, mut after) = (Key::new(collection::SLEEPING, domain.name.as_str()), String::new());
             loop {
                 sleep(STEP).await;

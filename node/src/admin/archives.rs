@@ -8,7 +8,8 @@ use jid::BareJid;
 use muster_actors::AccountProviders;
 use muster_actors::storage::{Batch, Storage};
 use muster_proto::archive::StoredSize;
-use muster_proto::options::Domain;
+use muster_proto::domains::Domains;
+use muster_proto::options::HostKind;
 use muster_proto::store::{
     Collection, Key, Page, Query, Reply, Size, StoreError, Write as Change, collection,
 };
@@ -60,7 +61,7 @@ pub struct Archives {
     /// The accounts.
     pub providers: Arc<AccountProviders>,
     /// The domains of the archives.
-    pub domains: Vec<Domain>,
+    pub domains: Domains,
 }
 
 impl Archives {
@@ -70,7 +71,7 @@ impl Archives {
     /// The store has failed.
     pub async fn all(&self) -> Result<Vec<ArchiveSize>, ArchiveError> {
         let mut sizes = vec![];
-        for domain in &self.domains {
+        for domain in self.domains.iter() {
             let rooms = self.fields(Key::new(collection::ROOMS, domain.conference.as_str())).await?;
             let places = [
                 (self.providers.all(&domain.name).await?, collection::ARCHIVE),
@@ -242,11 +243,10 @@ impl Archives {
             .ok()
             .filter(|jid| jid.node().is_some())
             .ok_or_else(|| invalid_address(address))?;
-        let is_at = |domain: &str| jid.domain().as_str() == domain;
-        let name = match self.domains.iter().find(|domain| is_at(&domain.name) || is_at(&domain.conference)) {
-            Some(domain) if is_at(&domain.name) => collection::ARCHIVE,
-            Some(_) => collection::HISTORY,
-            None => return Err(invalid_address(address)),
+        let name = match self.domains.find(jid.domain().as_str()) {
+            Some((_, HostKind::Users)) => collection::ARCHIVE,
+            Some((_, HostKind::Rooms)) => collection::HISTORY,
+            _ => return Err(invalid_address(address)),
         };
         Ok(Key::new(name, jid.as_str()))
     }
@@ -291,12 +291,16 @@ mod tests {
                 .map(|n| Change::Append(Key::new(collection::ARCHIVE, ROMEO), n, message(n))),
         );
         storage.write(Batch::unfenced(writes)).await.unwrap();
-        let domain = Domain {
+        let domain = muster_proto::options::Domain {
             name: "montague.lit".into(),
             conference: "conference.montague.lit".into(),
-            ..Domain::default()
+            ..Default::default()
         };
-        Archives { providers: AccountProviders::of_store(storage.clone()), storage, domains: vec![domain] }
+        Archives {
+            providers: AccountProviders::of_store(storage.clone()),
+            storage,
+            domains: vec![domain].into(),
+        }
     }
 
     #[tokio::test]

@@ -4,9 +4,10 @@ use jid::BareJid;
 use muster_actors::AccountProviders;
 use muster_actors::storage::{Batch, Storage};
 use muster_proto::datetime;
+use muster_proto::domains::DomainRef;
 use muster_proto::invitations::{Invitation, OPEN_OF_ADMIN_MAX, Token};
 use muster_proto::machine::Timestamp;
-use muster_proto::options::{Domain, Options};
+use muster_proto::options::Options;
 use muster_proto::store::{Collection, Key, Query, Reply, StoreError, Write, collection};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -79,15 +80,15 @@ pub(crate) async fn create(
         writes.push(Write::SetField(issued, token.path(), invitation.to_json()));
     }
     storage.write(Batch::unfenced(writes)).await?;
-    let (uri, page) = (invitation.uri(&token), token.web_page(domain));
+    let (uri, page) = (invitation.uri(&token), token.web_page(&domain));
     Ok(Links { uri, page, expires: datetime::stamp(invitation.expires) })
 }
 
 /// The domain of a new invitation, its owner, and the address that it reserves.
-pub(crate) fn addresses<'a>(
-    options: &'a Options,
+pub(crate) fn addresses(
+    options: &Options,
     request: &NewInvitation,
-) -> Result<(&'a Domain, BareJid, Option<BareJid>), UserError> {
+) -> Result<(DomainRef, BareJid, Option<BareJid>), UserError> {
     let owner = match &request.from {
         Some(from) => account(from, options)?,
         None => {
@@ -162,9 +163,9 @@ fn account(text: &str, options: &Options) -> Result<BareJid, UserError> {
     }
 }
 
-fn domain<'a>(request: &NewInvitation, options: &'a Options) -> Result<&'a Domain, UserError> {
-    match (&request.domain, options.domains.as_slice()) {
-        (None, [only]) => Ok(only),
+fn domain(request: &NewInvitation, options: &Options) -> Result<DomainRef, UserError> {
+    match (&request.domain, options.domains.first().filter(|_| options.domains.count() == 1)) {
+        (None, Some(only)) => Ok(only),
         (None, _) => Err(UserError::AmbiguousDomain),
         (Some(name), _) => options.domain(name).ok_or_else(|| UserError::Domain(name.clone())),
     }

@@ -60,7 +60,7 @@ pub(crate) async fn create(
 ) -> Result<PasswordLink, UserError> {
     let (host, account) = (&users.host, users.existing(jid).await?);
     let domain = host.options().domain(account.domain().as_str());
-    if domain.is_some_and(|domain| domain.provider.is_read_only) {
+    if domain.as_ref().is_some_and(|domain| domain.provider.is_read_only) {
         return Err(UserError::ReadOnly(account));
     }
     if host.providers.is_disabled(&account).await? {
@@ -81,7 +81,7 @@ pub(crate) async fn create(
         serde_json::to_vec(&Record { hash: hash(&token), expires, issuer }).expect("a link is plain data");
     host.write(vec![Write::SetField(records::dashboard_sessions(&token.account), FIELD.into(), json)])
         .await?;
-    let base = domain.map_or("", |domain| domain.web_url.trim_end_matches('/'));
+    let base = domain.as_ref().map_or("", |domain| domain.web_url.trim_end_matches('/'));
     Ok(PasswordLink { url: format!("{base}/password/{token}"), expires: datetime::stamp(expires) })
 }
 
@@ -159,8 +159,7 @@ mod tests {
     async fn a_link_expires_and_one_of_simultaneous_attempts_succeeds() {
         let storage = Arc::new(Memory::default());
         let node = || Users {
-            host: AccountHost::of_store(storage.clone(), Default::default(), None),
-            domains: vec!["capulet.lit".into()],
+            host: AccountHost::of_store(storage.clone(), muster_proto::testing::options(), None),
             iterations: 16,
         };
         let nodes = [node(), node(), node()];

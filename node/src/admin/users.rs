@@ -28,7 +28,7 @@ pub enum UserError {
     #[error("{0:?} is not the address of an account, such as romeo@example.org{1}")]
     Jid(String, String),
     /// The domain of the address is not served here.
-    #[error("{0:?} is not a domain of this server: add it as a [[domain]]")]
+    #[error("{0:?} is not a domain of this server: see `muster domain list`")]
     Domain(String),
     /// A line of a file is not `JID password`.
     #[error("line {0} is not an address, a space and a password")]
@@ -67,12 +67,10 @@ pub enum UserError {
     Store(#[from] StoreError),
 }
 
-/// The accounts of some domains.
+/// The accounts of all domains.
 pub struct Users {
     /// Runs the operations.
     pub host: AccountHost,
-    /// The domains whose accounts can be changed.
-    pub domains: Vec<String>,
     /// Rounds of PBKDF2 for new passwords.
     pub iterations: u32,
 }
@@ -80,8 +78,7 @@ pub struct Users {
 impl Users {
     /// The accounts of all domains of a running node.
     pub(crate) fn of_node(system: &System) -> Self {
-        let domains = system.options().domains.iter().map(|domain| domain.name.clone()).collect();
-        Self { host: system.accounts(), domains, iterations: system.iterations() }
+        Self { host: system.accounts(), iterations: system.iterations() }
     }
 
     /// The addresses of all accounts, sorted.
@@ -90,8 +87,8 @@ impl Users {
     /// The store is unavailable.
     pub async fn list(&self) -> Result<Vec<String>, UserError> {
         let mut all = Vec::new();
-        for domain in &self.domains {
-            all.extend(self.host.providers.all(domain).await?);
+        for domain in self.host.options().domains.iter() {
+            all.extend(self.host.providers.all(&domain.name).await?);
         }
         all.sort();
         Ok(all)
@@ -216,7 +213,7 @@ impl Users {
         if jid.node().is_none() {
             return Err(UserError::Jid(text.to_owned(), String::new()));
         }
-        match self.domains.iter().any(|domain| domain == jid.domain().as_str()) {
+        match self.host.options().domain(jid.domain().as_str()).is_some() {
             true => Ok(jid),
             false => Err(UserError::Domain(jid.domain().to_string())),
         }
@@ -238,7 +235,7 @@ pub(crate) async fn resume_operations(system: System) {
         while system.is_ready().is_err() {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
-        for domain in &system.options().domains {
+        for domain in system.options().domains.iter() {
             if let Err(error) = accounts::resume(&system.accounts(), &domain.name).await {
                 tracing::debug!(%error, "unfinished operations on accounts will be repeated");
             }
@@ -275,9 +272,10 @@ mod tests {
 
     #[tokio::test]
     async fn accounts_come_and_go() {
+        let options = muster_proto::testing::options();
+        options.domains.apply([("montague.lit".to_owned(), None)]);
         let users = Users {
-            host: AccountHost::of_store(std::sync::Arc::new(Memory::default()), Default::default(), None),
-            domains: vec!["capulet.lit".into()],
+            host: AccountHost::of_store(std::sync::Arc::new(Memory::default()), options, None),
             iterations: 16,
         };
         users.add("Juliet@capulet.lit", "r0m30").await.unwrap();

@@ -228,14 +228,13 @@ pub(super) fn with_users<T>(
     config: &Config,
     work: impl AsyncFnOnce(Users) -> Result<T, UserError>,
 ) -> Result<T, Failure> {
-    let domains = config.options.domains.iter().map(|domain| domain.name.clone()).collect();
     let iterations = config.auth.iterations;
     // The key of a bucket is not read here, so a node deletes the files in a bucket later.
     let in_directory = config.options.upload.as_deref().filter(|upload| upload.bucket.is_none());
     let files = in_directory.map(|upload| file_store::deleter(config, upload));
     with_store(config, async |storage| {
         let host = AccountHost::of_store(storage, config.options.clone(), files);
-        work(Users { host, domains, iterations }).await.map_err(to_failure)
+        work(Users { host, iterations }).await.map_err(to_failure)
     })
 }
 

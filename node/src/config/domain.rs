@@ -121,7 +121,6 @@ pub(super) fn check(sections: &Sections, errors: &mut ConfigErrors) -> Vec<optio
         web_url(domain, &path, errors);
         if let [name, conference, pubsub, upload] = names_of.as_slice() {
             domains.push(options::Domain {
-                provider: Default::default(),
                 name: name.clone(),
                 conference: conference.clone(),
                 pubsub: pubsub.clone(),
@@ -136,6 +135,7 @@ pub(super) fn check(sections: &Sections, errors: &mut ConfigErrors) -> Vec<optio
                 invitations: domain.invitations,
                 web_url: domain.web_url.clone(),
                 contacts: domain.contacts.clone().into_iter().collect(),
+                ..options::Domain::default()
             });
         }
     }

@@ -75,7 +75,7 @@ pub struct Config {
     pub listeners: Vec<Listener>,
     /// Certificates for clients.
     pub tls: Tls,
-    /// The certificate files of each domain, in the order of `options.domains`.
+    /// The certificate files of each domain, in the order of the file.
     pub domain_certificates: Vec<Option<CertificateFiles>>,
     /// Certificates from a certificate authority.
     pub acme: Acme,
@@ -170,7 +170,7 @@ impl Config {
             written,
             node: sections.node,
             options: Options {
-                domains,
+                domains: domains.into(),
                 roles: sections.admin.roles(),
                 limits: sections.limits,
                 sasl_iterations: sections.auth.iterations,

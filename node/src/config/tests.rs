@@ -10,9 +10,9 @@ fn parse(text: &str, environment: &[(&str, &str)]) -> Result<Config, ConfigError
 #[test]
 fn a_short_file_is_enough() {
     let config = parse(LEAST, &[]).unwrap();
-    assert_eq!(config.options.domains[0].name, "example.org");
-    assert_eq!(config.options.domains[0].password_chars_min, 8);
-    assert_eq!(config.options.domains[0].conference, "conference.example.org");
+    assert_eq!(config.options.domains.first().unwrap().name, "example.org");
+    assert_eq!(config.options.domains.first().unwrap().password_chars_min, 8);
+    assert_eq!(config.options.domains.first().unwrap().conference, "conference.example.org");
     assert_eq!(config.node, Node { id: node_id::default(&config.cluster), ..Node::default() });
 }
 

@@ -29,7 +29,7 @@ pub(super) fn routes(app: &mut ServiceConfig, site: &Site) {
 
 /// The public port of HTTPS: that of a `web_url`, or else that of a listener.
 pub(super) fn https_port(config: &Config) -> u16 {
-    let urls = config.options.domains.iter().filter_map(|domain| Url::parse(&domain.web_url).ok());
+    let urls = config.options.domains.configured().filter_map(|domain| Url::parse(&domain.web_url).ok());
     let published = urls.filter(|url| url.scheme() == "https").filter_map(|url| url.port_or_known_default());
     let listeners =
         config.listeners(Kind::Http).filter(|listener| listener.encryption() != ListenerTls::None);

@@ -62,7 +62,7 @@ impl Settings {
         let local_files = urls.first().filter(is_local).map(origin);
         let without_tls = local_files.iter().map(|origin| origin.replacen("https", "http", 1));
         Self {
-            domains: domains.iter().map(|domain| domain.name.clone()).collect(),
+            domains: domains.configured().map(|domain| domain.name.clone()).collect(),
             rooms: domains.first().map(|domain| domain.conference.clone()),
             registration: domains.first().is_some_and(|domain| domain.registration),
             websockets: listener.websockets.clone(),

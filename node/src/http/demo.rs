@@ -49,7 +49,7 @@ pub(super) async fn credentials(
     let find = || {
         let is_allowed = is_from_own_page(&request) && DEMO_USERS.contains(&name.as_str());
         let file = directory(&request, &site, &shared).filter(|_| is_allowed)?.join(ACCOUNTS_FILE);
-        let wanted = format!("{name}@{}", shared.domains.first()?);
+        let wanted = format!("{name}@{}", shared.options().domains.first()?.name);
         let accounts = users::parse_accounts(&std::fs::read_to_string(file).ok()?).ok()?;
         accounts.into_iter().find(|(jid, _)| *jid == wanted)
     };

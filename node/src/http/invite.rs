@@ -32,7 +32,7 @@ pub(super) struct RegistrationForm {
 
 /// Finds the invitation at one of the domains.
 async fn find(system: &System, text: &str) -> Result<(Token, Invitation), HttpResponse> {
-    for domain in &system.options().domains {
+    for domain in system.options().domains.iter() {
         if let Some(token) = Token::parse(text, &domain.name)
             && let Ok(invitation) = system.invitation(&token).await
         {
@@ -70,7 +70,7 @@ fn show(system: &System, token: &Token, invitation: &Invitation, problem: Option
     };
     let mut body = format!("<h1>{title}</h1>\n");
     let domain_options = system.options().domain(token.owner.domain().as_str());
-    let link = domain_options.and_then(|domain| token.web_page(domain));
+    let link = domain_options.and_then(|domain| token.web_page(&domain));
     if let Some(code) = qr_code(&link.unwrap_or_else(|| invitation.uri(token))) {
         body.push_str(&format!(
             "<figure>{code}<figcaption>Scan to continue on a phone</figcaption></figure>\n"

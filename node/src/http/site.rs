@@ -52,7 +52,8 @@ impl Site {
         sockets: Arc<ClientListener>,
         files: Option<Data<Files>>,
     ) -> Self {
-        let domains = config.options.domains.iter().map(|domain| jid::dns_name(&domain.name).into_owned());
+        let domains =
+            config.options.domains.configured().map(|domain| jid::dns_name(&domain.name).into_owned());
         let names = domains.chain(listener.hosts.iter().map(|host| host.to_lowercase()));
         let peer_origins: Vec<_> = listener.websockets.iter().filter_map(|address| origin(address)).collect();
         // The chat of another node connects here when its node dies.

@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use muster_actors::System;
+use muster_proto::options::Options;
 
 use super::api::{Access, SentMessages};
 use crate::admin::AdminState;
@@ -22,10 +23,6 @@ pub(crate) struct Shared {
     heartbeat_ms: AtomicU64,
     /// The node's token for the admin API.
     pub(crate) token: String,
-    /// The domains of accounts.
-    pub(crate) domains: Vec<String>,
-    /// The domains of rooms.
-    pub(crate) conferences: Vec<String>,
     /// Authorisation of API requests.
     pub(crate) access: Access,
     /// The idempotency keys of messages that the API has sent.
@@ -47,8 +44,6 @@ impl Shared {
             started: Instant::now(),
             heartbeat_ms: AtomicU64::new(0),
             token,
-            domains: config.options.domains.iter().map(|domain| domain.name.clone()).collect(),
-            conferences: config.options.domains.iter().map(|domain| domain.conference.clone()).collect(),
             access: Access::new(config),
             sent: SentMessages::default(),
             admin: Arc::default(),
@@ -62,6 +57,11 @@ impl Shared {
     pub(crate) fn set_system(&self, system: System) {
         // The system is set once in the life of a node.
         let _ = self.system.set(system);
+    }
+
+    /// The domains and limits. They are available before the actors have started.
+    pub(crate) fn options(&self) -> &Options {
+        &self.access.options
     }
 
     pub(crate) fn system(&self) -> Option<System> {

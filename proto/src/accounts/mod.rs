@@ -202,7 +202,7 @@ impl Operation {
 /// The store failed. The work stays recorded.
 pub async fn resume(host: &impl AccountEnvironment, domain: &str) -> Result<(), StoreError> {
     // After other errors, another node holds the lock and completes the upgrade.
-    if let Err(AccountError::Store(error)) = pubsub_upgrade::run(host).await {
+    if let Err(AccountError::Store(error)) = pubsub_upgrade::run(host, host.options().domain(domain)).await {
         return Err(error);
     }
     access::resume(host, domain).await?;

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use super::lock::Lock;
 use super::{AccountEnvironment, AccountError, Outcome, fields};
+use crate::domains::DomainRef;
 use crate::hooks::{State, States};
 use crate::pubsub::index::{Entries, earlier_layout};
 use crate::pubsub::{Nodes, PubsubNode, content_location};
@@ -15,13 +16,16 @@ use crate::store::{Key, Query, Write, collection};
 /// The number of items whose content is copied at once.
 const ITEMS_AT_ONCE: usize = 16;
 
-/// Upgrades all services.
+/// Upgrades the services of some domains. A domain that was added at run time never had the earlier layout.
 ///
 /// # Errors
 /// [`AccountError::Busy`]: another node is upgrading. [`AccountError::NotPurged`]: only a running node may upgrade.
-pub(super) async fn run(host: &impl AccountEnvironment) -> Outcome {
-    let services = host.options().domains.iter().map(|domain| domain.pubsub.as_str());
-    for service in services.filter(|service| !service.is_empty()) {
+pub(super) async fn run(
+    host: &impl AccountEnvironment,
+    domains: impl IntoIterator<Item = DomainRef>,
+) -> Outcome {
+    for domain in domains.into_iter().filter(|domain| !domain.is_stored && !domain.pubsub.is_empty()) {
+        let service = domain.pubsub.as_str();
         while !fields(host, earlier_layout(service)).await?.is_empty() {
             if !host.has_cluster() {
                 return Err(AccountError::NotPurged);

@@ -135,11 +135,14 @@ pub(super) async fn complete(host: &impl AccountEnvironment, address: &BareJid, 
         is_complete = notify(host, address, [address.to_string()].into(), lock).await?.is_empty();
     }
     files::discard(host, address).await?;
-    for domain in &host.options().domains {
+    let options = host.options();
+    // A node knows the administrators of the many domains that were added at run time. The command line reads them all.
+    let read = options.domains.iter().take_while(|domain| !domain.is_stored || !host.has_cluster());
+    for domain in read.chain(options.administered_by(address)) {
         remove_administrator(host, address, &domain.name).await?;
     }
     // Nodes in the earlier layout are in no index.
-    is_complete &= pubsub_upgrade::run(host).await.is_ok();
+    is_complete &= pubsub_upgrade::run(host, options.domains.configured()).await.is_ok();
     for name in [collection::MEMBERSHIPS, collection::PUBSUB_MEMBERSHIPS, collection::REFERENCES] {
         let index = Key::new(name, address.as_str());
         is_complete &= notify_all(host, address, index, lock).await?;

@@ -13,7 +13,7 @@ impl Stream {
     /// The features that can be negotiated in the present state.
     pub(super) fn features(&self, state: &State, env: &Env<'_>) -> Vec<Element> {
         let domain = self.domain.as_deref().and_then(|name| env.options.domain(name));
-        match (state, domain) {
+        match (state, domain.as_deref()) {
             (State::AwaitingStartTls, _) => vec![el("starttls", ns::TLS).child(el("required", ns::TLS))],
             (State::Unauthenticated, Some(domain)) => self.login_features(domain, env),
             (State::Unbound, Some(domain)) => {

@@ -94,7 +94,8 @@ impl Stream {
         let id = self.nonces.generate(env);
         let number = u128::from_str_radix(&id, 16).expect("32 hexadecimal digits are 128 bits");
         self.id = number.to_be_bytes();
-        let first = env.options.domains.first().map(|domain| domain.name.as_str());
+        let first = env.options.domains.first();
+        let first = first.as_ref().map(|domain| domain.name.as_str());
         // The header repeats the client's language only if the server has texts in it (RFC 6120 §4.7.4).
         let lang =
             self.lang.as_deref().filter(|lang| *lang == LANG || lang.starts_with("en-")).unwrap_or(LANG);

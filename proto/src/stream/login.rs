@@ -112,7 +112,7 @@ impl Stream {
 
     fn start_login(&mut self, element: &Element, env: &Env<'_>) -> Result<(Box<LoginState>, Step), Failure> {
         let domain = self.domain.as_deref().and_then(|name| env.options.domain(name));
-        let domain = domain.ok_or(Failure::TemporaryAuthFailure)?;
+        let domain = domain.as_deref().ok_or(Failure::TemporaryAuthFailure)?;
         let name = element.attr("mechanism").unwrap_or_default();
         let mechanism = match element.has_child("fast", ns::FAST) {
             true => self.choose_for_token(name, domain, env)?,

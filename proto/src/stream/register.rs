@@ -55,7 +55,7 @@ impl Stream {
         let domain = self.domain.as_deref().and_then(|name| env.options.domain(name));
         let is_open = |domain: &&Domain| domain.registration || domain.invitations != Inviters::Nobody;
         let (State::Unauthenticated, Some(domain), Some(payload)) =
-            (&state, domain.filter(is_open), &iq.payload)
+            (&state, domain.as_deref().filter(is_open), &iq.payload)
         else {
             return Err(StreamCondition::NotAuthorized.into());
         };

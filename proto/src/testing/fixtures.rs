@@ -16,7 +16,7 @@ pub fn options() -> Options {
         ..Domain::default()
     };
     Options {
-        domains: vec![domain("montague.lit"), domain("capulet.lit")],
+        domains: vec![domain("montague.lit"), domain("capulet.lit")].into(),
         limits: Limits::default(),
         ..Options::default()
     }

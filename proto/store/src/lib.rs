@@ -313,6 +313,10 @@ pub mod collection {
     pub const DIRECTORY: Collection = "directory";
     /// Map of a domain: settings that administrators have changed at run time (XEP-0133), value JSON.
     pub const SETTINGS: Collection = "settings";
+    /// Map of the owner `cluster`: the domains that were added at run time, field = name, value JSON.
+    pub const DOMAINS: Collection = "domains";
+    /// Log of the owner `cluster`: the names of the last changed [`DOMAINS`], as JSON. The ids count from 1.
+    pub const DOMAIN_CHANGES: Collection = "domain-changes";
     /// Map of an account: one field per persistent room that counts for it (bare JID), value empty. Rooms write it.
     pub const PERSISTENT_ROOMS: Collection = "persistent-rooms";
     /// Map of a domain: the state of the synchronisation with its directory, and requests of administrators, value JSON.
@@ -377,8 +381,10 @@ pub mod collection {
     /// Map of an administrator: the invitations made for other owners, field = owner, slash, id; value = the invitation as JSON.
     pub const ISSUED_INVITATIONS: Collection = "issued-invitations";
     /// All collections.
-    pub const ALL: [Collection; 46] = [
+    pub const ALL: [Collection; 48] = [
         CREDENTIALS,
+        DOMAINS,
+        DOMAIN_CHANGES,
         ACCOUNTS,
         DISABLED,
         ROSTER,

@@ -169,7 +169,7 @@ fn options() -> Options {
     let pubsub = format!("pubsub.{DOMAIN}");
     let admins = BareJid::new(&format!("u0@{DOMAIN}")).into_iter().collect();
     let domain = Domain { name: DOMAIN.into(), conference, pubsub, admins, ..Domain::default() };
-    let mut options = Options { domains: vec![domain], ..Options::default() };
+    let mut options = Options { domains: vec![domain].into(), ..Options::default() };
     external::configure(&mut options);
     options
 }

@@ -45,7 +45,7 @@ fn listeners(config: &Config, kind: Kind) -> Vec<Endpoint> {
     let mut endpoints = Vec::new();
     for listener in config.listeners(kind).filter(|listener| listener.encryption() != ListenerTls::None) {
         let address = local_address(listener);
-        endpoints.extend(config.options.domains.iter().map(|domain| Endpoint {
+        endpoints.extend(config.options.domains.configured().map(|domain| Endpoint {
             is_direct: listener.encryption() == ListenerTls::Direct,
             host: address.ip().to_string(),
             addresses: vec![address.ip()],
@@ -63,8 +63,9 @@ fn public_names(run: &Run<'_>) -> Vec<Endpoint> {
     // Other nodes serve the clients of a core node.
     let has_clients =
         config.listeners(Kind::Client).next().is_some() || !config.node.roles.contains(&Role::Edge);
-    let mut urls: Vec<_> = config.upload.url.iter().filter(|_| config.upload.store != Store::Off).collect();
-    for domain in &config.options.domains {
+    let mut urls: Vec<_> =
+        config.upload.url.iter().filter(|_| config.upload.store != Store::Off).cloned().collect();
+    for domain in config.options.domains.configured() {
         all.extend(has_clients.then(|| Endpoint::new(Protocol::Client, &domain.name, 5222)));
         let names = [&domain.name, &domain.conference, &domain.pubsub, &domain.upload];
         all.extend(
@@ -73,11 +74,11 @@ fn public_names(run: &Run<'_>) -> Vec<Endpoint> {
                 .filter(|_| config.federation.dns)
                 .map(|name| Endpoint::new(Protocol::Server, name, 5269)),
         );
-        urls.push(&domain.web_url);
+        urls.push(domain.web_url.clone());
     }
     let components = config.components.iter().filter(|_| config.federation.dns);
     all.extend(components.map(|component| Endpoint::new(Protocol::Server, &component.name, 5269)));
-    for url in urls.into_iter().filter_map(|url| Url::parse(url).ok()).filter(|url| url.scheme() == "https") {
+    for url in urls.iter().filter_map(|url| Url::parse(url).ok()).filter(|url| url.scheme() == "https") {
         all.extend(url.domain().map(|host| Endpoint::new(Protocol::Https, host, url.port().unwrap_or(443))));
     }
     for domain in run.certificates.domains.iter().filter(|domain| domain.is_acme) {
@@ -148,8 +149,9 @@ async fn addresses(run: &Run<'_>, endpoint: &Endpoint) -> Vec<IpAddr> {
         return known;
     } else if addresses.is_empty() {
         // Users of this server do not need the records of its services.
-        let mut services = run.config.options.domains.iter().flat_map(|it| [&it.conference, &it.pubsub]);
-        let (level, effect) = match services.any(|service| jid::dns_name(service) == *host) {
+        let domains = run.config.options.domains.configured();
+        let mut services = domains.flat_map(|it| [it.conference.clone(), it.pubsub.clone()]);
+        let (level, effect) = match services.any(|service| jid::dns_name(&service) == *host) {
             true => (Severity::Warning, " Users of other servers cannot reach this service."),
             false => (Severity::Error, ""),
         };

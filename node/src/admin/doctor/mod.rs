@@ -129,7 +129,7 @@ pub(crate) async fn run(config: &Config, certificates: &Certificates, system: Op
             return report;
         }
     };
-    let is_public = config.options.domains.iter().any(|domain| is_public_name(&domain.name));
+    let is_public = config.options.domains.configured().any(|domain| is_public_name(&domain.name));
     let is_local = config.admin.cluster_directory.is_some() || !is_public;
     let run = &Run { config, certificates, system, network, is_local, findings: RefCell::default() };
     certificates::check(run);

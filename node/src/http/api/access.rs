@@ -35,7 +35,7 @@ pub(crate) struct Access {
     /// The file with the tokens of programs.
     tokens: Option<PathBuf>,
     /// The roles of accounts. This copy and the actors share the settings that commands change.
-    pub(super) options: Arc<Options>,
+    pub(crate) options: Arc<Options>,
     /// The directory of a development cluster.
     pub(crate) cluster_directory: Option<PathBuf>,
     buckets: Mutex<HashMap<String, TokenBucket>>,

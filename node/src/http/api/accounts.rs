@@ -170,8 +170,7 @@ pub(super) async fn list(
         (None, Some(true)) => |domain, names| Ask::Names(Key::new(collection::WAITING, domain), names).into(),
         _ => return Err(ApiError::bad_request("either enabled=false or waiting=true can be given")),
     };
-    let (found, next) =
-        read_page(&system, query, &cursor, domain.select(caller.permitted(&shared.domains))).await?;
+    let (found, next) = read_page(&system, query, &cursor, domain.select(caller.domains())).await?;
     let is_disabled = async |jid: &String| match BareJid::stored(jid) {
         Ok(address) => system.providers().is_disabled(&address).await,
         Err(_) => Ok(false),

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use actix_web::http::{Method, StatusCode};
 use jid::BareJid;
 use muster_proto::authorization::{Principal, Scope, Target};
+use muster_proto::domains::DomainRef;
 use muster_proto::options::Options;
 
 use super::error::ApiError;
@@ -67,8 +68,10 @@ impl Caller {
 
     /// Whether the caller has a scope in at least one domain.
     pub(super) fn has_scope(&self, scope: Scope) -> bool {
-        let mut domains = self.options.domains.iter();
-        domains.any(|domain| self.options.allows(self.principal(), scope, Target::Domain(&domain.name)))
+        let (options, principal) = (&self.options, self.principal());
+        let own = self.session().map(|session| options.administered_by(&session.account)).unwrap_or_default();
+        options.allows(principal, scope, Target::Cluster)
+            || own.iter().any(|domain| options.allows(principal, scope, Target::Domain(&domain.name)))
     }
 
     /// Whether the caller may perform the requested operation on a target.
@@ -81,9 +84,19 @@ impl Caller {
         account.split_once('@').is_some_and(|(_, domain)| self.may(Target::Domain(domain)))
     }
 
-    /// The domains or services among `names` in which the caller may perform the requested operation.
-    pub(super) fn permitted(&self, names: &[String]) -> Vec<String> {
-        names.iter().filter(|name| self.may(Target::Domain(name))).cloned().collect()
+    /// The domains in which the caller may perform the requested operation.
+    pub(super) fn permitted(&self) -> impl Iterator<Item = DomainRef> {
+        self.options.domains.iter().filter(|domain| self.may(Target::Domain(&domain.name)))
+    }
+
+    /// The names of these domains.
+    pub(super) fn domains(&self) -> Vec<String> {
+        self.permitted().map(|domain| domain.name.clone()).collect()
+    }
+
+    /// The names of their conference services.
+    pub(super) fn conferences(&self) -> Vec<String> {
+        self.permitted().map(|domain| domain.conference.clone()).collect()
     }
 
     /// Refuses the request with status 403 unless the caller may perform it on this target.

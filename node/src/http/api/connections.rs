@@ -154,7 +154,7 @@ pub(super) async fn online(
     cursor: Query<Cursor>,
     filter: Query<DomainFilter>,
 ) -> ApiResult<OnlinePage> {
-    let range = cursor.range(filter.select(caller.permitted(&shared.domains)));
+    let range = cursor.range(filter.select(caller.domains()));
     let (answers, unanswered) =
         ask_nodes::<(usize, BTreeMap<String, OnlineAccount>)>(&shared, Topic::Online, range).await?;
     let members = system(&shared)?.members();

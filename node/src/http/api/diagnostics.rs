@@ -47,7 +47,7 @@ pub(super) struct TraceQuery {
 
 pub(super) async fn logins(shared: Data<Shared>, jid: Path<String>) -> ApiResult<Logins> {
     let account = BareJid::new(&jid).map_err(|error| malformed(&error))?;
-    if account.node().is_none() || !shared.domains.iter().any(|domain| domain == account.domain().as_str()) {
+    if account.node().is_none() || shared.options().domain(account.domain().as_str()).is_none() {
         return Err(ApiError::bad_request(format!(
             "{account} is not the address of an account on this server"
         )));

@@ -83,7 +83,7 @@ fn to_listed((token, invitation): &(Token, Invitation), options: &Options) -> Li
         token: token.to_string(),
         owner: token.owner.to_string(),
         uri: invitation.uri(token),
-        page: domain.and_then(|domain| token.web_page(domain)),
+        page: domain.and_then(|domain| token.web_page(&domain)),
         expires: datetime::stamp(invitation.expires),
         account: invitation.account,
         contact: invitation.contact,
@@ -101,7 +101,7 @@ pub(super) async fn list(
     let (options, storage) = (system.options(), system.storage());
     let owners = match &page_query.owner {
         Some(owner) => vec![owner.clone()],
-        None => caller.permitted(&shared.domains),
+        None => caller.domains(),
     };
     let mut found = Vec::new();
     for owner in owners {
@@ -128,7 +128,7 @@ pub(super) async fn list(
 pub(super) async fn revoke(caller: ReqData<Caller>, shared: Data<Shared>, token: Path<String>) -> ApiResult {
     let system = shared.system().ok_or_else(ApiError::starting)?;
     let storage = system.storage();
-    let found = invitations::find(&*storage, &shared.domains, &token).await?;
+    let found = invitations::find(&*storage, &caller.domains(), &token).await?;
     let (token, invitation) = found.ok_or_else(|| ApiError::not_found("there is no such invitation"))?;
     caller.authorize(token.owner.as_str())?;
     invitation.name.iter().try_for_each(|name| caller.authorize(name))?;

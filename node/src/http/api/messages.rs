@@ -118,7 +118,7 @@ pub(super) async fn send(
     if key.as_ref().is_some_and(|key| shared.sent.contains(key)) {
         return Ok(answer(true));
     }
-    let is_room = shared.conferences.iter().any(|name| name == to.domain().as_str());
+    let is_room = shared.options().conference(to.domain().as_str()).is_some();
     let kind = if is_room { MessageType::Groupchat } else { MessageType::Chat };
     let subject = message.subject.as_deref().map(|subject| el("subject", ns::CLIENT).text_of(subject));
     let stanza = Stanza::message(kind).with_to(to.clone()).with_id(&id);
@@ -126,7 +126,7 @@ pub(super) async fn send(
         .iter()
         .fold(stanza, Stanza::with)
         .with(&el("body", ns::CLIENT).text_of(message.body.as_str()));
-    if shared.domains.iter().any(|name| name == to.domain().as_str()) {
+    if shared.options().domain(to.domain().as_str()).is_some() {
         users.existing(to.to_bare().as_str()).await?;
     }
     let from = match message.from.as_ref().filter(|_| !is_room) {
@@ -135,7 +135,7 @@ pub(super) async fn send(
             users.existing(from).await?
         }
         None => {
-            let domain = caller.permitted(&shared.domains).into_iter().next().unwrap_or_default();
+            let domain = caller.permitted().next().map(|domain| domain.name.clone()).unwrap_or_default();
             BareJid::new(&domain).map_err(|error| ApiError::bad_request(error.to_string()))?
         }
     };

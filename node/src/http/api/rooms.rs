@@ -76,12 +76,10 @@ pub(super) struct Occupant {
 
 pub(super) fn room(shared: &Shared, jid: &str) -> Result<BareJid, ApiError> {
     let room = BareJid::new(jid).ok().filter(|room| room.node().is_some());
-    room.filter(|room| shared.conferences.iter().any(|name| name == room.domain().as_str())).ok_or_else(
-        || {
-            let example = shared.conferences.first().map_or("", |name| name);
-            ApiError::bad_request(format!("{jid:?} is not the address of a room, such as hall@{example}"))
-        },
-    )
+    room.filter(|room| shared.options().conference(room.domain().as_str()).is_some()).ok_or_else(|| {
+        let example = shared.options().domains.first().map(|it| it.conference.clone()).unwrap_or_default();
+        ApiError::bad_request(format!("{jid:?} is not the address of a room, such as hall@{example}"))
+    })
 }
 
 pub(super) async fn list(
@@ -92,8 +90,7 @@ pub(super) async fn list(
 ) -> ApiResult<RoomPage> {
     let system = system(&shared)?;
     let query = |domain, names| Ask::Names(Key::new(collection::ROOMS, domain), names).into();
-    let (found, next) =
-        read_page(&system, query, &cursor, domain.select(caller.permitted(&shared.conferences))).await?;
+    let (found, next) = read_page(&system, query, &cursor, domain.select(caller.conferences())).await?;
     let storage = system.storage();
     let listing = |jid: &String| {
         let domain = jid.rsplit_once('@').map_or("", |(_, domain)| domain);

@@ -86,7 +86,10 @@ pub(super) async fn log_in(
         return Err(ApiError::new(StatusCode::FORBIDDEN, why));
     };
     let LoginRequest { jid, password } = login.into_inner();
-    let jid = if jid.contains('@') { jid } else { format!("{jid}@{}", shared.domains[0]) };
+    let jid = match shared.options().domains.first() {
+        Some(domain) if !jid.contains('@') => format!("{jid}@{}", domain.name),
+        _ => jid,
+    };
     let account = BareJid::new(&jid).map_err(|_| wrong_credentials())?;
     let system = shared.system().ok_or_else(ApiError::starting)?;
     let client = request.headers().get(USER_AGENT).and_then(|value| value.to_str().ok());
@@ -166,8 +169,8 @@ fn describe_session(caller: &Caller, shared: &Shared, site: &Site) -> Session {
         scopes: scopes.map(|scope| scope.name().to_owned()).collect(),
         cluster: caller.may(Target::Cluster),
         csrf: caller.session().map(SessionToken::csrf),
-        domains: caller.permitted(&shared.domains),
-        rooms: caller.permitted(&shared.conferences),
+        domains: caller.domains(),
+        rooms: caller.conferences(),
         others: site.peer_origins.clone(),
         development: shared.access.cluster_directory.is_some(),
     }

@@ -95,7 +95,7 @@ impl Certificates {
     /// # Errors
     /// A file of the operator cannot be used.
     pub(crate) fn load(config: &Config) -> Result<Arc<Self>, TlsError> {
-        let entries = config.options.domains.iter().zip(names::of_domains(config));
+        let entries = config.options.domains.configured().zip(names::of_domains(config));
         let domains = entries.zip(&config.domain_certificates).map(|((domain, names), files)| {
             DomainCertificate::new(config, jid::dns_name(&domain.name).into_owned(), names, files.clone())
         });

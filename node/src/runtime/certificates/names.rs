@@ -25,7 +25,7 @@ pub(super) fn of_domains(config: &Config) -> Vec<Names> {
         names.extend(https_host(&domain.web_url).filter(|_| has_https).map(|host| (host, true)));
         names
     };
-    let mut all: Vec<_> = config.options.domains.iter().map(of_domain).collect();
+    let mut all: Vec<_> = config.options.domains.configured().map(|domain| of_domain(&domain)).collect();
 
     let components = config.components.iter().map(|component| (ascii(&component.name), needs_services));
     // With certificate files, `hosts` can have internal names that only a proxy uses.
@@ -47,7 +47,12 @@ pub(super) fn of_domains(config: &Config) -> Vec<Names> {
 
 /// The domain whose certificate gets a further name: its nearest parent, or else the first domain without a file.
 fn owner(config: &Config, name: &str) -> usize {
-    let domains = config.options.domains.iter().map(|domain| jid::dns_name(&domain.name)).enumerate();
+    let domains = config
+        .options
+        .domains
+        .configured()
+        .map(|domain| jid::dns_name(&domain.name).into_owned())
+        .enumerate();
     let parents = domains.filter(|(_, domain)| name.ends_with(&format!(".{domain}")));
     let parent = parents.max_by_key(|(_, domain)| domain.len()).map(|(index, _)| index);
     parent.or_else(|| config.domain_certificates.iter().position(Option::is_none)).unwrap_or(0)

@@ -209,7 +209,7 @@ fn advertisements(env: &Env<'_>, name: &str) -> Vec<Stanza> {
             .filter_map(message)
             .collect()
     };
-    env.options.domains.iter().flat_map(|domain| -> Vec<Stanza> { messages_for(domain) }).collect()
+    env.options.domains.iter().flat_map(|domain| -> Vec<Stanza> { messages_for(&domain) }).collect()
 }
 
 #[cfg(test)]

@@ -171,7 +171,7 @@ fn abuse_contact(info: &Element, options: &Options) -> Option<Jid> {
 
 fn to_admins<M: Responder>(sender: &M, message: &Stanza, env: &Env<'_>, out: &mut Out<M>) {
     let domain = env.options.domain(sender.address().domain().as_str());
-    let admins = domain.into_iter().flat_map(|domain| &domain.admins);
+    let admins = domain.iter().flat_map(|domain| &domain.admins);
     admins.for_each(|admin| out.route(message.clone().with_to(admin.clone())));
 }
 

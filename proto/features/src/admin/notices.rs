@@ -2,6 +2,7 @@
 //! (§4.11, §4.12).
 
 use jid::Jid;
+use muster_proto::domains::DomainRef;
 use muster_proto::hooks::{AddressKind, Cx, Event, Filter, HookPoint, Hooks, RoomFilter, State, Verdict};
 use muster_proto::machine::{Env, Timestamp};
 use muster_proto::ns;
@@ -41,18 +42,18 @@ pub(crate) fn register(hooks: &mut Hooks) {
             other.filter(|to| !is_exempt && cx.address_kind != AddressKind::Host && !cx.session.is_own(to));
         // Local accounts on the blacklist cannot communicate.
         let own = other.map(|_| Jid::from(cx.session.address.clone()));
-        match check_lists(cx.env, domain, own.as_ref()) {
-            Verdict::Pass => check_lists(cx.env, domain, other),
+        match check_lists(cx.env, domain.as_deref(), own.as_ref()) {
+            Verdict::Pass => check_lists(cx.env, domain.as_deref(), other),
             refused => refused,
         }
     });
     hooks.filter(Filter::ToAccount, |cx, stanza| {
         let (domain, is_exempt) = domain_and_exemption(cx);
-        check_lists(cx.env, domain, stanza.from.as_ref().filter(|_| !is_exempt))
+        check_lists(cx.env, domain.as_deref(), stanza.from.as_ref().filter(|_| !is_exempt))
     });
     hooks.room_filter(RoomFilter::Incoming, |cx, stanza| {
         let domain = cx.env.options.conference(cx.room.address.domain().as_str());
-        check_lists(cx.env, domain, stanza.from.as_ref())
+        check_lists(cx.env, domain.as_deref(), stanza.from.as_ref())
     });
 }
 
@@ -88,12 +89,13 @@ fn deliver_notices(cx: &mut Cx<'_, '_>, _: &Event<'_>) {
 
 /// The domain whose lists apply to an account. Administrators are exempt, because otherwise they could lock themselves
 /// out.
-fn domain_and_exemption<'a>(cx: &Cx<'a, '_>) -> (Option<&'a Domain>, bool) {
+fn domain_and_exemption(cx: &Cx<'_, '_>) -> (Option<DomainRef>, bool) {
     if !cx.env.options.runtime_settings.has_lists() {
         return (None, true);
     }
     let domain = cx.env.options.domain(cx.session.address.domain().as_str());
-    let is_exempt = domain.is_none_or(|domain| cx.env.options.administers(&cx.session.address, &domain.name));
+    let is_exempt =
+        domain.as_ref().is_none_or(|domain| cx.env.options.administers(&cx.session.address, &domain.name));
     (domain, is_exempt)
 }
 
@@ -102,8 +104,7 @@ fn check_lists(env: &Env<'_>, domain: Option<&Domain>, other: Option<&Jid>) -> V
         return Verdict::Pass;
     };
     let settings = env.options.runtime_settings.for_domain(&domain.name);
-    let is_here = env.options.domain(other.domain().as_str()).is_some()
-        || env.options.host(other.domain().as_str()).is_some();
+    let is_here = env.options.host(other.domain().as_str()).is_some();
     let is_blocked = match is_here {
         // The whitelist only applies to other domains.
         true => settings.blocked.contains(other.to_bare().as_str()),

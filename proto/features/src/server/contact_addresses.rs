@@ -39,7 +39,9 @@ mod tests {
         let ask = "<iq id='d' type='get' to='capulet.lit'><query xmlns='http://jabber.org/protocol/disco#info'/></iq>";
         world.says(juliet, ask);
         assert!(!world.hears_xml(juliet)[0].contains("serverinfo"));
-        world.options.domains[1].contacts = vec![("abuse".into(), vec!["mailto:abuse@capulet.lit".into()])];
+        world.options.domains.update("capulet.lit", |domain| {
+            domain.contacts = vec![("abuse".into(), vec!["mailto:abuse@capulet.lit".into()])]
+        });
         world.says(juliet, ask);
         let answer = &world.hears_xml(juliet)[0];
         assert!(

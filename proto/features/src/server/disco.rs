@@ -75,7 +75,7 @@ fn host_info(
     node: Option<&str>,
 ) -> Result<Element, StanzaError> {
     let name = iq.to.as_ref().map(|to| to.domain().as_str()).unwrap_or_default();
-    let domain = cx.env.options.domain(name).ok_or(Condition::ItemNotFound)?;
+    let domain = &*cx.env.options.domain(name).ok_or(Condition::ItemNotFound)?;
     match node {
         None => Ok(caps::host(domain, cx.env).to_element(None)),
         Some(asked) if asked == caps::node(domain, cx.env) => Ok(caps::host(domain, cx.env).to_element(node)),
@@ -101,7 +101,8 @@ fn host_items(
     match node {
         None => {
             let options = cx.env.options;
-            let services = options.domain(name).into_iter().flat_map(|domain| {
+            let domain = options.domain(name);
+            let services = domain.iter().flat_map(|domain| {
                 let (rooms, pubsub, upload) = (&domain.conference, &domain.pubsub, &domain.upload);
                 [(rooms.as_str(), "Rooms"), (pubsub, "Publish-subscribe"), (upload, "Files")]
             });

@@ -277,7 +277,7 @@ mod tests {
             world.hears_xml(client).concat()
         };
         assert!(search(&mut world, nurse, "<nick>J</nick>").contains("<service-unavailable"));
-        world.options.domains[1].search = true;
+        world.options.domains.update("capulet.lit", |domain| domain.search = true);
         let vcard = "<vCard xmlns='vcard-temp'><NICKNAME>Sweet Jule</NICKNAME><N><FAMILY>Capulet</FAMILY></N></vCard>";
         world.says(juliet, &format!("<iq id='v' type='set'>{vcard}</iq>"));
         assert!(search(&mut world, nurse, "<nick>jul</nick>").contains("jid='juliet@capulet.lit'"));

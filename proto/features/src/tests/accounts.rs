@@ -176,7 +176,7 @@ fn world_with_rights() -> World {
         bucket: None,
     };
     world.options.upload = Some(Arc::new(upload));
-    world.options.domains[1].upload = "upload.capulet.lit".into();
+    world.options.domains.update("capulet.lit", |domain| domain.upload = "upload.capulet.lit".into());
     let (juliet, romeo) = (device(&mut world, "phone"), world.enter(&format!("{ROMEO}/orchard")));
     let slot = format!("<request xmlns='{}' filename='a b.jpg' size='1'/>", ns::HTTP_UPLOAD);
     world.says(juliet, &format!("<iq type='get' id='u' to='upload.capulet.lit'>{slot}</iq>"));

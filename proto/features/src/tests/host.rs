@@ -23,8 +23,8 @@ fn world() -> (World, Client, Client) {
     let mut world = crate::testing::new_world();
     world.options.federation = Federation::new(Rules { dns: true, ..Rules::default() });
     world.options.components.push(Component { name: GATEWAY.into(), ..Component::default() });
-    world.options.domains[1].upload = HOSTS[3].into();
-    world.options.domains[1].search = true;
+    world.options.domains.update("capulet.lit", |domain| domain.upload = HOSTS[3].into());
+    world.options.domains.update("capulet.lit", |domain| domain.search = true);
     world.options.upload = Some(Arc::new(Upload {
         url: String::new(),
         secret: [7; 32],
@@ -108,7 +108,10 @@ fn each_host_gives_a_remote_user_and_a_component_the_same_answers() {
 #[test]
 fn an_administrator_at_another_server_runs_commands() {
     let (mut world, server, _) = world();
-    world.options.domains[1].admins.push(BareJid::new("nurse@far.example").unwrap());
+    world
+        .options
+        .domains
+        .update("capulet.lit", |domain| domain.admins.push(BareJid::new("nurse@far.example").unwrap()));
     let field = |var, value| format!("<field var='{var}'><value>{value}</value></field>");
     let fields = field("accountjid", "tybalt@capulet.lit") + &field("password", "rapier");
     let form = format!("<x xmlns='{}' type='submit'>{fields}</x>", ns::DATA);

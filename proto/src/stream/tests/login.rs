@@ -204,7 +204,7 @@ const REGISTER: &str = "jabber:iq:register";
 
 fn open_to_strangers() -> Scene {
     let mut scene = Scene::on(Channel::Plain);
-    scene.options.domains[0].registration = true;
+    scene.options.domains.update("capulet.lit", |domain| domain.registration = true);
     scene.says(HEADER);
     assert!(scene.hears().contains("<register xmlns='http://jabber.org/features/iq-register'/>"));
     scene
@@ -246,7 +246,10 @@ fn a_refused_registration_does_not_repeat_the_password() {
         assert!(heard.contains(&format!("<{why} ")) && !heard.contains("<password"), "{heard}");
     }
     // The name of a configured administrator without an account.
-    scene.options.domains[0].admins = vec![BareJid::new("admin@capulet.lit").unwrap()];
+    scene
+        .options
+        .domains
+        .update("capulet.lit", |domain| domain.admins = vec![BareJid::new("admin@capulet.lit").unwrap()]);
     scene.options.roles.admins = vec![BareJid::new("root@capulet.lit").unwrap()];
     scene.options.roles.viewers = vec![BareJid::new("viewer@capulet.lit").unwrap()];
     for admin in ["admin", "ADMIN", "root", "viewer"] {
@@ -271,7 +274,10 @@ fn without_registration_a_stanza_before_log_in_ends_the_stream() {
 #[test]
 fn an_invitation_opens_registration() {
     let mut scene = Scene::on(Channel::Plain);
-    scene.options.domains[0].invitations = crate::options::Inviters::Admins;
+    scene
+        .options
+        .domains
+        .update("capulet.lit", |domain| domain.invitations = crate::options::Inviters::Admins);
     scene.says(HEADER);
     assert!(scene.hears().contains("<register xmlns='urn:xmpp:ibr-token:0'/>"));
     let request =

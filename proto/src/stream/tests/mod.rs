@@ -71,7 +71,7 @@ impl Scene {
         let domains = vec![domain("capulet.lit", false), domain("masks.lit", true)];
         Self {
             stream: Stream::new(channel, [7; 16]),
-            options: Options { domains, ..Options::default() },
+            options: Options { domains: domains.into(), ..Options::default() },
             features: Features::new(vec![]),
             effects: vec![],
         }

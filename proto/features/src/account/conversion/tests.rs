@@ -70,7 +70,7 @@ impl Fixture {
     fn new() -> Self {
         let mut world = crate::testing::new_world();
         world.options.federation = Federation::new(Rules { dns: true, ..Rules::default() });
-        world.options.domains[1].search = true;
+        world.options.domains.update("capulet.lit", |domain| domain.search = true);
         let connect = |role: Role| match role {
             OtherServer => {
                 world.connect_server("far.example", Direction::Bidirectional("capulet.lit".into()))

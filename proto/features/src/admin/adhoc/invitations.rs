@@ -55,7 +55,7 @@ impl<M: Responder> Command<M> for Invite {
     fn run(&self, cx: &mut Cx<'_, '_, M>, call: Call, _: &Form) -> Result<(), StanzaError> {
         let domain = cx.env.options.domain(call.domain());
         let account =
-            domain.is_some_and(|domain| may_invite_to_register(domain, cx.session.address(), cx.env));
+            domain.is_some_and(|domain| may_invite_to_register(&domain, cx.session.address(), cx.env));
         create(
             cx.session.address(),
             cx.env,
@@ -171,7 +171,7 @@ fn store(
         if let Err(error) = reply {
             return call.store_failed(&error, out);
         }
-        let page = env.options.domain(call.domain()).and_then(|domain| token.web_page(domain));
+        let page = env.options.domain(call.domain()).and_then(|domain| token.web_page(&domain));
         let field = |var, label, value: String| Field::text(var).label(label).value(value);
         let mut form = Form::new(FormKind::Result, INVITATION);
         form = form.field(field("uri", "Link for apps", invitation.uri(&token)));

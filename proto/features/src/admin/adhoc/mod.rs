@@ -18,6 +18,7 @@ use std::collections::BTreeSet;
 
 use jid::BareJid;
 use muster_proto::authorization::{Principal, Scope, Target};
+use muster_proto::domains::DomainRef;
 use muster_proto::form::{Field, FieldKind, Form, FormKind};
 use muster_proto::handler;
 use muster_proto::hooks::{AddressKind, Cx, Feature, Hooks, IqAnswer, Responder, Spec};
@@ -141,7 +142,7 @@ impl Feature for Administration {
 }
 
 /// The domain that the stanza is sent to, and the account that sends it.
-fn domain_and_requester<'a>(cx: &Cx<'a, '_, impl Responder>, iq: &Stanza) -> Option<(&'a Domain, BareJid)> {
+fn domain_and_requester(cx: &Cx<'_, '_, impl Responder>, iq: &Stanza) -> Option<(DomainRef, BareJid)> {
     let domain = cx.env.options.domain(iq.to.as_ref()?.domain().as_str())?;
     let account = iq.from.as_ref()?.to_bare();
     cx.session.account().is_none_or(|session| !session.anonymous).then_some((domain, account))
@@ -175,7 +176,7 @@ pub fn find<M: Responder>(
     let command =
         commands::<M>().into_iter().find(|command| command.node() == node).ok_or(Condition::ItemNotFound)?;
     let (domain, account) = domain_and_requester(cx, iq).ok_or(Condition::Forbidden)?;
-    match command.is_allowed_for(&account, domain, cx.env) {
+    match command.is_allowed_for(&account, &domain, cx.env) {
         true => Ok(command),
         false => Err(Condition::Forbidden.into()),
     }
@@ -261,7 +262,7 @@ fn execute<M: Responder>(cx: &mut Cx<'_, '_, M>, iq: &Stanza) -> Result<(), Stan
         }
         done
     };
-    match (command.form(domain, cx.env), submitted) {
+    match (command.form(&domain, cx.env), submitted) {
         (None, _) => {
             let empty = Form::new(FormKind::Submit, ns::ADMIN);
             run(cx, call, &empty, &empty)

@@ -130,8 +130,9 @@ impl<M: Responder> Command<M> for EditList {
         }
         // An administrator from the configuration is not stored, and so loses the right when the operator removes the name.
         let domain = cx.env.options.domain(call.domain()).filter(|_| self.field == "admins");
-        let is_configured =
-            |entry: &str| domain.is_some_and(|it| it.admins.iter().any(|admin| admin.as_str() == entry));
+        let is_configured = |entry: &str| {
+            domain.as_ref().is_some_and(|it| it.admins.iter().any(|admin| admin.as_str() == entry))
+        };
         let stored: Vec<_> = list.iter().filter(|entry| !is_configured(entry)).collect();
         let json = if stored.is_empty() { None } else { serde_json::to_string(&stored).ok() };
         change(call, self.field, json, result(self.var, list), cx.out);

@@ -18,7 +18,7 @@ fn world() -> World {
         days_max: 30,
         bucket: None,
     }));
-    world.options.domains[1].upload = "upload.capulet.lit".into();
+    world.options.domains.update("capulet.lit", |domain| domain.upload = "upload.capulet.lit".into());
     world
 }
 

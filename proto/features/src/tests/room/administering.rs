@@ -265,7 +265,11 @@ fn the_number_of_affiliations_is_bounded() {
 #[test]
 fn administrators_of_the_service_own_every_room() {
     let mut scene = Scene::open(&[("muc#roomconfig_membersonly", "1")]);
-    scene.world.options.domains[0].admins = vec!["hecate@shakespeare.lit".parse().unwrap()];
+    scene
+        .world
+        .options
+        .domains
+        .update("montague.lit", |domain| domain.admins = vec!["hecate@shakespeare.lit".parse().unwrap()]);
     scene.says(HECATE, &join("queen"));
     assert_eq!(scene.hears(HECATE)[1], format!("+queen owner/moderator {HECATE} 110"));
     assert_eq!(scene.sets(CRONE, "<item nick='queen' role='none'/>"), "result q", "owners are equals");

@@ -44,8 +44,8 @@ struct Scene {
 
 impl Default for Scene {
     fn default() -> Self {
-        let mut world = crate::testing::new_world();
-        world.options.domains[0].room_creators = RoomCreators::Anyone;
+        let world = crate::testing::new_world();
+        world.options.domains.update("montague.lit", |domain| domain.room_creators = RoomCreators::Anyone);
         Self { world, unread: BTreeMap::new() }
     }
 }

@@ -19,8 +19,8 @@ fn take(room: &mut Room, stanza: Stanza) -> Out<Room> {
 }
 
 fn at(now: Timestamp, act: impl FnOnce(&Env<'_>, &mut Out<Room>)) -> Out<Room> {
-    let mut options = crate::testing::options();
-    options.domains[0].room_creators = RoomCreators::Anyone;
+    let options = crate::testing::options();
+    options.domains.update("montague.lit", |domain| domain.room_creators = RoomCreators::Anyone);
     let features = Features::new(vec![]);
     let env = Env { now, random: 7, options: &options, features: &features, queue: Default::default() };
     let mut out = Out::default();

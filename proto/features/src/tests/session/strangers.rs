@@ -114,7 +114,7 @@ fn guests_reach_other_servers_only_if_the_configuration_allows_it() {
         .says(guest, &format!("<iq id='1' type='set'><block xmlns='{}'>{report}</block></iq>", ns::BLOCKING));
     assert!(world.outside.is_empty());
     assert_eq!(flood(&mut world, 1, |from| chat(from).replace(BARE, "guest@montague.lit/r")), 1);
-    world.options.domains[0].anonymous_federation = true;
+    world.options.domains.update("montague.lit", |domain| domain.anonymous_federation = true);
     world.says(guest, message);
     assert_eq!(world.outside.len(), 1);
 }

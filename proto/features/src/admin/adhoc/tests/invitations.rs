@@ -61,7 +61,11 @@ fn administrators_invite_newcomers_and_reserve_names() {
     };
     let asked = |office: &mut AdminFixture| office.says(office.admin, &format!("node='{CREATE}'"), "");
     assert_eq!(conditions(&asked(&mut office)), ["forbidden"], "the domain does not allow it");
-    office.world.options.domains[1].invitations = muster_proto::options::Inviters::Admins;
+    office
+        .world
+        .options
+        .domains
+        .update("capulet.lit", |domain| domain.invitations = muster_proto::options::Inviters::Admins);
     let uri = link(&invite(&mut office));
     assert!(uri.starts_with("xmpp:tybalt@capulet.lit?register;preauth="), "{uri}");
     assert_eq!(note(&invite(&mut office)).0, "error", "the name is reserved");

@@ -1,0 +1,237 @@
+//! The table of hosted domains. Domains are added and removed while the server runs.
+//!
+//! A lookup takes no lock, allocates nothing, and costs the same for any number of domains. A change copies the table.
+
+use std::collections::{BTreeMap, HashMap};
+use std::ops::Deref;
+use std::sync::Arc;
+
+use arc_swap::{ArcSwap, Guard};
+use foldhash::fast::FixedState;
+use jid::BareJid;
+use serde::{Deserialize, Serialize};
+
+use crate::options::{Domain, HostKind};
+
+/// The stage of a domain's life. A domain of the configuration file is always active.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum DomainState {
+    /// The domain serves its users.
+    #[default]
+    Active,
+    /// The domain refuses logins and stanzas. Its data stays.
+    Suspended,
+    /// The domain refuses logins and stanzas, and its data is being erased.
+    Removing,
+}
+
+/// The resources that a domain may use. `None`: only the limits for each account apply.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Quota {
+    /// Accounts, enabled or not.
+    pub accounts_max: Option<u64>,
+    /// Persistent rooms.
+    pub rooms_max: Option<u64>,
+    /// Bytes of uploaded files that have not expired.
+    pub upload_bytes_max: Option<u64>,
+}
+
+impl Domain {
+    /// The name of the domain, and the names of its services.
+    pub fn hosts(&self) -> impl Iterator<Item = (&str, HostKind)> {
+        let all = [
+            (self.name.as_str(), HostKind::Users),
+            (&self.conference, HostKind::Rooms),
+            (&self.pubsub, HostKind::PubSub),
+            (&self.upload, HostKind::Upload),
+        ];
+        all.into_iter().filter(|(name, _)| !name.is_empty())
+    }
+
+    /// Why the domain serves no user, as a text for users. `None`: the domain is active.
+    pub fn unavailability(&self) -> Option<String> {
+        let name = &self.name;
+        match self.state {
+            DomainState::Active => None,
+            DomainState::Suspended => Some(format!(
+                "The chat service of {name} is suspended. Its data is kept. Please contact its administrator."
+            )),
+            DomainState::Removing => Some(format!("The chat service of {name} has been closed.")),
+        }
+    }
+}
+
+/// The hosted domains. Clones share them.
+///
+/// The domains of the configuration file come first, in their order. The others follow in the order of their names.
+#[derive(Clone, Debug, Default)]
+pub struct Domains(Arc<ArcSwap<Table>>);
+
+/// One version of [`Domains`]. The numbers are positions in `list`.
+#[derive(Debug, Default)]
+struct Table {
+    list: Vec<Arc<Domain>>,
+    /// Only administrators choose the keys, so the hash function needs no secret.
+    hosts: HashMap<Box<str>, (usize, HostKind), FixedState>,
+    by_admin: HashMap<BareJid, Vec<usize>, FixedState>,
+    has_inactive: bool,
+}
+
+impl Table {
+    fn new(list: Vec<Arc<Domain>>) -> Self {
+        let mut table = Self::default();
+        table.hosts.reserve(4 * list.len());
+        for (position, domain) in list.iter().enumerate() {
+            for (name, kind) in domain.hosts() {
+                table.hosts.entry(name.into()).or_insert((position, kind));
+            }
+            for admin in &domain.admins {
+                table.by_admin.entry(admin.clone()).or_default().push(position);
+            }
+            table.has_inactive |= domain.state != DomainState::Active;
+        }
+        Self { list, ..table }
+    }
+}
+
+/// A domain as it was at the time of a lookup. It keeps that version of the whole table in memory, so do not store it.
+#[derive(Debug)]
+pub struct DomainRef {
+    table: Guard<Arc<Table>>,
+    position: usize,
+}
+
+impl DomainRef {
+    fn at(table: &Arc<Table>, position: usize) -> Self {
+        Self { table: Guard::from_inner(table.clone()), position }
+    }
+}
+
+impl Deref for DomainRef {
+    type Target = Domain;
+
+    fn deref(&self) -> &Domain {
+        &self.table.list[self.position]
+    }
+}
+
+impl Clone for DomainRef {
+    fn clone(&self) -> Self {
+        Self::at(&self.table, self.position)
+    }
+}
+
+impl FromIterator<Domain> for Domains {
+    fn from_iter<I: IntoIterator<Item = Domain>>(domains: I) -> Self {
+        Self(Arc::new(ArcSwap::from_pointee(Table::new(domains.into_iter().map(Arc::new).collect()))))
+    }
+}
+
+impl From<Vec<Domain>> for Domains {
+    fn from(domains: Vec<Domain>) -> Self {
+        domains.into_iter().collect()
+    }
+}
+
+impl Domains {
+    /// The domain that has this name, or a service of this name.
+    pub fn find(&self, name: &str) -> Option<(DomainRef, HostKind)> {
+        let table = self.0.load();
+        let (position, kind) = *table.hosts.get(name)?;
+        Some((DomainRef { table, position }, kind))
+    }
+
+    /// The first domain of the configuration file. The server uses its name where no other domain applies.
+    pub fn first(&self) -> Option<DomainRef> {
+        let table = self.0.load();
+        (!table.list.is_empty()).then_some(DomainRef { table, position: 0 })
+    }
+
+    /// All domains as they are now, also the suspended ones.
+    pub fn iter(&self) -> impl ExactSizeIterator<Item = DomainRef> + use<> {
+        let table = self.0.load_full();
+        (0..table.list.len()).map(move |position| DomainRef::at(&table, position))
+    }
+
+    /// The domains of the configuration file.
+    pub fn configured(&self) -> impl Iterator<Item = DomainRef> + use<> {
+        self.iter().take_while(|domain| !domain.is_stored)
+    }
+
+    /// The number of domains.
+    pub fn count(&self) -> usize {
+        self.0.load().list.len()
+    }
+
+    /// The domains that have this account in [`Domain::admins`].
+    pub fn administered_by(&self, account: &BareJid) -> Vec<DomainRef> {
+        let table = self.0.load();
+        let positions = table.by_admin.get(account).into_iter().flatten();
+        positions.map(|position| DomainRef::at(&table, *position)).collect()
+    }
+
+    /// Whether any domain is suspended or being removed.
+    pub fn has_inactive(&self) -> bool {
+        self.0.load().has_inactive
+    }
+
+    /// Adds, replaces and removes (`None`) domains by name. All readers see the changes at once.
+    pub fn apply(&self, changes: impl IntoIterator<Item = (String, Option<Domain>)>) {
+        let changes: BTreeMap<_, _> =
+            changes.into_iter().map(|(name, new)| (name, new.map(Arc::new))).collect();
+        if changes.is_empty() {
+            return;
+        }
+        self.0.rcu(|table| {
+            let mut changes = changes.clone();
+            let replace = |old: &Arc<Domain>| changes.remove(&old.name).unwrap_or_else(|| Some(old.clone()));
+            let mut list: Vec<_> = table.list.iter().filter_map(replace).collect();
+            list.extend(changes.into_values().flatten());
+            list.sort_by(|a, b| a.is_stored.then_some(&a.name).cmp(&b.is_stored.then_some(&b.name)));
+            Table::new(list)
+        });
+    }
+
+    /// Changes one domain, if it exists. Of simultaneous calls for one domain, only one may take effect.
+    pub fn update(&self, name: &str, change: impl FnOnce(&mut Domain)) {
+        let Some((found, HostKind::Users)) = self.find(name) else { return };
+        let mut domain = Domain::clone(&found);
+        change(&mut domain);
+        self.apply([(name.to_owned(), Some(domain))]);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn stored(name: &str) -> (String, Option<Domain>) {
+        let admins = vec![BareJid::new("admin@capulet.lit").unwrap()];
+        let (name, conference) = (name.to_owned(), format!("conference.{name}"));
+        (name.clone(), Some(Domain { name, conference, admins, is_stored: true, ..Domain::default() }))
+    }
+
+    #[test]
+    fn clones_see_added_and_removed_domains_and_the_configured_ones_stay_first() {
+        let options = crate::testing::options();
+        let domains = options.domains.clone();
+        domains.apply([stored("b.lit"), stored("a.lit")]);
+        let names = || options.domains.iter().map(|domain| domain.name.clone()).collect::<Vec<_>>();
+        assert_eq!(names(), ["montague.lit", "capulet.lit", "a.lit", "b.lit"]);
+        assert_eq!(options.domains.configured().count(), 2);
+        assert_eq!(options.conference("conference.b.lit").unwrap().name, "b.lit");
+        assert!(options.domain("conference.b.lit").is_none() && options.host("").is_none());
+
+        let (before, admin) = (options.domain("a.lit").unwrap(), BareJid::new("admin@capulet.lit").unwrap());
+        assert!(options.administers(&admin, "conference.a.lit"));
+        domains.apply([("a.lit".to_owned(), None)]);
+        assert_eq!((before.name.as_str(), options.host("conference.a.lit")), ("a.lit", None));
+        assert!(!options.administers(&admin, "a.lit") && options.administers(&admin, "b.lit"));
+
+        assert!(!domains.has_inactive());
+        domains.update("b.lit", |domain| domain.state = DomainState::Suspended);
+        assert!(domains.has_inactive());
+    }
+}
