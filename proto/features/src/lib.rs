@@ -64,6 +64,7 @@ features! {
         bookmarks: Bookmarks;
         vcard: Vcard;
         vcard4: Vcard4;
+        managed_profile;
         private: Private;
         register: Register;
         delay: Delay;

@@ -75,7 +75,7 @@ impl FeatureChange {
     }
 
     /// Replaces the state as a whole.
-    pub(super) fn replace<S: State>(json: Option<String>) -> Self {
+    pub(crate) fn replace<S: State>(json: Option<String>) -> Self {
         Self { name: S::NAME.into(), what: StateUpdate::Replace(json.map(Into::into)) }
     }
 }

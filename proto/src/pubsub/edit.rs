@@ -12,7 +12,7 @@ use super::quota::{fits, fits_others};
 use super::rights::error;
 use super::{last, removal, watch};
 use crate::hooks::{Cx, NodeChange, NodeHooks};
-use crate::machine::{Env, Out, store_error};
+use crate::machine::{Env, Out, Timestamp, store_error};
 use crate::stanza::{Condition, StanzaError};
 use crate::store::Write;
 use crate::xml::writer;
@@ -32,6 +32,44 @@ pub struct Edit {
     pub retracted: Vec<String>,
     /// Notifies readers of retracted items even if the node does not.
     pub notifies_retract: bool,
+}
+
+impl Edit {
+    /// The writes that create the node with its items at an account that has no nodes. Nobody is notified.
+    pub fn first_writes(self, account: &BareJid, now: Timestamp) -> Vec<Write> {
+        let node = Node { config: self.config, ..Node::default() };
+        let mut change = Change { node: self.node, config: Some(node.config.clone()), ..Change::default() };
+        let mut writes = add_items(&mut change, &node, account, self.published, self.by, now.0);
+        writes.extend(change.writes(account));
+        writes
+    }
+}
+
+/// Adds published items to a change. Returns the writes of their contents.
+fn add_items(
+    change: &mut Change,
+    node: &Node,
+    owner: &BareJid,
+    published: Vec<(String, Option<Element>)>,
+    by: Option<BareJid>,
+    now: u64,
+) -> Vec<Write> {
+    let mut writes = vec![];
+    let first = node.items.last().map_or(0, |item| item.at + 1).max(now);
+    for (at, (id, payload)) in (first..).zip(published) {
+        let mut bytes = vec![];
+        payload.iter().for_each(|payload| writer::element(payload, "", &mut bytes));
+        change.added.push(Item { id: id.clone(), bytes: bytes.len(), at, by: by.clone() });
+        change.last = String::from_utf8(bytes.clone()).ok();
+        let (key, field) = content_location(owner, &change.node, &id);
+        writes.push(Write::SetField(key, field, bytes));
+    }
+    if change.added.is_empty() && node.items.last().is_some_and(|last| !change.removed.contains(&last.id)) {
+        change.last.clone_from(&node.last);
+    }
+    let is_kept = node.keeps_last(&change.node);
+    change.last.take_if(|last| last.len() > LAST_BYTES_MAX || !is_kept);
+    writes
 }
 
 /// Publishes and retracts. Calls `then` when the change is stored, or with an error if it has failed.
@@ -61,21 +99,14 @@ pub fn edit<C: NodeContainer>(
     }
     if node.config.persist {
         change.removed.extend(evicted);
-        let first = node.items.last().map_or(0, |item| item.at + 1).max(now);
-        for (at, (id, payload)) in (first..).zip(edit.published) {
-            let mut bytes = vec![];
-            payload.iter().for_each(|payload| writer::element(payload, "", &mut bytes));
-            change.added.push(Item { id: id.clone(), bytes: bytes.len(), at, by: edit.by.clone() });
-            change.last = String::from_utf8(bytes.clone()).ok();
-            let (key, field) = content_location(cx.session.key_owner(), &edit.node, &id);
-            writes.push(Write::SetField(key, field, bytes));
-        }
-        if change.added.is_empty() && node.items.last().is_some_and(|last| !change.removed.contains(&last.id))
-        {
-            change.last.clone_from(&node.last);
-        }
-        let is_kept = |last: &String| last.len() <= LAST_BYTES_MAX && node.keeps_last(&edit.node);
-        change.last = change.last.filter(is_kept);
+        writes.extend(add_items(
+            &mut change,
+            node,
+            cx.session.key_owner(),
+            edit.published,
+            edit.by.clone(),
+            now,
+        ));
     }
     let publisher = edit.by.clone().filter(|_| node.config.purges_offline);
     let fitting = check_quota(cx, node, &change, edit.by.as_ref());

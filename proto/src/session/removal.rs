@@ -6,9 +6,9 @@ use serde::{Deserialize, Serialize};
 use super::{Change, Session};
 use crate::accounts::records;
 use crate::accounts::{Revocation, references};
-use crate::hooks::{Cx, Event, FeatureChange, State};
+use crate::hooks::{Cx, Event, FeatureChange, State, States};
 use crate::machine::{Effect, Env, Machine, Out};
-use crate::pubsub;
+use crate::pubsub::{self, Nodes};
 use crate::stanza::{PresenceType, Stanza};
 use crate::store::{Key, Query, Reply, collection};
 use crate::stream::error::{StreamCondition, StreamError};
@@ -38,6 +38,17 @@ impl Session {
         if let Some(change) = generation(credentials) {
             self.commit(Change::Feature(change), out);
         }
+        // An account from a directory is created with the nodes of its profile.
+        out.query(
+            Query::Map(Key::new(collection::FEATURES, self.address.as_str())),
+            |session, reply, _, out| {
+                if let (Ok(Reply::Map(fields)), None) = (reply, session.features.get::<Nodes>())
+                    && let Some(nodes) = States::read(fields).json(Nodes::NAME)
+                {
+                    session.commit(Change::Feature(FeatureChange::replace::<Nodes>(Some(nodes))), out);
+                }
+            },
+        );
     }
 
     /// Ends all streams, so that the clients have to log in again.

@@ -190,19 +190,25 @@ impl Picture {
         if self.is_current(cx) {
             return vec![];
         }
+        let mut edits = self.publications();
+        if let Some(other) =
+            node(cx.session, ns::AVATAR_DATA).or_else(|| node(cx.session, ns::AVATAR_METADATA))
+        {
+            for edit in &mut edits {
+                (edit.config.access, edit.config.groups) = (other.config.access, other.config.groups.clone());
+            }
+        }
+        edits.into()
+    }
+
+    /// The edits that publish the picture and its metadata. A new node is public.
+    pub(super) fn publications(self) -> [Edit; 2] {
         let Self { avatar: Avatar { id, media_type }, base64, bytes } = self;
         let info = el("info", ns::AVATAR_METADATA).with("id", &id).with("type", media_type);
         let metadata = el("metadata", ns::AVATAR_METADATA).child(info.with("bytes", bytes.to_string()));
         let data = el("data", ns::AVATAR_DATA).text_of(base64);
-        let other = node(cx.session, ns::AVATAR_DATA).or_else(|| node(cx.session, ns::AVATAR_METADATA));
-        let edit = |(name, payload)| {
-            let mut edit = conversion::publication(name, Access::Open, &id, payload);
-            if let Some(other) = other {
-                (edit.config.access, edit.config.groups) = (other.config.access, other.config.groups.clone());
-            }
-            edit
-        };
-        [(ns::AVATAR_DATA, data), (ns::AVATAR_METADATA, metadata)].map(edit).into()
+        let edit = |(name, payload)| conversion::publication(name, Access::Open, &id, payload);
+        [(ns::AVATAR_DATA, data), (ns::AVATAR_METADATA, metadata)].map(edit)
     }
 }
 

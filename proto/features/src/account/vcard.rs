@@ -13,11 +13,11 @@ use muster_proto::xml::{Build, el};
 
 use super::avatars::{self, Picture};
 use super::conversion::{self, ItemName, Reader, Snapshot, Source, has_text, node, to_xml, with_children};
-use super::vcard4;
+use super::{managed_profile, vcard4};
 use crate::is_own;
 use crate::server::user_search;
 
-const SOURCE: Source = Source {
+pub(super) const SOURCE: Source = Source {
     document: |account| Query::Document(key(account)),
     nodes: &[ns::VCARD4_NODE, ns::NICK, ns::AVATAR_DATA, ns::AVATAR_METADATA],
 };
@@ -35,6 +35,9 @@ impl Feature for Vcard {
         hooks.announce(AddressKind::Account, &[ns::VCARD]);
         hooks.iq_get(AddressKind::Account, ns::VCARD, "vCard", |cx, iq| read(cx, iq).into());
         hooks.iq_set(AddressKind::Account, ns::VCARD, "vCard", |cx, iq| write(cx, iq).into());
+        hooks.iq_set(AddressKind::Account, managed_profile::NAMESPACE, "profile", |cx, iq| {
+            managed_profile::update(cx, iq).into()
+        });
         hooks.node(ns::NICK, NodeHooks { changed: Some(nickname_changed), ..NodeHooks::default() });
     }
 }
@@ -48,12 +51,12 @@ pub(super) fn empty() -> Element {
 }
 
 /// The items with the text of a profile.
-fn text_items(cx: &Cx<'_, '_>) -> Vec<ItemName> {
+pub(super) fn text_items(cx: &Cx<'_, '_>) -> Vec<ItemName> {
     [ns::VCARD4_NODE, ns::NICK].into_iter().filter_map(|node| conversion::newest(cx, node)).collect()
 }
 
 /// A vCard in which these fields replace those of this name.
-fn replace(vcard: &Element, name: &str, fields: impl IntoIterator<Item = Element>) -> Element {
+pub(super) fn replace(vcard: &Element, name: &str, fields: impl IntoIterator<Item = Element>) -> Element {
     with_children(vcard, vcard.children().filter(|field| !field.is(name, ns::VCARD)).cloned().chain(fields))
 }
 
@@ -61,17 +64,17 @@ fn without_picture(vcard: &Element) -> Element {
     with_children(vcard, vcard.children().filter(|field| Picture::of(field).is_none()).cloned())
 }
 
-fn nickname_in(vcard: &Element) -> String {
+pub(super) fn nickname_in(vcard: &Element) -> String {
     vcard.get_child("NICKNAME", ns::VCARD).map(|field| field.text().trim().to_owned()).unwrap_or_default()
 }
 
 /// The published nickname (XEP-0172 §4.3).
-fn nickname(cx: &Cx<'_, '_>, snapshot: &Snapshot) -> Option<String> {
+pub(super) fn nickname(cx: &Cx<'_, '_>, snapshot: &Snapshot) -> Option<String> {
     Some(snapshot.newest(cx, ns::NICK)?.text().trim().to_owned()).filter(|nick| !nick.is_empty())
 }
 
 /// The part of the vCard that has the access of the vCard4.
-fn profile(cx: &Cx<'_, '_>, snapshot: &Snapshot) -> Option<Element> {
+pub(super) fn profile(cx: &Cx<'_, '_>, snapshot: &Snapshot) -> Option<Element> {
     // Earlier versions kept a copy of the avatar in the document.
     let is_converted = SOURCE.nodes.iter().any(|name| *name != ns::NICK && node(cx.session, name).is_some());
     let stored = snapshot.document.as_ref();
@@ -97,9 +100,13 @@ fn text_for(
 }
 
 /// The write that lists the public part of a profile for searches.
-fn directory_write(cx: &Cx<'_, '_>, profile: Option<Element>, nick: Option<String>) -> Option<Write> {
+pub(super) fn directory_write(
+    cx: &Cx<'_, '_>,
+    profile: Option<Element>,
+    nick: Option<String>,
+) -> Option<Write> {
     let public = text_for(cx, &Reader::Anybody, profile, nick).unwrap_or_else(empty);
-    user_search::directory_write(cx.session, &public, cx.env)
+    user_search::directory_write(&cx.session.address, &public, cx.env.options)
 }
 
 fn read(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {

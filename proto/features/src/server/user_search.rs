@@ -9,6 +9,7 @@ use muster_proto::form::Form;
 use muster_proto::hooks::{AddressKind, Cx, Feature, Hooks, IqAnswer, Responder, Spec};
 use muster_proto::machine::{Env, Out, store_error};
 use muster_proto::ns;
+use muster_proto::options::Options;
 use muster_proto::session::Session;
 use muster_proto::stanza::{Condition, ErrorType, IqType, Kind, Stanza, StanzaError};
 use muster_proto::store::{FieldRange, Key, Query, Reply, Write, collection};
@@ -93,9 +94,9 @@ fn directory(domain: &str) -> Key {
 }
 
 /// The write that puts the public part of a user's vCard into the directory.
-pub(crate) fn directory_write(session: &Session, vcard: &Element, env: &Env<'_>) -> Option<Write> {
-    let domain = env.options.domain(session.address.domain().as_str()).filter(|domain| domain.search)?;
-    let (entry, account) = (Entry::of(vcard), session.address.to_string());
+pub(crate) fn directory_write(account: &BareJid, vcard: &Element, options: &Options) -> Option<Write> {
+    let domain = options.domain(account.domain().as_str()).filter(|domain| domain.search)?;
+    let (entry, account) = (Entry::of(vcard), account.to_string());
     Some(match entry == Entry::default() {
         true => Write::RemoveField(directory(&domain.name), account),
         false => {
@@ -194,18 +195,24 @@ impl Search {
         let Self { iq, has_form, prefix, found, .. } = self;
         let Some(prefix) = prefix else { return out.route(iq.result(Some(&result(&found, has_form)))) };
         let names = FieldRange { prefix, limit: RESULTS_MAX, ..FieldRange::default() };
-        let query = AccountQuery::List(session.address.domain().as_str().into(), Selection::All, names);
-        out.query(query, move |_, reply, _, out| match reply {
-            Ok(named) => out.route(iq.result(Some(&result(&with_names(found, named), has_form)))),
+        let domain = session.address.domain().to_string();
+        let disabled = AccountQuery::List(domain.clone(), Selection::Disabled, names.clone());
+        out.query(AccountQuery::List(domain, Selection::All, names), move |_, reply, _, out| match reply {
+            Ok(named) => out.query(disabled, move |_, reply, _, out| match reply {
+                Ok(disabled) => {
+                    out.route(iq.result(Some(&result(&with_names(found, named, disabled), has_form))))
+                }
+                Err(error) => out.refuse(&iq, store_error(&error)),
+            }),
             Err(error) => out.refuse(&iq, store_error(&error)),
         });
     }
 }
 
-/// Adds the accounts whose names begin as requested.
-fn with_names(mut found: Vec<(String, Entry)>, named: Reply) -> Vec<(String, Entry)> {
-    let Reply::Map(named) = named else { return found };
-    for (account, _) in named {
+/// Adds the enabled accounts whose names begin as requested.
+fn with_names(mut found: Vec<(String, Entry)>, named: Reply, disabled: Reply) -> Vec<(String, Entry)> {
+    let (Reply::Map(named), Reply::Map(disabled)) = (named, disabled) else { return found };
+    for (account, _) in named.into_iter().filter(|field| !disabled.contains(field)) {
         if found.len() < RESULTS_MAX && !found.iter().any(|(known, _)| *known == account) {
             found.push((account, Entry::default()));
         }
