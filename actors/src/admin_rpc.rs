@@ -10,6 +10,7 @@ use std::time::Duration;
 use jid::{BareJid, Jid};
 use muster_cluster::map::HashMap;
 use muster_cluster::{hash64, simulation};
+use muster_proto::groups::GroupId;
 use muster_proto::runtime_settings::{NodeBroadcast, OnlineUsers};
 use muster_proto::session::Order;
 use muster_proto::stanza::{Stanza, Trace};
@@ -40,6 +41,8 @@ pub enum Request {
     OnlineUsers(Box<str>),
     /// A request of the administration API: see [`System::admin_requests`].
     Admin(Box<str>),
+    /// The node reads this group from the store, and responds when it acts by it.
+    ReloadGroup(#[serde(with = "muster_proto::wire::VariantSince::<9>")] GroupId),
 }
 
 /// The response to a [`Request`], or to a stanza of [`System::request`].
@@ -208,6 +211,12 @@ impl NodeContext {
             Request::OnlineUsers(domain) => {
                 let report = move |users| context.respond(from, id, Response::OnlineUsers(users));
                 self.count_online_users(&domain, Box::new(report));
+            }
+            Request::ReloadGroup(group) => {
+                let context = Arc::downgrade(self);
+                self.group_reloads.request(Some(group), move || {
+                    context.upgrade().inspect(|context| context.handle_request(from, id, Request::Barrier));
+                });
             }
             Request::Admin(text) => {
                 let request = AdminRequest { text, id, from, context: Arc::downgrade(self) };

@@ -22,6 +22,7 @@ use crate::entity::Backpressure;
 use crate::entity::panic_guard::PanicGuard;
 use crate::executor::Executor;
 use crate::federation::Dialer;
+use crate::groups::GroupReloads;
 use crate::handover::Handovers;
 use crate::kinds::{KindSpec, Kinds};
 use crate::overload::login_admission::{LoginAdmission, WAITING_MAX};
@@ -93,6 +94,8 @@ pub struct NodeContext {
     pub executors: Vec<Executor>,
     /// Makes the node read the settings of administrators again.
     pub settings_outdated: Arc<Notify>,
+    /// The shared groups that must be read again.
+    pub group_reloads: GroupReloads,
     /// Deletes the files of removed accounts.
     pub file_deleter: OnceLock<crate::FileDeleter>,
     /// Entities without a replica.
@@ -165,6 +168,7 @@ impl NodeContext {
             fence: Fence::new(parts.fenced_time_max),
             executors: parts.executors,
             settings_outdated: Arc::default(),
+            group_reloads: GroupReloads::default(),
             file_deleter: OnceLock::new(),
             repair: ReplicaRepair::new(parts.copies_min),
             settled: AtomicBool::new(false),

@@ -11,6 +11,7 @@ mod executor;
 mod federation;
 #[cfg(test)]
 mod golden;
+mod groups;
 mod handover;
 mod key_derivation;
 mod kinds;

@@ -395,6 +395,7 @@ impl System {
 
     /// Requests slots as soon as the other nodes can be informed of the move.
     async fn join(self) {
+        self.context.load_groups().await;
         match self.cluster.join().await {
             Ok(()) => tracing::info!("this node is a member of the cluster; slots are moving to it"),
             Err(error) => tracing::warn!(%error, "this node could not join the cluster"),
@@ -409,6 +410,7 @@ impl System {
             self.context.apply_table(table);
             // Only members are told of a change, and a node that died may have told only some of them.
             self.context.settings_outdated.notify_one();
+            self.context.group_reloads.request(None, || {});
             if tables.changed().await.is_err() {
                 return;
             }

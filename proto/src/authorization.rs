@@ -4,6 +4,7 @@
 use jid::{BareJid, Jid};
 
 use crate::domains::DomainRef;
+use crate::groups::Role;
 use crate::options::{Access, Domain, Options, Rights};
 use crate::stanza::{IqType, Kind};
 
@@ -94,10 +95,9 @@ impl Options {
             Principal::Token(scopes) => {
                 (Scope::ALL.iter().all(|scope| scopes.contains(scope)), scopes.contains(&scope))
             }
-            Principal::Account(account) => (
-                self.roles.admins.contains(account),
-                scope == Scope::Read && self.roles.viewers.contains(account),
-            ),
+            Principal::Account(account) => {
+                (self.is_cluster_admin(account), scope == Scope::Read && self.is_viewer(account))
+            }
         };
         let is_admin_of = |domain: &Domain| match principal {
             Principal::Token(_) => false,
@@ -111,11 +111,10 @@ impl Options {
             Target::Domain(name) => has_scope_in(name),
             Target::Address(address) if scope == Scope::Read => has_scope_in(address.domain().as_str()),
             Target::Address(address) => {
-                let is_viewer = |account| self.roles.viewers.contains(account);
-                let views_too = matches!(principal, Principal::Account(account) if is_viewer(account));
+                let views_too = matches!(principal, Principal::Account(account) if self.is_viewer(account));
                 has_scope_in(address.domain().as_str())
-                    && !self.roles.admins.contains(address)
-                    && (views_too || !is_viewer(address))
+                    && !self.is_cluster_admin(address)
+                    && (views_too || !self.is_viewer(address))
                     && self.administered_by(address).iter().all(|domain| is_admin_of(domain))
             }
         }
@@ -144,10 +143,23 @@ impl Options {
         let mut domains = self.domains.administered_by(account);
         let by_command = self.runtime_settings.administered_by(account.as_str());
         domains.extend(by_command.iter().filter_map(|name| self.domain(name)));
+        if self.groups.has_role(account, Role::DomainAdmin) {
+            domains.extend(self.domain(account.domain().as_str()));
+        }
         domains
     }
 
+    fn is_cluster_admin(&self, account: &BareJid) -> bool {
+        self.roles.admins.contains(account) || self.groups.has_role(account, Role::ClusterAdmin)
+    }
+
+    fn is_viewer(&self, account: &BareJid) -> bool {
+        self.roles.viewers.contains(account) || self.groups.has_role(account, Role::Viewer)
+    }
+
     fn is_domain_admin(&self, account: &BareJid, domain: &Domain) -> bool {
-        domain.admins.contains(account) || self.runtime_settings.is_admin(&domain.name, account.as_str())
+        domain.admins.contains(account)
+            || self.runtime_settings.is_admin(&domain.name, account.as_str())
+            || (account.domain().as_str() == domain.name && self.groups.has_role(account, Role::DomainAdmin))
     }
 }

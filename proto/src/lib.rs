@@ -14,6 +14,7 @@ pub mod events;
 pub mod export;
 pub mod external;
 pub mod federation;
+pub mod groups;
 pub mod hooks;
 pub mod host;
 pub mod invitations;

@@ -12,6 +12,7 @@ use crate::archive::Preference;
 use crate::authorization::ClusterRoles;
 use crate::domains::{DomainRef, DomainState, Domains, Quota};
 use crate::federation::{Federation, parent_domain};
+use crate::groups::LiveGroups;
 use crate::machine::Timestamp;
 use crate::room::config::Defaults;
 use crate::runtime_settings::LiveSettings;
@@ -26,6 +27,8 @@ pub struct Options {
     pub domains: Domains,
     /// Accounts with rights in the whole cluster.
     pub roles: ClusterRoles,
+    /// The shared groups, which change while the server runs.
+    pub groups: LiveGroups,
     /// Resource limits and rate limits.
     pub limits: Limits,
     /// A secret that all nodes share. The fake salts for unknown users are derived from it.
@@ -65,6 +68,7 @@ impl Default for Options {
         Self {
             domains: Domains::default(),
             roles: ClusterRoles::default(),
+            groups: LiveGroups::default(),
             limits: Limits::default(),
             sasl_secret: [0; 32],
             sasl_iterations: crate::sasl::ITERATIONS,

@@ -164,6 +164,7 @@ impl AccountEnvironment for AccountHost {
                 Message::Barrier => context.await_nodes().await,
                 // A node that does not confirm reads the settings from the store later.
                 Message::Broadcast(what) => _ = context.broadcast(what).await,
+                Message::GroupChanged(id) => context.announce_group(id).await,
                 Message::Order(..) | Message::Stanza(_) => routed.push(message),
             }
         }
@@ -173,7 +174,9 @@ impl AccountEnvironment for AccountHost {
                 match message {
                     Message::Order(account, order) => context.order(&account, order, delivery),
                     Message::Stanza(stanza) => context.route(stanza, delivery),
-                    Message::Barrier | Message::Broadcast(_) => delivery.completion.settle(),
+                    Message::Barrier | Message::Broadcast(_) | Message::GroupChanged(_) => {
+                        delivery.completion.settle()
+                    }
                 }
             })
         };

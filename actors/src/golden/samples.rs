@@ -435,6 +435,7 @@ pub(super) fn requests() -> Vec<Request> {
         Request::Notify(NodeBroadcast::Changed("capulet.lit".into(), "admins".into(), Some("[]".into()))),
         Request::OnlineUsers("capulet.lit".into()),
         Request::Admin("traffic".into()),
+        Request::ReloadGroup(muster_proto::groups::GroupId::new("capulet.lit", "household")),
     ]
 }
 

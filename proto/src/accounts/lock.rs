@@ -10,14 +10,14 @@ const LIFETIME: u64 = 60_000;
 const ATTEMPTS_MAX: usize = 100;
 
 /// A held lock. Its document has the time of expiry and a random number.
-pub(super) struct Lock {
+pub(crate) struct Lock {
     key: Key,
     expires: Timestamp,
 }
 
 impl Lock {
     /// Takes the lock of this name. Waits for another holder, and then fails with [`AccountError::Busy`].
-    pub(super) async fn take(host: &impl AccountEnvironment, name: &str) -> Result<Self, AccountError> {
+    pub(crate) async fn take(host: &impl AccountEnvironment, name: &str) -> Result<Self, AccountError> {
         for _ in 0..ATTEMPTS_MAX {
             match Self::try_take(host, name).await {
                 Err(AccountError::Busy) => host.sleep(RETRY_DELAY).await,
@@ -28,7 +28,7 @@ impl Lock {
     }
 
     /// Takes the lock of this name without waiting.
-    pub(super) async fn try_take(host: &impl AccountEnvironment, name: &str) -> Result<Self, AccountError> {
+    pub(crate) async fn try_take(host: &impl AccountEnvironment, name: &str) -> Result<Self, AccountError> {
         let key = Key::new(collection::LOCK, name);
         let found = value(host, Query::Document(key.clone())).await?;
         let holder = found.as_deref().and_then(|json| serde_json::from_slice::<(Timestamp, u64)>(json).ok());
@@ -43,12 +43,12 @@ impl Lock {
     }
 
     /// Fails after half of the lifetime, so that a step that begins now ends before the lock expires.
-    pub(super) fn check(&self, host: &impl AccountEnvironment) -> Result<(), AccountError> {
+    pub(crate) fn check(&self, host: &impl AccountEnvironment) -> Result<(), AccountError> {
         (host.now().0 + LIFETIME / 2 < self.expires.0).then_some(()).ok_or(AccountError::Busy)
     }
 
     /// Releases the lock, unless the lock has expired and can have another holder.
-    pub(super) async fn release(self, host: &impl AccountEnvironment) {
+    pub(crate) async fn release(self, host: &impl AccountEnvironment) {
         if host.now() < self.expires
             && let Err(error) = host.write(vec![Write::Remove(self.key)]).await
         {

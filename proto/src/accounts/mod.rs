@@ -24,8 +24,10 @@ use jid::BareJid;
 
 pub use self::access::Revocation;
 pub use self::creation::{invitation, register};
+pub(crate) use self::lock::Lock;
 pub use self::provider::{AccountQuery, Capabilities, Change, Selection};
 pub use self::retirement::retired_address;
+use crate::groups::{self, GroupId};
 use crate::invitations::Token;
 use crate::machine::{Timestamp, store_error};
 use crate::options::Options;
@@ -80,6 +82,8 @@ pub enum Message {
     Stanza(Stanza),
     /// A message for all nodes.
     Broadcast(NodeBroadcast),
+    /// All nodes must read this group again.
+    GroupChanged(GroupId),
     /// Delays the following messages until all nodes know the changes of credentials that this node has written.
     Barrier,
 }
@@ -206,17 +210,24 @@ pub async fn resume(host: &impl AccountEnvironment, domain: &str) -> Result<(), 
         return Err(error);
     }
     access::resume(host, domain).await?;
+    groups::resume(host, domain).await?;
     removal::resume(host, domain).await?;
     files::delete_due(host, domain).await
 }
 
 /// The value of a document or a field.
-async fn value(host: &impl AccountEnvironment, query: Query) -> Result<Option<Vec<u8>>, StoreError> {
+pub(crate) async fn value(
+    host: &impl AccountEnvironment,
+    query: Query,
+) -> Result<Option<Vec<u8>>, StoreError> {
     Ok(if let Reply::Document(value) = host.query(query).await? { value } else { None })
 }
 
 /// The fields of a map.
-async fn fields(host: &impl AccountEnvironment, query: Query) -> Result<Vec<(String, Vec<u8>)>, StoreError> {
+pub(crate) async fn fields(
+    host: &impl AccountEnvironment,
+    query: Query,
+) -> Result<Vec<(String, Vec<u8>)>, StoreError> {
     Ok(if let Reply::Map(fields) = host.query(query).await? { fields } else { vec![] })
 }
 

@@ -11,6 +11,7 @@ use super::{
     AccountEnvironment, AccountError, Change, Message, Outcome, Pages, RETRY_DELAY, Revocation, fields,
     files, mirror, pubsub_upgrade, references, value,
 };
+use crate::groups;
 use crate::options::HostKind;
 use crate::runtime_settings::NodeBroadcast;
 use crate::sasl::{Credentials, Hash};
@@ -116,6 +117,7 @@ async fn erase_without_cluster(host: &impl AccountEnvironment, address: &BareJid
     if host.exists(address).await?.is_some() {
         return Ok(());
     }
+    groups::leave_all(host, address).await?;
     files::discard(host, address).await?;
     let mut writes = Revocation::default().invitation_writes(host, address).await?;
     writes.extend(records::erasure_writes(address).filter(|write| !NEEDED.contains(&write.key().collection)));
@@ -129,6 +131,7 @@ pub(super) async fn complete(host: &impl AccountEnvironment, address: &BareJid, 
         return Ok(());
     }
     host.change(address, Change::Remove, preparation_writes(host, address).await?).await?;
+    groups::leave_all(host, address).await?;
     let mut is_complete = true;
     if host.has_cluster() {
         host.deliver(vec![Message::Barrier]).await;

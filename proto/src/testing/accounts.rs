@@ -10,6 +10,7 @@ use jid::BareJid;
 
 use super::World;
 use crate::accounts::{AccountEnvironment, Change, Message, Operation, Outcome, stored};
+use crate::groups::{self, Affected, GroupId};
 use crate::machine::Timestamp;
 use crate::options::Options;
 use crate::sasl::Credentials;
@@ -38,12 +39,24 @@ impl World {
         finish(operation.run(&self.host(), account))
     }
 
+    /// Reads one group or all changed groups, as a node does.
+    pub fn reload_groups(&mut self, id: Option<&GroupId>) {
+        let mut affected = Affected::default();
+        // After a failure the previous copy stays.
+        let _ = match id {
+            Some(id) => finish(groups::reload(&self.host(), id, &mut affected)),
+            None => finish(groups::reload_all(&self.host(), &mut affected)),
+        };
+    }
+
     /// The environment for operations on accounts.
     pub fn host(&mut self) -> TestHost<'_> {
+        // The numbers of two hosts differ.
+        self.random = self.random.wrapping_add(1 << 32);
         TestHost {
             options: self.options.clone(),
+            random: Cell::new(self.random),
             world: RefCell::new(self),
-            random: Cell::new(0),
             has_cluster: true,
             is_overloaded: false,
             deleted: RefCell::default(),
@@ -116,6 +129,7 @@ impl AccountEnvironment for TestHost<'_> {
                 Message::Order(account, order) => world.order(account, order),
                 Message::Stanza(stanza) => world.route(stanza),
                 Message::Broadcast(what) => world.broadcast(what),
+                Message::GroupChanged(id) => world.reload_groups(Some(&id)),
                 Message::Barrier => {}
             }
         }

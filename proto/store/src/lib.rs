@@ -344,6 +344,18 @@ pub mod collection {
         PERSISTENT_ROOMS,
         PUBSUB_USAGE,
     ];
+    /// Map of a domain: its shared groups, field = id, value JSON.
+    pub const GROUPS: Collection = "groups";
+    /// Map of a group (domain, slash, id): one field per member (bare JID), value = its name as text.
+    pub const GROUP_MEMBERS: Collection = "group-members";
+    /// Map of an account: one field per group that can have it as a member (id), value empty.
+    pub const ACCOUNT_GROUPS: Collection = "account-groups";
+    /// Map of a domain: one field per group (id), with a value that differs after each change.
+    pub const GROUP_REVISIONS: Collection = "group-revisions";
+    /// Map of the owner `cluster`: one field per domain with groups, with a value that differs after each change.
+    pub const GROUP_DOMAINS: Collection = "group-domains";
+    /// Map of a domain: unfinished operations on groups, field = id, line feed, random number; value = a time in milliseconds.
+    pub const GROUP_CHANGES: Collection = "group-changes";
     /// Map of a conference domain: one field per persistent or public room (bare JID), value JSON (name, public).
     pub const ROOMS: Collection = "rooms";
     /// Map of a conference domain: the number of occupants of each occupied open room (bare JID), value JSON. Rooms write it.
@@ -381,7 +393,7 @@ pub mod collection {
     /// Map of an administrator: the invitations made for other owners, field = owner, slash, id; value = the invitation as JSON.
     pub const ISSUED_INVITATIONS: Collection = "issued-invitations";
     /// All collections.
-    pub const ALL: [Collection; 48] = [
+    pub const ALL: [Collection; 54] = [
         CREDENTIALS,
         DOMAINS,
         DOMAIN_CHANGES,
@@ -408,6 +420,12 @@ pub mod collection {
         SYNC_USERS,
         SYNC_GROUPS,
         SYNC_CHANGES,
+        GROUPS,
+        GROUP_MEMBERS,
+        ACCOUNT_GROUPS,
+        GROUP_REVISIONS,
+        GROUP_DOMAINS,
+        GROUP_CHANGES,
         ROOMS,
         ROOM_OCCUPANTS,
         ROOM,

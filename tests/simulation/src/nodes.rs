@@ -158,7 +158,11 @@ impl Nodes {
         let config =
             Config { limits, roles, messages: version, ..Config::stand_alone(environment::name(place)) };
         // Clones of the options share the settings of administrators; real nodes do not.
-        let options = Options { runtime_settings: LiveSettings::default(), ..all.setting.options.clone() };
+        let options = Options {
+            runtime_settings: LiveSettings::default(),
+            groups: Default::default(),
+            ..all.setting.options.clone()
+        };
         let system = System::simulate(
             options,
             muster_features::all(),

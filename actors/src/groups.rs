@@ -1,0 +1,92 @@
+//! Keeps the node's copy of the shared groups up to date, and tells running sessions and rooms about changes.
+
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use muster_proto::groups::{self, Affected, GroupId};
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use crate::admin_rpc::Request;
+use crate::context::NodeContext;
+
+/// The interval at which a node compares the revisions in the store, in case it has missed a message.
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// The interval between attempts of a starting node to read the groups.
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+/// The time limit for a node to confirm that it has read a group.
+const CONFIRM_TIME_MAX: Duration = Duration::from_secs(3);
+/// The number of waiting messages. The next comparison of revisions replaces further ones.
+const WAITING_MAX: usize = 1_024;
+
+/// The group to read, or `None` for all changed groups, and the confirmation that follows.
+type Reload = (Option<GroupId>, Box<dyn FnOnce() + Send>);
+
+/// The queue of the task that reads groups.
+pub struct GroupReloads {
+    sender: mpsc::Sender<Reload>,
+    receiver: Mutex<Option<mpsc::Receiver<Reload>>>,
+}
+
+impl Default for GroupReloads {
+    fn default() -> Self {
+        let (sender, receiver) = mpsc::channel(WAITING_MAX);
+        Self { sender, receiver: Mutex::new(Some(receiver)) }
+    }
+}
+
+impl GroupReloads {
+    /// Lets the task read one group, or all changed groups. It calls `confirm` afterwards.
+    pub fn request(&self, id: Option<GroupId>, confirm: impl FnOnce() + Send + 'static) {
+        drop(self.sender.try_send((id, Box::new(confirm))));
+    }
+}
+
+impl NodeContext {
+    /// Lets all nodes read a changed group, and waits for them.
+    pub(crate) async fn announce_group(self: &Arc<Self>, id: GroupId) {
+        let ask = |node| self.request(node, Request::ReloadGroup(id.clone()), CONFIRM_TIME_MAX);
+        join_all([self.me()].into_iter().chain(self.others()).map(ask)).await;
+    }
+
+    /// Reads all groups, and then starts the task that follows their changes. A node must do this before it owns a slot.
+    pub(crate) async fn load_groups(self: &Arc<Self>) {
+        while !self.reload_groups(None).await {
+            sleep(RETRY_INTERVAL).await;
+        }
+        let receiver = self.group_reloads.receiver.lock().unwrap_or_else(PoisonError::into_inner).take();
+        if let Some(receiver) = receiver {
+            actix_rt::spawn(follow_groups(Arc::downgrade(self), receiver));
+        }
+    }
+
+    /// Reads one group or all changed groups. Returns whether the store has answered.
+    async fn reload_groups(self: &Arc<Self>, id: Option<GroupId>) -> bool {
+        let (host, mut affected) = (self.accounts(), Affected::default());
+        let read = match id {
+            Some(id) => groups::reload(&host, &id, &mut affected).await,
+            None => groups::reload_all(&host, &mut affected).await,
+        };
+        read.inspect_err(|error| tracing::debug!(%error, "the shared groups could not be read")).is_ok()
+    }
+}
+
+async fn follow_groups(context: Weak<NodeContext>, mut reloads: mpsc::Receiver<Reload>) {
+    let mut next_poll = Instant::now() + POLL_INTERVAL;
+    loop {
+        let is_due = Instant::now() >= next_poll;
+        let reload = if is_due { None } else { timeout_at(next_poll, reloads.recv()).await.ok().flatten() };
+        let Some(context) = context.upgrade() else { return };
+        match reload {
+            Some((id, confirm)) => {
+                context.reload_groups(id).await;
+                confirm();
+            }
+            None => {
+                context.reload_groups(None).await;
+                next_poll = Instant::now() + POLL_INTERVAL;
+            }
+        }
+    }
+}

@@ -1,0 +1,333 @@
+//! The operations that change groups. Each can be repeated, and writes nothing if nothing changes.
+//!
+//! An operation records itself, writes its data, gives the group a new revision, tells the nodes, and removes the record.
+//! [`resume`] does the last steps for an operation that a fault has interrupted.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use jid::BareJid;
+
+use super::stored::{self, account_key, domains_key, groups_key, members_key, revisions_key};
+use super::{GROUPS_MAX, Group, GroupError, GroupId, Member, clean_name};
+use crate::accounts::{AccountEnvironment, Lock, Message, fields};
+use crate::store::{FieldRange, Key, Query, StoreError, Write, collection};
+
+/// The number of members in one query or one batch of writes.
+const BATCH_SIZE: usize = 512;
+/// An operation that has not renewed its record for this time has ended. In milliseconds.
+const RECORD_LIFETIME: u64 = 120_000;
+
+/// The result of a change of members.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct MemberChanges {
+    /// The number of new members.
+    pub added: usize,
+    /// The number of members with a new name.
+    pub renamed: usize,
+    /// The number of former members.
+    pub removed: usize,
+    /// The addresses that were not added, because the domain of the group has no such account.
+    pub unknown: Vec<BareJid>,
+}
+
+/// An operation on one group, with its record in [`collection::GROUP_CHANGES`].
+struct Operation<'a, H> {
+    host: &'a H,
+    id: &'a GroupId,
+    /// The field of the record. `None`: nothing was written yet.
+    record: Option<String>,
+}
+
+fn records_key(domain: &str) -> Key {
+    Key::new(collection::GROUP_CHANGES, domain)
+}
+
+impl<'a, H: AccountEnvironment> Operation<'a, H> {
+    fn new(host: &'a H, id: &'a GroupId) -> Self {
+        Self { host, id, record: None }
+    }
+
+    /// Writes the record together with writes that no node reads.
+    async fn record(&mut self, mut writes: Vec<Write>) -> Result<(), StoreError> {
+        let field = self.record.get_or_insert_with(|| format!("{}\n{:x}", self.id.id, self.host.random()));
+        let now = self.host.now().0.to_string().into_bytes();
+        writes.push(Write::SetField(records_key(&self.id.domain), field.clone(), now));
+        self.host.write(writes).await
+    }
+
+    /// Publishes the changes of this operation. Without any, it publishes those of an interrupted attempt.
+    async fn finish(self) -> Result<(), StoreError> {
+        let key = records_key(&self.id.domain);
+        let Some(record) = self.record else {
+            let range = FieldRange { prefix: format!("{}\n", self.id.id), limit: 1, ..FieldRange::default() };
+            let is_open = !fields(self.host, Query::Names(key, range)).await?.is_empty();
+            return if is_open { publish(self.host, self.id).await } else { Ok(()) };
+        };
+        publish(self.host, self.id).await?;
+        self.host.write(vec![Write::RemoveField(key, record)]).await
+    }
+
+    /// Adds or renames at most [`BATCH_SIZE`] members.
+    async fn add(&mut self, members: &[&Member], changes: &mut MemberChanges) -> Result<(), StoreError> {
+        let (host, key) = (self.host, members_key(self.id));
+        let addresses = members.iter().map(|member| member.address.to_string()).collect();
+        let known = BTreeMap::from_iter(stored::some_fields(host, key.clone(), addresses).await?);
+        let mut new: Vec<_> =
+            members.iter().map(|it| &it.address).filter(|it| !known.contains_key(it.as_str())).collect();
+        let unknown = missing_accounts(host, &self.id.domain, &new).await?;
+        new.retain(|address| !unknown.contains(address));
+        let nameless =
+            members.iter().filter(|it| it.name.is_none() && !known.contains_key(it.address.as_str()));
+        let public = public_names(host, &self.id.domain, nameless.map(|it| &it.address).collect()).await?;
+        let mut writes = vec![];
+        for Member { address, name } in members.iter().copied().filter(|it| !unknown.contains(&it.address)) {
+            let name = name.as_ref().or(public.get(address.as_str())).map(|it| clean_name(it).into_bytes());
+            if known.get(address.as_str()).is_none_or(|old| name.as_ref().is_some_and(|name| name != old)) {
+                writes.push(Write::SetField(key.clone(), address.to_string(), name.unwrap_or_default()));
+            }
+        }
+        changes.unknown.extend(unknown);
+        if writes.is_empty() {
+            return Ok(());
+        }
+        changes.added += new.len();
+        changes.renamed += writes.len() - new.len();
+        // The index comes first, so the removal of an account finds every membership.
+        let index = |address: &&BareJid| Write::SetField(account_key(address), self.id.id.clone(), vec![]);
+        self.record(new.iter().map(index).collect()).await?;
+        host.write(writes).await?;
+        // An account that was removed meanwhile may have left its groups already.
+        let gone = missing_accounts(host, &self.id.domain, &new).await?;
+        self.remove(&gone).await.map(drop)
+    }
+
+    /// Removes at most [`BATCH_SIZE`] members. Returns the number of addresses that were members.
+    async fn remove(&mut self, addresses: &[BareJid]) -> Result<usize, StoreError> {
+        let names = addresses.iter().map(ToString::to_string).collect();
+        let known = stored::some_fields(self.host, members_key(self.id), names).await?;
+        if known.is_empty() {
+            return Ok(0);
+        }
+        self.record(vec![]).await?;
+        let member = |(address, _): &(String, _)| Write::RemoveField(members_key(self.id), address.clone());
+        self.host.write(known.iter().map(member).collect()).await?;
+        self.host.write(known.iter().map(|(address, _)| unindexing(self.id, address)).collect()).await?;
+        Ok(known.len())
+    }
+}
+
+fn unindexing(id: &GroupId, account: &str) -> Write {
+    Write::RemoveField(Key::new(collection::ACCOUNT_GROUPS, account), id.id.clone())
+}
+
+/// Gives the group and its domain new revisions, and waits until the nodes have read the group. A node that misses the message
+/// notices the revisions.
+async fn publish(host: &impl AccountEnvironment, id: &GroupId) -> Result<(), StoreError> {
+    let revision = format!("{:x}-{:x}", host.now().0, host.random()).into_bytes();
+    let of_group = match stored::get(host, id).await? {
+        Some(_) => Write::SetField(revisions_key(&id.domain), id.id.clone(), revision.clone()),
+        None => Write::RemoveField(revisions_key(&id.domain), id.id.clone()),
+    };
+    host.write(vec![of_group]).await?;
+    host.write(vec![Write::SetField(domains_key(), id.domain.clone(), revision)]).await?;
+    host.deliver(vec![Message::GroupChanged(id.clone())]).await;
+    Ok(())
+}
+
+/// The addresses that are no accounts of this domain.
+async fn missing_accounts(
+    host: &impl AccountEnvironment,
+    domain: &str,
+    addresses: &[&BareJid],
+) -> Result<Vec<BareJid>, StoreError> {
+    let listed = stored::entries_of(host, (collection::ACCOUNTS, domain), addresses.iter().copied()).await?;
+    let (listed, mut missing) = (BTreeMap::from_iter(listed), vec![]);
+    for address in addresses.iter().copied().filter(|address| !listed.contains_key(address.as_str())) {
+        if address.domain().as_str() != domain || host.exists(address).await?.is_none() {
+            missing.push(address.clone());
+        }
+    }
+    Ok(missing)
+}
+
+/// The names that these accounts have in the user search (XEP-0055), by address.
+async fn public_names(
+    host: &impl AccountEnvironment,
+    domain: &str,
+    addresses: Vec<&BareJid>,
+) -> Result<BTreeMap<String, String>, StoreError> {
+    let name = |(address, json): (String, Vec<u8>)| {
+        let entry: serde_json::Value = serde_json::from_slice(&json).ok()?;
+        let part = |name: &str| entry.get(name).and_then(serde_json::Value::as_str).unwrap_or_default();
+        Some((address, format!("{} {}", part("first"), part("last"))))
+    };
+    let entries = stored::entries_of(host, (collection::DIRECTORY, domain), addresses.into_iter()).await?;
+    Ok(entries.into_iter().filter_map(name).collect())
+}
+
+/// The name of the lock that serialises changes of the settings of a group. No address has this form.
+fn lock_name(id: &GroupId) -> String {
+    format!("{}/group/{}", id.domain, id.id)
+}
+
+/// Removes the members of a group that does not exist. The caller holds its lock.
+async fn purge(host: &impl AccountEnvironment, id: &GroupId) -> Result<(), StoreError> {
+    let members = fields(host, Query::Map(members_key(id))).await?;
+    for batch in members.chunks(BATCH_SIZE) {
+        host.write(batch.iter().map(|(address, _)| unindexing(id, address)).collect()).await?;
+    }
+    if members.is_empty() { Ok(()) } else { host.write(vec![Write::Remove(members_key(id))]).await }
+}
+
+/// Creates a group or replaces its settings. Returns whether anything changed.
+///
+/// # Errors
+/// [`GroupError::Invalid`], [`GroupError::Busy`], or the store failed.
+pub async fn put(host: &impl AccountEnvironment, id: &GroupId, group: &Group) -> Result<bool, GroupError> {
+    group.check(id, host.options())?;
+    replace(host, id, Some(group)).await
+}
+
+/// Removes a group with its members. Returns whether it existed.
+///
+/// # Errors
+/// [`GroupError::Busy`], or the store failed.
+pub async fn remove(host: &impl AccountEnvironment, id: &GroupId) -> Result<bool, GroupError> {
+    replace(host, id, None).await
+}
+
+/// Removes all groups of a domain.
+///
+/// # Errors
+/// As [`remove`].
+pub async fn remove_all(host: &impl AccountEnvironment, domain: &str) -> Result<(), GroupError> {
+    for (id, _) in fields(host, Query::Map(groups_key(domain))).await? {
+        remove(host, &GroupId::new(domain, id)).await?;
+    }
+    Ok(host.write(vec![Write::RemoveField(domains_key(), domain.to_owned())]).await?)
+}
+
+async fn replace(
+    host: &impl AccountEnvironment,
+    id: &GroupId,
+    new: Option<&Group>,
+) -> Result<bool, GroupError> {
+    let mut operation = Operation::new(host, id);
+    if stored::get(host, id).await?.as_ref() == new {
+        operation.finish().await?;
+        return Ok(false);
+    }
+    let lock = Lock::take(host, &lock_name(id)).await?;
+    let written = async {
+        let key = groups_key(&id.domain);
+        if new.is_some() && stored::get(host, id).await?.is_none() {
+            if stored::count(host, key.clone()).await? >= GROUPS_MAX {
+                return Err(GroupError::Invalid(format!("A domain may have {GROUPS_MAX} groups.")));
+            }
+            // A new group inherits no member of an earlier group with this id.
+            purge(host, id).await?;
+        }
+        operation.record(vec![]).await?;
+        lock.check(host)?;
+        let Some(group) = new else {
+            host.write(vec![Write::RemoveField(key, id.id.clone())]).await?;
+            return Ok(purge(host, id).await?);
+        };
+        let json = serde_json::to_vec(group).expect("a group is plain data");
+        Ok(host.write(vec![Write::SetField(key, id.id.clone(), json)]).await?)
+    }
+    .await;
+    lock.release(host).await;
+    written?;
+    operation.finish().await?;
+    Ok(true)
+}
+
+/// Adds and removes members. An address in both lists is a member afterwards. No account is loaded.
+///
+/// Only existing accounts of the group's domain become members: see [`MemberChanges::unknown`]. A member without a name keeps its
+/// name, and a new one gets its name from the user search. An empty name removes the name.
+///
+/// # Errors
+/// [`GroupError::Unknown`], or the store failed.
+pub async fn change_members(
+    host: &impl AccountEnvironment,
+    id: &GroupId,
+    add: &[Member],
+    remove: &[BareJid],
+) -> Result<MemberChanges, GroupError> {
+    stored::get(host, id).await?.ok_or(GroupError::Unknown)?;
+    let (mut operation, mut changes) = (Operation::new(host, id), MemberChanges::default());
+    let add: BTreeMap<_, _> = add.iter().map(|member| (&member.address, member)).collect();
+    let remove: Vec<_> = remove.iter().filter(|address| !add.contains_key(address)).cloned().collect();
+    for batch in remove.chunks(BATCH_SIZE) {
+        changes.removed += operation.remove(batch).await?;
+    }
+    let add: Vec<_> = add.into_values().collect();
+    for batch in add.chunks(BATCH_SIZE) {
+        operation.add(batch, &mut changes).await?;
+    }
+    operation.finish().await?;
+    Ok(changes)
+}
+
+/// Makes these accounts the only members of a group, as [`change_members`] does.
+///
+/// # Errors
+/// As [`change_members`].
+pub async fn set_members(
+    host: &impl AccountEnvironment,
+    id: &GroupId,
+    members: &[Member],
+) -> Result<MemberChanges, GroupError> {
+    let mut others = BTreeMap::from_iter(fields(host, Query::Map(members_key(id))).await?);
+    let is_stored = |member: &Member, old: Vec<u8>| {
+        member.name.as_ref().is_none_or(|name| name.as_bytes() == old.as_slice())
+    };
+    let mut add = vec![];
+    for member in members {
+        if !others.remove(member.address.as_str()).is_some_and(|old| is_stored(member, old)) {
+            add.push(member.clone());
+        }
+    }
+    let remove: Vec<_> = others.keys().filter_map(|address| BareJid::stored(address).ok()).collect();
+    change_members(host, id, &add, &remove).await
+}
+
+/// Removes a closed account from its groups.
+pub(crate) async fn leave_all(host: &impl AccountEnvironment, account: &BareJid) -> Result<(), StoreError> {
+    let index = fields(host, Query::Map(account_key(account))).await?;
+    for (id, _) in &index {
+        let id = GroupId::new(account.domain().as_str(), id);
+        let mut operation = Operation::new(host, &id);
+        operation.remove(std::slice::from_ref(account)).await?;
+        operation.finish().await?;
+    }
+    if index.is_empty() { Ok(()) } else { host.write(vec![Write::Remove(account_key(account))]).await }
+}
+
+/// Publishes the groups of a domain with a recorded operation, and completes removals of groups.
+pub(crate) async fn resume(host: &impl AccountEnvironment, domain: &str) -> Result<(), StoreError> {
+    let records = fields(host, Query::Map(records_key(domain))).await?;
+    let ids: BTreeSet<_> = records.iter().filter_map(|(field, _)| field.split('\n').next()).collect();
+    for id in ids.into_iter().map(|id| GroupId::new(domain, id)).collect::<Vec<_>>() {
+        publish(host, &id).await?;
+        if stored::get(host, &id).await?.is_none()
+            && let Ok(lock) = Lock::try_take(host, &lock_name(&id)).await
+        {
+            let purged = match stored::get(host, &id).await {
+                Ok(None) => purge(host, &id).await,
+                other => other.map(drop),
+            };
+            lock.release(host).await;
+            purged?;
+        }
+    }
+    // A newer record can belong to an operation that still writes.
+    let has_ended = |time: &[u8]| {
+        serde_json::from_slice::<u64>(time).unwrap_or_default().saturating_add(RECORD_LIFETIME) < host.now().0
+    };
+    let ended = records.into_iter().filter(|(_, time)| has_ended(time));
+    let writes: Vec<_> = ended.map(|(field, _)| Write::RemoveField(records_key(domain), field)).collect();
+    if writes.is_empty() { Ok(()) } else { host.write(writes).await }
+}

@@ -1,0 +1,63 @@
+//! Reads groups from the store into the copy of a node. Only one task of a node may do this at a time.
+//!
+//! A revision is written after its data and read before it. So a read that overlaps a change is always followed by another read.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::live::Loaded;
+use super::stored::{self, domains_key, members_key, read_member, revisions_key};
+use super::{Affected, GroupId, MemberList};
+use crate::accounts::{AccountEnvironment, fields, value};
+use crate::store::{Query, StoreError};
+
+/// Reads one group. Adds the accounts and rooms that must hear of its changes to `affected`.
+///
+/// # Errors
+/// The store failed. The copy keeps the previous state of the group.
+pub async fn reload(
+    host: &impl AccountEnvironment,
+    id: &GroupId,
+    affected: &mut Affected,
+) -> Result<(), StoreError> {
+    let live = &host.options().groups;
+    let revision = value(host, Query::Field(revisions_key(&id.domain), id.id.clone())).await?;
+    let Some((revision, group)) = revision.zip(stored::get(host, id).await?) else {
+        live.set(id, None, affected);
+        return Ok(());
+    };
+    let members = fields(host, Query::Map(members_key(id))).await?;
+    // The members of a new group must not get the role of a removed group with the same id.
+    if stored::get(host, id).await?.as_ref() == Some(&group) {
+        let members = live.shared(members.into_iter().filter_map(read_member));
+        let list = MemberList::new(id.id.clone(), group.name.clone(), members);
+        live.set(id, Some(Loaded { revision, group, list }), affected);
+    }
+    Ok(())
+}
+
+/// Reads all groups whose revisions have changed. Without a change this takes one query.
+///
+/// # Errors
+/// The store failed. `affected` covers the groups that were read before.
+pub async fn reload_all(host: &impl AccountEnvironment, affected: &mut Affected) -> Result<(), StoreError> {
+    let live = &host.options().groups;
+    let mut domains = BTreeMap::from_iter(fields(host, Query::Map(domains_key())).await?);
+    for domain in differing(&live.domain_revisions(), &domains) {
+        let revision = domains.remove(&domain);
+        let stored = BTreeMap::from_iter(fields(host, Query::Map(revisions_key(&domain))).await?);
+        let stored = if revision.is_some() { stored } else { BTreeMap::new() };
+        for id in differing(&live.revisions(&domain), &stored) {
+            match stored.contains_key(&id) {
+                true => reload(host, &GroupId::new(&domain, id), affected).await?,
+                false => live.set(&GroupId::new(&domain, id), None, affected),
+            }
+        }
+        live.set_revision(&domain, revision);
+    }
+    Ok(())
+}
+
+/// The names whose revisions differ, or that only one map has.
+fn differing(known: &BTreeMap<String, Vec<u8>>, stored: &BTreeMap<String, Vec<u8>>) -> BTreeSet<String> {
+    known.keys().chain(stored.keys()).filter(|name| known.get(*name) != stored.get(*name)).cloned().collect()
+}
