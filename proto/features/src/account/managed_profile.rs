@@ -61,7 +61,7 @@ pub fn media_type(picture: &[u8]) -> Option<&'static str> {
 }
 
 /// A field of a vCard. Characters that XML does not allow are left out.
-fn field(name: &str, text: &str) -> Element {
+fn field(name: &'static str, text: &str) -> Element {
     let is_text = |c: &char| !c.is_control() && !matches!(c, '\u{fffe}' | '\u{ffff}');
     el(name, ns::VCARD).text_of(text.trim().chars().filter(is_text).take(CHARS_MAX).collect::<String>())
 }
