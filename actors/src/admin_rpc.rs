@@ -303,6 +303,11 @@ impl System {
         self.context().rate_limits.attempt(address, Some(account)).ok()
     }
 
+    /// The password of an attempt could not be checked, so the attempt does not count against the rate limits.
+    pub fn login_undecided(&self, address: std::net::IpAddr, account: &BareJid) {
+        self.context().rate_limits.refund(address, Some(account));
+    }
+
     /// The account has logged in from this address.
     pub fn login_succeeded(&self, address: std::net::IpAddr, account: &BareJid) {
         self.context().rate_limits.succeeded(address, account);

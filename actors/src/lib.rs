@@ -38,7 +38,9 @@ mod transport;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-pub use accounts::{AccountHost, AccountProviders, Accounts, CacheLimits, FileDeleter};
+pub use accounts::{
+    AccountHost, AccountProviders, AccountSource, Accounts, CacheLimits, FileDeleter, StoredAccounts,
+};
 pub use admin_lists::{OnlineAccount, PageRange, PeerError, PeerStatus};
 pub use admin_rpc::{AdminRequest, RequestError};
 pub use connection::AcceptedStream;

@@ -60,8 +60,8 @@ impl NodeContext {
     async fn create_account(self: &Arc<Self>, registrant: Registrant) -> Result<(), StanzaError> {
         let Registrant { account, password, invitation } = registrant;
         self.check_reservation(&account, invitation.as_ref()).await?;
-        // The creation checks this again under a lock. This check saves the derivation.
-        if self.providers.exists(&account).await.map_err(|error| store_error(&error))?.is_some() {
+        // The creation checks the accounts again under a lock, but it does not ask their sources.
+        if self.providers.is_taken(&account).await.map_err(|error| store_error(&error))? {
             return Err(AccountError::Exists.into());
         }
         let rounds = self.options.sasl_iterations;

@@ -26,7 +26,7 @@ use muster_proto::stanza::StanzaError;
 use muster_proto::stream::{Registrant, StreamCondition, StreamError};
 use tokio::time::Instant;
 
-use crate::accounts::{AccountProviders, Accounts, CacheLimits};
+use crate::accounts::{AccountProviders, AccountSource, Accounts, CacheLimits, StoredAccounts};
 use crate::connection::fence::FENCED_TIME_MAX;
 use crate::connection::listener::ClientListener;
 use crate::connection::{AcceptedStream, Connection};
@@ -60,6 +60,8 @@ pub struct Setup {
     pub storage: storage::Config,
     /// The providers of accounts, by domain. The store provides the accounts of all other domains.
     pub providers: HashMap<String, Arc<dyn Accounts>>,
+    /// The sources of accounts, by domain. The store mirrors their users.
+    pub sources: HashMap<String, Vec<Arc<dyn AccountSource>>>,
     /// Limits for credentials that are cached while their provider is unavailable.
     pub credential_cache: CacheLimits,
     /// The node and its cluster.
@@ -109,7 +111,14 @@ impl System {
     pub async fn start(setup: Setup) -> Result<Self, StartError> {
         metrics::describe();
         let storage = storage::open_when_reachable(&setup.storage).await?;
-        let providers = AccountProviders::new(storage.clone(), setup.providers, setup.credential_cache);
+        let mirrors = setup.sources.into_iter().filter(|(_, sources)| !sources.is_empty());
+        let mirrors =
+            mirrors.map(|(domain, sources)| (domain, StoredAccounts::with_sources(storage.clone(), sources)));
+        let providers = AccountProviders::new(
+            storage.clone(),
+            mirrors.chain(setup.providers).collect(),
+            setup.credential_cache,
+        );
         let with_provider = |domain: DomainRef| {
             let provider = providers.capabilities(&domain.name);
             (domain.name.clone(), Some(Domain { provider, ..Domain::clone(&domain) }))

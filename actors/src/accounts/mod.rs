@@ -3,9 +3,12 @@
 mod cache;
 mod host;
 mod providers;
+mod sources;
 mod stored;
 #[cfg(test)]
 mod tests;
+
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use jid::BareJid;
@@ -17,6 +20,8 @@ use muster_proto::store::{FieldRange, StoreError, Write};
 pub use cache::CacheLimits;
 pub use host::{AccountHost, FileDeleter};
 pub use providers::AccountProviders;
+pub use sources::AccountSource;
+pub use stored::StoredAccounts;
 
 /// A source of the accounts of a domain. The defaults describe a read-only provider that can only verify passwords.
 ///
@@ -28,6 +33,11 @@ pub use providers::AccountProviders;
 pub trait Accounts: Send + Sync + 'static {
     /// The hashes of the SCRAM mechanisms that the domain offers beside PLAIN. An account can lack the keys of any.
     fn mechanisms(&self) -> &'static [Hash] {
+        &[]
+    }
+
+    /// The other systems whose users the provider mirrors, in the order in which a login asks them.
+    fn sources(&self) -> &[Arc<dyn AccountSource>] {
         &[]
     }
 

@@ -31,7 +31,11 @@ impl AccountProviders {
         by_domain: HashMap<String, Arc<dyn Accounts>>,
         limits: CacheLimits,
     ) -> Arc<Self> {
-        Arc::new(Self { stored: StoredAccounts(storage), by_domain, cache: CredentialCache::new(limits) })
+        Arc::new(Self {
+            stored: StoredAccounts::new(storage),
+            by_domain,
+            cache: CredentialCache::new(limits),
+        })
     }
 
     /// The store provides all accounts, and nothing is cached.
@@ -55,6 +59,7 @@ impl AccountProviders {
     pub(crate) fn capabilities(&self, domain: &str) -> Capabilities {
         Capabilities {
             scram: self.provider_of(domain).mechanisms(),
+            has_sources: !self.provider_of(domain).sources().is_empty(),
             is_read_only: self.provider_of(domain).is_read_only(),
         }
     }
@@ -62,8 +67,8 @@ impl AccountProviders {
     /// See [`Accounts::exists`]. The cache answers while the provider is unavailable.
     pub async fn exists(&self, address: &BareJid) -> Result<Option<Credentials>, StoreError> {
         let found = self.provider_of(address.domain().as_str()).exists(address);
-        // An answer without keys can be incomplete, so it must not serve a later login.
-        self.cache.read(address.as_str(), found, Credentials::has_keys).await
+        // An answer without keys can be incomplete, so it must not serve a later login. Mirrored accounts never have keys.
+        self.cache.read(address.as_str(), found, |found| found.has_keys() || found.external.is_some()).await
     }
 
     /// See [`Accounts::scram_keys`]. The cache answers while the provider is unavailable.
@@ -92,7 +97,7 @@ impl AccountProviders {
     }
 
     /// The credentials of an account if it exists, and whether this is its password. An unknown account costs `iterations` of PBKDF2.
-    pub async fn check_password(
+    pub(super) async fn check_password(
         &self,
         address: &BareJid,
         password: &str,

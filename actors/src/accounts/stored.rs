@@ -10,14 +10,27 @@ use muster_proto::sasl::upgrade::NewKeys;
 use muster_proto::sasl::{self, Credentials, Hash};
 use muster_proto::store::{FieldRange, Reply, StoreError, Write};
 
-use super::Accounts;
+use super::sources::common_hashes;
+use super::{AccountSource, Accounts};
 use crate::key_derivation;
 use crate::storage::{Batch, Storage};
 
-/// The accounts in a store.
-pub(super) struct StoredAccounts(pub(super) Arc<dyn Storage>);
+/// The accounts in a store: local ones, and those that mirror the users of sources.
+pub struct StoredAccounts(pub(super) Arc<dyn Storage>, Vec<Arc<dyn AccountSource>>);
 
 impl StoredAccounts {
+    /// The provider of a domain that has sources.
+    pub fn with_sources(
+        storage: Arc<dyn Storage>,
+        sources: Vec<Arc<dyn AccountSource>>,
+    ) -> Arc<dyn Accounts> {
+        Arc::new(Self(storage, sources))
+    }
+
+    pub(super) fn new(storage: Arc<dyn Storage>) -> Self {
+        Self(storage, Vec::new())
+    }
+
     pub(super) async fn apply(&self, address: &BareJid, change: Change<'_>, related: Vec<Write>) -> Outcome {
         let write = |writes| self.0.write(Batch::unfenced(writes));
         stored::apply(address, change, related, |query| self.0.query(query), write).await
@@ -27,7 +40,11 @@ impl StoredAccounts {
 #[async_trait]
 impl Accounts for StoredAccounts {
     fn mechanisms(&self) -> &'static [Hash] {
-        &Hash::ALL
+        common_hashes(&self.1)
+    }
+
+    fn sources(&self) -> &[Arc<dyn AccountSource>] {
+        &self.1
     }
 
     fn is_read_only(&self) -> bool {

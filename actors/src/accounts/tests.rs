@@ -60,7 +60,7 @@ impl Accounts for VerifyOnly {
 /// Juliet and the disabled Tybalt have the password `old`, with the keys of SHA-1 only. Closing the store makes the provider unavailable.
 async fn providers(is_verify_only: bool, accounts_max: usize, time_max: Duration) -> Arc<AccountProviders> {
     let store: Arc<dyn Storage> = Arc::new(Memory::default());
-    let stored = StoredAccounts(store.clone());
+    let stored = StoredAccounts::new(store.clone());
     let old = Credentials { sha256: None, sha512: None, ..keys("old") };
     for name in ["juliet", "tybalt"] {
         stored.create(&jid(name), &old, &mut vec![]).await.unwrap();

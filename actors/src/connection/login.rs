@@ -5,7 +5,7 @@
 
 use actix::{ActorFutureExt, AsyncContext, Context, SpawnHandle, WrapFuture};
 use jid::BareJid;
-use muster_proto::sasl::{Credentials, PasswordCheck, tokens};
+use muster_proto::sasl::{Credentials, Failure, PasswordCheck, Refusal, tokens};
 use muster_proto::session::SessionRequest;
 use muster_proto::store::{Query, Reply, StoreError};
 use muster_proto::stream::{Input, Profile, StreamCondition, StreamError};
@@ -74,12 +74,36 @@ impl Socket {
         }
     }
 
-    /// Lets the provider of the account check a password.
+    /// Lets the provider of the account check a password. The login holds no permit meanwhile, because a source can be slow.
     pub(super) fn verify_password(&self, check: PasswordCheck, ctx: &mut Context<Self>) {
-        let providers = self.context.providers.clone();
-        let is_right = async move { providers.verify_password(&check.account, &check.password).await };
-        ctx.spawn(is_right.into_actor(self).map(|is_right, socket, ctx| {
-            socket.feed(Input::PasswordVerified(is_right), ctx);
+        let (host, revision) = (self.context.accounts(), self.context.providers.cache.revision());
+        let (account, iterations) = (check.account.clone(), self.context.options.sasl_iterations);
+        let verdict = detached(async move { host.log_in(&check.account, &check.password, iterations).await });
+        ctx.spawn(verdict.into_actor(self).map(move |verdict, socket, ctx| {
+            if let Ok(found) = &verdict {
+                socket.note_credentials(revision, account, found);
+            }
+            socket.feed(Input::PasswordVerified(verdict.map(Box::new)), ctx);
+            socket.wake();
+        }));
+    }
+
+    /// Asks the source of the account for its SCRAM keys, also without a permit.
+    pub(super) fn fetch_source_keys(&self, account: BareJid, ctx: &mut Context<Self>) {
+        let (host, revision) = (self.context.accounts(), self.context.providers.cache.revision());
+        let address = account.clone();
+        let found = detached(async move { host.with_source_keys(&address).await });
+        ctx.spawn(found.into_actor(self).map(move |found, socket, ctx| {
+            if let Ok(Some(found)) = &found {
+                socket.note_credentials(revision, account, found);
+            }
+            socket.feed(
+                found.map_or_else(
+                    |refusal| Input::PasswordVerified(Err(refusal)),
+                    |found| Input::Credentials(Ok(found)),
+                ),
+                ctx,
+            );
             socket.wake();
         }));
     }
@@ -123,4 +147,13 @@ impl Socket {
             socket.wake();
         }));
     }
+}
+
+/// Runs a check to its end even if the client disconnects. A cancelled one would leave the account locked while it is mirrored.
+async fn detached<T: 'static>(
+    check: impl Future<Output = Result<T, Refusal>> + 'static,
+) -> Result<T, Refusal> {
+    actix_rt::spawn(check)
+        .await
+        .unwrap_or_else(|error| Err(Failure::TemporaryAuthFailure.because(error.to_string())))
 }

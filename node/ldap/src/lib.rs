@@ -1,1 +1,25 @@
-//! A client for LDAP directories.
+//! A client for LDAP directories (RFC 4511): logins by search and bind, and complete listings of users and groups.
+//!
+//! A [`Directory`] has several equivalent servers. It pools connections, and continues with the next server when one is
+//! slow or fails. An [`Error`] always means "unknown": it never stands for a wrong password or an absent user.
+
+mod connection;
+mod directory;
+mod dn;
+mod entry;
+mod error;
+mod group;
+mod reader;
+mod server;
+mod settings;
+mod user;
+
+pub use connection::Refusal;
+pub use directory::{Directory, Lookup, Unusable};
+pub use dn::Dn;
+pub use entry::Malformed;
+pub use error::Error;
+pub use group::{Group, Member};
+pub use reader::{Groups, Reader, UserQuery, Users};
+pub use settings::{Preset, Problem, Scram, Settings};
+pub use user::{Profile, User};

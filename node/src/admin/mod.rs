@@ -1,7 +1,6 @@
 //! Administrative operations and the state of the dashboard. The HTTP API and the command line both call them.
 
 pub(crate) mod archives;
-mod auth_password;
 pub(crate) mod dev_cluster;
 pub(crate) mod doctor;
 pub(crate) mod health;

@@ -60,7 +60,8 @@ pub(crate) async fn create(
 ) -> Result<PasswordLink, UserError> {
     let (host, account) = (&users.host, users.existing(jid).await?);
     let domain = host.options().domain(account.domain().as_str());
-    if domain.as_ref().is_some_and(|domain| domain.provider.is_read_only) {
+    let is_mirrored = host.exists(&account).await?.is_some_and(|found| found.external.is_some());
+    if is_mirrored || domain.as_ref().is_some_and(|domain| domain.provider.is_read_only) {
         return Err(UserError::ReadOnly(account));
     }
     if host.providers.is_disabled(&account).await? {

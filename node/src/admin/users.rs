@@ -14,7 +14,7 @@ use muster_proto::sasl::{self, Credentials, Hash};
 use muster_proto::store::StoreError;
 use tokio::sync::Semaphore;
 
-use crate::admin::auth_password;
+use crate::runtime::auth_password;
 
 /// The number of accounts that an import processes concurrently.
 const CHUNK: usize = 512;
@@ -42,7 +42,9 @@ pub enum UserError {
     #[error("{0}: {1}")]
     Unavailable(BareJid, AccountError),
     /// The provider of the account refuses changes.
-    #[error("{0} cannot be changed here: the accounts of its domain are managed in another system")]
+    #[error(
+        "{0} cannot be changed here: the account is managed in another system, such as the company directory"
+    )]
     ReadOnly(BareJid),
     /// The account exists already.
     #[error("{0} exists already; `muster user password` changes its password")]

@@ -9,6 +9,7 @@ use muster_proto::options::{self, Inviters, RoomCreators};
 use serde::{Deserialize, Serialize};
 use url::Url;
 
+use super::AccountSources;
 use super::error::ConfigErrors;
 use super::sections::Sections;
 use super::upload::Store;
@@ -34,6 +35,7 @@ pub(super) struct Domain {
     contacts: BTreeMap<String, Vec<String>>,
     pub(super) certificate: Option<PathBuf>,
     pub(super) key: Option<PathBuf>,
+    pub(super) accounts: AccountSources,
 }
 
 /// The PEM files of a certificate.
@@ -46,6 +48,12 @@ pub struct CertificateFiles {
 }
 
 impl Domain {
+    /// The normalised name and the sources of accounts, if there are any.
+    pub(super) fn account_sources(&self) -> Option<(String, AccountSources)> {
+        let name = BareJid::new(&self.name).ok().filter(|_| self.accounts != AccountSources::default())?;
+        Some((name.to_string(), self.accounts.clone()))
+    }
+
     pub(super) fn certificate_files(&self) -> Option<CertificateFiles> {
         Some(CertificateFiles { certificate: self.certificate.clone()?, key: self.key.clone()? })
     }
@@ -70,6 +78,7 @@ impl Default for Domain {
             contacts: BTreeMap::new(),
             certificate: None,
             key: None,
+            accounts: AccountSources::default(),
         }
     }
 }
@@ -119,6 +128,7 @@ pub(super) fn check(sections: &Sections, errors: &mut ConfigErrors) -> Vec<optio
         let admins = admins(domain, &path, errors);
         contacts(domain, &path, errors);
         web_url(domain, &path, errors);
+        domain.accounts.check(&format!("{path}.accounts"), errors);
         if let [name, conference, pubsub, upload] = names_of.as_slice() {
             domains.push(options::Domain {
                 name: name.clone(),

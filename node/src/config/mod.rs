@@ -3,6 +3,7 @@
 //! [`Config::load`] turns both into validated values. An error names the file, the line and the fix. `muster.toml` at the root
 //! documents every key.
 
+mod accounts;
 mod acme;
 mod admin;
 mod calls;
@@ -28,8 +29,10 @@ mod upload;
 mod urls;
 mod written;
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+pub use accounts::AccountSources;
 pub use acme::Acme;
 pub(crate) use acme::is_public_name;
 pub use admin::Admin;
@@ -77,6 +80,8 @@ pub struct Config {
     pub tls: Tls,
     /// The certificate files of each domain, in the order of the file.
     pub domain_certificates: Vec<Option<CertificateFiles>>,
+    /// The sources of accounts, by domain. Domains with only local accounts are left out.
+    pub account_sources: BTreeMap<String, AccountSources>,
     /// Certificates from a certificate authority.
     pub acme: Acme,
     /// The settings of authentication.
@@ -192,6 +197,7 @@ impl Config {
             listeners: sections.listener,
             tls: sections.tls,
             domain_certificates: sections.domain.iter().map(domain::Domain::certificate_files).collect(),
+            account_sources: sections.domain.iter().filter_map(domain::Domain::account_sources).collect(),
             acme: sections.acme,
             auth: sections.auth,
             storage: Storage { compresses_archives: sections.archive.compressed, ..sections.storage },

@@ -414,6 +414,7 @@ impl Sections {
         for path in optional.into_iter().flatten().chain(given).chain(secrets).chain(admin).chain(keys) {
             *path = directory.join(&*path);
         }
+        self.domain.iter_mut().for_each(|domain| domain.accounts.resolve_paths(directory));
         resolve_store_paths(&mut self.storage, directory);
     }
 }

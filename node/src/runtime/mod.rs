@@ -1,6 +1,8 @@
 //! The runtime provides what the actors of a node need: sockets, certificates, files, logs, metrics and the delivery of events.
 
+pub(crate) mod accounts;
 pub(crate) mod acme;
+pub(crate) mod auth_password;
 pub(crate) mod certificates;
 pub(crate) mod credentials;
 pub(crate) mod data_dir;

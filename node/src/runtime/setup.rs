@@ -13,6 +13,7 @@ use muster_proto::upload::Upload;
 use openssl::sha::sha256;
 
 use crate::config::{Config, KeyFile, Kind, Role, SecretError, read_secret, receivers, trimmed};
+use crate::runtime::accounts::{self, SourceError};
 use crate::runtime::duplicate_id;
 
 /// An error in the configuration, or in a file that has changed since the configuration was checked.
@@ -24,6 +25,9 @@ pub enum SetupError {
     /// A secret file cannot be used.
     #[error(transparent)]
     Secret(#[from] SecretError),
+    /// A source of accounts cannot be used.
+    #[error(transparent)]
+    Source(#[from] SourceError),
     /// `cluster.key_file` cannot be used.
     #[error("{0}")]
     KeyFile(String),
@@ -53,12 +57,15 @@ pub fn setup(config: &Config) -> Result<Setup, SetupError> {
     if !receivers.is_empty() {
         features.push(Box::new(Events(receivers)));
     }
+    let sources =
+        |(domain, settings): (&String, _)| Ok((domain.clone(), accounts::sources(domain, settings)?));
     Ok(Setup {
         options,
         arbiters: if config.node.threads == 0 { cores } else { config.node.threads },
         data: config.node.data.clone(),
         storage: config.storage.clone(),
         providers: Default::default(),
+        sources: config.account_sources.iter().map(sources).collect::<Result<_, SourceError>>()?,
         credential_cache: CacheLimits {
             accounts_max: config.auth.credential_cache_max,
             time_max: Duration::from_secs(config.auth.credential_cache_seconds_max),

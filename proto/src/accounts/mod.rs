@@ -129,8 +129,10 @@ pub enum AccountError {
     /// The invitation reserves another address.
     #[error("This invitation is for {0}.")]
     OtherName(String),
-    /// The provider of the domain's accounts is read-only.
-    #[error("The accounts of this domain are managed in another system and cannot be changed here.")]
+    /// The provider of the domain's accounts is read-only, or a source manages the account.
+    #[error(
+        "This account is managed in another system, such as the company directory, and cannot be changed here."
+    )]
     ReadOnly,
     /// The source of the account has disabled or removed the user.
     #[error(

@@ -11,13 +11,15 @@ use crate::store::FieldRange;
 pub struct Capabilities {
     /// The hashes of the SCRAM mechanisms that the domain offers.
     pub scram: &'static [Hash],
+    /// Other systems check logins, and can know users that have no account yet.
+    pub has_sources: bool,
     /// The provider refuses every [`Change`].
     pub is_read_only: bool,
 }
 
 impl Default for Capabilities {
     fn default() -> Self {
-        Self { scram: &Hash::ALL, is_read_only: false }
+        Self { scram: &Hash::ALL, has_sources: false, is_read_only: false }
     }
 }
 
@@ -26,7 +28,12 @@ impl Capabilities {
     ///
     /// An unknown account is checked like the other accounts of its domain, so the duration does not reveal its absence.
     pub fn verifies(self, found: Option<&Credentials>) -> bool {
-        found.map_or(self.scram.is_empty(), |found| !found.has_keys())
+        found.map_or(self.has_sources || self.scram.is_empty(), |found| !found.has_keys())
+    }
+
+    /// Whether a source can have the SCRAM keys of this account.
+    pub fn fetches_keys(self, found: Option<&Credentials>) -> bool {
+        self.has_sources && found.is_none_or(|found| found.external.is_some())
     }
 }
 

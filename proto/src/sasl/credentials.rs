@@ -163,10 +163,10 @@ impl Credentials {
         self.original.into_iter().chain(Hash::ALL).find_map(|hash| Some((hash, self.keys(hash)?.clone())))
     }
 
-    /// A secret value that changes with the password, and only then. Without keys it is the id in the account's source.
+    /// A secret value that changes with the password, and only then. For an account of a source it is the id there.
     pub fn fingerprint(&self) -> Vec<u8> {
-        let id = || self.external.as_ref().map(|external| external.id.clone().into_bytes());
-        self.primary().map(|(_, keys)| keys.stored_key).or_else(id).unwrap_or_default()
+        let id = self.external.as_ref().map(|external| external.id.clone().into_bytes());
+        id.or_else(|| Some(self.primary()?.1.stored_key)).unwrap_or_default()
     }
 
     /// Whether the account has the keys of any hash.

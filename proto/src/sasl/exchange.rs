@@ -43,6 +43,8 @@ pub enum Step {
     Challenge(Vec<u8>),
     /// Read the credentials of this account.
     Lookup(BareJid),
+    /// Read the credentials of this account together with the keys that its source holds.
+    FetchKeys(BareJid),
     /// Read the tokens of this client of the account.
     Tokens(BareJid, String),
     /// Compare a password with stored keys.
@@ -65,7 +67,7 @@ pub enum Step {
 /// The number of characters of a client's text that are logged.
 const LOGGED_CHARS_MAX: usize = 32;
 /// Only for the log. For the client this looks like a wrong password.
-const NO_ACCOUNT: &str = "there is no such account";
+pub const NO_ACCOUNT: &str = "there is no such account";
 
 /// A login attempt.
 #[derive(Debug)]
@@ -95,6 +97,8 @@ enum State {
     Initial,
     /// SCRAM waits for the stored keys.
     Keys { first: ClientFirst, hash: Hash, binding: Vec<u8> },
+    /// SCRAM waits for the keys from the source of the account.
+    SourceKeys { first: ClientFirst, hash: Hash, binding: Vec<u8> },
     /// SCRAM waits for the proof of the client.
     Proof { challenged: AwaitingProof, known: bool },
     /// PLAIN waits for the stored keys.
@@ -150,19 +154,24 @@ impl Exchange {
     pub fn handle_credentials(&mut self, credentials: Result<Option<Credentials>, StoreError>) -> Step {
         let state = std::mem::replace(&mut self.state, State::Finished);
         if let Ok(Some(found)) = &credentials {
-            (self.exists, self.is_disabled) = (true, found.disabled);
-            let can_upgrade = found.has_keys() && !self.context.provider.is_read_only;
+            self.note_account(found);
+            let can_upgrade =
+                found.has_keys() && found.external.is_none() && !self.context.provider.is_read_only;
             self.upgrade =
                 Upgrade::of(found, &self.context.nonce, self.context.iterations).filter(|_| can_upgrade);
-            if let (Some(account), Some(client)) = (&self.account, &self.context.client) {
-                self.owner = Some(TokenOwner::new(account.as_str(), client, found, &self.context.secret));
-            }
         }
         let step = match (state, credentials) {
             (_, Err(error)) => Err(Failure::TemporaryAuthFailure.because(error.to_string())),
-            (State::Keys { first, hash, binding }, Ok(found)) => {
-                Ok(self.challenge(first, hash, &binding, found))
+            (State::Keys { first, hash, binding }, Ok(found))
+                if self.context.provider.fetches_keys(found.as_ref()) =>
+            {
+                self.state = State::SourceKeys { first, hash, binding };
+                self.account.clone().map(Step::FetchKeys).ok_or(Failure::NotAuthorized.into())
             }
+            (
+                State::Keys { first, hash, binding } | State::SourceKeys { first, hash, binding },
+                Ok(found),
+            ) => Ok(self.challenge(first, hash, &binding, found)),
             (State::Password { sent, prepared }, Ok(found)) => Ok(match self.account.clone() {
                 Some(account) if self.context.provider.verifies(found.as_ref()) => {
                     self.state = State::Comparison { known: found.is_some() };
@@ -181,6 +190,13 @@ impl Exchange {
             _ => Err(Failure::NotAuthorized.because(NO_ACCOUNT)),
         };
         self.or_failure(step)
+    }
+
+    fn note_account(&mut self, found: &Credentials) {
+        (self.exists, self.is_disabled) = (true, found.disabled);
+        if let (Some(account), Some(client)) = (&self.account, &self.context.client) {
+            self.owner = Some(TokenOwner::new(account.as_str(), client, found, &self.context.secret));
+        }
     }
 
     /// Handles the tokens from the store.
@@ -220,15 +236,22 @@ impl Exchange {
     /// Handles the result of a comparison.
     pub fn handle_derived(&mut self, derived: Derived) -> Step {
         self.new_keys = derived.new_keys;
-        self.handle_verified(Ok(derived.is_correct))
+        let step = match std::mem::replace(&mut self.state, State::Finished) {
+            State::Comparison { known: true } if derived.is_correct => self.success(None),
+            State::Comparison { known: false } => Err(Failure::NotAuthorized.because(NO_ACCOUNT)),
+            _ => Err(Failure::NotAuthorized.into()),
+        };
+        self.or_failure(step)
     }
 
-    /// Handles the answer whether the password is correct.
-    pub fn handle_verified(&mut self, is_right: Result<bool, StoreError>) -> Step {
-        let step = match (std::mem::replace(&mut self.state, State::Finished), is_right) {
-            (_, Err(error)) => Err(Failure::TemporaryAuthFailure.because(error.to_string())),
-            (State::Comparison { known: true }, Ok(true)) => self.success(None),
-            (State::Comparison { known: false }, _) => Err(Failure::NotAuthorized.because(NO_ACCOUNT)),
+    /// Handles the provider's verdict on a password. The account can be new, or differ from the one of the lookup.
+    pub fn handle_verified(&mut self, verdict: Result<Box<Credentials>, Refusal>) -> Step {
+        let step = match (std::mem::replace(&mut self.state, State::Finished), verdict) {
+            (_, Err(refusal)) => Err(refusal),
+            (State::Comparison { .. }, Ok(found)) => {
+                self.note_account(&found);
+                self.success(None)
+            }
             _ => Err(Failure::NotAuthorized.into()),
         };
         self.or_failure(step)

@@ -48,8 +48,14 @@ pub struct Refusal {
 
 impl Failure {
     /// Adds a reason for the log.
-    pub(crate) fn because(self, reason: impl Into<Cow<'static, str>>) -> Refusal {
+    pub fn because(self, reason: impl Into<Cow<'static, str>>) -> Refusal {
         Refusal { failure: self, reason: reason.into() }
+    }
+}
+
+impl From<crate::store::StoreError> for Refusal {
+    fn from(error: crate::store::StoreError) -> Self {
+        Failure::TemporaryAuthFailure.because(error.to_string())
     }
 }
 

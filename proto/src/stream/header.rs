@@ -75,8 +75,9 @@ impl Stream {
     ) -> State {
         self.write_header(Some(&account), env, out);
         if let Ok(found) = found {
-            // An account that does not exist looks like a new one.
-            let has_keys = |hash: &Hash| found.as_ref().is_none_or(|found| found.keys(*hash).is_some());
+            // An account that does not exist looks like a new one. So does an account whose keys are in its source.
+            let local = found.as_ref().filter(|found| found.external.is_none());
+            let has_keys = |hash: &Hash| local.is_none_or(|local| local.keys(*hash).is_some());
             let hashes = Hash::ALL.into_iter().filter(has_keys).collect();
             self.peer = Peer::Named(Box::new(ClaimedAccount { account, hashes, credentials: Some(found) }));
         }

@@ -168,7 +168,7 @@ impl Stream {
             Input::Credentials(found) => login.exchange.handle_credentials(found),
             Input::Tokens(found) => login.exchange.handle_tokens(found, env.now),
             Input::Derived(derived) => login.exchange.handle_derived(derived),
-            Input::PasswordVerified(is_right) => login.exchange.handle_verified(is_right),
+            Input::PasswordVerified(verdict) => login.exchange.handle_verified(verdict),
             _ => return Ok(State::CheckingCredentials(login)),
         };
         self.perform_sasl_step(login, step, env, out)
@@ -198,6 +198,10 @@ impl Stream {
                     Ok(State::CheckingCredentials(login))
                 }
             },
+            Step::FetchKeys(account) => {
+                out.push(Effect::FetchKeys(account));
+                Ok(State::CheckingCredentials(login))
+            }
             Step::Tokens(account, client) => {
                 out.push(Effect::FindTokens { account, client });
                 Ok(State::CheckingCredentials(login))

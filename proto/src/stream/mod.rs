@@ -97,8 +97,8 @@ pub enum Input<'a> {
     KeysSaved(Result<bool, StoreError>),
     /// The answer to [`Effect::Derive`].
     Derived(Derived),
-    /// The answer to [`Effect::VerifyPassword`]: whether the password is correct.
-    PasswordVerified(Result<bool, StoreError>),
+    /// The answer to [`Effect::VerifyPassword`]: the account, if the password is correct. A refusal also ends [`Effect::FetchKeys`].
+    PasswordVerified(Result<Box<Credentials>, Refusal>),
     /// The answer to [`SessionRequest::Bind`]: the resource is bound. It includes the results of the requests that came
     /// with it.
     Bound(FullJid, Option<Box<str>>),
@@ -151,6 +151,8 @@ pub enum Effect {
     StartTls,
     /// Look up the credentials of this account, and answer with [`Input::Credentials`].
     Lookup(BareJid),
+    /// Look up the credentials with the SCRAM keys that the account's source holds, and answer with [`Input::Credentials`].
+    FetchKeys(BareJid),
     /// Look up the tokens of this client, and answer with [`Input::Tokens`].
     FindTokens {
         /// Its account.

@@ -178,7 +178,9 @@ impl Machines {
                 self.feed(number, Input::TokensSaved(saved));
             }
             Effect::Order(to, order) => self.world.session_input(to.as_str(), session::Input::Order(order)),
-            Effect::SaveKeys { .. } | Effect::VerifyPassword(_) => panic!("accounts in memory have all keys"),
+            Effect::SaveKeys { .. } | Effect::FetchKeys(_) | Effect::VerifyPassword(_) => {
+                panic!("accounts in memory have all keys")
+            }
             Effect::Derive(derivation) => self.feed(number, Input::Derived(derivation.run())),
             Effect::LoggedIn(..) | Effect::LoginFailed { .. } | Effect::TooLarge { .. } => {}
             Effect::CheckInvitation(_) => {

@@ -9,7 +9,7 @@ use jid::BareJid;
 use muster_actors::diagnostics::{LoginAttempt, LoginResult, RATE_LIMITED};
 use muster_actors::{System, now};
 use muster_proto::authorization::Target;
-use muster_proto::sasl::Credentials;
+use muster_proto::sasl::{Credentials, Failure, NO_ACCOUNT, Refusal};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -132,16 +132,18 @@ async fn authenticate(
         ApiError::new(StatusCode::TOO_MANY_REQUESTS, "too many logins have failed: please wait a minute")
     })?;
     tokio::time::sleep(wait).await;
-    let checked = system.providers().check_password(account, password, system.iterations()).await;
-    let result = match checked.inspect_err(|error| record(&error.to_string(), false))? {
-        (None, _) => Err(("there is no such account", false)),
-        (Some(_), false) => Err(("the password is wrong", true)),
-        (Some(found), true) if found.disabled => Err(("the account is disabled", true)),
-        (Some(found), true) => Ok(found),
-    };
+    let checked = system.accounts().log_in(account, password, system.iterations()).await;
+    if let Err(Refusal { failure: Failure::TemporaryAuthFailure, reason }) = &checked {
+        record(reason, false);
+        system.login_undecided(peer, account);
+        let text = "the password cannot be checked now, because the store or the directory is unavailable: please try again later";
+        return Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, text));
+    }
+    let result = checked
+        .and_then(|found| if found.disabled { Err(Failure::AccountDisabled.into()) } else { Ok(found) });
     tracing::info!(target: "muster::audit", who = %account, %peer, right = result.is_ok(), "login to the dashboard");
-    let credentials = result.map_err(|(reason, exists)| {
-        record(reason, exists);
+    let credentials = result.map_err(|refusal| {
+        record(&refusal.reason, refusal.reason != NO_ACCOUNT);
         wrong_credentials()
     })?;
     system.login_succeeded(peer, account);

@@ -1,0 +1,145 @@
+//! Other systems that check the logins of a domain, beside its local accounts.
+//!
+//! The store mirrors their users ([`muster_proto::accounts::mirror`]). Only a login with a password asks a source, so messages,
+//! rosters, tokens and local accounts never wait for one.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use jid::BareJid;
+use muster_proto::accounts::{AccountError, mirror};
+use muster_proto::sasl::{Credentials, External, Failure, Hash, NO_ACCOUNT, Refusal, Source};
+use muster_proto::store::StoreError;
+
+use super::{AccountHost, AccountProviders};
+
+/// A system that manages users, such as an LDAP directory.
+///
+/// Every method must answer within a limited time. An unavailable source refuses with [`Failure::TemporaryAuthFailure`], and never answers "no".
+#[async_trait]
+pub trait AccountSource: Send + Sync + 'static {
+    /// The marker of its accounts.
+    fn kind(&self) -> Source;
+
+    /// Whether [`Self::scram_keys`] has keys of this hash. A domain offers the SCRAM mechanisms that all its sources serve.
+    fn serves(&self, _hash: Hash) -> bool {
+        false
+    }
+
+    /// The user with this address and this password, which is not empty. `None`: the source has no such user.
+    async fn authenticate(&self, address: &BareJid, password: &str) -> Result<Option<External>, Refusal>;
+
+    /// The user with this address, and credentials that hold only the user's SCRAM keys.
+    async fn scram_keys(&self, _address: &BareJid) -> Result<Option<(External, Credentials)>, Refusal> {
+        Ok(None)
+    }
+
+    /// Whether the name belongs to the source, so that nobody may register it.
+    async fn has_user(&self, _address: &BareJid) -> Result<bool, Refusal> {
+        Ok(false)
+    }
+}
+
+/// The hashes that all sources serve.
+pub(super) fn common_hashes(sources: &[Arc<dyn AccountSource>]) -> &'static [Hash] {
+    use Hash::{Sha1, Sha256, Sha512};
+    const SETS: [&[Hash]; 7] =
+        [&Hash::ALL, &[Sha256, Sha1], &[Sha256, Sha512], &[Sha1, Sha512], &[Sha256], &[Sha1], &[Sha512]];
+    let is_served = |hash: &Hash| sources.iter().all(|source| source.serves(*hash));
+    SETS.into_iter().find(|set| set.iter().all(is_served)).unwrap_or_default()
+}
+
+impl AccountProviders {
+    /// The sources that may speak for an account: all for an unknown name, and none for a local account.
+    fn sources_of(&self, address: &BareJid, found: Option<&Credentials>) -> Vec<Arc<dyn AccountSource>> {
+        let owner = found.map(|found| found.external.as_ref().map(|external| external.source));
+        let provider = self.provider_of(address.domain().as_str());
+        let sources = provider.sources().iter();
+        sources.filter(|source| owner.is_none_or(|owner| owner == Some(source.kind()))).cloned().collect()
+    }
+
+    /// Whether an account has this name, or a source has a user of this name who is not mirrored yet.
+    pub(crate) async fn is_taken(&self, address: &BareJid) -> Result<bool, StoreError> {
+        if self.exists(address).await?.is_some() {
+            return Ok(true);
+        }
+        for source in self.sources_of(address, None) {
+            if source
+                .has_user(address)
+                .await
+                .map_err(|refusal| StoreError::Unavailable(refusal.reason.into()))?
+            {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+}
+
+impl AccountHost {
+    /// Checks a password, and returns the account, which can be disabled. The first login of a source's user creates it.
+    ///
+    /// An unknown account of a domain without sources costs `iterations` of PBKDF2.
+    ///
+    /// # Errors
+    /// The login is refused. [`Failure::TemporaryAuthFailure`] means that the store, the provider or a source gave no answer.
+    pub async fn log_in(
+        &self,
+        address: &BareJid,
+        password: &str,
+        iterations: u32,
+    ) -> Result<Credentials, Refusal> {
+        let found = self.providers.scram_keys(address).await?;
+        let sources = self.providers.sources_of(address, found.as_ref());
+        if sources.is_empty() || password.is_empty() {
+            return match self.providers.check_password(address, password, iterations).await? {
+                (Some(found), true) => Ok(found),
+                (Some(_), false) => Err(Failure::NotAuthorized.into()),
+                (None, _) => Err(Failure::NotAuthorized.because(NO_ACCOUNT)),
+            };
+        }
+        for source in sources {
+            if let Some(external) = source.authenticate(address, password).await? {
+                let taken = || Failure::NotAuthorized.because("another account has this name");
+                return self.mirrored(address, &external, found).await?.ok_or_else(taken);
+            }
+        }
+        Err(Failure::NotAuthorized.because(NO_ACCOUNT))
+    }
+
+    /// The account with the SCRAM keys that its source holds. The keys are neither stored nor cached.
+    pub(crate) async fn with_source_keys(&self, address: &BareJid) -> Result<Option<Credentials>, Refusal> {
+        let found = self.providers.scram_keys(address).await?;
+        for source in self.providers.sources_of(address, found.as_ref()) {
+            if let Some((external, Credentials { sha1, sha256, sha512, .. })) =
+                source.scram_keys(address).await?
+            {
+                let account = self.mirrored(address, &external, found).await?;
+                return Ok(account.map(|account| Credentials { sha1, sha256, sha512, ..account }));
+            }
+        }
+        Ok(found)
+    }
+
+    /// The account of this user. `None`: the name belongs to a local account or to another source.
+    async fn mirrored(
+        &self,
+        address: &BareJid,
+        external: &External,
+        found: Option<Credentials>,
+    ) -> Result<Option<Credentials>, Refusal> {
+        let is_current = |known: &External| {
+            (&known.id, known.state) == (&external.id, external.state)
+                && known.password_changed >= external.password_changed
+        };
+        // This case needs no store, so cached accounts can log in during its outage.
+        if found.as_ref().and_then(|found| found.external.as_ref()).is_some_and(is_current) {
+            return Ok(found);
+        }
+        match mirror::mirror(self, address, external).await {
+            Ok(account) => Ok(Some(account)),
+            Err(AccountError::Exists) => Ok(None),
+            Err(error) => Err(Failure::TemporaryAuthFailure.because(error.to_string())),
+        }
+    }
+}

@@ -1,0 +1,217 @@
+//! A directory of several servers: the queries of a login, with failover.
+
+use std::sync::{Arc, Once};
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::future::join_all;
+use futures_util::stream::FuturesUnordered;
+use jid::BareJid;
+use ldap3::{Scope, ldap_escape};
+use tokio::sync::Semaphore;
+
+use crate::connection::{self, Page, Search};
+use crate::server::{Bind, Operation, Server};
+use crate::settings::server_url;
+use crate::{Error, Malformed, Reader, Refusal, Settings, User};
+
+/// A server that has not answered after this time is no longer the only one that is asked.
+const HEDGE_DELAY: Duration = Duration::from_secs(1);
+/// The maximum number of queries that wait for one directory.
+const WAITING_MAX: usize = 4096;
+/// The maximum number of queries that wait while all servers have failed. Further ones fail at once.
+const WAITING_IN_OUTAGE_MAX: usize = 16;
+/// The maximum number of entries that the search for one name reads.
+const MATCHES_MAX: usize = 16;
+
+/// The answer to the search for an address. It has no `Debug`, because it can hold keys.
+pub enum Lookup {
+    /// Exactly one entry matches, and has this address.
+    Found {
+        /// The user, without a profile.
+        user: User,
+        /// The values of `keys_attribute` (RFC 5803), if the settings name SCRAM mechanisms.
+        keys: Vec<String>,
+    },
+    /// No entry matches. The URLs name parts of the tree on other servers, which were not searched.
+    Absent(Vec<String>),
+    /// The directory has the name, but nobody can log in with it.
+    Unusable(Unusable),
+}
+
+/// Why the entries of a name cannot be used for a login.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Unusable {
+    /// Several entries match. The text lists them.
+    #[error(
+        "several entries of the directory have this name ({0}); rename one, or narrow user_base or user_filter"
+    )]
+    Ambiguous(String),
+    /// LDAP matches names more loosely than XMPP, and an entry can have several names. Each user has only one address.
+    #[error("the matching entry {:?} has the login name {:?}, which is another address", .0.dn, .0.name)]
+    OtherName(Box<User>),
+    /// The entry lacks an attribute.
+    #[error(transparent)]
+    Malformed(Malformed),
+}
+
+/// The client for the directory of one domain. It connects at its first use, and needs a Tokio runtime from then on.
+pub struct Directory {
+    pub(crate) settings: Arc<Settings>,
+    pub(crate) servers: Vec<Arc<Server>>,
+    waiting: Semaphore,
+    waiting_in_outage: Semaphore,
+    monitors: Once,
+}
+
+impl Directory {
+    /// Prepares a client without using the network. `domain` labels its metrics.
+    ///
+    /// # Errors
+    /// A setting is invalid, or `ca_file` is unusable.
+    pub fn new(domain: &str, settings: &Settings) -> Result<Self, Error> {
+        if let Some(problem) = settings.problems().first() {
+            return Err(Error::Settings(format!("{} {}", problem.key, problem.message)));
+        }
+        let (tls, settings) = (connection::connector(settings)?, Arc::new(settings.completed()));
+        let urls = settings.urls.iter().filter_map(|url| server_url(url));
+        let servers =
+            urls.map(|url| Arc::new(Server::new(domain, url, settings.clone(), tls.clone()))).collect();
+        let [waiting, waiting_in_outage] = [WAITING_MAX, WAITING_IN_OUTAGE_MAX].map(Semaphore::new);
+        Ok(Self { settings, servers, waiting, waiting_in_outage, monitors: Once::new() })
+    }
+
+    /// The settings, completed by the preset.
+    pub fn settings(&self) -> &Settings {
+        &self.settings
+    }
+
+    /// Probes all servers in the background until the directory is dropped. Only the first call in a runtime has an effect.
+    pub fn monitor(&self) {
+        let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
+        self.monitors.call_once(|| {
+            for server in &self.servers {
+                runtime.spawn(Server::monitor(Arc::downgrade(server)));
+            }
+        });
+    }
+
+    /// Probes all servers now, and returns the result for each URL.
+    pub async fn probe(&self) -> Vec<(String, Result<(), Error>)> {
+        let results = join_all(self.servers.iter().map(|server| server.timed(server.probe()))).await;
+        self.servers.iter().map(|server| server.url.to_string()).zip(results).collect()
+    }
+
+    /// Searches the user with this address. Filter characters in its local part have no special meaning (RFC 4515 §3).
+    ///
+    /// # Errors
+    /// No server gave an answer.
+    pub async fn find(&self, address: &BareJid) -> Result<Lookup, Error> {
+        self.lookup(address, self.run(&self.search_for(address)).await)
+    }
+
+    /// Checks a password by a bind as the user with this [`User::dn`].
+    ///
+    /// # Errors
+    /// No server gave an answer.
+    pub async fn check_password(&self, dn: &str, password: &str) -> Result<Result<(), Refusal>, Error> {
+        if !connection::is_usable(password) {
+            return Ok(Err(Refusal::Unusable));
+        }
+        self.run(&Bind { dn, password }).await
+    }
+
+    /// Opens a connection for listings to the first server that answers. Logins do not share it.
+    ///
+    /// # Errors
+    /// No server gave an answer.
+    pub async fn reader(&self) -> Result<Reader, Error> {
+        let open = |index: usize| async move {
+            let server = &self.servers[index];
+            Ok(Reader::new(server.open_for_searches().await?, self.settings.clone(), server.url.to_string()))
+        };
+        self.first_answer(open).await
+    }
+
+    pub(crate) fn search_for(&self, address: &BareJid) -> Search<'_> {
+        let (settings, name) = (&*self.settings, address.node().map_or("", |node| node.as_str()));
+        let value = ldap_escape(format!("{name}{}", settings.name_suffix));
+        let mut attributes = User::attributes(settings, false);
+        attributes.extend((!settings.scram.is_empty()).then_some(settings.keys_attribute.as_str()));
+        Search {
+            base: &settings.user_base,
+            scope: Scope::Subtree,
+            filter: format!("(&{}({}={value}))", settings.user_filter, settings.name_attribute),
+            attributes,
+            entries_max: MATCHES_MAX,
+        }
+    }
+
+    /// Interprets the answer to [`Self::search_for`].
+    pub(crate) fn lookup(&self, address: &BareJid, answer: Result<Page, Error>) -> Result<Lookup, Error> {
+        let page = match answer {
+            Err(Error::TooManyEntries(count)) => {
+                return Ok(Lookup::Unusable(Unusable::Ambiguous(format!("more than {count}"))));
+            }
+            answer => answer?,
+        };
+        Ok(Lookup::Unusable(match page.entries.as_slice() {
+            [] => return Ok(Lookup::Absent(page.referrals)),
+            [entry] => match User::read(entry, &self.settings, false) {
+                Ok(user) if user.address(address.domain().as_str()).as_ref() == Some(address) => {
+                    let keys = entry.texts(&self.settings.keys_attribute).map(str::to_owned).collect();
+                    return Ok(Lookup::Found { user, keys });
+                }
+                Ok(user) => Unusable::OtherName(Box::new(user)),
+                Err(malformed) => Unusable::Malformed(malformed),
+            },
+            entries => {
+                let names: Vec<_> = entries.iter().map(|entry| format!("{:?}", entry.dn)).collect();
+                Unusable::Ambiguous(names.join(", "))
+            }
+        }))
+    }
+
+    async fn run<O: Operation>(&self, operation: &O) -> Result<O::Output, Error> {
+        let waiting = if self.servers.iter().any(|server| server.is_up()) {
+            &self.waiting
+        } else {
+            &self.waiting_in_outage
+        };
+        let _permit = waiting.try_acquire().map_err(|_| Error::Busy)?;
+        self.first_answer(|index| self.servers[index].run(operation)).await
+    }
+
+    /// Asks the servers in order, those that have failed last. The next one is asked after a failure, or after [`HEDGE_DELAY`].
+    async fn first_answer<T, F>(&self, ask: impl Fn(usize) -> F) -> Result<T, Error>
+    where
+        F: Future<Output = Result<T, Error>>,
+    {
+        let (mut order, failed): (Vec<usize>, Vec<usize>) =
+            (0..self.servers.len()).partition(|index| self.servers[*index].is_up());
+        order.extend(failed);
+        let (mut order, mut attempts) = (order.into_iter(), FuturesUnordered::new());
+        let (mut unanswered, mut first_error) = (Vec::new(), None);
+        loop {
+            if let Some(index) = order.next() {
+                let attempt = self.servers[index].attempt(ask(index));
+                attempts.push(async move { (index, attempt.await) });
+                unanswered.push(index);
+            }
+            match tokio::time::timeout(HEDGE_DELAY, attempts.next()).await {
+                Ok(Some((index, Ok(answer)))) => {
+                    for slower in unanswered.into_iter().take_while(|other| *other != index) {
+                        self.servers[slower].fail(&"a server that was asked later answered first");
+                    }
+                    return Ok(answer);
+                }
+                Ok(Some((index, Err(error)))) => {
+                    unanswered.retain(|other| *other != index);
+                    first_error.get_or_insert(error);
+                }
+                Ok(None) => return Err(first_error.unwrap_or(Error::Busy)),
+                Err(_) => {}
+            }
+        }
+    }
+}

@@ -1,0 +1,188 @@
+//! One server of a directory: its pools of connections, and whether it answers.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::{Duration, Instant};
+
+use native_tls::TlsConnector;
+use tokio::sync::Semaphore;
+use url::Url;
+
+use crate::connection::{Connection, Page, Refusal, Search};
+use crate::{Error, Settings};
+
+/// An unused connection is replaced after this time, because firewalls forget connections without closing them.
+const IDLE_TIME_MAX: Duration = Duration::from_secs(60);
+/// The time between two probes of a server that answers.
+const PROBE_INTERVAL: Duration = Duration::from_secs(10);
+/// The time between two probes of a server that has failed.
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+
+/// An operation that can be repeated on another connection or server.
+pub(crate) trait Operation: Sync {
+    type Output: Send;
+    /// Whether the operation changes the identity of its connection. Such connections never search.
+    const BINDS: bool;
+
+    fn run(&self, connection: &mut Connection) -> impl Future<Output = Result<Self::Output, Error>> + Send;
+}
+
+impl Operation for Search<'_> {
+    type Output = Page;
+    const BINDS: bool = false;
+
+    async fn run(&self, connection: &mut Connection) -> Result<Page, Error> {
+        connection.search(self, None).await
+    }
+}
+
+/// The check of a password.
+pub(crate) struct Bind<'a> {
+    pub(crate) dn: &'a str,
+    pub(crate) password: &'a str,
+}
+
+impl Operation for Bind<'_> {
+    type Output = Result<(), Refusal>;
+    const BINDS: bool = true;
+
+    async fn run(&self, connection: &mut Connection) -> Result<Self::Output, Error> {
+        connection.bind(self.dn, self.password).await
+    }
+}
+
+/// Connections for one purpose. Each serves one operation at a time.
+struct Pool {
+    permits: Semaphore,
+    idle: Mutex<Vec<(Connection, Instant)>>,
+}
+
+impl Pool {
+    fn new(connections_max: usize) -> Self {
+        Self { permits: Semaphore::new(connections_max), idle: Mutex::default() }
+    }
+
+    /// The unused connections that are young enough.
+    fn idle(&self) -> MutexGuard<'_, Vec<(Connection, Instant)>> {
+        let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
+        idle.retain(|(_, since)| since.elapsed() < IDLE_TIME_MAX);
+        idle
+    }
+}
+
+/// A server.
+pub(crate) struct Server {
+    pub(crate) url: Url,
+    labels: [(&'static str, String); 2],
+    settings: Arc<Settings>,
+    tls: TlsConnector,
+    searches: Pool,
+    binds: Pool,
+    is_up: AtomicBool,
+}
+
+impl Server {
+    pub(crate) fn new(domain: &str, url: Url, settings: Arc<Settings>, tls: TlsConnector) -> Self {
+        let labels = [("domain", domain.to_owned()), ("server", url.to_string())];
+        let [searches, binds] = [(); 2].map(|()| Pool::new(settings.connections_max));
+        Self { url, labels, settings, tls, searches, binds, is_up: AtomicBool::new(true) }
+    }
+
+    /// Whether the last operation succeeded.
+    pub(crate) fn is_up(&self) -> bool {
+        self.is_up.load(Ordering::Relaxed)
+    }
+
+    /// Opens a connection outside the pools. It is not bound.
+    pub(crate) async fn open(&self) -> Result<Connection, Error> {
+        Connection::open(&self.url, &self.settings, &self.tls).await
+    }
+
+    /// Opens a connection of the service account outside the pools.
+    pub(crate) async fn open_for_searches(&self) -> Result<Connection, Error> {
+        let mut connection = self.open().await?;
+        connection.bind_service_account(&self.settings).await?;
+        Ok(connection)
+    }
+
+    /// Runs an operation on a pooled connection. A connection that fails or is cancelled does not return to its pool.
+    pub(crate) async fn run<O: Operation>(&self, operation: &O) -> Result<O::Output, Error> {
+        let pool = if O::BINDS { &self.binds } else { &self.searches };
+        let _permit = pool.permits.acquire().await.map_err(|_| Error::Busy)?;
+        let mut pooled = pool.idle().pop().map(|(connection, _)| connection);
+        loop {
+            let is_pooled = pooled.is_some();
+            let mut connection = match pooled.take() {
+                Some(connection) => connection,
+                None if O::BINDS => self.open().await?,
+                None => self.open_for_searches().await?,
+            };
+            match operation.run(&mut connection).await {
+                Ok(output) => {
+                    pool.idle().push((connection, Instant::now()));
+                    return Ok(output);
+                }
+                // The server may have restarted, or closed the connection while it was unused.
+                Err(Error::Connection(_)) if is_pooled => {}
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    /// Limits the duration of an attempt.
+    pub(crate) async fn timed<T>(&self, attempt: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+        let timeout = Error::Timeout(self.settings.timeout_seconds);
+        tokio::time::timeout(self.settings.timeout(), attempt).await.unwrap_or(Err(timeout))
+    }
+
+    /// Limits the duration of an attempt, and records its result.
+    pub(crate) async fn attempt<T>(
+        &self,
+        attempt: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
+        let started = Instant::now();
+        let result = self.timed(attempt).await;
+        metrics::counter!("muster_directory_queries_total", &self.labels).increment(1);
+        match &result {
+            Ok(_) => {
+                metrics::histogram!("muster_directory_query_seconds", &self.labels).record(started.elapsed());
+                if !self.is_up.swap(true, Ordering::Relaxed) {
+                    tracing::info!(server = %self.url, "a server of the directory answers again");
+                }
+            }
+            // One name with too many entries says nothing about the server.
+            Err(Error::TooManyEntries(_)) => {}
+            Err(error) => self.fail(error),
+        }
+        result
+    }
+
+    /// Records a failure. Other servers are preferred until this one answers again.
+    pub(crate) fn fail(&self, error: &dyn std::fmt::Display) {
+        metrics::counter!("muster_directory_errors_total", &self.labels).increment(1);
+        self.searches.idle().clear();
+        self.binds.idle().clear();
+        if self.is_up.swap(false, Ordering::Relaxed) {
+            tracing::warn!(server = %self.url, %error, "a server of the directory has failed");
+        }
+    }
+
+    /// Reads the base of the users as the service account.
+    pub(crate) async fn probe(&self) -> Result<(), Error> {
+        // The attribute "1.1" requests no attributes (RFC 4511 §4.5.1.8).
+        self.run(&Search::entry(&self.settings.user_base, vec!["1.1"])).await.map(drop)
+    }
+
+    /// Probes a server until it is dropped.
+    pub(crate) async fn monitor(server: Weak<Self>) {
+        while let Some(server) = server.upgrade() {
+            metrics::counter!("muster_directory_errors_total", &server.labels).increment(0);
+            let is_up = server.attempt(server.probe()).await.is_ok();
+            metrics::gauge!("muster_directory_server_up", &server.labels).set(u8::from(is_up));
+            // This closes the connections that logins have not used for a while.
+            drop(server.binds.idle());
+            drop(server);
+            tokio::time::sleep(if is_up { PROBE_INTERVAL } else { RETRY_INTERVAL }).await;
+        }
+    }
+}

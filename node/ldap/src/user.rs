@@ -1,0 +1,155 @@
+//! A user of the directory: the attributes to request, and their meaning.
+
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use jid::BareJid;
+
+use crate::entry::Entry;
+use crate::{Malformed, Preset, Settings};
+
+/// A user.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct User {
+    /// The distinguished name as the server spells it. Compare it as a [`crate::Dn`].
+    pub dn: String,
+    /// The id, which survives renames and is never given to another user.
+    pub id: String,
+    /// The login name as the directory spells it, without the configured suffix.
+    pub name: String,
+    /// An administrator has disabled the user, or the account has expired. A lockout after wrong passwords does not count.
+    pub is_disabled: bool,
+    /// A text that changes with each change of the entry. It can differ between servers. Empty: the server has none.
+    pub version: String,
+    /// The last change of the entry, in seconds since 1970. Zero: unknown.
+    pub modified: u64,
+    /// The last change of the password, in seconds since 1970. Zero: unknown, as in OpenLDAP without a password policy.
+    pub password_changed: u64,
+    /// The profile, if it was requested.
+    pub profile: Option<Profile>,
+}
+
+/// What other users see of a user.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Profile {
+    /// The full name.
+    pub display_name: Option<String>,
+    /// The first name.
+    pub given_name: Option<String>,
+    /// The last name.
+    pub family_name: Option<String>,
+    /// Mail addresses.
+    pub mail: Vec<String>,
+    /// An image, usually JPEG. Its content and size are not checked.
+    pub photo: Option<Vec<u8>>,
+}
+
+impl User {
+    /// The address of the user in a domain. `None`: the name cannot be a local part (RFC 7622 §3.3).
+    pub fn address(&self, domain: &str) -> Option<BareJid> {
+        let is_local_part = !self.name.contains(['@', '/']);
+        BareJid::new(&format!("{}@{domain}", self.name)).ok().filter(|_| is_local_part)
+    }
+
+    /// The attributes that [`Self::read`] needs.
+    pub(crate) fn attributes(settings: &Settings, has_profile: bool) -> Vec<&str> {
+        let mut names = vec![settings.id_attribute.as_str(), &settings.name_attribute];
+        names.extend(match settings.preset {
+            Preset::Openldap => &[
+                "entryCSN",
+                "pwdAccountLockedTime",
+                "shadowExpire",
+                "nsAccountLock",
+                "modifyTimestamp",
+                "pwdChangedTime",
+            ][..],
+            Preset::ActiveDirectory => {
+                &["uSNChanged", "userAccountControl", "accountExpires", "whenChanged", "pwdLastSet"]
+            }
+        });
+        if has_profile {
+            names.extend([settings.display_name_attribute.as_str(), "cn", "givenName", "sn"]);
+            names.extend([settings.mail_attribute.as_str(), &settings.photo_attribute]);
+        }
+        names
+    }
+
+    pub(crate) fn read(entry: &Entry, settings: &Settings, has_profile: bool) -> Result<Self, Malformed> {
+        let id = entry.id(settings)?;
+        let names = entry.texts(&settings.name_attribute).filter_map(|name| {
+            let (name, suffix) =
+                name.split_at_checked(name.len().checked_sub(settings.name_suffix.len())?)?;
+            (!name.is_empty() && suffix.eq_ignore_ascii_case(&settings.name_suffix)).then_some(name)
+        });
+        let name = entry.name(names).ok_or_else(|| entry.lacks(&id, &settings.name_attribute))?;
+        let text = |name: &str| entry.text(name).map(str::to_owned);
+        let profile = has_profile.then(|| Profile {
+            display_name: text(&settings.display_name_attribute).or_else(|| text("cn")),
+            given_name: text("givenName"),
+            family_name: text("sn"),
+            mail: entry.texts(&settings.mail_attribute).map(str::to_owned).collect(),
+            photo: entry.values(&settings.photo_attribute).iter().find(|photo| !photo.is_empty()).cloned(),
+        });
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+        Ok(Self {
+            dn: entry.dn.clone(),
+            id,
+            name: name.to_owned(),
+            is_disabled: is_disabled(entry, now),
+            version: text("entryCSN").or_else(|| text("uSNChanged")).unwrap_or_default(),
+            modified: entry.time("modifyTimestamp").or_else(|| entry.time("whenChanged")).unwrap_or(0),
+            password_changed: entry
+                .time("pwdChangedTime")
+                .or_else(|| entry.windows_time("pwdLastSet"))
+                .unwrap_or(0),
+            profile,
+        })
+    }
+}
+
+/// Whether the entry is disabled at this Unix time.
+///
+/// Anybody can cause a temporary lockout with wrong passwords, so a lockout must not end the sessions of a user.
+fn is_disabled(entry: &Entry, now: u64) -> bool {
+    entry.number("userAccountControl").is_some_and(|flags| flags & 2 != 0)
+        || entry.windows_time("accountExpires").is_some_and(|time| time <= now)
+        || entry.number("shadowExpire").is_some_and(|day| day > 0 && day.unsigned_abs() <= now / 86_400)
+        || entry.text("pwdAccountLockedTime").is_some_and(|time| time.starts_with("00000101"))
+        || entry.text("nsAccountLock").is_some_and(|flag| flag.eq_ignore_ascii_case("true"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_administrator_or_an_expiry_disables_a_user() {
+        for (name, value, expected) in [
+            ("userAccountControl", "514", true),
+            ("userAccountControl", "66048", false),
+            ("accountExpires", "130000000000000000", true),
+            ("accountExpires", "9223372036854775807", false),
+            ("accountExpires", "0", false),
+            ("shadowExpire", "1", true),
+            ("shadowExpire", "-1", false),
+            ("pwdAccountLockedTime", "000001010000Z", true),
+            ("pwdAccountLockedTime", "20260101120000Z", false),
+            ("nsAccountLock", "TRUE", true),
+        ] {
+            let entry = Entry::of("uid=a", &[(name, &[value.as_bytes()])]);
+            assert_eq!(is_disabled(&entry, 1_800_000_000), expected, "{name}: {value}");
+        }
+    }
+
+    #[test]
+    fn a_user_has_one_name_whatever_the_order_of_the_values() {
+        let name = |dn, suffix: &str, names: &[&[u8]]| {
+            let settings = Settings { name_suffix: suffix.into(), ..Settings::default() }.completed();
+            let entry = Entry::of(dn, &[("entryUUID", &[b"1"]), ("uid", names)]);
+            User::read(&entry, &settings, false).map(|user| user.name).ok()
+        };
+        assert_eq!(name("uid=romeo,dc=a", "", &[b"montague", b"romeo"]).unwrap(), "romeo");
+        assert_eq!(name("cn=R,dc=a", "", &[b"romeo", b"montague"]).unwrap(), "montague");
+        assert_eq!(name("cn=R,dc=a", "@a.org", &[b"a@b.org", b"romeo@A.org"]).unwrap(), "romeo");
+        assert_eq!(name("cn=R,dc=a", "", &[b"\xff"]), None);
+    }
+}

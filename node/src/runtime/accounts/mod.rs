@@ -1,0 +1,52 @@
+//! Builds the provider of a domain's accounts from its settings.
+
+pub(crate) mod ldap;
+
+use std::sync::Arc;
+
+use muster_actors::storage::Storage;
+use muster_actors::{AccountSource, Accounts, StoredAccounts};
+
+use crate::config::AccountSources;
+
+/// A source of accounts cannot be prepared.
+#[derive(Debug, thiserror::Error)]
+#[error("accounts.{table} of {domain}: {problem}")]
+pub struct SourceError {
+    domain: String,
+    table: &'static str,
+    problem: String,
+}
+
+/// The provider of a domain, without using the network. `None`: the domain has only local accounts.
+///
+/// # Errors
+/// A setting is invalid, or a file is unusable.
+#[allow(dead_code)]
+pub(crate) fn provider(
+    domain: &str,
+    settings: &AccountSources,
+    storage: Arc<dyn Storage>,
+) -> Result<Option<Arc<dyn Accounts>>, SourceError> {
+    let sources = sources(domain, settings)?;
+    Ok((!sources.is_empty()).then(|| StoredAccounts::with_sources(storage, sources)))
+}
+
+/// The sources of a domain, in the order in which a login asks them.
+///
+/// # Errors
+/// A setting is invalid, or a file is unusable.
+pub(crate) fn sources(
+    domain: &str,
+    settings: &AccountSources,
+) -> Result<Vec<Arc<dyn AccountSource>>, SourceError> {
+    let failed = |table, problem: String| SourceError { domain: domain.to_owned(), table, problem };
+    let mut sources = Vec::<Arc<dyn AccountSource>>::new();
+    if let Some(settings) = &settings.ldap {
+        let directory = muster_ldap::Directory::new(domain, settings);
+        sources.push(Arc::new(ldap::LdapSource::new(
+            directory.map_err(|error| failed("ldap", error.to_string()))?,
+        )));
+    }
+    Ok(sources)
+}
