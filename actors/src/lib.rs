@@ -13,7 +13,7 @@ mod federation;
 mod golden;
 mod groups;
 mod handover;
-mod key_derivation;
+pub mod key_derivation;
 mod kinds;
 mod metrics;
 mod nodes;
@@ -39,7 +39,8 @@ mod transport;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 pub use accounts::{
-    AccountHost, AccountProviders, AccountSource, Accounts, CacheLimits, FileDeleter, StoredAccounts,
+    AccountHost, AccountProviders, AccountSource, Accounts, CacheLimits, CodeFlow, FileDeleter,
+    StoredAccounts, TokenVerifier,
 };
 pub use admin_lists::{OnlineAccount, PageRange, PeerError, PeerStatus};
 pub use admin_rpc::{AdminRequest, RequestError};

@@ -1,6 +1,8 @@
 //! The providers of accounts: one trait, the store as its first implementation, and a cache in front of all providers.
 
+mod bearer;
 mod cache;
+mod device_passwords;
 mod host;
 mod providers;
 mod sources;
@@ -17,6 +19,7 @@ use muster_proto::sasl::upgrade::NewKeys;
 use muster_proto::sasl::{Credentials, Hash};
 use muster_proto::store::{FieldRange, StoreError, Write};
 
+pub use bearer::{CodeFlow, TokenVerifier};
 pub use cache::CacheLimits;
 pub use host::{AccountHost, FileDeleter};
 pub use providers::AccountProviders;

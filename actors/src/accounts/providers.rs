@@ -61,6 +61,7 @@ impl AccountProviders {
             scram: self.provider_of(domain).mechanisms(),
             has_sources: !self.provider_of(domain).sources().is_empty(),
             is_read_only: self.provider_of(domain).is_read_only(),
+            bearer: self.bearer_support(domain),
         }
     }
 
@@ -160,7 +161,7 @@ impl AccountProviders {
         mut related: Vec<Write>,
     ) -> Outcome {
         let provider = self.provider_of(address.domain().as_str());
-        if provider.is_read_only() && !matches!(change, Change::Mirror(..)) {
+        if provider.is_read_only() && !matches!(change, Change::Mirror(..) | Change::SetLogins(..)) {
             return Err(AccountError::ReadOnly);
         }
         let _invalidation = self.cache.invalidate(address.as_str());
@@ -169,7 +170,9 @@ impl AccountProviders {
             Change::SetPassword(new, old) => provider.set_password(address, new, old, &mut related).await?,
             Change::AddKeys(keys) => provider.add_keys(address, keys).await?,
             Change::Disable(disabled) => provider.disable(address, disabled, &mut related).await?,
-            Change::Mirror(..) => self.stored.apply(address, change, std::mem::take(&mut related)).await?,
+            Change::Mirror(..) | Change::SetLogins(..) => {
+                self.stored.apply(address, change, std::mem::take(&mut related)).await?
+            }
             Change::Remove => provider.remove(address, &mut related).await?,
         }
         if !related.is_empty() {

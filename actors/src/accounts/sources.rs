@@ -4,6 +4,7 @@
 //! rosters, tokens and local accounts never wait for one.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use jid::BareJid;
@@ -11,7 +12,7 @@ use muster_proto::accounts::{AccountError, mirror};
 use muster_proto::sasl::{Credentials, External, Failure, Hash, NO_ACCOUNT, Refusal, Source};
 use muster_proto::store::StoreError;
 
-use super::{AccountHost, AccountProviders};
+use super::{AccountHost, AccountProviders, TokenVerifier};
 
 /// A system that manages users, such as an LDAP directory.
 ///
@@ -38,6 +39,16 @@ pub trait AccountSource: Send + Sync + 'static {
     async fn has_user(&self, _address: &BareJid) -> Result<bool, Refusal> {
         Ok(false)
     }
+
+    /// The pause between two passes that ask [`Self::has_user`] about each account. `None`: the source needs no such passes.
+    fn check_interval(&self) -> Option<Duration> {
+        None
+    }
+
+    /// The check of bearer tokens, if the source issues any.
+    fn token_verifier(&self) -> Option<&dyn TokenVerifier> {
+        None
+    }
 }
 
 /// The hashes that all sources serve.
@@ -50,6 +61,11 @@ pub(super) fn common_hashes(sources: &[Arc<dyn AccountSource>]) -> &'static [Has
 }
 
 impl AccountProviders {
+    /// The sources of a domain.
+    pub fn sources(&self, domain: &str) -> Vec<Arc<dyn AccountSource>> {
+        self.provider_of(domain).sources().to_vec()
+    }
+
     /// The sources that may speak for an account: all for an unknown name, and none for a local account.
     fn sources_of(&self, address: &BareJid, found: Option<&Credentials>) -> Vec<Arc<dyn AccountSource>> {
         let owner = found.map(|found| found.external.as_ref().map(|external| external.source));

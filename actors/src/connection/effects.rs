@@ -7,7 +7,7 @@ use jid::BareJid;
 use muster_cluster::Slot;
 use muster_proto::accounts::registration::no_invitation;
 use muster_proto::invitations::Token;
-use muster_proto::sasl::{Failure, Refusal};
+use muster_proto::sasl::{Failure, Mechanism, Refusal};
 use muster_proto::session::{SessionRequest, SmEvent};
 use muster_proto::stanza::{Condition, Stanza, Trace};
 use muster_proto::store::StoreError;
@@ -59,6 +59,7 @@ impl Socket {
                 }));
             }
             Effect::VerifyPassword(check) => self.verify_password(check, ctx),
+            Effect::VerifyBearer(check) => self.verify_bearer(check, ctx),
             Effect::LoggedIn(account, method) => self.on_logged_in(&account, method),
             Effect::LoginFailed { account, method, refusal } => {
                 self.on_login_failed(account.as_ref(), method, &refusal);
@@ -177,7 +178,9 @@ impl Socket {
         }
         self.note_token(None);
         let is_judged = is_guess || refusal.failure == Failure::AccountDisabled;
-        match (self.take_attempt(), is_judged && self.listener.rate_limited) {
+        // `verify_bearer` has counted a bearer token.
+        let is_counted = self.listener.rate_limited && mechanism != Mechanism::OAuthBearer.name();
+        match (self.take_attempt(), is_judged && is_counted) {
             // The refund goes to the account that was charged. The client can name another account in the failed attempt.
             (Some(charged), false) => self.context.rate_limits.refund(self.peer(), Some(&charged)),
             // The login failed before the account was looked up.

@@ -123,14 +123,18 @@ impl Socket {
         let token = outdated.and_then(|login| login.token.clone());
         let token = token
             .map(|client| self.context.storage.query(Query::Field(tokens::key(account.as_str()), client)));
+        let device = self.stream.device_password().map(str::to_owned);
         let is_valid = async move {
             let stored = providers.scram_keys(&address).await?;
             let is_revoked = match token {
                 Some(token) => token.await? == Reply::Document(None),
                 None => false,
             };
+            let has_device =
+                |it: &Credentials| device.is_none_or(|id| it.devices.iter().any(|it| it.id == id));
             Ok::<_, StoreError>(
-                !is_revoked && stored.is_some_and(|it| !it.disabled && it.fingerprint() == keys),
+                !is_revoked
+                    && stored.is_some_and(|it| !it.disabled && it.fingerprint() == keys && has_device(&it)),
             )
         };
         ctx.spawn(is_valid.into_actor(self).map(move |is_valid, socket, ctx| {

@@ -2,6 +2,7 @@
 
 mod ack_coalescing;
 mod backlog;
+mod bearer;
 pub(crate) mod certificate_selection;
 mod effects;
 pub mod fence;

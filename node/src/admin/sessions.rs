@@ -61,7 +61,9 @@ impl SessionToken {
 
     /// A hash of the keys and the state of the account.
     pub(super) fn fingerprint(&self, credentials: &Credentials) -> String {
-        self.hash(&serde_json::to_vec(credentials).expect("keys are plain data"))
+        // Device passwords come and go during a session.
+        let credentials = Credentials { devices: vec![], subject: None, ..credentials.clone() };
+        self.hash(&serde_json::to_vec(&credentials).expect("keys are plain data"))
     }
 
     /// A hash of the token together with these bytes.

@@ -15,7 +15,7 @@ use crate::session::{Order, Resource};
 use crate::store::{Key, Query, StoreError, Write, collection};
 
 /// The number of attempts to change credentials that other operations change at the same time.
-const ATTEMPTS_MAX: usize = 8;
+pub(super) const ATTEMPTS_MAX: usize = 8;
 
 /// The clients of an account that lose their access.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

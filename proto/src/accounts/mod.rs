@@ -6,6 +6,7 @@
 
 mod access;
 mod creation;
+pub mod device_passwords;
 pub mod files;
 mod lock;
 pub mod mirror;
@@ -16,6 +17,7 @@ pub mod references;
 pub mod registration;
 mod removal;
 mod retirement;
+pub mod single_sign_on;
 pub mod stored;
 
 use std::time::Duration;
@@ -139,6 +141,9 @@ pub enum AccountError {
         "This user is disabled or removed in the system that manages the account. Enable the user there."
     )]
     DisabledBySource,
+    /// The account has as many device passwords as it can have.
+    #[error("You have {0} device passwords, which is the limit. Please revoke one first.")]
+    TooManyDevices(usize),
     /// Another operation is in progress.
     #[error("Another change of this account is in progress. Please try again in a minute.")]
     Busy,
@@ -164,9 +169,10 @@ impl From<AccountError> for StanzaError {
             AccountError::NoInvitation => return registration::no_invitation(),
             AccountError::Exists => Condition::Conflict,
             AccountError::Unknown => Condition::RegistrationRequired,
-            AccountError::OtherName(_) | AccountError::ReadOnly | AccountError::DisabledBySource => {
-                Condition::NotAllowed
-            }
+            AccountError::OtherName(_)
+            | AccountError::TooManyDevices(_)
+            | AccountError::ReadOnly
+            | AccountError::DisabledBySource => Condition::NotAllowed,
             AccountError::Busy | AccountError::NotPurged | AccountError::Unconfirmed => {
                 Condition::ResourceConstraint
             }

@@ -2,6 +2,7 @@
 
 use jid::BareJid;
 
+use crate::sasl::bearer::BearerSupport;
 use crate::sasl::upgrade::NewKeys;
 use crate::sasl::{Credentials, Hash};
 use crate::store::FieldRange;
@@ -15,11 +16,13 @@ pub struct Capabilities {
     pub has_sources: bool,
     /// The provider refuses every [`Change`].
     pub is_read_only: bool,
+    /// The mechanisms in which the domain accepts bearer tokens.
+    pub bearer: BearerSupport,
 }
 
 impl Default for Capabilities {
     fn default() -> Self {
-        Self { scram: &Hash::ALL, has_sources: false, is_read_only: false }
+        Self { scram: &Hash::ALL, has_sources: false, is_read_only: false, bearer: BearerSupport::None }
     }
 }
 
@@ -66,6 +69,9 @@ pub enum Change<'a> {
     SetPassword(&'a Credentials, &'a Credentials),
     /// Adds keys of the present password (XEP-0480).
     AddKeys(&'a NewKeys),
+    /// Sets the device passwords and the subject of the first credentials. The account must still have the second.
+    /// The store keeps these for the accounts of all providers.
+    SetLogins(&'a Credentials, &'a Credentials),
     /// Disables the account, or enables it again.
     Disable(bool),
     /// Replaces the second credentials of a mirrored account, or creates it. The store makes this change for every provider.

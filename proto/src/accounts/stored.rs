@@ -58,6 +58,11 @@ where
         {
             Ok(())
         }
+        (Change::SetLogins(new, _), Some(after))
+            if (&after.devices, &after.subject) == (&new.devices, &new.subject) =>
+        {
+            Ok(())
+        }
         (Change::Disable(disabled), Some(after)) if after.disabled == disabled => Ok(()),
         (Change::Mirror(new, _), Some(after)) if after == *new => Ok(()),
         (Change::Create(_), _) => Err(AccountError::Exists),
@@ -93,10 +98,15 @@ pub fn writes(address: &BareJid, change: Change<'_>, before: Reply) -> Result<Ve
         (Change::Mirror(..), _) => return Err(AccountError::Busy),
         (_, None) => return Err(AccountError::Unknown),
         (Change::SetPassword(..), _) if old.external.is_some() => return Err(AccountError::ReadOnly),
-        (Change::SetPassword(_, expected), _) if *expected != old => return Err(AccountError::Busy),
+        (Change::SetPassword(_, expected) | Change::SetLogins(_, expected), _) if *expected != old => {
+            return Err(AccountError::Busy);
+        }
         (Change::SetPassword(new, _), _) => {
             let Credentials { disabled, generation, .. } = old;
             (to_json(&Credentials { disabled, generation, ..new.clone() }), vec![])
+        }
+        (Change::SetLogins(new, _), Some(stored)) => {
+            (with_logins(stored, new).ok_or(AccountError::Busy)?, vec![])
         }
         (Change::AddKeys(keys), Some(stored)) => (keys.add_to(stored).ok_or(AccountError::Busy)?, vec![]),
         (Change::Disable(disabled), _) if old.external.as_ref().is_some_and(|it| !it.is_active()) => {
@@ -119,6 +129,15 @@ pub fn writes(address: &BareJid, change: Change<'_>, before: Reply) -> Result<Ve
 fn with_state(stored: &[u8], disabled: bool) -> Option<Vec<u8>> {
     let mut credentials: serde_json::Map<String, serde_json::Value> = serde_json::from_slice(stored).ok()?;
     credentials.insert("disabled".to_owned(), disabled.into());
+    credentials.retain(|name, _| !(disabled && ["devices", "subject"].contains(&name.as_str())));
+    serde_json::to_vec(&credentials).ok()
+}
+
+/// Sets `devices` and `subject` in stored credentials. Fields of a newer version stay.
+fn with_logins(stored: &[u8], new: &Credentials) -> Option<Vec<u8>> {
+    let mut credentials: serde_json::Map<String, serde_json::Value> = serde_json::from_slice(stored).ok()?;
+    credentials.insert("devices".to_owned(), serde_json::to_value(&new.devices).ok()?);
+    credentials.insert("subject".to_owned(), new.subject.clone().into());
     serde_json::to_vec(&credentials).ok()
 }
 

@@ -11,6 +11,7 @@ use sha2::{Digest, Sha256, Sha512};
 use subtle::ConstantTimeEq;
 
 use super::External;
+use super::device_passwords::DevicePassword;
 use super::upgrade::{NewKeys, Upgrade};
 
 /// The default number of PBKDF2 iterations for new passwords. A derivation takes some milliseconds of CPU time: on the
@@ -113,6 +114,12 @@ pub struct Credentials {
     /// An administrator or the source of the account has disabled it, so no client can log in.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub disabled: bool,
+    /// The device passwords, oldest first. A new main password and a disabled account remove them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub devices: Vec<DevicePassword>,
+    /// The issuer and the subject of the first single sign-on, for an account of another source. Disabling removes them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub subject: Option<String>,
     /// The system that manages the account. `None`: the account is local.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub external: Option<External>,
@@ -188,6 +195,16 @@ impl Keys {
     /// Derives keys from a prepared password.
     pub(crate) fn derive(hash: Hash, password: &[u8], salt: &[u8], iterations: u32) -> Self {
         Self::of_salted(hash, &hash.pbkdf2(password, salt, iterations), salt, iterations)
+    }
+
+    /// Keys that match no password. They are the same for each call with this owner.
+    pub(super) fn fake(hash: Hash, owner: &str, secret: &[u8; 32], iterations: u32) -> Self {
+        let len = hash.digest(b"").len();
+        let source = if len > 32 { hash } else { Hash::Sha256 };
+        let derive = |what: &str| source.hmac(secret, format!("{what} {hash:?} {owner}").as_bytes());
+        let key = |what: &str| derive(what)[..len].to_vec();
+        let salt = derive("salt")[..16].to_vec();
+        Self { salt, iterations, stored_key: key("stored key"), server_key: key("server key") }
     }
 
     /// Derives keys from a `SaltedPassword`.

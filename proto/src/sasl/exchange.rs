@@ -1,11 +1,17 @@
 //! A login attempt: the messages so far, and the next step.
 
+mod bearer;
+mod certificate;
+mod scram;
+
 use jid::BareJid;
 
-use super::credentials::{Credentials, Derivation, Derived, Hash, Keys, PasswordCheck, prepare};
+use super::bearer::{BearerCheck, BearerSupport, is_jwt};
+use super::credentials::{Credentials, Derivation, Derived, Hash, PasswordCheck, prepare};
+use super::device_passwords::{self, DevicePassword};
 use super::failure::{Failure, Refusal};
 use super::mechanism::Mechanism;
-use super::scram::{AwaitingProof, Binding, ClientFirst};
+use super::scram::{AwaitingProof, ClientFirst};
 use super::tokens::{ClientTokens, TokenOwner, TokenRequest};
 use super::upgrade::{NewKeys, Upgrade};
 use crate::accounts::Capabilities;
@@ -34,6 +40,8 @@ pub struct SaslContext {
     pub iterations: u32,
     /// The abilities of the provider of the domain's accounts.
     pub provider: Capabilities,
+    /// The start of the exchange.
+    pub now: Timestamp,
 }
 
 /// The next step of an exchange.
@@ -51,6 +59,8 @@ pub enum Step {
     Derive(Derivation),
     /// Let the provider check the password of an account without keys.
     Verify(PasswordCheck),
+    /// Let the provider check a bearer token.
+    VerifyBearer(BearerCheck),
     /// The login succeeded.
     Success {
         /// The account.
@@ -64,8 +74,6 @@ pub enum Step {
     Failure(Refusal, Option<BareJid>),
 }
 
-/// The number of characters of a client's text that are logged.
-const LOGGED_CHARS_MAX: usize = 32;
 /// Only for the log. For the client this looks like a wrong password.
 pub const NO_ACCOUNT: &str = "there is no such account";
 
@@ -88,6 +96,8 @@ pub struct Exchange {
     upgrade: Option<Upgrade>,
     /// The keys that it lacks, derived from the password that the client sent.
     new_keys: Option<NewKeys>,
+    /// The id of the device password that the client has used, directly or through a token.
+    device_password: Option<String>,
     state: State,
 }
 
@@ -98,9 +108,9 @@ enum State {
     /// SCRAM waits for the stored keys.
     Keys { first: ClientFirst, hash: Hash, binding: Vec<u8> },
     /// SCRAM waits for the keys from the source of the account.
-    SourceKeys { first: ClientFirst, hash: Hash, binding: Vec<u8> },
-    /// SCRAM waits for the proof of the client.
-    Proof { challenged: AwaitingProof, known: bool },
+    SourceKeys { first: ClientFirst, hash: Hash, binding: Vec<u8>, devices: Vec<DevicePassword> },
+    /// SCRAM waits for the proof of the client. `no_keys`: why only a device password can succeed.
+    Proof { challenged: AwaitingProof, no_keys: Option<Refusal> },
     /// PLAIN waits for the stored keys.
     Password { sent: String, prepared: String },
     /// PLAIN waits for the comparison. `known`: the account exists.
@@ -109,8 +119,12 @@ enum State {
     Existence,
     /// The proof of a token waits for the stored keys.
     Token(Vec<u8>),
-    /// The proof of a token waits for the tokens of the client.
-    Tokens(Vec<u8>),
+    /// The proof of a token waits for the tokens of the client. The texts are the ids of the valid device passwords.
+    Tokens(Vec<u8>, Vec<String>),
+    /// A bearer token waits for the verdict of the provider.
+    Bearer,
+    /// OAUTHBEARER has reported an error, and waits for the client's answer.
+    Rejected(Refusal),
     /// The exchange has ended.
     Finished,
 }
@@ -128,6 +142,7 @@ impl Exchange {
             is_disabled: false,
             upgrade: None,
             new_keys: None,
+            device_password: None,
             state: State::Initial,
         };
         let step = match initial {
@@ -144,16 +159,18 @@ impl Exchange {
         let step = match (state, std::str::from_utf8(message)) {
             (State::Initial, _) if matches!(self.mechanism, Mechanism::Token(_)) => self.token(message),
             (State::Initial, Ok(message)) => self.first(message),
-            (State::Proof { challenged, known }, Ok(message)) => self.proof(challenged, known, message),
+            (State::Proof { challenged, no_keys }, Ok(message)) => self.proof(challenged, no_keys, message),
+            (State::Rejected(refusal), _) => Err(refusal),
             _ => Err(Failure::MalformedRequest.into()),
         };
         self.or_failure(step)
     }
 
     /// Handles the credentials from the store.
-    pub fn handle_credentials(&mut self, credentials: Result<Option<Credentials>, StoreError>) -> Step {
+    pub fn handle_credentials(&mut self, mut credentials: Result<Option<Credentials>, StoreError>) -> Step {
         let state = std::mem::replace(&mut self.state, State::Finished);
-        if let Ok(Some(found)) = &credentials {
+        if let Ok(Some(found)) = &mut credentials {
+            found.devices.retain(|device| device.is_valid(self.context.now));
             self.note_account(found);
             let can_upgrade =
                 found.has_keys() && found.external.is_none() && !self.context.provider.is_read_only;
@@ -165,13 +182,17 @@ impl Exchange {
             (State::Keys { first, hash, binding }, Ok(found))
                 if self.context.provider.fetches_keys(found.as_ref()) =>
             {
-                self.state = State::SourceKeys { first, hash, binding };
+                let devices = found.map(|found| found.devices).unwrap_or_default();
+                self.state = State::SourceKeys { first, hash, binding, devices };
                 self.account.clone().map(Step::FetchKeys).ok_or(Failure::NotAuthorized.into())
             }
             (
-                State::Keys { first, hash, binding } | State::SourceKeys { first, hash, binding },
+                State::Keys { first, hash, binding } | State::SourceKeys { first, hash, binding, .. },
                 Ok(found),
-            ) => Ok(self.challenge(first, hash, &binding, found)),
+            ) => Ok(self.challenge(first, hash, &binding, found, None)),
+            (State::Password { prepared, .. }, Ok(found)) if device_passwords::has_form(&prepared) => {
+                self.compare_with_devices(prepared, found)
+            }
             (State::Password { sent, prepared }, Ok(found)) => Ok(match self.account.clone() {
                 Some(account) if self.context.provider.verifies(found.as_ref()) => {
                     self.state = State::Comparison { known: found.is_some() };
@@ -180,13 +201,16 @@ impl Exchange {
                 _ => self.compare(prepared, found),
             }),
             (State::Existence, Ok(Some(_))) => self.success(None),
-            (State::Token(proof), Ok(Some(_))) => match (self.account.clone(), self.context.client.clone()) {
-                (Some(account), Some(client)) => {
-                    self.state = State::Tokens(proof);
-                    Ok(Step::Tokens(account, client))
+            (State::Token(proof), Ok(Some(found))) => {
+                match (self.account.clone(), self.context.client.clone()) {
+                    (Some(account), Some(client)) => {
+                        self.state =
+                            State::Tokens(proof, found.devices.into_iter().map(|it| it.id).collect());
+                        Ok(Step::Tokens(account, client))
+                    }
+                    _ => Err(Failure::NotAuthorized.because("the client sends no id")),
                 }
-                _ => Err(Failure::NotAuthorized.because("the client sends no id")),
-            },
+            }
             _ => Err(Failure::NotAuthorized.because(NO_ACCOUNT)),
         };
         self.or_failure(step)
@@ -199,10 +223,28 @@ impl Exchange {
         }
     }
 
+    /// Notes the device password of this login. The client must not set keys of the main password.
+    fn note_device_password(&mut self, id: Option<String>) {
+        if let Some(id) = id {
+            self.owner.iter_mut().for_each(|owner| owner.bind_to_device_password(&id));
+            (self.device_password, self.upgrade) = (Some(id), None);
+        }
+    }
+
+    /// The id of the device password of a successful login.
+    pub fn device_password(&self) -> Option<&str> {
+        self.device_password.as_deref()
+    }
+
     /// Handles the tokens from the store.
     pub fn handle_tokens(&mut self, found: Result<Option<ClientTokens>, StoreError>, now: Timestamp) -> Step {
         let step = match (std::mem::replace(&mut self.state, State::Finished), found) {
-            (State::Tokens(proof), Ok(Some(tokens))) => self.check(&proof, tokens, now),
+            (State::Tokens(proof, valid), Ok(Some(tokens)))
+                if tokens.device_password.as_ref().is_none_or(|id| valid.contains(id)) =>
+            {
+                self.note_device_password(tokens.device_password.clone());
+                self.check(&proof, tokens, now)
+            }
             (_, Err(error)) => Err(Failure::TemporaryAuthFailure.because(error.to_string())),
             _ => Err(Failure::NotAuthorized.because("the token was revoked, or the client never had one")),
         };
@@ -247,6 +289,11 @@ impl Exchange {
     /// Handles the provider's verdict on a password. The account can be new, or differ from the one of the lookup.
     pub fn handle_verified(&mut self, verdict: Result<Box<Credentials>, Refusal>) -> Step {
         let step = match (std::mem::replace(&mut self.state, State::Finished), verdict) {
+            // Device passwords work while the source is unavailable.
+            (State::SourceKeys { first, hash, binding, devices }, Err(outage)) if !devices.is_empty() => {
+                let found = Credentials { devices, ..Credentials::default() };
+                Ok(self.challenge(first, hash, &binding, Some(found), Some(outage)))
+            }
             (_, Err(refusal)) => Err(refusal),
             (State::Comparison { .. }, Ok(found)) => {
                 self.note_account(&found);
@@ -297,6 +344,7 @@ impl Exchange {
         match self.mechanism {
             Mechanism::Scram { hash, bound } => self.scram(hash, bound, message),
             Mechanism::Plain => self.plain(message),
+            Mechanism::OAuthBearer => self.oauth_bearer(message),
             Mechanism::External => self.external(message),
             Mechanism::Anonymous => {
                 let name: String = self.context.nonce.chars().filter(char::is_ascii_alphanumeric).collect();
@@ -317,90 +365,6 @@ impl Exchange {
         Ok(Step::Lookup(account))
     }
 
-    fn scram(&mut self, hash: Hash, bound: bool, message: &str) -> Result<Step, Refusal> {
-        let first = ClientFirst::parse(message)?;
-        self.account = self.account_of(&first.user);
-        let binding = match (&first.binding, bound) {
-            (Binding::Unsupported, false) => Vec::new(),
-            // An attacker has removed `-PLUS` from the offered mechanisms (RFC 5802 §6).
-            (Binding::NotOffered, false) if self.context.binding_offered => {
-                let why = "the client did not see that channel binding is offered: possible downgrade attack";
-                return Err(Failure::NotAuthorized.because(why));
-            }
-            (Binding::NotOffered, false) => Vec::new(),
-            (Binding::Used(name), true) => self.binding(name).ok_or_else(|| {
-                let name: String = name.chars().take(LOGGED_CHARS_MAX).collect();
-                Failure::MalformedRequest.because(format!("channel binding {name} is not offered"))
-            })?,
-            (Binding::Used(_), false) | (Binding::Unsupported | Binding::NotOffered, true) => {
-                let why = "the client uses channel binding with one of the mechanism's two names only";
-                return Err(Failure::MalformedRequest.because(why));
-            }
-        };
-        self.check_authzid(first.authzid.as_deref())?;
-        Ok(match self.account.clone() {
-            Some(account) => {
-                self.state = State::Keys { first, hash, binding };
-                Step::Lookup(account)
-            }
-            // An account of this name cannot exist. The client is not told before its proof.
-            None => self.challenge(first, hash, &binding, None),
-        })
-    }
-
-    fn binding(&self, name: &str) -> Option<Vec<u8>> {
-        let tls = self.context.tls.as_ref()?;
-        tls.bindings().find(|(known, _)| *known == name).map(|(_, data)| data.to_vec())
-    }
-
-    fn challenge(
-        &mut self,
-        first: ClientFirst,
-        hash: Hash,
-        binding: &[u8],
-        found: Option<Credentials>,
-    ) -> Step {
-        let keys = found.and_then(|found| found.keys(hash).cloned());
-        let known = keys.is_some();
-        let keys = keys.unwrap_or_else(|| self.fake_keys(hash, &first.user));
-        let (message, challenged) = AwaitingProof::new(first, hash, keys, &self.context, binding);
-        self.state = State::Proof { challenged, known };
-        Step::Challenge(message.into_bytes())
-    }
-
-    fn proof(&mut self, challenged: AwaitingProof, known: bool, message: &str) -> Result<Step, Refusal> {
-        match challenged.finish(message) {
-            Err(Failure::MalformedRequest) => Err(Failure::MalformedRequest.into()),
-            Ok(_) | Err(_) if !known && self.exists => {
-                Err(Failure::NotAuthorized.because("the account has no keys for this mechanism"))
-            }
-            Ok(_) | Err(_) if !known => Err(Failure::NotAuthorized.because(NO_ACCOUNT)),
-            Ok(proof) => self.success(Some(proof.into_bytes())),
-            Err(failure) => Err(failure.because("the password or the channel binding is wrong")),
-        }
-    }
-
-    /// Keys for an unknown user. They are the same for each attempt, so unknown users cannot be distinguished from
-    /// known ones (RFC 5802 §9).
-    fn fake_keys(&self, hash: Hash, user: &str) -> Keys {
-        // All spellings of a name mean the same account, so they have the same salt.
-        let owner = match &self.account {
-            Some(account) => account.to_string(),
-            None => format!("{user}@{}", self.context.domain),
-        };
-        let len = hash.digest(b"").len();
-        let source = if len > 32 { hash } else { Hash::Sha256 };
-        let derive =
-            |what: &str| source.hmac(&self.context.secret, format!("{what} {hash:?} {owner}").as_bytes());
-        let key = |what: &str| derive(what)[..len].to_vec();
-        Keys {
-            salt: derive("salt")[..16].to_vec(),
-            iterations: self.context.iterations,
-            stored_key: key("stored key"),
-            server_key: key("server key"),
-        }
-    }
-
     /// RFC 4616 §2: `[authzid] NUL authcid NUL passwd`.
     fn plain(&mut self, message: &str) -> Result<Step, Refusal> {
         let mut parts = message.split('\0');
@@ -413,6 +377,10 @@ impl Exchange {
             return Err(Failure::MalformedRequest.because("the user name or the password is empty"));
         }
         self.check_authzid(Some(authzid).filter(|authzid| !authzid.is_empty()))?;
+        let takes_jwt = self.context.provider.bearer == BearerSupport::AlsoAsPassword;
+        if takes_jwt && self.account.is_some() && is_jwt(password) {
+            return Ok(self.verify_bearer(password));
+        }
         let prepared =
             prepare(password).map_err(|error| Failure::NotAuthorized.because(error.to_string()))?;
         Ok(match self.account.clone() {
@@ -424,40 +392,27 @@ impl Exchange {
         })
     }
 
+    /// Checks a password that has the form of a device password. No provider gets it: a directory would count a revoked
+    /// one as a failed login, and lock the account.
+    fn compare_with_devices(
+        &mut self,
+        password: String,
+        found: Option<Credentials>,
+    ) -> Result<Step, Refusal> {
+        let mut devices = found.iter().flat_map(|found| &found.devices);
+        let Some(device) = devices.find(|device| device.matches(&password)) else {
+            return Ok(self.compare(password, found));
+        };
+        self.note_device_password(Some(device.id.clone()));
+        self.success(None)
+    }
+
     fn compare(&mut self, password: String, found: Option<Credentials>) -> Step {
         let keys = found.and_then(|found| found.primary());
         let known = keys.is_some();
         let keys = keys.unwrap_or_else(|| (Hash::Sha256, self.fake_keys(Hash::Sha256, &password)));
-        self.state = State::Comparison { known };
+        self.state = State::Comparison { known: self.exists };
         Step::Derive(Derivation::new(password, keys, known, self.upgrade.take()))
-    }
-
-    /// The certificate names the accounts (XEP-0178 §3). If there are several, the client chooses one.
-    fn external(&mut self, authzid: &str) -> Result<Step, Refusal> {
-        let tls = self.context.tls.as_ref().ok_or(Failure::EncryptionRequired)?;
-        let names = tls.identities_at(&self.context.domain);
-        let account = match (authzid, names.as_slice()) {
-            (_, []) => {
-                let why = "the client's certificate names no account of this domain";
-                return Err(Failure::NotAuthorized.because(why));
-            }
-            ("", [only]) => (*only).clone(),
-            ("", _) => {
-                let why = "the client's certificate names several accounts, and the client chose none";
-                return Err(Failure::InvalidAuthzid.because(why));
-            }
-            (authzid, names) => {
-                let wanted = BareJid::new(authzid).map_err(|_| Failure::InvalidAuthzid)?;
-                if !names.contains(&&wanted) {
-                    let why = "the client's certificate does not name the account that it chose";
-                    return Err(Failure::InvalidAuthzid.because(why));
-                }
-                wanted
-            }
-        };
-        self.account = Some(account.clone());
-        self.state = State::Existence;
-        Ok(Step::Lookup(account))
     }
 
     fn account_of(&self, user: &str) -> Option<BareJid> {

@@ -1,5 +1,6 @@
 //! The SASL mechanisms, strongest first, and the streams that offer them.
 
+use super::bearer::BearerSupport;
 use super::credentials::Hash;
 use crate::options::Domain;
 use crate::stream::{Channel, TlsInfo};
@@ -18,6 +19,8 @@ pub enum Mechanism {
     },
     /// A plain password (RFC 4616).
     Plain,
+    /// A bearer token of another service (RFC 7628, XEP-0493).
+    OAuthBearer,
     /// An anonymous login (RFC 4505).
     Anonymous,
     /// A token of XEP-0484, with or without a channel binding (draft-schmaus-kitten-sasl-ht).
@@ -26,7 +29,7 @@ pub enum Mechanism {
 
 impl Mechanism {
     /// All mechanisms without tokens, strongest first.
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 10] = [
         Self::External,
         Self::Scram { hash: Hash::Sha512, bound: true },
         Self::Scram { hash: Hash::Sha256, bound: true },
@@ -35,6 +38,7 @@ impl Mechanism {
         Self::Scram { hash: Hash::Sha256, bound: false },
         Self::Scram { hash: Hash::Sha1, bound: false },
         Self::Plain,
+        Self::OAuthBearer,
         Self::Anonymous,
     ];
 
@@ -53,6 +57,7 @@ impl Mechanism {
             Self::Scram { hash: Hash::Sha256, bound: false } => "SCRAM-SHA-256",
             Self::Scram { hash: Hash::Sha1, bound: false } => "SCRAM-SHA-1",
             Self::Plain => "PLAIN",
+            Self::OAuthBearer => "OAUTHBEARER",
             Self::Anonymous => "ANONYMOUS",
             Self::Token(None) => "HT-SHA-256-NONE",
             Self::Token(Some("tls-exporter")) => "HT-SHA-256-EXPR",
@@ -87,6 +92,7 @@ impl Mechanism {
                 tls.is_some_and(|tls_info| tls_info.bindings().any(|(name, _)| name == binding))
             }
             Self::Scram { bound: false, .. } | Self::Plain | Self::Token(None) => true,
+            Self::OAuthBearer => domain.provider.bearer != BearerSupport::None,
             Self::Anonymous => domain.anonymous,
         }
     }

@@ -3,7 +3,9 @@
 //! An [`Exchange`] handles the messages of a client and the answers of the store, and returns steps. It does not depend
 //! on XML.
 
+pub mod bearer;
 mod credentials;
+pub mod device_passwords;
 mod exchange;
 mod external;
 mod failure;

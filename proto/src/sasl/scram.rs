@@ -4,6 +4,7 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use subtle::ConstantTimeEq;
 
 use super::credentials::{Hash, Keys};
+use super::device_passwords::DevicePassword;
 use super::exchange::SaslContext;
 use super::failure::Failure;
 
@@ -76,7 +77,7 @@ impl ClientFirst {
 }
 
 /// Undoes `=2C` and `=3D`.
-fn sasl_name(text: &str) -> Result<String, Failure> {
+pub(super) fn sasl_name(text: &str) -> Result<String, Failure> {
     let mut parts = text.split('=');
     let mut name = parts.next().unwrap_or_default().to_owned();
     for part in parts {
@@ -96,6 +97,7 @@ fn sasl_name(text: &str) -> Result<String, Failure> {
 pub(super) struct AwaitingProof {
     hash: Hash,
     keys: Keys,
+    devices: Vec<DevicePassword>,
     nonce: String,
     /// The expected value of `c=`.
     channel: Vec<u8>,
@@ -110,6 +112,7 @@ impl AwaitingProof {
         first: ClientFirst,
         hash: Hash,
         keys: Keys,
+        devices: Vec<DevicePassword>,
         context: &SaslContext,
         binding: &[u8],
     ) -> (String, Self) {
@@ -121,14 +124,15 @@ impl AwaitingProof {
         }
         let channel = [first.header.as_bytes(), binding].concat();
         let signed = format!("{},{message}", first.bare);
-        (message, Self { hash, keys, nonce, channel, signed })
+        (message, Self { hash, keys, devices, nonce, channel, signed })
     }
 
     /// Checks the final message of the client, `c=…,r=…,p=…`, and returns the proof of the server.
+    /// Also returns the id of the device password, if the client has used one.
     ///
     /// # Errors
     /// `malformed-request`, or `not-authorized` if the proof or the channel binding is wrong.
-    pub(super) fn finish(self, message: &str) -> Result<String, Failure> {
+    pub(super) fn finish(self, message: &str) -> Result<(String, Option<String>), Failure> {
         let bad = Failure::MalformedRequest;
         let (without_proof, proof) = message.rsplit_once(",p=").ok_or(bad)?;
         let mut parts = without_proof.split(',');
@@ -136,20 +140,21 @@ impl AwaitingProof {
         let nonce = parts.next().and_then(|part| part.strip_prefix("r=")).ok_or(bad)?;
         let channel = STANDARD.decode(channel).map_err(|_| bad)?;
         let proof = STANDARD.decode(proof).map_err(|_| bad)?;
-        let Self { hash, keys, .. } = &self;
-        let signed = format!("{},{without_proof}", self.signed);
-        let signature = hash.hmac(&keys.stored_key, signed.as_bytes());
-        if proof.len() != signature.len() {
+        let hash = self.hash;
+        if proof.len() != hash.digest(b"").len() {
             return Err(bad);
         }
-        let client_key: Vec<u8> = proof.iter().zip(&signature).map(|(a, b)| a ^ b).collect();
-        let right = hash.digest(&client_key).ct_eq(&keys.stored_key)
-            & channel.ct_eq(&self.channel)
-            & nonce.as_bytes().ct_eq(self.nonce.as_bytes());
-        if bool::from(right) {
-            Ok(format!("v={}", STANDARD.encode(hash.hmac(&keys.server_key, signed.as_bytes()))))
-        } else {
-            Err(Failure::NotAuthorized)
-        }
+        let signed = format!("{},{without_proof}", self.signed);
+        let is_same_exchange = channel.ct_eq(&self.channel) & nonce.as_bytes().ct_eq(self.nonce.as_bytes());
+        let is_proven = |keys: &Keys| {
+            let signature = hash.hmac(&keys.stored_key, signed.as_bytes());
+            let client_key: Vec<u8> = proof.iter().zip(&signature).map(|(a, b)| a ^ b).collect();
+            bool::from(hash.digest(&client_key).ct_eq(&keys.stored_key) & is_same_exchange)
+        };
+        // Devices come first, because the keys of the challenge belong to a device if the account has no password.
+        let devices = self.devices.iter().filter_map(|device| Some((device.keys(hash)?, Some(&device.id))));
+        let proven = devices.chain([(&self.keys, None)]).find(|(keys, _)| is_proven(keys));
+        let (keys, id) = proven.ok_or(Failure::NotAuthorized)?;
+        Ok((format!("v={}", STANDARD.encode(hash.hmac(&keys.server_key, signed.as_bytes()))), id.cloned()))
     }
 }

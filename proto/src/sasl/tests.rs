@@ -1,5 +1,8 @@
 //! Exchanges with a small client, and the vectors of the RFCs.
 
+mod bearer;
+mod device_passwords;
+
 use base64::{Engine, engine::general_purpose::STANDARD};
 
 use super::*;
@@ -19,6 +22,7 @@ fn at(nonce: &str) -> SaslContext {
         secret: [3; 32],
         iterations: ITERATIONS,
         provider: Default::default(),
+        now: Default::default(),
     }
 }
 

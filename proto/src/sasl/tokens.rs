@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use subtle::ConstantTimeEq;
 
 use super::credentials::{Credentials, Hash};
+use super::device_passwords;
 use super::failure::{Failure, Refusal};
 use super::mechanism::Mechanism;
 use crate::machine::Timestamp;
@@ -36,6 +37,9 @@ pub struct ClientTokens {
     pub device: Option<String>,
     /// When the client got its first token.
     pub since: Timestamp,
+    /// The id of the device password with which the client got its tokens. They end with that password.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub device_password: Option<String>,
 }
 
 /// The data from which a token is derived.
@@ -55,6 +59,8 @@ pub struct TokenOwner {
     name: String,
     /// The secret of the domain, and a part of the account's keys.
     key: Vec<u8>,
+    /// See [`ClientTokens::device_password`].
+    device_password: Option<String>,
 }
 
 /// Requests of a client about its tokens during a login.
@@ -86,16 +92,24 @@ pub fn device_of(resource: &str) -> &str {
     resource.rsplit('/').next().filter(|id| id.len() == DEVICE_BYTES * 4 / 3).unwrap_or(resource)
 }
 
-/// Whether a resource belongs to a device. `device` is a whole resource, or a result of [`device_id`].
+/// Whether a resource belongs to a device. `device` is a whole resource, a result of [`device_id`], or the id of a
+/// device password.
 pub fn is_device(resource: &str, device: &str) -> bool {
     resource.strip_suffix(device).is_some_and(|tag| tag.is_empty() || tag.ends_with('/'))
+        || (device_passwords::is_id(device) && resource.split('/').any(|part| part == device))
 }
 
 impl TokenOwner {
     /// The owner with this client name, of an account with these keys.
     pub fn new(account: &str, client: &str, keys: &Credentials, secret: &[u8; 32]) -> Self {
         let key = [&secret[..], &keys.fingerprint()].concat();
-        Self { name: format!("{account} {client}"), key }
+        Self { name: format!("{account} {client}"), key, device_password: None }
+    }
+
+    /// Makes the tokens depend on a device password. A node that does not know device passwords then refuses them.
+    pub(super) fn bind_to_device_password(&mut self, id: &str) {
+        self.key.extend(id.as_bytes());
+        self.device_password = Some(id.to_owned());
     }
 }
 
@@ -172,6 +186,7 @@ impl ClientTokens {
         let given = (token.derive(owner), token.expires);
         let name = |name: Option<String>| name.map(|name| name.chars().take(NAME_CHARS_MAX).collect());
         after.new = Some(token);
+        after.device_password.clone_from(&owner.device_password);
         (after.software, after.device) = (name(token_request.software), name(token_request.device));
         if after.since == Timestamp(0) {
             after.since = now;

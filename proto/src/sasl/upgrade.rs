@@ -37,9 +37,13 @@ pub struct NewKeys {
 impl Upgrade {
     /// The upgrade of these credentials; `None` if they lack nothing. `nonce` is fresh.
     pub(super) fn of(found: &Credentials, nonce: &str, iterations: u32) -> Option<Self> {
-        let salt = Hash::Sha256.digest(nonce.as_bytes())[..16].to_vec();
         let missing: Vec<_> = Hash::ALL.into_iter().filter(|hash| found.keys(*hash).is_none()).collect();
-        (!missing.is_empty()).then(|| Self { salt, iterations, missing, fingerprint: found.fingerprint() })
+        // Device passwords have keys for all hashes, and need the same salt as the main password.
+        let (salt, iterations) = match found.challenge_keys(*missing.first()?) {
+            Some(keys) => (keys.salt.clone(), keys.iterations),
+            None => (Hash::Sha256.digest(nonce.as_bytes())[..16].to_vec(), iterations),
+        };
+        Some(Self { salt, iterations, missing, fingerprint: found.fingerprint() })
     }
 
     /// Whether the account lacks the keys that [`TASK`] derives.

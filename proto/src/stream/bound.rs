@@ -6,7 +6,7 @@ use super::framing::{Framing, Output};
 use super::{Effect, Peer, Profile, State, Stream, StreamCondition, StreamError, websocket};
 use crate::machine::Env;
 use crate::ns;
-use crate::sasl::tokens::is_device;
+use crate::sasl::device_passwords;
 use crate::session::SessionRequest;
 use crate::stanza::{Condition, IqType, Kind, Stanza, StanzaError};
 use crate::xml::{Build, el};
@@ -16,23 +16,16 @@ impl Stream {
     pub(super) fn handle_unbound_stanza(
         &mut self,
         stanza: Stanza,
+        env: &Env<'_>,
         out: &mut Output<'_>,
     ) -> Result<State, StreamError> {
-        let (Peer::LoggedIn(user), true) = (&self.peer, is_bind(&stanza)) else {
+        let (Peer::LoggedIn(user), true) = (self.peer.clone(), is_bind(&stanza)) else {
             return Err(StreamCondition::NotAuthorized.into());
         };
         match resource(&stanza, &user.account) {
             Ok(resource) => {
                 // The server can override the requested resource (RFC 6120 §7.7.1).
-                let resource = match (
-                    resource,
-                    self.presented_tokens.as_ref().and_then(|shown| shown.device.as_deref()),
-                ) {
-                    (Some(name), Some(device)) if !is_device(&name, device) => {
-                        Some(format!("{name}/{device}"))
-                    }
-                    (name, device) => name.or(device.map(str::to_owned)),
-                };
+                let resource = self.resource_for(resource, env);
                 let anonymous = user.anonymous;
                 out.push(Effect::RequestSession(SessionRequest::Bind { resource, anonymous, inline: None }));
                 Ok(State::Binding(Box::new(stanza)))
@@ -42,6 +35,17 @@ impl Stream {
                 Ok(State::Unbound)
             }
         }
+    }
+
+    /// The requested resource with the ids by which a revocation finds the session. `None`: the session chooses a name.
+    fn resource_for(&mut self, requested: Option<String>, env: &Env<'_>) -> Option<String> {
+        let device = self.presented_tokens.as_ref().and_then(|shown| shown.device.clone());
+        // Several clients can have the same device password.
+        let needs_name = self.device_password().is_some() && device.is_none();
+        let name = requested.or_else(|| needs_name.then(|| self.nonces.generate(env)[..8].to_owned()));
+        let name =
+            device_passwords::resource(&name.unwrap_or_default(), self.device_password(), device.as_deref());
+        Some(name).filter(|name| !name.is_empty())
     }
 
     /// Answers the bind request with the client's address.

@@ -11,7 +11,7 @@ use crate::datetime;
 use crate::machine::{Env, Resumption};
 use crate::ns;
 use crate::sasl::tokens::{TokenRequest, client_name, device_id};
-use crate::sasl::{Exchange, Mechanism};
+use crate::sasl::{Exchange, Mechanism, device_passwords};
 use crate::session::{Order, SessionRequest};
 use crate::stanza::Condition;
 use crate::store::StoreError;
@@ -243,9 +243,9 @@ impl Stream {
         let client = agent.map_or_else(|| self.nonces.generate(env), client_name);
         let id = device_id(account.as_str(), &client, &env.options.sasl_secret);
         let tag = bind.get_child("tag", ns::BIND2).map(Element::text).unwrap_or_default();
-        let named = format!("{}/{id}", tag.trim());
-        let is_name = !tag.trim().is_empty() && account.with_resource_str(&named).is_ok();
-        if is_name { named } else { id }
+        let with_tag = |tag| device_passwords::resource(tag, self.device_password(), Some(&id));
+        let named = with_tag(tag.trim());
+        if account.with_resource_str(&named).is_ok() { named } else { with_tag("") }
     }
 }
 

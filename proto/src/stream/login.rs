@@ -38,6 +38,8 @@ pub(super) struct PresentedTokens {
     pub(super) invitation: Option<crate::invitations::Token>,
     /// The last part of the resource of a client with a token (XEP-0484). A revocation finds the session by this part.
     pub(super) device: Option<String>,
+    /// The id of the client's device password. It becomes a part of the resource, too.
+    pub(super) device_password: Option<String>,
 }
 
 impl LoginState {
@@ -60,6 +62,11 @@ impl LoginState {
 }
 
 impl Stream {
+    /// The id of the device password of a client that has logged in and has no session yet.
+    pub fn device_password(&self) -> Option<&str> {
+        self.presented_tokens.as_ref()?.device_password.as_deref()
+    }
+
     /// Handles an element of SASL or SASL2.
     pub(super) fn sasl(
         &mut self,
@@ -134,6 +141,7 @@ impl Stream {
             secret: env.options.sasl_secret,
             iterations: env.options.sasl_iterations,
             provider: domain.provider,
+            now: env.now,
         };
         let (exchange, step) = Exchange::start(mechanism, initial.as_deref(), at);
         Ok((Box::new(LoginState { exchange, requests }), step))
@@ -169,6 +177,7 @@ impl Stream {
             Input::Tokens(found) => login.exchange.handle_tokens(found, env.now),
             Input::Derived(derived) => login.exchange.handle_derived(derived),
             Input::PasswordVerified(verdict) => login.exchange.handle_verified(verdict),
+            Input::BearerVerified(verdict) => login.exchange.handle_bearer(*verdict),
             _ => return Ok(State::CheckingCredentials(login)),
         };
         self.perform_sasl_step(login, step, env, out)
@@ -214,6 +223,10 @@ impl Stream {
                 out.push(Effect::VerifyPassword(check));
                 Ok(State::CheckingCredentials(login))
             }
+            Step::VerifyBearer(check) => {
+                out.push(Effect::VerifyBearer(check));
+                Ok(State::CheckingCredentials(login))
+            }
             Step::Success { account, anonymous, data } => {
                 let data = data.map(|data| STANDARD.encode(data));
                 if let Some(upgrade) = login.take_upgrade() {
@@ -222,6 +235,9 @@ impl Stream {
                 out.push(Effect::LoggedIn(account.clone(), login.method()));
                 if let Some(keys) = login.exchange.take_new_keys() {
                     out.push(Effect::SaveKeys { account: account.clone(), keys });
+                }
+                if let Some(id) = login.exchange.device_password() {
+                    self.presented_tokens.get_or_insert_default().device_password = Some(id.to_owned());
                 }
                 self.peer = Peer::LoggedIn(AuthenticatedClient { account, anonymous });
                 if let Channel::Tls(tls_info) = &mut self.channel {

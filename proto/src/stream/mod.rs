@@ -36,6 +36,7 @@ pub use register::Registrant;
 
 use crate::invitations::Token;
 use crate::machine::Resumption;
+use crate::sasl::bearer::{BearerCheck, BearerVerdict};
 use crate::sasl::tokens::ClientTokens;
 use crate::sasl::upgrade::NewKeys;
 use crate::sasl::{Credentials, Derivation, Derived, PasswordCheck, Refusal};
@@ -99,6 +100,8 @@ pub enum Input<'a> {
     Derived(Derived),
     /// The answer to [`Effect::VerifyPassword`]: the account, if the password is correct. A refusal also ends [`Effect::FetchKeys`].
     PasswordVerified(Result<Box<Credentials>, Refusal>),
+    /// The answer to [`Effect::VerifyBearer`].
+    BearerVerified(Box<BearerVerdict>),
     /// The answer to [`SessionRequest::Bind`]: the resource is bound. It includes the results of the requests that came
     /// with it.
     Bound(FullJid, Option<Box<str>>),
@@ -183,6 +186,8 @@ pub enum Effect {
     Derive(Derivation),
     /// Ask the provider of the account, and answer with [`Input::PasswordVerified`].
     VerifyPassword(PasswordCheck),
+    /// Ask the provider of the domain, and answer with [`Input::BearerVerified`].
+    VerifyBearer(BearerCheck),
     /// Ask the server of the claimed domain whether the key is valid, and answer with [`Input::Verified`].
     VerifyDialback(server::DialbackClaim),
     /// The peer has answered whether the dialback key is valid. The stream was opened only for this request.

@@ -147,6 +147,7 @@ impl Stream {
                 | Input::KeysSaved(_)
                 | Input::Derived(_)
                 | Input::PasswordVerified(_)
+                | Input::BearerVerified(_)
                 | Input::Registered(_)
                 | Input::InvitationChecked(_)
                 | Input::Bound(..)
@@ -243,7 +244,7 @@ impl Stream {
                 out.push(Effect::TooLarge { kind: stanza.kind, bytes, reason });
                 self.too_large(jid, stanza, &excess, env, out)
             }
-            (State::Unbound, Event::Stanza(stanza)) => self.handle_unbound_stanza(stanza, out),
+            (State::Unbound, Event::Stanza(stanza)) => self.handle_unbound_stanza(stanza, env, out),
             (State::Unbound, Event::Malformed(stanza, error)) if super::bound::is_bind(&stanza) => {
                 out.answer_error(&stanza, error);
                 Ok(State::Unbound)

@@ -181,6 +181,7 @@ impl Machines {
             Effect::SaveKeys { .. } | Effect::FetchKeys(_) | Effect::VerifyPassword(_) => {
                 panic!("accounts in memory have all keys")
             }
+            Effect::VerifyBearer(_) => panic!("no domain in memory accepts bearer tokens"),
             Effect::Derive(derivation) => self.feed(number, Input::Derived(derivation.run())),
             Effect::LoggedIn(..) | Effect::LoginFailed { .. } | Effect::TooLarge { .. } => {}
             Effect::CheckInvitation(_) => {

@@ -9,6 +9,7 @@ use muster_proto::accounts::{AccountError, Operation};
 use muster_proto::form::Form;
 use muster_proto::hooks::{AddressKind, Cx, Feature, Hooks, IqAnswer, Spec};
 use muster_proto::ns;
+use muster_proto::sasl::device_passwords;
 use muster_proto::stanza::{Condition, IqType, Kind, Stanza, StanzaError};
 use muster_proto::xml::{Build, el};
 
@@ -46,6 +47,8 @@ fn answer(cx: &mut Cx<'_, '_>, iq: &Stanza) -> IqAnswer {
     }
     let query = iq.child("query", ns::REGISTER);
     let done = match query {
+        _ if device_passwords::is_session(iq.from.as_ref()) => Err(Condition::NotAllowed
+            .text("This app uses a device password. Log in with your main password to change the account.")),
         Some(query) if query.has_child("remove", ns::REGISTER) => remove(cx, iq, &query),
         Some(query) => change_password(cx, iq, &query),
         None => Err(Condition::BadRequest.into()),

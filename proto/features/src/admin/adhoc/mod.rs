@@ -25,6 +25,7 @@ use muster_proto::hooks::{AddressKind, Cx, Feature, Hooks, IqAnswer, Responder, 
 use muster_proto::machine::Env;
 use muster_proto::ns;
 use muster_proto::options::Domain;
+use muster_proto::sasl::device_passwords;
 use muster_proto::stanza::{Condition, IqType, Stanza, StanzaError};
 
 use self::call::{Call, OpenCommands};
@@ -234,6 +235,11 @@ fn execute<M: Responder>(cx: &mut Cx<'_, '_, M>, iq: &Stanza) -> Result<(), Stan
     let node = command_element.attr("node").ok_or(Condition::BadRequest)?;
     let command = find(cx, iq, node)?;
     let (domain, requester) = domain_and_requester(cx, iq).ok_or(Condition::Forbidden)?;
+    // These commands could set the main password, or create another administrator.
+    if device_passwords::is_session(iq.from.as_ref()) && command.node().starts_with(ns::ADMIN) {
+        let text = "This app uses a device password, which has no administrative rights. Use the dashboard.";
+        return Err(Condition::Forbidden.text(text));
+    }
     let session = command_element.attr("sessionid").filter(|id| !id.is_empty());
     let call = match session {
         None => Call::begin(cx.env, iq, command.node(), &domain.name),
