@@ -1,15 +1,17 @@
-//! Exports an account in the Portable Import/Export Format (XEP-0227), which other servers can read. Passwords and
-//! their keys are not exported.
+//! The parts of a document in the Portable Import/Export Format (XEP-0227), which other servers can read.
 
 use std::collections::HashMap;
 
+use base64::{Engine, engine::general_purpose::STANDARD};
 use jid::BareJid;
 use minidom::Element;
 
 use crate::archive;
 use crate::hooks::States;
+use crate::machine::Timestamp;
 use crate::ns;
-use crate::pubsub::Nodes;
+use crate::pubsub::{Node, Nodes, Subscription};
+use crate::sasl::{Credentials, Hash};
 use crate::session::roster;
 use crate::store::{Collection, collection};
 use crate::xml::{self, Build, el, writer};
@@ -27,20 +29,56 @@ pub const COLLECTIONS: [Collection; 6] = [
     collection::PUBSUB,
 ];
 
-/// The beginning of the document.
-pub fn begin(account: &BareJid) -> Vec<u8> {
-    let mut out = b"<?xml version='1.0' encoding='UTF-8'?>\n<server-data".to_vec();
-    writer::attribute("xmlns", ns::PIE, &mut out);
-    out.extend_from_slice(b"><host");
-    writer::attribute("jid", account.domain().as_str(), &mut out);
-    out.extend_from_slice(b"><user");
-    writer::attribute("name", account.node().map_or("", |node| node.as_str()), &mut out);
-    out.extend_from_slice(b">\n");
-    out
+/// The beginning and the end of the document (§4).
+pub const DOCUMENT: [&[u8]; 2] =
+    [b"<?xml version='1.0' encoding='UTF-8'?>\n<server-data xmlns='urn:xmpp:pie:0'>", b"</server-data>\n"];
+
+/// The beginning and the end of a domain (§4.1).
+pub fn host(domain: &str) -> [Vec<u8>; 2] {
+    tags("host", "jid", domain)
 }
 
-/// The end of the document.
-pub const END: &[u8] = b"</user></host></server-data>\n";
+/// The beginning and the end of an account (§4.2).
+pub fn user(account: &BareJid) -> [Vec<u8>; 2] {
+    tags("user", "name", account.node().map_or("", |node| node.as_str()))
+}
+
+fn tags(name: &str, attribute: &str, value: &str) -> [Vec<u8>; 2] {
+    let mut start = format!("<{name}").into_bytes();
+    writer::attribute(attribute, value, &mut start);
+    start.extend_from_slice(b">\n");
+    [start, format!("</{name}>\n").into_bytes()]
+}
+
+/// The encoding of salts and keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum KeyEncoding {
+    /// Base64 (§4.3).
+    Standard,
+    /// Base64 of base64, which ejabberd writes and expects.
+    Twice,
+}
+
+/// The SCRAM keys of an account (§4.3). SHA-1 is the first, because ejabberd reads only one and uses that hash by default.
+pub fn keys(credentials: &Credentials, encoding: KeyEncoding) -> Vec<u8> {
+    const SCRAM: &str = "urn:xmpp:pie:0#scram";
+    let encoded = |name, bytes: &[u8]| match (STANDARD.encode(bytes), encoding) {
+        (text, KeyEncoding::Standard) => el(name, SCRAM).text_of(text),
+        (text, KeyEncoding::Twice) => el(name, SCRAM).text_of(STANDARD.encode(text)),
+    };
+    let mechanisms =
+        [(Hash::Sha1, "SCRAM-SHA-1"), (Hash::Sha256, "SCRAM-SHA-256"), (Hash::Sha512, "SCRAM-SHA-512")];
+    let of_hash = |(hash, mechanism): (Hash, &str)| {
+        let keys = credentials.keys(hash)?;
+        Some(el("scram-credentials", SCRAM).with("mechanism", mechanism).children_of([
+            el("iter-count", SCRAM).text_of(keys.iterations.to_string()),
+            encoded("salt", &keys.salt),
+            encoded("server-key", &keys.server_key),
+            encoded("stored-key", &keys.stored_key),
+        ]))
+    };
+    mechanisms.into_iter().filter_map(of_hash).flat_map(|keys| line(&keys, ns::PIE)).collect()
+}
 
 /// The beginning and the end of the waiting messages. [`waiting`] writes each message.
 pub const WAITING: [&[u8]; 2] = [b"<offline-messages>\n", b"</offline-messages>\n"];
@@ -48,8 +86,8 @@ pub const WAITING: [&[u8]; 2] = [b"<offline-messages>\n", b"</offline-messages>\
 /// The beginning and the end of the archive. [`archived`] writes each message.
 pub const ARCHIVE: [&[u8]; 2] = [b"<archive xmlns='urn:xmpp:pie:0#mam'>\n", b"</archive>\n"];
 
-/// Everything except messages: contacts, subscription requests, private XML, the vCard, and personal events.
-pub fn contents(mut stored: Stored) -> Vec<u8> {
+/// Everything except messages: contacts, subscription requests, private XML, the vCard, personal events, and `more`.
+pub fn contents(mut stored: Stored, nodes: &PersonalNodes, more: Option<Element>) -> Vec<u8> {
     let mut take = |collection| stored.remove(collection).unwrap_or_default();
     let contact = |(jid, json): (String, Vec<u8>)| {
         let item = serde_json::from_slice(&json).ok()?;
@@ -62,7 +100,8 @@ pub fn contents(mut stored: Stored) -> Vec<u8> {
     writer::list(&el("query", ns::PRIVATE), ns::PIE, elements(take(collection::PRIVATE)), &mut out);
     out.push(b'\n');
     out.extend(elements(take(collection::VCARD)).flat_map(|vcard| line(&vcard, ns::PIE)));
-    out.extend(nodes(take(collection::FEATURES), take(collection::PUBSUB)));
+    out.extend(more.iter().flat_map(|element| line(element, ns::PIE)));
+    nodes.write(&mut out);
     out
 }
 
@@ -87,24 +126,81 @@ fn elements(fields: Vec<(String, Vec<u8>)>) -> impl Iterator<Item = Element> {
     fields.into_iter().filter_map(|(_, xml)| xml::parse(&xml))
 }
 
-/// The nodes of personal events: first their configuration, then their items.
-fn nodes(features: Vec<(String, Vec<u8>)>, contents: Vec<(String, Vec<u8>)>) -> Vec<u8> {
-    let states = States::read(features);
-    let Some(nodes) = states.get::<Nodes>() else { return vec![] };
-    let contents: HashMap<String, Vec<u8>> = contents.into_iter().collect();
-    let configured = nodes.iter().map(|(name, node)| {
-        el("configure", ns::PUBSUB_OWNER).with("node", name).child(node.config.form().to_element())
-    });
-    let mut out = line(&el("pubsub", ns::PUBSUB_OWNER).children_of(configured), ns::PIE);
-    writer::enclosing(&el("pubsub", ns::PUBSUB), ns::PIE, &mut out, |inherited, out| {
-        for (name, node) in nodes.iter() {
-            let items = node.items.iter().filter_map(|item| {
-                let content = contents.get(&format!("{name}\n{}", item.id))?;
-                Some(el("item", ns::PUBSUB).with("id", item.id.clone()).children_of(xml::parse(content)))
-            });
-            writer::list(&el("items", ns::PUBSUB).with("node", name), inherited, items, out);
+/// The personal eventing nodes of an account, with the content of their items.
+pub struct PersonalNodes {
+    nodes: Nodes,
+    contents: HashMap<String, Vec<u8>>,
+    now: Timestamp,
+}
+
+impl PersonalNodes {
+    /// Reads the nodes, and takes the content of their items. Items that have expired by `now` count as missing.
+    pub fn take(stored: &mut Stored, now: Timestamp) -> Self {
+        let states = States::read(stored.get(collection::FEATURES).cloned().unwrap_or_default());
+        let contents = stored.remove(collection::PUBSUB).into_iter().flatten().collect();
+        Self { nodes: states.get::<Nodes>().cloned().unwrap_or_default(), contents, now }
+    }
+
+    /// A node.
+    pub fn get(&self, name: &str) -> Option<&Node> {
+        self.nodes.get(name)
+    }
+
+    /// The payload of an item.
+    pub fn payload(&self, node: &str, id: &str) -> Option<Element> {
+        xml::parse(self.contents.get(&format!("{node}\n{id}"))?)
+    }
+
+    /// The payload of the newest item of a node.
+    pub fn newest(&self, node: &str) -> Option<Element> {
+        self.payload(node, &self.get(node)?.newest(self.now.0)?.id)
+    }
+
+    /// Writes the configuration of all nodes, and then their items (§4.10).
+    fn write(&self, out: &mut Vec<u8>) {
+        if self.nodes.iter().next().is_none() {
+            return;
         }
+        let settings = self.nodes.iter().flat_map(|(name, node)| settings(name, node));
+        writer::list(&el("pubsub", ns::PUBSUB_OWNER), ns::PIE, settings, out);
+        out.push(b'\n');
+        writer::enclosing(&el("pubsub", ns::PUBSUB), ns::PIE, out, |inherited, out| {
+            for (name, node) in self.nodes.iter() {
+                let items = node.current(self.now.0).iter().filter_map(|item| {
+                    Some(
+                        el("item", ns::PUBSUB)
+                            .with("id", item.id.clone())
+                            .child(self.payload(name, &item.id)?),
+                    )
+                });
+                writer::list(&el("items", ns::PUBSUB).with("node", name), inherited, items, out);
+            }
+        });
+        out.push(b'\n');
+    }
+}
+
+/// The configuration of a node, and its affiliations and subscriptions if it has any (§4.10.1).
+fn settings(name: &str, node: &Node) -> impl Iterator<Item = Element> + use<> {
+    let of_node = |element| el(element, ns::PUBSUB_OWNER).with("node", name);
+    let entry =
+        |element, jid: &str, value: &str| el(element, ns::PUBSUB_OWNER).with("jid", jid).with(element, value);
+    let mut form = node.config.form();
+    // Labels and options take most of the form, and an empty value is no value.
+    form.fields.retain(|field| field.values.iter().any(|value| !value.is_empty()));
+    form.fields.iter_mut().for_each(|field| (field.label, field.options) = (None, vec![]));
+    let members = node.members.iter().map(|(jid, role)| entry("affiliation", jid.as_str(), role.name()));
+    let subscribers = node.subscribers.iter().map(|(jid, state)| {
+        entry(
+            "subscription",
+            jid.as_str(),
+            if *state == Subscription::Pending { "pending" } else { "subscribed" },
+        )
     });
-    out.push(b'\n');
-    out
+    let parts = [
+        of_node("configure").child(form.to_element()),
+        of_node("affiliations").children_of(members),
+        of_node("subscriptions").children_of(subscribers),
+    ];
+    parts.into_iter().filter(|part| part.children().next().is_some())
 }

@@ -83,6 +83,11 @@ fn decompress(entry: &[u8]) -> io::Result<Vec<u8>> {
     })
 }
 
+/// The XML of a compressed message. `None`: the value is not compressed, or is damaged.
+pub(super) fn expanded(collection: &str, value: &[u8]) -> Option<Vec<u8>> {
+    (value.first() == Some(&MAGIC) && ARCHIVES.contains(&collection)).then(|| decompress(value).ok())?
+}
+
 fn decompress_page(reply: Reply) -> Result<Reply, StoreError> {
     let Reply::Page(mut entries) = reply else { return Ok(reply) };
     for (id, entry) in entries.iter_mut().filter(|(_, entry)| entry.first() == Some(&MAGIC)) {

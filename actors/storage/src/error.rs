@@ -125,6 +125,18 @@ pub enum StartError {
         /// The highest version that this build knows.
         known: i64,
     },
+    /// `muster restore` has begun and has not finished.
+    #[error(
+        "the store has only a part of a backup, because `muster restore` is running or was interrupted; \
+         let it finish, or run it again with the same file"
+    )]
+    IncompleteRestore,
+    /// `muster restore` has replaced the secret of another node, and this node still has the old one.
+    #[error(
+        "this node still has the secret that `muster restore` has replaced; copy the file of auth.secret_file, or else \
+         of cluster.key_file, from the node that ran the restore"
+    )]
+    ReplacedSecret,
     /// The thread of the store could not be started.
     #[error("the thread of the store could not be started: {0}")]
     Thread(std::io::Error),

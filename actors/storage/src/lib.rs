@@ -19,7 +19,9 @@ mod postgres;
 mod redis;
 pub mod redis_stream;
 mod remote;
+pub mod restore_marker;
 mod retrying;
+mod scan;
 mod slots;
 mod split;
 mod sqlite;
@@ -40,6 +42,7 @@ pub use memory::Memory;
 pub use pending::Pending;
 pub use remote::RemoteStore;
 pub use retrying::RetryingStorage;
+pub use scan::{Place, Record, ScanError, Visitor, scan};
 pub use split::SplitStorage;
 pub use sqlite::Sqlite;
 

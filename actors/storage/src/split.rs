@@ -10,7 +10,8 @@ use muster_store::{Collection, Query, QueueState, Reply, Write, collection};
 use super::{Batch, Pending, Storage};
 
 /// The collections in the store for archives: messages of accounts and of rooms, and their sizes.
-const ARCHIVES: [Collection; 3] = [collection::ARCHIVE, collection::HISTORY, collection::ARCHIVE_SIZE];
+pub(super) const ARCHIVES: [Collection; 3] =
+    [collection::ARCHIVE, collection::HISTORY, collection::ARCHIVE_SIZE];
 
 /// Two stores that act as one.
 pub struct SplitStorage {

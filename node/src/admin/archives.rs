@@ -7,6 +7,7 @@ use futures_util::future::try_join_all;
 use jid::BareJid;
 use muster_actors::AccountProviders;
 use muster_actors::storage::{Batch, Storage};
+use muster_features::account::export::{Receiver, contents};
 use muster_proto::archive::StoredSize;
 use muster_proto::domains::Domains;
 use muster_proto::options::HostKind;
@@ -166,12 +167,24 @@ impl Archives {
     /// The address is invalid, the store has failed, or the output cannot be written.
     pub async fn export_xml(&self, address: &str, out: &mut dyn Write) -> Result<(), ArchiveError> {
         let account = self.account(address).await?;
-        let mut stored = export::Stored::new();
-        for name in export::COLLECTIONS {
-            stored.insert(name, self.contents(Key::new(name, account.as_str())).await?);
-        }
-        out.write_all(&export::begin(&account))?;
-        out.write_all(&export::contents(stored))?;
+        let [begin, end] = export::host(account.domain().as_str());
+        out.write_all(&[export::DOCUMENT[0], &begin].concat())?;
+        self.export_user(&account, &[], Receiver::User, out).await?;
+        Ok(out.write_all(&[&end, export::DOCUMENT[1]].concat())?)
+    }
+
+    /// Writes the element of XEP-0227 for one account. `keys` are the elements of its password.
+    pub(super) async fn export_user(
+        &self,
+        account: &BareJid,
+        keys: &[u8],
+        receiver: Receiver,
+        out: &mut dyn Write,
+    ) -> Result<(), ArchiveError> {
+        let read = export::COLLECTIONS.map(|name| self.contents(Key::new(name, account.as_str())));
+        let stored = export::COLLECTIONS.into_iter().zip(try_join_all(read).await?).collect();
+        let [begin, user_end] = export::user(account);
+        out.write_all(&[&begin, keys, &contents(stored, receiver, muster_actors::now())].concat())?;
         let [begin, end] = export::WAITING;
         out.write_all(begin)?;
         let key = |name: Collection| Key::new(name, account.as_str());
@@ -185,7 +198,7 @@ impl Archives {
         })
         .await?;
         out.write_all(end)?;
-        Ok(out.write_all(export::END)?)
+        Ok(out.write_all(&user_end)?)
     }
 
     /// Calls a function for each entry of a log, oldest first.

@@ -1,8 +1,10 @@
 //! Administrative operations and the state of the dashboard. The HTTP API and the command line both call them.
 
 pub(crate) mod archives;
+pub(crate) mod backup;
 pub(crate) mod dev_cluster;
 pub(crate) mod doctor;
+pub(crate) mod export;
 pub(crate) mod health;
 pub(crate) mod invitations;
 pub(crate) mod join;

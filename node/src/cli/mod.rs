@@ -9,10 +9,12 @@ macro_rules! say {
 }
 
 mod archive;
+mod backup;
 mod certificate;
 mod cluster;
 mod diagnostics;
 mod doctor;
+mod export;
 mod first_node;
 mod generate;
 mod init;
@@ -79,6 +81,12 @@ enum Command {
     /// Message archives: sizes, export of a user's data, removal
     #[command(subcommand)]
     Archive(archive::Command),
+    /// Write all data, the secret and the uploaded files to one file; the nodes may be running
+    Backup(backup::Backup),
+    /// Fill an empty store of any kind from a backup, or verify a backup
+    Restore(backup::Restore),
+    /// Write all accounts as XEP-0227, which Prosody and ejabberd import
+    Export(export::Export),
     /// Certificates of the domains: list, renew
     #[command(subcommand)]
     Certificate(certificate::Command),
@@ -129,6 +137,9 @@ pub fn run(cli: Cli) -> ExitCode {
         Command::User(command) => user::run(command),
         Command::Trace(command) => diagnostics::trace(&command),
         Command::Archive(command) => archive::run(command),
+        Command::Backup(options) => backup::backup(&options),
+        Command::Restore(options) => backup::restore(&options),
+        Command::Export(options) => export::run(&options),
         Command::Certificate(command) => certificate::run(command),
         Command::Cluster(command) => cluster::run(command),
         Command::Node(command) => cluster::run_node(command),
@@ -167,4 +178,13 @@ impl ConfigFile {
 /// Converts any error into a failure with its message.
 fn to_failure(error: impl std::fmt::Display) -> Failure {
     Failure::Other(error.to_string())
+}
+
+/// Runs a future on this thread.
+fn block_on<T>(future: impl Future<Output = T>) -> Result<T, Failure> {
+    Ok(tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .map_err(to_failure)?
+        .block_on(future))
 }

@@ -73,3 +73,13 @@ pub(super) fn drop_privileges(config: &Config) -> Result<(), Failure> {
         .take_ids()
         .map_err(|error| to_failure(format!("{error}. Run the command as the owner of {}.", data.display())))
 }
+
+/// Runs a function on a thread that has dropped its privileges. The calling thread keeps its own, for the output of the command.
+pub(super) fn as_owner<T: Send>(
+    config: &Config,
+    work: impl FnOnce() -> Result<T, Failure> + Send,
+) -> Result<T, Failure> {
+    let done =
+        std::thread::scope(|scope| scope.spawn(|| drop_privileges(config).and_then(|()| work())).join());
+    done.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+}

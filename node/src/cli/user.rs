@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use clap::Subcommand;
 use muster_actors::AccountHost;
+use muster_actors::storage::restore_marker::RestoreMarker;
 use muster_actors::storage::{self, Storage};
 use muster_proto::uri;
 use serde_json::json;
@@ -243,11 +244,19 @@ pub(super) fn with_store<T>(
     config: &Config,
     work: impl AsyncFnOnce(Arc<dyn Storage>) -> Result<T, Failure>,
 ) -> Result<T, Failure> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(to_failure)?;
-    runtime.block_on(async {
-        let storage = storage::open(&config.storage).await.map_err(to_failure)?;
+    super::block_on(async {
+        let storage = open_store(config).await?;
         let done = work(storage.clone()).await;
         storage.close().await;
         done
-    })
+    })?
+}
+
+/// Opens the store, unless it has only a part of a backup.
+pub(super) async fn open_store(config: &Config) -> Result<Arc<dyn Storage>, Failure> {
+    let storage = storage::open(&config.storage).await.map_err(to_failure)?;
+    match RestoreMarker::load(&*storage).await.map_err(to_failure)?.incomplete {
+        Some(_) => Err(to_failure(storage::StartError::IncompleteRestore)),
+        None => Ok(storage),
+    }
 }

@@ -9,7 +9,7 @@ use muster_actors::Setup;
 use muster_cluster::{Endpoint, Network, NodeId, NodeIdError, Roles, Secret, TlsMaterial};
 use muster_proto::events::Events;
 use muster_proto::options::Component;
-use muster_proto::upload::Upload;
+use muster_proto::upload::{Bucket, Upload};
 use openssl::sha::sha256;
 
 use crate::config::{Config, KeyFile, Kind, Role, SecretError, read_secret, receivers, trimmed};
@@ -156,10 +156,17 @@ fn components(config: &Config) -> Result<Vec<Component>, SetupError> {
 pub(crate) fn upload(config: &Config) -> Result<Option<Arc<Upload>>, SetupError> {
     let Some(mut upload) = config.options.upload.as_deref().cloned() else { return Ok(None) };
     upload.secret = derive_secret(config, "upload")?;
-    if let (Some(bucket), Some(file)) = (&mut upload.bucket, &config.upload.secret_key_file) {
+    upload.bucket = bucket(config)?;
+    Ok(Some(Arc::new(upload)))
+}
+
+/// The bucket for uploads with its secret key, if one is configured.
+pub(crate) fn bucket(config: &Config) -> Result<Option<Bucket>, SetupError> {
+    let mut bucket = config.options.upload.as_ref().and_then(|upload| upload.bucket.clone());
+    if let (Some(bucket), Some(file)) = (&mut bucket, &config.upload.secret_key_file) {
         bucket.secret_key = String::from_utf8_lossy(&trimmed(read_secret(file)?)).into_owned();
     }
-    Ok(Some(Arc::new(upload)))
+    Ok(bucket)
 }
 
 /// A secret for one purpose, the same on every node and after every restart. Login tokens, the salts of unknown accounts

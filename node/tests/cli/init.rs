@@ -17,7 +17,7 @@ fn init(directory: &Path, more: &[&str]) -> (bool, String) {
 }
 
 /// A server with certificate files and free ports: the output of `muster init`, and the HTTPS port.
-fn init_with_files(scene: &Scene) -> (String, u16) {
+pub(super) fn init_with_files(scene: &Scene) -> (String, u16) {
     let names = ["capulet.lit", "*.capulet.lit"].map(str::to_owned);
     let signed = rcgen::generate_simple_self_signed(names).unwrap();
     let certificate = scene.file("tls.crt", &signed.cert.pem());

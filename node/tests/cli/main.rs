@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used)] // all of it is a test
 
+mod backup;
 mod counters;
 #[path = "../../src/embedded.rs"]
 mod embedded;

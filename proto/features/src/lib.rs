@@ -61,6 +61,7 @@ features! {
         last_activity: LastActivity;
         reports: Reports;
         conversion;
+        export;
         bookmarks: Bookmarks;
         vcard: Vcard;
         vcard4: Vcard4;

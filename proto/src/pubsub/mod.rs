@@ -40,7 +40,7 @@ pub use self::container::NodeContainer;
 pub use self::discovery::{info, items_of, visible};
 pub use self::edit::{Edit, edit};
 pub use self::machine::PubsubNode;
-pub use self::nodes::{ITEMS_MAX, Node, Nodes, content_location};
+pub use self::nodes::{ITEMS_MAX, Node, Nodes, Subscription, content_location};
 pub use self::notify::notify_own_clients;
 pub(crate) use self::removal::{forget, unindex};
 

@@ -50,7 +50,7 @@ struct SignedRequest<'a> {
 
 impl Bucket {
     /// The URL for the upload of a file of this length and type.
-    pub(super) fn upload_url(
+    pub fn upload_url(
         &self,
         location: &FileLocation,
         request: &UploadRequest,

@@ -155,9 +155,15 @@ impl FileLocation {
     }
 
     /// Reads the result of [`FileLocation::path`].
-    pub(crate) fn from_path(path: &str) -> Option<Self> {
+    pub fn from_path(path: &str) -> Option<Self> {
         let mut parts = path.split('/');
         Self::new(parts.next()?, parts.next()?, &decode(parts.next()?)?)
+    }
+
+    /// Reads the result of [`FileLocation::file`], in the directory of this day.
+    pub fn from_file(day: &str, file: &str) -> Option<Self> {
+        let (id, name) = file.split_at_checked(ID_BYTES / 3 * 4)?;
+        Self::new(day, id, name.strip_prefix('-')?)
     }
 
     /// The random id of the slot.
@@ -181,7 +187,7 @@ impl FileLocation {
     }
 
     /// The end of its address.
-    pub(crate) fn path(&self) -> String {
+    pub fn path(&self) -> String {
         format!("{}/{}/{}", self.day, self.id, encode(&self.name))
     }
 }

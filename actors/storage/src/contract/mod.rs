@@ -4,6 +4,7 @@ mod fencing;
 mod idempotence;
 mod order;
 mod register;
+pub(crate) mod scan;
 mod shapes;
 
 use std::future::Future;

@@ -4,6 +4,7 @@
 
 mod errors;
 mod plan;
+mod scan;
 mod schema;
 mod server;
 mod session;
@@ -18,6 +19,7 @@ use std::sync::Arc;
 use super::config::Config;
 use super::remote::{self, RemoteStore};
 use super::{ClockOffset, StartError};
+pub(super) use scan::scan;
 use server::Server;
 use worker::StoreWorker;
 

@@ -42,10 +42,6 @@ async fn create(client: &Client) -> Result<(), Error> {
 /// # Errors
 /// PostgreSQL cannot be reached or refuses the user, or a newer version has written the tables.
 pub(super) async fn prepare(server: &Server) -> Result<(), StartError> {
-    let unavailable = |error: &tokio_postgres::Error| match errors::is_login_refused(error) {
-        true => StartError::PostgresLoginRefused(errors::text(error)),
-        false => StartError::PostgresUnreachable(errors::text(error)),
-    };
     let session = server.connect().await.map_err(|error| unavailable(&error))?;
     let client = session.client();
     for attempt in 1.. {
@@ -59,6 +55,19 @@ pub(super) async fn prepare(server: &Server) -> Result<(), StartError> {
             Err(error) => return Err(unavailable(&error)),
         }
     }
+    check_version(client).await
+}
+
+/// The error of a connection that cannot be used.
+pub(super) fn unavailable(error: &Error) -> StartError {
+    match errors::is_login_refused(error) {
+        true => StartError::PostgresLoginRefused(errors::text(error)),
+        false => StartError::PostgresUnreachable(errors::text(error)),
+    }
+}
+
+/// Refuses tables that a newer version has written.
+pub(super) async fn check_version(client: &Client) -> Result<(), StartError> {
     let row = client.query_one("SELECT epoch FROM register WHERE key = 'schema'", &[]).await;
     let found: i64 = row.map_err(|error| unavailable(&error))?.get(0);
     if found > VERSION { Err(StartError::PostgresNewerSchema { found, known: VERSION }) } else { Ok(()) }

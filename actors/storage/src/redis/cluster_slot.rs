@@ -2,7 +2,7 @@
 //! range.
 
 /// The number of hash slots (Redis Cluster specification, "Key distribution model").
-const HASH_SLOTS: usize = 16_384;
+pub(super) const HASH_SLOTS: usize = 16_384;
 
 /// The index of the worker that serves a slot.
 pub(super) fn worker(slot: u16, workers: usize) -> usize {

@@ -9,6 +9,7 @@ mod errors;
 mod master_check;
 mod recent_writes;
 mod register;
+mod scan;
 mod script;
 mod server;
 #[cfg(test)]
@@ -20,6 +21,7 @@ use std::sync::Arc;
 use super::config::Config;
 use super::remote::{self, RemoteStore};
 use super::{ClockOffset, StartError};
+pub(super) use scan::scan;
 use server::{Link, Server};
 use worker::StoreWorker;
 

@@ -8,6 +8,7 @@ mod errors;
 mod outages;
 mod reader;
 mod register;
+mod scan;
 mod schema;
 mod statements;
 #[cfg(test)]
@@ -30,6 +31,7 @@ use super::config::Config;
 use super::pending::AnswerSender;
 use super::{Backend, Batch, BatchId, Pending, StartError, Storage, slots};
 use dispatch::ThreadLoads;
+pub(super) use scan::scan;
 
 /// The embedded store.
 pub struct Sqlite {

@@ -153,24 +153,32 @@ pub(super) fn create_untagged(path: &std::path::Path) -> Connection {
     connection
 }
 
-fn migrate(connection: &mut Connection, config: &Config) -> Result<(), StartError> {
+/// The version of the schema, which is 0 in a new file. A file of another program or of a newer version is refused.
+pub(super) fn version(connection: &Connection, config: &Config) -> Result<u32, StartError> {
     let path = &config.path;
     let known = u32::try_from(MIGRATIONS.len()).expect("few steps");
     let to_error = |error: rusqlite::Error| errors::at_start(path, &error);
-    let transaction =
-        connection.transaction_with_behavior(TransactionBehavior::Immediate).map_err(to_error)?;
-    let number = |pragma: &str| transaction.pragma_query_value(None, pragma, |row| row.get::<_, i64>(0));
+    let number = |pragma: &str| connection.pragma_query_value(None, pragma, |row| row.get::<_, i64>(0));
     let found = u32::try_from(number("user_version").map_err(to_error)?).unwrap_or(u32::MAX);
     let application = number("application_id").map_err(to_error)?;
-    let tables: i64 = transaction
-        .query_row("SELECT count(*) FROM sqlite_schema", [], |row| row.get(0))
-        .map_err(to_error)?;
+    let tables: i64 =
+        connection.query_row("SELECT count(*) FROM sqlite_schema", [], |row| row.get(0)).map_err(to_error)?;
     if tables > 0 && application != i64::from(APPLICATION_ID) {
         return Err(StartError::ForeignDatabase(path.clone()));
     }
     if found > known {
         return Err(StartError::NewerSchema { path: path.clone(), found, known });
     }
+    Ok(found)
+}
+
+fn migrate(connection: &mut Connection, config: &Config) -> Result<(), StartError> {
+    let path = &config.path;
+    let known = u32::try_from(MIGRATIONS.len()).expect("few steps");
+    let to_error = |error: rusqlite::Error| errors::at_start(path, &error);
+    let transaction =
+        connection.transaction_with_behavior(TransactionBehavior::Immediate).map_err(to_error)?;
+    let found = version(&transaction, config)?;
     for step in &MIGRATIONS[found as usize..] {
         transaction.execute_batch(step).map_err(to_error)?;
     }

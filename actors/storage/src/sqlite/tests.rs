@@ -40,6 +40,25 @@ fn sqlite_holds_the_contract_when_every_write_is_synced() {
 }
 
 #[test]
+fn a_scan_shows_one_snapshot_of_all_records() {
+    let directory = tempfile::tempdir().unwrap();
+    let config = config(&directory.path().join("db"));
+    contract::run(contract::scan::holds(&config));
+    contract::run(contract::scan::shows_a_snapshot(&config));
+}
+
+#[test]
+fn a_scan_takes_archives_only_from_their_own_store() {
+    let directory = tempfile::tempdir().unwrap();
+    let [main, archive] = ["db", "archive"].map(|name| config(&directory.path().join(name)));
+    contract::run(async {
+        let unused = Write::Append(Key::new(collection::ARCHIVE, "gone@x"), 1, vec![2]);
+        open(&main.path).write(Batch::unfenced(vec![unused])).await.unwrap();
+        contract::scan::holds(&Config { archive: Some(Box::new(archive)), ..main }).await;
+    });
+}
+
+#[test]
 fn written_data_survives_a_restart() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("db");

@@ -21,7 +21,7 @@ use super::certificates::{Certificate, Certificates, DomainCertificate, Names};
 use super::setup::{SetupError, derive_secret};
 use crate::config::{Acme, Config, is_public_name};
 use store::{CERTIFICATE, NODE, NodeNames, Store, to_json};
-pub(crate) use store::{RenewalRequest, key_authorization, request_renewal};
+pub(crate) use store::{RenewalRequest, is_of_processes, key_authorization, request_renewal};
 
 /// The path below which an authority requests the answers to its challenges.
 pub(crate) const CHALLENGE_PATH: &str = "/.well-known/acme-challenge/";

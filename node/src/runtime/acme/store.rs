@@ -64,6 +64,11 @@ fn key(owner: &str) -> Key {
     Key::new(collection::CERTIFICATES, owner)
 }
 
+/// Whether a field is an open challenge, or describes a running node.
+pub(crate) fn is_of_processes(owner: &str, field: &str) -> bool {
+    owner == CHALLENGES || field.starts_with(NODE)
+}
+
 pub(super) fn to_json(value: &impl Serialize) -> Vec<u8> {
     serde_json::to_vec(value).unwrap_or_default()
 }

@@ -94,6 +94,39 @@ impl FileDirectory {
         Ok((incoming, file))
     }
 
+    /// Visits each complete upload, and returns the number of other entries. Symbolic links to files are such entries.
+    /// `failed` converts the error of a directory that cannot be read.
+    pub(crate) fn for_each<E>(
+        &self,
+        mut visit: impl FnMut(&FileLocation) -> Result<(), E>,
+        failed: impl Fn(io::Error) -> E,
+    ) -> Result<u64, E> {
+        // No node may have created the directory yet, and a node may remove the directory of a day at any time.
+        let entries = |path: &Path| match fs::read_dir(path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None.into_iter().flatten()),
+            entries => entries.map(|entries| Some(entries).into_iter().flatten()).map_err(&failed),
+        };
+        let mut others = 0;
+        for day in entries(&self.path)? {
+            let day = day.map_err(&failed)?;
+            let name = day.file_name().to_string_lossy().into_owned();
+            if name.parse::<u64>().is_err() || day.path().is_file() {
+                others += u64::from(name != INCOMING);
+                continue;
+            }
+            for file in entries(&day.path())? {
+                let file = file.map_err(&failed)?;
+                let location =
+                    file.file_name().to_str().and_then(|file| FileLocation::from_file(&name, file));
+                match location.filter(|_| file.file_type().is_ok_and(|kind| kind.is_file())) {
+                    Some(location) => visit(&location)?,
+                    None => others += 1,
+                }
+            }
+        }
+        Ok(others)
+    }
+
     /// Removes expired files, and the remains of interrupted uploads. Another node may do the same at this time.
     pub(crate) fn sweep(&self, now: Timestamp) {
         for entry in fs::read_dir(&*self.path).into_iter().flatten().flatten() {

@@ -25,10 +25,15 @@ pub(crate) fn deleter(config: &Config, upload: &Upload) -> FileDeleter {
     Arc::new(move |location| directory.delete(location))
 }
 
-fn of_bucket(bucket: Bucket) -> FileDeleter {
+/// A client for requests to a bucket, each of which may take this long.
+pub(crate) fn agent(time_max: Duration) -> ureq::Agent {
     let tls = TlsConfig::builder().provider(TlsProvider::NativeTls).root_certs(RootCerts::PlatformVerifier);
-    let config = ureq::Agent::config_builder().timeout_global(Some(REQUEST_TIME_MAX)).tls_config(tls.build());
-    let agent: ureq::Agent = config.max_redirects(0).http_status_as_error(false).build().into();
+    let config = ureq::Agent::config_builder().timeout_global(Some(time_max)).tls_config(tls.build());
+    config.max_redirects(0).http_status_as_error(false).build().into()
+}
+
+fn of_bucket(bucket: Bucket) -> FileDeleter {
+    let agent = agent(REQUEST_TIME_MAX);
     Arc::new(move |location| {
         let answer = agent.delete(bucket.deletion_url(location, now())).call().map_err(io::Error::other)?;
         match answer.status().as_u16() {

@@ -4,6 +4,7 @@
 use base64::{Engine, engine::general_purpose::STANDARD};
 use data_encoding::HEXLOWER;
 use minidom::Element;
+use muster_proto::export::PersonalNodes;
 use muster_proto::hooks::{AddressKind, Cx, Feature, Filter, Hooks, NodeChange, NodeHooks, Spec, Verdict};
 use muster_proto::ns;
 use muster_proto::pubsub::{self, Access, Edit};
@@ -51,7 +52,10 @@ fn metadata(cx: &Cx<'_, '_>) -> Option<Element> {
 
 /// The account's avatar, unless it is on another server (XEP-0084 §4.2).
 fn current(cx: &Cx<'_, '_>) -> Option<Avatar> {
-    let metadata = metadata(cx)?;
+    described_by(&metadata(cx)?)
+}
+
+fn described_by(metadata: &Element) -> Option<Avatar> {
     let info = metadata.children().find(|info| info.name() == "info" && info.attr("url").is_none())?;
     let media_type = info.attr("type").unwrap_or(DEFAULT_TYPE).to_owned();
     Some(Avatar { id: info.attr("id")?.to_owned(), media_type })
@@ -153,9 +157,18 @@ pub(super) fn item_for(cx: &Cx<'_, '_>, reader: &Reader) -> Option<ItemName> {
 /// The avatar as a field of a vCard, if the snapshot has its item.
 pub(super) fn photo(cx: &Cx<'_, '_>, snapshot: &Snapshot, reader: &Reader) -> Option<Element> {
     let avatar = visible_to(cx, reader)?;
-    let data = snapshot.payload(ns::AVATAR_DATA, &avatar.id)?;
+    Some(photo_of(&snapshot.payload(ns::AVATAR_DATA, &avatar.id)?, avatar))
+}
+
+/// The [`photo`] for an export.
+pub(super) fn exported(nodes: &PersonalNodes) -> Option<Element> {
+    let avatar = described_by(&nodes.newest(ns::AVATAR_METADATA)?)?;
+    Some(photo_of(&nodes.payload(ns::AVATAR_DATA, &avatar.id)?, avatar))
+}
+
+fn photo_of(data: &Element, avatar: Avatar) -> Element {
     let field = |name, text| el(name, ns::VCARD).text_of(text);
-    Some(el("PHOTO", ns::VCARD).child(field("TYPE", avatar.media_type)).child(field("BINVAL", data.text())))
+    el("PHOTO", ns::VCARD).child(field("TYPE", avatar.media_type)).child(field("BINVAL", data.text()))
 }
 
 /// A picture in a vCard.

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jid::{BareJid, Jid};
 use minidom::Element;
+use muster_proto::export::PersonalNodes;
 use muster_proto::hooks::{AddressKind, Cx, Feature, Handler, Hooks, IqAnswer, NodeChange, NodeHooks, Spec};
 use muster_proto::ns;
 use muster_proto::pubsub::{self, Config, Edit, requests};
@@ -54,7 +55,7 @@ impl Feature for Bookmarks {
     }
 }
 
-fn empty() -> Element {
+pub(super) fn empty() -> Element {
     el("storage", ns::STORAGE_BOOKMARKS)
 }
 
@@ -116,9 +117,22 @@ fn view(cx: &Cx<'_, '_>, snapshot: &Snapshot) -> Element {
     if node(cx.session, ns::BOOKMARKS).is_none() {
         return stored.clone();
     }
-    let mut remaining: BTreeMap<_, _> = rooms(cx).collect();
+    merge(stored, rooms(cx).collect(), |id| snapshot.payload(ns::BOOKMARKS, id))
+}
+
+/// The [`view`] for an export. `None`: there are no bookmarks.
+pub(super) fn exported(stored: Option<Element>, nodes: &PersonalNodes) -> Option<Element> {
+    let Some(node) = nodes.get(ns::BOOKMARKS) else { return stored };
+    let rooms = node.items.iter().filter_map(|item| Some((Jid::new(&item.id).ok()?, item.id.as_str())));
+    let view = merge(&stored.unwrap_or_else(empty), rooms.collect(), |id| nodes.payload(ns::BOOKMARKS, id));
+    Some(view).filter(|view| view.children().next().is_some())
+}
+
+/// The stored element with the bookmarks of these rooms. `payload` reads the item with an id.
+fn merge(stored: &Element, rooms: Vec<(Jid, &str)>, payload: impl Fn(&str) -> Option<Element>) -> Element {
+    let mut remaining: BTreeMap<_, _> = rooms.iter().cloned().collect();
     let mut bookmark = |room: Jid, previous: Option<&Element>| {
-        let published = snapshot.payload(ns::BOOKMARKS, remaining.remove(&room)?)?;
+        let published = payload(remaining.remove(&room)?)?;
         Some(match previous.filter(|previous| is_same(previous, &published)) {
             Some(previous) => previous.clone(),
             None => convert(&published, ns::STORAGE_BOOKMARKS, previous).with("jid", room.as_str()),
@@ -129,7 +143,10 @@ fn view(cx: &Cx<'_, '_>, snapshot: &Snapshot) -> Element {
         None => Some(child.clone()),
     });
     let known: Vec<_> = known.collect();
-    with_children(stored, known.into_iter().chain(rooms(cx).filter_map(|(room, _)| bookmark(room, None))))
+    with_children(
+        stored,
+        known.into_iter().chain(rooms.into_iter().filter_map(|(room, _)| bookmark(room, None))),
+    )
 }
 
 /// Reads all bookmarks, and charges the work to the user's rate limit.

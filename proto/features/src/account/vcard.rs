@@ -4,9 +4,10 @@
 use bytes::Bytes;
 use jid::BareJid;
 use minidom::Element;
+use muster_proto::export::PersonalNodes;
 use muster_proto::hooks::{AddressKind, Cx, Feature, Hooks, IqAnswer, NodeChange, NodeHooks, Spec};
 use muster_proto::ns;
-use muster_proto::pubsub::Edit;
+use muster_proto::pubsub::{Edit, Node};
 use muster_proto::stanza::{Condition, Facts, Payload, Stanza, StanzaError};
 use muster_proto::store::{Key, Query, Write, collection};
 use muster_proto::xml::{Build, el};
@@ -75,14 +76,22 @@ pub(super) fn nickname(cx: &Cx<'_, '_>, snapshot: &Snapshot) -> Option<String> {
 
 /// The part of the vCard that has the access of the vCard4.
 pub(super) fn profile(cx: &Cx<'_, '_>, snapshot: &Snapshot) -> Option<Element> {
+    let published = || snapshot.newest(cx, ns::VCARD4_NODE);
+    profile_of(snapshot.document.as_ref(), |name| node(cx.session, name), published)
+}
+
+fn profile_of<'a>(
+    stored: Option<&Element>,
+    node: impl Fn(&str) -> Option<&'a Node>,
+    published: impl FnOnce() -> Option<Element>,
+) -> Option<Element> {
     // Earlier versions kept a copy of the avatar in the document.
-    let is_converted = SOURCE.nodes.iter().any(|name| *name != ns::NICK && node(cx.session, name).is_some());
-    let stored = snapshot.document.as_ref();
+    let is_converted = SOURCE.nodes.iter().any(|name| *name != ns::NICK && node(name).is_some());
     let stored = stored.map(|stored| if is_converted { without_picture(stored) } else { stored.clone() });
-    if !node(cx.session, ns::VCARD4_NODE).is_some_and(|node| node.config.persist) {
+    if !node(ns::VCARD4_NODE).is_some_and(|node| node.config.persist) {
         return stored;
     }
-    let published = snapshot.newest(cx, ns::VCARD4_NODE)?;
+    let published = published()?;
     let stored = stored.filter(|_| published.children().next().is_some());
     Some(vcard4::merge(&stored.unwrap_or_else(empty), &published))
 }
@@ -97,6 +106,22 @@ fn text_for(
     let profile = profile.filter(|_| reader.may_read(cx, ns::VCARD4_NODE));
     let Some(nick) = nick.filter(|_| reader.may_read(cx, ns::NICK)) else { return profile };
     Some(replace(&profile.unwrap_or_else(empty), "NICKNAME", [el("NICKNAME", ns::VCARD).text_of(nick)]))
+}
+
+/// The vCard for an export, with the parts from the nodes that `may_read` selects.
+pub(super) fn exported(
+    stored: Option<Element>,
+    nodes: &PersonalNodes,
+    may_read: &dyn Fn(&str) -> bool,
+) -> Option<Element> {
+    let profile = profile_of(stored.as_ref(), |name| nodes.get(name), || nodes.newest(ns::VCARD4_NODE));
+    let nick = nodes.newest(ns::NICK).filter(|nick| has_text(nick) && may_read(ns::NICK));
+    let nick = nick.map(|nick| el("NICKNAME", ns::VCARD).text_of(nick.text().trim()));
+    let photo =
+        avatars::exported(nodes).filter(|_| may_read(ns::AVATAR_METADATA) && may_read(ns::AVATAR_DATA));
+    nick.into_iter().chain(photo).fold(profile.filter(|_| may_read(ns::VCARD4_NODE)), |vcard, field| {
+        Some(replace(&vcard.unwrap_or_else(empty), field.name(), [field.clone()]))
+    })
 }
 
 /// The write that lists the public part of a profile for searches.

@@ -1,8 +1,25 @@
 //! Accounts as files (XEP-0227).
 
 use muster_proto::export::*;
+use muster_proto::machine::Timestamp;
 use muster_proto::store::{Key, Page, Query, Reply, collection};
 use muster_proto::{BareJid, ns, xml};
+
+use crate::account::export::{Receiver, contents};
+use crate::testing::World;
+
+fn stored(world: &World, account: &str) -> Stored {
+    let query = |name| match name {
+        collection::VCARD => Query::Document(Key::new(name, account)),
+        _ => Query::Map(Key::new(name, account)),
+    };
+    let fields = |name| match world.store.query(&query(name)).unwrap() {
+        Reply::Document(Some(document)) => vec![(String::new(), document)],
+        Reply::Map(fields) => fields,
+        other => panic!("{other:?}"),
+    };
+    COLLECTIONS.into_iter().map(|name| (name, fields(name))).collect()
+}
 
 #[test]
 fn an_account_is_written_as_xep_0227_says() {
@@ -20,18 +37,9 @@ fn an_account_is_written_as_xep_0227_says() {
     world.says(romeo, "<message to='juliet@capulet.lit' type='chat'><body>Ay &lt;me&gt;</body></message>");
     let ask = |query| world.store.query(&query).unwrap();
     let key = |name| Key::new(name, "romeo@montague.lit");
-    let fields = |name| match name {
-        collection::VCARD => match ask(Query::Document(key(name))) {
-            Reply::Document(Some(vcard)) => vec![(String::new(), vcard)],
-            other => panic!("{other:?}"),
-        },
-        _ => match ask(Query::Map(key(name))) {
-            Reply::Map(fields) => fields,
-            other => panic!("{other:?}"),
-        },
-    };
-    let mut document = begin(&BareJid::new("romeo@montague.lit").unwrap());
-    document.extend(contents(COLLECTIONS.into_iter().map(|name| (name, fields(name))).collect()));
+    let [host, user] = [host("montague.lit"), user(&BareJid::new("romeo@montague.lit").unwrap())];
+    let mut document = [DOCUMENT[0], &host[0], &user[0]].concat();
+    document.extend(contents(stored(&world, "romeo@montague.lit"), Receiver::User, Timestamp(0)));
     let Reply::Page(messages) =
         ask(Query::Page(key(collection::ARCHIVE), Page { limit: 9, ..Page::default() }))
     else {
@@ -40,7 +48,7 @@ fn an_account_is_written_as_xep_0227_says() {
     document.extend_from_slice(ARCHIVE[0]);
     messages.iter().for_each(|(id, xml)| document.extend(archived(*id, xml)));
     document.extend_from_slice(ARCHIVE[1]);
-    document.extend_from_slice(END);
+    document.extend([&user[1], &host[1], DOCUMENT[1]].concat());
     let text = String::from_utf8(document.clone()).unwrap();
     let document = xml::parse(&document).unwrap_or_else(|| panic!("not well-formed: {text}"));
     let user = document.get_child("host", ns::PIE).and_then(|host| host.get_child("user", ns::PIE)).unwrap();
@@ -59,4 +67,38 @@ fn an_account_is_written_as_xep_0227_says() {
     let forwarded = result.and_then(|result| result.get_child("forwarded", ns::FORWARD)).unwrap();
     let message = forwarded.get_child("message", ns::CLIENT).unwrap();
     assert_eq!(message.get_child("body", ns::CLIENT).unwrap().text(), "Ay <me>");
+}
+
+#[test]
+fn old_formats_are_computed_and_a_server_gets_only_the_public_part_of_a_vcard() {
+    let mut world = crate::testing::new_world();
+    let juliet = world.enter("juliet@capulet.lit/balcony");
+    let publish = |node: &str, id: &str, payload: &str| {
+        format!(
+            "<pubsub xmlns='{}'><publish node='{node}'><item id='{id}'>{payload}</item></publish></pubsub>",
+            ns::PUBSUB
+        )
+    };
+    for request in [
+            "<vCard xmlns='vcard-temp'><FN>Juliet</FN><PHOTO><TYPE>image/png</TYPE><BINVAL>cm9zZQ==</BINVAL></PHOTO></vCard>".to_owned(),
+            publish(ns::NICK, "current", &format!("<nick xmlns='{}'>Jule</nick>", ns::NICK)),
+            publish(ns::BOOKMARKS, "hall@rooms.lit", &format!("<conference xmlns='{}' name='Hall'/>", ns::BOOKMARKS)),
+            "<block xmlns='urn:xmpp:blocking'><item jid='paris@verona.lit'/></block>".to_owned(),
+        ] {
+            world.says(juliet, &format!("<iq type='set' id='s'>{request}</iq>"));
+            assert!(world.hears_xml(juliet).concat().contains("type='result'"), "{request}");
+        }
+    let [own, public] = [Receiver::User, Receiver::Server].map(|receiver| {
+        String::from_utf8(contents(stored(&world, "juliet@capulet.lit"), receiver, Timestamp(0))).unwrap()
+    });
+    for part in [
+        "<FN>Juliet</FN>",
+        "<BINVAL>cm9zZQ==",
+        "jid='hall@rooms.lit'",
+        "value='paris@verona.lit'",
+        ">Jule</nick>",
+    ] {
+        assert!(own.contains(part) && public.contains(part), "{part}: {public}");
+    }
+    assert!(own.contains("<NICKNAME>Jule") && !public.contains("<NICKNAME>"), "{public}");
 }

@@ -38,6 +38,23 @@ fn postgres_holds_the_contract() {
 }
 
 #[test]
+fn a_scan_shows_one_snapshot_and_fails_with_its_server() {
+    let mut server = Server::start();
+    let config = Config { kind: crate::Kind::Postgres, ..config(&server) };
+    contract::run(async {
+        assert!(contract::scan::records(&config, || ()).await.is_empty());
+        contract::scan::holds(&config).await;
+        contract::scan::shows_a_snapshot(&config).await;
+        let mut running = Some(&mut server);
+        let mut kill = |_: crate::Record<'_>| {
+            running.take().into_iter().for_each(Server::kill);
+            std::ops::ControlFlow::Continue(())
+        };
+        assert!(matches!(crate::scan(&config, &mut kill).await, Err(crate::ScanError::Interrupted(_))));
+    });
+}
+
+#[test]
 fn several_nodes_create_the_tables_at_once() {
     let server = Server::start();
     contract::run(async {

@@ -51,6 +51,18 @@ fn a_redis_cluster_holds_the_contract() {
 }
 
 #[test]
+fn a_scan_reads_all_masters_and_refuses_a_migration() {
+    let servers = start();
+    let config =
+        Config { kind: crate::Kind::Redis, addresses: vec![servers[0].address()], ..Config::default() };
+    contract::run(contract::scan::holds(&config));
+    let target: String = redis::from_redis_value(servers[2].command(&["CLUSTER", "MYID"]).unwrap()).unwrap();
+    servers[1].command(&["CLUSTER", "SETSLOT", "6000", "MIGRATING", &target]).unwrap();
+    let refusal = contract::run(crate::scan(&config, &mut |_| std::ops::ControlFlow::Continue(())));
+    assert!(refusal.unwrap_err().to_string().contains("moving slots"));
+}
+
+#[test]
 fn one_address_finds_a_cluster_and_a_failed_server_blocks_no_other() {
     let mut servers = start();
     contract::run(async {

@@ -42,6 +42,15 @@ fn redis_holds_the_contract() {
 }
 
 #[test]
+fn a_scan_shows_the_records_of_its_prefix() {
+    let server = Fixture::start(&[]);
+    for prefix in ["mm", "m*"] {
+        let config = Config { kind: crate::Kind::Redis, prefix: prefix.to_owned(), ..config(&server) };
+        contract::run(contract::scan::holds(&config));
+    }
+}
+
+#[test]
 fn prefixes_keep_clusters_apart_and_every_key_names_its_slot() {
     let server = Fixture::start(&[]);
     contract::run(async {

@@ -1,0 +1,66 @@
+//! Reads all records in one transaction with a snapshot. The server sends rows no faster than they are taken.
+
+use std::ops::ControlFlow;
+use std::pin::pin;
+use std::time::Duration;
+
+use futures_util::TryStreamExt;
+use tokio::time::timeout;
+use tokio_postgres::{Client, Error, Row};
+
+use super::super::{Config, Place, Record, ScanError, StartError, Visitor};
+use super::server::Server;
+use super::{errors, schema};
+
+/// How long the server may send nothing. It can sort a large table before the first row.
+const SILENCE_TIME_MAX: Duration = Duration::from_secs(1_800);
+
+const BEGIN: &str = "BEGIN ISOLATION LEVEL REPEATABLE READ, READ ONLY;
+    SET LOCAL statement_timeout = 0; SET LOCAL idle_in_transaction_session_timeout = 0";
+
+/// The order keeps the records of one owner together, so they compress well and are restored in few batches.
+const TABLES: [&str; 3] = [
+    "SELECT collection, owner, NULL::BYTEA, NULL::BIGINT, value FROM documents ORDER BY owner, collection",
+    "SELECT collection, owner, field, NULL::BIGINT, value FROM fields ORDER BY owner, collection, field",
+    "SELECT collection, owner, NULL::BYTEA, id, value FROM entries ORDER BY owner, collection, id",
+];
+
+/// Visits the records of one snapshot.
+pub(crate) async fn scan(config: &Config, visit: Visitor<'_>) -> Result<ControlFlow<()>, ScanError> {
+    let server = Server::new(config)?;
+    let silent = |_| StartError::PostgresUnreachable("no answer in time".to_owned());
+    let session = timeout(server.timeout() * 6, server.connect()).await.map_err(silent)?;
+    let session = session.map_err(|error| schema::unavailable(&error))?;
+    let client: &Client = session.client();
+    answer(client.batch_execute(BEGIN)).await?;
+    if !answer(client.query_one("SELECT to_regclass('register') IS NOT NULL", &[])).await?.get::<_, bool>(0) {
+        return Ok(ControlFlow::Continue(()));
+    }
+    schema::check_version(client).await?;
+    for sql in TABLES {
+        let mut rows = pin!(answer(client.query_raw(sql, std::iter::empty::<i32>())).await?);
+        while let Some(row) = answer(rows.try_next()).await? {
+            let malformed = || ScanError::Interrupted("a row is malformed".to_owned());
+            if visit(record(&row).ok_or_else(malformed)?).is_break() {
+                return Ok(ControlFlow::Break(()));
+            }
+        }
+    }
+    Ok(ControlFlow::Continue(()))
+}
+
+async fn answer<T>(request: impl Future<Output = Result<T, Error>>) -> Result<T, ScanError> {
+    let silent = |_| ScanError::Interrupted("PostgreSQL does not answer".to_owned());
+    let answer = timeout(SILENCE_TIME_MAX, request).await.map_err(silent)?;
+    answer.map_err(|error| ScanError::Interrupted(errors::text(&error)))
+}
+
+fn record(row: &Row) -> Option<Record<'_>> {
+    let place = match (row.try_get::<_, Option<&[u8]>>(2).ok()?, row.try_get::<_, Option<i64>>(3).ok()?) {
+        (Some(field), _) => Place::Field(str::from_utf8(field).ok()?),
+        (None, Some(id)) => Place::Entry(id.unsigned_abs()),
+        (None, None) => Place::Document,
+    };
+    let owner = str::from_utf8(row.try_get(1).ok()?).ok()?;
+    Some(Record { collection: row.try_get(0).ok()?, owner, place, value: row.try_get(4).ok()? })
+}

@@ -1,0 +1,71 @@
+//! The record that `muster restore` leaves in a store. It keeps nodes from using incomplete data or an obsolete secret.
+
+use std::time::Duration;
+
+use muster_store::{Key, Query, Reply, StoreError, Write, collection};
+
+use super::{StartError, Storage};
+
+/// The owner of the record. No address has a space, so no lock has this owner.
+pub const OWNER: &str = "muster restore";
+
+/// The pause before the next attempt while the store is unavailable.
+const RETRY_AFTER: Duration = Duration::from_secs(1);
+
+/// The state of the last restore.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct RestoreMarker {
+    /// The checksum of the backup, until all of it is written.
+    pub incomplete: Option<[u8; 32]>,
+    /// The [`fingerprint`] of the secret that the restore has replaced with that of the backup.
+    pub replaced_secret: Option<[u8; 32]>,
+}
+
+/// Identifies a node's secret for logins without revealing it.
+pub fn fingerprint(sasl_secret: &[u8; 32]) -> [u8; 32] {
+    openssl::sha::sha256(&[b"muster restore ", &sasl_secret[..]].concat())
+}
+
+impl RestoreMarker {
+    /// Reads the marker. A store without one has the default.
+    ///
+    /// # Errors
+    /// The store has failed.
+    pub async fn load(storage: &dyn Storage) -> Result<Self, StoreError> {
+        match storage.query(Query::Document(Key::new(collection::LOCK, OWNER))).await? {
+            Reply::Document(Some(stored)) => Ok(Self::read(&stored)),
+            _ => Ok(Self::default()),
+        }
+    }
+
+    /// Reads the stored value: both hashes, with zeros in place of a missing one.
+    pub fn read(stored: &[u8]) -> Self {
+        let hash = |index| stored.as_chunks().0.get(index).copied().filter(|hash| *hash != [0; 32]);
+        Self { incomplete: hash(0), replaced_secret: hash(1) }
+    }
+
+    /// The write that stores the marker.
+    pub fn write(&self) -> Write {
+        let hashes = [self.incomplete, self.replaced_secret].map(Option::unwrap_or_default);
+        Write::Put(Key::new(collection::LOCK, OWNER), hashes.concat())
+    }
+
+    /// Checks that a node with this secret may start. Waits while the store is unavailable.
+    ///
+    /// # Errors
+    /// A restore is incomplete, or has replaced this secret.
+    pub async fn admit(storage: &dyn Storage, sasl_secret: &[u8; 32]) -> Result<(), StartError> {
+        let marker = loop {
+            match Self::load(storage).await {
+                Ok(marker) => break marker,
+                Err(error) => tracing::error!(%error, "the store cannot be read; this node tries again"),
+            }
+            tokio::time::sleep(RETRY_AFTER).await;
+        };
+        match marker {
+            Self { incomplete: Some(_), .. } => Err(StartError::IncompleteRestore),
+            _ if marker.replaced_secret == Some(fingerprint(sasl_secret)) => Err(StartError::ReplacedSecret),
+            _ => Ok(()),
+        }
+    }
+}

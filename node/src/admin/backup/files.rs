@@ -1,0 +1,117 @@
+//! Reads and writes whole uploaded files, in a directory or in a bucket.
+
+use std::fs::File;
+use std::io::{self, Read};
+use std::time::Duration;
+
+use muster_actors::now;
+use muster_proto::upload::{Bucket, FileLocation, UploadRequest};
+use ureq::http::Response;
+use ureq::{Agent, Body, SendBody};
+
+use super::{BackupError, refused};
+use crate::config::Config;
+use crate::runtime::file_store::{self, FileDirectory};
+use crate::runtime::setup;
+
+/// How long the transfer of one file may take.
+const TRANSFER_TIME_MAX: Duration = Duration::from_secs(1_800);
+/// The bytes of an error document that are read.
+const ERROR_BYTES_MAX: u64 = 4_096;
+
+/// The configured store of uploaded files.
+pub(super) enum FileStore {
+    Directory(FileDirectory),
+    Bucket(Box<Bucket>, Agent),
+}
+
+/// The answer to a request for a file.
+pub(super) enum Download {
+    Found {
+        content: Box<dyn Read>,
+        bytes: u64,
+    },
+    /// The file was deleted, or its slot was never used.
+    Missing,
+    /// The key may not read the file. Amazon S3 also answers so for a missing file, unless the key may list the bucket.
+    Denied,
+}
+
+impl FileStore {
+    /// `None`: uploads are off.
+    pub(super) fn of(config: &Config) -> Result<Option<Self>, BackupError> {
+        let Some(upload) = &config.options.upload else { return Ok(None) };
+        Ok(Some(match setup::bucket(config).map_err(refused)? {
+            Some(bucket) => Self::Bucket(Box::new(bucket), file_store::agent(TRANSFER_TIME_MAX)),
+            None => Self::Directory(FileDirectory::at(&config.upload.directory, upload.days_max)),
+        }))
+    }
+
+    pub(super) fn download(&self, location: &FileLocation) -> Result<Download, BackupError> {
+        let download = match self {
+            Self::Directory(directory) => match File::open(directory.path_of(location)) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Download::Missing),
+                file => file.and_then(|it| {
+                    Ok(Download::Found { bytes: it.metadata()?.len(), content: Box::new(it) })
+                }),
+            },
+            Self::Bucket(bucket, agent) => {
+                let answer = agent.get(bucket.download_url("GET", location, now())).call();
+                answer.map_err(io::Error::other).and_then(of_answer)
+            }
+        };
+        download.map_err(|error| BackupError::Files(format!("{} cannot be read: {error}", location.path())))
+    }
+
+    /// Stores a file of this length. A directory keeps a file that it has already.
+    pub(super) fn upload(
+        &self,
+        location: &FileLocation,
+        bytes: u64,
+        content: &mut dyn Read,
+    ) -> Result<(), BackupError> {
+        let stored = match self {
+            Self::Directory(directory) => directory.begin(location).and_then(|(upload, mut file)| {
+                match io::copy(content, &mut file)? == bytes {
+                    true => upload.publish(&file),
+                    false => Err(io::ErrorKind::UnexpectedEof.into()),
+                }
+            }),
+            Self::Bucket(bucket, agent) => {
+                let request = UploadRequest { bytes, media_type: None };
+                let url = bucket.upload_url(location, &request, TRANSFER_TIME_MAX.as_secs(), now());
+                let answer =
+                    agent.put(url).header("content-length", bytes).send(SendBody::from_reader(content));
+                answer.map_err(io::Error::other).and_then(|answer| match answer.status().is_success() {
+                    true => Ok(()),
+                    false => Err(unexpected(answer.status().as_u16(), &error_code(answer))),
+                })
+            }
+        };
+        stored.map_err(|error| BackupError::Files(format!("{} cannot be written: {error}", location.path())))
+    }
+}
+
+fn of_answer(answer: Response<Body>) -> io::Result<Download> {
+    let status = answer.status().as_u16();
+    if let (200, Some(bytes)) = (status, answer.body().content_length()) {
+        return Ok(Download::Found { content: Box::new(answer.into_body().into_reader()), bytes });
+    }
+    match (status, error_code(answer).as_str()) {
+        (404, "NoSuchKey") => Ok(Download::Missing),
+        (403, "AccessDenied") => Ok(Download::Denied),
+        (_, code) => Err(unexpected(status, code)),
+    }
+}
+
+/// The code in an error document ("Error responses" in the API reference of Amazon S3).
+fn error_code(answer: Response<Body>) -> String {
+    let document =
+        io::read_to_string(answer.into_body().into_reader().take(ERROR_BYTES_MAX)).unwrap_or_default();
+    let code = document.split_once("<Code>").map_or("", |(_, rest)| rest);
+    code.chars().take_while(char::is_ascii_alphanumeric).collect()
+}
+
+fn unexpected(status: u16, code: &str) -> io::Error {
+    io::Error::other(format!("the bucket answered with status {status} {code}"))
+}

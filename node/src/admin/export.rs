@@ -1,0 +1,144 @@
+//! The export of whole domains as XEP-0227: as one document, or as one file for each account, which Prosody reads.
+
+use std::fs::OpenOptions;
+use std::io::{self, BufWriter, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
+
+use jid::BareJid;
+use muster_features::account::export::Receiver;
+use muster_proto::export::{self, DOCUMENT, KeyEncoding};
+use muster_proto::sasl::Credentials;
+
+use super::archives::{ArchiveError, Archives};
+
+/// The configuration of `prosody-migrator` in an exported directory.
+pub(crate) const MIGRATOR_FILE: &str = "migrator.cfg.lua";
+/// The number of accounts that a [`Sample`] names.
+const NAMES_MAX: usize = 10;
+
+/// `prosody-migrator` asks for the archive of the domain itself, and stops if no file has an element named `user` for it.
+/// Other programs ignore this one, because of its namespace (XEP-0227 §4).
+const PROSODY_HOST_DATA: &[u8] =
+    b"<user xmlns='urn:muster:prosody-migrator:0'><archive xmlns='urn:xmpp:pie:0#mam'/></user>\n";
+
+/// Counts accounts, and names the first ones.
+#[derive(Default)]
+pub(crate) struct Sample {
+    pub(crate) count: u64,
+    pub(crate) names: Vec<String>,
+}
+
+impl Sample {
+    fn add(&mut self, account: &str) {
+        self.count += 1;
+        self.names.extend((self.names.len() < NAMES_MAX).then(|| account.to_owned()));
+    }
+}
+
+/// The accounts of an export.
+#[derive(Default)]
+pub(crate) struct Report {
+    pub(crate) accounts: u64,
+    /// Their keys are left out, because the other server would let them log in.
+    pub(crate) disabled: Sample,
+    pub(crate) without_keys: Sample,
+    /// They have keys only for other hashes than SHA-1.
+    pub(crate) without_sha1: Sample,
+    /// Their addresses are too long for the name of a file.
+    pub(crate) skipped: Sample,
+}
+
+/// An export in progress.
+pub(crate) struct Export<'a> {
+    pub(crate) archives: &'a Archives,
+    pub(crate) domains: &'a [String],
+    pub(crate) encoding: KeyEncoding,
+    pub(crate) report: Report,
+    /// Is called after each account.
+    pub(crate) on_account: &'a dyn Fn(),
+}
+
+impl Export<'_> {
+    /// Writes one document with all accounts.
+    pub(crate) async fn write_document(&mut self, out: &mut dyn Write) -> Result<(), ArchiveError> {
+        out.write_all(DOCUMENT[0])?;
+        for domain in self.domains {
+            let [begin, end] = export::host(domain);
+            out.write_all(&begin)?;
+            for name in self.archives.providers.all(domain).await? {
+                if let Some((account, credentials)) = self.account(&name).await? {
+                    self.write_user(&account, &credentials, out).await?;
+                }
+            }
+            out.write_all(&end)?;
+        }
+        out.write_all(DOCUMENT[1])?;
+        Ok(out.flush()?)
+    }
+
+    /// Writes `ADDRESS.xml` for each account and each domain, and [`MIGRATOR_FILE`].
+    pub(crate) async fn write_files(&mut self, directory: &Path) -> Result<(), ArchiveError> {
+        let create = |name: &str| {
+            OpenOptions::new()
+                .write(true)
+                .create_new(true)
+                .mode(0o600)
+                .open(directory.join(name))
+                .map(BufWriter::new)
+        };
+        let write = |name: &str, content: &[u8]| create(name)?.into_inner()?.write_all(content);
+        for domain in self.domains {
+            let [begin, end] = export::host(domain);
+            let (begin, end) = ([DOCUMENT[0], &begin].concat(), [&end, DOCUMENT[1]].concat());
+            write(&format!("{domain}.xml"), &[&begin, PROSODY_HOST_DATA, &end].concat())?;
+            for name in self.archives.providers.all(domain).await? {
+                let Some((account, credentials)) = self.account(&name).await? else { continue };
+                let mut file = match create(&format!("{account}.xml")) {
+                    Err(error) if error.kind() == io::ErrorKind::InvalidFilename => {
+                        self.report.skipped.add(&name);
+                        continue;
+                    }
+                    file => file?,
+                };
+                file.write_all(&begin)?;
+                self.write_user(&account, &credentials, &mut file).await?;
+                file.write_all(&end).and_then(|()| file.flush())?;
+            }
+        }
+        let hosts: String =
+            self.domains.iter().map(|domain| format!("\t\t[\"{domain}\"] = stores;\n")).collect();
+        let settings = format!(
+            "-- For prosody-migrator, which reads the XML files from the data directory of Prosody.\n\
+             local stores = {{ \"accounts\", \"roster\", \"vcard\", \"private\", \"pep-pubsub\", \"archive-archive\" }}\n\
+             input {{\n\ttype = \"xep0227\";\n\thosts = {{\n{hosts}\t}};\n}}\n\
+             output {{ type = \"internal\" }}\n"
+        );
+        Ok(write(MIGRATOR_FILE, settings.as_bytes())?)
+    }
+
+    /// `None`: the account was removed during the export.
+    async fn account(&self, name: &str) -> Result<Option<(BareJid, Credentials)>, ArchiveError> {
+        let account = BareJid::stored(name).map_err(|_| ArchiveError::Address(name.to_owned()))?;
+        Ok(self.archives.providers.exists(&account).await?.map(|credentials| (account, credentials)))
+    }
+
+    async fn write_user(
+        &mut self,
+        account: &BareJid,
+        credentials: &Credentials,
+        out: &mut dyn Write,
+    ) -> Result<(), ArchiveError> {
+        match credentials {
+            Credentials { disabled: true, .. } => self.report.disabled.add(account.as_str()),
+            _ if !credentials.has_keys() => self.report.without_keys.add(account.as_str()),
+            Credentials { sha1: None, .. } => self.report.without_sha1.add(account.as_str()),
+            _ => {}
+        }
+        let keys = if credentials.disabled { Vec::new() } else { export::keys(credentials, self.encoding) };
+        self.archives.export_user(account, &keys, Receiver::Server, out).await?;
+        self.report.accounts += 1;
+        (self.on_account)();
+        Ok(())
+    }
+}

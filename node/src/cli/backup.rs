@@ -1,0 +1,239 @@
+//! `muster backup` and `muster restore`: their files, and what they tell the operator.
+
+use std::fmt::Write as _;
+use std::fs::File;
+use std::io::{self, IsTerminal, Read, Seek, Write};
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use data_encoding::HEXLOWER;
+use indicatif::{HumanBytes, ProgressBar, ProgressFinish, ProgressStyle};
+use muster_actors::storage::{self, Kind};
+use muster_proto::store::collection;
+
+use super::owner::{as_owner, drop_privileges};
+use super::{ConfigFile, Failure, block_on, to_failure};
+use crate::admin::backup::{self, Choices, MAGIC, SecretOutcome, Summary};
+use crate::config::Config;
+
+/// The options of `muster backup`.
+#[derive(Args)]
+pub(super) struct Backup {
+    /// The new file, which may replace an earlier backup; - writes to standard output
+    #[arg(value_name = "FILE")]
+    path: PathBuf,
+    /// Leave uploaded files out
+    #[arg(long)]
+    no_files: bool,
+    #[command(flatten)]
+    file: ConfigFile,
+}
+
+/// The options of `muster restore`.
+#[derive(Args)]
+pub(super) struct Restore {
+    /// The backup; - reads standard input
+    #[arg(value_name = "FILE")]
+    path: PathBuf,
+    /// Only check the file and list its content; this needs no configuration
+    #[arg(long, visible_alias = "dry-run")]
+    verify: bool,
+    /// Only print the secret of the backup, for a node that cannot write its own secret file
+    #[arg(long, conflicts_with = "verify")]
+    print_secret: bool,
+    /// Do not install the secret of the backup; users then log in with their passwords again
+    #[arg(long)]
+    keep_secret: bool,
+    /// Leave uploaded files out
+    #[arg(long)]
+    no_files: bool,
+    #[command(flatten)]
+    file: ConfigFile,
+}
+
+pub(super) fn backup(options: &Backup) -> Result<(), Failure> {
+    let (config, path) = (options.file.load()?, &options.path);
+    require_store(&config)?;
+    let create = |output: &mut (dyn Write + Send)| {
+        as_owner(&config, || {
+            let output = progress("written", None).wrap_write(output);
+            let created = block_on(backup::create(&config, !options.no_files, output))?;
+            created.map_err(|error| to_failure(format!("the backup has failed: {error}")))
+        })
+    };
+    if path == Path::new("-") {
+        if io::stdout().is_terminal() {
+            return Err(to_failure("a backup is binary. Redirect the output, or name a file"));
+        }
+        eprint!("{}", describe(&create(&mut io::stdout())?, false));
+        return Ok(());
+    }
+    let is_backup = || {
+        let mut start = Vec::new();
+        let read = File::open(path).and_then(|file| file.take(MAGIC.len() as u64).read_to_end(&mut start));
+        read.is_ok() && MAGIC.starts_with(&start)
+    };
+    if path.symlink_metadata().is_ok_and(|found| !found.is_file() || !is_backup()) {
+        return Err(to_failure(format!(
+            "{} exists and is not a backup. Choose another name",
+            path.display()
+        )));
+    }
+    let summary = write_atomically(path, |file| create(file))?;
+    say!(
+        "{}{} is complete. It has password keys and messages, so keep it private.",
+        describe(&summary, false),
+        path.display()
+    );
+    Ok(())
+}
+
+/// Refuses a file of SQLite that does not exist. Otherwise a wrong configuration would give an empty result.
+pub(super) fn require_store(config: &Config) -> Result<(), Failure> {
+    let mut stores = [&config.storage].into_iter().chain(config.storage.archive.as_deref());
+    match stores.find(|store| store.kind == Kind::Sqlite && matches!(store.path.try_exists(), Ok(false))) {
+        Some(store) => Err(to_failure(format!(
+            "{} does not exist. Is this the right configuration?",
+            store.path.display()
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// The directory of a file.
+pub(super) fn parent(path: &Path) -> &Path {
+    path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}
+
+/// Writes a private file under a temporary name, and renames it when it is complete and on the disk.
+pub(super) fn write_atomically<T>(
+    path: &Path,
+    write: impl FnOnce(&mut File) -> Result<T, Failure>,
+) -> Result<T, Failure> {
+    let failed = |error: io::Error| to_failure(format!("{} cannot be written: {error}", path.display()));
+    let directory = parent(path);
+    let temporary = tempfile::Builder::new().prefix("muster-").suffix(".partial").tempfile_in(directory);
+    let mut temporary = temporary.map_err(|error| failed(error.kind().into()))?;
+    let written = write(temporary.as_file_mut())?;
+    temporary.as_file().sync_all().map_err(failed)?;
+    temporary.persist(path).map_err(|error| failed(error.error))?;
+    File::open(directory).and_then(|directory| directory.sync_all()).map_err(failed)?;
+    Ok(written)
+}
+
+pub(super) fn restore(options: &Restore) -> Result<(), Failure> {
+    let name = options.path.display();
+    let unreadable = |error: io::Error| to_failure(format!("{name} cannot be read: {error}"));
+    let verify = |file: &File| {
+        let bytes = file.metadata().ok().filter(|found| found.is_file()).map(|found| found.len());
+        let summary = backup::verify(progress("verified", bytes).wrap_read(file));
+        summary.map_err(|error| to_failure(format!("{name} is refused: {error}")))
+    };
+    let file = match options.path == Path::new("-") {
+        true => std::os::fd::AsFd::as_fd(&io::stdin()).try_clone_to_owned().map(File::from),
+        false => File::open(&options.path),
+    };
+    let mut file = file.map_err(unreadable)?;
+    if file.metadata().is_ok_and(|found| found.is_dir()) {
+        return Err(unreadable(io::ErrorKind::IsADirectory.into()));
+    }
+    if options.verify {
+        say!("{}{name} is intact.", describe(&verify(&file)?, true));
+        return Ok(());
+    }
+    if options.print_secret {
+        let secret = verify(&file)?.secret.ok_or_else(|| to_failure(format!("{name} has no secret")))?;
+        return io::stdout().write_all(&[&secret.0[..], b"\n"].concat()).map_err(to_failure);
+    }
+    let config = options.file.load()?;
+    drop_privileges(&config)?;
+    if file.rewind().is_err() {
+        // A pipe can be read only once.
+        let mut copy =
+            tempfile::tempfile_in(&config.node.data).or_else(|_| tempfile::tempfile()).map_err(unreadable)?;
+        io::copy(&mut file, &mut copy).and_then(|_| copy.rewind()).map_err(unreadable)?;
+        file = copy;
+    }
+    let summary = verify(&file)?;
+    let bytes = file.stream_position().and_then(|bytes| file.rewind().map(|()| bytes)).map_err(unreadable)?;
+    let choices = Choices { files: !options.no_files, secret: !options.keep_secret };
+    let secret = block_on(async {
+        std::fs::create_dir_all(&config.node.data).ok();
+        let storage = storage::open(&config.storage).await.map_err(to_failure)?;
+        let input = progress("restored", Some(bytes)).wrap_read(&file);
+        let restored = backup::restore(&config, &*storage, &summary, choices, input).await;
+        storage.close().await;
+        restored.map_err(to_failure)
+    })??;
+    say!("{}", describe(&summary, false));
+    advice(&config, &summary, &secret, choices).iter().for_each(|line| say!("{line}"));
+    say!("{name} is restored. Start the nodes now.");
+    Ok(())
+}
+
+/// A progress bar on a terminal, and nothing elsewhere.
+fn progress(verb: &'static str, bytes: Option<u64>) -> ProgressBar {
+    let (bar, template) = match bytes {
+        Some(bytes) => (ProgressBar::new(bytes), "{bytes} of {total_bytes} {msg} {wide_bar} {eta}"),
+        None => (ProgressBar::no_length(), "{bytes} {msg} in {elapsed}"),
+    };
+    let style = ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_bar());
+    bar.with_style(style).with_message(verb).with_finish(ProgressFinish::AndClear)
+}
+
+/// The content of a backup as lines. `is_detailed` adds a line for each collection.
+fn describe(summary: &Summary, is_detailed: bool) -> String {
+    let (header, mut text) = (&summary.header, String::new());
+    let count = |name: &str| summary.records.get(name).copied().unwrap_or(0);
+    let mut line = |label: &str, value: &dyn std::fmt::Display| _ = writeln!(text, "{label:<10}{value}");
+    line("created", &format!("{} by Muster {}", header.created, header.program));
+    line("source", &header.store);
+    line("domains", &header.domains.join(", "));
+    line("accounts", &count(collection::CREDENTIALS));
+    line("rooms", &count(collection::ROOM));
+    line("messages", &(count(collection::ARCHIVE) + count(collection::HISTORY)));
+    line("records", &summary.records.values().sum::<u64>());
+    for (name, count) in summary.records.iter().filter(|_| is_detailed) {
+        line("", &format!("{count:>10} {name}"));
+    }
+    line("files", &format!("{} ({})", summary.files, HumanBytes(summary.file_bytes)));
+    line("secret", &if summary.secret.is_some() { "included" } else { "none" });
+    summary.left_out.iter().for_each(|part| line("left out", part));
+    line("checksum", &HEXLOWER.encode(&summary.checksum));
+    text
+}
+
+/// What the operator must know after a restore.
+fn advice(config: &Config, summary: &Summary, secret: &SecretOutcome, choices: Choices) -> Vec<String> {
+    let mut lines = Vec::new();
+    match secret {
+        SecretOutcome::Same => {}
+        SecretOutcome::Written(path) => lines.push(format!(
+            "{} now has the secret of the backup. `muster join` passes it on. Copy the file to nodes that already have their own.",
+            path.display()
+        )),
+        SecretOutcome::Kept => lines.push(
+            "warning: the secret was not restored. Users log in with their passwords again, and ACME orders new certificates.".to_owned(),
+        ),
+    }
+    if !choices.files && summary.files > 0 {
+        lines.push(format!(
+            "warning: {} uploaded files were not restored, because of --no-files.",
+            summary.files
+        ));
+    }
+    for domain in summary.header.domains.iter().filter(|name| config.options.domain(name).is_none()) {
+        lines.push(format!(
+            "warning: the data of {domain} is restored, but this configuration has no such [[domain]]."
+        ));
+    }
+    if let (Some(old), Some(new)) = (&summary.header.upload_url, &config.options.upload)
+        && *old != new.url
+    {
+        lines.push(format!(
+            "warning: links in old messages begin with {old}, and upload.url is now {}.",
+            new.url
+        ));
+    }
+    lines
+}

@@ -1,0 +1,85 @@
+//! `muster backup`, `muster restore` and `muster export`, as an operator runs them.
+
+use std::os::unix::fs::PermissionsExt;
+
+use super::init::init_with_files;
+use super::*;
+
+fn mode(path: &Path) -> u32 {
+    path.metadata().unwrap().permissions().mode() & 0o777
+}
+
+fn start(scene: &Scene) -> muster::Running {
+    let running = Node::start(scene.config()).unwrap();
+    assert!(running.wait_until_ready(Duration::from_secs(60)));
+    running
+}
+
+#[test]
+fn a_running_server_moves_to_a_machine_on_which_init_has_run() {
+    let (old, new) = (Scene::new(""), Scene::empty());
+    let file = old.folder.path().join("backup");
+    assert!(old.refuses(&["backup", text(&file)], "").1.contains("does not exist"));
+    let running = start(&old);
+    old.says(&["user", "add", "juliet@capulet.lit"], "r0m30\n");
+    let report = old.says(&["backup", text(&file)], "");
+    assert!(report.contains("accounts  1\n") && report.contains("left out  The configuration"), "{report}");
+    assert_eq!(mode(&file), 0o600);
+    old.says(&["backup", text(&file)], "");
+    assert!(old.refuses(&["backup", text(&old.config)], "").1.contains("is not a backup"));
+    assert!(new.says(&["restore", "--verify", text(&file)], "").contains("1 credentials"));
+    let secret = running.system().unwrap().options().sasl_secret;
+    running.stop().unwrap();
+
+    init_with_files(&new);
+    let running = start(&new);
+    assert!(new.refuses(&["restore", text(&file)], "").1.contains("Stop all nodes"));
+    running.stop().unwrap();
+    let (cut, bytes) = (old.folder.path().join("cut"), std::fs::read(&file).unwrap());
+    std::fs::write(&cut, &bytes[..bytes.len() - 1]).unwrap();
+    assert!(new.refuses(&["restore", text(&cut)], "").1.contains("damaged"));
+    assert_eq!(new.says(&["user", "list"], ""), "admin@capulet.lit\n");
+
+    new.says(&["restore", text(&file)], "");
+    assert_eq!(new.says(&["user", "list"], ""), "juliet@capulet.lit\n");
+    assert!(new.refuses(&["restore", text(&file)], "").1.contains("not empty"));
+    assert_eq!(start(&new).system().unwrap().options().sasl_secret, secret);
+}
+
+#[test]
+fn a_backup_passes_through_a_pipe_but_not_into_a_store_with_an_administrator_in_use() {
+    let [old, new, used] = [(); 3].map(|()| Scene::new("[admin]\nadmins = [\"admin@capulet.lit\"]\n"));
+    old.says(&["user", "add", "juliet@capulet.lit"], "r0m30\n");
+    used.says(&["user", "add", "admin@capulet.lit"], "r0m30\n");
+    let command = |scene: &Scene, name| {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_muster"));
+        command
+            .args([name, "-", "--config", text(&scene.config)])
+            .stdout(Stdio::piped())
+            .stderr(Stdio::null());
+        command
+    };
+    for (target, is_restored) in [(&new, true), (&used, false)] {
+        let mut backup = command(&old, "backup").spawn().unwrap();
+        let restore = command(target, "restore").stdin(backup.stdout.take().unwrap()).output().unwrap();
+        assert_eq!((backup.wait().unwrap().success(), restore.status.success()), (true, is_restored));
+        assert_eq!(target.says(&["user", "list"], "").contains("juliet"), is_restored);
+    }
+}
+
+#[test]
+fn an_export_has_the_keys_of_the_chosen_domains() {
+    let scene = Scene::new("[[domain]]\nname = \"montague.lit\"\n");
+    scene.says(&["user", "import", "-"], "juliet@capulet.lit r0m30\nromeo@montague.lit jul13t\n");
+    let directory = scene.folder.path().join("export");
+    assert!(scene.says(&["export", text(&directory)], "").contains("accounts  2\n"));
+    let file = directory.join("juliet@capulet.lit.xml");
+    assert_eq!((mode(&directory), mode(&file)), (0o700, 0o600));
+    assert!(std::fs::read_to_string(file).unwrap().contains("mechanism='SCRAM-SHA-1'"));
+    assert!(scene.refuses(&["export", text(&directory)], "").1.contains("exists"));
+    let document: minidom::Element =
+        scene.says(&["export", "-", "--domain", "montague.lit"], "").parse().unwrap();
+    let users = document.children().flat_map(minidom::Element::children);
+    assert_eq!(Vec::from_iter(users.map(|user| user.attr("name").unwrap())), ["romeo"]);
+    assert!(scene.refuses(&["export", "-", "--domain", "verona.lit"], "").1.contains("not a domain"));
+}
