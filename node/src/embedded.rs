@@ -47,6 +47,7 @@ const PAGES: &[Page] = pages![
     Operate "accounts" "Accounts" "docs/accounts.md",
     Operate "invitations" "Invitations" "docs/invitations.md",
     Operate "archive" "Archives" "docs/archive.md",
+    Operate "backup" "Backup, restore and export" "docs/backup.md",
     Operate "security" "Security" "docs/security.md",
     Operate "faults" "Fault tolerance" "docs/faults.md",
 

@@ -174,7 +174,9 @@ pub(super) fn create(file: &ConfigFile, options: &LinkOptions) -> Result<(), Fai
     say!("2. Restart the server, for example with: sudo systemctl restart muster");
     say!("3. For each further machine, run: muster cluster invite");
     if config.storage.kind == StoreKind::Sqlite {
-        say!("warning: the store is SQLite, so only nodes on this machine can join");
+        say!(
+            "warning: the store is SQLite, so only nodes on this machine can join. docs/backup.md shows the way to PostgreSQL"
+        );
     }
     Ok(())
 }

@@ -77,7 +77,7 @@ fn store(node: &NodeSettings, section: &str, offer: &Offer, machine: &Machine<'_
         return (!machine.has_other_node).then(|| {
             format!(
                 "[{section}] of {other} is SQLite, which only one machine can use. Several machines need PostgreSQL or \
-                 Redis: see docs/cluster.md"
+                 Redis. `muster backup` and `muster restore` move the data: see docs/backup.md"
             )
         });
     }
