@@ -7,8 +7,8 @@ use std::time::Duration;
 use crate::gossip::{self, DatagramCipher};
 use crate::tls::Tls;
 use crate::{
-    Config, Conflict, Identity, Member, Network, NodeId, RecoverError, RegisterError, StartError, State,
-    View, ViewRegister,
+    Config, Conflict, Identity, Member, Network, NodeId, ProcessLock, RecoverError, RegisterError,
+    StartError, State, View, ViewRegister,
 };
 
 /// The pause before the next attempt while the register is unavailable.
@@ -167,6 +167,37 @@ pub async fn recover(
         identity: Some(identity),
     };
     if replace(register, &view, &next).await? { Ok(names(&gone)) } else { Err(RecoverError::Changed) }
+}
+
+/// The members that are alive, or may be paused. Writes nothing if all members have left the view.
+///
+/// # Errors
+/// The register is unavailable.
+pub async fn running(
+    register: &dyn ViewRegister,
+    lock: Option<&ProcessLock>,
+) -> Result<Vec<NodeId>, RegisterError> {
+    let view = load(register).await?;
+    let present: Vec<_> = view.members.iter().filter(|member| member.state != State::Down).cloned().collect();
+    let found = match (&view.identity, lock) {
+        _ if present.is_empty() => present,
+        (Some(Identity::StandAlone { lock: Some(id) }), Some(lock)) if *id == lock.id => {
+            present.into_iter().filter(|_| !lock.is_held).collect()
+        }
+        _ => match probe::ask(register, |_| true).await?.alive {
+            alive if alive.is_empty() => probe::listening(present).await,
+            alive => alive,
+        },
+    };
+    Ok(found.into_iter().map(|member| member.node).collect())
+}
+
+/// The epoch of the stored view. It rises when a node starts.
+///
+/// # Errors
+/// The register is unavailable.
+pub async fn epoch(register: &dyn ViewRegister) -> Result<u64, RegisterError> {
+    Ok(load(register).await?.epoch)
 }
 
 /// Whether the store needs [`recover`] before exactly these nodes form a cluster with the identity of `config`.

@@ -17,6 +17,7 @@ pub mod federation;
 pub mod groups;
 pub mod hooks;
 pub mod host;
+pub mod imported;
 pub mod invitations;
 pub mod machine;
 #[cfg(feature = "next-version")]

@@ -32,6 +32,8 @@ pub struct Settings {
     pub allowed: BTreeSet<String>,
     /// Accounts that administer the domain, beside those of the configuration.
     pub admins: BTreeSet<String>,
+    /// The rules for accounts that came from another server.
+    pub imported: crate::imported::Imported,
 }
 
 /// A text, and when it was written.

@@ -84,6 +84,7 @@ fn missing_keys() -> NewKeys {
         iterations: 2,
         provider: Default::default(),
         now: Default::default(),
+        imported: Default::default(),
     };
     let (mut exchange, _) = Exchange::start(Mechanism::Plain, Some(b"\0juliet\0old"), at);
     let found = Credentials { sha256: None, sha512: None, ..keys("old") };

@@ -9,9 +9,9 @@ use muster_store::{Collection, Query, QueueState, Reply, Write, collection};
 
 use super::{Batch, Pending, Storage};
 
-/// The collections in the store for archives: messages of accounts and of rooms, and their sizes.
-pub(super) const ARCHIVES: [Collection; 3] =
-    [collection::ARCHIVE, collection::HISTORY, collection::ARCHIVE_SIZE];
+/// The collections in the store for archives: messages of accounts and of rooms, their sizes and their old ids.
+pub(super) const ARCHIVES: [Collection; 4] =
+    [collection::ARCHIVE, collection::HISTORY, collection::ARCHIVE_SIZE, collection::ARCHIVE_IDS];
 
 /// Two stores that act as one.
 pub struct SplitStorage {

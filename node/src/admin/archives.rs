@@ -137,7 +137,10 @@ impl Archives {
         for name in collection::OF_ACCOUNT {
             let key = Key::new(name, account.as_str());
             match name {
-                collection::CREDENTIALS | collection::ARCHIVE_SIZE => {}
+                collection::CREDENTIALS
+                | collection::ARCHIVE_SIZE
+                | collection::ARCHIVE_IDS
+                | collection::IMPORTED => {}
                 collection::OFFLINE | collection::ARCHIVE => {
                     self.for_each_entry(key, |id, xml| {
                         let time = datetime::stamp(archive::time_of(id));

@@ -3,9 +3,10 @@
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::{StreamExt, stream};
 use jid::BareJid;
 use muster_actors::{AccountHost, System};
 use muster_proto::accounts::records;
@@ -16,8 +17,11 @@ use tokio::sync::Semaphore;
 
 use crate::runtime::auth_password;
 
-/// The number of accounts that an import processes concurrently.
-const CHUNK: usize = 512;
+/// The number of accounts that an import processes concurrently. The store writes the accounts of a domain one after another, and a
+/// query waits only some seconds behind those writes.
+const CONCURRENT_IMPORTS_MAX: usize = 32;
+/// The attempts to import one account while the store is overloaded, a second apart. A lost lock expires within this time.
+const IMPORT_ATTEMPTS_MAX: usize = 90;
 /// The interval at which a node continues unfinished operations on accounts.
 const RESUME_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -143,12 +147,33 @@ impl Users {
     pub async fn import(&self, accounts: Vec<(String, String)>) -> Result<usize, UserError> {
         let count = accounts.len();
         let parsed = accounts.into_iter().map(|(jid, secret)| Ok((self.account(&jid)?, secret)));
-        let mut parsed = parsed.collect::<Result<BTreeMap<_, _>, UserError>>()?.into_iter();
-        while parsed.len() > 0 {
-            let chunk = parsed.by_ref().take(CHUNK).map(|(jid, secret)| self.import_one(jid, secret));
-            join_all(chunk).await.into_iter().try_for_each(|imported| imported.map(drop))?;
+        let parsed = parsed.collect::<Result<BTreeMap<_, _>, UserError>>()?;
+        // After an error no further account begins. Those in progress finish, so that they release their locks.
+        let has_failed = AtomicBool::new(false);
+        let wanted = parsed.into_iter().take_while(|_| !has_failed.load(Ordering::Relaxed));
+        let imports = stream::iter(wanted).map(|(jid, secret)| self.import_patiently(jid, secret));
+        let (mut imports, mut outcome) = (imports.buffer_unordered(CONCURRENT_IMPORTS_MAX), Ok(count));
+        while let Some(imported) = imports.next().await {
+            has_failed.fetch_or(imported.is_err(), Ordering::Relaxed);
+            outcome = outcome.and_then(|count| imported.map(|_| count));
         }
-        Ok(count)
+        outcome
+    }
+
+    /// Repeats the import of an account while the store is unavailable.
+    async fn import_patiently(&self, jid: BareJid, secret: String) -> Result<BareJid, UserError> {
+        for _ in 1..IMPORT_ATTEMPTS_MAX {
+            match self.import_one(jid.clone(), secret.clone()).await {
+                Err(
+                    UserError::Store(StoreError::Unavailable(_))
+                    | UserError::Unavailable(_, AccountError::Busy),
+                ) => {
+                    tokio::time::sleep(Duration::from_secs(1)).await;
+                }
+                outcome => return outcome,
+            }
+        }
+        self.import_one(jid, secret).await
     }
 
     /// An unchanged password revokes nothing, so an import can be repeated.
@@ -223,7 +248,7 @@ impl Users {
 }
 
 /// Runs CPU-bound work on a blocking thread. At most one such thread runs for each core.
-async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+pub(super) async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     static CORES: LazyLock<Semaphore> =
         LazyLock::new(|| Semaphore::new(std::thread::available_parallelism().map_or(1, usize::from)));
     let _core = CORES.acquire().await;

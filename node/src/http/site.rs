@@ -105,9 +105,13 @@ impl Site {
         self.serves(Service::Acme) && !self.is_secure && !has_pages
     }
 
-    /// Whether the request names the host of uploaded files.
+    /// Whether the request names the host of uploaded files. Links that Prosody and ejabberd made may name any host.
     pub(super) fn is_for_files(&self, head: &RequestHead) -> bool {
-        self.files.as_ref().is_some_and(|(name, _)| host_name(host(head)).as_ref() == Some(name))
+        let is_old_link =
+            || ["/file_share/", "/upload/"].iter().any(|start| head.uri.path().starts_with(start));
+        self.files
+            .as_ref()
+            .is_some_and(|(name, _)| host_name(host(head)).as_ref() == Some(name) || is_old_link())
     }
 
     /// Whether the request names the host of pages. A foreign web page can make its own name resolve to this address (DNS

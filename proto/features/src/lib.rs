@@ -62,6 +62,7 @@ features! {
         reports: Reports;
         conversion;
         export;
+        import;
         bookmarks: Bookmarks;
         vcard: Vcard;
         vcard4: Vcard4;

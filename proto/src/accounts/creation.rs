@@ -5,6 +5,7 @@ use jid::BareJid;
 use super::lock::Lock;
 use super::records;
 use super::{AccountEnvironment, AccountError, Change, Outcome, references, removal, value};
+use crate::imported::Imported;
 use crate::invitations::{GRACE, Invitation, Token};
 use crate::machine::Timestamp;
 use crate::sasl::Credentials;
@@ -18,6 +19,7 @@ pub(super) async fn create(
     credentials: &Credentials,
     more: Vec<Write>,
 ) -> Outcome {
+    check_spelling(host, address).await?;
     let lock = Lock::take(host, address.as_str()).await?;
     let created = async {
         if host.exists(address).await?.is_some() {
@@ -34,6 +36,19 @@ pub(super) async fn create(
     .await;
     lock.release(host).await;
     created
+}
+
+/// Refuses a name that logins in an imported domain would read as another name.
+async fn check_spelling(host: &impl AccountEnvironment, address: &BareJid) -> Outcome {
+    if address.as_str().is_ascii() {
+        return Ok(());
+    }
+    let rules = Imported::read(&host.query(Imported::query(address.domain().as_str())).await?);
+    match rules.respell_address(address) {
+        Some(meant) if host.exists(&meant).await?.is_some() => Err(AccountError::Exists),
+        Some(meant) => Err(AccountError::Spelling(meant.to_string())),
+        None => Ok(()),
+    }
 }
 
 /// The invitation of a token, if the invitation is open at this time and its owner is enabled.

@@ -28,6 +28,7 @@ pub use self::access::Revocation;
 pub use self::creation::{invitation, register};
 pub(crate) use self::lock::Lock;
 pub use self::provider::{AccountQuery, Capabilities, Change, Selection};
+pub use self::removal::{is_recorded as is_being_removed, removed_at};
 pub use self::retirement::retired_address;
 use crate::groups::{self, GroupId};
 use crate::invitations::Token;
@@ -131,6 +132,9 @@ pub enum AccountError {
     /// The invitation reserves another address.
     #[error("This invitation is for {0}.")]
     OtherName(String),
+    /// The domain came from a server that spells the name differently.
+    #[error("In this domain, that name is written {0}. Please use that spelling.")]
+    Spelling(String),
     /// The provider of the domain's accounts is read-only, or a source manages the account.
     #[error(
         "This account is managed in another system, such as the company directory, and cannot be changed here."
@@ -168,6 +172,7 @@ impl From<AccountError> for StanzaError {
             AccountError::Store(error) => return store_error(error),
             AccountError::NoInvitation => return registration::no_invitation(),
             AccountError::Exists => Condition::Conflict,
+            AccountError::Spelling(_) => Condition::NotAcceptable,
             AccountError::Unknown => Condition::RegistrationRequired,
             AccountError::OtherName(_)
             | AccountError::TooManyDevices(_)

@@ -2,8 +2,11 @@
 
 use jid::BareJid;
 
+use super::references;
+use crate::options::Options;
 use crate::sasl::{Credentials, tokens};
 use crate::session::offline::waiting_index_key;
+use crate::session::roster::Item;
 use crate::store::{Key, Reply, StoreError, Write, collection};
 
 /// Longest password that can be set, in bytes: it is hashed on every login.
@@ -52,11 +55,19 @@ pub(crate) fn closing_writes(address: &BareJid) -> Vec<Write> {
 }
 
 /// The writes that remove everything with which a client logs in without the password.
-pub(super) fn login_removals(address: &BareJid) -> impl Iterator<Item = Write> {
+pub fn login_removals(address: &BareJid) -> impl Iterator<Item = Write> {
     [dashboard_sessions(address), tokens::key(address.as_str())].into_iter().map(Write::Remove)
 }
 
 /// The key of the account's sessions of the dashboard. A new password, a change of state and the removal end them.
 pub fn dashboard_sessions(address: &BareJid) -> Key {
     Key::new(collection::DASHBOARD_SESSIONS, address.as_str())
+}
+
+/// The writes of a roster item that comes from another server, with its reference.
+pub fn contact_writes(account: &BareJid, contact: &BareJid, item: &Item, options: &Options) -> Vec<Write> {
+    let roster = Key::new(collection::ROSTER, account.as_str());
+    let is_local = references::is_local(contact, options);
+    let reference = is_local.then(|| references::write(contact, account, references::CONTACT, true));
+    [Write::SetField(roster, contact.to_string(), item.to_json())].into_iter().chain(reference).collect()
 }

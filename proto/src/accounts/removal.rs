@@ -33,7 +33,10 @@ fn tombstone(address: &BareJid) -> Key {
 }
 
 /// When the previous account of this name was removed, in milliseconds since 1970.
-pub(super) async fn removed_at(
+///
+/// # Errors
+/// The store failed.
+pub async fn removed_at(
     host: &impl AccountEnvironment,
     address: &BareJid,
 ) -> Result<Option<u64>, StoreError> {
@@ -71,10 +74,10 @@ pub(super) async fn record_and_close(
 }
 
 /// Whether the removal of this account has begun and is not complete.
-pub(super) async fn is_recorded(
-    host: &impl AccountEnvironment,
-    address: &BareJid,
-) -> Result<bool, StoreError> {
+///
+/// # Errors
+/// The store failed.
+pub async fn is_recorded(host: &impl AccountEnvironment, address: &BareJid) -> Result<bool, StoreError> {
     Ok(value(host, Query::Field(removals_key(address.domain().as_str()), address.to_string()))
         .await?
         .is_some())

@@ -4,6 +4,8 @@
 //! since 1970. So an id contains the time, and the order of ids is the order of delivery.
 
 mod full_text;
+pub mod imported;
+mod metadata;
 mod owners;
 mod retention;
 mod search;
@@ -19,10 +21,11 @@ use crate::ns;
 use crate::stanza::{Facts, Stanza, StanzaError};
 use crate::store::{Query, Reply, StoreError};
 
+pub use metadata::{metadata, metadata_element};
 pub use owners::reading_points;
 pub use retention::{CHECKED_EVERY, StoredSize, enforce_limits};
 pub(crate) use search::result;
-pub use search::{ArchiveQuery, LongSearch, form, metadata, metadata_element};
+pub use search::{ArchiveQuery, LongSearch, form};
 
 /// A day, in the unit of ids.
 pub const DAY: u64 = 86_400_000_000;

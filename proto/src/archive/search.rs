@@ -1,5 +1,6 @@
 //! Queries of an archive (XEP-0313 §4): filters, pages (XEP-0059), and their results.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
 use jid::Jid;
@@ -7,10 +8,10 @@ use minidom::Element;
 
 use super::full_text::SearchTerms;
 use super::with::{is_author, is_with};
-use super::{Archiving, conversation, is_possible_id, time_of};
+use super::{Archiving, conversation, imported, is_possible_id, time_of};
 use crate::form::{Field, FieldKind, Form, FormKind, invalid_value};
 use crate::hooks::AddressKind;
-use crate::machine::{Env, Out, store_error};
+use crate::machine::{Env, Out, Timestamp, store_error};
 use crate::stanza::{Condition, ErrorType, Facts, Kind, MessageType, Stanza, StanzaError};
 use crate::store::{Key, Page, Query, Reply, collection};
 use crate::xml::{Build, el};
@@ -48,6 +49,8 @@ pub struct ArchiveQuery {
     after: Option<u64>,
     /// Only entries with lower ids.
     before: Option<u64>,
+    /// Ids that this server has not assigned. An import may have brought them.
+    old_ids: Vec<(IdUse, String)>,
     /// Ids that must exist.
     required_ids: Vec<u64>,
     /// Only these entries are requested, if any are.
@@ -66,6 +69,14 @@ pub struct ArchiveQuery {
     found: Vec<(u64, Vec<u8>)>,
     /// The number of matching entries, if only that is requested.
     count: u64,
+}
+
+/// The purpose of an id in a query.
+#[derive(Clone, Copy)]
+enum IdUse {
+    After,
+    Before,
+    Entry,
 }
 
 /// A search that has read many entries. Each user can run one at a time, because long searches slow down the store for
@@ -101,33 +112,6 @@ pub fn form(kind: AddressKind, env: &Env<'_>) -> Element {
     el("query", ns::MAM).child(form.to_element().child(ids))
 }
 
-/// Answers with the first and the last entry (§4.4).
-pub fn metadata<M: Archiving>(machine: &mut M, key: Key, iq: Stanza, env: &Env<'_>, out: &mut Out<M>) {
-    let end = |newest| Page { limit: 1, newest, ..Page::default() };
-    let id = |reply: &Result<Reply, _>| match reply {
-        Ok(Reply::Page(entries)) => entries.first().map(|(id, _)| *id),
-        _ => None,
-    };
-    machine.read(Query::Page(key.clone(), end(false)), env, out, move |machine, first, env, out| {
-        if let Err(error) = &first {
-            return out.refuse(&iq, store_error(error));
-        }
-        machine.read(Query::Page(key, end(true)), env, out, move |_, last, _, out| match &last {
-            Err(error) => out.refuse(&iq, store_error(error)),
-            Ok(_) => out.route(iq.result(Some(&metadata_element(id(&first).zip(id(&last)))))),
-        });
-    });
-}
-
-/// Describes an archive by the ids of its first and last entry (§7.2).
-pub fn metadata_element(ids: Option<(u64, u64)>) -> Element {
-    let entry = |name, id: u64| {
-        el(name, ns::MAM).with("id", id.to_string()).with("timestamp", datetime::stamp(time_of(id)))
-    };
-    let ends = ids.map(|(first, last)| [entry("start", first), entry("end", last)]);
-    el("metadata", ns::MAM).children_of(ends.into_iter().flatten())
-}
-
 impl ArchiveQuery {
     /// Reads a query of the archive with this key.
     ///
@@ -148,6 +132,7 @@ impl ArchiveQuery {
             words: None,
             after: None,
             before: None,
+            old_ids: vec![],
             required_ids: vec![],
             ids: vec![],
             backwards: false,
@@ -191,19 +176,13 @@ impl ArchiveQuery {
                     let rest = if field.values[0].contains('.') { 1 } else { 1_000 };
                     self.before(time(field)?.0.saturating_add(rest).saturating_mul(1_000));
                 }
-                "after-id" => {
-                    let id = self.position(&field.values[0], env)?;
-                    self.after(id);
-                }
-                "before-id" => {
-                    let id = self.position(&field.values[0], env)?;
-                    self.before(id);
-                }
+                "after-id" => self.read_id(IdUse::After, &field.values[0], env)?,
+                "before-id" => self.read_id(IdUse::Before, &field.values[0], env)?,
                 "ids" => {
                     if field.values.len() > PAGE_MAX {
                         return Err(invalid_value("ids", &format!("more than {PAGE_MAX}")));
                     }
-                    self.ids = field.values.iter().map(|id| self.require_id(id)).collect::<Result<_, _>>()?;
+                    field.values.iter().try_for_each(|id| self.read_id(IdUse::Entry, id, env))?;
                 }
                 GROUPCHAT if !self.is_of_room() => drop(form.boolean(GROUPCHAT)?),
                 other => {
@@ -227,31 +206,66 @@ impl ArchiveQuery {
             self.max = wanted.min(PAGE_MAX);
         }
         if let Some(id) = text("after").filter(|id| !id.is_empty()) {
-            let id = self.position(&id, env)?;
-            self.after(id);
+            self.read_id(IdUse::After, &id, env)?;
         }
         if let Some(id) = text("before") {
             self.backwards = true;
             if !id.is_empty() {
-                let id = self.position(&id, env)?;
-                self.before(id);
+                self.read_id(IdUse::Before, &id, env)?;
             }
         }
         Ok(())
     }
 
-    /// Reads the id at which a page begins or ends. An id that this server can have assigned needs no entry. Clients get
-    /// ids before the store has the messages, and must be able to continue after a crash.
-    fn position(&mut self, id: &str, env: &Env<'_>) -> Result<u64, StanzaError> {
-        id.parse().ok().filter(|id| is_possible_id(*id, env.now)).map_or_else(|| self.require_id(id), Ok)
+    /// Reads an id of the query. A page can begin or end at an id that this server can have assigned, even without an entry.
+    /// Clients get ids before the store has the messages, and must be able to continue after a crash.
+    fn read_id(&mut self, purpose: IdUse, text: &str, env: &Env<'_>) -> Result<(), StanzaError> {
+        match text.parse().ok().filter(|id| is_possible_id(*id, env.now)) {
+            Some(id) => self.use_id(purpose, id),
+            None if text.len() > imported::ID_BYTES_MAX => return Err(unknown_id(text)),
+            None => self.old_ids.push((purpose, text.to_owned())),
+        }
+        Ok(())
     }
 
-    fn require_id(&mut self, id: &str) -> Result<u64, StanzaError> {
-        let id = id.parse().ok().filter(|id| *id < 1 << 53).ok_or_else(|| unknown_id(id))?;
+    fn use_id(&mut self, purpose: IdUse, id: u64) {
+        match purpose {
+            IdUse::After => self.after(id),
+            IdUse::Before => self.before(id),
+            IdUse::Entry => {
+                self.ids.push(id);
+                self.require_id(id);
+            }
+        }
+    }
+
+    fn require_id(&mut self, id: u64) {
         if !self.required_ids.contains(&id) {
             self.required_ids.push(id);
         }
-        Ok(id)
+    }
+
+    /// Looks old ids up, and continues the query. An id that the index lacks must be the id of an entry.
+    fn resolve_old_ids<M: Archiving>(mut self, machine: &mut M, env: &Env<'_>, out: &mut Out<M>) {
+        let names = self.old_ids.iter().map(|(_, id)| id.clone()).collect();
+        let query = Query::Fields(imported::index(&self.key.owner), names);
+        machine.read(query, env, out, move |machine, reply, env, out| {
+            let index = match reply {
+                Ok(Reply::Map(fields)) => BTreeMap::from_iter(fields),
+                Ok(_) => BTreeMap::new(),
+                Err(error) => return out.refuse(&self.iq, store_error(&error)),
+            };
+            for (purpose, text) in std::mem::take(&mut self.old_ids) {
+                let indexed = index.get(&text).and_then(|value| imported::read_index_value(value));
+                let number =
+                    || text.parse().ok().filter(|id| *id < 1 << 53).inspect(|id| self.require_id(*id));
+                let Some(id) = indexed.map(|(id, _)| id).or_else(number) else {
+                    return out.refuse(&self.iq, unknown_id(&text));
+                };
+                self.use_id(purpose, id);
+            }
+            self.run(machine, env, out);
+        });
     }
 
     fn after(&mut self, id: u64) {
@@ -264,6 +278,9 @@ impl ArchiveQuery {
 
     /// Answers the query: first the results, then the end of the page.
     pub fn run<M: Archiving>(mut self, machine: &mut M, env: &Env<'_>, out: &mut Out<M>) {
+        if !self.old_ids.is_empty() {
+            return self.resolve_old_ids(machine, env, out);
+        }
         let Some(id) = self.required_ids.pop() else {
             if !self.ids.is_empty() {
                 return self.finish_by_ids(machine, env, out);
@@ -431,26 +448,27 @@ impl ArchiveQuery {
         if self.backwards {
             self.found.reverse();
         }
-        let id = |entry: Option<&(u64, Vec<u8>)>, name| {
-            entry.map(|(id, _)| el(name, ns::RSM).text_of(id.to_string()))
-        };
-        let ends = [id(self.found.first(), "first"), id(self.found.last(), "last")];
-        let set = el("set", ns::RSM).children_of(ends.into_iter().flatten());
+        let (mut results, mut ids) = (vec![], vec![]);
+        for (id, xml) in std::mem::take(&mut self.found) {
+            let mut message = self.visible(&xml, machine, env);
+            let (id, at) = imported::identify(id, message.as_mut(), &self.key.owner);
+            results.push(self.result(&id, at, message));
+            ids.push(id);
+        }
+        let id = |id: Option<&String>, name| id.map(|id| el(name, ns::RSM).text_of(id));
+        let set =
+            el("set", ns::RSM).children_of(id(ids.first(), "first")).children_of(id(ids.last(), "last"));
         let fin = el("fin", ns::MAM).with_some("complete", complete.then_some("true")).child(set);
-        let mut found = std::mem::take(&mut self.found);
         if self.flip {
-            found.reverse();
+            results.reverse();
         }
-        for (id, xml) in found {
-            let message = self.visible(&xml, machine, env);
-            machine.send_result(self.result(id, message), env, out);
-        }
+        results.into_iter().for_each(|result| machine.send_result(result, env, out));
         machine.send_result(self.iq.result(Some(&fin)), env, out);
     }
 
     /// An archived message as clients get it (§4.2).
-    fn result(&self, id: u64, message: Option<Element>) -> Stanza {
-        let result = result(self.queryid.as_deref(), id, message);
+    fn result(&self, id: &str, at: Timestamp, message: Option<Element>) -> Stanza {
+        let result = result_at(self.queryid.as_deref(), id, at, message);
         let mut stanza = Stanza::new(Kind::Message(MessageType::Normal)).with(&result);
         (stanza.to, stanza.from) = (self.iq.from.clone(), self.iq.to.clone());
         stanza.facts |= Facts::RESULT;
@@ -460,9 +478,13 @@ impl ArchiveQuery {
 
 /// An archived message with its id and its time.
 pub(crate) fn result(queryid: Option<&str>, id: u64, message: Option<Element>) -> Element {
-    let delay = el("delay", ns::DELAY).with("stamp", datetime::stamp(time_of(id)));
+    result_at(queryid, &id.to_string(), time_of(id), message)
+}
+
+fn result_at(queryid: Option<&str>, id: &str, at: Timestamp, message: Option<Element>) -> Element {
+    let delay = el("delay", ns::DELAY).with("stamp", datetime::stamp(at));
     let forwarded = el("forwarded", ns::FORWARD).child(delay).children_of(message);
-    el("result", ns::MAM).with_some("queryid", queryid).with("id", id.to_string()).child(forwarded)
+    el("result", ns::MAM).with_some("queryid", queryid).with("id", id).child(forwarded)
 }
 
 fn unknown_id(id: &str) -> StanzaError {

@@ -72,6 +72,9 @@ impl<P: Protocol> ExternalDomain<P> {
         if let Err(error) = write_queue::check(&stanza, env.queue, || self.commit(Change::Refused, out)) {
             return out.refuse(&stanza, error);
         }
+        if let Some(to) = stanza.to.as_ref().and_then(|to| env.options.respelled(to)) {
+            stanza.to = Some(to);
+        }
         match env.features.filter_external(env, &mut self.budgets, &mut stanza) {
             Verdict::Pass => out.route(stanza),
             Verdict::Drop => {}

@@ -12,6 +12,7 @@ mod config;
 mod container;
 mod discovery;
 mod edit;
+pub mod import;
 pub(crate) mod index;
 mod items;
 pub mod last;

@@ -38,10 +38,14 @@ fn unsupported(what: &str) -> StanzaError {
 pub(super) fn name_attribute(element: &Element, attribute: &str) -> Result<String, StanzaError> {
     let name = element.attr(attribute).filter(|name| !name.is_empty());
     let name = name.ok_or_else(|| invalid("nodeid-required", "The request names no node."))?;
-    if name.chars().count() > NAME_CHARS_MAX || name.chars().any(char::is_control) {
+    if !is_permitted_name(name) {
         return Err(Condition::NotAcceptable.text("This name is too long, or not text."));
     }
     Ok(name.to_owned())
+}
+
+pub(super) fn is_permitted_name(name: &str) -> bool {
+    name.chars().count() <= NAME_CHARS_MAX && !name.chars().any(char::is_control)
 }
 
 pub(super) fn sender(iq: &Stanza) -> Result<&Jid, StanzaError> {

@@ -67,7 +67,8 @@ impl Affiliation {
         }
     }
 
-    pub(super) fn parse(name: &str) -> Option<Self> {
+    /// Reads the value of the attribute.
+    pub fn parse(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|affiliation| affiliation.name() == name)
     }
 

@@ -5,7 +5,7 @@
 use memchr::memmem;
 use minidom::Element;
 
-use super::affiliations::Role;
+use super::affiliations::{Affiliation, Role};
 use super::anonymity::hide_stamps_in;
 use super::broadcast::deliver;
 use super::history::HistoryEntry;
@@ -36,23 +36,40 @@ pub(super) fn remove_author(message: &mut Stanza) {
     }
 }
 
+/// Ends a message with its real author.
+pub(super) fn add_author(
+    message: &mut Stanza,
+    jid: &jid::Jid,
+    affiliation: Affiliation,
+    role: Role,
+    is_anonymous: bool,
+) {
+    let mut x = Vec::with_capacity(256);
+    x.extend_from_slice(AUTHOR_TAG);
+    x.extend_from_slice(b"<item");
+    writer::attribute("affiliation", affiliation.name(), &mut x);
+    writer::attribute("jid", jid.as_str(), &mut x);
+    writer::attribute("role", role.name(), &mut x);
+    x.extend_from_slice(b"/>");
+    if is_anonymous {
+        x.extend_from_slice(ANONYMOUS_MARK);
+    }
+    x.extend_from_slice(b"</x>");
+    message.splice(&x, Facts::MUC_USER);
+}
+
 impl Room {
     /// The message as it is archived, with its real author.
     pub(super) fn with_author(&self, message: &Stanza) -> Stanza {
         let mut archived = message.clone();
         let Some(author) = self.author_of(message) else { return archived };
-        let mut x = Vec::with_capacity(256);
-        x.extend_from_slice(AUTHOR_TAG);
-        x.extend_from_slice(b"<item");
-        writer::attribute("affiliation", author.affiliation.name(), &mut x);
-        writer::attribute("jid", author.shown().jid.as_str(), &mut x);
-        writer::attribute("role", author.role.name(), &mut x);
-        x.extend_from_slice(b"/>");
-        if !self.sees_jids(Role::None) {
-            x.extend_from_slice(ANONYMOUS_MARK);
-        }
-        x.extend_from_slice(b"</x>");
-        archived.splice(&x, Facts::MUC_USER);
+        add_author(
+            &mut archived,
+            &author.shown().jid,
+            author.affiliation,
+            author.role,
+            !self.sees_jids(Role::None),
+        );
         archived
     }
 

@@ -15,7 +15,7 @@ const DIGEST_BYTES: usize = 16;
 
 /// The secret of one room.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct RoomKey(String);
+pub(super) struct RoomKey(pub(super) String);
 
 impl Debug for RoomKey {
     fn fmt(&self, formatter: &mut Formatter<'_>) -> fmt::Result {

@@ -16,6 +16,7 @@ mod disco;
 mod errors;
 mod features;
 pub mod history;
+pub mod import;
 mod invite;
 mod join;
 mod kept_sessions;

@@ -356,6 +356,7 @@ impl Room {
             Write::Remove(key(collection::AFFILIATIONS)),
             Write::Remove(key(collection::HISTORY)),
             Write::Remove(key(collection::ARCHIVE_SIZE)),
+            Write::Remove(key(collection::ARCHIVE_IDS)),
             Write::Remove(key(collection::FEATURES)),
             self.unlisting(),
         ];

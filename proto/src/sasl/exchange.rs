@@ -15,6 +15,7 @@ use super::scram::{AwaitingProof, ClientFirst};
 use super::tokens::{ClientTokens, TokenOwner, TokenRequest};
 use super::upgrade::{NewKeys, Upgrade};
 use crate::accounts::Capabilities;
+use crate::imported::Imported;
 use crate::machine::Timestamp;
 use crate::store::StoreError;
 use crate::stream::TlsInfo;
@@ -42,6 +43,8 @@ pub struct SaslContext {
     pub provider: Capabilities,
     /// The start of the exchange.
     pub now: Timestamp,
+    /// The rules for accounts that came from another server.
+    pub imported: Imported,
 }
 
 /// The next step of an exchange.
@@ -416,13 +419,15 @@ impl Exchange {
     }
 
     fn account_of(&self, user: &str) -> Option<BareJid> {
-        account_of(user, &self.context.domain)
+        let SaslContext { domain, imported, .. } = &self.context;
+        imported.respell(user, domain).or_else(|| account_of(user, domain))
     }
 
     /// A client can only act for its own account (RFC 6120 §6.3.8).
     fn check_authzid(&self, authzid: Option<&str>) -> Result<(), Failure> {
         let Some(authzid) = authzid else { return Ok(()) };
         let wanted = BareJid::new(authzid).map_err(|_| Failure::InvalidAuthzid)?;
+        let wanted = self.context.imported.respell_address(&wanted).unwrap_or(wanted);
         if self.account.as_ref().is_none_or(|account| *account == wanted) {
             Ok(())
         } else {

@@ -23,6 +23,7 @@ fn at(nonce: &str) -> SaslContext {
         iterations: ITERATIONS,
         provider: Default::default(),
         now: Default::default(),
+        imported: Default::default(),
     }
 }
 

@@ -56,6 +56,9 @@ impl Session {
         if stanza.to.is_none() && !matches!(stanza.kind, Kind::Presence(_)) {
             stanza.to = Some(self.address.clone().into()); // RFC 6120 §10.3
         }
+        if let Some(to) = stanza.to.as_ref().and_then(|to| env.options.respelled(to)) {
+            stanza.to = Some(to);
+        }
         // RFC 6120 §8.2.3: a request has an id and a payload.
         if stanza.is_request() && (stanza.id.is_none() || stanza.payload.is_none()) {
             let text = "A request needs an id and a payload.";

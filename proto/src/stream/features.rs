@@ -35,13 +35,20 @@ impl Stream {
     }
 
     /// The mechanisms that are offered.
-    pub(super) fn mechanisms(&self, domain: &Domain) -> Vec<Mechanism> {
+    pub(super) fn mechanisms(&self, domain: &Domain, env: &Env<'_>) -> Vec<Mechanism> {
+        // A client chooses the strongest mechanism on offer, so every imported account must have its keys.
+        let settings = env.options.runtime_settings.for_domain(&domain.name);
+        let common = settings.imported.scram.as_deref();
+        let is_common = |hash: &Hash| common.map(|common| common.contains(hash));
         let has_keys = |mechanism: &Mechanism| match (mechanism, &self.peer) {
             (Mechanism::Scram { hash, .. }, _) if !domain.provider.scram.contains(hash) => false,
-            (Mechanism::Scram { hash, .. }, Peer::Named(named)) => named.hashes.contains(hash),
+            (Mechanism::Scram { hash, .. }, Peer::Named(named)) => {
+                // An account with more keys gets the same offer. Otherwise the offer would show which accounts exist.
+                named.hashes.contains(hash) && (is_common(hash) != Some(false) || common == Some(&[]))
+            }
             // Older passwords lack these keys. So the mechanism is offered only if the header names the account (XEP-0388
             // §2.1).
-            (Mechanism::Scram { hash: Hash::Sha512, .. }, _) => false,
+            (Mechanism::Scram { hash, .. }, _) => is_common(hash).unwrap_or(*hash != Hash::Sha512),
             _ => true,
         };
         let is_offered = |mechanism: &Mechanism| mechanism.is_offered(&self.channel, domain);
@@ -57,8 +64,8 @@ impl Stream {
     }
 
     /// The offered mechanisms, in the form that client and server hash to detect a manipulation (XEP-0474 §5.1).
-    pub(super) fn downgrade_protection_input(&self, domain: &Domain) -> String {
-        let mut mechanisms: Vec<_> = self.mechanisms(domain).into_iter().map(Mechanism::name).collect();
+    pub(super) fn downgrade_protection_input(&self, domain: &Domain, env: &Env<'_>) -> String {
+        let mut mechanisms: Vec<_> = self.mechanisms(domain, env).into_iter().map(Mechanism::name).collect();
         let mut bindings = self.bindings();
         mechanisms.sort_unstable();
         bindings.sort_unstable();
@@ -88,12 +95,14 @@ impl Stream {
     }
 
     fn login_features(&self, domain: &Domain, env: &Env<'_>) -> Vec<Element> {
-        let mechanisms = self.mechanisms(domain);
+        let mechanisms = self.mechanisms(domain, env);
         let names = |ns: &'static str| {
             mechanisms.iter().map(move |mechanism| el("mechanism", ns).text_of(mechanism.name()))
         };
         // The account exists and lacks keys (XEP-0480 §2.1).
-        let is_weak = matches!(&self.peer, Peer::Named(named) if !named.hashes.contains(&Hash::Sha512));
+        // After an import every name gets this offer, so that it reveals no account.
+        let is_imported = || env.options.runtime_settings.for_domain(&domain.name).imported.scram.is_some();
+        let is_weak = matches!(&self.peer, Peer::Named(named) if !named.hashes.contains(&Hash::Sha512) || is_imported());
         let upgrade = (is_weak && !domain.provider.is_read_only).then(tasks::offer);
         let authentication =
             el("authentication", ns::SASL2).children_of(names(ns::SASL2)).child(self.inline(domain, env));

@@ -39,6 +39,7 @@ impl Stream {
         }
         self.domain = Some(domain.into());
         let from = header.from.as_deref().and_then(|from| Jid::new(from).ok()).map(|from| from.to_bare());
+        let from = from.map(|from| env.options.canonical(from));
         self.lang = header.lang.filter(|lang| is_language(lang)).map(Into::into);
         let next = match state {
             State::Opening if self.channel == Channel::Clear => State::AwaitingStartTls,

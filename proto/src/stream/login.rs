@@ -123,7 +123,7 @@ impl Stream {
         let name = element.attr("mechanism").unwrap_or_default();
         let mechanism = match element.has_child("fast", ns::FAST) {
             true => self.choose_for_token(name, domain, env)?,
-            false => self.choose_mechanism(name, domain)?,
+            false => self.choose_mechanism(name, domain, env)?,
         };
         let initial = initial(element)?;
         let is_bound = |mechanism: &Mechanism| matches!(mechanism, Mechanism::Scram { bound: true, .. });
@@ -134,22 +134,23 @@ impl Stream {
                 Channel::Tls(tls_info) => tls_info.as_deref().cloned(),
                 Channel::Clear | Channel::Plain => None,
             },
-            binding_offered: self.mechanisms(domain).iter().any(is_bound),
-            offer: self.downgrade_protection_input(domain),
+            binding_offered: self.mechanisms(domain, env).iter().any(is_bound),
+            offer: self.downgrade_protection_input(domain, env),
             client: requests.as_ref().and_then(|requests| requests.client()),
             nonce: self.nonces.generate(env),
             secret: env.options.sasl_secret,
             iterations: env.options.sasl_iterations,
             provider: domain.provider,
             now: env.now,
+            imported: env.options.runtime_settings.for_domain(&domain.name).imported.clone(),
         };
         let (exchange, step) = Exchange::start(mechanism, initial.as_deref(), at);
         Ok((Box::new(LoginState { exchange, requests }), step))
     }
 
-    fn choose_mechanism(&self, name: &str, domain: &Domain) -> Result<Mechanism, Failure> {
+    fn choose_mechanism(&self, name: &str, domain: &Domain, env: &Env<'_>) -> Result<Mechanism, Failure> {
         let mechanism = Mechanism::parse(name).ok_or(Failure::InvalidMechanism)?;
-        if self.mechanisms(domain).contains(&mechanism) {
+        if self.mechanisms(domain, env).contains(&mechanism) {
             Ok(mechanism)
         } else if mechanism.needs_encryption(&self.channel) {
             Err(Failure::EncryptionRequired)

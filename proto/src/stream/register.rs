@@ -147,6 +147,7 @@ fn without_content(mut iq: Stanza) -> Stanza {
 
 /// Refuses a reserved name, because the new account would get the rights of that name.
 fn check_not_reserved(request: (BareJid, String), env: &Env<'_>) -> Result<(BareJid, String), StanzaError> {
+    let request = (env.options.canonical(request.0), request.1);
     match env.options.is_reserved(&request.0) {
         true => Err(Condition::Conflict.text("This user name is taken.")),
         false => Ok(request),

@@ -25,6 +25,8 @@ const NAME_BYTES_MAX: usize = 200;
 /// Bytes of the longest file extension that stays when a name is truncated, the dot included.
 const EXTENSION_BYTES_MAX: usize = 16;
 const MS_PER_DAY: u64 = 86_400_000;
+/// The day of all imported files. It lies in the far future, so they do not expire.
+pub const IMPORTED_DAY: u64 = 99_999;
 
 /// Types that a browser may show by itself, because they carry no script. A browser saves files of any other type.
 const MEDIA: [(&str, &str); 19] = [
@@ -152,6 +154,16 @@ impl FileLocation {
         let is_id = URL_SAFE_NO_PAD.decode(id).is_ok_and(|id| id.len() == ID_BYTES);
         let day = day.parse().ok().filter(|number: &u64| number.to_string() == day)?;
         (is_id && file_name(name, None) == name).then(|| Self { day, id: id.into(), name: name.into() })
+    }
+
+    /// The location of a file that another server offered at `…/RANDOM/NAME`. The path is not percent-encoded.
+    ///
+    /// Operators choose the beginning of such paths, so only the last two segments count.
+    pub fn imported(path: &str) -> Option<Self> {
+        let mut segments = path.rsplit('/');
+        let (name, random) = (segments.next()?, segments.next().filter(|random| !random.is_empty())?);
+        let id = URL_SAFE_NO_PAD.encode(&Hash::Sha256.digest(random.as_bytes())[..ID_BYTES]);
+        Some(Self { day: IMPORTED_DAY, id, name: file_name(name, None) })
     }
 
     /// Reads the result of [`FileLocation::path`].

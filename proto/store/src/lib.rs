@@ -290,6 +290,12 @@ pub mod collection {
     pub const ARCHIVE: Collection = "archive";
     /// Document of an account or a room: the size of its archive, JSON.
     pub const ARCHIVE_SIZE: Collection = "archive-size";
+    /// Map of an account or a room: its imported messages, field = the id on the old server, value = the id of the entry.
+    pub const ARCHIVE_IDS: Collection = "archive-ids";
+    /// Map of an account, a room or a node: digests of what an import has written, field = section, value JSON.
+    pub const IMPORTED: Collection = "imported";
+    /// Map of a domain or a service: one field per imported address, value JSON. The owner `import` has the lock as a document.
+    pub const IMPORTS: Collection = "imports";
     /// Map of a publish-subscribe service: its nodes, field = address of the node's entity, value JSON (name, title, access).
     pub const PUBSUB_NODES: Collection = "pubsub-nodes";
     /// Map of a bare JID: the nodes of services that name it, field as above, value JSON. The nodes write it.
@@ -328,7 +334,7 @@ pub mod collection {
     /// Map of a domain: accounts from the directory that the synchronisation must read again (bare JID), value empty.
     pub const SYNC_CHANGES: Collection = "sync-changes";
     /// The collections that are deleted with an account.
-    pub const OF_ACCOUNT: [Collection; 14] = [
+    pub const OF_ACCOUNT: [Collection; 16] = [
         CREDENTIALS,
         ROSTER,
         REQUESTS,
@@ -338,6 +344,8 @@ pub mod collection {
         FEATURES,
         ARCHIVE,
         ARCHIVE_SIZE,
+        ARCHIVE_IDS,
+        IMPORTED,
         PUBSUB,
         TOKENS,
         INVITATIONS,
@@ -393,7 +401,7 @@ pub mod collection {
     /// Map of an administrator: the invitations made for other owners, field = owner, slash, id; value = the invitation as JSON.
     pub const ISSUED_INVITATIONS: Collection = "issued-invitations";
     /// All collections.
-    pub const ALL: [Collection; 54] = [
+    pub const ALL: [Collection; 57] = [
         CREDENTIALS,
         DOMAINS,
         DOMAIN_CHANGES,
@@ -409,6 +417,9 @@ pub mod collection {
         FEATURES,
         ARCHIVE,
         ARCHIVE_SIZE,
+        ARCHIVE_IDS,
+        IMPORTED,
+        IMPORTS,
         PUBSUB,
         TOKENS,
         DASHBOARD_SESSIONS,

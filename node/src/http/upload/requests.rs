@@ -14,6 +14,7 @@ use actix_web::{HttpRequest, HttpResponse, guard};
 use futures_util::StreamExt;
 use metrics::counter;
 use muster_proto::upload::{FileLocation, UploadRequest};
+use muster_proto::uri;
 use tokio::io::AsyncWriteExt;
 
 use super::{FileDirectory, Files};
@@ -28,18 +29,23 @@ struct Refusal(StatusCode, &'static str);
 
 /// The routes.
 pub(super) fn routes(app: &mut ServiceConfig) {
-    let headers = DefaultHeaders::new()
-        // For clients in a browser (§11).
-        .add((header::ACCESS_CONTROL_ALLOW_ORIGIN, "*"))
-        .add((header::ACCESS_CONTROL_ALLOW_METHODS, "GET, HEAD, PUT, OPTIONS"))
-        .add((header::ACCESS_CONTROL_ALLOW_HEADERS, "Content-Type, Range"))
-        .add((header::ACCESS_CONTROL_MAX_AGE, "7200"));
+    let headers = || {
+        DefaultHeaders::new()
+            // For clients in a browser (§11).
+            .add((header::ACCESS_CONTROL_ALLOW_ORIGIN, "*"))
+            .add((header::ACCESS_CONTROL_ALLOW_METHODS, "GET, HEAD, PUT, OPTIONS"))
+            .add((header::ACCESS_CONTROL_ALLOW_HEADERS, "Content-Type, Range"))
+            .add((header::ACCESS_CONTROL_MAX_AGE, "7200"))
+    };
+    let is_download = || guard::Any(guard::Get()).or(guard::Head());
     let file = web::resource("/{day}/{id}/{name}")
-        .wrap(headers)
-        .route(web::route().guard(guard::Any(guard::Get()).or(guard::Head())).to(download))
+        .wrap(headers())
+        .route(web::route().guard(is_download()).to(download))
         .route(web::put().to(upload))
         .route(web::method(actix_web::http::Method::OPTIONS).to(HttpResponse::NoContent));
-    app.service(file);
+    // The links of imported files can have any number of segments.
+    let imported = web::resource("/{path:.*}").guard(is_download()).wrap(headers()).to(download);
+    app.service(file).service(imported);
 }
 
 async fn upload(files: Data<Files>, address: Address, request: HttpRequest, body: Payload) -> HttpResponse {
@@ -111,15 +117,21 @@ async fn save(
     web::block(move || incoming.publish(&file)).await.map_err(io::Error::other)?
 }
 
-async fn download(files: Data<Files>, address: Address, request: HttpRequest) -> HttpResponse {
-    match find(&files, &address, &request).await {
+async fn download(files: Data<Files>, request: HttpRequest) -> HttpResponse {
+    match find(&files, &request).await {
         Ok(response) => response,
         Err(Refusal(status, text)) => HttpResponse::build(status).body(text),
     }
 }
 
-async fn find(files: &Files, address: &Address, request: &HttpRequest) -> Result<HttpResponse, Refusal> {
-    let (location, now) = (parse_location(address)?, muster_actors::now());
+async fn find(files: &Files, request: &HttpRequest) -> Result<HttpResponse, Refusal> {
+    let path = uri::decode(request.path()).ok_or(NO_FILE)?;
+    let own = match path.split('/').collect::<Vec<_>>()[..] {
+        ["", day, id, name] => FileLocation::new(day, id, name),
+        _ => None,
+    };
+    let (location, now) =
+        (own.or_else(|| FileLocation::imported(&path)).ok_or(NO_FILE)?, muster_actors::now());
     if files.upload.is_expired(location.day(), now) {
         return Err(NO_FILE);
     }

@@ -37,9 +37,9 @@ pub struct ArchivePreferences;
 #[serde(default)]
 pub struct Preferences {
     /// `None`: the default of the server applies.
-    default: Option<Preference>,
-    always: Vec<Jid>,
-    never: Vec<Jid>,
+    pub(super) default: Option<Preference>,
+    pub(super) always: Vec<Jid>,
+    pub(super) never: Vec<Jid>,
 }
 
 impl State for Preferences {
@@ -179,7 +179,10 @@ fn on_sent(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
         && !corrects_retracted(cx, message)
     {
         let id = archive::next_id(cx.session.last_archive_id, cx.env.now);
-        store(cx, id, message);
+        // Results take their ids from the entries, so an id that the client has added must not be stored.
+        let mut message = Stanza::clone(message);
+        archive::stamp(&mut message, &cx.session.address, None);
+        store(cx, id, &message);
     }
 }
 

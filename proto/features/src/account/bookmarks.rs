@@ -65,7 +65,7 @@ pub(super) fn is_storage(element: &Element) -> bool {
 }
 
 /// The write that stores the element of older clients.
-fn document(account: &BareJid, storage: &Element) -> Write {
+pub(super) fn document(account: &BareJid, storage: &Element) -> Write {
     let (key, field) = (private::key(account.as_str()), private::field(storage));
     match storage.children().next() {
         Some(_) => Write::SetField(key, field, to_xml(storage)),
@@ -74,7 +74,7 @@ fn document(account: &BareJid, storage: &Element) -> Write {
 }
 
 /// The room of a child of `<storage/>`. `None`: the child is something else, for example the bookmark of a web page.
-fn room_of(child: &Element) -> Option<Jid> {
+pub(super) fn room_of(child: &Element) -> Option<Jid> {
     Jid::new(child.attr("jid").filter(|_| child.is("conference", ns::STORAGE_BOOKMARKS))?).ok()
 }
 
@@ -95,7 +95,7 @@ fn is_same(one: &Element, other: &Element) -> bool {
 }
 
 /// A bookmark in the other format. It keeps what only its previous version in that format can express.
-fn convert(bookmark: &Element, to: &'static str, previous: Option<&Element>) -> Element {
+pub(super) fn convert(bookmark: &Element, to: &'static str, previous: Option<&Element>) -> Element {
     let mut new = el("conference", to);
     let is_shared = |child: &&Element| CHILDREN.iter().any(|name| child.is(*name, to));
     for ((namespace, name), value) in previous.into_iter().flat_map(|previous| previous.attrs().iter()) {

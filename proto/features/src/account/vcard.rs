@@ -61,7 +61,7 @@ pub(super) fn replace(vcard: &Element, name: &str, fields: impl IntoIterator<Ite
     with_children(vcard, vcard.children().filter(|field| !field.is(name, ns::VCARD)).cloned().chain(fields))
 }
 
-fn without_picture(vcard: &Element) -> Element {
+pub(super) fn without_picture(vcard: &Element) -> Element {
     with_children(vcard, vcard.children().filter(|field| Picture::of(field).is_none()).cloned())
 }
 

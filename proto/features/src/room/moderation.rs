@@ -1,5 +1,7 @@
 //! Moderated Message Retraction (XEP-0425): a moderator retracts a message of another occupant.
 
+use std::collections::BTreeMap;
+
 use memchr::memmem;
 use minidom::Element;
 use muster_proto::hooks::{AddressKind, Feature, Hooks, IqAnswer, RoomCx, RoomFilter, Spec, Verdict};
@@ -119,6 +121,8 @@ fn retract(
         |element: Element| element.child(moderator_in(ns::MODERATE)).children_of(reason_in(ns::RETRACT));
     let random = cx.env.random;
     let notice = |number: usize| format!("{random:016x}-{number}");
+    let known: BTreeMap<_, _> =
+        versions.iter().map(|version| (version.id, version.stanza_id.clone())).collect();
     let removed = in_rooms::remove(cx, versions, &add(retraction::retracted(Some(&notice(0)), cx.env.now)));
     // Clients know a corrected message by the id of the original, or by that of its last version.
     let (Some(first), Some(last)) = (removed.first(), removed.last()) else { return Err(no_such_message()) };
@@ -126,11 +130,12 @@ fn retract(
     others.dedup();
     others.retain(|id| *id != named);
     for (number, id) in [named].into_iter().chain(others).enumerate() {
-        let retract = add(el("retract", ns::RETRACT).with("id", id.to_string()));
+        let id = known.get(&id).cloned().unwrap_or_else(|| id.to_string());
+        let retract = add(el("retract", ns::RETRACT).with("id", &id));
         let former = moderator_in(ns::MODERATE_0)
             .child(el("retract", ns::RETRACT_0))
             .children_of(reason_in(ns::MODERATE_0));
-        let former = el("apply-to", ns::FASTEN).with("id", id.to_string()).child(former);
+        let former = el("apply-to", ns::FASTEN).with("id", id).child(former);
         let message = Stanza::message(MessageType::Groupchat).with_from(cx.room.address.clone());
         cx.room.publish(message.with(&retract).with(&former).with_id(&notice(number)), None, cx.env, cx.out);
     }

@@ -198,6 +198,18 @@ fn hashes(vcard: &Element) -> Result<Hashes, StanzaError> {
     Ok(Hashes(hashes.into_iter().flatten().collect()))
 }
 
+/// The writes of the vCard of a room that comes from another server.
+///
+/// # Errors
+/// The vCard has too many pictures, or one that is not base64.
+pub fn import_writes(room: &Room, vcard: &Element) -> Result<Vec<Write>, StanzaError> {
+    let mut bytes = vec![];
+    writer::element(vcard, "", &mut bytes);
+    let hashes = Some(hashes(vcard)?).filter(|hashes| !hashes.0.is_empty());
+    let state = hashes.map(|hashes| crate::account::import::state_write(&room.address, &hashes));
+    Ok([Write::Put(key(room), bytes)].into_iter().chain(state).collect())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -88,6 +88,10 @@ impl Exchange {
             Some(account) => account.to_string(),
             None => format!("{user}@{}", self.context.domain),
         };
-        Keys::fake(hash, &owner, &self.context.secret, self.context.iterations)
+        let keys = Keys::fake(hash, &owner, &self.context.secret, self.context.iterations);
+        match self.context.imported.keys {
+            Some(like) => Keys { salt: like.salt(&keys.salt), iterations: like.iterations, ..keys },
+            None => keys,
+        }
     }
 }

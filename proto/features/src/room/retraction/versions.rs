@@ -8,13 +8,14 @@ use std::collections::{BTreeMap, VecDeque};
 use jid::Jid;
 use memchr::memmem;
 use minidom::Element;
-use muster_proto::archive::reading_points;
+use muster_proto::archive::{imported, reading_points};
 use muster_proto::hooks::RoomCx;
+use muster_proto::machine::store_error;
 use muster_proto::ns;
 use muster_proto::room::Room;
 use muster_proto::room::archived::{Entries, no_such_message};
 use muster_proto::stanza::{Stanza, StanzaError};
-use muster_proto::store::Page;
+use muster_proto::store::{Page, Query, Reply};
 use muster_proto::xml::{Build, el};
 
 /// The namespace of corrections.
@@ -28,6 +29,8 @@ const READS_MAX: u32 = 160;
 pub struct Version {
     /// The id in the archive.
     pub id: u64,
+    /// The id that clients know. It differs for an imported message.
+    pub stanza_id: String,
     /// The ids by which a correction can name it, each as a [`reference()`].
     pub names: Vec<String>,
     /// The message that it corrects, as a [`reference()`].
@@ -76,9 +79,15 @@ fn own_ids(message: &Element) -> impl Iterator<Item = &str> {
 impl Version {
     fn of(room: &Room, id: u64, message: &Element) -> Self {
         let refer = |id: &str| reference(room, author(message), id);
-        let names = own_ids(message).map(refer).chain([refer(&id.to_string())]).collect();
+        let is_ours = |child: &&Element| {
+            child.is("stanza-id", ns::SID) && child.attr("by") == Some(room.address.as_str())
+        };
+        let stanza_id = message.children().find(is_ours).and_then(|child| child.attr("id"));
+        let stanza_id = stanza_id.map_or_else(|| id.to_string(), str::to_owned);
+        let names = own_ids(message).map(refer).chain([refer(&stanza_id)]).collect();
         Self {
             id,
+            stanza_id,
             names,
             corrects: corrected(message).map(refer),
             tombstone_base: tombstone_base(room, message),
@@ -112,6 +121,30 @@ pub fn find(
     then: impl FnOnce(&mut RoomCx<'_, '_>, SearchResult) + Send + 'static,
 ) {
     let id = target.id.parse::<u64>().ok().filter(|id| *id <= cx.room.newest_message_id());
+    if id.is_some() || !cx.room.is_persistent() || by_own_id(cx.room, &target).is_some() {
+        return find_entry(cx, id, target, then);
+    }
+    // An imported message has the id that the old server gave it.
+    let query = Query::Field(imported::index(cx.room.address.as_str()), target.id.clone());
+    cx.out.query(query, move |room, reply, env, out| {
+        let cx = &mut RoomCx { room, env, out };
+        match reply {
+            Ok(Reply::Document(Some(value))) => {
+                find_entry(cx, imported::read_index_value(&value).map(|(id, _)| id), target, then);
+            }
+            Ok(_) => then(cx, Err(no_such_message())),
+            Err(error) => then(cx, Err(store_error(&error))),
+        }
+    });
+}
+
+/// As [`find`], for a target whose entry is known.
+fn find_entry(
+    cx: &mut RoomCx<'_, '_>,
+    id: Option<u64>,
+    target: Target,
+    then: impl FnOnce(&mut RoomCx<'_, '_>, SearchResult) + Send + 'static,
+) {
     let start = move |cx: &mut RoomCx<'_, '_>, entries: Result<Entries, StanzaError>| {
         let named = entries.and_then(|mut entries| {
             let entry = entries.pop().filter(|(found, _)| Some(*found) == id);

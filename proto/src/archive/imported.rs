@@ -1,0 +1,56 @@
+//! Messages that came from another server keep the ids and times that clients know.
+//!
+//! Such an entry has its old id in its `<stanza-id/>`. [`collection::ARCHIVE_IDS`] leads from that id to the entry.
+
+use jid::BareJid;
+use minidom::Element;
+
+use super::{remove_forged, time_of};
+use crate::machine::Timestamp;
+use crate::stanza::Stanza;
+use crate::store::{Key, collection};
+use crate::xml::{Build, el};
+use crate::{datetime, ns};
+
+/// The maximum length of an old id, in bytes.
+pub const ID_BYTES_MAX: usize = 256;
+/// The attribute of `<stanza-id/>` with the time of a message whose entry has another time.
+const STAMP: &str = "stamp";
+
+/// The key of the index of old ids.
+pub fn index(owner: &str) -> Key {
+    Key::new(collection::ARCHIVE_IDS, owner)
+}
+
+/// The value in the index: the id of the entry, and a digest of the message as the old server had it.
+pub fn index_value(id: u64, digest: u64) -> Vec<u8> {
+    format!("{id} {digest:x}").into_bytes()
+}
+
+/// Reads an [`index_value`].
+pub fn read_index_value(value: &[u8]) -> Option<(u64, u64)> {
+    let (id, digest) = str::from_utf8(value).ok()?.split_once(' ')?;
+    Some((id.parse().ok()?, u64::from_str_radix(digest, 16).ok()?))
+}
+
+/// Gives the message of the entry `id` the id and the time that clients know.
+pub fn mark(message: &mut Stanza, archive: &BareJid, id: u64, old_id: &str, time: Timestamp) {
+    remove_forged(message, archive);
+    let stamp = (time.0 / 1_000 != time_of(id).0 / 1_000).then(|| datetime::stamp(time));
+    let element = el("stanza-id", ns::SID).with("by", archive.as_str()).with("id", old_id);
+    message.push(&element.with_some(STAMP, stamp));
+}
+
+/// The id and the time that clients know for the entry `id`. Removes the stored time from the message.
+pub fn identify(id: u64, message: Option<&mut Element>, archive: &str) -> (String, Timestamp) {
+    let is_ours = |child: &&mut Element| child.is("stanza-id", ns::SID) && child.attr("by") == Some(archive);
+    let Some(own) = message.and_then(|message| message.children_mut().find(is_ours)) else {
+        return (id.to_string(), time_of(id));
+    };
+    let known = own.attr("id").map_or_else(|| id.to_string(), str::to_owned);
+    let time = own.attr(STAMP).and_then(datetime::parse);
+    if time.is_some() {
+        *own = el("stanza-id", ns::SID).with("by", archive).with("id", &known);
+    }
+    (known, time.unwrap_or(time_of(id)))
+}
