@@ -45,7 +45,9 @@ pub async fn mirror(
     external: &External,
 ) -> Result<Credentials, AccountError> {
     let known = read(host, address).await?.and_then(|found| found.external);
-    if known.is_some_and(|known| known.source == external.source && known.id != external.id) {
+    if known.is_some_and(|known| {
+        known.source == external.source && known.id != external.id && !known.is_unclaimed()
+    }) {
         let hold = Query::Field(state_key(address.domain().as_str()), HOLD.to_owned());
         if value(host, hold).await?.is_some() {
             return Err(AccountError::Busy);
@@ -73,7 +75,8 @@ pub async fn apply(
             create(host, address, external).await?;
             continue;
         };
-        let known = found.external.as_ref().filter(|known| known.source == external.source);
+        let known =
+            found.external.as_ref().filter(|known| known.source == external.source || known.is_unclaimed());
         let known = known.ok_or(AccountError::Exists)?;
         let is_recent = host.now().0 / 1_000 < known.modified.saturating_add(LAG_SECONDS_MAX);
         let is_outdated = (1..known.modified).contains(&external.modified) && is_recent;
@@ -82,7 +85,7 @@ pub async fn apply(
         if is_same || is_outdated {
             return Ok(found);
         }
-        if known.id != external.id {
+        if known.id != external.id && !known.is_unclaimed() {
             retirement::retire(host, address, &known.id).await?;
             continue;
         }

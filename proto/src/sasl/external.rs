@@ -59,6 +59,11 @@ impl External {
         Self { source, id: id.into(), state, password_changed: 0, modified: 0, stays_disabled: false }
     }
 
+    /// Whether an import has made the account without an id. The first user whom a source names so gets it.
+    pub fn is_unclaimed(&self) -> bool {
+        self.id.is_empty() && self.is_active()
+    }
+
     /// Whether the user has access.
     pub fn is_active(&self) -> bool {
         self.state == ExternalState::Active
