@@ -4,6 +4,7 @@ SHELL := /bin/bash
 
 NODES     ?= 3
 STORE     ?= sqlite
+DIRECTORY ?=
 DOMAIN    ?= localhost
 DIR       ?= var/up
 PORT      ?= 5222
@@ -33,14 +34,14 @@ SUDO    := $(if $(filter 0,$(shell id -u)),,sudo)
 # Installs the Debian packages $(2) if the command $(1) fails. Then disables the service $(3), which the installation has started.
 define need
 	@{ $(1); } >/dev/null 2>&1 || { echo "installing $(2)"; $(SUDO) apt-get update -qq && \
-	  DEBIAN_FRONTEND=noninteractive $(SUDO) apt-get install -y -qq --no-install-recommends $(2) >/dev/null$(if $(3), && { $(SUDO) systemctl disable --now $(3) >/dev/null 2>&1 || true; }); } || \
+	  $(SUDO) env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends $(2) >/dev/null$(if $(3), && { $(SUDO) systemctl disable --now $(3) >/dev/null 2>&1 || true; }); } || \
 	  { echo "please install: $(2)" >&2; exit 1; }
 endef
 
 .PHONY: help
 help: ## Show this
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 12
-	@echo "Variables of up: NODES=$(NODES) STORE=sqlite|redis|postgres DOMAIN=$(DOMAIN) DIR=$(DIR) PORT=$(PORT) PLAINTEXT=1 DETACH=1 \
+	@echo "Variables of up: NODES=$(NODES) STORE=sqlite|redis|postgres DIRECTORY=ldap DOMAIN=$(DOMAIN) DIR=$(DIR) PORT=$(PORT) PLAINTEXT=1 DETACH=1 \
 	  COMPONENTS=\"gateway bot\" PEERS=other.example=127.0.0.1:6229"
 
 .PHONY: needs
@@ -51,6 +52,11 @@ needs:
 .PHONY: needs-redis
 needs-redis:
 	$(call need,command -v redis-server,redis-server)
+
+.PHONY: needs-ldap
+needs-ldap:
+	$(call need,command -v ldapmodify,ldap-utils)
+	$(call need,command -v slapd || test -x /usr/sbin/slapd,slapd,slapd)
 
 .PHONY: needs-pebble
 needs-pebble:
@@ -137,8 +143,8 @@ harness: quick
 	$(BUILD) --bin muster-chaos
 
 .PHONY: up
-up: quick $(if $(filter redis postgres,$(STORE)),needs-$(STORE)) ## Start a cluster with accounts romeo, juliet and admin; Ctrl-C stops it
-	@exec $(QUICK) up --nodes $(NODES) --store $(STORE) --domain $(DOMAIN) --dir $(DIR) --port $(PORT) \
+up: quick $(if $(filter redis postgres,$(STORE)),needs-$(STORE)) $(if $(filter ldap,$(DIRECTORY)),needs-ldap) ## Start a cluster with accounts romeo, juliet and admin; Ctrl-C stops it
+	@exec $(QUICK) up --nodes $(NODES) --store $(STORE) --domain $(DOMAIN) --dir $(DIR) --port $(PORT) $(if $(DIRECTORY),--directory $(DIRECTORY)) \
 	  $(if $(filter-out 0,$(PLAINTEXT)),--plaintext) $(if $(filter-out 0,$(DETACH)),--detach) \
 	  $(if $(COMPONENTS),--components "$(COMPONENTS)") $(if $(PEERS),--peers "$(PEERS)")
 
@@ -156,7 +162,7 @@ test-fast: ## The same without long simulations, chaos, and the clients of other
 	@tests/run check test-code
 
 .PHONY: t
-t: needs web ## Run the unit tests and in-memory scenes whose names contain T, without lints: make t T=blocking
+t: needs needs-ldap web ## Run the unit tests and in-memory scenes whose names contain T, without lints: make t T=blocking
 	$(TEST) -q --lib -- $(T)
 	$(TEST) -q --test scenes -- $(T) --skip ::node --skip ::cluster
 
@@ -168,7 +174,7 @@ FOR_TESTS := --features muster/sabotage$(,)muster/next-version$(,)muster-simulat
 needs-all: needs web manifests
 
 .PHONY: needs-clients
-needs-clients: needs-redis needs-postgres needs-pebble
+needs-clients: needs-ldap needs-redis needs-postgres needs-pebble
 	$(call need,command -v chromium,chromium)
 	tests/interop/run /dev/null none
 
@@ -178,7 +184,7 @@ test-programs: needs web
 	cargo build --workspace --locked $(FOR_TESTS) --bin muster-sabotaged --bin muster-next --test broken --test upgrades
 
 .PHONY: test-code
-test-code: quick needs-redis needs-postgres needs-pebble
+test-code: quick needs-ldap needs-redis needs-postgres needs-pebble
 	$(TEST) --lib
 	$(TEST) --doc
 	SEEDS=100 $(TEST) --profile dev --test '*'

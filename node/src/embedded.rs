@@ -45,6 +45,7 @@ const PAGES: &[Page] = pages![
     Operate "troubleshooting" "Troubleshooting" "docs/troubleshooting.md",
     Operate "dashboard" "Dashboard" "docs/dashboard.md",
     Operate "accounts" "Accounts" "docs/accounts.md",
+    Operate "directory" "LDAP and Active Directory" "docs/directory.md",
     Operate "invitations" "Invitations" "docs/invitations.md",
     Operate "archive" "Archives" "docs/archive.md",
     Operate "backup" "Backup, restore and export" "docs/backup.md",

@@ -4,6 +4,7 @@
 //! slow or fails. An [`Error`] always means "unknown": it never stands for a wrong password or an absent user.
 
 mod connection;
+mod diagnosis;
 mod directory;
 mod dn;
 mod entry;
@@ -12,9 +13,13 @@ mod group;
 mod reader;
 mod server;
 mod settings;
+pub mod slapd;
+#[cfg(test)]
+mod tests;
 mod user;
 
 pub use connection::Refusal;
+pub use diagnosis::{Diagnosis, Step};
 pub use directory::{Directory, Lookup, Unusable};
 pub use dn::Dn;
 pub use entry::Malformed;

@@ -17,8 +17,8 @@ pub(crate) const DEMO_USERS: [&str; 2] = ["romeo", "juliet"];
 /// The time between SIGTERM and SIGKILL.
 const STOP_TIME_MAX: Duration = Duration::from_secs(30);
 
-/// The directories of the store servers, which are stopped after the nodes.
-const STORES: [&str; 2] = ["redis", "postgres"];
+/// The directories of the servers that the nodes use, which are stopped after the nodes.
+const STORES: [&str; 3] = ["redis", "postgres", "ldap"];
 
 /// Starts a process with its log and its pid file in this directory.
 pub(crate) fn spawn(directory: &Path, mut command: Command) -> io::Result<Child> {
@@ -50,7 +50,7 @@ pub(crate) fn program() -> PathBuf {
 /// The running processes of a cluster, each with its directory. This includes processes that `muster up` did not start.
 ///
 /// A node is identified by its configuration file, so one that was started by hand is found, too. The servers of the
-/// store are identified by their working directories.
+/// store and the LDAP server are identified by their working directories.
 pub(crate) fn running(dir: &Path) -> Vec<(Pid, PathBuf)> {
     let processes = std::fs::read_dir("/proc").into_iter().flatten().flatten();
     let pids = processes.filter_map(|process| process.file_name().to_str()?.parse().ok());
@@ -65,9 +65,10 @@ fn directory_of(pid: i32, dir: &Path) -> Option<PathBuf> {
     let command = std::fs::read(format!("/proc/{pid}/cmdline")).ok()?;
     let command = String::from_utf8_lossy(&command);
     let cwd = std::fs::read_link(format!("/proc/{pid}/cwd")).unwrap_or_default();
-    let directory = if command.starts_with("redis-server") {
+    let program = command.split('\0').next()?;
+    let directory = if command.starts_with("redis-server") || program.ends_with("/slapd") {
         cwd
-    } else if command.split('\0').next().is_some_and(|program| program.ends_with("/postgres")) {
+    } else if program.ends_with("/postgres") {
         cwd.parent()?.to_path_buf()
     } else {
         let mut words = command.split('\0').skip_while(|word| *word != "serve");

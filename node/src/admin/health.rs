@@ -58,6 +58,7 @@ pub(crate) enum Check {
     Clocks,
     Store,
     Uploads,
+    Directory,
 }
 
 /// One result of a check.

@@ -13,6 +13,7 @@ mod backup;
 mod certificate;
 mod cluster;
 mod diagnostics;
+mod directory;
 mod doctor;
 mod export;
 mod first_node;
@@ -71,11 +72,14 @@ enum Command {
     Serve(ConfigFile),
     /// Report every error in a configuration, with its fix
     Check(ConfigFile),
-    /// Check DNS, certificates, ports, federation, TURN, clocks, the store and uploads, and say what to do
+    /// Check DNS, certificates, ports, federation, TURN, clocks, the store, uploads and directories, and say what to do
     Doctor(doctor::Doctor),
     /// Accounts: add, invite, remove, password, reset-link, logins, list, import
     #[command(subcommand)]
     User(user::Command),
+    /// The LDAP directory of a domain
+    #[command(subcommand)]
+    Directory(directory::Command),
     /// Follow the stanzas of one address on all nodes: their ids and outcomes, never their content
     Trace(diagnostics::TraceCommand),
     /// Message archives: sizes, export of a user's data, removal
@@ -135,6 +139,7 @@ pub fn run(cli: Cli) -> ExitCode {
         Command::Check(file) => serve::check(&file),
         Command::Doctor(options) => doctor::run(&options),
         Command::User(command) => user::run(command),
+        Command::Directory(command) => directory::run(command),
         Command::Trace(command) => diagnostics::trace(&command),
         Command::Archive(command) => archive::run(command),
         Command::Backup(options) => backup::backup(&options),

@@ -17,8 +17,21 @@ pub(super) struct PasswordSource {
 }
 
 impl PasswordSource {
-    /// Reads the password.
+    /// Whether a file was named.
+    pub(super) fn is_file(&self) -> bool {
+        self.password_file.is_some()
+    }
+
+    /// Reads a password that is not empty.
     pub(super) fn read(&self) -> Result<String, Failure> {
+        let password = Some(self.read_any()?).filter(|password| !password.is_empty());
+        password.ok_or_else(|| {
+            to_failure("the password is empty: write it on standard input, or give --password-file")
+        })
+    }
+
+    /// Reads the password, which can be empty.
+    pub(super) fn read_any(&self) -> Result<String, Failure> {
         let mut line = String::new();
         match &self.password_file {
             Some(file) => {
@@ -32,13 +45,7 @@ impl PasswordSource {
                 stdin.lock().read_line(&mut line).map_err(to_failure)?;
             }
         }
-        let password = line.trim_end_matches(['\r', '\n']);
-        match password.is_empty() {
-            true => {
-                Err(to_failure("the password is empty: write it on standard input, or give --password-file"))
-            }
-            false => Ok(password.to_owned()),
-        }
+        Ok(line.trim_end_matches(['\r', '\n']).to_owned())
     }
 }
 

@@ -31,6 +31,7 @@ pub fn start() {
 }
 
 fn describe() {
+    super::accounts::ldap::describe();
     super::listen::describe();
     super::proxy_protocol::describe();
     super::events::describe();

@@ -1,9 +1,10 @@
-//! The checks of `muster doctor` and of the health page: probes of DNS, ports, TURN, clocks, the store and uploads.
+//! The checks of `muster doctor` and of the health page: probes of DNS, ports, TURN, clocks, the store, uploads and directories.
 //!
 //! The probes connect only to addresses that follow from the configuration. Passive warnings are in [`super::health`].
 
 mod certificates;
 mod clocks;
+mod directory;
 mod dns;
 mod network;
 mod ports;
@@ -138,6 +139,7 @@ pub(crate) async fn run(config: &Config, certificates: &Certificates, system: Op
         (Check::Turn, turn::check(run).boxed_local()),
         (Check::Clocks, clocks::check(run).boxed_local()),
         (Check::Store, store::check(run).boxed_local()),
+        (Check::Directory, directory::check(run).boxed_local()),
         (Check::Uploads, uploads::check(run).boxed_local()),
     ];
     let limited = checks.map(|(check, probes)| async move {

@@ -11,8 +11,28 @@ use crate::admin::users;
 use crate::cli::remote::{Remote, Response};
 use crate::http::api::NewAccount;
 
-/// Creates the accounts that are missing, and returns all with their passwords. `with_demo` adds contacts and a room.
-pub(super) fn create(plan: &Plan, with_demo: bool) -> Result<Vec<(String, String)>, Failure> {
+/// The addresses and the passwords of the accounts of the domain.
+pub(super) struct Passwords {
+    pub(super) accounts: Vec<(String, String)>,
+    /// The accounts whose passwords were generated at this start.
+    fresh: Vec<String>,
+}
+
+impl Passwords {
+    /// The password of the account with this name.
+    pub(super) fn of(&self, plan: &Plan, name: &str) -> &str {
+        let jid = format!("{name}@{}", plan.domain);
+        self.accounts.iter().find(|(known, _)| *known == jid).map_or("", |(_, password)| password)
+    }
+
+    /// Whether the password of this address was generated at this start.
+    pub(super) fn is_new(&self, jid: &str) -> bool {
+        self.fresh.iter().any(|fresh| fresh == jid)
+    }
+}
+
+/// Reads the file of passwords, and adds those that are missing.
+pub(super) fn passwords(plan: &Plan) -> Result<Passwords, Failure> {
     let file = plan.dir.join(ACCOUNTS_FILE);
     let text = std::fs::read_to_string(&file).unwrap_or_default();
     let mut accounts =
@@ -30,17 +50,25 @@ pub(super) fn create(plan: &Plan, with_demo: bool) -> Result<Vec<(String, String
     accounts.sort_by_key(|(jid, _)| !ours(jid));
     let lines: String = accounts.iter().map(|(jid, password)| format!("{jid} {password}\n")).collect();
     write_secret(&file, lines.as_bytes())?;
+    accounts.retain(|(jid, _)| ours(jid));
+    Ok(Passwords { accounts, fresh })
+}
 
-    let Some(first) = plan.nodes.first() else { return Ok(accounts) };
+/// Creates the local accounts that are missing. `with_demo` adds contacts and a room.
+pub(super) fn create(plan: &Plan, passwords: &Passwords, with_demo: bool) -> Result<(), Failure> {
+    let Some(first) = plan.nodes.first() else { return Ok(()) };
     let token =
         std::fs::read_to_string(first.directory.join("data").join("admin-token")).map_err(to_failure)?;
     let node = Remote::over_tcp(first.http, token.trim());
-    for (jid, password) in accounts.iter().filter(|(jid, _)| ours(jid)) {
+    let is_local = |jid: &str| {
+        plan.ldap.is_none() || jid.split('@').next().is_none_or(|name| !DEMO_USERS.contains(&name))
+    };
+    for (jid, password) in passwords.accounts.iter().filter(|(jid, _)| is_local(jid)) {
         let user = NewAccount { jid: jid.clone(), password: password.clone() };
         match node.post("/accounts", &user)? {
             Response::Success(_) => {}
             // The account exists. If its password was generated just now, nobody knows the one in the store.
-            Response::Error(409, _) if fresh.contains(jid) => {
+            Response::Error(409, _) if passwords.is_new(jid) => {
                 let change = serde_json::json!({ "password": password });
                 drop(node.patch(&format!("/accounts/{}", uri::encode(jid)), &change)?.into_result()?);
             }
@@ -48,19 +76,18 @@ pub(super) fn create(plan: &Plan, with_demo: bool) -> Result<Vec<(String, String
             Response::Error(_, why) => return Err(to_failure(format!("{jid} could not be created: {why}"))),
         }
     }
-    accounts.retain(|(jid, _)| ours(jid));
     let room = format!("/rooms/{}", uri::encode(&demo::room(plan)));
     // The cluster is useful without the demonstration, which other settings or a changed password can prevent.
     if with_demo
         && matches!(node.get(&room)?, Response::Error(404, _))
-        && let Err(error) = demo::create(plan, first, &accounts)
+        && let Err(error) = demo::create(plan, first, &passwords.accounts)
     {
         say!("The contacts and the room of romeo and juliet could not be created: {error}");
     }
-    Ok(accounts)
+    Ok(())
 }
 
 /// 96 random bits that a user can type.
-fn password() -> String {
+pub(super) fn password() -> String {
     HEXLOWER.encode(&rand::random::<[u8; 12]>())
 }

@@ -36,10 +36,13 @@ pub(super) fn room(plan: &Plan) -> String {
 pub(super) fn create(plan: &Plan, node: &NodePlan, accounts: &[(String, String)]) -> Result<()> {
     let [romeo, juliet] = DEMO_USERS.map(|name| Client::log_in(plan, node, name, accounts));
     let (mut romeo, mut juliet, room) = (romeo?, juliet?, room(plan));
-    romeo.set_name("Romeo")?;
-    juliet.set_name("Juliet")?;
-    romeo.add_contact(&juliet.jid, "Juliet")?;
-    juliet.add_contact(&romeo.jid, "Romeo")?;
+    // A directory supplies the names, and its group makes them contacts.
+    if plan.ldap.is_none() {
+        romeo.set_name("Romeo")?;
+        juliet.set_name("Juliet")?;
+        romeo.add_contact(&juliet.jid, "Juliet")?;
+        juliet.add_contact(&romeo.jid, "Romeo")?;
+    }
 
     romeo.join(&room, "Romeo")?;
     let field = |(name, value)| format!("<field var='muc#roomconfig_{name}'><value>{value}</value></field>");

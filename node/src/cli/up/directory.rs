@@ -49,7 +49,7 @@ fn write(path: &Path, content: &[u8], mode: u32) -> Result<(), Failure> {
         .map_err(|error| to_failure(format!("{} cannot be written: {error}", path.display())))
 }
 
-/// Writes a node's configuration and returns its path.
+/// Writes a node's configuration and returns its path. `storage` has the tables of the store and of the LDAP directory.
 pub(super) fn configure(plan: &Plan, node: &NodePlan, storage: &str) -> Result<std::path::PathBuf, Failure> {
     let seeds: Vec<_> = plan.nodes.iter().map(|node| format!("\"{}\"", node.gossip)).collect();
     let (domain, rate_limited) = (&plan.domain, !plan.plaintext);

@@ -5,6 +5,7 @@ mod certificates;
 mod components;
 mod demo;
 mod directory;
+mod ldap;
 mod nodes;
 mod plan;
 mod postgres;
@@ -40,6 +41,9 @@ pub(super) struct Up {
     /// The store for accounts and messages
     #[arg(long, value_enum, default_value_t = Store::Sqlite)]
     store: Store,
+    /// Keep romeo and juliet in a private company directory, in which they share a group
+    #[arg(long, value_enum, value_name = "KIND", conflicts_with = "prepare")]
+    directory: Option<Directory>,
     /// The domain of the accounts
     #[arg(long, default_value = "localhost")]
     domain: String,
@@ -88,6 +92,12 @@ enum Store {
     Redis,
     /// A private PostgreSQL server
     Postgres,
+}
+
+#[derive(Clone, Copy, ValueEnum)]
+enum Directory {
+    /// A private OpenLDAP server
+    Ldap,
 }
 
 /// Starts, reports, and waits for Ctrl-C.
@@ -169,21 +179,28 @@ fn prepare(up: &Up, plan: &Plan) -> Result<(), Failure> {
 
 async fn start(up: &Up, plan: &Plan, nodes: &mut Nodes) -> Result<(), Failure> {
     directory::create_files(plan)?;
-    let storage = match up.store {
+    let passwords = accounts::passwords(plan)?;
+    let mut storage = match up.store {
         Store::Sqlite => SQLITE.to_owned(),
         Store::Redis => redis::start(plan, nodes).await?,
         Store::Postgres => postgres::start(plan, nodes).await?,
     };
-    recover(plan, &storage).await?;
+    let slapd = ldap::create(plan, &passwords)?;
+    if let Some(slapd) = &slapd {
+        ldap::start(slapd, plan, &passwords, nodes).await?;
+        storage.push_str(&slapd.table());
+    }
+    recover(plan, &storage, &passwords).await?;
     nodes.start(plan, &storage)?;
     nodes.wait_until_ready(plan).await?;
-    let accounts = accounts::create(plan, !up.no_demo)?;
-    report::print(plan, &accounts);
+    accounts::create(plan, &passwords, !up.no_demo)?;
+    report::print(plan, &passwords.accounts);
+    slapd.iter().for_each(ldap::print);
     Ok(())
 }
 
-/// Prepares the store of a directory that was last used with more nodes or another domain.
-async fn recover(plan: &Plan, storage: &str) -> Result<(), Failure> {
+/// Prepares the store of a directory that was last used with more nodes, another domain or another `--directory`.
+async fn recover(plan: &Plan, storage: &str, passwords: &accounts::Passwords) -> Result<(), Failure> {
     let Some(first) = plan.nodes.first() else { return Ok(()) };
     let config = Config::load(&directory::configure(plan, first, storage)?)?;
     if is_store_missing(&config) {
@@ -197,6 +214,7 @@ async fn recover(plan: &Plan, storage: &str) -> Result<(), Failure> {
     if admission::needs_recovery(&cluster, &*store.register(), &ids).await.map_err(to_failure)? {
         admission::recover(&cluster, &*store.register(), false).await.map_err(to_failure)?;
     }
+    ldap::move_demo_users(plan, passwords, &*store).await?;
     store.close().await;
     Ok(())
 }

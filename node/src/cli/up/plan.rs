@@ -4,6 +4,7 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 use std::path::PathBuf;
 
 use jid::BareJid;
+use muster_ldap::slapd::Ports;
 
 use super::{Failure, Up, to_failure};
 
@@ -26,6 +27,8 @@ pub(super) struct Plan {
     pub(super) settings: String,
     /// The upload address that all nodes share.
     pub(super) upload: SocketAddr,
+    /// The ports of the private LDAP server, if there is one.
+    pub(super) ldap: Option<Ports>,
     pub(super) nodes: Vec<NodePlan>,
 }
 
@@ -72,13 +75,19 @@ impl Plan {
         });
         let settings = settings.transpose()?.unwrap_or_default();
         let (port, plaintext, upload) = (up.port, up.plaintext, upload_at(up.port));
-        Ok(Self { dir, port, domain, plaintext, components, peers, settings, upload, nodes })
+        // The last digit of these ports differs from that of all other ports.
+        let ldap = up.directory.map(|_| Ports { ldap: port + 15, ldaps: port + 5 });
+        Ok(Self { ldap, dir, port, domain, plaintext, components, peers, settings, upload, nodes })
     }
 
     /// Fails before anything is started if a port is in use, and names ports that are free.
     pub(super) fn check_ports(&self) -> Result<(), Failure> {
-        let of_all =
-            TcpListener::bind(self.upload).err().map(|error| ("all nodes", self.upload.port(), error));
+        let of_slapd =
+            self.ldap.into_iter().flat_map(|ports| [("slapd", ports.ldaps), ("slapd", ports.ldap)]);
+        let mut shared = [("all nodes", self.upload.port())].into_iter().chain(of_slapd);
+        let of_all = shared.find_map(|(user, port)| {
+            Some((user, port, TcpListener::bind((Ipv4Addr::LOCALHOST, port)).err()?))
+        });
         let in_use = || self.nodes.iter().find_map(|node| node.port_in_use(self.plaintext));
         let Some((node, port, error)) = of_all.or_else(in_use) else { return Ok(()) };
         let other = match self.free_port() {

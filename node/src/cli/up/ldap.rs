@@ -1,0 +1,112 @@
+//! A private OpenLDAP server, with its data in the cluster's directory. It has romeo and juliet in one group.
+
+use std::time::{Duration, Instant};
+
+use jid::BareJid;
+use muster_actors::storage::{Batch, Storage};
+use muster_ldap::slapd::{self, Slapd};
+use muster_proto::accounts::{Change, stored};
+use muster_proto::sasl::{Credentials, External, ITERATIONS, Source};
+
+use super::accounts::Passwords;
+use super::directory::write_public;
+use super::nodes::Nodes;
+use super::plan::Plan;
+use super::{Failure, to_failure};
+use crate::admin::dev_cluster::DEMO_USERS;
+use crate::cli::shell;
+
+/// The timeout for the start of the server.
+const START_TIME_MAX: Duration = Duration::from_secs(30);
+/// The full name and the `entryUUID` of each of [`DEMO_USERS`].
+const ENTRIES: [(&str, &str); 2] = [
+    ("Romeo Montague", "00000000-0000-4000-8000-000000000001"),
+    ("Juliet Capulet", "00000000-0000-4000-8000-000000000002"),
+];
+/// The group of these users.
+const GROUP: &str = "Verona";
+/// The file with an example of a change.
+const EXAMPLE: &str = "mercutio.ldif";
+
+/// Writes the files of the server, if the cluster has one.
+pub(super) fn create(plan: &Plan, passwords: &Passwords) -> Result<Option<Slapd>, Failure> {
+    let Some(ports) = plan.ldap else { return Ok(None) };
+    let user = |(name, (full_name, id))| {
+        format!("{}entryUUID: {id}\n", slapd::user(name, full_name, passwords.of(plan, name)))
+    };
+    let ldif =
+        DEMO_USERS.into_iter().zip(ENTRIES).map(user).collect::<String>() + &slapd::group(GROUP, &DEMO_USERS);
+    let slapd = Slapd::create(&plan.dir.join("ldap"), vec![ports], &ldif).map_err(to_failure)?;
+    if !slapd.file(EXAMPLE).exists() {
+        let mercutio = slapd::user("mercutio", "Mercutio Escalus", &super::accounts::password());
+        let (base, dn) = (slapd::BASE, slapd::user_dn("mercutio"));
+        let change =
+            format!("\ndn: cn={GROUP},ou=groups,{base}\nchangetype: modify\nadd: member\nmember: {dn}\n");
+        write_public(&slapd.file(EXAMPLE), (mercutio + &change).trim_start().as_bytes())?;
+    }
+    Ok(Some(slapd))
+}
+
+/// Starts the server, and gives it the passwords that were generated just now.
+pub(super) async fn start(
+    slapd: &Slapd,
+    plan: &Plan,
+    passwords: &Passwords,
+    nodes: &mut Nodes,
+) -> Result<(), Failure> {
+    let directory = plan.dir.join("ldap");
+    nodes.spawn("slapd", &directory, slapd.command(0).map_err(to_failure)?)?;
+    let deadline = Instant::now() + START_TIME_MAX;
+    while !slapd.is_listening(0) {
+        nodes.check()?;
+        if Instant::now() > deadline {
+            return Err(to_failure(format!(
+                "slapd does not answer; see {}",
+                directory.join("log").display()
+            )));
+        }
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    for name in DEMO_USERS.into_iter().filter(|name| passwords.is_new(&format!("{name}@{}", plan.domain))) {
+        let (dn, password) = (slapd::user_dn(name), passwords.of(plan, name));
+        let change =
+            format!("dn: {dn}\nchangetype: modify\nreplace: userPassword\nuserPassword: {password}\n");
+        slapd.modify(0, &change).map_err(to_failure)?;
+    }
+    Ok(())
+}
+
+/// Moves romeo and juliet to the directory or back, if the cluster was last started the other way. They keep their data.
+pub(super) async fn move_demo_users(
+    plan: &Plan,
+    passwords: &Passwords,
+    store: &dyn Storage,
+) -> Result<(), Failure> {
+    for (name, (_, id)) in DEMO_USERS.into_iter().zip(ENTRIES) {
+        let address = BareJid::new(&format!("{name}@{}", plan.domain)).map_err(to_failure)?;
+        let before = store.query(stored::look_up(&address)).await.map_err(to_failure)?;
+        let Some(old) = stored::account(&before) else { continue };
+        let new = match (&old.external, plan.ldap) {
+            (None, Some(_)) => Credentials::default().mirroring(&External::new(Source::Ldap, id)),
+            (Some(external), None) if external.id == id => {
+                Credentials::derive(passwords.of(plan, name), rand::random(), ITERATIONS)
+                    .map_err(to_failure)?
+            }
+            _ => continue,
+        };
+        let new = Credentials { generation: old.generation, ..new };
+        let writes =
+            stored::writes(&address, Change::Mirror(&new, Some(&old)), before).map_err(to_failure)?;
+        store.write(Batch::unfenced(writes)).await.map_err(to_failure)?;
+    }
+    Ok(())
+}
+
+/// Prints the address of the server, and a command that changes the directory.
+pub(super) fn print(slapd: &Slapd) {
+    let [ca, password, example] =
+        ["ca.pem", "admin.password", EXAMPLE].map(|name| shell::quote(&slapd.file(name)));
+    let url = slapd.url(0);
+    say!("romeo and juliet are in the group {GROUP} of the LDAP directory at {url}. To add a colleague:");
+    say!("  LDAPTLS_CACERT={ca} ldapmodify -a -x -H {url} -D {} -y {password} -f {example}", slapd::ADMIN);
+}
