@@ -203,6 +203,10 @@ impl Operation {
                 access::revoke_device(host, account, client, device).await
             }
             Self::Redeem(token) => creation::redeem(host, account, &token).await,
+            // The next synchronisation would bring the account back. Only an administrator erases its data.
+            Self::Close if host.exists(account).await?.is_some_and(|found| found.external.is_some()) => {
+                Err(AccountError::ReadOnly)
+            }
             Self::Close => removal::close(host, account).await,
             Self::Purge => removal::purge(host, account).await,
             Self::Remove => {

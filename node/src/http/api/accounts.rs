@@ -98,6 +98,8 @@ pub(super) struct ImportResult {
 pub(super) struct Account {
     jid: String,
     enabled: bool,
+    /// The system that manages the account: `ldap`, `oidc`, `jwt` or `http`. Null for a local account.
+    source: Option<String>,
     contacts: u64,
     /// The number of stored messages that wait for the account.
     waiting: u64,
@@ -232,6 +234,8 @@ pub(super) async fn show(
     name_nodes(&system, &mut account["clients"]);
     account["jid"] = jid.as_str().into();
     account["enabled"] = (!system.providers().is_disabled(&jid).await?).into();
+    let external = system.providers().exists(&jid).await?.and_then(|found| found.external);
+    account["source"] = json!(external.map(|external| external.source));
     if let Some(archive) = archive {
         account["archived"] =
             if let Reply::Count(count) = archive.await? { count.into() } else { Value::Null };
