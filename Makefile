@@ -216,6 +216,10 @@ OUTAGES := store-outage,outage-crash,outage-crash-all,crash-all$(if $(filter sql
 test-outages: harness $(if $(filter redis postgres,$(STORE)),needs-$(STORE)) ## Outages of STORE for OUTAGE_SECONDS (600) each, with and without deaths of nodes
 	$(CHAOS) run --muster $(QUICK) --out var/outages $(EACH_ONCE) --store $(STORE) --fault $(OUTAGES) --outage-seconds $(OUTAGE_SECONDS)
 
+.PHONY: test-directory-faults
+test-directory-faults: harness needs-ldap ## Kill and suspend the servers of an LDAP directory under load; MUSTER= names another binary
+	$(CHAOS) run --muster $(or $(MUSTER),$(QUICK)) --out var/directory-faults $(EACH_ONCE) --fault directory-killed,directory-paused,directory-lost
+
 WEED := $(TOOLS)/seaweedfs/bin/weed
 # Debian has no package of SeaweedFS, so it comes from conda-forge.
 $(WEED):
@@ -397,9 +401,9 @@ LOAD    ?= all
 SEED    ?=
 
 .PHONY: chaos
-chaos: harness needs-redis $(if $(filter postgres,$(STORE)),needs-postgres) $(if $(UPGRADE_FROM),build-older) ## Break a cluster on purpose for MINUTES (5), FAULT=mix LOAD=all NODES=3 STORE=sqlite|redis|sentinel|postgres SEED= UPGRADE_FROM=<git revision>; see its report
+chaos: harness needs-redis $(if $(DIRECTORY)$(findstring directory-,$(FAULT)),needs-ldap) $(if $(filter postgres,$(STORE)),needs-postgres) $(if $(UPGRADE_FROM),build-older) ## Break a cluster on purpose for MINUTES (5), FAULT=mix LOAD=all NODES=3 STORE=sqlite|redis|sentinel|postgres DIRECTORY=ldap SEED= UPGRADE_FROM=<git revision>; see its report
 	@exec $(CHAOS) run --muster $(if $(UPGRADE_FROM),$(OLDER)/target/quick/muster --other $(QUICK),$(QUICK)) --out var/chaos --minutes $(MINUTES) --nodes $(NODES) \
-	  --store $(STORE) --fault $(FAULT) --load $(LOAD) $(if $(SEED),--seed $(SEED))
+	  --store $(STORE) --fault $(FAULT) --load $(LOAD) $(if $(SEED),--seed $(SEED)) $(if $(DIRECTORY),--directory)
 
 OLDER := $(TARGET)/older
 

@@ -25,8 +25,8 @@ NODES = [f"127.0.0.1:{PORT + 58 + 10 * number}" for number in range(3)]
 PROMETHEUS = f"127.0.0.1:{PORT + 8}"
 # The values that Grafana puts into a query.
 VARIABLES = {"$job": "muster", "$instance": ".*", "$__rate_interval": "1m"}
-# Only nodes that get their certificates by ACME have this gauge.
-ACME_ONLY = {"muster_certificate_renewal_failures"}
+# Only nodes that get their certificates by ACME, or that have a directory, have these gauges.
+OPTIONAL = {"muster_certificate_renewal_failures", "muster_directory_server_up"}
 HTTP = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 
@@ -105,7 +105,7 @@ def check_alerts():
     for rule in rules():
         assert rule["annotations"].keys() == {"summary", "description"} and rule["labels"]["severity"], rule
         selectors.update(re.findall(r"\b(?:muster_|process_|up\b)\w*(?:{[^}]*})?", rule["query"]))
-    until(f"all {len(selectors)} selectors of the rules match series", lambda: [one for one in selectors - ACME_ONLY if not query(one)])
+    until(f"all {len(selectors)} selectors of the rules match series", lambda: [one for one in selectors - OPTIONAL if not query(one)])
     # A busy test machine stalls processes and slows the store.
     active = lambda: {alert["labels"]["alertname"] for alert in api("alerts")["alerts"]} - {"MusterNodeStalled", "MusterStoreSlow"}
     until("a healthy cluster has no alert, not even a pending one", active)

@@ -64,6 +64,9 @@ struct Run {
     /// Start a second cluster of as many nodes, whose users write to those of the first. Faults happen in both
     #[arg(long)]
     federated: bool,
+    /// Keep the accounts in two replicated OpenLDAP servers, so that `mix` has their faults. Naming such a fault does the same
+    #[arg(long)]
+    directory: bool,
     /// The duration of the faults with `outage` in their names
     #[arg(long, default_value_t = 60)]
     outage_seconds: u32,
@@ -184,6 +187,8 @@ impl Run {
             environment,
             outage_seconds: self.outage_seconds.into(),
             federated: self.federated,
+            directory: self.directory
+                || self.fault.iter().any(|fault| fault.starts_with(faults::DIRECTORY_PREFIX)),
         }
     }
 }

@@ -70,6 +70,7 @@ pub fn prove(muster: &Path, out: &Path, seed: u64, minutes: f64) -> anyhow::Resu
             latency_ms_max: trial::latency_ms_max(),
             environment: vec![("MUSTER_SABOTAGE".to_owned(), sabotage.name.to_owned())],
             federated: false,
+            directory: false,
             outage_seconds: 0.0,
         };
         let place = TrialPaths { muster: muster.to_owned(), other: None, out: out.join(sabotage.name) };

@@ -307,6 +307,26 @@ tests:
       - { eval_time: 41m, expr: 'count by (domain) (ALERTS{alertname="MusterCertificateRenewalFails", alertstate="firing"})',
           exp_samples: [{ labels: '{domain="a.example"}', value: 1 }] }
 
+  - name: MusterDirectoryServerDown
+    interval: 1m
+    input_series:
+      - { series: 'muster_directory_server_up{job="muster", instance="a", domain="example.org", server="one"}', values: 1x9 0x60 }
+      - { series: 'muster_directory_server_up{job="muster", instance="a", domain="example.org", server="two"}', values: 1x70 }
+    promql_expr_test:
+      - { eval_time: 14m, expr: 'count by (instance) (ALERTS{alertname="MusterDirectoryServerDown", alertstate="firing"})', exp_samples: [] }
+      - { eval_time: 16m, expr: 'count by (instance) (ALERTS{alertname="MusterDirectoryServerDown", alertstate="firing"})',
+          exp_samples: [{ labels: '{instance="a"}', value: 1 }] }
+
+  - name: MusterDirectoryUnavailable
+    interval: 1m
+    input_series:
+      - { series: 'muster_directory_server_up{job="muster", instance="a", domain="example.org", server="one"}', values: 1x9 0x60 }
+      - { series: 'muster_directory_server_up{job="muster", instance="a", domain="example.org", server="two"}', values: 1x19 0x50 }
+    promql_expr_test:
+      - { eval_time: 19m, expr: 'count by (instance) (ALERTS{alertname="MusterDirectoryUnavailable", alertstate="firing"})', exp_samples: [] }
+      - { eval_time: 22m, expr: 'count by (instance) (ALERTS{alertname="MusterDirectoryUnavailable", alertstate="firing"})',
+          exp_samples: [{ labels: '{instance="a"}', value: 1 }] }
+
   - name: MusterFederationFailing
     interval: 1m
     input_series:

@@ -236,6 +236,23 @@ groups:
             The page Health of the dashboard has the error of the certificate authority. Check the DNS records and port 80. The old
             certificate stays in use.
 
+      - alert: MusterDirectoryServerDown
+        expr: muster_directory_server_up == 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} gets no answer from the LDAP server {{ $labels.server }}."
+          description: Logins use the other servers of the directory. Run `muster directory test NAME` on that node to see the step that fails.
+
+      - alert: MusterDirectoryUnavailable
+        expr: max without (server) (muster_directory_server_up) == 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} reaches no LDAP server of {{ $labels.domain }}."
+          description: >-
+            Users cannot log in with their passwords; sessions and tokens keep working. Run `muster directory test NAME` on that node.
+
       - alert: MusterFederationFailing
         expr: |-
           count by (namespace, job) (sum by (namespace, job, domain) (rate(muster_federation_failures_total[15m])) > 0) > 2

@@ -195,7 +195,7 @@ const ARROWS: &[(&str, &[&str], &[&str])] = &[
         &["actix", "chitchat", "bincode"],
     ),
     ("tests/tidy", &[], &[]),
-    ("chaos", &["muster-xml", "muster-store"], &[]),
+    ("chaos", &["muster-xml", "muster-store", "muster-ldap"], &[]),
 ];
 
 #[test]

@@ -66,9 +66,10 @@ impl AccountProviders {
         self.provider_of(domain).sources().to_vec()
     }
 
-    /// The sources that may speak for an account: all for an unknown name, and none for a local account.
+    /// The sources that may speak for an account: all for an unknown or unclaimed name, and none for a local account.
     fn sources_of(&self, address: &BareJid, found: Option<&Credentials>) -> Vec<Arc<dyn AccountSource>> {
-        let owner = found.map(|found| found.external.as_ref().map(|external| external.source));
+        let claimed = found.filter(|found| !found.external.as_ref().is_some_and(External::is_unclaimed));
+        let owner = claimed.map(|found| found.external.as_ref().map(|external| external.source));
         let provider = self.provider_of(address.domain().as_str());
         let sources = provider.sources().iter();
         sources.filter(|source| owner.is_none_or(|owner| owner == Some(source.kind()))).cloned().collect()

@@ -4,6 +4,7 @@ mod cluster_partition;
 mod crash;
 mod crash_all;
 mod cut;
+mod directory;
 mod disk_full;
 mod drain;
 mod injection;
@@ -26,6 +27,7 @@ mod store_promoted;
 mod takeover;
 mod upgrade;
 
+pub(crate) use directory::PREFIX as DIRECTORY_PREFIX;
 pub use injection::Injection;
 pub(crate) use poison::POISON;
 
@@ -52,7 +54,8 @@ impl Fault {
         let has_builds = self.name != upgrade::UPGRADE.name || config.other.is_some();
         let has_store = self.stores.is_empty() || self.stores.contains(&config.store);
         let has_peer = self.name != cluster_partition::APART.name || config.peer.is_some();
-        has_builds && has_store && has_peer && config.nodes >= self.nodes_min
+        let has_directory = !self.name.starts_with(DIRECTORY_PREFIX) || config.has_directory;
+        has_directory && has_builds && has_store && has_peer && config.nodes >= self.nodes_min
     }
 }
 
@@ -76,6 +79,9 @@ const MIXED: &[Fault] = &[
     store_hung::STORE_HUNG,
     store_locked::STORE_LOCKED,
     disk_full::DISK_FULL,
+    directory::KILLED,
+    directory::PAUSED,
+    directory::LOST,
 ];
 
 /// The faults that run only if they are named.

@@ -5,6 +5,7 @@ mod acknowledged;
 mod archives;
 mod converging;
 mod counts;
+mod directory;
 mod duplicates;
 mod federation;
 mod memory;
@@ -23,6 +24,7 @@ mod writers;
 
 use std::time::Duration;
 
+pub(crate) use directory::DIRECTORY_LOGINS;
 pub(crate) use refusals::POISON_CONTAINED;
 pub(crate) use tokens::TOKENS;
 
@@ -75,6 +77,7 @@ pub const ALL: &[Invariant] = &[
     refusals::CONTAINED,
     pushes::ONE,
     tokens::HOLD,
+    directory::LOGINS,
     memory::BOUNDED,
     service::SERVED,
     abuse_isolation::UNHARMED,

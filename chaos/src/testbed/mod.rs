@@ -1,6 +1,7 @@
 //! A cluster of real processes on this machine. The harness controls every connection between them.
 
 mod balancer;
+mod directory;
 mod layout;
 pub mod network;
 mod node;
@@ -18,6 +19,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail};
 
 pub use balancer::Balancer;
+pub use directory::{Directory, SERVERS as DIRECTORY_SERVERS};
 pub use layout::{Layout, Store};
 use network::{LinkState, Network};
 pub use node::{Node, ProcessState};
@@ -50,6 +52,8 @@ pub struct TestbedConfig {
     pub spare: usize,
     /// The kind of store.
     pub store: Store,
+    /// Whether the accounts are in an LDAP directory.
+    pub has_directory: bool,
     /// Environment of every node.
     pub environment: Vec<(String, String)>,
     /// Its domain.
@@ -120,6 +124,8 @@ pub struct Testbed {
     pub sentinels: Option<Sentinels>,
     /// The load balancer for connections from the other cluster, if there is one.
     pub balancer: Option<Balancer>,
+    /// The LDAP directory that has the accounts, if there is one.
+    pub directory: Option<Directory>,
     layout: Layout,
 }
 
@@ -152,13 +158,27 @@ impl Testbed {
         let pids = Arc::new(Mutex::new(vec![None; layout.nodes()]));
         let network = Network::start(&layout.addresses(), pids.clone())?;
         let nodes = (0..layout.nodes()).map(|number| layout.node(number, &config, &pids)).collect();
-        let mut testbed = Self { config, nodes, network, server, sentinels, balancer: None, layout };
-        testbed.import(accounts, count)?;
+        let mut testbed =
+            Self { config, nodes, network, server, sentinels, balancer: None, directory: None, layout };
+        if testbed.config.has_directory {
+            let directory = Directory::start(testbed.directory(), testbed.config.domain, accounts, count)?;
+            testbed.nodes.iter().try_for_each(|node| directory.configure(&node.config))?;
+            testbed.directory = Some(directory);
+        } else {
+            testbed.import(accounts, count)?;
+        }
         for number in 0..testbed.config.nodes {
             testbed.start_node(number)?;
         }
         let all: Vec<_> = (0..testbed.config.nodes).collect();
         testbed.wait_until_ready(&all)?;
+        // A first login creates the account, so the traffic need not wait for a synchronisation.
+        if let Some(directory) = &testbed.directory {
+            for user in &directory.users {
+                let answer = directory.authenticate(testbed.nodes[0].clients, user)?;
+                anyhow::ensure!(answer == "success", "the first login of {user} got {answer}");
+            }
+        }
         Ok(testbed)
     }
 
@@ -263,6 +283,7 @@ impl Testbed {
         if let Some(server) = &mut self.server {
             server.heal()?;
         }
+        self.directory.iter_mut().try_for_each(Directory::heal)?;
         if let Some(sentinels) = &mut self.sentinels {
             sentinels.heal()?;
         }

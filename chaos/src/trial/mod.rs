@@ -55,6 +55,9 @@ pub struct Plan {
     /// Whether a second cluster of as many nodes federates with the first.
     #[serde(default)]
     pub federated: bool,
+    /// Whether the accounts are in two replicated LDAP servers.
+    #[serde(default)]
+    pub directory: bool,
     /// The duration of a long outage of the store.
     #[serde(default)]
     pub outage_seconds: f64,
@@ -104,6 +107,7 @@ pub fn run(plan: &Plan, place: &TrialPaths) -> anyhow::Result<History> {
         nodes: plan.nodes,
         spare: 1,
         store: plan.store,
+        has_directory: plan.directory,
         environment: plan.environment.clone(),
         domain: DOMAIN,
         peer: None,

@@ -37,11 +37,12 @@ pub fn user_dn(name: &str) -> String {
     format!("uid={},ou=users,{BASE}", ldap3::dn_escape(name))
 }
 
-/// The LDIF of a user (RFC 2849). It ends with one line feed, so more attributes can follow.
+/// The LDIF of a user (RFC 2849). It ends with one line feed, so more attributes can follow, such as `shadowExpire` or `authPassword`.
 pub fn user(name: &str, full_name: &str, password: &str) -> String {
     let (given_name, family_name) = full_name.split_once(' ').unwrap_or((full_name, full_name));
     format!(
-        "\ndn: {}\nobjectClass: inetOrgPerson\nuid: {name}\ncn: {full_name}\ngivenName: {given_name}\nsn: {family_name}\n\
+        "\ndn: {}\nobjectClass: inetOrgPerson\nobjectClass: shadowAccount\nobjectClass: authPasswordObject\n\
+         uid: {name}\ncn: {full_name}\ngivenName: {given_name}\nsn: {family_name}\n\
          mail: {name}@example.org\nuserPassword: {password}\n",
         user_dn(name)
     )

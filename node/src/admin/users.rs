@@ -317,7 +317,10 @@ mod tests {
         );
         users.remove("nurse@capulet.lit").await.unwrap();
         assert!(matches!(users.set_password("nurse@capulet.lit", "x").await, Err(UserError::Unknown(_))));
-        let both = join_all(["one", "two"].map(|password| users.add("nurse@capulet.lit", password))).await;
+        let both = futures_util::future::join_all(
+            ["one", "two"].map(|password| users.add("nurse@capulet.lit", password)),
+        )
+        .await;
         assert!(matches!(both[..], [Ok(_), Err(UserError::Exists(_))] | [Err(UserError::Exists(_)), Ok(_)]));
         let keys = format!("SCRAM-SHA-1$16:c2FsdA==${0}=:{0}=", "A".repeat(27));
         users.import(parse_accounts(&format!("paris@capulet.lit {keys}")).unwrap()).await.unwrap();

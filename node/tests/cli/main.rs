@@ -4,6 +4,7 @@
 
 mod backup;
 mod counters;
+mod directory;
 #[path = "../../src/embedded.rs"]
 mod embedded;
 mod init;
