@@ -10,7 +10,6 @@ use muster_cluster::{Cluster, Member, Role, Slot, Table, simulation};
 use muster_proto::hooks::Features;
 use muster_proto::machine::{Env, Timestamp};
 use muster_proto::options::Options;
-use tokio::sync::Notify;
 
 use crate::accounts::AccountProviders;
 use crate::admin_lists::{OnlineIndex, PeerErrors};
@@ -93,7 +92,7 @@ pub struct NodeContext {
     /// The threads on which actors run.
     pub executors: Vec<Executor>,
     /// Makes the node read the settings of administrators again.
-    pub settings_outdated: Arc<Notify>,
+    pub settings_outdated: Arc<crate::nodes::OutdatedSettings>,
     /// The shared groups that must be read again.
     pub group_reloads: GroupReloads,
     /// Deletes the files of removed accounts.

@@ -1,6 +1,8 @@
 //! Messages and requests of entities to all nodes: notices to users, settings of administrators, and the list of
 //! online users.
 
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
@@ -9,7 +11,7 @@ use muster_proto::runtime_settings::{NodeBroadcast, OnlineUsers};
 use muster_proto::session::{self, Session};
 use muster_proto::store::{Key, Query, Reply, collection};
 use tokio::sync::Notify;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout_at};
 
 use crate::admin_rpc::{Request, Response};
 use crate::context::NodeContext;
@@ -23,6 +25,31 @@ const ONLINE_USERS_TIME_MAX: Duration = Duration::from_secs(5);
 const CONFIRM_TIME_MAX: Duration = Duration::from_secs(3);
 /// The interval at which settings are read again, in case a node has missed a change.
 const SETTINGS_INTERVAL: Duration = Duration::from_secs(60);
+/// With many domains, the interval is this time for each: ten minutes for 10,000.
+const SETTINGS_INTERVAL_PER_DOMAIN: Duration = Duration::from_millis(60);
+/// The number of domains whose settings are read at once.
+const READS_AT_ONCE: usize = 32;
+
+/// The domains whose settings this node must read again.
+#[derive(Default)]
+pub struct OutdatedSettings {
+    domains: Mutex<BTreeSet<String>>,
+    is_all: AtomicBool,
+    wake: Notify,
+}
+
+impl OutdatedSettings {
+    /// Marks all domains.
+    pub fn all(&self) {
+        self.is_all.store(true, Ordering::Relaxed);
+        self.wake.notify_one();
+    }
+
+    fn one(&self, domain: String) {
+        self.domains.lock().unwrap_or_else(PoisonError::into_inner).insert(domain);
+        self.wake.notify_one();
+    }
+}
 
 /// The continuation after the sessions of a node are counted.
 pub type Report = Box<dyn FnOnce(OnlineUsers) + Send>;
@@ -69,7 +96,7 @@ impl NodeContext {
             NodeBroadcast::Changed(domain, name, json) => {
                 self.options.runtime_settings.set(&domain, &name, json.as_deref());
                 // Changes by two administrators can arrive in any order. The store knows the last one.
-                self.settings_outdated.notify_one();
+                self.settings_outdated.one(domain.into());
             }
         }
     }
@@ -104,26 +131,31 @@ impl NodeContext {
         );
     }
 
-    async fn read_settings(&self) {
-        for domain in self.options.domains.iter() {
-            let key = Key::new(collection::SETTINGS, domain.name.as_str());
-            let revision = self.options.runtime_settings.revision(&domain.name);
-            match self.storage.query(Query::Map(key)).await {
-                Ok(Reply::Map(fields)) => {
-                    self.options.runtime_settings.replace(&domain.name, revision, fields)
-                }
-                Ok(_) => {}
-                Err(error) => tracing::debug!(%error, "the settings of administrators could not be read"),
-            }
+    async fn read_settings(&self, domain: &str) {
+        let revision = self.options.runtime_settings.revision(domain);
+        match self.storage.query(Query::Map(Key::new(collection::SETTINGS, domain))).await {
+            Ok(Reply::Map(fields)) => self.options.runtime_settings.replace(domain, revision, fields),
+            Ok(_) => {}
+            Err(error) => tracing::debug!(%error, "the settings of administrators could not be read"),
         }
     }
 }
 
 /// Keeps the settings of administrators up to date while the node runs.
-pub async fn follow_settings(context: Weak<NodeContext>, outdated: Arc<Notify>) {
+pub async fn follow_settings(context: Weak<NodeContext>, outdated: Arc<OutdatedSettings>) {
+    let mut next_full_read = Instant::now();
     while let Some(context) = context.upgrade() {
-        context.read_settings().await;
+        let marked = std::mem::take(&mut *outdated.domains.lock().unwrap_or_else(PoisonError::into_inner));
+        let mut names = Vec::from_iter(marked);
+        if outdated.is_all.swap(false, Ordering::Relaxed) || Instant::now() >= next_full_read {
+            names = context.options.domains.iter().map(|domain| domain.name.clone()).collect();
+            let interval = SETTINGS_INTERVAL_PER_DOMAIN * u32::try_from(names.len()).unwrap_or(u32::MAX);
+            next_full_read = Instant::now() + interval.max(SETTINGS_INTERVAL);
+        }
+        for some in names.chunks(READS_AT_ONCE) {
+            join_all(some.iter().map(|name| context.read_settings(name))).await;
+        }
         drop(context);
-        let _ = timeout(SETTINGS_INTERVAL, outdated.notified()).await;
+        let _ = timeout_at(next_full_read, outdated.wake.notified()).await;
     }
 }

@@ -36,6 +36,9 @@ impl NodeContext {
         registrant: Registrant,
         from: Option<IpAddr>,
     ) -> Result<(), StanzaError> {
+        if let Some(text) = self.options.unavailability(registrant.account.domain().as_str()) {
+            return Err(Condition::NotAllowed.text(text));
+        }
         // An administrator may invite a whole school, which has one address.
         let from =
             from.filter(|_| !registrant.invitation.as_ref().is_some_and(|token| self.is_official(token)));

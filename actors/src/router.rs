@@ -44,10 +44,14 @@ impl NodeContext {
             kind = stanza.kind.name(),
             "routed"
         );
-        if let Some((registry, address)) = self.kinds.entity_for(to, Some(&stanza), &self.options) {
+        let refusal = self.options.refusal_while_inactive(&stanza);
+        if refusal.is_none()
+            && let Some((registry, address)) = self.kinds.entity_for(to, Some(&stanza), &self.options)
+        {
             return self.call_in(registry, &address, Call::Input(Input::Stanza(stanza), delivery));
         }
-        self.route_error(&stanza, self.options.refusal(to.domain().as_str()), &delivery);
+        let refusal = refusal.unwrap_or_else(|| self.options.refusal(to.domain().as_str()));
+        self.route_error(&stanza, refusal, &delivery);
         delivery.completion.settle();
     }
 

@@ -1,5 +1,6 @@
 //! Starts and stops the actors of a node.
 
+mod domains;
 mod leaving;
 mod members;
 mod restart;
@@ -419,7 +420,7 @@ impl System {
             self.context.share_traces(&table);
             self.context.apply_table(table);
             // Only members are told of a change, and a node that died may have told only some of them.
-            self.context.settings_outdated.notify_one();
+            self.context.settings_outdated.all();
             self.context.group_reloads.request(None, || {});
             if tables.changed().await.is_err() {
                 return;

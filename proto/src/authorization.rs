@@ -105,7 +105,9 @@ impl Options {
         };
         let is_admin_at = |name| self.domains.find(name).is_some_and(|(domain, _)| is_admin_of(&domain));
         let has_scope_in = |name| has_scope || (scope != Scope::Nodes && is_admin_at(name));
+        let is_inactive = |account: &BareJid| self.unavailability(account.domain().as_str()).is_some();
         match target {
+            _ if matches!(principal, Principal::Account(account) if is_inactive(account)) => false,
             _ if is_cluster_admin => true,
             Target::Cluster => has_scope,
             Target::Domain(name) => has_scope_in(name),

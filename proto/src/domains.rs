@@ -8,10 +8,11 @@ use std::sync::Arc;
 
 use arc_swap::{ArcSwap, Guard};
 use foldhash::fast::FixedState;
-use jid::BareJid;
+use jid::{BareJid, Jid};
 use serde::{Deserialize, Serialize};
 
-use crate::options::{Domain, HostKind};
+use crate::options::{Domain, HostKind, Options};
+use crate::stanza::{Condition, Kind, PresenceType, Stanza, StanzaError};
 
 /// The stage of a domain's life. A domain of the configuration file is always active.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,7 +33,7 @@ pub enum DomainState {
 pub struct Quota {
     /// Accounts, enabled or not.
     pub accounts_max: Option<u64>,
-    /// Persistent rooms.
+    /// Persistent rooms, and public rooms that are in use.
     pub rooms_max: Option<u64>,
     /// Bytes of uploaded files that have not expired.
     pub upload_bytes_max: Option<u64>,
@@ -60,6 +61,31 @@ impl Domain {
             )),
             DomainState::Removing => Some(format!("The chat service of {name} has been closed.")),
         }
+    }
+}
+
+impl Options {
+    /// Why the domain or service of this name serves no user. `None`: it is active, or not hosted here.
+    pub fn unavailability(&self, name: &str) -> Option<String> {
+        self.domains.has_inactive().then(|| self.domains.find(name)?.0.unavailability())?
+    }
+
+    /// The error for a stanza to an inactive domain, or for a message from one.
+    ///
+    /// Answers, requests of the server itself, and the ends of presences and subscriptions pass. They keep the data consistent.
+    pub fn refusal_while_inactive(&self, stanza: &Stanza) -> Option<StanzaError> {
+        use PresenceType::{Unavailable, Unsubscribe, Unsubscribed};
+        if !self.domains.has_inactive() || stanza.is_answer() {
+            return None;
+        }
+        let of = |jid: &Option<Jid>| self.unavailability(jid.as_ref()?.domain().as_str());
+        let text = match stanza.kind {
+            Kind::Presence(Unavailable | Unsubscribe | Unsubscribed) => None,
+            Kind::Iq(_) if stanza.from.as_ref().is_some_and(|from| self.is_host_address(from)) => None,
+            Kind::Iq(_) | Kind::Presence(_) => of(&stanza.to),
+            Kind::Message(_) => of(&stanza.to).or_else(|| of(&stanza.from)),
+        };
+        text.map(|text| Condition::ServiceUnavailable.text(text))
     }
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use jid::BareJid;
 use muster_cluster::simulation;
-use muster_proto::accounts::{AccountEnvironment, Change, Message, Operation, Outcome};
+use muster_proto::accounts::{AccountEnvironment, Change, Message, Operation, Outcome, within_quota};
 use muster_proto::machine::Timestamp;
 use muster_proto::options::Options;
 use muster_proto::sasl::Credentials;
@@ -137,7 +137,14 @@ impl AccountEnvironment for AccountHost {
 
     async fn change(&self, address: &BareJid, change: Change<'_>, related: Vec<Write>) -> Outcome {
         let is_removal = matches!(change, Change::Remove);
-        self.providers.change(address, change, related).await?;
+        let changed = self.providers.change(address, change, related);
+        if matches!(change, Change::Create(_) | Change::Mirror(_, None)) {
+            let domain = self.options().domain(address.domain().as_str());
+            let has_quota = domain.is_some_and(|domain| domain.quota.accounts_max.is_some());
+            let _turn = if has_quota { Some(self.providers.creation_turn(address).await) } else { None };
+            return within_quota(self, address, changed).await;
+        }
+        changed.await?;
         if let (true, HostProcess::Node(context)) = (is_removal, &self.process) {
             context.erase_logins(address);
         }

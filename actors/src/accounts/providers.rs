@@ -1,7 +1,7 @@
 //! The single entry point for accounts. It selects the provider of the domain, and keeps the credential cache current.
 
 use std::collections::HashMap;
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError, RwLock};
 
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Either};
@@ -17,10 +17,15 @@ use super::stored::StoredAccounts;
 use crate::key_derivation;
 use crate::storage::{Batch, Pending, Storage};
 
+/// The number of queues for new accounts. Domains with the same hash share one.
+const CREATION_QUEUES: usize = 32;
+
 /// The providers of all domains, behind one credential cache. The methods fail with the error of the provider.
 pub struct AccountProviders {
-    stored: StoredAccounts,
-    by_domain: HashMap<String, Arc<dyn Accounts>>,
+    stored: Arc<StoredAccounts>,
+    by_domain: RwLock<HashMap<String, Arc<dyn Accounts>>>,
+    /// See [`AccountProviders::creation_turn`].
+    creations: [tokio::sync::Mutex<()>; CREATION_QUEUES],
     pub(crate) cache: CredentialCache,
 }
 
@@ -32,8 +37,9 @@ impl AccountProviders {
         limits: CacheLimits,
     ) -> Arc<Self> {
         Arc::new(Self {
-            stored: StoredAccounts::new(storage),
-            by_domain,
+            stored: Arc::new(StoredAccounts::new(storage)),
+            by_domain: RwLock::new(by_domain),
+            creations: Default::default(),
             cache: CredentialCache::new(limits),
         })
     }
@@ -48,15 +54,28 @@ impl AccountProviders {
         &*self.stored.0
     }
 
-    pub(super) fn provider_of(&self, domain: &str) -> &dyn Accounts {
-        match self.by_domain.get(domain) {
-            Some(provider) => &**provider,
-            None => &self.stored,
-        }
+    pub(super) fn provider_of(&self, domain: &str) -> Arc<dyn Accounts> {
+        let own = self.by_domain.read().unwrap_or_else(PoisonError::into_inner).get(domain).cloned();
+        own.unwrap_or_else(|| self.stored.clone())
+    }
+
+    /// Replaces the provider of a domain. `None` selects the store. Running requests end with the old provider.
+    pub fn replace(&self, domain: &str, provider: Option<Arc<dyn Accounts>>) {
+        let mut by_domain = self.by_domain.write().unwrap_or_else(PoisonError::into_inner);
+        match provider {
+            Some(provider) => by_domain.insert(domain.to_owned(), provider),
+            None => by_domain.remove(domain),
+        };
+    }
+
+    /// Waits until this process creates no other account in the domain. So it competes only once for the lock of the quota.
+    pub(super) async fn creation_turn(&self, address: &BareJid) -> tokio::sync::MutexGuard<'_, ()> {
+        let hash = muster_cluster::hash64(address.domain().as_str().as_bytes());
+        self.creations[usize::from(hash.to_le_bytes()[0]) % CREATION_QUEUES].lock().await
     }
 
     /// The abilities of the provider of a domain.
-    pub(crate) fn capabilities(&self, domain: &str) -> Capabilities {
+    pub fn capabilities(&self, domain: &str) -> Capabilities {
         Capabilities {
             scram: self.provider_of(domain).mechanisms(),
             has_sources: !self.provider_of(domain).sources().is_empty(),
@@ -67,15 +86,16 @@ impl AccountProviders {
 
     /// See [`Accounts::exists`]. The cache answers while the provider is unavailable.
     pub async fn exists(&self, address: &BareJid) -> Result<Option<Credentials>, StoreError> {
-        let found = self.provider_of(address.domain().as_str()).exists(address);
+        let provider = self.provider_of(address.domain().as_str());
+        let found = provider.exists(address);
         // An answer without keys can be incomplete, so it must not serve a later login. Mirrored accounts never have keys.
         self.cache.read(address.as_str(), found, |found| found.has_keys() || found.external.is_some()).await
     }
 
     /// See [`Accounts::scram_keys`]. The cache answers while the provider is unavailable.
     pub async fn scram_keys(&self, address: &BareJid) -> Result<Option<Credentials>, StoreError> {
-        let found = self.provider_of(address.domain().as_str()).scram_keys(address);
-        self.cache.read(address.as_str(), found, |_| true).await
+        let provider = self.provider_of(address.domain().as_str());
+        self.cache.read(address.as_str(), provider.scram_keys(address), |_| true).await
     }
 
     /// Whether the account is disabled. This bypasses the cache, so that long lists do not displace active accounts.

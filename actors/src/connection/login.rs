@@ -108,8 +108,12 @@ impl Socket {
         }));
     }
 
-    /// Requests a session, unless the password, the token or the account was revoked since the lookup.
+    /// Requests a session, unless the password, the token, the account or the domain was revoked since the lookup.
     pub(super) fn request_session_if_valid(&mut self, request: SessionRequest, ctx: &mut Context<Self>) {
+        let domain = self.stream.account().map(|account| account.domain().as_str());
+        if let Some(text) = domain.and_then(|domain| self.context.options.unavailability(domain)) {
+            return self.end(StreamError::with_text(StreamCondition::PolicyViolation, text), ctx);
+        }
         let outdated = self
             .login
             .as_ref()

@@ -72,8 +72,8 @@ impl System {
         for domain in self.options().domains.iter() {
             let (key, mut after) = (Key::new(collection::SLEEPING, domain.name.as_str()), String::new());
             loop {
-                sleep(STEP).await;
                 if self.is_ready().is_err() {
+                    sleep(STEP).await;
                     continue;
                 }
                 let range =
@@ -91,6 +91,7 @@ impl System {
                 }
                 let Some((last, _)) = names.into_iter().next_back() else { break };
                 after = last;
+                sleep(STEP).await;
             }
         }
     }

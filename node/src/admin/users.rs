@@ -50,6 +50,9 @@ pub enum UserError {
         "{0} cannot be changed here: the account is managed in another system, such as the company directory"
     )]
     ReadOnly(BareJid),
+    /// The domain cannot have another account.
+    #[error("{0} cannot be created: {1}")]
+    Quota(BareJid, String),
     /// The account exists already.
     #[error("{0} exists already; `muster user password` changes its password")]
     Exists(BareJid),
@@ -219,6 +222,7 @@ impl Users {
             Err(AccountError::Exists) => Err(UserError::Exists(jid)),
             Err(AccountError::Unknown) => Err(UserError::Unknown(jid)),
             Err(AccountError::ReadOnly) => Err(UserError::ReadOnly(jid)),
+            Err(AccountError::Domain(why)) => Err(UserError::Quota(jid, why)),
             Err(AccountError::Store(error)) => Err(error.into()),
             Err(error) => Err(UserError::Unavailable(jid, error)),
         }

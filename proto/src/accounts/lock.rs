@@ -56,3 +56,18 @@ impl Lock {
         }
     }
 }
+
+/// Does some work while no other node or process holds the lock of this name. The work must end within a minute.
+///
+/// # Errors
+/// [`AccountError::Busy`]: the lock was not free for five seconds. Or the store failed.
+pub async fn with_lock<T>(
+    host: &impl AccountEnvironment,
+    name: &str,
+    work: impl Future<Output = T>,
+) -> Result<T, AccountError> {
+    let lock = Lock::take(host, name).await?;
+    let result = work.await;
+    lock.release(host).await;
+    Ok(result)
+}

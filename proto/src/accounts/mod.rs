@@ -12,6 +12,7 @@ mod lock;
 pub mod mirror;
 mod provider;
 mod pubsub_upgrade;
+mod quota;
 pub mod records;
 pub mod references;
 pub mod registration;
@@ -27,6 +28,8 @@ use jid::BareJid;
 pub use self::access::Revocation;
 pub use self::creation::{invitation, register};
 pub(crate) use self::lock::Lock;
+pub use self::lock::with_lock;
+pub use self::quota::within_quota;
 pub use self::provider::{AccountQuery, Capabilities, Change, Selection};
 pub use self::removal::{is_recorded as is_being_removed, removed_at};
 pub use self::retirement::retired_address;
@@ -148,6 +151,9 @@ pub enum AccountError {
     /// The account has as many device passwords as it can have.
     #[error("You have {0} device passwords, which is the limit. Please revoke one first.")]
     TooManyDevices(usize),
+    /// The domain cannot have another account. The text says why.
+    #[error("{0}")]
+    Domain(String),
     /// Another operation is in progress.
     #[error("Another change of this account is in progress. Please try again in a minute.")]
     Busy,
@@ -171,6 +177,7 @@ impl From<AccountError> for StanzaError {
         let condition = match &error {
             AccountError::Store(error) => return store_error(error),
             AccountError::NoInvitation => return registration::no_invitation(),
+            AccountError::Domain(_) => Condition::NotAllowed,
             AccountError::Exists => Condition::Conflict,
             AccountError::Spelling(_) => Condition::NotAcceptable,
             AccountError::Unknown => Condition::RegistrationRequired,

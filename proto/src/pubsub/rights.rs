@@ -34,8 +34,11 @@ pub(super) fn is_implicit_owner<C: NodeContainer>(
 ) -> bool {
     match session.is_service() {
         true => {
+            let (options, service) = (env.options, session.address().domain().as_str());
             node.config.creator.as_ref() == Some(user)
-                || env.options.administers(user, session.address().domain().as_str())
+                || options.administers(user, service)
+                // The server deletes the nodes of a removed domain.
+                || (options.unavailability(service).is_some() && options.is_host_address(user))
         }
         false => *user == *session.address(),
     }

@@ -73,7 +73,14 @@ impl Room {
             Some(occupant) if occupant.jid == jid => self.update(from, &stanza, env, out),
             Some(_) => self.rename(from, &jid, &stanza, env, out),
             None if !stanza.facts.contains(Facts::MUC) => self.not_inside(jid, &stanza, out),
-            None => self.enter(from, jid, &stanza, env, out),
+            None if self.exists || !self.has_domain_quota(env) => self.enter(from, jid, &stanza, env, out),
+            None => {
+                let from = from.clone();
+                self.with_domain_quota(stanza, env, out, move |room, stanza, env, out| match room.exists {
+                    true => room.available(&from, stanza, env, out),
+                    false => room.enter(&from, jid, &stanza, env, out),
+                });
+            }
         }
     }
 

@@ -55,9 +55,11 @@ impl Room {
     }
 
     /// The service stops (§11.2). Local clients learn that from the end of their streams; all others are told.
+    /// The service of an inactive domain removes all occupants.
     pub(super) fn remove_external_users(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
         let mut gone = vec![];
-        for occupant in self.external_occupants(env.options) {
+        let is_inactive = env.options.unavailability(self.address.domain().as_str()).is_some();
+        for occupant in self.occupants.iter().filter(|it| is_inactive || !is_local(&it.user, env.options)) {
             self.send_presence(occupant, &unavailable(), &Notice::codes(&[332]), Audience::Own, env, out);
             gone.extend(occupant.sessions.iter().map(|session| session.jid.clone()));
         }

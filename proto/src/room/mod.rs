@@ -116,7 +116,7 @@ pub enum Input {
     Stanza(Stanza),
     /// The sessions of these accounts ended with their node, so the accounts have left.
     AddressesLost(LostAddresses),
-    /// The last node of the cluster stops.
+    /// The last node of the cluster stops, or the domain has become inactive.
     Shutdown,
 }
 
@@ -332,7 +332,10 @@ impl Room {
         if (kind, payload) == (IqType::Set, Some((ns::INSPECTION, "room")))
             && env.options.is_host_address(from)
         {
-            return self.create_by_admin(iq, env, out);
+            return match self.exists {
+                true => self.create_by_admin(iq, env, out),
+                false => self.with_domain_quota(iq, env, out, Self::create_by_admin),
+            };
         }
         // For everybody except its owner a locked room does not exist (§7.2.10).
         if !self.exists || (self.locked && self.affiliation(&user, env) < Affiliation::Owner) {

@@ -107,7 +107,12 @@ impl Room {
             room.change_config(iq, config, settings, items, env, out);
         };
         match becomes_persistent {
-            true => self.with_quota(user, iq, env, out, change),
+            true => {
+                let user = user.clone();
+                self.with_domain_quota(iq, env, out, move |room, iq, env, out| {
+                    room.with_quota(&user, iq, env, out, change);
+                });
+            }
             false => change(self, iq, env, out),
         }
     }

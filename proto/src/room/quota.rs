@@ -1,4 +1,4 @@
-//! Limits the number of persistent rooms of one account.
+//! Limits the number of persistent rooms of one account, and the number of rooms of a domain.
 //!
 //! A persistent room counts for the account that made it persistent, whoever owns it later. So other users cannot use up the
 //! rooms of an account. The room adds itself to a map of that account, after it has checked the size of the map.
@@ -27,6 +27,41 @@ impl State for QuotaOwner {
 }
 
 impl Room {
+    fn domain_rooms_max(&self, env: &Env<'_>) -> Option<u64> {
+        env.options.conference(self.address.domain().as_str())?.quota.rooms_max
+    }
+
+    /// Whether the domain limits the number of its rooms.
+    pub(super) fn has_domain_quota(&self, env: &Env<'_>) -> bool {
+        self.domain_rooms_max(env).is_some()
+    }
+
+    /// Continues when it is known that the directory of the service has space for this room. Otherwise the request is refused.
+    pub(super) fn with_domain_quota(
+        &mut self,
+        request: Stanza,
+        env: &Env<'_>,
+        out: &mut Out<Self>,
+        then: impl FnOnce(&mut Self, Stanza, &Env<'_>, &mut Out<Self>) + Send + 'static,
+    ) {
+        let Some(rooms_max) = self.domain_rooms_max(env).filter(|_| !self.is_listed()) else {
+            return then(self, request, env, out);
+        };
+        let count = Query::Count(Key::new(collection::ROOMS, self.address.domain().as_str()));
+        self.query_before_change(count, request, out, move |room, reply, request, env, out| match reply {
+            Ok(Reply::Count(count)) if count >= rooms_max => {
+                let text = format!(
+                    "{} has reached its quota of {rooms_max} rooms. \
+                     Please destroy a room that is not needed any more, or ask your administrator.",
+                    room.address.domain()
+                );
+                out.refuse(&request, Condition::ResourceConstraint.text(text));
+            }
+            Ok(_) => then(room, request, env, out),
+            Err(error) => out.refuse(&request, persist::refusal(&error)),
+        });
+    }
+
     /// Continues when it is known that the account can have another persistent room. Otherwise the request is refused.
     pub(super) fn with_quota(
         &mut self,

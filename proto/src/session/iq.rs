@@ -36,6 +36,9 @@ impl Session {
         let Some(payload) = iq.payload.as_ref().filter(|_| hooks::is_well_formed(iq)) else {
             return out.refuse(iq, Condition::BadRequest);
         };
+        if let Some(error) = env.options.refusal_while_inactive(iq) {
+            return out.refuse(iq, error);
+        }
         let sid = self.sid_of_sender(iq);
         let mut cx = Cx { address_kind, session: self, sid, env, out };
         let intercepted = env.features.intercept(&mut cx, iq);

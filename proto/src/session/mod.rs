@@ -170,7 +170,7 @@ pub enum Input {
     /// The sessions of these accounts, and these rooms, were lost with their nodes.
     #[serde(skip)]
     AddressesLost(LostAddresses),
-    /// The last node of the cluster stops.
+    /// The last node of the cluster stops, or the domain has become inactive.
     #[serde(skip)]
     Shutdown,
 }
@@ -361,7 +361,8 @@ impl Machine for Session {
             Input::Order(Order::LogOut(device)) => self.log_out(device, env, out),
             Input::Order(Order::EndStreams) => self.end_streams(env, out),
             Input::Order(Order::EndResource(name)) => self.end_resource(&name, env, out),
-            Input::Order(Order::Unreachable(_)) | Input::Shutdown => {}
+            Input::Shutdown => self.end_if_inactive(env, out),
+            Input::Order(Order::Unreachable(_)) => {}
             #[cfg(feature = "next-version")]
             Input::Order(Order::Steps(_)) => {}
         }

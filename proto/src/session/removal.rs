@@ -57,6 +57,16 @@ impl Session {
         self.notify_features(None, &Event::Evicted(None), env, out);
     }
 
+    /// Ends all sessions if the domain is suspended or removed. Tokens and push registrations stay.
+    pub(super) fn end_if_inactive(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
+        let Some(text) = env.options.unavailability(self.address.domain().as_str()) else { return };
+        for sid in self.sids() {
+            self.refuse_deferred(sid, env, out);
+            self.end(sid, StreamError::with_text(StreamCondition::PolicyViolation, &text), env, out);
+        }
+        self.notify_features(None, &Event::Evicted(None), env, out);
+    }
+
     /// Clients have lost their access. Features are told first, because the end of a session can cause notifications.
     pub(super) fn revoke(&mut self, revocation: &Revocation, env: &Env<'_>, out: &mut Out<Self>) {
         self.notify_features(None, &Event::Revoked(revocation), env, out);

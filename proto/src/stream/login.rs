@@ -80,6 +80,9 @@ impl Stream {
         let mut begun = None;
         let failure = match (state, element.name()) {
             (State::AwaitingStartTls, _) if begins => Failure::EncryptionRequired,
+            (State::Unauthenticated, _) if begins && self.unavailability(env).is_some() => {
+                Failure::AccountDisabled
+            }
             (State::Unauthenticated, _) if begins => match self.start_login(element, env) {
                 Ok((login, step)) => return self.perform_sasl_step(login, step, env, out),
                 Err(failure) => failure,
@@ -115,6 +118,11 @@ impl Stream {
                 .and_then(|message| account_named(&message, self.domain.as_deref().unwrap_or_default())),
         };
         self.refuse_login(ns, failure.into(), method, account, env, out)
+    }
+
+    /// Why the domain of the stream accepts no logins.
+    fn unavailability(&self, env: &Env<'_>) -> Option<String> {
+        env.options.unavailability(self.domain.as_deref()?)
     }
 
     fn start_login(&mut self, element: &Element, env: &Env<'_>) -> Result<(Box<LoginState>, Step), Failure> {
@@ -282,7 +290,8 @@ impl Stream {
         }
         let failure = refusal.failure;
         out.push(Effect::LoginFailed { account, method, refusal });
-        out.element(&el("failure", ns).child(Element::bare(failure.name(), ns::SASL)));
+        let text = self.unavailability(env).map(|text| el("text", ns).text_of(text.as_str()));
+        out.element(&el("failure", ns).child(Element::bare(failure.name(), ns::SASL)).children_of(text));
         self.failures += 1;
         if self.failures >= env.options.limits.login_attempts_max {
             return Err(StreamError::with_text(StreamCondition::PolicyViolation, "too many failed logins"));

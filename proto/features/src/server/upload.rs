@@ -2,6 +2,8 @@
 //!
 //! The session of an account has the quota of its user. The [`Host`] of the service has the quotas of components.
 
+pub mod domain_quota;
+
 use std::collections::BTreeMap;
 
 use minidom::Element;
@@ -69,6 +71,11 @@ impl Feature for FileUpload {
             at_host: |cx, iq| for_component(cx, iq).into(),
         };
         hooks.host_iq(AddressKind::Upload, IqType::Get, ns::HTTP_UPLOAD, "request", answer);
+        let count = Handler {
+            at_session: |_, _| IqAnswer::Error(Condition::Forbidden.into()),
+            at_host: |cx, iq| domain_quota::count(cx, iq).into(),
+        };
+        hooks.host_iq(AddressKind::Host, IqType::Set, ns::INSPECTION, domain_quota::REQUEST, count);
     }
 }
 
@@ -89,14 +96,32 @@ fn forbidden() -> StanzaError {
 
 /// Answers a user of this server.
 fn for_account(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
-    let upload = cx.env.options.upload.as_deref().ok_or(Condition::ServiceUnavailable)?;
     if cx.session.anonymous {
         return Err(forbidden());
     }
-    let usage = cx.session.features.get::<UploadUsage>();
-    let Some((slot, granted)) = grant(iq, upload, usage, upload.account_bytes_max, cx.env, cx.out)? else {
+    let Some((slot, granted)) = grant_to_account(cx, iq)? else { return Ok(IqAnswer::Deferred) };
+    let domain = cx.env.options.domain(cx.session.address.domain().as_str());
+    if !domain.is_some_and(|domain| domain_quota::is_counted(&domain)) {
+        save(cx, iq, slot, granted);
         return Ok(IqAnswer::Deferred);
-    };
+    }
+    let bytes = iq.child("request", ns::HTTP_UPLOAD).and_then(|request| request.attr("size")?.parse().ok());
+    domain_quota::charge(cx, iq.clone(), bytes.unwrap_or(granted.bytes), |session, iq, env, out| {
+        // The account may have got other slots meanwhile.
+        let mut cx = Cx::of_account(session, env, out);
+        let granted = grant_to_account(&mut cx, iq).map_err(|error| cx.out.refuse(iq, error));
+        granted.ok().flatten().map(|(slot, granted)| save(&mut cx, iq, slot, granted)).is_some()
+    });
+    Ok(IqAnswer::Deferred)
+}
+
+fn grant_to_account(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Option<(Slot, SlotGranted)>, StanzaError> {
+    let upload = cx.env.options.upload.as_deref().ok_or(Condition::ServiceUnavailable)?;
+    grant(iq, upload, cx.session.features.get::<UploadUsage>(), upload.account_bytes_max, cx.env, cx.out)
+}
+
+/// Counts a slot for the account, and then answers with it.
+fn save(cx: &mut Cx<'_, '_>, iq: &Stanza, slot: Slot, granted: SlotGranted) {
     let iq = iq.clone();
     let id = cx.session.next_event(cx.env.now);
     let writes = files::record(&cx.session.address, id, &slot.location, granted.since);
@@ -104,7 +129,6 @@ fn for_account(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError
         Ok(()) => out.route(iq.result(Some(&element(&slot)))),
         Err(error) => out.refuse(&iq, error),
     });
-    Ok(IqAnswer::Deferred)
 }
 
 /// Answers a component. It can invent addresses, so all of them share one quota.

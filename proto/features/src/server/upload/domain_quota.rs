@@ -1,0 +1,121 @@
+//! The bytes that all users of a domain may upload together. The [`Host`] of the domain counts them.
+//!
+//! A domain of the configuration file without this quota counts nothing.
+
+use muster_proto::hooks::{Cx, IqAnswer, Responder, State};
+use muster_proto::host::Host;
+use muster_proto::machine::{Env, Out, Timestamp, store_error};
+use muster_proto::ns;
+use muster_proto::options::Domain;
+use muster_proto::session::Session;
+use muster_proto::stanza::{Condition, IqType, Stanza, StanzaError};
+use muster_proto::store::{Key, Query, Reply, Write, collection};
+use muster_proto::upload::{Upload, day};
+use muster_proto::xml::{Build, el};
+
+use super::{SlotGranted, UploadUsage, size};
+
+/// The element of a request from a session to the host. It has the attribute `bytes`, and perhaps `refund`.
+pub(super) const REQUEST: &str = "upload";
+
+/// The usage while its writes to the store are not complete, and the number of these writes.
+#[derive(Clone, Debug, Default)]
+struct Unwritten(UploadUsage, usize);
+
+fn key(domain: &str) -> Key {
+    Key::new(collection::FEATURES, domain)
+}
+
+/// Whether the uploads of a domain are counted.
+pub fn is_counted(domain: &Domain) -> bool {
+    domain.is_stored || domain.quota.upload_bytes_max.is_some()
+}
+
+/// The query for the usage of a domain.
+pub fn query(domain: &str) -> Query {
+    Query::Field(key(domain), UploadUsage::NAME.to_owned())
+}
+
+/// The bytes of the files that have not expired. `reply` is the answer to [`query`].
+pub fn used_bytes(reply: &Reply, upload: &Upload, now: Timestamp) -> u64 {
+    read(reply).sum_since(day(now).saturating_sub(upload.days_max))
+}
+
+fn read(reply: &Reply) -> UploadUsage {
+    let Reply::Document(Some(json)) = reply else { return UploadUsage::default() };
+    serde_json::from_slice(json).unwrap_or_default()
+}
+
+impl UploadUsage {
+    fn sum_since(&self, first_day: u64) -> u64 {
+        self.0.iter().filter(|(day, _)| *day >= first_day).map(|(_, bytes)| bytes).sum()
+    }
+}
+
+/// Counts a slot for the domain of the account, and then runs `grant`. If that returns `false`, the bytes are refunded.
+pub(super) fn charge(
+    cx: &mut Cx<'_, '_>,
+    iq: Stanza,
+    bytes: u64,
+    grant: impl FnOnce(&mut Session, &Stanza, &Env<'_>, &mut Out<Session>) -> bool + Send + 'static,
+) {
+    let (domain, request) = (cx.session.address.to_domain(), el(REQUEST, ns::INSPECTION));
+    let request = request.with("bytes", bytes.to_string());
+    let (to, refund) = (domain.clone().into(), request.clone().with("refund", "true"));
+    cx.session.request(IqType::Set, to, &request, cx.env, cx.out, move |session, answer, env, out| {
+        match answer.map(|answer| answer.child("error", ns::CLIENT)) {
+            Some(None) if grant(session, &iq, env, out) => {}
+            Some(None) => session.request(IqType::Set, domain.into(), &refund, env, out, |_, _, _, _| {}),
+            Some(Some(error)) => iq.error_with(&error).into_iter().for_each(|answer| out.route(answer)),
+            None => {
+                let text = "The server cannot accept files now. Please try again in a minute.";
+                out.refuse(&iq, Condition::ResourceConstraint.text(text));
+            }
+        }
+    });
+}
+
+/// Answers the request of a session. A client cannot send it, because its own session answers requests to a host.
+pub(super) fn count(cx: &mut Cx<'_, '_, Host>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
+    let name = cx.session.address.to_string();
+    let is_own = iq.from.as_ref().is_some_and(|from| from.is_bare() && from.domain().as_str() == name);
+    let request = iq.child(REQUEST, ns::INSPECTION).filter(|_| is_own).ok_or(Condition::Forbidden)?;
+    let bytes: u64 = request.attr("bytes").and_then(|text| text.parse().ok()).ok_or(Condition::BadRequest)?;
+    let days_max = cx.env.options.upload.as_ref().ok_or(Condition::ServiceUnavailable)?.days_max;
+    let (is_refund, iq) = (request.attr("refund").is_some(), iq.clone());
+    cx.out.query(query(&name), move |host, reply, env, out| {
+        let Unwritten(usage, writes) = host.transient.value::<Unwritten>();
+        match reply {
+            Ok(reply) if *writes == 0 => *usage = read(&reply),
+            Ok(_) => {}
+            Err(error) => return out.refuse(&iq, store_error(&error)),
+        }
+        let slot = SlotGranted { day: day(env.now), bytes, since: day(env.now).saturating_sub(days_max) };
+        match env.options.domain(&name).and_then(|domain| domain.quota.upload_bytes_max) {
+            _ if is_refund => usage.0.iter_mut().last().into_iter().for_each(|(_, sum)| *sum -= bytes.min(*sum)),
+            Some(quota) if usage.sum_since(slot.since).saturating_add(bytes) > quota => {
+                return out.refuse(&iq, exceeded(&name, quota, days_max));
+            }
+            _ => usage.apply(slot),
+        }
+        *writes += 1;
+        let json = serde_json::to_vec(usage).expect("a usage is plain data");
+        let write = Write::SetField(key(&name), UploadUsage::NAME.to_owned(), json);
+        out.store(vec![write], move |host, reply, _, out| {
+            host.transient.value::<Unwritten>().1 -= 1;
+            match reply {
+                Ok(_) => out.route(iq.result(None)),
+                Err(error) => out.refuse(&iq, store_error(&error)),
+            }
+        });
+    });
+    Ok(IqAnswer::Deferred)
+}
+
+fn exceeded(domain: &str, quota: u64, days_max: u64) -> StanzaError {
+    Condition::ResourceConstraint.text(format!(
+        "This file does not fit into the quota of {domain}: its users can send {} in {days_max} days. \
+         Please try again later, or ask your administrator.",
+        size(quota)
+    ))
+}

@@ -1,0 +1,36 @@
+//! The number of accounts that a domain may have.
+
+use jid::BareJid;
+
+use super::{AccountEnvironment, AccountError, AccountQuery, Outcome, Selection, stored, with_lock};
+use crate::domains::DomainState;
+use crate::store::Reply;
+
+/// Runs the creation of an account if its domain can have one more. A lock keeps simultaneous creations within the quota.
+///
+/// # Errors
+/// [`AccountError::Domain`], or the error of the creation.
+pub async fn within_quota(
+    host: &impl AccountEnvironment,
+    address: &BareJid,
+    creation: impl Future<Output = Outcome>,
+) -> Outcome {
+    let name = address.domain().as_str();
+    let accounts_max = match host.options().domain(name) {
+        Some(domain) if domain.state == DomainState::Removing => {
+            return Err(AccountError::Domain(domain.unavailability().unwrap_or_default()));
+        }
+        domain => domain.and_then(|domain| domain.quota.accounts_max),
+    };
+    let Some(accounts_max) = accounts_max else { return creation.await };
+    let counted = async {
+        match host.query(stored::query(AccountQuery::Count(name.to_owned(), Selection::All))).await? {
+            Reply::Count(count) if count >= accounts_max => Err(AccountError::Domain(format!(
+                "{name} has reached its quota of {accounts_max} accounts. \
+                 An administrator must remove an account or raise the quota."
+            ))),
+            _ => creation.await,
+        }
+    };
+    with_lock(host, &format!("{name}/quota"), counted).await?
+}
