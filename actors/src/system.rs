@@ -4,6 +4,7 @@ mod domains;
 mod leaving;
 mod members;
 mod restart;
+mod status;
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
@@ -13,7 +14,6 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use actix_rt::Arbiter;
-use jid::Jid;
 use muster_cluster::simulation::{Environment, Pipe};
 use muster_cluster::{
     Cluster, Liveness, Load, MemberStatus, Phase, Role, Slot, TlsMaterial, TransitionError,
@@ -39,7 +39,6 @@ use crate::metrics;
 use crate::nodes::follow_settings;
 use crate::overload::rate_limits::Admission;
 use crate::poison::follow_quarantine;
-use crate::status::{NodeStatus, RingSample, RingStatus, Status};
 use crate::storage::{self, Storage};
 use crate::transport::dispatcher::Dispatcher;
 use crate::transport::message::NodeMessage;
@@ -110,6 +109,17 @@ impl System {
     /// # Errors
     /// A fault that another attempt would not solve. The error names what to fix.
     pub async fn start(setup: Setup) -> Result<Self, StartError> {
+        Self::start_with(setup, async |_, _| {}).await
+    }
+
+    /// As [`System::start`]. `prepare` runs when the store is open, before the node enters the cluster.
+    ///
+    /// # Errors
+    /// As [`System::start`].
+    pub async fn start_with(
+        setup: Setup,
+        prepare: impl AsyncFnOnce(Arc<dyn Storage>, Arc<AccountProviders>),
+    ) -> Result<Self, StartError> {
         metrics::describe();
         let storage = storage::open_when_reachable(&setup.storage).await?;
         storage::restore_marker::RestoreMarker::admit(&*storage, &setup.options.sasl_secret).await?;
@@ -127,6 +137,7 @@ impl System {
         };
         setup.options.domains.apply(setup.options.domains.iter().map(with_provider));
         muster_cluster::admission::admit(&setup.cluster, &*storage.register()).await?;
+        prepare(storage.clone(), providers.clone()).await;
         let arbiters =
             (0..setup.arbiters.max(1)).map(|_| Arbiter::try_new()).collect::<Result<Vec<_>, _>>()?;
         let context = Arc::new(NodeContext::new(ContextParts {
@@ -338,50 +349,6 @@ impl System {
         let is_behind = self.context.epoch() < status.epoch;
         let is_done = !is_behind && others_have && self.context.handovers.arriving_count() == 0;
         is_done || self.since.elapsed() > SETTLE_TIME_MAX
-    }
-
-    /// The status of the cluster and this node, for operators.
-    pub fn status(&self) -> Status {
-        let table = self.context.table();
-        let cluster = self.cluster.status();
-        let missing_majority = cluster.missing_majority().iter().map(ToString::to_string).collect();
-        let nodes = cluster.members.iter().map(|seen| NodeStatus::of(seen, &table)).collect();
-        Status {
-            epoch: table.epoch(),
-            view_epoch: cluster.epoch,
-            me: cluster.me.to_string(),
-            register_reachable: cluster.register,
-            missing_majority,
-            slots_arriving: self.context.handovers.arriving_count(),
-            slots_leaving: self.context.handovers.leaving_count(),
-            deliveries_unconfirmed: self.context.deliveries.count(),
-            load: self.load(),
-            nodes,
-        }
-    }
-
-    /// The nodes responsible for an address.
-    pub fn ring(&self, jid: &Jid) -> RingStatus {
-        let table = self.context.table();
-        let (role, slot) = self.context.slot_of(&jid.to_bare());
-        let preference = table.preference(role, slot).iter().map(|member| member.node.to_string()).collect();
-        let owner = table.owner(role, slot).map(|member| member.node.to_string());
-        RingStatus { jid: jid.to_bare().to_string(), slot: slot.0, owner, preference }
-    }
-
-    /// The owners and backups of this number of slots, evenly spread.
-    pub fn ring_sample(&self, slots: u16) -> RingSample {
-        RingSample::of(&self.context.table(), slots)
-    }
-
-    /// The members of the newest view, with their links. Cheaper than [`System::status`].
-    pub fn members(&self) -> Vec<MemberStatus> {
-        self.cluster.status().members
-    }
-
-    /// The number of slots that move to or from this node.
-    pub fn slots_moving(&self) -> usize {
-        self.context.handovers.arriving_count() + self.context.handovers.leaving_count()
     }
 
     /// Leaves the cluster and ends the threads.

@@ -101,6 +101,7 @@ struct Table {
     list: Vec<Arc<Domain>>,
     /// Only administrators choose the keys, so the hash function needs no secret.
     hosts: HashMap<Box<str>, (usize, HostKind), FixedState>,
+    by_web_host: HashMap<Box<str>, usize, FixedState>,
     by_admin: HashMap<BareJid, Vec<usize>, FixedState>,
     has_inactive: bool,
 }
@@ -112,6 +113,9 @@ impl Table {
         for (position, domain) in list.iter().enumerate() {
             for (name, kind) in domain.hosts() {
                 table.hosts.entry(name.into()).or_insert((position, kind));
+            }
+            for host in &domain.web_hosts {
+                table.by_web_host.entry(host.as_str().into()).or_insert(position);
             }
             for admin in &domain.admins {
                 table.by_admin.entry(admin.clone()).or_default().push(position);
@@ -167,6 +171,13 @@ impl Domains {
         let table = self.0.load();
         let (position, kind) = *table.hosts.get(name)?;
         Some((DomainRef { table, position }, kind))
+    }
+
+    /// The first domain that has this name in [`Domain::web_hosts`].
+    pub fn at_web_host(&self, host: &str) -> Option<DomainRef> {
+        let table = self.0.load();
+        let position = *table.by_web_host.get(host)?;
+        Some(DomainRef { table, position })
     }
 
     /// The first domain of the configuration file. The server uses its name where no other domain applies.

@@ -98,8 +98,11 @@ impl Token {
 
     /// The web page that explains the invitation, if the domain has one.
     pub fn web_page(&self, domain: &Domain) -> Option<String> {
+        // The page searches only the domains of the configuration file for a token without a domain.
+        let suffix =
+            if domain.is_stored { format!("@{}", jid::dns_name(&domain.name)) } else { String::new() };
         (!domain.web_url.is_empty())
-            .then(|| format!("{}/invite/{self}", domain.web_url.trim_end_matches('/')))
+            .then(|| format!("{}/invite/{self}{suffix}", domain.web_url.trim_end_matches('/')))
     }
 }
 

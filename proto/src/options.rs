@@ -122,6 +122,8 @@ pub struct Domain {
     pub contacts: Vec<(String, Vec<String>)>,
     /// The abilities of the provider of its accounts. The node sets them when it starts.
     pub provider: crate::accounts::Capabilities,
+    /// The host names at which browsers load its pages, in ASCII.
+    pub web_hosts: Vec<String>,
     /// The title of its web chat. Empty if it has none.
     pub title: String,
     /// The resources that it may use.

@@ -11,6 +11,7 @@ use utoipa::ToSchema;
 use super::settings;
 use crate::config::{CertificateFiles, Config};
 use crate::runtime::certificates::{self, Certificates, Problem, Source};
+use crate::runtime::domains::StoredDomains;
 use crate::runtime::metrics;
 
 /// The share of used file descriptors that causes a warning, in percent.
@@ -116,8 +117,14 @@ fn expiries(config: &Config, certificates: &Certificates) -> Vec<Certificate> {
     all
 }
 
-pub(crate) fn of_node(system: &System, config: &Config, certificates: &Certificates) -> NodeHealth {
-    let mut warnings = Vec::new();
+pub(crate) fn of_node(
+    system: &System,
+    config: &Config,
+    certificates: &Certificates,
+    domains: &StoredDomains,
+) -> NodeHealth {
+    let problems = domains.problems().into_iter();
+    let mut warnings = Vec::from_iter(problems.map(|it| warning(Severity::Error, it.what, &it.fix)));
     let (open, limit) = metrics::descriptors();
     if limit > 0 && open * 100 / limit >= DESCRIPTORS_WARN {
         warnings.push(format!(

@@ -4,6 +4,7 @@ pub(crate) mod archives;
 pub(crate) mod backup;
 pub(crate) mod dev_cluster;
 pub(crate) mod doctor;
+pub(crate) mod domains;
 pub(crate) mod export;
 pub(crate) mod health;
 pub(crate) mod invitations;

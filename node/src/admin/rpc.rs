@@ -14,6 +14,7 @@ use super::queued_messages::QueuedMessagesCache;
 use super::{AdminState, doctor, health, member_events, rotation, settings, traces, traffic};
 use crate::config::Config;
 use crate::runtime::certificates::Certificates;
+use crate::runtime::domains::StoredDomains;
 use crate::runtime::drain;
 
 /// The subject of a request between nodes.
@@ -23,6 +24,8 @@ pub(crate) enum Topic {
     Traffic,
     Health,
     Settings,
+    /// The node reads the changes of the domains, and answers whether it could.
+    Domains,
     /// The time of the node.
     Clock,
     /// A download through the node. A space and the description of the file follow the name.
@@ -45,7 +48,8 @@ pub(crate) enum Topic {
 }
 
 impl Topic {
-    const ALL: [Self; 16] = [
+    const ALL: [Self; 17] = [
+        Self::Domains,
         Self::Events,
         Self::Traffic,
         Self::Health,
@@ -70,6 +74,7 @@ impl Topic {
             Self::Traffic => "traffic",
             Self::Health => "health",
             Self::Settings => "settings",
+            Self::Domains => "domains",
             Self::Clock => "clock",
             Self::Download => "download",
             Self::QueuedMessages => "waiting",
@@ -92,6 +97,7 @@ pub(crate) async fn serve_requests(
     state: Arc<AdminState>,
     config: Config,
     certificates: Arc<Certificates>,
+    domains: Arc<StoredDomains>,
 ) {
     actix_rt::spawn(traffic::sample(state.clone()));
     actix_rt::spawn(member_events::watch_members(system.clone(), state.clone()));
@@ -103,7 +109,7 @@ pub(crate) async fn serve_requests(
         let answer = match topic {
             Some(Topic::Events) => state.events.to_json(),
             Some(Topic::Traffic) => json!(state.traffic.last_hour()),
-            Some(Topic::Health) => json!(health::of_node(&system, &config, &certificates)),
+            Some(Topic::Health) => json!(health::of_node(&system, &config, &certificates, &domains)),
             Some(Topic::Settings) => settings::of_node(&config),
             Some(Topic::Clock) => json!(doctor::reading()),
             Some(Topic::Download) => {
@@ -123,22 +129,12 @@ pub(crate) async fn serve_requests(
                 actix_rt::spawn(answer_with_page(system.clone(), topic, request));
                 continue;
             }
-            Some(Topic::Drain) => {
-                let (system, node) = (system.clone(), config.node.clone());
-                actix_rt::spawn(async move {
-                    if drain::drain(&system, &node).await.is_err() {
-                        tracing::warn!("the drain takes longer than node.drain_seconds_max");
-                    }
-                });
-                Value::Null
+            Some(Topic::Domains) => {
+                actix_rt::spawn(read_domains(system.clone(), domains.clone(), request));
+                continue;
             }
-            Some(Topic::CancelDrain) => {
-                let system = system.clone();
-                actix_rt::spawn(async move {
-                    if let Err(error) = system.cancel_drain().await {
-                        tracing::warn!(%error, "the drain could not be ended");
-                    }
-                });
+            Some(topic @ (Topic::Drain | Topic::CancelDrain)) => {
+                actix_rt::spawn(set_draining(system.clone(), config.node.clone(), topic == Topic::Drain));
                 Value::Null
             }
             Some(Topic::Rotation) => json!(rotation::execute(&system, state.credentials.get(), argument)),
@@ -152,6 +148,22 @@ pub(crate) async fn serve_requests(
             None => Value::Null,
         };
         request.answer(answer.to_string());
+    }
+}
+
+async fn read_domains(system: System, domains: Arc<StoredDomains>, request: AdminRequest) {
+    let is_read = domains.refresh().await.is_ok();
+    domains.close_sessions(&system);
+    request.answer(is_read.to_string());
+}
+
+async fn set_draining(system: System, node: crate::config::Node, is_draining: bool) {
+    if !is_draining {
+        if let Err(error) = system.cancel_drain().await {
+            tracing::warn!(%error, "the drain could not be ended");
+        }
+    } else if drain::drain(&system, &node).await.is_err() {
+        tracing::warn!("the drain takes longer than node.drain_seconds_max");
     }
 }
 

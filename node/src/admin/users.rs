@@ -25,6 +25,9 @@ const IMPORT_ATTEMPTS_MAX: usize = 90;
 /// The interval at which a node continues unfinished operations on accounts.
 const RESUME_INTERVAL: Duration = Duration::from_secs(10);
 
+/// The number of stored domains whose operations a node continues in one interval.
+const RESUMED_DOMAINS_MAX: usize = 100;
+
 /// The error of an operation on an account.
 #[derive(Debug, thiserror::Error)]
 pub enum UserError {
@@ -261,14 +264,27 @@ pub(super) async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + S
 }
 
 /// Continues unfinished operations on accounts while the node runs.
+///
+/// Each round handles the domains of the configuration file. Of the others, the owner of the name handles a part in each round,
+/// and all after a node has come or gone.
 pub(crate) async fn resume_operations(system: System) {
+    let (mut epoch, mut after) = (0, String::new());
     loop {
         while system.is_ready().is_err() {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
-        for domain in system.options().domains.iter() {
-            if let Err(error) = accounts::resume(&system.accounts(), &domain.name).await {
+        let is_new_view = std::mem::replace(&mut epoch, system.epoch()) != epoch;
+        let domains = &system.options().domains;
+        let stored = domains.iter().filter(|it| it.is_stored && (is_new_view || it.name > after));
+        let owned = stored.filter(|domain| system.owns_name(&domain.name)).map(|domain| domain.name.clone());
+        let mut names =
+            Vec::from_iter(owned.take(if is_new_view { usize::MAX } else { RESUMED_DOMAINS_MAX }));
+        after = names.last().filter(|_| names.len() == RESUMED_DOMAINS_MAX).cloned().unwrap_or_default();
+        names.splice(..0, domains.configured().map(|domain| domain.name.clone()));
+        for name in names {
+            if let Err(error) = accounts::resume(&system.accounts(), &name).await {
                 tracing::debug!(%error, "unfinished operations on accounts will be repeated");
+                break;
             }
         }
         tokio::time::sleep(RESUME_INTERVAL).await;

@@ -85,12 +85,15 @@ pub(super) fn run(command: Command) -> Result<(), Failure> {
         })?,
         Command::Erase { address, file } => {
             let config = file.load()?;
-            let is_room = |name: &str| address.to_lowercase().ends_with(&format!("@{name}"));
-            let is_room = config.options.domains.iter().any(|domain| is_room(&domain.conference));
-            let path =
-                format!("/{}/{}/archive", if is_room { "rooms" } else { "accounts" }, uri::encode(&address));
             match Remote::find(&config)? {
-                Some(node) => drop(node.delete(&path)?.into_result()?),
+                Some(node) => {
+                    let session = node.get("/session")?.into_result()?;
+                    let mut services =
+                        session["rooms"].as_array().into_iter().flatten().filter_map(|it| it.as_str());
+                    let is_room = services.any(|name| address.to_lowercase().ends_with(&format!("@{name}")));
+                    let kind = if is_room { "rooms" } else { "accounts" };
+                    node.delete(&format!("/{kind}/{}/archive", uri::encode(&address)))?.into_result()?;
+                }
                 None => with_archives(&file, async |archives| archives.erase(&address).await)?,
             }
             say!("{address}: the archive is empty");

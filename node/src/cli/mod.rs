@@ -15,6 +15,7 @@ mod cluster;
 mod diagnostics;
 mod directory;
 mod doctor;
+mod domain;
 mod export;
 mod first_node;
 mod generate;
@@ -80,6 +81,9 @@ enum Command {
     /// The LDAP directory of a domain
     #[command(subcommand)]
     Directory(directory::Command),
+    /// Hosted domains: add, list, show, set, suspend, resume, remove
+    #[command(subcommand)]
+    Domain(Box<domain::Command>),
     /// Follow the stanzas of one address on all nodes: their ids and outcomes, never their content
     Trace(diagnostics::TraceCommand),
     /// Message archives: sizes, export of a user's data, removal
@@ -140,6 +144,7 @@ pub fn run(cli: Cli) -> ExitCode {
         Command::Doctor(options) => doctor::run(&options),
         Command::User(command) => user::run(command),
         Command::Directory(command) => directory::run(command),
+        Command::Domain(command) => domain::run(*command),
         Command::Trace(command) => diagnostics::trace(&command),
         Command::Archive(command) => archive::run(command),
         Command::Backup(options) => backup::backup(&options),

@@ -252,11 +252,13 @@ pub(super) fn with_store<T>(
     })?
 }
 
-/// Opens the store, unless it has only a part of a backup.
+/// Opens the store, unless it has only a part of a backup. From here on, `config.options` also has the stored domains.
 pub(super) async fn open_store(config: &Config) -> Result<Arc<dyn Storage>, Failure> {
     let storage = storage::open(&config.storage).await.map_err(to_failure)?;
     match RestoreMarker::load(&*storage).await.map_err(to_failure)?.incomplete {
         Some(_) => Err(to_failure(storage::StartError::IncompleteRestore)),
-        None => Ok(storage),
+        None => {
+            crate::runtime::domains::load_into(config, &*storage).await.map(|()| storage).map_err(to_failure)
+        }
     }
 }

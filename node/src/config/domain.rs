@@ -5,9 +5,11 @@ use std::path::PathBuf;
 
 use jid::BareJid;
 use muster_features::server::contact_addresses::PURPOSES;
+use muster_proto::domains::Quota;
 use muster_proto::options::{self, Inviters, RoomCreators};
 use serde::{Deserialize, Serialize};
 use url::Url;
+use utoipa::ToSchema;
 
 use super::AccountSources;
 use super::error::ConfigErrors;
@@ -15,26 +17,53 @@ use super::sections::Sections;
 use super::upload::Store;
 use super::urls::host_of;
 
-/// A `[[domain]]` entry before validation. [`options::Domain`] documents the fields.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+/// The length of the title of a web chat.
+const TITLE_CHARS_MAX: usize = 100;
+
+/// The settings of a domain: a `[[domain]]` of the configuration file, or the body of a request.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
-pub(super) struct Domain {
+#[schema(as = DomainSettings)]
+pub(crate) struct Domain {
+    /// Required for a new domain. The name and the addresses of the services cannot be changed later.
     pub(super) name: String,
+    /// The address of its rooms. Default: `conference.` and the name.
     conference: String,
+    /// The address of its publish-subscribe service. Default: `pubsub.` and the name.
     pubsub: String,
+    /// The address of its file service. Default: `upload.` and the name.
     upload: String,
+    /// The accounts that administer the domain.
     admins: Vec<String>,
     anonymous: bool,
     anonymous_federation: bool,
+    /// `accounts`, `components` or `anyone`.
+    #[schema(value_type = String)]
     room_creators: RoomCreators,
     registration: bool,
     password_chars_min: usize,
     search: bool,
+    /// `nobody`, `admins` or `users`.
+    #[schema(value_type = String)]
     invitations: Inviters,
+    /// The public URL of its web chat and its invitations.
     web_url: String,
+    /// The title of its web chat.
+    title: String,
+    /// Lists of URIs by purpose, such as `abuse` (XEP-0157).
+    #[schema(value_type = Object)]
     contacts: BTreeMap<String, Vec<String>>,
+    /// The numbers `accounts_max`, `rooms_max` and `upload_bytes_max`.
+    #[schema(value_type = Object)]
+    quota: Quota,
+    /// The certificate and its intermediate certificates. A request has them as PEM text.
+    #[schema(value_type = Option<String>)]
     pub(super) certificate: Option<PathBuf>,
+    /// The private key. A request has it as PEM text.
+    #[schema(value_type = Option<String>)]
     pub(super) key: Option<PathBuf>,
+    /// The sources of accounts. A request has the content of each file, such as `password` in place of `password_file`.
+    #[schema(value_type = Object)]
     pub(super) accounts: AccountSources,
 }
 
@@ -75,7 +104,9 @@ impl Default for Domain {
             search: false,
             invitations: Inviters::Admins,
             web_url: String::new(),
+            title: String::new(),
             contacts: BTreeMap::new(),
+            quota: Quota::default(),
             certificate: None,
             key: None,
             accounts: AccountSources::default(),
@@ -99,57 +130,71 @@ pub(super) fn check(sections: &Sections, errors: &mut ConfigErrors) -> Vec<optio
     }
     for (index, domain) in sections.domain.iter().enumerate() {
         let path = format!("domain.{index}");
-        let service = |given: &str, name: &str| match given {
-            "" => format!("{name}.{}", domain.name),
-            given => given.to_owned(),
+        domain.accounts.check(&format!("{path}.accounts"), errors);
+        let Some(domain) = check_one(domain, &path, sections.upload.store != Store::Off, errors) else {
+            continue;
         };
-        let conference = service(&domain.conference, "conference");
-        let pubsub = service(&domain.pubsub, "pubsub");
-        let upload = service(&domain.upload, "upload");
-        let mut names_of = Vec::new();
-        let all =
-            [("name", &domain.name), ("conference", &conference), ("pubsub", &pubsub), ("upload", &upload)];
-        for (key, name) in all {
-            // Parsing normalises the name for comparisons (RFC 7622 §3.2).
-            match BareJid::new(name) {
-                Ok(jid) if jid.node().is_none() => names_of.push(jid.domain().to_string()),
-                _ => errors.at(
-                    &format!("{path}.{key}"),
-                    format!("{name:?} is not the name of a domain"),
-                    "for example \"example.org\"",
-                ),
-            }
-        }
-        for name in &names_of {
-            if let Some(other) = names.insert(name.clone(), index) {
+        for (name, _) in domain.hosts() {
+            if let Some(other) = names.insert(name.to_owned(), index) {
                 errors.at(&path, format!("{name} is also in entry {other}"), "name each domain once");
             }
         }
-        let admins = admins(domain, &path, errors);
-        contacts(domain, &path, errors);
-        web_url(domain, &path, errors);
-        domain.accounts.check(&format!("{path}.accounts"), errors);
-        if let [name, conference, pubsub, upload] = names_of.as_slice() {
-            domains.push(options::Domain {
-                name: name.clone(),
-                conference: conference.clone(),
-                pubsub: pubsub.clone(),
-                upload: if sections.upload.store == Store::Off { String::new() } else { upload.clone() },
-                admins,
-                anonymous: domain.anonymous,
-                anonymous_federation: domain.anonymous_federation,
-                room_creators: domain.room_creators,
-                registration: domain.registration,
-                password_chars_min: domain.password_chars_min,
-                search: domain.search,
-                invitations: domain.invitations,
-                web_url: domain.web_url.clone(),
-                contacts: domain.contacts.clone().into_iter().collect(),
-                ..options::Domain::default()
-            });
-        }
+        domains.push(domain);
     }
     domains
+}
+
+/// Checks one domain without its sources of accounts. `None`: a name is invalid.
+pub(super) fn check_one(
+    domain: &Domain,
+    path: &str,
+    has_upload: bool,
+    errors: &mut ConfigErrors,
+) -> Option<options::Domain> {
+    let all = [
+        ("name", &domain.name),
+        ("conference", &domain.conference),
+        ("pubsub", &domain.pubsub),
+        ("upload", &domain.upload),
+    ];
+    let [name, conference, pubsub, upload] = all.map(|(key, given)| {
+        let name =
+            if given.is_empty() && key != "name" { format!("{key}.{}", domain.name) } else { given.clone() };
+        // Parsing normalises the name for comparisons (RFC 7622 §3.2).
+        let jid = BareJid::new(&name).ok().filter(|jid| jid.node().is_none());
+        if jid.is_none() {
+            let message = format!("{name:?} is not the name of a domain");
+            errors.at(&format!("{path}.{key}"), message, "for example \"example.org\"");
+        }
+        jid.map(|jid| jid.to_string())
+    });
+    let admins = admins(domain, path, errors);
+    contacts(domain, path, errors);
+    web_url(domain, path, errors);
+    if domain.title.chars().count() > TITLE_CHARS_MAX || domain.title.contains(char::is_control) {
+        let fix = format!("write one line with at most {TITLE_CHARS_MAX} characters");
+        errors.at(&format!("{path}.title"), "is too long, or has control characters", fix);
+    }
+    Some(options::Domain {
+        name: name?,
+        conference: conference?,
+        pubsub: pubsub?,
+        upload: if has_upload { upload? } else { String::new() },
+        admins,
+        anonymous: domain.anonymous,
+        anonymous_federation: domain.anonymous_federation,
+        room_creators: domain.room_creators,
+        registration: domain.registration,
+        password_chars_min: domain.password_chars_min,
+        search: domain.search,
+        invitations: domain.invitations,
+        web_url: domain.web_url.clone(),
+        web_hosts: domain.web_hosts().collect(),
+        title: domain.title.clone(),
+        contacts: domain.contacts.clone().into_iter().collect(),
+        quota: domain.quota,
+        ..options::Domain::default()
+    })
 }
 
 fn admins(domain: &Domain, path: &str, errors: &mut ConfigErrors) -> Vec<BareJid> {

@@ -22,6 +22,7 @@ mod secret;
 mod sections;
 mod service;
 mod settings;
+mod stored_domain;
 #[cfg(test)]
 mod tests;
 pub(crate) mod tokens;
@@ -38,6 +39,7 @@ pub(crate) use acme::is_public_name;
 pub use admin::Admin;
 pub use calls::Calls;
 pub use domain::CertificateFiles;
+pub(crate) use domain::Domain as DomainSettings;
 pub use error::{ConfigError, ConfigIssue};
 pub(crate) use key_file::KeyFile;
 pub(crate) use node_id::host_name;
@@ -47,7 +49,9 @@ pub(crate) use secret::trimmed;
 pub use secret::{SecretError, read_secret};
 pub use sections::{Auth, Cluster, Kind, Listener, ListenerTls, Log, LogFormat, Node, Role, Tls, TlsVersion};
 pub use service::Service;
+pub(crate) use settings::without_secrets;
 pub use settings::{Setting, Source};
+pub(crate) use stored_domain::FILE_SUFFIX;
 pub use upload::{Store, Upload};
 pub(crate) use written::WrittenSettings;
 

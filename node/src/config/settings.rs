@@ -67,7 +67,7 @@ fn add(path: &str, section: &Value, errors: &ConfigErrors, settings: &mut Vec<Se
 }
 
 /// A copy without passwords and parameters in URLs. The path of a webhook often is a secret, too.
-pub(super) fn without_secrets(value: &Value, hides_paths: bool) -> Value {
+pub(crate) fn without_secrets(value: &Value, hides_paths: bool) -> Value {
     match value {
         Value::String(text) => hide(text, hides_paths).into(),
         Value::Array(values) => values.iter().map(|value| without_secrets(value, hides_paths)).collect(),

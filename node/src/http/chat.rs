@@ -32,9 +32,12 @@ static OMEMO: LazyLock<Vec<(&str, Vec<u8>)>> = LazyLock::new(|| {
 });
 
 /// The settings of the chat page.
-#[derive(Default, Serialize)]
+#[derive(Clone, Default, Serialize)]
 pub(super) struct Settings {
+    /// The first domain is the default one.
     domains: Vec<String>,
+    /// Empty: the page has its usual title.
+    title: String,
     /// The service for rooms.
     rooms: Option<String>,
     registration: bool,
@@ -63,6 +66,7 @@ impl Settings {
         let without_tls = local_files.iter().map(|origin| origin.replacen("https", "http", 1));
         Self {
             domains: domains.configured().map(|domain| domain.name.clone()).collect(),
+            title: domains.first().map(|domain| domain.title.clone()).unwrap_or_default(),
             rooms: domains.first().map(|domain| domain.conference.clone()),
             registration: domains.first().is_some_and(|domain| domain.registration),
             websockets: listener.websockets.clone(),
@@ -85,6 +89,11 @@ impl Settings {
 
 /// The page.
 pub(super) async fn page(request: HttpRequest, site: Data<Site>) -> HttpResponse {
+    if let Some(text) = site.domain_of(request.head()).and_then(|domain| domain.unavailability()) {
+        let mut response = html("Chat", &format!("<h1>Chat</h1>\n<p>{}</p>\n", super::page::escaped(&text)));
+        *response.status_mut() = actix_web::http::StatusCode::SERVICE_UNAVAILABLE;
+        return response;
+    }
     if let Some(response) = find(&request, &site, "chat.html") {
         return response;
     }
@@ -101,9 +110,17 @@ pub(super) async fn file(request: HttpRequest, site: Data<Site>, name: Path<Stri
     find(&request, &site, &name).unwrap_or_else(|| HttpResponse::NotFound().finish())
 }
 
-/// The settings of the chat page.
-pub(super) async fn settings(site: Data<Site>) -> HttpResponse {
-    HttpResponse::Ok().insert_header((CACHE_CONTROL, "no-store")).json(&site.chat)
+/// The settings of the chat page, for the domain that the request names.
+pub(super) async fn settings(request: HttpRequest, site: Data<Site>) -> HttpResponse {
+    let mut settings = site.chat.clone();
+    if let Some(domain) = site.domain_of(request.head()) {
+        // The page of an added domain names no other domain.
+        settings.domains.retain(|name| !domain.is_stored && *name != domain.name);
+        settings.domains.insert(0, domain.name.clone());
+        (settings.title, settings.rooms) = (domain.title.clone(), Some(domain.conference.clone()));
+        settings.registration = domain.registration;
+    }
+    HttpResponse::Ok().insert_header((CACHE_CONTROL, "no-store")).json(settings)
 }
 
 fn find(request: &HttpRequest, site: &Site, name: &str) -> Option<HttpResponse> {

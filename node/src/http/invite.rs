@@ -30,9 +30,11 @@ pub(super) struct RegistrationForm {
     password: String,
 }
 
-/// Finds the invitation at one of the domains.
+/// Finds the invitation at the domain after the `@`, or else at a domain of the configuration file.
 async fn find(system: &System, text: &str) -> Result<(Token, Invitation), HttpResponse> {
-    for domain in system.options().domains.iter() {
+    let (options, (text, name)) = (system.options(), text.split_once('@').unwrap_or((text, "")));
+    let named = jid::BareJid::new(name).ok().and_then(|name| options.domain(name.as_str()));
+    for domain in named.into_iter().chain(options.domains.configured().filter(|_| name.is_empty())) {
         if let Some(token) = Token::parse(text, &domain.name)
             && let Ok(invitation) = system.invitation(&token).await
         {

@@ -7,6 +7,7 @@ use actix_web::dev::RequestHead;
 use actix_web::http::header::{HOST, HeaderMap, HeaderName, ORIGIN};
 use actix_web::web::Data;
 use muster_actors::ClientListener;
+use muster_proto::domains::{DomainRef, Domains};
 use muster_proto::options::Limits;
 use url::{Position, Url};
 
@@ -20,6 +21,8 @@ pub(crate) struct Site {
     services: Vec<Service>,
     /// The accepted host names, in lower case.
     hosts: Vec<String>,
+    /// The hosted domains, if the listener serves their users.
+    domains: Domains,
     /// The host name of uploaded files and their store, if this listener serves them.
     pub(super) files: Option<(String, Data<Files>)>,
     /// Other origins whose pages may connect.
@@ -58,9 +61,13 @@ impl Site {
         let peer_origins: Vec<_> = listener.websockets.iter().filter_map(|address| origin(address)).collect();
         // The chat of another node connects here when its node dies.
         let origins = listener.origins.iter().chain(&peer_origins).map(|origin| origin.to_lowercase());
+        // A customer controls the DNS records of an added domain. So its name must not reach a listener for operators.
+        let for_users = [Service::Chat, Service::Websocket, Service::Bosh, Service::Dashboard];
+        let serves_users = listener.services().iter().any(|service| for_users.contains(service));
         Self {
             services: listener.services(),
             hosts: names.collect(),
+            domains: if serves_users { config.options.domains.clone() } else { Domains::default() },
             files: config.upload.host().zip(files).filter(|_| listener.services().contains(&Service::Upload)),
             origins: origins.collect(),
             is_secure: listener.encryption() != ListenerTls::None || listener.needs_proxy_tls(),
@@ -80,6 +87,7 @@ impl Site {
         Self {
             services: vec![Service::Admin, Service::Metrics, Service::Health],
             hosts: vec![],
+            domains: Domains::default(),
             files: None,
             origins: vec![],
             is_secure: false,
@@ -96,6 +104,16 @@ impl Site {
 
     pub(crate) fn serves(&self, service: Service) -> bool {
         self.services.contains(&service)
+    }
+
+    fn has_host(&self, name: &str) -> bool {
+        self.hosts.iter().any(|host| host == name)
+            || self.domains.at_web_host(name).is_some_and(|it| it.is_stored)
+    }
+
+    /// The domain whose web host the request names.
+    pub(crate) fn domain_of(&self, head: &RequestHead) -> Option<DomainRef> {
+        self.domains.at_web_host(&host_name(host(head))?)
     }
 
     /// Whether the listener has no pages, and redirects to HTTPS. Its answers are not secret, so any host name is allowed.
@@ -118,7 +136,7 @@ impl Site {
     /// rebinding). Then the browser sends that name, and the page could read the answer.
     pub(super) fn allows_host(&self, head: &RequestHead) -> bool {
         match host_name(host(head)) {
-            Some(name) => (is_local(&name) || self.hosts.contains(&name)) && !self.is_for_files(head),
+            Some(name) => (is_local(&name) || self.has_host(&name)) && !self.is_for_files(head),
             // HTTP/1.0 needs no `Host` header, and no browser uses that version.
             None => head.headers().get(HOST).is_none() && head.uri.authority().is_none(),
         }
@@ -134,7 +152,7 @@ impl Site {
                 // The nodes of one machine have different ports.
                 let page = host_name(Some(&url[Position::BeforeUsername..Position::AfterPort]));
                 page.is_some() && page == host_name(host(head))
-                    || page.is_some_and(|page| self.hosts.contains(&page))
+                    || page.is_some_and(|page| self.has_host(&page))
             })
     }
 }

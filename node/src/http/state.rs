@@ -12,6 +12,7 @@ use crate::admin::AdminState;
 use crate::admin::doctor::Doctor;
 use crate::config::{Config, Node};
 use crate::runtime::certificates::Certificates;
+use crate::runtime::domains::StoredDomains;
 
 /// The time without a heartbeat after which `/live` reports that the event loop hangs.
 const HEARTBEAT_AGE_MAX: Duration = Duration::from_secs(10);
@@ -31,6 +32,8 @@ pub(crate) struct Shared {
     pub(crate) admin: Arc<AdminState>,
     /// The certificates of the domains.
     pub(crate) certificates: Arc<Certificates>,
+    /// The domains that were added at run time.
+    pub(crate) stored_domains: Arc<StoredDomains>,
     /// The checks of the health page.
     pub(crate) doctor: Doctor,
     /// The `[node]` settings, for the timeouts of a drain.
@@ -48,6 +51,7 @@ impl Shared {
             sent: SentMessages::default(),
             admin: Arc::default(),
             doctor: Doctor::new(config.clone(), certificates.clone()),
+            stored_domains: Arc::new(StoredDomains::new(config, certificates.clone())),
             certificates,
             node: config.node.clone(),
         }

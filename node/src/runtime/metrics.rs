@@ -36,6 +36,7 @@ fn describe() {
     super::proxy_protocol::describe();
     super::events::describe();
     super::certificates::describe();
+    super::domains::describe();
     describe_gauge!(
         "muster_ready",
         Unit::Count,

@@ -5,6 +5,9 @@ import { ADDRESS, installSocket } from "./socket.js";
 
 const settings = await (await fetch("/chat/settings.json")).json();
 const { contact, ...credentials } = (await demoLogin()) ?? invitedLogin() ?? {};
+const title = settings.title || "Chat";
+document.title = title;
+if (settings.title) document.querySelector("#top .brand").textContent = title;
 // Browsers offer cryptography only to pages with TLS, and to pages of this machine.
 const hasOmemo = settings.omemo && isSecureContext;
 
@@ -45,7 +48,8 @@ window.fetch = (url, options) => browserFetch(typeof url === "string" ? inbound(
 for (const name of ["converse-footer", "converse-controlbox-navbar"]) customElements.define(name, class extends HTMLElement {});
 customElements.define("converse-brand-logo", class extends HTMLElement {
   connectedCallback() {
-    this.innerHTML = "<h1>Chat</h1><p></p>";
+    this.innerHTML = "<h1></h1><p></p>";
+    this.firstChild.textContent = title;
     this.lastChild.textContent = `Use your account at ${settings.domains.join(", ")}.`;
   }
 });
@@ -62,7 +66,7 @@ converse.plugins.add("muster", {
     correct(this._converse, hasOmemo);
     const showAddress = (address) => {
       document.getElementById("address").textContent = address;
-      document.title = address || "Chat";
+      document.title = address || title;
     };
     api.listen.on("connected", () => showAddress(this._converse.session.get("bare_jid")));
     api.listen.on("disconnected", () => showAddress(""));

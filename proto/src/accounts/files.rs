@@ -27,6 +27,11 @@ fn enqueue(domain: &str, due: u64, path: &str) -> Write {
     Write::SetField(queue(domain), format!("{due:016} {path}"), vec![])
 }
 
+/// Whether an entry of the queue names a file that was never deleted. These entries come first.
+pub fn is_first_attempt(entry: &str) -> bool {
+    entry.split(' ').next().and_then(|due| due.parse().ok()) == Some(0_u64)
+}
+
 /// The writes that add a slot to the index, and remove the slots before `first_day`. `id` is in microseconds since 1970.
 pub fn record(account: &BareJid, id: u64, location: &FileLocation, first_day: u64) -> Vec<Write> {
     let expired = (first_day * MICROSECONDS_PER_DAY).saturating_sub(1);

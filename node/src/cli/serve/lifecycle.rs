@@ -71,9 +71,11 @@ pub(crate) async fn run(
     let _ = bound.send(addresses);
 
     let system = tokio::select! {
-        system = System::start(setup) => system?,
+        system = System::start_with(setup, async |store, providers| shared.stored_domains.open(store, providers).await) => system?,
         () = until_stop(&mut command_receiver) => return Err(StartError::Stopped),
     };
+    // Only members are told of a change. After a failure, the next poll reads the changes.
+    let _ = shared.stored_domains.refresh().await;
     start_tasks(&system, &config, &shared)?;
     actix_rt::spawn(join::server::serve(system.clone(), shared.admin.clone(), join_requests));
     tracing::info!(version = env!("CARGO_PKG_VERSION"), "the node is running");
@@ -110,12 +112,15 @@ fn start_tasks(system: &System, config: &Config, shared: &Shared) -> Result<(), 
     }
     shared.set_system(system.clone());
     events::start(system, config);
-    acme::start(system, config, shared.certificates.clone())?;
+    actix_rt::spawn(shared.stored_domains.clone().follow(system.clone()));
+    actix_rt::spawn(crate::admin::domains::erasure::run(system.clone(), shared.stored_domains.clone()));
+    acme::start(system, config, shared.certificates.clone(), shared.stored_domains.clone())?;
     actix_rt::spawn(rpc::serve_requests(
         system.clone(),
         shared.admin.clone(),
         config.clone(),
         shared.certificates.clone(),
+        shared.stored_domains.clone(),
     ));
     Ok(())
 }

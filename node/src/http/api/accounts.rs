@@ -135,6 +135,9 @@ struct Device {
     since: u64,
 }
 
+/// The number of domains whose lists are read at once.
+pub(super) const DOMAINS_AT_ONCE: usize = 64;
+
 /// A page of addresses from the sorted lists of these domains, and the value of `after` for the next page.
 pub(super) async fn read_page(
     system: &System,
@@ -144,10 +147,16 @@ pub(super) async fn read_page(
 ) -> Result<(Vec<String>, Option<String>), ApiError> {
     let PageRange { prefix, after, limit, domains } = cursor.range(domains);
     let mut found = BTreeMap::new();
-    for domain in domains {
-        let names = FieldRange { prefix: prefix.clone(), after: after.clone(), limit };
-        let Reply::Map(some) = system.providers().read(query(domain, names)).await? else { continue };
-        found.extend(some.into_iter().map(|(jid, _)| (jid.clone(), jid)));
+    let names = FieldRange { prefix, after, limit };
+    for some in domains.chunks(DOMAINS_AT_ONCE) {
+        let reads = some.iter().map(|domain| system.providers().read(query(domain.clone(), names.clone())));
+        for reply in try_join_all(reads).await? {
+            let Reply::Map(some) = reply else { continue };
+            found.extend(some.into_iter().map(|(jid, _)| (jid.clone(), jid)));
+        }
+        while found.len() > limit {
+            found.pop_last();
+        }
     }
     Ok(cursor.page(found))
 }

@@ -11,7 +11,8 @@ use super::error::ApiError;
 use super::{ApiResult, WithStatus, system};
 use crate::http::state::Shared;
 use crate::runtime::acme::{self, RenewalRequest};
-use crate::runtime::certificates::Source;
+use crate::runtime::certificates::{Certificates, Source};
+use crate::runtime::domains::DomainRecord;
 
 #[derive(Serialize, Deserialize, ToSchema)]
 pub(crate) struct CertificateList {
@@ -43,7 +44,7 @@ pub(crate) struct DomainCertificate {
 #[derive(Default, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub(super) struct Renewal {
-    /// Default: all domains that use ACME.
+    /// Default: all domains of the configuration file that use ACME.
     domain: Option<String>,
     /// Whether a certificate that is complete and not due is replaced, too.
     force: bool,
@@ -56,10 +57,15 @@ pub(crate) struct AcceptedRenewal {
     pub(crate) domains: Vec<String>,
 }
 
-pub(super) async fn list(shared: Data<Shared>) -> ApiResult<CertificateList> {
-    let certificates = shared.certificates.in_use().into_iter().map(|(domain, certificate)| {
-        let status = domain.status.load();
-        DomainCertificate {
+impl DomainCertificate {
+    /// The certificate of a domain. `None`: the domain does not exist, or the node has no certificate.
+    pub(super) fn of_domain(all: &Certificates, name: &str) -> Option<Self> {
+        let (name, stored) = (jid::dns_name(name), all.stored_at(&jid::dns_name(name)));
+        let domain = stored.as_deref().or_else(|| all.domains.iter().find(|domain| domain.name == name))?;
+        let (certificate, status) = (all.select(Some(&name))?, domain.status.load());
+        // The certificate of another domain is of no use, and its names are not for this domain's administrators.
+        let is_foreign = domain.is_stored() && !certificate.covers(&name);
+        (!is_foreign).then(|| Self {
             domain: domain.name.clone(),
             source: certificate.origin(),
             names: certificate.names.clone(),
@@ -69,8 +75,13 @@ pub(super) async fn list(shared: Data<Shared>) -> ApiResult<CertificateList> {
             refused: status.refused.clone(),
             next_attempt: (status.failures > 0).then_some(status.next_attempt),
             handled_request: status.handled_request,
-        }
-    });
+        })
+    }
+}
+
+pub(super) async fn list(shared: Data<Shared>) -> ApiResult<CertificateList> {
+    let domains = shared.options().domains.iter();
+    let certificates = domains.filter_map(|it| DomainCertificate::of_domain(&shared.certificates, &it.name));
     Ok(Json(CertificateList { certificates: certificates.collect() }))
 }
 
@@ -79,6 +90,14 @@ pub(super) async fn renew(
     renewal: Json<Renewal>,
 ) -> Result<WithStatus<AcceptedRenewal, 202>, ApiError> {
     let wanted = renewal.domain.as_deref().map(jid::dns_name);
+    let request = RenewalRequest { id: u64::from(rand::random::<u32>()) + 1, force: renewal.force };
+    if let Some(stored) =
+        wanted.as_ref().and_then(|name| shared.certificates.stored_at(name)).filter(|it| it.is_acme)
+    {
+        let name = crate::admin::domains::normal_name(&stored.name)?;
+        super::domains::admin(&shared)?.edit(&name, |record| Ok(DomainRecord { request, ..record })).await?;
+        return Ok(WithStatus(AcceptedRenewal { request: request.id, domains: vec![stored.name.clone()] }));
+    }
     let domains = shared.certificates.domains.iter().filter(|domain| domain.is_acme);
     let domains = domains.filter(|domain| wanted.as_ref().is_none_or(|wanted| *wanted == domain.name));
     let domains: Vec<_> = domains.map(|domain| domain.name.clone()).collect();
@@ -86,7 +105,6 @@ pub(super) async fn renew(
         let why = "no such domain gets its certificate by ACME; see [acme] in the configuration";
         return Err(ApiError::new(StatusCode::CONFLICT, why));
     }
-    let request = RenewalRequest { id: u64::from(rand::random::<u32>()) + 1, force: renewal.force };
     for domain in &domains {
         acme::request_renewal(&*system(&shared)?.storage(), domain, request).await?;
     }

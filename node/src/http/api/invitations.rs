@@ -104,11 +104,14 @@ pub(super) async fn list(
         None => caller.domains(),
     };
     let mut found = Vec::new();
-    for owner in owners {
-        let owner = BareJid::new(&owner)
+    let list = async |owner: &String| {
+        let owner = BareJid::new(owner)
             .map_err(|error| ApiError::bad_request(format!("the owner is not an address: {error}")))?;
         caller.authorize(owner.as_str())?;
-        found.extend(invitations::list(&*storage, &owner).await?);
+        Ok::<_, ApiError>(invitations::list(&*storage, &owner).await?)
+    };
+    for some in owners.chunks(super::accounts::DOMAINS_AT_ONCE) {
+        found.extend(futures_util::future::try_join_all(some.iter().map(list)).await?.into_iter().flatten());
     }
     if let Some(after) = &page_query.after {
         let after =
@@ -128,7 +131,9 @@ pub(super) async fn list(
 pub(super) async fn revoke(caller: ReqData<Caller>, shared: Data<Shared>, token: Path<String>) -> ApiResult {
     let system = shared.system().ok_or_else(ApiError::starting)?;
     let storage = system.storage();
-    let found = invitations::find(&*storage, &caller.domains(), &token).await?;
+    let configured = system.options().domains.configured().map(|domain| domain.name.clone());
+    let domains = Vec::from_iter(configured.chain(caller.domains()));
+    let found = invitations::find(&*storage, &domains, &token).await?;
     let (token, invitation) = found.ok_or_else(|| ApiError::not_found("there is no such invitation"))?;
     caller.authorize(token.owner.as_str())?;
     invitation.name.iter().try_for_each(|name| caller.authorize(name))?;

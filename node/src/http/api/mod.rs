@@ -13,6 +13,7 @@ mod cluster;
 mod connections;
 mod credentials;
 mod diagnostics;
+pub(crate) mod domains;
 mod error;
 mod invitations;
 mod messages;
@@ -165,6 +166,18 @@ static OPERATIONS: &[Operation] = operations! {
     get "/servers" READ => connections::servers;
     /// A page of the configured components, sorted by domain.
     get "/components" READ => connections::components;
+    /// A page of the hosted domains, sorted by name.
+    get "/domains" by_handler(Scope::Read) => domains::list;
+    /// Adds a domain, and answers when all nodes serve it. It needs an API token with all scopes.
+    post "/domains" NODES => domains::add;
+    /// One domain with its settings, its usage and its certificate.
+    get "/domains/{name}" by_handler(Scope::Read) => domains::show;
+    /// Changes settings of an added domain. Its own administrators can change some of them; a token needs all scopes.
+    patch "/domains/{name}" by_handler(Scope::Accounts) => domains::change;
+    /// Closes an added domain, and erases all its data in the background. It needs an API token with all scopes.
+    delete "/domains/{name}" NODES => domains::remove;
+    /// `suspend` ends all sessions of an added domain and keeps its data; `resume` ends that. It needs an API token with all scopes.
+    post "/domains/{name}/{action}" NODES => domains::act;
     /// A page of the accounts that have a session on any node, sorted by address.
     get "/online" by_handler(Scope::Read) => connections::online;
     /// A page of accounts, sorted by address.

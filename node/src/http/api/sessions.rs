@@ -86,7 +86,7 @@ pub(super) async fn log_in(
         return Err(ApiError::new(StatusCode::FORBIDDEN, why));
     };
     let LoginRequest { jid, password } = login.into_inner();
-    let jid = match shared.options().domains.first() {
+    let jid = match site.domain_of(request.head()).or_else(|| shared.options().domains.first()) {
         Some(domain) if !jid.contains('@') => format!("{jid}@{}", domain.name),
         _ => jid,
     };
@@ -101,6 +101,9 @@ pub(super) async fn log_in(
         client,
     };
     let credentials = authenticate(&system, &attempt, &password).await?;
+    if let Some(why) = system.options().unavailability(account.domain().as_str()) {
+        return Err(ApiError::new(StatusCode::FORBIDDEN, why));
+    }
     let token = SessionToken::new(account.clone());
     let caller = Caller::new(Credential::Session(token.clone()), Scope::Read, shared.access.options.clone());
     if !caller.has_scope(Scope::Read) {

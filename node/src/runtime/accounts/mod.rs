@@ -22,7 +22,6 @@ pub struct SourceError {
 ///
 /// # Errors
 /// A setting is invalid, or a file is unusable.
-#[allow(dead_code)]
 pub(crate) fn provider(
     domain: &str,
     settings: &AccountSources,

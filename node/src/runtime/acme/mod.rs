@@ -7,6 +7,7 @@ mod http_client;
 mod order;
 mod renewal;
 mod store;
+mod stored;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,6 +19,8 @@ use muster_cluster::{Member, State};
 use muster_proto::store::StoreError;
 
 use super::certificates::{Certificate, Certificates, DomainCertificate, Names};
+use super::domains::StoredDomains;
+use super::sealing::SealingKey;
 use super::setup::{SetupError, derive_secret};
 use crate::config::{Acme, Config, is_public_name};
 use store::{CERTIFICATE, NODE, NodeNames, Store, to_json};
@@ -41,6 +44,7 @@ struct Renewer {
     node: String,
     settings: Acme,
     store: Store,
+    stored: Arc<StoredDomains>,
 }
 
 /// The state of that task for one domain.
@@ -60,11 +64,12 @@ pub(crate) fn start(
     system: &System,
     config: &Config,
     certificates: Arc<Certificates>,
+    stored: Arc<StoredDomains>,
 ) -> Result<(), SetupError> {
-    if certificates.domains.iter().any(|domain| domain.is_acme) {
-        let store = Store { storage: system.storage(), secret: derive_secret(config, "acme")? };
+    if config.acme.enabled {
+        let store = Store { storage: system.storage(), key: SealingKey(derive_secret(config, "acme")?) };
         let (node, settings) = (config.node.id.clone(), config.acme.clone());
-        actix_rt::spawn(Renewer { system: system.clone(), node, settings, store }.run(certificates));
+        actix_rt::spawn(Renewer { system: system.clone(), node, settings, store, stored }.run(certificates));
     }
     Ok(())
 }
@@ -73,6 +78,7 @@ impl Renewer {
     async fn run(self, certificates: Arc<Certificates>) {
         let domains = certificates.domains.iter().filter(|domain| domain.is_acme);
         let mut domains: Vec<_> = domains.map(|domain| (domain, DomainState::default())).collect();
+        let mut round = stored::Round::default();
         loop {
             for (domain, state) in &mut domains {
                 let error = match self.update(domain, state).await {
@@ -83,6 +89,9 @@ impl Renewer {
                     Ok(()) => None,
                 };
                 domain.sync_error.store(error.map(Arc::new));
+            }
+            if let Err(error) = self.update_stored(&certificates, &mut round).await {
+                tracing::warn!(%error, "the certificates of the added domains will be checked again");
             }
             let is_complete = domains.iter().all(|(domain, _)| domain.issued().is_some());
             tokio::time::sleep(if is_complete { POLL_INTERVAL } else { FIRST_POLL_INTERVAL }).await;
@@ -140,7 +149,7 @@ impl Renewer {
     ) -> Option<u64> {
         if state.last_record.as_ref().map(|(last, _)| last) != record.as_ref() {
             state.last_record = record.map(|record| {
-                let clear = self.store.decrypt(&domain.name, &record);
+                let clear = self.store.key.decrypt(&domain.name, &record);
                 let certificate = clear.and_then(|clear| Certificate::from_record(&clear));
                 let issued = certificate.as_ref().map(Certificate::issued);
                 let is_newer = |new: &Certificate| {
@@ -155,10 +164,13 @@ impl Renewer {
 
     /// Writes the certificate of this node to the store.
     async fn publish(&self, domain: &DomainCertificate) -> Result<(), StoreError> {
+        if domain.is_stored() {
+            return self.publish_stored(domain).await;
+        }
         let Some(record) = domain.issued().and_then(|certificate| certificate.to_record()) else {
             return Ok(());
         };
-        self.store.set(&domain.name, CERTIFICATE, self.store.encrypt(&domain.name, &record)?).await
+        self.store.set(&domain.name, CERTIFICATE, self.store.key.encrypt(&domain.name, &record)?).await
     }
 
     /// The first node on the ring that is up and uses ACME for the domain. Nodes without slots follow by name.

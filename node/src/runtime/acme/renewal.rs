@@ -79,7 +79,12 @@ impl Renewal<'_> {
     }
 
     async fn save(&self) -> Result<(), StoreError> {
-        self.renewer.store.set(&self.domain.name, STATUS, to_json(&self.status)).await?;
+        match self.domain.is_stored() {
+            true => {
+                self.renewer.edit_record(self.domain, |record| record.renewal = self.status.clone()).await?
+            }
+            false => self.renewer.store.set(&self.domain.name, STATUS, to_json(&self.status)).await?,
+        }
         self.domain.status.store(Arc::new(self.status.clone()));
         Ok(())
     }

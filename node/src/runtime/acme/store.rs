@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use muster_actors::storage::{Batch, Storage};
 use muster_proto::store::{Key, Query, Reply, StoreError, Write, collection};
-use openssl::symm::{Cipher, decrypt_aead, encrypt_aead};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::runtime::certificates::{Names, RenewalStatus};
+use crate::runtime::sealing::SealingKey;
 
 /// The owner of the accounts: one field for each directory URL.
 const ACCOUNTS: &str = "acme";
@@ -23,11 +23,9 @@ pub(super) const STATUS: &str = "status";
 const REQUEST: &str = "request";
 /// The prefix of the fields of a domain with a [`NodeNames`].
 pub(super) const NODE: &str = "node/";
-const NONCE_BYTES: usize = 12;
-const TAG_BYTES: usize = 16;
 
 /// A request of an administrator to try now.
-#[derive(Clone, Copy, Default, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RenewalRequest {
     /// A random number other than 0.
     pub(crate) id: u64,
@@ -57,7 +55,7 @@ pub(super) struct DomainRecords {
 pub(super) struct Store {
     pub(super) storage: Arc<dyn Storage>,
     /// The key of the encryption.
-    pub(super) secret: [u8; 32],
+    pub(super) key: SealingKey,
 }
 
 fn key(owner: &str) -> Key {
@@ -138,7 +136,7 @@ impl Store {
         directory: &str,
     ) -> Result<Option<T>, StoreError> {
         let encrypted = field(&*self.storage, ACCOUNTS, directory).await?;
-        Ok(encrypted.and_then(|encrypted| from_json(&self.decrypt(directory, &encrypted)?)))
+        Ok(encrypted.and_then(|encrypted| from_json(&self.key.decrypt(directory, &encrypted)?)))
     }
 
     pub(super) async fn save_account(
@@ -146,7 +144,7 @@ impl Store {
         directory: &str,
         account: &impl Serialize,
     ) -> Result<(), StoreError> {
-        self.set(ACCOUNTS, directory, self.encrypt(directory, &to_json(account))?).await
+        self.set(ACCOUNTS, directory, self.key.encrypt(directory, &to_json(account))?).await
     }
 
     pub(super) async fn remove_account(&self, directory: &str) -> Result<(), StoreError> {
@@ -160,37 +158,5 @@ impl Store {
     /// Removes all challenges, also those that a dead node has left.
     pub(super) async fn close_challenges(&self) -> Result<(), StoreError> {
         self.write(Write::Remove(key(CHALLENGES))).await
-    }
-
-    /// AES-256-GCM: the nonce, the tag, and the ciphertext. Only the same `label` decrypts the result.
-    pub(super) fn encrypt(&self, label: &str, clear: &[u8]) -> Result<Vec<u8>, StoreError> {
-        let (nonce, mut tag) = (rand::random::<[u8; NONCE_BYTES]>(), [0; TAG_BYTES]);
-        encrypt_aead(Cipher::aes_256_gcm(), &self.secret, Some(&nonce), label.as_bytes(), clear, &mut tag)
-            .map(|ciphertext| [&nonce[..], &tag, &ciphertext].concat())
-            .map_err(|error| StoreError::Failed(error.to_string()))
-    }
-
-    pub(super) fn decrypt(&self, label: &str, encrypted: &[u8]) -> Option<Vec<u8>> {
-        let (nonce, rest) = encrypted.split_at_checked(NONCE_BYTES)?;
-        let (tag, ciphertext) = rest.split_at_checked(TAG_BYTES)?;
-        decrypt_aead(Cipher::aes_256_gcm(), &self.secret, Some(nonce), label.as_bytes(), ciphertext, tag).ok()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use muster_actors::storage::Memory;
-
-    use super::*;
-
-    #[test]
-    fn only_the_same_secret_and_label_decrypt_a_record() {
-        let store = |byte| Store { storage: Arc::new(Memory::default()), secret: [byte; 32] };
-        let encrypted = store(1).encrypt("a.example", b"private").unwrap();
-        assert!(!encrypted.windows(7).any(|part| part == b"private"));
-        assert_eq!(store(1).decrypt("a.example", &encrypted).unwrap(), b"private");
-        assert_eq!(store(2).decrypt("a.example", &encrypted), None);
-        assert_eq!(store(1).decrypt("b.example", &encrypted), None);
-        assert_eq!(store(1).decrypt("a.example", &encrypted[..20]), None);
     }
 }

@@ -18,6 +18,8 @@ use crate::runtime::tls::TlsError;
 pub(crate) enum Source {
     /// A file of the operator.
     File(PathBuf),
+    /// An administrator has uploaded it for a domain that was added at run time.
+    Uploaded,
     /// A certificate authority.
     Acme {
         /// The URL of its directory.
@@ -113,7 +115,7 @@ impl Certificate {
     pub(crate) fn issued(&self) -> u64 {
         match self.source {
             Source::Acme { issued, .. } => issued,
-            Source::File(_) | Source::Temporary => 0,
+            Source::File(_) | Source::Uploaded | Source::Temporary => 0,
         }
     }
 
@@ -149,6 +151,7 @@ impl Certificate {
         match &self.source {
             Source::File(path) => path.canonicalize().as_ref().unwrap_or(path).display().to_string(),
             Source::Acme { directory_url, .. } => format!("ACME ({directory_url})"),
+            Source::Uploaded => "uploaded".to_owned(),
             Source::Temporary => "temporary, self-signed".to_owned(),
         }
     }

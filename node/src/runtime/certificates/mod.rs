@@ -7,9 +7,10 @@ mod certificate;
 mod names;
 mod problems;
 mod status;
+mod stored;
 
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock, RwLock};
 use std::time::Duration;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
@@ -34,6 +35,8 @@ const LOG_AGAIN_AFTER: u64 = 6 * 3_600;
 pub(crate) struct Certificates {
     /// One entry for each domain, in the order of the configuration.
     pub(crate) domains: Vec<DomainCertificate>,
+    /// The entries of the domains that were added at run time.
+    stored: RwLock<stored::ByName>,
     default_files: Option<CertificateFiles>,
     /// The certificate of `[tls]`.
     default: ArcSwapOption<Certificate>,
@@ -49,9 +52,10 @@ pub(crate) struct DomainCertificate {
     pub(crate) is_acme: bool,
     files: Option<CertificateFiles>,
     /// The file with the last certificate from the authority. The node starts with it, also without the store.
-    local_copy: PathBuf,
+    /// `None`: the domain was added at run time, so its record has the certificate.
+    local_copy: Option<PathBuf>,
     current: ArcSwapOption<Certificate>,
-    temporary: Option<Arc<Certificate>>,
+    temporary: OnceLock<Option<Arc<Certificate>>>,
     /// The state of the renewal, as last read from the store.
     pub(crate) status: ArcSwap<RenewalStatus>,
     /// Why the certificate cannot be read from the store.
@@ -60,6 +64,11 @@ pub(crate) struct DomainCertificate {
 
 /// Registers the metrics of certificates.
 pub(crate) fn describe() {
+    describe_gauge!(
+        "muster_domain_certificate_problems",
+        Unit::Count,
+        "Domains that were added at run time, and whose certificate is missing, expires soon or cannot be renewed."
+    );
     describe_gauge!(
         "muster_certificate_expiry_seconds",
         Unit::Seconds,
@@ -102,6 +111,7 @@ impl Certificates {
         let default_files = config.tls.certificate.clone().zip(config.tls.key.clone());
         let certificates = Self {
             domains: domains.collect(),
+            stored: RwLock::default(),
             default_files: default_files.map(|(certificate, key)| CertificateFiles { certificate, key }),
             default: ArcSwapOption::empty(),
         };
@@ -121,20 +131,22 @@ impl Certificates {
     pub(crate) fn select(&self, name: Option<&str>) -> Option<Arc<Certificate>> {
         let first = self.domains.first()?;
         let name = name.unwrap_or(&first.name);
-        let owner = self.domains.iter().find(|domain| domain.names.contains_key(name));
+        let stored = self.stored_at(name);
+        let configured = self.domains.iter().find(|domain| domain.names.contains_key(name));
+        let owner = stored.as_deref().or(configured);
         let own = owner.and_then(DomainCertificate::issued);
         let others = self.domains.iter().filter_map(DomainCertificate::issued);
         let mut candidates = own.clone().into_iter().chain(self.default.load_full()).chain(others);
         candidates
             .find(|certificate| certificate.covers(name))
             .or(own)
-            .or_else(|| owner?.temporary.clone())
+            .or_else(|| owner?.temporary())
             .or_else(|| self.default.load_full())
             .or_else(|| first.issued())
-            .or_else(|| first.temporary.clone())
+            .or_else(|| first.temporary())
     }
 
-    /// Each domain with the certificate that its clients see.
+    /// Each domain of the configuration file with the certificate that its clients see.
     pub(crate) fn in_use(&self) -> Vec<(&DomainCertificate, Arc<Certificate>)> {
         self.domains.iter().filter_map(|domain| Some((domain, self.select(Some(&domain.name))?))).collect()
     }
@@ -162,6 +174,7 @@ impl Certificates {
 
     #[allow(clippy::cast_precision_loss)] // metrics are floating point
     fn record_metrics(&self) {
+        gauge!("muster_domain_certificate_problems").set(self.stored_with_problems().len() as f64);
         for (domain, certificate) in self.in_use() {
             let is_temporary = certificate.source == Source::Temporary;
             let seconds = if is_temporary { 0 } else { certificate.seconds_left() };
@@ -180,18 +193,23 @@ impl DomainCertificate {
         let is_acme = config.acme.enabled && files.is_none();
         let local_copy = config.node.data.join("certificates").join(format!("{name}.pem"));
         let copy = is_acme.then(|| Certificate::from_record(&std::fs::read(&local_copy).ok()?)).flatten();
-        let temporary = is_acme.then(|| Certificate::temporary(names.keys().cloned().collect())).flatten();
         Self {
             name,
             names,
             is_acme,
             files,
-            local_copy,
+            local_copy: Some(local_copy),
             current: copy.map(Arc::new).into(),
-            temporary: temporary.map(Arc::new),
+            temporary: OnceLock::new(),
             status: ArcSwap::default(),
             sync_error: ArcSwapOption::empty(),
         }
+    }
+
+    /// The certificate until the authority issues the first one.
+    fn temporary(&self) -> Option<Arc<Certificate>> {
+        let create = || Certificate::temporary(self.names.keys().cloned().collect()).map(Arc::new);
+        self.temporary.get_or_init(|| self.is_acme.then(create).flatten()).clone()
     }
 
     /// The certificate from the domain's file, or from the authority.
@@ -202,9 +220,13 @@ impl DomainCertificate {
     /// Uses a certificate from the authority, and saves its local copy.
     pub(crate) fn install(&self, certificate: Certificate) {
         let record = certificate.to_record().unwrap_or_default();
-        let directory = self.local_copy.parent().map_or(Ok(()), std::fs::create_dir_all);
-        if let Err(error) = directory.and_then(|()| write_private(&self.local_copy, &record)) {
-            let file = self.local_copy.display();
+        if let Some(file) = &self.local_copy
+            && let Err(error) = file
+                .parent()
+                .map_or(Ok(()), std::fs::create_dir_all)
+                .and_then(|()| write_private(file, &record))
+        {
+            let file = file.display();
             tracing::warn!(%error, %file, "the certificate cannot be saved; after a restart it comes from the store");
         }
         let (names, until) = (certificate.names.join(" "), certificate.leaf.not_after().to_string());

@@ -2,30 +2,41 @@
 
 use std::collections::BTreeMap;
 
+use muster_proto::options::Domain;
 use url::Url;
 
-use crate::config::{Config, Kind, ListenerTls, Service, Store};
+use crate::config::{Config, Kind, Listener, ListenerTls, Service, Store};
 
 /// Names in ASCII. The value says whether the name is required: whether a service fails if the certificate lacks it.
 pub(crate) type Names = BTreeMap<String, bool>;
 
+fn ascii(name: &str) -> String {
+    jid::dns_name(name).to_lowercase()
+}
+
+fn encrypted(config: &Config, kind: Kind) -> impl Iterator<Item = &Listener> {
+    config.listeners(kind).filter(|listener| listener.encryption() != ListenerTls::None)
+}
+
+/// The names of a domain, its services and its web host.
+pub(super) fn of_domain(config: &Config, domain: &Domain) -> Names {
+    // Clients reach the services through their domain. Only other servers connect to these names.
+    let mut names: Names = domain.hosts().map(|(name, _)| (ascii(name), config.federation.dns)).collect();
+    names.insert(ascii(&domain.name), true);
+    // The node that orders the certificate of a stored domain need not be one with an HTTP listener.
+    let is_served = |host: &String| match domain.is_stored {
+        true => domain.web_hosts.contains(host),
+        false => encrypted(config, Kind::Http).next().is_some(),
+    };
+    names.extend(https_host(&domain.web_url).filter(is_served).map(|host| (host, true)));
+    names
+}
+
 /// The names for each domain, in the order of the configuration.
 pub(super) fn of_domains(config: &Config) -> Vec<Names> {
-    let ascii = |name: &str| jid::dns_name(name).to_lowercase();
-    let encrypted =
-        |kind| config.listeners(kind).filter(|listener| listener.encryption() != ListenerTls::None);
-    let has_https = encrypted(Kind::Http).next().is_some();
-    // Clients reach the services through their domain. Only other servers connect to these names.
-    let needs_services = config.federation.dns;
-    let of_domain = |domain: &muster_proto::options::Domain| {
-        let services = [&domain.conference, &domain.pubsub, &domain.upload].into_iter();
-        let mut names: Names =
-            services.filter(|name| !name.is_empty()).map(|name| (ascii(name), needs_services)).collect();
-        names.insert(ascii(&domain.name), true);
-        names.extend(https_host(&domain.web_url).filter(|_| has_https).map(|host| (host, true)));
-        names
-    };
-    let mut all: Vec<_> = config.options.domains.configured().map(|domain| of_domain(&domain)).collect();
+    let (encrypted, needs_services) = (|kind| encrypted(config, kind), config.federation.dns);
+    let mut all: Vec<_> =
+        config.options.domains.configured().map(|domain| of_domain(config, &domain)).collect();
 
     let components = config.components.iter().map(|component| (ascii(&component.name), needs_services));
     // With certificate files, `hosts` can have internal names that only a proxy uses.

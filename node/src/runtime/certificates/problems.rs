@@ -1,9 +1,14 @@
 //! The problems of the certificates, each with its fix. The log, `muster check` and the health page show them.
 
+use std::sync::Arc;
+
 use super::{Certificate, Certificates, DAY, DomainCertificate, Source, now};
 
 /// The time before the expiry of a certificate at which warnings begin. A short-lived one warns in its last quarter.
 const WARN_SECONDS: u64 = 14 * DAY;
+
+/// The number of domains that were added at run time whose problems are listed.
+const STORED_DOMAINS_MAX: usize = 10;
 
 /// Something that an operator should repair.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -21,6 +26,46 @@ impl Certificates {
         for domain in self.domains.iter().filter(|domain| domain.is_acme) {
             problems.extend(self.renewal_problems(domain));
             problems.extend(domain.issued().and_then(|certificate| validity(&certificate)));
+        }
+        let stored = self.stored_with_problems();
+        // One customer's certificate is no error of the whole server.
+        let listed = stored.iter().take(STORED_DOMAINS_MAX).flat_map(|domain| self.stored_problems(domain));
+        problems.extend(listed.map(|problem| Problem { is_error: false, ..problem }));
+        if stored.len() > STORED_DOMAINS_MAX {
+            let what = format!(
+                "More than {STORED_DOMAINS_MAX} added domains have problems with their certificates."
+            );
+            problems.push(Problem {
+                is_error: false,
+                what,
+                fix: "`muster certificate list` shows all.".into(),
+            });
+        }
+        problems
+    }
+
+    /// The domains that were added at run time, and whose certificates need attention.
+    pub(super) fn stored_with_problems(&self) -> Vec<Arc<DomainCertificate>> {
+        let mut stored = self.stored();
+        stored.retain(|domain| match domain.issued() {
+            Some(own) => validity(&own).is_some() || (domain.is_acme && domain.status.load().is_failing()),
+            None => {
+                domain.is_acme || self.select(Some(&domain.name)).is_some_and(|it| !it.covers(&domain.name))
+            }
+        });
+        stored
+    }
+
+    fn stored_problems(&self, domain: &DomainCertificate) -> Vec<Problem> {
+        let mut problems = if domain.is_acme { self.renewal_problems(domain) } else { vec![] };
+        match domain.issued() {
+            Some(own) => problems.extend(validity(&own)),
+            None if domain.is_acme => {}
+            None => problems.push(Problem {
+                is_error: true,
+                what: format!("No certificate names {}, so clients refuse the connection.", domain.name),
+                fix: "Upload one with `muster domain set --certificate`, or enable [acme].".to_owned(),
+            }),
         }
         problems
     }
@@ -94,6 +139,10 @@ fn validity(certificate: &Certificate) -> Option<Problem> {
         Source::File(_) => (
             format!("The certificate in {}", certificate.origin()),
             "Renew it and replace the file. The node reloads it without a restart.",
+        ),
+        Source::Uploaded => (
+            format!("The uploaded certificate for {}", certificate.names.join(", ")),
+            "Renew it, and upload it with `muster domain set --certificate`.",
         ),
         _ => (
             format!("The certificate for {}", certificate.names.join(", ")),

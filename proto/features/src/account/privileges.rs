@@ -209,7 +209,8 @@ fn advertisements(env: &Env<'_>, name: &str) -> Vec<Stanza> {
             .filter_map(message)
             .collect()
     };
-    env.options.domains.iter().flat_map(|domain| -> Vec<Stanza> { messages_for(&domain) }).collect()
+    // The queue of a component has no room for the messages of all domains that were added at run time.
+    env.options.domains.configured().flat_map(|domain| -> Vec<Stanza> { messages_for(&domain) }).collect()
 }
 
 #[cfg(test)]

@@ -92,7 +92,9 @@ pub(super) fn count(cx: &mut Cx<'_, '_, Host>, iq: &Stanza) -> Result<IqAnswer, 
         }
         let slot = SlotGranted { day: day(env.now), bytes, since: day(env.now).saturating_sub(days_max) };
         match env.options.domain(&name).and_then(|domain| domain.quota.upload_bytes_max) {
-            _ if is_refund => usage.0.iter_mut().last().into_iter().for_each(|(_, sum)| *sum -= bytes.min(*sum)),
+            _ if is_refund => {
+                usage.0.iter_mut().last().into_iter().for_each(|(_, sum)| *sum -= bytes.min(*sum))
+            }
             Some(quota) if usage.sum_since(slot.since).saturating_add(bytes) > quota => {
                 return out.refuse(&iq, exceeded(&name, quota, days_max));
             }

@@ -1,0 +1,216 @@
+//! Erases the data of removed domains. The owner of a domain's name on the ring does it, and every step can be repeated.
+//!
+//! The record of the domain goes last. So another node continues after a crash, and the name is not free before.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::try_join_all;
+use jid::{BareJid, Jid};
+use muster_actors::System;
+use muster_actors::storage::Batch;
+use muster_proto::accounts::{self, AccountError, Operation};
+use muster_proto::domains::DomainState;
+use muster_proto::options::Domain;
+use muster_proto::stanza::{IqType, Stanza};
+use muster_proto::store::{Collection, FieldRange, Key, Query, Reply, Write, collection};
+use muster_proto::xml::{Build, el};
+use muster_proto::{Element, groups, ns};
+use serde_json::Value;
+
+use super::{DomainAdmin, DomainError};
+use crate::runtime::domains::StoredDomains;
+
+/// The pause between two rounds.
+const INTERVAL: Duration = Duration::from_secs(1);
+/// The number of accounts, rooms or nodes that are erased at once.
+const AT_ONCE: usize = 32;
+
+/// Erases domains as long as the node runs.
+pub(crate) async fn run(system: System, stored: Arc<StoredDomains>) {
+    let admin = DomainAdmin { system, stored: &stored };
+    let domains = &admin.system.options().domains;
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        if !domains.has_inactive() {
+            continue;
+        }
+        let removed = domains.iter().filter(|domain| domain.state == DomainState::Removing);
+        for domain in Vec::from_iter(removed.map(|domain| Domain::clone(&domain))) {
+            let Some(record) = stored.record(&domain.name) else { continue };
+            let erasure = Erasure { admin: &admin, domain: &domain, created: record.created };
+            if erasure.check().is_ok()
+                && let Err(error) = erasure.run().await
+            {
+                tracing::info!(domain = domain.name, %error, "the erasure of a domain will be continued");
+            }
+        }
+    }
+}
+
+struct Erasure<'a> {
+    admin: &'a DomainAdmin<'a>,
+    domain: &'a Domain,
+    /// See [`crate::runtime::domains::DomainRecord::created`].
+    created: u64,
+}
+
+fn unfinished(why: impl ToString) -> DomainError {
+    DomainError::Unavailable(why.to_string())
+}
+
+/// The writes that remove everything that is stored under a name.
+fn removals(owner: &str) -> Vec<Write> {
+    collection::ALL.into_iter().map(|name| Write::Remove(Key::new(name, owner))).collect()
+}
+
+impl Erasure<'_> {
+    /// Fails if another node has the task, or has finished it. The name can belong to a new domain by then.
+    fn check(&self) -> Result<(), DomainError> {
+        let record = self.admin.stored.record(&self.domain.name);
+        let is_removing =
+            record.is_some_and(|it| it.state == DomainState::Removing && it.created == self.created);
+        let is_own = is_removing && self.admin.system.owns_name(&self.domain.name);
+        is_own.then_some(()).ok_or_else(|| unfinished("another node has the task"))
+    }
+
+    async fn run(&self) -> Result<(), DomainError> {
+        let (Domain { name, conference, pubsub, .. }, host) = (self.domain, self.admin.system.accounts());
+        if !self.admin.notify().await {
+            return Err(unfinished("a node has not confirmed the removal"));
+        }
+        self.check()?;
+        groups::remove_all(&host, name).await.map_err(unfinished)?;
+        self.drain(collection::ROOMS, conference, async |room, _| self.destroy_room(room).await).await?;
+        self.drain(collection::PUBSUB_NODES, pubsub, async |_, listing| self.delete_node(listing).await)
+            .await?;
+        self.drain(collection::ACCOUNTS, name, async |account, _| {
+            let Ok(account) = BareJid::stored(account) else { return Ok(()) };
+            match Operation::Remove.run(&host, &account).await {
+                Ok(()) | Err(AccountError::Unknown) => Ok(()),
+                Err(error) => Err(unfinished(error)),
+            }
+        })
+        .await?;
+        accounts::resume(&host, name).await?;
+        if !self.page(&Key::new(collection::REMOVALS, name.as_str())).await?.is_empty() {
+            return Err(unfinished("the removal of an account is not complete"));
+        }
+        self.hand_over_files().await?;
+        self.revoke_rights().await?;
+        for (owner, _) in self.domain.hosts() {
+            self.write(removals(owner)).await?;
+        }
+        self.admin.change(name, |record| Ok(record.filter(|record| record.created != self.created))).await?;
+        tracing::info!(target: "muster::audit", domain = name, "the data of a removed domain is erased");
+        Ok(())
+    }
+
+    async fn write(&self, writes: Vec<Write>) -> Result<(), DomainError> {
+        self.check()?;
+        Ok(self.admin.system.storage().write(Batch::unfenced(writes)).await?)
+    }
+
+    /// The first fields of a map.
+    async fn page(&self, key: &Key) -> Result<Vec<(String, Vec<u8>)>, DomainError> {
+        let (storage, range) =
+            (self.admin.system.storage(), FieldRange { limit: AT_ONCE, ..FieldRange::default() });
+        let names = match storage.query(Query::Names(key.clone(), range)).await? {
+            Reply::Map(names) if !names.is_empty() => names.into_iter().map(|(name, _)| name).collect(),
+            _ => return Ok(vec![]),
+        };
+        match storage.query(Query::Fields(key.clone(), names)).await? {
+            Reply::Map(fields) => Ok(fields),
+            _ => Ok(vec![]),
+        }
+    }
+
+    /// Erases the entities that an index names, and removes their entries.
+    async fn drain(
+        &self,
+        index: Collection,
+        owner: &str,
+        erase: impl AsyncFn(&str, &[u8]) -> Result<(), DomainError>,
+    ) -> Result<(), DomainError> {
+        let key = Key::new(index, owner);
+        loop {
+            let page = self.page(&key).await?;
+            if page.is_empty() {
+                return Ok(());
+            }
+            self.check()?;
+            try_join_all(page.iter().map(|(name, value)| erase(name, value))).await?;
+            // An unfinished removal of an account still needs its data.
+            if index != collection::ACCOUNTS {
+                try_join_all(page.iter().map(|(name, _)| self.write(removals(name)))).await?;
+            }
+            self.write(page.into_iter().map(|(name, _)| Write::RemoveField(key.clone(), name)).collect())
+                .await?;
+        }
+    }
+
+    /// Sends a request that removes an entity. An entity that does not exist is no error.
+    async fn request(&self, to: &str, payload: &Element) -> Result<(), DomainError> {
+        let Ok(to) = Jid::stored(to) else { return Ok(()) };
+        let request = Stanza::iq(IqType::Set, "", Some(payload)).with_to(to.clone());
+        let answer = self.admin.system.request(request).await.map_err(unfinished)?;
+        match answer.child("error", ns::CLIENT) {
+            Some(error) if !error.children().any(|child| child.name() == "item-not-found") => {
+                Err(unfinished(format!("{to} has answered {}", String::from(&error))))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    async fn destroy_room(&self, room: &str) -> Result<(), DomainError> {
+        self.request(room, &el("query", ns::MUC_OWNER).child(el("destroy", ns::MUC_OWNER))).await
+    }
+
+    async fn delete_node(&self, listing: &[u8]) -> Result<(), DomainError> {
+        let listing: Value = serde_json::from_slice(listing).unwrap_or_default();
+        let Some(node) = listing["node"].as_str() else { return Ok(()) };
+        let delete = el("delete", ns::PUBSUB_OWNER).with("node", node);
+        self.request(&self.domain.pubsub, &el("pubsub", ns::PUBSUB_OWNER).child(delete)).await
+    }
+
+    /// Waits for the files that are due. Deletions that must be repeated later move to the queue of the first domain.
+    async fn hand_over_files(&self) -> Result<(), DomainError> {
+        let options = self.admin.system.options();
+        let first = options.domains.first().map(|first| first.name.clone()).unwrap_or_default();
+        let key = Key::new(collection::DISCARDED_FILES, self.domain.name.as_str());
+        loop {
+            let page = self.page(&key).await?;
+            let Some((oldest, _)) = page.first() else { return Ok(()) };
+            if options.upload.is_some() && accounts::files::is_first_attempt(oldest) {
+                return Err(unfinished("files remain to be deleted"));
+            }
+            let queue = Key::new(collection::DISCARDED_FILES, first.as_str());
+            self.write(
+                page.iter().map(|(name, _)| Write::SetField(queue.clone(), name.clone(), vec![])).collect(),
+            )
+            .await?;
+            self.write(page.into_iter().map(|(name, _)| Write::RemoveField(key.clone(), name)).collect())
+                .await?;
+        }
+    }
+
+    /// Removes the addresses of the domain from the administrators of other stored domains.
+    async fn revoke_rights(&self) -> Result<(), DomainError> {
+        let is_erased = |admin: &BareJid| admin.domain().as_str() == self.domain.name;
+        let others = self.admin.system.options().domains.iter();
+        let others = others.filter(|it| it.is_stored && it.state != DomainState::Removing);
+        let others = others.filter(|it| it.admins.iter().any(is_erased)).map(|it| it.name.clone());
+        for name in Vec::from_iter(others) {
+            self.admin
+                .edit(&name, |mut record| {
+                    if let Some(Value::Array(admins)) = record.settings.get_mut("admins") {
+                        let address = |admin: &Value| BareJid::new(admin.as_str()?).ok();
+                        admins.retain(|admin| !address(admin).is_some_and(|admin| is_erased(&admin)));
+                    }
+                    Ok(record)
+                })
+                .await?;
+        }
+        Ok(())
+    }
+}

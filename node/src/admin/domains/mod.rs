@@ -1,0 +1,149 @@
+//! Operations of administrators on domains: add, change, suspend, resume and remove. Each ends when all nodes know its result.
+
+pub(crate) mod erasure;
+mod patch;
+
+use muster_actors::System;
+use muster_proto::accounts::AccountError;
+use muster_proto::domains::DomainState;
+use muster_proto::store::StoreError;
+use serde_json::{Map, Value};
+
+use super::rpc::{Topic, query_all};
+use crate::runtime::domains::{DomainRecord, StoredDomains};
+
+/// The number of domains of a cluster.
+const DOMAINS_MAX: usize = 20_000;
+
+/// The error of an operation on a domain.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum DomainError {
+    /// A name or a setting is invalid.
+    #[error("{0}")]
+    Invalid(String),
+    /// A name is taken, or the domain or the cluster is in the wrong state.
+    #[error("{0}")]
+    Conflict(String),
+    /// The domain does not exist.
+    #[error("{0} is not a domain of this server")]
+    Unknown(String),
+    /// The operation cannot be completed now.
+    #[error("{0}")]
+    Unavailable(String),
+}
+
+impl From<AccountError> for DomainError {
+    fn from(error: AccountError) -> Self {
+        Self::Unavailable(match error {
+            AccountError::Busy => {
+                "another change of the domains is in progress; please try again in a minute".into()
+            }
+            error => error.to_string(),
+        })
+    }
+}
+
+impl From<StoreError> for DomainError {
+    fn from(error: StoreError) -> Self {
+        AccountError::from(error).into()
+    }
+}
+
+/// The normal form of a domain's name (RFC 7622 §3.2).
+pub(crate) fn normal_name(text: &str) -> Result<String, DomainError> {
+    let name = jid::BareJid::new(text).ok().filter(|jid| jid.node().is_none());
+    let invalid =
+        || DomainError::Invalid(format!("{text:?} is not the name of a domain, such as example.org"));
+    name.map(|name| name.to_string()).ok_or_else(invalid)
+}
+
+/// The domains of a running cluster. All names are in their normal form.
+pub(crate) struct DomainAdmin<'a> {
+    pub(crate) system: System,
+    pub(crate) stored: &'a StoredDomains,
+}
+
+impl DomainAdmin<'_> {
+    /// Adds a domain with these settings.
+    pub(crate) async fn add(&self, name: &str, settings: Map<String, Value>) -> Result<(), DomainError> {
+        // An older node would take the accounts of the domain for those of another server.
+        let answers = query_all::<Value>(&self.system, Topic::Domains).await;
+        if let Some((node, _)) = answers.iter().find(|(_, answer)| **answer == Some(Value::Null)) {
+            let why =
+                format!("the node {node} runs an older version; finish the upgrade, then add the domain");
+            return Err(DomainError::Conflict(why));
+        }
+        let options = self.system.options();
+        self.change(name, |old| match old {
+            Some(old) if old.state == DomainState::Removing => Err(is_removing(name)),
+            _ if options.domain(name).is_some() => {
+                Err(DomainError::Conflict(format!("{name} exists already")))
+            }
+            _ if options.domains.count() >= DOMAINS_MAX => Err(DomainError::Conflict(format!(
+                "a cluster can have {DOMAINS_MAX} domains; remove one first"
+            ))),
+            _ => {
+                let new = DomainRecord { created: muster_actors::now().0, ..DomainRecord::default() };
+                patch::apply(self.stored, name, new, settings).map(Some)
+            }
+        })
+        .await
+    }
+
+    /// Changes settings by a JSON merge patch (RFC 7396).
+    pub(crate) async fn set(&self, name: &str, changes: Map<String, Value>) -> Result<(), DomainError> {
+        self.edit(name, |old| patch::apply(self.stored, name, old, changes)).await
+    }
+
+    /// Suspends or resumes a domain, or begins its removal. A removal can be repeated, and cannot be undone.
+    pub(crate) async fn set_state(&self, name: &str, state: DomainState) -> Result<(), DomainError> {
+        if state == DomainState::Removing && self.stored.record(name).is_some_and(|old| old.state == state) {
+            return Ok(());
+        }
+        self.edit(name, |mut record| {
+            if state == DomainState::Removing {
+                // A source must not create accounts again.
+                record.settings.remove("accounts");
+                record.secrets.clear();
+            }
+            Ok(DomainRecord { state, ..record })
+        })
+        .await
+    }
+
+    /// Changes the record of a stored domain that is not being removed.
+    pub(crate) async fn edit(
+        &self,
+        name: &str,
+        edit: impl FnOnce(DomainRecord) -> Result<DomainRecord, DomainError>,
+    ) -> Result<(), DomainError> {
+        self.change(name, |old| match old {
+            Some(old) if old.state == DomainState::Removing => Err(is_removing(name)),
+            Some(old) => edit(old).map(Some),
+            None if self.system.options().domain(name).is_some() => Err(DomainError::Conflict(format!(
+                "{name} is a [[domain]] of the configuration file; change it there, and restart the nodes"
+            ))),
+            None => Err(DomainError::Unknown(name.to_owned())),
+        })
+        .await
+    }
+
+    async fn change(
+        &self,
+        name: &str,
+        edit: impl FnOnce(Option<DomainRecord>) -> Result<Option<DomainRecord>, DomainError>,
+    ) -> Result<(), DomainError> {
+        self.stored.change(&self.system, name, edit).await?;
+        self.notify().await;
+        Ok(())
+    }
+
+    /// Makes all nodes read the changes. Returns whether all have confirmed. The others read the changes by themselves.
+    async fn notify(&self) -> bool {
+        query_all::<bool>(&self.system, Topic::Domains).await.values().all(|answer| *answer == Some(true))
+    }
+}
+
+fn is_removing(name: &str) -> DomainError {
+    DomainError::Conflict(format!("{name} is being removed; it can be added again when its data is erased"))
+}

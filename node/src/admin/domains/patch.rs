@@ -1,0 +1,127 @@
+//! Applies the settings of a request to the record of a domain, and checks the result.
+
+use serde_json::{Map, Value};
+
+use super::DomainError::{self, Conflict, Invalid};
+use crate::config::{AccountSources, FILE_SUFFIX};
+use crate::runtime::certificates::{Certificate, Source, now};
+use crate::runtime::domains::{CERTIFICATE, DomainRecord, StoredDomains};
+
+/// The size of the settings of a domain as JSON, in bytes, without secrets and certificates.
+const SETTINGS_BYTES_MAX: usize = 16 * 1024;
+/// The addresses of rooms, nodes and files contain these names, so only a new domain can choose them.
+const FIXED: [&str; 4] = ["name", "conference", "pubsub", "upload"];
+
+/// The record after a JSON merge patch (RFC 7396). Secrets and the certificate are encrypted, and leave the settings.
+pub(super) fn apply(
+    stored: &StoredDomains,
+    name: &str,
+    mut record: DomainRecord,
+    mut patch: Map<String, Value>,
+) -> Result<DomainRecord, DomainError> {
+    if let Some(key) = FIXED.iter().find(|key| patch.contains_key(**key) && stored.record(name).is_some()) {
+        return Err(Invalid(format!("{key} cannot be changed, because stored addresses contain it")));
+    }
+    match (patch.remove("certificate"), patch.remove("key")) {
+        (None, None) => {}
+        (Some(Value::Null), None | Some(Value::Null)) => record.uploaded = None,
+        (Some(Value::String(chain)), Some(Value::String(key))) => {
+            check_certificate(name, &chain, &key).map_err(Invalid)?;
+            record.uploaded = Some(stored.seal(name, CERTIFICATE, format!("{chain}\n{key}").as_bytes())?);
+        }
+        _ => return Err(Invalid("give certificate and key together, both as PEM text".into())),
+    }
+    let has_new_sources = patch.contains_key("accounts");
+    if let Some(Value::Object(sources)) = patch.get_mut("accounts") {
+        take_secrets(stored, name, sources, &mut record)?;
+    }
+    merge(&mut record.settings, patch);
+    let sources = record.settings.get("accounts");
+    let is_used = |purpose: &str| sources.and_then(|all| all.get(purpose.split('.').next()?)).is_some();
+    record.secrets.retain(|purpose, _| is_used(purpose));
+    if serde_json::to_string(&record.settings).is_ok_and(|json| json.len() > SETTINGS_BYTES_MAX) {
+        return Err(Invalid(format!("the settings of a domain can have {SETTINGS_BYTES_MAX} bytes")));
+    }
+    let domain = stored.config.stored_domain(name, &record.settings).map_err(Invalid)?;
+    stored.config.check_names(&domain).map_err(Conflict)?;
+    if has_new_sources {
+        stored.check_sources(name, &record).map_err(Invalid)?;
+    }
+    Ok(record)
+}
+
+/// Moves the contents of files from the tables of the sources to the secrets of the record.
+fn take_secrets(
+    stored: &StoredDomains,
+    name: &str,
+    sources: &mut Map<String, Value>,
+    record: &mut DomainRecord,
+) -> Result<(), DomainError> {
+    for (source, table) in sources {
+        let Some(table) = table.as_object_mut() else {
+            // An array would also be read as the settings of a source, with paths of files among them.
+            match table.is_null() {
+                true => continue,
+                false => return Err(Invalid(format!("accounts.{source} must be an object"))),
+            }
+        };
+        for key in Vec::from_iter(table.keys().cloned()) {
+            let purpose = format!("{source}.{key}");
+            if let Some(content) = purpose.strip_suffix(FILE_SUFFIX) {
+                let why = format!(
+                    "accounts.{purpose}: the nodes read no files; give the content as accounts.{content}"
+                );
+                return Err(Invalid(why));
+            }
+            match AccountSources::has_file(source, &key).then(|| table.remove(&key)).flatten() {
+                None => {}
+                Some(Value::Null) => drop(record.secrets.remove(&purpose)),
+                Some(Value::String(secret)) => {
+                    let sealed = stored.seal(name, &purpose, secret.as_bytes())?;
+                    record.secrets.insert(purpose, sealed);
+                }
+                Some(_) => return Err(Invalid(format!("accounts.{purpose} must be text"))),
+            }
+        }
+    }
+    Ok(())
+}
+
+/// RFC 7396 §2.
+fn merge(target: &mut Map<String, Value>, patch: Map<String, Value>) {
+    for (key, value) in patch {
+        match (value, target.remove(&key)) {
+            (Value::Null, _) => {}
+            (Value::Object(patch), old) => {
+                let mut table = if let Some(Value::Object(table)) = old { table } else { Map::new() };
+                merge(&mut table, patch);
+                target.insert(key, table.into());
+            }
+            (value, _) => drop(target.insert(key, value)),
+        }
+    }
+}
+
+fn check_certificate(name: &str, chain: &str, key: &str) -> Result<(), String> {
+    let pem = format!("{chain}\n{key}");
+    let read = Certificate::from_pem(Source::Uploaded, pem.as_bytes(), pem.as_bytes());
+    // The next TLS connection of this thread would take errors in OpenSSL's queue for its own.
+    drop(openssl::error::ErrorStack::get());
+    let certificate = read.map_err(|_| {
+        "the certificate and the key cannot be used together; give the PEM chain and its unencrypted private key"
+    })?;
+    if !certificate.covers(&jid::dns_name(name)) {
+        return Err(format!(
+            "the certificate does not name {name}; its names are: {}",
+            certificate.names.join(", ")
+        ));
+    }
+    match (certificate.not_before..certificate.not_after).contains(&(now() + 60)) {
+        true => Ok(()),
+        false => Err(format!(
+            "the certificate is valid only from {} until {}",
+            certificate.leaf.not_before(),
+            certificate.leaf.not_after()
+        )),
+    }
+}

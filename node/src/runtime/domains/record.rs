@@ -1,0 +1,156 @@
+//! The stored form of the domains that were added at run time, and the log of their changes.
+//!
+//! Each change writes the record and one entry of the log in one batch. So one query tells a node whether it is up to date.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use muster_actors::storage::Storage;
+use muster_proto::domains::DomainState;
+use muster_proto::store::{FieldRange, Key, Page, Query, Reply, StoreError, Write, collection};
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+
+use crate::runtime::acme::RenewalRequest;
+use crate::runtime::certificates::RenewalStatus;
+
+/// The number of changes that the log keeps. A node that has missed more reads all records.
+const CHANGES_KEPT: u64 = 256;
+/// The number of records in one query.
+const PAGE_SIZE: usize = 512;
+
+/// A domain in the store. Secrets are encrypted, and then encoded in base64.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct DomainRecord {
+    /// When the domain was added, in milliseconds since 1970. A later domain with this name has another time.
+    pub(crate) created: u64,
+    pub(crate) state: DomainState,
+    /// The keys of a `[[domain]]`, without the name, the secrets and the certificate.
+    pub(crate) settings: Map<String, Value>,
+    /// The secrets of the sources of accounts, by source and key, such as `ldap.password`.
+    pub(crate) secrets: BTreeMap<String, String>,
+    /// The secret with the uploaded chain and its private key.
+    pub(crate) uploaded: Option<String>,
+    /// The secret with the certificate from ACME, and the time of its order.
+    pub(crate) issued: Option<(String, u64)>,
+    pub(crate) renewal: RenewalStatus,
+    pub(crate) request: RenewalRequest,
+}
+
+/// The last entry of the log that a node has read. Its value has a random number, so a rewritten log does not match it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Position(Option<(u64, Vec<u8>)>);
+
+/// The records that have changed since a position.
+pub(super) struct Changes {
+    pub(super) position: Position,
+    /// The new records by name. `None`: the domain is gone.
+    pub(super) records: BTreeMap<String, Option<DomainRecord>>,
+    /// Whether `records` has all domains.
+    pub(super) is_complete: bool,
+}
+
+fn records_key() -> Key {
+    Key::new(collection::DOMAINS, "cluster")
+}
+
+fn log_key() -> Key {
+    Key::new(collection::DOMAIN_CHANGES, "cluster")
+}
+
+impl Position {
+    /// The writes of the next change. The caller holds the lock of the domains.
+    pub(super) fn writes(&self, name: &str, record: Option<&DomainRecord>) -> Vec<Write> {
+        let id = self.0.as_ref().map_or(1, |(id, _)| id + 1);
+        let change = match record.and_then(|record| serde_json::to_vec(record).ok()) {
+            Some(json) => Write::SetField(records_key(), name.to_owned(), json),
+            None => Write::RemoveField(records_key(), name.to_owned()),
+        };
+        let entry = serde_json::json!([name, rand::random::<u32>()]).to_string().into_bytes();
+        vec![
+            change,
+            Write::Append(log_key(), id, entry),
+            Write::Trim(log_key(), id.saturating_sub(CHANGES_KEPT)),
+        ]
+    }
+}
+
+/// Reads the changes after a position. Without a position, it reads all records.
+pub(super) async fn read(storage: &dyn Storage, known: Option<&Position>) -> Result<Changes, StoreError> {
+    let log = async |page| match storage.query(Query::Page(log_key(), page)).await? {
+        Reply::Page(entries) => Ok::<_, StoreError>(entries),
+        _ => Ok(vec![]),
+    };
+    if let Some(Position(known)) = known {
+        let after = known.as_ref().map(|(id, _)| id.saturating_sub(1));
+        let entries = log(Page { after, limit: PAGE_SIZE, ..Page::default() }).await?;
+        if entries.first() == known.as_ref() {
+            let name = |(_, json): &(u64, Vec<u8>)| serde_json::from_slice::<(String, u32)>(json).ok();
+            let names = entries.iter().skip(1).filter_map(name).map(|(name, _)| name).collect();
+            let records = read_records(storage, names).await?;
+            return Ok(Changes { position: Position(entries.last().cloned()), records, is_complete: false });
+        }
+    }
+    // The position is read first, so the records are at least as new.
+    let position = Position(log(Page { limit: 1, newest: true, ..Page::default() }).await?.pop());
+    let mut records = BTreeMap::<String, _>::new();
+    loop {
+        let after = records.keys().next_back().cloned().unwrap_or_default();
+        let range = FieldRange { after, limit: PAGE_SIZE, ..FieldRange::default() };
+        match storage.query(Query::Names(records_key(), range)).await? {
+            Reply::Map(names) if !names.is_empty() => {
+                records
+                    .extend(read_records(storage, names.into_iter().map(|(name, _)| name).collect()).await?);
+            }
+            _ => return Ok(Changes { position, records, is_complete: true }),
+        }
+    }
+}
+
+async fn read_records(
+    storage: &dyn Storage,
+    names: BTreeSet<String>,
+) -> Result<BTreeMap<String, Option<DomainRecord>>, StoreError> {
+    let mut records: BTreeMap<_, _> = names.iter().map(|name| (name.clone(), None)).collect();
+    if !names.is_empty()
+        && let Reply::Map(fields) = storage.query(Query::Fields(records_key(), names)).await?
+    {
+        // A damaged record keeps its name and its data, and serves no user.
+        let damaged = |_| DomainRecord { state: DomainState::Suspended, ..DomainRecord::default() };
+        let read = |json: &[u8]| serde_json::from_slice(json).unwrap_or_else(damaged);
+        records.extend(fields.into_iter().map(|(name, json)| (name, Some(read(&json)))));
+    }
+    Ok(records)
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_actors::storage::{Batch, Memory};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_reader_gets_only_the_changes_unless_it_has_missed_too_many() {
+        let storage = Memory::default();
+        let change = async |name: &str, record: Option<&DomainRecord>| {
+            let position = read(&storage, None).await.unwrap().position;
+            storage.write(Batch::unfenced(position.writes(name, record))).await.unwrap();
+        };
+        let record = DomainRecord::default();
+        let empty = read(&storage, None).await.unwrap().position;
+        change("a.example", Some(&record)).await;
+        let first = read(&storage, Some(&empty)).await.unwrap();
+        assert_eq!(first.records.len(), 1);
+        assert!(read(&storage, Some(&first.position)).await.unwrap().records.is_empty());
+
+        change("a.example", None).await;
+        let second = read(&storage, Some(&first.position)).await.unwrap();
+        assert_eq!((second.is_complete, &second.records["a.example"]), (false, &None));
+
+        for _ in 0..CHANGES_KEPT {
+            change("b.example", Some(&record)).await;
+        }
+        let late = read(&storage, Some(&second.position)).await.unwrap();
+        assert!(late.is_complete && late.records.keys().eq(["b.example"]));
+    }
+}

@@ -1,0 +1,85 @@
+//! The secrets of stored domains: passwords of their sources of accounts, and their certificates.
+//!
+//! Sources read their secrets from files. So each node writes them to `domains/NAME/` in its data directory.
+
+use std::path::{Path, PathBuf};
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use muster_proto::store::StoreError;
+use serde_json::Value;
+
+use super::{DomainRecord, StoredDomains};
+use crate::config::{AccountSources, FILE_SUFFIX};
+use crate::runtime::data_dir::write_private;
+use crate::runtime::sealing::SealingKey;
+use crate::runtime::setup::derive_secret;
+
+/// The purpose of an uploaded certificate, and of one from ACME.
+pub(crate) const CERTIFICATE: &str = "certificate";
+
+impl StoredDomains {
+    fn key(&self) -> Result<&SealingKey, StoreError> {
+        if let Some(key) = self.key.get() {
+            return Ok(key);
+        }
+        let key =
+            derive_secret(&self.config, "domains").map_err(|error| StoreError::Failed(error.to_string()))?;
+        Ok(self.key.get_or_init(|| SealingKey(key)))
+    }
+
+    /// Encrypts a secret for one domain and one purpose.
+    pub(crate) fn seal(&self, domain: &str, purpose: &str, clear: &[u8]) -> Result<String, StoreError> {
+        Ok(STANDARD.encode(self.key()?.encrypt(&format!("{domain} {purpose}"), clear)?))
+    }
+
+    pub(super) fn unseal(&self, domain: &str, purpose: &str, sealed: &str) -> Result<Vec<u8>, String> {
+        let key = self.key().map_err(|error| error.to_string())?;
+        let clear =
+            STANDARD.decode(sealed).ok().and_then(|it| key.decrypt(&format!("{domain} {purpose}"), &it));
+        clear.ok_or_else(|| format!("its {purpose} cannot be decrypted with the secret of this server"))
+    }
+
+    /// The directory with the secrets of a domain on this node.
+    pub(super) fn directory(&self, name: &str) -> PathBuf {
+        self.config.node.data.join("domains").join(&*jid::dns_name(name))
+    }
+
+    /// The checked sources of a record. Their secrets are written to this directory.
+    pub(super) fn sources_in(
+        &self,
+        name: &str,
+        record: &DomainRecord,
+        directory: &Path,
+    ) -> Result<AccountSources, String> {
+        let Some(mut table) = record.settings.get("accounts").cloned() else {
+            return Ok(AccountSources::default());
+        };
+        for (purpose, sealed) in &record.secrets {
+            let (source, key) = purpose.split_once('.').unwrap_or_default();
+            let Some(settings) = table.get_mut(source).and_then(Value::as_object_mut) else { continue };
+            let (file, clear) =
+                (directory.join(format!("{source}-{key}")), self.unseal(name, purpose, sealed)?);
+            if std::fs::read(&file).ok().as_ref() != Some(&clear) {
+                let written = std::fs::create_dir_all(directory).and_then(|()| write_private(&file, &clear));
+                written.map_err(|error| format!("{} cannot be written: {error}", file.display()))?;
+            }
+            settings.insert(format!("{key}{FILE_SUFFIX}"), file.to_string_lossy().into());
+        }
+        AccountSources::from_json(table)
+    }
+
+    /// Checks the sources of a record that is not stored yet. The caller is the only one that changes domains.
+    ///
+    /// # Errors
+    /// The reason why a node could not use them.
+    pub(crate) fn check_sources(&self, name: &str, record: &DomainRecord) -> Result<(), String> {
+        // No domain has this name, because it has no dot.
+        let directory = self.directory("checked");
+        let checked = self.sources_in(name, record, &directory).and_then(|settings| {
+            crate::runtime::accounts::sources(name, &settings).map(drop).map_err(|error| error.to_string())
+        });
+        let _ = std::fs::remove_dir_all(directory);
+        checked
+    }
+}
