@@ -388,7 +388,7 @@ endif
 bench: build needs-peers ## Measure Muster beside a bare relay and PEERS="ejabberd prosody" (RUNS=5 TIME=1.2 IDLE=2000 ARCHIVE=100000 CASES=chat,login)
 	cargo build --release --locked -p muster-chaos
 	@$(TARGET)/release/muster-bench compare --muster $(RELEASE) --runs $(RUNS) --seconds $(TIME) --idle $(IDLE) --archive $(ARCHIVE) $(if $(CASES),--cases $(CASES)) \
-	  --servers muster,muster-2,muster-3,muster-5,muster-mam,muster-domains,floor $(addprefix --servers ,$(PEERS) $(addsuffix -mam,$(PEERS)))
+	  --servers muster,muster-2,muster-3,muster-5,muster-mam,muster-domains,muster-hosted,floor $(addprefix --servers ,$(PEERS) $(addsuffix -mam,$(PEERS)))
 
 .PHONY: abuse
 abuse: harness ## Let hostile clients loose beside ordinary ones for MINUTES, and check that those notice nothing

@@ -327,6 +327,24 @@ tests:
       - { eval_time: 22m, expr: 'count by (instance) (ALERTS{alertname="MusterDirectoryUnavailable", alertstate="firing"})',
           exp_samples: [{ labels: '{instance="a"}', value: 1 }] }
 
+  - name: MusterDomainCertificateProblems
+    interval: 1m
+    input_series:
+      - { series: 'muster_domain_certificate_problems{job="muster", instance="a"}', values: 0x9 2x60 }
+    promql_expr_test:
+      - { eval_time: 39m, expr: 'count by (job) (ALERTS{alertname="MusterDomainCertificateProblems", alertstate="firing"})', exp_samples: [] }
+      - { eval_time: 41m, expr: 'count by (job) (ALERTS{alertname="MusterDomainCertificateProblems", alertstate="firing"})',
+          exp_samples: [{ labels: '{job="muster"}', value: 1 }] }
+
+  - name: MusterDomainsFailing
+    interval: 1m
+    input_series:
+      - { series: 'muster_domains_failing{job="muster", instance="a"}', values: 0x9 2x60 }
+    promql_expr_test:
+      - { eval_time: 14m, expr: 'count by (job) (ALERTS{alertname="MusterDomainsFailing", alertstate="firing"})', exp_samples: [] }
+      - { eval_time: 16m, expr: 'count by (job) (ALERTS{alertname="MusterDomainsFailing", alertstate="firing"})',
+          exp_samples: [{ labels: '{job="muster"}', value: 1 }] }
+
   - name: MusterFederationFailing
     interval: 1m
     input_series:

@@ -253,6 +253,22 @@ groups:
           description: >-
             Users cannot log in with their passwords; sessions and tokens keep working. Run `muster directory test NAME` on that node.
 
+      - alert: MusterDomainCertificateProblems
+        expr: max by (namespace, job) (muster_domain_certificate_problems) > 0
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: Hosted domains lack a certificate, or have one that expires soon.
+          description: The page Health of the dashboard names the domains. Upload new certificates, or check their DNS records for ACME.
+
+      - alert: MusterDomainsFailing
+        expr: muster_domains_failing > 0
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: The node {{ $labels.instance }} cannot load hosted domains.
+          description: The page Health of the dashboard has the reasons. Check that all nodes have the same secret.
+
       - alert: MusterFederationFailing
         expr: |-
           count by (namespace, job) (sum by (namespace, job, domain) (rate(muster_federation_failures_total[15m])) > 0) > 2

@@ -46,6 +46,7 @@ const PAGES: &[Page] = pages![
     Operate "dashboard" "Dashboard" "docs/dashboard.md",
     Operate "accounts" "Accounts" "docs/accounts.md",
     Operate "directory" "LDAP and Active Directory" "docs/directory.md",
+    Operate "domains" "Hosted domains" "docs/domains.md",
     Operate "invitations" "Invitations" "docs/invitations.md",
     Operate "archive" "Archives" "docs/archive.md",
     Operate "backup" "Backup, restore and export" "docs/backup.md",
@@ -79,7 +80,7 @@ macro_rules! files {
 
 const FILES: &[(&str, &[u8])] = files!(
     "index.html" "admin.css" "api.js" "cluster.js" "dom.js" "health.js" "invitations.js" "list.js"
-    "room-settings.js" "servers.js"
+    "domains.js" "room-settings.js" "servers.js"
     "main.js" "parts.js" "ring.js" "rooms.js" "settings.js" "traffic.js" "users.js" "words.js"
     "logins.js" "trace.js"
 );

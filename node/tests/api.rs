@@ -4,6 +4,8 @@
 
 #[path = "api/diagnostics.rs"]
 mod diagnostics;
+#[path = "api/domains.rs"]
+mod domains;
 #[path = "api/live.rs"]
 mod live;
 #[path = "api/password_links.rs"]
@@ -91,6 +93,9 @@ impl Api {
 
     fn restart(&mut self) {
         self.running.take().unwrap().stop().unwrap();
+        // A new process knows only the domains of its file.
+        let configured = self.config.options.domains.configured();
+        self.config.options.domains = configured.map(|domain| (*domain).clone()).collect();
         let running = self.running.insert(Node::start(self.config.clone()).unwrap());
         assert!(running.wait_until_ready(Duration::from_secs(20)));
         self.token = format!("Bearer {}", std::fs::read_to_string(self.config.admin_token_file()).unwrap());

@@ -245,6 +245,7 @@ impl Case {
         let clear = simple && self.security == Security::Plain && !self.managed;
         match (self.servers, kind) {
             (ServerSet::All, Kind::Floor) => clear,
+            (ServerSet::All, Kind::MusterHosted) => clear,
             (ServerSet::All, Kind::Muster | Kind::Muster3 | Kind::Ejabberd | Kind::Prosody) => true,
             (ServerSet::All, Kind::Muster2 | Kind::Muster5 | Kind::MusterDomains) => false,
             (ServerSet::Nodes, _) => {

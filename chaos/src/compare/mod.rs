@@ -59,6 +59,9 @@ pub struct Options {
     /// Messages in the archives that are read, all together
     #[arg(long, default_value_t = 100_000)]
     archive: u64,
+    /// Domains of the server muster-hosted
+    #[arg(long, default_value_t = 10_000)]
+    domains: usize,
     /// The program of Muster
     #[arg(long, default_value = "target/release/muster")]
     muster: PathBuf,
@@ -122,6 +125,7 @@ pub fn run(options: &Options) -> anyhow::Result<()> {
     let testbed = ServerEnvironment {
         directory: dir,
         muster,
+        domains: options.domains,
         accounts,
         accounts_count: accounts_count + READERS,
         history,

@@ -123,8 +123,7 @@ pub(crate) fn of_node(
     certificates: &Certificates,
     domains: &StoredDomains,
 ) -> NodeHealth {
-    let problems = domains.problems().into_iter();
-    let mut warnings = Vec::from_iter(problems.map(|it| warning(Severity::Error, it.what, &it.fix)));
+    let mut warnings = domains.problems();
     let (open, limit) = metrics::descriptors();
     if limit > 0 && open * 100 / limit >= DESCRIPTORS_WARN {
         warnings.push(format!(

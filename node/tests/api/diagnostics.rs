@@ -39,10 +39,10 @@ fn free_port() -> String {
 }
 
 /// The files that the nodes of a cluster share, and their addresses for gossip.
-struct Cluster(tempfile::TempDir, [SocketAddr; 3]);
+pub(super) struct Cluster(tempfile::TempDir, [SocketAddr; 3]);
 
 impl Cluster {
-    fn new() -> Self {
+    pub(super) fn new() -> Self {
         let directory = tempfile::tempdir().unwrap();
         let write = |name: &str, text: &str| {
             std::fs::write(directory.path().join(name), text).unwrap();
@@ -64,7 +64,7 @@ impl Cluster {
         Self(directory, reserved.each_ref().map(|socket| socket.local_addr().unwrap()))
     }
 
-    fn start(&self, number: usize) -> Api {
+    pub(super) fn start(&self, number: usize) -> Api {
         let (at, node) = (self.0.path().display(), format!("node-{number}"));
         let sections = format!(
             "[[listener]]\nkind = \"link\"\naddress = \"127.0.0.1:{}\"\n\
@@ -85,10 +85,10 @@ impl Cluster {
 }
 
 /// A connection of a client or a component.
-struct Peer(TcpStream, String);
+pub(super) struct Peer(TcpStream, String);
 
 impl Peer {
-    fn open(node: &Api, kind: Kind, domain: &str) -> Self {
+    pub(super) fn open(node: &Api, kind: Kind, domain: &str) -> Self {
         let socket = TcpStream::connect(node.running.as_ref().unwrap().addresses(kind)[0]).unwrap();
         socket.set_read_timeout(Some(PATIENCE)).unwrap();
         let mut peer = Self(socket, String::new());
@@ -99,7 +99,7 @@ impl Peer {
     }
 
     /// Logs in by SASL2 with further requests, and waits for the answer.
-    fn authenticate(node: &Api, jid: &str, mechanism: &str, password: &str, more: &str) -> Self {
+    pub(super) fn authenticate(node: &Api, jid: &str, mechanism: &str, password: &str, more: &str) -> Self {
         let (user, domain) = jid.split_once('@').unwrap();
         let (mut client, message) = (Self::open(node, Kind::Client, domain), format!("\0{user}\0{password}"));
         client.until("</stream:features>");
@@ -112,7 +112,7 @@ impl Peer {
         client
     }
 
-    fn bind(node: &Api, jid: &str, resource: &str) -> Self {
+    pub(super) fn bind(node: &Api, jid: &str, resource: &str) -> Self {
         let mut client = Self::authenticate(node, jid, "PLAIN", PASSWORD, "");
         let bind =
             format!("<bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'><resource>{resource}</resource></bind>");
@@ -130,22 +130,22 @@ impl Peer {
         component
     }
 
-    fn send(&mut self, xml: &str) {
+    pub(super) fn send(&mut self, xml: &str) {
         self.0.write_all(xml.as_bytes()).unwrap();
     }
 
-    fn request(&mut self, attributes: &str, payload: &str) {
+    pub(super) fn request(&mut self, attributes: &str, payload: &str) {
         self.send(&format!("<iq type='set' id='request' {attributes}>{payload}</iq>"));
         self.until("id='request'");
     }
 
-    fn message(&mut self, to: &str, id: &str) {
+    pub(super) fn message(&mut self, to: &str, id: &str) {
         let kind = if to == HALL { "groupchat" } else { "chat" };
         self.send(&format!("<message type='{kind}' to='{to}' id='{id}'><body>{SECRET}</body></message>"));
     }
 
     /// Reads up to a text, and returns what precedes it.
-    fn until(&mut self, text: &str) -> String {
+    pub(super) fn until(&mut self, text: &str) -> String {
         loop {
             if let Some((before, after)) = self.1.clone().split_once(text) {
                 self.1 = after.to_owned();

@@ -68,7 +68,15 @@ const SEND_TO: &str = r#"POST /messages {"to":"{jid}","body":"a"}"#;
 const SEND_AS: &str = r#"POST /messages {"to":"a@mantua.lit","from":"{jid}","body":"a"}"#;
 
 /// Further requests, each with its target and roles. All routes that no table names concern the cluster.
-const OTHERS: [(&str, &str, &str); 27] = [
+const OTHERS: [(&str, &str, &str); 35] = [
+    ("GET /domains", "", ALL_READERS),
+    ("GET /domains/{name}", "", "viewer read"),
+    ("GET /domains/{jid}", "capulet.lit", READERS),
+    ("POST /domains {}", "", ""),
+    ("PATCH /domains/{name} {}", "", ""),
+    ("PATCH /domains/{jid} {}", "capulet.lit", "capulet appointed"),
+    ("DELETE /domains/{name}", "", ""),
+    ("POST /domains/{name}/{action}", "", ""),
     ("POST /cluster/join-tokens {}", "", ""),
     ("GET /session", "", ALL_READERS),
     ("GET /accounts", "", ALL_READERS),

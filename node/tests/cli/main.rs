@@ -5,6 +5,7 @@
 mod backup;
 mod counters;
 mod directory;
+mod domains;
 #[path = "../../src/embedded.rs"]
 mod embedded;
 mod init;

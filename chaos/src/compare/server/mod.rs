@@ -47,6 +47,9 @@ pub enum Kind {
     /// Two domains of Muster, with one node each
     #[value(name = "muster-domains")]
     MusterDomains,
+    /// Muster, one node, with many domains that were added at run time
+    #[value(name = "muster-hosted")]
+    MusterHosted,
     /// A relay without XMPP
     Floor,
     /// ejabberd as Debian has it
@@ -74,6 +77,7 @@ impl Kind {
                 | Self::Muster5
                 | Self::MusterMam
                 | Self::MusterDomains
+                | Self::MusterHosted
         )
     }
 
@@ -86,6 +90,7 @@ impl Kind {
             Self::Muster3 => "muster-3",
             Self::Muster5 => "muster-5",
             Self::MusterDomains => "muster-domains",
+            Self::MusterHosted => "muster-hosted",
             Self::Floor => "floor",
             Self::Ejabberd => "ejabberd",
             Self::Prosody => "prosody",
@@ -100,6 +105,8 @@ impl Kind {
 pub(super) struct ServerEnvironment {
     pub(super) directory: PathBuf,
     pub(super) muster: PathBuf,
+    /// The number of domains of `muster-hosted`.
+    pub(super) domains: usize,
     pub(super) accounts: Accounts,
     pub(super) accounts_count: usize,
     pub(super) history: SeededArchives,
@@ -136,6 +143,7 @@ impl Server {
             Kind::Muster3 => muster::start(kind, 3, &directory, testbed, fresh),
             Kind::Muster5 => muster::start(kind, 5, &directory, testbed, fresh),
             Kind::MusterDomains => muster::start_domains(&directory, testbed, fresh),
+            Kind::MusterHosted => muster::start_hosted(&directory, testbed, fresh),
             Kind::Floor => baseline::start(&directory),
             Kind::Ejabberd | Kind::EjabberdMam => ejabberd::start(kind, &directory),
             Kind::Prosody | Kind::ProsodyMam => prosody::start(kind, &directory),
@@ -169,7 +177,8 @@ impl Server {
 
     /// The accounts of its users. With two domains, clients alternate between them as their connections do.
     pub(super) fn accounts(&self, testbed: &ServerEnvironment) -> Accounts {
-        let numbers = if self.kind == Kind::MusterDomains { 0..usize::MAX } else { 0..0 };
+        let numbers =
+            if matches!(self.kind, Kind::MusterDomains | Kind::MusterHosted) { 0..usize::MAX } else { 0..0 };
         Accounts {
             remote: RemoteAccounts { domain: muster::OTHER_DOMAIN.into(), numbers, odd: true },
             ..testbed.accounts.clone()

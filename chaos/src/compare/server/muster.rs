@@ -1,6 +1,7 @@
 //! Muster, started with `muster up`, its accounts imported.
 
 use std::path::Path;
+use std::process::{Command, Stdio};
 
 use anyhow::Context;
 
@@ -45,6 +46,25 @@ pub(super) fn start(
 
 /// The domain of the second server.
 pub(super) const OTHER_DOMAIN: &str = "other.localhost";
+
+/// One node with many domains. Every second account is in the domain that is added last.
+pub(super) fn start_hosted(
+    directory: &Path,
+    testbed: &ServerEnvironment,
+    fresh: bool,
+) -> anyhow::Result<Server> {
+    let server = start(Kind::MusterHosted, 1, directory, testbed, false)?;
+    if fresh {
+        eprintln!("muster-hosted: adding {} domains", testbed.domains);
+        let names = (2..testbed.domains).map(|number| format!("d{number}.localhost"));
+        let mut add = Command::new(&testbed.muster);
+        add.args(["domain", "add"]).args(names).arg(OTHER_DOMAIN).stdout(Stdio::null());
+        let status = add.arg("--config").arg(directory.join("node-0/muster.toml")).status()?;
+        anyhow::ensure!(status.success(), "`muster domain add` failed");
+        Nodes::import(&testbed.muster, directory, &server.accounts(testbed), testbed.accounts_count)?;
+    }
+    Ok(server)
+}
 
 /// Two domains with one node each, which reach each other without DNS.
 pub(super) fn start_domains(

@@ -29,7 +29,7 @@ pub(super) fn run(test: &LoginTest) -> Result<(), Failure> {
     let node = Remote::find(&config).ok().flatten();
     let address = address(&config, &test.name)?;
     let domain = address.domain().as_str();
-    let directory = Directory::new(domain, &settings(&config, node.as_ref(), domain)?).map_err(to_failure)?;
+    let directory = Directory::new(domain, &settings(&config, domain)?).map_err(to_failure)?;
     let password = (test.password || test.source.is_file()).then(|| test.source.read_any()).transpose()?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(to_failure)?;
     let servers = runtime.block_on(directory.diagnose(&address, password.as_deref()));
@@ -82,15 +82,15 @@ fn address(config: &Config, name: &str) -> Result<BareJid, Failure> {
 }
 
 /// The settings of a domain of the configuration, or else of a domain that was added at run time.
-fn settings(config: &Config, node: Option<&Remote>, domain: &str) -> Result<Settings, Failure> {
-    let hosted = || match node?.get(&format!("/domains/{}", uri::encode(domain))) {
-        Ok(Response::Success(mut found)) => {
-            serde_json::from_value(found.pointer_mut("/accounts/ldap")?.take()).ok()
-        }
-        _ => None,
+fn settings(config: &Config, domain: &str) -> Result<Settings, Failure> {
+    let sources = match config.account_sources.get(domain) {
+        Some(configured) => configured.clone(),
+        None if config.options.domain(domain).is_some_and(|domain| !domain.is_stored) => Default::default(),
+        None => crate::cli::user::with_store(config, async |storage| {
+            crate::runtime::domains::read_sources(config, &*storage, domain).await.map_err(to_failure)
+        })?,
     };
-    let configured = config.account_sources.get(domain).and_then(|sources| sources.ldap.clone());
-    configured.or_else(hosted).ok_or_else(|| no_directory(domain))
+    sources.ldap.ok_or_else(|| no_directory(domain))
 }
 
 fn no_directory(subject: &str) -> Failure {

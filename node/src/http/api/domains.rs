@@ -154,7 +154,7 @@ pub(super) async fn show(
     shared: Data<Shared>,
     name: Path<String>,
 ) -> ApiResult<DomainDetails> {
-    let name = normal_name(&name)?;
+    let name = normal_name(&name).unwrap_or_else(|_| name.into_inner());
     caller.require(Target::Domain(&name))?;
     Ok(Json(details(&caller, &shared, &name).await?))
 }
@@ -226,7 +226,7 @@ pub(super) async fn change(
     name: Path<String>,
     changes: Json<DomainPatch>,
 ) -> ApiResult<DomainDetails> {
-    let (name, changes) = (normal_name(&name)?, changes.into_inner().0);
+    let (name, changes) = (normal_name(&name).unwrap_or_else(|_| name.into_inner()), changes.into_inner().0);
     record(&caller, &name, &changes);
     caller.require(Target::Domain(&name))?;
     if let Err(refusal) = require_all_scopes(&caller, &shared) {

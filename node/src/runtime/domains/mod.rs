@@ -18,12 +18,12 @@ use muster_proto::domains::DomainState;
 use muster_proto::options::Domain;
 use muster_proto::store::StoreError;
 
-use super::certificates::{Certificate, Certificates, Problem, Source};
+use super::certificates::{Certificate, Certificates, Source};
 use super::sealing::SealingKey;
 use crate::config::{AccountSources, Config};
 pub(crate) use record::DomainRecord;
 use record::Position;
-pub(crate) use secrets::CERTIFICATE;
+pub(crate) use secrets::{CERTIFICATE, read_sources};
 
 /// The interval at which a node reads the log of changes.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -136,14 +136,10 @@ impl StoredDomains {
     }
 
     /// The first of these problems, for the health page.
-    pub(crate) fn problems(&self) -> Vec<Problem> {
-        let problem = |(name, why)| Problem {
-            is_error: true,
-            what: format!("The domain {name} cannot be loaded: {why}."),
-            fix:
-                "Check that all nodes have the same auth.secret_file, or repair it with `muster domain set`."
-                    .into(),
-        };
+    pub(crate) fn problems(&self) -> Vec<String> {
+        let fix =
+            "check that all nodes have the same auth.secret_file, or repair it with `muster domain set`";
+        let problem = |(name, why)| format!("the domain {name} cannot be loaded ({why}): {fix}");
         self.known().problems.iter().take(10).map(problem).collect()
     }
 

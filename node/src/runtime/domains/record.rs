@@ -107,7 +107,8 @@ pub(super) async fn read(storage: &dyn Storage, known: Option<&Position>) -> Res
     }
 }
 
-async fn read_records(
+/// The records of these names. `None`: there is no such domain.
+pub(super) async fn read_records(
     storage: &dyn Storage,
     names: BTreeSet<String>,
 ) -> Result<BTreeMap<String, Option<DomainRecord>>, StoreError> {

@@ -6,17 +6,34 @@ use std::path::{Path, PathBuf};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use muster_actors::storage::Storage;
 use muster_proto::store::StoreError;
 use serde_json::Value;
 
 use super::{DomainRecord, StoredDomains};
-use crate::config::{AccountSources, FILE_SUFFIX};
+use crate::config::{AccountSources, Config, FILE_SUFFIX};
+use crate::runtime::certificates::Certificates;
 use crate::runtime::data_dir::write_private;
 use crate::runtime::sealing::SealingKey;
 use crate::runtime::setup::derive_secret;
 
 /// The purpose of an uploaded certificate, and of one from ACME.
 pub(crate) const CERTIFICATE: &str = "certificate";
+
+/// The sources of accounts of a stored domain, for a command that runs beside a node or without one.
+///
+/// # Errors
+/// The store failed, or the secrets of the domain cannot be used.
+pub(crate) async fn read_sources(
+    config: &Config,
+    storage: &dyn Storage,
+    name: &str,
+) -> Result<AccountSources, String> {
+    let records = super::record::read_records(storage, [name.to_owned()].into()).await;
+    let record = records.map_err(|error| error.to_string())?.into_values().flatten().next();
+    let domains = StoredDomains::new(config, Certificates::load(config).map_err(|error| error.to_string())?);
+    domains.sources_in(name, &record.unwrap_or_default(), &domains.directory(name))
+}
 
 impl StoredDomains {
     fn key(&self) -> Result<&SealingKey, StoreError> {
