@@ -1,0 +1,256 @@
+//! Reads ejabberd's tables, in the schema for one domain and in the schema with the column `server_host`.
+
+use std::io;
+use std::path::Path;
+
+use super::joins::{Joined, Joins};
+use super::term::{self, Term};
+use super::{RosterRow, node_affiliation};
+use crate::account::{Part, Rule, filled};
+use crate::collector::{Collector, Fact};
+use crate::input::Parsed;
+use crate::model::{Address, Archived, Item, Node, Record};
+use crate::sql::{Row, Schema};
+use crate::stanzas;
+use crate::xml::Element;
+
+/// The tables that are read.
+pub const TABLES: [&str; 21] = [
+    "archive",
+    "archive_prefs",
+    "last",
+    "muc_registered",
+    "muc_room",
+    "privacy_default_list",
+    "privacy_list",
+    "privacy_list_data",
+    "private_storage",
+    "pubsub_item",
+    "pubsub_node",
+    "pubsub_node_option",
+    "pubsub_node_owner",
+    "pubsub_state",
+    "rostergroups",
+    "rosterusers",
+    "spool",
+    "sr_group",
+    "sr_user",
+    "users",
+    "vcard",
+];
+
+/// What a row shows about the schema and the domain. Returns `None` for a row of another application.
+pub fn schema(row: &Row<'_>) -> Option<Schema> {
+    let has = |column| row.bytes(column).is_some();
+    if !TABLES.contains(&row.table) || row.table == "users" && !(has("username") && has("password")) {
+        return None;
+    } else if has("server_host") {
+        return Some(Schema::EjabberdWithHosts);
+    }
+    let owner = || match row.table {
+        "pubsub_node" => Some(Address::of(row.text("host").ok()?)).filter(|host| !host.name.is_empty()),
+        "archive" | "spool" => {
+            let message = Element::parse(row.text("xml").ok()?).ok()?;
+            let [to, from] = ["to", "from"].map(|name| message.attribute(name).map(Address::of));
+            let is_owner =
+                |it: &Address| it.name == row.lossy("username") && it.to_string() != row.lossy("bare_peer");
+            to.filter(is_owner).or(from.filter(|from| row.table == "archive" && is_owner(from)))
+        }
+        _ => None,
+    };
+    Some(Schema::Ejabberd(owner().map(|owner| owner.domain)))
+}
+
+/// Reads the rows of one database.
+pub struct Reader<'a> {
+    /// The domain of rows without `server_host`.
+    domain: &'a str,
+    joins: Joins,
+}
+
+impl<'a> Reader<'a> {
+    /// `directory` is for temporary files.
+    pub fn new(domain: &'a str, directory: &Path) -> Self {
+        Self { domain, joins: Joins::new(directory) }
+    }
+
+    /// Reads a row of one of the [`TABLES`].
+    pub fn row(&mut self, row: &Row<'_>, out: &mut Collector<'_>) {
+        let domain = row.text("server_host").ok().filter(|host| !host.is_empty()).unwrap_or(self.domain);
+        let result = match row.bytes("username") {
+            Some(_) => {
+                row.text("username").and_then(|name| self.of_user(row, Address::new(name, domain), out))
+            }
+            None => self.of_service(row, domain, out),
+        };
+        if let Err(reason) = result {
+            let owner =
+                ["username", "name"].into_iter().map(|column| row.lossy(column)).find(|it| !it.is_empty());
+            let owner = owner.map(|name| format!(" for {name}")).unwrap_or_default();
+            out.skip(format_args!("row of table {}{owner}", row.table), row, reason);
+        }
+    }
+
+    /// Reads the rows that had to wait for others.
+    pub fn finish(self, place: &str, out: &mut Collector<'_>) -> io::Result<()> {
+        self.joins.finish(place, out)
+    }
+
+    fn of_user(&mut self, row: &Row<'_>, owner: Address, out: &mut Collector<'_>) -> Parsed<()> {
+        if owner.domain.is_empty() {
+            return Err("It names no domain.");
+        }
+        let owned = |column| row.text(column).map(str::to_owned);
+        let created = || stanzas::timestamp(&format!("{}Z", row.lossy("created_at").replace(' ', "T")));
+        let part = match row.table {
+            "users" => {
+                created().into_iter().for_each(|time| out.part(&owner, Part::Created(time)));
+                credentials(row)?
+            }
+            "last" => Part::LastSeen(super::time([0, row.integer("seconds")?, 0])?),
+            "rostergroups" => Part::ContactGroup(owned("jid")?, owned("grp")?),
+            "vcard" => Part::Vcard(owned("vcard")?),
+            "private_storage" => Part::private(row.text("namespace")?, owned("data")?),
+            "privacy_default_list" => Part::PrivacyDefault(owned("name")?),
+            "archive_prefs" => {
+                super::preferences(row.text("def")?, &term(row, "always")?, &term(row, "never")?)?
+            }
+            "rosterusers" => {
+                let subscription = word(row, "subscription", "N none T to F from B both")
+                    .ok_or("The subscription state is unknown.")?;
+                let ask = word(row, "ask", "I in O out B both S subscribe").unwrap_or("none");
+                let (jid, name, message) = (row.text("jid")?, row.text("nick")?, row.text("askmessage")?);
+                return RosterRow { jid, name, subscription, ask, message }.read(&owner, Vec::new(), out);
+            }
+            "privacy_list" => {
+                self.joins.push(row.integer("id")?, &Joined::List(owner, owned("name")?));
+                return Ok(());
+            }
+            "spool" => {
+                let mut record = stanzas::offline(owner, None, Element::parse(row.text("xml")?)?)?;
+                if let Record::Offline(message) = &mut record {
+                    message.time = message.time.or_else(created);
+                }
+                out.record(record, row.integer("seq").unwrap_or_default());
+                return Ok(());
+            }
+            "archive" => return archived(row, owner, out),
+            _ => return Err("The table has unknown columns."),
+        };
+        out.part(&owner, part);
+        Ok(())
+    }
+
+    fn of_service(&mut self, row: &Row<'_>, domain: &str, out: &mut Collector<'_>) -> Parsed<()> {
+        let owned = |column| row.text(column).map(str::to_owned);
+        match row.table {
+            "muc_room" => {
+                super::room(Address::new(row.text("name")?, row.text("host")?), &term(row, "opts")?, out)?
+            }
+            "muc_registered" => {
+                out.push(Fact::Nickname(Address::of(row.text("host")?), owned("jid")?, owned("nick")?), 0)
+            }
+            "sr_group" => {
+                out.record(super::group(Address::new(row.text("name")?, domain), &term(row, "opts")?), 0)
+            }
+            "sr_user" => out.push(Fact::Member(Address::new(row.text("grp")?, domain), owned("jid")?), 0),
+            "privacy_list_data" => {
+                let rule = Rule {
+                    kind: word(row, "t", "j jid g group s subscription").unwrap_or_default().to_owned(),
+                    value: owned("value")?,
+                    denies: row.text("action")? == "d",
+                    order: row.integer("ord")?,
+                    covers_all: matches!(row.text("match_all")?, "1" | "t" | "true" | "TRUE"),
+                };
+                self.joins.push(row.integer("id")?, &Joined::Rule(rule));
+            }
+            _ => self.joins.push(row.integer("nodeid")?, &pubsub(row, out)?),
+        }
+        Ok(())
+    }
+}
+
+fn term<'a>(row: &'a Row<'_>, column: &str) -> Parsed<Term<'a>> {
+    term::column(row.bytes(column).unwrap_or_default())
+}
+
+/// The word for the letter in a column. `words` has each letter followed by its word.
+fn word(row: &Row<'_>, column: &str, words: &'static str) -> Option<&'static str> {
+    let letter = row.text(column).ok()?;
+    words.split(' ').skip_while(|it| *it != letter).nth(1)
+}
+
+/// With a salt, the column `password` has the stored key. Since 25.03, a user can have a row for each hash.
+fn credentials(row: &Row<'_>) -> Parsed<Part> {
+    let (password, salt) = (row.text("password")?, row.text("salt").unwrap_or_default());
+    if salt.is_empty() && row.lossy("serverkey").is_empty() {
+        return Part::password(password);
+    }
+    let stored = password.split_once(':').map_or(password, |(_hash, key)| key);
+    Part::base64_keys([stored, row.text("serverkey")?, salt], row.integer("iterationcount")?)
+}
+
+fn archived(row: &Row<'_>, owner: Address, out: &mut Collector<'_>) -> Parsed<()> {
+    if row.bytes("xml").is_some_and(|xml| xml.starts_with(&[1])) {
+        return Err("ejabberd has compressed it (`compress_xml`), and Muster cannot read that encoding.");
+    }
+    let (time, peer) = (row.integer("timestamp")?, filled(Some(row.text("peer")?)));
+    let message = Archived {
+        owner,
+        is_room: false,
+        id: time.to_string(),
+        time,
+        peer,
+        xml: row.text("xml")?.to_owned(),
+    };
+    // A room has its whole address in the column `username`.
+    let record = match message.owner.name.contains('@') {
+        true => stanzas::in_room(
+            Archived { owner: Address::of(&message.owner.name), ..message },
+            row.text("nick").ok(),
+        )?,
+        false => Record::Archived(message),
+    };
+    out.record(record, time);
+    Ok(())
+}
+
+fn pubsub(row: &Row<'_>, out: &mut Collector<'_>) -> Parsed<Joined> {
+    let mut node = Box::<Node>::default();
+    match row.table {
+        "pubsub_node" => {
+            (node.owner, node.name) = (Address::of(row.text("host")?), row.text("node")?.to_owned());
+            return Ok(Joined::Node(node));
+        }
+        "pubsub_item" => {
+            let mut parts = row.text("modification")?.split(':').map(|part| part.parse().ok());
+            let mut time = || super::time([parts.next()??, parts.next()??, parts.next()??]).ok();
+            let (id, publisher) = (row.text("itemid")?.to_owned(), filled(Some(row.text("publisher")?)));
+            return Ok(Joined::Item(Item {
+                id,
+                publisher,
+                time: time(),
+                xml: row.text("payload")?.trim().to_owned(),
+            }));
+        }
+        "pubsub_node_option" => super::node_option(row.text("name")?, &term(row, "val")?, &mut node.config),
+        "pubsub_node_owner" => {
+            node.affiliations.extend(node_affiliation(row.text("owner")?.to_owned(), "owner"))
+        }
+        "pubsub_state" => {
+            let jid = row.text("jid")?;
+            let affiliation =
+                word(row, "affiliation", "o owner p publisher u publish-only m member c outcast");
+            node.affiliations.extend(node_affiliation(jid.to_owned(), affiliation.unwrap_or("none")));
+            for subscription in row.text("subscriptions")?.split(',').filter(|it| !it.is_empty()) {
+                if subscription.starts_with("s:") {
+                    node.subscribers.push(jid.to_owned());
+                } else {
+                    out.skip(format_args!("subscription of {jid}"), row, "It is not active.");
+                }
+            }
+        }
+        _ => return Err("The table has unknown columns."),
+    }
+    Ok(Joined::NodePart(node))
+}

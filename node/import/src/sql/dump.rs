@@ -1,0 +1,225 @@
+//! Reads the rows in the output of `sqlite3 .dump`, `pg_dump` and `mysqldump`.
+//!
+//! Only `CREATE TABLE`, `INSERT` and `COPY` are interpreted. After bad syntax, the scan continues on a later line.
+
+use std::collections::HashMap;
+use std::io;
+use std::path::Path;
+
+use super::lexer::{self, Lexer};
+use super::{Cell, Event, Position, Row, Visitor};
+use crate::Error;
+use crate::input::{Cursor, TOO_LARGE, Window};
+
+/// The number of tables whose columns are kept, and of columns in a table.
+const NAMES_MAX: usize = 2000;
+
+/// Whether a file that begins with these bytes is a dump.
+pub fn is_dump(head: &[u8]) -> bool {
+    let mut lexer = Lexer { input: Cursor(head), has_escapes: false };
+    while lexer.symbol(";") {}
+    let keywords = "pragma begin create insert set drop use lock start delete copy";
+    lexer.symbol("\\restrict") || lexer.symbol("\\connect") || keywords.split(' ').any(|it| lexer.keyword(it))
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum State {
+    Statement,
+    /// Before a row of an `INSERT`.
+    Values,
+    /// Before a line of a `COPY`.
+    Copy,
+}
+
+/// What the statements so far have declared.
+struct Parser {
+    state: State,
+    has_escapes: bool,
+    declared: HashMap<String, Vec<String>>,
+    has_several_databases: bool,
+    table: String,
+    columns: Vec<String>,
+}
+
+/// Visits all rows of a dump.
+pub(super) fn scan(path: &Path, visit: Visitor<'_>) -> Result<(), Error> {
+    let unreadable = |error| Error::unreadable(path, &error);
+    let mut window = Window::open(path).map_err(unreadable)?;
+    let (declared, has_several_databases, table, columns) = Default::default();
+    let has_escapes = is_from_mariadb(window.view());
+    let mut parser =
+        Parser { state: State::Statement, has_escapes, declared, has_several_databases, table, columns };
+    let bad = |parser: &Parser, line, reason: &str| {
+        let what = if parser.state == State::Statement {
+            "statement".into()
+        } else {
+            format!("row of table {}", parser.table)
+        };
+        Event::Bad(what, format!("{}:{line}", path.display()), reason.to_owned())
+    };
+    while !window.view().is_empty() {
+        let (offset, line) = (window.offset, window.line);
+        let mut lexer = Lexer { input: Cursor(window.view()), has_escapes: parser.has_escapes };
+        let mut is_broken = false;
+        match parser.step(&mut lexer) {
+            Ok(None) => {}
+            Ok(Some(cells)) => {
+                let (table, columns) = (&parser.table, &parser.columns);
+                let _ = visit(Event::Row(&Row {
+                    table,
+                    columns,
+                    cells: &cells,
+                    position: Position::Line(path, line),
+                }))?;
+            }
+            Err(reason) => {
+                is_broken = reason.is_none();
+                let is_cut = is_broken && window.until(b"\n").is_err();
+                let broken = if is_cut {
+                    TOO_LARGE
+                } else {
+                    "Its syntax is invalid. The rest of the line is left out too."
+                };
+                let _ = visit(bad(&parser, line, reason.unwrap_or(broken)))?;
+            }
+        }
+        if parser.has_several_databases {
+            return Err(Error(format!(
+                "{} has several databases. Dump each into a file of its own.",
+                path.display()
+            )));
+        } else if is_broken {
+            parser.recover(&mut window).map_err(unreadable)?;
+        } else {
+            window.advance(window.view().len() - lexer.input.0.len()).map_err(unreadable)?;
+        }
+        if visit(Event::Advanced(window.offset - offset))?.is_break() {
+            return Ok(());
+        }
+    }
+    if parser.state == State::Copy {
+        let _ = visit(bad(&parser, window.line, "The file ends too early."))?;
+    }
+    Ok(())
+}
+
+/// Only `mysqldump` writes conditional comments. Other tools for MariaDB at least quote names with backticks.
+fn is_from_mariadb(view: &[u8]) -> bool {
+    let before_data = Cursor(&view[..view.len().min(4096)]).take_while(|byte| byte != b'\'');
+    let has = |text: &str| memchr::memmem::find(before_data, text.as_bytes()).is_some();
+    !has("PRAGMA") && ["/*!", "/*M!", "MySQL dump", "MariaDB dump", " `"].into_iter().any(has)
+}
+
+impl Parser {
+    /// Reads a statement, a row or white space. The error has a reason if the lexer is after the bad row.
+    fn step<'a>(&mut self, lexer: &mut Lexer<'a>) -> Result<Option<Vec<Cell<'a>>>, Option<&'static str>> {
+        let start = lexer.input.0;
+        let cells = if self.state == State::Copy {
+            let line =
+                lexer.input.through("\n").or_else(|| lexer.input.eat("\\.").then_some(b"\\.")).ok_or(None)?;
+            if line.trim_ascii_end() == b"\\." {
+                self.state = State::Statement;
+                return Ok(None);
+            }
+            lexer::copied(line)
+        } else {
+            lexer.space();
+            if lexer.input.0.len() < start.len() {
+                return Ok(None);
+            } else if self.state == State::Statement {
+                return self.statement(lexer).map(|()| None).ok_or(None);
+            } else if lexer.symbol(",") {
+                return Ok(None);
+            } else if !lexer.symbol("(") {
+                self.state = State::Statement;
+                return Ok(None);
+            }
+            let row = lexer.input.0;
+            lexer.values(0).ok_or_else(|| {
+                lexer.input = Cursor(row);
+                let line = lexer.input.take_while(|byte| byte != b'\n');
+                let mut within = Lexer { input: Cursor(line), has_escapes: lexer.has_escapes };
+                within.skip_to(b")")?;
+                lexer.input = Cursor(&row[line.len() - within.input.0.len()..]);
+                Some("A value is not a literal.")
+            })?
+        };
+        match self.columns.len() {
+            0 => Err(Some("The dump does not name the columns. Make a dump that includes the schema.")),
+            count if count != cells.len() => Err(Some("It has the wrong number of values.")),
+            _ => Ok(Some(cells)),
+        }
+    }
+
+    fn statement(&mut self, lexer: &mut Lexer<'_>) -> Option<()> {
+        let optional =
+            |lexer: &mut Lexer<'_>, words: &str| words.split(' ').for_each(|word| _ = lexer.keyword(word));
+        if lexer.symbol("\\") || lexer.keyword("delimiter") {
+            lexer.input.take_while(|byte| byte != b'\n');
+            return Some(());
+        } else if lexer.keyword("insert") || lexer.keyword("replace") {
+            optional(lexer, "or replace delayed ignore into");
+            self.table = lexer.name()?;
+            let declared = || Some(self.declared.get(&self.table).cloned().unwrap_or_default());
+            self.columns = if lexer.symbol("(") { columns(lexer) } else { declared() }?;
+            optional(lexer, "overriding system value");
+            return lexer.keyword("values").then(|| self.state = State::Values);
+        } else if lexer.keyword("copy") {
+            self.table = lexer.name()?;
+            self.columns = if lexer.symbol("(") { columns(lexer)? } else { Vec::new() };
+            (lexer.keyword("from") && lexer.keyword("stdin") && lexer.symbol(";")).then_some(())?;
+            return lexer.input.through("\n").map(|_| self.state = State::Copy);
+        } else if lexer.keyword("set") && lexer.keyword("standard_conforming_strings") && lexer.symbol("=") {
+            self.has_escapes = lexer.keyword("off");
+        } else if lexer.keyword("create") && (lexer.keyword("unlogged"), lexer.keyword("table")).1 {
+            optional(lexer, "if not exists");
+            let table = lexer.name()?;
+            if lexer.symbol("(") && self.declared.len() < NAMES_MAX {
+                let is_main = table == "users" || table == "prosody";
+                self.has_several_databases |=
+                    self.declared.insert(table, columns(lexer)?).is_some() && is_main;
+            }
+        }
+        lexer.skip_to(b";").map(drop)
+    }
+
+    /// Moves to the next line that begins a row or a statement with rows.
+    fn recover(&mut self, window: &mut Window) -> io::Result<()> {
+        loop {
+            window.seek(b"\n")?;
+            window.advance(1)?;
+            let line = Cursor(window.view()).take_while(|byte| byte != b'\n').trim_ascii_start();
+            let begins = |text: &str| {
+                line.get(..text.len()).is_some_and(|it| it.eq_ignore_ascii_case(text.as_bytes()))
+            };
+            if self.state == State::Copy || self.state == State::Values && begins("(") {
+                return Ok(());
+            } else if window.view().is_empty()
+                || ["INSERT ", "REPLACE ", "CREATE ", "COPY "].into_iter().any(begins)
+            {
+                self.state = State::Statement;
+                return Ok(());
+            }
+        }
+    }
+}
+
+/// The names in a list of columns or of their definitions, through the closing parenthesis.
+fn columns(lexer: &mut Lexer<'_>) -> Option<Vec<String>> {
+    let mut names = Vec::new();
+    while names.len() < NAMES_MAX {
+        let mut constraints = "primary unique key index constraint foreign check fulltext".split(' ');
+        let start = lexer.input.0;
+        let is_constraint = constraints.any(|word| lexer.keyword(word));
+        // PostgreSQL does not quote a column `key`.
+        let is_column = is_constraint && (lexer.keyword("text") || lexer.symbol(",") || lexer.symbol(")"));
+        lexer.input = Cursor(start);
+        if !is_constraint || is_column {
+            names.push(lexer.name()?);
+        }
+        if lexer.skip_to(b",)")? == b')' {
+            return Some(names);
+        }
+    }
+    None
+}

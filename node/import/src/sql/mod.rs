@@ -1,0 +1,273 @@
+//! Tables of Prosody and ejabberd, from a dump, an SQLite file or a database server.
+
+mod dump;
+mod lexer;
+mod mariadb;
+mod postgres;
+mod server;
+mod sqlite;
+
+use std::borrow::Cow;
+use std::fmt;
+use std::ops::ControlFlow;
+use std::path::{Path, PathBuf};
+
+pub use dump::is_dump;
+pub use server::is_url;
+
+use crate::collector::Collector;
+use crate::input::{self, Parsed, RECORD_BYTES_MAX, TOO_LARGE, utf8};
+use crate::{Error, ejabberd, prosody};
+
+/// The number of rows of each table in which [`Database::survey`] looks for the domain.
+const SURVEY_ROWS: u32 = 1000;
+
+/// The bytes of a value, or `None` for NULL.
+type Cell<'a> = Option<Cow<'a, [u8]>>;
+
+/// A row. It displays as its position.
+pub struct Row<'a> {
+    /// The name of the table, in lower case.
+    pub table: &'a str,
+    columns: &'a [String],
+    cells: &'a [Cell<'a>],
+    position: Position<'a>,
+}
+
+#[derive(Clone, Copy)]
+enum Position<'a> {
+    Line(&'a Path, u64),
+    Number(u64),
+}
+
+impl Row<'_> {
+    /// The bytes in a column. NULL is empty. Returns `None` if the table has no such column.
+    pub fn bytes(&self, column: &str) -> Option<&[u8]> {
+        let cell = self.cells.get(self.columns.iter().position(|name| name == column)?)?;
+        Some(cell.as_deref().unwrap_or_default())
+    }
+
+    /// The text in a column.
+    pub fn text(&self, column: &str) -> Parsed<&str> {
+        let bytes = self.bytes(column).ok_or("The table lacks a column.")?;
+        if bytes.len() > RECORD_BYTES_MAX { Err(TOO_LARGE) } else { utf8(bytes) }
+    }
+
+    /// The text in a column, for a report.
+    pub fn lossy(&self, column: &str) -> Cow<'_, str> {
+        String::from_utf8_lossy(self.bytes(column).unwrap_or_default())
+    }
+
+    /// The integer in a column.
+    pub fn integer(&self, column: &str) -> Parsed<i64> {
+        self.text(column)?.parse().map_err(|_| "A number is invalid.")
+    }
+}
+
+impl fmt::Display for Row<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.position {
+            Position::Line(path, line) => write!(f, "{}:{line}", path.display()),
+            Position::Number(number) => write!(f, "table {}, row {number}", self.table),
+        }
+    }
+}
+
+/// What a scan finds.
+enum Event<'a> {
+    Row(&'a Row<'a>),
+    /// The kind, the place and the reason of something unreadable.
+    Bad(String, String, String),
+    /// This number of bytes or rows has been read.
+    Advanced(u64),
+}
+
+/// Receives events, and can end the scan.
+type Visitor<'a> = &'a mut dyn FnMut(Event<'_>) -> Result<ControlFlow<()>, Error>;
+
+/// Receives the names of the columns and the cells of each row.
+type RowVisitor<'a> = &'a mut dyn FnMut(&[String], &[Cell<'_>]) -> Result<(), Error>;
+
+/// A connection within one read-only transaction.
+trait Connection: Send {
+    /// The names of the tables.
+    fn tables(&mut self) -> Result<Vec<String>, Error>;
+
+    /// Streams the result of a query. Returns the reason if a damaged page has ended it early.
+    fn query(&mut self, query: &str, visit: RowVisitor<'_>) -> Result<Option<String>, Error>;
+
+    /// The character around a name.
+    fn quote(&self) -> &'static str {
+        "\""
+    }
+
+    /// Reads up to `limit` rows of a table.
+    fn scan(&mut self, name: &str, limit: Option<u32>, visit: Visitor<'_>) -> Result<(), Error> {
+        let limit = limit.map(|rows| format!(" LIMIT {rows}")).unwrap_or_default();
+        let (table, mut number) = (name.to_lowercase(), 0);
+        let damage =
+            self.query(&format!("SELECT * FROM {}{limit}", self.quoted(name)), &mut |columns, cells| {
+                number += 1;
+                let _ = visit(Event::Row(&Row {
+                    table: &table,
+                    columns,
+                    cells,
+                    position: Position::Number(number),
+                }))?;
+                visit(Event::Advanced(1)).map(drop)
+            })?;
+        let Some(reason) = damage else { return Ok(()) };
+        visit(Event::Bad(format!("rest of table {table}"), format!("after row {number}"), reason)).map(drop)
+    }
+
+    /// The number of rows of a table.
+    fn count(&mut self, name: &str) -> Result<u64, Error> {
+        let query = format!("SELECT count(*) FROM {}", self.quoted(name));
+        Ok(first_column(self, &query)?.first().and_then(|rows| rows.parse().ok()).unwrap_or(0))
+    }
+
+    /// A name for a query.
+    fn quoted(&self, name: &str) -> String {
+        let quote = self.quote();
+        format!("{quote}{}{quote}", name.replace(quote, &quote.repeat(2)))
+    }
+}
+
+/// The first value of each row of a small result.
+fn first_column(connection: &mut (impl Connection + ?Sized), query: &str) -> Result<Vec<String>, Error> {
+    let mut values = Vec::new();
+    connection.query(query, &mut |_, cells| {
+        values.extend(cells.iter().take(1).flatten().map(|cell| String::from_utf8_lossy(cell).into_owned()));
+        Ok(())
+    })?;
+    Ok(values)
+}
+
+enum Tables {
+    Dump(PathBuf),
+    Connected(Box<dyn Connection>),
+}
+
+/// The server that wrote a database.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Schema {
+    Prosody,
+    /// ejabberd with one database for each domain. The data may show that domain.
+    Ejabberd(Option<String>),
+    /// ejabberd with the column `server_host`.
+    EjabberdWithHosts,
+}
+
+/// A database of either server.
+pub struct Database {
+    /// The path, or the URL without a password.
+    pub location: String,
+    /// The name of the file without its extension, or the name of the database.
+    pub name: String,
+    /// The kind of storage, for the operator.
+    pub storage: &'static str,
+    tables: Tables,
+}
+
+impl Database {
+    /// Opens an SQLite file or a dump.
+    pub fn open(path: &Path, is_sqlite: bool) -> Result<Self, Error> {
+        let (storage, tables) = match is_sqlite {
+            true => ("SQLite file", Tables::Connected(Box::new(sqlite::open(path)?))),
+            false => ("SQL dump", Tables::Dump(path.to_owned())),
+        };
+        let name = path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
+        Ok(Self { location: path.display().to_string(), name, storage, tables })
+    }
+
+    /// Connects to a server.
+    pub fn connect(url: &str) -> Result<Self, Error> {
+        let server = server::Server::parse(url)?;
+        let (storage, connection): (_, Box<dyn Connection>) = match server.is_postgres {
+            true => ("PostgreSQL database", Box::new(postgres::connect(&server)?)),
+            false => ("MariaDB database", Box::new(mariadb::connect(&server)?)),
+        };
+        Ok(Self {
+            location: server.to_string(),
+            name: server.database,
+            storage,
+            tables: Tables::Connected(connection),
+        })
+    }
+
+    /// Reads until the schema and the domain are known. Returns `None` if neither server has rows here.
+    pub fn survey(&mut self) -> Result<Option<Schema>, Error> {
+        let mut schema = None;
+        let mut visit = |event: Event<'_>| {
+            let is_open = |schema: &Option<Schema>| matches!(schema, None | Some(Schema::Ejabberd(None)));
+            match event {
+                Event::Row(row) if is_open(&schema) && prosody::sql::TABLES.contains(&row.table) => {
+                    schema = Some(Schema::Prosody);
+                }
+                Event::Row(row) if is_open(&schema) => schema = ejabberd::sql::schema(row).or(schema.take()),
+                _ => {}
+            }
+            Ok(if is_open(&schema) { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
+        };
+        match &mut self.tables {
+            Tables::Dump(path) => dump::scan(path, &mut visit)?,
+            Tables::Connected(connection) => {
+                for table in connection.tables()?.iter().filter(|table| is_read(&table.to_lowercase())) {
+                    connection.scan(table, Some(SURVEY_ROWS), &mut visit)?;
+                }
+            }
+        }
+        Ok(schema)
+    }
+
+    /// The size of a dump in bytes. A database adds its rows to the total when it is read.
+    pub fn bytes(&self) -> u64 {
+        if let Tables::Dump(path) = &self.tables { input::size(path) } else { 0 }
+    }
+
+    /// Passes each row of the wanted tables to `read`, and reports the other tables.
+    pub fn read(
+        self,
+        wanted: &[&str],
+        out: &mut Collector<'_>,
+        read: &mut dyn FnMut(&Row<'_>, &mut Collector<'_>) -> std::io::Result<()>,
+    ) -> Result<(), Error> {
+        let unknown = |table: &str, rows, out: &mut Collector<'_>| {
+            if rows > 0 && !table.starts_with("sqlite_") && !ejabberd::TRANSIENT.contains(&table) {
+                out.unknown(format_args!("table {table}"), &self.location, rows);
+            }
+        };
+        let mut visit = |event: Event<'_>, out: &mut Collector<'_>| {
+            match event {
+                Event::Row(row) if wanted.contains(&row.table) => {
+                    read(row, out).map_err(|error| Error::temporary(&out.directory, &error))?;
+                }
+                Event::Row(row) => unknown(row.table, 1, out),
+                Event::Bad(what, place, reason) => out.skip(what, place, reason),
+                Event::Advanced(amount) => out.advance(amount)?,
+            }
+            Ok(ControlFlow::Continue(()))
+        };
+        let mut connection = match self.tables {
+            Tables::Dump(path) => return dump::scan(&path, &mut |event| visit(event, out)),
+            Tables::Connected(connection) => connection,
+        };
+        let mut tables = connection.tables()?;
+        for table in std::mem::take(&mut tables) {
+            let name = table.to_lowercase();
+            match connection.count(&table) {
+                rows if wanted.contains(&name.as_str()) => {
+                    out.progress.total += rows?;
+                    tables.push(table);
+                }
+                // The user may have no right to read the tables of another application.
+                rows => unknown(&name, rows.unwrap_or(1), out),
+            }
+        }
+        tables.iter().try_for_each(|table| connection.scan(table, None, &mut |event| visit(event, out)))
+    }
+}
+
+fn is_read(table: &str) -> bool {
+    prosody::sql::TABLES.contains(&table) || ejabberd::sql::TABLES.contains(&table)
+}

@@ -1,0 +1,168 @@
+//! The dumps of `tests/import/make-dumps.sh`, as files and in real database servers.
+
+use std::net::TcpListener;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::process::{Child, Stdio};
+use std::time::Duration;
+
+use super::*;
+
+/// The server that wrote a dump, and the archive that it had the data from.
+const CASES: [(&str, &str); 2] = [("prosody", "prosody-files"), ("ejabberd", "ejabberd-mnesia")];
+
+/// Unpacks a dump into a directory.
+fn dump(name: &str, directory: &Path) -> PathBuf {
+    let path = directory.join(name);
+    fs::write(&path, run(Command::new("gzip").arg("-dc").arg(data(&format!("{name}.sql.gz"))))).unwrap();
+    path
+}
+
+fn check(location: &str, case: &str) {
+    let archive = unpack(case);
+    let (uploads, reports) = match case {
+        "prosody-files" => ("", &PROSODY_REPORTS[..]),
+        _ => ("upload", &EJABBERD_REPORTS[..]),
+    };
+    let options = Options { uploads: Some(archive.path().join(case).join(uploads)), ..Options::default() };
+    let contents = Contents::with(location, &options).unwrap();
+    contents.check(case);
+    contents.assert_skipped(reports);
+}
+
+#[test]
+fn dumps_of_postgres_and_mariadb() {
+    let directory = directory(&[]);
+    for (server, case) in CASES {
+        for database in ["postgres", "mariadb"] {
+            println!("{server} in {database}");
+            check(dump(&format!("{server}-{database}"), directory.path()).to_str().unwrap(), case);
+        }
+    }
+}
+
+/// A database server with a certificate for `localhost`.
+struct Server {
+    directory: TempDir,
+    port: u16,
+    /// The user that runs the programs if the test runs as root.
+    user: Option<&'static str>,
+    process: Option<Child>,
+}
+
+impl Server {
+    fn new(user: &'static str) -> Self {
+        let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+        let directory = directory(&[("password", "s3cret\n")]);
+        let user = (directory.path().metadata().unwrap().uid() == 0).then_some(user);
+        fs::set_permissions(directory.path(), fs::Permissions::from_mode(0o777)).unwrap();
+        let server = Self { directory, port, user, process: None };
+        run(&mut server.command(
+            "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=localhost \
+             -addext subjectAltName=DNS:localhost -keyout HERE/key.pem -out HERE/certificate.pem",
+        ));
+        server
+    }
+
+    /// A command line in which `HERE` is the directory and `PORT` is the port.
+    fn command(&self, line: &str) -> Command {
+        let switch =
+            self.user.map(|user| format!("setpriv --reuid={user} --regid=$(id -g {user}) --clear-groups"));
+        let line = format!("exec {} {line}", switch.unwrap_or_default());
+        let line =
+            format!("PATH=$(printf %s: /usr/lib/postgresql/*/bin)$PATH:/usr/sbin; {}", self.expand(&line));
+        let mut command = Command::new("sh");
+        command.args(["-c", &line]).current_dir(self.directory.path());
+        command
+    }
+
+    fn expand(&self, text: &str) -> String {
+        text.replace("PORT", &self.port.to_string()).replace("HERE", self.directory.path().to_str().unwrap())
+    }
+
+    fn start(&mut self, line: &str, probe: &str) {
+        self.process = Some(self.command(line).stderr(Stdio::null()).spawn().unwrap());
+        while !self.command(probe).output().unwrap().status.success() {
+            assert!(self.process.as_mut().unwrap().try_wait().unwrap().is_none(), "{line} has ended");
+            std::thread::sleep(Duration::from_millis(50));
+        }
+    }
+
+    /// Reads both databases with TLS, as a user that can only select. Then tries wrong settings.
+    fn check(&self, scheme: &str) {
+        let url = |text: &str| self.expand(&format!("{scheme}://{text}"));
+        for (name, case) in CASES {
+            check(
+                &url(&format!(
+                    "reader@localhost:PORT/{name}?sslrootcert=HERE/certificate.pem&password_file=HERE/password"
+                )),
+                case,
+            );
+        }
+        let source = Source::open(&url("reader:s3cret@127.0.0.1:PORT/prosody"), &Options::default());
+        assert!(source.unwrap().to_string().ends_with(&url("reader@127.0.0.1:PORT/prosody")));
+        for (wrong, advice) in [
+            ("reader:s3cret-old@localhost:PORT/prosody", "the password"),
+            ("reader:s3cret@localhost:PORT/prosody?sslmode=require", "sslrootcert"),
+            ("reader:s3cret@127.0.0.1:PORT/prosody?sslrootcert=HERE/certificate.pem", "sslrootcert"),
+        ] {
+            let error = Source::open(&url(wrong), &Options::default()).unwrap_err().to_string();
+            assert!(error.contains(advice) && !error.contains("s3cret"), "{error}");
+        }
+    }
+}
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        if let Some(mut process) = self.process.take() {
+            run(Command::new("sh").args(["-c", &format!("kill {} || true", process.id())]));
+            process.wait().unwrap();
+        }
+    }
+}
+
+#[test]
+fn postgres_by_url() {
+    let mut server = Server::new("postgres");
+    run(&mut server.command(
+        "initdb -D data -U admin --auth-local=trust --auth-host=scram-sha-256 --no-sync --locale=C -E UTF8",
+    ));
+    server.start(
+        "postgres -D data -F -k HERE -h 127.0.0.1 -p PORT -l --ssl_cert_file=HERE/certificate.pem --ssl_key_file=HERE/key.pem",
+        "pg_isready -h HERE -p PORT",
+    );
+    let client = |program: &str, rest: &str| {
+        run(&mut server.command(&format!("{program} -h HERE -p PORT -U admin {rest}")))
+    };
+    client("psql", "-c \"CREATE USER reader PASSWORD 's3cret' IN ROLE pg_read_all_data\" postgres");
+    for (name, _) in CASES {
+        dump(&format!("{name}-postgres"), server.directory.path());
+        client("createdb", name);
+        client("psql", &format!("-v ON_ERROR_STOP=1 -1 -f {name}-postgres {name}"));
+    }
+    server.check("postgres");
+    for ((name, case), option) in CASES.into_iter().zip(["--column-inserts", "--rows-per-insert=50"]) {
+        client("pg_dump", &format!("{option} -f inserts {name}"));
+        check(&server.expand("HERE/inserts"), case);
+    }
+}
+
+#[test]
+#[ignore = "needs MariaDB: make test-import"]
+fn mariadb_by_url() {
+    let mut server = Server::new("nobody");
+    run(&mut server.command("mariadb-install-db --no-defaults --datadir=HERE/data --skip-test-db --auth-root-authentication-method=normal"));
+    let client = "mariadb --no-defaults -S HERE/socket -u root";
+    server.start(
+        "mariadbd --no-defaults --datadir=HERE/data --socket=HERE/socket --bind-address=127.0.0.1 --port=PORT \
+         --ssl-cert=HERE/certificate.pem --ssl-key=HERE/key.pem",
+        &format!("{client} -e ''"),
+    );
+    run(&mut server
+        .command(&format!("{client} -e \"GRANT SELECT ON *.* TO reader@localhost IDENTIFIED BY 's3cret'\"")));
+    for (name, _) in CASES {
+        dump(&format!("{name}-mariadb"), server.directory.path());
+        run(&mut server.command(&format!("{client} -e 'CREATE DATABASE {name}'")));
+        run(&mut server.command(&format!("{client} {name} < {name}-mariadb")));
+    }
+    server.check("mysql");
+}

@@ -1,0 +1,139 @@
+//! Forms of data that the archives in `tests/import` lack: other versions, hashes and dialects.
+
+use base64::Engine;
+
+use super::*;
+
+fn base64(bytes: &[u8]) -> String {
+    base64::engine::general_purpose::STANDARD.encode(bytes)
+}
+
+fn hashes(account: &Account) -> Vec<ScramHash> {
+    account.credentials.iter().flat_map(|it| &it.scram).map(|keys| keys.hash).collect()
+}
+
+fn password(account: &Account) -> Option<&str> {
+    account.credentials.as_ref()?.password.as_deref()
+}
+
+#[test]
+fn prosody_13_and_old_stores() {
+    let source = directory(&[
+        ("a%2eexample/accounts/ada.dat", r#"return { password = "p\119\x21"; disabled = true; created = 5 };"#),
+        ("a%2eexample/archive/ada.lidx", "\0\0\0"),
+        ("a%2eexample/account_roles/ada.dat", "return {};"),
+        ("a%2eexample/roster/ada.dat", r#"return { ["pending"] = { ["bo@b.example"] = true } };"#),
+        (
+            "a%2eexample/archive/ada.list",
+            "\n\nitem({ name = 'message', key = 'k', when = 7.25, attr = { ['urn:x\\001a'] = '<' }, [1] = 'hi' });\n\n",
+        ),
+        ("a%2eexample/group_info/crew.dat", "return { name = 'Crew' };"),
+        ("a%2eexample/groups/crew.dat", "return { ada = true };"),
+        ("a%2eexample/pep_notes/ada.list", "item({ name = 'note', key = 'n', attr = {} });"),
+        (
+            "rooms%2ea%2eexample/config/hall.dat",
+            "return { _data = {}; _affiliations = { ['ada@a.example'] = 'owner' }; jid = 'hall@rooms.a.example';
+             _affiliation_data = { ['ada@a.example'] = { reserved_nickname = 'Ada' } } };",
+        ),
+        ("http_upload/random/a.png", "image"),
+    ]);
+    let contents = Contents::of(source.path());
+    contents.assert_skipped(&["store account_roles", "configuration of node notes"]);
+    let ada = contents.account("ada@a.example").unwrap();
+    assert_eq!((password(ada), ada.is_disabled, ada.created), (Some("pw!"), true, Some(5_000_000)));
+    assert!(ada.roster.is_empty() && ada.requests[0].from == "bo@b.example");
+    let message = all!(contents, Archived)[0];
+    assert_eq!(
+        (message.time, &*message.xml),
+        (7_250_000, "<message xmlns:ns0='urn:x' ns0:a='&lt;'>hi</message>")
+    );
+    assert_eq!(contents.node("ada@a.example", "notes")["access_model"], "whitelist");
+    assert_eq!(all!(contents, Group)[0].members, ["ada@a.example"]);
+    let room = all!(contents, Room)[0];
+    assert!(room.affiliations.len() == 1 && room.nicknames == [("ada@a.example".into(), "Ada".into())]);
+    assert_eq!(all!(contents, Upload)[0].url_path, "/upload/random/a.png");
+}
+
+#[test]
+fn ejabberd_25_in_sql() {
+    let (sha1, sha512) = (base64(&[1; 20]), base64(&[2; 64]));
+    let dump = format!(
+        r#"CREATE TABLE users (username text, server_host text, type smallint, password text, serverkey text, salt text,
+             iterationcount integer, PRIMARY KEY (server_host, username, type));
+        INSERT INTO users VALUES ('ada', 'a.example', 2, '{sha1}', '{sha1}', 'c2FsdA==', 4096),
+          ('ada', 'a.example', 4, 'sha512:{sha512}', '{sha512}', 'c2FsdA==', 4096),
+          ('ada', 'b.example', 1, unistr('it''s\u000a\\'), '', '', 0);
+        insert into private_storage(username, server_host, namespace, data)
+          values ('ada', 'b.example', 'jabber:ejabberd:banned', E'<banned a=\'b\'/>') ON CONFLICT DO NOTHING;
+        CREATE TABLE archive (username text, server_host text, timestamp bigint, peer text, xml text, nick text, origin_id text);
+        INSERT INTO archive VALUES ('ada', 'a.example', 9, '', '<message/>', NULL, 'o');
+        INSERT INTO archive VALUES ('ada', 'a.example', 10, '', X'0105ff', NULL, 'o');
+        INSERT INTO archive VALUES ('hall@rooms.a.example', 'a.example', 11, 'ada@a.example/r', '<message from="ada@a.example/r"><x
+          xmlns="http://jabber.org/protocol/muc#user"><item jid="ada@a.example"/></x></message>', 'A''da', '');
+        INSERT INTO archive VALUES ('ada', 'a.example', 8, '', '<message/>', NULL, 'o');
+        INSERT INTO push_session (username) VALUES ('ada');"#
+    );
+    let contents = Contents::of(directory(&[("dump", &dump)]).path());
+    contents.assert_skipped(&["compress_xml", "table push_session"]);
+    assert_eq!(hashes(contents.account("ada@a.example").unwrap()), [ScramHash::Sha1, ScramHash::Sha512]);
+    let banned = contents.account("ada@b.example").unwrap();
+    assert!(banned.is_disabled && banned.private.is_empty() && password(banned) == Some("it's\n\\"));
+    assert_eq!(contents.ids(), ["8", "9", "11"]);
+    let in_room = all!(contents, Archived)[2];
+    assert_eq!(in_room.xml, "<message xmlns='jabber:client' from='hall@rooms.a.example/A&apos;da'/>");
+    assert_eq!(in_room.peer.as_deref(), Some("ada@a.example/r"));
+}
+
+#[test]
+fn ejabberd_25_in_mnesia() {
+    let key = base64(&[3; 32]);
+    let dump = format!(
+        r#"%% A comment.
+{{tables,[{{vcard,[{{attributes,[us,new,vcard]}}]}}]}}.
+{{passwd,{{<<"ada">>,<<"a.example">>,sha256}},{{scram,<<"{key}">>,<<"{key}">>,<<"c2FsdA==">>,sha256,4096}}}}.
+{{passwd,{{<<"ada">>,<<"a.example">>,plain}},<<"zoë\e"/utf8>>}}.
+{{vcard,{{<<"ada">>,<<"a.example">>}},#{{a => 1.5e3,'B' => <0.1.0>}},{{xmlel,<<"vCard">>,[],[]}}}}.
+{{muc_registered,{{{{<<"ada">>,<<"a.example">>}},<<"rooms.a.example">>}},<<"Ada">>}}.
+{{muc_room,{{<<"hall">>,<<"rooms.a.example">>}},[{{password,<<"unused">>}},{{subject,<<"Hi">>}},
+    {{subject_author,{{<<"Ada">>,{{jid}}}}}},{{affiliations,[{{{{<<"ada">>,<<"a.example">>,<<>>}},owner}}]}}]}}.
+{{oauth_token,<<"secret">>}}.
+"#
+    );
+    let contents = Contents::of(directory(&[("dump", &dump)]).path());
+    contents.assert_skipped(&["table oauth_token", "nicknames for a whole service"]);
+    let ada = contents.account("ada@a.example").unwrap();
+    assert_eq!((password(ada), hashes(ada)), (Some("zoë\u{1b}"), vec![ScramHash::Sha256]));
+    assert_eq!(ada.vcard.as_deref(), Some("<vCard/>"));
+    let room = all!(contents, Room)[0];
+    assert_eq!(room.subject.as_ref().unwrap().nick.as_deref(), Some("Ada"));
+    assert!(room.nicknames.len() == 1 && !room.config.contains_key("muc#roomconfig_roomsecret"));
+}
+
+#[test]
+fn xep_0227_with_prefixes_comments_and_included_users() {
+    let source = directory(&[
+        (
+            "main.xml",
+            "<!-- An export. --><p:server-data xmlns:p='urn:xmpp:pie:0' xmlns:xi='http://www.w3.org/2001/XInclude'>
+             <p:host jid='a.example'><xi:include href='users/a%20da.xml'/><p:user name='empty'/></p:host></p:server-data>",
+        ),
+        (
+            "users/a da.xml",
+            "<user xmlns='urn:xmpp:pie:0' xmlns:v='vcard-temp' name='ada' password='p&#x26;w'>
+             <v:vCard><v:FN><![CDATA[<Ada>]]></v:FN></v:vCard><other xmlns='urn:x'/>
+             <offline-messages><message><delay xmlns='urn:xmpp:delay' stamp='1970-01-01T01:00:01+01:00'/><body/></message>
+             </offline-messages></user>",
+        ),
+    ]);
+    let contents = Contents::of(source.path());
+    contents.assert_skipped(&["<other xmlns='urn:x'>"]);
+    assert_eq!(contents.accounts(), ["ada@a.example", "empty@a.example"]);
+    let ada = contents.account("ada@a.example").unwrap();
+    assert_eq!(password(ada), Some("p&w"));
+    assert_eq!(ada.vcard.as_deref(), Some("<vCard xmlns='vcard-temp'><FN>&lt;Ada&gt;</FN></vCard>"));
+    let offline = all!(contents, Offline)[0];
+    assert_eq!(
+        (offline.time, &*offline.xml),
+        (Some(1_000_000), "<message xmlns='jabber:client'><body/></message>")
+    );
+}
