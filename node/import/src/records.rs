@@ -19,6 +19,8 @@ pub struct Records {
     ready: VecDeque<Record>,
     progress: Progress,
     has_failed: bool,
+    /// The last fact, as JSON.
+    previous: Vec<u8>,
     /// The owner and the name of the last node.
     node: Option<(Address, String)>,
     /// A room service, and the nicknames that users have reserved in all its rooms.
@@ -34,9 +36,9 @@ impl Records {
         uploaders: HashMap<String, Option<Address>>,
         directory: PathBuf,
     ) -> Self {
-        let (ready, has_failed, node, nicknames) = Default::default();
+        let (ready, has_failed, previous, node, nicknames) = Default::default();
         let progress = Progress { done: 0, total };
-        Self { sorted, ready, progress, has_failed, node, nicknames, uploaders, directory }
+        Self { sorted, ready, progress, has_failed, previous, node, nicknames, uploaders, directory }
     }
 
     /// How far the iteration has come. The unit is close to one record, and the total is exact.
@@ -98,8 +100,11 @@ impl Records {
                 upload.uploader = upload.uploader.or_else(|| self.uploaders.get(directory?)?.clone());
                 self.ready.push_back(Record::Upload(upload));
             }
+            // ejabberd's `export2sql` repeats the archive of each room for each domain.
+            Fact::Record(Record::Archived(_)) if value == self.previous => {}
             Fact::Record(record) => self.ready.push_back(record),
         }
+        self.previous = value;
         Ok(true)
     }
 

@@ -145,6 +145,7 @@ impl Parser {
             })?
         };
         match self.columns.len() {
+            0 if self.table.starts_with("sqlite_") => Ok(None),
             0 => Err(Some("The dump does not name the columns. Make a dump that includes the schema.")),
             count if count != cells.len() => Err(Some("It has the wrong number of values.")),
             _ => Ok(Some(cells)),
