@@ -258,9 +258,17 @@ impl Slapd {
             fs::create_dir(data(index))?;
         }
         let all = format!("{SKELETON}{}\n\n{ldif}", fs::read_to_string(self.file("muster.password"))?);
-        run(self.program()?.args(["-T", "add", "-q", "-w", "-S", "1", "-f", "slapd-0.conf"]), &all)?;
+        let add = |index: usize, ldif: &str| {
+            // The quick mode leaves a sparse file of the maximum size, so only large inputs use it.
+            let quick = (ldif.len() > 100_000).then_some("-q");
+            let file = format!("slapd-{index}.conf");
+            run(self.program()?.args(["-T", "add", "-w", "-S", "1", "-f", &file]).args(quick), ldif)
+        };
+        add(0, &all)?;
         for index in 1..self.ports.len() {
-            fs::copy(data(0).join("data.mdb"), data(index).join("data.mdb"))?;
+            // The dump has the ids and the change numbers, so the servers start in agreement.
+            let dump = self.program()?.args(["-T", "cat", "-f", "slapd-0.conf"]).output()?;
+            add(index, &String::from_utf8_lossy(&dump.stdout))?;
         }
         self.write("loaded", "")
     }
