@@ -313,3 +313,35 @@ fn an_unusable_source_gets_advice() {
     );
     assert!(error(directory(&[("a.example.sql", &users.repeat(2))]).path()).contains("several databases"));
 }
+
+/// `ACCOUNTS` and `MESSAGES` set the size. With `--nocapture`, the test shows the speed and the memory of the readers.
+#[test]
+fn generated_data_is_read_completely() {
+    let size = |name, usual| std::env::var(name).map_or(usual, |count| count.parse::<u64>().unwrap());
+    let (accounts, messages) = (size("ACCOUNTS", 20), size("MESSAGES", 200));
+    for format in ["prosody-files", "prosody-sqlite", "ejabberd-sql", "ejabberd-mnesia", "xep0227"] {
+        let source = directory(&[]);
+        let sizes = [format!("--accounts={accounts}"), format!("--messages={messages}")];
+        run(Command::new("python3").arg(data("generate.py")).arg(format).arg(source.path()).args(sizes));
+        let (start, mut found, mut last) = (std::time::Instant::now(), [0, 0], Archived::default());
+        let source = Source::open(source.path().to_str().unwrap(), &Options::default()).unwrap();
+        for record in source.read(&mut |_| {}).unwrap() {
+            match record.unwrap() {
+                Record::Account(account) => {
+                    found[0] += u64::from(account.credentials.is_some() && account.roster.len() == 10)
+                }
+                Record::Archived(message) => {
+                    assert!((&last.owner, last.time) <= (&message.owner, message.time));
+                    (last, found[1]) = (message, found[1] + 1);
+                }
+                other => {
+                    assert!(matches!(&other, Record::Skipped(it) if it.what.starts_with("any ")), "{other:?}")
+                }
+            }
+        }
+        assert_eq!(found, [accounts, messages], "{format}");
+        let status = fs::read_to_string("/proc/self/status").unwrap();
+        let peak = status.lines().find(|line| line.starts_with("VmHWM")).unwrap();
+        println!("{format}: {:.0} messages/s; {peak}", messages as f64 / start.elapsed().as_secs_f64());
+    }
+}
