@@ -299,13 +299,13 @@ impl System {
 
     /// Checks an attempt to log in over HTTP against the limits for clients. Returns its delay; `None`: too many
     /// attempts have failed.
-    pub fn login_attempt(&self, address: std::net::IpAddr, account: &BareJid) -> Option<Duration> {
-        self.context().rate_limits.attempt(address, Some(account)).ok()
+    pub fn login_attempt(&self, address: std::net::IpAddr, account: Option<&BareJid>) -> Option<Duration> {
+        self.context().rate_limits.attempt(address, account).ok()
     }
 
     /// The password of an attempt could not be checked, so the attempt does not count against the rate limits.
-    pub fn login_undecided(&self, address: std::net::IpAddr, account: &BareJid) {
-        self.context().rate_limits.refund(address, Some(account));
+    pub fn login_undecided(&self, address: std::net::IpAddr, account: Option<&BareJid>) {
+        self.context().rate_limits.refund(address, account);
     }
 
     /// The account has logged in from this address.

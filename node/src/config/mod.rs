@@ -3,7 +3,7 @@
 //! [`Config::load`] turns both into validated values. An error names the file, the line and the fix. `muster.toml` at the root
 //! documents every key.
 
-mod accounts;
+pub mod accounts;
 mod acme;
 mod admin;
 mod calls;
@@ -53,6 +53,7 @@ pub(crate) use settings::without_secrets;
 pub use settings::{Setting, Source};
 pub(crate) use stored_domain::FILE_SUFFIX;
 pub use upload::{Store, Upload};
+pub(crate) use urls::is_confidential;
 pub(crate) use written::WrittenSettings;
 
 use muster_actors::storage::Config as Storage;

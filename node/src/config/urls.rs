@@ -3,7 +3,7 @@
 use url::{Host, Url};
 
 /// Whether requests to this URL are encrypted, or do not leave this machine.
-pub(super) fn is_confidential(text: &str) -> bool {
+pub(crate) fn is_confidential(text: &str) -> bool {
     // Parsers disagree about the host of a URL with these characters.
     let is_ambiguous = text.contains(|c: char| c == '\\' || c.is_whitespace() || c.is_control());
     let Some(url) = Url::parse(text).ok().filter(|_| !is_ambiguous) else { return false };

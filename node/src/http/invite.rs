@@ -2,7 +2,6 @@
 //! invitation in an app.
 
 use actix_web::http::StatusCode;
-use actix_web::http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, HeaderValue};
 use actix_web::web::{Data, Form, Path};
 use actix_web::{HttpRequest, HttpResponse};
 use jid::BareJid;
@@ -13,7 +12,7 @@ use muster_proto::stream::Registrant;
 use qrcodegen::{QrCode, QrCodeEcc};
 use serde::Deserialize;
 
-use super::page::{POLICY, escaped, html};
+use super::page::{escaped, html, private, with_scripts};
 use super::site::Site;
 use crate::http::state::Shared;
 
@@ -181,10 +180,5 @@ fn welcome(account: &BareJid, password: Option<&str>, contact: Option<&BareJid>)
          <p>Or log in with an app: it asks for this address and your password.</p>\n{APPS}{}",
         script.unwrap_or_default()
     );
-    let mut response = html("Welcome", &body);
-    response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    if let Ok(policy) = HeaderValue::from_str(&format!("{POLICY}; script-src 'self'")) {
-        response.headers_mut().insert(CONTENT_SECURITY_POLICY, policy);
-    }
-    response
+    with_scripts(private("Welcome", StatusCode::OK, &body))
 }

@@ -1,11 +1,13 @@
 //! HTTP: the services of each listener, their access rules and their paths.
 
+mod account;
 mod acme;
 pub(crate) mod api;
 pub mod assets;
 mod bodies;
 mod bosh;
 mod chat;
+mod chat_login;
 mod clients;
 mod connection;
 mod dashboard;
@@ -20,6 +22,7 @@ mod password;
 pub(crate) mod probes;
 mod server;
 mod site;
+mod sso;
 pub(crate) mod state;
 mod static_file;
 pub(crate) mod upload;
@@ -121,11 +124,18 @@ fn routes(app: &mut ServiceConfig, site: &Site) {
         app.route("/chat", page::route().to(chat::page))
             .route("/chat/settings.json", page::route().to(chat::settings))
             .route("/chat/demo/{name}", web::post().to(demo::credentials))
+            .route("/chat/logout", web::post().to(chat_login::log_out))
             .route("/chat/{file:.*}", page::route().to(chat::file))
             .route("/invite/{token}", page::route().to(invite::page))
             .route("/invite/{token}", web::post().to(invite::register))
             .route("/password/{token}", page::route().to(password::page))
-            .route("/password/{token}", web::post().to(password::set));
+            .route("/password/{token}", web::post().to(password::set))
+            .configure(account::routes);
+    }
+    if site.serves(Service::Chat) || site.serves(Service::Dashboard) {
+        app.route("/sso/domains", web::get().to(sso::domains))
+            .route("/sso/login", web::get().to(sso::begin))
+            .route(sso::CALLBACK_PATH, web::get().to(sso::callback));
     }
     // Before the files of the dashboard: some routes have the same prefix.
     if site.serves(Service::Admin) || site.serves(Service::Dashboard) {

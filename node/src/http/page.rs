@@ -1,5 +1,7 @@
 //! The start page, and the layout and the theme of all pages.
 
+use actix_web::http::StatusCode;
+use actix_web::http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, HeaderValue, REFERRER_POLICY};
 use actix_web::web::Data;
 use actix_web::{HttpRequest, HttpResponse, Route, guard, web};
 
@@ -23,6 +25,12 @@ struct Card {
 
 const CARDS: &[Card] = &[
     Card { service: Service::Chat, path: "/chat", title: "Chat", text: "Log in and talk, in this browser" },
+    Card {
+        service: Service::Chat,
+        path: "/account",
+        title: "Your account",
+        text: "Create and revoke passwords for your devices",
+    },
     Card {
         service: Service::Dashboard,
         path: "/admin",
@@ -60,6 +68,24 @@ pub(super) fn html(title: &str, body: &str) -> HttpResponse {
         .content_type("text/html; charset=utf-8")
         .insert_header(("content-security-policy", POLICY))
         .body(LAYOUT.replace("{title}", title).replace("{body}", body))
+}
+
+/// A page whose content or URL is a secret. Browsers must neither store it nor tell other sites about it.
+pub(super) fn private(title: &str, status: StatusCode, body: &str) -> HttpResponse {
+    let mut response = html(title, body);
+    *response.status_mut() = status;
+    response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    // With `no-referrer`, the forms of the page would send `Origin: null`.
+    response.headers_mut().insert(REFERRER_POLICY, HeaderValue::from_static("strict-origin"));
+    response
+}
+
+/// Lets a page run the scripts of this listener.
+pub(super) fn with_scripts(mut response: HttpResponse) -> HttpResponse {
+    if let Ok(policy) = HeaderValue::from_str(&format!("{POLICY}; script-src 'self'")) {
+        response.headers_mut().insert(CONTENT_SECURITY_POLICY, policy);
+    }
+    response
 }
 
 /// `/theme.css`: the colours and fonts of all pages.

@@ -35,6 +35,7 @@ fn describe() {
     super::listen::describe();
     super::proxy_protocol::describe();
     super::events::describe();
+    super::accounts::cancellations::describe();
     super::certificates::describe();
     super::domains::describe();
     describe_gauge!(

@@ -105,6 +105,8 @@ function enter() {
   h("label", null, "Password", h("input", { name: "password", type: "password", autocomplete: "current-password", required: true })),
   error, submit);
   main.replaceChildren(form);
+  const link = (domain) => h("a", { class: "sso", href: `/sso/login?${new URLSearchParams({ page: "admin", domain })}` }, `Single sign-on for ${domain}`);
+  fetch(`/sso/domains${location.search}`).then((answer) => answer.json()).then((domains) => form.append(...domains.map(link)), () => {});
   form.querySelector("input").focus();
 }
 

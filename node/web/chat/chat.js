@@ -2,9 +2,11 @@
 
 import { correct } from "./corrections.js";
 import { ADDRESS, installSocket } from "./socket.js";
+import { ssoLinks, ssoLogin, watchSso } from "./sso.js";
 
 const settings = await (await fetch("/chat/settings.json")).json();
-const { contact, ...credentials } = (await demoLogin()) ?? invitedLogin() ?? {};
+const { contact, ...credentials } = (await demoLogin()) ?? invitedLogin() ?? ssoLogin() ?? {};
+const links = await ssoLinks();
 const title = settings.title || "Chat";
 document.title = title;
 if (settings.title) document.querySelector("#top .brand").textContent = title;
@@ -51,6 +53,7 @@ customElements.define("converse-brand-logo", class extends HTMLElement {
     this.innerHTML = "<h1></h1><p></p>";
     this.firstChild.textContent = title;
     this.lastChild.textContent = `Use your account at ${settings.domains.join(", ")}.`;
+    this.append(...links);
   }
 });
 
@@ -64,6 +67,7 @@ converse.plugins.add("muster", {
       onInterrupted: (is) => notice(is ? "Reconnecting. Your messages will be sent afterwards." : ""),
     });
     correct(this._converse, hasOmemo);
+    watchSso(this._converse);
     const showAddress = (address) => {
       document.getElementById("address").textContent = address;
       document.title = address || title;

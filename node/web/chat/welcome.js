@@ -1,3 +1,4 @@
-// Runs on the page after a registration by invitation. It opens the chat, which takes the credentials and deletes them.
-sessionStorage.setItem("muster-login", JSON.stringify({ ...document.currentScript.dataset }));
+// Runs on the page after a registration by invitation, or after single sign-on. It opens the chat, which takes the credentials.
+const { sso, ...login } = document.currentScript.dataset;
+sessionStorage.setItem(sso ? "muster-sso" : "muster-login", JSON.stringify(login));
 location.replace("/chat");

@@ -112,6 +112,7 @@ fn start_tasks(system: &System, config: &Config, shared: &Shared) -> Result<(), 
     }
     shared.set_system(system.clone());
     events::start(system, config);
+    actix_rt::spawn(crate::runtime::accounts::cancellations::run(system.clone(), config.node.id.clone()));
     actix_rt::spawn(shared.stored_domains.clone().follow(system.clone()));
     actix_rt::spawn(crate::admin::domains::erasure::run(system.clone(), shared.stored_domains.clone()));
     acme::start(system, config, shared.certificates.clone(), shared.stored_domains.clone())?;

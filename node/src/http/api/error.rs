@@ -22,25 +22,25 @@ pub struct Refusal {
 
 /// A refused request.
 #[derive(Debug)]
-pub(super) struct ApiError {
+pub(in crate::http) struct ApiError {
     status: StatusCode,
     error: String,
 }
 
 impl ApiError {
-    pub(super) fn new(status: StatusCode, error: impl Into<String>) -> Self {
+    pub(in crate::http) fn new(status: StatusCode, error: impl Into<String>) -> Self {
         Self { status, error: error.into() }
     }
 
-    pub(super) fn bad_request(error: impl Into<String>) -> Self {
+    pub(in crate::http) fn bad_request(error: impl Into<String>) -> Self {
         Self::new(StatusCode::BAD_REQUEST, error)
     }
 
-    pub(super) fn not_found(error: impl Into<String>) -> Self {
+    pub(in crate::http) fn not_found(error: impl Into<String>) -> Self {
         Self::new(StatusCode::NOT_FOUND, error)
     }
 
-    pub(super) fn starting() -> Self {
+    pub(in crate::http) fn starting() -> Self {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, "the node is still starting")
     }
 }

@@ -40,9 +40,10 @@ use utoipa::ToSchema;
 use crate::http::state::Shared;
 pub(crate) use access::Access;
 pub use accounts::NewAccount;
-use error::ApiError;
+pub(super) use error::ApiError;
 pub use error::Refusal;
 pub(crate) use messages::SentMessages;
+pub(super) use sessions::{authenticate, begin_session};
 
 /// The path of the API.
 pub(crate) const PATH: &str = "/api/v1";

@@ -101,6 +101,19 @@ pub(super) async fn log_in(
         client,
     };
     let credentials = authenticate(&system, &attempt, &password).await?;
+    let (token, cookie) = begin_session(&shared, &site, &attempt, &credentials).await?;
+    let caller = Caller::new(Credential::Session(token), Scope::Read, shared.access.options.clone());
+    Ok(Json(describe_session(&caller, &shared, &site)).customize().add_cookie(&cookie))
+}
+
+/// Begins the session of an authenticated user, if the user is an administrator.
+pub(in crate::http) async fn begin_session(
+    shared: &Shared,
+    site: &Site,
+    attempt: &LoginAttempt<'_>,
+    credentials: &Credentials,
+) -> Result<(SessionToken, Cookie<'static>), ApiError> {
+    let (system, account) = (shared.system().ok_or_else(ApiError::starting)?, attempt.account);
     if let Some(why) = system.options().unavailability(account.domain().as_str()) {
         return Err(ApiError::new(StatusCode::FORBIDDEN, why));
     }
@@ -108,7 +121,7 @@ pub(super) async fn log_in(
     let caller = Caller::new(Credential::Session(token.clone()), Scope::Read, shared.access.options.clone());
     if !caller.has_scope(Scope::Read) {
         system.record_login(
-            &attempt,
+            attempt,
             LoginResult::Failed { reason: "the account is not an administrator", exists: true },
         );
         let why = format!(
@@ -116,21 +129,21 @@ pub(super) async fn log_in(
         );
         return Err(ApiError::new(StatusCode::FORBIDDEN, why));
     }
-    shared.admin.sessions.begin(&*system.storage(), &token, &credentials, now()).await?;
-    system.record_login(&attempt, LoginResult::Succeeded);
+    shared.admin.sessions.begin(&*system.storage(), &token, credentials, now()).await?;
+    system.record_login(attempt, LoginResult::Succeeded);
     let cookie = cookie(token.to_string(), SESSION_SECONDS.into(), site.is_secure);
-    Ok(Json(describe_session(&caller, &shared, &site)).customize().add_cookie(&cookie))
+    Ok((token, cookie))
 }
 
 /// Checks a password within the rate limits. Only the login history gets the reason of a failure.
-async fn authenticate(
+pub(in crate::http) async fn authenticate(
     system: &System,
     attempt: &LoginAttempt<'_>,
     password: &str,
 ) -> Result<Credentials, ApiError> {
     let (account, peer) = (attempt.account, attempt.address);
     let record = |reason: &str, exists| system.record_login(attempt, LoginResult::Failed { reason, exists });
-    let wait = system.login_attempt(peer, account).ok_or_else(|| {
+    let wait = system.login_attempt(peer, Some(account)).ok_or_else(|| {
         record(RATE_LIMITED, false);
         ApiError::new(StatusCode::TOO_MANY_REQUESTS, "too many logins have failed: please wait a minute")
     })?;
@@ -138,13 +151,13 @@ async fn authenticate(
     let checked = system.accounts().log_in(account, password, system.iterations()).await;
     if let Err(Refusal { failure: Failure::TemporaryAuthFailure, reason }) = &checked {
         record(reason, false);
-        system.login_undecided(peer, account);
+        system.login_undecided(peer, Some(account));
         let text = "the password cannot be checked now, because the store or the directory is unavailable: please try again later";
         return Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, text));
     }
     let result = checked
         .and_then(|found| if found.disabled { Err(Failure::AccountDisabled.into()) } else { Ok(found) });
-    tracing::info!(target: "muster::audit", who = %account, %peer, right = result.is_ok(), "login to the dashboard");
+    tracing::info!(target: "muster::audit", who = %account, %peer, right = result.is_ok(), "login to the {}", attempt.transport);
     let credentials = result.map_err(|refusal| {
         record(&refusal.reason, refusal.reason != NO_ACCOUNT);
         wrong_credentials()

@@ -1,6 +1,10 @@
 //! Builds the provider of a domain's accounts from its settings.
 
+pub(crate) mod cancellations;
+mod http;
 pub(crate) mod ldap;
+mod tokens;
+mod web_client;
 
 use std::sync::Arc;
 
@@ -46,6 +50,14 @@ pub(crate) fn sources(
         sources.push(Arc::new(ldap::LdapSource::new(
             directory.map_err(|error| failed("ldap", error.to_string()))?,
         )));
+    }
+    if let Some(settings) = &settings.http {
+        sources.push(Arc::new(http::HttpSource::new(settings)));
+    }
+    if let Some(tokens) =
+        tokens::TokenSource::new(domain, settings).map_err(|problem| failed("jwt", problem))?
+    {
+        sources.push(Arc::new(tokens));
     }
     Ok(sources)
 }

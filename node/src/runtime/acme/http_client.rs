@@ -11,10 +11,10 @@ use http_body_util::BodyExt;
 use http1::header::RETRY_AFTER;
 use http1::{Method, Request};
 use instant_acme::{BodyWrapper, BytesResponse, Error, HttpClient};
-use ureq::tls::{Certificate, RootCerts, TlsConfig, TlsProvider};
+use ureq::tls::{TlsConfig, TlsProvider};
 
 use crate::config::Acme;
-use crate::runtime::tls::chain_of;
+use crate::runtime::tls::trusted_roots;
 
 /// The timeout of one request.
 const REQUEST_TIME_MAX: Duration = Duration::from_secs(30);
@@ -33,11 +33,7 @@ pub(super) struct Client {
 
 impl Client {
     pub(super) fn new(acme: &Acme) -> Self {
-        let roots = acme.ca.as_deref().map_or(RootCerts::PlatformVerifier, |file| {
-            let encoded = chain_of(file).into_iter().flatten().filter_map(|root| root.to_der().ok());
-            let roots: Vec<_> = encoded.map(|der| Certificate::from_der(&der).to_owned()).collect();
-            RootCerts::new_with_certs(&roots)
-        });
+        let roots = trusted_roots(acme.ca.as_deref());
         let config = ureq::Agent::config_builder()
             .timeout_global(Some(REQUEST_TIME_MAX))
             .tls_config(TlsConfig::builder().provider(TlsProvider::NativeTls).root_certs(roots).build())

@@ -1,0 +1,248 @@
+//! `/account`: the page on which a user creates, lists and revokes device passwords.
+//!
+//! Its sessions are stored like those of the dashboard. Only the main password and single sign-on begin one.
+
+mod view;
+
+use std::net::IpAddr;
+
+use actix_web::http::StatusCode;
+use actix_web::http::header::{ORIGIN, USER_AGENT};
+use actix_web::web::{self, Data, Form, Query, ServiceConfig};
+use actix_web::{HttpRequest, HttpResponse, ResponseError};
+use jid::BareJid;
+use muster_actors::diagnostics::{LoginAttempt, LoginResult};
+use muster_actors::{System, now};
+use muster_proto::accounts::{AccountError, device_passwords};
+use muster_proto::sasl::Credentials;
+use muster_proto::sasl::device_passwords::{NAME_CHARS_MAX, has_form};
+use serde::Deserialize;
+
+use self::view::Notice;
+use super::api::{self, ApiError};
+use super::site::{self, Site};
+use super::sso::{self, DomainQuery, host_cookie, is_same_secret, redirect};
+use super::state::Shared;
+use crate::admin::sessions::{SESSION_SECONDS, SessionToken, Validity};
+
+/// The path of the page.
+pub(super) const PATH: &str = "/account";
+const COOKIE: &str = "muster-account";
+
+pub(super) fn routes(app: &mut ServiceConfig) {
+    app.route(PATH, super::page::route().to(page)).route(PATH, web::post().to(submit));
+    app.service(web::redirect(format!("{PATH}/"), PATH));
+}
+
+/// A submitted form.
+#[derive(Deserialize)]
+#[serde(tag = "action", rename_all = "lowercase")]
+enum Action {
+    Login { jid: String, password: String },
+    Create { csrf: String, name: String },
+    Revoke { csrf: String, id: String },
+    Logout { csrf: String },
+}
+
+/// A request for the page.
+struct Visit {
+    request: HttpRequest,
+    shared: Data<Shared>,
+    site: Data<Site>,
+    system: System,
+    /// The domain that the query names.
+    domain: Option<String>,
+}
+
+/// The address of the client, if its connection is encrypted or does not leave this machine.
+pub(super) fn confidential_peer(request: &HttpRequest, site: &Site) -> Option<IpAddr> {
+    request.peer_addr().map(|peer| peer.ip()).filter(|peer| site.is_secure || peer.is_loopback())
+}
+
+/// A login with a password on this page, for the login history.
+pub(super) fn attempt<'a>(
+    request: &'a HttpRequest,
+    account: &'a BareJid,
+    address: IpAddr,
+) -> LoginAttempt<'a> {
+    let client = site::header_text(request.headers(), USER_AGENT);
+    LoginAttempt { account, address, transport: "account page", mechanism: "password", client }
+}
+
+/// The text of an error as a sentence.
+pub(super) fn sentence(error: &ApiError) -> String {
+    let text = error.to_string();
+    let mut chars = text.trim_end_matches('.').chars();
+    chars.next().into_iter().flat_map(char::to_uppercase).chain(chars).chain(['.']).collect()
+}
+
+/// Begins the session of an authenticated user, and opens the page.
+pub(super) async fn begin_session(
+    shared: &Shared,
+    site: &Site,
+    attempt: &LoginAttempt<'_>,
+    found: &Credentials,
+) -> Result<HttpResponse, ApiError> {
+    let (system, token) =
+        (shared.system().ok_or_else(ApiError::starting)?, SessionToken::new(attempt.account.clone()));
+    shared.admin.sessions.begin(&*system.storage(), &token, found, now()).await?;
+    system.record_login(attempt, LoginResult::Succeeded);
+    Ok(redirect(PATH, host_cookie(site, COOKIE, token.to_string(), SESSION_SECONDS)))
+}
+
+async fn page(
+    request: HttpRequest,
+    shared: Data<Shared>,
+    site: Data<Site>,
+    query: Query<DomainQuery>,
+) -> HttpResponse {
+    let Some(system) = shared.system() else { return super::invite::starting() };
+    Visit { request, shared, site, system, domain: query.into_inner().domain }.show(Notice::None).await
+}
+
+async fn submit(
+    request: HttpRequest,
+    (shared, site): (Data<Shared>, Data<Site>),
+    query: Query<DomainQuery>,
+    form: Form<Action>,
+) -> HttpResponse {
+    let Some(system) = shared.system() else { return super::invite::starting() };
+    let visit = Visit { request, shared, site, system, domain: query.into_inner().domain };
+    // A change has its own task. Otherwise a client that disconnects could stop it halfway, before the audit log.
+    let change = actix_rt::spawn(async move {
+        match visit.perform(form.into_inner()).await {
+            Ok(response) => response,
+            Err(error) => visit.show(Notice::Problem(error.status_code(), sentence(&error))).await,
+        }
+    });
+    change.await.unwrap_or_else(|_| HttpResponse::InternalServerError().finish())
+}
+
+impl Visit {
+    /// The session of this browser with its account.
+    async fn session(&self) -> Result<Option<(SessionToken, Credentials)>, ApiError> {
+        let cookie = self.request.cookie(host_cookie(&self.site, COOKIE, String::new(), 0).name());
+        let Some(token) = cookie.and_then(|cookie| SessionToken::parse(cookie.value())) else {
+            return Ok(None);
+        };
+        // The account is read first. So a password that changes after the check of the session also stops the change.
+        let found = self.system.providers().exists(&token.account).await?;
+        let validity = self.shared.admin.sessions.check(self.system.providers(), &token, now()).await?;
+        let is_valid = validity != Validity::Ended && self.require_active(&token.account).is_ok();
+        Ok(found.filter(|_| is_valid).map(|found| (token, found)))
+    }
+
+    fn require_active(&self, account: &BareJid) -> Result<(), ApiError> {
+        let domain = self.system.options().domain(account.domain().as_str());
+        let refusal = domain.and_then(|domain| domain.unavailability());
+        refusal.map_or(Ok(()), |text| Err(ApiError::new(StatusCode::FORBIDDEN, text)))
+    }
+
+    async fn show(&self, notice: Notice) -> HttpResponse {
+        let providers = || sso::domains_with_provider(&self.request, &self.system, self.domain.as_deref());
+        match self.session().await {
+            Ok(Some((token, found))) => view::devices(&token, &found, &notice),
+            Ok(None) => view::login(&providers(), &notice),
+            Err(_) => {
+                let text = "The database is unavailable. Please try again later.";
+                view::login(&providers(), &Notice::Problem(StatusCode::SERVICE_UNAVAILABLE, text.into()))
+            }
+        }
+    }
+
+    async fn perform(&self, action: Action) -> Result<HttpResponse, ApiError> {
+        // Another web site must not submit a form, also not the login to an account of its choice.
+        let origin = site::header_text(self.request.headers(), ORIGIN);
+        if origin.is_some_and(|origin| {
+            origin.split_once("://").map(|(_, host)| host) != site::host(self.request.head())
+        }) {
+            return Err(foreign_request());
+        }
+        let (host, sessions) = (self.system.accounts(), &self.shared.admin.sessions);
+        match action {
+            Action::Login { jid, password } => self.log_in(jid.trim(), &password).await,
+            Action::Create { csrf, name } => {
+                let (token, found) = self.authorize(&csrf).await?;
+                let name = check_name(name.trim(), &found)?;
+                let password = host.create_device_password(&token.account, &found, name.clone(), None).await;
+                self.audit(&token.account, "creation of a device password", password.is_ok());
+                Ok(self.show(Notice::Created { name, password: password? }).await)
+            }
+            Action::Revoke { csrf, id } => {
+                let (token, found) = self.authorize(&csrf).await?;
+                let device = found.devices.into_iter().find(|device| device.id == id);
+                let device =
+                    device.ok_or_else(|| ApiError::not_found("this device password was revoked already"))?;
+                let outcome = device_passwords::revoke(&host, &token.account, &id).await;
+                self.audit(&token.account, "revocation of a device password", outcome.is_ok());
+                outcome?;
+                Ok(self.show(Notice::Revoked(device.name)).await)
+            }
+            Action::Logout { csrf } => {
+                sessions.end(&*self.system.storage(), &self.authorize(&csrf).await?.0).await?;
+                Ok(redirect(PATH, host_cookie(&self.site, COOKIE, String::new(), 0)))
+            }
+        }
+    }
+
+    async fn authorize(&self, csrf: &str) -> Result<(SessionToken, Credentials), ApiError> {
+        let ended = || ApiError::new(StatusCode::UNAUTHORIZED, "your session has ended; please log in again");
+        let (token, found) = self.session().await?.ok_or_else(ended)?;
+        is_same_secret(&token.csrf(), csrf).then_some((token, found)).ok_or_else(foreign_request)
+    }
+
+    async fn log_in(&self, name: &str, password: &str) -> Result<HttpResponse, ApiError> {
+        let peer = confidential_peer(&self.request, &self.site);
+        let peer = peer.ok_or_else(|| {
+            ApiError::new(StatusCode::FORBIDDEN, "this page accepts passwords only over TLS")
+        })?;
+        if has_form(password) {
+            let text = "a device password cannot open this page; use your main password or single sign-on";
+            return Err(ApiError::new(StatusCode::UNAUTHORIZED, text));
+        }
+        let domains = sso::page_domains(&self.request, &self.system, self.domain.as_deref());
+        let account = match domains.first().filter(|_| !name.contains('@')) {
+            Some(domain) => BareJid::of(name, domain),
+            None => BareJid::new(name),
+        };
+        let account = account.map_err(|_| ApiError::bad_request("this is not a chat address"))?;
+        self.require_active(&account)?;
+        let attempt = attempt(&self.request, &account, peer);
+        let found = api::authenticate(&self.system, &attempt, password).await?;
+        begin_session(&self.shared, &self.site, &attempt, &found).await
+    }
+
+    fn audit(&self, account: &BareJid, change: &str, confirmed: bool) {
+        let peer = self.request.peer_addr().map(|peer| tracing::field::display(peer.ip()));
+        tracing::info!(target: "muster::audit", %account, change, confirmed, peer, "change of an account");
+    }
+}
+
+/// A name must be unique. So a reload of the page does not create a second password.
+fn check_name(name: &str, found: &Credentials) -> Result<String, ApiError> {
+    if name.is_empty() || name.chars().count() > NAME_CHARS_MAX || name.contains(char::is_control) {
+        return Err(ApiError::bad_request(format!(
+            "please give the device a name of 1 to {NAME_CHARS_MAX} characters"
+        )));
+    }
+    if found.devices.iter().any(|device| device.name == name && device.expires.is_none()) {
+        let text = "a device of this name has a password already; revoke it, or choose another name";
+        return Err(ApiError::new(StatusCode::CONFLICT, text));
+    }
+    Ok(name.to_owned())
+}
+
+fn foreign_request() -> ApiError {
+    ApiError::new(StatusCode::FORBIDDEN, "the form did not come from this page; please try again")
+}
+
+impl From<AccountError> for ApiError {
+    fn from(error: AccountError) -> Self {
+        let status = match error {
+            AccountError::TooManyDevices(_) => StatusCode::CONFLICT,
+            AccountError::Unknown => StatusCode::UNAUTHORIZED,
+            _ => StatusCode::SERVICE_UNAVAILABLE,
+        };
+        Self::new(status, error.to_string())
+    }
+}

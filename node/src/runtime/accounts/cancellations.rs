@@ -1,0 +1,154 @@
+//! Disables the accounts of customers whom the account service no longer has.
+//!
+//! For each domain, the owner of the domain's name on the ring asks the service about one account after the other.
+//! After its death the next owner begins a new pass.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use jid::{BareJid, Jid};
+use muster_actors::{AccountHost, AccountSource, System};
+use muster_proto::accounts::{AccountError, AccountQuery, Operation, Selection, mirror};
+use muster_proto::machine::Read;
+use muster_proto::sasl::Refusal;
+use muster_proto::store::{FieldRange, Reply};
+use tokio::task::JoinHandle;
+
+/// The interval at which a node looks for domains to check.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The number of accounts that are listed at once.
+const PAGE_SIZE: usize = 1_000;
+/// A pass disables this many accounts, or a tenth of the enabled ones if that is more. More suggest a fault of the service.
+const CANCELLATIONS_MAX: usize = 10;
+/// The counter of passes that found more cancellations than that.
+const HELD: &str = "muster_cancellations_held_total";
+
+/// Describes the metrics of this file and of the requests to services.
+pub(crate) fn describe() {
+    super::web_client::describe();
+    let help = "Checks in which the account service denied too many customers, so that none was disabled.";
+    metrics::describe_counter!(HELD, metrics::Unit::Count, help);
+    metrics::counter!(HELD).increment(0);
+}
+
+/// Checks the domains of this node as long as it runs.
+pub(crate) async fn run(system: System, node: String) {
+    let mut passes = HashMap::<String, JoinHandle<()>>::new();
+    loop {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        passes.retain(|_, pass| !pass.is_finished());
+        for domain in system.options().domains.iter().filter(|domain| domain.provider.has_sources) {
+            let sources = system.providers().sources(&domain.name).into_iter();
+            let checked = sources.filter_map(|source| Some((source.check_interval()?, source))).next();
+            let Some((pause, source)) = checked.filter(|_| !passes.contains_key(&domain.name)) else {
+                continue;
+            };
+            let is_owner =
+                Jid::stored(&domain.name).is_ok_and(|name| system.ring(&name).owner.as_ref() == Some(&node));
+            if is_owner && system.is_ready().is_ok() && domain.unavailability().is_none() {
+                let pass = check_and_pause(system.accounts(), domain.name.clone(), source, pause);
+                passes.insert(domain.name.clone(), actix_rt::spawn(pass));
+            }
+        }
+    }
+}
+
+async fn check_and_pause(host: AccountHost, domain: String, source: Arc<dyn AccountSource>, pause: Duration) {
+    if let Err(refusal) = check(&host, &domain, &*source).await {
+        tracing::warn!(domain, reason = %refusal.reason, "the check for cancelled customers failed and will be repeated");
+    }
+    tokio::time::sleep(pause).await;
+}
+
+/// One pass. Any error ends it before it has disabled an account.
+async fn check(host: &AccountHost, domain: &str, source: &dyn AccountSource) -> Result<(), Refusal> {
+    let (mut after, mut enabled, mut cancelled) = (String::new(), 0, Vec::new());
+    loop {
+        let range = FieldRange { after, limit: PAGE_SIZE, ..FieldRange::default() };
+        let list = Read::Accounts(AccountQuery::List(domain.to_owned(), Selection::All, range));
+        let Reply::Map(page) = host.providers.read(list).await? else { break };
+        let Some((last, _)) = page.last() else { break };
+        after = last.clone();
+        for address in page.iter().filter_map(|(name, _)| BareJid::stored(name).ok()) {
+            let found = mirror::read(host, &address).await?.filter(|found| !found.disabled);
+            if found.and_then(|found| found.external).is_some_and(|known| known.source == source.kind()) {
+                enabled += 1;
+                if !source.has_user(&address).await? {
+                    cancelled.push(address);
+                }
+            }
+        }
+    }
+    if cancelled.len() > CANCELLATIONS_MAX.max(enabled / 10) {
+        metrics::counter!(HELD).increment(1);
+        let cancelled = cancelled.len();
+        tracing::error!(
+            domain,
+            cancelled,
+            enabled,
+            "the account service denies too many customers, so none was disabled"
+        );
+        return Ok(());
+    }
+    for address in cancelled {
+        // A long pass can be out of date.
+        if source.has_user(&address).await? {
+            continue;
+        }
+        let outcome = Operation::SetEnabled(false).run(host, &address).await;
+        let confirmed = outcome.is_ok();
+        tracing::info!(target: "muster::audit", account = %address, confirmed, "disabling of a cancelled customer");
+        if let Err(AccountError::Store(error)) = outcome {
+            return Err(error.into());
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use muster_actors::storage::Memory;
+    use muster_proto::sasl::{External, Source};
+
+    use super::*;
+
+    /// Denies the customers whose numbers are below its number.
+    struct Service(AtomicUsize);
+
+    #[async_trait::async_trait]
+    impl AccountSource for Service {
+        fn kind(&self) -> Source {
+            Source::Http
+        }
+
+        async fn authenticate(&self, _: &BareJid, _: &str) -> Result<Option<External>, Refusal> {
+            Ok(None)
+        }
+
+        async fn has_user(&self, address: &BareJid) -> Result<bool, Refusal> {
+            Ok(address.node().unwrap().as_str().parse::<usize>().unwrap() >= self.0.load(Ordering::Relaxed))
+        }
+    }
+
+    #[tokio::test]
+    async fn few_cancellations_disable_accounts_and_many_disable_none() {
+        let host = AccountHost::of_store(Arc::new(Memory::default()), Default::default(), None);
+        let address = |number: usize| BareJid::new(&format!("{number}@isp.example")).unwrap();
+        Operation::Create(Box::default()).run(&host, &address(0)).await.unwrap();
+        for number in 1..=20 {
+            mirror::mirror(&host, &address(number), &External::new(Source::Http, "")).await.unwrap();
+        }
+        for (denied, expected) in [(99, vec![]), (3, vec![1, 2]), (0, vec![1, 2])] {
+            check(&host, "isp.example", &Service(denied.into())).await.unwrap();
+            let mut disabled = vec![];
+            for number in 0..=20 {
+                disabled
+                    .extend(host.providers.is_disabled(&address(number)).await.unwrap().then_some(number));
+            }
+            assert_eq!(disabled, expected);
+        }
+    }
+}
