@@ -345,6 +345,25 @@ tests:
       - { eval_time: 16m, expr: 'count by (job) (ALERTS{alertname="MusterDomainsFailing", alertstate="firing"})',
           exp_samples: [{ labels: '{job="muster"}', value: 1 }] }
 
+  - name: MusterLoginServiceFailing
+    interval: 1m
+    input_series:
+      - { series: 'muster_login_service_requests_total{job="muster", instance="a", source="oidc", result="failed"}', values: 0x9 1+1x60 }
+      - { series: 'muster_login_service_requests_total{job="muster", instance="a", source="http", result="answered"}', values: 0+1x70 }
+    promql_expr_test:
+      - { eval_time: 18m, expr: 'count by (source) (ALERTS{alertname="MusterLoginServiceFailing", alertstate="firing"})', exp_samples: [] }
+      - { eval_time: 22m, expr: 'count by (source) (ALERTS{alertname="MusterLoginServiceFailing", alertstate="firing"})',
+          exp_samples: [{ labels: '{source="oidc"}', value: 1 }] }
+
+  - name: MusterCancellationsHeld
+    interval: 1m
+    input_series:
+      - { series: 'muster_cancellations_held_total{job="muster", instance="a"}', values: 0x9 1x60 }
+    promql_expr_test:
+      - { eval_time: 8m, expr: 'count by (instance) (ALERTS{alertname="MusterCancellationsHeld", alertstate="firing"})', exp_samples: [] }
+      - { eval_time: 12m, expr: 'count by (instance) (ALERTS{alertname="MusterCancellationsHeld", alertstate="firing"})',
+          exp_samples: [{ labels: '{instance="a"}', value: 1 }] }
+
   - name: MusterFederationFailing
     interval: 1m
     input_series:

@@ -290,6 +290,21 @@ groups:
           summary: Most push notifications fail, so phones are not woken.
           description: The page Health of the dashboard names each failing app server with the fix. Push notifications need federation.
 
+      - alert: MusterLoginServiceFailing
+        expr: sum by (namespace, job, source) (rate(muster_login_service_requests_total{result!="answered"}[5m])) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: Requests to the login service of the kind {{ $labels.source }} fail, so users cannot log in.
+          description: The log has the reason of each failed login. Check the service, its certificate and the secret that Muster sends.
+
+      - alert: MusterCancellationsHeld
+        expr: increase(muster_cancellations_held_total[1h]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: The account service denies so many customers that Muster disables none.
+          description: Repair the service. If the cancellations are real, disable or remove these accounts with the HTTP API.
+
       - alert: MusterEventsRefused
         expr: rate(muster_events_refused_total[10m]) > 0
         for: 15m

@@ -46,6 +46,8 @@ const PAGES: &[Page] = pages![
     Operate "dashboard" "Dashboard" "docs/dashboard.md",
     Operate "accounts" "Accounts" "docs/accounts.md",
     Operate "directory" "LDAP and Active Directory" "docs/directory.md",
+    Operate "single-sign-on" "Single sign-on and device passwords" "docs/single-sign-on.md",
+    Operate "account-services" "Your own login service" "docs/account-services.md",
     Operate "domains" "Hosted domains" "docs/domains.md",
     Operate "invitations" "Invitations" "docs/invitations.md",
     Operate "archive" "Archives" "docs/archive.md",

@@ -147,8 +147,10 @@ fn only_http_and_upload_listeners_have_threads_and_a_connection_limit() {
 fn reference() -> (toml::Table, toml::Table) {
     let text = std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../muster.toml")).unwrap();
     let key = |line: &str| {
-        line.split_once(" = ")
-            .is_some_and(|(key, _)| key.bytes().all(|b| b.is_ascii_lowercase() || b == b'_'))
+        line.starts_with("[domain.accounts.")
+            || line
+                .split_once(" = ")
+                .is_some_and(|(key, _)| key.bytes().all(|b| b.is_ascii_lowercase() || b == b'_'))
     };
     let shown: Vec<_> =
         text.lines().map(|line| line.strip_prefix("# ").filter(|rest| key(rest)).unwrap_or(line)).collect();
@@ -187,6 +189,14 @@ fn the_reference_shows_every_key_and_its_default() {
         for key in keys {
             assert!(entry.contains_key(&key), "{name}.{key} is not shown");
         }
+    }
+    for (name, keys) in [
+        ("http", load::keys_of::<accounts::Http>()),
+        ("jwt", load::keys_of::<accounts::Jwt>()),
+        ("oidc", load::keys_of::<accounts::Oidc>()),
+    ] {
+        let table = shown["domain"][0]["accounts"][name].as_table().unwrap();
+        assert!(keys.iter().all(|key| table.contains_key(key)), "a key of {name} is not shown");
     }
 }
 

@@ -113,7 +113,7 @@ pub(super) struct DomainQuery {
 /// The domains that a page serves: the one that its query or its host names, or else those of the configuration file.
 pub(super) fn page_domains(request: &HttpRequest, system: &System, named: Option<&str>) -> Vec<String> {
     let (options, host) = (system.options(), site::host_name(site::host(request.head())));
-    let host = host.and_then(|host| options.domain(&host)).filter(|domain| domain.is_stored);
+    let host = host.and_then(|host| options.domains.at_web_host(&host)).filter(|domain| domain.is_stored);
     match named.and_then(|name| options.domain(name)).or(host) {
         Some(domain) => vec![domain.name.clone()],
         None => options.domains.configured().map(|domain| domain.name.clone()).collect(),

@@ -120,11 +120,11 @@ impl Company {
     }
 }
 
-struct Client(TcpStream);
+pub(super) struct Client(pub(super) TcpStream);
 
 impl Client {
     /// Sends text, and reads until the answer contains one of `ends`.
-    fn ask(&mut self, text: &str, ends: &[&str]) -> String {
+    pub(super) fn ask(&mut self, text: &str, ends: &[&str]) -> String {
         self.0.write_all(text.as_bytes()).unwrap();
         let (mut heard, mut bytes) = (String::new(), [0; 8192]);
         while !ends.iter().any(|end| heard.contains(end)) {
@@ -135,7 +135,7 @@ impl Client {
         heard
     }
 
-    fn authenticate(&mut self, mechanism: &str, initial: &[u8], inline: &str) -> String {
+    pub(super) fn authenticate(&mut self, mechanism: &str, initial: &[u8], inline: &str) -> String {
         let request = format!(
             "<authenticate xmlns='urn:xmpp:sasl:2' mechanism='{mechanism}'><initial-response>{}</initial-response>\
              <user-agent id='phone'/>{inline}</authenticate>",
@@ -144,7 +144,7 @@ impl Client {
         self.ask(&request, &["</success>", "</failure>", "</challenge>"])
     }
 
-    fn register(&mut self, content: &str) -> String {
+    pub(super) fn register(&mut self, content: &str) -> String {
         self.ask(
             &format!("<iq type='set' id='r'><query xmlns='jabber:iq:register'>{content}</query></iq>"),
             &["</iq>", "type='result'"],
@@ -152,11 +152,11 @@ impl Client {
     }
 }
 
-fn between<'a>(text: &'a str, start: &str, end: &str) -> &'a str {
+pub(super) fn between<'a>(text: &'a str, start: &str, end: &str) -> &'a str {
     text.split_once(start).and_then(|(_, rest)| rest.split(end).next()).unwrap_or_else(|| panic!("{text}"))
 }
 
-fn request_token() -> String {
+pub(super) fn request_token() -> String {
     format!("<request-token xmlns='urn:xmpp:fast:0' mechanism='{TOKEN}'/>")
 }
 

@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used)] // all of it is a test
 
+mod account_services;
 mod backup;
 mod counters;
 mod directory;

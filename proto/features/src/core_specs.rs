@@ -45,13 +45,14 @@ impl Feature for StreamLimits {
 }
 
 /// Specifications that the state machines implement.
-pub(super) const CORE: [Spec; 8] = [
+pub(super) const CORE: [Spec; 9] = [
     rfc("RFC 6120", "XMPP: Core"),
     rfc("RFC 6121", "XMPP: Instant Messaging and Presence"),
     rfc("RFC 7395", "XMPP Subprotocol for WebSocket"),
     rfc("RFC 7622", "XMPP: Address Format"),
     rfc("RFC 5802", "SCRAM-SHA-1 and SCRAM-SHA-1-PLUS"),
     rfc("RFC 7677", "SCRAM-SHA-256 and SCRAM-SHA-256-PLUS"),
+    rfc("RFC 7628", "SASL OAUTHBEARER"),
     rfc("RFC 9266", "Channel bindings for TLS 1.3 (tls-exporter)"),
     rfc("RFC 5929", "Channel bindings for TLS (tls-server-end-point)"),
 ];
@@ -114,6 +115,8 @@ elsewhere! {
     SaslUpgrades "XEP-0480" "0.2.0" "SASL Upgrade Tasks";
     /// Login with a token: see [`muster_proto::sasl::tokens`].
     Tokens "XEP-0484" "0.2.0" "Fast Authentication Streamlining Tokens";
+    /// Login with a token of an OpenID provider: see [`muster_proto::sasl::bearer`].
+    OAuthLogin "XEP-0493" "0.1.1" "OAuth Client Login";
     /// SCRAM protects the list of offered mechanisms: see [`muster_proto::sasl`].
     DowngradeProtection "XEP-0474" "0.5.0" "SASL SCRAM Downgrade Protection";
     /// The server announces its types of channel binding: see [`muster_proto::stream`].

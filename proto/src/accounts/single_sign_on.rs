@@ -39,7 +39,9 @@ impl From<AccountError> for BearerError {
 pub async fn admit(host: &impl AccountEnvironment, user: &Identity) -> Result<Credentials, BearerError> {
     let refuse = |why: &str| Err(BearerError::Invalid(why.to_owned()));
     for _ in 0..ATTEMPTS_MAX {
-        let found = match (host.exists(&user.account).await.map_err(AccountError::from)?, &user.id) {
+        let found = host.exists(&user.account).await.map_err(AccountError::from)?;
+        let claimed = found.filter(|found| !found.external.as_ref().is_some_and(External::is_unclaimed));
+        let found = match (claimed, &user.id) {
             (Some(found), _) => found,
             (None, Some(id)) => mirror::mirror(host, &user.account, &External::new(user.source, id)).await?,
             (None, None) => return refuse("the directory has no user of this name"),

@@ -139,7 +139,7 @@ mod tests {
         let address = |number: usize| BareJid::new(&format!("{number}@isp.example")).unwrap();
         Operation::Create(Box::default()).run(&host, &address(0)).await.unwrap();
         for number in 1..=20 {
-            mirror::mirror(&host, &address(number), &External::new(Source::Http, "")).await.unwrap();
+            mirror::mirror(&host, &address(number), &External::new(Source::Http, "1")).await.unwrap();
         }
         for (denied, expected) in [(99, vec![]), (3, vec![1, 2]), (0, vec![1, 2])] {
             check(&host, "isp.example", &Service(denied.into())).await.unwrap();

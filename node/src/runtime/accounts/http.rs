@@ -7,6 +7,7 @@ use jid::BareJid;
 use muster_actors::{AccountSource, key_derivation};
 use muster_proto::sasl::{self, Credentials, External, Failure, Hash, Refusal, Source};
 
+use super::NO_ID;
 use super::ldap::{hash, keys};
 use super::web_client::{Request, Response, WebClient, basic, form, secret_text};
 use crate::config::accounts::Http;
@@ -61,7 +62,7 @@ impl HttpSource {
         };
         let password_changed = password_changed.ok_or_else(|| self.unexpected(method, &response))?;
         // The service has no ids. So a cancelled customer's account stays disabled, whoever gets the name.
-        Ok(Some(External { password_changed, ..External::new(Source::Http, "") }))
+        Ok(Some(External { password_changed, ..External::new(Source::Http, NO_ID) }))
     }
 
     fn unexpected(&self, method: &str, response: &Response) -> Refusal {

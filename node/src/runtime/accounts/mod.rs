@@ -13,6 +13,9 @@ use muster_actors::{AccountSource, Accounts, StoredAccounts};
 
 use crate::config::AccountSources;
 
+/// The id of all users of a source that has no ids. An empty id would let any source claim the account.
+const NO_ID: &str = "-";
+
 /// A source of accounts cannot be prepared.
 #[derive(Debug, thiserror::Error)]
 #[error("accounts.{table} of {domain}: {problem}")]

@@ -25,6 +25,7 @@ use self::fetched::Fetched;
 use self::jwt::JwtIssuer;
 use self::keys::{Expected, Keys};
 use self::oidc::OpenIdProvider;
+use super::NO_ID;
 use super::web_client::{Request, WebClient};
 use crate::config::AccountSources;
 
@@ -121,7 +122,7 @@ impl TokenVerifier for TokenSource {
         Ok(match self.directory {
             Some(source) => Identity { account, source, id: None, subject: None },
             // The claim `sub` is optional here, so it cannot be the id.
-            None => Identity { account, source: Source::Jwt, id: Some(String::new()), subject },
+            None => Identity { account, source: Source::Jwt, id: Some(NO_ID.into()), subject },
         })
     }
 
