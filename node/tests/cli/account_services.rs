@@ -156,7 +156,9 @@ fn a_device_password_has_fewer_rights_and_ends_alone() {
     let command = "<command xmlns='http://jabber.org/protocol/commands' node='http://jabber.org/protocol/admin#add-user'/>";
     client.ask(&format!("<iq type='set' id='c' to='capulet.lit'>{command}</iq>"), &["<forbidden"]);
     assert!(server.accepts_token("nurse", &answer));
-    let mut other = server.plain("nurse", &tablet, BIND, "bound").0;
+    let mut other = server.plain("nurse", &tablet, "", "success").0;
+    let bind = "<bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'><resource>tablet</resource></bind>";
+    assert!(other.ask(&format!("<iq type='set' id='b'>{bind}</iq>"), &["</iq>"]).contains("/tablet/~"));
 
     let id = between(&page, "name=\"id\" value=\"", "\"");
     assert_eq!(server.submit(&cookie, &[("action", "revoke"), ("csrf", &csrf), ("id", id)]).0, 200);
