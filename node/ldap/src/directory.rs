@@ -19,7 +19,7 @@ use crate::{Error, Malformed, Reader, Refusal, Settings, User};
 const HEDGE_DELAY: Duration = Duration::from_secs(1);
 /// The maximum number of queries that wait for one directory.
 const WAITING_MAX: usize = 4096;
-/// The maximum number of queries that wait while all servers have failed. Further ones fail at once.
+/// The maximum number of queries that are sent while all servers have failed. Further ones fail after [`HEDGE_DELAY`].
 const WAITING_IN_OUTAGE_MAX: usize = 16;
 /// The maximum number of entries that the search for one name reads.
 const MATCHES_MAX: usize = 16;
@@ -173,12 +173,16 @@ impl Directory {
     }
 
     async fn run<O: Operation>(&self, operation: &O) -> Result<O::Output, Error> {
-        let waiting = if self.servers.iter().any(|server| server.is_up()) {
-            &self.waiting
-        } else {
-            &self.waiting_in_outage
+        let _permit = self.waiting.try_acquire().map_err(|_| Error::Busy)?;
+        let _outage_permit = match self.servers.iter().any(|server| server.is_up()) {
+            true => None,
+            // A server can be back before a probe has noticed it. Then permits become free in time.
+            false => Some(
+                tokio::time::timeout(HEDGE_DELAY, self.waiting_in_outage.acquire())
+                    .await
+                    .map_err(|_| Error::Busy)?,
+            ),
         };
-        let _permit = waiting.try_acquire().map_err(|_| Error::Busy)?;
         self.first_answer(|index| self.servers[index].run(operation)).await
     }
 

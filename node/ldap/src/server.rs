@@ -173,16 +173,19 @@ impl Server {
         self.run(&Search::entry(&self.settings.user_base, vec!["1.1"])).await.map(drop)
     }
 
-    /// Probes a server until it is dropped.
+    /// Probes a server until it is dropped. Its gauge then has no value, so that a removed server causes no alert.
     pub(crate) async fn monitor(server: Weak<Self>) {
+        let Some(labels) = server.upgrade().map(|server| server.labels.clone()) else { return };
+        let gauge = metrics::gauge!("muster_directory_server_up", &labels);
+        metrics::counter!("muster_directory_errors_total", &labels).increment(0);
         while let Some(server) = server.upgrade() {
-            metrics::counter!("muster_directory_errors_total", &server.labels).increment(0);
             let is_up = server.attempt(server.probe()).await.is_ok();
-            metrics::gauge!("muster_directory_server_up", &server.labels).set(u8::from(is_up));
+            gauge.set(u8::from(is_up));
             // This closes the connections that logins have not used for a while.
             drop(server.binds.idle());
             drop(server);
             tokio::time::sleep(if is_up { PROBE_INTERVAL } else { RETRY_INTERVAL }).await;
         }
+        gauge.set(f64::NAN);
     }
 }

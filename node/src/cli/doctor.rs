@@ -91,7 +91,7 @@ fn with_warnings(node: &Remote, mut report: Report) -> Result<Report, Failure> {
 fn without_node(config: &Config, what: &str, fix: &str) -> Result<Report, Failure> {
     let certificates = Certificates::load(config).map_err(StartError::from)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(to_failure)?;
-    let mut report = runtime.block_on(doctor::run(config, &certificates, None));
+    let mut report = runtime.block_on(doctor::run(config, &certificates, &config.account_sources, None));
     // A lookup of the system can outlast its probe.
     runtime.shutdown_background();
     report.extend(certificates.problems().into_iter().map(Finding::from));

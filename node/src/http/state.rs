@@ -42,6 +42,7 @@ pub(crate) struct Shared {
 
 impl Shared {
     pub(crate) fn new(config: &Config, token: String, certificates: Arc<Certificates>) -> Self {
+        let stored_domains = Arc::new(StoredDomains::new(config, certificates.clone()));
         Self {
             system: OnceLock::new(),
             started: Instant::now(),
@@ -50,8 +51,8 @@ impl Shared {
             access: Access::new(config),
             sent: SentMessages::default(),
             admin: Arc::default(),
-            doctor: Doctor::new(config.clone(), certificates.clone()),
-            stored_domains: Arc::new(StoredDomains::new(config, certificates.clone())),
+            doctor: Doctor::new(config.clone(), certificates.clone(), stored_domains.clone()),
+            stored_domains,
             certificates,
             node: config.node.clone(),
         }

@@ -1,17 +1,34 @@
 //! Connects to each server of each directory, binds as the service account, and reads the base.
 
+use std::collections::BTreeMap;
+
 use futures_util::future::join_all;
 use muster_ldap::{Directory, Settings};
 
 use super::{Check, Run, Severity};
+use crate::config::AccountSources;
 
 /// The timeout of a probe, which must be shorter than that of the check.
 const PROBE_SECONDS_MAX: u64 = 8;
+/// The maximum number of domains whose directories are probed.
+const DOMAINS_MAX: usize = 100;
 
-pub(super) async fn check(run: &Run<'_>) {
-    let domains = run.config.account_sources.iter();
-    join_all(domains.filter_map(|(domain, sources)| Some(check_domain(run, domain, sources.ldap.as_ref()?))))
-        .await;
+pub(super) async fn check(run: &Run<'_>, sources: &BTreeMap<String, AccountSources>) {
+    let mut directories =
+        sources.iter().filter_map(|(domain, sources)| Some((domain, sources.ldap.as_ref()?)));
+    join_all(
+        directories.by_ref().take(DOMAINS_MAX).map(|(domain, settings)| check_domain(run, domain, settings)),
+    )
+    .await;
+    if directories.next().is_some() {
+        let what = format!("Only the directories of {DOMAINS_MAX} domains were checked.");
+        run.add(
+            Check::Directory,
+            Severity::Skipped,
+            what,
+            "The metric muster_directory_server_up covers all.",
+        );
+    }
 }
 
 async fn check_domain(run: &Run<'_>, domain: &str, settings: &Settings) {

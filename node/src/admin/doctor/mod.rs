@@ -13,6 +13,7 @@ mod turn;
 mod uploads;
 
 use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -24,8 +25,9 @@ use tokio::sync::Mutex;
 use utoipa::ToSchema;
 
 use super::health::{Check, Finding, Severity};
-use crate::config::{Config, is_public_name};
+use crate::config::{AccountSources, Config, is_public_name};
 use crate::runtime::certificates::{Certificates, now};
+use crate::runtime::domains::StoredDomains;
 pub(super) use clocks::reading;
 use network::Network;
 pub(crate) use ports::ping;
@@ -67,13 +69,14 @@ impl Report {
 pub(crate) struct Doctor {
     config: Config,
     certificates: Arc<Certificates>,
+    domains: Arc<StoredDomains>,
     /// The last report, with the start of its run.
     last: Mutex<Option<(Instant, Report)>>,
 }
 
 impl Doctor {
-    pub(crate) fn new(config: Config, certificates: Arc<Certificates>) -> Self {
-        Self { config, certificates, last: Mutex::default() }
+    pub(crate) fn new(config: Config, certificates: Arc<Certificates>, domains: Arc<StoredDomains>) -> Self {
+        Self { config, certificates, domains, last: Mutex::default() }
     }
 
     /// The last report if it is recent, or else a new one. With `is_fresh`, the run must have started after this call.
@@ -88,7 +91,8 @@ impl Doctor {
             }
         }
         let started = Instant::now();
-        let report = run(&self.config, &self.certificates, Some(system)).await;
+        let report =
+            run(&self.config, &self.certificates, &self.domains.account_sources(), Some(system)).await;
         last.insert((started, report)).1.clone()
     }
 }
@@ -116,7 +120,12 @@ impl Run<'_> {
 }
 
 /// Runs all checks. Without a `system`, it runs those that need no node.
-pub(crate) async fn run(config: &Config, certificates: &Certificates, system: Option<&System>) -> Report {
+pub(crate) async fn run(
+    config: &Config,
+    certificates: &Certificates,
+    sources: &BTreeMap<String, AccountSources>,
+    system: Option<&System>,
+) -> Report {
     let mut report = Report { node: config.node.id.clone(), at: now(), findings: Vec::new() };
     let network = match Network::new(config).await {
         Ok(network) => network,
@@ -139,7 +148,7 @@ pub(crate) async fn run(config: &Config, certificates: &Certificates, system: Op
         (Check::Turn, turn::check(run).boxed_local()),
         (Check::Clocks, clocks::check(run).boxed_local()),
         (Check::Store, store::check(run).boxed_local()),
-        (Check::Directory, directory::check(run).boxed_local()),
+        (Check::Directory, directory::check(run, sources).boxed_local()),
         (Check::Uploads, uploads::check(run).boxed_local()),
     ];
     let limited = checks.map(|(check, probes)| async move {
