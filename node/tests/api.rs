@@ -6,6 +6,8 @@
 mod diagnostics;
 #[path = "api/domains.rs"]
 mod domains;
+#[path = "api/groups.rs"]
+mod groups;
 #[path = "api/live.rs"]
 mod live;
 #[path = "api/password_links.rs"]

@@ -3,6 +3,7 @@
 //! An invitation belongs to the account that made it, or to a domain. Its token names the owner, so every node finds
 //! it.
 
+use std::collections::BTreeSet;
 use std::fmt::{self, Display, Formatter};
 
 use data_encoding::HEXLOWER;
@@ -48,6 +49,9 @@ pub struct Invitation {
     pub contact: bool,
     /// The address that is reserved for the newcomer.
     pub name: Option<String>,
+    /// The ids of the shared groups that the new account joins.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub groups: BTreeSet<String>,
     /// The address of the new account.
     pub used_by: Option<String>,
     /// The resource of the client that made the invitation. Empty for an invitation by an operator.

@@ -112,6 +112,26 @@ await sees('.settings dt:text-is("resources_max")');
 console.log("they invite somebody, revoke that, and look at the settings");
 
 const [romeo, juliet] = await Promise.all([client("romeo", 1), client("juliet", 2)]);
+await open("groups");
+await press("Create a group");
+await page.fill("dialog input[name=id]", "lovers");
+await page.fill("dialog input[name=name]", HTML);
+await press("Create", "dialog");
+romeo.send("<iq type='get' id='r'><query xmlns='jabber:iq:roster'/></iq>");
+await romeo.expect("id='r'");
+for (const name of ["romeo", "juliet"]) {
+  await press("Add a member");
+  await page.fill("dialog input[name=jid]", name);
+  await press("Add", "dialog");
+  await sees(`.entry:has-text("${name}@")`);
+}
+await romeo.expect("<group>&lt;img");
+await inspect("group");
+await press("Delete");
+await press("Delete", "dialog");
+await sees('p:text-is("There is no group yet.")');
+console.log("they create a group, and a member sees the other one at once");
+
 await open("rooms");
 await press("Create a room");
 await page.fill("dialog input[name=name]", HTML);

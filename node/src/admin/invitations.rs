@@ -1,10 +1,12 @@
 //! Invitations that an operator creates, through a node or directly in the store.
 
 use jid::BareJid;
-use muster_actors::AccountProviders;
+use muster_actors::AccountHost;
 use muster_actors::storage::{Batch, Storage};
+use muster_proto::accounts::AccountEnvironment;
 use muster_proto::datetime;
 use muster_proto::domains::DomainRef;
+use muster_proto::groups::{self, GroupId};
 use muster_proto::invitations::{Invitation, OPEN_OF_ADMIN_MAX, Token};
 use muster_proto::machine::Timestamp;
 use muster_proto::options::Options;
@@ -27,6 +29,9 @@ pub struct NewInvitation {
     pub from: Option<String>,
     /// The domain, if there are several.
     pub domain: Option<String>,
+    /// The ids of the shared groups that the new user joins. They must not grant a role or come from a directory.
+    #[serde(default)]
+    pub groups: Vec<String>,
     /// The number of days for which the invitation is valid.
     pub days: u16,
 }
@@ -45,13 +50,13 @@ pub struct Links {
 /// Creates an invitation to register an account. The invitation ends when its `issuer`, an administrator, loses access.
 ///
 /// # Errors
-/// The request names an unknown domain or account, or reserves the name of an existing account.
+/// The request names an unknown domain, account or group, or reserves the name of an existing account.
 pub(crate) async fn create(
-    providers: &AccountProviders,
-    options: &Options,
+    host: &AccountHost,
     request: &NewInvitation,
     issuer: Option<&BareJid>,
 ) -> Result<Links, UserError> {
+    let (providers, options) = (&host.providers, host.options());
     let (domain, owner, name) = addresses(options, request)?;
     let storage = providers.storage();
     for (jid, must_exist) in [(name.as_ref(), false), (request.from.is_some().then_some(&owner), true)] {
@@ -62,12 +67,20 @@ pub(crate) async fn create(
             _ => {}
         }
     }
+    for id in &request.groups {
+        match groups::get(host, &GroupId::new(&domain.name, id)).await? {
+            Some(group) if group.takes_invited_users() => {}
+            Some(_) => return Err(UserError::ClosedGroup(id.clone())),
+            None => return Err(UserError::UnknownGroup(id.clone())),
+        }
+    }
     let now = muster_actors::now();
     let invitation = Invitation {
         expires: Timestamp(now.0 + u64::from(request.days.clamp(1, DAYS_MAX)) * DAY),
         account: true,
         contact: request.from.is_some(),
         name: name.map(|name| name.to_string()),
+        groups: request.groups.iter().cloned().collect(),
         used_by: None,
         resource: Some(String::new()),
     };

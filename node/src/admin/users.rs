@@ -74,6 +74,14 @@ pub enum UserError {
     /// The account has the maximum of valid invitations.
     #[error("{0} has {1} invitations that are valid; please wait until some have expired")]
     TooManyInvitations(BareJid, usize),
+    /// An invitation names a group that does not exist.
+    #[error("there is no group with the id {0:?}; `muster group list` shows the ids")]
+    UnknownGroup(String),
+    /// An invitation names a group that takes no invited users.
+    #[error(
+        "an invitation cannot add a user to {0:?}, because the group grants a role or comes from the directory"
+    )]
+    ClosedGroup(String),
     /// The store has failed.
     #[error(transparent)]
     Store(#[from] StoreError),

@@ -19,6 +19,7 @@ mod domain;
 mod export;
 mod first_node;
 mod generate;
+mod group;
 mod init;
 mod join;
 mod owner;
@@ -84,6 +85,9 @@ enum Command {
     /// Hosted domains: add, list, show, set, suspend, resume, remove
     #[command(subcommand)]
     Domain(Box<domain::Command>),
+    /// Shared groups: list, show, add, set, remove, add-member, remove-member
+    #[command(subcommand)]
+    Group(group::Command),
     /// Follow the stanzas of one address on all nodes: their ids and outcomes, never their content
     Trace(diagnostics::TraceCommand),
     /// Message archives: sizes, export of a user's data, removal
@@ -145,6 +149,7 @@ pub fn run(cli: Cli) -> ExitCode {
         Command::User(command) => user::run(command),
         Command::Directory(command) => directory::run(command),
         Command::Domain(command) => domain::run(*command),
+        Command::Group(command) => group::run(command),
         Command::Trace(command) => diagnostics::trace(&command),
         Command::Archive(command) => archive::run(command),
         Command::Backup(options) => backup::backup(&options),

@@ -5,7 +5,9 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::Duration;
 
+use muster_proto::uri;
 use serde::Serialize;
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 use ureq::unversioned::resolver::DefaultResolver;
 
@@ -107,6 +109,20 @@ impl Remote {
             .timeout_global(Some(self.time_max))
             .build();
         read_response(request.header("authorization", &self.authorization).call())
+    }
+
+    /// Reads all pages of a list. `field` names the list in each page.
+    pub(super) fn get_all<T: DeserializeOwned>(&self, path: &str, field: &str) -> Result<Vec<T>, Failure> {
+        let (mut all, mut after) = (Vec::new(), String::new());
+        loop {
+            let mut page =
+                self.get(&format!("{path}?limit=1000&after={}", uri::encode(&after)))?.into_result()?;
+            all.extend(serde_json::from_value::<Vec<T>>(page[field].take()).map_err(to_failure)?);
+            match page["next"].as_str() {
+                Some(next) => after = next.to_owned(),
+                None => return Ok(all),
+            }
+        }
     }
 
     pub(super) fn delete(&self, path: &str) -> Result<Response, Failure> {

@@ -65,6 +65,9 @@ pub(super) enum Command {
         /// The domain, if there are several
         #[arg(long)]
         domain: Option<String>,
+        /// The id of a shared group that the new user joins; can be repeated
+        #[arg(long = "group", value_name = "ID")]
+        groups: Vec<String>,
         /// Days for which the link is valid, 365 at most
         #[arg(long, default_value_t = 7)]
         days: u16,
@@ -98,8 +101,8 @@ pub(super) fn run(command: Command) -> Result<(), Failure> {
         Command::Remove { jid, file } => remove(&file.load()?, &jid),
         Command::Password { jid, password, file } => set_password(&file.load()?, &jid, password.read()?),
         Command::ResetLink { jid, file } => reset_link(&file.load()?, &jid),
-        Command::Invite { name, from, domain, days, file } => {
-            invite(&file.load()?, &NewInvitation { name, from, domain, days })
+        Command::Invite { name, from, domain, groups, days, file } => {
+            invite(&file.load()?, &NewInvitation { name, from, domain, groups, days })
         }
         Command::Logins { jid, file } => super::diagnostics::logins(&file, &jid),
         Command::List { file } => list(&file.load()?),
@@ -165,16 +168,7 @@ fn invite(config: &Config, request: &NewInvitation) -> Result<(), Failure> {
         Some(node) => {
             serde_json::from_value(node.post("/invitations", request)?.into_result()?).map_err(to_failure)?
         }
-        None => with_store(config, async |storage| {
-            invitations::create(
-                &muster_actors::AccountProviders::of_store(storage),
-                &config.options,
-                request,
-                None,
-            )
-            .await
-            .map_err(to_failure)
-        })?,
+        None => with_users(config, async |users| invitations::create(&users.host, request, None).await)?,
     };
     if let Some(page) = &links.page {
         say!("{page}");
@@ -186,25 +180,14 @@ fn invite(config: &Config, request: &NewInvitation) -> Result<(), Failure> {
 
 fn list(config: &Config) -> Result<(), Failure> {
     let all: Vec<String> = match Remote::find(config)? {
-        Some(node) => list_remote(&node)?,
+        Some(node) => {
+            let accounts = node.get_all::<serde_json::Value>("/accounts", "accounts")?;
+            accounts.iter().filter_map(|account| Some(account["jid"].as_str()?.to_owned())).collect()
+        }
         None => with_users(config, async |users| users.list().await)?,
     };
     all.iter().for_each(|jid| say!("{jid}"));
     Ok(())
-}
-
-/// Reads all pages of the list of accounts.
-fn list_remote(node: &Remote) -> Result<Vec<String>, Failure> {
-    let (mut all, mut after) = (Vec::new(), String::new());
-    loop {
-        let page = node.get(&format!("/accounts?limit=1000&after={}", uri::encode(&after)))?.into_result()?;
-        let accounts = page["accounts"].as_array().into_iter().flatten();
-        all.extend(accounts.filter_map(|account| Some(account["jid"].as_str()?.to_owned())));
-        match page["next"].as_str() {
-            Some(next) => after = next.to_owned(),
-            None => return Ok(all),
-        }
-    }
 }
 
 fn import(config: &Config, file: &Path) -> Result<(), Failure> {

@@ -68,7 +68,7 @@ const SEND_TO: &str = r#"POST /messages {"to":"{jid}","body":"a"}"#;
 const SEND_AS: &str = r#"POST /messages {"to":"a@mantua.lit","from":"{jid}","body":"a"}"#;
 
 /// Further requests, each with its target and roles. All routes that no table names concern the cluster.
-const OTHERS: [(&str, &str, &str); 35] = [
+const OTHERS: &[(&str, &str, &str)] = &[
     ("GET /domains", "", ALL_READERS),
     ("GET /domains/{name}", "", "viewer read"),
     ("GET /domains/{jid}", "capulet.lit", READERS),
@@ -87,6 +87,14 @@ const OTHERS: [(&str, &str, &str); 35] = [
     ("GET /accounts/{jid}/roster", "user2@capulet.lit", READERS),
     ("DELETE /accounts/{jid}", "%72oot2%40capulet.lit", ""),
     ("GET /accounts/{jid}/logins", "user2@capulet.lit", READERS),
+    ("GET /accounts/{jid}/groups", "user2@capulet.lit", READERS),
+    ("GET /groups/{domain}", "", READERS),
+    ("GET /groups/{domain}/{id}", "", READERS),
+    ("GET /groups/{domain}/{id}/members", "", READERS),
+    ("POST /groups/{domain} {}", "", "capulet appointed accounts"),
+    ("PATCH /groups/{domain}/{id} {}", "", "capulet appointed accounts"),
+    ("DELETE /groups/{domain}/{id}", "", "capulet appointed accounts"),
+    ("POST /groups/{domain}/{id}/members {}", "", "capulet appointed accounts"),
     ("GET /traces", "", "capulet appointed montague accounts"),
     ("GET /traces/{id}", "", "capulet appointed montague accounts"),
     ("DELETE /traces/{id}", "", "capulet appointed montague accounts"),
@@ -143,9 +151,13 @@ fn is_among(caller: &str, roles: &str) -> bool {
 /// All requests with their roles.
 fn table(api: &Api) -> Vec<(String, &'static str)> {
     let changes = CHANGES.iter().flat_map(|request| TARGETS.map(|(jid, roles)| (*request, jid, roles)));
-    let named: Vec<_> = changes.chain(OTHERS).collect();
-    let mut rows: Vec<_> =
-        named.iter().map(|(request, jid, roles)| (request.replace("{jid}", jid), *roles)).collect();
+    let named: Vec<_> = changes.chain(OTHERS.iter().copied()).collect();
+    let mut rows: Vec<_> = named
+        .iter()
+        .map(|(request, jid, roles)| {
+            (request.replace("{jid}", jid).replace("/groups/{domain}", "/groups/capulet.lit"), *roles)
+        })
+        .collect();
     for (path, methods) in api.document["paths"].as_object().unwrap() {
         for method in methods.as_object().unwrap().keys().map(|method| method.to_uppercase()) {
             let is_named =

@@ -4,7 +4,7 @@ import { call, session } from "./api.js";
 import { h } from "./dom.js";
 import { list } from "./list.js";
 import { action, ask, attempt, confirm, copy, say, showLink } from "./parts.js";
-import { date } from "./words.js";
+import { date, items } from "./words.js";
 
 const share = (link) => copy(link).then(() => say("The link is in the clipboard."), () => void showLink("The link of the invitation", null, link));
 
@@ -15,12 +15,13 @@ export async function invite() {
     fields: [
       { label: "User name", name: "name", hint: "Optional. By default the invited user chooses it." },
       { label: "First contact", name: "from", placeholder: `juliet@${session.domains[0]}`, hint: "Optional. This user and the invited user become contacts." },
+      { label: "Groups", name: "groups", placeholder: "sales", hint: "Optional. The ids of the groups that the invited user joins, separated by commas." },
       session.domains.length > 1 && { label: "Domain", name: "domain", value: session.domains[0], required: true },
       { label: "Valid for days", name: "days", type: "number", min: 1, max: 365, value: 7, required: true },
     ].filter(Boolean),
-    work: ({ name, from, domain, days }) => call("POST", "/invitations", {
+    work: ({ name, from, groups, domain, days }) => call("POST", "/invitations", {
       ...(name && { name }), ...(from && { from: from.includes("@") ? from : `${from}@${domain ?? session.domains[0]}` }),
-      domain: domain ?? session.domains[0], days: Number(days),
+      domain: domain ?? session.domains[0], groups: items(groups), days: Number(days),
     }),
   });
   if (made) await share(made.page ?? made.uri);
@@ -39,7 +40,7 @@ export function invitations(owner) {
         if (await confirm("Revoke the invitation?", "Its link stops working. Accounts that were created with it remain.", "Revoke", "DELETE", path, "The invitation was revoked.")) shown.refresh();
       };
       return h("div", { class: "entry" },
-        h("span", null, what, " ", h("small", null, `until ${date(Date.parse(one.expires) / 1000)}`)),
+        h("span", null, what, " ", h("small", null, `${one.groups.length ? `joins ${one.groups.join(", ")}; ` : ""}until ${date(Date.parse(one.expires) / 1000)}`)),
         !one.used_by && h("span", { class: "buttons" },
           action("accounts", "Copy the link", () => attempt(() => share(one.page ?? one.uri)), "", `for ${what}`),
           action("accounts", "Revoke", revoke, "danger", what)));

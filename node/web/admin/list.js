@@ -8,11 +8,11 @@ import { table } from "./parts.js";
 const PAGE_MAX = 1000;
 
 /**
- * `path`, `query` and `key` name the request and its list; `row` draws an entry; `empty` is said if there is none.
+ * `path`, `query` and `key` name the request and its list; `row` draws an entry; `empty` is shown if there is none, and `noMatch` if a search finds none.
  * With `columns` the list is a table called `label`, and `row` gives the cells. `summary` makes a text from the last response.
  * A `live` list is first read by `look`, which the page calls again and again.
  */
-export function list({ path, query: more = {}, key, id = "jid", row, empty, placeholder, columns, label, summary, live }) {
+export function list({ path, query: more = {}, key, id = "jid", row, empty, noMatch, placeholder, columns, label, summary, live }) {
   const state = { prefix: "", entries: null, page: null };
   const body = h("div", { class: "list" });
   let asked = 0, pending = 0;
@@ -39,7 +39,7 @@ export function list({ path, query: more = {}, key, id = "jid", row, empty, plac
     update(body,
       page.unanswered?.length > 0 && h("p", { class: "error", "data-key": "unanswered" }, `The list is incomplete: no answer from ${page.unanswered.join(", ")}.`),
       summary && entries.length > 0 && h("p", { class: "soft", "data-key": "summary" }, summary(page)),
-      entries.length ? all() : h("p", { class: "soft" }, prefix ? `No address begins with “${prefix}”.` : empty),
+      entries.length ? all() : h("p", { class: "soft" }, prefix ? noMatch ?? `No address begins with “${prefix}”.` : empty),
       page.next && h("button", { type: "button", onclick: () => read(page.next) }, "Show more"));
   }
 

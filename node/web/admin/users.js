@@ -2,6 +2,7 @@
 
 import { call, get, may, session } from "./api.js";
 import { h, update } from "./dom.js";
+import { groupLink } from "./groups.js";
 import { invitations, invite } from "./invitations.js";
 import { list } from "./list.js";
 import { withLogins } from "./logins.js";
@@ -108,12 +109,13 @@ function invited(main) {
 const SHOWS = { away: "away", xa: "extended away", dnd: "do not disturb", chat: "free to chat" };
 
 function user(main, jid) {
-  let account = null, roster = null;
+  let account = null, roster = null, groups = null;
   async function look() {
     // The messages of a large archive are counted once.
     const seen = await get(`${at(jid)}?archive=${!account}`);
     account = { archived: account?.archived, ...seen };
     roster ??= (await get(`${at(jid)}/roster`)).contacts;
+    groups ??= (await get(`${at(jid)}/groups`)).groups;
     draw();
   }
 
@@ -178,6 +180,10 @@ function user(main, jid) {
         h("ul", { class: "plain" }, devices.map((device) =>
           h("li", null, [device.software, device.device].filter(Boolean).join(" on ") || "a client without a name",
             h("small", null, `since ${date(device.since)}`)))),
+      ],
+      groups.length > 0 && [
+        h("h2", null, "Groups"),
+        h("div", { class: "list" }, h("ul", null, groups.map((group) => h("li", null, groupLink(jid.split("@")[1], group))))),
       ],
       roster?.length > 0 && h("details", null, h("summary", null, plural(roster.length, "contact")),
         h("ul", { class: "plain" }, roster.map((contact) =>

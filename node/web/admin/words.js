@@ -26,3 +26,6 @@ export const ago = (at) => {
 
 export const clock = (ms) => new Date(ms).toLocaleTimeString([], { hour: "2-digit", minute: "2-digit", second: "2-digit", hourCycle: "h23" });
 export const date = (seconds) => new Date(seconds * 1000).toLocaleString([], { dateStyle: "medium", timeStyle: "short" });
+
+/** The items of a list that is separated by commas. */
+export const items = (text) => text.split(",").map((item) => item.trim()).filter(Boolean);

@@ -5,6 +5,7 @@ use jid::BareJid;
 use super::lock::Lock;
 use super::records;
 use super::{AccountEnvironment, AccountError, Change, Outcome, references, removal, value};
+use crate::groups::invited;
 use crate::imported::Imported;
 use crate::invitations::{GRACE, Invitation, Token};
 use crate::machine::Timestamp;
@@ -97,8 +98,13 @@ pub async fn register(
             writes.push(Write::SetField(roster, token.owner.to_string(), item.to_json()));
             writes.push(references::write(&token.owner, address, references::CONTACT, true));
         }
+        writes.extend(invited::record(address, &invitation.groups));
         lock.check(host)?;
-        create(host, address, credentials, writes).await.map(|()| is_contact)
+        create(host, address, credentials, writes).await?;
+        if let Err(error) = invited::join(host, address, &invitation.groups).await {
+            tracing::warn!(%error, "a new account joins the groups of its invitation later");
+        }
+        Ok(is_contact)
     }
     .await;
     lock.release(host).await;

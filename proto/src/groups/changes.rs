@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use jid::BareJid;
 
 use super::stored::{self, account_key, domains_key, groups_key, members_key, revisions_key};
-use super::{GROUPS_MAX, Group, GroupError, GroupId, Member, clean_name};
+use super::{GROUPS_MAX, Group, GroupError, GroupId, Member, clean_name, invited};
 use crate::accounts::{AccountEnvironment, Lock, Message, fields};
 use crate::store::{FieldRange, Key, Query, StoreError, Write, collection};
 
@@ -308,7 +308,13 @@ pub(crate) async fn leave_all(host: &impl AccountEnvironment, account: &BareJid)
 
 /// Publishes the groups of a domain with a recorded operation, and completes removals of groups.
 pub(crate) async fn resume(host: &impl AccountEnvironment, domain: &str) -> Result<(), StoreError> {
-    let records = fields(host, Query::Map(records_key(domain))).await?;
+    let mut records = vec![];
+    for (field, value) in fields(host, Query::Map(records_key(domain))).await? {
+        match invited::read(&field, &value) {
+            Some((account, groups)) => invited::join(host, &account, &groups).await?,
+            None => records.push((field, value)),
+        }
+    }
     let ids: BTreeSet<_> = records.iter().filter_map(|(field, _)| field.split('\n').next()).collect();
     for id in ids.into_iter().map(|id| GroupId::new(domain, id)).collect::<Vec<_>>() {
         publish(host, &id).await?;

@@ -1,6 +1,7 @@
 //! The copy of all groups that a node keeps in memory. Logins, rosters and rights therefore never wait for the store.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::ops::Bound;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
@@ -197,6 +198,20 @@ impl LiveGroups {
             );
         }
         lists
+    }
+
+    /// Up to `limit` groups of a domain whose id or name contains `text` in any case, and whose id follows `after`.
+    /// Each is its id, its settings and its number of members.
+    pub fn search(&self, domain: &str, text: &str, after: &str, limit: usize) -> Vec<(String, Group, usize)> {
+        let (table, text) = (self.table(), text.to_lowercase());
+        let following = (Bound::Excluded(after), Bound::Unbounded);
+        let groups =
+            table.domains.get(domain).into_iter().flat_map(|it| it.groups.range::<str, _>(following));
+        groups
+            .filter(|(id, it)| [id, &it.group.name].iter().any(|name| name.to_lowercase().contains(&text)))
+            .take(limit)
+            .map(|(id, it)| (id.clone(), it.group.clone(), it.list.members().len()))
+            .collect()
     }
 
     /// Counts the groups and their members.

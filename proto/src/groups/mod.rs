@@ -4,6 +4,7 @@
 //! cluster. Each node keeps a copy of all groups ([`LiveGroups`]), from which sessions, rooms and [`Options::allows`] read.
 
 mod changes;
+pub(crate) mod invited;
 mod live;
 mod member_list;
 mod reload;

@@ -6,6 +6,7 @@ use actix_web::web::{Data, Json, Path, Query, ReqData};
 use jid::BareJid;
 use muster_actors::storage::Batch;
 use muster_proto::datetime;
+use muster_proto::groups::{self, GroupId};
 use muster_proto::invitations::{Invitation, Token};
 use muster_proto::options::Options;
 use serde::{Deserialize, Serialize};
@@ -14,6 +15,7 @@ use utoipa::{IntoParams, ToSchema};
 use super::accounts::{PAGE, PAGE_MAX};
 use super::caller::Caller;
 use super::error::ApiError;
+use super::groups::require_grants;
 use super::{ApiResult, Created, Done, WithStatus};
 use crate::admin::invitations::{self, Links, NewInvitation};
 use crate::http::state::Shared;
@@ -51,6 +53,8 @@ struct ListedInvitation {
     contact: bool,
     /// The address that is reserved for the invited user.
     name: Option<String>,
+    /// The ids of the shared groups that the new user joins.
+    groups: Vec<String>,
     used_by: Option<String>,
 }
 
@@ -60,10 +64,15 @@ pub(super) async fn invite(
     request: Json<NewInvitation>,
 ) -> Created<Links> {
     let system = shared.system().ok_or_else(ApiError::starting)?;
-    let (_, owner, name) = invitations::addresses(system.options(), &request)?;
+    let (domain, owner, name) = invitations::addresses(system.options(), &request)?;
     [owner].iter().chain(&name).try_for_each(|address| caller.authorize(address.as_str()))?;
+    let host = system.accounts();
+    for id in request.groups.iter().map(|id| GroupId::new(&domain.name, id)) {
+        let group = groups::get(&host, &id).await?;
+        group.iter().try_for_each(|group| require_grants(&caller, &system, &id, group))?;
+    }
     let issuer = caller.session().map(|session| &session.account);
-    let links = invitations::create(system.providers(), system.options(), &request, issuer).await?;
+    let links = invitations::create(&host, &request, issuer).await?;
     Ok(WithStatus(links))
 }
 
@@ -88,6 +97,7 @@ fn to_listed((token, invitation): &(Token, Invitation), options: &Options) -> Li
         account: invitation.account,
         contact: invitation.contact,
         name: invitation.name.clone(),
+        groups: invitation.groups.iter().cloned().collect(),
         used_by: invitation.used_by.clone(),
     }
 }

@@ -15,6 +15,7 @@ mod credentials;
 mod diagnostics;
 pub(crate) mod domains;
 mod error;
+pub(crate) mod groups;
 mod invitations;
 mod messages;
 mod openapi;
@@ -209,6 +210,22 @@ static OPERATIONS: &[Operation] = operations! {
     put "/accounts/{jid}/roster/{contact}" by_path(Scope::Accounts) => rosters::set;
     /// Removes a contact and ends the subscriptions.
     delete "/accounts/{jid}/roster/{contact}" by_path(Scope::Accounts) => rosters::remove;
+    /// The shared groups of an account.
+    get "/accounts/{jid}/groups" by_path(Scope::Read) => groups::of_account;
+    /// A page of the shared groups of a domain, sorted by id.
+    get "/groups/{domain}" by_handler(Scope::Read) => groups::list;
+    /// Creates a shared group. The caller must have every role and administer every room that the group grants.
+    post "/groups/{domain}" by_handler(Scope::Accounts) => groups::create;
+    /// The settings of a group.
+    get "/groups/{domain}/{id}" by_handler(Scope::Read) => groups::show;
+    /// Changes settings of a group. Online members notice the change at once.
+    patch "/groups/{domain}/{id}" by_handler(Scope::Accounts) => groups::change;
+    /// Deletes a group. Its members lose its contacts, rooms and role. A group that the directory still has returns.
+    delete "/groups/{domain}/{id}" by_handler(Scope::Accounts) => groups::remove;
+    /// A page of the members of a group, sorted by address.
+    get "/groups/{domain}/{id}/members" by_handler(Scope::Read) => groups::members;
+    /// Adds and removes members. 409: the group comes from the directory.
+    post "/groups/{domain}/{id}/members" by_handler(Scope::Accounts) => groups::change_members;
     /// Invitations that have not expired, the latest expiry first. Their links create accounts, so the scope is `accounts`.
     get "/invitations" by_handler(Scope::Accounts) => invitations::list;
     /// Creates an invitation to register an account.

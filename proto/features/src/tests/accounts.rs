@@ -7,6 +7,7 @@ use std::task::{Context, Poll, Waker};
 
 use jid::BareJid;
 use muster_proto::accounts::*;
+use muster_proto::groups::{self, Group, GroupId, Role};
 use muster_proto::invitations::{Invitation, Token};
 use muster_proto::machine::Timestamp;
 use muster_proto::ns;
@@ -110,6 +111,25 @@ fn an_invitation_creates_one_account() {
         let results = race(delay, create(JULIET), create("nurse@capulet.lit"));
         assert_eq!(results, [Ok(false), Err(AccountError::NoInvitation)]);
     }
+}
+
+#[test]
+fn an_invited_user_joins_the_groups_that_grant_no_role() {
+    let mut world = crate::testing::new_world();
+    let token = Token::new(jid("capulet.lit"), [7; 12]);
+    let ids = ["sales", "root", "removed"].map(String::from).into();
+    let invitation =
+        Invitation { account: true, expires: Timestamp(u64::MAX), groups: ids, ..Invitation::default() };
+    world.store.write(&invitation.creation_writes(&token)).unwrap();
+    let (host, sales) = (world.host(), GroupId::new("capulet.lit", "sales"));
+    let joined = async {
+        let root = Group { role: Some(Role::ClusterAdmin), ..Group::named("Root") };
+        groups::put(&host, &GroupId::new("capulet.lit", "root"), &root).await.unwrap();
+        groups::put(&host, &sales, &Group::named("Sales")).await.unwrap();
+        register(&host, &jid(JULIET), &keys("one"), &token).await.unwrap();
+        groups::of_account(&host, &jid(JULIET)).await.unwrap()
+    };
+    assert_eq!(finish(joined), std::slice::from_ref(&sales));
 }
 
 #[test]

@@ -1,0 +1,59 @@
+//! Memberships that an invitation grants to a new account.
+//!
+//! The batch that creates the account also records its groups. So the account joins them even if its node dies in between.
+
+use std::collections::BTreeSet;
+
+use jid::BareJid;
+
+use super::{Group, GroupError, GroupId, change_members, get};
+use crate::accounts::AccountEnvironment;
+use crate::store::{Key, StoreError, Write, collection};
+
+impl Group {
+    /// Whether an invitation can add a user. Nobody may gain a role by a link, and a directory sets the members of its groups.
+    pub fn takes_invited_users(&self) -> bool {
+        self.role.is_none() && !self.is_from_directory
+    }
+}
+
+fn key(account: &BareJid) -> Key {
+    Key::new(collection::GROUP_CHANGES, account.domain().as_str())
+}
+
+/// The field of the record. The other records of this map begin with the id of a group, which is not empty.
+fn field(account: &BareJid) -> String {
+    format!("\n{account}")
+}
+
+/// The write that records the groups of a new account.
+pub(crate) fn record(account: &BareJid, groups: &BTreeSet<String>) -> Option<Write> {
+    let json = serde_json::to_vec(groups).expect("ids are text");
+    (!groups.is_empty()).then(|| Write::SetField(key(account), field(account), json))
+}
+
+/// Reads a field of [`collection::GROUP_CHANGES`], if [`record`] has written it.
+pub(super) fn read(field: &str, json: &[u8]) -> Option<(BareJid, BTreeSet<String>)> {
+    Some((BareJid::stored(field.strip_prefix('\n')?).ok()?, serde_json::from_slice(json).ok()?))
+}
+
+/// Adds the account to those of the groups that still take invited users, and removes the record.
+pub(crate) async fn join(
+    host: &impl AccountEnvironment,
+    account: &BareJid,
+    groups: &BTreeSet<String>,
+) -> Result<(), StoreError> {
+    for id in groups.iter().map(|id| GroupId::new(account.domain().as_str(), id)) {
+        if get(host, &id).await?.is_some_and(|group| group.takes_invited_users())
+            && let Err(GroupError::Store(error)) =
+                change_members(host, &id, &[account.clone().into()], &[]).await
+        {
+            return Err(error);
+        }
+    }
+    if groups.is_empty() {
+        Ok(())
+    } else {
+        host.write(vec![Write::RemoveField(key(account), field(account))]).await
+    }
+}
