@@ -1,20 +1,21 @@
 // Single sign-on in Chromium with a real OpenID provider (oidc-provider): chat, account page, dashboard, and tokens in SASL.
-// Usage: node sso.mjs DIR PORT [SCREENSHOTS]   (the directory of `make up`; the HTTP port of node-0. The provider takes PORT + 20.)
+// Usage: node sso.mjs DIR PORT [SCREENSHOTS]   (the directory of `make up`; the HTTP port of node-0. The provider takes PORT + 30.)
 import assert from "node:assert/strict";
 import { generateKeyPairSync } from "node:crypto";
 import { readFileSync } from "node:fs";
 import { connect } from "node:net";
 import Provider from "oidc-provider";
-import { kill, say, sees, start } from "./chat.mjs";
+import { WAIT_MS, kill, say, sees, start } from "./chat.mjs";
 
 const [dir, port, screenshots] = process.argv.slice(2);
-const [site, otherNode, issuer] = [0, 1, 20].map((offset) => `http://localhost:${Number(port) + offset}`);
+const [site, otherNode, issuer] = [0, 10, 30].map((offset) => `http://localhost:${Number(port) + offset}`);
 const provider = new Provider(issuer, {
   clients: [{ client_id: "muster", client_secret: readFileSync("oidc.secret", "utf8").trim(), redirect_uris: [`${site}/sso/callback`] }],
   claims: { profile: ["preferred_username"], email: ["email"] },
-  features: { devInteractions: { enabled: false }, introspection: { enabled: true } },
+  features: { devInteractions: { enabled: false }, introspection: { enabled: true, allowedPolicy: () => true } },
   findAccount: (_, sub) => ({ accountId: sub, claims: () => ({ sub, preferred_username: sub.split("-")[0] }) }),
   jwks: { keys: [generateKeyPairSync("rsa", { modulusLength: 2048 }).privateKey.export({ format: "jwk" })] },
+  ttl: { AccessToken: 600, Grant: 600, IdToken: 600, Interaction: 600, Session: 600 },
   pkce: { required: () => true },
 });
 // The login form of the provider. Each name is a subject, and its part before a hyphen is the user name.
@@ -28,7 +29,7 @@ provider.use(async (ctx, next) => {
 });
 let tokens;
 provider.on("grant.success", (ctx) => (tokens = ctx.body));
-const server = provider.listen(Number(port) + 20, "127.0.0.1");
+const server = provider.listen(Number(port) + 30, "127.0.0.1");
 
 const { browser, context, faults } = await start();
 const screenshot = async (page, name) => screenshots && page.screenshot({ path: `${screenshots}/sso-${name}.png` });
@@ -102,21 +103,23 @@ await signOn(page, "/admin");
 await page.waitForSelector('nav[aria-label="Pages"]');
 console.log("the dashboard opens, and a login can end at another node, but not in another browser");
 
+const stranger = await browser.newPage();
+stranger.setDefaultTimeout(WAIT_MS);
 for (const [path, subject, text] of [["/account", "nurse-2", "another user"], ["/account", "admin-3", "another kind of login"], ["/admin", "peter-4", "not an administrator"]]) {
-  await context.clearCookies();
-  await signOn(page, path, subject);
-  await page.waitForSelector(`[role=alert]:has-text("${text}")`);
+  await stranger.context().clearCookies();
+  await signOn(stranger, path, subject);
+  await stranger.waitForSelector(`[role=alert]:has-text("${text}")`);
 }
-await signOn(page, "/chat");
-await page.waitForSelector('#address:has-text("peter@localhost")');
-const kept = await page.evaluate(() => sessionStorage.getItem("muster-sso"));
-await page.click(".show-profile");
-await page.click('button:has-text("Log out")');
-await Promise.all([page.waitForEvent("load"), page.click('button:text-is("Confirm")')]);
+await signOn(stranger, "/chat");
+await stranger.waitForSelector('#address:has-text("peter@localhost")');
+const kept = await stranger.evaluate(() => sessionStorage.getItem("muster-sso"));
+await stranger.click(".show-profile");
+await stranger.click('button:has-text("Log out")');
+await Promise.all([stranger.waitForEvent("load"), stranger.click('button:text-is("Confirm")')]);
 assert.match((await sasl("PLAIN", `\0peter\0${JSON.parse(kept).password}`)).text, /not-authorized/);
-await page.evaluate((kept) => sessionStorage.setItem("muster-sso", kept), kept);
-await page.reload();
-await page.waitForFunction(() => !sessionStorage.getItem("muster-sso") && document.querySelector("a.sso"));
+await stranger.evaluate((kept) => sessionStorage.setItem("muster-sso", kept), kept);
+await stranger.reload();
+await stranger.waitForFunction(() => !sessionStorage.getItem("muster-sso") && document.querySelector("a.sso"));
 console.log("a reused name and a local account are refused; logging out revokes the password of the chat");
 
 server.close();
