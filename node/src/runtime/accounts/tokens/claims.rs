@@ -39,9 +39,9 @@ impl Claims {
             ["at+jwt", "bearer", "access", "access_token"].iter().any(|name| mark.eq_ignore_ascii_case(name))
         };
         media_type
-            .filter(|name| *name != "jwt")
             .into_iter()
             .chain(claims)
+            .filter(|mark| !mark.eq_ignore_ascii_case("jwt"))
             .map(is_access)
             .reduce(|a, b| a && b)
     }
