@@ -7,6 +7,7 @@ pub(crate) mod doctor;
 pub(crate) mod domains;
 pub(crate) mod export;
 pub(crate) mod health;
+pub(crate) mod import;
 pub(crate) mod invitations;
 pub(crate) mod join;
 pub(crate) mod logins;

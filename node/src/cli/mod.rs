@@ -20,6 +20,7 @@ mod export;
 mod first_node;
 mod generate;
 mod group;
+mod import;
 mod init;
 mod join;
 mod owner;
@@ -76,7 +77,7 @@ enum Command {
     Check(ConfigFile),
     /// Check DNS, certificates, ports, federation, TURN, clocks, the store, uploads and directories, and say what to do
     Doctor(doctor::Doctor),
-    /// Accounts: add, invite, remove, password, reset-link, logins, list, import
+    /// Accounts: add, invite, remove, password, reset-link, logins, list, import, mechanisms
     #[command(subcommand)]
     User(user::Command),
     /// The LDAP directory of a domain
@@ -97,6 +98,8 @@ enum Command {
     Backup(backup::Backup),
     /// Fill an empty store of any kind from a backup, or verify a backup
     Restore(backup::Restore),
+    /// Take over the data of Prosody or ejabberd, or an XEP-0227 export; run it again to take what has changed
+    Import(import::Import),
     /// Write all accounts as XEP-0227, which Prosody and ejabberd import
     Export(export::Export),
     /// Certificates of the domains: list, renew
@@ -136,6 +139,9 @@ enum Failure {
     Start(#[from] crate::runtime::error::StartError),
     #[error("{0}")]
     Other(String),
+    /// A failure with an exit code of its own.
+    #[error("{1}")]
+    Exit(u8, String),
 }
 
 /// Runs the command, and returns its exit code.
@@ -154,6 +160,7 @@ pub fn run(cli: Cli) -> ExitCode {
         Command::Archive(command) => archive::run(command),
         Command::Backup(options) => backup::backup(&options),
         Command::Restore(options) => backup::restore(&options),
+        Command::Import(options) => import::run(&options),
         Command::Export(options) => export::run(&options),
         Command::Certificate(command) => certificate::run(command),
         Command::Cluster(command) => cluster::run(command),
@@ -174,6 +181,7 @@ pub fn run(cli: Cli) -> ExitCode {
                 Failure::Config(_) | Failure::Start(StartError::Conflict(_)) => ExitCode::from(EXIT_CONFIG),
                 Failure::Start(StartError::Replaced(_)) => ExitCode::from(EXIT_REPLACED),
                 Failure::Start(_) => ExitCode::from(EXIT_UNAVAILABLE),
+                Failure::Exit(code, _) => ExitCode::from(code),
                 Failure::Other(_) => ExitCode::FAILURE,
             }
         }

@@ -93,6 +93,8 @@ pub(super) enum Command {
         #[command(flatten)]
         file: ConfigFile,
     },
+    /// Show or widen the SCRAM mechanisms that a domain offers since `muster import`
+    Mechanisms(super::import::Mechanisms),
 }
 
 pub(super) fn run(command: Command) -> Result<(), Failure> {
@@ -105,6 +107,7 @@ pub(super) fn run(command: Command) -> Result<(), Failure> {
             invite(&file.load()?, &NewInvitation { name, from, domain, groups, days })
         }
         Command::Logins { jid, file } => super::diagnostics::logins(&file, &jid),
+        Command::Mechanisms(options) => super::import::mechanisms(&options),
         Command::List { file } => list(&file.load()?),
         Command::Import { accounts, file } => import(&file.load()?, &accounts),
     }

@@ -40,7 +40,7 @@ pub fn creation_writes(address: &BareJid) -> Vec<Write> {
 }
 
 /// Writes that remove the data of an account, except its credentials.
-pub(crate) fn erasure_writes(address: &BareJid) -> impl Iterator<Item = Write> {
+pub fn erasure_writes(address: &BareJid) -> impl Iterator<Item = Write> {
     let data = collection::OF_ACCOUNT.into_iter().filter(|name| *name != collection::CREDENTIALS);
     data.map(|name| Write::Remove(Key::new(name, address.as_str())))
 }

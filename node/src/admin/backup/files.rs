@@ -20,7 +20,7 @@ const TRANSFER_TIME_MAX: Duration = Duration::from_secs(1_800);
 const ERROR_BYTES_MAX: u64 = 4_096;
 
 /// The configured store of uploaded files.
-pub(super) enum FileStore {
+pub(crate) enum FileStore {
     Directory(FileDirectory),
     Bucket(Box<Bucket>, Agent),
 }
@@ -39,7 +39,7 @@ pub(super) enum Download {
 
 impl FileStore {
     /// `None`: uploads are off.
-    pub(super) fn of(config: &Config) -> Result<Option<Self>, BackupError> {
+    pub(crate) fn of(config: &Config) -> Result<Option<Self>, BackupError> {
         let Some(upload) = &config.options.upload else { return Ok(None) };
         Ok(Some(match setup::bucket(config).map_err(refused)? {
             Some(bucket) => Self::Bucket(Box::new(bucket), file_store::agent(TRANSFER_TIME_MAX)),
@@ -64,7 +64,7 @@ impl FileStore {
     }
 
     /// Stores a file of this length. A directory keeps a file that it has already.
-    pub(super) fn upload(
+    pub(crate) fn upload(
         &self,
         location: &FileLocation,
         bytes: u64,

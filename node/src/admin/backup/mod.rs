@@ -2,7 +2,7 @@
 //! describes them.
 
 mod create;
-mod files;
+pub(super) mod files;
 mod format;
 mod restore;
 mod secret;

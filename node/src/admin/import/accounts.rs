@@ -1,0 +1,255 @@
+//! Accounts and their passwords.
+
+use jid::BareJid;
+use muster_cluster::hash64;
+use muster_import::{Account, ScramHash};
+use muster_proto::accounts::{self, Change, records, stored};
+use muster_proto::options::HostKind;
+use muster_proto::sasl::{self, Credentials, External, Hash, Keys, Source};
+use muster_proto::store::{Query, Reply, Write};
+use serde::{Deserialize, Serialize};
+use tokio::try_join;
+
+use super::ledger::{self, CHANGED_ON_BOTH};
+use super::report::{Kind, Outcome};
+use super::target::patiently;
+use super::{Import, ImportError, Result};
+use crate::admin::users::run_blocking;
+use crate::config::Config;
+use crate::runtime::data_dir::DataDir;
+use crate::runtime::setup::derive_secret;
+
+/// The field of the ledger with a [`Login`]. An account that has it came from an import.
+pub(super) const LOGIN: &str = "login";
+
+pub(super) const REMOVED_HERE: &str =
+    "It was removed on Muster after an earlier import, and does not come back.";
+const EXISTS_HERE: &str = "Muster has an account of this name that no import created. To replace it, remove it with \
+                           `muster user remove`, start and stop a node, and import again.";
+const BEING_REMOVED: &str =
+    "An earlier account of this name is being removed. Start and stop a node, and import again.";
+const NO_PASSWORD: &str = "The source has no password for it, so probably it was deleted. If the old server used LDAP, \
+                           configure [domain.accounts] and import again.";
+
+/// The login of an account as it was imported.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+struct Login {
+    /// A keyed digest of the password or the keys in the source.
+    source: u64,
+    /// A digest of the fingerprint of the stored keys.
+    stored: u64,
+    is_disabled: bool,
+}
+
+/// The key for digests of passwords. It is not in the store, so a copy of the store permits no fast guessing.
+pub(super) fn digest_secret(config: &Config, is_dry_run: bool) -> Result<[u8; 32]> {
+    let failure = |error: &dyn std::fmt::Display| ImportError::File(error.to_string());
+    if !config.secret_file().exists() {
+        if is_dry_run {
+            return Ok([0; 32]);
+        }
+        DataDir::open(config).map_err(|error| failure(&error))?;
+    }
+    derive_secret(config, "import").map_err(|error| failure(&error))
+}
+
+/// The keys as the source has them.
+fn keys_of(source: &muster_import::Credentials) -> Credentials {
+    let of = |hash| {
+        let found = source.scram.iter().find(|keys| keys.hash == hash)?.clone();
+        let muster_import::ScramKeys { salt, iterations, stored_key, server_key, .. } = found;
+        Some(Keys { salt, iterations, stored_key, server_key })
+    };
+    let (sha1, sha256, sha512) = (of(ScramHash::Sha1), of(ScramHash::Sha256), of(ScramHash::Sha512));
+    Credentials { sha1, sha256, sha512, ..Credentials::default() }
+}
+
+/// The writes of a change that applies to the account as it is stored.
+fn writes_of(address: &BareJid, change: Change<'_>, before: Reply) -> Vec<Write> {
+    stored::writes(address, change, before).unwrap_or_default()
+}
+
+impl Import<'_> {
+    /// Imports an account with its contacts and its small data.
+    pub(super) async fn account(&self, mut account: Account) -> Result {
+        let address = match self.hosted(&account.address, HostKind::Users) {
+            Ok(address) if self.owner(&address).is_none() => address,
+            Ok(_) => {
+                let reason = "Another account of the source has the same address by RFC 7622.";
+                self.report.left_out(Kind::Account, 1, &account.address, reason);
+                return Ok(());
+            }
+            Err(reason) => {
+                self.report.left_out(Kind::Account, 1, &account.address, &reason);
+                return Ok(());
+            }
+        };
+        self.update_owner(&address, |_| {});
+        let (before, fields) = try_join!(
+            self.target.query(stored::look_up(&address)),
+            self.target.fields(Query::Map(ledger::key(address.as_str())))
+        )?;
+        let (current, login) = (stored::account(&before), ledger::read::<Login>(fields.get(LOGIN)));
+        let is_mirrored = current.as_ref().is_some_and(|current| current.external.is_some());
+        let is_external = is_mirrored || self.config.account_sources.contains_key(address.domain().as_str());
+        let written = match (&current, login) {
+            _ if account.credentials.is_none() && !is_external => Err(NO_PASSWORD),
+            (None, _) => self.create(&address, &account).await?,
+            (Some(current), Some(login)) => {
+                Ok(self.update(&address, &account, (current, before), login).await?)
+            }
+            // The directory has made the account for the same user.
+            (Some(_), None) if is_mirrored && account.credentials.is_none() => {
+                self.report.count(Kind::Account, Outcome::Changed, 1);
+                Ok(vec![
+                    self.listing_write(&address),
+                    ledger::write(address.as_str(), LOGIN, &Login::default()),
+                ])
+            }
+            (Some(_), None) => Err(EXISTS_HERE),
+        };
+        let mut writes = match written {
+            Ok(writes) => writes,
+            Err(reason) => {
+                self.refuse(Kind::Account, &address, reason);
+                return Ok(());
+            }
+        };
+        let (units, profile) = self.account_units(&address, &mut account);
+        let profile =
+            (profile != (None, None)).then(|| self.spool.borrow_mut().push(&profile)).transpose()?;
+        self.update_owner(&address, |owner| {
+            (owner.is_new, owner.profile) = (current.is_none(), profile);
+            owner.has_open_nodes = profile.is_some() || fields.contains_key(ledger::NODES);
+            owner.has_open_offline = fields.contains_key(ledger::OFFLINE);
+        });
+        let section =
+            ledger::read(fields.get(ledger::DATA)).filter(|_| current.is_some()).unwrap_or_default();
+        let owner = (&address, address.as_str());
+        writes.extend(self.merge(owner, (ledger::DATA, section), units, current.is_none()).await?);
+        self.target.write(address.as_str(), writes);
+        Ok(())
+    }
+
+    /// Whether the source has a usable record of this account.
+    pub(super) fn is_in_source(&self, address: &BareJid) -> bool {
+        self.owner(address).is_some_and(|owner| owner.refusal != Some(NO_PASSWORD))
+    }
+
+    /// The writes that create an account, or the reason against it.
+    async fn create(
+        &self,
+        address: &BareJid,
+        account: &Account,
+    ) -> Result<std::result::Result<Vec<Write>, &'static str>> {
+        let host = &self.target.host;
+        let (listing, is_being_removed, generation) = try_join!(
+            self.listing(address),
+            patiently(async || accounts::is_being_removed(host, address).await),
+            patiently(async || accounts::removed_at(host, address).await)
+        )?;
+        if listing.is_some_and(|listing| is_being_removed || generation >= Some(listing.at)) {
+            return Ok(Err(REMOVED_HERE));
+        }
+        if is_being_removed {
+            return Ok(Err(BEING_REMOVED));
+        }
+        let mut new =
+            Credentials { generation, disabled: account.is_disabled, ..self.keys(address, account).await };
+        if account.credentials.is_none() {
+            new.external = Some(External::new(Source::Ldap, ""));
+        }
+        self.adapt_rules(address, &new).await?;
+        let mut writes = vec![self.listing_write(address)];
+        if generation.is_some() {
+            writes.extend(records::erasure_writes(address));
+        }
+        writes.extend(writes_of(address, Change::Mirror(&new, None), Reply::Document(None)));
+        let (source, stored) = (self.digest(address, account), hash64(&new.fingerprint()));
+        writes.push(ledger::write(
+            address.as_str(),
+            LOGIN,
+            &Login { source, stored, is_disabled: new.disabled },
+        ));
+        self.report.count(Kind::Account, Outcome::New, 1);
+        Ok(Ok(writes))
+    }
+
+    /// The writes that apply a new password or state of the source. A password that was changed on Muster stays.
+    async fn update(
+        &self,
+        address: &BareJid,
+        account: &Account,
+        (current, before): (&Credentials, Reply),
+        old: Login,
+    ) -> Result<Vec<Write>> {
+        let (mut login, mut new) = (old, current.clone());
+        let source = self.digest(address, account);
+        if source != old.source && current.external.is_none() {
+            if self.has_password_of(current, account).await {
+                (login.source, login.stored) = (source, hash64(&current.fingerprint()));
+            } else if hash64(&current.fingerprint()) == old.stored {
+                let Credentials { sha1, sha256, sha512, .. } = self.keys(address, account).await;
+                new = Credentials { sha1, sha256, sha512, original: None, ..new };
+                (login.source, login.stored) = (source, hash64(&new.fingerprint()));
+                self.adapt_rules(address, &new).await?;
+            } else {
+                self.report.detail("password", address, CHANGED_ON_BOTH);
+            }
+        }
+        if account.is_disabled != old.is_disabled && current.external.is_none() {
+            (login.is_disabled, new.disabled) = (account.is_disabled, account.is_disabled);
+        }
+        let mut writes =
+            Vec::from_iter((login != old).then(|| ledger::write(address.as_str(), LOGIN, &login)));
+        if new != *current {
+            writes.extend(records::login_removals(address));
+            writes.extend(writes_of(address, Change::Mirror(&new, Some(current)), before));
+        }
+        self.report.count(
+            Kind::Account,
+            if new == *current { Outcome::Unchanged } else { Outcome::Changed },
+            1,
+        );
+        Ok(writes)
+    }
+
+    /// A keyed digest of the password or the keys in the source.
+    fn digest(&self, address: &BareJid, account: &Account) -> u64 {
+        let Some(source) = &account.credentials else { return 0 };
+        match &source.password {
+            Some(password) => {
+                hash64(&Hash::Sha256.hmac(&self.secret, format!("{address} {password}").as_bytes()))
+            }
+            None => hash64(&keys_of(source).fingerprint()),
+        }
+    }
+
+    /// Whether the stored keys belong to the password of the source.
+    async fn has_password_of(&self, current: &Credentials, account: &Account) -> bool {
+        let Some(source) = &account.credentials else { return true };
+        let Some(password) = source.password.clone() else {
+            let keys = keys_of(source);
+            return Hash::ALL
+                .into_iter()
+                .any(|hash| keys.keys(hash).is_some_and(|it| current.keys(hash) == Some(it)));
+        };
+        let (current, iterations) = (current.clone(), self.config.auth.iterations);
+        run_blocking(move || sasl::is_password(&password, Some(&current), iterations)).await
+    }
+
+    /// The keys of an account. Plain passwords are hashed on all cores.
+    async fn keys(&self, address: &BareJid, account: &Account) -> Credentials {
+        let Some(source) = &account.credentials else { return Credentials::default() };
+        let Some(password) = source.password.clone() else { return keys_of(source) };
+        let iterations = if self.settings.is_dry_run { 1 } else { self.config.auth.iterations };
+        let derived = run_blocking(move || Credentials::derive(&password, rand::random(), iterations)).await;
+        derived.unwrap_or_else(|error| {
+            let reason =
+                format!("It cannot be used: {error}. `muster user reset-link` lets the user choose another.");
+            self.report.detail("password", address, &reason);
+            keys_of(source)
+        })
+    }
+}

@@ -1,0 +1,95 @@
+//! Uploaded files. Their place follows from their old link, so a download needs no query: see [`FileLocation::imported`].
+
+use std::fs::File;
+use std::io;
+use std::sync::Arc;
+
+use anyhow::Context;
+use muster_cluster::hash64;
+use muster_import::Upload;
+use muster_proto::archive::DAY;
+use muster_proto::options::HostKind;
+use muster_proto::store::{Key, Write, collection};
+use muster_proto::upload::{FileLocation, IMPORTED_DAY};
+
+use super::accounts::REMOVED_HERE;
+use super::report::{Kind, Outcome};
+use super::{Import, ImportError, Result, target};
+use crate::admin::backup::files::FileStore;
+use crate::config::Service;
+use crate::runtime::file_store::FileDirectory;
+
+/// The number of ids for the entries of imported files. They lie after [`IMPORTED_DAY`], and below 2^53.
+const IDS: u64 = 1 << 48;
+
+impl Import<'_> {
+    /// Copies a file, and adds it to the index of its uploader. So the removal of that account deletes the file.
+    pub(super) async fn file(&self, source: &Upload, file: io::Result<File>) -> Result {
+        let leave_out = |reason: &str| {
+            self.report.left_out(Kind::File, 1, source.file.display(), reason);
+            Ok(())
+        };
+        if self.options().upload.is_none() {
+            return leave_out("Uploads are off. Set upload.store and upload.url, and import again.");
+        }
+        let Some(location) = FileLocation::imported(&source.url_path) else {
+            return leave_out("Its link is not known.");
+        };
+        let uploader =
+            source.uploader.as_ref().and_then(|address| self.hosted(address, HostKind::Users).ok());
+        let owner = match uploader.and_then(|account| Some((self.owner(&account)?.refusal, account))) {
+            Some((None, account)) => account.to_string(),
+            Some((Some(REMOVED_HERE), _)) => return leave_out("Its account was removed on Muster."),
+            // The messages of other users still have the link.
+            _ => target::OWNER.to_owned(),
+        };
+        self.warn_about_links(source);
+        let (index, path) = (Key::new(collection::UPLOADS, owner.as_str()), location.path());
+        let id = IMPORTED_DAY * DAY + hash64(path.as_bytes()) % IDS;
+        if self.target.entry(index.clone(), id).await?.is_some() {
+            self.report.count(Kind::File, Outcome::Unchanged, 1);
+            return Ok(());
+        }
+        let file = match file {
+            Ok(file) => file,
+            Err(error) => return leave_out(&format!("It cannot be read: {error}.")),
+        };
+        if self.target.begin().await? {
+            self.copy(location, file).await.map_err(|error| ImportError::File(error.to_string()))?;
+        }
+        self.target.write(&owner, vec![Write::Append(index, id, path.into_bytes())]);
+        self.report.count(Kind::File, Outcome::New, 1);
+        Ok(())
+    }
+
+    async fn copy(&self, location: FileLocation, mut file: File) -> anyhow::Result<()> {
+        let store = match self.files.get() {
+            Some(store) => store.clone(),
+            None => {
+                let store = FileStore::of(self.config)?.context("uploads are off")?;
+                if let FileStore::Directory(_) = store {
+                    FileDirectory::open(&self.config.upload.directory, self.config.upload.days_max)?;
+                }
+                self.files.get_or_init(|| Arc::new(store)).clone()
+            }
+        };
+        let bytes = file.metadata()?.len();
+        Ok(tokio::task::spawn_blocking(move || store.upload(&location, bytes, &mut file)).await??)
+    }
+
+    fn warn_about_links(&self, source: &Upload) {
+        let old = source.host.as_deref().unwrap_or("the old server's host name and port");
+        let is_served = self.config.listeners.iter().any(|listener| {
+            listener.kind == crate::config::Kind::Upload || listener.services().contains(&Service::Upload)
+        });
+        if !is_served || source.host != self.config.upload.host() {
+            self.report
+                .warn(format!("Old file links open only if {old} leads to a listener that serves uploads."));
+        }
+        if self.options().upload.as_ref().is_some_and(|upload| upload.bucket.is_some()) {
+            self.report.warn(format!(
+                "Lifecycle rules of the bucket also remove the imported files in {IMPORTED_DAY}/."
+            ));
+        }
+    }
+}

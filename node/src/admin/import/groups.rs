@@ -1,0 +1,183 @@
+//! Shared groups. Only the changes since the last run are applied, so members that were added or removed on Muster stay so.
+
+use std::collections::BTreeSet;
+
+use jid::{BareJid, Jid};
+use muster_import::Address;
+use muster_proto::groups::{self, Group, GroupError, GroupId, Member, clean_name};
+use muster_proto::store::{Query, Write};
+use serde::{Deserialize, Serialize};
+
+use super::accounts::REMOVED_HERE;
+use super::ledger::{self, CHANGED_ON_BOTH};
+use super::report::{Kind, Outcome};
+use super::target::patiently;
+use super::{Import, ImportError, Result};
+
+/// The beginning of the field of a group in the ledger of its domain.
+const PREFIX: &str = "group ";
+
+/// A group as it was imported.
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+struct Imported {
+    format: String,
+    /// `None`: a run has begun to create the group.
+    settings: Option<Group>,
+    members: BTreeSet<BareJid>,
+}
+
+impl From<GroupError> for ImportError {
+    fn from(error: GroupError) -> Self {
+        match error {
+            GroupError::Store(error) => error.into(),
+            other => Self::Busy(other.to_string()),
+        }
+    }
+}
+
+impl Import<'_> {
+    pub(super) async fn group(&self, source: &muster_import::Group) -> Result {
+        let leave_out = |reason: &str| {
+            self.report.left_out(Kind::Group, 1, Address::new(&source.id, &source.domain), reason);
+            Ok(())
+        };
+        let domain =
+            BareJid::new(&source.domain).map_or_else(|_| source.domain.clone(), |jid| jid.to_string());
+        let (id, host) = (GroupId::new(domain, clean_name(&source.id)), &self.target.host);
+        self.groups.borrow_mut().insert(id.clone());
+        let settings = self.group_settings(&id, source);
+        if let Err(error) = settings.check(&id, self.options()) {
+            return leave_out(&error.to_string());
+        }
+        let field = format!("{PREFIX}{}", id.id);
+        let stored = self.target.value(Query::Field(ledger::key(&id.domain), field.clone())).await?;
+        let (old, current) = (
+            ledger::read::<Imported>(stored.as_ref()),
+            patiently(async || groups::get(host, &id).await).await?,
+        );
+        let old = match (old, &current) {
+            (None, Some(_)) => return leave_out("Muster has a group with this id that no import created."),
+            (Some(Imported { settings: Some(_), .. }), None) => return leave_out(REMOVED_HERE),
+            (old, _) => old.unwrap_or_default(),
+        };
+        let mut new = Imported {
+            format: self.settings.format.clone(),
+            settings: Some(settings),
+            ..Imported::default()
+        };
+        new.members = self.group_members(&id, source).await?;
+        if !self.is_complete(&Address::new(&source.id, &source.domain).to_string()) {
+            new.members.extend(old.members.iter().cloned());
+        }
+        if old.settings.is_some()
+            && current != old.settings
+            && current != new.settings
+            && new.settings != old.settings
+        {
+            self.report.detail("settings of a shared group", &id, CHANGED_ON_BOTH);
+            new.settings.clone_from(&old.settings);
+        }
+        let is_same = (&new.settings, &new.members) == (&old.settings, &old.members);
+        let changed = if is_same { Outcome::Unchanged } else { Outcome::Changed };
+        self.report.count(Kind::Group, if old.settings.is_none() { Outcome::New } else { changed }, 1);
+        if is_same || !self.target.begin().await? {
+            return Ok(());
+        }
+        // The members must exist, and the ledger must claim the group before it exists.
+        self.target.write(&id.domain, vec![ledger::write(&id.domain, &field, &old)]);
+        self.target.settle().await?;
+        if let Some(settings) = new.settings.as_ref().filter(|_| new.settings != old.settings) {
+            groups::put(host, &id, settings).await?;
+        }
+        let added: Vec<_> = new.members.difference(&old.members).cloned().map(Member::from).collect();
+        let removed: Vec<_> = old.members.difference(&new.members).cloned().collect();
+        groups::change_members(host, &id, &added, &removed).await?;
+        self.target.write(&id.domain, vec![ledger::write(&id.domain, &field, &new)]);
+        Ok(())
+    }
+
+    fn group_settings(&self, id: &GroupId, source: &muster_import::Group) -> Group {
+        let mut group =
+            Group::named(clean_name(source.name.as_deref().filter(|it| !it.is_empty()).unwrap_or(&id.id)));
+        group.description = source.description.clone().unwrap_or_default();
+        for shown in &source.displayed {
+            match shown.strip_suffix(&format!("@{}", source.domain)).unwrap_or(shown) {
+                other if other.contains('@') => {
+                    self.report.detail(
+                        format_args!("displayed group {other}"),
+                        id,
+                        "It belongs to another domain.",
+                    );
+                }
+                other => drop(group.sees.insert(clean_name(other))),
+            }
+        }
+        group.members_see_each_other = group.sees.remove(&id.id);
+        if !group.sees.is_empty() {
+            self.report
+                .warn("Members of a shared group and of a group that it displays now see each other.".into());
+        }
+        group
+    }
+
+    async fn group_members(&self, id: &GroupId, source: &muster_import::Group) -> Result<BTreeSet<BareJid>> {
+        let (mut members, is_here) = (BTreeSet::new(), |user: &BareJid| user.domain().as_str() == id.domain);
+        for user in self.addresses("member", id, &source.members).into_iter().map(Jid::into_bare) {
+            match is_here(&user) && self.has_account(&user).await? {
+                true => drop(members.insert(user)),
+                false => self.report.detail(
+                    format_args!("member {user}"),
+                    id,
+                    "It is no account of the group's domain.",
+                ),
+            }
+        }
+        if source.has_all_users {
+            self.report.warn(format!(
+                "The group {id} has all imported users. New accounts do not join it by themselves."
+            ));
+            let owners = self.owners.borrow();
+            members.extend(
+                owners
+                    .iter()
+                    .filter(|(user, it)| is_here(user) && it.refusal.is_none())
+                    .map(|it| it.0.clone()),
+            );
+        }
+        Ok(members)
+    }
+
+    /// Removes the groups that the old server has deleted, unless they were changed on Muster.
+    pub(super) async fn remove_missing_groups(&self, domain: &str) -> Result {
+        let host = &self.target.host;
+        for (field, json) in self.target.fields(Query::Map(ledger::key(domain))).await? {
+            let Some((id, old)) = field.strip_prefix(PREFIX).zip(ledger::read::<Imported>(Some(&json)))
+            else {
+                continue;
+            };
+            let id = GroupId::new(domain, id);
+            if self.groups.borrow().contains(&id)
+                || old.format != self.settings.format
+                || !self.is_complete(domain)
+            {
+                continue;
+            }
+            let current = patiently(async || groups::get(host, &id).await).await?;
+            let members =
+                patiently(async || groups::members(host, &id, "", old.members.len() + 1).await).await?;
+            if current.is_some()
+                && (current != old.settings || members.iter().any(|it| !old.members.contains(&it.address)))
+            {
+                self.report.left_out(Kind::Group, 1, &id, CHANGED_ON_BOTH);
+                continue;
+            }
+            self.report.count(Kind::Group, Outcome::Removed, 1);
+            if self.target.begin().await? {
+                groups::remove(host, &id).await?;
+                self.target.write(domain, vec![Write::RemoveField(ledger::key(domain), field)]);
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,226 @@
+//! The record of what an import has written for one owner, and the three-way merge with it.
+//!
+//! Data is merged in *units*, such as one contact or one node. The ledger has a digest of each value of a unit. A unit that the
+//! source has changed is written only if the store still has the imported values. Otherwise a user has changed it here.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures_util::future::try_join_all;
+use jid::BareJid;
+use muster_cluster::hash64;
+use muster_proto::store::{Key, Query, Write, collection};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use super::report::{Kind, Outcome};
+use super::{Import, Result};
+
+/// The sections of a ledger. Each is one field of [`collection::IMPORTED`].
+pub(super) const DATA: &str = "data";
+pub(super) const NODES: &str = "nodes";
+pub(super) const OFFLINE: &str = "offline";
+
+pub(super) const CHANGED_ON_BOTH: &str =
+    "It was changed on Muster and on the old server. Muster's version stays.";
+
+/// The place of a value: its collection, its owner unless that is the owner of the ledger, and its position.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) struct Place(pub String, String, pub Position);
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(untagged)]
+pub(super) enum Position {
+    Document,
+    Entry(u64),
+    Field(String),
+}
+
+/// A unit as it was written: its kind, the digest of the format of its source, and the digest of each value.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Unit(Kind, u16, pub Vec<(Place, u64)>);
+
+/// The units of one section, by name.
+pub(super) type Section = BTreeMap<String, Unit>;
+
+/// The units that the source has for one section.
+#[derive(Default)]
+pub(super) struct Units {
+    wanted: BTreeMap<String, (Kind, Vec<Write>)>,
+    /// A unit could not be converted, so a missing unit may still exist on the old server.
+    pub is_incomplete: bool,
+}
+
+/// The entry of an imported address in [`collection::IMPORTS`].
+#[derive(Serialize, Deserialize)]
+pub(super) struct Listing {
+    /// The format of the source.
+    pub format: String,
+    /// The time of the first import, in milliseconds since 1970.
+    pub at: u64,
+}
+
+pub(super) fn key(owner: &str) -> Key {
+    Key::new(collection::IMPORTED, owner)
+}
+
+pub(super) fn listing_key(address: &BareJid) -> Key {
+    Key::new(collection::IMPORTS, address.domain().as_str())
+}
+
+/// Reads stored JSON. A damaged record counts as missing, so it permits no change of existing data.
+pub(super) fn read<T: DeserializeOwned>(json: Option<&Vec<u8>>) -> Option<T> {
+    serde_json::from_slice(json?).ok()
+}
+
+/// The write of one field of a ledger.
+pub(super) fn write(owner: &str, field: &str, value: &impl Serialize) -> Write {
+    Write::SetField(key(owner), field.to_owned(), serde_json::to_vec(value).expect("a ledger is plain data"))
+}
+
+impl Place {
+    /// The place that a write sets, and the digest of its value.
+    fn of(write: &Write, owner: &str) -> Option<(Self, u64)> {
+        let (key, position, value) = match write {
+            Write::Put(key, value) => (key, Position::Document, value),
+            Write::SetField(key, field, value) => (key, Position::Field(field.clone()), value),
+            Write::Append(key, id, value) => (key, Position::Entry(*id), value),
+            _ => return None,
+        };
+        let other = if *key.owner == *owner { "" } else { &key.owner };
+        let digest = if value.is_empty() { 0 } else { hash64(value) };
+        Some((Self(key.collection.to_owned(), other.to_owned(), position), digest))
+    }
+
+    pub fn is_own(&self) -> bool {
+        self.1.is_empty()
+    }
+
+    fn key(&self, owner: &str) -> Option<Key> {
+        let collection = collection::ALL.into_iter().find(|name| *name == self.0)?;
+        Some(Key::new(collection, if self.is_own() { owner } else { &self.1 }))
+    }
+
+    pub fn removal(&self, owner: &str) -> Option<Write> {
+        let key = self.key(owner)?;
+        Some(match &self.2 {
+            Position::Document => Write::Remove(key),
+            Position::Entry(id) => Write::RemoveEntry(key, *id),
+            Position::Field(field) => Write::RemoveField(key, field.clone()),
+        })
+    }
+}
+
+impl Unit {
+    fn digest_at(&self, place: &Place) -> Option<u64> {
+        self.2.binary_search_by(|(other, _)| other.cmp(place)).ok().map(|at| self.2[at].1)
+    }
+}
+
+impl Units {
+    /// Adds a unit. `name` is unique within its kind, and appears in the report.
+    pub fn add(&mut self, kind: Kind, name: impl std::fmt::Display, writes: Vec<Write>) {
+        if !writes.is_empty() {
+            self.wanted.insert(format!("{} {name}", kind.singular()).trim_end().to_owned(), (kind, writes));
+        }
+    }
+}
+
+impl Import<'_> {
+    /// The stored section of an owner. A new owner has none.
+    pub(super) async fn section(&self, owner: &BareJid, name: &str, is_new: bool) -> Result<Section> {
+        if is_new {
+            return Ok(Section::new());
+        }
+        let stored = self.target.value(Query::Field(key(owner.as_str()), name.to_owned())).await?;
+        Ok(read(stored.as_ref()).unwrap_or_default())
+    }
+
+    /// The entry of an address that an import has brought.
+    pub(super) async fn listing(&self, address: &BareJid) -> Result<Option<Listing>> {
+        Ok(read(self.target.value(Query::Field(listing_key(address), address.to_string())).await?.as_ref()))
+    }
+
+    /// The write that lists an address as imported.
+    pub(super) fn listing_write(&self, address: &BareJid) -> Write {
+        let listing = Listing { format: self.settings.format.clone(), at: muster_actors::now().0 };
+        let json = serde_json::to_vec(&listing).expect("a listing is plain data");
+        Write::SetField(listing_key(address), address.to_string(), json)
+    }
+
+    /// The digest of the value that the store has now.
+    pub(super) async fn stored_digest(&self, owner: &str, place: &Place) -> Result<Option<u64>> {
+        let Some(key) = place.key(owner) else { return Ok(None) };
+        let value = match &place.2 {
+            Position::Document => self.target.value(Query::Document(key)).await?,
+            Position::Entry(id) => self.target.entry(key, *id).await?,
+            Position::Field(field) => self.target.value(Query::Field(key, field.clone())).await?,
+        };
+        Ok(value.map(|value| if value.is_empty() { 0 } else { hash64(&value) }))
+    }
+
+    /// Whether each value of a unit is as one of these versions has it. Indexes of other owners do not count.
+    async fn is_untouched(&self, owner: &str, versions: [Option<&Unit>; 2]) -> Result<bool> {
+        let places = versions.iter().flatten().flat_map(|unit| &unit.2).map(|(place, _)| place);
+        let places: Vec<_> = places.filter(|place| place.is_own()).collect();
+        for places in places.chunks(16) {
+            let stored = try_join_all(places.iter().map(|place| self.stored_digest(owner, place))).await?;
+            let is_known = |(place, digest): (&&Place, Option<u64>)| {
+                versions.iter().any(|unit| unit.and_then(|unit| unit.digest_at(place)) == digest)
+            };
+            if !places.iter().zip(stored).all(is_known) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Merges the units of the source into the store, and counts them. Returns the writes, with that of the ledger.
+    ///
+    /// `is_new`: the store has nothing of this owner. `label` names the owner in the report.
+    pub(super) async fn merge(
+        &self,
+        (owner, label): (&BareJid, &str),
+        (field, mut section): (&str, Section),
+        units: Units,
+        is_new: bool,
+    ) -> Result<Vec<Write>> {
+        let (address, format) = (owner.as_str(), hash64(self.settings.format.as_bytes()) as u16);
+        let may_remove = !units.is_incomplete && self.is_complete(label);
+        let is_gone = |(name, unit): &(&String, &Unit)| unit.1 == format && !units.wanted.contains_key(*name);
+        let gone = section.iter().filter(|it| may_remove && is_gone(it));
+        let gone: Vec<_> = gone.map(|(name, unit)| (name.clone(), (unit.0, vec![]))).collect();
+        let (mut writes, mut obsolete, mut has_changed) = (vec![], BTreeSet::new(), false);
+        for (name, (kind, unit_writes)) in gone.into_iter().chain(units.wanted) {
+            let places: BTreeMap<_, _> = unit_writes.iter().filter_map(|it| Place::of(it, address)).collect();
+            let new = (!places.is_empty()).then(|| Unit(kind, format, places.into_iter().collect()));
+            let old = section.get(&name);
+            let outcome = match (old, &new) {
+                (Some(old), Some(new)) if old.2 == new.2 => Outcome::Unchanged,
+                _ if !is_new && !self.is_untouched(address, [old, new.as_ref()]).await? => {
+                    self.report.left_out(kind, 1, format_args!("{label}, {name}"), CHANGED_ON_BOTH);
+                    continue;
+                }
+                (None, _) => Outcome::New,
+                (_, None) => Outcome::Removed,
+                _ => Outcome::Changed,
+            };
+            self.report.count(kind, outcome, 1);
+            if outcome == Outcome::Unchanged {
+                continue;
+            }
+            has_changed = true;
+            writes.extend(unit_writes);
+            let old = match new {
+                Some(new) => section.insert(name, new),
+                None => section.remove(&name),
+            };
+            obsolete.extend(old.into_iter().flat_map(|old| old.2).map(|(place, _)| place));
+        }
+        for (place, _) in section.values().flat_map(|unit| &unit.2) {
+            obsolete.remove(place);
+        }
+        writes.extend(obsolete.iter().filter_map(|place| place.removal(address)));
+        writes.extend(has_changed.then(|| write(address, field, &section)));
+        Ok(writes)
+    }
+}

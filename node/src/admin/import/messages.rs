@@ -1,0 +1,329 @@
+//! Archives of accounts and rooms, and offline messages.
+//!
+//! The index of old ids is the ledger of an archive. Each message is written in one batch with its field there.
+
+use std::collections::{BTreeMap, HashSet};
+
+use futures_util::future::try_join_all;
+use jid::{BareJid, Jid};
+use muster_cluster::hash64;
+use muster_features::room::occupant_id;
+use muster_import::{Address, Archived, Offline};
+use muster_proto::archive::{DAY, Preference, imported};
+use muster_proto::options::HostKind;
+use muster_proto::room::import::ImportedRoom;
+use muster_proto::stanza::Facts;
+use muster_proto::store::{Key, Query, Reply, Write, collection};
+use muster_proto::xml::{Build, el};
+use muster_proto::{Stanza, datetime, ns};
+
+use super::ledger::{self, Units};
+use super::parts::Part;
+use super::report::{Kind, Outcome};
+use super::{Import, Owner, Result, convert};
+
+/// The field of the index with the highest imported id. No id of a message has a line feed.
+pub(super) const LAST: &str = "\nlast";
+/// The distance between the ids of messages with the same time. A later run can put messages between them.
+const STEP: u64 = 16;
+/// The number of old ids of one archive among which duplicates are found.
+const SEEN_MAX: usize = 1 << 22;
+
+type Index = BTreeMap<String, Vec<u8>>;
+
+/// The progress through all archives.
+#[derive(Default)]
+pub(super) struct Archives {
+    /// The archive that the next chunk may continue.
+    current: Option<Archive>,
+    /// The number of archives that exceed each limit of `[archive]`.
+    exceeding: BTreeMap<&'static str, u64>,
+}
+
+/// The progress through one archive.
+struct Archive {
+    source: Address,
+    owner: BareJid,
+    /// The room, and whether it is anonymous.
+    room: Option<(ImportedRoom, bool)>,
+    /// The highest id that earlier runs have written. `None`: it is not read yet.
+    imported_last: Option<u64>,
+    /// The id of the previous message, and the highest id.
+    previous: u64,
+    highest: u64,
+    /// The digests of the old ids so far.
+    seen: HashSet<u64>,
+    /// The lowest id, the number and the bytes of the messages.
+    size: (u64, u64, u64),
+}
+
+/// The id of a new entry. It keeps the order of the source, and is close to the time.
+fn next_id(message: &Archived, previous: u64, imported_last: u64, now: u64) -> u64 {
+    // A time in the future would move all later messages there.
+    let time = u64::try_from(message.time).ok().filter(|time| *time < now + DAY).unwrap_or(0);
+    let base = time.max(previous);
+    match (base / STEP + 1) * STEP {
+        _ if time > previous && message.id.parse() == Ok(time) => time,
+        regular if regular > imported_last => regular,
+        // An earlier run has written the multiples of the step.
+        _ => base + 1 + u64::from((base + 1).is_multiple_of(STEP)),
+    }
+}
+
+impl Archives {
+    /// Imports parts of archives. Only the first one can continue an archive.
+    pub async fn import(&mut self, import: &Import<'_>, parts: Vec<Part>) -> Result {
+        let mut archives = vec![];
+        for part in parts {
+            let Part::Archive(mut messages) = part else { continue };
+            let continued = self.current.take_if(|archive| archive.source == messages[0].owner);
+            let Some(mut archive) = continued.or_else(|| Archive::begin(import, &messages)) else { continue };
+            let names: Vec<_> = messages.iter_mut().map(|message| archive.name(message)).collect();
+            archives.push((archive, messages, names));
+        }
+        let indexes = archives.iter().map(|(archive, _, names)| archive.read_index(import, names));
+        let indexes = try_join_all(indexes).await?;
+        for ((mut archive, messages, names), index) in archives.into_iter().zip(indexes) {
+            archive.import(import, messages.iter().zip(names), &index);
+            self.check_limits(import);
+            self.current = Some(archive);
+        }
+        Ok(())
+    }
+
+    /// Ends the current archive, and notes the limits that would remove messages from it.
+    fn check_limits(&mut self, import: &Import<'_>) {
+        let Some(Archive { size: (oldest, count, bytes), room, .. }) = self.current.take() else { return };
+        let (options, now) = (import.options(), muster_actors::now().0 * 1_000);
+        let limits = [
+            ("archive.days_max", options.archive_days_max, now.saturating_sub(oldest).div_ceil(DAY)),
+            ("archive.messages_max", options.archive_messages_max, count),
+            ("archive.bytes_max", options.archive_bytes_max, bytes),
+        ];
+        let exceeded = limits.into_iter().filter(|(_, max, value)| (1..*value).contains(max)).map(|it| it.0);
+        let is_trimmed = room.is_some_and(|(room, _)| count > room.room().config().history_max as u64);
+        let never = (is_trimmed && options.archive == Preference::Never).then_some("archive.default");
+        exceeded.chain(never).for_each(|setting| *self.exceeding.entry(setting).or_default() += 1);
+    }
+
+    /// Warns about settings that would remove imported messages.
+    pub fn finish(mut self, import: &Import<'_>) {
+        self.check_limits(import);
+        for (setting, count) in self.exceeding {
+            import.report.warn(format!(
+                "{setting} will remove the oldest imported messages of {count} archives. \
+                 To keep them, change that setting before a node starts."
+            ));
+        }
+    }
+}
+
+impl Archive {
+    fn kind(is_room: bool) -> Kind {
+        if is_room { Kind::RoomMessage } else { Kind::Archived }
+    }
+
+    fn begin(import: &Import<'_>, messages: &[Archived]) -> Option<Self> {
+        let Archived { owner: source, is_room, .. } = &messages[0];
+        let host = if *is_room { HostKind::Rooms } else { HostKind::Users };
+        let (owner, known) = import.owner_of(source, host, Self::kind(*is_room), messages.len())?;
+        let room = known
+            .room
+            .map(|(secret, is_anonymous)| (ImportedRoom::new(owner.clone(), &secret), is_anonymous));
+        let (source, imported_last, size) = (source.clone(), known.is_new.then_some(0), (u64::MAX, 0, 0));
+        Some(Self { source, owner, room, imported_last, previous: 0, highest: 0, seen: HashSet::new(), size })
+    }
+
+    /// The field of a message in the index. A message whose old id is unusable or repeated loses that id.
+    fn name(&mut self, message: &mut Archived) -> String {
+        if self.seen.len() >= SEEN_MAX {
+            self.seen.clear();
+        }
+        let id = &message.id;
+        let is_usable = (1..=imported::ID_BYTES_MAX).contains(&id.len()) && !id.contains(char::is_control);
+        if is_usable && self.seen.insert(hash64(id.as_bytes())) {
+            return id.clone();
+        }
+        message.id.clear();
+        let mut digest = hash64(message.xml.as_bytes()) ^ message.time.cast_unsigned();
+        while !self.seen.insert(digest) {
+            digest = digest.wrapping_add(1);
+        }
+        format!("\n{digest:x}")
+    }
+
+    async fn read_index(&self, import: &Import<'_>, names: &[String]) -> Result<Index> {
+        if self.imported_last == Some(0) {
+            return Ok(Index::new());
+        }
+        let names = names.iter().cloned().chain([LAST.to_owned()]).collect();
+        import.target.fields(Query::Fields(imported::index(self.owner.as_str()), names)).await
+    }
+
+    /// Writes the messages that are new, or that the old server has replaced, as it does after a retraction.
+    fn import<'a>(
+        &mut self,
+        import: &Import<'_>,
+        messages: impl Iterator<Item = (&'a Archived, String)>,
+        index: &Index,
+    ) {
+        let read = |name: &str| imported::read_index_value(index.get(name)?);
+        let imported_last = *self.imported_last.get_or_insert_with(|| read(LAST).map_or(0, |(id, _)| id));
+        let (kind, now) = (Self::kind(self.room.is_some()), muster_actors::now().0 * 1_000);
+        let log = if self.room.is_some() { collection::HISTORY } else { collection::ARCHIVE };
+        let (log, index_key) = (Key::new(log, self.owner.as_str()), imported::index(self.owner.as_str()));
+        let mut writes = vec![];
+        for (message, name) in messages {
+            let digest = hash64(message.xml.as_bytes());
+            let (id, outcome) = match read(&name) {
+                // Another format writes the same message differently. Only a tombstone replaces a message.
+                Some((id, old)) if old != digest && message.xml.contains("retracted") => {
+                    (id, Outcome::Changed)
+                }
+                Some((id, _)) => (id, Outcome::Unchanged),
+                None => (next_id(message, self.previous, imported_last, now), Outcome::New),
+            };
+            if outcome != Outcome::Unchanged {
+                let entry = match self.convert(message, id) {
+                    Ok(entry) => entry,
+                    Err(reason) => {
+                        import.report.left_out(
+                            kind,
+                            1,
+                            format_args!("{}, id {}", self.owner, message.id),
+                            reason,
+                        );
+                        continue;
+                    }
+                };
+                writes.push(Write::Append(log.clone(), id, entry));
+                writes.push(Write::SetField(index_key.clone(), name, imported::index_value(id, digest)));
+            }
+            import.report.count(kind, outcome, 1);
+            (self.previous, self.highest) = (id, self.highest.max(id));
+            self.size = (self.size.0.min(id), self.size.1 + 1, self.size.2 + message.xml.len() as u64);
+        }
+        if !writes.is_empty() {
+            let last = imported::index_value(self.highest.max(imported_last), 0);
+            writes.push(Write::SetField(index_key, LAST.to_owned(), last));
+            import.target.write(self.owner.as_str(), writes);
+        }
+    }
+
+    /// The entry of a message.
+    fn convert(&self, source: &Archived, id: u64) -> std::result::Result<Vec<u8>, &'static str> {
+        let mut message = convert::message(&source.xml)?;
+        let peer =
+            || source.peer.as_deref().and_then(|peer| Jid::new(peer).or_else(|_| Jid::stored(peer)).ok());
+        let old_id = if source.id.is_empty() { id.to_string() } else { source.id.clone() };
+        let mark = |message: &mut Stanza| {
+            imported::mark(message, &self.owner, id, &old_id, convert::time(source.time))
+        };
+        let Some((room, is_anonymous)) = &self.room else {
+            let is_sent = message.from.as_ref().is_none_or(|from| from.to_bare() == self.owner);
+            message.from.get_or_insert_with(|| self.owner.clone().into());
+            message.to.get_or_insert_with(|| {
+                peer().filter(|_| is_sent).unwrap_or_else(|| self.owner.clone().into())
+            });
+            mark(&mut message);
+            return Ok(message.to_xml());
+        };
+        if message.from.get_or_insert_with(|| self.owner.clone().into()).to_bare() != self.owner {
+            return Err("Its sender is not an occupant, so it could reveal a real address.");
+        }
+        let author = peer().filter(|author| author.to_bare() != self.owner);
+        ImportedRoom::clean(&mut message, author.as_ref(), *is_anonymous);
+        if let Some(author) = &author {
+            let id = occupant_id::of(room.room(), &author.to_bare());
+            message.push(&el("occupant-id", ns::OCCUPANT_ID).with("id", id));
+        }
+        mark(&mut message);
+        author.iter().for_each(|author| ImportedRoom::add_author(&mut message, author, *is_anonymous));
+        Ok(message.to_xml())
+    }
+}
+
+impl Import<'_> {
+    /// Imports all offline messages of an account.
+    pub(super) async fn offline(&self, messages: Vec<Offline>) -> Result {
+        match self.owner_of(&messages[0].owner, HostKind::Users, Kind::Offline, messages.len()) {
+            Some((account, owner)) => self.account_offline(&account, &owner, messages).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Merges offline messages. Those that either server has delivered since an earlier run do not wait again.
+    pub(super) async fn account_offline(
+        &self,
+        account: &BareJid,
+        owner: &Owner,
+        messages: Vec<Offline>,
+    ) -> Result {
+        self.update_owner(account, |owner| owner.has_open_offline = false);
+        let (domain, log) = (account.domain().as_str(), Key::new(collection::OFFLINE, account.as_str()));
+        let waiting = Write::SetField(Key::new(collection::WAITING, domain), account.to_string(), vec![]);
+        let (mut units, mut id, now) = (Units::default(), 0, muster_actors::now().0 * 1_000);
+        for Offline { time, xml, .. } in messages {
+            let mut message = match convert::message(&xml) {
+                Ok(message) => message,
+                Err(reason) => {
+                    self.report.left_out(Kind::Offline, 1, account, reason);
+                    continue;
+                }
+            };
+            message.to.get_or_insert_with(|| account.clone().into());
+            if let Some(time) = time {
+                message
+                    .remove(Facts::DELAY, |it| it.is("delay", ns::DELAY) && it.attr("from") == Some(domain));
+                let delay = el("delay", ns::DELAY).with("from", domain);
+                message.push(
+                    &delay.with("stamp", datetime::stamp(convert::time(time))).text_of("Offline Storage"),
+                );
+            }
+            id = time
+                .and_then(|time| u64::try_from(time).ok())
+                .filter(|time| *time < now + DAY)
+                .unwrap_or(0)
+                .max(id + 1);
+            units.add(
+                Kind::Offline,
+                id,
+                vec![Write::Append(log.clone(), id, message.to_xml()), waiting.clone()],
+            );
+        }
+        let section = self.section(account, ledger::OFFLINE, owner.is_new).await?;
+        let merged = self.merge((account, account.as_str()), (ledger::OFFLINE, section), units, owner.is_new);
+        let mut writes = merged.await?;
+        // The account stays in the index while messages wait that arrived on Muster.
+        if let Some(at) = writes.iter().position(|write| matches!(write, Write::RemoveField(..))) {
+            let removed = writes.iter().filter(|write| matches!(write, Write::RemoveEntry(..))).count();
+            if matches!(self.target.query(Query::Count(log)).await?, Reply::Count(count) if count > removed as u64)
+            {
+                writes.remove(at);
+            }
+        }
+        self.target.write(account.as_str(), writes);
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ids_keep_the_order_and_leave_room_for_later_runs() {
+        const SECOND: u64 = 1_700_000_000_000_000;
+        let next = |id: &str, time: u64, previous, last| {
+            let message = Archived { id: id.into(), time: time.cast_signed(), ..Archived::default() };
+            next_id(&message, previous, last, SECOND + DAY) - SECOND
+        };
+        assert_eq!(next("text", SECOND, 0, 0), STEP);
+        assert_eq!(next("text", SECOND, SECOND + STEP, 0), 2 * STEP);
+        assert_eq!(next("earlier", SECOND - DAY, SECOND + STEP, 0), 2 * STEP);
+        assert_eq!(next("future", SECOND + 9 * DAY, SECOND + STEP, 0), 2 * STEP);
+        assert_eq!(next(&(SECOND + 5).to_string(), SECOND + 5, SECOND, 0), 5);
+        assert_eq!(next("repaired", SECOND, SECOND + STEP, SECOND + 2 * STEP), STEP + 1);
+        assert_eq!(next("repaired", SECOND, SECOND + 2 * STEP - 1, SECOND + 2 * STEP), 2 * STEP + 1);
+    }
+}

@@ -1,0 +1,299 @@
+//! The import of another server's data into the store, while no node runs.
+//!
+//! One thread reads the source and groups its records ([`parts`]). This thread converts each chunk to writes, while the store
+//! writes the chunk before it ([`target`]). The store remembers digests of what was imported ([`ledger`]). So a run writes only
+//! what the source has changed, an interrupted run needs no other state, and changes that users made here stay.
+
+mod accounts;
+mod contacts;
+mod convert;
+mod damage;
+mod files;
+mod groups;
+mod ledger;
+pub(crate) mod mechanisms;
+mod messages;
+mod nodes;
+pub(crate) mod parts;
+mod removals;
+pub(crate) mod report;
+mod rooms;
+mod spool;
+mod target;
+
+use std::cell::{Cell, OnceCell, RefCell};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
+
+use futures_util::future::try_join_all;
+use jid::BareJid;
+use muster_actors::storage::Storage;
+use muster_import::{Address, Progress, Skipped};
+use muster_proto::accounts::AccountEnvironment;
+use muster_proto::options::{HostKind, Options};
+use muster_proto::store::StoreError;
+use tokio::sync::mpsc::Receiver;
+
+use self::damage::Damage;
+use self::parts::{Chunk, Part};
+use self::report::{Kind, Report};
+use self::target::Target;
+use crate::admin::backup::files::FileStore;
+use crate::config::Config;
+
+/// The number of addresses that the last steps handle at once.
+const CONCURRENT_MAX: usize = 256;
+
+/// Why an import ends early. What it has written stays, and the next run continues.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ImportError {
+    /// The source cannot be read.
+    #[error(transparent)]
+    Source(#[from] muster_import::Error),
+    /// A node or another import uses the store.
+    #[error("{0}")]
+    Busy(String),
+    /// The store has failed.
+    #[error("{0}. Run the import again: it continues")]
+    Store(#[from] StoreError),
+    /// A file or the file store has failed.
+    #[error("{0}. Run the import again: it continues")]
+    File(String),
+}
+
+type Result<T = ()> = std::result::Result<T, ImportError>;
+
+/// The choices of the operator, and the facts about the source.
+pub(crate) struct Settings {
+    /// Nothing is written.
+    pub is_dry_run: bool,
+    /// Everything that an earlier import brought and this source lacks is removed, however much it is.
+    pub removes_missing: bool,
+    /// The format of the source. Only a source of the same format removes what an import has written.
+    pub format: String,
+}
+
+/// What is known about an account, a room or a node of the source.
+#[derive(Clone, Debug, Default)]
+struct Owner {
+    /// Why its data is left out.
+    refusal: Option<&'static str>,
+    /// This run has created it, so the store has nothing else of it.
+    is_new: bool,
+    /// The sections of its ledger that must be merged even if no record for them follows.
+    has_open_nodes: bool,
+    has_open_offline: bool,
+    /// The vCard and the older bookmarks of an account, which are converted together with its nodes.
+    profile: Option<spool::Position>,
+    /// The secret of a room, and whether the room is anonymous.
+    room: Option<(Box<str>, bool)>,
+}
+
+/// One run of an import.
+pub(crate) struct Import<'a> {
+    config: &'a Config,
+    settings: Settings,
+    target: Target,
+    report: &'a Report,
+    owners: RefCell<HashMap<BareJid, Owner>>,
+    /// The domains and services that the source has data for.
+    hosts: RefCell<BTreeSet<String>>,
+    /// The shared groups of the source.
+    groups: RefCell<BTreeSet<muster_proto::groups::GroupId>>,
+    /// The rules of each domain: as stored, and as the imported accounts need them.
+    rules: RefCell<BTreeMap<String, [muster_proto::imported::Imported; 2]>>,
+    /// Held while the rules of a domain are read, so that they are read once.
+    reading_rules: tokio::sync::Mutex<()>,
+    /// The owners of records that the readers could not read. Nothing of them is removed.
+    damaged: RefCell<BTreeSet<String>>,
+    /// Records of unknown owners could not be read, so nothing is removed.
+    is_damaged: Cell<bool>,
+    spool: RefCell<spool::Spool>,
+    /// The store of uploaded files. The first file opens it.
+    files: OnceCell<Arc<FileStore>>,
+    /// The key for digests of plain passwords.
+    secret: [u8; 32],
+}
+
+/// Imports the chunks of a source. Calls `progress` after each chunk.
+///
+/// # Errors
+/// See [`ImportError`].
+pub(crate) async fn run(
+    config: &Config,
+    settings: Settings,
+    storage: Arc<dyn Storage>,
+    chunks: Receiver<Result<Chunk>>,
+    report: &Report,
+    progress: impl Fn(Progress),
+) -> Result {
+    let target = Target::open(config, storage, settings.is_dry_run).await?;
+    let secret = accounts::digest_secret(config, settings.is_dry_run)?;
+    let (owners, hosts, groups, rules, reading_rules, damaged, is_damaged, spool, files) = Default::default();
+    let import = Import {
+        config,
+        settings,
+        target,
+        report,
+        owners,
+        hosts,
+        groups,
+        rules,
+        reading_rules,
+        damaged,
+        is_damaged,
+        spool,
+        files,
+        secret,
+    };
+    let outcome = tokio::select! {
+        outcome = import.work(chunks, progress) => outcome,
+        error = import.target.keep_lock() => Err(error),
+    };
+    outcome.and(import.target.close().await)
+}
+
+impl Import<'_> {
+    async fn work(&self, mut chunks: Receiver<Result<Chunk>>, progress: impl Fn(Progress)) -> Result {
+        let mut archives = messages::Archives::default();
+        loop {
+            let ended = || ImportError::File("the thread that reads the source has ended".into());
+            let Chunk { skipped, parts, position, is_last, .. } = chunks.recv().await.ok_or_else(ended)??;
+            skipped.iter().for_each(|skipped| self.note_skipped(skipped));
+            if let Some(Part::Archive(_)) = parts.first() {
+                archives.import(self, parts).await?;
+            } else {
+                self.import_parts(parts).await?;
+            }
+            self.target.flush().await?;
+            progress(position);
+            if is_last {
+                break;
+            }
+        }
+        archives.finish(self);
+        self.merge_open_sections().await?;
+        self.remove_missing().await?;
+        self.warn_about_mechanisms();
+        self.target.settle().await
+    }
+
+    /// Imports parts of one kind.
+    async fn import_parts(&self, parts: Vec<Part>) -> Result {
+        let mut concurrent = vec![];
+        for part in parts {
+            match part {
+                Part::Group(group) => self.group(&group).await?,
+                Part::Upload(upload, file) => self.file(&upload, file).await?,
+                part => concurrent.push(async move {
+                    match part {
+                        Part::Account(account) => self.account(*account).await,
+                        Part::Room(room) => self.room(*room).await,
+                        Part::Nodes(nodes) => self.nodes(nodes).await,
+                        Part::Offline(messages) => self.offline(messages).await,
+                        Part::Group(_) | Part::Upload(..) | Part::Archive(_) => Ok(()),
+                    }
+                }),
+            }
+        }
+        try_join_all(concurrent).await?;
+        self.store_rules();
+        Ok(())
+    }
+
+    /// Merges the nodes and offline messages of the accounts for which the source has none.
+    async fn merge_open_sections(&self) -> Result {
+        let is_open = |owner: &Owner| owner.has_open_nodes || owner.has_open_offline;
+        let open: Vec<_> =
+            self.owners.borrow().iter().filter(|it| is_open(it.1)).map(|it| it.0.clone()).collect();
+        for accounts in open.chunks(CONCURRENT_MAX) {
+            let merge = async |account| {
+                let owner = self.owner(account).unwrap_or_default();
+                if owner.has_open_nodes {
+                    self.account_nodes(account, &owner, vec![]).await?;
+                }
+                match owner.has_open_offline {
+                    true => self.account_offline(account, &owner, vec![]).await,
+                    false => Ok(()),
+                }
+            };
+            try_join_all(accounts.iter().map(merge)).await?;
+            self.target.flush().await?;
+        }
+        Ok(())
+    }
+
+    fn note_skipped(&self, skipped: &Skipped) {
+        self.report.not_read(skipped);
+        match Damage::of(skipped) {
+            Damage::None => {}
+            Damage::Of(owner) => drop(self.damaged.borrow_mut().insert(owner)),
+            Damage::Unknown => self.is_damaged.set(true),
+        }
+    }
+
+    /// Whether data of this owner that the source lacks was deleted on the old server.
+    fn is_complete(&self, owner: &str) -> bool {
+        let (damaged, name) = (self.damaged.borrow(), owner.split('@').next().unwrap_or_default());
+        self.settings.removes_missing
+            || !self.is_damaged.get() && !damaged.contains(owner) && !damaged.contains(name)
+    }
+
+    fn options(&self) -> &Options {
+        self.target.host.options()
+    }
+
+    fn owner(&self, address: &BareJid) -> Option<Owner> {
+        self.owners.borrow().get(address).cloned()
+    }
+
+    fn update_owner(&self, address: &BareJid, update: impl FnOnce(&mut Owner)) {
+        update(self.owners.borrow_mut().entry(address.clone()).or_default());
+    }
+
+    /// Leaves an account, a room or a node out, together with the data that follows.
+    fn refuse(&self, kind: Kind, address: &BareJid, reason: &'static str) {
+        self.update_owner(address, |owner| owner.refusal = Some(reason));
+        self.report.left_out(kind, 1, address, reason);
+    }
+
+    /// The prepared address, if a host of this kind has it. Otherwise the reason, with the fix.
+    fn hosted(&self, address: &Address, kind: HostKind) -> std::result::Result<BareJid, String> {
+        let jid = match kind {
+            HostKind::Users | HostKind::Rooms => BareJid::of(&address.name, &address.domain),
+            HostKind::PubSub | HostKind::Upload => BareJid::new(&address.domain),
+        };
+        let jid = jid.map_err(convert::invalid_address)?;
+        let host = jid.domain().as_str();
+        if self.options().host(host) == Some(kind) {
+            if !self.hosts.borrow().contains(host) {
+                self.hosts.borrow_mut().insert(host.to_owned());
+            }
+            return Ok(jid);
+        }
+        let fix = match kind {
+            HostKind::Users => format!("Add a [[domain]] with name = \"{host}\""),
+            HostKind::Rooms => format!("Set conference = \"{host}\" in its [[domain]]"),
+            HostKind::PubSub | HostKind::Upload => format!("Set pubsub = \"{host}\" in its [[domain]]"),
+        };
+        self.report.note_unknown_host();
+        Err(format!("{host} is not configured. {fix}, and import again."))
+    }
+
+    /// The account or the room that these records belong to. Reports them if their owner is not imported.
+    fn owner_of(
+        &self,
+        address: &Address,
+        host: HostKind,
+        kind: Kind,
+        count: usize,
+    ) -> Option<(BareJid, Owner)> {
+        let reason = match self.hosted(address, host).map(|jid| (self.owner(&jid), jid)) {
+            Ok((Some(owner @ Owner { refusal: None, .. }), jid)) => return Some((jid, owner)),
+            Ok((Some(_), _)) | Err(_) => "Their account or room is left out.",
+            Ok((None, _)) => "The source does not have their account or room. Probably it was deleted.",
+        };
+        self.report.left_out(kind, count, address, reason);
+        None
+    }
+}

@@ -1,0 +1,165 @@
+//! Accounts, rooms and nodes that an earlier import brought, and that the old server has deleted since.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use jid::BareJid;
+use muster_proto::accounts::{AccountError, Operation, stored};
+use muster_proto::archive::imported;
+use muster_proto::options::HostKind;
+use muster_proto::store::{FieldRange, Key, Page, Query, Reply, Write, collection};
+
+use super::ledger::{self, Listing, Place, Position, Section};
+use super::report::{Kind, Outcome};
+use super::{Import, ImportError, Result, accounts, messages, rooms};
+
+/// The values that an import has written for one owner, with their digests.
+type Places = BTreeMap<Place, u64>;
+
+impl Import<'_> {
+    /// Removes what the source lacks, in the domains for which it has data.
+    pub(super) async fn remove_missing(&self) -> Result {
+        self.target.settle().await?;
+        let domains: Vec<_> =
+            self.hosts.borrow().iter().filter_map(|host| self.options().domain(host)).collect();
+        for domain in domains {
+            let listed = self.listed(&domain.name).await?;
+            let found = listed.iter().filter(|account| self.is_in_source(account)).count();
+            // A source with few of the earlier accounts is another part of the data, such as the export of one user.
+            if found * 2 <= listed.len() && !self.settings.removes_missing {
+                if found < listed.len() {
+                    self.report.warn(format!(
+                        "The source lacks {} of the {} accounts that were imported into {}. They stay. \
+                         --remove-missing removes them.",
+                        listed.len() - found,
+                        listed.len(),
+                        domain.name
+                    ));
+                }
+                continue;
+            }
+            self.remove_missing_groups(&domain.name).await?;
+            for (host, kind) in domain.hosts().filter(|(_, kind)| *kind != HostKind::Upload) {
+                for address in self.listed(host).await?.iter().filter(|it| !self.is_in_source(it)) {
+                    self.remove(address, kind).await?;
+                    self.target.flush().await?;
+                }
+            }
+        }
+        if self.is_damaged.get() && !self.settings.removes_missing {
+            let text = "Parts of the source cannot be read, so this run removes nothing that an earlier run imported.";
+            self.report.warn(format!("{text} --remove-missing overrides that."));
+        }
+        Ok(())
+    }
+
+    /// The addresses at a host that a source of this format has brought.
+    async fn listed(&self, host: &str) -> Result<Vec<BareJid>> {
+        let all = self.target.fields(Query::Map(Key::new(collection::IMPORTS, host))).await?;
+        let is_ours =
+            |json| ledger::read::<Listing>(Some(json)).is_some_and(|it| it.format == self.settings.format);
+        Ok(all
+            .iter()
+            .filter(|(_, json)| is_ours(json))
+            .filter_map(|(name, _)| BareJid::stored(name).ok())
+            .collect())
+    }
+
+    async fn remove(&self, address: &BareJid, host: HostKind) -> Result {
+        let label = if host == HostKind::PubSub { address.domain().as_str() } else { address.as_str() };
+        if !self.is_complete(label) {
+            return Ok(());
+        }
+        let fields = self.target.fields(Query::Map(ledger::key(address.as_str()))).await?;
+        let sections = [ledger::DATA, ledger::NODES, ledger::OFFLINE]
+            .map(|name| ledger::read::<Section>(fields.get(name)));
+        let places: Places =
+            sections.into_iter().flatten().flat_map(Section::into_values).flat_map(|unit| unit.2).collect();
+        let is_used = self.is_used(address, &places, fields.contains_key(rooms::SECRET)).await?;
+        let kind = if host == HostKind::Rooms { Kind::Room } else { Kind::Node };
+        let mut writes = vec![];
+        if host == HostKind::Users {
+            // Without a ledger the imported account is gone, and the name may have another user.
+            if fields.contains_key(accounts::LOGIN) {
+                self.remove_account(address, is_used).await?;
+            }
+        } else if is_used {
+            self.report.left_out(
+                kind,
+                1,
+                address,
+                "The old server has deleted it, but it was used on Muster. It stays.",
+            );
+        } else {
+            self.report.count(kind, Outcome::Removed, 1);
+            writes.extend(places.keys().filter_map(|place| place.removal(address.as_str())));
+            let rest = [
+                collection::HISTORY,
+                collection::ARCHIVE_SIZE,
+                collection::ARCHIVE_IDS,
+                collection::FEATURES,
+            ];
+            writes.extend(
+                rest.into_iter()
+                    .chain([collection::IMPORTED])
+                    .map(|it| Write::Remove(Key::new(it, address.as_str()))),
+            );
+        }
+        // The entry goes last, so that an interrupted removal is repeated.
+        self.target.write(address.as_str(), writes);
+        self.target.settle().await?;
+        self.target.write("", vec![Write::RemoveField(ledger::listing_key(address), address.to_string())]);
+        Ok(())
+    }
+
+    /// Removes an account. One that was used on Muster is only disabled, so that its user loses no data.
+    async fn remove_account(&self, address: &BareJid, is_used: bool) -> Result {
+        let account = stored::account(&self.target.query(stored::look_up(address)).await?);
+        // A directory decides about its own accounts.
+        if account.is_none_or(|account| account.external.is_some_and(|it| !it.is_unclaimed())) {
+            return Ok(());
+        }
+        let operation = if is_used {
+            let reason = "The old server has deleted it, but it was used on Muster. It is now disabled, and keeps its data.";
+            self.report.left_out(Kind::Account, 1, address, reason);
+            Operation::SetEnabled(false)
+        } else {
+            self.report.count(Kind::Account, Outcome::Removed, 1);
+            Operation::Remove
+        };
+        if !self.target.begin().await? {
+            return Ok(());
+        }
+        operation.run(&self.target.host, address).await.map_err(|error| match error {
+            AccountError::Store(error) => error.into(),
+            other => ImportError::Busy(format!("{address}: {other}")),
+        })
+    }
+
+    /// Whether an owner has data that no import has written.
+    async fn is_used(&self, address: &BareJid, places: &Places, is_room: bool) -> Result<bool> {
+        let key = |name| Key::new(name, address.as_str());
+        for (place, digest) in places.iter().filter(|(place, _)| place.is_own()) {
+            if self.stored_digest(address.as_str(), place).await?.is_some_and(|stored| stored != *digest) {
+                return Ok(true);
+            }
+        }
+        let known: BTreeSet<_> =
+            places.keys().filter(|it| it.is_own()).map(|it| (it.0.as_str(), &it.2)).collect();
+        for name in [collection::ROSTER, collection::PRIVATE, collection::FEATURES, collection::AFFILIATIONS]
+        {
+            let all = Query::Names(key(name), FieldRange { limit: usize::MAX, ..FieldRange::default() });
+            let fields = self.target.fields(all).await?.into_keys().map(Position::Field);
+            // The key of a room is no unit.
+            let permitted = usize::from(is_room && name == collection::FEATURES);
+            if fields.filter(|field| !known.contains(&(name, field))).count() > permitted {
+                return Ok(true);
+            }
+        }
+        let last =
+            self.target.value(Query::Field(imported::index(address.as_str()), messages::LAST.into())).await?;
+        let after = last.and_then(|value| imported::read_index_value(&value)).map(|(id, _)| id);
+        let log = key(if is_room { collection::HISTORY } else { collection::ARCHIVE });
+        let newer = self.target.query(Query::Page(log, Page { after, limit: 1, ..Page::default() })).await?;
+        Ok(matches!(newer, Reply::Page(entries) if !entries.is_empty()))
+    }
+}

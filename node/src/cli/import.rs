@@ -1,0 +1,242 @@
+//! `muster import` and `muster user mechanisms`: their options, the progress bar, and what they tell the operator.
+
+use std::fs::OpenOptions;
+use std::io::{self, BufWriter, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use clap::Args;
+use indicatif::{ProgressBar, ProgressStyle};
+use muster_actors::storage::{self, Storage};
+use muster_import::{Progress, Source};
+use muster_proto::accounts::AccountEnvironment;
+use muster_proto::imported::Imported;
+use muster_proto::sasl::Hash;
+use tokio::sync::mpsc::{self, Receiver};
+
+use super::owner::drop_privileges;
+use super::serve::is_store_missing;
+use super::user::{open_store, with_users};
+use super::{ConfigFile, EXIT_CONFIG, EXIT_REPLACED, EXIT_UNAVAILABLE, Failure, block_on, to_failure};
+use crate::admin::import::mechanisms::{self, Census};
+use crate::admin::import::parts::{self, Chunk};
+use crate::admin::import::report::Report;
+use crate::admin::import::{self, ImportError, Settings};
+use crate::admin::users::UserError;
+use crate::config::Config;
+
+/// The source cannot be read (EX_DATAERR of sysexits.h).
+const EXIT_SOURCE: u8 = 65;
+/// The number of chunks that wait between the reading thread and the import.
+const CHUNKS_MAX: usize = 2;
+
+const EXIT_CODES: &str = "Exit codes: 0 if the import is complete, also if something was left out. 64 for an error in the \
+configuration, 65 if the source cannot be read, 69 for an unavailable store, 75 if a node or another import is running, \
+and 1 if --strict finds something left out. After any failure, the same command continues the import.";
+
+/// The options of `muster import`.
+#[derive(Args)]
+#[command(after_help = EXIT_CODES)]
+pub(super) struct Import {
+    /// The unpacked data: a directory, a file, or the URL of a database (postgres://…, mysql://…)
+    #[arg(value_name = "PATH")]
+    source: String,
+    /// Write nothing; only show what an import would do. The nodes may be running
+    #[arg(long)]
+    dry_run: bool,
+    /// The file for the list of everything left out [default: import-report.txt in the data directory]
+    #[arg(long, value_name = "FILE")]
+    report: Option<PathBuf>,
+    /// The domain of an ejabberd database that names none
+    #[arg(long)]
+    domain: Option<String>,
+    /// The directory of uploaded files, if it is not inside PATH
+    #[arg(long, value_name = "DIRECTORY")]
+    uploads: Option<PathBuf>,
+    /// Remove what an earlier import brought and PATH lacks, even if PATH is damaged or lacks most accounts
+    #[arg(long)]
+    remove_missing: bool,
+    /// End with exit code 1 if anything was left out
+    #[arg(long)]
+    strict: bool,
+    #[command(flatten)]
+    file: ConfigFile,
+}
+
+impl From<ImportError> for Failure {
+    fn from(error: ImportError) -> Self {
+        let code = match error {
+            ImportError::Source(_) => EXIT_SOURCE,
+            ImportError::Busy(_) => EXIT_REPLACED,
+            ImportError::Store(_) | ImportError::File(_) => EXIT_UNAVAILABLE,
+        };
+        Self::Exit(code, error.to_string())
+    }
+}
+
+pub(super) fn run(options: &Import) -> Result<(), Failure> {
+    let config = options.file.load()?;
+    let style = ProgressStyle::with_template("{msg:9} {wide_bar} {percent:>3} %, {elapsed} so far")
+        .map_err(to_failure)?;
+    // The bar is hidden unless standard error is a terminal.
+    let bar = ProgressBar::new(1).with_style(style).with_finish(indicatif::ProgressFinish::AndClear);
+    // The thread keeps the rights of root. The files of the old server often belong to another user.
+    let (source, chunks) = start_reading(options, bar.clone())?;
+    let chosen = options.report.as_deref().map(create_report).transpose()?;
+    drop_privileges(&config)?;
+    bar.suspend(|| say!("{} {source}", if options.dry_run { "Dry run with" } else { "Importing" }));
+    let path =
+        options.report.clone().or((!options.dry_run).then(|| config.node.data.join("import-report.txt")));
+    let report = Report::new(match (chosen, &path) {
+        (Some(file), _) => file,
+        (None, Some(path)) => std::fs::create_dir_all(&config.node.data)
+            .map_err(to_failure)
+            .and_then(|()| create_report(path))?,
+        (None, None) => Box::new(BufWriter::new(AboveBar(bar.clone()))),
+    });
+    let format = source.split(" at ").next().unwrap_or_default().to_owned();
+    let settings = Settings { is_dry_run: options.dry_run, removes_missing: options.remove_missing, format };
+    block_on(async {
+        let storage = open(&config, options.dry_run).await?;
+        let progress = |progress| show(&bar, "importing", progress);
+        let outcome = import::run(&config, settings, storage.clone(), chunks, &report, progress).await;
+        storage.close().await;
+        outcome.map_err(Failure::from)
+    })??;
+    bar.finish_and_clear();
+    conclude(options, report, path.as_deref())
+}
+
+/// Opens the source on a new thread, which then reads it. Returns the description of the source.
+fn start_reading(
+    options: &Import,
+    bar: ProgressBar,
+) -> Result<(String, Receiver<Result<Chunk, ImportError>>), Failure> {
+    let (location, domain, uploads) =
+        (options.source.clone(), options.domain.clone(), options.uploads.clone());
+    let ((sender, chunks), (opened, description)) = (mpsc::channel(CHUNKS_MAX), std::sync::mpsc::channel());
+    let read = move || {
+        let source = match Source::open(
+            &location,
+            &muster_import::Options { domain, uploads, ..Default::default() },
+        ) {
+            Ok(source) => source,
+            Err(error) => return drop(opened.send(Err(ImportError::from(error)))),
+        };
+        drop(opened.send(Ok(source.to_string())));
+        match source.read(&mut |progress| show(&bar, "reading", progress)) {
+            Ok(records) => parts::send_all(records, &sender),
+            Err(error) => drop(sender.blocking_send(Err(error.into()))),
+        }
+    };
+    std::thread::Builder::new().name("import-read".into()).spawn(read).map_err(to_failure)?;
+    Ok((description.recv().map_err(to_failure)??, chunks))
+}
+
+/// Opens the store. A dry run must not create its file.
+async fn open(config: &Config, is_dry_run: bool) -> Result<Arc<dyn Storage>, Failure> {
+    if is_dry_run && is_store_missing(config) {
+        return Ok(Arc::new(storage::Memory::default()));
+    }
+    if !is_dry_run && config.storage.kind == storage::Kind::Memory {
+        let text = "storage.kind is \"memory\", so the imported data would be lost. Choose another store";
+        return Err(Failure::Exit(EXIT_CONFIG, text.into()));
+    }
+    open_store(config).await.map_err(|failure| Failure::Exit(EXIT_UNAVAILABLE, failure.to_string()))
+}
+
+fn show(bar: &ProgressBar, step: &'static str, Progress { done, total }: Progress) {
+    bar.set_message(step);
+    bar.set_length(total);
+    bar.set_position(done);
+}
+
+/// Standard output, written while the progress bar is hidden.
+struct AboveBar(ProgressBar);
+
+impl Write for AboveBar {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.suspend(|| io::stdout().write(bytes))
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        io::stdout().flush()
+    }
+}
+
+/// Creates the report. It names users, so only its owner can read it.
+fn create_report(path: &Path) -> Result<Box<dyn Write>, Failure> {
+    match OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path) {
+        Ok(file) => Ok(Box::new(BufWriter::new(file))),
+        Err(error) => {
+            Err(Failure::Exit(EXIT_UNAVAILABLE, format!("{} cannot be written: {error}", path.display())))
+        }
+    }
+}
+
+/// Prints the counts and what was left out. `path` is the report; without one, the complete list is on the screen.
+fn conclude(options: &Import, report: Report, path: Option<&Path>) -> Result<(), Failure> {
+    let (counts, summary, lines) = (report.counts(), report.summary(), report.lines());
+    let has_only_unknown_hosts = report.has_only_unknown_hosts();
+    let closed = report.close(&format!("\n{counts}"));
+    if let Some(path) = path {
+        if lines > 0 {
+            say!("\nLeft out:\n{summary}The complete list is in {}.", path.display());
+        }
+        say!("\n{}", counts.trim_end());
+        closed.map_err(|error| to_failure(format!("{} cannot be written: {error}", path.display())))?;
+    }
+    if has_only_unknown_hosts {
+        let text = "nothing was imported, because the configuration has no domain of the source";
+        return Err(Failure::Exit(EXIT_CONFIG, text.into()));
+    }
+    say!(
+        "\n{}",
+        if options.dry_run { "This was a dry run. Nothing was written." } else { "The import is complete." }
+    );
+    if options.strict && lines > 0 {
+        return Err(to_failure("something was left out, and --strict is set"));
+    }
+    Ok(())
+}
+
+/// The options of `muster user mechanisms`.
+#[derive(Args)]
+pub(super) struct Mechanisms {
+    /// The domain
+    domain: String,
+    /// Offer the mechanisms for which all accounts have keys by now
+    #[arg(long)]
+    update: bool,
+    /// Offer all mechanisms. Accounts that lack keys then need an app that tries further mechanisms, or a new password
+    #[arg(long, conflicts_with = "update")]
+    all: bool,
+    #[command(flatten)]
+    file: ConfigFile,
+}
+
+/// Shows or changes the SCRAM mechanisms that a domain offers since an import.
+pub(super) fn mechanisms(options: &Mechanisms) -> Result<(), Failure> {
+    let config = options.file.load()?;
+    drop_privileges(&config)?;
+    let census = with_users(&config, async |users| {
+        let domain =
+            jid::BareJid::new(&options.domain).ok().and_then(|it| config.options.domain(it.as_str()));
+        let domain = domain.ok_or_else(|| UserError::Domain(options.domain.clone()))?.name.clone();
+        let mut census = Census::of(&users.host, &domain).await?;
+        let scram = if options.all { None } else { census.common() };
+        if (options.update || options.all) && scram != census.rules.scram {
+            census.rules = Imported { scram, ..census.rules };
+            users.host.write(vec![census.rules.write(&domain)]).await?;
+            say!("The offer has changed. Running nodes follow within a minute.");
+        }
+        Ok(census)
+    })?;
+    for (hash, count) in Hash::ALL.into_iter().zip(census.with_keys) {
+        let is_offered = census.rules.scram.as_ref().is_none_or(|hashes| hashes.contains(&hash));
+        let state = if is_offered { "offered" } else { "not offered" };
+        say!("{:<14} {state:<12} {count} of {} accounts have keys", mechanisms::name(hash), census.accounts);
+    }
+    Ok(())
+}
