@@ -26,6 +26,7 @@ const PAGES: &[Page] = pages![
     Start "web" "Web chat" "docs/web.md",
 
     Deploy "install" "One server" "docs/install.md",
+    Deploy "import" "Import from another server" "docs/import.md",
     Deploy "cluster" "Several machines" "docs/cluster.md",
     Deploy "containers" "Containers" "docs/containers.md",
     Deploy "deployment" "Reference deployment" "docs/deployment.md",

@@ -13,6 +13,8 @@ use crate::store::{Key, Query, Reply, Write, collection};
 
 /// The name of the field among the settings of a domain.
 const FIELD: &str = "imported";
+/// The field of [`collection::IMPORTED`] that names contacts or members. A destroyed room keeps only its other fields.
+pub const DATA_SECTION: &str = "data";
 /// Prosody's salts are UUIDs as text.
 const UUID: &[u8] = b"xxxxxxxx-xxxx-4xxx-yxxx-xxxxxxxxxxxx";
 

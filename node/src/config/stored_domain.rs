@@ -26,13 +26,15 @@ impl Config {
         settings: &Map<String, Value>,
     ) -> Result<options::Domain, String> {
         let mut settings = settings.clone();
-        settings.remove("accounts");
+        let sources = settings.remove("accounts");
         settings.insert("name".to_owned(), name.into());
         let settings: Domain = serde_json::from_value(settings.into()).map_err(|error| error.to_string())?;
         let mut errors = ConfigErrors::new(Path::new(""));
         let domain = domain::check_one(&settings, PATH, self.options.upload.is_some(), &mut errors);
         describe(errors)?;
         let mut domain = domain.ok_or("the name is invalid")?;
+        domain.provider.has_sources =
+            sources.is_some_and(|it| it.as_object().is_some_and(|it| !it.is_empty()));
         // Many domains can name one host of the operator in `web_url`.
         let own = jid::dns_name(name).into_owned();
         domain.web_hosts.retain(|host| *host == own || !self.is_own_web_host(host));

@@ -84,6 +84,10 @@ impl Erasure<'_> {
         self.drain(collection::ROOMS, conference, async |room, _| self.destroy_room(room).await).await?;
         self.drain(collection::PUBSUB_NODES, pubsub, async |_, listing| self.delete_node(listing).await)
             .await?;
+        // The ledgers of imported rooms and nodes outlive them.
+        for service in [conference, pubsub] {
+            self.drain(collection::IMPORTS, service, async |_, _| Ok(())).await?;
+        }
         self.drain(collection::ACCOUNTS, name, async |account, _| {
             let Ok(account) = BareJid::stored(account) else { return Ok(()) };
             match Operation::Remove.run(&host, &account).await {

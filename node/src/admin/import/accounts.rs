@@ -92,7 +92,7 @@ impl Import<'_> {
         )?;
         let (current, login) = (stored::account(&before), ledger::read::<Login>(fields.get(LOGIN)));
         let is_mirrored = current.as_ref().is_some_and(|current| current.external.is_some());
-        let is_external = is_mirrored || self.config.account_sources.contains_key(address.domain().as_str());
+        let is_external = is_mirrored || self.has_sources(address.domain().as_str());
         let written = match (&current, login) {
             _ if account.credentials.is_none() && !is_external => Err(NO_PASSWORD),
             (None, _) => self.create(&address, &account).await?,

@@ -16,7 +16,7 @@ use super::report::{Kind, Outcome};
 use super::{Import, Result};
 
 /// The sections of a ledger. Each is one field of [`collection::IMPORTED`].
-pub(super) const DATA: &str = "data";
+pub(super) const DATA: &str = muster_proto::imported::DATA_SECTION;
 pub(super) const NODES: &str = "nodes";
 pub(super) const OFFLINE: &str = "offline";
 

@@ -75,7 +75,7 @@ impl Import<'_> {
     async fn read_rules(&self, domain: &str) -> Result<[Imported; 2]> {
         let stored = Imported::read(&self.target.query(Imported::query(domain)).await?);
         // Another system decides how the names of its users are spelled.
-        if stored.folds_names || self.config.account_sources.contains_key(domain) {
+        if stored.folds_names || self.has_sources(domain) {
             return Ok([stored.clone(), stored]);
         }
         let mut wanted = Imported { folds_names: true, ..stored.clone() };

@@ -30,6 +30,7 @@ use jid::BareJid;
 use muster_actors::storage::Storage;
 use muster_import::{Address, Progress, Skipped};
 use muster_proto::accounts::AccountEnvironment;
+use muster_proto::domains::{DomainState, Quota};
 use muster_proto::options::{HostKind, Options};
 use muster_proto::store::StoreError;
 use tokio::sync::mpsc::Receiver;
@@ -243,6 +244,12 @@ impl Import<'_> {
         self.target.host.options()
     }
 
+    /// Whether another system manages the users of a domain: `[domain.accounts]`.
+    fn has_sources(&self, domain: &str) -> bool {
+        self.config.account_sources.contains_key(domain)
+            || self.options().domain(domain).is_some_and(|domain| domain.provider.has_sources)
+    }
+
     fn owner(&self, address: &BareJid) -> Option<Owner> {
         self.owners.borrow().get(address).cloned()
     }
@@ -265,7 +272,14 @@ impl Import<'_> {
         };
         let jid = jid.map_err(convert::invalid_address)?;
         let host = jid.domain().as_str();
-        if self.options().host(host) == Some(kind) {
+        let found = self.options().domains.find(host).filter(|(_, found)| *found == kind);
+        if let Some((domain, _)) = found {
+            if domain.state == DomainState::Removing {
+                return Err(format!("{host} is being removed."));
+            }
+            if domain.quota != Quota::default() {
+                self.report.warn(format!("{} has a quota. The import does not apply it.", domain.name));
+            }
             if !self.hosts.borrow().contains(host) {
                 self.hosts.borrow_mut().insert(host.to_owned());
             }

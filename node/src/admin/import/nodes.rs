@@ -102,7 +102,10 @@ impl Import<'_> {
         };
         let creator = node.members.iter().position(is_creator).map(|at| node.members.remove(at).0);
         let creator = creator.unwrap_or_else(|| service.clone());
-        node.items.iter_mut().filter(|item| item.by.is_none()).for_each(|item| item.by = Some(creator.clone()));
+        node.items
+            .iter_mut()
+            .filter(|item| item.by.is_none())
+            .for_each(|item| item.by = Some(creator.clone()));
         node.config.creator = Some(creator);
         let (mut units, is_new) = (Units::default(), section.is_empty());
         units.add(Kind::Node, &name, node.writes(&entity, &name, self.options()));
@@ -183,7 +186,7 @@ impl Import<'_> {
     /// Whether a local address has an account after this import, or can get one from its directory.
     pub(super) async fn has_account(&self, user: &BareJid) -> Result<bool> {
         Ok(self.owner(user).is_some_and(|owner| owner.refusal.is_none())
-            || self.config.account_sources.contains_key(user.domain().as_str())
+            || self.has_sources(user.domain().as_str())
             || self.target.value(muster_proto::accounts::stored::look_up(user)).await?.is_some())
     }
 }
