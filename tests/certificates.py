@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Certificates and `muster doctor`, with real processes: pebble as the certificate authority, coturn and Redis.
 
-Usage: certificates.py MUSTER [first] [failures] [cluster] [federation] [doctor]
+Usage: certificates.py MUSTER [first] [failures] [cluster] [hosted] [federation] [doctor]
 
 Everything runs on loopback addresses. A name server in this program answers for the domains.
 """
@@ -288,6 +288,19 @@ def cluster():
     assert until('the node uses its copy without the store', lambda: others[0].certificate(port='https')) in renewed
 
 
+def hosted():
+    """A domain that is added at run time gets a certificate on all nodes, which needs no new order after a restart."""
+    start_pebble(), start_redis()
+    for domain in (DOMAIN, 'verona.lit'):
+        publish(domain)
+    one, two = [node.ready() for node in [Node(number, clustered=True).start() for number in (1, 2)]]
+    assert two.run('domain', 'add', 'verona.lit')[0] == 0
+    first = until('the added domain has a certificate', lambda: one.certificate('conference.verona.lit'))
+    until('both nodes present it', lambda: two.certificate('verona.lit') == first)
+    kill(two.process)
+    assert two.start().ready().certificate('verona.lit') == first
+
+
 def federation():
     """Each local domain presents its own certificate to another server."""
     publish(DOMAIN)
@@ -357,7 +370,7 @@ def doctor():
 def main():
     os.umask(0o077)
     threading.Thread(target=socketserver.UDPServer(('127.0.0.1', PORT['dns']), NameServer).serve_forever, daemon=True).start()
-    for case in [first, failures, cluster, federation, doctor]:
+    for case in [first, failures, cluster, hosted, federation, doctor]:
         if sys.argv[2:] and case.__name__ not in sys.argv[2:]:
             continue
         with tempfile.TemporaryDirectory() as directory:

@@ -6,7 +6,9 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use jid::BareJid;
 use muster_cluster::simulation;
-use muster_proto::accounts::{AccountEnvironment, Change, Message, Operation, Outcome, within_quota};
+use muster_proto::accounts::{
+    AccountEnvironment, AccountQuery, Change, Message, Operation, Outcome, Selection, within_quota,
+};
 use muster_proto::machine::Timestamp;
 use muster_proto::options::Options;
 use muster_proto::sasl::Credentials;
@@ -142,7 +144,9 @@ impl AccountEnvironment for AccountHost {
             let domain = self.options().domain(address.domain().as_str());
             let has_quota = domain.is_some_and(|domain| domain.quota.accounts_max.is_some());
             let _turn = if has_quota { Some(self.providers.creation_turn(address).await) } else { None };
-            return within_quota(self, address, changed).await;
+            let query = AccountQuery::Count(address.domain().to_string(), Selection::All);
+            let count = async { self.providers.read(query.into()).await };
+            return within_quota(self, address, count, changed).await;
         }
         changed.await?;
         if let (true, HostProcess::Node(context)) = (is_removal, &self.process) {

@@ -2,17 +2,19 @@
 
 use jid::BareJid;
 
-use super::{AccountEnvironment, AccountError, AccountQuery, Outcome, Selection, stored, with_lock};
+use super::{AccountEnvironment, AccountError, Outcome, with_lock};
 use crate::domains::DomainState;
-use crate::store::Reply;
+use crate::store::{Reply, StoreError};
 
 /// Runs the creation of an account if its domain can have one more. A lock keeps simultaneous creations within the quota.
+/// `count` asks the provider for the number of accounts. It runs only under that lock.
 ///
 /// # Errors
 /// [`AccountError::Domain`], or the error of the creation.
 pub async fn within_quota(
     host: &impl AccountEnvironment,
     address: &BareJid,
+    count: impl Future<Output = Result<Reply, StoreError>>,
     creation: impl Future<Output = Outcome>,
 ) -> Outcome {
     let name = address.domain().as_str();
@@ -24,7 +26,7 @@ pub async fn within_quota(
     };
     let Some(accounts_max) = accounts_max else { return creation.await };
     let counted = async {
-        match host.query(stored::query(AccountQuery::Count(name.to_owned(), Selection::All))).await? {
+        match count.await? {
             Reply::Count(count) if count >= accounts_max => Err(AccountError::Domain(format!(
                 "{name} has reached its quota of {accounts_max} accounts. \
                  An administrator must remove an account or raise the quota."

@@ -5,11 +5,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::try_join_all;
+use futures_util::future::{join_all, try_join_all};
 use jid::{BareJid, Jid};
 use muster_actors::System;
 use muster_actors::storage::Batch;
-use muster_proto::accounts::{self, AccountError, Operation};
+use muster_proto::accounts::{self, AccountError, AccountQuery, Operation, Selection};
 use muster_proto::domains::DomainState;
 use muster_proto::options::Domain;
 use muster_proto::stanza::{IqType, Stanza};
@@ -88,14 +88,7 @@ impl Erasure<'_> {
         for service in [conference, pubsub] {
             self.drain(collection::IMPORTS, service, async |_, _| Ok(())).await?;
         }
-        self.drain(collection::ACCOUNTS, name, async |account, _| {
-            let Ok(account) = BareJid::stored(account) else { return Ok(()) };
-            match Operation::Remove.run(&host, &account).await {
-                Ok(()) | Err(AccountError::Unknown) => Ok(()),
-                Err(error) => Err(unfinished(error)),
-            }
-        })
-        .await?;
+        self.remove_accounts().await?;
         accounts::resume(&host, name).await?;
         if !self.page(&Key::new(collection::REMOVALS, name.as_str())).await?.is_empty() {
             return Err(unfinished("the removal of an account is not complete"));
@@ -144,12 +137,28 @@ impl Erasure<'_> {
             }
             self.check()?;
             try_join_all(page.iter().map(|(name, value)| erase(name, value))).await?;
-            // An unfinished removal of an account still needs its data.
-            if index != collection::ACCOUNTS {
-                try_join_all(page.iter().map(|(name, _)| self.write(removals(name)))).await?;
-            }
+            try_join_all(page.iter().map(|(name, _)| self.write(removals(name)))).await?;
             self.write(page.into_iter().map(|(name, _)| Write::RemoveField(key.clone(), name)).collect())
                 .await?;
+        }
+    }
+
+    async fn remove_accounts(&self) -> Result<(), DomainError> {
+        let (host, mut after) = (self.admin.system.accounts(), String::new());
+        let remove = async |account: BareJid| match Operation::Remove.run(&host, &account).await {
+            Ok(()) | Err(AccountError::Unknown) => Ok(()),
+            Err(error) => Err(unfinished(error)),
+        };
+        loop {
+            let range = FieldRange { after, limit: AT_ONCE, ..FieldRange::default() };
+            let list = AccountQuery::List(self.domain.name.clone(), Selection::All, range);
+            let Reply::Map(page) = host.providers.read(list.into()).await? else { return Ok(()) };
+            let Some((last, _)) = page.last() else { return Ok(()) };
+            after = last.clone();
+            self.check()?;
+            // Each removal runs to its end, because a cancelled one keeps its lock for a minute.
+            let removals = page.iter().filter_map(|(name, _)| BareJid::stored(name).ok()).map(&remove);
+            join_all(removals).await.into_iter().collect::<Result<(), _>>()?;
         }
     }
 
