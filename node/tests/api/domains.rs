@@ -161,7 +161,7 @@ fn quotas_hold_for_every_way_of_creation() {
     assert!(ask(&mut prince, "set", SQUARE, &form).contains("result"));
     join(&mut prince, "crypt@conference.verona.example");
     prince.until("quota of 1 rooms");
-    api.is_refused(r#"POST /rooms {"jid":"crypt@conference.verona.example"}"#, 503, "quota of 1 rooms");
+    api.is_refused(r#"POST /rooms {"jid":"crypt@conference.verona.example"}"#, 400, "quota of 1 rooms");
 
     let slot = |size| format!("<request xmlns='{}' filename='a' size='{size}'/>", ns::HTTP_UPLOAD);
     assert!(ask(&mut prince, "get", "upload.verona.example", &slot(600)).contains("result"));

@@ -127,14 +127,14 @@ function domain(main, name) {
         ["State", STATES[one.state]],
         one.title && ["Title", one.title],
         one.web_url && ["Web address", one.web_url],
-        ["Services", one.services.join(", ")],
         ["Administrators", one.admins.join(", ") || "none"],
         ["Providers", ["local", ...one.providers].join(", ")],
         session.cluster && one.settings.accounts && ["Settings of the providers", JSON.stringify(one.settings.accounts, null, 1)],
         ["Accounts", usage(one.accounts)],
         ["Rooms", usage(one.rooms)],
         ["Files", usage(one.upload_bytes, (bytes) => `${count(bytes / MEGABYTE)} MB`)],
-        ["Certificate", certificate(one.certificate)]));
+        ["Certificate", certificate(one.certificate)]),
+      h("p", { class: "soft" }, `Services: ${one.services.join(", ")}`));
   }
   return { look, every: 5_000 };
 }

@@ -55,7 +55,8 @@ impl Room {
                      Please destroy a room that is not needed any more, or ask your administrator.",
                     room.address.domain()
                 );
-                out.refuse(&request, Condition::ResourceConstraint.text(text));
+                // XEP-0045 §10.1.1.
+                out.refuse(&request, Condition::NotAllowed.text(text));
             }
             Ok(_) => then(room, request, env, out),
             Err(error) => out.refuse(&request, persist::refusal(&error)),

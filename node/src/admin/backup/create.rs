@@ -40,7 +40,7 @@ pub(crate) async fn create(
         program: env!("CARGO_PKG_VERSION").to_owned(),
         records: wire::VERSION,
         store: consistency(&config.storage),
-        domains: config.options.domains.iter().map(|domain| domain.name.clone()).collect(),
+        domains: config.options.domains.configured().map(|domain| domain.name.clone()).collect(),
         upload_url: config.options.upload.as_ref().map(|upload| upload.url.clone()),
     };
     let writer = Writer::begin(output, &header)?;

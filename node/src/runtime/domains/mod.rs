@@ -86,8 +86,8 @@ pub(crate) async fn load_into(config: &Config, storage: &dyn Storage) -> Result<
     let records = record::read(storage, None).await?.records.into_iter();
     let stored = records.filter(|(name, _)| !is_configured(config, name));
     config.options.domains.apply(stored.map(|(name, record)| {
-        let domain =
-            record.map(|record| options(config, &name, &record).unwrap_or_else(|_| closed(config, &name)));
+        let domain = record
+            .map(|record| options(config, &name, &record).unwrap_or_else(|_| closed(config, &name, &record)));
         (name, domain)
     }));
     Ok(())
@@ -102,10 +102,15 @@ fn options(config: &Config, name: &str, record: &DomainRecord) -> Result<Domain,
     Ok(Domain { state: record.state, ..config.stored_domain(name, &record.settings)? })
 }
 
+/// The state of a domain that this node cannot serve.
+fn inactive(state: DomainState) -> DomainState {
+    if state == DomainState::Active { DomainState::Suspended } else { state }
+}
+
 /// The options of a domain whose settings cannot be read.
-fn closed(config: &Config, name: &str) -> Domain {
+fn closed(config: &Config, name: &str, record: &DomainRecord) -> Domain {
     let domain = config.stored_domain(name, &serde_json::Map::new()).unwrap_or_default();
-    Domain { name: name.to_owned(), is_stored: true, state: DomainState::Suspended, ..domain }
+    Domain { name: name.to_owned(), is_stored: true, state: inactive(record.state), ..domain }
 }
 
 impl StoredDomains {
@@ -152,6 +157,8 @@ impl StoredDomains {
     /// Reads all domains, and waits for a store that fails. A node does this before it enters its cluster.
     pub(crate) async fn open(&self, storage: Arc<dyn Storage>, providers: Arc<AccountProviders>) {
         self.store.get_or_init(|| (storage, providers));
+        // Domains can have been removed while the node was down.
+        let _ = std::fs::remove_dir_all(self.directory(""));
         while let Err(error) = self.refresh().await {
             tracing::warn!(%error, "the domains cannot be read; the node waits for the store");
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -287,15 +294,14 @@ impl StoredDomains {
         };
         let mut domain = options(&self.config, name, &record)
             .map_err(note)
-            .unwrap_or_else(|()| closed(&self.config, name));
+            .unwrap_or_else(|()| closed(&self.config, name, &record));
         let is_same = old.as_ref().is_some_and(|old| {
             old.secrets == record.secrets && old.settings.get("accounts") == record.settings.get("accounts")
         });
         if !(is_same && self.known().sources.contains_key(name))
             && self.load_provider(name, &record).map_err(note).is_err()
         {
-            domain.state =
-                if record.state == DomainState::Active { DomainState::Suspended } else { record.state };
+            domain.state = inactive(record.state);
         }
         domain.provider =
             self.store.get().map(|(_, providers)| providers.capabilities(name)).unwrap_or_default();
