@@ -1,5 +1,8 @@
 # Most features at once, with generated secrets.
-domainSettings: {registration: true}
+domainSettings:
+  registration: true
+  accounts:
+    ldap: {urls: ["ldaps://ldap.example.org"], base: "dc=example,dc=org", bind_dn: cn=muster, password_file: /etc/muster/extra/ldap/password}
 extraDomains: [{name: example.net, conference: rooms.example.net}]
 edge: {replicas: 2, nodeSelector: {tier: edge}, tolerations: [{key: edge, operator: Exists}]}
 pod: {labels: {team: chat}, annotations: {owner: chat}, env: [{name: MUSTER_LOG__LEVEL, value: debug}], priorityClassName: high}
@@ -22,7 +25,7 @@ monitoring:
   serviceMonitor: {enabled: true, labels: {release: prometheus}}
   prometheusRule: {enabled: true}
   grafanaDashboard: {enabled: true}
-extraSecrets: [analytics]
+extraSecrets: [analytics, ldap]
 settings:
   upload: {account_bytes_max: 20000000000}
   federation: {dns: false}
