@@ -65,8 +65,14 @@ YAML
       {ok, _} = application:ensure_all_started(ejabberd),
       {ok, [_ | Records]} = file:consult("ejabberd.dump"),
       [mnesia:dirty_write(Record) || Record <- Records],
-      [begin ejabberd_sql_sup:start(Host), ejd2sql:export(Host, sql) end || Host <- ejabberd_option:hosts()],
+      [begin ejabberd_sql_sup:start(Host), ejd2sql:export(Host, binary_to_list(Host) ++ ".sql") end || Host <- ejabberd_option:hosts()],
       halt().'
+  # ejabberd writes backslash escapes for every database.
+  case $driver in
+    pgsql*) cat ./*.example.sql | PGOPTIONS='-c standard_conforming_strings=off -c escape_string_warning=off' psql -q -v ON_ERROR_STOP=1 ejabberd ;;
+    mysql*) cat ./*.example.sql | maria --default-character-set=utf8mb4 ejabberd ;;
+  esac
+  rm ./*.example.sql
 done
 
 for name in prosody ejabberd; do

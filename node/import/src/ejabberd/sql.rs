@@ -151,10 +151,7 @@ impl<'a> Reader<'a> {
                 out.push(Fact::Nickname(Address::of(row.text("host")?), owned("jid")?, owned("nick")?), 0)
             }
             "sr_group" => {
-                // `export2sql` escapes the quotes twice for PostgreSQL.
-                let repaired = row.text("opts")?.replace("\\\"", "\"");
-                let options = term(row, "opts").or_else(|_| term::column(repaired.as_bytes()))?;
-                out.record(super::group(Address::new(row.text("name")?, domain), &options), 0);
+                out.record(super::group(Address::new(row.text("name")?, domain), &term(row, "opts")?), 0)
             }
             "sr_user" => out.push(Fact::Member(Address::new(row.text("grp")?, domain), owned("jid")?), 0),
             "privacy_list_data" => {

@@ -3,16 +3,23 @@
 //! Only `CREATE TABLE`, `INSERT` and `COPY` are interpreted. After bad syntax, the scan continues on a later line.
 
 use std::collections::HashMap;
-use std::io;
+use std::io::{self, Read, Seek, SeekFrom};
 use std::path::Path;
 
 use super::lexer::{self, Lexer};
 use super::{Cell, Event, Position, Row, Visitor};
 use crate::Error;
-use crate::input::{Cursor, TOO_LARGE, Window};
+use crate::input::{self, Cursor, TOO_LARGE, Window};
 
 /// The number of tables whose columns are kept, and of columns in a table.
 const NAMES_MAX: usize = 2000;
+/// The first and the last lines of each program.
+const ENDINGS: [(&str, &str); 4] = [
+    ("BEGIN TRANSACTION;", "COMMIT;"),
+    ("-- PostgreSQL database dump", "-- PostgreSQL database dump complete"),
+    ("-- MariaDB dump", "-- Dump completed"),
+    ("-- MySQL dump", "-- Dump completed"),
+];
 
 /// Whether a file that begins with these bytes is a dump.
 pub fn is_dump(head: &[u8]) -> bool {
@@ -46,6 +53,7 @@ pub(super) fn scan(path: &Path, visit: Visitor<'_>) -> Result<(), Error> {
     let unreadable = |error| Error::unreadable(path, &error);
     let mut window = Window::open(path).map_err(unreadable)?;
     let (declared, has_several_databases, table, columns) = Default::default();
+    let is_cut = lacks_ending(path, window.view()).map_err(unreadable)?;
     let has_escapes = is_from_mariadb(window.view());
     let mut parser =
         Parser { state: State::Statement, has_escapes, declared, has_several_databases, table, columns };
@@ -74,8 +82,8 @@ pub(super) fn scan(path: &Path, visit: Visitor<'_>) -> Result<(), Error> {
             }
             Err(reason) => {
                 is_broken = reason.is_none();
-                let is_cut = is_broken && window.until(b"\n").is_err();
-                let broken = if is_cut {
+                let is_large = is_broken && window.until(b"\n").is_err();
+                let broken = if is_large {
                     TOO_LARGE
                 } else {
                     "Its syntax is invalid. The rest of the line is left out too."
@@ -97,10 +105,21 @@ pub(super) fn scan(path: &Path, visit: Visitor<'_>) -> Result<(), Error> {
             return Ok(());
         }
     }
-    if parser.state == State::Copy {
-        let _ = visit(bad(&parser, window.line, "The file ends too early."))?;
+    if is_cut || parser.state == State::Copy {
+        let place = format!("{}:{}", path.display(), window.line);
+        let _ = visit(Event::Bad("rest of the dump".into(), place, "The file ends too early.".into()))?;
     }
     Ok(())
+}
+
+/// Whether a dump begins as its program writes it, but lacks that program's last line.
+fn lacks_ending(path: &Path, view: &[u8]) -> io::Result<bool> {
+    let has = |bytes: &[u8], text: &str| memchr::memmem::find(bytes, text.as_bytes()).is_some();
+    let (mut file, mut tail) = (input::open(path)?, Vec::new());
+    file.seek(SeekFrom::Start(input::size(path).saturating_sub(65_536)))?;
+    file.take(65_536).read_to_end(&mut tail)?;
+    let head = &view[..view.len().min(256)];
+    Ok(ENDINGS.iter().any(|(first, last)| has(head, first) && !has(&tail, last)))
 }
 
 /// Only `mysqldump` writes conditional comments. Other tools for MariaDB at least quote names with backticks.

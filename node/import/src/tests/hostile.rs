@@ -85,6 +85,12 @@ fn a_bad_row_is_reported() {
 }
 
 #[test]
+fn a_dump_that_ends_between_two_rows_is_reported() {
+    let dump = "BEGIN TRANSACTION;\nINSERT INTO users (username, password) VALUES ('ada', 'pw');\n";
+    Contents::of(directory(&[("a.example.sql", dump)]).path()).assert_skipped(&["rest of the dump"]);
+}
+
+#[test]
 fn a_bad_element_is_reported_and_its_content_creates_nothing() {
     let inner = "<result/><user name='admin' password='pw'/>";
     let deep = format!("{}{inner}{}", "<a>".repeat(10_000), "</a>".repeat(10_000));
