@@ -239,6 +239,11 @@ test-limits: quick ## 5,000 contacts, 500 rooms and 2,000 occupants with default
 	$(call need,command -v python3,python3)
 	for nodes in 1 3; do tests/limits.py $(QUICK) var/limits $$nodes $(CASES) || exit; done
 
+.PHONY: test-import-mariadb
+test-import-mariadb: needs web ## Read the data of Prosody and ejabberd from a real MariaDB, with TLS
+	$(call need,ls /usr/sbin/mariadbd && command -v mariadb-install-db && command -v openssl,mariadb-server openssl,mariadb)
+	$(TEST) --lib -- --ignored mariadb_by_url
+
 .PHONY: test-acme
 test-acme: $(if $(MUSTER),,quick) needs-redis needs-pebble ## Certificates against pebble on one node and three, and `muster doctor` with coturn; MUSTER= names another binary
 	$(call need,command -v turnserver,coturn,coturn)

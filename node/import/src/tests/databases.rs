@@ -147,7 +147,7 @@ fn postgres_by_url() {
 }
 
 #[test]
-#[ignore = "needs MariaDB: make test-import"]
+#[ignore = "needs MariaDB: make test-import-mariadb"]
 fn mariadb_by_url() {
     let mut server = Server::new("nobody");
     run(&mut server.command("mariadb-install-db --no-defaults --datadir=HERE/data --skip-test-db --auth-root-authentication-method=normal"));
