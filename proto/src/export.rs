@@ -97,8 +97,12 @@ pub fn contents(mut stored: Stored, nodes: &PersonalNodes, more: Option<Element>
     let parts = vec![el("query", ns::ROSTER).children_of(contacts)];
     let parts = parts.into_iter().chain(elements(take(collection::REQUESTS)));
     let mut out: Vec<u8> = parts.flat_map(|part| line(&part, ns::PIE)).collect();
-    writer::list(&el("query", ns::PRIVATE), ns::PIE, elements(take(collection::PRIVATE)), &mut out);
-    out.push(b'\n');
+    let private = take(collection::PRIVATE);
+    // An empty element ends the import of ejabberd.
+    if !private.is_empty() {
+        writer::list(&el("query", ns::PRIVATE), ns::PIE, elements(private), &mut out);
+        out.push(b'\n');
+    }
     out.extend(elements(take(collection::VCARD)).flat_map(|vcard| line(&vcard, ns::PIE)));
     out.extend(more.iter().flat_map(|element| line(element, ns::PIE)));
     nodes.write(&mut out);

@@ -1,6 +1,6 @@
 """Runs Gajim 1.7 and operates its main window. Commands arrive on standard input and events leave on standard output, as JSON lines.
 
-Usage: gajim_driver.py PROFILE CA JID PORT   (the password is in the environment variable PASSWORD)
+Usage: gajim_driver.py PROFILE CA JID PORT   (the password of a new profile is in the environment variable PASSWORD)
 """
 import json
 import os
@@ -39,11 +39,26 @@ def start():
     for name in ("message-received", "gc-message-received", "mam-message-received"):
         app.ged.register_event_handler(name, ged.POSTGUI, on_message)
     host = (f"127.0.0.1:{port}", ConnectionProtocol.TCP, ConnectionType.START_TLS)
-    app.app.create_account(account, *account.split("@"), os.environ["PASSWORD"], None, host)
-    app.app.enable_account(account)
+    if account not in app.settings.get_accounts():
+        app.app.create_account(account, *account.split("@"), os.environ["PASSWORD"], None, host)
+        app.app.enable_account(account)
+    GLib.timeout_add(200, report_dialogs, app, set())
     commands = os.fdopen(0, "rb", buffering=0)
     GLib.io_add_watch(0, GLib.PRIORITY_DEFAULT, GLib.IO_IN | GLib.IO_HUP, lambda *_: read(app, commands))
     return GLib.SOURCE_REMOVE
+
+
+def report_dialogs(app, known):
+    """Reports each further window once, such as a request for a password or a warning about a certificate."""
+    from gi.repository import Gtk
+
+    for window in set(Gtk.Window.list_toplevels()) - known - {app.window}:
+        # A new profile opens the wizard before its account is added.
+        is_dialog = type(window).__name__ not in ("AccountWizard", "GtkTrayIcon")
+        if is_dialog and window.is_visible() and window.get_window_type() == Gtk.WindowType.TOPLEVEL:
+            known.add(window)
+            report(event="dialog", name=type(window).__name__, title=window.get_title())
+    return GLib.SOURCE_CONTINUE
 
 
 def read(app, commands):
@@ -51,6 +66,9 @@ def read(app, commands):
     if not line:
         os._exit(0)
     command = json.loads(line)
+    if command == "quit":
+        app.window.quit()
+        return GLib.SOURCE_REMOVE
     # A command is tried until Gajim is ready for it.
     GLib.timeout_add(100, lambda: not perform(app, **command))
     return GLib.SOURCE_CONTINUE
@@ -61,7 +79,7 @@ def perform(app, to, text=None, file=None):
     from nbxmpp.protocol import JID
 
     client = app.get_client(account)
-    if not client.state.is_available or not client.get_module("HTTPUpload").available:
+    if not client.state.is_available or file and not client.get_module("HTTPUpload").available:
         return False
     is_room = "@conference." in to
     contact = client.get_module("Contacts").get_contact(JID.from_string(to), groupchat=is_room)
@@ -82,7 +100,11 @@ def perform(app, to, text=None, file=None):
     entry = app.window.get_chat_stack().get_message_input()
     entry.get_buffer().set_text(text)
     app.window.get_chat_stack()._on_send_message()
-    return not entry.get_text()
+    if entry.get_text():
+        return False
+    # The server handles stanzas in order, so it has the message when it answers.
+    client.connection.get_module("Ping").ping(account.split("@")[1], callback=lambda _: report(event="sent", sent=text))
+    return True
 
 
 GLib.timeout_add(100, start)

@@ -8,7 +8,7 @@ use std::path::Path;
 use jid::BareJid;
 use muster_features::account::export::Receiver;
 use muster_proto::export::{self, DOCUMENT, KeyEncoding};
-use muster_proto::sasl::Credentials;
+use muster_proto::sasl::{Credentials, ITERATIONS, Keys};
 
 use super::archives::{ArchiveError, Archives};
 
@@ -16,11 +16,6 @@ use super::archives::{ArchiveError, Archives};
 pub(crate) const MIGRATOR_FILE: &str = "migrator.cfg.lua";
 /// The number of accounts that a [`Sample`] names.
 const NAMES_MAX: usize = 10;
-
-/// `prosody-migrator` asks for the archive of the domain itself, and stops if no file has an element named `user` for it.
-/// Other programs ignore this one, because of its namespace (XEP-0227 §4).
-const PROSODY_HOST_DATA: &[u8] =
-    b"<user xmlns='urn:muster:prosody-migrator:0'><archive xmlns='urn:xmpp:pie:0#mam'/></user>\n";
 
 /// Counts accounts, and names the first ones.
 #[derive(Default)]
@@ -77,7 +72,7 @@ impl Export<'_> {
         Ok(out.flush()?)
     }
 
-    /// Writes `ADDRESS.xml` for each account and each domain, and [`MIGRATOR_FILE`].
+    /// Writes `ADDRESS.xml` for each account, and [`MIGRATOR_FILE`].
     pub(crate) async fn write_files(&mut self, directory: &Path) -> Result<(), ArchiveError> {
         let create = |name: &str| {
             OpenOptions::new()
@@ -87,11 +82,9 @@ impl Export<'_> {
                 .open(directory.join(name))
                 .map(BufWriter::new)
         };
-        let write = |name: &str, content: &[u8]| create(name)?.into_inner()?.write_all(content);
         for domain in self.domains {
             let [begin, end] = export::host(domain);
             let (begin, end) = ([DOCUMENT[0], &begin].concat(), [&end, DOCUMENT[1]].concat());
-            write(&format!("{domain}.xml"), &[&begin, PROSODY_HOST_DATA, &end].concat())?;
             for name in self.archives.providers.all(domain).await? {
                 let Some((account, credentials)) = self.account(&name).await? else { continue };
                 let mut file = match create(&format!("{account}.xml")) {
@@ -109,12 +102,13 @@ impl Export<'_> {
         let hosts: String =
             self.domains.iter().map(|domain| format!("\t\t[\"{domain}\"] = stores;\n")).collect();
         let settings = format!(
-            "-- For prosody-migrator, which reads the XML files from the data directory of Prosody.\n\
+            "-- For `prosody-migrator --keep-going`, which reads the XML files from the data directory of Prosody.\n\
              local stores = {{ \"accounts\", \"roster\", \"vcard\", \"private\", \"pep-pubsub\", \"archive-archive\" }}\n\
              input {{\n\ttype = \"xep0227\";\n\thosts = {{\n{hosts}\t}};\n}}\n\
              output {{ type = \"internal\" }}\n"
         );
-        Ok(write(MIGRATOR_FILE, settings.as_bytes())?)
+        let mut file = create(MIGRATOR_FILE)?;
+        Ok(file.write_all(settings.as_bytes()).and_then(|()| file.flush())?)
     }
 
     /// `None`: the account was removed during the export.
@@ -135,10 +129,21 @@ impl Export<'_> {
             Credentials { sha1: None, .. } => self.report.without_sha1.add(account.as_str()),
             _ => {}
         }
-        let keys = if credentials.disabled { Vec::new() } else { export::keys(credentials, self.encoding) };
+        let may_log_in = credentials.has_keys() && !credentials.disabled;
+        let keys =
+            export::keys(&if may_log_in { credentials.clone() } else { unknown_password() }, self.encoding);
         self.archives.export_user(account, &keys, Receiver::Server, out).await?;
         self.report.accounts += 1;
         (self.on_account)();
         Ok(())
+    }
+}
+
+/// Random keys, which no password matches. Other servers do not create an account without keys, so its name would be free.
+fn unknown_password() -> Credentials {
+    let [salt, stored_key, server_key] = rand::random::<[[u8; 20]; 3]>().map(Vec::from);
+    Credentials {
+        sha1: Some(Keys { salt, iterations: ITERATIONS, stored_key, server_key }),
+        ..Credentials::default()
     }
 }

@@ -82,7 +82,7 @@ pub(super) fn run(options: &Export) -> Result<(), Failure> {
     } else {
         write_directory(path, |directory| block_on(export.write_files(directory))?.map_err(failed))?;
         format!(
-            "{} is complete. docs/backup.md shows how Prosody imports it with {MIGRATOR_FILE}.",
+            "{} is complete. For Prosody, copy its files to /var/lib/prosody, and run `prosody-migrator --keep-going --config /var/lib/prosody/{MIGRATOR_FILE}`.",
             path.display()
         )
     };
@@ -90,7 +90,7 @@ pub(super) fn run(options: &Export) -> Result<(), Failure> {
     block_on(archives.storage.close())?;
     match describe(&export.report) {
         text if is_output => eprint!("{text}"),
-        text => say!("{text}{next} It has password keys and messages, so keep it private."),
+        text => say!("{text}{next}\nIt has password keys and messages, so keep it private."),
     }
     Ok(())
 }
