@@ -117,7 +117,11 @@ def to_cluster():
 
 with Site(sys.argv[1]) as site:
     [port], data = free_ports(1), site.dir / "prosody"
-    data.mkdir()
+    rosters = data / DOMAIN.replace(".", "%2e") / "roster"
+    rosters.mkdir(parents=True)
+    for name, contact in (("romeo", "juliet"), ("juliet", "romeo")):
+        item = f'["{contact}@{DOMAIN}"] = {{ ["subscription"] = "both"; ["groups"] = {{}} }}'
+        (rosters / f"{name}.dat").write_text(f"return {{ {item} }};")
     prosody = site.prosody(data, port, [("romeo", PASSWORD), ("juliet", PASSWORD)])
     romeo, juliet = Gajim(site, "romeo", port), Gajim(site, "juliet", port)
     for gajim in (romeo, juliet):
