@@ -271,6 +271,17 @@ test-gajim: web $(if $(MUSTER),,quick) ## Gajim and the web chat exchange OMEMO 
 	$(call need,command -v chromium && command -v xvfb-run && command -v xauth && command -v dbus-run-session && dpkg -s gajim-omemo,chromium xvfb xauth dbus gajim gajim-omemo)
 	OMEMO=$(OMEMO) tests/interop/gajim $(or $(MUSTER),$(QUICK))
 
+.PHONY: test-moving
+test-moving: $(if $(MUSTER),,quick) ## Two Gajims with OMEMO move from Prosody to Muster, and from SQLite to three nodes on PostgreSQL
+	$(call need,command -v xvfb-run && command -v xauth && command -v dbus-run-session && dpkg -s gajim-omemo,xvfb xauth dbus gajim gajim-omemo)
+	$(call need,command -v prosody && ls /usr/lib/postgresql/*/bin/initdb,prosody postgresql,prosody postgresql)
+	xvfb-run --auto-servernum python3 -B tests/interop/moving.py $(or $(MUSTER),$(QUICK))
+
+.PHONY: test-export
+test-export: $(if $(MUSTER),,quick) ## Prosody, ejabberd and Muster import the output of `muster export`
+	$(call need,command -v prosody-migrator && dpkg -s ejabberd,prosody ejabberd,prosody ejabberd)
+	python3 -B tests/interop/export.py $(or $(MUSTER),$(QUICK))
+
 # In thousands, or one of them aloud with what its nodes log.
 .PHONY: simulate
 simulate: needs web ## Play SEEDS (2000) histories of a whole cluster from FIRST (0), or replay one: SEED=n

@@ -29,7 +29,9 @@ def start():
 
     def on_message(event):
         encrypted = event.additional_data.get_value("encrypted", "name") == "OMEMO"
-        report(event="message", text=event.msgtxt, encrypted=encrypted)
+        # A message without text only carries keys.
+        if event.msgtxt:
+            report(event="message", text=event.msgtxt, encrypted=encrypted)
 
     def on_signed_in(_event):
         report(event="signed-in")
@@ -103,8 +105,12 @@ def perform(app, to, text=None, file=None):
     if entry.get_text():
         return False
     # The server handles stanzas in order, so it has the message when it answers.
-    client.connection.get_module("Ping").ping(account.split("@")[1], callback=lambda _: report(event="sent", sent=text))
+    client.connection.get_module("Ping").ping(account.split("@")[1], callback=on_answer, user_data=text)
     return True
+
+
+def on_answer(task):
+    report(event="sent", sent=task.get_user_data())
 
 
 GLib.timeout_add(100, start)

@@ -213,7 +213,7 @@ fn advice(config: &Config, summary: &Summary, secret: &SecretOutcome, choices: C
             path.display()
         )),
         SecretOutcome::Kept => lines.push(
-            "warning: the secret was not restored. Users log in with their passwords again, and ACME orders new certificates.".to_owned(),
+            "warning: the secret was not restored. Users log in with their passwords again, ACME orders new certificates, and hosted domains need their secrets again.".to_owned(),
         ),
     }
     if !choices.files && summary.files > 0 {

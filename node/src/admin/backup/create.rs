@@ -60,7 +60,7 @@ pub(crate) async fn create(
             )?;
             if others > 0 {
                 backup.add(&Item::LeftOut(&format!(
-                    "{others} entries of upload.directory that are not uploads."
+                    "Entries of upload.directory that are not uploads: {others}."
                 )))?;
             }
         }

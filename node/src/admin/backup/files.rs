@@ -94,7 +94,9 @@ impl FileStore {
 
 fn of_answer(answer: Response<Body>) -> io::Result<Download> {
     let status = answer.status().as_u16();
-    if let (200, Some(bytes)) = (status, answer.body().content_length()) {
+    // `Body::content_length` has no value for an empty file.
+    let length = answer.headers().get("content-length").and_then(|value| value.to_str().ok()?.parse().ok());
+    if let (200, Some(bytes)) = (status, length) {
         return Ok(Download::Found { content: Box::new(answer.into_body().into_reader()), bytes });
     }
     match (status, error_code(answer).as_str()) {
