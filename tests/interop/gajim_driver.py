@@ -69,7 +69,7 @@ def read(app, commands):
         os._exit(0)
     command = json.loads(line)
     if command == "quit":
-        app.window.quit()
+        app.app.start_shutdown(message="")
         return GLib.SOURCE_REMOVE
     # A command is tried until Gajim is ready for it.
     GLib.timeout_add(100, lambda: not perform(app, **command))
