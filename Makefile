@@ -250,11 +250,30 @@ test-acme: $(if $(MUSTER),,quick) needs-redis needs-pebble ## Certificates again
 	tests/certificates.py $(or $(MUSTER),$(QUICK))
 
 .PHONY: test-clients
-test-clients: test-interop test-browser
+test-clients: test-interop test-import-quick test-browser
 
 .PHONY: test-interop
 test-interop: quick
 	tests/interop/run $(QUICK)
+
+# The test of the import uses the Python environment of test-interop.
+MIGRATION = $(TARGET)/interop/venv/bin/python -B tests/import/migration.py $(or $(MUSTER),$(QUICK))
+
+.PHONY: test-import-quick
+test-import-quick: $(if $(MUSTER),,quick)
+	tests/interop/run /dev/null none
+	$(MIGRATION) prosody-files changes
+
+.PHONY: test-import
+test-import: needs-postgres $(if $(MUSTER),,quick) ## Import six data sets of Prosody and ejabberd, and move one to three nodes on PostgreSQL
+	tests/interop/run /dev/null none
+	$(MIGRATION)
+
+.PHONY: bench-import
+bench-import: $(if $(MUSTER),,build) ## Import ACCOUNTS=100000 with MESSAGES=10000000 from FORMAT=prosody-files, twice
+	@mkdir -p $(TARGET)
+	python3 -B tests/import/benchmark.py $(or $(MUSTER),$(RELEASE)) --directory $(TARGET) \
+	  --format $(or $(FORMAT),prosody-files) --accounts $(or $(ACCOUNTS),100000) --messages $(or $(MESSAGES),10000000)
 
 .PHONY: test-browser
 test-browser: quick ## The dashboard and the web chat in Chromium, while nodes are killed
