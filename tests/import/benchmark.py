@@ -42,6 +42,6 @@ with tempfile.TemporaryDirectory(prefix="bench-import-", dir=args.directory) as 
     (site / "muster.toml").write_text('[node]\ndata = "data"\n[storage]\npath = "muster.db"\n[[domain]]\nname = "bench.example"\n')
     rate, megabytes = measure("first run", site, 0)
     measure("second run", site, 2)
-    print(f"store: {(site / 'muster.db').stat().st_size / 1e6:,.0f} MB")
+    print(f"store: {sum(path.stat().st_size for path in site.glob('muster.db*')) / 1e6:,.0f} MB")
 if rate < RATE_MIN or megabytes >= MEGABYTES_MAX:
     sys.exit(f"the targets are {RATE_MIN:,} messages a second and less than {MEGABYTES_MAX} MB")
