@@ -8,7 +8,7 @@ const HARMLESS: [&str; 9] = [
     "table archive ",
     "table archive_msg",
     "uploaded file",
-    "privacy list",
+    "privacy ",
     "deleted account",
     "subscription ",
     "CAPTCHA",
@@ -61,6 +61,7 @@ mod tests {
         assert_eq!(of("contact bob@b.lit", "ada@a.lit"), Damage::Of("ada@a.lit".into()));
         assert_eq!(of("row of table rosterusers for ada", "a.sql:7"), Damage::Of("ada".into()));
         assert_eq!(of("rest of the export", "all.xml:9"), Damage::Unknown);
+        assert_eq!(of("privacy rule 2 for bob@b.lit", "ada@a.lit"), Damage::None);
         assert_eq!(of("row of table archive", "a.sql:7"), Damage::None);
     }
 }

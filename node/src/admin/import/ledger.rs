@@ -20,6 +20,8 @@ pub(super) const DATA: &str = muster_proto::imported::DATA_SECTION;
 pub(super) const NODES: &str = "nodes";
 pub(super) const OFFLINE: &str = "offline";
 
+pub(super) const MAY_BE_DAMAGED: &str =
+    "The source lacks it, but has unreadable records. It stays, unless you add --remove-missing.";
 pub(super) const CHANGED_ON_BOTH: &str =
     "It was changed on Muster and on the old server. Muster's version stays.";
 
@@ -185,8 +187,11 @@ impl Import<'_> {
         is_new: bool,
     ) -> Result<Vec<Write>> {
         let (address, format) = (owner.as_str(), hash64(self.settings.format.as_bytes()) as u16);
-        let may_remove = !units.is_incomplete && self.is_complete(label);
+        let may_remove = self.settings.removes_missing || !units.is_incomplete && self.is_complete(label);
         let is_gone = |(name, unit): &(&String, &Unit)| unit.1 == format && !units.wanted.contains_key(*name);
+        for (name, _) in section.iter().filter(|it| !may_remove && is_gone(it)) {
+            self.report.detail(format_args!("removal of {name}"), label, MAY_BE_DAMAGED);
+        }
         let gone = section.iter().filter(|it| may_remove && is_gone(it));
         let gone: Vec<_> = gone.map(|(name, unit)| (name.clone(), (unit.0, vec![]))).collect();
         let (mut writes, mut obsolete, mut has_changed) = (vec![], BTreeSet::new(), false);

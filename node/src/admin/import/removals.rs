@@ -67,6 +67,7 @@ impl Import<'_> {
     async fn remove(&self, address: &BareJid, host: HostKind) -> Result {
         let label = if host == HostKind::PubSub { address.domain().as_str() } else { address.as_str() };
         if !self.is_complete(label) {
+            self.report.detail("removal", address, ledger::MAY_BE_DAMAGED);
             return Ok(());
         }
         let fields = self.target.fields(Query::Map(ledger::key(address.as_str()))).await?;
