@@ -99,13 +99,8 @@ impl Import<'_> {
             (Some(current), Some(login)) => {
                 Ok(self.update(&address, &account, (current, before), login).await?)
             }
-            // The directory has made the account for the same user.
-            (Some(_), None) if is_mirrored && account.credentials.is_none() => {
-                self.report.count(Kind::Account, Outcome::Changed, 1);
-                Ok(vec![
-                    self.listing_write(&address),
-                    ledger::write(address.as_str(), LOGIN, &Login::default()),
-                ])
+            (Some(current), None) if is_mirrored && account.credentials.is_none() => {
+                self.adopt(&address, current).await?
             }
             (Some(_), None) => Err(EXISTS_HERE),
         };
@@ -174,6 +169,20 @@ impl Import<'_> {
         ));
         self.report.count(Kind::Account, Outcome::New, 1);
         Ok(Ok(writes))
+    }
+
+    /// The writes that give the data of a user to the account that a directory has made, or the reason against it.
+    async fn adopt(
+        &self,
+        address: &BareJid,
+        current: &Credentials,
+    ) -> Result<std::result::Result<Vec<Write>, &'static str>> {
+        // The directory has given the name to another user since an earlier run.
+        if self.listing(address).await?.is_some_and(|listing| current.generation >= Some(listing.at)) {
+            return Ok(Err(REMOVED_HERE));
+        }
+        self.report.count(Kind::Account, Outcome::Changed, 1);
+        Ok(Ok(vec![self.listing_write(address), ledger::write(address.as_str(), LOGIN, &Login::default())]))
     }
 
     /// The writes that apply a new password or state of the source. A password that was changed on Muster stays.
