@@ -250,19 +250,15 @@ test-acme: $(if $(MUSTER),,quick) needs-redis needs-pebble ## Certificates again
 	tests/certificates.py $(or $(MUSTER),$(QUICK))
 
 .PHONY: test-clients
-test-clients: test-interop test-import-quick test-browser
+test-clients: test-interop test-browser
 
 .PHONY: test-interop
 test-interop: quick
 	tests/interop/run $(QUICK)
+	$(MIGRATION) prosody-files changes
 
 # The test of the import uses the Python environment of test-interop.
 MIGRATION = $(TARGET)/interop/venv/bin/python -B tests/import/migration.py $(or $(MUSTER),$(QUICK))
-
-.PHONY: test-import-quick
-test-import-quick: $(if $(MUSTER),,quick)
-	tests/interop/run /dev/null none
-	$(MIGRATION) prosody-files changes
 
 .PHONY: test-import
 test-import: needs-postgres $(if $(MUSTER),,quick) ## Import six data sets of Prosody and ejabberd, and move one to three nodes on PostgreSQL

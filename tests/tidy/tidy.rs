@@ -259,7 +259,8 @@ fn only_the_provider_reads_and_writes_stored_accounts() {
     // The last two only leave the credentials out of a list.
     const ALLOWED: [&str; 3] = ["accounts/stored.rs", "accounts/records.rs", "admin/archives.rs"];
     let mut faults = Vec::new();
-    for (name, text) in sources() {
+    // An import writes the store while no node and no provider runs.
+    for (name, text) in sources().into_iter().filter(|(name, _)| !name.contains("admin/import/")) {
         if name.contains("test") || name.contains("golden") || ALLOWED.iter().any(|file| name.ends_with(file))
         {
             continue;

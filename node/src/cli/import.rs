@@ -19,7 +19,7 @@ use super::owner::drop_privileges;
 use super::serve::is_store_missing;
 use super::user::{open_store, with_users};
 use super::{ConfigFile, EXIT_CONFIG, EXIT_REPLACED, EXIT_UNAVAILABLE, Failure, block_on, to_failure};
-use crate::admin::import::mechanisms::{self, Census};
+use crate::admin::import::mechanisms::{self, KeyCounts};
 use crate::admin::import::parts::{self, Chunk};
 use crate::admin::import::report::Report;
 use crate::admin::import::{self, ImportError, Settings};
@@ -220,23 +220,23 @@ pub(super) struct Mechanisms {
 pub(super) fn mechanisms(options: &Mechanisms) -> Result<(), Failure> {
     let config = options.file.load()?;
     drop_privileges(&config)?;
-    let census = with_users(&config, async |users| {
+    let totals = with_users(&config, async |users| {
         let domain =
             jid::BareJid::new(&options.domain).ok().and_then(|it| config.options.domain(it.as_str()));
         let domain = domain.ok_or_else(|| UserError::Domain(options.domain.clone()))?.name.clone();
-        let mut census = Census::of(&users.host, &domain).await?;
-        let scram = if options.all { None } else { census.common() };
-        if (options.update || options.all) && scram != census.rules.scram {
-            census.rules = Imported { scram, ..census.rules };
-            users.host.write(vec![census.rules.write(&domain)]).await?;
+        let mut totals = KeyCounts::of(&users.host, &domain).await?;
+        let scram = if options.all { None } else { totals.common() };
+        if (options.update || options.all) && scram != totals.rules.scram {
+            totals.rules = Imported { scram, ..totals.rules };
+            users.host.write(vec![totals.rules.write(&domain)]).await?;
             say!("The offer has changed. Running nodes follow within a minute.");
         }
-        Ok(census)
+        Ok(totals)
     })?;
-    for (hash, count) in Hash::ALL.into_iter().zip(census.with_keys) {
-        let is_offered = census.rules.scram.as_ref().is_none_or(|hashes| hashes.contains(&hash));
+    for (hash, count) in Hash::ALL.into_iter().zip(totals.with_keys) {
+        let is_offered = totals.rules.scram.as_ref().is_none_or(|hashes| hashes.contains(&hash));
         let state = if is_offered { "offered" } else { "not offered" };
-        say!("{:<14} {state:<12} {count} of {} accounts have keys", mechanisms::name(hash), census.accounts);
+        say!("{:<14} {state:<12} {count} of {} accounts have keys", mechanisms::name(hash), totals.accounts);
     }
     Ok(())
 }

@@ -90,12 +90,10 @@ impl ImportedRoom {
         self.0.config.whois == Whois::Moderators
     }
 
-    /// Removes all that only a room may add to a message, and the real address of its author if the room is anonymous.
+    /// Removes the `<x/>` of a message, and the real address of its author if the room is anonymous.
     pub fn clean(message: &mut Stanza, author: Option<&Jid>, is_anonymous: bool) {
         (message.kind, message.to) = (Kind::Message(MessageType::Groupchat), None);
-        message.remove(Facts::MUC_USER | Facts::OCCUPANT, |child| {
-            child.is("x", ns::MUC_USER) || author.is_some() && child.is("occupant-id", ns::OCCUPANT_ID)
-        });
+        message.remove(Facts::MUC_USER, |child| child.is("x", ns::MUC_USER));
         if let (Some(author), Some(alias), true) = (author, message.from.clone(), is_anonymous) {
             hide_sender(message, &author.to_bare(), &alias);
         }

@@ -27,7 +27,7 @@ pub(super) const CHANGED_ON_BOTH: &str =
 
 /// The place of a value: its collection, its owner unless that is the owner of the ledger, and its position.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(super) struct Place(pub String, String, pub Position);
+pub(super) struct Location(pub String, String, pub Position);
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(untagged)]
@@ -39,7 +39,7 @@ pub(super) enum Position {
 
 /// A unit as it was written: its kind, the digest of the format of its source, and the digest of each value.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Unit(Kind, u16, pub Vec<(Place, u64)>);
+pub(super) struct Unit(Kind, u16, pub Vec<(Location, u64)>);
 
 /// The units of one section, by name.
 pub(super) type Section = BTreeMap<String, Unit>;
@@ -79,7 +79,7 @@ pub(super) fn write(owner: &str, field: &str, value: &impl Serialize) -> Write {
     Write::SetField(key(owner), field.to_owned(), serde_json::to_vec(value).expect("a ledger is plain data"))
 }
 
-impl Place {
+impl Location {
     /// The place that a write sets, and the digest of its value.
     fn of(write: &Write, owner: &str) -> Option<(Self, u64)> {
         let (key, position, value) = match write {
@@ -113,7 +113,7 @@ impl Place {
 }
 
 impl Unit {
-    fn digest_at(&self, place: &Place) -> Option<u64> {
+    fn digest_at(&self, place: &Location) -> Option<u64> {
         self.2.binary_search_by(|(other, _)| other.cmp(place)).ok().map(|at| self.2[at].1)
     }
 }
@@ -150,7 +150,7 @@ impl Import<'_> {
     }
 
     /// The digest of the value that the store has now.
-    pub(super) async fn stored_digest(&self, owner: &str, place: &Place) -> Result<Option<u64>> {
+    pub(super) async fn stored_digest(&self, owner: &str, place: &Location) -> Result<Option<u64>> {
         let Some(key) = place.key(owner) else { return Ok(None) };
         let value = match &place.2 {
             Position::Document => self.target.value(Query::Document(key)).await?,
@@ -166,7 +166,7 @@ impl Import<'_> {
         let places: Vec<_> = places.filter(|place| place.is_own()).collect();
         for places in places.chunks(16) {
             let stored = try_join_all(places.iter().map(|place| self.stored_digest(owner, place))).await?;
-            let is_known = |(place, digest): (&&Place, Option<u64>)| {
+            let is_known = |(place, digest): (&&Location, Option<u64>)| {
                 versions.iter().any(|unit| unit.and_then(|unit| unit.digest_at(place)) == digest)
             };
             if !places.iter().zip(stored).all(is_known) {
@@ -196,7 +196,8 @@ impl Import<'_> {
         let gone: Vec<_> = gone.map(|(name, unit)| (name.clone(), (unit.0, vec![]))).collect();
         let (mut writes, mut obsolete, mut has_changed) = (vec![], BTreeSet::new(), false);
         for (name, (kind, unit_writes)) in gone.into_iter().chain(units.wanted) {
-            let places: BTreeMap<_, _> = unit_writes.iter().filter_map(|it| Place::of(it, address)).collect();
+            let places: BTreeMap<_, _> =
+                unit_writes.iter().filter_map(|it| Location::of(it, address)).collect();
             let new = (!places.is_empty()).then(|| Unit(kind, format, places.into_iter().collect()));
             let old = section.get(&name);
             let outcome = match (old, &new) {

@@ -16,7 +16,7 @@ pub(crate) fn name(hash: Hash) -> &'static str {
 }
 
 /// The keys that the accounts of a domain have.
-pub(crate) struct Census {
+pub(crate) struct KeyCounts {
     /// The accounts that have keys of any hash.
     pub accounts: usize,
     /// The number of accounts that have keys, for each of [`Hash::ALL`].
@@ -25,25 +25,25 @@ pub(crate) struct Census {
     pub rules: Imported,
 }
 
-impl Census {
+impl KeyCounts {
     /// Reads all accounts of a domain.
     ///
     /// # Errors
     /// The store has failed.
     pub(crate) async fn of(host: &AccountHost, domain: &str) -> std::result::Result<Self, StoreError> {
         let rules = Imported::read(&host.query(Imported::query(domain)).await?);
-        let mut census = Self { accounts: 0, with_keys: [0; 3], rules };
+        let mut totals = Self { accounts: 0, with_keys: [0; 3], rules };
         for names in host.providers.all(domain).await?.chunks(CONCURRENT_MAX) {
             let addresses: Vec<_> = names.iter().filter_map(|name| BareJid::stored(name).ok()).collect();
             let accounts = try_join_all(addresses.iter().map(|address| host.exists(address))).await?;
             for account in accounts.into_iter().flatten().filter(Credentials::has_keys) {
-                census.accounts += 1;
-                for (count, hash) in census.with_keys.iter_mut().zip(Hash::ALL) {
+                totals.accounts += 1;
+                for (count, hash) in totals.with_keys.iter_mut().zip(Hash::ALL) {
                     *count += usize::from(account.keys(hash).is_some());
                 }
             }
         }
-        Ok(census)
+        Ok(totals)
     }
 
     /// The hashes for which all accounts have keys. `None`: all hashes.

@@ -235,6 +235,7 @@ impl Archive {
         ImportedRoom::clean(&mut message, author.as_ref(), *is_anonymous);
         if let Some(author) = &author {
             let id = occupant_id::of(room.room(), &author.to_bare());
+            message.remove(Facts::OCCUPANT, |child| child.is("occupant-id", ns::OCCUPANT_ID));
             message.push(&el("occupant-id", ns::OCCUPANT_ID).with("id", id));
         }
         mark(&mut message);

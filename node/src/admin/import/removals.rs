@@ -8,12 +8,12 @@ use muster_proto::archive::imported;
 use muster_proto::options::HostKind;
 use muster_proto::store::{FieldRange, Key, Page, Query, Reply, Write, collection};
 
-use super::ledger::{self, Listing, Place, Position, Section};
+use super::ledger::{self, Listing, Location, Position, Section};
 use super::report::{Kind, Outcome};
 use super::{Import, ImportError, Result, accounts, messages, rooms};
 
 /// The values that an import has written for one owner, with their digests.
-type Places = BTreeMap<Place, u64>;
+type Places = BTreeMap<Location, u64>;
 
 impl Import<'_> {
     /// Removes what the source lacks, in the domains for which it has data.
