@@ -297,6 +297,11 @@ test-export: $(if $(MUSTER),,quick) ## Prosody, ejabberd and Muster import the o
 	$(call need,command -v prosody-migrator && dpkg -s ejabberd,prosody ejabberd,prosody ejabberd)
 	python3 -B tests/interop/export.py $(or $(MUSTER),$(QUICK))
 
+.PHONY: test-gajim-directory
+test-gajim-directory: needs-ldap $(if $(MUSTER),,quick) ## Gajim shows a new colleague after one ldapmodify; MUSTER= names another binary
+	$(call need,command -v xvfb-run && command -v xauth && command -v dbus-run-session && command -v gajim,xvfb xauth dbus gajim)
+	xvfb-run --auto-servernum dbus-run-session tests/interop/gajim_directory.py $(or $(MUSTER),$(QUICK)) $(TARGET)/gajim-directory
+
 # In thousands, or one of them aloud with what its nodes log.
 .PHONY: simulate
 simulate: needs web ## Play SEEDS (2000) histories of a whole cluster from FIRST (0), or replay one: SEED=n
@@ -450,6 +455,11 @@ RATE ?= 16000
 .PHONY: bench-parts
 bench-parts: needs ## Measure what is hot by itself: parse, splice, write, envelope, ring, decision, slot log
 	cargo bench --locked -p muster-proto -p muster-cluster -p muster-actors
+
+.PHONY: bench-directory
+bench-directory: needs-ldap $(if $(MUSTER),,build) ## Synchronise USERS (100000) in GROUPS (2000) from slapd, with photos of PHOTO_BYTES (0); MUSTER=
+	$(call need,command -v python3 && command -v openssl,python3 openssl)
+	tests/directory_bench.py $(or $(MUSTER),$(RELEASE)) var/bench-directory $(or $(USERS),100000) $(or $(GROUPS),2000) $(PHOTO_BYTES)
 
 .PHONY: bench-million
 bench-million: build ## Hold N=1020000 sessions in one domain, messages flowing for MINUTES=5, then kill a node

@@ -317,6 +317,24 @@ tests:
       - { eval_time: 16m, expr: 'count by (instance) (ALERTS{alertname="MusterDirectoryServerDown", alertstate="firing"})',
           exp_samples: [{ labels: '{instance="a"}', value: 1 }] }
 
+  - name: MusterDirectorySyncFails
+    interval: 1m
+    input_series:
+      - { series: 'muster_directory_syncs_failing{job="muster", instance="a"}', values: 0x9 1x60 }
+    promql_expr_test:
+      - { eval_time: 14m, expr: 'count by (job) (ALERTS{alertname="MusterDirectorySyncFails", alertstate="firing"})', exp_samples: [] }
+      - { eval_time: 16m, expr: 'count by (job) (ALERTS{alertname="MusterDirectorySyncFails", alertstate="firing"})',
+          exp_samples: [{ labels: '{job="muster"}', value: 1 }] }
+
+  - name: MusterDirectoryRemovalHeld
+    interval: 1m
+    input_series:
+      - { series: 'muster_directory_removals_held{job="muster", instance="a"}', values: 0x9 1x60 }
+    promql_expr_test:
+      - { eval_time: 14m, expr: 'count by (job) (ALERTS{alertname="MusterDirectoryRemovalHeld", alertstate="firing"})', exp_samples: [] }
+      - { eval_time: 16m, expr: 'count by (job) (ALERTS{alertname="MusterDirectoryRemovalHeld", alertstate="firing"})',
+          exp_samples: [{ labels: '{job="muster"}', value: 1 }] }
+
   - name: MusterDirectoryUnavailable
     interval: 1m
     input_series:

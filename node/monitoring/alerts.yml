@@ -244,6 +244,22 @@ groups:
           summary: "{{ $labels.instance }} gets no answer from the LDAP server {{ $labels.server }}."
           description: Logins use the other servers of the directory. Run `muster directory test NAME` on that node to see the step that fails.
 
+      - alert: MusterDirectorySyncFails
+        expr: sum by (namespace, job) (muster_directory_syncs_failing) > 0
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: The synchronisation with a directory fails.
+          description: Users who leave the directory keep their sessions. `muster directory status` shows the error.
+
+      - alert: MusterDirectoryRemovalHeld
+        expr: sum by (namespace, job) (muster_directory_removals_held) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: A mass removal of users waits for an administrator.
+          description: Repair the directory or its settings. If the removal is intended, run `muster directory confirm`.
+
       - alert: MusterDirectoryUnavailable
         expr: max without (server) (muster_directory_server_up) == 0
         for: 1m

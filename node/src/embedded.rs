@@ -82,7 +82,7 @@ macro_rules! files {
 }
 
 const FILES: &[(&str, &[u8])] = files!(
-    "index.html" "admin.css" "api.js" "cluster.js" "dom.js" "health.js" "invitations.js" "list.js"
+    "index.html" "admin.css" "api.js" "cluster.js" "directory.js" "dom.js" "health.js" "invitations.js" "list.js"
     "domains.js" "room-settings.js" "servers.js"
     "main.js" "parts.js" "ring.js" "rooms.js" "settings.js" "traffic.js" "users.js" "words.js"
     "logins.js" "trace.js"

@@ -36,7 +36,13 @@ def start():
     def on_signed_in(_event):
         report(event="signed-in")
 
+    def on_roster(_event):
+        for jid, item in app.get_client(account).get_module("Roster").iter():
+            report(event="contact", jid=str(jid), name=item.name, groups=sorted(item.groups))
+
     app.settings.set("use_keyring", False)
+    for name in ("roster-received", "roster-push"):
+        app.ged.register_event_handler(name, ged.POSTGUI, on_roster)
     app.ged.register_event_handler("signed-in", ged.POSTGUI, on_signed_in)
     for name in ("message-received", "gc-message-received", "mam-message-received"):
         app.ged.register_event_handler(name, ged.POSTGUI, on_message)

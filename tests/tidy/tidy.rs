@@ -183,11 +183,13 @@ const ARROWS: &[(&str, &[&str], &[&str])] = &[
             "muster-actors",
             "muster-import",
             "muster-ldap",
+            "muster-sync",
         ],
         &["chitchat", "bincode", "redis", "rusqlite", "tokio-postgres", "ldap3", "mysql"],
     ),
     ("node/import", &[], &["actix", "actix-rt", "redis"]),
     ("node/ldap", &[], &["actix", "actix-rt", "minidom"]),
+    ("node/sync", &["muster-proto", "muster-features", "muster-ldap"], IO),
     ("tests", &["muster", "muster-features", "muster-proto"], &[]),
     (
         "tests/simulation",

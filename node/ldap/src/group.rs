@@ -16,6 +16,8 @@ pub struct Group {
     pub description: Option<String>,
     /// All direct members, including the users whose primary group this is. A member can occur twice, or not exist.
     pub members: Vec<Member>,
+    /// The last change of the entry, in seconds since 1970. Zero: unknown.
+    pub modified: u64,
 }
 
 /// A reference to a member.
@@ -33,8 +35,8 @@ impl Group {
         let mut names =
             vec![settings.id_attribute.as_str(), &settings.group_name_attribute, "description", "member"];
         names.extend(match settings.preset {
-            Preset::Openldap => &["uniqueMember", "memberUid", "gidNumber"][..],
-            Preset::ActiveDirectory => &["objectSid"],
+            Preset::Openldap => &["uniqueMember", "memberUid", "gidNumber", "modifyTimestamp"][..],
+            Preset::ActiveDirectory => &["objectSid", "whenChanged"],
         });
         names
     }
@@ -50,6 +52,7 @@ impl Group {
             dn: entry.dn.clone(),
             id,
             name: name.to_owned(),
+            modified: entry.time("modifyTimestamp").or_else(|| entry.time("whenChanged")).unwrap_or(0),
             description: entry.text("description").map(str::to_owned),
             members: by_dn.chain(entry.texts("memberUid").map(|name| Member::Name(name.into()))).collect(),
         })

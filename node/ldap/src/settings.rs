@@ -82,6 +82,20 @@ pub struct Settings {
     pub group_filter: String,
     /// The attribute with the name of a group.
     pub group_name_attribute: String,
+    /// The pause between two passes of the synchronisation. A large directory gets a longer one, up to 30 seconds.
+    pub sync_seconds: u64,
+    /// A removal of more users waits for an administrator.
+    pub removals_max: usize,
+    /// The same as a share of the users who have access.
+    pub removals_percent_max: usize,
+    /// Larger photos are left out. Zero: no photo is published.
+    pub photo_bytes_max: usize,
+    /// The groups whose members administer the domain, by name or by distinguished name.
+    pub admin_groups: Vec<String>,
+    /// The groups whose members administer the cluster.
+    pub cluster_admin_groups: Vec<String>,
+    /// The groups whose members may read the data of the cluster.
+    pub viewer_groups: Vec<String>,
 }
 
 impl Default for Settings {
@@ -109,6 +123,13 @@ impl Default for Settings {
             group_base: String::new(),
             group_filter: String::new(),
             group_name_attribute: String::new(),
+            sync_seconds: 10,
+            removals_max: 500,
+            removals_percent_max: 10,
+            photo_bytes_max: 102_400,
+            admin_groups: Vec::new(),
+            cluster_admin_groups: Vec::new(),
+            viewer_groups: Vec::new(),
         }
     }
 }
@@ -185,6 +206,9 @@ impl Settings {
         let fix = "leave it out for the default";
         check((1..=20).contains(&all.timeout_seconds), "timeout_seconds", "must be 1 to 20", fix);
         check((1..=256).contains(&all.connections_max), "connections_max", "must be 1 to 256", fix);
+        check((1..=86_400).contains(&all.sync_seconds), "sync_seconds", "must be 1 to 86400", fix);
+        check(all.removals_percent_max <= 100, "removals_percent_max", "must be 0 to 100", fix);
+        check(all.photo_bytes_max <= 180_000, "photo_bytes_max", "must be 0 to 180000", fix);
         for (key, filter) in [("user_filter", &all.user_filter), ("group_filter", &all.group_filter)] {
             let is_filter = filter.starts_with('(') && ldap3::parse_filter(filter).is_ok();
             check(is_filter, key, "is not an LDAP filter", "for example \"(objectClass=inetOrgPerson)\"");

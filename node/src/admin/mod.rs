@@ -3,6 +3,7 @@
 pub(crate) mod archives;
 pub(crate) mod backup;
 pub(crate) mod dev_cluster;
+pub(crate) mod directories;
 pub(crate) mod doctor;
 pub(crate) mod domains;
 pub(crate) mod export;
@@ -25,6 +26,7 @@ pub(crate) mod users;
 use std::sync::{Arc, OnceLock};
 
 use crate::runtime::credentials::Credentials;
+use crate::runtime::directories::Directories;
 
 /// The state that one node keeps in memory for administrators.
 #[derive(Default)]
@@ -35,6 +37,8 @@ pub(crate) struct AdminState {
     events: member_events::Events,
     /// The keys and certificates of links. A stand-alone node has none.
     pub(crate) credentials: OnceLock<Arc<Credentials>>,
+    /// The domains that this node synchronises with their directories.
+    pub(crate) directories: Arc<Directories>,
     /// The sessions of the dashboard.
     pub(crate) sessions: sessions::SessionStore,
 }

@@ -45,10 +45,15 @@ pub(crate) enum Topic {
     Logins,
     /// The events of a trace. The argument has its id and a cursor.
     Trace,
+    /// The synchronisation of the domain in the argument with its directory, or that of all domains.
+    Directories,
+    /// A request for a pass of that synchronisation.
+    Sync,
+    FullSync,
 }
 
 impl Topic {
-    const ALL: [Self; 17] = [
+    const ALL: [Self; 20] = [
         Self::Domains,
         Self::Events,
         Self::Traffic,
@@ -66,6 +71,9 @@ impl Topic {
         Self::Components,
         Self::Logins,
         Self::Trace,
+        Self::Directories,
+        Self::Sync,
+        Self::FullSync,
     ];
 
     pub(crate) fn name(self) -> &'static str {
@@ -87,6 +95,9 @@ impl Topic {
             Self::Components => "components",
             Self::Logins => "logins",
             Self::Trace => "trace",
+            Self::Directories => "directories",
+            Self::Sync => "sync",
+            Self::FullSync => "full-sync",
         }
     }
 }
@@ -144,6 +155,9 @@ pub(crate) async fn serve_requests(
             }
             Some(Topic::Logins) => json!(system.logins().of(argument)),
             Some(Topic::Trace) => json!(traces::of_node(&system, argument)),
+            Some(Topic::Directories) => json!(state.directories.progress(argument)),
+            Some(Topic::Sync) => json!(state.directories.request_pass(argument, false)),
+            Some(Topic::FullSync) => json!(state.directories.request_pass(argument, true)),
             // A newer node can send requests that this version does not know.
             None => Value::Null,
         };

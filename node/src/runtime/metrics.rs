@@ -34,6 +34,7 @@ fn describe() {
     super::accounts::ldap::describe();
     super::listen::describe();
     super::proxy_protocol::describe();
+    super::directories::describe();
     super::events::describe();
     super::accounts::cancellations::describe();
     super::certificates::describe();

@@ -6,6 +6,7 @@ pub(crate) mod auth_password;
 pub(crate) mod certificates;
 pub(crate) mod credentials;
 pub(crate) mod data_dir;
+pub(crate) mod directories;
 pub(crate) mod domains;
 pub(crate) mod drain;
 pub(crate) mod duplicate_id;

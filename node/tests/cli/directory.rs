@@ -1,5 +1,7 @@
 //! Logins at a node whose domain has two replicated OpenLDAP servers, and the commands that examine them.
 
+mod synchronisation;
+
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;

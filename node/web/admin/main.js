@@ -2,6 +2,7 @@
 
 import { logIn, logOut, moveOn, session, whoAmI } from "./api.js";
 import { cluster } from "./cluster.js";
+import { directory } from "./directory.js";
 import { h, update } from "./dom.js";
 import { domains } from "./domains.js";
 import { groups } from "./groups.js";
@@ -13,13 +14,13 @@ import { trace } from "./trace.js";
 import { traffic } from "./traffic.js";
 import { users } from "./users.js";
 
-const PAGES = { cluster: ["Cluster", cluster], users: ["Users", users], groups: ["Groups", groups], rooms: ["Rooms", rooms], domains: ["Domains", domains], servers: ["Servers", servers], traffic: ["Traffic", traffic], health: ["Health", health], trace: ["Troubleshooting", trace] };
+const PAGES = { cluster: ["Cluster", cluster], users: ["Users", users], groups: ["Groups", groups], rooms: ["Rooms", rooms], domains: ["Domains", domains], directory: ["Directory", directory], servers: ["Servers", servers], traffic: ["Traffic", traffic], health: ["Health", health], trace: ["Troubleshooting", trace] };
 const top = document.getElementById("top");
 const main = document.getElementById("main");
 let timer, shown = 0;
 
 /** The administrator of a domain does not see the pages about the cluster. */
-const pages = () => (session.cluster ? PAGES : { users: PAGES.users, groups: PAGES.groups, rooms: PAGES.rooms, domains: PAGES.domains, trace: PAGES.trace });
+const pages = () => (session.cluster ? PAGES : { users: PAGES.users, groups: PAGES.groups, rooms: PAGES.rooms, domains: PAGES.domains, directory: PAGES.directory, trace: PAGES.trace });
 
 function place() {
   const [, name, entry, view] = location.hash.split("/");

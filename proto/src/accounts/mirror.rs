@@ -82,10 +82,12 @@ pub async fn apply(
         let is_outdated = (1..known.modified).contains(&external.modified) && is_recent;
         let is_same = (&known.id, known.state) == (&external.id, external.state)
             && external.password_changed <= known.password_changed;
-        if is_same || is_outdated {
+        // Only a user with access takes a name over.
+        let is_other_user = known.id != external.id && !known.is_unclaimed();
+        if is_same || is_outdated || (is_other_user && !external.is_active()) {
             return Ok(found);
         }
-        if known.id != external.id && !known.is_unclaimed() {
+        if is_other_user {
             retirement::retire(host, address, &known.id).await?;
             continue;
         }

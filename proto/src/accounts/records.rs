@@ -32,11 +32,14 @@ pub fn credentials(reply: Reply) -> Result<Option<Credentials>, StoreError> {
 /// The writes for a new account. They also erase any data of an earlier account with this name.
 pub fn creation_writes(address: &BareJid) -> Vec<Write> {
     let mut writes: Vec<_> = erasure_writes(address).collect();
-    let (state, json) = NEW_ACCOUNT;
-    let features = Key::new(collection::FEATURES, address.as_str());
-    writes.push(Write::SetField(features, state.to_owned(), json.to_vec()));
-    writes.push(Write::Remove(dashboard_sessions(address)));
+    writes.extend([new_account_write(address), Write::Remove(dashboard_sessions(address))]);
     writes
+}
+
+/// The write that marks an account as never used.
+pub fn new_account_write(address: &BareJid) -> Write {
+    let (state, json) = NEW_ACCOUNT;
+    Write::SetField(Key::new(collection::FEATURES, address.as_str()), state.to_owned(), json.to_vec())
 }
 
 /// Writes that remove the data of an account, except its credentials.

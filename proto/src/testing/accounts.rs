@@ -76,8 +76,12 @@ pub fn finish<T>(future: impl Future<Output = T>) -> T {
 
 async fn yield_once() {
     let mut has_yielded = false;
-    poll_fn(|_| if std::mem::replace(&mut has_yielded, true) { Poll::Ready(()) } else { Poll::Pending })
-        .await;
+    poll_fn(|context| {
+        // A join of many futures polls only those that were woken.
+        context.waker().wake_by_ref();
+        if std::mem::replace(&mut has_yielded, true) { Poll::Ready(()) } else { Poll::Pending }
+    })
+    .await;
 }
 
 impl AccountEnvironment for TestHost<'_> {

@@ -12,6 +12,8 @@ pub struct MemoryStore {
     values: BTreeMap<(Collection, Box<str>), StoredValue>,
     /// Whether every query and write fails with [`StoreError::Unavailable`].
     pub is_unavailable: bool,
+    /// The number of batches that were written.
+    pub batches: usize,
 }
 
 /// A stored document, map or log.
@@ -89,6 +91,7 @@ impl MemoryStore {
 
     /// Performs writes that are repeated until they succeed.
     pub fn persist(&mut self, writes: &[Write]) {
+        self.batches += 1;
         writes.iter().for_each(|write| self.write_one(write));
     }
 

@@ -115,6 +115,9 @@ fn start_tasks(system: &System, config: &Config, shared: &Shared) -> Result<(), 
     actix_rt::spawn(crate::runtime::accounts::cancellations::run(system.clone(), config.node.id.clone()));
     actix_rt::spawn(shared.stored_domains.clone().follow(system.clone()));
     actix_rt::spawn(crate::admin::domains::erasure::run(system.clone(), shared.stored_domains.clone()));
+    actix_rt::spawn(
+        shared.admin.directories.clone().supervise(system.clone(), shared.stored_domains.clone()),
+    );
     acme::start(system, config, shared.certificates.clone(), shared.stored_domains.clone())?;
     actix_rt::spawn(rpc::serve_requests(
         system.clone(),

@@ -225,7 +225,8 @@ pub(super) async fn traffic(shared: Data<Shared>) -> ApiResult<ClusterTraffic> {
 pub(super) async fn health(shared: Data<Shared>) -> ApiResult<ClusterHealth> {
     let system = system(&shared)?;
     let nodes = query_all(&system, Topic::Health).await;
-    let warnings = health::warnings(&system.status(), &nodes);
+    let mut warnings = health::warnings(&system.status(), &nodes);
+    warnings.extend(crate::admin::directories::warnings(&system, &shared.stored_domains).await);
     Ok(Json(ClusterHealth { warnings, nodes }))
 }
 

@@ -13,6 +13,7 @@ mod cluster;
 mod connections;
 mod credentials;
 mod diagnostics;
+pub(crate) mod directories;
 pub(crate) mod domains;
 mod error;
 pub(crate) mod groups;
@@ -164,6 +165,14 @@ static OPERATIONS: &[Operation] = operations! {
     delete "/nodes/{node}" NODES => cluster::remove;
     /// `drain` hands everything over; `return` ends a drain; `kill` and `start` need a cluster of `muster up`.
     post "/nodes/{node}/{action}" NODES => cluster::act;
+    /// The domains that have an LDAP directory, with the state of their synchronisation.
+    get "/directories" by_handler(Scope::Read) => directories::list;
+    /// The synchronisation of one domain, with the skipped entries.
+    get "/directories/{domain}" by_handler(Scope::Read) => directories::show;
+    /// Runs a pass of the synchronisation now.
+    post "/directories/{domain}/sync" by_handler(Scope::Accounts) => directories::synchronise;
+    /// Confirms the mass removal that waits. 409: it has grown or ended.
+    post "/directories/{domain}/confirm" by_handler(Scope::Accounts) => directories::confirm;
     /// A page of the other servers with a connection or a recent error, sorted by domain.
     get "/servers" READ => connections::servers;
     /// A page of the configured components, sorted by domain.

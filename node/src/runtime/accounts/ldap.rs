@@ -3,8 +3,9 @@
 use async_trait::async_trait;
 use jid::BareJid;
 use muster_actors::AccountSource;
-use muster_ldap::{Directory, Lookup, Scram, User};
-use muster_proto::sasl::{Credentials, External, ExternalState, Failure, Hash, Refusal, Source};
+use muster_ldap::{Directory, Lookup, Scram};
+use muster_proto::sasl::{Credentials, External, Failure, Hash, Refusal, Source};
+use muster_sync::external;
 
 use crate::runtime::auth_password;
 
@@ -34,16 +35,6 @@ pub(crate) fn describe() {
         Unit::Seconds,
         "The duration of answered queries; by domain and server."
     );
-}
-
-/// The facts about a user that the store mirrors.
-pub(crate) fn external(user: &User) -> External {
-    External {
-        state: if user.is_disabled { ExternalState::Disabled } else { ExternalState::Active },
-        password_changed: user.password_changed,
-        modified: user.modified,
-        ..External::new(Source::Ldap, &user.id)
-    }
 }
 
 /// The SCRAM keys among the values of an attribute (RFC 5803 §3). Values of other schemes are ignored.

@@ -149,7 +149,6 @@ impl StoredDomains {
     }
 
     /// The sources of accounts of all domains that have any, also of those in the configuration file.
-    #[allow(dead_code)]
     pub(crate) fn account_sources(&self) -> BTreeMap<String, AccountSources> {
         self.known().sources.clone().into_iter().chain(self.config.account_sources.clone()).collect()
     }

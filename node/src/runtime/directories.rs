@@ -1,0 +1,282 @@
+//! Runs the synchronisation of each domain that has an LDAP directory ([`muster_sync`]).
+//!
+//! The owner of the domain's name on the ring runs the passes, on a thread of their own. After its death the next owner continues.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use actix_rt::Arbiter;
+use metrics::{Unit, counter, describe_counter, describe_gauge, gauge};
+use muster_actors::{AccountHost, System};
+use muster_ldap::{Directory, Settings};
+use muster_proto::domains::DomainState;
+use muster_proto::ns;
+use muster_proto::stanza::Stanza;
+use muster_sync::{Report, Synchroniser};
+use serde::{Deserialize, Serialize};
+use tokio::sync::Notify;
+
+use super::domains::StoredDomains;
+
+/// The interval at which a node checks for which domains it is responsible.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The pause after a pass is so many times its duration, so a large directory takes a small share of one core.
+const PAUSE_FACTOR: u32 = 10;
+/// The limit of that pause. With it a user of a large directory still loses access within a minute.
+const PAUSE_MAX: Duration = Duration::from_secs(30);
+/// The pause after the first failure. The next pass can use another server.
+const RETRY_PAUSE: Duration = Duration::from_secs(2);
+/// The interval of full passes.
+const FULL_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// The domains that this node synchronises.
+#[derive(Default)]
+pub(crate) struct Directories(Mutex<BTreeMap<String, Arc<Task>>>);
+
+/// The synchronisation of one domain.
+struct Task {
+    domain: String,
+    settings: Settings,
+    progress: Mutex<Progress>,
+    /// Ends the pause.
+    wake: Notify,
+    wants_full_pass: AtomicBool,
+    has_ended: AtomicBool,
+}
+
+/// What the responsible node knows of a domain.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(crate) struct Progress {
+    pub(crate) report: Report,
+    /// The number of passes that administrators have requested at this node.
+    pub(crate) requests: u64,
+    /// The number of those requests that passes have completed.
+    pub(crate) handled_requests: u64,
+}
+
+/// A thread that ends when this is dropped.
+struct Thread(Arbiter);
+
+impl Drop for Thread {
+    fn drop(&mut self) {
+        self.0.stop();
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// The name, the description and the value for one domain of each gauge. A node reports the sum of its domains.
+type Gauge = (&'static str, &'static str, fn(&Report) -> usize);
+const GAUGES: [Gauge; 4] = [
+    ("muster_directory_users", "Users with access in the directories that this node synchronises.", |it| {
+        it.users
+    }),
+    (
+        "muster_directory_entries_skipped",
+        "Entries that the last synchronisations of this node have skipped.",
+        |it| it.skipped_count,
+    ),
+    ("muster_directory_syncs_failing", "Domains whose last synchronisation at this node has failed.", |it| {
+        it.error.iter().len()
+    }),
+    (
+        "muster_directory_removals_held",
+        "Domains of this node in which a mass removal waits for an administrator.",
+        |it| it.hold.iter().len(),
+    ),
+];
+
+/// Registers the metrics of the synchronisation.
+pub(crate) fn describe() {
+    for (name, description, _) in GAUGES {
+        describe_gauge!(name, Unit::Count, description);
+        gauge!(name).set(0.0);
+    }
+    describe_counter!(
+        "muster_directory_passes_total",
+        Unit::Count,
+        "Passes of the synchronisation with directories."
+    );
+    counter!("muster_directory_passes_total").increment(0);
+}
+
+/// The active domains that have a directory, with its settings.
+pub(crate) fn configured(system: &System, domains: &StoredDomains) -> BTreeMap<String, Settings> {
+    let is_active =
+        |name: &str| system.options().domain(name).is_some_and(|domain| domain.state == DomainState::Active);
+    let all = domains.account_sources().into_iter().filter(|(name, _)| is_active(name));
+    all.filter_map(|(name, sources)| Some((name, sources.ldap?))).collect()
+}
+
+impl Directories {
+    /// Starts and ends the tasks as long as the node runs.
+    pub(crate) async fn supervise(self: Arc<Self>, system: System, domains: Arc<StoredDomains>) {
+        let mut thread = None;
+        loop {
+            let mut own = configured(&system, &domains);
+            own.retain(|domain, _| system.owns_name(domain));
+            for task in self.replace(own) {
+                let system = system.clone();
+                let Thread(arbiter) = thread.get_or_insert_with(|| Thread(Arbiter::new()));
+                arbiter.spawn_fn(move || drop(actix_rt::spawn(task.run(system))));
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Ends the tasks of other domains and other settings, and updates the metrics. Returns the tasks that must start.
+    #[allow(clippy::cast_precision_loss)] // metrics are floating point
+    fn replace(&self, mut own: BTreeMap<String, Settings>) -> Vec<Arc<Task>> {
+        let mut tasks = lock(&self.0);
+        tasks.retain(|domain, task| {
+            let stays = own.get(domain) == Some(&task.settings) && !task.has_ended.load(Ordering::Relaxed);
+            if !stays {
+                task.has_ended.store(true, Ordering::Relaxed);
+                task.wake.notify_one();
+            }
+            stays
+        });
+        for (name, _, value) in GAUGES {
+            gauge!(name)
+                .set(tasks.values().map(|task| value(&lock(&task.progress).report)).sum::<usize>() as f64);
+        }
+        own.retain(|domain, _| !tasks.contains_key(domain));
+        let new: Vec<_> = own.into_iter().map(|(domain, settings)| Task::new(domain, settings)).collect();
+        tasks.extend(new.iter().map(|task| (task.domain.clone(), task.clone())));
+        new
+    }
+
+    /// The progress of one domain. For an empty name, that of all domains without their skipped entries.
+    pub(crate) fn progress(&self, domain: &str) -> BTreeMap<String, Progress> {
+        let tasks = lock(&self.0);
+        let wanted = tasks.iter().filter(|(name, _)| domain.is_empty() || *name == domain);
+        let read = |(name, task): (&String, &Arc<Task>)| {
+            let mut progress = lock(&task.progress).clone();
+            progress.report.skipped.retain(|_| !domain.is_empty());
+            (name.clone(), progress)
+        };
+        wanted.map(read).collect()
+    }
+
+    /// Requests a pass, if this node is responsible. Returns the number of the request: see [`Progress::handled_requests`].
+    pub(crate) fn request_pass(&self, domain: &str, is_full: bool) -> Option<u64> {
+        let task = lock(&self.0).get(domain)?.clone();
+        task.wants_full_pass.fetch_or(is_full, Ordering::Relaxed);
+        let mut progress = lock(&task.progress);
+        progress.requests += 1;
+        task.wake.notify_one();
+        Some(progress.requests)
+    }
+}
+
+/// This node as the passes of one task see it.
+struct Responsible {
+    task: Arc<Task>,
+    system: System,
+    host: AccountHost,
+}
+
+/// The next poll replaces a task that has panicked.
+impl Drop for Responsible {
+    fn drop(&mut self) {
+        self.task.has_ended.store(true, Ordering::Relaxed);
+    }
+}
+
+impl muster_sync::Node for Responsible {
+    type Host = AccountHost;
+
+    fn host(&self) -> &AccountHost {
+        &self.host
+    }
+
+    fn is_responsible(&self) -> bool {
+        !self.task.has_ended.load(Ordering::Relaxed) && self.system.owns_name(&self.task.domain)
+    }
+
+    async fn request(&self, request: Stanza) -> Result<(), String> {
+        let answer = self.system.request(request).await.map_err(|error| error.to_string())?;
+        let Some(error) = answer.child("error", ns::CLIENT) else { return Ok(()) };
+        let text = error.children().find(|child| child.name() == "text").map(minidom::Element::text);
+        Err(text.or_else(|| Some(error.children().next()?.name().to_owned())).unwrap_or_default())
+    }
+}
+
+impl Task {
+    fn new(domain: String, settings: Settings) -> Arc<Self> {
+        let (wants_full_pass, has_ended) = Default::default();
+        Arc::new(Self {
+            domain,
+            settings,
+            progress: Mutex::default(),
+            wake: Notify::new(),
+            wants_full_pass,
+            has_ended,
+        })
+    }
+
+    async fn run(self: Arc<Self>, system: System) {
+        let node = Responsible { task: self.clone(), host: system.accounts(), system };
+        let mut synchroniser = Synchroniser::new(&self.domain, &self.settings);
+        let (mut directory, mut last_full_pass) =
+            (Directory::new(&self.domain, &self.settings), Instant::now());
+        while muster_sync::Node::is_responsible(&node) {
+            let (requests, start) = (lock(&self.progress).requests, Instant::now());
+            if self.wants_full_pass.swap(false, Ordering::Relaxed) || last_full_pass.elapsed() > FULL_INTERVAL
+            {
+                synchroniser.request_full_pass();
+                last_full_pass = start;
+            }
+            directory = directory.or_else(|_| Directory::new(&self.domain, &self.settings));
+            let reader = match &directory {
+                Ok(directory) => directory.reader().await,
+                Err(error) => Err(error.clone()),
+            };
+            let report = synchroniser.pass(&node, reader).await.clone();
+            let pause = self.finish_pass(report, requests, start.elapsed());
+            let _ = tokio::time::timeout(pause, self.wake.notified()).await;
+        }
+    }
+
+    /// Publishes the report of a pass that began after so many requests. Returns the pause before the next pass.
+    fn finish_pass(&self, report: Report, requests: u64, duration: Duration) -> Duration {
+        counter!("muster_directory_passes_total").increment(1);
+        let (mut progress, domain) = (lock(&self.progress), self.domain.as_str());
+        let before = std::mem::replace(&mut progress.report, report.clone());
+        if report.is_behind {
+            return Duration::ZERO;
+        }
+        progress.handled_requests = requests;
+        let Report { users, disabled, removed, groups, skipped_count: skipped, .. } = report;
+        let counts = |it: &Report| {
+            (it.users, it.disabled, it.removed, it.groups, it.skipped_count, it.error.is_some())
+        };
+        match &report.error {
+            Some(error) if before.error.is_none() => {
+                tracing::warn!(
+                    domain,
+                    error,
+                    "the synchronisation with the directory has failed and will be repeated"
+                );
+                return RETRY_PAUSE;
+            }
+            None if counts(&before) != counts(&report) => {
+                tracing::info!(
+                    domain,
+                    users,
+                    disabled,
+                    removed,
+                    groups,
+                    skipped,
+                    "the directory is synchronised"
+                );
+            }
+            Some(_) | None => {}
+        }
+        Duration::from_secs(self.settings.sync_seconds).max(PAUSE_MAX.min(duration * PAUSE_FACTOR))
+    }
+}
