@@ -88,6 +88,10 @@ const OTHERS: &[(&str, &str, &str)] = &[
     ("DELETE /accounts/{jid}", "%72oot2%40capulet.lit", ""),
     ("GET /accounts/{jid}/logins", "user2@capulet.lit", READERS),
     ("GET /accounts/{jid}/groups", "user2@capulet.lit", READERS),
+    ("GET /directories", "", ALL_READERS),
+    ("GET /directories/{domain}", "", READERS),
+    ("POST /directories/{domain}/sync {}", "", "capulet appointed accounts"),
+    (r#"POST /directories/{domain}/confirm {"id":1}"#, "", "capulet appointed accounts"),
     ("GET /groups/{domain}", "", READERS),
     ("GET /groups/{domain}/{id}", "", READERS),
     ("GET /groups/{domain}/{id}/members", "", READERS),
@@ -155,7 +159,7 @@ fn table(api: &Api) -> Vec<(String, &'static str)> {
     let mut rows: Vec<_> = named
         .iter()
         .map(|(request, jid, roles)| {
-            (request.replace("{jid}", jid).replace("/groups/{domain}", "/groups/capulet.lit"), *roles)
+            (request.replace("{jid}", jid).replace("/{domain}", "/capulet.lit"), *roles)
         })
         .collect();
     for (path, methods) in api.document["paths"].as_object().unwrap() {
