@@ -12,7 +12,7 @@ use crate::config::Config;
 use crate::runtime::accounts::ldap;
 
 #[derive(Args)]
-pub(in crate::cli) struct LoginTest {
+pub(crate) struct LoginTest {
     /// The login name, or the whole address if several domains have a directory
     name: String,
     /// Also check the user's password, which is read from standard input

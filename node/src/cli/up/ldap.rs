@@ -3,9 +3,9 @@
 use std::time::{Duration, Instant};
 
 use jid::BareJid;
-use muster_actors::storage::{Batch, Storage};
+use muster_actors::AccountHost;
 use muster_ldap::slapd::{self, Slapd};
-use muster_proto::accounts::{Change, stored};
+use muster_proto::accounts::{AccountEnvironment, Change};
 use muster_proto::sasl::{Credentials, External, ITERATIONS, Source};
 
 use super::accounts::Passwords;
@@ -80,12 +80,11 @@ pub(super) async fn start(
 pub(super) async fn move_demo_users(
     plan: &Plan,
     passwords: &Passwords,
-    store: &dyn Storage,
+    host: &AccountHost,
 ) -> Result<(), Failure> {
     for (name, (_, id)) in DEMO_USERS.into_iter().zip(ENTRIES) {
         let address = BareJid::new(&format!("{name}@{}", plan.domain)).map_err(to_failure)?;
-        let before = store.query(stored::look_up(&address)).await.map_err(to_failure)?;
-        let Some(old) = stored::account(&before) else { continue };
+        let Some(old) = host.exists(&address).await.map_err(to_failure)? else { continue };
         let new = match (&old.external, plan.ldap) {
             (None, Some(_)) => Credentials::default().mirroring(&External::new(Source::Ldap, id)),
             (Some(external), None) if external.id == id => {
@@ -95,9 +94,7 @@ pub(super) async fn move_demo_users(
             _ => continue,
         };
         let new = Credentials { generation: old.generation, ..new };
-        let writes =
-            stored::writes(&address, Change::Mirror(&new, Some(&old)), before).map_err(to_failure)?;
-        store.write(Batch::unfenced(writes)).await.map_err(to_failure)?;
+        host.change(&address, Change::Mirror(&new, Some(&old)), vec![]).await.map_err(to_failure)?;
     }
     Ok(())
 }
