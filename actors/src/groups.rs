@@ -4,12 +4,20 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use jid::BareJid;
+use muster_cluster::{Slot, Table, hash64};
 use muster_proto::groups::{self, Affected, GroupId};
+use muster_proto::room::Room;
+use muster_proto::session::{Input, Session, Unloaded};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::admin_rpc::Request;
 use crate::context::NodeContext;
+use crate::entity::Call;
+use crate::entity::registry::EntityRegistry;
+use crate::kinds::EntityKind;
+use crate::replication::completion::DeliveryContext;
 
 /// The interval at which a node compares the revisions in the store, in case it has missed a message.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
@@ -19,6 +27,11 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 const CONFIRM_TIME_MAX: Duration = Duration::from_secs(3);
 /// The number of waiting messages. The next comparison of revisions replaces further ones.
 const WAITING_MAX: usize = 1_024;
+
+/// The number of entities that are told about a change between two pauses.
+const WAKE_BATCH: usize = 50;
+/// The length of such a pause.
+const WAKE_PAUSE: Duration = Duration::from_millis(5);
 
 /// The group to read, or `None` for all changed groups, and the confirmation that follows.
 type Reload = (Option<GroupId>, Box<dyn FnOnce() + Send>);
@@ -68,7 +81,55 @@ impl NodeContext {
             Some(id) => groups::reload(&host, &id, &mut affected).await,
             None => groups::reload_all(&host, &mut affected).await,
         };
+        self.wake(self.kinds.of::<Room>(), affected.rooms.iter()).await;
+        self.wake(self.kinds.of::<Session>(), affected.accounts().into_iter()).await;
         read.inspect_err(|error| tracing::debug!(%error, "the shared groups could not be read")).is_ok()
+    }
+
+    /// Tells those of these entities that run on this node about a change. The pauses let other work pass.
+    async fn wake(&self, registry: &EntityRegistry, addresses: impl Iterator<Item = &BareJid>) {
+        let with_slots = addresses.map(|address| (Slot::of(address.as_str().as_bytes()).0, address));
+        for (index, (slot, address)) in
+            (1..).zip(with_slots.filter(|(slot, it)| registry.is_running(*slot, it)))
+        {
+            registry.call_if_running(
+                slot,
+                address,
+                Call::Input(Input::GroupsChanged, DeliveryContext::default()),
+            );
+            if index % WAKE_BATCH == 0 {
+                sleep(WAKE_PAUSE).await;
+            }
+        }
+    }
+
+    /// Handles a call for a local account that is not in memory, if the call does not need the account. Otherwise returns the call.
+    pub(crate) fn spare_load(
+        self: &Arc<Self>,
+        registry: &EntityRegistry,
+        address: &BareJid,
+        table: &Arc<Table>,
+        call: Call,
+    ) -> Option<Call> {
+        let Call::Input(Input::Stanza(stanza), delivery) = &call else { return Some(call) };
+        // An account without an entity has no client, unless its slot has just moved.
+        let is_offline = || {
+            let slot = Slot::of(address.as_str().as_bytes()).0;
+            registry.kind.id == Session::ID
+                && !registry.is_running(slot, address)
+                && self.is_current_table(table)
+        };
+        match Unloaded::decide(stanza, &self.options, is_offline) {
+            Unloaded::Load => return Some(call),
+            Unloaded::Ignore => {}
+            Unloaded::Answer(answer) => {
+                self.route(answer, delivery.for_effect(hash64(address.as_str().as_bytes()), 0))
+            }
+        }
+        if let Call::Input(_, delivery) = call {
+            delivery.completion.settle();
+        }
+        None
     }
 }
 

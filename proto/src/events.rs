@@ -144,7 +144,7 @@ fn external_event(cx: &Cx<'_, '_>, event: &Event<'_>) -> Option<(EventKind, Valu
         Event::Available(_) => (EventKind::Available, client()),
         Event::Unavailable(_) => (EventKind::Unavailable, client()),
         Event::Subscription(contact, _) => {
-            let item = cx.session.roster.item(contact).cloned().unwrap_or_default();
+            let item = cx.session.roster.item(contact).unwrap_or_default();
             (
                 EventKind::Subscription,
                 json!({ "contact": contact.as_str(), "to": item.to, "from": item.from }),

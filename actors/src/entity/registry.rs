@@ -111,6 +111,11 @@ impl EntityRegistry {
         }
     }
 
+    /// Whether the entity at this address is in memory, or is being loaded.
+    pub fn is_running(&self, slot: u16, address: &BareJid) -> bool {
+        self.shard(slot).actors().contains_key(address)
+    }
+
     /// Calls the entity at this address if it is running.
     pub fn call_if_running(&self, slot: u16, address: &BareJid, call: Call) {
         if let Some(mailbox) = self.shard(slot).actors().get(address) {

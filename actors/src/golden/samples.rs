@@ -3,6 +3,7 @@
 use jid::{BareJid, FullJid, Jid};
 use muster_proto::component::{self, Component, ComponentConnection, RequestChange};
 use muster_proto::external::{self, Protocol};
+use muster_proto::groups::{GroupId, Member, MemberList};
 use muster_proto::hooks::{FeatureChange, States};
 use muster_proto::host::Host;
 use muster_proto::machine::{Machine, Resumption, SocketId, Timestamp, ToSocket};
@@ -15,6 +16,7 @@ use muster_proto::room::occupants::{Occupant, OccupantSession};
 use muster_proto::room::{self, Room, Subject};
 use muster_proto::runtime_settings::{NodeBroadcast, OnlineUsers};
 use muster_proto::session::resources::Resource;
+use muster_proto::session::roster::ListUpdate;
 use muster_proto::session::stream_management::ExpiredResource;
 use muster_proto::session::{self, Input, Order, Session, SessionRequest, SmEvent, roster};
 use muster_proto::sm_queue::{Detached, SmQueue, UnackedStanza};
@@ -165,6 +167,7 @@ fn managed() -> SmQueue {
 }
 
 pub(super) fn session_changes() -> Vec<session::Change> {
+    let list = |it| MemberList::new("house".into(), "House".into(), vec![Member::from(bare(it)).into()]);
     use session::Change;
     let resource = |sid, jid| Resource {
         sid,
@@ -216,6 +219,11 @@ pub(super) fn session_changes() -> Vec<session::Change> {
         Change::Archived(1_700_000_000_000_002),
         from_json(json!({ "Feature": blocks() })),
         from_json(json!({ "ClientFeature": [2, unknown()] })),
+        Change::Shared(vec![ListUpdate::New(list(ROMEO)), ListUpdate::New(list(JULIET))]),
+        Change::Shared(vec![
+            ListUpdate::Kept(1),
+            ListUpdate::Patched(0, list(JULIET).patch_from(&list(ROMEO))),
+        ]),
     ]
 }
 
@@ -435,7 +443,7 @@ pub(super) fn requests() -> Vec<Request> {
         Request::Notify(NodeBroadcast::Changed("capulet.lit".into(), "admins".into(), Some("[]".into()))),
         Request::OnlineUsers("capulet.lit".into()),
         Request::Admin("traffic".into()),
-        Request::ReloadGroup(muster_proto::groups::GroupId::new("capulet.lit", "household")),
+        Request::ReloadGroup(GroupId::new("capulet.lit", "household")),
     ]
 }
 

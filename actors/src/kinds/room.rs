@@ -30,6 +30,7 @@ impl EntityInput for room::Input {
             Input::Stanza(stanza) => Some(Self::Stanza(stanza)),
             Input::AddressesLost(lost) => Some(Self::AddressesLost(lost)),
             Input::Shutdown => Some(Self::Shutdown),
+            Input::GroupsChanged => Some(Self::GroupsChanged),
             _ => None,
         }
     }

@@ -60,6 +60,7 @@ pub enum HookPoint {
     SubscriptionRequest,
     ClientState,
     Revoked,
+    Groups,
     Timer,
 }
 
@@ -97,6 +98,8 @@ pub enum Event<'a> {
     ClientState(bool),
     /// Clients have lost their access. Their sessions end after this event, unless they have logged out themselves.
     Revoked(&'a Revocation),
+    /// The shared groups of an account with clients may have changed, or a client is being bound.
+    Groups,
     /// A timer has fired. It may belong to another feature, so the hook must check its own [`State::next_timer`].
     Timer,
 }
@@ -120,6 +123,7 @@ impl Event<'_> {
             Self::SubscriptionRequest(_) => HookPoint::SubscriptionRequest,
             Self::ClientState(_) => HookPoint::ClientState,
             Self::Revoked(_) => HookPoint::Revoked,
+            Self::Groups => HookPoint::Groups,
             Self::Timer => HookPoint::Timer,
         }
     }

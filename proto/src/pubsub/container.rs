@@ -1,5 +1,7 @@
 //! The interface between the rules of publish-subscribe and the two machines that hold nodes.
 
+use std::borrow::Cow;
+
 use jid::{BareJid, Jid};
 
 use super::index::Usage;
@@ -50,7 +52,7 @@ pub trait NodeContainer: AccountOrService {
     }
 
     /// The roster item of this address. A service has no roster.
-    fn contact(&self, user: &Jid) -> Option<&Item> {
+    fn contact(&self, user: &Jid) -> Option<Cow<'_, Item>> {
         self.account()?.roster.item(&user.to_bare())
     }
 }

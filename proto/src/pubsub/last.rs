@@ -117,6 +117,11 @@ fn requested(probe: &Stanza, name: &str) -> Option<Vec<String>> {
     Some(request.children().map(Element::text).collect())
 }
 
+/// Whether this is the probe of a client that has come online and wants no events.
+pub(crate) fn wants_no_items(probe: &Stanza) -> bool {
+    requested(probe, AT_LOGIN).is_some_and(|nodes| nodes.is_empty())
+}
+
 /// Answers the probe of a contact whose client has come online.
 pub fn answer_probe(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
     let Event::Delivered(probe, _) = event else { return };

@@ -130,10 +130,12 @@ impl Notifications {
         let events = events.iter().map(|event| message(session, &node.config, event)).collect();
         let mut notifications = Self { events, subscribers, strangers, ..Self::default() };
         let Some(account) = session.account() else { return notifications };
-        let contacts = account.roster.iter().filter(|(contact, item)| {
-            item.from && !node.subscribers.contains_key::<Jid>(contact) && may_see(contact)
-        });
-        for (contact, _) in contacts {
+        let contacts = account
+            .roster
+            .addresses(None, |item| item.from)
+            .into_iter()
+            .filter(|contact| !node.subscribers.contains_key::<Jid>(contact) && may_see(contact));
+        for contact in contacts {
             if !remote::is_remote(contact, env) {
                 notifications.contacts.push(contact.clone().into());
             } else if let Some(clients) = remote::interested(account, contact, name) {

@@ -68,7 +68,8 @@ pub fn read<C: NodeContainer>(cx: &mut Cx<'_, '_, C>, iq: &Stanza) -> Result<IqA
 fn form<C: NodeContainer>(cx: &Cx<'_, '_, C>, iq: &Stanza, config: &Config) -> Result<Element, StanzaError> {
     let is_user = cx.session.is_user(sender(iq)?);
     let contacts = cx.session.account().filter(|_| is_user).into_iter().flat_map(|it| it.roster.iter());
-    Ok(config.form_with(contacts.flat_map(|(_, item)| &item.groups)).to_element())
+    let items: Vec<_> = contacts.map(|(_, item)| item).collect();
+    Ok(config.form_with(items.iter().flat_map(|item| &item.groups)).to_element())
 }
 
 fn affiliations<C: NodeContainer>(cx: &Cx<'_, '_, C>, node: &Node) -> Vec<Element> {

@@ -81,7 +81,7 @@ pub(super) fn may_read<C: NodeContainer>(
     node: &Node,
     user: &Jid,
 ) -> Result<(), StanzaError> {
-    may_read_as(session, env, node, user, session.contact(user))
+    may_read_as(session, env, node, user, session.contact(user).as_deref())
 }
 
 /// Whether an address may get events: it may read the node, and the account does not block it (XEP-0163 §4.3.3).

@@ -94,14 +94,19 @@ impl Room {
 
     fn affiliated(&self, affiliation: Affiliation) -> impl Iterator<Item = Element> {
         let entries = self.affiliations.iter().filter(move |(_, entry)| entry.affiliation == affiliation);
-        entries.map(|(user, entry)| {
+        let granted = (affiliation == Affiliation::Member).then(|| self.granted_members());
+        let member = |user: &BareJid| {
+            el("item", ns::MUC_ADMIN).with("affiliation", "member").with("jid", user.as_str())
+        };
+        let own = entries.map(|(user, entry)| {
             let reason = entry.reason.as_ref().map(|reason| el("reason", ns::MUC_ADMIN).text_of(reason));
             el("item", ns::MUC_ADMIN)
                 .with("affiliation", entry.affiliation.name())
                 .with("jid", user.as_str())
                 .with_some("nick", entry.nick.as_ref())
                 .children_of(reason)
-        })
+        });
+        own.chain(granted.into_iter().flatten().map(member))
     }
 
     /// Administrators can read all lists except those of higher affiliations. In a non-anonymous room members can read
@@ -341,7 +346,7 @@ impl Room {
         }
     }
 
-    fn reaffiliate(
+    pub(super) fn reaffiliate(
         &mut self,
         occupant: Occupant,
         now: Affiliation,

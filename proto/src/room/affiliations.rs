@@ -130,6 +130,7 @@ impl Room {
         let domain = user.to_domain();
         match self.affiliations.get(&domain) {
             Some(entry) if entry.affiliation == Affiliation::Outcast => Affiliation::Outcast,
+            _ if self.is_granted(user) => Affiliation::Member,
             _ => own.map_or(Affiliation::None, |entry| entry.affiliation),
         }
     }
@@ -143,7 +144,7 @@ impl Room {
             }
             _ => jid.into_bare(),
         };
-        let is_member = self.affiliations.get(&user)?.affiliation >= Affiliation::Member;
+        let is_member = self.listed_affiliation(&user) >= Affiliation::Member;
         (is_member && self.occupants.of_user(&user).next().is_none()).then_some(user)
     }
 

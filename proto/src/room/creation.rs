@@ -68,7 +68,7 @@ impl Room {
             "anonymous": self.config.whois == Whois::Moderators,
             "owners": people(Affiliation::Owner),
             "admins": people(Affiliation::Admin),
-            "members": people(Affiliation::Member).len(),
+            "members": people(Affiliation::Member).len() + self.granted_members().len(),
             "banned": people(Affiliation::Outcast).len(),
             "occupants": self.occupants.iter().map(occupant).collect::<Vec<_>>(),
         })

@@ -35,6 +35,7 @@ mod relay;
 mod removal;
 mod sealed_sender;
 mod settings;
+mod shared_groups;
 mod unaffiliated;
 mod unlock;
 mod versions;
@@ -99,6 +100,8 @@ pub struct Room {
     pub transient: Transient,
     #[serde(skip)]
     budget: budget::Budget,
+    #[serde(skip)]
+    granted: shared_groups::Granted,
 }
 
 /// The subject.
@@ -118,6 +121,8 @@ pub enum Input {
     AddressesLost(LostAddresses),
     /// The last node of the cluster stops, or the domain has become inactive.
     Shutdown,
+    /// The node has read a change of the shared groups that grant the room.
+    GroupsChanged,
 }
 
 /// Changes of the room's state. New variants are only appended.
@@ -209,13 +214,16 @@ impl Machine for Room {
             writing: persist::PendingStoreRequests::default(),
             transient: Transient::default(),
             budget: budget::Budget::default(),
+            granted: shared_groups::Granted::default(),
         };
         room.restore(replies);
         room
     }
 
     fn handle(&mut self, input: Input, env: &Env<'_>, out: &mut Out<Self>) {
+        self.notice_groups(env, out);
         match input {
+            Input::GroupsChanged => self.follow_groups(env, out),
             Input::Stanza(stanza) => self.handle_stanza(stanza, env, out),
             Input::AddressesLost(lost) => self.remove_lost_users(&lost, env, out),
             Input::Shutdown => self.remove_external_users(env, out),
@@ -267,15 +275,21 @@ impl Machine for Room {
         }
     }
 
-    fn on_takeover(&mut self, _: usize, env: &Env<'_>, _: &mut Out<Self>) {
+    fn on_takeover(&mut self, _: usize, env: &Env<'_>, out: &mut Out<Self>) {
         self.note_takeover(env);
+        self.notice_groups(env, out);
     }
 
     fn next_timer(&self) -> Option<Timestamp> {
-        self.opens_at.into_iter().chain(self.budget.guessed_until).chain(self.features.next_timer()).min()
+        let own = [self.opens_at, self.budget.guessed_until, self.granted.due];
+        own.into_iter().flatten().chain(self.features.next_timer()).min()
     }
 
     fn on_timer(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
+        self.notice_groups(env, out);
+        if self.granted.due.is_some_and(|at| at <= env.now) {
+            self.follow_groups(env, out);
+        }
         if self.opens_at.is_some_and(|at| at <= env.now) {
             self.open_with_defaults(env, out);
         }
@@ -301,6 +315,7 @@ impl Room {
             return out.refuse(&stanza, write_queue::refusal());
         }
         self.unlist_lost_room(out);
+        self.create_if_granted(&stanza, env, out);
         if self.exists {
             self.create_key(env, out);
             self.restore_kept_sessions(env, out);

@@ -92,6 +92,10 @@ impl Room {
                 return Err(owners_only());
             }
         }
+        if new == Affiliation::None && self.is_granted(target) && !self.affiliations.contains_key(target) {
+            let text = "This user is a member through a shared group. Ban the user, or ask an administrator of the server.";
+            return Err(Condition::NotAllowed.text(text));
+        }
         // Administrators of the service own the room, also if no list names them.
         if self.is_service_admin(target, env) && new < Affiliation::Owner && target != user {
             return Err(Condition::NotAllowed.text("This user administers the server and owns every room."));

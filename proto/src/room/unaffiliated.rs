@@ -38,10 +38,11 @@ impl Room {
         if may || self.is_service_admin(user, env) { Ok(()) } else { Err(Condition::NotAllowed.text(text)) }
     }
 
-    /// Whether no administrator has made this user a member.
+    /// Whether no administrator and no shared group has made this user a member.
     pub(super) fn is_stranger(&self, user: &BareJid, env: &Env<'_>) -> bool {
         let entry = self.affiliations.get(user);
         entry.is_none_or(|entry| entry.self_registered || entry.affiliation < Affiliation::Member)
+            && !(self.is_granted(user) && self.listed_affiliation(user) == Affiliation::Member)
             && !self.is_service_admin(user, env)
     }
 

@@ -62,12 +62,13 @@ impl Room {
         since.map(|since| Versions { since: Some(since), until: self.version() })
     }
 
-    fn version(&self) -> String {
+    pub(super) fn version(&self) -> String {
         let mut lists = Vec::with_capacity(self.affiliations.len() * 32);
         for (user, entry) in &self.affiliations {
             lists.extend_from_slice(user.as_str().as_bytes());
             lists.extend_from_slice(&[0, entry.affiliation as u8]);
         }
+        lists.extend(self.granted.lists.iter().flat_map(|list| list.digest().to_be_bytes()));
         self.digest(&lists)
     }
 
@@ -94,7 +95,10 @@ impl Room {
         let until = self.version();
         if known.as_ref() != Some(&until) {
             let seen = self.affiliations.iter().filter(|(_, entry)| visible.contains(&entry.affiliation));
-            let items: Vec<_> = seen.map(|(user, entry)| item(user, entry.affiliation)).collect();
+            let mut items: Vec<_> = seen.map(|(user, entry)| item(user, entry.affiliation)).collect();
+            if visible.contains(&Affiliation::Member) {
+                items.extend(self.granted_members().into_iter().map(|user| item(user, Affiliation::Member)));
+            }
             let parts: Vec<_> = items.chunks(ITEMS_MAX).collect();
             let count = parts.len().max(1);
             // Versions between two parts of the list are unknown to all clients.
@@ -122,7 +126,7 @@ impl Room {
         since: Option<String>,
         out: &mut Out<Self>,
     ) {
-        let new = self.affiliations.get(user).map(|entry| entry.affiliation).unwrap_or_default();
+        let new = self.listed_affiliation(user);
         if new == old && since.is_none() {
             return;
         }

@@ -17,11 +17,13 @@ impl Session {
                 // an idle session.
                 self.resources.reserve_exact(1);
                 self.resources.push(resource);
+                self.roster.set_online(true);
                 self.anonymous |= anonymous;
                 self.exists |= anonymous;
             }
             Change::Unbound(sid) => {
                 self.resources.retain(|resource| resource.sid != sid);
+                self.roster.set_online(!self.resources.is_empty());
                 if self.anonymous && self.resources.is_empty() {
                     self.reset();
                 }
@@ -56,6 +58,7 @@ impl Session {
                 }
             }),
             Change::Item(contact, item) => self.roster.set(&contact, item),
+            Change::Shared(updates) => self.roster.share(&self.address, updates),
             Change::Request(contact, Some(request)) => {
                 self.requests.insert(contact, request);
             }

@@ -390,13 +390,16 @@ impl Session {
 
     /// The cost of a stanza other than a message, in points.
     fn work_cost(&self, sid: u64, stanza: &Stanza, address_kind: AddressKind) -> u64 {
-        let contacts = self.roster.len() as u64 / points::CONTACTS;
+        let contacts = self.roster.len_max() as u64 / points::CONTACTS;
         let more = match stanza.kind {
             Kind::Message(_) | Kind::Iq(IqType::Result | IqType::Error) => 0,
             Kind::Presence(kind) if stanza.to.is_none() => {
                 let is_away = || self.resource(sid).is_some_and(|resource| !resource.is_available());
-                let asked =
-                    if kind == PresenceType::Available && is_away() { self.roster.len() as u64 } else { 0 };
+                let asked = if kind == PresenceType::Available && is_away() {
+                    self.roster.len_max() as u64
+                } else {
+                    0
+                };
                 let first = asked.min(points::FIRST_CONTACTS);
                 1 + first * points::CONTACT + contacts + self.copy_cost(stanza)
             }

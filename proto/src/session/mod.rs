@@ -20,6 +20,7 @@ mod removal;
 pub mod resources;
 mod resume;
 pub mod roster;
+mod shared_groups;
 pub mod strangers;
 pub mod stream_management;
 mod subscribing;
@@ -51,6 +52,7 @@ pub use queued_messages::QueuedMessages;
 pub use removal::Generation;
 pub use resources::Resource;
 pub use roster::{Item, Roster};
+pub use shared_groups::Unloaded;
 pub use stream_management::SmEvent;
 use transient::TransientState;
 
@@ -173,6 +175,9 @@ pub enum Input {
     /// The last node of the cluster stops, or the domain has become inactive.
     #[serde(skip)]
     Shutdown,
+    /// The node has read a change of the shared groups that can concern this entity.
+    #[serde(skip)]
+    GroupsChanged,
 }
 
 /// Tells whether the session of an account, or a room, is lost.
@@ -266,6 +271,8 @@ pub enum Change {
     OfflineConfirmed(u64),
     /// No client has confirmed the offline messages after this id, so they will be sent again.
     OfflineRequeued(u64),
+    /// The groups whose members are contacts of the account have changed.
+    Shared(#[serde(with = "crate::wire::VariantSince::<9>")] Vec<roster::ListUpdate>),
     /// See [`crate::next`].
     #[cfg(feature = "next-version")]
     Steps(#[serde(with = "crate::wire::VariantSince::<{ crate::wire::NEXT }>")] crate::next::Fragile),
@@ -339,6 +346,7 @@ impl Machine for Session {
         let first = out.effects.len();
         self.transient.share = None;
         self.transient.archived = None;
+        self.notice_groups(env);
         let is_stanza_of_client =
             matches!(input, Input::Client { .. } | Input::SmEvent { event: SmEvent::Stanza(..), .. });
         match input {
@@ -349,7 +357,8 @@ impl Machine for Session {
             Input::SmEvent { sid, socket, event } => self.handle_sm_event(sid, socket, event, env, out),
             Input::Reattach { sid, socket, last_written } => self.reattach(sid, socket, last_written, out),
             Input::Closed { socket, resumable } => self.closed(socket, resumable, env, out),
-            Input::Stanza(stanza) => self.receive(stanza, env, out),
+            Input::Stanza(stanza) => self.receive_or_hold(stanza, env, out),
+            Input::GroupsChanged => self.follow_groups(env, out),
             Input::NodeLost(node) => self.node_lost(node, env, out),
             Input::AddressesLost(lost) => {
                 self.contacts_lost(&lost, env, out);
@@ -386,6 +395,7 @@ impl Machine for Session {
             false => self.requeue_unconfirmed(out),
         }
         self.deliver_offline(out);
+        self.follow_groups(env, out);
         self.inherit_deferred(env, out);
         self.finish_step(first, env, out);
     }
@@ -397,6 +407,7 @@ impl Machine for Session {
             && self.transient.pending_queries == 0
             && self.transient.requests.next_timeout().is_none()
             && self.transient.unstored.due().is_none()
+            && self.transient.groups.next_timer().is_none()
             && self.reserve_timer().is_none()
     }
 
@@ -410,6 +421,7 @@ impl Machine for Session {
         self.store_daily_usage(env, out);
         self.retry_delivery(env, out);
         self.expire_reserve(env);
+        self.on_groups_timer(env, out);
         self.release_deferred(env, out);
         self.notify_features(None, &Event::Timer, env, out);
         self.finish_step(first, env, out);

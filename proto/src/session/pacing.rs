@@ -6,6 +6,7 @@
 //!
 //! Requests and presence also wait there while the account is far over its rate limit for work.
 
+mod contacts;
 mod deferred;
 mod probes;
 mod window;
@@ -184,6 +185,7 @@ impl Session {
         for sid in self.transient.windows.sids() {
             self.transient.windows.entry(sid).begin_release(env.now);
             self.release_stanzas(sid, env, out);
+            self.release_contacts(sid, env, out);
             self.release_probes(sid, env, out);
             let (is_bound, has_work) = (self.resource(sid).is_some(), self.deferred(sid).is_some());
             self.transient.windows.end_release(sid, is_bound, has_work);

@@ -50,7 +50,7 @@ impl Session {
     }
 
     fn fits_roster(&self, contact: &BareJid, env: &Env<'_>) -> bool {
-        self.roster.item(contact).is_some() || !self.is_roster_full(env)
+        self.roster.personal(contact).is_some() || !self.is_roster_full(env)
     }
 
     /// Grants a contact the subscription that it has asked for, and asks for one in return.

@@ -56,10 +56,7 @@ impl Session {
         // The user's resources get the presence of each other and their own (§4.2.2).
         self.deliver_to_own_resources(&stanza, None, env, out);
         if is_initial {
-            let mut probe = Stanza::presence(PresenceType::Probe);
-            probe.from.clone_from(&stanza.from);
-            let mut cx = Cx { sid: Some(sid), ..Cx::of_account(self, env, out) };
-            env.features.filter(Filter::Probe, &mut cx, &mut probe);
+            let probe = self.probe_of(sid, env, out);
             self.probe_contacts(sid, probe, ProbeScope::All, env, out);
             self.repeat_requests(env, out);
             self.send_own_presences(sid, env, out);
@@ -70,6 +67,15 @@ impl Session {
             self.notify_features(Some(sid), &Event::Available(&stanza), env, out);
         }
         self.deliver_offline(out);
+    }
+
+    /// The probe of a client that needs the presence and the last items of contacts.
+    pub(super) fn probe_of(&mut self, sid: u64, env: &Env<'_>, out: &mut Out<Self>) -> Stanza {
+        let mut probe = Stanza::presence(PresenceType::Probe);
+        probe.from = self.resource(sid).map(|client| client.jid.clone().into());
+        let mut cx = Cx { sid: Some(sid), ..Cx::of_account(self, env, out) };
+        env.features.filter(Filter::Probe, &mut cx, &mut probe);
+        probe
     }
 
     /// Unavailable presence, sent by the client itself or by the server for a lost client (§4.5).
@@ -157,12 +163,8 @@ impl Session {
 
     /// The sessions of these contacts ended with their node, so the contacts are unavailable.
     pub(super) fn contacts_lost(&mut self, lost: &super::LostAddresses, env: &Env<'_>, out: &mut Out<Self>) {
-        let gone: Vec<_> = self
-            .roster
-            .iter()
-            .filter(|(contact, item)| item.to && lost(contact))
-            .map(|(contact, _)| contact.clone())
-            .collect();
+        let gone: Vec<_> =
+            self.roster.addresses(None, |item| item.to).into_iter().filter(|it| lost(it)).cloned().collect();
         for contact in gone {
             self.deliver_to_own_resources(
                 &Stanza::presence(PresenceType::Unavailable).with_from(contact),
@@ -193,14 +195,14 @@ impl Session {
 
     /// The contacts that are subscribed to the user's presence.
     fn presence_subscribers(&self, env: &Env<'_>) -> Vec<Jid> {
-        let watchers = self.roster.iter().filter(|(_, item)| item.from).map(|(contact, _)| contact);
+        let watchers = self.roster.addresses(None, |item| item.from).into_iter();
         let seeing = watchers.filter(|contact| !env.features.hides_presence(self, contact));
         seeing.map(|contact| contact.clone().into()).collect()
     }
 
     /// Repeats unanswered subscription requests, because they may have been lost (§3.1.2).
     fn repeat_requests(&self, env: &Env<'_>, out: &mut Out<Self>) {
-        let asked = self.roster.iter().filter(|(_, item)| item.ask).map(|(contact, _)| contact);
+        let asked = self.roster.personal_items().filter(|(_, item)| item.ask).map(|(contact, _)| contact);
         let seeing = asked.filter(|contact| !env.features.hides_presence(self, contact));
         let request = Stanza::presence(PresenceType::Subscribe).with_from(self.address.clone());
         fanout(&request, seeing.map(|contact| contact.clone().into()).collect(), out);

@@ -116,7 +116,7 @@ impl Session {
             self.end(sid, reason.clone(), env, out);
         }
         let mut cancellations = vec![];
-        for (contact, item) in self.roster.iter() {
+        for (contact, item) in self.roster.personal_items() {
             if item.to || item.ask {
                 cancellations.push((PresenceType::Unsubscribe, contact.clone()));
             }
@@ -146,7 +146,9 @@ impl Session {
         // The keys of the password were removed before (`records::closing`). Keys that exist now belong to a new account.
         let mut writes: Vec<_> = records::erasure_writes(&self.address).collect();
         writes.extend(pubsub::unindex(&Cx::of_account(self, env, out)));
-        for (contact, _) in self.roster.iter().filter(|(it, _)| references::is_local(it, env.options)) {
+        for (contact, _) in
+            self.roster.personal_items().filter(|(it, _)| references::is_local(it, env.options))
+        {
             writes.push(references::write(contact, &self.address, references::CONTACT, false));
         }
         writes.push(references::confirmation(&self.address, &self.address));

@@ -50,7 +50,7 @@ impl Session {
         let managed = self.resources.iter().filter_map(|resource| resource.managed.as_ref());
         let unacked: usize = managed.map(|managed| managed.queue.len()).sum();
         let nodes = self.features.get::<Nodes>().map_or(0, |nodes| nodes.memory() / RECORD_BYTES);
-        self.roster.len() + unacked + nodes
+        self.roster.len_max() + unacked + nodes
     }
 }
 
@@ -242,6 +242,7 @@ impl Session {
             features: States::default(),
         };
         self.commit(Change::Bound(resource, request.anonymous), out);
+        self.follow_groups(env, out);
         self.confirm_bind(socket, sid, jid, request, env, out);
         if request.inline.is_some() {
             self.end_previous_session(sid, env, out);

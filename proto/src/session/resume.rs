@@ -259,6 +259,7 @@ impl Session {
             .chain(self.transient.unstored.due())
             .chain(self.transient.delivery.timer())
             .chain(self.transient.windows.next_timer())
+            .chain(self.transient.groups.next_timer())
             .chain(self.reserve_timer())
             .min()
     }

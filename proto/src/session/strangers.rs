@@ -53,10 +53,7 @@ impl Session {
     pub fn relation(&self, other: Option<&Jid>) -> Relation {
         let Some(other) = other else { return Relation::Contact };
         let is_server = other.node().is_none() && other.domain() == self.address.domain();
-        if is_server
-            || (other.is_full() && self.is_own(other))
-            || self.roster.item(&other.to_bare()).is_some()
-        {
+        if is_server || (other.is_full() && self.is_own(other)) || self.roster.contains(&other.to_bare()) {
             return Relation::Contact;
         }
         let mut directed = self.resources.iter().flat_map(|client| &client.directed);

@@ -16,10 +16,10 @@ use crate::stanza::{Condition, ErrorType, PresenceType, Stanza, StanzaError};
 const REQUEST_BYTES_MAX: usize = 2 * 1024;
 
 impl Session {
-    /// The subscription state between the user and a contact.
+    /// The personal subscription state between the user and a contact. Shared groups do not change it.
     pub fn subscription_state(&self, contact: &BareJid) -> State {
         let pending_in = self.requests.contains_key(contact);
-        match self.roster.item(contact) {
+        match self.roster.personal(contact) {
             Some(item) => {
                 State { to: item.to, from: item.from, ask: item.ask, pending_in, approved: item.approved }
             }
@@ -46,14 +46,19 @@ impl Session {
         }
         stanza.to = Some(contact.clone().into());
         let before = self.subscription_state(&contact);
+        // Clients request and approve subscriptions by themselves. That must not make the subscription of a group permanent.
+        let is_redundant = verb == Verb::Subscribe || (verb == Verb::Subscribed && !before.pending_in);
+        if is_redundant && self.roster.is_shared(&contact) {
+            return;
+        }
         let step = before.sends(verb);
         let item = self.item_for_state(&contact, step.state);
-        if item.is_some() && self.roster.item(&contact).is_none() && self.is_roster_full(env) {
+        if item.is_some() && self.roster.personal(&contact).is_none() && self.is_roster_full(env) {
             return self.bounce(sid, &stanza, roster_full(env), env, out);
         }
         let request = if step.state.pending_in { self.requests.get(&contact).cloned() } else { None };
         if verb == Verb::Unsubscribed && before.from {
-            self.send_unavailable_to(&contact, out);
+            self.withdraw_presence(&contact, out);
         }
         if step.is_forwarded {
             out.route(stanza.clone());
@@ -124,7 +129,7 @@ impl Session {
             .pending_in
             .then(|| self.requests.get(&contact).cloned().unwrap_or_else(|| stanza.clone()));
         if verb == Verb::Unsubscribe && before.from {
-            self.send_unavailable_to(&contact, out);
+            self.withdraw_presence(&contact, out);
         }
         if step.is_forwarded {
             self.deliver_subscription(verb, &stanza, env, out);
@@ -141,7 +146,7 @@ impl Session {
 
     /// Removes a request that waits for the user's answer. The contact is not told.
     pub fn discard_request(&mut self, contact: BareJid, env: &Env<'_>, out: &mut Out<Self>) {
-        let item = self.roster.item(&contact).cloned();
+        let item = self.roster.personal(&contact).cloned();
         self.persist_contact(contact, item, None, env, out);
     }
 
@@ -166,7 +171,7 @@ impl Session {
 
     /// The roster item that goes with a state; `None` if no item exists and the state needs none.
     pub(super) fn item_for_state(&self, contact: &BareJid, state: State) -> Option<Item> {
-        let known = self.roster.item(contact);
+        let known = self.roster.personal(contact);
         if known.is_none() && !(state.to || state.from || state.ask || state.approved) {
             return None;
         }

@@ -6,6 +6,7 @@ use super::budget::Budget;
 use super::daily_quota::UnstoredUsage;
 use super::offline_delivery::Delivery;
 use super::pacing::Windows;
+use super::shared_groups::GroupProgress;
 use super::unacked::SharedDelivery;
 use crate::archive;
 use crate::hooks::{Requests, Transient};
@@ -27,6 +28,8 @@ pub(crate) struct TransientState {
     pub(super) delivery: Delivery,
     /// The open probes, joins and queries of clients.
     pub(super) windows: Windows,
+    /// The progress in following the shared groups.
+    pub(super) groups: GroupProgress,
     /// The message that is being delivered to several clients.
     pub(super) share: Option<SharedDelivery>,
     /// Sessions whose queue exceeds its limit. They end with this step.

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use jid::BareJid;
 
-use super::World;
+use super::{Event, World};
 use crate::accounts::{AccountEnvironment, Change, Message, Operation, Outcome, stored};
 use crate::groups::{self, Affected, GroupId};
 use crate::machine::Timestamp;
@@ -16,6 +16,7 @@ use crate::options::Options;
 use crate::sasl::Credentials;
 use crate::store::{Query, Reply, StoreError, Write};
 use crate::upload::FileLocation;
+use crate::{room, session};
 
 /// A host that yields before each request to the store, so that tests can interleave and interrupt operations.
 pub struct TestHost<'a> {
@@ -39,7 +40,7 @@ impl World {
         finish(operation.run(&self.host(), account))
     }
 
-    /// Reads one group or all changed groups, as a node does.
+    /// Reads one group or all changed groups, as a node does, and tells the machines in memory.
     pub fn reload_groups(&mut self, id: Option<&GroupId>) {
         let mut affected = Affected::default();
         // After a failure the previous copy stays.
@@ -47,6 +48,11 @@ impl World {
             Some(id) => finish(groups::reload(&self.host(), id, &mut affected)),
             None => finish(groups::reload_all(&self.host(), &mut affected)),
         };
+        let accounts = affected.accounts().into_iter().filter(|it| self.sessions.contains_key(*it));
+        self.events.extend(accounts.map(|it| Event::Session(it.clone(), session::Input::GroupsChanged)));
+        let rooms = affected.rooms.iter().filter(|it| self.rooms.contains_key(*it));
+        self.events.extend(rooms.map(|it| Event::Room(it.clone(), room::Input::GroupsChanged)));
+        self.run();
     }
 
     /// The environment for operations on accounts.

@@ -386,7 +386,7 @@ impl World {
                 stanza,
             ));
         } else if self.options.domain(domain).is_some() {
-            self.events.push_back(Event::Session(to.to_bare(), session::Input::Stanza(stanza)));
+            self.route_to_account(to.to_bare(), stanza);
         } else if to.node().is_some() && self.options.conference(domain).is_some() {
             self.events.push_back(Event::Room(to.to_bare(), room::Input::Stanza(stanza)));
         } else if self.options.remote(domain).is_some() {

@@ -5,7 +5,8 @@ use jid::BareJid;
 use super::{Event, Replicated, World};
 use crate::machine::{Env, Out};
 use crate::runtime_settings::{NodeBroadcast, OnlineUsers};
-use crate::session::Session;
+use crate::session::{Input, Session, Unloaded};
+use crate::stanza::Stanza;
 
 /// A continuation of a session with its answer.
 pub(super) type Step = Box<dyn FnOnce(&mut Session, &Env<'_>, &mut Out<Session>) + Send>;
@@ -20,6 +21,15 @@ impl World {
     ) {
         let step: Step = Box::new(|session, env, out| then(session, answer, env, out));
         self.events.push_back(Event::SessionStep(address.clone(), step));
+    }
+
+    /// Passes a stanza to an account. As on a node, some stanzas do not load it.
+    pub(super) fn route_to_account(&mut self, account: BareJid, stanza: Stanza) {
+        match Unloaded::decide(&stanza, &self.options, || !self.sessions.contains_key(&account)) {
+            Unloaded::Ignore => {}
+            Unloaded::Answer(answer) => self.route(answer),
+            Unloaded::Load => self.events.push_back(Event::Session(account, Input::Stanza(stanza))),
+        }
     }
 
     pub(super) fn broadcast(&mut self, what: NodeBroadcast) {

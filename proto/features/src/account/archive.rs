@@ -210,7 +210,7 @@ fn should_archive(cx: &Cx<'_, '_>, peer: Option<&Jid>) -> bool {
         _ if lists(|preferences| &preferences.never) => false,
         _ if lists(|preferences| &preferences.always) => true,
         Preference::Always => true,
-        Preference::Roster => cx.session.roster.item(&peer.to_bare()).is_some(),
+        Preference::Roster => cx.session.roster.contains(&peer.to_bare()),
         Preference::Never => false,
     }
 }

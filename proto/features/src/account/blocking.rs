@@ -273,10 +273,11 @@ fn addresses(cx: &Cx<'_, '_>, iq: &Stanza, name: &str) -> Result<Vec<Jid>, Stanz
 
 /// The addresses of contacts that a list covers: whole contacts, and single resources of other contacts.
 fn contacts(session: &Session, list: &Blocked) -> Vec<Jid> {
-    let whole = session.roster.iter().map(|(contact, _)| Jid::from(contact.clone()));
+    let whole =
+        session.roster.addresses(None, |_| true).into_iter().map(|contact| Jid::from(contact.clone()));
     let is_resource = |jid: &&Jid| {
         let contact = jid.to_bare();
-        session.roster.item(&contact).is_some() && !list.blocks(&contact)
+        session.roster.contains(&contact) && !list.blocks(&contact)
     };
     whole.filter(|contact| list.blocks(contact)).chain(list.0.iter().filter(is_resource).cloned()).collect()
 }
@@ -307,7 +308,7 @@ fn restore_presence(session: &mut Session, mut contacts: Vec<Jid>, env: &Env<'_>
             session.send_presence_to(contact, env, out);
         }
     }
-    contacts.retain(|contact| session.roster.item(&contact.to_bare()).is_some_and(|item| item.to));
+    contacts.retain(|contact| session.roster.is_to(&contact.to_bare()));
     let clients = session.available().filter(|_| !contacts.is_empty());
     for (sid, jid) in clients.map(|client| (client.sid, client.jid.clone())).collect::<Vec<_>>() {
         let probe = Stanza::presence(PresenceType::Probe).with_from(jid);

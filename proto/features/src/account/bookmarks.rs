@@ -1,12 +1,16 @@
 //! Bookmarks (XEP-0402): each is an item of a private node. Older clients keep them as one element, in private XML (XEP-0049) or
 //! in a node of its own (XEP-0048 §3.1). That element is a view of the same items: see [`super::conversion`].
 
+mod granted;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use jid::{BareJid, Jid};
 use minidom::Element;
 use muster_proto::export::PersonalNodes;
-use muster_proto::hooks::{AddressKind, Cx, Feature, Handler, Hooks, IqAnswer, NodeChange, NodeHooks, Spec};
+use muster_proto::hooks::{
+    AddressKind, Cx, Feature, Handler, HookPoint, Hooks, IqAnswer, NodeChange, NodeHooks, Spec,
+};
 use muster_proto::ns;
 use muster_proto::pubsub::{self, Config, Edit, requests};
 use muster_proto::stanza::{Condition, IqType, Kind, Stanza, StanzaError};
@@ -48,6 +52,8 @@ impl Feature for Bookmarks {
         ];
         hooks.announce(AddressKind::Account, &conversions);
         hooks.intercept_iq(Handler { at_session: intercept, at_host: |_, _| None });
+        hooks.state::<granted::GrantedRooms>();
+        hooks.on(HookPoint::Groups, granted::follow_groups);
         let deleted: fn(&BareJid) -> Write = |account| document(account, &empty());
         let none = NodeHooks::default();
         hooks.node(ns::BOOKMARKS, NodeHooks { deleted: Some(deleted), changed: Some(on_change), ..none });

@@ -41,7 +41,7 @@ pub(super) enum Reader {
 impl Reader {
     /// The reader behind an address. A room relays for all its occupants, so its own rights do not count.
     pub(super) fn of(cx: &Cx<'_, '_>, jid: &Jid) -> Self {
-        let is_in_roster = cx.session.roster.item(&jid.to_bare()).is_some();
+        let is_in_roster = cx.session.roster.contains(&jid.to_bare());
         let mut entered = cx.session.resources.iter().flat_map(|client| &client.directed);
         let is_room = cx.env.options.conference(jid.domain().as_str()).is_some()
             || is_in_roster && entered.any(|to| to.is_full() && to.to_bare() == jid.to_bare());

@@ -81,8 +81,7 @@ fn tombstone(message: &Stanza, retracted: &Element) -> Option<Stanza> {
 fn on_incoming(cx: &mut Cx<'_, '_>, message: &mut Stanza) -> Verdict {
     if message.facts.contains(Facts::RETRACT) {
         let from = message.from.as_ref().map(Jid::to_bare);
-        let is_known =
-            is_own(cx, message) || from.is_some_and(|from| cx.session.roster.item(&from).is_some());
+        let is_known = is_own(cx, message) || from.is_some_and(|from| cx.session.roster.contains(&from));
         if is_known {
             retract_in_archive(cx, message);
         }

@@ -1,6 +1,6 @@
 //! The work that waits for a client. It is replicated, because the client's stanzas count as handled.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use jid::{BareJid, Jid};
 use serde::{Deserialize, Serialize};
@@ -22,6 +22,9 @@ pub(in crate::session) struct DeferredWork {
     /// The sum of their points.
     pub(super) points: u64,
     pub(super) probes: Vec<DeferredProbe>,
+    /// The shared contacts whose changes the client does not know. `true`: the contact also gets a probe.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) contacts: BTreeMap<BareJid, bool>,
 }
 
 /// A request or a presence, as the client sent it.
@@ -66,6 +69,10 @@ pub(in crate::session) enum DeferredChange {
     Probe(DeferredProbe),
     /// The first probe was sent up to this contact. `None`: to all contacts.
     Probed(Option<BareJid>),
+    /// Adds to [`DeferredWork::contacts`].
+    Contacts(Vec<(BareJid, bool)>),
+    /// This number of the first contacts was announced.
+    Announced(usize),
 }
 
 impl State for DeferredWork {
@@ -92,6 +99,12 @@ impl State for DeferredWork {
             DeferredChange::Probed(_) if self.probes.is_empty() => {}
             DeferredChange::Probed(None) => drop(self.probes.remove(0)),
             DeferredChange::Probed(after) => self.probes[0].after = after,
+            DeferredChange::Contacts(contacts) => {
+                contacts
+                    .into_iter()
+                    .for_each(|(it, is_probed)| *self.contacts.entry(it).or_default() |= is_probed);
+            }
+            DeferredChange::Announced(count) => (0..count).for_each(|_| drop(self.contacts.pop_first())),
         }
     }
 }

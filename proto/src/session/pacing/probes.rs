@@ -9,6 +9,7 @@ use super::Session;
 use super::deferred::{DeferredChange, DeferredProbe};
 use super::window::{Expected, WINDOW, Window};
 use crate::machine::{Effect, Env, Out};
+use crate::session::shared_groups::PROBE_ID;
 use crate::stanza::{PresenceType, Stanza};
 
 /// The receivers of a probe, among the contacts that the user is subscribed to.
@@ -24,7 +25,7 @@ fn is_hosted(contact: &BareJid, env: &Env<'_>) -> bool {
     env.options.host(contact.domain().as_str()).is_some()
 }
 
-fn send(probe: Stanza, contacts: Vec<BareJid>, env: &Env<'_>, out: &mut Out<Session>) {
+pub(super) fn send(probe: Stanza, contacts: Vec<BareJid>, env: &Env<'_>, out: &mut Out<Session>) {
     let (hosted, others): (Vec<_>, Vec<_>) =
         contacts.into_iter().partition(|contact| is_hosted(contact, env));
     let mut plain = Stanza::presence(PresenceType::Probe);
@@ -44,13 +45,19 @@ impl Session {
         env: &Env<'_>,
         out: &mut Out<Self>,
     ) {
-        if self.roster.len() <= WINDOW {
+        let probe = self.marked(probe);
+        if self.roster.len_max() <= WINDOW {
             return send(probe, self.next_contacts(None, &scope, WINDOW, env), env, out);
         }
         let xml = String::from_utf8_lossy(&probe.to_xml()).into_owned();
         self.change_deferred(sid, &DeferredChange::Probe(DeferredProbe { xml, scope, after: None }), out);
         self.transient.windows.entry(sid).wake_at(env.now);
         self.release_probes(sid, env, out);
+    }
+
+    /// Marks the probe of an account with shared contacts, so that it can wait at a contact who does not know the group yet.
+    pub(super) fn marked(&self, probe: Stanza) -> Stanza {
+        if self.roster.has_shared() { probe.with_id(PROBE_ID) } else { probe }
     }
 
     /// Up to `count` receivers of a probe that follow this contact.
@@ -65,10 +72,9 @@ impl Session {
             ProbeScope::All => true,
             ProbeScope::HostedExcept(except) => is_hosted(contact, env) && !except.contains::<Jid>(contact),
         };
-        let contacts = self.roster.after(after).filter(|(contact, item)| {
-            item.to && is_in_scope(contact) && !env.features.hides_presence(self, contact)
-        });
-        contacts.map(|(contact, _)| contact.clone()).take(count).collect()
+        let contacts = self.roster.addresses(after, |item| item.to).into_iter();
+        let contacts = contacts.filter(|it| is_in_scope(it) && !env.features.hides_presence(self, it));
+        contacts.take(count).cloned().collect()
     }
 
     /// Sends the next probes when half of the window is free. The answers would end the session of a disconnected client.

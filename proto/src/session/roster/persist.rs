@@ -1,6 +1,7 @@
 //! Changes of the roster. They are replicated and sent to the user's clients at once. A requested change is reverted if
 //! it cannot be stored.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use jid::BareJid;
@@ -52,7 +53,7 @@ impl Session {
     }
 
     fn contact(&self, contact: &BareJid) -> StoredContact {
-        (self.roster.item(contact).cloned(), self.requests.get(contact).cloned())
+        (self.roster.personal(contact).cloned(), self.requests.get(contact).cloned())
     }
 
     /// Applies a change and returns its writes, if it has any. Each change is pushed at once, so that clients see all
@@ -72,8 +73,9 @@ impl Session {
             if old.0.is_some() != new.0.is_some() && references::is_local(contact, env.options) {
                 writes.push(references::write(contact, &self.address, references::CONTACT, new.0.is_some()));
             }
+            let before = self.roster.item(contact).map(Cow::into_owned);
             self.commit(Change::Item(contact.clone(), new.0.clone()), out);
-            self.notify_features(None, &Event::Subscription(contact, old.0.as_ref()), env, out);
+            self.notify_features(None, &Event::Subscription(contact, before.as_ref()), env, out);
             self.push_roster_item(contact, env, out);
         }
         if old.1 != new.1 {
@@ -93,7 +95,7 @@ impl Session {
         env: &Env<'_>,
         out: &mut Out<Self>,
     ) {
-        if self.roster.item(&contact) == new.0.as_ref() && old.0 != new.0 {
+        if self.roster.personal(&contact) == new.0.as_ref() && old.0 != new.0 {
             self.commit(Change::Item(contact.clone(), old.0), out);
             self.push_roster_item(&contact, env, out);
         }

@@ -49,9 +49,8 @@ impl Session {
             }
             Ok(RosterUpdate { contact, content: None }) => self.roster_remove(contact, iq.clone(), env, out),
             Ok(RosterUpdate { contact, content: Some((name, groups)) }) => {
-                let known = self.roster.item(&contact).cloned();
-                let bytes_before = known.as_ref().map(Item::bytes);
-                let mut item = Item { name, groups, ..known.unwrap_or_default() };
+                let bytes_before = self.roster.personal(&contact).map(Item::bytes);
+                let mut item = self.roster.personal_part(&contact, name, groups);
                 let is_full = match bytes_before {
                     None => self.is_roster_full(env),
                     Some(bytes) => item.bytes() > bytes && self.is_roster_too_large(env),
@@ -71,16 +70,17 @@ impl Session {
                 self.roster_set(contact.clone(), item, iq.clone(), env, out);
                 match changed {
                     Some(true) => self.send_presence_to(&contact, env, out),
-                    Some(false) => self.send_unavailable_to(&contact, out),
+                    Some(false) => self.withdraw_presence(&contact, out),
                     None => {}
                 }
             }
         }
     }
 
-    /// Whether there is no room for another contact.
+    /// Whether there is no room for another personal contact. Shared contacts do not count.
     pub(in crate::session) fn is_roster_full(&self, env: &Env<'_>) -> bool {
-        self.roster.len() >= env.options.limits.roster_items_max || self.is_roster_too_large(env)
+        self.roster.personal_items().len() >= env.options.limits.roster_items_max
+            || self.is_roster_too_large(env)
     }
 
     /// Whether names and groups may not grow any more.
@@ -98,25 +98,32 @@ impl Session {
         if query.attr("ver") == Some(&version) {
             return out.route(iq.result(None)); // §2.6.3: the client has this version
         }
-        let items = self.roster.iter().map(|(contact, item)| element(contact, Some(item)));
+        let items = self.roster.iter().map(|(contact, item)| element(contact, Some(&item)));
         let roster = el("query", ns::ROSTER).with("ver", version).children_of(items);
         out.route(iq.result(Some(&roster)));
     }
 
     fn roster_set(&mut self, contact: BareJid, item: Item, iq: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
-        if self.roster.item(&contact) == Some(&item) {
+        // An empty item would keep a shared contact in the roster after the end of the group.
+        let is_needed = item != Item::default() || self.roster.personal(&contact).is_some();
+        let item = (is_needed || !self.roster.is_shared(&contact)).then_some(item);
+        if self.roster.personal(&contact) == item.as_ref() {
             self.push_roster_item(&contact, env, out); // §2.3.2: a set is pushed, whatever it changes
         }
         // A subscription answers the request for it.
-        let request = self.requests.get(&contact).filter(|_| !item.from).cloned();
-        self.save(contact, Some(item), request, env, out, move |_, done, _, out| answer(&iq, done, out));
+        let request =
+            self.requests.get(&contact).filter(|_| !item.as_ref().is_some_and(|item| item.from)).cloned();
+        self.save(contact, item, request, env, out, move |_, done, _, out| answer(&iq, done, out));
     }
 
     /// §2.5: a removed contact is also informed that the subscriptions have ended.
     fn roster_remove(&mut self, contact: BareJid, iq: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
-        if self.roster.item(&contact).is_none() {
-            let text = "This contact is not on your list.";
-            return out.refuse(&iq, Condition::ItemNotFound.text(text));
+        if self.roster.personal(&contact).is_none() {
+            let error = match self.roster.is_shared(&contact) {
+                true => Condition::NotAllowed.text("This contact belongs to a shared group. You can block the contact, or ask your administrator."),
+                false => Condition::ItemNotFound.text("This contact is not on your list."),
+            };
+            return out.refuse(&iq, error);
         }
         let state = self.subscription_state(&contact);
         let presence_of_type =
@@ -127,7 +134,7 @@ impl Session {
             out.route(unsubscribe);
         }
         if state.from {
-            self.send_unavailable_to(&contact, out);
+            self.withdraw_presence(&contact, out);
         }
         if state.from || state.pending_in {
             out.route(unsubscribed);
@@ -142,18 +149,27 @@ impl Session {
         env: &Env<'_>,
         out: &mut Out<Self>,
     ) {
-        let item = element(contact, self.roster.item(contact));
-        let query = el("query", ns::ROSTER).with("ver", self.roster.version()).child(item);
-        let push = Stanza::iq(IqType::Set, &format!("push-{:016x}", env.random), Some(&query));
-        let interested: Vec<_> = self
-            .resources
-            .iter()
-            .filter(|resource| resource.interested)
-            .map(|resource| (resource.sid, resource.jid.clone()))
-            .collect();
-        for (sid, jid) in interested {
-            self.deliver(sid, push.clone().with_to(jid), env, out);
+        for sid in self.sids() {
+            self.push_to_client(sid, contact, self.unannounced_len(sid), env, out);
         }
+    }
+
+    /// Sends a roster push to one client, if it is interested. `remaining` is the number of changes that the client still lacks
+    /// afterwards. With any, the client gets a version that no roster has, so that it cannot keep an incomplete roster (§2.6).
+    pub(in crate::session) fn push_to_client(
+        &mut self,
+        sid: u64,
+        contact: &BareJid,
+        remaining: usize,
+        env: &Env<'_>,
+        out: &mut Out<Self>,
+    ) {
+        let Some(client) = self.resource(sid).filter(|client| client.interested) else { return };
+        let suffix = if remaining > 0 { format!(".{remaining}") } else { String::new() };
+        let item = element(contact, self.roster.item(contact).as_deref());
+        let query = el("query", ns::ROSTER).with("ver", self.roster.version() + &suffix).child(item);
+        let push = Stanza::iq(IqType::Set, &format!("push-{:016x}{suffix}", env.random), Some(&query));
+        self.deliver(sid, push.with_to(client.jid.clone()), env, out);
     }
 }
 

@@ -21,7 +21,7 @@ fn a_removed_account_is_forgotten_and_its_contacts_are_told() {
     assert!(heard.contains(&"presence unsubscribed romeo@montague.lit".to_owned()), "{heard:?}");
     assert!(heard.contains(&"presence unsubscribe romeo@montague.lit".to_owned()), "{heard:?}");
     let contact = BareJid::new("romeo@montague.lit").unwrap();
-    let item = world.session("juliet@capulet.lit").unwrap().roster.item(&contact).cloned().unwrap();
+    let item = world.session("juliet@capulet.lit").unwrap().roster.personal(&contact).cloned().unwrap();
     assert!(!item.to && !item.from);
     for collection in [collection::CREDENTIALS, collection::ROSTER, collection::REQUESTS] {
         assert!(!world.store.has(collection, "romeo@montague.lit"), "{collection}");

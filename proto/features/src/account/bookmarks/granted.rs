@@ -1,0 +1,82 @@
+//! Bookmarks for the rooms that shared groups grant. They are ordinary items, so the user can change and delete them.
+//!
+//! An account gets and loses them while it has a client, so a change of a group causes no work for offline members.
+
+use std::collections::BTreeMap;
+
+use jid::{BareJid, Jid};
+use muster_proto::hooks::{Cx, Event, State};
+use muster_proto::ns;
+use muster_proto::pubsub::{self, Config, Edit};
+use muster_proto::xml::{Build, el};
+use serde::{Deserialize, Serialize};
+
+use super::{load, node, replace, room_of, rooms, view};
+
+/// The granted rooms that the account has handled. `true`: the server has added the bookmark, and removes it again.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct GrantedRooms(BTreeMap<BareJid, bool>);
+
+impl State for GrantedRooms {
+    type Change = Self;
+    const NAME: &'static str = "granted-rooms";
+
+    fn apply(&mut self, new: Self) {
+        *self = new;
+    }
+}
+
+fn handled(cx: &Cx<'_, '_>) -> GrantedRooms {
+    cx.session.features.get::<GrantedRooms>().cloned().unwrap_or_default()
+}
+
+/// Brings the bookmarks up to date. After a failure the next login tries again.
+pub(super) fn follow_groups(cx: &mut Cx<'_, '_>, _: &Event<'_>) {
+    if handled(cx).0.keys().eq(&cx.env.options.groups.rooms_of(&cx.session.address)) {
+        return;
+    }
+    if node(cx.session, ns::BOOKMARKS).is_some() {
+        return update(cx);
+    }
+    // A new node would hide the bookmarks that an older client has stored, so these are converted first.
+    load(cx, |cx, snapshot| {
+        let Ok(snapshot) = snapshot else { return };
+        let storage = view(cx, &snapshot);
+        let has_rooms = storage.children().any(|child| room_of(child).is_some());
+        if has_rooms && node(cx.session, ns::BOOKMARKS).is_none() {
+            replace(cx, &snapshot, &storage, |_, _| {});
+        }
+        if cx.session.exists && (!has_rooms || node(cx.session, ns::BOOKMARKS).is_some()) {
+            update(cx);
+        }
+    });
+}
+
+fn update(cx: &mut Cx<'_, '_>) {
+    let (before, mut after) = (handled(cx), GrantedRooms::default());
+    let items: BTreeMap<Jid, &str> = rooms(cx).collect();
+    let config = Config::default().for_node(ns::BOOKMARKS);
+    let mut edit = Edit { node: ns::BOOKMARKS.to_owned(), config, ..Edit::default() };
+    for room in cx.env.options.groups.rooms_of(&cx.session.address) {
+        let is_new = !before.0.contains_key(&room) && !items.contains_key::<Jid>(&room);
+        if is_new {
+            edit.published
+                .push((room.to_string(), Some(el("conference", ns::BOOKMARKS).with("autojoin", "true"))));
+        }
+        after.0.insert(room.clone(), is_new || before.0.get(&room) == Some(&true));
+    }
+    let ended = before.0.iter().filter(|(room, is_added)| **is_added && !after.0.contains_key(*room));
+    edit.retracted = ended.filter_map(|(room, _)| Some((*items.get::<Jid>(room)?).to_owned())).collect();
+    if after != before {
+        cx.persist::<GrantedRooms>(&after);
+    }
+    if edit.published.is_empty() && edit.retracted.is_empty() {
+        return;
+    }
+    pubsub::edit(cx, edit, move |session, saved, env, out| {
+        let cx = &mut Cx::of_account(session, env, out);
+        if saved.is_err() && cx.session.exists && handled(cx) == after {
+            cx.persist::<GrantedRooms>(&before);
+        }
+    });
+}

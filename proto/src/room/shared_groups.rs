@@ -1,0 +1,177 @@
+//! Memberships that shared groups grant. They are not stored with the room, and any affiliation of the room itself goes first.
+
+use std::collections::BTreeSet;
+
+use jid::BareJid;
+
+use super::affiliations::Affiliation;
+use super::broadcast::Notice;
+use super::config::{Config, Whois};
+use super::versions::CHANGES_MAX;
+use super::{Change, Room};
+use crate::groups::MemberList;
+use crate::machine::{Env, Machine, Out, Timestamp};
+use crate::ns;
+use crate::stanza::{Kind, PresenceType, Stanza};
+
+/// The time after which a room looks at the groups again if it was writing a change, in milliseconds.
+const RETRY_MILLIS: u64 = 100;
+
+/// The groups that grant the room, from the node's copy. This is not replicated.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Granted {
+    /// The [generation](crate::groups::LiveGroups::generation) of the lists. `None`: the room has not read them yet.
+    generation: Option<u64>,
+    pub(super) lists: Vec<MemberList>,
+    /// The number of their members that the member list shows.
+    listed_max: usize,
+    /// The lists and the version of the affiliations that the occupants know, if the lists have changed since.
+    announced: Option<(Vec<MemberList>, Option<String>)>,
+    /// When the occupants must be compared with the lists.
+    pub(super) due: Option<Timestamp>,
+}
+
+impl Room {
+    /// Whether a group makes this user a member.
+    pub(super) fn is_granted(&self, user: &BareJid) -> bool {
+        self.granted.lists.iter().any(|list| list.member(user).is_some())
+    }
+
+    /// The affiliation under which the lists of the room show a user.
+    pub(super) fn listed_affiliation(&self, user: &BareJid) -> Affiliation {
+        let is_banned = || {
+            self.affiliations.get(&user.to_domain()).is_some_and(|it| it.affiliation == Affiliation::Outcast)
+        };
+        match self.affiliations.get(user) {
+            Some(entry) => entry.affiliation,
+            None if self.is_granted(user) && !is_banned() => Affiliation::Member,
+            None => Affiliation::None,
+        }
+    }
+
+    /// The users who are members only through groups, up to `limits.room_affiliations_max`.
+    pub(super) fn granted_members(&self) -> BTreeSet<&BareJid> {
+        let is_listed = |user: &&BareJid| {
+            !self.affiliations.contains_key(*user) && self.listed_affiliation(user) == Affiliation::Member
+        };
+        let mut members = BTreeSet::new();
+        let mut users = self.granted.lists.iter().flat_map(MemberList::addresses).filter(is_listed);
+        while members.len() < self.granted.listed_max
+            && let Some(user) = users.next()
+        {
+            members.insert(user);
+        }
+        members
+    }
+
+    /// Reads changed groups at the beginning of a step. Occupants are told in a timer.
+    pub(super) fn notice_groups(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
+        let generation = env.options.groups.generation();
+        let known = self.granted.generation.replace(generation);
+        if known == Some(generation) {
+            return;
+        }
+        let lists = env.options.groups.of_room(&self.address);
+        if known.is_some() && lists != self.granted.lists && self.granted.announced.is_none() {
+            self.granted.announced = Some((self.granted.lists.clone(), self.version_if_wanted()));
+        }
+        (self.granted.lists, self.granted.listed_max) = (lists, env.options.limits.room_affiliations_max);
+        match known {
+            Some(_) => self.granted.due = Some(env.now),
+            // The groups can have changed while the room was not loaded, or had another owner.
+            None => self.follow_groups(env, out),
+        }
+    }
+
+    /// Gives all occupants the affiliations that they have now, and announces new and former members who are absent.
+    pub(super) fn follow_groups(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
+        self.granted.due = self.writing.is_busy().then_some(Timestamp(env.now.0 + RETRY_MILLIS));
+        let (old, mut since) =
+            self.granted.announced.take().unwrap_or_else(|| (self.granted.lists.clone(), None));
+        self.end_registrations(env, out);
+        let absent = self.changed_absent(&old);
+        for (user, before) in absent.iter().filter(|_| absent.len() <= CHANGES_MAX) {
+            self.broadcast_absent_affiliation(user, *before, since.clone(), out);
+            since = since.map(|_| self.version());
+        }
+        let changed = self.occupants.iter().map(|occupant| (occupant, self.affiliation(&occupant.user, env)));
+        let changed: Vec<_> =
+            changed.filter(|(it, now)| it.affiliation != *now).map(|(it, now)| (it.clone(), now)).collect();
+        if changed.is_empty() {
+            return;
+        }
+        // After many changes clients read the lists again.
+        let mut versions = self.versions_since(since.filter(|_| absent.len() + changed.len() <= CHANGES_MAX));
+        let mut updates = vec![];
+        for (occupant, now) in changed {
+            let notice = Notice { versions: versions.take(), ..Notice::default() };
+            updates.push(self.reaffiliate(occupant, now, notice, env, out));
+        }
+        self.announce(updates, env, out);
+        self.destroy_if_empty(env, out);
+    }
+
+    /// The absent users who have gained or lost their membership since the `old` lists, with their former affiliations.
+    fn changed_absent(&self, old: &[MemberList]) -> Vec<(BareJid, Affiliation)> {
+        let (new, mut users) = (&self.granted.lists, BTreeSet::new());
+        if self.occupants.is_empty() {
+            return vec![];
+        }
+        for list in new {
+            match old.iter().find(|old| old.id() == list.id()) {
+                Some(old) => users.extend(list.differences(old)),
+                None => users.extend(list.addresses().cloned()),
+            }
+        }
+        let left = old.iter().filter(|old| !new.iter().any(|list| list.id() == old.id()));
+        users.extend(left.flat_map(MemberList::addresses).cloned());
+        let change = |user: BareJid| {
+            let was_granted = old.iter().any(|list| list.member(&user).is_some());
+            let is_changed = was_granted != self.is_granted(&user) && !self.affiliations.contains_key(&user);
+            let before = if was_granted { Affiliation::Member } else { Affiliation::None };
+            (is_changed && !self.has_user(&user)).then_some((user, before))
+        };
+        users.into_iter().filter_map(change).collect()
+    }
+
+    /// In a restricted room only members can register a nickname. A registration must not outlast the group that allowed it.
+    fn end_registrations(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
+        if !self.config.is_restricted() || self.writing.is_busy() {
+            return;
+        }
+        let ended: Vec<_> = self.self_registered().filter(|user| !self.is_granted(user)).cloned().collect();
+        if self.config.persistent && !ended.is_empty() {
+            out.persist(ended.iter().flat_map(|user| self.entry_writes(user, None)).collect());
+        }
+        ended.iter().for_each(|user| self.set_affiliation(user, None, env, out));
+    }
+
+    /// Creates a granted room when a user wants to enter it. Otherwise the first user would own it, and could open it to all.
+    ///
+    /// The room is persistent, hidden and members-only. It shows real addresses, which encryption needs.
+    pub(super) fn create_if_granted(&mut self, stanza: &Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+        let Some(list) = self.granted.lists.first().filter(|_| !self.exists && !self.writing.is_busy())
+        else {
+            return;
+        };
+        let is_disco =
+            stanza.is_request() && stanza.payload.as_ref().is_some_and(|it| *it.ns == *ns::DISCO_INFO);
+        let is_of_user = stanza.from.as_ref().is_some_and(|from| !env.options.is_host_address(from));
+        if !is_of_user || !(is_disco || stanza.kind == Kind::Presence(PresenceType::Available)) {
+            return;
+        }
+        let initial = Config::initial(env.options);
+        let config = Config {
+            name: list.name().to_owned(),
+            persistent: true,
+            public: false,
+            members_only: true,
+            allow_invites: false,
+            whois: Whois::Anyone,
+            ..initial.clone()
+        };
+        self.commit(Change::Created { config: Config { persistent: false, ..initial }, locked: true }, out);
+        out.persist(self.writes_for_whole_room(&config));
+        self.reconfigure(config, None, env, out);
+    }
+}

@@ -1,0 +1,189 @@
+//! Lets a session follow the shared groups: its clients get roster pushes, and presence starts and ends in both directions.
+//!
+//! Each session acts for its own user. It probes new contacts, which brings their presence and last items. It sends unavailable
+//! presence to former contacts. Nodes learn of a change at different times, so a probe can wait until its receiver knows the sender.
+
+use jid::{BareJid, Jid};
+
+use super::{Change, Session};
+use crate::hooks::Event;
+use crate::machine::{Env, Machine, Out, Timestamp};
+use crate::options::Options;
+use crate::pubsub::last;
+use crate::stanza::{Facts, Kind, MessageType, PresenceType, Stanza};
+
+/// The id of the probes of an account with shared contacts.
+pub(super) const PROBE_ID: &str = "shared";
+/// The time for which such a probe waits for a change of the groups, in milliseconds. Nodes compare their groups more often.
+const PROBE_WAIT_MILLIS: u64 = 10_000;
+/// The number of waiting probes. Further probes are answered at once.
+const EARLY_PROBES_MAX: usize = 8_192;
+/// The bytes of the waiting probes.
+const EARLY_BYTES_MAX: usize = 8 * 1024 * 1024;
+/// A probe that needs only presence does not load an offline member of a group with more members than this.
+const LOADED_GROUP_MAX: usize = 100;
+
+/// The progress of a session in following the groups. It is not replicated.
+#[derive(Clone, Debug, Default)]
+pub(super) struct GroupProgress {
+    /// The [generation](crate::groups::LiveGroups::generation) that the roster has.
+    generation: u64,
+    /// When the session noticed a newer generation.
+    due: Option<Timestamp>,
+    early: Option<Box<EarlyProbes>>,
+}
+
+/// Probes of senders that the account does not have as contacts yet, oldest first, with the end of their wait.
+#[derive(Clone, Debug, Default)]
+struct EarlyProbes {
+    probes: Vec<(Timestamp, Stanza)>,
+    bytes: usize,
+}
+
+impl GroupProgress {
+    pub(super) fn next_timer(&self) -> Option<Timestamp> {
+        self.due.or_else(|| Some(self.early.as_ref()?.probes.first()?.0))
+    }
+}
+
+/// What happens to a stanza for an account that is not in memory.
+#[derive(Debug, PartialEq)]
+pub enum Unloaded {
+    /// The account gets the stanza, and is loaded if necessary.
+    Load,
+    /// The account has no client, so the stanza has no effect.
+    Ignore,
+    /// This is the answer of an account without clients.
+    Answer(Stanza),
+}
+
+impl Unloaded {
+    /// Decides for a stanza. Most members of a large group are offline, and the traffic of the others must not load them.
+    pub fn decide(stanza: &Stanza, options: &Options, is_unloaded: impl FnOnce() -> bool) -> Self {
+        let is_candidate = matches!(stanza.kind, Kind::Presence(_) | Kind::Message(MessageType::Headline));
+        let (true, Some(from), Some(to)) = (is_candidate, &stanza.from, &stanza.to) else {
+            return Self::Load;
+        };
+        let is_of_colleague = || to.is_bare() && from.node().is_some() && from.domain() == to.domain();
+        if options.groups.generation() == 0 || !is_of_colleague() || !is_unloaded() {
+            return Self::Load;
+        }
+        let is_in_large_group = || {
+            let (lists, sender) = (options.groups.visible(&to.to_bare(), options), from.to_bare());
+            lists.iter().any(|list| list.members().len() > LOADED_GROUP_MAX && list.member(&sender).is_some())
+        };
+        match stanza.kind {
+            Kind::Presence(PresenceType::Available | PresenceType::Unavailable) => Self::Ignore,
+            Kind::Message(_) if stanza.facts.contains(Facts::PUBSUB_EVENT) && is_in_large_group() => {
+                Self::Ignore
+            }
+            Kind::Presence(PresenceType::Probe) if last::wants_no_items(stanza) && is_in_large_group() => {
+                Self::Answer(
+                    Stanza::presence(PresenceType::Unavailable).with_from(to.clone()).with_to(from.clone()),
+                )
+            }
+            _ => Self::Load,
+        }
+    }
+}
+
+impl Session {
+    /// Notices changed groups at the beginning of a step. The step for a stanza must not change the session for another reason, so
+    /// an account with clients continues in a timer.
+    pub(super) fn notice_groups(&mut self, env: &Env<'_>) {
+        let generation = env.options.groups.generation();
+        if generation == self.transient.groups.generation {
+            return;
+        }
+        if self.resources.is_empty() && self.transient.groups.early.is_none() {
+            self.transient.groups.generation = generation;
+            return self
+                .roster
+                .share_offline(&self.address, env.options.groups.visible(&self.address, env.options));
+        }
+        self.transient.groups.due.get_or_insert(env.now);
+    }
+
+    /// Continues the work for which [`GroupProgress::next_timer`] has asked.
+    pub(super) fn on_groups_timer(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
+        self.notice_groups(env);
+        if self.transient.groups.next_timer().is_some_and(|time| time <= env.now) {
+            self.follow_groups(env, out);
+        }
+    }
+
+    /// Gives the roster the shared contacts that the groups have now.
+    pub(super) fn follow_groups(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
+        (self.transient.groups.generation, self.transient.groups.due) =
+            (env.options.groups.generation(), None);
+        let lists = env.options.groups.visible(&self.address, env.options);
+        if self.resources.is_empty() {
+            self.roster.share_offline(&self.address, lists);
+            return self.release_early_probes(env, out);
+        }
+        if let Some(updates) = self.roster.updates(&lists) {
+            let is_watched = self.resources.iter().any(|client| client.interested || client.is_available());
+            let changed = if is_watched { self.roster.differences(&self.address, &lists) } else { vec![] };
+            self.commit(Change::Shared(updates), out);
+            let is_former =
+                |contact| !self.roster.is_from(contact) && !env.features.hides_presence(self, contact);
+            let former = changed.iter().filter(|(contact, before)| before.from && is_former(contact));
+            self.send_unavailable_to_all(
+                former.map(|(contact, _)| contact.clone().into()).collect(),
+                env,
+                out,
+            );
+            let changed = changed.into_iter().map(|(contact, before)| (contact, !before.to));
+            self.announce_contacts(changed.collect(), env, out);
+        }
+        self.release_early_probes(env, out);
+        self.notify_features(None, &Event::Groups, env, out);
+    }
+
+    fn send_unavailable_to_all(&self, contacts: Vec<Jid>, env: &Env<'_>, out: &mut Out<Self>) {
+        for client in self.available() {
+            let gone = Stanza::presence(PresenceType::Unavailable).with_from(client.jid.clone());
+            self.fan_out_presence(&gone, contacts.clone(), env, out);
+        }
+    }
+
+    /// Sends unavailable presence after the end of a personal subscription, unless a group shares the contact.
+    pub(super) fn withdraw_presence(&mut self, contact: &BareJid, out: &mut Out<Self>) {
+        if !self.roster.is_shared(contact) {
+            self.send_unavailable_to(contact, out);
+        }
+    }
+
+    /// Handles a stanza from another address. A probe waits if its sender may have learned of a new group earlier.
+    pub(super) fn receive_or_hold(&mut self, stanza: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+        let is_unknown =
+            |from: &Jid| from.domain() == self.address.domain() && !self.receives_broadcasts(from);
+        let has_room = |early: &EarlyProbes| {
+            early.probes.len() < EARLY_PROBES_MAX && early.bytes + stanza.bytes() <= EARLY_BYTES_MAX
+        };
+        let waits = stanza.kind == Kind::Presence(PresenceType::Probe)
+            && stanza.id.as_deref() == Some(PROBE_ID)
+            && stanza.from.as_ref().is_some_and(is_unknown)
+            && self.transient.groups.early.as_deref().is_none_or(has_room);
+        if !waits {
+            return self.receive(stanza, env, out);
+        }
+        let early = self.transient.groups.early.get_or_insert_default();
+        early.bytes += stanza.bytes();
+        early.probes.push((Timestamp(env.now.0 + PROBE_WAIT_MILLIS), stanza));
+    }
+
+    /// Answers the waiting probes of contacts, and those whose wait has ended.
+    fn release_early_probes(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
+        let Some(mut early) = self.transient.groups.early.take() else { return };
+        let is_ready = |(until, probe): &mut (Timestamp, Stanza)| {
+            *until <= env.now || probe.from.as_ref().is_some_and(|from| self.receives_broadcasts(from))
+        };
+        let ready: Vec<_> = early.probes.extract_if(.., is_ready).collect();
+        for (_, probe) in ready {
+            early.bytes -= probe.bytes();
+            self.receive(probe, env, out);
+        }
+        self.transient.groups.early = Some(early).filter(|early| !early.probes.is_empty());
+    }
+}
