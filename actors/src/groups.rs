@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use jid::BareJid;
 use muster_cluster::{Slot, Table, hash64};
-use muster_proto::groups::{self, Affected, GroupId};
+use muster_proto::groups::{self, Affected, GroupId, Totals};
 use muster_proto::room::Room;
 use muster_proto::session::{Input, Session, Unloaded};
 use tokio::sync::mpsc;
@@ -40,16 +40,33 @@ type Reload = (Option<GroupId>, Box<dyn FnOnce() + Send>);
 pub struct GroupReloads {
     sender: mpsc::Sender<Reload>,
     receiver: Mutex<Option<mpsc::Receiver<Reload>>>,
+    totals: Mutex<Totals>,
 }
 
 impl Default for GroupReloads {
     fn default() -> Self {
         let (sender, receiver) = mpsc::channel(WAITING_MAX);
-        Self { sender, receiver: Mutex::new(Some(receiver)) }
+        Self { sender, receiver: Mutex::new(Some(receiver)), totals: Mutex::default() }
     }
 }
 
 impl GroupReloads {
+    /// The numbers of groups and members at the last comparison of revisions.
+    pub fn totals(&self) -> Totals {
+        *self.totals.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn count(&self, totals: Totals) {
+        let before =
+            std::mem::replace(&mut *self.totals.lock().unwrap_or_else(PoisonError::into_inner), totals);
+        if totals.oversized > before.oversized {
+            tracing::warn!(
+                groups = totals.oversized,
+                "groups with more members than limits.roster_items_max share no contacts"
+            );
+        }
+    }
+
     /// Lets the task read one group, or all changed groups. It calls `confirm` afterwards.
     pub fn request(&self, id: Option<GroupId>, confirm: impl FnOnce() + Send + 'static) {
         drop(self.sender.try_send((id, Box::new(confirm))));
@@ -79,7 +96,11 @@ impl NodeContext {
         let (host, mut affected) = (self.accounts(), Affected::default());
         let read = match id {
             Some(id) => groups::reload(&host, &id, &mut affected).await,
-            None => groups::reload_all(&host, &mut affected).await,
+            None => {
+                let read = groups::reload_all(&host, &mut affected).await;
+                self.group_reloads.count(self.options.groups.totals(&self.options));
+                read
+            }
         };
         self.wake(self.kinds.of::<Room>(), affected.rooms.iter()).await;
         self.wake(self.kinds.of::<Session>(), affected.accounts().into_iter()).await;

@@ -20,6 +20,9 @@ const GAUGES: &[(&str, &str)] = &[
     ("muster_sleeping_devices", "Devices that stay in their rooms without a session, of the accounts whose owner is this node."),
     ("muster_entities", "Entities whose owner is this node, by kind."),
     ("muster_rooms", "Rooms in use whose owner is this node."),
+    ("muster_groups", "Shared groups that this node knows."),
+    ("muster_groups_oversized", "Shared groups that share no contacts because they have too many members."),
+    ("muster_group_memberships", "The sum of the members of the shared groups that this node knows."),
     ("muster_copies", "Replicas of sessions and rooms that this node keeps for other nodes."),
     ("muster_deliveries_unconfirmed", "Deliveries to other nodes that are not confirmed to be safe there."),
     ("muster_under_replicated_slots", "Slots of this node with a session or room whose replica is lost and not rebuilt yet."),
@@ -161,6 +164,10 @@ pub fn gauges(context: &NodeContext, load: Load) {
     gauge!("muster_sessions").set(load.sessions as f64);
     gauge!("muster_sleeping_devices").set(context.kinds.of::<Session>().sleeping_devices() as f64);
     gauge!("muster_rooms").set(load.rooms as f64);
+    let groups = context.group_reloads.totals();
+    gauge!("muster_groups").set(groups.groups as f64);
+    gauge!("muster_groups_oversized").set(groups.oversized as f64);
+    gauge!("muster_group_memberships").set(groups.memberships as f64);
     let mut replicas = 0;
     for registry in context.kinds.iter() {
         gauge!("muster_entities", "kind" => registry.kind.name).set(registry.count() as f64);

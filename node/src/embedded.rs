@@ -50,6 +50,7 @@ const PAGES: &[Page] = pages![
     Operate "single-sign-on" "Single sign-on and device passwords" "docs/single-sign-on.md",
     Operate "account-services" "Your own login service" "docs/account-services.md",
     Operate "domains" "Hosted domains" "docs/domains.md",
+    Operate "groups" "Shared groups" "docs/groups.md",
     Operate "invitations" "Invitations" "docs/invitations.md",
     Operate "archive" "Archives" "docs/archive.md",
     Operate "backup" "Backup, restore and export" "docs/backup.md",

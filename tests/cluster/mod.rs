@@ -2,6 +2,7 @@
 
 mod failover;
 mod files;
+mod groups;
 mod joining;
 mod leaving;
 mod push;

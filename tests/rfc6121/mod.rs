@@ -4,4 +4,5 @@ mod messages;
 mod offline;
 mod presence;
 mod roster;
+mod shared_groups;
 mod subscriptions;

@@ -5,12 +5,15 @@ use std::sync::Arc;
 
 use futures_util::future::try_join_all;
 use jid::BareJid;
-use muster_actors::AccountProviders;
 use muster_actors::storage::{Batch, Storage};
+use muster_actors::{AccountHost, AccountProviders};
 use muster_features::account::export::{Receiver, contents};
+use muster_proto::accounts::AccountEnvironment;
 use muster_proto::archive::StoredSize;
 use muster_proto::domains::Domains;
-use muster_proto::options::HostKind;
+use muster_proto::groups::{self, Affected};
+use muster_proto::options::{HostKind, Options};
+use muster_proto::session::roster;
 use muster_proto::store::{
     Collection, Key, Page, Query, Reply, Size, StoreError, Write as Change, collection,
 };
@@ -185,7 +188,16 @@ impl Archives {
         out: &mut dyn Write,
     ) -> Result<(), ArchiveError> {
         let read = export::COLLECTIONS.map(|name| self.contents(Key::new(name, account.as_str())));
-        let stored = export::COLLECTIONS.into_iter().zip(try_join_all(read).await?).collect();
+        let mut stored: export::Stored =
+            export::COLLECTIONS.into_iter().zip(try_join_all(read).await?).collect();
+        // Another server would keep shared contacts as personal ones for ever.
+        if matches!(receiver, Receiver::User) {
+            let host = AccountHost::of_store(self.storage.clone(), Options::default(), None);
+            groups::reload_all(&host, &mut Affected::default()).await?;
+            let lists = host.options().groups.visible(account, host.options());
+            let contacts = stored.entry(collection::ROSTER).or_default();
+            *contacts = roster::with_shared_contacts(std::mem::take(contacts), account, lists);
+        }
         let [begin, user_end] = export::user(account);
         out.write_all(&[&begin, keys, &contents(stored, receiver, muster_actors::now())].concat())?;
         let [begin, end] = export::WAITING;

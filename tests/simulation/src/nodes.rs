@@ -282,6 +282,13 @@ impl Nodes {
         Some(ask(&run.system))
     }
 
+    /// Starts a task in the process of a node. The task pauses and dies with the node.
+    pub fn spawn(&self, place: HostId, task: impl AsyncFnOnce(System) + 'static) {
+        let Some(run) = &self.0.borrow().nodes[place].run else { return };
+        let system = run.system.clone();
+        run.local.borrow().spawn_local(async move { task(system).await });
+    }
+
     /// Polls all nodes that are not paused, in random order.
     pub fn poll(&self, cx: &mut Context<'_>) {
         let mut turns: Vec<_> = {

@@ -79,6 +79,12 @@ impl StageBackend for MemoryBackend {
         }
     }
 
+    fn group(&mut self, group: &super::SharedGroup) {
+        let mut machines = self.0.borrow_mut();
+        testing::accounts::finish(group.store(&machines.world.host()));
+        machines.settle();
+    }
+
     fn dial(&mut self) -> Box<dyn Pipe> {
         let mut machines = self.0.borrow_mut();
         let number = machines.lines.len();

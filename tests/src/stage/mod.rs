@@ -9,7 +9,9 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use muster_proto::Jid;
+use muster_proto::accounts::AccountEnvironment;
+use muster_proto::groups::{self, Group, GroupId, Member};
+use muster_proto::{BareJid, Jid};
 
 use crate::client::{Client, LocalpartSuffix, Pipe};
 use crate::pattern;
@@ -32,6 +34,19 @@ pub trait StageBackend {
 
     /// A new connection, without TLS.
     fn dial(&mut self) -> Box<dyn Pipe>;
+
+    /// Stores a shared group.
+    fn group(&mut self, group: &SharedGroup);
+}
+
+/// A shared group with its members.
+pub struct SharedGroup(GroupId, Group, Vec<Member>);
+
+impl SharedGroup {
+    async fn store(&self, host: &impl AccountEnvironment) {
+        groups::put(host, &self.0, &self.1).await.expect("the scene's group is valid");
+        groups::set_members(host, &self.0, &self.2).await.expect("the store takes the members");
+    }
 }
 
 /// Where a scene is played.
@@ -95,6 +110,15 @@ impl Stage {
     /// Makes an account.
     pub fn account(&mut self, jid: &str) {
         self.backend.account(&self.mask.hide(jid));
+    }
+
+    /// Gives the scene's shared group `House` of `capulet.lit` these members and rooms.
+    pub fn group(&mut self, members: &[&str], rooms: &[&str]) {
+        let real = |jid: &&str| BareJid::new(&self.real(jid)).expect("the scene's JID is valid");
+        let id = GroupId::new("capulet.lit", self.real("house@capulet.lit"));
+        let group = Group { rooms: rooms.iter().map(real).collect(), ..Group::named("House") };
+        let group = SharedGroup(id, group, members.iter().map(real).map(Member::from).collect());
+        self.backend.group(&group);
     }
 
     /// An address as the server knows it.

@@ -341,6 +341,13 @@ impl StageBackend for NodesBackend {
         self.nodes.account(jid);
     }
 
+    fn group(&mut self, group: &super::SharedGroup) {
+        let system =
+            self.nodes.nodes.lock().expect("no scene panics here").iter().flatten().find_map(Running::system);
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+        runtime.block_on(group.store(&system.expect("a node runs").accounts()));
+    }
+
     fn dial(&mut self) -> Box<dyn Pipe> {
         let number = self.doors[self.next % self.doors.len()];
         self.next += 1;

@@ -3,6 +3,7 @@
 mod accounts;
 mod export;
 mod golden;
+mod groups;
 mod host;
 mod list;
 mod retention;

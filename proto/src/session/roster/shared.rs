@@ -8,7 +8,6 @@ use serde::{Deserialize, Serialize};
 
 use super::{Item, Roster};
 use crate::groups::{MemberList, Patch};
-use crate::options::Options;
 use crate::store::Reply;
 
 /// The groups whose members are contacts of an account.
@@ -83,14 +82,14 @@ pub(super) fn merge(personal: Option<&Item>, shared: Option<Item>) -> Option<Cow
     Some(Cow::Owned(item))
 }
 
-/// Adds the shared contacts of an account to the fields of its stored roster, for a report or an export.
+/// Adds the members of the [visible](crate::groups::LiveGroups::visible) groups to the fields of its stored roster, for a report or an export.
 pub fn with_shared_contacts(
     stored: Vec<(String, Vec<u8>)>,
     account: &BareJid,
-    options: &Options,
+    lists: Vec<MemberList>,
 ) -> Vec<(String, Vec<u8>)> {
     let mut roster = Roster::read(Reply::Map(stored));
-    roster.share_offline(account, options.groups.visible(account, options));
+    roster.share_offline(account, lists);
     roster.iter().map(|(contact, item)| (contact.to_string(), item.to_json())).collect()
 }
 

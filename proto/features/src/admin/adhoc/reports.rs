@@ -9,7 +9,7 @@ use muster_proto::machine::{Env, Read};
 use muster_proto::ns;
 use muster_proto::options::Domain;
 use muster_proto::runtime_settings::LIST_MAX;
-use muster_proto::session::Item;
+use muster_proto::session::{Item, roster};
 use muster_proto::stanza::StanzaError;
 use muster_proto::store::{FieldRange, Key, Query, Reply, StoreError, collection};
 use muster_proto::xml::{Build, el};
@@ -152,8 +152,10 @@ impl<M: Responder> Command<M> for ShowRoster {
             return Err(bad_request("bad-payload").text("One roster at a time."));
         };
         let (roster, account) = (Key::new(collection::ROSTER, account.as_str()), account.clone());
+        let lists = cx.env.options.groups.visible(&account, cx.env.options);
         report(cx, call, Query::Map(roster), move |reply| {
             let Reply::Map(fields) = reply else { return None };
+            let fields = roster::with_shared_contacts(fields, &account, lists);
             let items = fields.iter().filter_map(|(jid, json)| item(jid, json));
             let field = Field::new(FieldKind::JidMulti, "accountjids").value(account.as_str());
             let query = el("query", ns::ROSTER).children_of(items);
