@@ -382,6 +382,15 @@ tests:
       - { eval_time: 12m, expr: 'count by (instance) (ALERTS{alertname="MusterCancellationsHeld", alertstate="firing"})',
           exp_samples: [{ labels: '{instance="a"}', value: 1 }] }
 
+  - name: MusterGroupsOversized
+    interval: 1m
+    input_series:
+      - { series: 'muster_groups_oversized{job="muster", instance="a"}', values: 0x9 2x60 }
+    promql_expr_test:
+      - { eval_time: 14m, expr: 'count by (job) (ALERTS{alertname="MusterGroupsOversized", alertstate="firing"})', exp_samples: [] }
+      - { eval_time: 16m, expr: 'count by (job) (ALERTS{alertname="MusterGroupsOversized", alertstate="firing"})',
+          exp_samples: [{ labels: '{job="muster"}', value: 1 }] }
+
   - name: MusterFederationFailing
     interval: 1m
     input_series:

@@ -285,6 +285,14 @@ groups:
           summary: The node {{ $labels.instance }} cannot load hosted domains.
           description: The page Health of the dashboard has the reasons. Check that all nodes have the same secret.
 
+      - alert: MusterGroupsOversized
+        expr: max by (job) (muster_groups_oversized) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: Some shared groups have too many members to share contacts.
+          description: Split these groups, turn their contacts off, or raise limits.roster_items_max.
+
       - alert: MusterFederationFailing
         expr: |-
           count by (namespace, job) (sum by (namespace, job, domain) (rate(muster_federation_failures_total[15m])) > 0) > 2

@@ -93,7 +93,8 @@ fn a_new_member_gets_and_reads_the_device_list_of_an_offline_member() {
     let juliet = online(&mut world, "juliet");
     let presence = format!("<presence><c xmlns='{}' hash='sha-1' node='app' ver='1'/></presence>", ns::CAPS);
     world.says(juliet, &presence);
-    let query = world.hears(juliet).into_iter().find(|stanza| stanza.is_request()).unwrap().id.clone().unwrap();
+    let query =
+        world.hears(juliet).into_iter().find(|stanza| stanza.is_request()).unwrap().id.clone().unwrap();
     let info = format!("<query xmlns='{}'><feature var='{DEVICES}+notify'/></query>", ns::DISCO_INFO);
     world.says(juliet, &format!("<iq type='result' id='{query}' to='juliet@capulet.lit'>{info}</iq>"));
     let items = format!("<pubsub xmlns='{}'><items node='{DEVICES}'/></pubsub>", ns::PUBSUB);
@@ -166,7 +167,8 @@ fn a_probe_waits_until_the_node_of_its_receiver_knows_the_group() {
 
 #[test]
 fn a_disconnected_client_gets_the_changes_after_its_resumption() {
-    let mut world = house(&numbered(1_500));
+    let mut world = house(&numbered(250));
+    world.options.limits.resume_queue_max = 100;
     let juliet = online(&mut world, "juliet");
     let resumption = world.enables(juliet, true, None).0.unwrap();
     world.leaves(juliet);
@@ -179,27 +181,33 @@ fn a_disconnected_client_gets_the_changes_after_its_resumption() {
         news += &more;
         world.acks(juliet, world.counted(juliet).unwrap().received);
     }
-    assert_eq!(news.matches("subscription='both'").count(), 1_500);
+    assert_eq!(news.matches("subscription='both'").count(), 250);
     let first = news.split_once("</iq>").unwrap().0;
     assert!(!answer(&mut world, juliet, &get(version(&news))).contains("<query"));
     assert_has(&answer(&mut world, juliet, &get(version(first))), &["<query"]);
 }
 
 #[test]
-fn a_large_group_causes_constant_work_for_online_members_and_none_for_offline_members() {
+fn a_new_member_of_a_large_group_costs_each_member_one_push_and_a_small_change() {
     let mut world = house(&numbered(2_000));
-    let clients = [online(&mut world, "u1"), online(&mut world, "u2")];
-    clients.iter().for_each(|client| drop(heard(&mut world, *client)));
+    let u1 = world.bind("u1@capulet.lit/r");
+    assert_eq!(roster(&mut world, u1).len(), 1_999);
     let before = world.options.groups.visible(&bare("u1"), &world.options);
     add(&mut world, "House", &["juliet"]);
-    clients.iter().for_each(|client| assert_eq!(world.hears(*client).len(), 2, "a push and a presence"));
+    assert_eq!(world.hears(u1).len(), 1, "one push");
     let after = world.options.groups.visible(&bare("u1"), &world.options);
     assert!(serde_json::to_vec(&after[0].patch_from(&before[0])).unwrap().len() < 200);
+}
 
+#[test]
+fn presence_loads_no_offline_member_of_a_large_group() {
+    let mut world = house(&numbered(101));
+    add(&mut world, "House", &["juliet"]);
+    let u1 = online(&mut world, "u1");
     // The world panics if it loads an account from an unavailable store.
     let juliet = world.bind("juliet@capulet.lit/r");
     world.store.is_unavailable = true;
-    assert_eq!(answer(&mut world, juliet, "<presence/>").matches("<presence").count(), 2_001);
+    assert_eq!(answer(&mut world, juliet, "<presence/>").matches("<presence").count(), 102);
     world.says(juliet, "<presence type='unavailable'/>");
-    assert_eq!(world.hears(clients[0]).len(), 2);
+    assert_eq!(world.hears(u1).len(), 2);
 }

@@ -126,7 +126,8 @@ fn a_client_is_told_of_the_bookmark_and_can_delete_it() {
         juliet,
         &format!("<presence><c xmlns='{}' hash='sha-1' node='app' ver='1'/></presence>", ns::CAPS),
     );
-    let query = world.hears(juliet).into_iter().find(|stanza| stanza.is_request()).unwrap().id.clone().unwrap();
+    let query =
+        world.hears(juliet).into_iter().find(|stanza| stanza.is_request()).unwrap().id.clone().unwrap();
     let info = format!("<query xmlns='{}'><feature var='{}+notify'/></query>", ns::DISCO_INFO, ns::BOOKMARKS);
     world.says(juliet, &format!("<iq type='result' id='{query}' to='juliet@capulet.lit'>{info}</iq>"));
     grant(&mut world, &[HALL]);
