@@ -211,31 +211,13 @@ impl Stream {
                     let step = login.exchange.handle_credentials(Ok(found));
                     self.perform_sasl_step(login, step, env, out)
                 }
-                None => {
-                    out.push(Effect::Lookup(account));
-                    Ok(State::CheckingCredentials(login))
-                }
+                None => Ok(wait_for(Effect::Lookup(account), login, out)),
             },
-            Step::FetchKeys(account) => {
-                out.push(Effect::FetchKeys(account));
-                Ok(State::CheckingCredentials(login))
-            }
-            Step::Tokens(account, client) => {
-                out.push(Effect::FindTokens { account, client });
-                Ok(State::CheckingCredentials(login))
-            }
-            Step::Derive(derivation) => {
-                out.push(Effect::Derive(derivation));
-                Ok(State::CheckingCredentials(login))
-            }
-            Step::Verify(check) => {
-                out.push(Effect::VerifyPassword(check));
-                Ok(State::CheckingCredentials(login))
-            }
-            Step::VerifyBearer(check) => {
-                out.push(Effect::VerifyBearer(check));
-                Ok(State::CheckingCredentials(login))
-            }
+            Step::FetchKeys(account) => Ok(wait_for(Effect::FetchKeys(account), login, out)),
+            Step::Tokens(account, client) => Ok(wait_for(Effect::FindTokens { account, client }, login, out)),
+            Step::Derive(derivation) => Ok(wait_for(Effect::Derive(derivation), login, out)),
+            Step::Verify(check) => Ok(wait_for(Effect::VerifyPassword(check), login, out)),
+            Step::VerifyBearer(check) => Ok(wait_for(Effect::VerifyBearer(check), login, out)),
             Step::Success { account, anonymous, data } => {
                 let data = data.map(|data| STANDARD.encode(data));
                 if let Some(upgrade) = login.take_upgrade() {
@@ -298,6 +280,12 @@ impl Stream {
         }
         Ok(if self.channel == Channel::Clear { State::AwaitingStartTls } else { State::Unauthenticated })
     }
+}
+
+/// Requests a lookup or a check, and waits for its answer.
+fn wait_for(effect: Effect, login: Box<LoginState>, out: &mut Output<'_>) -> State {
+    out.push(effect);
+    State::CheckingCredentials(login)
 }
 
 /// A mechanism's name as a client wrote it, for the log: 20 characters at most (RFC 4422 §3.1).

@@ -161,7 +161,7 @@ impl Machines {
     fn perform(&mut self, number: usize, effect: Effect) {
         match effect {
             Effect::Write(bytes) => self.lines[number].unread.extend(bytes),
-            Effect::StartTls => panic!("there is no TLS in memory"),
+            Effect::StartTls | Effect::VerifyBearer(_) => panic!("there is no TLS and no issuer in memory"),
             Effect::VerifyDialback(_)
             | Effect::Verified(_)
             | Effect::RequestSession(SessionRequest::Server(_) | SessionRequest::Component) => {
@@ -184,10 +184,7 @@ impl Machines {
                 self.feed(number, Input::TokensSaved(saved));
             }
             Effect::Order(to, order) => self.world.session_input(to.as_str(), session::Input::Order(order)),
-            Effect::SaveKeys { .. } | Effect::FetchKeys(_) | Effect::VerifyPassword(_) => {
-                panic!("accounts in memory have all keys")
-            }
-            Effect::VerifyBearer(_) => panic!("no domain in memory accepts bearer tokens"),
+            Effect::SaveKeys { .. } | Effect::FetchKeys(_) | Effect::VerifyPassword(_) => unreachable!(),
             Effect::Derive(derivation) => self.feed(number, Input::Derived(derivation.run())),
             Effect::LoggedIn(..) | Effect::LoginFailed { .. } | Effect::TooLarge { .. } => {}
             Effect::CheckInvitation(_) => {

@@ -22,25 +22,25 @@ pub struct Refusal {
 
 /// A refused request.
 #[derive(Debug)]
-pub(in crate::http) struct ApiError {
+pub(crate) struct ApiError {
     status: StatusCode,
     error: String,
 }
 
 impl ApiError {
-    pub(in crate::http) fn new(status: StatusCode, error: impl Into<String>) -> Self {
+    pub(crate) fn new(status: StatusCode, error: impl Into<String>) -> Self {
         Self { status, error: error.into() }
     }
 
-    pub(in crate::http) fn bad_request(error: impl Into<String>) -> Self {
+    pub(crate) fn bad_request(error: impl Into<String>) -> Self {
         Self::new(StatusCode::BAD_REQUEST, error)
     }
 
-    pub(in crate::http) fn not_found(error: impl Into<String>) -> Self {
+    pub(crate) fn not_found(error: impl Into<String>) -> Self {
         Self::new(StatusCode::NOT_FOUND, error)
     }
 
-    pub(in crate::http) fn starting() -> Self {
+    pub(crate) fn starting() -> Self {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, "the node is still starting")
     }
 }

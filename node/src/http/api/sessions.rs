@@ -107,7 +107,7 @@ pub(super) async fn log_in(
 }
 
 /// Begins the session of an authenticated user, if the user is an administrator.
-pub(in crate::http) async fn begin_session(
+pub(crate) async fn begin_session(
     shared: &Shared,
     site: &Site,
     attempt: &LoginAttempt<'_>,
@@ -136,7 +136,7 @@ pub(in crate::http) async fn begin_session(
 }
 
 /// Checks a password within the rate limits. Only the login history gets the reason of a failure.
-pub(in crate::http) async fn authenticate(
+pub(crate) async fn authenticate(
     system: &System,
     attempt: &LoginAttempt<'_>,
     password: &str,
