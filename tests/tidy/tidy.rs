@@ -258,12 +258,24 @@ fn only_the_provider_reads_and_writes_stored_accounts() {
         "collection::ACCOUNTS",
         "collection::DISABLED",
     ];
-    // The last two only leave the credentials out of a list.
-    const ALLOWED: [&str; 3] = ["accounts/stored.rs", "accounts/records.rs", "admin/archives.rs"];
+    const ALLOWED: [&str; 9] = [
+        "accounts/stored.rs",
+        // These only leave the credentials out of a list.
+        "accounts/records.rs",
+        "admin/archives.rs",
+        // These work on the store while no node and no provider runs.
+        "admin/import/",
+        "admin/backup/",
+        "cli/backup.rs",
+        // These maintain the store's copy of the accounts of another system.
+        "accounts/mirror.rs",
+        "node/sync/",
+        // It reads many accounts in one query, and asks the provider for the others.
+        "groups/changes.rs",
+    ];
     let mut faults = Vec::new();
-    // An import writes the store while no node and no provider runs.
-    for (name, text) in sources().into_iter().filter(|(name, _)| !name.contains("admin/import/")) {
-        if name.contains("test") || name.contains("golden") || ALLOWED.iter().any(|file| name.ends_with(file))
+    for (name, text) in sources() {
+        if name.contains("test") || name.contains("golden") || ALLOWED.iter().any(|file| name.contains(file))
         {
             continue;
         }

@@ -42,7 +42,7 @@ pub use memory::Memory;
 pub use pending::Pending;
 pub use remote::RemoteStore;
 pub use retrying::RetryingStorage;
-pub use scan::{Place, Record, ScanError, Visitor, scan};
+pub use scan::{Position, Record, ScanError, Visitor, scan};
 pub use split::SplitStorage;
 pub use sqlite::Sqlite;
 

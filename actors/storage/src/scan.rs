@@ -12,15 +12,15 @@ pub struct Record<'a> {
     pub collection: &'a str,
     /// The owner, as in [`muster_store::Key`].
     pub owner: &'a str,
-    /// The shape of the collection, and the place of the value in it.
-    pub place: Place<'a>,
+    /// The shape of the collection, and the position of the value in it.
+    pub position: Position<'a>,
     /// The value as a query returns it. Archived messages are not compressed.
     pub value: &'a [u8],
 }
 
-/// The place of a value under its key.
+/// The position of a value under its key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Place<'a> {
+pub enum Position<'a> {
     /// The document.
     Document,
     /// The field of a map with this name.

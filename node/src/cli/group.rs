@@ -13,7 +13,7 @@ const MEMBERS_PER_REQUEST: usize = 200;
 #[derive(Subcommand)]
 pub(super) enum Command {
     /// List the groups of a domain: id, number of members, name
-    List(Place),
+    List(DomainChoice),
     /// Show the settings and the members of a group
     Show(Target),
     /// Add a group; its members become each other's contacts
@@ -36,7 +36,7 @@ pub(super) enum Command {
 
 /// The server and the domain.
 #[derive(Args)]
-pub(super) struct Place {
+pub(super) struct DomainChoice {
     /// The domain, if there are several
     #[arg(long)]
     domain: Option<String>,
@@ -50,7 +50,7 @@ pub(super) struct Target {
     /// The id of the group, such as sales
     id: String,
     #[command(flatten)]
-    place: Place,
+    choice: DomainChoice,
 }
 
 /// A group with new settings.
@@ -90,25 +90,25 @@ pub(super) struct Members {
 
 pub(super) fn run(command: Command) -> Result<(), Failure> {
     match command {
-        Command::List(place) => {
-            let (node, domain) = place.open()?;
+        Command::List(choice) => {
+            let (node, domain) = choice.open()?;
             for group in node.get_all::<GroupDetails>(&groups_path(&domain), "groups")? {
                 say!("{}\t{}\t{}", group.id, group.members, group.name);
             }
         }
         Command::Show(group) => show(&group)?,
         Command::Add(change) => {
-            let (node, domain) = change.group.place.open()?;
+            let (node, domain) = change.group.choice.open()?;
             node.post(&groups_path(&domain), &change.settings())?.into_result()?;
             say!("{}: added", change.group.id);
         }
         Command::Set(change) => {
-            let (node, domain) = change.group.place.open()?;
+            let (node, domain) = change.group.choice.open()?;
             node.patch(&change.group.path(&domain), &change.settings())?.into_result()?;
             say!("{}: changed", change.group.id);
         }
         Command::Remove(group) => {
-            let (node, domain) = group.place.open()?;
+            let (node, domain) = group.choice.open()?;
             node.delete(&group.path(&domain))?.into_result()?;
             say!("{}: removed", group.id);
         }
@@ -131,7 +131,7 @@ fn groups_path(domain: &str) -> String {
 }
 
 fn show(target: &Target) -> Result<(), Failure> {
-    let (node, domain) = target.place.open()?;
+    let (node, domain) = target.choice.open()?;
     let path = target.path(&domain);
     let group: GroupDetails = serde_json::from_value(node.get(&path)?.into_result()?).map_err(to_failure)?;
     let contacts = match (group.oversized, group.members_see_each_other) {
@@ -157,7 +157,7 @@ fn show(target: &Target) -> Result<(), Failure> {
     Ok(())
 }
 
-impl Place {
+impl DomainChoice {
     /// The local node, and the name of the domain.
     fn open(&self) -> Result<(Remote, String), Failure> {
         let node = Remote::must_find(&self.file)?;
@@ -198,7 +198,7 @@ impl Change {
 impl Members {
     /// Sends the change for all accounts. `counter` names the number in the answer that is printed.
     fn change(&self, counter: &str, change: impl Fn(Vec<String>) -> MemberChange) -> Result<(), Failure> {
-        let (node, domain) = self.group.place.open()?;
+        let (node, domain) = self.group.choice.open()?;
         let address =
             |name: &String| if name.contains('@') { name.clone() } else { format!("{name}@{domain}") };
         let (path, mut count) = (format!("{}/members", self.group.path(&domain)), 0);

@@ -59,12 +59,8 @@ impl Session {
             }),
             Change::Item(contact, item) => self.roster.set(&contact, item),
             Change::Shared(updates) => self.roster.share(&self.address, updates),
-            Change::Request(contact, Some(request)) => {
-                self.requests.insert(contact, request);
-            }
-            Change::Request(contact, None) => {
-                self.requests.remove(&contact);
-            }
+            Change::Request(contact, Some(request)) => drop(self.requests.insert(contact, request)),
+            Change::Request(contact, None) => drop(self.requests.remove(&contact)),
             Change::OfflineStored(id) => {
                 self.offline.id_last = id;
                 self.offline.count += 1;

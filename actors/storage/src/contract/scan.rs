@@ -6,23 +6,23 @@ use std::ops::ControlFlow;
 use muster_store::{Key, Write, collection};
 
 use super::{document, log, map};
-use crate::{Batch, Config, Place, Record};
+use crate::{Batch, Config, Position, Record};
 
 /// More than one page of Redis.
 const MANY: u64 = 700;
 
-fn line(Record { collection, owner, place, value }: Record<'_>) -> String {
-    format!("{collection} {owner:?} {place:?} {value:?}")
+fn line(Record { collection, owner, position, value }: Record<'_>) -> String {
+    format!("{collection} {owner:?} {position:?} {value:?}")
 }
 
 fn line_of(write: &Write) -> String {
-    let (place, value) = match write {
-        Write::Put(_, value) => (Place::Document, value),
-        Write::SetField(_, name, value) => (Place::Field(name), value),
-        Write::Append(_, id, value) => (Place::Entry(*id), value),
+    let (position, value) = match write {
+        Write::Put(_, value) => (Position::Document, value),
+        Write::SetField(_, name, value) => (Position::Field(name), value),
+        Write::Append(_, id, value) => (Position::Entry(*id), value),
         other => panic!("{other:?}"),
     };
-    line(Record { collection: write.key().collection, owner: &write.key().owner, place, value })
+    line(Record { collection: write.key().collection, owner: &write.key().owner, position, value })
 }
 
 /// The records of a store, sorted.

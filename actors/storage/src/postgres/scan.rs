@@ -8,7 +8,7 @@ use futures_util::TryStreamExt;
 use tokio::time::timeout;
 use tokio_postgres::{Client, Error, Row};
 
-use super::super::{Config, Place, Record, ScanError, StartError, Visitor};
+use super::super::{Config, Position, Record, ScanError, StartError, Visitor};
 use super::server::Server;
 use super::{errors, schema};
 
@@ -56,11 +56,11 @@ async fn answer<T>(request: impl Future<Output = Result<T, Error>>) -> Result<T,
 }
 
 fn record(row: &Row) -> Option<Record<'_>> {
-    let place = match (row.try_get::<_, Option<&[u8]>>(2).ok()?, row.try_get::<_, Option<i64>>(3).ok()?) {
-        (Some(field), _) => Place::Field(str::from_utf8(field).ok()?),
-        (None, Some(id)) => Place::Entry(id.unsigned_abs()),
-        (None, None) => Place::Document,
+    let position = match (row.try_get::<_, Option<&[u8]>>(2).ok()?, row.try_get::<_, Option<i64>>(3).ok()?) {
+        (Some(field), _) => Position::Field(str::from_utf8(field).ok()?),
+        (None, Some(id)) => Position::Entry(id.unsigned_abs()),
+        (None, None) => Position::Document,
     };
     let owner = str::from_utf8(row.try_get(1).ok()?).ok()?;
-    Some(Record { collection: row.try_get(0).ok()?, owner, place, value: row.try_get(4).ok()? })
+    Some(Record { collection: row.try_get(0).ok()?, owner, position, value: row.try_get(4).ok()? })
 }

@@ -8,7 +8,7 @@ use redis::cluster_routing::{Route, RoutingInfo, SingleNodeRoutingInfo, SlotAddr
 use redis::{Cmd, FromRedisValue, Value, cmd};
 use tokio::time::timeout;
 
-use super::super::{Config, Place, Record, ScanError, Visitor};
+use super::super::{Config, Position, Record, ScanError, Visitor};
 use super::cluster_slot::HASH_SLOTS;
 use super::server::{Link, Server};
 
@@ -166,25 +166,25 @@ impl Reader {
         visit: Visitor<'_>,
     ) -> Result<ControlFlow<()>, ScanError> {
         loop {
-            let values: Vec<(Place<'_>, &[u8])> = match &page {
-                Page::Document(value) => value.iter().map(|value| (Place::Document, &value[..])).collect(),
+            let values: Vec<(Position<'_>, &[u8])> = match &page {
+                Page::Document(value) => value.iter().map(|value| (Position::Document, &value[..])).collect(),
                 Page::Fields(_, all) => {
-                    all.iter().map(|(name, value)| (Place::Field(name), &value[..])).collect()
+                    all.iter().map(|(name, value)| (Position::Field(name), &value[..])).collect()
                 }
                 Page::Entries(members) => {
                     let entries = members.iter().map(|member| member.split_first_chunk());
                     let entries = entries
-                        .map(|it| it.map(|(id, value)| (Place::Entry(u64::from_be_bytes(*id)), value)));
+                        .map(|it| it.map(|(id, value)| (Position::Entry(u64::from_be_bytes(*id)), value)));
                     entries.collect::<Option<_>>().ok_or_else(|| failed(format!("{key} is malformed")))?
                 }
             };
             let flow = values
                 .iter()
-                .try_for_each(|&(place, value)| visit(Record { collection, owner, place, value }));
+                .try_for_each(|&(position, value)| visit(Record { collection, owner, position, value }));
             page = match (&page, values.last()) {
                 _ if flow.is_break() => return Ok(flow),
                 (&Page::Fields(cursor @ 1.., _), _) => self.fields(key, cursor).await?,
-                (_, Some((Place::Entry(id), _))) if values.len() == PAGE => {
+                (_, Some((Position::Entry(id), _))) if values.len() == PAGE => {
                     self.entries(key, &format!("({id}")).await?
                 }
                 _ => return Ok(flow),

@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 use rusqlite::Connection;
 use rusqlite::types::ValueRef;
 
-use super::super::{Config, Place, Record, ScanError, Visitor};
+use super::super::{Config, Position, Record, ScanError, Visitor};
 use super::schema;
 
 const TABLES: [&str; 3] = [
@@ -29,13 +29,13 @@ fn read(connection: &Connection, visit: Visitor<'_>) -> rusqlite::Result<Control
         let mut statement = snapshot.prepare(sql)?;
         let mut rows = statement.query([])?;
         while let Some(row) = rows.next()? {
-            let place = match row.get_ref(2)? {
-                ValueRef::Null => Place::Document,
-                ValueRef::Integer(id) => Place::Entry(id.unsigned_abs()),
-                field => Place::Field(field.as_str()?),
+            let position = match row.get_ref(2)? {
+                ValueRef::Null => Position::Document,
+                ValueRef::Integer(id) => Position::Entry(id.unsigned_abs()),
+                field => Position::Field(field.as_str()?),
             };
             let (collection, owner) = (row.get_ref(0)?.as_str()?, row.get_ref(1)?.as_str()?);
-            if visit(Record { collection, owner, place, value: row.get_ref(3)?.as_blob()? }).is_break() {
+            if visit(Record { collection, owner, position, value: row.get_ref(3)?.as_blob()? }).is_break() {
                 return Ok(ControlFlow::Break(()));
             }
         }

@@ -6,7 +6,7 @@ use std::io::{self, BufRead, BufReader, BufWriter, Read, Seek, Write};
 use std::ops::ControlFlow;
 
 use muster_actors::storage::restore_marker::{self, RestoreMarker};
-use muster_actors::storage::{self, Kind, Place, Record, StartError};
+use muster_actors::storage::{self, Kind, Position, Record, StartError};
 use muster_proto::store::collection;
 use muster_proto::upload::FileLocation;
 use muster_proto::{datetime, wire};
@@ -100,7 +100,7 @@ impl<W: Write> Backup<W> {
             if is_marker && RestoreMarker::read(record.value).incomplete.is_some() {
                 return Err(refused(StartError::IncompleteRestore));
             }
-            if record.collection == collection::UPLOADS && matches!(record.place, Place::Entry(_)) {
+            if record.collection == collection::UPLOADS && matches!(record.position, Position::Entry(_)) {
                 uploads.write_all(&[record.value, b"\n"].concat())?;
             }
             if is_of_processes(&record) { Ok(()) } else { Ok(self.add(&Item::Record(record))?) }

@@ -5,7 +5,7 @@
 
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};
 
-use muster_actors::storage::{Place, Record};
+use muster_actors::storage::{Position, Record};
 use muster_proto::upload::FileLocation;
 use muster_proto::wire;
 use openssl::sha::Sha256;
@@ -118,12 +118,12 @@ impl<W: Write> Writer<W> {
     pub(super) fn item(&mut self, item: &Item<'_>) -> io::Result<()> {
         match item {
             Item::Secret(secret) => self.parts(SECRET, [b"", b"", b"", secret]),
-            Item::Record(Record { collection, owner, place, value }) => {
+            Item::Record(Record { collection, owner, position, value }) => {
                 let (collection, owner) = (collection.as_bytes(), owner.as_bytes());
-                match place {
-                    Place::Document => self.parts(DOCUMENT, [collection, owner, b"", value]),
-                    Place::Field(name) => self.parts(FIELD, [collection, owner, name.as_bytes(), value]),
-                    Place::Entry(id) => self.parts(ENTRY, [collection, owner, &id.to_be_bytes(), value]),
+                match position {
+                    Position::Document => self.parts(DOCUMENT, [collection, owner, b"", value]),
+                    Position::Field(name) => self.parts(FIELD, [collection, owner, name.as_bytes(), value]),
+                    Position::Entry(id) => self.parts(ENTRY, [collection, owner, &id.to_be_bytes(), value]),
                 }
             }
             Item::File { location, bytes } => {
@@ -265,19 +265,19 @@ impl<R: Read> Reader<R> {
     }
 }
 
-fn item(kind: u8, [collection, owner, place, value]: &[Vec<u8>; 4]) -> Option<Item<'_>> {
-    let number = || place[..].try_into().ok().map(u64::from_be_bytes);
+fn item(kind: u8, [collection, owner, position, value]: &[Vec<u8>; 4]) -> Option<Item<'_>> {
+    let number = || position[..].try_into().ok().map(u64::from_be_bytes);
     let text = || str::from_utf8(value).ok().filter(|text| is_printable(text));
-    let place = match kind {
+    let position = match kind {
         SECRET => return (value.len() >= SECRET_BYTES_MIN).then_some(Item::Secret(value)),
         // A location has a number, an id and a name without a slash, so it cannot lead out of the directory.
         FILE => return Some(Item::File { location: FileLocation::from_path(text()?)?, bytes: number()? }),
         LEFT_OUT => return text().map(Item::LeftOut),
-        DOCUMENT => Place::Document,
-        FIELD => Place::Field(str::from_utf8(place).ok()?),
-        ENTRY => Place::Entry(number().filter(|id| *id < ID_LIMIT)?),
+        DOCUMENT => Position::Document,
+        FIELD => Position::Field(str::from_utf8(position).ok()?),
+        ENTRY => Position::Entry(number().filter(|id| *id < ID_LIMIT)?),
         _ => return None,
     };
     let collection = str::from_utf8(collection).ok().filter(|name| is_collection(name))?;
-    Some(Item::Record(Record { collection, owner: str::from_utf8(owner).ok()?, place, value }))
+    Some(Item::Record(Record { collection, owner: str::from_utf8(owner).ok()?, position, value }))
 }

@@ -13,7 +13,7 @@ mod tests;
 use std::collections::BTreeMap;
 use std::io::{self, Read};
 
-use muster_actors::storage::{Place, Record, ScanError};
+use muster_actors::storage::{Position, Record, ScanError};
 use muster_proto::store::{Collection, StoreError, collection};
 
 pub(crate) use create::create;
@@ -93,8 +93,8 @@ impl Summary {
 
 /// Whether a record means something only to the nodes that have written it.
 fn is_of_processes(record: &Record<'_>) -> bool {
-    match (record.collection, record.place) {
-        (collection::CERTIFICATES, Place::Field(field)) => acme::is_of_processes(record.owner, field),
+    match (record.collection, record.position) {
+        (collection::CERTIFICATES, Position::Field(field)) => acme::is_of_processes(record.owner, field),
         (name, _) => OF_PROCESSES.contains(&name),
     }
 }

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::io::Read;
 
 use muster_actors::storage::restore_marker::RestoreMarker;
-use muster_actors::storage::{Batch, Pending, Place, Record, Storage};
+use muster_actors::storage::{Batch, Pending, Position, Record, Storage};
 use muster_proto::store::{Collection, Key, StoreError, Write, collection};
 
 use super::files::FileStore;
@@ -147,7 +147,7 @@ struct Batches<'a> {
 impl Batches<'_> {
     async fn add(
         &mut self,
-        Record { collection, owner, place, value }: Record<'_>,
+        Record { collection, owner, position, value }: Record<'_>,
     ) -> Result<(), StoreError> {
         let name = self.names.iter().copied().find(|name| *name == collection).unwrap_or_else(|| {
             let name: Collection = collection.to_owned().leak();
@@ -156,10 +156,10 @@ impl Batches<'_> {
         });
         let key = Key::new(name, owner);
         self.bytes += owner.len() + value.len();
-        self.writes.push(match place {
-            Place::Document => Write::Put(key, value.to_vec()),
-            Place::Field(field) => Write::SetField(key, field.to_owned(), value.to_vec()),
-            Place::Entry(id) => Write::Append(key, id, value.to_vec()),
+        self.writes.push(match position {
+            Position::Document => Write::Put(key, value.to_vec()),
+            Position::Field(field) => Write::SetField(key, field.to_owned(), value.to_vec()),
+            Position::Entry(id) => Write::Append(key, id, value.to_vec()),
         });
         if self.writes.len() >= BATCH_WRITES_MAX || self.bytes >= BATCH_BYTES_MAX {
             self.send(PENDING_BATCHES_MAX).await?;

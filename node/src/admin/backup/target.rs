@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 use std::ops::ControlFlow;
 
-use muster_actors::storage::{self, Place, Record, Storage};
+use muster_actors::storage::{self, Position, Record, Storage};
 use muster_cluster::{RecoverError, admission};
 use muster_proto::store::{Key, collection};
 
@@ -23,13 +23,13 @@ pub(super) async fn replaceable_keys(config: &Config) -> Result<HashSet<Key>, Ba
     let admin = config.admin.admins.first().map_or("", String::as_str);
     let (mut keys, mut other, mut has_link) = (HashSet::new(), None, false);
     let mut visit = |record: Record<'_>| {
-        let name = match (record.collection, record.place) {
+        let name = match (record.collection, record.position) {
             (collection::CERTIFICATES, _) => collection::CERTIFICATES,
             _ if is_of_processes(&record) => return ControlFlow::Continue(()),
-            (collection::ACCOUNTS, Place::Field(account)) if account == admin => collection::ACCOUNTS,
+            (collection::ACCOUNTS, Position::Field(account)) if account == admin => collection::ACCOUNTS,
             (collection::CREDENTIALS, _) if record.owner == admin => collection::CREDENTIALS,
             (collection::FEATURES, _) if record.owner == admin => collection::FEATURES,
-            (collection::DASHBOARD_SESSIONS, Place::Field(password_links::FIELD))
+            (collection::DASHBOARD_SESSIONS, Position::Field(password_links::FIELD))
                 if record.owner == admin =>
             {
                 has_link = true;

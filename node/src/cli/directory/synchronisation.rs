@@ -19,7 +19,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const ATTEMPTS_MAX: usize = 200;
 
 #[derive(Args)]
-pub(in crate::cli) struct Domains {
+pub(crate) struct Domains {
     /// Only this domain
     domain: Option<String>,
     #[command(flatten)]
