@@ -97,6 +97,8 @@ pub struct NodeContext {
     pub group_reloads: GroupReloads,
     /// Deletes the files of removed accounts.
     pub file_deleter: OnceLock<crate::FileDeleter>,
+    /// Removes accounts from the administrators of the stored domains.
+    pub administrator_removals: OnceLock<tokio::sync::mpsc::Sender<crate::accounts::AdministratorRemoval>>,
     /// Entities without a replica.
     pub repair: ReplicaRepair,
     /// Whether all slots have arrived and all nodes had their replicas, at least once since the start.
@@ -169,6 +171,7 @@ impl NodeContext {
             settings_outdated: Arc::default(),
             group_reloads: GroupReloads::default(),
             file_deleter: OnceLock::new(),
+            administrator_removals: OnceLock::new(),
             repair: ReplicaRepair::new(parts.copies_min),
             settled: AtomicBool::new(false),
             table: ArcSwap::from_pointee(Table::default()),

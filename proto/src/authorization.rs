@@ -6,6 +6,7 @@ use jid::{BareJid, Jid};
 use crate::domains::DomainRef;
 use crate::groups::Role;
 use crate::options::{Access, Domain, Options, Rights};
+use crate::sasl::Source;
 use crate::stanza::{IqType, Kind};
 
 /// A kind of administrative operation.
@@ -138,6 +139,24 @@ impl Options {
         self.allows(Principal::Account(account), Scope::Read, Target::Cluster)
             || !self.administered_by(account).is_empty()
             || domains.any(|domain| domain.contacts.iter().flat_map(|(_, uris)| uris).any(names_account))
+    }
+
+    /// Whether a source may create this account, and so give the roles of its address to a user of its choice.
+    ///
+    /// The directory and the OpenID provider of the configuration file may. Those of a domain that was added at run time may give
+    /// only the roles of that domain. Customers choose the names in the other sources, which therefore give no role.
+    pub fn source_may_create(&self, source: Source, account: &BareJid) -> bool {
+        let (own, administered) = (account.domain().as_str(), self.administered_by(account));
+        let has_cluster_role = self.roles.admins.contains(account) || self.roles.viewers.contains(account);
+        match source {
+            Source::Jwt | Source::Http => {
+                !self.is_cluster_admin(account) && !self.is_viewer(account) && administered.is_empty()
+            }
+            Source::Ldap | Source::Oidc if self.domain(own).is_some_and(|domain| domain.is_stored) => {
+                !has_cluster_role && administered.iter().all(|domain| domain.name == own)
+            }
+            Source::Ldap | Source::Oidc => true,
+        }
     }
 
     /// The domains that name this account as an administrator. A domain can appear twice.

@@ -51,6 +51,11 @@ impl Domain {
         all.into_iter().filter(|(name, _)| !name.is_empty())
     }
 
+    /// Whether the settings of the domain can be changed at run time.
+    pub fn is_editable(&self) -> bool {
+        self.is_stored && self.state != DomainState::Removing
+    }
+
     /// Why the domain serves no user, as a text for users. `None`: the domain is active.
     pub fn unavailability(&self) -> Option<String> {
         let name = &self.name;

@@ -2,8 +2,8 @@
 
 use async_trait::async_trait;
 use muster_proto::accounts::single_sign_on::{self, Identity};
-use muster_proto::sasl::Credentials;
 use muster_proto::sasl::bearer::{BearerCheck, BearerError, BearerSupport, BearerVerdict};
+use muster_proto::sasl::{Credentials, Failure};
 
 use super::{AccountHost, AccountProviders};
 
@@ -76,16 +76,16 @@ impl AccountHost {
     }
 
     /// The account of a token's user, which can be disabled. A directory is asked first, because its mirror can be out of date.
-    /// While the directory is unavailable, the mirror decides.
+    /// Only while the directory is unavailable, the mirror decides.
     ///
     /// # Errors
-    /// See [`single_sign_on::admit`].
+    /// The directory has no such user, or the mirror cannot be updated. See also [`single_sign_on::admit`].
     pub async fn admit(&self, user: &Identity) -> Result<Credentials, BearerError> {
-        if user.id.is_none()
-            && let Err(outage) = self.with_source_keys(&user.account).await
-            && !matches!(self.providers.exists(&user.account).await, Ok(Some(_)))
-        {
-            return Err(BearerError::Unavailable(outage.reason.into()));
+        if user.id.is_none() {
+            self.confirm(&user.account, user.source).await.map_err(|refusal| match refusal.failure {
+                Failure::TemporaryAuthFailure => BearerError::Unavailable(refusal.reason.into()),
+                _ => BearerError::Invalid(refusal.reason.into()),
+            })?;
         }
         single_sign_on::admit(self, user).await
     }

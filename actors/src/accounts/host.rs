@@ -14,6 +14,7 @@ use muster_proto::options::Options;
 use muster_proto::sasl::Credentials;
 use muster_proto::store::{Query, Reply, StoreError, Write};
 use muster_proto::upload::FileLocation;
+use tokio::sync::{mpsc, oneshot};
 
 use super::AccountProviders;
 use crate::admin_rpc::until_safe;
@@ -24,6 +25,9 @@ use crate::system::System;
 
 /// Deletes an uploaded file, and can block. A file that does not exist is no error.
 pub type FileDeleter = Arc<dyn Fn(&FileLocation) -> std::io::Result<()> + Send + Sync>;
+
+/// A request to remove an account from the administrators of the stored domains. The answer says whether that is stored.
+pub type AdministratorRemoval = (BareJid, oneshot::Sender<bool>);
 
 /// The host of operations on accounts.
 pub struct AccountHost {
@@ -55,6 +59,13 @@ impl NodeContext {
     pub fn accounts(self: &Arc<Self>) -> AccountHost {
         let files = self.file_deleter.get().cloned();
         AccountHost { providers: self.providers.clone(), files, process: HostProcess::Node(self.clone()) }
+    }
+
+    /// Removes an account from the administrators of the stored domains. Returns whether that is stored.
+    async fn remove_administrator(&self, account: BareJid) -> bool {
+        let Some(requests) = self.administrator_removals.get() else { return false };
+        let (answer, answered) = oneshot::channel();
+        requests.send((account, answer)).await.is_ok() && answered.await == Ok(true)
     }
 
     /// Runs an operation that an account has requested, and writes the audit log.
@@ -97,6 +108,11 @@ impl System {
     /// The host of operations on this node.
     pub fn accounts(&self) -> AccountHost {
         self.context().accounts()
+    }
+
+    /// Sets who removes accounts from the administrators of the stored domains. Only the first call has an effect.
+    pub fn remove_administrators_with(&self, requests: mpsc::Sender<AdministratorRemoval>) {
+        self.context().administrator_removals.get_or_init(|| requests);
     }
 
     /// Sets how the files of removed accounts are deleted. Only the first call has an effect.
@@ -169,13 +185,16 @@ impl AccountEnvironment for AccountHost {
 
     async fn deliver(&self, messages: Vec<Message>) -> bool {
         let HostProcess::Node(context) = &self.process else { return false };
-        let mut routed = vec![];
+        let (mut routed, mut is_done) = (vec![], true);
         for message in messages {
             match message {
                 Message::Barrier => context.await_nodes().await,
                 // A node that does not confirm reads the settings from the store later.
                 Message::Broadcast(what) => _ = context.broadcast(what).await,
                 Message::GroupChanged(id) => context.announce_group(id).await,
+                Message::RemoveAdministrator(account) => {
+                    is_done &= context.remove_administrator(account).await
+                }
                 Message::Order(..) | Message::Stanza(_) => routed.push(message),
             }
         }
@@ -185,12 +204,13 @@ impl AccountEnvironment for AccountHost {
                 match message {
                     Message::Order(account, order) => context.order(&account, order, delivery),
                     Message::Stanza(stanza) => context.route(stanza, delivery),
-                    Message::Barrier | Message::Broadcast(_) | Message::GroupChanged(_) => {
-                        delivery.completion.settle()
-                    }
+                    Message::Barrier
+                    | Message::Broadcast(_)
+                    | Message::GroupChanged(_)
+                    | Message::RemoveAdministrator(_) => delivery.completion.settle(),
                 }
             })
         };
-        join_all(routed.into_iter().map(send)).await.iter().all(Result::is_ok)
+        join_all(routed.into_iter().map(send)).await.iter().all(Result::is_ok) && is_done
     }
 }

@@ -1,7 +1,7 @@
 //! Other systems that check the logins of a domain, beside its local accounts.
 //!
-//! The store mirrors their users ([`muster_proto::accounts::mirror`]). Only a login with a password asks a source, so messages,
-//! rosters, tokens and local accounts never wait for one.
+//! The store mirrors their users ([`muster_proto::accounts::mirror`]). Only a login with a password or a bearer token asks a source,
+//! so messages, rosters, FAST tokens and local accounts never wait for one.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -58,6 +58,10 @@ pub(super) fn common_hashes(sources: &[Arc<dyn AccountSource>]) -> &'static [Has
         [&Hash::ALL, &[Sha256, Sha1], &[Sha256, Sha512], &[Sha1, Sha512], &[Sha256], &[Sha1], &[Sha512]];
     let is_served = |hash: &Hash| sources.iter().all(|source| source.serves(*hash));
     SETS.into_iter().find(|set| set.iter().all(is_served)).unwrap_or_default()
+}
+
+fn name_is_taken() -> Refusal {
+    Failure::NotAuthorized.because("another account has this name")
 }
 
 impl AccountProviders {
@@ -117,8 +121,7 @@ impl AccountHost {
         }
         for source in sources {
             if let Some(external) = source.authenticate(address, password).await? {
-                let taken = || Failure::NotAuthorized.because("another account has this name");
-                return self.mirrored(address, &external, found).await?.ok_or_else(taken);
+                return self.mirrored(address, &external, found).await?.ok_or_else(name_is_taken);
             }
         }
         Err(Failure::NotAuthorized.because(NO_ACCOUNT))
@@ -136,6 +139,25 @@ impl AccountHost {
             }
         }
         Ok(found)
+    }
+
+    /// Makes the account agree with the user who has its name in a source now. An outage of that source leaves a mirror as it is.
+    pub(super) async fn confirm(&self, address: &BareJid, kind: Source) -> Result<(), Refusal> {
+        let found = self.providers.scram_keys(address).await?;
+        let sources = self.providers.sources_of(address, found.as_ref());
+        // The caller refuses a local account, and that of another source.
+        let Some(source) = sources.iter().find(|source| source.kind() == kind) else { return Ok(()) };
+        let known = found.as_ref().and_then(|found| found.external.as_ref());
+        let is_mirrored = known.is_some_and(|known| !known.is_unclaimed());
+        match source.scram_keys(address).await {
+            Ok(Some((external, _))) => {
+                self.mirrored(address, &external, found).await?.map(drop).ok_or_else(name_is_taken)
+            }
+            Ok(None) => Err(Failure::NotAuthorized
+                .because("the directory has no user of this name, or the name is ambiguous there")),
+            Err(outage) if is_mirrored && outage.failure == Failure::TemporaryAuthFailure => Ok(()),
+            Err(refusal) => Err(refusal),
+        }
     }
 
     /// The account of this user. `None`: the name belongs to a local account or to another source.
@@ -156,7 +178,11 @@ impl AccountHost {
         match mirror::mirror(self, address, external).await {
             Ok(account) => Ok(Some(account)),
             Err(AccountError::Exists) => Ok(None),
+            Err(error @ AccountError::HasRole) => Err(Failure::NotAuthorized.because(error.to_string())),
             Err(error) => Err(Failure::TemporaryAuthFailure.because(error.to_string())),
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

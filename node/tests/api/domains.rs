@@ -238,3 +238,11 @@ fn a_domain_has_its_own_certificate_chat_provider_and_administrators() {
         (&json!(["capulet.lit"]), Value::Null)
     );
 }
+
+#[test]
+fn the_next_user_of_a_removed_administrators_name_has_no_role() {
+    let (api, _files) = start(json!({ "admins": [PRINCE, JULIET] }));
+    api.does("DELETE", "/accounts/{jid}", &format!("/accounts/{PRINCE}"), Value::Null);
+    api.add(PRINCE);
+    assert_eq!(api.domain()["admins"], json!([JULIET]));
+}

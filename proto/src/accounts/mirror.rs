@@ -64,7 +64,8 @@ pub async fn mirror(
 /// moves to a disabled account, and the name is purged.
 ///
 /// # Errors
-/// [`AccountError::Exists`]: the account is local or belongs to another source. After other errors, repeat the call later.
+/// [`AccountError::Exists`]: the account is local or belongs to another source.
+/// [`AccountError::HasRole`]: the source may not create this account. After other errors, repeat the call later.
 pub async fn apply(
     host: &impl AccountEnvironment,
     address: &BareJid,
@@ -127,6 +128,9 @@ async fn create(host: &impl AccountEnvironment, address: &BareJid, external: &Ex
             return Ok(());
         }
         removal::complete(host, address, &lock).await?;
+        if !host.options().source_may_create(external.source, address) {
+            return Err(AccountError::HasRole);
+        }
         let generation = removal::removed_at(host, address).await?;
         let new = Credentials { generation, ..Credentials::default() }.mirroring(external);
         lock.check(host)?;

@@ -90,6 +90,8 @@ pub enum Message {
     Broadcast(NodeBroadcast),
     /// All nodes must read this group again.
     GroupChanged(GroupId),
+    /// The domains that were added at run time must remove this account from their administrators.
+    RemoveAdministrator(BareJid),
     /// Delays the following messages until all nodes know the changes of credentials that this node has written.
     Barrier,
 }
@@ -148,6 +150,11 @@ pub enum AccountError {
         "This user is disabled or removed in the system that manages the account. Enable the user there."
     )]
     DisabledBySource,
+    /// The name has a role, and its source may not create such an account.
+    #[error(
+        "This name has an administrative role, so this source of accounts cannot create it. Create a local account, or remove the role until the account exists."
+    )]
+    HasRole,
     /// The account has as many device passwords as it can have.
     #[error("You have {0} device passwords, which is the limit. Please revoke one first.")]
     TooManyDevices(usize),
@@ -183,6 +190,7 @@ impl From<AccountError> for StanzaError {
             AccountError::Unknown => Condition::RegistrationRequired,
             AccountError::OtherName(_)
             | AccountError::TooManyDevices(_)
+            | AccountError::HasRole
             | AccountError::ReadOnly
             | AccountError::DisabledBySource => Condition::NotAllowed,
             AccountError::Busy | AccountError::NotPurged | AccountError::Unconfirmed => {

@@ -147,6 +147,10 @@ pub(super) async fn complete(host: &impl AccountEnvironment, address: &BareJid, 
     for domain in read.chain(options.administered_by(address)) {
         remove_administrator(host, address, &domain.name).await?;
     }
+    if options.domains.administered_by(address).iter().any(|domain| domain.is_editable()) {
+        is_complete &=
+            host.has_cluster() && host.deliver(vec![Message::RemoveAdministrator(address.clone())]).await;
+    }
     // Nodes in the earlier layout are in no index.
     is_complete &= pubsub_upgrade::run(host, options.domains.configured()).await.is_ok();
     for name in [collection::MEMBERSHIPS, collection::PUBSUB_MEMBERSHIPS, collection::REFERENCES] {

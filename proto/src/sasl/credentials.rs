@@ -170,10 +170,16 @@ impl Credentials {
         self.original.into_iter().chain(Hash::ALL).find_map(|hash| Some((hash, self.keys(hash)?.clone())))
     }
 
-    /// A secret value that changes with the password, and only then. For an account of a source it is the id there.
+    /// A secret value that changes with the password, and only then. An account of a source has no keys.
+    /// Its value is not secret, and changes with the user, the time of the last password change and the generation.
     pub fn fingerprint(&self) -> Vec<u8> {
-        let id = self.external.as_ref().map(|external| external.id.clone().into_bytes());
-        id.or_else(|| Some(self.primary()?.1.stored_key)).unwrap_or_default()
+        match &self.external {
+            Some(external) if external.id.is_empty() => vec![],
+            Some(External { id, password_changed, .. }) => {
+                format!("{id} {password_changed} {}", self.generation.unwrap_or(0)).into_bytes()
+            }
+            None => self.primary().map(|(_, keys)| keys.stored_key).unwrap_or_default(),
+        }
     }
 
     /// Whether the account has the keys of any hash.

@@ -140,6 +140,12 @@ impl AccountEnvironment for TestHost<'_> {
                 Message::Stanza(stanza) => world.route(stanza),
                 Message::Broadcast(what) => world.broadcast(what),
                 Message::GroupChanged(id) => world.reload_groups(Some(&id)),
+                Message::RemoveAdministrator(account) => {
+                    let domains = &world.options.domains;
+                    for domain in domains.administered_by(&account).iter().filter(|it| it.is_editable()) {
+                        domains.update(&domain.name, |it| it.admins.retain(|admin| *admin != account));
+                    }
+                }
                 Message::Barrier => {}
             }
         }

@@ -210,20 +210,6 @@ impl Erasure<'_> {
     /// Removes the addresses of the domain from the administrators of other stored domains.
     async fn revoke_rights(&self) -> Result<(), DomainError> {
         let is_erased = |admin: &BareJid| admin.domain().as_str() == self.domain.name;
-        let others = self.admin.system.options().domains.iter();
-        let others = others.filter(|it| it.is_stored && it.state != DomainState::Removing);
-        let others = others.filter(|it| it.admins.iter().any(is_erased)).map(|it| it.name.clone());
-        for name in Vec::from_iter(others) {
-            self.admin
-                .edit(&name, |mut record| {
-                    if let Some(Value::Array(admins)) = record.settings.get_mut("admins") {
-                        let address = |admin: &Value| BareJid::new(admin.as_str()?).ok();
-                        admins.retain(|admin| !address(admin).is_some_and(|admin| is_erased(&admin)));
-                    }
-                    Ok(record)
-                })
-                .await?;
-        }
-        Ok(())
+        self.admin.remove_administrators(is_erased).await
     }
 }

@@ -1,5 +1,6 @@
 //! Operations of administrators on domains: add, change, suspend, resume and remove. Each ends when all nodes know its result.
 
+pub(crate) mod administrators;
 pub(crate) mod erasure;
 mod patch;
 

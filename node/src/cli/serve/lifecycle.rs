@@ -114,6 +114,7 @@ fn start_tasks(system: &System, config: &Config, shared: &Shared) -> Result<(), 
     events::start(system, config);
     actix_rt::spawn(crate::runtime::accounts::cancellations::run(system.clone(), config.node.id.clone()));
     actix_rt::spawn(shared.stored_domains.clone().follow(system.clone()));
+    crate::admin::domains::administrators::start(system.clone(), shared.stored_domains.clone());
     actix_rt::spawn(crate::admin::domains::erasure::run(system.clone(), shared.stored_domains.clone()));
     actix_rt::spawn(
         shared.admin.directories.clone().supervise(system.clone(), shared.stored_domains.clone()),

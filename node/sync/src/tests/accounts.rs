@@ -1,7 +1,9 @@
 //! Access, profiles, and names that change hands.
 
 use muster_ldap::Malformed;
-use muster_proto::accounts::{AccountError, Operation, mirror, retired_address};
+use muster_proto::accounts::{AccountEnvironment, AccountError, Change, Operation, mirror, retired_address};
+use muster_proto::options::Domain;
+use muster_proto::sasl::device_passwords::{DevicePassword, Salts};
 use muster_proto::sasl::{Credentials, External, Source, tokens};
 use muster_proto::store::{Write, collection};
 use muster_proto::testing::accounts::finish;
@@ -161,6 +163,27 @@ fn the_next_user_of_a_name_inherits_nothing_and_the_old_data_stays() {
         company.world.operate(&retired, Operation::Remove).unwrap();
         assert_eq!((kept(&company), company.pass().users), ([false, false], 2));
     }
+}
+
+#[test]
+fn the_next_user_of_a_name_gets_no_login_and_no_role_of_the_previous_one() {
+    let (mut company, juliet) = (Company::of(0), address("juliet"));
+    let (name, admins) = ("verona.example".to_owned(), vec![juliet.clone()]);
+    let hosted = Domain { name: name.clone(), admins, is_stored: true, ..Domain::default() };
+    company.world.options.domains.apply([(name, Some(hosted))]);
+    let old = company.account("juliet").unwrap();
+    let salts = Salts::of(juliet.as_str(), &old, &[0; 32], 1);
+    let (_, device) = DevicePassword::generate("phone", &salts, [1; 28], company.world.now);
+    let bound = Credentials { devices: vec![device], subject: Some("first".into()), ..old.clone() };
+    finish(company.world.host().change(&juliet, Change::SetLogins(&bound, &old), vec![])).unwrap();
+    company.dismiss("juliet");
+    company.hire("juliet", "another id");
+    assert_eq!(company.pass().skipped, []);
+    for name in ["juliet", retired_address(&juliet, &old).unwrap().node().unwrap().as_str()] {
+        let account = company.account(name).unwrap();
+        assert_eq!((account.devices, account.subject), (vec![], None), "{name}");
+    }
+    assert!(company.has_access("juliet") && !company.world.options.administers(&juliet, "verona.example"));
 }
 
 #[test]

@@ -157,6 +157,11 @@ impl Call {
         Some(self.iq.from.as_ref()?.resource()?.as_str())
     }
 
+    /// Whether the requester has logged in with a device password, which has no administrative rights.
+    pub(super) fn has_device_password(&self) -> bool {
+        muster_proto::sasl::device_passwords::is_session(self.iq.from.as_ref())
+    }
+
     fn answer(&self, status: &str, payload: impl IntoIterator<Item = Element>, out: &mut Out<impl Machine>) {
         let command = el("command", ns::COMMANDS)
             .with("node", self.node)

@@ -17,6 +17,8 @@ use muster_proto::store::{Query, Reply, Write};
 use super::call::Call;
 use super::{Command, bad_request};
 
+/// The node of [`CreateAccount`].
+pub(super) const CREATE_ACCOUNT: &str = "urn:xmpp:invite#create-account";
 /// The form type of invitations.
 const INVITATION: &str = "urn:xmpp:invite#invitation";
 
@@ -54,6 +56,7 @@ impl<M: Responder> Command<M> for Invite {
 
     fn run(&self, cx: &mut Cx<'_, '_, M>, call: Call, _: &Form) -> Result<(), StanzaError> {
         let domain = cx.env.options.domain(call.domain());
+        let domain = domain.filter(|it| it.invitations == Inviters::Users || !call.has_device_password());
         let account =
             domain.is_some_and(|domain| may_invite_to_register(&domain, cx.session.address(), cx.env));
         create(
@@ -69,7 +72,7 @@ impl<M: Responder> Command<M> for Invite {
 
 impl<M: Responder> Command<M> for CreateAccount {
     fn node(&self) -> &'static str {
-        "urn:xmpp:invite#create-account"
+        CREATE_ACCOUNT
     }
 
     fn name(&self) -> &'static str {
@@ -148,7 +151,7 @@ fn create(owner: &BareJid, env: &Env<'_>, out: &mut Out<impl Responder>, call: C
         let (old, open): (Vec<_>, Vec<_>) = fields.into_iter().partition(|(_, json)| has_ended(json));
         let domain = env.options.domain(call.domain());
         let is_admin = domain.is_some_and(|domain| env.options.administers(session.address(), &domain.name));
-        let max = if is_admin { OPEN_OF_ADMIN_MAX } else { OPEN_MAX };
+        let max = if is_admin && !call.has_device_password() { OPEN_OF_ADMIN_MAX } else { OPEN_MAX };
         if open.len() >= max {
             let text =
                 format!("You have created {max} invitations in the last days. Please try again later.");

@@ -24,7 +24,7 @@ use muster_proto::handler;
 use muster_proto::hooks::{AddressKind, Cx, Feature, Hooks, IqAnswer, Responder, Spec};
 use muster_proto::machine::Env;
 use muster_proto::ns;
-use muster_proto::options::Domain;
+use muster_proto::options::{Domain, Inviters};
 use muster_proto::sasl::device_passwords;
 use muster_proto::stanza::{Condition, IqType, Stanza, StanzaError};
 
@@ -235,8 +235,10 @@ fn execute<M: Responder>(cx: &mut Cx<'_, '_, M>, iq: &Stanza) -> Result<(), Stan
     let node = command_element.attr("node").ok_or(Condition::BadRequest)?;
     let command = find(cx, iq, node)?;
     let (domain, requester) = domain_and_requester(cx, iq).ok_or(Condition::Forbidden)?;
-    // These commands could set the main password, or create another administrator.
-    if device_passwords::is_session(iq.from.as_ref()) && command.node().starts_with(ns::ADMIN) {
+    // These commands could set the main password, or create another account.
+    let needs_role = command.node().starts_with(ns::ADMIN)
+        || (command.node() == invitations::CREATE_ACCOUNT && domain.invitations != Inviters::Users);
+    if needs_role && device_passwords::is_session(iq.from.as_ref()) {
         let text = "This app uses a device password, which has no administrative rights. Use the dashboard.";
         return Err(Condition::Forbidden.text(text));
     }

@@ -74,3 +74,21 @@ fn administrators_invite_newcomers_and_reserve_names() {
     let uri = link(&office.says(office.admin, &format!("node='{INVITE}'"), ""));
     assert!(uri.ends_with(";ibr=y"), "{uri}");
 }
+
+#[test]
+fn a_device_password_invites_to_register_only_where_all_users_may() {
+    use muster_proto::options::Inviters;
+    for (inviters, is_allowed) in [(Inviters::Admins, false), (Inviters::Users, true)] {
+        let mut office = AdminFixture::new();
+        office.world.options.domains.update("capulet.lit", |domain| domain.invitations = inviters);
+        let phone = office.world.enter("admin@capulet.lit/phone/~k3j9x2ab");
+        let uri = link(&office.says(phone, &format!("node='{INVITE}'"), ""));
+        assert_eq!(uri.ends_with(";ibr=y"), is_allowed, "{uri}");
+        let answer = office.says(phone, &format!("node='{CREATE}'"), "");
+        if is_allowed {
+            assert_eq!(command(&answer).attr("status"), Some("executing"));
+        } else {
+            assert!(format!("{answer:?}").contains("device password"), "{answer:?}");
+        }
+    }
+}
