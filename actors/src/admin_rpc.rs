@@ -192,6 +192,24 @@ impl NodeContext {
         async move { if is_sent { pending.wait(time_max).await } else { Err(RequestError::Unreachable) } }
     }
 
+    /// Sends a request to an account or a room in the name of the server. The request leaves at once.
+    pub(crate) fn request_entity(
+        self: &Arc<Self>,
+        request: Stanza,
+    ) -> impl Future<Output = Result<Stanza, RequestError>> + use<> {
+        let pending = PendingRequest::new(self);
+        let from = self.options.domains.first().and_then(|domain| {
+            Jid::new(&format!("{}/{RESOURCE_PREFIX}{}-{}", domain.name, self.me(), pending.id)).ok()
+        });
+        let sent = from.map(|from| {
+            self.route(request.with_from(from).with_id(&pending.id.to_string()), DeliveryContext::default());
+        });
+        async move {
+            sent.ok_or(RequestError::Unreachable)?;
+            pending.wait(RESPONSE_TIME_MAX).await?.into_stanza()
+        }
+    }
+
     /// Handles a request of a node.
     pub fn handle_request(self: &Arc<Self>, from: u64, id: u64, request: Request) {
         let context = self.clone();
@@ -263,13 +281,7 @@ impl System {
     /// # Errors
     /// There is no answer.
     pub async fn request(&self, request: Stanza) -> Result<Stanza, RequestError> {
-        let context = self.context();
-        let pending = PendingRequest::new(context);
-        let domain = context.options.domains.first().ok_or(RequestError::Unreachable)?.name.clone();
-        let from = format!("{domain}/{RESOURCE_PREFIX}{}-{}", context.me(), pending.id);
-        let from = Jid::new(&from).map_err(|_| RequestError::Unreachable)?;
-        context.route(request.with_from(from).with_id(&pending.id.to_string()), DeliveryContext::default());
-        pending.wait(RESPONSE_TIME_MAX).await?.into_stanza()
+        self.context().request_entity(request).await
     }
 
     /// Sends a message from a hosted domain or a local account, and waits until it is replicated, stored or refused.

@@ -59,6 +59,7 @@ impl Socket {
                 }));
             }
             Effect::VerifyPassword(check) => self.verify_password(check, ctx),
+            Effect::FindVerifier(account, query) => self.find_verifier(account, *query, ctx),
             Effect::VerifyBearer(check) => self.verify_bearer(check, ctx),
             Effect::LoggedIn(account, method) => self.on_logged_in(&account, method),
             Effect::LoginFailed { account, method, refusal } => {
@@ -172,7 +173,8 @@ impl Socket {
         }
         self.record_login_failure(account, &method, reason);
         // Only failures that can be password guesses count against the address and the account.
-        let is_guess = matches!(refusal.failure, Failure::NotAuthorized | Failure::InvalidAuthzid);
+        let is_guess = self.note_guess(false)
+            || matches!(refusal.failure, Failure::NotAuthorized | Failure::InvalidAuthzid);
         if is_guess {
             metrics::counter!("muster_login_failures_total").increment(1);
         }

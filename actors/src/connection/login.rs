@@ -26,6 +26,8 @@ pub(super) struct LoginState {
     keys: Option<Vec<u8>>,
     /// The account for which the current attempt was counted against the limits.
     charged: Option<BareJid>,
+    /// The current attempt tests a password against a verifier, so any failure counts against the limits.
+    is_guess: bool,
     /// The name of the client's stored tokens, if the client has used or received one.
     token: Option<String>,
     /// The facts for the login history.
@@ -50,6 +52,11 @@ impl Socket {
     /// Ends the current attempt. Returns the account for which the attempt was counted.
     pub(super) fn take_attempt(&mut self) -> Option<BareJid> {
         self.login.as_mut()?.charged.take()
+    }
+
+    /// Notes whether the current attempt tests a password against a verifier. Returns the previous value.
+    pub(super) fn note_guess(&mut self, is_guess: bool) -> bool {
+        self.login.as_mut().is_some_and(|login| std::mem::replace(&mut login.is_guess, is_guess))
     }
 
     /// Notes the name of the client's stored tokens. Returns the previous name.

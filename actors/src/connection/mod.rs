@@ -18,6 +18,7 @@ mod timeouts;
 mod tls_info;
 mod tokens;
 mod unacked_events;
+mod verifiers;
 
 use std::net::IpAddr;
 use std::num::NonZeroU64;

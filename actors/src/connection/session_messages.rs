@@ -20,6 +20,7 @@ impl Socket {
     fn open_session(&mut self, sid: u64, jid: &FullJid, how: &'static str, ctx: &mut Context<Self>) {
         self.sid = NonZeroU64::new(sid);
         self.unacked.answered();
+        self.keep_verifier(sid);
         self.admission.release_permit();
         self.record_resource(jid);
         if let Some(login) = self.login.take() {

@@ -25,7 +25,7 @@ pub struct Directory {
     processes: [Option<Process>; SERVERS],
     domain: &'static str,
     password: String,
-    /// The names of the users.
+    /// The names of the users. The first has no session that could be resumed, so an outage refuses its logins.
     pub users: Vec<String>,
 }
 
@@ -38,7 +38,8 @@ impl Directory {
         count: usize,
     ) -> anyhow::Result<Self> {
         let numbers = (0..count).filter(|number| accounts.domain_of(*number) == domain);
-        let users: Vec<_> = numbers.map(|number| accounts.account(number).name).collect();
+        let names = numbers.map(|number| accounts.account(number).name);
+        let users: Vec<_> = ["probe".to_owned()].into_iter().chain(names).collect();
         let (password, keys) = (accounts.password.clone(), scram_keys(&accounts.password, SCRAM_ROUNDS)?);
         let keys: String = keys.split(' ').map(|set| format!("authPassword: {set}\n")).collect();
         let entry = |name: &String| slapd::user(name, name, &password) + &keys;

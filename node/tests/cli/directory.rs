@@ -18,6 +18,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use super::Scene;
 
 const TOKEN: &str = "HT-SHA-256-NONE";
+const BIND: &str = "<bind xmlns='urn:xmpp:bind:0'><enable xmlns='urn:xmpp:sm:3' resume='true'/></bind>";
 const SALT: &[u8] = b"salt of juliet";
 
 /// A node with the local account `nurse`, and a directory that has romeo, juliet, a disabled tybalt and another nurse.
@@ -158,6 +159,12 @@ pub(super) fn between<'a>(text: &'a str, start: &str, end: &str) -> &'a str {
     text.split_once(start).and_then(|(_, rest)| rest.split(end).next()).unwrap_or_else(|| panic!("{text}"))
 }
 
+/// The request to resume the session that this answer has enabled.
+fn resume(answer: &str) -> String {
+    let id = between(between(answer, "<enabled", ">"), "id='", "'");
+    format!("<resume xmlns='urn:xmpp:sm:3' previd='{id}' h='0'/>")
+}
+
 pub(super) fn request_token() -> String {
     format!("<request-token xmlns='urn:xmpp:fast:0' mechanism='{TOKEN}'/>")
 }
@@ -227,10 +234,8 @@ fn scram_uses_the_keys_of_the_directory() {
 #[test]
 fn logins_survive_one_server_and_sessions_survive_all() {
     let mut company = Company::start("");
-    let bind = "<bind xmlns='urn:xmpp:bind:0'><enable xmlns='urn:xmpp:sm:3' resume='true'/></bind>";
-    let (phone, answer) = company.plain("romeo", "rosaline", &(request_token() + bind));
-    let (token, session) =
-        (between(&answer, "token='", "'"), between(between(&answer, "<enabled", ">"), "id='", "'"));
+    let (phone, answer) = company.plain("romeo", "rosaline", &(request_token() + BIND));
+    let token = between(&answer, "token='", "'");
 
     // The second server learns of a new user by replication.
     company.slapd.modify(0, &slapd::user("paris", "Count Paris", "county")).unwrap();
@@ -245,13 +250,12 @@ fn logins_survive_one_server_and_sessions_survive_all() {
     company.servers.clear();
     // These are more attempts than the rate limit allows wrong passwords.
     for _ in 0..30 {
-        company.expect("romeo", "rosaline", "temporary-auth-failure");
+        company.expect("paris", "county", "temporary-auth-failure");
     }
     company.expect("nobody", "unknown", "temporary-auth-failure");
     company.expect("nurse", "well a day", "success");
     drop(phone);
-    let (mut phone, answer) =
-        company.token("romeo", token, &format!("<resume xmlns='urn:xmpp:sm:3' previd='{session}' h='0'/>"));
+    let (mut phone, answer) = company.token("romeo", token, &resume(&answer));
     assert!(answer.contains("<resumed"), "{answer}");
     phone.ask("<iq type='get' id='1'><query xmlns='jabber:iq:roster'/></iq>", &["jabber:iq:roster"]);
     phone.ask(
@@ -260,5 +264,35 @@ fn logins_survive_one_server_and_sessions_survive_all() {
     );
 
     company.servers.push(company.slapd.start(1).unwrap());
+    company.expect("paris", "county", "success");
     company.expect("romeo", "rosaline", "success");
+}
+
+#[test]
+fn clients_with_passwords_resume_and_nothing_else_while_no_server_answers() {
+    let mut company = Company::start("scram = [\"SCRAM-SHA-256\"]");
+    let (phone, answer) = company.plain("romeo", "rosaline", BIND);
+    let (romeo, juliet) = (resume(&answer), resume(&company.scram("juliet", BIND)));
+    company.servers.clear();
+    company.expect("romeo", "rosaline", "temporary-auth-failure");
+    drop(phone);
+    for (password, inline) in [("wrong", &*romeo), ("rosaline", &*juliet), ("rosaline", BIND)] {
+        let answer = company.plain("romeo", password, inline).1;
+        assert!(answer.contains("<temporary-auth-failure"), "{password} {inline}: {answer}");
+    }
+
+    // This login does not name its session, like one without SASL2.
+    let (mut phone, answer) = company.plain("romeo", "rosaline", &request_token());
+    assert!(answer.contains("<success") && !answer.contains("<token"), "{answer}");
+    let bind = "<iq type='set' id='b'><bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'/></iq>";
+    assert!(phone.ask(bind, &["</iq>"]).contains("type='wait'"));
+    assert!(phone.ask(&romeo, &["<resumed", "<failed"]).contains("<resumed"));
+    assert!(company.plain("romeo", "rosaline", &romeo).1.contains("<resumed"));
+    assert!(company.scram("juliet", &juliet).contains("<resumed"));
+
+    // Guesses count against the rate limit, which then refuses the right password too.
+    for _ in 0..30 {
+        company.expect("romeo", "wrong", "temporary-auth-failure");
+    }
+    assert!(company.plain("romeo", "rosaline", &romeo).1.contains("<temporary-auth-failure"));
 }

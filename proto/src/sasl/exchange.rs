@@ -2,6 +2,7 @@
 
 mod bearer;
 mod certificate;
+mod outage;
 mod scram;
 
 use jid::BareJid;
@@ -14,6 +15,7 @@ use super::mechanism::Mechanism;
 use super::scram::{AwaitingProof, ClientFirst};
 use super::tokens::{ClientTokens, TokenOwner, TokenRequest};
 use super::upgrade::{NewKeys, Upgrade};
+use super::verifier::{Verifier, WantedVerifier};
 use crate::accounts::Capabilities;
 use crate::imported::Imported;
 use crate::machine::Timestamp;
@@ -62,6 +64,8 @@ pub enum Step {
     Derive(Derivation),
     /// Let the provider check the password of an account without keys.
     Verify(PasswordCheck),
+    /// The source is unavailable: search the sessions of this account for a verifier.
+    FindVerifier(BareJid, WantedVerifier),
     /// Let the provider check a bearer token.
     VerifyBearer(BearerCheck),
     /// The login succeeded.
@@ -95,6 +99,12 @@ pub struct Exchange {
     exists: bool,
     /// An administrator has disabled the account.
     is_disabled: bool,
+    /// A source manages the account.
+    is_external: bool,
+    /// The verifier for the session, if the source confirms the login.
+    verifier: Option<Verifier>,
+    /// Set if the source is unavailable, and the client has shown no device password.
+    outage: Option<Refusal>,
     /// Set if the account lacks keys.
     upgrade: Option<Upgrade>,
     /// The keys that it lacks, derived from the password that the client sent.
@@ -143,6 +153,9 @@ impl Exchange {
             used: None,
             exists: false,
             is_disabled: false,
+            is_external: false,
+            verifier: None,
+            outage: None,
             upgrade: None,
             new_keys: None,
             device_password: None,
@@ -192,13 +205,18 @@ impl Exchange {
             (
                 State::Keys { first, hash, binding } | State::SourceKeys { first, hash, binding, .. },
                 Ok(found),
-            ) => Ok(self.challenge(first, hash, &binding, found, None)),
+            ) => {
+                let keys = found.as_ref().filter(|_| self.is_external).and_then(|found| found.keys(hash));
+                self.verifier = keys.map(|keys| Verifier::Scram(hash, keys.clone()));
+                Ok(self.challenge(first, hash, &binding, found, None))
+            }
             (State::Password { prepared, .. }, Ok(found)) if device_passwords::has_form(&prepared) => {
                 self.compare_with_devices(prepared, found)
             }
             (State::Password { sent, prepared }, Ok(found)) => Ok(match self.account.clone() {
                 Some(account) if self.context.provider.verifies(found.as_ref()) => {
                     self.state = State::Comparison { known: found.is_some() };
+                    self.verifier = Some(Verifier::of_password(&account, &sent, &self.context.secret));
                     Step::Verify(PasswordCheck { account, password: sent })
                 }
                 _ => self.compare(prepared, found),
@@ -220,7 +238,7 @@ impl Exchange {
     }
 
     fn note_account(&mut self, found: &Credentials) {
-        (self.exists, self.is_disabled) = (true, found.disabled);
+        (self.exists, self.is_disabled, self.is_external) = (true, found.disabled, found.external.is_some());
         if let (Some(account), Some(client)) = (&self.account, &self.context.client) {
             self.owner = Some(TokenOwner::new(account.as_str(), client, found, &self.context.secret));
         }
@@ -230,7 +248,7 @@ impl Exchange {
     fn note_device_password(&mut self, id: Option<String>) {
         if let Some(id) = id {
             self.owner.iter_mut().for_each(|owner| owner.bind_to_device_password(&id));
-            (self.device_password, self.upgrade) = (Some(id), None);
+            (self.device_password, self.upgrade, self.verifier, self.outage) = (Some(id), None, None, None);
         }
     }
 
@@ -274,7 +292,7 @@ impl Exchange {
         now: Timestamp,
         days: u64,
     ) -> (Option<Option<ClientTokens>>, Option<(String, Timestamp)>) {
-        let Some(owner) = self.owner else { return (None, None) };
+        let (Some(owner), None) = (self.owner, self.outage) else { return (None, None) };
         ClientTokens::after_login(self.used, token_request, &owner, nonce, now, days)
     }
 
@@ -292,12 +310,7 @@ impl Exchange {
     /// Handles the provider's verdict on a password. The account can be new, or differ from the one of the lookup.
     pub fn handle_verified(&mut self, verdict: Result<Box<Credentials>, Refusal>) -> Step {
         let step = match (std::mem::replace(&mut self.state, State::Finished), verdict) {
-            // Device passwords work while the source is unavailable.
-            (State::SourceKeys { first, hash, binding, devices }, Err(outage)) if !devices.is_empty() => {
-                let found = Credentials { devices, ..Credentials::default() };
-                Ok(self.challenge(first, hash, &binding, Some(found), Some(outage)))
-            }
-            (_, Err(refusal)) => Err(refusal),
+            (state, Err(refusal)) => self.source_refused(state, refusal),
             (State::Comparison { .. }, Ok(found)) => {
                 self.note_account(&found);
                 self.success(None)

@@ -15,6 +15,7 @@ mod scram;
 mod tests;
 pub mod tokens;
 pub mod upgrade;
+pub mod verifier;
 
 pub use credentials::{
     Credentials, Derivation, Derived, Hash, ITERATIONS, ITERATIONS_MIN, Keys, PasswordCheck, PasswordError,

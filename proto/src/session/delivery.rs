@@ -108,6 +108,12 @@ pub(super) fn recipient_unavailable() -> StanzaError {
 impl Session {
     /// Handles a stanza from another address.
     pub(super) fn receive(&mut self, stanza: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+        // No filter applies, because a user can block the server's address.
+        if stanza.is_request()
+            && let Some(result) = self.answer_verifier_request(&stanza, env, out)
+        {
+            return out.route(result);
+        }
         if self.exists || stanza.is_answer() {
             return self.handle_inbound(stanza, env, out);
         }

@@ -27,6 +27,7 @@ mod subscribing;
 pub mod subscription;
 mod transient;
 mod unacked;
+pub mod verifiers;
 
 use std::collections::BTreeMap;
 
@@ -285,6 +286,7 @@ pub(crate) fn state_kinds() -> Vec<StateKind> {
         StateKind::of::<negotiation::ReadsArchive>(),
         StateKind::of::<pacing::DeferredWork>(),
         StateKind::of::<strangers::OfflineSenders>(),
+        StateKind::of::<verifiers::KeptVerifier>(),
         StateKind::of::<Generation>(),
         StateKind::of::<Nodes>(),
         StateKind::of::<crate::pubsub::last::DelayedItems>(),

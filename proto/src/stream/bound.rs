@@ -8,7 +8,7 @@ use crate::machine::Env;
 use crate::ns;
 use crate::sasl::device_passwords;
 use crate::session::SessionRequest;
-use crate::stanza::{Condition, IqType, Kind, Stanza, StanzaError};
+use crate::stanza::{Condition, ErrorType, IqType, Kind, Stanza, StanzaError};
 use crate::xml::{Build, el};
 
 impl Stream {
@@ -22,6 +22,11 @@ impl Stream {
         let (Peer::LoggedIn(user), true) = (self.peer.clone(), is_bind(&stanza)) else {
             return Err(StreamCondition::NotAuthorized.into());
         };
+        if self.is_resumption_only() {
+            let text = "Your password cannot be checked now, so you can only resume a session. Please connect again later.";
+            out.answer_error(&stanza, Condition::ResourceConstraint.text(text).of_type(ErrorType::Wait));
+            return Ok(State::Unbound);
+        }
         match resource(&stanza, &user.account) {
             Ok(resource) => {
                 // The server can override the requested resource (RFC 6120 §7.7.1).

@@ -31,9 +31,9 @@ pub(super) struct InlineRequests {
     /// The client invalidates its token.
     invalidates: bool,
     /// The id of the session to resume, and the number of stanzas that the client has handled.
-    resume: Option<(String, u32)>,
+    pub(super) resume: Option<(String, u32)>,
     /// The request to bind a resource.
-    bind: Option<Element>,
+    pub(super) bind: Option<Element>,
     /// The answers for `<success/>`.
     answers: Vec<Element>,
 }
@@ -155,7 +155,7 @@ impl Stream {
             out.push(Effect::RequestSession(SessionRequest::Resume { id: id.clone(), h: *h }));
             return State::AwaitingSession(requests);
         }
-        let Some(bind) = &requests.bind else {
+        let (Some(bind), false) = (&requests.bind, self.is_resumption_only()) else {
             write_success(user.account.as_str(), requests.answers, out);
             return self.send_features(State::Unbound, env, out);
         };

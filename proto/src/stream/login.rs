@@ -11,6 +11,7 @@ use crate::machine::Env;
 use crate::ns;
 use crate::options::Domain;
 use crate::sasl::upgrade::Upgrade;
+use crate::sasl::verifier::{Verifier, VerifierQuery, WantedVerifier};
 use crate::sasl::{Credentials, Exchange, Failure, Mechanism, Refusal, SaslContext, Step, account_named};
 use crate::xml::{Build, el};
 
@@ -40,6 +41,10 @@ pub(super) struct PresentedTokens {
     pub(super) device: Option<String>,
     /// The id of the client's device password. It becomes a part of the resource, too.
     pub(super) device_password: Option<String>,
+    /// The verifier for the session.
+    verifier: Option<Verifier>,
+    /// See [`Exchange::is_resumption_only`].
+    is_resumption_only: bool,
 }
 
 impl LoginState {
@@ -65,6 +70,47 @@ impl Stream {
     /// The id of the device password of a client that has logged in and has no session yet.
     pub fn device_password(&self) -> Option<&str> {
         self.presented_tokens.as_ref()?.device_password.as_deref()
+    }
+
+    /// The verifier for the session that the client has just got, if a source has confirmed its password.
+    pub fn take_verifier(&mut self) -> Option<Verifier> {
+        self.presented_tokens.take()?.verifier
+    }
+
+    /// Whether the client may only resume a session.
+    pub(super) fn is_resumption_only(&self) -> bool {
+        self.presented_tokens.as_ref().is_some_and(|presented| presented.is_resumption_only)
+    }
+
+    /// Keeps the facts of a successful login that the request for a session needs.
+    fn note_login(&mut self, exchange: &mut Exchange) {
+        if let Some(id) = exchange.device_password() {
+            self.presented_tokens.get_or_insert_default().device_password = Some(id.to_owned());
+        }
+        if let Some(verifier) = exchange.take_verifier() {
+            self.presented_tokens.get_or_insert_default().verifier = Some(verifier);
+        }
+        if exchange.is_resumption_only() {
+            self.presented_tokens.get_or_insert_default().is_resumption_only = true;
+        }
+    }
+
+    /// Asks for a verifier, unless the client has already shown that it wants a new session.
+    fn find_verifier(
+        &mut self,
+        mut login: Box<LoginState>,
+        account: BareJid,
+        wanted: WantedVerifier,
+        env: &Env<'_>,
+        out: &mut Output<'_>,
+    ) -> Result<State, StreamError> {
+        let requests = login.requests.as_ref();
+        let session = requests.and_then(|requests| Some(requests.resume.as_ref()?.0.clone()));
+        if session.is_none() && requests.is_some_and(|requests| requests.bind.is_some()) {
+            let step = login.exchange.handle_verifier(None);
+            return self.perform_sasl_step(login, step, env, out);
+        }
+        Ok(wait_for(Effect::FindVerifier(account, Box::new(VerifierQuery { wanted, session })), login, out))
     }
 
     /// Handles an element of SASL or SASL2.
@@ -186,6 +232,7 @@ impl Stream {
             Input::Tokens(found) => login.exchange.handle_tokens(found, env.now),
             Input::Derived(derived) => login.exchange.handle_derived(derived),
             Input::PasswordVerified(verdict) => login.exchange.handle_verified(verdict),
+            Input::Verifier(found) => login.exchange.handle_verifier(found.map(|found| *found)),
             Input::BearerVerified(verdict) => login.exchange.handle_bearer(*verdict),
             _ => return Ok(State::CheckingCredentials(login)),
         };
@@ -218,6 +265,7 @@ impl Stream {
             Step::Derive(derivation) => Ok(wait_for(Effect::Derive(derivation), login, out)),
             Step::Verify(check) => Ok(wait_for(Effect::VerifyPassword(check), login, out)),
             Step::VerifyBearer(check) => Ok(wait_for(Effect::VerifyBearer(check), login, out)),
+            Step::FindVerifier(account, wanted) => self.find_verifier(login, account, wanted, env, out),
             Step::Success { account, anonymous, data } => {
                 let data = data.map(|data| STANDARD.encode(data));
                 if let Some(upgrade) = login.take_upgrade() {
@@ -227,9 +275,7 @@ impl Stream {
                 if let Some(keys) = login.exchange.take_new_keys() {
                     out.push(Effect::SaveKeys { account: account.clone(), keys });
                 }
-                if let Some(id) = login.exchange.device_password() {
-                    self.presented_tokens.get_or_insert_default().device_password = Some(id.to_owned());
-                }
+                self.note_login(&mut login.exchange);
                 self.peer = Peer::LoggedIn(AuthenticatedClient { account, anonymous });
                 if let Channel::Tls(tls_info) = &mut self.channel {
                     *tls_info = None;

@@ -39,6 +39,7 @@ use crate::machine::Resumption;
 use crate::sasl::bearer::{BearerCheck, BearerVerdict};
 use crate::sasl::tokens::ClientTokens;
 use crate::sasl::upgrade::NewKeys;
+use crate::sasl::verifier::{Verifier, VerifierQuery};
 use crate::sasl::{Credentials, Derivation, Derived, PasswordCheck, Refusal};
 use crate::session::{SessionRequest, SmEvent};
 use crate::stanza::{Condition, Kind, Stanza, StanzaError};
@@ -100,6 +101,8 @@ pub enum Input<'a> {
     Derived(Derived),
     /// The answer to [`Effect::VerifyPassword`]: the account, if the password is correct. A refusal also ends [`Effect::FetchKeys`].
     PasswordVerified(Result<Box<Credentials>, Refusal>),
+    /// The answer to [`Effect::FindVerifier`].
+    Verifier(Option<Box<Verifier>>),
     /// The answer to [`Effect::VerifyBearer`].
     BearerVerified(Box<BearerVerdict>),
     /// The answer to [`SessionRequest::Bind`]: the resource is bound. It includes the results of the requests that came
@@ -186,6 +189,8 @@ pub enum Effect {
     Derive(Derivation),
     /// Ask the provider of the account, and answer with [`Input::PasswordVerified`].
     VerifyPassword(PasswordCheck),
+    /// Ask the sessions of this account, and answer with [`Input::Verifier`].
+    FindVerifier(BareJid, Box<VerifierQuery>),
     /// Ask the provider of the domain, and answer with [`Input::BearerVerified`].
     VerifyBearer(BearerCheck),
     /// Ask the server of the claimed domain whether the key is valid, and answer with [`Input::Verified`].

@@ -147,6 +147,7 @@ impl Stream {
                 | Input::KeysSaved(_)
                 | Input::Derived(_)
                 | Input::PasswordVerified(_)
+                | Input::Verifier(_)
                 | Input::BearerVerified(_)
                 | Input::Registered(_)
                 | Input::InvitationChecked(_)

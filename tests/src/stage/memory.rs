@@ -168,9 +168,8 @@ impl Machines {
                 panic!("there are no streams of servers or components in memory")
             }
             Effect::Lookup(account) => {
-                let answer =
-                    self.world.store.query(&stored::look_up(&account)).and_then(records::credentials);
-                self.feed(number, Input::Credentials(answer));
+                let answer = self.world.store.query(&stored::look_up(&account));
+                self.feed(number, Input::Credentials(answer.and_then(records::credentials)));
             }
             Effect::FindTokens { account, client } => {
                 let found = self.world.store.query(&Query::Field(tokens::key(account.as_str()), client));
@@ -185,6 +184,7 @@ impl Machines {
             }
             Effect::Order(to, order) => self.world.session_input(to.as_str(), session::Input::Order(order)),
             Effect::SaveKeys { .. } | Effect::FetchKeys(_) | Effect::VerifyPassword(_) => unreachable!(),
+            Effect::FindVerifier(..) => unreachable!(),
             Effect::Derive(derivation) => self.feed(number, Input::Derived(derivation.run())),
             Effect::LoggedIn(..) | Effect::LoginFailed { .. } | Effect::TooLarge { .. } => {}
             Effect::CheckInvitation(_) => {

@@ -76,7 +76,11 @@ impl Exchange {
                 self.success(Some(proof.into_bytes()))
             }
             (_, Some(refusal)) => Err(refusal),
-            (Err(failure), None) => Err(failure.because("the password or the channel binding is wrong")),
+            // The keys of a verifier can be outdated, so only the source can call a password wrong.
+            (Err(failure), None) => Err(self
+                .outage
+                .take()
+                .unwrap_or_else(|| failure.because("the password or the channel binding is wrong"))),
         }
     }
 

@@ -109,7 +109,8 @@ fn a_device_password_gets_a_challenge_while_the_source_of_the_keys_is_unavailabl
     context.provider.has_sources = true;
     let (mut exchange, _) = Exchange::start(scram(Hash::Sha1, false), Some(b"n,,n=juliet,r=client"), context);
     assert!(matches!(exchange.handle_credentials(Ok(Some(account.clone()))), Step::FetchKeys(_)));
-    let challenge = text(exchange.handle_verified(Err(Failure::TemporaryAuthFailure.into())));
+    exchange.handle_verified(Err(Failure::TemporaryAuthFailure.into()));
+    let challenge = text(exchange.handle_verifier(None));
     assert!(challenge.contains(&STANDARD.encode(&account.devices[0].keys(Hash::Sha1).unwrap().salt)));
     // Any other password may be the right one.
     let proof = format!("c=biws,r=clientserver,p={}", STANDARD.encode([0; 20]));

@@ -1,0 +1,52 @@
+//! Keeps and finds the verifiers that let clients resume while the source of their account is unavailable.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
+use jid::BareJid;
+use muster_proto::sasl::verifier::{VerifierAnswer, VerifierQuery};
+use muster_proto::session::verifiers::{VerifierRequest, read_answer};
+use muster_proto::stream::Input;
+use tokio::time::{Instant, sleep};
+
+use super::Socket;
+use crate::context::NodeContext;
+
+/// How long a login waits for a session to lose its connection. A client can notice the loss before the owner does.
+const DETACH_WAIT_MAX: Duration = Duration::from_secs(2);
+/// The pause between two queries during that time.
+const QUERY_PAUSE: Duration = Duration::from_millis(200);
+
+impl Socket {
+    /// Gives the verifier of the login to the session with this number, if the login has one.
+    pub(super) fn keep_verifier(&mut self, sid: u64) {
+        if let Some((verifier, account)) = self.stream.take_verifier().zip(self.stream.account()) {
+            // The request leaves at once, and its result is of no use.
+            drop(self.context.request_entity(VerifierRequest::Keep(sid, verifier).to_stanza(account)));
+        }
+    }
+
+    /// Asks the sessions of the account for a verifier. The login holds no permit meanwhile.
+    pub(super) fn find_verifier(&self, account: BareJid, query: VerifierQuery, ctx: &mut Context<Self>) {
+        let answer = find(self.context.clone(), account, VerifierRequest::Find(query));
+        ctx.spawn(answer.into_actor(self).map(|answer, socket, ctx| {
+            socket.note_guess(answer.tests_password());
+            let found = if let VerifierAnswer::Found(found) = answer { Some(Box::new(found)) } else { None };
+            socket.feed(Input::Verifier(found), ctx);
+            socket.wake();
+        }));
+    }
+}
+
+async fn find(context: Arc<NodeContext>, account: BareJid, request: VerifierRequest) -> VerifierAnswer {
+    let deadline = Instant::now() + DETACH_WAIT_MAX;
+    loop {
+        let answer = context.request_entity(request.to_stanza(&account)).await;
+        match answer.ok().as_ref().and_then(read_answer) {
+            // An owner can refuse requests while it takes over.
+            Some(VerifierAnswer::Connected) | None if Instant::now() < deadline => sleep(QUERY_PAUSE).await,
+            answer => return answer.unwrap_or(VerifierAnswer::Absent),
+        }
+    }
+}
