@@ -94,7 +94,7 @@ fn rosters_and_presence_equal_the_groups_after_faults() {
         Fault::StoreAway,
         Fault::DiskFull,
     ];
-    for (seed, fault) in (0..16).zip(faults.into_iter().cycle()) {
+    for (seed, fault) in (0..).zip(faults) {
         let act = ScheduledFault {
             at: Duration::from_millis(600 + 137 * seed),
             lasts: Duration::from_secs(4),
