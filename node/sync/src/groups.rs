@@ -128,7 +128,11 @@ impl<N: Node> Pass<'_, N> {
             graph.groups.iter().enumerate().filter(|(_, group)| present.insert(&group.id))
         {
             let (all, role) = (graph.expand(position), roles.get(&position).copied());
-            let members = all.users.iter().fold(0_u64, |sum, user| sum.wrapping_add(hashes[*user as usize]));
+            // The repair of a nested group changes the hash, so that the postponed removals follow.
+            let members = all
+                .users
+                .iter()
+                .fold(u64::from(all.is_partial), |sum, user| sum.wrapping_add(hashes[*user as usize]));
             let content =
                 hash(&[group.name.as_bytes(), group.description.as_bytes(), &members.to_le_bytes()]);
             let old = self.records.groups.get(&group.id).cloned().unwrap_or_default();
@@ -189,13 +193,15 @@ impl<N: Node> Pass<'_, N> {
     }
 
     /// The stored members that the group no longer has. A user who is missing in the listing leaves only with the account.
+    ///
+    /// Nobody leaves a group that contains a malformed group.
     async fn leaving(
         &self,
         group: &Changed,
         graph: &Graph,
         listing: &Listing,
     ) -> Result<Vec<BareJid>, Error> {
-        if group.record.id.is_empty() {
+        if group.record.id.is_empty() || group.position.is_some_and(|it| graph.expand(it).is_partial) {
             return Ok(vec![]);
         }
         let wanted = self.wanted(group, graph, listing);
@@ -245,7 +251,9 @@ impl<N: Node> Pass<'_, N> {
             groups::change_members(host, &id, &[], &group.leaving).await?;
         }
         if let Some(Vertex { name, description, .. }) = vertex {
-            let old = old.unwrap_or_default();
+            let mut old = old.unwrap_or_default();
+            // The domain of a room can have left the configuration.
+            old.rooms.retain(|room| host.options().conference(room.domain().as_str()).is_some());
             let configured = self.records.groups.get(&group.id).and_then(|record| record.role);
             let role = group.record.role.or(old.role.filter(|role| Some(*role) != configured));
             let (name, description) = (name.clone(), description.clone());

@@ -20,6 +20,8 @@ pub(crate) struct Vertex {
     users: Vec<u32>,
     /// Positions of nested groups.
     groups: Vec<usize>,
+    /// A direct member is a group that cannot be read.
+    has_malformed: bool,
 }
 
 /// All groups.
@@ -36,6 +38,8 @@ pub(crate) struct Expansion {
     pub(crate) users: Vec<u32>,
     /// The last change of any of these groups.
     pub(crate) modified: u64,
+    /// One of the nested groups cannot be read, so users can be missing.
+    pub(crate) is_partial: bool,
 }
 
 impl Graph {
@@ -51,7 +55,7 @@ impl Graph {
         let by_name = |name: &str| {
             u32::try_from(listing.position(&BareJid::new(&format!("{name}@{domain}")).ok()?)?).ok()
         };
-        let (mut graph, mut others) = (Self::default(), vec![]);
+        let (mut graph, mut others, mut unread) = (Self::default(), vec![], HashSet::new());
         let add = |entry: Result<Group, Malformed>| match entry {
             Ok(Group { dn, id, name, description, members, modified }) => {
                 let (mut direct, mut unknown) = (vec![], vec![]);
@@ -75,11 +79,13 @@ impl Graph {
                     modified,
                     users: direct,
                     groups: vec![],
+                    has_malformed: false,
                 });
                 others.push(unknown);
             }
             Err(Malformed { dn, id, problem }) => {
                 graph.malformed.extend(id);
+                unread.insert(Dn::new(&dn));
                 report.skip(dn, format_args!("The entry {problem}."));
             }
         };
@@ -88,6 +94,7 @@ impl Graph {
             graph.groups.iter().map(|group| group.dn.clone()).zip(0..).collect();
         for (group, others) in graph.groups.iter_mut().zip(others) {
             group.groups = others.iter().filter_map(|dn| positions.get(dn).copied()).collect();
+            group.has_malformed = others.iter().any(|dn| unread.contains(dn));
         }
         Ok(graph)
     }
@@ -95,9 +102,10 @@ impl Graph {
     /// Follows the nested groups of the group at this position.
     pub(crate) fn expand(&self, position: usize) -> Expansion {
         let (mut seen, mut open) = (HashSet::from([position]), vec![position]);
-        let mut all = Expansion { users: vec![], modified: 0 };
+        let mut all = Expansion { users: vec![], modified: 0, is_partial: false };
         while let Some(group) = open.pop().map(|position| &self.groups[position]) {
             all.users.extend(&group.users);
+            all.is_partial |= group.has_malformed;
             all.modified = all.modified.max(group.modified);
             open.extend(group.groups.iter().filter(|nested| seen.insert(**nested)));
         }

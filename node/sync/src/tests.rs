@@ -25,6 +25,7 @@ struct Server {
     users: Vec<User>,
     malformed: Vec<Malformed>,
     groups: Vec<Group>,
+    malformed_groups: Vec<Malformed>,
     /// A listing of users fails after so many entries.
     size_limit: Option<usize>,
 }
@@ -53,7 +54,12 @@ impl Reader for Server {
     }
 
     async fn groups(&mut self, each: impl FnMut(Result<Group, Malformed>)) -> Result<(), Error> {
-        self.groups.iter().cloned().map(Ok).for_each(each);
+        self.groups
+            .iter()
+            .cloned()
+            .map(Ok)
+            .chain(self.malformed_groups.iter().cloned().map(Err))
+            .for_each(each);
         Ok(())
     }
 }

@@ -1,7 +1,10 @@
 //! Shared groups from the directory, their settings and their roles.
 
 use jid::BareJid;
+use muster_ldap::Malformed;
+use muster_proto::accounts::AccountEnvironment;
 use muster_proto::groups::{self, Group, GroupId, Role};
+use muster_proto::store::{Key, Write, collection};
 use muster_proto::testing::accounts::finish;
 
 use super::{Company, DOMAIN, address};
@@ -24,6 +27,36 @@ fn a_group_has_the_users_of_its_nested_groups_also_in_a_cycle() {
     company.server.groups.retain(|group| group.name != "Mantua");
     company.pass();
     assert_eq!((company.group("mantua"), company.members("italy")), (None, "user1".into()));
+}
+
+#[test]
+fn nobody_leaves_a_group_that_reaches_a_malformed_group() {
+    let mut company = Company::of(10);
+    company.set_group("Italy", &["Verona", "user0"]);
+    company.set_group("Europe", &["Italy"]);
+    company.pass();
+    company.server.groups.retain(|group| group.name != "Verona");
+    let (dn, id, problem) = ("cn=Verona".into(), Some("Verona".into()), "has no name".into());
+    company.server.malformed_groups.push(Malformed { dn, id, problem });
+    company.set_group("Italy", &["Verona", "user1"]);
+    company.pass();
+    assert_eq!([company.members("italy"), company.members("europe")], ["juliet romeo user0 user1"; 2]);
+
+    company.server.malformed_groups.clear();
+    company.set_group("Verona", &["romeo", "juliet"]);
+    company.pass();
+    assert_eq!([company.members("italy"), company.members("europe")], ["juliet romeo user1"; 2]);
+}
+
+#[test]
+fn a_room_of_a_former_domain_does_not_stop_a_group() {
+    let mut company = Company::of(1);
+    let rooms = [BareJid::new("hall@conference.former.example").unwrap()].into();
+    let json = serde_json::to_vec(&Group { rooms, ..company.group("verona").unwrap() }).unwrap();
+    let write = Write::SetField(Key::new(collection::GROUPS, DOMAIN), "verona".into(), json);
+    finish(company.world.host().write(vec![write])).unwrap();
+    company.set_group("Verona", &["romeo", "juliet", "user0"]);
+    assert_eq!((company.pass().skipped_count, company.members("verona")), (0, "juliet romeo user0".into()));
 }
 
 #[test]
