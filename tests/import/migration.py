@@ -1,13 +1,14 @@
 #!/usr/bin/env python3
 """`muster import` against real processes and clients. It needs slixmpp.
 
-Usage: migration.py MUSTER [CASE...]   A case is the name of an archive, `changes`, `interruption` or `cluster`. The default is all.
+Usage: migration.py MUSTER [CASE...]   A case is the name of an archive, `changes`, `names`, `interruption` or `cluster`. The default is all.
 """
 import asyncio
 import contextlib
 import json
 import logging
 import re
+import shutil
 import sqlite3
 import subprocess
 import sys
@@ -197,6 +198,38 @@ def changes(site):
         until("the files of removed accounts are deleted", lambda: not any(opens(url) for url in server.case["uploads"]))
 
 
+def names(site):
+    """Another user of a name inherits nothing, and a source without a service removes no room."""
+    server = Server(site, "names", "prosody-files")
+    add = lambda jid: run(*server.command("user", "add", jid), input="native-password\n")
+    files = lambda: [path for path in (server.dir / "files").rglob("*") if path.is_file() and "99999" in path.parts]
+    (server.source / "harbour%2eexample/accounts/sleeper.dat").unlink()
+    add(BRUNO)
+    assert "must not inherit" in server.imports()
+
+    async def rights():
+        ada, owner = await server.login(ADA), await server.login("4711@harbour.example")
+        roster = {it.get("jid"): it.get("subscription", "none") for it in (await ada.get("<query xmlns='jabber:iq:roster'/>"))[0]}
+        owners = await owner.get(f"<query xmlns='{check.MUC}#admin'><item affiliation='owner'/></query>", "board@conference.harbour.example")
+        await asyncio.gather(ada.disconnect(), owner.disconnect())
+        return roster.get("sleeper@harbour.example"), roster.get(BRUNO), BRUNO in [it.get("jid") for it in owners.iterfind(".//{*}item")]
+
+    with server.running():
+        assert asyncio.run(rights()) == ("none", None, False)
+        run(*server.command("user", "remove", BRUNO))
+    # This is what the report advises if both accounts belong to one user.
+    server.imports()
+    shutil.rmtree(server.source / "conference%2eharbour%2eexample")
+    assert "rooms that were imported into conference.harbour.example. They stay." in server.imports()
+    with server.running():
+        assert asyncio.run(rights()) == ("none", "both", True) and files()
+        for jid in run(*server.command("user", "list")).split():
+            run(*server.command("user", "remove", jid))
+        until("the files of removed accounts are deleted", lambda: not files())
+        add(ADA)
+    assert "no import created" not in server.imports() and not files()
+
+
 def interruption(site):
     """An import that is killed while it writes continues to the same result. A second import meanwhile is refused."""
     whole, killed = (Server(site, name, "prosody-files") for name in ("whole", "killed"))
@@ -248,7 +281,7 @@ def cluster(site):
 
 if __name__ == "__main__":
     logging.disable(logging.CRITICAL)
-    scenarios = {scenario.__name__: scenario for scenario in (changes, interruption, cluster)}
+    scenarios = {scenario.__name__: scenario for scenario in (changes, names, interruption, cluster)}
     for name in sys.argv[2:] or [*EXPECTED, *scenarios]:
         print(f"== {name}", flush=True)
         with Site(sys.argv[1]) as site:

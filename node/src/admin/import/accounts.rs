@@ -24,12 +24,35 @@ pub(super) const LOGIN: &str = "login";
 
 pub(super) const REMOVED_HERE: &str =
     "It was removed on Muster after an earlier import, and does not come back.";
-const EXISTS_HERE: &str = "Muster has an account of this name that no import created. To replace it, remove it with \
-                           `muster user remove`, start and stop a node, and import again.";
+pub(super) const EXISTS_HERE: &str = "Muster has an account of this name that no import created. It gets no data, contacts \
+    or rights of the old account. If both belong to one user, remove it with `muster user remove`, start and stop a node, \
+    and import again.";
 const BEING_REMOVED: &str =
     "An earlier account of this name is being removed. Start and stop a node, and import again.";
 const NO_PASSWORD: &str = "The source has no password for it, so probably it was deleted. If the old server used LDAP, \
                            configure [domain.accounts] and import again.";
+
+/// The user who has a local name of the source after the import.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Successor {
+    /// The same user: the account is imported, or comes from the directory.
+    Same,
+    /// The name is free.
+    Nobody,
+    /// Muster has another account of this name.
+    Other,
+}
+
+impl Successor {
+    /// Why a name that does not keep its user gets no right.
+    pub fn reason(self) -> &'static str {
+        if self == Self::Other {
+            "Muster's account of this name is not the imported one, and must not inherit this."
+        } else {
+            "There is no such account. A later user of that name must not inherit this."
+        }
+    }
+}
 
 /// The login of an account as it was imported.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -99,9 +122,8 @@ impl Import<'_> {
             (Some(current), Some(login)) => {
                 Ok(self.update(&address, &account, (current, before), login).await?)
             }
-            (Some(current), None) if is_mirrored && account.credentials.is_none() => {
-                self.adopt(&address, current).await?
-            }
+            (Some(current), None) if self.is_replacement(&address, current).await? => Err(REMOVED_HERE),
+            (Some(_), None) if is_mirrored && account.credentials.is_none() => Ok(self.adopt(&address)),
             (Some(_), None) => Err(EXISTS_HERE),
         };
         let mut writes = match written {
@@ -114,8 +136,14 @@ impl Import<'_> {
         let (units, profile) = self.account_units(&address, &mut account);
         let profile =
             (profile != (None, None)).then(|| self.spool.borrow_mut().push(&profile)).transpose()?;
+        let has_contacts = !account.roster.is_empty()
+            || !account.requests.is_empty()
+            || fields.contains_key(ledger::CONTACTS);
+        let contacts = has_contacts
+            .then(|| self.spool.borrow_mut().push(&(&account.roster, &account.requests)))
+            .transpose()?;
         self.update_owner(&address, |owner| {
-            (owner.is_new, owner.profile) = (current.is_none(), profile);
+            (owner.is_new, owner.profile, owner.contacts) = (current.is_none(), profile, contacts);
             owner.has_open_nodes = profile.is_some() || fields.contains_key(ledger::NODES);
             owner.has_open_offline = fields.contains_key(ledger::OFFLINE);
         });
@@ -130,6 +158,35 @@ impl Import<'_> {
     /// Whether the source has a usable record of this account.
     pub(super) fn is_in_source(&self, address: &BareJid) -> bool {
         self.owner(address).is_some_and(|owner| owner.refusal != Some(NO_PASSWORD))
+    }
+
+    /// Finds out who has a local name. All accounts of the source must be known.
+    pub(super) async fn successor(&self, user: &BareJid) -> Result<Successor> {
+        let (refusal, domain) = (self.owner(user).map(|owner| owner.refusal), user.domain().as_str());
+        if refusal == Some(None) {
+            return Ok(Successor::Same);
+        }
+        let is_refused = self.is_in_source(user);
+        let Some(current) = stored::account(&self.target.query(stored::look_up(user)).await?) else {
+            return Ok(if !is_refused && self.has_sources(domain) {
+                Successor::Same
+            } else {
+                Successor::Nobody
+            });
+        };
+        // A domain without data in the source was another server for the old one, and may have been this one.
+        let is_foreign = !self.hosts.borrow().contains(domain);
+        let login = Query::Field(ledger::key(user.as_str()), LOGIN.to_owned());
+        let is_same = !is_refused
+            && (self.target.value(login).await?.is_some()
+                || (is_foreign || current.external.is_some())
+                    && !self.is_replacement(user, &current).await?);
+        Ok(if is_same { Successor::Same } else { Successor::Other })
+    }
+
+    /// Whether this account was created after the removal of an imported one.
+    async fn is_replacement(&self, address: &BareJid, current: &Credentials) -> Result<bool> {
+        Ok(self.listing(address).await?.is_some_and(|listing| current.generation >= Some(listing.at)))
     }
 
     /// The writes that create an account, or the reason against it.
@@ -171,18 +228,10 @@ impl Import<'_> {
         Ok(Ok(writes))
     }
 
-    /// The writes that give the data of a user to the account that a directory has made, or the reason against it.
-    async fn adopt(
-        &self,
-        address: &BareJid,
-        current: &Credentials,
-    ) -> Result<std::result::Result<Vec<Write>, &'static str>> {
-        // The directory has given the name to another user since an earlier run.
-        if self.listing(address).await?.is_some_and(|listing| current.generation >= Some(listing.at)) {
-            return Ok(Err(REMOVED_HERE));
-        }
+    /// The writes that give the data of a user to the account that a directory has made.
+    fn adopt(&self, address: &BareJid) -> Vec<Write> {
         self.report.count(Kind::Account, Outcome::Changed, 1);
-        Ok(Ok(vec![self.listing_write(address), ledger::write(address.as_str(), LOGIN, &Login::default())]))
+        vec![self.listing_write(address), ledger::write(address.as_str(), LOGIN, &Login::default())]
     }
 
     /// The writes that apply a new password or state of the source. A password that was changed on Muster stays.

@@ -1,19 +1,26 @@
 //! The small data of an account: contacts, subscription requests, the block list, preferences and private XML.
 
+use futures_util::future::try_join_all;
 use jid::{BareJid, Jid};
 use muster_features::account::import as stored;
 use muster_import::{Account, ArchivePreferences, Contact, Request};
-use muster_proto::accounts::records;
+use muster_proto::accounts::{records, references};
 use muster_proto::session::Item;
 use muster_proto::stanza::PresenceType;
 use muster_proto::store::{Key, Write, collection};
 use muster_proto::xml::{Build, el};
 use muster_proto::{Stanza, ns};
 
-use super::ledger::Units;
+use super::accounts::{REMOVED_HERE, Successor};
+use super::ledger::{self, Units};
 use super::report::Kind;
 use super::spool::Profile;
-use super::{Import, convert};
+use super::{CONCURRENT_MAX, Import, Result, convert};
+
+/// The bytes of spooled contacts after which the writes go to the store.
+const BATCH_BYTES_MAX: usize = 1 << 20;
+
+const NO_SUBSCRIPTION: &str = "There is no such account. The contact stays without it, because a later user of that name must not inherit it.";
 
 /// The write of an open subscription request (RFC 6121 §3.1.3).
 fn request_write(account: &BareJid, from: &BareJid, request: &Request) -> Write {
@@ -26,27 +33,46 @@ fn request_write(account: &BareJid, from: &BareJid, request: &Request) -> Write 
 }
 
 impl Import<'_> {
-    /// The units of an account, and the parts that are converted together with its nodes.
-    pub(super) fn account_units(&self, address: &BareJid, account: &mut Account) -> (Units, Profile) {
-        let mut units = Units::default();
-        let prepare = |kind, text: &str| {
-            let refuse = |error| {
-                self.report.left_out(
-                    kind,
-                    1,
-                    format_args!("{address}, {text}"),
-                    &convert::invalid_address(error),
-                );
-            };
-            Jid::new(text).map(Jid::into_bare).map_err(refuse).ok()
-        };
-        if account.roster.len() > self.options().limits.roster_items_max {
+    /// Merges the contacts and subscription requests of all accounts. Only now is it known which local names have an account.
+    pub(super) async fn merge_contacts(&self) -> Result {
+        self.target.settle().await?;
+        let mut open: Vec<_> = self
+            .owners
+            .borrow()
+            .iter()
+            .filter_map(|(account, it)| Some((it.contacts?, account.clone())))
+            .collect();
+        open.sort_unstable();
+        let (mut batch, mut bytes) = (vec![], 0);
+        for (index, ((_, length), account)) in open.iter().enumerate() {
+            batch.push(self.account_contacts(account));
+            bytes += length;
+            if batch.len() == CONCURRENT_MAX || bytes >= BATCH_BYTES_MAX || index + 1 == open.len() {
+                try_join_all(std::mem::take(&mut batch)).await?;
+                self.target.flush().await?;
+                bytes = 0;
+            }
+        }
+        Ok(())
+    }
+
+    async fn account_contacts(&self, address: &BareJid) -> Result {
+        let (owner, mut units) = (self.owner(address).unwrap_or_default(), Units::default());
+        let (roster, requests): (Vec<Contact>, Vec<Request>) = self.spool.borrow().read(owner.contacts)?;
+        if roster.len() > self.options().limits.roster_items_max {
             self.report
                 .warn("Some rosters exceed limits.roster_items_max. Their users cannot add contacts.".into());
         }
-        for Contact { jid, name, to, from, ask, approved, groups } in std::mem::take(&mut account.roster) {
-            let Some(contact) = prepare(Kind::Contact, &jid) else { continue };
-            let mut item = Item { name, to, from, ask: ask && !to, approved, ..Item::default() };
+        for Contact { jid, name, to, from, ask, approved, groups } in roster {
+            let Some((contact, exists)) = self.peer(Kind::Contact, address, &jid, &mut units).await? else {
+                continue;
+            };
+            let mut item = Item { name, ..Item::default() };
+            if exists {
+                item = Item { to, from, ask: ask && !to, approved, ..item };
+            } else if to || from || ask || approved {
+                self.report.detail(format_args!("subscription of {contact}"), address, NO_SUBSCRIPTION);
+            }
             item.groups.extend(groups.into_iter().filter(|group| !group.is_empty()));
             units.add(
                 Kind::Contact,
@@ -54,10 +80,59 @@ impl Import<'_> {
                 records::contact_writes(address, &contact, &item, self.options()),
             );
         }
-        for request in &account.requests {
-            let Some(from) = prepare(Kind::Request, &request.from) else { continue };
-            units.add(Kind::Request, &from, vec![request_write(address, &from, request)]);
+        for request in &requests {
+            match self.peer(Kind::Request, address, &request.from, &mut units).await? {
+                Some((from, true)) => {
+                    units.add(Kind::Request, &from, vec![request_write(address, &from, request)])
+                }
+                Some((from, false)) => {
+                    let place = format_args!("{address}, {from}");
+                    self.report.left_out(Kind::Request, 1, place, Successor::Nobody.reason());
+                }
+                None => {}
+            }
         }
+        let section = self.section(address, ledger::CONTACTS, owner.is_new).await?;
+        let writes =
+            self.merge((address, address.as_str()), (ledger::CONTACTS, section), units, owner.is_new);
+        self.target.write(address.as_str(), writes.await?);
+        Ok(())
+    }
+
+    /// The address of a contact or of the sender of a request, and whether that user exists. `None`: the unit is left out.
+    async fn peer(
+        &self,
+        kind: Kind,
+        account: &BareJid,
+        text: &str,
+        units: &mut Units,
+    ) -> Result<Option<(BareJid, bool)>> {
+        let leave_out = |reason: &str| {
+            self.report.left_out(kind, 1, format_args!("{account}, {text}"), reason);
+            Ok(None)
+        };
+        let peer = match Jid::new(text) {
+            Ok(jid) => jid.into_bare(),
+            Err(error) => return leave_out(&convert::invalid_address(error)),
+        };
+        if !references::is_local(&peer, self.options()) {
+            return Ok(Some((peer, true)));
+        }
+        // The removal clears the rosters. The same entry can belong to a new user of the name by now.
+        if self.owner(&peer).is_some_and(|owner| owner.refusal == Some(REMOVED_HERE)) {
+            units.keep(kind, &peer);
+            return leave_out(REMOVED_HERE);
+        }
+        match self.successor(&peer).await? {
+            Successor::Same => Ok(Some((peer, true))),
+            Successor::Nobody => Ok(Some((peer, false))),
+            other @ Successor::Other => leave_out(other.reason()),
+        }
+    }
+
+    /// The units of an account apart from its contacts, and the parts that are converted together with its nodes.
+    pub(super) fn account_units(&self, address: &BareJid, account: &mut Account) -> (Units, Profile) {
+        let mut units = Units::default();
         let blocked = self.addresses("blocked address", address, &account.blocked);
         if !blocked.is_empty() {
             units.add(Kind::BlockList, "", vec![stored::block_list(address, blocked)]);

@@ -5,14 +5,16 @@ use std::io;
 use std::sync::Arc;
 
 use anyhow::Context;
+use jid::BareJid;
 use muster_cluster::hash64;
 use muster_import::Upload;
+use muster_proto::accounts::mirror;
 use muster_proto::archive::DAY;
 use muster_proto::options::HostKind;
 use muster_proto::store::{Key, Write, collection};
 use muster_proto::upload::{FileLocation, IMPORTED_DAY};
 
-use super::accounts::REMOVED_HERE;
+use super::accounts::{EXISTS_HERE, REMOVED_HERE};
 use super::report::{Kind, Outcome};
 use super::{Import, ImportError, Result, target};
 use crate::admin::backup::files::FileStore;
@@ -23,7 +25,7 @@ use crate::runtime::file_store::FileDirectory;
 const IDS: u64 = 1 << 48;
 
 impl Import<'_> {
-    /// Copies a file, and adds it to the index of its uploader. So the removal of that account deletes the file.
+    /// Copies a file, and adds it to the index of its uploader, or else of its domain. So their removal deletes the file.
     pub(super) async fn file(&self, source: &Upload, file: io::Result<File>) -> Result {
         let leave_out = |reason: &str| {
             self.report.left_out(Kind::File, 1, source.file.display(), reason);
@@ -37,11 +39,16 @@ impl Import<'_> {
         };
         let uploader =
             source.uploader.as_ref().and_then(|address| self.hosted(address, HostKind::Users).ok());
-        let owner = match uploader.and_then(|account| Some((self.owner(&account)?.refusal, account))) {
-            Some((None, account)) => account.to_string(),
-            Some((Some(REMOVED_HERE), _)) => return leave_out("Its account was removed on Muster."),
+        let owner = match uploader {
+            Some(account) if self.owner(&account).is_some_and(|it| it.refusal.is_none()) => {
+                account.to_string()
+            }
+            Some(account) if self.was_removed(&account).await? => {
+                return leave_out("Its account was removed on Muster.");
+            }
             // The messages of other users still have the link.
-            _ => target::OWNER.to_owned(),
+            Some(account) => account.domain().as_str().to_owned(),
+            None => self.domain_of(source).unwrap_or_else(|| target::OWNER.to_owned()),
         };
         self.warn_about_links(source);
         let (index, path) = (Key::new(collection::UPLOADS, owner.as_str()), location.path());
@@ -60,6 +67,29 @@ impl Import<'_> {
         self.target.write(&owner, vec![Write::Append(index, id, path.into_bytes())]);
         self.report.count(Kind::File, Outcome::New, 1);
         Ok(())
+    }
+
+    /// Whether Muster has removed an uploader that this run does not import.
+    async fn was_removed(&self, account: &BareJid) -> Result<bool> {
+        match self.owner(account).and_then(|owner| owner.refusal) {
+            Some(REMOVED_HERE) => Ok(true),
+            Some(EXISTS_HERE) => Ok(false),
+            _ => Ok(!target::patiently(async || mirror::is_unused(&self.target.host, account).await).await?),
+        }
+    }
+
+    /// The domain whose erasure deletes a file without a local uploader. The names in the source or its only domain show it.
+    fn domain_of(&self, source: &Upload) -> Option<String> {
+        let find = |host: &str| self.options().domains.find(host).map(|(domain, _)| domain.name.clone());
+        let (uploader, host) =
+            (source.uploader.as_ref().map(|it| it.domain.as_str()), source.host.as_deref());
+        let parent = host.and_then(|host| Some(host.split_once('.')?.1));
+        [uploader, host, parent].into_iter().flatten().find_map(find).or_else(|| {
+            let hosts = self.hosts.borrow();
+            let mut domains = hosts.iter().filter_map(|host| find(host));
+            let first = domains.next()?;
+            domains.all(|other| other == first).then_some(first)
+        })
     }
 
     async fn copy(&self, location: FileLocation, mut file: File) -> anyhow::Result<()> {

@@ -4,11 +4,12 @@ use std::collections::BTreeSet;
 
 use jid::{BareJid, Jid};
 use muster_import::Address;
+use muster_proto::accounts::stored;
 use muster_proto::groups::{self, Group, GroupError, GroupId, Member, clean_name};
 use muster_proto::store::{Query, Write};
 use serde::{Deserialize, Serialize};
 
-use super::accounts::REMOVED_HERE;
+use super::accounts::{REMOVED_HERE, Successor};
 use super::ledger::{self, CHANGED_ON_BOTH};
 use super::report::{Kind, Outcome};
 use super::target::patiently;
@@ -16,6 +17,8 @@ use super::{Import, ImportError, Result};
 
 /// The beginning of the field of a group in the ledger of its domain.
 const PREFIX: &str = "group ";
+
+const NOT_YET: &str = "It has no account yet. Import again when the directory has created it.";
 
 /// A group as it was imported.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -66,7 +69,7 @@ impl Import<'_> {
             settings: Some(settings),
             ..Imported::default()
         };
-        new.members = self.group_members(&id, source).await?;
+        new.members = self.group_members(&id, source, &old.members).await?;
         if !self.is_complete(&Address::new(&source.id, &source.domain).to_string()) {
             new.members.extend(old.members.iter().cloned());
         }
@@ -92,7 +95,10 @@ impl Import<'_> {
         }
         let added: Vec<_> = new.members.difference(&old.members).cloned().map(Member::from).collect();
         let removed: Vec<_> = old.members.difference(&new.members).cloned().collect();
-        groups::change_members(host, &id, &added, &removed).await?;
+        for user in groups::change_members(host, &id, &added, &removed).await?.unknown {
+            self.report.detail(format_args!("member {user}"), &id, NOT_YET);
+            new.members.remove(&user);
+        }
         self.target.write(&id.domain, vec![ledger::write(&id.domain, &field, &new)]);
         Ok(())
     }
@@ -121,17 +127,26 @@ impl Import<'_> {
         group
     }
 
-    async fn group_members(&self, id: &GroupId, source: &muster_import::Group) -> Result<BTreeSet<BareJid>> {
+    /// The members that can be in the group. `old` has those of the last run.
+    async fn group_members(
+        &self,
+        id: &GroupId,
+        source: &muster_import::Group,
+        old: &BTreeSet<BareJid>,
+    ) -> Result<BTreeSet<BareJid>> {
         let (mut members, is_here) = (BTreeSet::new(), |user: &BareJid| user.domain().as_str() == id.domain);
         for user in self.addresses("member", id, &source.members).into_iter().map(Jid::into_bare) {
-            match is_here(&user) && self.has_account(&user).await? {
-                true => drop(members.insert(user)),
-                false => self.report.detail(
-                    format_args!("member {user}"),
-                    id,
-                    "It is no account of the group's domain.",
-                ),
-            }
+            let is_known = old.contains(&user) || self.owner(&user).is_some();
+            let reason = match self.successor(&user).await? {
+                _ if !is_here(&user) => "It is no account of the group's domain.",
+                Successor::Same if is_known || self.target.value(stored::look_up(&user)).await?.is_some() => {
+                    members.insert(user);
+                    continue;
+                }
+                Successor::Same => NOT_YET,
+                other => other.reason(),
+            };
+            self.report.detail(format_args!("member {user}"), id, reason);
         }
         if source.has_all_users {
             self.report.warn(format!(

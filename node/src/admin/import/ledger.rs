@@ -17,6 +17,7 @@ use super::{Import, Result};
 
 /// The sections of a ledger. Each is one field of [`collection::IMPORTED`].
 pub(super) const DATA: &str = muster_proto::imported::DATA_SECTION;
+pub(super) const CONTACTS: &str = "contacts";
 pub(super) const NODES: &str = "nodes";
 pub(super) const OFFLINE: &str = "offline";
 
@@ -48,6 +49,8 @@ pub(super) type Section = BTreeMap<String, Unit>;
 #[derive(Default)]
 pub(super) struct Units {
     wanted: BTreeMap<String, (Kind, Vec<Write>)>,
+    /// The units that stay as an earlier run has left them.
+    kept: BTreeSet<String>,
     /// A unit could not be converted, so a missing unit may still exist on the old server.
     pub is_incomplete: bool,
 }
@@ -118,11 +121,20 @@ impl Unit {
     }
 }
 
+fn unit_name(kind: Kind, name: impl std::fmt::Display) -> String {
+    format!("{} {name}", kind.singular()).trim_end().to_owned()
+}
+
 impl Units {
+    /// Neither writes nor removes a unit.
+    pub fn keep(&mut self, kind: Kind, name: impl std::fmt::Display) {
+        self.kept.insert(unit_name(kind, name));
+    }
+
     /// Adds a unit. `name` is unique within its kind, and appears in the report.
     pub fn add(&mut self, kind: Kind, name: impl std::fmt::Display, writes: Vec<Write>) {
         if !writes.is_empty() {
-            self.wanted.insert(format!("{} {name}", kind.singular()).trim_end().to_owned(), (kind, writes));
+            self.wanted.insert(unit_name(kind, name), (kind, writes));
         }
     }
 }
@@ -188,7 +200,9 @@ impl Import<'_> {
     ) -> Result<Vec<Write>> {
         let (address, format) = (owner.as_str(), hash64(self.settings.format.as_bytes()) as u16);
         let may_remove = self.settings.removes_missing || !units.is_incomplete && self.is_complete(label);
-        let is_gone = |(name, unit): &(&String, &Unit)| unit.1 == format && !units.wanted.contains_key(*name);
+        let is_gone = |(name, unit): &(&String, &Unit)| {
+            unit.1 == format && !units.wanted.contains_key(*name) && !units.kept.contains(*name)
+        };
         for (name, _) in section.iter().filter(|it| !may_remove && is_gone(it)) {
             self.report.detail(format_args!("removal of {name}"), label, MAY_BE_DAMAGED);
         }

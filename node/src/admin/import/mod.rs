@@ -86,6 +86,8 @@ struct Owner {
     has_open_offline: bool,
     /// The vCard and the older bookmarks of an account, which are converted together with its nodes.
     profile: Option<spool::Position>,
+    /// The contacts and subscription requests of an account, which are converted when all accounts are known.
+    contacts: Option<spool::Position>,
     /// The secret of a room, and whether the room is anonymous.
     room: Option<(Box<str>, bool)>,
 }
@@ -175,6 +177,7 @@ impl Import<'_> {
         archives.finish(self);
         self.merge_open_sections().await?;
         self.remove_missing().await?;
+        self.merge_contacts().await?;
         self.warn_about_mechanisms();
         self.target.settle().await
     }

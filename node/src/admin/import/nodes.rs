@@ -12,10 +12,11 @@ use muster_proto::pubsub::import::{Affiliation, ImportedItem, ImportedNode, is_n
 use muster_proto::pubsub::{Config, PubsubNode};
 use muster_proto::store::{Key, Query, Reply, collection};
 
-use super::accounts::REMOVED_HERE;
+use super::accounts::{REMOVED_HERE, Successor};
 use super::ledger::{self, Units};
 use super::parts::FullNode;
 use super::report::Kind;
+use super::spool::Profile;
 use super::{Import, Owner, Result, convert};
 
 const INVALID_NAME: &str = "Its name is empty, too long, or has control characters.";
@@ -53,7 +54,7 @@ impl Import<'_> {
             node.items.iter_mut().for_each(|item| drop(item.by.take_if(|by| by == account)));
             nodes.insert(name, node);
         }
-        let (card, bookmarks) = self.spool.borrow().read(owner.profile)?;
+        let (card, bookmarks): Profile = self.spool.borrow().read(owner.profile)?;
         let card = card.and_then(|text| {
             let card = convert::element(&text);
             let card =
@@ -165,28 +166,19 @@ impl Import<'_> {
         Ok(node)
     }
 
-    /// The address that a room or a node gives a right, or bans. A local name without an account gets no right, because the
-    /// next user of that name would inherit it.
+    /// The address that a room or a node gives a right, or bans. A local name gets a right only if it keeps its user.
     pub(super) async fn holder(&self, text: &str, is_ban: bool, place: &str) -> Result<Option<Jid>> {
         let what = format!("{} {text}", if is_ban { "ban of" } else { "right of" });
         let refuse = |error| self.report.detail(&what, place, &convert::invalid_address(error));
         let Ok(jid) = Jid::new(text).map_err(refuse) else { return Ok(None) };
         let user = jid.to_bare();
-        if is_ban || !references::is_local(&user, self.options()) || self.has_account(&user).await? {
+        if is_ban || !references::is_local(&user, self.options()) {
             return Ok(Some(jid));
         }
-        self.report.detail(
-            what,
-            place,
-            "There is no such account. A later user of that name must not inherit this.",
-        );
-        Ok(None)
-    }
-
-    /// Whether a local address has an account after this import, or can get one from its directory.
-    pub(super) async fn has_account(&self, user: &BareJid) -> Result<bool> {
-        Ok(self.owner(user).is_some_and(|owner| owner.refusal.is_none())
-            || self.has_sources(user.domain().as_str())
-            || self.target.value(muster_proto::accounts::stored::look_up(user)).await?.is_some())
+        let successor = self.successor(&user).await?;
+        if successor != Successor::Same {
+            self.report.detail(what, place, successor.reason());
+        }
+        Ok((successor == Successor::Same).then_some(jid))
     }
 }

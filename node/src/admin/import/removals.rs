@@ -22,25 +22,13 @@ impl Import<'_> {
         let domains: Vec<_> =
             self.hosts.borrow().iter().filter_map(|host| self.options().domain(host)).collect();
         for domain in domains {
-            let listed = self.listed(&domain.name).await?;
-            let found = listed.iter().filter(|account| self.is_in_source(account)).count();
-            // A source with few of the earlier accounts is another part of the data, such as the export of one user.
-            if found * 2 <= listed.len() && !self.settings.removes_missing {
-                if found < listed.len() {
-                    self.report.warn(format!(
-                        "The source lacks {} of the {} accounts that were imported into {}. They stay. \
-                         --remove-missing removes them.",
-                        listed.len() - found,
-                        listed.len(),
-                        domain.name
-                    ));
-                }
+            if self.missing(&domain.name, HostKind::Users).await?.is_none() {
                 continue;
             }
             self.remove_missing_groups(&domain.name).await?;
             for (host, kind) in domain.hosts().filter(|(_, kind)| *kind != HostKind::Upload) {
-                for address in self.listed(host).await?.iter().filter(|it| !self.is_in_source(it)) {
-                    self.remove(address, kind).await?;
+                for address in self.missing(host, kind).await?.unwrap_or_default() {
+                    self.remove(&address, kind).await?;
                     self.target.flush().await?;
                 }
             }
@@ -50,6 +38,31 @@ impl Import<'_> {
             self.report.warn(format!("{text} --remove-missing overrides that."));
         }
         Ok(())
+    }
+
+    /// The imported addresses at a host that the source lacks. `None`: nothing may be removed.
+    ///
+    /// A source with few of the earlier addresses is another part of the data, such as the export of one user.
+    async fn missing(&self, host: &str, kind: HostKind) -> Result<Option<Vec<BareJid>>> {
+        let mut addresses = self.listed(host).await?;
+        let listed = addresses.len();
+        addresses.retain(|address| !self.is_in_source(address));
+        if addresses.len() * 2 < listed || self.settings.removes_missing {
+            return Ok(Some(addresses));
+        }
+        if !addresses.is_empty() {
+            let what = match kind {
+                HostKind::Users => "accounts",
+                HostKind::Rooms => "rooms",
+                HostKind::PubSub | HostKind::Upload => "nodes",
+            };
+            self.report.warn(format!(
+                "The source lacks {} of the {listed} {what} that were imported into {host}. They stay. \
+                 --remove-missing removes them.",
+                addresses.len()
+            ));
+        }
+        Ok(None)
     }
 
     /// The addresses at a host that a source of this format has brought.
@@ -71,7 +84,7 @@ impl Import<'_> {
             return Ok(());
         }
         let fields = self.target.fields(Query::Map(ledger::key(address.as_str()))).await?;
-        let sections = [ledger::DATA, ledger::NODES, ledger::OFFLINE]
+        let sections = [ledger::DATA, ledger::CONTACTS, ledger::NODES, ledger::OFFLINE]
             .map(|name| ledger::read::<Section>(fields.get(name)));
         let places: Places =
             sections.into_iter().flatten().flat_map(Section::into_values).flat_map(|unit| unit.2).collect();

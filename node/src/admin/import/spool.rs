@@ -1,9 +1,12 @@
-//! A temporary file for the profiles of accounts. They wait there for the nodes of their accounts, which arrive much later.
+//! A temporary file for data that needs later records. A profile waits for the nodes of its account, and contacts wait for all accounts.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::PathBuf;
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 
 use super::{ImportError, Result};
 
@@ -31,19 +34,19 @@ fn create() -> io::Result<File> {
 }
 
 impl Spool {
-    pub fn push(&mut self, profile: &Profile) -> Result<Position> {
+    pub fn push(&mut self, value: &impl Serialize) -> Result<Position> {
         let file = match &mut self.0 {
             Some(file) => file,
             none => none.insert(create().map_err(failure)?),
         };
-        let (offset, json) = (self.1, serde_json::to_vec(profile).map_err(failure)?);
+        let (offset, json) = (self.1, serde_json::to_vec(value).map_err(failure)?);
         file.write_all_at(&json, offset).map_err(failure)?;
         self.1 += json.len() as u64;
         Ok((offset, json.len()))
     }
 
-    pub fn read(&self, position: Option<Position>) -> Result<Profile> {
-        let (Some(file), Some((offset, length))) = (&self.0, position) else { return Ok((None, None)) };
+    pub fn read<T: DeserializeOwned + Default>(&self, position: Option<Position>) -> Result<T> {
+        let (Some(file), Some((offset, length))) = (&self.0, position) else { return Ok(T::default()) };
         let mut json = vec![0; length];
         file.read_exact_at(&mut json, offset).map_err(failure)?;
         serde_json::from_slice(&json).map_err(failure)
