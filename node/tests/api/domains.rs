@@ -82,6 +82,8 @@ fn a_domain_is_added_suspended_and_erased_on_three_nodes_of_which_one_dies() {
     assert_eq!(third.outcome("POST /domains/verona.example/resume").0, 200);
     let mut prince = Peer::bind(&second, PRINCE, "a");
 
+    let group = json!({ "id": "guests", "rooms": [SQUARE] });
+    first.does("POST", "/groups/{domain}", "/groups/capulet.lit", group);
     first.is_refused("DELETE /domains/verona.example", 400, "confirm");
     assert_eq!(first.outcome("DELETE /domains/verona.example?confirm=verona.example").0, 202);
     prince.until("has been closed");
@@ -100,6 +102,8 @@ fn a_domain_is_added_suspended_and_erased_on_three_nodes_of_which_one_dies() {
         json!([0, 0, []])
     );
     nodes[1].is_refused(&format!("GET /rooms/{SQUARE}"), 404, "");
+    let group = nodes[1].does("GET", "/groups/{domain}/{id}", "/groups/capulet.lit/guests", Value::Null);
+    assert_eq!(group["rooms"], json!([]));
     for key in [
         Key::new(collection::PUBSUB_NODES, "pubsub.verona.example"),
         Key::new(collection::PUBSUB_USAGE, JULIET),

@@ -13,18 +13,20 @@ use muster_proto::accounts::{self, AccountError, AccountQuery, Operation, Select
 use muster_proto::domains::DomainState;
 use muster_proto::options::Domain;
 use muster_proto::stanza::{IqType, Stanza};
-use muster_proto::store::{Collection, FieldRange, Key, Query, Reply, Write, collection};
+use muster_proto::store::{Collection, FieldRange, Key, Page, Query, Reply, Write, collection};
 use muster_proto::xml::{Build, el};
 use muster_proto::{Element, groups, ns};
 use serde_json::Value;
 
-use super::{DomainAdmin, DomainError};
+use super::{DomainAdmin, DomainError, is_hosted_room};
 use crate::runtime::domains::StoredDomains;
 
 /// The pause between two rounds.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// The number of accounts, rooms or nodes that are erased at once.
 const AT_ONCE: usize = 32;
+/// The number of groups that one query reads.
+const GROUPS_PER_PAGE: usize = 500;
 
 /// Erases domains as long as the node runs.
 pub(crate) async fn run(system: System, stored: Arc<StoredDomains>) {
@@ -81,6 +83,7 @@ impl Erasure<'_> {
         }
         self.check()?;
         groups::remove_all(&host, name).await.map_err(unfinished)?;
+        self.revoke_rooms().await?;
         self.drain(collection::ROOMS, conference, async |room, _| self.destroy_room(room).await).await?;
         self.drain(collection::PUBSUB_NODES, pubsub, async |_, listing| self.delete_node(listing).await)
             .await?;
@@ -89,6 +92,7 @@ impl Erasure<'_> {
             self.drain(collection::IMPORTS, service, async |_, _| Ok(())).await?;
         }
         self.remove_accounts().await?;
+        self.discard_imported_files().await?;
         accounts::resume(&host, name).await?;
         if !self.page(&Key::new(collection::REMOVALS, name.as_str())).await?.is_empty() {
             return Err(unfinished("the removal of an account is not complete"));
@@ -184,6 +188,45 @@ impl Erasure<'_> {
         let Some(node) = listing["node"].as_str() else { return Ok(()) };
         let delete = el("delete", ns::PUBSUB_OWNER).with("node", node);
         self.request(&self.domain.pubsub, &el("pubsub", ns::PUBSUB_OWNER).child(delete)).await
+    }
+
+    /// Removes the rooms of the domain from the groups of other domains.
+    async fn revoke_rooms(&self) -> Result<(), DomainError> {
+        let (system, host) = (&self.admin.system, self.admin.system.accounts());
+        let with_groups = Query::Map(Key::new(collection::GROUP_DOMAINS, "cluster"));
+        let Reply::Map(domains) = system.storage().query(with_groups).await? else { return Ok(()) };
+        let is_erased = |room: &BareJid| room.domain().as_str() == self.domain.conference;
+        for (domain, _) in domains.iter().filter(|(name, _)| system.options().domain(name).is_some()) {
+            let mut after = String::new();
+            loop {
+                let page = groups::list(&host, domain, &after, GROUPS_PER_PAGE).await?;
+                let Some((last, _)) = page.last() else { break };
+                after.clone_from(&last.id);
+                for (id, mut group) in page.into_iter().filter(|(_, group)| group.rooms.iter().any(is_erased))
+                {
+                    self.check()?;
+                    group.rooms.retain(|room| is_hosted_room(system.options(), room));
+                    groups::put(&host, &id, &group).await.map_err(unfinished)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Queues the imported files that have no account for deletion, as [`accounts::files`] does for an account.
+    async fn discard_imported_files(&self) -> Result<(), DomainError> {
+        let [index, queue] = [collection::UPLOADS, collection::DISCARDED_FILES]
+            .map(|name| Key::new(name, self.domain.name.as_str()));
+        let oldest = Query::Page(index.clone(), Page { limit: AT_ONCE, ..Page::default() });
+        while let Reply::Page(entries) = self.admin.system.storage().query(oldest.clone()).await?
+            && let Some((last, _)) = entries.last()
+        {
+            let due_now =
+                entries.iter().map(|(_, path)| format!("{:016} {}", 0, String::from_utf8_lossy(path)));
+            self.write(due_now.map(|name| Write::SetField(queue.clone(), name, vec![])).collect()).await?;
+            self.write(vec![Write::Trim(index.clone(), *last)]).await?;
+        }
+        Ok(())
     }
 
     /// Waits for the files that are due. Deletions that must be repeated later move to the queue of the first domain.

@@ -7,6 +7,7 @@ mod patch;
 use muster_actors::System;
 use muster_proto::accounts::AccountError;
 use muster_proto::domains::DomainState;
+use muster_proto::options::Options;
 use muster_proto::store::StoreError;
 use serde_json::{Map, Value};
 
@@ -56,6 +57,11 @@ pub(crate) fn normal_name(text: &str) -> Result<String, DomainError> {
     let invalid =
         || DomainError::Invalid(format!("{text:?} is not the name of a domain, such as example.org"));
     name.map(|name| name.to_string()).ok_or_else(invalid)
+}
+
+/// Whether a group can grant this room: its service is hosted here, and is not being removed.
+pub(crate) fn is_hosted_room(options: &Options, room: &jid::BareJid) -> bool {
+    options.conference(room.domain().as_str()).is_some_and(|domain| domain.state != DomainState::Removing)
 }
 
 /// The domains of a running cluster. All names are in their normal form.

@@ -14,6 +14,7 @@ use super::accounts::{PAGE, PAGE_MAX, users};
 use super::caller::Caller;
 use super::error::ApiError;
 use super::{ApiResult, Created, Done, WithStatus, system};
+use crate::admin::domains::is_hosted_room;
 use crate::http::state::Shared;
 
 /// The domain and the id in the path of a request.
@@ -218,7 +219,10 @@ pub(super) fn require_grants(
     group: &Group,
 ) -> Result<(), ApiError> {
     let why = "the group grants a role or a room that the caller does not administer";
-    let may = system.options().may_change_group(caller.principal(), id, group);
+    // A room whose domain has left grants nothing, and has no administrator.
+    let mut group = group.clone();
+    group.rooms.retain(|room| is_hosted_room(system.options(), room));
+    let may = system.options().may_change_group(caller.principal(), id, &group);
     may.then_some(()).ok_or_else(|| caller.forbidden(why))
 }
 
@@ -237,8 +241,13 @@ async fn save(
     if settings.id.as_ref().is_some_and(|new| *new != id.id) {
         return Err(ApiError::bad_request("the id of a group cannot change"));
     }
-    let (host, new) = (system.accounts(), settings.apply(&old)?);
+    let (host, mut new) = (system.accounts(), settings.apply(&old)?);
+    let is_hosted = |room: &BareJid| is_hosted_room(system.options(), room);
+    new.rooms.retain(|room| is_hosted(room) || !old.rooms.contains(room));
     new.check(&id, system.options())?;
+    if let Some(room) = new.rooms.iter().find(|room| !is_hosted(room)) {
+        return Err(ApiError::bad_request(format!("the domain of {room} is being removed")));
+    }
     [&old, &new].into_iter().try_for_each(|group| require_grants(caller, system, &id, group))?;
     if new.name != old.name {
         require_local(&old)?;

@@ -107,9 +107,12 @@ fn inactive(state: DomainState) -> DomainState {
     if state == DomainState::Active { DomainState::Suspended } else { state }
 }
 
-/// The options of a domain whose settings cannot be read.
+/// The options of a domain whose settings cannot be read. It keeps the names of its services, which an erasure needs.
 fn closed(config: &Config, name: &str, record: &DomainRecord) -> Domain {
-    let domain = config.stored_domain(name, &serde_json::Map::new()).unwrap_or_default();
+    let mut services = record.settings.clone();
+    services.retain(|key, _| ["conference", "pubsub", "upload"].contains(&key.as_str()));
+    let domain = config.stored_domain(name, &services);
+    let domain = domain.or_else(|_| config.stored_domain(name, &serde_json::Map::new())).unwrap_or_default();
     Domain { name: name.to_owned(), is_stored: true, state: inactive(record.state), ..domain }
 }
 
