@@ -79,7 +79,21 @@ pub(super) fn backup(options: &Backup) -> Result<(), Failure> {
             path.display()
         )));
     }
-    let summary = write_atomically(path, |file| create(file))?;
+    let summary = write_atomically(path, |file| {
+        let summary = create(file)?;
+        let has = |name: &str| summary.records.contains_key(name);
+        // The store may have been emptied for a restore of this very file.
+        if !has(collection::CREDENTIALS)
+            && !has(collection::ROOM)
+            && path.metadata().is_ok_and(|old| old.len() > 0)
+        {
+            return Err(to_failure(format!(
+                "the store has no accounts and no rooms, so {} was not replaced. Check [storage], or choose another name",
+                path.display()
+            )));
+        }
+        Ok(summary)
+    })?;
     say!(
         "{}{} is complete. It has password keys and messages, so keep it private.",
         describe(&summary, false),
@@ -188,7 +202,11 @@ fn describe(summary: &Summary, is_detailed: bool) -> String {
     let mut line = |label: &str, value: &dyn std::fmt::Display| _ = writeln!(text, "{label:<10}{value}");
     line("created", &format!("{} by Muster {}", header.created, header.program));
     line("source", &header.store);
-    line("domains", &header.domains.join(", "));
+    let added = match count(collection::DOMAINS) {
+        0 => String::new(),
+        added => format!(", and {added} added at run time"),
+    };
+    line("domains", &format!("{}{added}", header.domains.join(", ")));
     line("accounts", &count(collection::CREDENTIALS));
     line("rooms", &count(collection::ROOM));
     line("messages", &(count(collection::ARCHIVE) + count(collection::HISTORY)));

@@ -78,7 +78,11 @@ pub(super) fn run(options: &Export) -> Result<(), Failure> {
         document(&mut io::stdout()).map(|()| String::new())?
     } else if path.extension().is_some_and(|extension| extension == "xml") {
         write_atomically(path, |file| document(file))?;
-        format!("{} is complete. Prosody needs a directory in place of one document.", path.display())
+        let hint = match options.ejabberd {
+            true => "Import it with `ejabberdctl import_piefxis`.",
+            false => "Prosody needs a directory in place of one document.",
+        };
+        format!("{} is complete. {hint}", path.display())
     } else {
         write_directory(path, |directory| block_on(export.write_files(directory))?.map_err(failed))?;
         format!(

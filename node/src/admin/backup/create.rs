@@ -2,6 +2,7 @@
 //!
 //! Files come last, so each link in a saved message leads to a saved file, unless the file was deleted meanwhile.
 
+use std::fs::File;
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Seek, Write};
 use std::ops::ControlFlow;
 
@@ -15,6 +16,7 @@ use super::files::{Download, FileStore};
 use super::format::{Header, Item, Writer};
 use super::{BackupError, Summary, is_of_processes, refused, secret};
 use crate::config::Config;
+use crate::runtime::file_store::FileDirectory;
 
 const CONFIGURATION: &str = "The configuration and the files that it names, such as TLS keys, API tokens and passwords. Save them separately.";
 const PROCESSES: &str = "Sessions, temporary rooms, the list of nodes, join tokens, and the keys and certificates of links. New nodes have their own.";
@@ -53,16 +55,7 @@ pub(crate) async fn create(
     match files {
         Some(bucket @ FileStore::Bucket(..)) if has_files => backup.with_bucket(config, &bucket).await?,
         Some(FileStore::Directory(directory)) if has_files => {
-            backup.records(config, &mut io::sink()).await?;
-            let others = directory.for_each(
-                |location| backup.file(location, FileStore::Directory(directory.clone()).download(location)?),
-                |error| BackupError::Files(format!("{}: {error}", config.upload.directory.display())),
-            )?;
-            if others > 0 {
-                backup.add(&Item::LeftOut(&format!(
-                    "Entries of upload.directory that are not uploads: {others}."
-                )))?;
-            }
+            backup.with_directory(config, &directory).await?
         }
         _ => {
             backup.records(config, &mut io::sink()).await?;
@@ -85,6 +78,12 @@ fn consistency(store: &storage::Config) -> String {
         None => of(store).to_owned(),
         Some(archive) => format!("{}; then the archives from {}", of(store), of(archive)),
     }
+}
+
+/// The location of an upload slot, unless its file has expired.
+fn unexpired(config: &Config, path: &str) -> Option<FileLocation> {
+    let upload = config.options.upload.as_deref()?;
+    FileLocation::from_path(path).filter(|it| !upload.is_expired(it.day(), muster_actors::now()))
 }
 
 impl<W: Write> Backup<W> {
@@ -114,25 +113,63 @@ impl<W: Write> Backup<W> {
         outcome
     }
 
+    /// Adds all records. Returns a temporary file with one line for each upload slot of an account.
+    async fn records_with_index(&mut self, config: &Config) -> Result<File, BackupError> {
+        let mut index = tempfile::tempfile_in(&config.node.data).or_else(|_| tempfile::tempfile())?;
+        let mut lines = BufWriter::new(&index);
+        self.records(config, &mut lines).await?;
+        lines.flush()?;
+        drop(lines);
+        index.rewind()?;
+        Ok(index)
+    }
+
+    /// Adds the records, and all files of the directory.
+    async fn with_directory(
+        &mut self,
+        config: &Config,
+        directory: &FileDirectory,
+    ) -> Result<(), BackupError> {
+        let index = self.records_with_index(config).await?;
+        let others = directory.for_each(
+            |location| self.file(location, FileStore::Directory(directory.clone()).download(location)?),
+            |error| BackupError::Files(format!("{}: {error}", config.upload.directory.display())),
+        )?;
+        if others > 0 {
+            self.add(&Item::LeftOut(&format!(
+                "Entries of upload.directory that are not uploads: {others}."
+            )))?;
+        }
+        let mut missing = 0_u64;
+        for path in BufReader::new(index).lines() {
+            let location = unexpired(config, &path?);
+            missing += u64::from(location.is_some_and(|it| !directory.path_of(&it).exists()));
+        }
+        Ok(self.note_missing(missing)?)
+    }
+
+    /// Reports slots without a file. A directory that is not mounted looks like an empty one.
+    fn note_missing(&mut self, missing: u64) -> io::Result<()> {
+        if missing == 0 {
+            return Ok(());
+        }
+        self.add(&Item::LeftOut(&format!(
+            "Uploads whose file was not found: {missing}. Unused upload slots count too. If these are many, check [upload] and its mount."
+        )))
+    }
+
     /// Adds the records, and the files that they name. The key of a bucket need not have the right to list it.
     async fn with_bucket(&mut self, config: &Config, bucket: &FileStore) -> Result<(), BackupError> {
-        let index = tempfile::tempfile_in(&config.node.data).or_else(|_| tempfile::tempfile());
-        let mut index = BufWriter::new(index?);
-        self.records(config, &mut index).await?;
-        index.rewind()?;
-        let (mut denied, now) = (0_u64, muster_actors::now());
-        let upload = config.options.upload.as_deref();
-        for path in BufReader::new(index.get_ref()).lines() {
-            let location = FileLocation::from_path(&path?);
-            let Some(location) =
-                location.filter(|it| upload.is_some_and(|all| !all.is_expired(it.day(), now)))
-            else {
-                continue;
-            };
+        let index = self.records_with_index(config).await?;
+        let (mut denied, mut missing) = (0_u64, 0_u64);
+        for path in BufReader::new(index).lines() {
+            let Some(location) = unexpired(config, &path?) else { continue };
             let download = bucket.download(&location)?;
             denied += u64::from(matches!(download, Download::Denied));
+            missing += u64::from(matches!(download, Download::Missing));
             self.file(&location, download)?;
         }
+        self.note_missing(missing)?;
         if denied > 0 {
             self.add(&Item::LeftOut(&format!(
                 "{denied} uploads for which the bucket answered AccessDenied. Without s3:ListBucket, unused upload slots get this answer too."

@@ -3,9 +3,9 @@
 use std::collections::VecDeque;
 use std::io::Read;
 
-use muster_actors::storage::restore_marker::RestoreMarker;
+use muster_actors::storage::restore_marker::{self, RestoreMarker};
 use muster_actors::storage::{Batch, Pending, Position, Record, Storage};
-use muster_proto::store::{Collection, Key, StoreError, Write, collection};
+use muster_proto::store::{Collection, Key, Query, Reply, StoreError, Write, collection};
 
 use super::files::FileStore;
 use super::format::{Item, Reader};
@@ -45,6 +45,30 @@ pub(crate) async fn restore(
     })
 }
 
+fn marker_key() -> Key {
+    Key::new(collection::LOCK, restore_marker::OWNER)
+}
+
+async fn stored_marker(storage: &dyn Storage) -> Result<Option<Vec<u8>>, StoreError> {
+    match storage.query(Query::Document(marker_key())).await? {
+        Reply::Document(stored) => Ok(stored),
+        _ => Ok(None),
+    }
+}
+
+/// Fails if another restore has changed the marker since it was `seen`. The marker keeps its meaning.
+async fn claim(storage: &dyn Storage, seen: Option<Vec<u8>>) -> Result<(), BackupError> {
+    // Readers ignore the random bytes after the two hashes.
+    let mut value = seen.clone().unwrap_or_default();
+    value.resize(64, 0);
+    value.extend(rand::random::<[u8; 16]>());
+    storage.write(Batch::unfenced(vec![Write::swap(marker_key(), seen, value.clone())])).await?;
+    match stored_marker(storage).await? == Some(value) {
+        true => Ok(()),
+        false => Err(refused("another restore has begun to fill this store. Run only one")),
+    }
+}
+
 /// What a restore will change.
 struct Plan {
     marker: RestoreMarker,
@@ -63,7 +87,8 @@ impl Plan {
         summary: &Summary,
         choices: Choices,
     ) -> Result<Self, BackupError> {
-        let mut marker = RestoreMarker::load(storage).await?;
+        let seen = stored_marker(storage).await?;
+        let mut marker = seen.as_deref().map(RestoreMarker::read).unwrap_or_default();
         let removals = match marker.incomplete.replace(summary.checksum) {
             None => target::replaceable_keys(config).await?.into_iter().map(Write::Remove).collect(),
             Some(checksum) if checksum == summary.checksum => Vec::new(),
@@ -92,6 +117,7 @@ impl Plan {
         if let Some(FileStore::Directory(_)) = files {
             FileDirectory::open(&config.upload.directory, config.upload.days_max).map_err(refused)?;
         }
+        claim(storage, seen).await?;
         let outcome = if is_same { Outcome::Same } else { Outcome::Kept };
         Ok(Self { marker, removals, replacement, outcome, files })
     }

@@ -111,6 +111,17 @@ async fn every_collection_is_restored_except_those_of_processes() {
 }
 
 #[tokio::test]
+async fn a_backup_says_that_a_file_is_missing() {
+    let server = Server::filled().await;
+    let has_note = |backup: Vec<u8>| {
+        verify(&backup[..]).unwrap().left_out.iter().any(|text| text.contains("not found: 1."))
+    };
+    assert!(!has_note(server.backup().await));
+    std::fs::remove_dir_all(&server.config.upload.directory).unwrap();
+    assert!(has_note(server.backup().await));
+}
+
+#[tokio::test]
 async fn every_changed_byte_and_every_truncation_is_found() {
     let backup = Server::filled().await.backup().await;
     for at in 0..backup.len() {
