@@ -4,7 +4,7 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use muster_proto::sasl::{Credentials, Keys};
 
 /// The maximum number of PBKDF2 iterations of imported keys. Each login with PLAIN runs them on the server.
-const ITERATIONS_MAX: u32 = 1_000_000;
+pub(crate) const ITERATIONS_MAX: u32 = 1_000_000;
 
 /// Whether a text looks like SCRAM keys or another common password hash. Such a text must never become a password.
 pub(crate) fn looks_like_keys(text: &str) -> bool {

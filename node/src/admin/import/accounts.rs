@@ -16,6 +16,7 @@ use super::target::patiently;
 use super::{Import, ImportError, Result};
 use crate::admin::users::run_blocking;
 use crate::config::Config;
+use crate::runtime::auth_password::ITERATIONS_MAX;
 use crate::runtime::data_dir::DataDir;
 use crate::runtime::setup::derive_secret;
 
@@ -29,6 +30,8 @@ pub(super) const EXISTS_HERE: &str = "Muster has an account of this name that no
     and import again.";
 const BEING_REMOVED: &str =
     "An earlier account of this name is being removed. Start and stop a node, and import again.";
+const TOO_MANY_ITERATIONS: &str =
+    "Its keys have more than a million iterations, so login attempts could overload a node.";
 const NO_PASSWORD: &str = "The source has no password for it, so probably it was deleted. If the old server used LDAP, \
                            configure [domain.accounts] and import again.";
 
@@ -88,6 +91,10 @@ fn keys_of(source: &muster_import::Credentials) -> Credentials {
     Credentials { sha1, sha256, sha512, ..Credentials::default() }
 }
 
+fn has_too_many_iterations(account: &Account) -> bool {
+    account.credentials.iter().flat_map(|source| &source.scram).any(|keys| keys.iterations > ITERATIONS_MAX)
+}
+
 /// The writes of a change that applies to the account as it is stored.
 fn writes_of(address: &BareJid, change: Change<'_>, before: Reply) -> Vec<Write> {
     stored::writes(address, change, before).unwrap_or_default()
@@ -118,6 +125,7 @@ impl Import<'_> {
         let is_external = is_mirrored || self.has_sources(address.domain().as_str());
         let written = match (&current, login) {
             _ if account.credentials.is_none() && !is_external => Err(NO_PASSWORD),
+            _ if has_too_many_iterations(&account) => Err(TOO_MANY_ITERATIONS),
             (None, _) => self.create(&address, &account).await?,
             (Some(current), Some(login)) => {
                 Ok(self.update(&address, &account, (current, before), login).await?)

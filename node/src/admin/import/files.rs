@@ -108,7 +108,7 @@ impl Import<'_> {
     }
 
     fn warn_about_links(&self, source: &Upload) {
-        let old = source.host.as_deref().unwrap_or("the old server's host name and port");
+        let old = source.host.as_deref().unwrap_or("the old server's address");
         let is_served = self.config.listeners.iter().any(|listener| {
             listener.kind == crate::config::Kind::Upload || listener.services().contains(&Service::Upload)
         });

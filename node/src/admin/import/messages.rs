@@ -12,7 +12,7 @@ use muster_import::{Address, Archived, Offline};
 use muster_proto::archive::{DAY, Preference, imported};
 use muster_proto::options::HostKind;
 use muster_proto::room::import::ImportedRoom;
-use muster_proto::stanza::Facts;
+use muster_proto::stanza::{self, Facts, MessageType};
 use muster_proto::store::{Key, Query, Reply, Write, collection};
 use muster_proto::xml::{Build, el};
 use muster_proto::{Stanza, datetime, ns};
@@ -230,6 +230,9 @@ impl Archive {
         };
         if message.from.get_or_insert_with(|| self.owner.clone().into()).to_bare() != self.owner {
             return Err("Its sender is not an occupant, so it could reveal a real address.");
+        }
+        if message.kind == stanza::Kind::Message(MessageType::Chat) {
+            return Err("It is a private message, and all occupants can read the history of a room.");
         }
         let author = peer().filter(|author| author.to_bare() != self.owner);
         ImportedRoom::clean(&mut message, author.as_ref(), *is_anonymous);

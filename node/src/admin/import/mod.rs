@@ -308,7 +308,9 @@ impl Import<'_> {
         let reason = match self.hosted(address, host).map(|jid| (self.owner(&jid), jid)) {
             Ok((Some(owner @ Owner { refusal: None, .. }), jid)) => return Some((jid, owner)),
             Ok((Some(_), _)) | Err(_) => "Their account or room is left out.",
-            Ok((None, _)) => "The source does not have their account or room. Probably it was deleted.",
+            Ok((None, _)) => {
+                "The source does not have their account or room. It was deleted, or cannot be read."
+            }
         };
         self.report.left_out(kind, count, address, reason);
         None

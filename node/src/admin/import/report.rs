@@ -81,6 +81,8 @@ struct State {
     /// The number of lines and the first lines, by reason.
     reasons: BTreeMap<String, (u64, Vec<String>)>,
     lines: u64,
+    /// The number of lines that no [`Kind`] counts: unreadable records, and parts of units.
+    details: u64,
     warnings: BTreeSet<String>,
     has_unknown_host: bool,
     /// The output of the complete list, or its first error.
@@ -90,8 +92,16 @@ struct State {
 impl Report {
     /// A report that writes a line for everything that is left out to `list`.
     pub(crate) fn new(list: Box<dyn Write>) -> Self {
-        let (counts, reasons, lines, warnings, has_unknown_host) = Default::default();
-        Self(RefCell::new(State { counts, reasons, lines, warnings, has_unknown_host, list: Ok(list) }))
+        let (counts, reasons, lines, details, warnings, has_unknown_host) = Default::default();
+        Self(RefCell::new(State {
+            counts,
+            reasons,
+            lines,
+            details,
+            warnings,
+            has_unknown_host,
+            list: Ok(list),
+        }))
     }
 
     pub(super) fn count(&self, kind: Kind, outcome: Outcome, number: usize) {
@@ -109,6 +119,7 @@ impl Report {
 
     /// Reports a part of a unit that is imported without that part.
     pub(super) fn detail(&self, what: impl Display, place: impl Display, reason: &str) {
+        self.0.borrow_mut().details += 1;
         self.line(format!("{what}: {place}"), reason);
     }
 
@@ -163,6 +174,9 @@ impl Report {
         let mut text = row("", [&"new", &"changed", &"unchanged", &"removed", &"left out"]);
         for (kind, [a, b, c, d, e]) in &state.counts {
             text += &row(&format!("{}s", kind.singular()), [a, b, c, d, e]);
+        }
+        if state.details > 0 {
+            text += &row("other records or parts", [&"", &"", &"", &"", &state.details]);
         }
         state.warnings.iter().fold(text, |text, warning| format!("{text}\nwarning: {warning}\n"))
     }
