@@ -48,8 +48,9 @@ pub fn set_level(level: &str) {
 }
 
 /// The HTTP server and the gossip library are verbose, so only their warnings and errors are logged.
+/// The LDAP library warns at each probe of a server that hangs. `muster_ldap` reports that fault with the server's name.
 fn filter(level: &str) -> EnvFilter {
-    EnvFilter::new(format!("actix_server=warn,chitchat=warn,{level}"))
+    EnvFilter::new(format!("actix_server=warn,chitchat=warn,ldap3=error,{level}"))
 }
 
 /// Puts the node's name into each line.

@@ -117,7 +117,7 @@ fn conclude(all: &[DirectoryStatus]) -> Result<(), Failure> {
         ));
     }
     match all.iter().any(|status| status.report.error.is_some()) {
-        true => Err(to_failure("the synchronisation fails; `muster directory test NAME` checks each server")),
+        true => Err(to_failure("the synchronisation fails; the line `error` above names the cause")),
         false => Ok(()),
     }
 }
