@@ -178,6 +178,7 @@ impl Server {
         let Some(labels) = server.upgrade().map(|server| server.labels.clone()) else { return };
         let gauge = metrics::gauge!("muster_directory_server_up", &labels);
         metrics::counter!("muster_directory_errors_total", &labels).increment(0);
+        metrics::counter!("muster_directory_queries_total", &labels).increment(0);
         while let Some(server) = server.upgrade() {
             let is_up = server.attempt(server.probe()).await.is_ok();
             gauge.set(u8::from(is_up));
