@@ -166,6 +166,12 @@ fn quotas_hold_for_every_way_of_creation() {
     join(&mut prince, "crypt@conference.verona.example");
     prince.until("quota of 1 rooms");
     api.is_refused(r#"POST /rooms {"jid":"crypt@conference.verona.example"}"#, 400, "quota of 1 rooms");
+    let guards = json!({ "id": "guards", "rooms": ["tower@conference.verona.example"] });
+    api.does("POST", "/groups/{domain}", "/groups/verona.example", guards);
+    let members = json!({ "add": [{ "jid": PRINCE }] });
+    api.does("POST", "/groups/{domain}/{id}/members", "/groups/verona.example/guards/members", members);
+    join(&mut prince, "tower@conference.verona.example");
+    prince.until("quota of 1 rooms");
 
     let slot = |size| format!("<request xmlns='{}' filename='a' size='{size}'/>", ns::HTTP_UPLOAD);
     assert!(ask(&mut prince, "get", "upload.verona.example", &slot(600)).contains("result"));

@@ -196,6 +196,24 @@ pub async fn remove(host: &impl AccountEnvironment, id: &GroupId) -> Result<bool
     replace(host, id, None).await
 }
 
+/// Removes a group from the further groups of all others. So a later group with this id inherits no contacts.
+///
+/// # Errors
+/// As [`remove`].
+pub async fn unlink(host: &impl AccountEnvironment, id: &GroupId) -> Result<(), GroupError> {
+    let mut after = String::new();
+    loop {
+        let page = stored::list(host, &id.domain, &after, BATCH_SIZE).await?;
+        let Some((last, _)) = page.last() else { return Ok(()) };
+        after.clone_from(&last.id);
+        for (other, mut group) in page {
+            if group.sees.remove(&id.id) {
+                replace(host, &other, Some(&group)).await?;
+            }
+        }
+    }
+}
+
 /// Removes all groups of a domain.
 ///
 /// # Errors

@@ -16,7 +16,7 @@ use std::fmt;
 use jid::BareJid;
 use serde::{Deserialize, Serialize};
 
-pub use self::changes::{MemberChanges, change_members, put, remove, remove_all, set_members};
+pub use self::changes::{MemberChanges, change_members, put, remove, remove_all, set_members, unlink};
 pub(crate) use self::changes::{leave_all, resume};
 pub use self::live::{Affected, LiveGroups, Totals};
 pub use self::member_list::{MemberList, Patch};

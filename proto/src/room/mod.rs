@@ -315,6 +315,18 @@ impl Room {
             return out.refuse(&stanza, write_queue::refusal());
         }
         self.unlist_lost_room(out);
+        if !self.exists && self.has_domain_quota(env) {
+            // An earlier stanza waits for the quota, and may create the room.
+            if self.writing.is_busy() {
+                return self.defer_request(stanza, env, out);
+            }
+            if self.creates_granted(&stanza, env) {
+                return self.with_domain_quota(stanza, env, out, |room, stanza, env, out| {
+                    room.create_if_granted(&stanza, env, out);
+                    room.handle_stanza(stanza, env, out);
+                });
+            }
+        }
         self.create_if_granted(&stanza, env, out);
         if self.exists {
             self.create_key(env, out);

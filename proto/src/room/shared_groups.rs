@@ -146,20 +146,24 @@ impl Room {
         ended.iter().for_each(|user| self.set_affiliation(user, None, env, out));
     }
 
+    /// Whether a group grants this room, the room does not exist, and a user asks for it or wants to enter it.
+    pub(super) fn creates_granted(&self, stanza: &Stanza, env: &Env<'_>) -> bool {
+        if self.exists || self.granted.lists.is_empty() || self.writing.is_busy() {
+            return false;
+        }
+        let is_disco =
+            stanza.is_request() && stanza.payload.as_ref().is_some_and(|it| *it.ns == *ns::DISCO_INFO);
+        let is_of_user = stanza.from.as_ref().is_some_and(|from| !env.options.is_host_address(from));
+        is_of_user && (is_disco || stanza.kind == Kind::Presence(PresenceType::Available))
+    }
+
     /// Creates a granted room when a user wants to enter it. Otherwise the first user would own it, and could open it to all.
     ///
     /// The room is persistent, hidden and members-only. It shows real addresses, which encryption needs.
     pub(super) fn create_if_granted(&mut self, stanza: &Stanza, env: &Env<'_>, out: &mut Out<Self>) {
-        let Some(list) = self.granted.lists.first().filter(|_| !self.exists && !self.writing.is_busy())
-        else {
+        let Some(list) = self.granted.lists.first().filter(|_| self.creates_granted(stanza, env)) else {
             return;
         };
-        let is_disco =
-            stanza.is_request() && stanza.payload.as_ref().is_some_and(|it| *it.ns == *ns::DISCO_INFO);
-        let is_of_user = stanza.from.as_ref().is_some_and(|from| !env.options.is_host_address(from));
-        if !is_of_user || !(is_disco || stanza.kind == Kind::Presence(PresenceType::Available)) {
-            return;
-        }
         let initial = Config::initial(env.options);
         let config = Config {
             name: list.name().to_owned(),

@@ -26,15 +26,23 @@ impl Room {
         env: &Env<'_>,
     ) -> Result<(), StanzaError> {
         let (options, home) = (env.options, user.domain().as_str());
-        let has_account =
-            options.domain(home).is_some() && !x.is_some_and(|x| x.has_child("guest", ns::GUEST));
-        let domain = options.conference(self.address.domain().as_str());
-        let may = match domain.map(|domain| domain.room_creators).unwrap_or_default() {
+        let service = self.address.domain().as_str();
+        // The users of one domain neither use up the quota of another, nor evade their own.
+        let crosses_quota = options.domain(home).is_some_and(|own| {
+            own.conference != service && (own.quota.rooms_max.is_some() || self.has_domain_quota(env))
+        });
+        let is_guest = x.is_some_and(|x| x.has_child("guest", ns::GUEST));
+        let has_account = options.domain(home).is_some() && !is_guest && !crosses_quota;
+        let may = match options.conference(service).map(|domain| domain.room_creators).unwrap_or_default() {
             RoomCreators::Accounts => has_account,
             RoomCreators::Components => has_account || options.component(home).is_some(),
             RoomCreators::Anyone => true,
         };
-        let text = "This room does not exist. You need an account on this server to create it.";
+        let text = if crosses_quota {
+            "This room does not exist. You can create rooms only at the service of your own domain."
+        } else {
+            "This room does not exist. You need an account on this server to create it."
+        };
         if may || self.is_service_admin(user, env) { Ok(()) } else { Err(Condition::NotAllowed.text(text)) }
     }
 

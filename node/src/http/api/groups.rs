@@ -331,6 +331,10 @@ pub(super) async fn remove(caller: ReqData<Caller>, shared: Data<Shared>, path: 
     let system = system(&shared)?;
     let (id, group) = find(&caller, &system, path).await?;
     require_grants(&caller, &system, &id, &group)?;
+    // A group of the directory can return.
+    if !group.is_from_directory {
+        groups::unlink(&system.accounts(), &id).await?;
+    }
     groups::remove(&system.accounts(), &id).await?;
     Ok(Json(Done {}))
 }

@@ -90,7 +90,13 @@ pub(super) async fn list(
 ) -> ApiResult<RoomPage> {
     let system = system(&shared)?;
     let query = |domain, names| Ask::Names(Key::new(collection::ROOMS, domain), names).into();
-    let (found, next) = read_page(&system, query, &cursor, domain.select(caller.conferences())).await?;
+    // The filter names a service, or the domain that has it.
+    let mut services = domain.select(caller.conferences());
+    if services.is_empty() {
+        let service = |name: String| system.options().domain(&name).map(|it| it.conference.clone());
+        services.extend(domain.select(caller.domains()).into_iter().filter_map(service));
+    }
+    let (found, next) = read_page(&system, query, &cursor, services).await?;
     let storage = system.storage();
     let listing = |jid: &String| {
         let domain = jid.rsplit_once('@').map_or("", |(_, domain)| domain);
