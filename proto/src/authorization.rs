@@ -136,9 +136,13 @@ impl Options {
             address.and_then(|address| Jid::new(address).ok()).is_some_and(|jid| jid.to_bare() == *account)
         };
         let mut domains = self.domains.configured().chain(self.domain(account.domain().as_str()));
-        self.allows(Principal::Account(account), Scope::Read, Target::Cluster)
-            || !self.administered_by(account).is_empty()
+        self.has_role(account)
             || domains.any(|domain| domain.contacts.iter().flat_map(|(_, uris)| uris).any(names_account))
+    }
+
+    /// Whether an address is that of an administrator or a viewer. The account need not exist.
+    pub fn has_role(&self, account: &BareJid) -> bool {
+        self.is_cluster_admin(account) || self.is_viewer(account) || !self.administered_by(account).is_empty()
     }
 
     /// Whether a source may create this account, and so give the roles of its address to a user of its choice.
@@ -149,9 +153,7 @@ impl Options {
         let (own, administered) = (account.domain().as_str(), self.administered_by(account));
         let has_cluster_role = self.roles.admins.contains(account) || self.roles.viewers.contains(account);
         match source {
-            Source::Jwt | Source::Http => {
-                !self.is_cluster_admin(account) && !self.is_viewer(account) && administered.is_empty()
-            }
+            Source::Jwt | Source::Http => !self.has_role(account),
             Source::Ldap | Source::Oidc if self.domain(own).is_some_and(|domain| domain.is_stored) => {
                 !has_cluster_role && administered.iter().all(|domain| domain.name == own)
             }

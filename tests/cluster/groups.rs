@@ -20,10 +20,13 @@ fn the_new_owner_of_a_member_withdraws_the_contacts_that_the_dead_owner_has_push
     nodes.take(2).kill();
     nodes.wait_for(2);
     stage.group(&["juliet@capulet.lit"], &[]);
+    // The two come in any order. Without stream management, the new owner can also repeat the last answer of the dead one.
     for player in &players {
-        player.hears_all(&[
-            "<iq type='set' id='{any}'><query xmlns='jabber:iq:roster' ver='{any}'><item jid='{any}' subscription='remove'/></query></iq>",
-            "<presence type='unavailable' _='{any}'/>",
-        ]);
+        let (mut is_removed, mut is_unavailable) = (false, false);
+        while !(is_removed && is_unavailable) {
+            let heard = player.hears_something();
+            is_removed |= String::from(&heard).contains("subscription='remove'");
+            is_unavailable |= heard.attr("type") == Some("unavailable");
+        }
     }
 }

@@ -128,10 +128,12 @@ async fn create(host: &impl AccountEnvironment, address: &BareJid, external: &Ex
             return Ok(());
         }
         removal::complete(host, address, &lock).await?;
-        if !host.options().source_may_create(external.source, address) {
+        let generation = removal::removed_at(host, address).await?;
+        // A removal cannot take a role of the configuration file, and the next user of the name must not inherit it.
+        let inherits_role = generation.is_some() && host.options().has_role(address);
+        if inherits_role || !host.options().source_may_create(external.source, address) {
             return Err(AccountError::HasRole);
         }
-        let generation = removal::removed_at(host, address).await?;
         let new = Credentials { generation, ..Credentials::default() }.mirroring(external);
         lock.check(host)?;
         let mut writes = records::creation_writes(address);

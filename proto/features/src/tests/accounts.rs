@@ -11,7 +11,7 @@ use muster_proto::groups::{self, Group, GroupId, Role};
 use muster_proto::invitations::{Invitation, Token};
 use muster_proto::machine::Timestamp;
 use muster_proto::ns;
-use muster_proto::sasl::Credentials;
+use muster_proto::sasl::{Credentials, External, Source};
 use muster_proto::store::{Key, Write, collection};
 use muster_proto::upload::Upload;
 
@@ -290,5 +290,16 @@ fn an_interrupted_removal_is_completed() {
         world.now.0 += 60_000;
         finish(resume(&world.host(), "capulet.lit")).unwrap();
         assert_purged(&world);
+    }
+}
+
+#[test]
+fn the_next_user_of_a_name_in_a_directory_inherits_no_role_of_the_configuration() {
+    for (name, expected) in [(JULIET, Ok(())), ("admin@capulet.lit", Err(AccountError::HasRole))] {
+        let mut world = crate::testing::new_world();
+        let host = world.host();
+        let log_in =
+            |id| finish(mirror::mirror(&host, &jid(name), &External::new(Source::Ldap, id))).map(drop);
+        assert_eq!([log_in("first"), log_in("second")], [Ok(()), expected], "{name}");
     }
 }
