@@ -65,7 +65,7 @@ await signOn(chat, "/chat", "nurse-1");
 await chat.waitForSelector('#address:has-text("nurse@localhost")');
 await chat.reload();
 await chat.waitForSelector('#address:has-text("nurse@localhost")');
-assert.equal(chat.url(), `${site}/chat`);
+assert.equal(chat.url(), `${site}/chat?domain=localhost`);
 console.log("the first login creates the account and opens the chat, which survives a reload");
 
 assert.match(await bearer(tokens.access_token), /nurse@localhost/);

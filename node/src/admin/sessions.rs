@@ -36,18 +36,25 @@ const CACHED_MAX: usize = 1_024;
 pub(crate) struct SessionToken {
     pub(crate) account: BareJid,
     secret: [u8; 32],
+    /// Not part of the cookie: the page that reads the cookie sets it.
+    is_for_account_page: bool,
 }
 
 impl SessionToken {
     pub(crate) fn new(account: BareJid) -> Self {
-        Self { account, secret: rand::random() }
+        Self { account, secret: rand::random(), is_for_account_page: false }
+    }
+
+    /// The token as a session of the account page. Such a session has another id in the store, so it cannot open the dashboard or the API.
+    pub(crate) fn for_account_page(self) -> Self {
+        Self { is_for_account_page: true, ..self }
     }
 
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let (account, secret) = text.split_once('.')?;
         let account = String::from_utf8(URL_SAFE_NO_PAD.decode(account).ok()?).ok()?;
         let secret = URL_SAFE_NO_PAD.decode(secret).ok()?.try_into().ok()?;
-        Some(Self { account: BareJid::new(&account).ok()?, secret })
+        Some(Self { account: BareJid::new(&account).ok()?, secret, is_for_account_page: false })
     }
 
     /// The value that the dashboard must send with each change.
@@ -56,7 +63,7 @@ impl SessionToken {
     }
 
     fn id(&self) -> String {
-        self.hash(b"id")
+        if self.is_for_account_page { self.hash(b"account page id") } else { self.hash(b"id") }
     }
 
     /// A hash of the keys and the state of the account.
@@ -243,6 +250,18 @@ mod tests {
         assert_eq!(check(&token, NOW).await, Validity::Confirmed);
         one.end(providers.storage(), &token).await.unwrap();
         assert_eq!(check(&token, NOW).await, Validity::Ended);
+    }
+
+    #[tokio::test]
+    async fn a_session_of_the_account_page_is_no_session_of_the_dashboard() {
+        let (providers, node) = (providers().await, SessionStore::default());
+        let credentials = providers.scram_keys(&admin()).await.unwrap().unwrap();
+        let token = SessionToken::new(admin()).for_account_page();
+        node.begin(providers.storage(), &token, &credentials, NOW).await.unwrap();
+        let cookie = SessionToken::parse(&token.to_string()).unwrap();
+        assert_eq!(node.check(&providers, &cookie, NOW).await.unwrap(), Validity::Ended);
+        let cookie = cookie.for_account_page();
+        assert_eq!(node.check(&providers, &cookie, NOW).await.unwrap(), Validity::Confirmed);
     }
 
     #[tokio::test]

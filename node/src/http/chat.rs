@@ -3,13 +3,15 @@
 use std::sync::LazyLock;
 
 use actix_web::http::header::CACHE_CONTROL;
-use actix_web::web::{Data, Path};
+use actix_web::web::{Data, Path, Query};
 use actix_web::{HttpRequest, HttpResponse};
 use serde::Serialize;
 use url::Url;
 
 use super::page::html;
 use super::site::Site;
+use super::sso::DomainQuery;
+use super::state::Shared;
 use super::static_file;
 use crate::admin::dev_cluster;
 use crate::config::{Config, Kind, Listener, Service};
@@ -110,10 +112,16 @@ pub(super) async fn file(request: HttpRequest, site: Data<Site>, name: Path<Stri
     find(&request, &site, &name).unwrap_or_else(|| HttpResponse::NotFound().finish())
 }
 
-/// The settings of the chat page, for the domain that the request names.
-pub(super) async fn settings(request: HttpRequest, site: Data<Site>) -> HttpResponse {
+/// The settings of the chat page, for the domain that the query or the host names.
+pub(super) async fn settings(
+    request: HttpRequest,
+    shared: Data<Shared>,
+    site: Data<Site>,
+    query: Query<DomainQuery>,
+) -> HttpResponse {
     let mut settings = site.chat.clone();
-    if let Some(domain) = site.domain_of(request.head()) {
+    let named = query.domain.as_deref().and_then(|name| shared.options().domain(name));
+    if let Some(domain) = named.or_else(|| site.domain_of(request.head())) {
         // The page of an added domain names no other domain.
         settings.domains.retain(|name| !domain.is_stored && *name != domain.name);
         settings.domains.insert(0, domain.name.clone());

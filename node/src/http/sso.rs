@@ -61,6 +61,11 @@ struct Flow {
 }
 
 impl Flow {
+    /// The URL of the page at which the login began.
+    fn page_url(&self, system: &System) -> String {
+        page_url(system, self.page.path_and_service().0, &self.domain)
+    }
+
     fn parameters(&self, secret: &[u8; 32]) -> CodeFlow {
         let json = serde_json::to_string(self).expect("a flow is plain data");
         let derive = |what: &str| {
@@ -120,6 +125,14 @@ pub(super) fn page_domains(request: &HttpRequest, system: &System, named: Option
     }
 }
 
+/// The URL of a page for the users of a domain. It names an added domain, which the login form may not offer otherwise.
+pub(super) fn page_url(system: &System, path: &str, domain: &str) -> String {
+    match system.options().domain(domain) {
+        Some(domain) if domain.is_stored => format!("{path}?domain={}", domain.name),
+        _ => path.to_owned(),
+    }
+}
+
 /// The domains of a page that have an OpenID provider.
 pub(super) fn domains_with_provider(
     request: &HttpRequest,
@@ -169,7 +182,7 @@ pub(super) async fn begin(
         return problem(
             StatusCode::NOT_FOUND,
             "This domain or this address has no single sign-on.",
-            Some(page),
+            page.path_and_service().0,
         );
     };
     let flow = Flow {
@@ -185,7 +198,7 @@ pub(super) async fn begin(
             let value = URL_SAFE_NO_PAD.encode(serde_json::to_vec(&flow).expect("a flow is plain data"));
             redirect(&url, cookie(&site, &parameters.state, value, FLOW_SECONDS))
         }
-        Err(error) => failed(&flow, &error),
+        Err(error) => failed(&system, &flow, &error),
     }
 }
 
@@ -209,7 +222,7 @@ pub(super) async fn callback(
     let flow = Flow::find(&request, &site, &query.state, &system.options().sasl_secret);
     let Some(flow) = flow.filter(|flow| site.serves(flow.page.path_and_service().1)) else {
         let text = "This login has expired, or it began in another browser. Please log in again.";
-        return problem(StatusCode::BAD_REQUEST, text, None);
+        return problem(StatusCode::BAD_REQUEST, text, "/");
     };
     let used = cookie(&site, &query.state, String::new(), 0);
     // The login has its own task. Otherwise a browser that leaves could stop the creation of its account halfway.
@@ -227,7 +240,8 @@ async fn finish(
     flow: &Flow,
     query: &CallbackQuery,
 ) -> Result<HttpResponse, HttpResponse> {
-    let refuse = |status, text: &str| problem(status, text, Some(flow.page));
+    let url = flow.page_url(system);
+    let refuse = |status, text: &str| problem(status, text, &url);
     let sources = system.providers().sources(&flow.domain);
     let verifier = sources.iter().find_map(|source| source.token_verifier());
     let (Some(verifier), Some(peer), Some(code)) = (verifier, confidential_peer(request, site), &query.code)
@@ -251,7 +265,7 @@ async fn finish(
     if !matches!(user, Err(BearerError::Invalid(_))) {
         system.login_undecided(peer, None);
     }
-    let user = user.map_err(|error| failed(flow, &error))?;
+    let user = user.map_err(|error| failed(system, flow, &error))?;
     let transport = if flow.page == Page::Admin { "dashboard" } else { "web page" };
     let attempt =
         LoginAttempt { transport, mechanism: "OpenID Connect", ..attempt(request, &user.account, peer) };
@@ -263,11 +277,11 @@ async fn finish(
     tracing::info!(target: "muster::audit", who = %user.account, %peer, right = found.is_ok(), "single sign-on");
     let found = found.map_err(|error| {
         system.record_login(&attempt, LoginResult::Failed { reason: &error.to_string(), exists: false });
-        failed(flow, &error)
+        failed(system, flow, &error)
     })?;
     let opened = match flow.page {
         Page::Admin => {
-            api::begin_session(shared, site, &attempt, &found).await.map(|(_, it)| redirect("/admin", it))
+            api::begin_session(shared, site, &attempt, &found).await.map(|(_, it)| redirect(&url, it))
         }
         Page::Account => account::begin_session(shared, site, &attempt, &found).await,
         Page::Chat => chat_login::begin_session(system, &attempt, &found).await,
@@ -283,7 +297,7 @@ pub(super) fn redirect(url: &str, cookie: Cookie<'_>) -> HttpResponse {
 }
 
 /// The reason of an outage can name internal hosts, so only the log gets it.
-fn failed(flow: &Flow, error: &BearerError) -> HttpResponse {
+fn failed(system: &System, flow: &Flow, error: &BearerError) -> HttpResponse {
     tracing::info!(domain = flow.domain, reason = %error, "single sign-on failed");
     let (status, text) = match error {
         BearerError::Unavailable(_) => {
@@ -295,11 +309,11 @@ fn failed(flow: &Flow, error: &BearerError) -> HttpResponse {
             format!("The server has refused the login: {error}. Your administrator can help."),
         ),
     };
-    problem(status, &text, Some(flow.page))
+    problem(status, &text, &flow.page_url(system))
 }
 
-fn problem(status: StatusCode, text: &str, page: Option<Page>) -> HttpResponse {
-    let (text, back) = (escaped(text), page.map_or("/", |page| page.path_and_service().0));
+fn problem(status: StatusCode, text: &str, back: &str) -> HttpResponse {
+    let (text, back) = (escaped(text), escaped(back));
     let body = format!(
         "<h1>You are not logged in</h1>\n<p class=\"problem\" role=\"alert\">{text}</p>\n\
          <p><a class=\"button\" href=\"{back}\">Go back</a></p>\n"

@@ -4,7 +4,7 @@ import { correct } from "./corrections.js";
 import { ADDRESS, installSocket } from "./socket.js";
 import { ssoLinks, ssoLogin, watchSso } from "./sso.js";
 
-const settings = await (await fetch("/chat/settings.json")).json();
+const settings = await (await fetch(`/chat/settings.json${location.search}`)).json();
 const { contact, ...credentials } = (await demoLogin()) ?? invitedLogin() ?? ssoLogin() ?? {};
 const links = await ssoLinks();
 const title = settings.title || "Chat";

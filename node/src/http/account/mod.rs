@@ -1,6 +1,6 @@
 //! `/account`: the page on which a user creates, lists and revokes device passwords.
 //!
-//! Its sessions are stored like those of the dashboard. Only the main password and single sign-on begin one.
+//! Its sessions are stored like those of the dashboard, but do not open it. Only the main password and single sign-on begin one.
 
 mod view;
 
@@ -83,8 +83,8 @@ pub(super) async fn begin_session(
     attempt: &LoginAttempt<'_>,
     found: &Credentials,
 ) -> Result<HttpResponse, ApiError> {
-    let (system, token) =
-        (shared.system().ok_or_else(ApiError::starting)?, SessionToken::new(attempt.account.clone()));
+    let system = shared.system().ok_or_else(ApiError::starting)?;
+    let token = SessionToken::new(attempt.account.clone()).for_account_page();
     shared.admin.sessions.begin(&*system.storage(), &token, found, now()).await?;
     system.record_login(attempt, LoginResult::Succeeded);
     Ok(redirect(PATH, host_cookie(site, COOKIE, token.to_string(), SESSION_SECONDS)))
@@ -122,9 +122,8 @@ impl Visit {
     /// The session of this browser with its account.
     async fn session(&self) -> Result<Option<(SessionToken, Credentials)>, ApiError> {
         let cookie = self.request.cookie(host_cookie(&self.site, COOKIE, String::new(), 0).name());
-        let Some(token) = cookie.and_then(|cookie| SessionToken::parse(cookie.value())) else {
-            return Ok(None);
-        };
+        let token = cookie.and_then(|cookie| SessionToken::parse(cookie.value()));
+        let Some(token) = token.map(SessionToken::for_account_page) else { return Ok(None) };
         // The account is read first. So a password that changes after the check of the session also stops the change.
         let found = self.system.providers().exists(&token.account).await?;
         let validity = self.shared.admin.sessions.check(self.system.providers(), &token, now()).await?;
@@ -179,8 +178,10 @@ impl Visit {
                 Ok(self.show(Notice::Revoked(device.name)).await)
             }
             Action::Logout { csrf } => {
-                sessions.end(&*self.system.storage(), &self.authorize(&csrf).await?.0).await?;
-                Ok(redirect(PATH, host_cookie(&self.site, COOKIE, String::new(), 0)))
+                let (token, _) = self.authorize(&csrf).await?;
+                sessions.end(&*self.system.storage(), &token).await?;
+                let url = sso::page_url(&self.system, PATH, token.account.domain().as_str());
+                Ok(redirect(&url, host_cookie(&self.site, COOKIE, String::new(), 0)))
             }
         }
     }

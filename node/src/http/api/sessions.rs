@@ -125,7 +125,7 @@ pub(crate) async fn begin_session(
             LoginResult::Failed { reason: "the account is not an administrator", exists: true },
         );
         let why = format!(
-            "{account} is not an administrator: name it in admins of [admin] or a [[domain]], or in [admin] viewers"
+            "the account {account} is not an administrator: name it in admins of [admin] or a [[domain]], or in [admin] viewers"
         );
         return Err(ApiError::new(StatusCode::FORBIDDEN, why));
     }
