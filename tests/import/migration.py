@@ -132,7 +132,8 @@ async def logins_and_old_ids(server):
             continue
         found = lambda results: [result.get("id") for result in results]
         assert found(await results(ada, page=f"<max>2</max><after>{ids[1]}</after>", to=to)) == ids[2:4]
-        assert found(await results(ada, page=f"<before>{ids[2]}</before>", to=to)) == ids[:2]
+        # ejabberd has also archived the subject of the room, before the expected messages.
+        assert found(await results(ada, page=f"<max>2</max><before>{ids[2]}</before>", to=to)) == ids[:2]
         assert found(await results(ada, f"<field var='ids'><value>{ids[3]}</value><value>{ids[0]}</value></field>", to=to)) == [ids[0], ids[3]]
     if "rooms" in server.case:
         stranger = await server.login("empty@harbour.example")
