@@ -1,7 +1,7 @@
 //! Shared groups: the server adds contacts and rooms to the accounts of their members.
 
-use muster_tests::setup::{ask_for_roster, enter_room, listen_for};
 use muster_tests::on_every_stage;
+use muster_tests::setup::{ask_for_roster, enter_room, listen_for};
 
 const HALL: &str = "hall@conference.capulet.lit";
 
