@@ -18,7 +18,7 @@ pub const DATA_SECTION: &str = "data";
 /// Prosody's salts are UUIDs as text.
 const UUID: &[u8] = b"xxxxxxxx-xxxx-4xxx-yxxx-xxxxxxxxxxxx";
 
-/// What logins and addresses must respect after an import. The default changes nothing.
+/// The rules for logins and addresses after an import. The default changes nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Imported {

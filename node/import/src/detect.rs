@@ -24,7 +24,7 @@ const ADVICE: [(&[u8], &str); 8] = [
     (b"return {", "It is one file of Prosody. Name the whole data directory, usually /var/lib/prosody."),
 ];
 
-/// What a path contains.
+/// The kind of source that a path contains.
 #[derive(Default)]
 pub struct Findings {
     /// The directories of Prosody's hosts.

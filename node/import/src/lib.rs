@@ -29,7 +29,7 @@ pub use model::*;
 pub use records::Records;
 pub use source::Source;
 
-/// What the operator says about a source.
+/// The operator's options for a source.
 #[derive(Clone, Debug, Default)]
 pub struct Options {
     /// The domain of an ejabberd database that has no column `server_host`. Without it, the reader takes the

@@ -109,7 +109,7 @@ pub struct Account {
     pub private: Vec<String>,
 }
 
-/// What a login is checked against. At least one of the fields has content.
+/// The password or the keys of an account. At least one of the fields has content.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Credentials {
     /// The password, if the old server stored it as plain text.

@@ -10,7 +10,7 @@ use crate::{Directory, Error, Lookup, User};
 pub struct Step {
     /// Its short name.
     pub name: &'static str,
-    /// What it found, or why it failed.
+    /// The result of the step, or the reason for its failure.
     pub result: Result<String, String>,
 }
 

@@ -18,7 +18,7 @@ pub struct Malformed {
     pub dn: String,
     /// Its stable id, if it has one. Such an entry still exists, so its account must not count as removed.
     pub id: Option<String>,
-    /// What is wrong, as the rest of a sentence.
+    /// The problem, as the rest of a sentence.
     pub problem: String,
 }
 

@@ -139,7 +139,7 @@ impl Default for Settings {
 pub struct Problem {
     /// The key of the setting.
     pub key: &'static str,
-    /// What is wrong.
+    /// The problem.
     pub message: String,
     /// The solution.
     pub fix: &'static str,

@@ -28,7 +28,7 @@ pub struct User {
     pub profile: Option<Profile>,
 }
 
-/// What other users see of a user.
+/// The public profile of a user.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Profile {
     /// The full name.

@@ -221,7 +221,7 @@ fn describe(summary: &Summary, is_detailed: bool) -> String {
     text
 }
 
-/// What the operator must know after a restore.
+/// The notes for the operator after a restore.
 fn advice(config: &Config, summary: &Summary, secret: &SecretOutcome, choices: Choices) -> Vec<String> {
     let mut lines = Vec::new();
     match secret {

@@ -46,7 +46,7 @@ struct Task {
     has_ended: AtomicBool,
 }
 
-/// What the responsible node knows of a domain.
+/// The state of a domain at the responsible node.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Progress {
     pub(crate) report: Report,

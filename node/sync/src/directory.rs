@@ -1,4 +1,4 @@
-//! What a pass reads from a directory.
+//! The data that a pass reads from a directory.
 
 use muster_ldap::{Error, Group, Malformed, User, UserQuery};
 use muster_proto::sasl::{External, ExternalState, Source};

@@ -24,7 +24,7 @@ pub use report::{Hold, Report, Skipped};
 
 use muster_proto::store::StoreError;
 
-/// The reason why a pass has ended early. What it has stored stays valid.
+/// The reason why a pass has ended early. The stored changes stay valid.
 #[derive(Debug, thiserror::Error)]
 enum Error {
     #[error(transparent)]

@@ -1,4 +1,4 @@
-//! What the synchronisation has stored for each user and group. The responsible node keeps a copy in memory.
+//! The records that the synchronisation has stored for each user and group. The responsible node keeps a copy in memory.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 

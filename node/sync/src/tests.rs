@@ -201,7 +201,7 @@ impl Company {
         names.join(" ")
     }
 
-    /// What a client of this user receives after it has sent a stanza.
+    /// The stanzas that a client of this user receives after it has sent a stanza.
     fn answer(&mut self, name: &str, xml: &str) -> String {
         let client = self.world.enter(&format!("{name}@{DOMAIN}/test"));
         self.world.says(client, xml);

@@ -31,7 +31,7 @@ pub enum ExternalState {
     Removed,
 }
 
-/// What a source says about one user.
+/// The facts that a source reports about one user.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct External {
     /// The source.

@@ -46,7 +46,7 @@ impl GroupProgress {
     }
 }
 
-/// What happens to a stanza for an account that is not in memory.
+/// The handling of a stanza for an account that is not in memory.
 #[derive(Debug, PartialEq)]
 pub enum Unloaded {
     /// The account gets the stanza, and is loaded if necessary.

@@ -39,7 +39,7 @@ pub const TABLES: [&str; 21] = [
     "vcard",
 ];
 
-/// What a row shows about the schema and the domain. Returns `None` for a row of another application.
+/// Reads the schema and the domain from a row. Returns `None` for a row of another application.
 pub fn schema(row: &Row<'_>) -> Option<Schema> {
     let has = |column| row.bytes(column).is_some();
     if !TABLES.contains(&row.table) || row.table == "users" && !(has("username") && has("password")) {

@@ -29,7 +29,7 @@ fn decode(name: &OsStr) -> String {
     percent_encoding::percent_decode(name.as_bytes()).decode_utf8_lossy().into_owned()
 }
 
-/// What a walk finds.
+/// A result of the walk through the data directory.
 enum Found<'a> {
     /// The owner, the store and the file.
     File(&'a Address, &'a str, &'a Path),

@@ -38,7 +38,7 @@ enum State {
     Copy,
 }
 
-/// What the statements so far have declared.
+/// The declarations of the statements that were read so far.
 struct Parser {
     state: State,
     has_escapes: bool,

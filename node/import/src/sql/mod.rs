@@ -73,7 +73,7 @@ impl fmt::Display for Row<'_> {
     }
 }
 
-/// What a scan finds.
+/// A result of a scan.
 enum Event<'a> {
     Row(&'a Row<'a>),
     /// The kind, the place and the reason of something unreadable.

@@ -57,7 +57,7 @@ fn refused(reason: impl ToString) -> BackupError {
     BackupError::Refused(reason.to_string())
 }
 
-/// What a backup contains.
+/// The summary of the content of a backup.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Summary {
     pub(crate) header: Header,

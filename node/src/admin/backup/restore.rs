@@ -69,7 +69,7 @@ async fn claim(storage: &dyn Storage, seen: Option<Vec<u8>>) -> Result<(), Backu
     }
 }
 
-/// What a restore will change.
+/// The changes that a restore will make.
 struct Plan {
     marker: RestoreMarker,
     removals: Vec<Write>,

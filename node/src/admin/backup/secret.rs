@@ -12,7 +12,7 @@ use crate::config::{Config, KeyFile};
 use crate::runtime::data_dir::write_private;
 use crate::runtime::setup;
 
-/// What a restore has done with the secret of the backup.
+/// The outcome of a restore for the secret of the backup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
     /// The node had it already.

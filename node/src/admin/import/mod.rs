@@ -45,7 +45,7 @@ use crate::config::Config;
 /// The number of addresses that the last steps handle at once.
 const CONCURRENT_MAX: usize = 256;
 
-/// Why an import ends early. What it has written stays, and the next run continues.
+/// The reason why an import ends early. The written data stays, and the next run continues.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ImportError {
     /// The source cannot be read.
@@ -74,7 +74,7 @@ pub(crate) struct Settings {
     pub format: String,
 }
 
-/// What is known about an account, a room or a node of the source.
+/// The known facts about an account, a room or a node of the source.
 #[derive(Clone, Debug, Default)]
 struct Owner {
     /// Why its data is left out.

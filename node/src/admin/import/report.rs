@@ -36,7 +36,7 @@ pub(super) enum Kind {
     File,
 }
 
-/// What happened to one unit.
+/// The outcome for one unit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Outcome {
     New,
