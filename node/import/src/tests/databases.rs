@@ -81,7 +81,9 @@ impl Server {
 
     fn start(&mut self, line: &str, probe: &str) {
         self.process = Some(self.command(line).stderr(Stdio::null()).spawn().unwrap());
+        let start = std::time::Instant::now();
         while !self.command(probe).output().unwrap().status.success() {
+            assert!(start.elapsed() < Duration::from_secs(120), "{line} does not answer");
             assert!(self.process.as_mut().unwrap().try_wait().unwrap().is_none(), "{line} has ended");
             std::thread::sleep(Duration::from_millis(50));
         }
