@@ -29,6 +29,7 @@ mod router;
 mod sabotage;
 #[cfg(feature = "sabotage")]
 pub mod sabotage;
+mod site;
 mod status;
 mod store_outage;
 mod system;

@@ -30,6 +30,7 @@ pub mod room;
 pub mod runtime_settings;
 pub mod sasl;
 pub mod session;
+pub mod site;
 pub mod sm_queue;
 pub mod stream;
 pub mod stun_turn;

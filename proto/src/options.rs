@@ -16,6 +16,7 @@ use crate::groups::LiveGroups;
 use crate::machine::Timestamp;
 use crate::room::config::Defaults;
 use crate::runtime_settings::LiveSettings;
+use crate::site::Sites;
 use crate::stanza::{Condition, StanzaError};
 use crate::stun_turn::CallServers;
 use crate::upload::Upload;
@@ -61,6 +62,8 @@ pub struct Options {
     pub federation: Federation,
     /// Settings that administrators change while the server runs.
     pub runtime_settings: LiveSettings,
+    /// The other sites and the homes of addresses, which change while the server runs.
+    pub sites: Sites,
 }
 
 impl Default for Options {
@@ -85,6 +88,7 @@ impl Default for Options {
             components: Vec::new(),
             federation: Federation::default(),
             runtime_settings: LiveSettings::default(),
+            sites: Sites::default(),
         }
     }
 }

@@ -161,6 +161,7 @@ impl Nodes {
         let options = Options {
             runtime_settings: LiveSettings::default(),
             groups: Default::default(),
+            sites: Default::default(),
             ..all.setting.options.clone()
         };
         let system = System::simulate(

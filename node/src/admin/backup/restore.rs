@@ -137,7 +137,7 @@ impl Plan {
             writes: vec![],
             bytes: 0,
             pending: VecDeque::new(),
-            names: collection::ALL.into(),
+            names: collection::ALL.iter().copied().collect(),
         };
         while let Some(item) = reader.next()? {
             match (item, &self.files) {

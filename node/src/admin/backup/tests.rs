@@ -44,7 +44,7 @@ impl Server {
         write_private(&server.config.secret_file(), SECRET).unwrap();
         let file = server.file();
         std::fs::create_dir_all(file.parent().unwrap()).and_then(|()| std::fs::write(file, "rose")).unwrap();
-        let shapes = collection::ALL.into_iter().chain(["of-a-newer-version"]).flat_map(|name| {
+        let shapes = collection::ALL.iter().copied().chain(["of-a-newer-version"]).flat_map(|name| {
             [
                 Write::Put(Key::new(name, "document"), vec![0, 255]),
                 Write::SetField(Key::new(name, "map"), "field\n李".into(), vec![]),
@@ -94,7 +94,8 @@ fn location() -> FileLocation {
 #[tokio::test]
 async fn every_collection_is_restored_except_those_of_processes() {
     let (old, new) = (Server::filled().await, Server::new(IN_DIRECTORY).await);
-    let declared = include_str!("../../../../proto/store/src/lib.rs").matches(": Collection = \"").count();
+    let declared =
+        include_str!("../../../../proto/store/src/collection.rs").matches(": Collection = \"").count();
     assert_eq!(declared, collection::ALL.len(), "a collection is missing in collection::ALL");
     assert_eq!(
         new.restore(&old.backup().await).await.unwrap(),

@@ -63,7 +63,7 @@ fn unfinished(why: impl ToString) -> DomainError {
 
 /// The writes that remove everything that is stored under a name.
 fn removals(owner: &str) -> Vec<Write> {
-    collection::ALL.into_iter().map(|name| Write::Remove(Key::new(name, owner))).collect()
+    collection::ALL.iter().copied().map(|name| Write::Remove(Key::new(name, owner))).collect()
 }
 
 impl Erasure<'_> {

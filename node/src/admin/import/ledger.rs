@@ -101,7 +101,7 @@ impl Location {
     }
 
     fn key(&self, owner: &str) -> Option<Key> {
-        let collection = collection::ALL.into_iter().find(|name| *name == self.0)?;
+        let collection = collection::ALL.iter().copied().find(|name| *name == self.0)?;
         Some(Key::new(collection, if self.is_own() { owner } else { &self.1 }))
     }
 

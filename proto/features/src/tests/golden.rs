@@ -84,7 +84,7 @@ fn read(text: &str) -> World {
         let [collection, owner, name, value] = line.split('\t').collect::<Vec<_>>()[..] else {
             panic!("four fields: {line}");
         };
-        let collection = collection::ALL.into_iter().find(|known| *known == collection).unwrap();
+        let collection = collection::ALL.iter().copied().find(|known| *known == collection).unwrap();
         let (key, value) = (Key::new(collection, owner), value.as_bytes().to_vec());
         let write = match (name, name.parse()) {
             ("", _) => Write::Put(key, value),

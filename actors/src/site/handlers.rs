@@ -1,0 +1,67 @@
+//! The lists of everything that another site can ask of this one.
+
+use std::sync::Arc;
+
+use futures_util::FutureExt;
+use futures_util::future::LocalBoxFuture;
+use muster_proto::site::{Partition, SiteId};
+use serde_json::Value;
+
+use super::connections::{Purpose, SiteConnection};
+use super::logs::SiteNotice;
+use super::requests::SiteRequest;
+use crate::context::NodeContext;
+
+/// Decodes a request and answers it.
+pub type RequestHandler =
+    fn(Arc<NodeContext>, SiteId, Value) -> LocalBoxFuture<'static, Result<Value, String>>;
+/// Decodes a notice and returns the work that applies it.
+pub type NoticeHandler = fn(Arc<NodeContext>, SiteId, Partition, Value) -> serde_json::Result<NoticeWork>;
+/// See [`SiteNotice::apply`].
+pub type NoticeWork = LocalBoxFuture<'static, Result<(), String>>;
+
+/// The requests that this site answers, by name.
+pub const REQUESTS: &[(&str, RequestHandler)] = &[
+    // Add: request::<YourRequest>(),
+];
+
+/// The notices that this site applies, by name.
+pub const NOTICES: &[(&str, NoticeHandler)] = &[
+    // Add: notice::<YourNotice>(),
+];
+
+impl NodeContext {
+    /// Passes on a connection that another site has opened, on the thread that will run it.
+    pub(super) fn on_site_connection(self: &Arc<Self>, purpose: Purpose, _connection: SiteConnection) {
+        match purpose {
+            Purpose::Requests => {}
+            Purpose::Log(_) => {}
+            Purpose::Relay => {}
+        }
+    }
+
+    /// Runs on each node that has received another table of sites, and at the start of a node of a site.
+    pub(super) fn on_site_table(self: &Arc<Self>) {}
+
+    /// Runs on each node when it regards a link as down, and when the link is up again.
+    pub(super) fn on_link_change(self: &Arc<Self>, _site: SiteId, _is_down: bool) {}
+
+    /// Runs on each node when it has connected to a site: after its own start, and after every interruption.
+    pub(super) fn on_site_connected(self: &Arc<Self>, _site: SiteId) {}
+}
+
+const fn request<R: SiteRequest>() -> (&'static str, RequestHandler) {
+    (R::NAME, |context, from, request| {
+        async move {
+            let request: R = serde_json::from_value(request).map_err(|error| error.to_string())?;
+            serde_json::to_value(request.answer(context, from).await?).map_err(|error| error.to_string())
+        }
+        .boxed_local()
+    })
+}
+
+const fn notice<N: SiteNotice>() -> (&'static str, NoticeHandler) {
+    (N::NAME, |context, from, partition, notice| {
+        Ok(serde_json::from_value::<N>(notice)?.apply(context, from, partition).boxed_local())
+    })
+}

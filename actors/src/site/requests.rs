@@ -1,0 +1,41 @@
+//! Requests to another site. They are not stored: during a cut they fail at once.
+
+use std::sync::Arc;
+
+use muster_proto::site::SiteId;
+use serde::{Serialize, de::DeserializeOwned};
+
+use super::SiteError;
+use crate::context::NodeContext;
+
+/// A request that any node of another site answers. The request and its response cross the link as JSON.
+pub trait SiteRequest: Serialize + DeserializeOwned + 'static {
+    /// Its name in the protocol between sites.
+    const NAME: &'static str;
+    /// The response.
+    type Response: Serialize + DeserializeOwned;
+
+    /// Answers the request at the asked site. The asking site gets an error as [`SiteError::Failed`].
+    fn answer(
+        self,
+        context: Arc<NodeContext>,
+        from: SiteId,
+    ) -> impl Future<Output = Result<Self::Response, String>>;
+}
+
+impl NodeContext {
+    /// Asks a site, which can be this one.
+    ///
+    /// # Errors
+    /// See [`SiteError`].
+    pub async fn ask_site<R: SiteRequest>(
+        self: &Arc<Self>,
+        site: SiteId,
+        request: R,
+    ) -> Result<R::Response, SiteError> {
+        if site == self.options.sites.me() {
+            return request.answer(self.clone(), site).await.map_err(SiteError::Failed);
+        }
+        Err(SiteError::Unreachable(site.0.to_string()))
+    }
+}

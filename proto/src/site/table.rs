@@ -1,0 +1,76 @@
+//! The table of sites. The primary site changes it, and every site stores a copy.
+
+use serde::{Deserialize, Serialize};
+
+use super::SiteId;
+use crate::store::{Key, Write, collection};
+
+/// All sites, as one site knows them. Stored as JSON.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SiteTable {
+    /// The site that stores this copy.
+    pub me: SiteId,
+    /// Rises with each change by the primary site.
+    pub version: u64,
+    /// The sites. The position of each is its [`SiteId`].
+    pub sites: Vec<Site>,
+}
+
+/// One site.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Site {
+    /// Its name: lower-case letters, digits and hyphens.
+    pub name: String,
+    /// The site is the registrar of all names that begin with this text, such as `tokyo-`. It never changes.
+    pub prefix: String,
+    /// Where other sites reach its nodes, each as `host:port`.
+    pub addresses: Vec<String>,
+    /// Rises with each recovery. Peers refuse a lower one.
+    pub generation: u64,
+    /// The site was removed. Its position stays in use.
+    pub is_removed: bool,
+}
+
+impl SiteTable {
+    /// The key of the stored table.
+    pub fn key() -> Key {
+        Key::new(collection::SITES, "cluster")
+    }
+
+    /// The write that stores the table.
+    pub fn write(&self) -> Write {
+        Write::Put(Self::key(), serde_json::to_vec(self).unwrap_or_default())
+    }
+
+    /// The sites that are not removed, including this one.
+    pub fn iter(&self) -> impl Iterator<Item = (SiteId, &Site)> {
+        (0..=u8::MAX).map(SiteId).zip(&self.sites).filter(|(_, site)| !site.is_removed)
+    }
+
+    /// The other sites that are not removed.
+    pub fn peers(&self) -> impl Iterator<Item = (SiteId, &Site)> {
+        self.iter().filter(|(id, _)| *id != self.me)
+    }
+
+    /// The site at that position, even if it is removed.
+    pub fn get(&self, id: SiteId) -> Option<&Site> {
+        self.sites.get(usize::from(id.0))
+    }
+
+    /// The name of a site, for messages.
+    pub fn name(&self, id: SiteId) -> &str {
+        self.get(id).map_or("unknown", |site| &site.name)
+    }
+
+    /// The site of that name.
+    pub fn find(&self, name: &str) -> Option<SiteId> {
+        self.iter().find(|(_, site)| site.name == name).map(|(id, _)| id)
+    }
+
+    /// The site that grants this local part: the site whose prefix it has, or else the primary site.
+    pub fn registrar(&self, localpart: &str) -> SiteId {
+        let has_prefix = |site: &Site| !site.prefix.is_empty() && localpart.starts_with(&site.prefix);
+        self.iter().find(|(_, site)| has_prefix(site)).map_or(SiteId::PRIMARY, |(id, _)| id)
+    }
+}
