@@ -28,6 +28,7 @@ const PAGES: &[Page] = pages![
     Deploy "install" "One server" "docs/install.md",
     Deploy "import" "Import from another server" "docs/import.md",
     Deploy "cluster" "Several machines" "docs/cluster.md",
+    Deploy "sites" "Several offices" "docs/sites.md",
     Deploy "containers" "Containers" "docs/containers.md",
     Deploy "deployment" "Reference deployment" "docs/deployment.md",
     Deploy "availability" "Availability" "docs/availability.md",
