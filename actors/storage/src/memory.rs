@@ -7,6 +7,7 @@ use async_trait::async_trait;
 use muster_cluster::{MemoryRegister, ViewRegister};
 use muster_store::{Collection, Key, Page, Query, Reply, Size, StoreError, Write};
 
+use super::scan::{Position, Record};
 use super::{Backend, Batch, BatchId, Pending, Storage, compression, slots};
 
 /// A store in memory.
@@ -18,7 +19,7 @@ pub struct Memory {
 
 type RecordKey = (Collection, Box<str>);
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct State {
     documents: HashMap<RecordKey, Vec<u8>>,
     maps: HashMap<RecordKey, BTreeMap<String, Vec<u8>>>,
@@ -67,6 +68,27 @@ impl Backend for Memory {
 }
 
 impl Memory {
+    /// Replaces all records and fencing epochs with those of another store. The register stays.
+    pub fn copy_from(&self, other: &Memory) {
+        let copy = other.state().clone();
+        *self.state() = copy;
+    }
+
+    /// Visits every record, in no particular order.
+    pub fn scan(&self, visit: &mut dyn FnMut(Record<'_>)) {
+        let state = self.state();
+        let mut visit = |(collection, owner): &RecordKey, position: Position<'_>, value: &[u8]| {
+            visit(Record { collection, owner, position, value });
+        };
+        state.documents.iter().for_each(|(key, value)| visit(key, Position::Document, value));
+        for (key, map) in &state.maps {
+            map.iter().for_each(|(name, value)| visit(key, Position::Field(name), value));
+        }
+        for (key, log) in &state.logs {
+            log.iter().for_each(|(id, value)| visit(key, Position::Entry(*id), value));
+        }
+    }
+
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }

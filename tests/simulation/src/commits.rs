@@ -48,6 +48,11 @@ impl Commits {
         }
     }
 
+    /// Forgets the commits, because epochs start again from an older view. Violations stay.
+    pub fn clear(&self) {
+        self.known().last.clear();
+    }
+
     /// The violations.
     pub fn faults(&self) -> Vec<String> {
         self.known().faults.clone()

@@ -15,6 +15,7 @@ use crate::commits::Commits;
 use crate::external::SERVER_PORT;
 use crate::network::{HostId, Network, OUTSIDE, Port};
 use crate::rng::Rng;
+use crate::sites::links::{SITE_PORT, Uplink};
 
 /// The start of wall clocks: a day in 2026, in seconds since 1970.
 const DAY: u64 = 1_790_000_000;
@@ -27,9 +28,13 @@ thread_local! {
 }
 
 /// Advances all wall clocks. Running timers keep their delays; a new owner of an entity sets its timer by the new time.
-#[cfg(test)]
 pub fn skip(time: Duration) {
     SKIPPED.set(SKIPPED.get() + time);
+}
+
+/// Resets the wall clocks for a new history on this thread.
+pub fn begin() {
+    SKIPPED.set(Duration::ZERO);
 }
 
 /// An inaccurate clock.
@@ -108,6 +113,8 @@ pub struct NodeEnvironment {
     pub gossip_board: GossipBoard,
     /// The commits of all nodes.
     pub commits: Commits,
+    /// The way to other sites, if the cluster is a site.
+    pub uplink: Option<Uplink>,
 }
 
 /// The name of a node.
@@ -147,9 +154,11 @@ impl Environment for NodeEnvironment {
 
     fn dial(&self, to: SocketAddr) -> BoxedFuture<io::Result<Box<dyn Pipe>>> {
         let (network, from) = (self.network.clone(), self.place);
+        let uplink = self.uplink.clone();
         Box::pin(async move {
-            let end = match to.port() {
-                SERVER_PORT => network.dial(from, OUTSIDE, Port::Servers).await?,
+            let end = match (to.port(), uplink) {
+                (SERVER_PORT, _) => network.dial(from, OUTSIDE, Port::Servers).await?,
+                (SITE_PORT, Some(uplink)) => uplink.dial(from, to).await?,
                 _ => network.dial(from, place(to), Port::Links).await?,
             };
             Ok(Box::new(end) as Box<dyn Pipe>)

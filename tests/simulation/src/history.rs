@@ -10,7 +10,11 @@ use tokio::time::Instant;
 
 /// The events of one history.
 #[derive(Clone)]
-pub struct History(Rc<RefCell<Lines>>);
+pub struct History {
+    lines: Rc<RefCell<Lines>>,
+    /// The beginning of each event of this handle.
+    prefix: Rc<str>,
+}
 
 struct Lines {
     since: Instant,
@@ -23,16 +27,21 @@ impl History {
     /// An empty history that starts now. A verbose one is printed as it happens.
     pub fn new(loud: bool) -> Self {
         let lines = Lines { since: Instant::now(), text: String::new(), sum: DefaultHasher::new(), loud };
-        Self(Rc::new(RefCell::new(lines)))
+        Self { lines: Rc::new(RefCell::new(lines)), prefix: "".into() }
+    }
+
+    /// A handle whose events begin with the name of a site.
+    pub fn of_site(&self, name: &str) -> Self {
+        Self { lines: self.lines.clone(), prefix: format!("{name}: ").into() }
     }
 
     /// Appends an event.
     pub fn note(&self, what: std::fmt::Arguments<'_>) {
-        let mut lines = self.0.borrow_mut();
+        let mut lines = self.lines.borrow_mut();
         let at = lines.since.elapsed();
         let start = lines.text.len();
         // Writing to a string does not fail.
-        let _ = writeln!(lines.text, "{:>9.3} {what}", at.as_secs_f64());
+        let _ = writeln!(lines.text, "{:>9.3} {}{what}", at.as_secs_f64(), self.prefix);
         let Lines { text, sum, loud, .. } = &mut *lines;
         text[start..].hash(sum);
         if *loud {
@@ -42,12 +51,12 @@ impl History {
 
     /// All events as text.
     pub fn text(&self) -> String {
-        self.0.borrow().text.clone()
+        self.lines.borrow().text.clone()
     }
 
     /// A hash of all events.
     pub fn sum(&self) -> u64 {
-        self.0.borrow().sum.finish()
+        self.lines.borrow().sum.finish()
     }
 }
 

@@ -19,9 +19,12 @@ mod parser;
 mod pipe;
 mod rng;
 mod runner;
+pub mod sites;
 mod store;
 
-pub use fault::{Fault, ScheduledFault};
+pub use fault::{Fault, FaultTargets, ScheduledFault};
 pub use invariant::{FaultTolerance, Invariant};
 pub use log::aloud;
+pub use parser::Element;
 pub use runner::{Outcome, Script, play, play_script};
+pub use store::{Snapshot, Store};

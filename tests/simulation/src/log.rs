@@ -25,8 +25,11 @@ struct Time;
 impl FormatTime for Time {
     fn format_time(&self, w: &mut Writer<'_>) -> fmt::Result {
         let since = SINCE.get().map_or(0.0, |since| since.elapsed().as_secs_f64());
-        match nodes::current().filter(|place| *place != OUTSIDE) {
-            Some(place) => write!(w, "{since:>9.3}     n{place}"),
+        match nodes::current().filter(|node| node.place != OUTSIDE) {
+            Some(node) => {
+                let site = node.uplink.as_ref().map_or("", |uplink| uplink.name());
+                write!(w, "{since:>9.3} {site:>3} n{}", node.place)
+            }
             None => write!(w, "{since:>9.3}     --"),
         }
     }

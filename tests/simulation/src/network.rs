@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
-use crate::pipe::{End, PipeState};
+use crate::pipe::{End, PipeState, Recording};
 use crate::rng::Rng;
 
 /// The number of a node. All clients are at [`OUTSIDE`].
@@ -28,6 +28,8 @@ pub enum Port {
     Components,
     /// For servers of other domains.
     Servers,
+    /// For nodes of other sites.
+    Sites,
 }
 
 /// The network.
@@ -44,6 +46,10 @@ struct State {
     rng: Rng,
     cut: BTreeSet<(HostId, HostId)>,
     slow: BTreeMap<(HostId, HostId), Duration>,
+    /// Delays that are no faults.
+    distances: BTreeMap<(HostId, HostId), Duration>,
+    /// Each direction of each connection, with its writer and its reader. `None`: nothing is recorded.
+    recordings: Option<Vec<(HostId, HostId, Recording)>>,
     listeners: BTreeMap<(HostId, Port), Arc<Listener>>,
     /// Machines that do not answer at all, not even with a refusal.
     dark: BTreeSet<HostId>,
@@ -61,7 +67,8 @@ impl Network {
     pub fn new(rng: Rng) -> Self {
         let (cut, slow) = (BTreeSet::new(), BTreeMap::new());
         let (listeners, dark, wires) = (BTreeMap::new(), BTreeSet::new(), vec![]);
-        let state = Mutex::new(State { rng, cut, slow, listeners, dark, wires });
+        let (distances, recordings) = (BTreeMap::new(), None);
+        let state = Mutex::new(State { rng, cut, slow, distances, recordings, listeners, dark, wires });
         Self(Arc::new(Shared { state, changed: Notify::new() }))
     }
 
@@ -84,7 +91,35 @@ impl Network {
         } else {
             slow / 2 + state.rng.millis(0, 1 + slow.as_millis() as u64 / 2)
         };
-        jitter + more
+        jitter + more + state.distances.get(&(from, to)).copied().unwrap_or_default()
+    }
+
+    /// Sets the constant delay of one direction.
+    pub fn set_distance(&self, from: HostId, to: HostId, delay: Duration) {
+        self.state().distances.insert((from, to), delay);
+    }
+
+    /// Records the bytes of all connections that are opened from now on.
+    pub fn record(&self) {
+        self.state().recordings.get_or_insert_default();
+    }
+
+    /// The recording for one direction of a new connection, if this network records.
+    pub fn new_recording(&self, from: HostId, to: HostId) -> Option<Recording> {
+        let recording = Recording::default();
+        self.state().recordings.as_mut()?.push((from, to, recording.clone()));
+        Some(recording)
+    }
+
+    /// The bytes that the chosen writers have written to the chosen readers, one connection after the other.
+    pub fn recorded(&self, is_chosen: impl Fn(HostId, HostId) -> bool) -> Vec<u8> {
+        let mut bytes = vec![];
+        for (from, to, recording) in self.state().recordings.iter().flatten() {
+            if is_chosen(*from, *to) {
+                bytes.extend_from_slice(&recording.lock().unwrap_or_else(PoisonError::into_inner));
+            }
+        }
+        bytes
     }
 
     /// Starts a listener.

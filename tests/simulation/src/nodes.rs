@@ -23,6 +23,7 @@ use crate::history::History;
 use crate::network::{HostId, Network, Port};
 use crate::note;
 use crate::rng::Rng;
+use crate::sites::links::Uplink;
 use crate::store::Store;
 
 /// All nodes. A handle.
@@ -56,6 +57,10 @@ pub struct NodeConfig {
     pub owners: usize,
     /// Nodes have two versions, and each changes its version with a restart.
     pub two_versions: bool,
+    /// The way to other sites, if the cluster is a site.
+    pub uplink: Option<Uplink>,
+    /// The error that the wall clocks of all nodes have in common.
+    pub clock_ahead: Duration,
 }
 
 struct Node {
@@ -89,7 +94,7 @@ impl Nodes {
         let nodes = (0..count)
             .map(|place| {
                 let roles = if place < setting.owners { Roles::all() } else { Roles::EDGE };
-                Node::new(roles, since, &mut rng)
+                Node::new(roles, since, setting.clock_ahead, &mut rng)
             })
             .collect();
         let (gossip_board, commits) = (GossipBoard::default(), Commits::default());
@@ -110,7 +115,7 @@ impl Nodes {
     /// Adds a node, which is not started yet.
     pub fn add(&self) -> HostId {
         let mut all = self.0.borrow_mut();
-        let node = Node::new(Roles::all(), all.since, &mut all.rng.clone());
+        let node = Node::new(Roles::all(), all.since, all.setting.clock_ahead, &mut all.rng.clone());
         all.nodes.push(node);
         all.nodes.len() - 1
     }
@@ -118,6 +123,11 @@ impl Nodes {
     /// The commits of all nodes.
     pub fn commits(&self) -> Commits {
         self.0.borrow().commits.clone()
+    }
+
+    /// Changes the options of the nodes that start from now on.
+    pub fn configure(&self, change: impl FnOnce(&mut Options)) {
+        change(&mut self.0.borrow_mut().setting.options);
     }
 
     /// The number of nodes.
@@ -150,6 +160,7 @@ impl Nodes {
             network: all.network.clone(),
             gossip_board: all.gossip_board.clone(),
             commits: all.commits.clone(),
+            uplink: all.setting.uplink.clone(),
         });
         let local = LocalSet::new();
         let guard = local.enter();
@@ -182,6 +193,9 @@ impl Nodes {
             all.network.listen(place, port);
             tokio::task::spawn_local(accept(all.network.clone(), (place, port), profile, system.clone()));
         }
+        if let Some(uplink) = &all.setting.uplink {
+            tokio::task::spawn_local(uplink.listen(place, system.clone()));
+        }
         drop(outside);
         drop(guard);
         let run = NodeProcess { local: Rc::new(RefCell::new(local)), environment, system, line: line_task };
@@ -195,7 +209,7 @@ impl Nodes {
         let Some(run) = all.nodes[place].run.take() else { return };
         all.nodes[place].paused = false;
         note!(all.history, "n{place} is killed{}", if silently { " with its machine" } else { "" });
-        all.network.gone(place, silently);
+        all.gone(place, silently);
         drop(all);
         end(run);
     }
@@ -233,7 +247,7 @@ impl Nodes {
             let Some(run) = all.nodes[place].run.take() else { return };
             note!(all.history, "n{place} has ended");
             all.longest_drain = all.longest_drain.max(since.elapsed());
-            all.network.gone(place, false);
+            all.gone(place, false);
             drop(all);
             end(run);
         }
@@ -306,19 +320,26 @@ impl Nodes {
     }
 }
 
-impl Node {
-    fn new(roles: Roles, since: Instant, rng: &mut Rng) -> Self {
-        Self { roles, clock: clock(since, rng), version: VERSION, run: None, paused: false }
+impl NodesState {
+    fn gone(&self, place: HostId, silently: bool) {
+        self.network.gone(place, silently);
+        self.setting.uplink.iter().for_each(|uplink| uplink.gone(place, silently));
     }
 }
 
-fn clock(since: Instant, rng: &mut Rng) -> Clock {
+impl Node {
+    fn new(roles: Roles, since: Instant, ahead: Duration, rng: &mut Rng) -> Self {
+        Self { roles, clock: clock(since, ahead, rng), version: VERSION, run: None, paused: false }
+    }
+}
+
+fn clock(since: Instant, ahead: Duration, rng: &mut Rng) -> Clock {
     // Clocks run with an error of up to a tenth of a percent, and wall clocks differ by what time synchronisation
     // allows.
     let rate = 999 + rng.draw() % 3;
     let wild = rng.one_in(4);
     let rate = if wild { 950 + rng.draw() % 101 } else { rate };
-    Clock::new(since, rate, rng.millis(0, 400))
+    Clock::new(since, rate, ahead + rng.millis(0, 400))
 }
 
 /// Until this value is dropped, the thread runs as that node.
@@ -334,9 +355,9 @@ pub fn enter(environment: &Arc<NodeEnvironment>) -> impl Drop + use<> {
     NodeGuard(ENTERED.replace(Some(environment.clone())), VersionGuard::new(environment.version))
 }
 
-/// The node that is running now, or [`crate::network::OUTSIDE`].
-pub fn current() -> Option<HostId> {
-    ENTERED.with_borrow(|environment| environment.as_ref().map(|environment| environment.place))
+/// The environment of the code that is running now.
+pub fn current() -> Option<Arc<NodeEnvironment>> {
+    ENTERED.with_borrow(Clone::clone)
 }
 
 impl Drop for NodeGuard {

@@ -16,6 +16,9 @@ use crate::network::{HostId, Network};
 /// The maximum amount of data in transit in one direction, in bytes. Beyond it the writer waits.
 const WINDOW: usize = 256 << 10;
 
+/// All bytes that were written in one direction of a connection.
+pub type Recording = Arc<Mutex<Vec<u8>>>;
+
 /// A connection as the network sees it.
 pub struct PipeState {
     /// The location that opened it, and the other one.
@@ -32,6 +35,7 @@ struct Direction {
     end: Option<(Instant, Closing)>,
     reader: Option<Waker>,
     writer: Option<Waker>,
+    recording: Option<Recording>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,9 +61,9 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Direction {
-    fn new() -> Self {
+    fn new(recording: Option<Recording>) -> Self {
         let (flying, last) = (VecDeque::new(), Instant::now());
-        Self { flying, bytes: 0, last, end: None, reader: None, writer: None }
+        Self { flying, bytes: 0, last, end: None, reader: None, writer: None, recording }
     }
 
     fn wake(&mut self) {
@@ -110,7 +114,8 @@ impl PipeState {
 impl End {
     /// Both ends of a new connection.
     pub fn pair(network: Network, from: HostId, to: HostId) -> (End, End, Arc<PipeState>) {
-        let lanes = [Mutex::new(Direction::new()), Mutex::new(Direction::new())];
+        let lanes = [(from, to), (to, from)]
+            .map(|(from, to)| Mutex::new(Direction::new(network.new_recording(from, to))));
         let wire = Arc::new(PipeState { places: [from, to], lanes });
         let end = |side| End { wire: wire.clone(), side, network: network.clone(), alarm: None };
         (end(0), end(1), wire)
@@ -217,6 +222,7 @@ impl AsyncWrite for End {
         let at = this.network.arrival(me, peer, lane.last);
         lane.last = at;
         lane.bytes += bytes.len();
+        lane.recording.iter().for_each(|recording| lock(recording).extend_from_slice(bytes));
         lane.flying.push_back((at, Bytes::copy_from_slice(bytes)));
         lane.reader.take().into_iter().for_each(Waker::wake);
         Poll::Ready(Ok(bytes.len()))

@@ -1,6 +1,7 @@
 //! Runs one history from its seed: nodes start, clients exchange messages, faults happen and are removed, and then
 //! service must return.
 
+use std::cell::RefCell;
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::rc::Rc;
@@ -23,7 +24,7 @@ use crate::archives;
 use crate::client::connection::{DOMAIN, PASSWORD};
 use crate::client::{Client, Role};
 use crate::commits::Commits;
-use crate::environment::{Clock, GossipBoard, NodeEnvironment};
+use crate::environment::{self, Clock, GossipBoard, NodeEnvironment};
 use crate::external::{self, COMPONENT, SERVER};
 use crate::fault::{self, FaultTargets, ScheduledFault};
 use crate::history::History;
@@ -110,12 +111,42 @@ pub(crate) fn simulate<F: Future + 'static>(
     loud: bool,
     direct: impl FnOnce(FaultTargets, Script, Rng) -> F,
 ) -> F::Output {
+    run(seed, loud, |clusters, network, history, mut rng| {
+        let store = Store::default();
+        let drawn = *rng.pick(&[2, 3, 3, 3, 3, 3, 4, 5]);
+        let count = script.nodes.unwrap_or(drawn);
+        let config = NodeConfig {
+            options: options(),
+            more_kinds: script.more_kinds.clone(),
+            limits: script.limits.clone(),
+            storage: script.storage.clone(),
+            owners: count - script.edges,
+            two_versions: script.two_versions,
+            uplink: None,
+            clock_ahead: Duration::ZERO,
+        };
+        let nodes = Nodes::new(count, config, network.clone(), store.clone(), history.clone(), rng.fork());
+        clusters.borrow_mut().push(nodes.clone());
+        direct(FaultTargets { nodes, network, store, history }, script, rng)
+    })
+}
+
+/// The nodes of all clusters that a history runs.
+pub(crate) type Clusters = Rc<RefCell<Vec<Nodes>>>;
+
+/// Runs a function on a virtual clock, beside the clusters that it adds.
+pub(crate) fn run<F: Future + 'static>(
+    seed: u64,
+    loud: bool,
+    direct: impl FnOnce(Clusters, Network, History, Rng) -> F,
+) -> F::Output {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
     let runtime = runtime.expect("a runtime without input and output");
     runtime.block_on(async {
         let mut rng = Rng::new(seed);
         let history = History::new(loud);
         log::begin();
+        environment::begin();
         note!(history, "seed {seed}");
         let network = Network::new(rng.fork());
         // Clients and the store have an accurate clock.
@@ -127,44 +158,30 @@ pub(crate) fn simulate<F: Future + 'static>(
             network: network.clone(),
             gossip_board: GossipBoard::default(),
             commits: Commits::default(),
+            uplink: None,
         });
         let inside = nodes::enter(&world);
-        let store = Store::default();
-        let drawn = *rng.pick(&[2, 3, 3, 3, 3, 3, 4, 5]);
-        let count = script.nodes.unwrap_or(drawn);
-        let nodes = Nodes::new(
-            count,
-            NodeConfig {
-                options: options(),
-                more_kinds: script.more_kinds.clone(),
-                limits: script.limits.clone(),
-                storage: script.storage.clone(),
-                owners: count - script.edges,
-                two_versions: script.two_versions,
-            },
-            network.clone(),
-            store.clone(),
-            history.clone(),
-            rng.fork(),
-        );
-        let scene = FaultTargets { nodes: nodes.clone(), network, store, history: history.clone() };
+        let clusters = Clusters::default();
         let mut outside = LocalSet::new();
-        let directed = outside.spawn_local(direct(scene, script, rng));
+        let directed = outside.spawn_local(direct(clusters.clone(), network, history, rng));
         let mut directed = pin!(directed);
         let outcome = poll_fn(|cx| {
-            nodes.poll(cx);
+            clusters.borrow().iter().for_each(|nodes| nodes.poll(cx));
             let _: Poll<()> = Pin::new(&mut outside).poll(cx);
             directed.as_mut().poll(cx)
         });
         let outcome = outcome.await.expect("the director does not panic");
-        (0..nodes.count()).for_each(|place| nodes.kill(place, true));
+        for nodes in clusters.take() {
+            (0..nodes.count()).for_each(|place| nodes.kill(place, true));
+        }
         drop(outside);
         drop(inside);
         outcome
     })
 }
 
-fn options() -> Options {
+/// The options of all nodes.
+pub(crate) fn options() -> Options {
     let conference = format!("conference.{DOMAIN}");
     let pubsub = format!("pubsub.{DOMAIN}");
     let admins = BareJid::new(&format!("u0@{DOMAIN}")).into_iter().collect();
@@ -227,10 +244,14 @@ pub(crate) async fn start(scene: &FaultTargets, accounts: usize, slow: Duration,
     }
 }
 
+/// The credentials of every account.
+pub(crate) fn credentials() -> Credentials {
+    Credentials::derive(PASSWORD, [7; 32], 1).expect("a simple password")
+}
+
 /// The write that creates an account.
 pub(crate) fn account(address: &str) -> Write {
-    let credentials = Credentials::derive(PASSWORD, [7; 32], 1).expect("a simple password");
-    let json = serde_json::to_vec(&credentials).expect("credentials are written as JSON");
+    let json = serde_json::to_vec(&credentials()).expect("credentials are written as JSON");
     Write::Put(Key::new(collection::CREDENTIALS, address), json)
 }
 

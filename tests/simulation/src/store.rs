@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use muster_actors::storage::Record;
 use muster_actors::storage::{Backend, Batch, BatchId, Config, Memory, Pending, RetryingStorage, Storage};
 use muster_cluster::{MemoryRegister, RegisterError, ViewRegister};
 use muster_proto::store::{Key, Page, Query, Reply, StoreError};
@@ -41,6 +42,12 @@ struct Shared {
     views: Mutex<Vec<(u64, Vec<u8>)>>,
     /// The writers of each slot.
     writers: Commits,
+}
+
+/// The content of a store at one moment, as a standby or a backup has it.
+pub struct Snapshot {
+    memory: Memory,
+    views: Vec<(u64, Vec<u8>)>,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -106,6 +113,44 @@ impl Store {
         lost
     }
 
+    /// Copies all records and the view.
+    pub fn snapshot(&self) -> Snapshot {
+        let memory = Memory::default();
+        memory.copy_from(&self.0.memory);
+        Snapshot { memory, views: lock(&self.0.views).clone() }
+    }
+
+    /// Replaces all records and the view.
+    pub fn restore(&self, snapshot: &Snapshot) {
+        self.0.memory.copy_from(&snapshot.memory);
+        let (epoch, view) = snapshot.views.last().cloned().unzip();
+        self.0.register.roll_back(epoch.unwrap_or_default(), view);
+        lock(&self.0.views).clone_from(&snapshot.views);
+        self.0.writers.clear();
+    }
+
+    /// Visits every record, in no particular order.
+    pub fn scan(&self, mut visit: impl FnMut(Record<'_>)) {
+        self.0.memory.scan(&mut visit);
+    }
+
+    /// The collection and the owner of each record that contains this text, sorted.
+    pub fn find(&self, text: &str) -> Vec<(String, String)> {
+        let mut found = vec![];
+        self.scan(|record| {
+            if String::from_utf8_lossy(record.value).contains(text) {
+                found.push((record.collection.to_owned(), record.owner.to_owned()));
+            }
+        });
+        found.sort();
+        found
+    }
+
+    /// Reads directly, like an administrator.
+    pub async fn query(&self, query: Query) -> Reply {
+        self.0.memory.query(query).await.expect("it is open")
+    }
+
     /// Writes directly, like an administrator.
     pub async fn put(&self, batch: Batch) {
         self.0.memory.write(batch).await.expect("it is open");
@@ -114,8 +159,7 @@ impl Store {
     /// The entries of a log, oldest first.
     pub async fn log(&self, key: Key) -> Vec<Vec<u8>> {
         let page = Page { limit: usize::MAX, ..Page::default() };
-        let query = Query::Page(key, page);
-        match self.0.memory.query(query).await.expect("it is open") {
+        match self.query(Query::Page(key, page)).await {
             Reply::Page(entries) => entries.into_iter().map(|(_, xml)| xml).collect(),
             other => panic!("{other:?} is not a page"),
         }

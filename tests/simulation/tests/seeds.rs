@@ -1,6 +1,8 @@
 //! Runs thousands of histories, each from a seed. `SEED=n` runs one history and prints it, `SEEDS=n` sets their number,
 //! `FIRST=n` the first seed.
 
+mod sites;
+
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,0 +1,27 @@
+//! Scripts for the invariants of sites that random histories do not reach.
+
+use super::*;
+
+#[test]
+fn a_cut_off_site_serves_its_users_also_after_a_restart() {
+    simulate(Layout::default(), async |world| {
+        let romeo = world.user(MANTUA, "mantua-romeo").await;
+        let friar = world.user(MANTUA, "mantua-friar").await;
+        world.cut_off(MANTUA);
+        sleep(seconds(20)).await;
+        romeo.chat(friar.bare(), "first-letter");
+        friar.expect("first-letter").await;
+        world.restart(MANTUA).await;
+        let romeo = world.connect(MANTUA, 0, "mantua-romeo", "r").await.unwrap();
+        let friar = world.connect(MANTUA, 1, "mantua-friar", "r").await.unwrap();
+        assert!(romeo.enter(&room("mantua-cell"), "romeo").await.has("code='201'"));
+        friar.enter(&room("mantua-cell"), "friar").await;
+        romeo.say(&room("mantua-cell"), "second-letter");
+        friar.expect("second-letter").await;
+        world.heal();
+        sleep(seconds(10)).await;
+        assert!(!world.site(MANTUA).store.find("-letter").is_empty());
+        assert!(world.site(VERONA).store.find("-letter").is_empty());
+        assert!(!world.links.written(MANTUA, VERONA).contains("-letter"));
+    });
+}

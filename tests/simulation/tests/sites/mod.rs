@@ -1,0 +1,14 @@
+//! Scripted tests with three sites.
+
+#![allow(clippy::unwrap_used)] // all of it is a test
+
+mod invariants;
+
+use std::time::Duration;
+
+use muster_simulation::sites::*;
+use tokio::time::sleep;
+
+const fn seconds(count: u64) -> Duration {
+    Duration::from_secs(count)
+}
