@@ -52,6 +52,7 @@ const COUNTERS: &[(&str, &str)] = &[
     ("muster_panics_total", "Steps that panicked: each is a bug; please report it."),
     ("muster_logins_total", "Successful logins."),
     ("muster_resumptions_total", "Sessions that clients have resumed on this node (XEP-0198)."),
+    ("muster_site_relayed_streams_total", "Streams of clients that this node has relayed to the home site of their account."),
     ("muster_resumption_failures_total", "Attempts to resume a session that no longer exists."),
     ("muster_login_failures_total", "Failed logins."),
     ("muster_logins_throttled_total", "Logins refused by the rate limit for failed logins."),

@@ -2,8 +2,10 @@
 
 use async_trait::async_trait;
 use muster_proto::accounts::single_sign_on::{self, Identity};
+use muster_proto::options::Options;
 use muster_proto::sasl::bearer::{BearerCheck, BearerError, BearerSupport, BearerVerdict};
 use muster_proto::sasl::{Credentials, Failure};
+use muster_proto::site::Location;
 
 use super::{AccountHost, AccountProviders};
 
@@ -58,8 +60,8 @@ impl AccountProviders {
 }
 
 impl AccountHost {
-    /// Checks a token, and finds or creates its account.
-    pub(crate) async fn verify_bearer(&self, check: BearerCheck) -> BearerVerdict {
+    /// Checks a token, and finds or creates its account, unless the account has another home.
+    pub(crate) async fn verify_bearer(&self, check: BearerCheck, options: &Options) -> BearerVerdict {
         let sources = self.providers.sources(&check.domain);
         let outcome = async {
             let verifier = sources.iter().find_map(|source| source.token_verifier());
@@ -68,6 +70,9 @@ impl AccountHost {
             let user = verifier.verify(&check.token).await?;
             if check.account.is_some_and(|named| named != user.account) {
                 return Err(BearerError::Invalid("the token is for another account".into()));
+            }
+            if options.location(&user.account) != Location::Here {
+                return Err(BearerError::OtherHome(user.account));
             }
             let found = self.admit(&user).await?;
             Ok((user.account, found))

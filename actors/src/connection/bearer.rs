@@ -24,10 +24,11 @@ impl Socket {
             }
         };
         let (host, revision) = (self.context.accounts(), self.context.providers.cache.revision());
+        let context = self.context.clone();
         // The check has its own task. Otherwise a client that leaves could stop the creation of its account halfway.
         let verdict = actix_rt::spawn(async move {
             tokio::time::sleep(wait).await;
-            host.verify_bearer(check).await
+            host.verify_bearer(check, &context.options).await
         });
         ctx.spawn(verdict.into_actor(self).map(move |verdict, socket, ctx| {
             let Ok(verdict) = verdict else { return };

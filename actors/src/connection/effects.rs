@@ -93,6 +93,7 @@ impl Socket {
                 self.send_event(SessionEvent::SmEvent(event));
             }
             Effect::TooLarge { kind, bytes, reason } => self.report_over_limit(kind.name(), bytes, &reason),
+            Effect::Relay(effect) => self.perform_relay(effect, ctx),
             Effect::Close(ending) => self.on_stream_closed(&ending, ctx),
         }
     }

@@ -7,12 +7,15 @@ use std::pin::{Pin, pin};
 use std::task::{Context, Poll, Waker, ready};
 
 use muster_cluster::simulation::Pipe;
+use muster_proto::stream::Stream;
+use muster_proto::stream::relay::RelayFrame;
 use openssl::ssl::{Ssl, SslContextRef, SslRef};
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_openssl::SslStream;
 
 use super::ack_coalescing::QueuePosition;
+use super::relay::RelayLink;
 
 /// The number of bytes in one read. Each actor thread has one buffer, which all its connections use in turn.
 pub(super) const READ_BYTES: usize = 16 * 1024;
@@ -22,6 +25,11 @@ const SPARE_BYTES_MAX: usize = 64 * 1024;
 thread_local! {
     static SPARE: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
     static BUFFER: RefCell<Box<[u8]>> = RefCell::new(vec![0; READ_BYTES].into_boxed_slice());
+}
+
+/// Lends the read buffer of this thread.
+pub(super) fn with_read_buffer<T>(read: impl FnOnce(&mut ReadBuf<'_>) -> T) -> T {
+    BUFFER.with_borrow_mut(|buffer| read(&mut ReadBuf::new(buffer)))
 }
 
 /// An accepted connection that is not registered with a runtime yet.
@@ -34,6 +42,8 @@ pub enum AcceptedStream {
     Simulated(Box<dyn Pipe>),
     /// A pipe to a BOSH session in this process. It carries whole elements.
     Bosh(Box<dyn Pipe>),
+    /// A link to the site to which the client is connected, and the stream that has begun there.
+    Relay(Box<RelayLink>, Box<Stream>),
 }
 
 impl From<std::net::TcpStream> for AcceptedStream {
@@ -52,6 +62,8 @@ pub enum Io {
     Tls(Box<SslStream<TcpStream>>),
     /// A connection within this process: of a simulation, or to a BOSH session.
     Pipe(Box<dyn Pipe>),
+    /// A link to the site to which the client is connected. It is read in frames, not by [`Io::poll_read`].
+    Relay(Box<RelayLink>),
     /// The connection is being replaced.
     Taken,
 }
@@ -79,6 +91,7 @@ impl Io {
                 Self::Tls(stream)
             }
             AcceptedStream::Simulated(pipe) | AcceptedStream::Bosh(pipe) => Self::Pipe(pipe),
+            AcceptedStream::Relay(link, _) => Self::Relay(link),
         };
         Ok(())
     }
@@ -124,7 +137,7 @@ impl Io {
         match self {
             Self::Tcp(tcp) => tcp.poll_read_ready(cx).is_ready(),
             Self::Tls(stream) => stream.get_ref().poll_read_ready(cx).is_ready(),
-            Self::New(_) | Self::Pipe(_) | Self::Taken => false,
+            Self::New(_) | Self::Pipe(_) | Self::Relay(_) | Self::Taken => false,
         }
     }
 
@@ -132,6 +145,7 @@ impl Io {
     pub fn is_closed_by_peer(&self) -> bool {
         match self {
             Self::Pipe(pipe) => pipe.is_closed_by_peer(),
+            Self::Relay(link) => link.is_closed_by_peer(),
             _ => self.tcp().is_some_and(is_read_closed),
         }
     }
@@ -140,7 +154,7 @@ impl Io {
     pub fn poll_handshake(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), openssl::ssl::Error>> {
         match self {
             Self::Tls(stream) => Pin::new(stream.as_mut()).poll_do_handshake(cx),
-            Self::New(_) | Self::Tcp(_) | Self::Pipe(_) | Self::Taken => Poll::Ready(Ok(())),
+            Self::New(_) | Self::Tcp(_) | Self::Pipe(_) | Self::Relay(_) | Self::Taken => Poll::Ready(Ok(())),
         }
     }
 
@@ -148,19 +162,18 @@ impl Io {
     pub fn ssl(&self) -> Option<&SslRef> {
         match self {
             Self::Tls(stream) => Some(stream.ssl()),
-            Self::New(_) | Self::Tcp(_) | Self::Pipe(_) | Self::Taken => None,
+            Self::New(_) | Self::Tcp(_) | Self::Pipe(_) | Self::Relay(_) | Self::Taken => None,
         }
     }
 
     /// Reads available data and passes it to `take`. `Ok(0)` is the end.
     pub fn poll_read(&mut self, cx: &mut Context<'_>, take: impl FnOnce(&[u8])) -> Poll<io::Result<usize>> {
-        BUFFER.with_borrow_mut(|buffer| {
-            let mut buffer = ReadBuf::new(buffer);
+        with_read_buffer(|buffer| {
             ready!(match self {
-                Self::Tcp(tcp) => Pin::new(tcp).poll_read(cx, &mut buffer),
-                Self::Tls(stream) => Pin::new(stream.as_mut()).poll_read(cx, &mut buffer),
-                Self::Pipe(pipe) => Pin::new(pipe).poll_read(cx, &mut buffer),
-                Self::New(_) | Self::Taken => Poll::Ready(Ok(())),
+                Self::Tcp(tcp) => Pin::new(tcp).poll_read(cx, buffer),
+                Self::Tls(stream) => Pin::new(stream.as_mut()).poll_read(cx, buffer),
+                Self::Pipe(pipe) => Pin::new(pipe).poll_read(cx, buffer),
+                Self::New(_) | Self::Relay(_) | Self::Taken => Poll::Ready(Ok(())),
             })?;
             if !buffer.filled().is_empty() {
                 take(buffer.filled());
@@ -174,6 +187,7 @@ impl Io {
             Self::Tcp(tcp) => Pin::new(tcp).poll_write(cx, bytes),
             Self::Tls(stream) => Pin::new(stream.as_mut()).poll_write(cx, bytes),
             Self::Pipe(pipe) => Pin::new(pipe).poll_write(cx, bytes),
+            Self::Relay(link) => link.poll_write(cx, bytes),
             Self::New(_) | Self::Taken => Poll::Ready(Err(io::ErrorKind::NotConnected.into())),
         }
     }
@@ -182,13 +196,16 @@ impl Io {
         match self {
             Self::Tcp(tcp) => Some(tcp),
             Self::Tls(stream) => Some(stream.get_ref()),
-            Self::New(_) | Self::Pipe(_) | Self::Taken => None,
+            Self::New(_) | Self::Pipe(_) | Self::Relay(_) | Self::Taken => None,
         }
     }
 
     /// Makes the system reset the connection if it ends without [`Io::poll_shutdown`], as when this process is killed.
     /// Data that the client has not received yet is lost then.
-    pub fn reset_unless_shut_down(&self) {
+    pub fn reset_unless_shut_down(&mut self) {
+        if let Self::Relay(link) = self {
+            link.send(&RelayFrame::Managed);
+        }
         // Without the option, the connection ends as usual.
         let _ = self.tcp().map(TcpStream::set_zero_linger);
     }
@@ -201,6 +218,7 @@ impl Io {
             Self::Tcp(tcp) => Pin::new(tcp).poll_shutdown(cx),
             Self::Tls(stream) => Pin::new(stream.as_mut()).poll_shutdown(cx),
             Self::Pipe(pipe) => Pin::new(pipe).poll_shutdown(cx),
+            Self::Relay(link) => link.poll_shutdown(cx),
             Self::New(_) | Self::Taken => Poll::Ready(Ok(())),
         }
     }
@@ -252,6 +270,13 @@ impl WriteBuffer {
         self.bytes.len() - self.sent
     }
 
+    /// Removes the waiting bytes.
+    pub fn take(&mut self) -> Vec<u8> {
+        self.ack_position.cancel();
+        let Self { mut bytes, sent, .. } = std::mem::take(self);
+        bytes.split_off(sent)
+    }
+
     /// Writes as much as the connection accepts.
     pub fn poll_flush(&mut self, io: &mut Io, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if self.len() > 0 && !self.ack_position.has_waited(cx.waker()) {
@@ -269,6 +294,9 @@ impl WriteBuffer {
         if (1..=SPARE_BYTES_MAX).contains(&bytes.capacity()) {
             SPARE.set(bytes);
         }
-        Poll::Ready(Ok(()))
+        match io {
+            Io::Relay(link) => link.poll_flush(cx),
+            _ => Poll::Ready(Ok(())),
+        }
     }
 }

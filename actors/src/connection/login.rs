@@ -30,6 +30,8 @@ pub(super) struct LoginState {
     is_guess: bool,
     /// The name of the client's stored tokens, if the client has used or received one.
     token: Option<String>,
+    /// Set while the stream is relayed. Such a connection never gets a session here.
+    pub(super) home: Option<Box<super::relay::HomeConnection>>,
     /// The facts for the login history.
     pub(super) notes: super::login_history::LoginNotes,
 }

@@ -13,6 +13,7 @@ mod login;
 mod login_history;
 mod reading;
 pub mod registry;
+pub(crate) mod relay;
 mod session_messages;
 mod timeouts;
 mod tls_info;
@@ -140,12 +141,19 @@ impl Socket {
             (_, ListenerTls::WebSocket) => Framing::WebSocket,
             _ => Framing::Document,
         };
+        let (io, stream) = match connection.transport {
+            AcceptedStream::Relay(link, stream) => (Io::Relay(link), *stream),
+            transport => {
+                let stream = new_stream(&connection.listener, connection.attempt.as_deref(), channel);
+                (Io::New(transport), stream.framed(framing))
+            }
+        };
         Self {
             context,
             id,
-            stream: new_stream(&connection.listener, connection.attempt.as_deref(), channel).framed(framing),
+            stream,
             listener: connection.listener,
-            io: Io::New(connection.transport),
+            io,
             state: State::Open,
             unsent: WriteBuffer::default(),
             sid: None,
@@ -172,6 +180,10 @@ impl Socket {
     }
 
     fn open(&mut self, ctx: &mut Context<Self>) -> std::io::Result<()> {
+        if let Io::Relay(_) = self.io {
+            Self::watch_visited_site(ctx);
+            return Ok(());
+        }
         self.io.open()?;
         if self.listener.tls == ListenerTls::Direct {
             self.start_tls()?;
@@ -248,7 +260,8 @@ impl Socket {
                 Poll::Ready(Err(_)) if self.stream.has_unparsed() => {}
                 Poll::Ready(Err(_)) => return self.on_io_error(ctx),
             }
-            if !self.take_input(cx, ctx) {
+            let has_frames = self.exchange_with_home(cx, ctx);
+            if !self.take_input(cx, ctx) && !has_frames {
                 return;
             }
         }
@@ -317,7 +330,9 @@ impl Socket {
     fn end(&mut self, error: StreamError, ctx: &mut Context<Self>) {
         self.write_all_waiting(ctx);
         self.feed(Input::End(error), ctx);
-        self.begin_close(true, ctx);
+        if !self.stream.is_relayed() {
+            self.begin_close(true, ctx);
+        }
     }
 
     fn begin_close(&mut self, resumable: bool, ctx: &mut Context<Self>) {

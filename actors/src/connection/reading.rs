@@ -36,7 +36,7 @@ impl Socket {
         let status = SocketStatus {
             has_unparsed,
             awaits_login: !self.stream.wants_bytes(),
-            is_window_full: self.is_window_full(),
+            is_window_full: self.is_window_full() || self.is_home_busy(),
             // A managed client acknowledges what it has read, and unacknowledged stanzas have a limit of their own.
             is_output_full: !self.stream.is_managed()
                 && self.unsent_bytes() >= self.context.options.limits.unsent_bytes_max / 2,
@@ -53,24 +53,12 @@ impl Socket {
 
     /// Reads once. Returns whether more input may follow at once.
     fn read(&mut self, cx: &mut std::task::Context<'_>, ctx: &mut Context<Self>) -> bool {
-        let mut io = std::mem::replace(&mut self.io, Io::Taken);
-        let mut wait = Duration::ZERO;
-        let read = io.poll_read(cx, |bytes| {
-            self.has_received = true;
-            ack_coalescing::note_read();
-            if self.listener.profile == Profile::Client {
-                wait = self.read_rate.read(bytes.len(), self.sid.is_some(), clock::now());
-            }
-            self.feed(Input::Bytes(bytes), ctx);
-            let is_full = bytes.len() == READ_BYTES && self.sid.is_some() && self.stream.is_client();
-            if is_full || self.stream.has_unparsed() {
-                self.gate.note_burst();
-            }
-        });
-        self.io = io;
-        if !wait.is_zero() {
-            self.pause(WaitReason::ConnectionRateLimit, wait, ctx);
+        if let Io::Relay(_) = self.io {
+            return self.read_relayed(cx, ctx);
         }
+        let mut io = std::mem::replace(&mut self.io, Io::Taken);
+        let read = io.poll_read(cx, |bytes| self.on_bytes(bytes, ctx));
+        self.io = io;
         match read {
             Poll::Pending => false,
             Poll::Ready(Ok(0)) => {
@@ -83,6 +71,24 @@ impl Socket {
                 self.on_io_error(ctx);
                 false
             }
+        }
+    }
+
+    /// Passes the bytes of one read to the stream. The home applies the rate limit to a relayed stream.
+    pub(super) fn on_bytes(&mut self, bytes: &[u8], ctx: &mut Context<Self>) {
+        self.has_received = true;
+        ack_coalescing::note_read();
+        let wait = match self.listener.profile == Profile::Client && !self.stream.is_relayed() {
+            true => self.read_rate.read(bytes.len(), self.sid.is_some(), clock::now()),
+            false => Duration::ZERO,
+        };
+        self.feed(Input::Bytes(bytes), ctx);
+        let is_full = bytes.len() == READ_BYTES && self.sid.is_some() && self.stream.is_client();
+        if is_full || self.stream.has_unparsed() {
+            self.gate.note_burst();
+        }
+        if !wait.is_zero() {
+            self.pause(WaitReason::ConnectionRateLimit, wait, ctx);
         }
     }
 

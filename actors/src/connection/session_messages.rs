@@ -32,7 +32,7 @@ impl Socket {
 
     /// A client notices a reset at once if this node is killed. After a connection that ends without a TLS alert, Dino waits
     /// two minutes. Data that a reset discards is sent again, because the stream is managed.
-    fn reset_if_killed(&self) {
+    fn reset_if_killed(&mut self) {
         if self.stream.is_client() && self.stream.last_written().is_some() {
             self.io.reset_unless_shut_down();
         }

@@ -22,6 +22,7 @@ pub type NoticeWork = LocalBoxFuture<'static, Result<(), String>>;
 
 /// The requests that this site answers, by name.
 pub const REQUESTS: &[(&str, RequestHandler)] = &[
+    request::<crate::connection::relay::ScramHashes>(),
     // Add: request::<YourRequest>(),
 ];
 
@@ -32,11 +33,11 @@ pub const NOTICES: &[(&str, NoticeHandler)] = &[
 
 impl NodeContext {
     /// Passes on a connection that another site has opened, on the thread that will run it.
-    pub(super) fn on_site_connection(self: &Arc<Self>, purpose: Purpose, _connection: SiteConnection) {
+    pub(super) fn on_site_connection(self: &Arc<Self>, purpose: Purpose, connection: SiteConnection) {
         match purpose {
             Purpose::Requests => {}
             Purpose::Log(_) => {}
-            Purpose::Relay => {}
+            Purpose::Relay => self.accept_relay(connection),
         }
     }
 

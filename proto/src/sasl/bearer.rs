@@ -51,6 +51,9 @@ pub enum BearerError {
     /// The issuer or the store is unavailable.
     #[error("{0}")]
     Unavailable(String),
+    /// The token is valid, and its account has its home at another site.
+    #[error("the account has its home at another site")]
+    OtherHome(BareJid),
 }
 
 /// The answer to a [`BearerCheck`].
@@ -92,7 +95,7 @@ pub(super) fn parse(message: &str) -> Result<(Option<String>, &str), Failure> {
 pub(super) fn error_challenge(error: &BearerError, discovery_url: Option<String>) -> Vec<u8> {
     let mut json = match error {
         BearerError::Scope(scope) => serde_json::json!({ "status": "insufficient_scope", "scope": scope }),
-        BearerError::Invalid(_) | BearerError::Unavailable(_) => {
+        BearerError::Invalid(_) | BearerError::Unavailable(_) | BearerError::OtherHome(_) => {
             serde_json::json!({ "status": "invalid_token" })
         }
     };

@@ -41,6 +41,7 @@ impl Stream {
         let common = settings.imported.scram.as_deref();
         let is_common = |hash: &Hash| common.map(|common| common.contains(hash));
         let has_keys = |mechanism: &Mechanism| match (mechanism, &self.peer) {
+            (_, Peer::Relayed(login)) => login.mechanisms.iter().any(|name| name == mechanism.name()),
             (Mechanism::Scram { hash, .. }, _) if !domain.provider.scram.contains(hash) => false,
             (Mechanism::Scram { hash, .. }, Peer::Named(named)) => {
                 // An account with more keys gets the same offer. Otherwise the offer would show which accounts exist.
@@ -65,7 +66,11 @@ impl Stream {
 
     /// The offered mechanisms, in the form that client and server hash to detect a manipulation (XEP-0474 §5.1).
     pub(super) fn downgrade_protection_input(&self, domain: &Domain, env: &Env<'_>) -> String {
-        let mut mechanisms: Vec<_> = self.mechanisms(domain, env).into_iter().map(Mechanism::name).collect();
+        let mut mechanisms: Vec<&str> = match &self.peer {
+            // The visited site can know mechanisms that this one does not.
+            Peer::Relayed(login) => login.mechanisms.iter().map(String::as_str).collect(),
+            _ => self.mechanisms(domain, env).into_iter().map(Mechanism::name).collect(),
+        };
         let mut bindings = self.bindings();
         mechanisms.sort_unstable();
         bindings.sort_unstable();

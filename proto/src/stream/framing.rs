@@ -2,6 +2,7 @@
 //! of elements for a BOSH session (XEP-0206).
 
 use minidom::Element;
+use serde::{Deserialize, Serialize};
 
 use super::{Effect, websocket};
 use crate::ns;
@@ -9,7 +10,8 @@ use crate::stanza::{Stanza, StanzaError};
 use crate::xml::writer;
 
 /// The framing of a stream's elements.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
 pub enum Framing {
     /// An XML document with the root `<stream:stream/>` (RFC 6120 §4).
     #[default]

@@ -4,10 +4,12 @@ use jid::{BareJid, Jid};
 use minidom::Element;
 
 use super::framing::Output;
+use super::relay::RelayEffect;
 use super::{Channel, ClaimedAccount, Effect, Peer, Profile, State, Stream, StreamCondition, StreamError};
 use crate::machine::Env;
 use crate::ns;
 use crate::sasl::{Credentials, Hash};
+use crate::site::Location;
 use crate::store::StoreError;
 use crate::xml::reader::Header;
 use crate::xml::writer;
@@ -59,7 +61,11 @@ impl Stream {
         if let (State::Unauthenticated, Some(account)) = (&next, from.clone().filter(is_ours)) {
             // The offered mechanisms depend on the account. The answer serves the login, too. The header leaves together with
             // the features, in one write.
-            out.push(Effect::Lookup(account.clone()));
+            out.push(match env.options.location(&account) {
+                Location::Here => Effect::Lookup(account.clone()),
+                Location::At(home) => Effect::Relay(RelayEffect::FindHashes(home, account.clone())),
+                Location::Moving => return Ok(self.handle_home_hashes(account, None, env, out)),
+            });
             return Ok(State::LookingUpAccount(Box::new(account)));
         }
         self.write_header(from.as_ref(), env, out);
@@ -76,12 +82,30 @@ impl Stream {
     ) -> State {
         self.write_header(Some(&account), env, out);
         if let Ok(found) = found {
-            // An account that does not exist looks like a new one. So does an account whose keys are in its source.
-            let local = found.as_ref().filter(|found| found.external.is_none());
-            let has_keys = |hash: &Hash| local.is_none_or(|local| local.keys(*hash).is_some());
-            let hashes = Hash::ALL.into_iter().filter(has_keys).collect();
-            self.peer = Peer::Named(Box::new(ClaimedAccount { account, hashes, credentials: Some(found) }));
+            let (hashes, credentials) = (offered_hashes(found.as_ref()), Some(found));
+            self.peer = Peer::Named(Box::new(ClaimedAccount {
+                account,
+                hashes,
+                credentials,
+                is_offer_guessed: false,
+            }));
         }
+        self.send_features(State::Unauthenticated, env, out)
+    }
+
+    /// Continues after the home of the named account was asked. Without an answer the offer is complete, because a client
+    /// that remembers its mechanism would report a downgrade.
+    pub(super) fn handle_home_hashes(
+        &mut self,
+        account: BareJid,
+        hashes: Option<Vec<Hash>>,
+        env: &Env<'_>,
+        out: &mut Output<'_>,
+    ) -> State {
+        self.write_header(Some(&account), env, out);
+        let (is_offer_guessed, hashes) = (hashes.is_none(), hashes.unwrap_or_else(|| Hash::ALL.into()));
+        self.peer =
+            Peer::Named(Box::new(ClaimedAccount { account, hashes, credentials: None, is_offer_guessed }));
         self.send_features(State::Unauthenticated, env, out)
     }
 
@@ -116,6 +140,13 @@ impl Stream {
         out.write(|framing, bytes| framing.open(self.profile.content(), &attributes, bytes));
         self.is_header_sent = true;
     }
+}
+
+/// The hashes whose SCRAM mechanisms a client gets if it names this account in its header.
+pub fn offered_hashes(found: Option<&Credentials>) -> Vec<Hash> {
+    // An account that does not exist looks like a new one. So does an account whose keys are in its source.
+    let local = found.filter(|found| found.external.is_none());
+    Hash::ALL.into_iter().filter(|hash| local.is_none_or(|local| local.keys(*hash).is_some())).collect()
 }
 
 /// Writes `<stream:features/>`.

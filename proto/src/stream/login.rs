@@ -1,15 +1,19 @@
 //! The elements of SASL and SASL2 (RFC 6120 §6, XEP-0388). The exchange itself is independent of them.
 
+use std::borrow::Cow;
+
 use base64::{Engine, engine::general_purpose::STANDARD};
 use jid::BareJid;
 use minidom::Element;
 
 use super::framing::Output;
 use super::inline::InlineRequests;
+use super::relay::with_initial_response;
 use super::{AuthenticatedClient, Channel, Effect, Input, Peer, State, Stream, StreamCondition, StreamError};
 use crate::machine::Env;
 use crate::ns;
 use crate::options::Domain;
+use crate::sasl::bearer::BearerError;
 use crate::sasl::upgrade::Upgrade;
 use crate::sasl::verifier::{Verifier, VerifierQuery, WantedVerifier};
 use crate::sasl::{Credentials, Exchange, Failure, Mechanism, Refusal, SaslContext, Step, account_named};
@@ -30,6 +34,8 @@ pub(super) struct LoginState {
     pub(super) exchange: Exchange,
     /// Requests that came with the login. `None`: the client uses the profile of RFC 6120.
     requests: Option<Box<InlineRequests>>,
+    /// The first element, while the account and so its home are unknown. Only a site keeps it.
+    pub(super) begin: Option<Box<Element>>,
 }
 
 /// The tokens that a client has presented before its session.
@@ -61,7 +67,7 @@ impl LoginState {
     }
 
     /// The namespace of this login's elements.
-    fn ns(&self) -> &'static str {
+    pub(super) fn ns(&self) -> &'static str {
         if self.requests.is_some() { ns::SASL2 } else { ns::SASL }
     }
 }
@@ -130,14 +136,17 @@ impl Stream {
                 Failure::AccountDisabled
             }
             (State::Unauthenticated, _) if begins => match self.start_login(element, env) {
-                Ok((login, step)) => return self.perform_sasl_step(login, step, env, out),
+                Ok((login, step)) => return self.route_login(login, step, Cow::Borrowed(element), env, out),
                 Err(failure) => failure,
             },
             (State::AwaitingSaslResponse(mut login), "response") if login.ns() == ns => match decode(element)
             {
                 Ok(message) => {
                     let step = login.exchange.respond(&message.unwrap_or_default());
-                    return self.perform_sasl_step(login, step, env, out);
+                    return match login.begin.take().map(|begin| with_initial_response(*begin, element)) {
+                        Some(begin) => self.route_login(login, step, Cow::Owned(begin), env, out),
+                        None => self.perform_sasl_step(login, step, env, out),
+                    };
                 }
                 Err(failure) => {
                     begun = Some(login);
@@ -199,7 +208,7 @@ impl Stream {
             imported: env.options.runtime_settings.for_domain(&domain.name).imported.clone(),
         };
         let (exchange, step) = Exchange::start(mechanism, initial.as_deref(), at);
-        Ok((Box::new(LoginState { exchange, requests }), step))
+        Ok((Box::new(LoginState { exchange, requests, begin: None }), step))
     }
 
     fn choose_mechanism(&self, name: &str, domain: &Domain, env: &Env<'_>) -> Result<Mechanism, Failure> {
@@ -233,7 +242,12 @@ impl Stream {
             Input::Derived(derived) => login.exchange.handle_derived(derived),
             Input::PasswordVerified(verdict) => login.exchange.handle_verified(verdict),
             Input::Verifier(found) => login.exchange.handle_verifier(found.map(|found| *found)),
-            Input::BearerVerified(verdict) => login.exchange.handle_bearer(*verdict),
+            Input::BearerVerified(verdict) => match (&verdict.outcome, &login.begin) {
+                (Err(BearerError::OtherHome(account)), Some(begin)) => {
+                    return self.relay_login(&login, account.clone(), begin, env, out);
+                }
+                _ => login.exchange.handle_bearer(*verdict),
+            },
             _ => return Ok(State::CheckingCredentials(login)),
         };
         self.perform_sasl_step(login, step, env, out)
@@ -320,6 +334,11 @@ impl Stream {
         out.push(Effect::LoginFailed { account, method, refusal });
         let text = self.unavailability(env).map(|text| el("text", ns).text_of(text.as_str()));
         out.element(&el("failure", ns).child(Element::bare(failure.name(), ns::SASL)).children_of(text));
+        self.count_failure(env)
+    }
+
+    /// Returns the state for the next attempt, unless too many have failed.
+    pub(super) fn count_failure(&mut self, env: &Env<'_>) -> Result<State, StreamError> {
         self.failures += 1;
         if self.failures >= env.options.limits.login_attempts_max {
             return Err(StreamError::with_text(StreamCondition::PolicyViolation, "too many failed logins"));

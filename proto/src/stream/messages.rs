@@ -26,6 +26,11 @@ pub(super) struct MessageState {
 }
 
 impl Stream {
+    /// Whether a WebSocket message has begun and not ended.
+    pub(super) fn is_in_message(&self) -> bool {
+        self.messages.as_ref().is_some_and(|messages| messages.has_begun)
+    }
+
     /// Consumes `bytes` until a part of a message or a control frame is decoded.
     pub(super) fn receive_frame(&mut self, bytes: &mut &[u8], env: &Env<'_>, out: &mut Output<'_>) {
         let Some(messages) = &mut self.messages else { return };

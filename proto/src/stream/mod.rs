@@ -5,6 +5,7 @@
 
 mod batches;
 mod bound;
+mod channel;
 mod component;
 pub mod error;
 mod features;
@@ -18,6 +19,7 @@ mod nonce;
 mod oversize;
 mod pings;
 mod register;
+pub mod relay;
 pub mod server;
 mod tasks;
 #[cfg(test)]
@@ -27,8 +29,10 @@ mod websocket;
 
 use jid::{BareJid, FullJid};
 
+pub use channel::{Channel, TlsInfo};
 pub use error::{CloseReason, StreamCondition, StreamError};
 pub use framing::Framing;
+pub use header::offered_hashes;
 pub use login::LoginMethod;
 pub use management::WriteOutcome;
 pub use muster_xml::stream::Profile;
@@ -45,38 +49,6 @@ use crate::session::{SessionRequest, SmEvent};
 use crate::stanza::{Condition, Kind, Stanza, StanzaError};
 use crate::store::StoreError;
 use crate::xml::reader::Reader;
-
-/// The transport of a stream.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Channel {
-    /// No TLS yet: STARTTLS is required (RFC 6120 §5).
-    Clear,
-    /// No TLS ever, on a loopback listener: login by any mechanism is allowed.
-    Plain,
-    /// TLS is active, by STARTTLS or from the first byte (XEP-0368). The [`TlsInfo`] is dropped after the login.
-    Tls(Option<Box<TlsInfo>>),
-}
-
-impl Channel {
-    /// A channel that TLS protects.
-    pub fn tls(tls_info: TlsInfo) -> Self {
-        Self::Tls(Some(Box::new(tls_info)))
-    }
-}
-
-/// The properties of a TLS connection that the login needs.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct TlsInfo {
-    /// 32 bytes of keying material, label `EXPORTER-Channel-Binding`, empty context (RFC 9266); only with TLS 1.3, or with
-    /// 1.2 and the extended master secret.
-    pub exporter: Option<Vec<u8>>,
-    /// The hash of this server's certificate (RFC 5929 §4).
-    pub server_end_point: Option<Vec<u8>>,
-    /// The accounts that the client's verified certificate names (`id-on-xmppAddr`, RFC 6120 §13.7.1.4).
-    pub client_identities: Vec<BareJid>,
-    /// The host names in the verified certificate of the other side.
-    pub server_names: Vec<String>,
-}
 
 /// An input of a stream.
 #[derive(Debug)]
@@ -128,6 +100,12 @@ pub enum Input<'a> {
     /// The answer to [`SessionRequest::Resume`]: the resumption has failed. Contains the number of handled stanzas if it is
     /// known.
     NotResumed(Option<u32>),
+    /// The answer to [`relay::RelayEffect::FindHashes`]. `None`: the home has not answered.
+    Hashes(Option<Vec<crate::sasl::Hash>>),
+    /// A control frame from the other site of a relay.
+    Relay(relay::RelayFrame),
+    /// The connection to the home has ended or could not be made. The text is for the log.
+    RelayLost(String),
     /// A timer has fired.
     Timeout(Timeout),
     /// The server ends the stream.
@@ -228,6 +206,8 @@ pub enum Effect {
         /// The exceeded limit.
         reason: String,
     },
+    /// The client is connected to one site, and its account has its home at another.
+    Relay(relay::RelayEffect),
     /// The stream has ended: write the remaining bytes, and close TLS and the connection.
     Close(CloseReason),
 }
@@ -294,6 +274,14 @@ enum State {
     AwaitingSaslResponse(Box<login::LoginState>),
     /// The SASL exchange waits for a lookup or a password check.
     CheckingCredentials(Box<login::LoginState>),
+    /// The home of the account must answer an element of the login.
+    AwaitingHome(Box<relay::RemoteLogin>),
+    /// The client must send the next element of a login that the home checks.
+    AwaitingRelayedResponse(Box<relay::RemoteLogin>),
+    /// The home has taken over the stream.
+    Relayed,
+    /// The client or this node has ended the relayed stream, and the home must write its last bytes.
+    RelayEnding,
     /// The client has logged in and must do a task first.
     RunningTask(Box<tasks::Task>),
     /// The client has done the task, and the result must be stored.
@@ -331,6 +319,8 @@ enum Peer {
     Unknown,
     /// The client named its account in the header.
     Named(Box<ClaimedAccount>),
+    /// The client logs in through another site.
+    Relayed(Box<relay::RelayedLogin>),
     /// The client has logged in.
     LoggedIn(AuthenticatedClient),
 }
@@ -343,6 +333,8 @@ struct ClaimedAccount {
     hashes: Vec<crate::sasl::Hash>,
     /// The stored credentials, for the first login.
     credentials: Option<Option<Credentials>>,
+    /// The home has not reported the hashes. So the offer can contain a mechanism for which the account has no keys.
+    is_offer_guessed: bool,
 }
 
 /// The logged-in client.
@@ -410,7 +402,8 @@ impl Stream {
     /// Whether the stream accepts bytes now. While it waits for an answer (TLS, look-up, derivation, bind) the socket
     /// stops reading. Bytes that were read already are kept, up to the limit of one stanza.
     pub fn wants_bytes(&self) -> bool {
-        !self.is_waiting_for_server() && !matches!(self.state, State::TlsHandshake | State::Closed)
+        !self.is_waiting_for_server()
+            && !matches!(self.state, State::TlsHandshake | State::RelayEnding | State::Closed)
     }
 
     /// Whether the client waits for this server: for a look-up, a derivation, a session.
@@ -419,6 +412,7 @@ impl Stream {
             self.state,
             State::LookingUpAccount(_)
                 | State::CheckingCredentials(_)
+                | State::AwaitingHome(_)
                 | State::SavingKeys(_)
                 | State::SavingTokens(_)
                 | State::AwaitingSession(_)
@@ -455,7 +449,7 @@ impl Stream {
     pub fn account(&self) -> Option<&BareJid> {
         match &self.peer {
             Peer::LoggedIn(user) => Some(&user.account),
-            Peer::Unknown | Peer::Named(_) => None,
+            Peer::Unknown | Peer::Named(_) | Peer::Relayed(_) => None,
         }
     }
 

@@ -3,9 +3,10 @@
 use minidom::Element;
 
 use super::framing::{Framing, Output};
+use super::relay::{self, RelayFrame};
 use super::server::Step;
 use super::{
-    Channel, CloseReason, Effect, Input, Profile, State, Stream, StreamCondition, StreamError, Timeout,
+    Channel, CloseReason, Effect, Input, Peer, Profile, State, Stream, StreamCondition, StreamError, Timeout,
     messages,
 };
 use crate::machine::Env;
@@ -16,7 +17,14 @@ use crate::xml::reader::{Event, NONZA_BYTES_MAX, Reader};
 impl Stream {
     /// Handles one input, and appends the effects to `out` in order.
     pub fn handle(&mut self, input: Input<'_>, env: &Env<'_>, out: &mut Vec<Effect>) {
-        let out = &mut Output::new(self.framing(), out);
+        let is_relayed_login = matches!(self.peer, Peer::Relayed(_));
+        self.handle_input(input, env, &mut Output::new(self.framing(), out));
+        if is_relayed_login {
+            self.answer_visited_site(out);
+        }
+    }
+
+    fn handle_input(&mut self, input: Input<'_>, env: &Env<'_>, out: &mut Output<'_>) {
         // Consumed by each step: an error leaves the stream closed.
         let state = std::mem::replace(&mut self.state, State::Closed);
         let securing = matches!(state, State::TlsHandshake);
@@ -30,6 +38,9 @@ impl Stream {
                 let mut all = std::mem::take(&mut self.pending);
                 all.extend_from_slice(bytes);
                 return self.receive(&all, env, out);
+            }
+            (state @ (State::Relayed | State::RelayEnding), input) => {
+                Ok(relay::handle_relayed_input(state, input, out))
             }
             (_, Input::PeerClosed) => return out.push(Effect::Close(CloseReason::Lost)),
             // Clear text must not follow <proceed/>.
@@ -78,6 +89,15 @@ impl Stream {
             }
             (State::LookingUpAccount(account), Input::Credentials(found)) => {
                 Ok(self.handle_header_lookup(*account, found, env, out))
+            }
+            (State::LookingUpAccount(account), Input::Hashes(hashes)) => {
+                Ok(self.handle_home_hashes(*account, hashes, env, out))
+            }
+            (state @ (State::AwaitingHome(_) | State::AwaitingRelayedResponse(_)), input) => {
+                self.handle_home_answer(state, input, env, out)
+            }
+            (state, Input::Relay(RelayFrame::Login(element))) => {
+                self.handle_relayed_element(state, &element, env, out)
             }
             (state, Input::Connected) => {
                 self.open_outgoing(env, out);
@@ -149,6 +169,9 @@ impl Stream {
                 | Input::PasswordVerified(_)
                 | Input::Verifier(_)
                 | Input::BearerVerified(_)
+                | Input::Hashes(_)
+                | Input::Relay(_)
+                | Input::RelayLost(_)
                 | Input::Registered(_)
                 | Input::InvitationChecked(_)
                 | Input::Bound(..)
@@ -164,6 +187,7 @@ impl Stream {
         let mut rest = &*bytes;
         while self.wants_bytes() && !rest.is_empty() && !self.is_batch_full(bytes.len() - rest.len(), out) {
             match self.framing() {
+                _ if self.relay_bytes(&mut rest, out) => {}
                 Framing::Document | Framing::Elements => drop(self.advance(&mut rest, env, out)),
                 Framing::WebSocket => self.receive_frame(&mut rest, env, out),
             }
@@ -210,7 +234,7 @@ impl Stream {
         }
     }
 
-    fn new_reader(&self, env: &Env<'_>) -> Reader {
+    pub(super) fn new_reader(&self, env: &Env<'_>) -> Reader {
         let mut reader = match self.framing() {
             Framing::Document => Reader::new(&env.options.limits.xml()),
             Framing::WebSocket | Framing::Elements => Reader::of_messages(&env.options.limits.xml()),
@@ -264,7 +288,7 @@ impl Stream {
         }
     }
 
-    fn nonza(
+    pub(super) fn nonza(
         &mut self,
         state: State,
         element: &Element,
@@ -306,6 +330,9 @@ impl Stream {
                 _,
                 ns::SASL | ns::SASL2,
             ) => self.sasl(state, element, env, out),
+            (State::AwaitingRelayedResponse(login), _, ns::SASL | ns::SASL2) => {
+                Ok(relay::pass_on(login, element, out))
+            }
             (State::RunningTask(task), _, ns::SASL2) => self.handle_task_element(task, element, env, out),
             (state @ State::Open(..), what @ ("active" | "inactive"), ns::CSI) if self.is_client() => {
                 out.push(Effect::SmEvent(SmEvent::Active(what == "active")));

@@ -153,6 +153,17 @@ impl Reader {
         self.bounds = self.bounds.with_source(Source::Peer(peer));
     }
 
+    /// A start tag that has the name and the namespace declarations of the stream. Another reader can continue after it.
+    pub fn start_tag(&self) -> String {
+        let mut tag = format!("<{}", self.tag.name).into_bytes();
+        for (prefix, uri) in self.tag.namespaces.iter().filter(|(prefix, _)| &**prefix != CONTENT) {
+            let colon = if prefix.is_empty() { "" } else { ":" };
+            crate::writer::attribute(&format!("xmlns{colon}{prefix}"), uri, &mut tag);
+        }
+        tag.push(b'>');
+        String::from_utf8_lossy(&tag).into_owned()
+    }
+
     /// Whether the stream is open and no part of the next child has arrived.
     #[inline]
     pub fn is_between_stanzas(&self) -> bool {

@@ -184,7 +184,7 @@ impl Machines {
             }
             Effect::Order(to, order) => self.world.session_input(to.as_str(), session::Input::Order(order)),
             Effect::SaveKeys { .. } | Effect::FetchKeys(_) | Effect::VerifyPassword(_) => unreachable!(),
-            Effect::FindVerifier(..) => unreachable!(),
+            Effect::FindVerifier(..) | Effect::Relay(_) => unreachable!(),
             Effect::Derive(derivation) => self.feed(number, Input::Derived(derivation.run())),
             Effect::LoggedIn(..) | Effect::LoginFailed { .. } | Effect::TooLarge { .. } => {}
             Effect::CheckInvitation(_) => {

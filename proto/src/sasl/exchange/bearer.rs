@@ -33,7 +33,9 @@ impl Exchange {
                 self.success(None)
             }
             (_, Ok(_)) => Err(Failure::NotAuthorized.into()),
-            (_, Err(BearerError::Unavailable(why))) => Err(Failure::TemporaryAuthFailure.because(why)),
+            (_, Err(error @ (BearerError::Unavailable(_) | BearerError::OtherHome(_)))) => {
+                Err(Failure::TemporaryAuthFailure.because(error.to_string()))
+            }
             // The client answers the error, and then gets the failure (RFC 7628 §3.2.3).
             (_, Err(error)) if self.mechanism == Mechanism::OAuthBearer => {
                 self.state = State::Rejected(Failure::NotAuthorized.because(error.to_string()));

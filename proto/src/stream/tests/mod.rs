@@ -7,6 +7,7 @@ mod login;
 mod managed;
 mod open;
 mod opening;
+mod relay;
 mod server;
 mod tasks;
 mod websocket;

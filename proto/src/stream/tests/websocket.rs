@@ -2,13 +2,14 @@
 
 use super::*;
 
-const OPEN: &str = "<open xmlns='urn:ietf:params:xml:ns:xmpp-framing' to='capulet.lit' version='1.0'/>";
+pub(super) const OPEN: &str =
+    "<open xmlns='urn:ietf:params:xml:ns:xmpp-framing' to='capulet.lit' version='1.0'/>";
 const CLOSE: &str = "<close xmlns='urn:ietf:params:xml:ns:xmpp-framing'/>";
 const KEY: [u8; 4] = [1, 2, 3, 4];
 const TEXT: u8 = 0x81;
 
 /// A frame as a client sends it.
-fn frame(first: u8, payload: &[u8]) -> Vec<u8> {
+pub(super) fn frame(first: u8, payload: &[u8]) -> Vec<u8> {
     let len = u16::try_from(payload.len()).unwrap();
     let mut bytes = vec![first];
     match len {
@@ -21,7 +22,7 @@ fn frame(first: u8, payload: &[u8]) -> Vec<u8> {
 }
 
 /// The server's output: text unchanged, control frames as `[opcode payload]`.
-fn heard(mut bytes: &[u8]) -> Vec<String> {
+pub(super) fn heard(mut bytes: &[u8]) -> Vec<String> {
     let mut messages = vec![];
     while let [first, length, rest @ ..] = bytes {
         let (length, rest) = match length {

@@ -1,0 +1,100 @@
+//! The home's side of a relay. Its socket has a link to the visited site in place of a connection to the client.
+
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::task::Poll;
+use std::time::Duration;
+
+use actix::{AsyncContext, Context};
+use jid::BareJid;
+use muster_proto::sasl::Hash;
+use muster_proto::site::SiteId;
+use muster_proto::stream::relay::RelayFrame;
+use muster_proto::stream::{Input, Stream, offered_hashes};
+use serde::{Deserialize, Serialize};
+
+use super::link::{HEARTBEAT_TIME, RelayLink};
+use crate::connection::io::Io;
+use crate::connection::listener::{ClientListener, ListenerTls};
+use crate::connection::{AcceptedStream, Connection, Socket, State};
+use crate::context::NodeContext;
+use crate::key_derivation;
+use crate::site::connections::SiteConnection;
+use crate::site::requests::SiteRequest;
+
+/// The time in which the visited site must send its first frame.
+const OPEN_TIME_MAX: Duration = Duration::from_secs(10);
+
+/// Asks the home for the hashes of an account. The visited site then offers the same SCRAM mechanisms as the home.
+#[derive(Serialize, Deserialize)]
+pub struct ScramHashes {
+    pub(super) account: BareJid,
+}
+
+impl SiteRequest for ScramHashes {
+    const NAME: &'static str = "scram-hashes";
+    type Response = Vec<Hash>;
+
+    async fn answer(self, context: Arc<NodeContext>, _from: SiteId) -> Result<Vec<Hash>, String> {
+        let found = context.providers.scram_keys(&self.account).await.map_err(|error| error.to_string())?;
+        Ok(offered_hashes(found.as_ref()))
+    }
+}
+
+impl NodeContext {
+    /// Starts the socket for a stream that another site relays. A refusal closes the connection.
+    pub(crate) fn accept_relay(self: &Arc<Self>, connection: SiteConnection) {
+        let (context, mut link) = (self.clone(), RelayLink::new(connection));
+        actix_rt::spawn(async move {
+            let first = tokio::time::timeout(OPEN_TIME_MAX, poll_fn(|cx| link.poll_frame(cx))).await;
+            let Ok(Some(RelayFrame::Open(client))) = first else { return };
+            if context.draining.load(Ordering::Relaxed) || context.fence.is_closed() {
+                return;
+            }
+            // The visited site has delayed the connection already.
+            let Some((admission, _)) = context.rate_limits.admit(client.address, client.is_rate_limited)
+            else {
+                return crate::metrics::connection_refused();
+            };
+            let tls = if client.is_direct_tls { ListenerTls::Direct } else { ListenerTls::StartTls };
+            let listener = Arc::new(ClientListener::new(tls, client.is_rate_limited, None));
+            if let Some(stream) = Stream::relayed(client.stream, key_derivation::seed(), &context.env()) {
+                let transport = AcceptedStream::Relay(Box::new(link), Box::new(stream.in_batches()));
+                context.sockets.open(&context, Connection { transport, listener, admission, attempt: None });
+            }
+        });
+    }
+}
+
+impl Socket {
+    /// Ends the connection when the visited site falls silent. A managed client can resume its session.
+    pub(in crate::connection) fn watch_visited_site(ctx: &mut Context<Self>) {
+        ctx.run_interval(HEARTBEAT_TIME, |socket, ctx| {
+            if let Io::Relay(link) = &mut socket.io
+                && !link.beat(&socket.context.options.sites)
+            {
+                socket.on_io_error(ctx);
+            }
+            socket.wake();
+        });
+    }
+
+    /// Handles one frame of the visited site. Returns whether more input may follow at once.
+    pub(in crate::connection) fn read_relayed(
+        &mut self,
+        cx: &mut std::task::Context<'_>,
+        ctx: &mut Context<Self>,
+    ) -> bool {
+        let Io::Relay(link) = &mut self.io else { return false };
+        match link.poll_frame(cx) {
+            Poll::Pending => return false,
+            Poll::Ready(Some(RelayFrame::Data(bytes))) => self.on_bytes(&bytes, ctx),
+            Poll::Ready(Some(RelayFrame::End(error))) => self.end(error, ctx),
+            Poll::Ready(Some(RelayFrame::Disconnected) | None) => self.feed(Input::PeerClosed, ctx),
+            Poll::Ready(Some(frame @ RelayFrame::Login(_))) => self.feed(Input::Relay(frame), ctx),
+            Poll::Ready(Some(_)) => {}
+        }
+        self.state != State::Closed
+    }
+}

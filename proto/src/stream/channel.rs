@@ -1,0 +1,36 @@
+//! The transport of a stream, and the facts about its TLS connection.
+
+use jid::BareJid;
+use serde::{Deserialize, Serialize};
+
+/// The transport of a stream.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Channel {
+    /// No TLS yet: STARTTLS is required (RFC 6120 §5).
+    Clear,
+    /// No TLS ever, on a loopback listener: login by any mechanism is allowed.
+    Plain,
+    /// TLS is active, by STARTTLS or from the first byte (XEP-0368). The [`TlsInfo`] is dropped after the login.
+    Tls(Option<Box<TlsInfo>>),
+}
+
+impl Channel {
+    /// A channel that TLS protects.
+    pub fn tls(tls_info: TlsInfo) -> Self {
+        Self::Tls(Some(Box::new(tls_info)))
+    }
+}
+
+/// The properties of a TLS connection that the login needs.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TlsInfo {
+    /// 32 bytes of keying material, label `EXPORTER-Channel-Binding`, empty context (RFC 9266); only with TLS 1.3, or with
+    /// 1.2 and the extended master secret.
+    pub exporter: Option<Vec<u8>>,
+    /// The hash of this server's certificate (RFC 5929 §4).
+    pub server_end_point: Option<Vec<u8>>,
+    /// The accounts that the client's verified certificate names (`id-on-xmppAddr`, RFC 6120 §13.7.1.4).
+    pub client_identities: Vec<BareJid>,
+    /// The host names in the verified certificate of the other side.
+    pub server_names: Vec<String>,
+}

@@ -1,0 +1,223 @@
+//! Logins at another site than the account's home. The *visited* site ends TLS, and the home authenticates.
+//!
+//! The visited site passes on the elements of a login one at a time, and waits for the answer to each. So it still owns the
+//! stream after a failure. After a success it passes on all bytes unread.
+
+mod frame;
+mod home;
+
+use std::borrow::Cow;
+
+use jid::BareJid;
+use minidom::Element;
+
+pub use self::frame::{BadFrame, DATA_BYTES_MAX, FRAME_BYTES_MAX, RelayFrame, RelayedClient, RelayedStream};
+pub(super) use self::home::RelayedLogin;
+use super::framing::Output;
+use super::login::{LoginMethod, LoginState};
+use super::{Channel, CloseReason, Effect, Framing, Input, Peer, State, Stream, StreamError};
+use crate::machine::Env;
+use crate::ns;
+use crate::sasl::bearer::BearerCheck;
+use crate::sasl::{Failure, Step};
+use crate::site::{Location, SiteId};
+use crate::xml::reader::Reader;
+use crate::xml::{Build, el, writer};
+
+/// The effects of a stream that concern another site.
+#[derive(Debug)]
+pub enum RelayEffect {
+    /// Ask the home for the [`super::offered_hashes`] of the account, and answer with [`Input::Hashes`].
+    FindHashes(SiteId, BareJid),
+    /// Connect to the home, and send [`RelayFrame::Open`] and this [`RelayFrame::Login`]. Answer with [`Input::Relay`] for
+    /// each control frame, or with [`Input::RelayLost`].
+    Connect(SiteId, Box<RelayedStream>, RelayFrame),
+    /// Send this frame to the other site, after all earlier output.
+    Send(RelayFrame),
+    /// The home has taken over the stream, so the limits for logins no longer apply here.
+    TakenOver,
+    /// Close the connection to the home.
+    Disconnect,
+}
+
+/// A login that the home checks.
+#[derive(Debug)]
+pub(super) struct RemoteLogin {
+    ns: &'static str,
+    method: LoginMethod,
+    account: BareJid,
+}
+
+fn send(frame: RelayFrame, out: &mut Output<'_>) {
+    out.push(Effect::Relay(RelayEffect::Send(frame)));
+}
+
+fn login_frame(element: &Element) -> RelayFrame {
+    let mut bytes = Vec::new();
+    writer::element(element, "", &mut bytes);
+    RelayFrame::Login(String::from_utf8_lossy(&bytes).into_owned())
+}
+
+/// The element that begins a login, with the client's first response as its initial response.
+pub(super) fn with_initial_response(mut begin: Element, response: &Element) -> Element {
+    let text = Some(response.text()).filter(|text| !text.trim().is_empty()).unwrap_or_else(|| "=".into());
+    match begin.ns() == ns::SASL2 {
+        true => drop(begin.append_child(el("initial-response", ns::SASL2).text_of(text))),
+        false => begin.append_text_node(text),
+    }
+    begin
+}
+
+/// Passes on a further element of a login.
+pub(super) fn pass_on(login: Box<RemoteLogin>, element: &Element, out: &mut Output<'_>) -> State {
+    send(login_frame(element), out);
+    State::AwaitingHome(login)
+}
+
+/// Handles any input except bytes, after the home has taken over.
+pub(super) fn handle_relayed_input(state: State, input: Input<'_>, out: &mut Output<'_>) -> State {
+    let last = match (&state, input) {
+        (_, Input::RelayLost(_)) => {
+            out.push(Effect::Close(CloseReason::Lost));
+            return State::Closed;
+        }
+        (State::Relayed, Input::End(error)) => RelayFrame::End(error),
+        (State::Relayed, Input::PeerClosed) => RelayFrame::Disconnected,
+        // The home runs the timers.
+        _ => return state,
+    };
+    send(last, out);
+    State::RelayEnding
+}
+
+impl Stream {
+    /// Whether the home has taken over the stream.
+    pub fn is_relayed(&self) -> bool {
+        matches!(self.state, State::Relayed | State::RelayEnding)
+    }
+
+    /// Passes on all bytes if the home has taken over. The last WebSocket message of the login ends here first.
+    pub(super) fn relay_bytes(&self, bytes: &mut &[u8], out: &mut Output<'_>) -> bool {
+        let relays = matches!(self.state, State::Relayed) && !self.is_in_message();
+        if relays {
+            send(RelayFrame::Data(std::mem::take(bytes).to_vec()), out);
+        }
+        relays
+    }
+
+    /// Performs the first step of an exchange here, unless the step names an account with another home.
+    pub(super) fn route_login(
+        &mut self,
+        mut login: Box<LoginState>,
+        step: Step,
+        begin: Cow<'_, Element>,
+        env: &Env<'_>,
+        out: &mut Output<'_>,
+    ) -> Result<State, StreamError> {
+        match &step {
+            Step::Lookup(account) | Step::VerifyBearer(BearerCheck { account: Some(account), .. })
+                if env.options.location(account) != Location::Here =>
+            {
+                return self.relay_login(&login, account.clone(), &begin, env, out);
+            }
+            // The client's response or its token will name the account.
+            Step::Challenge(_) | Step::VerifyBearer(_) if env.options.sites.is_enabled() => {
+                login.begin = Some(Box::new(begin.into_owned()));
+            }
+            _ => {}
+        }
+        self.perform_sasl_step(login, step, env, out)
+    }
+
+    /// Passes a login to the home of its account. Every obstacle is temporary, because a client discards its token after
+    /// `not-authorized`.
+    pub(super) fn relay_login(
+        &mut self,
+        login: &LoginState,
+        account: BareJid,
+        begin: &Element,
+        env: &Env<'_>,
+        out: &mut Output<'_>,
+    ) -> Result<State, StreamError> {
+        let login = Box::new(RemoteLogin { ns: login.ns(), method: login.method(), account });
+        let is_offer_guessed = matches!(&self.peer, Peer::Named(named) if named.is_offer_guessed && named.account == login.account);
+        let why = match (env.options.location(&login.account), &self.peer) {
+            (Location::Moving | Location::Here, _) => "the account moves to another site",
+            (_, Peer::Relayed(_)) => "the sites disagree about the home of the account",
+            (Location::At(home), _) if is_offer_guessed || env.options.sites.is_down(home) => {
+                "the home site of the account cannot be reached"
+            }
+            (Location::At(home), _) => {
+                let stream = Box::new(self.to_relayed(env));
+                out.push(Effect::Relay(RelayEffect::Connect(home, stream, login_frame(begin))));
+                return Ok(State::AwaitingHome(login));
+            }
+        };
+        self.refuse_remote_login(*login, why.into(), env, out)
+    }
+
+    fn to_relayed(&self, env: &Env<'_>) -> RelayedStream {
+        let domain = self.domain.clone().unwrap_or_default();
+        let mechanisms = env.options.domain(&domain).map(|domain| self.mechanisms(&domain, env));
+        RelayedStream {
+            id: self.id,
+            framing: self.framing,
+            tls: match &self.channel {
+                Channel::Tls(tls_info) => tls_info.as_deref().cloned(),
+                Channel::Clear | Channel::Plain => None,
+            },
+            start_tag: self
+                .reader
+                .as_ref()
+                .filter(|_| self.framing == Framing::Document)
+                .map(Reader::start_tag),
+            domain,
+            lang: self.lang.clone(),
+            mechanisms: mechanisms.into_iter().flatten().map(|it| it.name().to_owned()).collect(),
+        }
+    }
+
+    /// Handles an input during a login that the home checks.
+    pub(super) fn handle_home_answer(
+        &mut self,
+        state: State,
+        input: Input<'_>,
+        env: &Env<'_>,
+        out: &mut Output<'_>,
+    ) -> Result<State, StreamError> {
+        match (state, input) {
+            (State::AwaitingHome(login), Input::Relay(RelayFrame::Continue)) => {
+                Ok(State::AwaitingRelayedResponse(login))
+            }
+            // The home has written, logged and counted the failure.
+            (State::AwaitingHome(_), Input::Relay(RelayFrame::Failed)) => {
+                out.push(Effect::Relay(RelayEffect::Disconnect));
+                self.count_failure(env)
+            }
+            (_, Input::Relay(RelayFrame::TakenOver)) => {
+                out.push(Effect::Relay(RelayEffect::TakenOver));
+                (self.reader, self.peer) = (None, Peer::Unknown);
+                if let Channel::Tls(tls_info) = &mut self.channel {
+                    *tls_info = None;
+                }
+                Ok(State::Relayed)
+            }
+            (State::AwaitingHome(login), Input::RelayLost(why)) => {
+                self.refuse_remote_login(*login, why.into(), env, out)
+            }
+            // A client whose turn it is learns of a loss after its response.
+            (state, _) => Ok(state),
+        }
+    }
+
+    fn refuse_remote_login(
+        &mut self,
+        login: RemoteLogin,
+        why: Cow<'static, str>,
+        env: &Env<'_>,
+        out: &mut Output<'_>,
+    ) -> Result<State, StreamError> {
+        let refusal = Failure::TemporaryAuthFailure.because(why);
+        self.refuse_login(login.ns, refusal, login.method, Some(login.account), env, out)
+    }
+}
