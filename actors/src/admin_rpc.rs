@@ -19,6 +19,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::context::NodeContext;
 use crate::replication::completion::{Completion, DeliveryContext, IdempotencyKey};
+use crate::site::table::SitesRequest;
 use crate::system::System;
 use crate::transport::message::NodeMessage;
 
@@ -43,6 +44,8 @@ pub enum Request {
     Admin(Box<str>),
     /// The node reads this group from the store, and responds when it acts by it.
     ReloadGroup(#[serde(with = "muster_proto::wire::VariantSince::<9>")] GroupId),
+    /// A request about the sites.
+    Sites(#[serde(with = "muster_proto::wire::VariantSince::<10>")] SitesRequest),
 }
 
 /// The response to a [`Request`], or to a stanza of [`System::request`].
@@ -235,6 +238,9 @@ impl NodeContext {
                 self.group_reloads.request(Some(group), move || {
                     context.upgrade().inspect(|context| context.handle_request(from, id, Request::Barrier));
                 });
+            }
+            Request::Sites(request) => {
+                self.handle_sites_request(request, move |response| context.respond(from, id, response));
             }
             Request::Admin(text) => {
                 let request = AdminRequest { text, id, from, context: Arc::downgrade(self) };

@@ -55,6 +55,8 @@ pub struct NodeContext {
     pub sockets: SocketRegistry,
     /// How other servers are reached, if they are.
     pub(crate) dialer: OnceLock<Dialer>,
+    /// The links of this node to other sites.
+    pub(crate) site_links: crate::site::links::SiteLinks,
     /// Slots that are moving to or from this node.
     pub handovers: Handovers,
     /// Messages to other nodes that are not confirmed yet.
@@ -150,6 +152,7 @@ impl NodeContext {
             kinds: Kinds::new(parts.more_kinds, &parts.executors),
             sockets,
             dialer: OnceLock::new(),
+            site_links: Default::default(),
             handovers: Handovers::default(),
             deliveries: Deliveries::new(parts.executors[0].clone()),
             backpressure: Backpressure::default(),

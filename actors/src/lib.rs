@@ -57,6 +57,9 @@ pub use overload::rate_limits::{Admission, network};
 pub use overload::{KeyedSemaphore, Permit};
 pub use push_failures::FailingAppServer;
 pub use queued_messages::keep_longest;
+pub use site::links::{LinkReport, LinkState};
+pub use site::table::{SiteTableError, read_site_table};
+pub use site::tls::{SiteJoinRequest, SiteTls};
 pub use status::{NodeStatus, RingSample, RingStatus, Status};
 pub use system::{Setup, StartError, System};
 

@@ -89,6 +89,7 @@ pub fn describe() {
     crate::storage::measured::describe();
     crate::federation::peer_metrics::describe();
     crate::push_failures::describe();
+    crate::site::links::describe();
     for &(name, help) in GAUGES {
         describe_gauge!(name, Unit::Count, help);
     }

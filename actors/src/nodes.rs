@@ -147,7 +147,11 @@ pub async fn follow_settings(context: Weak<NodeContext>, outdated: Arc<OutdatedS
     while let Some(context) = context.upgrade() {
         let marked = std::mem::take(&mut *outdated.domains.lock().unwrap_or_else(PoisonError::into_inner));
         let mut names = Vec::from_iter(marked);
-        if outdated.is_all.swap(false, Ordering::Relaxed) || Instant::now() >= next_full_read {
+        let is_all = outdated.is_all.swap(false, Ordering::Relaxed);
+        if is_all || Instant::now() >= next_full_read {
+            if is_all || context.options.sites.is_enabled() {
+                context.refresh_site_table().await;
+            }
             names = context.options.domains.iter().map(|domain| domain.name.clone()).collect();
             let interval = SETTINGS_INTERVAL_PER_DOMAIN * u32::try_from(names.len()).unwrap_or(u32::MAX);
             next_full_read = Instant::now() + interval.max(SETTINGS_INTERVAL);

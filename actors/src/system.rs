@@ -4,6 +4,7 @@ mod domains;
 mod leaving;
 mod members;
 mod restart;
+mod sites;
 mod status;
 
 use std::collections::HashMap;
@@ -89,6 +90,9 @@ pub enum StartError {
     /// The cluster failed.
     #[error(transparent)]
     Cluster(#[from] muster_cluster::StartError),
+    /// The cluster is a site that must not run.
+    #[error("{0}")]
+    Site(String),
     /// A thread could not be started.
     #[error("a thread could not be started: {0}")]
     Thread(#[from] std::io::Error),
@@ -136,6 +140,7 @@ impl System {
             (domain.name.clone(), Some(Domain { provider, ..Domain::clone(&domain) }))
         };
         setup.options.domains.apply(setup.options.domains.iter().map(with_provider));
+        sites::admit(&*storage, &setup.options.sites).await?;
         muster_cluster::admission::admit(&setup.cluster, &*storage.register()).await?;
         prepare(storage.clone(), providers.clone()).await;
         let arbiters =
@@ -195,6 +200,7 @@ impl System {
             log_jids: true,
         }));
         context.dialer.get_or_init(|| Dialer::simulated(environment.clone()));
+        context.site_links.simulated.get_or_init(|| environment.clone());
         let dispatcher = Arc::new(Dispatcher::default());
         dispatcher.open(&context);
         let cluster = Cluster::simulate(config, storage.register(), dispatcher, environment)?;
@@ -373,6 +379,7 @@ impl System {
 
     /// Requests slots as soon as the other nodes can be informed of the move.
     async fn join(self) {
+        self.context.load_site_table().await;
         self.context.load_groups().await;
         match self.cluster.join().await {
             Ok(()) => tracing::info!("this node is a member of the cluster; slots are moving to it"),
@@ -442,6 +449,7 @@ impl System {
         let mut before = 0;
         while *self.cluster.liveness().borrow() != Liveness::Stopped {
             tick.tick().await;
+            self.stop_outdated_site();
             self.context.handovers.check_timeouts(&self.context);
             self.context.drop_unclaimed_replicas();
             self.context.report_queue_state();

@@ -138,6 +138,19 @@ pub async fn recover(
     register: &dyn ViewRegister,
     is_copy: bool,
 ) -> Result<Vec<NodeId>, RecoverError> {
+    recover_with(config, register, is_copy, async { Ok(()) }).await
+}
+
+/// As [`recover`]. `prepare` runs after all checks, and before a waiting node can become ready.
+///
+/// # Errors
+/// As [`recover`], or the error of `prepare`.
+pub async fn recover_with(
+    config: &Config,
+    register: &dyn ViewRegister,
+    is_copy: bool,
+    prepare: impl Future<Output = Result<(), RegisterError>>,
+) -> Result<Vec<NodeId>, RecoverError> {
     let names = |members: &[Member]| members.iter().map(|member| member.node.clone()).collect::<Vec<_>>();
     let identity = Identity::of(config);
     let probe::ProbeResult { view, alive } = probe::ask(register, Member::is_active).await?;
@@ -160,6 +173,7 @@ pub async fn recover(
             return Err(RecoverError::Listening(names(&listening)));
         }
     }
+    prepare.await?;
     let next = View {
         epoch: view.epoch + RECOVERY_EPOCHS,
         members: waiting.into_iter().map(|member| Member { voter: false, ..member }).collect(),

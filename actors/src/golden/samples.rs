@@ -444,6 +444,7 @@ pub(super) fn requests() -> Vec<Request> {
         Request::OnlineUsers("capulet.lit".into()),
         Request::Admin("traffic".into()),
         Request::ReloadGroup(GroupId::new("capulet.lit", "household")),
+        Request::Sites(crate::site::table::SitesRequest::Links),
     ]
 }
 

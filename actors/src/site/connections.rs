@@ -1,15 +1,12 @@
-//! Connections between sites.
+//! Connections between sites. `dial.rs` opens them, and `handshake.rs` has the greetings.
 
-use std::sync::Arc;
+use std::io;
+use std::pin::Pin;
+use std::task::{Context, Poll};
 
-use muster_cluster::simulation::Pipe;
-use muster_proto::site::{Partition, SiteId};
+use muster_proto::site::{Partition, SiteId, Sites};
 use serde::{Deserialize, Serialize};
-use tokio::io::{AsyncRead, AsyncWrite};
-
-use super::SiteError;
-use crate::context::NodeContext;
-use crate::system::System;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// The use of a connection. The dialling site names it in its greeting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,21 +33,53 @@ pub struct SiteConnection {
     pub stream: Box<dyn SiteStream>,
 }
 
-impl NodeContext {
-    /// Opens a connection to any node of that site, on the thread of the caller.
-    ///
-    /// # Errors
-    /// No node answered in time, or one side has refused the other.
-    pub async fn dial_site(
-        self: &Arc<Self>,
-        site: SiteId,
-        _purpose: Purpose,
-    ) -> Result<SiteConnection, SiteError> {
-        Err(SiteError::Unreachable(site.0.to_string()))
+/// A stream that fails as soon as the table of sites would refuse one of its two sides.
+pub(super) struct GuardedStream {
+    pub(super) stream: Box<dyn SiteStream>,
+    pub(super) sites: Sites,
+    pub(super) peer: SiteId,
+    /// The generation in the greeting of the peer.
+    pub(super) generation: u64,
+    /// The serial number of its certificate.
+    pub(super) serial: u64,
+}
+
+impl GuardedStream {
+    fn checked(&mut self) -> io::Result<Pin<&mut Box<dyn SiteStream>>> {
+        let is_current = self.sites.table().is_some_and(|table| {
+            let peer = table.get(self.peer).filter(|site| !site.is_removed);
+            peer.is_some_and(|site| site.generation <= self.generation && site.certificate <= self.serial)
+                && table.stop_reason().is_none()
+        });
+        match is_current {
+            true => Ok(Pin::new(&mut self.stream)),
+            false => {
+                Err(io::Error::other("one of the sites was recovered, was removed or has a new certificate"))
+            }
+        }
     }
 }
 
-impl System {
-    /// Accepts a connection of another simulated site. It has no TLS, so its greeting alone names the site.
-    pub fn connect_site(&self, _pipe: Box<dyn Pipe>) {}
+impl AsyncRead for GuardedStream {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        self.checked()?.poll_read(cx, buffer)
+    }
+}
+
+impl AsyncWrite for GuardedStream {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.checked()?.poll_write(cx, bytes)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(cx)
+    }
 }

@@ -35,7 +35,7 @@ impl NodeContext {
     /// Passes on a connection that another site has opened, on the thread that will run it.
     pub(super) fn on_site_connection(self: &Arc<Self>, purpose: Purpose, connection: SiteConnection) {
         match purpose {
-            Purpose::Requests => {}
+            Purpose::Requests => self.answer_site_requests(connection),
             Purpose::Log(_) => {}
             Purpose::Relay => self.accept_relay(connection),
         }

@@ -1,10 +1,18 @@
 //! The traffic between sites: connections, requests, and the ordered logs. [`muster_proto::site`] has the decisions.
 
 pub mod connections;
+mod dial;
+pub mod frames;
 pub mod handlers;
+mod handshake;
+pub mod links;
 pub mod logs;
+mod multiplexer;
 pub mod requests;
+pub mod table;
+pub mod tls;
 
+pub use handshake::own_version;
 use muster_proto::stanza::{Condition, ErrorType, StanzaError};
 
 /// Why another site has not done what this site asked for. The texts are for users and administrators.

@@ -1,6 +1,7 @@
 //! Requests to another site. They are not stored: during a cut they fail at once.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use muster_proto::site::SiteId;
 use serde::{Serialize, de::DeserializeOwned};
@@ -12,6 +13,8 @@ use crate::context::NodeContext;
 pub trait SiteRequest: Serialize + DeserializeOwned + 'static {
     /// Its name in the protocol between sites.
     const NAME: &'static str;
+    /// The time limit for the response, at most ten minutes. It includes the wait for a connection.
+    const TIME_MAX: Duration = Duration::from_secs(10);
     /// The response.
     type Response: Serialize + DeserializeOwned;
 
@@ -24,7 +27,7 @@ pub trait SiteRequest: Serialize + DeserializeOwned + 'static {
 }
 
 impl NodeContext {
-    /// Asks a site, which can be this one.
+    /// Asks a site, which can be this one. The request and its response can each have 16 MiB.
     ///
     /// # Errors
     /// See [`SiteError`].
@@ -36,6 +39,8 @@ impl NodeContext {
         if site == self.options.sites.me() {
             return request.answer(self.clone(), site).await.map_err(SiteError::Failed);
         }
-        Err(SiteError::Unreachable(site.0.to_string()))
+        let invalid = |error: serde_json::Error| SiteError::Failed(format!("{}: {error}", R::NAME));
+        let request = serde_json::to_value(request).map_err(invalid)?;
+        serde_json::from_value(self.exchange(site, R::NAME, request, R::TIME_MAX).await?).map_err(invalid)
     }
 }

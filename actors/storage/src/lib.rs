@@ -40,6 +40,7 @@ pub use error::StartError;
 pub use measured::MeteredStorage;
 pub use memory::Memory;
 pub use pending::Pending;
+pub use postgres::{Standbys, standbys};
 pub use remote::RemoteStore;
 pub use retrying::RetryingStorage;
 pub use scan::{Position, Record, ScanError, Visitor, scan};

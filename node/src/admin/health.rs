@@ -60,6 +60,7 @@ pub(crate) enum Check {
     Store,
     Uploads,
     Directory,
+    Sites,
 }
 
 /// One result of a check.

@@ -19,6 +19,7 @@ pub(crate) mod rotation;
 pub(crate) mod rpc;
 pub(crate) mod sessions;
 pub(crate) mod settings;
+pub(crate) mod sites;
 pub(crate) mod traces;
 pub(crate) mod traffic;
 pub(crate) mod users;
@@ -39,6 +40,8 @@ pub(crate) struct AdminState {
     pub(crate) credentials: OnceLock<Arc<Credentials>>,
     /// The domains that this node synchronises with their directories.
     pub(crate) directories: Arc<Directories>,
+    /// The listener for sites, and the lag of the standby.
+    pub(crate) site: Arc<crate::runtime::sites::SiteRuntime>,
     /// The sessions of the dashboard.
     pub(crate) sessions: sessions::SessionStore,
 }

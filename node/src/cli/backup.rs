@@ -181,7 +181,12 @@ pub(super) fn restore(options: &Restore) -> Result<(), Failure> {
     })??;
     say!("{}", describe(&summary, false));
     advice(&config, &summary, &secret, choices).iter().for_each(|line| say!("{line}"));
-    say!("{name} is restored. Start the nodes now.");
+    match summary.records.contains_key(collection::SITES) {
+        true => say!(
+            "{name} is restored. It is a backup of a site: run `muster site recover`, and then start the nodes."
+        ),
+        false => say!("{name} is restored. Start the nodes now."),
+    }
     Ok(())
 }
 

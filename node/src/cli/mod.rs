@@ -28,6 +28,7 @@ mod password;
 mod remote;
 pub(crate) mod serve;
 mod shell;
+mod site;
 mod unix;
 mod up;
 mod user;
@@ -108,6 +109,9 @@ enum Command {
     /// The cluster: its status, tokens for further machines, rotation of its credentials, and recovery
     #[command(subcommand)]
     Cluster(cluster::Command),
+    /// Sites, which are distant clusters of the same domains: init, add, join, status, move, recover, remove
+    #[command(subcommand)]
+    Site(site::Command),
     /// Drain this machine's node, or remove a node from the cluster
     #[command(subcommand)]
     Node(cluster::NodeCommand),
@@ -164,6 +168,7 @@ pub fn run(cli: Cli) -> ExitCode {
         Command::Export(options) => export::run(&options),
         Command::Certificate(command) => certificate::run(command),
         Command::Cluster(command) => cluster::run(command),
+        Command::Site(command) => site::run(command),
         Command::Node(command) => cluster::run_node(command),
         Command::Up(up) => up::up(&up),
         Command::Down(down) => up::down(&down),
@@ -178,7 +183,9 @@ pub fn run(cli: Cli) -> ExitCode {
         Err(failure) => {
             eprintln!("muster: {failure}");
             match failure {
-                Failure::Config(_) | Failure::Start(StartError::Conflict(_)) => ExitCode::from(EXIT_CONFIG),
+                Failure::Config(_) | Failure::Start(StartError::Conflict(_) | StartError::Site(_)) => {
+                    ExitCode::from(EXIT_CONFIG)
+                }
                 Failure::Start(StartError::Replaced(_)) => ExitCode::from(EXIT_REPLACED),
                 Failure::Start(_) => ExitCode::from(EXIT_UNAVAILABLE),
                 Failure::Exit(code, _) => ExitCode::from(code),

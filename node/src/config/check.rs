@@ -29,6 +29,7 @@ pub(super) fn check(sections: &Sections, errors: &mut ConfigErrors) -> Vec<optio
     upload::check(sections, errors);
     calls::check(sections, errors);
     cluster(sections, errors);
+    super::sites::check(&sections.sites, errors);
     numbers(sections, errors);
     let domains = super::domain::check(sections, errors);
     components(sections, &domains, errors);

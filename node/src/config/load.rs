@@ -46,6 +46,7 @@ pub(super) fn sections(text: &str, environment: &[(String, String)], faults: &mu
         auth: section(&mut table, "auth", faults),
         storage: section(&mut table, "storage", faults),
         cluster: section(&mut table, "cluster", faults),
+        sites: section(&mut table, "sites", faults),
         limits: section(&mut table, "limits", faults),
         log: section(&mut table, "log", faults),
         admin: section(&mut table, "admin", faults),

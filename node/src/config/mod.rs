@@ -22,6 +22,7 @@ mod secret;
 mod sections;
 mod service;
 mod settings;
+mod sites;
 mod stored_domain;
 #[cfg(test)]
 mod tests;
@@ -51,6 +52,7 @@ pub use sections::{Auth, Cluster, Kind, Listener, ListenerTls, Log, LogFormat, N
 pub use service::Service;
 pub(crate) use settings::without_secrets;
 pub use settings::{Setting, Source};
+pub use sites::Sites;
 pub(crate) use stored_domain::FILE_SUFFIX;
 pub use upload::{Store, Upload};
 pub(crate) use urls::is_confidential;
@@ -95,6 +97,8 @@ pub struct Config {
     pub storage: Storage,
     /// The settings of the cluster.
     pub cluster: Cluster,
+    /// The links to other sites.
+    pub sites: Sites,
     /// The settings of the log.
     pub log: Log,
     /// The admin API.
@@ -207,6 +211,7 @@ impl Config {
             auth: sections.auth,
             storage: Storage { compresses_archives: sections.archive.compressed, ..sections.storage },
             cluster: sections.cluster,
+            sites: sections.sites,
             log: sections.log,
             admin: sections.admin,
             upload: sections.upload,

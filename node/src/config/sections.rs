@@ -38,6 +38,7 @@ pub(super) struct Sections {
     pub(super) auth: Auth,
     pub(super) storage: Storage,
     pub(super) cluster: Cluster,
+    pub(super) sites: super::Sites,
     pub(super) limits: Limits,
     pub(super) log: Log,
     pub(super) admin: Admin,

@@ -38,6 +38,8 @@ pub(crate) struct Shared {
     pub(crate) doctor: Doctor,
     /// The `[node]` settings, for the timeouts of a drain.
     pub(crate) node: Node,
+    /// The `[sites]` settings.
+    pub(crate) sites: crate::config::Sites,
 }
 
 impl Shared {
@@ -55,6 +57,7 @@ impl Shared {
             stored_domains,
             certificates,
             node: config.node.clone(),
+            sites: config.sites.clone(),
         }
     }
 

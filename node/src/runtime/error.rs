@@ -59,6 +59,9 @@ pub enum StartError {
          to keep this process, stop the other one and start this one again)"
     )]
     Replaced(String),
+    /// The site of this node is outdated or removed.
+    #[error("{0}")]
+    Site(String),
     /// The node was stopped before it was ready.
     #[error("stopped while it was starting")]
     Stopped,
@@ -70,6 +73,7 @@ impl From<muster_actors::StartError> for StartError {
             muster_actors::StartError::Cluster(muster_cluster::StartError::Conflict(conflict)) => {
                 Self::Conflict(conflict)
             }
+            muster_actors::StartError::Site(reason) => Self::Site(reason),
             error => Self::Actors(error),
         }
     }

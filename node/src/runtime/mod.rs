@@ -20,4 +20,5 @@ pub(crate) mod metrics;
 pub(crate) mod proxy_protocol;
 pub(crate) mod sealing;
 pub(crate) mod setup;
+pub(crate) mod sites;
 pub(crate) mod tls;

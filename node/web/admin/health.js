@@ -10,7 +10,7 @@ const expiry = (days) => (days < 0 ? `expired ${plural(-days, "day")} ago` : `in
 
 const head = (view) => views("Health", `#/health${view}`, ["#/health", "Status"], ["#/health/settings", "Settings"]);
 
-const CHECKS = { dns: "DNS", certificates: "Certificates", ports: "Ports", federation: "Federation", turn: "TURN", clocks: "Clocks", store: "Store", uploads: "Uploads", directory: "Directory" };
+const CHECKS = { dns: "DNS", certificates: "Certificates", ports: "Ports", federation: "Federation", turn: "TURN", clocks: "Clocks", store: "Store", uploads: "Uploads", directory: "Directory", sites: "Sites" };
 const RESULTS = { error: "Error", warning: "Warning", ok: "Passed", skipped: "Not checked" };
 
 const isProblem = ({ level }) => level === "error" || level === "warning";

@@ -2,7 +2,9 @@
 //!
 //! Each site has its own view, leases and store. Every account and room has one home site, which stores and runs it.
 
+pub mod greeting;
 pub mod homes;
+pub mod membership;
 pub mod table;
 
 use std::sync::Arc;

@@ -30,6 +30,12 @@ pub struct Site {
     pub generation: u64,
     /// The site was removed. Its position stays in use.
     pub is_removed: bool,
+    /// The version of the table in which the primary site has set `addresses`.
+    pub revision: u64,
+    /// Peers refuse a certificate of this site with a lower serial number.
+    pub certificate: u64,
+    /// Only in the own entry: the higher generation that runs elsewhere, or 0.
+    pub superseded_by: u64,
 }
 
 impl SiteTable {

@@ -3,6 +3,7 @@
 pub mod certificates;
 mod memory;
 pub mod nodes;
+pub mod sites;
 
 use std::cell::{Cell, RefCell, RefMut};
 use std::rc::Rc;

@@ -2,7 +2,7 @@
 //!
 //! Scenes share them: they are started when the first scene needs them and end with the process.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::net::{SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -40,6 +40,8 @@ pub struct Nodes {
     authority: Authority,
     gossip: Vec<SocketAddr>,
     settings: String,
+    /// For the nodes of a site: the addresses by which they reach the other sites.
+    pub(super) site_addresses: Option<BTreeMap<String, Vec<String>>>,
     nodes: Mutex<Vec<Option<Running>>>,
     accounts: Mutex<HashSet<String>>,
 }
@@ -95,6 +97,7 @@ impl Nodes {
             authority,
             gossip,
             settings: settings.to_owned(),
+            site_addresses: None,
             nodes: Mutex::new(nodes),
             accounts: Mutex::default(),
         }
@@ -225,12 +228,16 @@ impl Nodes {
         if !self.accounts.lock().expect("no scene panics here").insert(jid.to_owned()) {
             return;
         }
-        let (status, text) = self.admin("accounts", &serde_json::json!({ "jid": jid, "password": PASSWORD }));
+        let (status, text) =
+            self.api("POST", "accounts", &serde_json::json!({ "jid": jid, "password": PASSWORD }));
         assert!([201, 409].contains(&status), "{jid} can be made: {status} {text}");
     }
 
-    /// Posts to the admin API of the first node that runs; yields the status and the text of the answer.
-    fn admin(&self, path: &str, body: &serde_json::Value) -> (u16, String) {
+    /// Calls the admin API of the first node that runs, and returns the status and the answer. `path` follows `/api/v1/`.
+    ///
+    /// # Panics
+    /// No node answers.
+    pub fn api(&self, method: &str, path: &str, body: &serde_json::Value) -> (u16, serde_json::Value) {
         let (number, address) = {
             let nodes = self.nodes.lock().expect("no scene panics here");
             let running = nodes.iter().enumerate().find_map(|(number, node)| Some((number, node.as_ref()?)));
@@ -239,15 +246,29 @@ impl Nodes {
         };
         let token = std::fs::read_to_string(self.folder.0.join(format!("node-{number}/admin-token")));
         let agent: ureq::Agent = ureq::Agent::config_builder().http_status_as_error(false).build().into();
-        let mut answer = agent
-            .post(format!("http://{address}/api/v1/{path}"))
+        let request = ureq::http::Request::builder()
+            .method(method)
+            .uri(format!("http://{address}/api/v1/{path}"))
             .header("Authorization", format!("Bearer {}", token.expect("a token").trim()))
-            .send_json(body)
-            .expect("the admin API answers");
-        (answer.status().as_u16(), answer.body_mut().read_to_string().unwrap_or_default())
+            .header("Content-Type", "application/json");
+        let answer = match body.is_null() {
+            true => agent.run(request.body(()).expect("a request")),
+            false => agent.run(request.body(body.to_string()).expect("a request")),
+        };
+        let mut answer = answer.expect("the admin API answers");
+        (answer.status().as_u16(), answer.body_mut().read_json().unwrap_or_default())
     }
 
-    fn config(&self, number: usize) -> Config {
+    /// Applies a function to a node, if it runs.
+    pub fn with_node<T>(&self, number: usize, ask: impl FnOnce(&Running) -> T) -> Option<T> {
+        self.nodes.lock().expect("no scene panics here")[number].as_ref().map(ask)
+    }
+
+    /// The configuration of a node.
+    ///
+    /// # Panics
+    /// The settings are invalid.
+    pub fn config(&self, number: usize) -> Config {
         let seeds: Vec<_> =
             self.gossip.iter().map(|address| format!("{address:?}")).map(|it| format!("\"{it}\"")).collect();
         let links = match self.gossip.len() {
@@ -278,6 +299,11 @@ impl Nodes {
             if listener.kind != Kind::Gossip {
                 listener.address.set_port(0);
             }
+        }
+        if let Some(addresses) = &self.site_addresses {
+            config.auth.secret_file.get_or_insert_with(|| self.folder.0.join("cluster.key"));
+            config.sites.listen = SocketAddr::from(([127, 0, 0, 1], 0));
+            config.sites.addresses = addresses.clone();
         }
         config
     }

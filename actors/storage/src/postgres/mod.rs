@@ -8,6 +8,7 @@ mod scan;
 mod schema;
 mod server;
 mod session;
+mod standbys;
 mod statements;
 #[cfg(test)]
 mod tests;
@@ -21,6 +22,7 @@ use super::remote::{self, RemoteStore};
 use super::{ClockOffset, StartError};
 pub(super) use scan::scan;
 use server::Server;
+pub use standbys::{Standbys, standbys};
 use worker::StoreWorker;
 
 /// Connections of each node.

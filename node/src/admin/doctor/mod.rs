@@ -8,6 +8,7 @@ mod directory;
 mod dns;
 mod network;
 mod ports;
+mod sites;
 mod store;
 mod turn;
 mod uploads;
@@ -149,6 +150,7 @@ pub(crate) async fn run(
         (Check::Clocks, clocks::check(run).boxed_local()),
         (Check::Store, store::check(run).boxed_local()),
         (Check::Directory, directory::check(run, sources).boxed_local()),
+        (Check::Sites, sites::check(run).boxed_local()),
         (Check::Uploads, uploads::check(run).boxed_local()),
     ];
     let limited = checks.map(|(check, probes)| async move {

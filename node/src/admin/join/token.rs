@@ -29,10 +29,9 @@ pub(crate) struct JoinToken {
 impl fmt::Display for JoinToken {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let addresses = self.addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
-        let mut bytes =
+        let bytes =
             [&self.expires.to_be_bytes()[..], &self.authority, &self.secret, addresses.as_bytes()].concat();
-        bytes.extend_from_slice(&sha256(&bytes)[..CHECKSUM_BYTES]);
-        write!(out, "{PREFIX}{}", BASE64URL_NOPAD.encode(&bytes))
+        write!(out, "{PREFIX}{}", with_checksum(&bytes))
     }
 }
 
@@ -51,10 +50,20 @@ impl FromStr for JoinToken {
     }
 }
 
-fn decode(encoded: &str) -> Option<JoinToken> {
+/// Encodes the bytes of a token and their checksum.
+pub(crate) fn with_checksum(bytes: &[u8]) -> String {
+    BASE64URL_NOPAD.encode(&[bytes, &sha256(bytes)[..CHECKSUM_BYTES]].concat())
+}
+
+/// Reads the result of [`with_checksum`]. `None`: the text is damaged.
+pub(crate) fn without_checksum(encoded: &str) -> Option<Vec<u8>> {
     let bytes = BASE64URL_NOPAD.decode(encoded.as_bytes()).ok()?;
-    let (bytes, _) =
-        bytes.split_last_chunk::<CHECKSUM_BYTES>().filter(|(bytes, sum)| sha256(bytes).starts_with(*sum))?;
+    let (bytes, sum) = bytes.split_last_chunk::<CHECKSUM_BYTES>()?;
+    sha256(bytes).starts_with(sum).then(|| bytes.to_vec())
+}
+
+fn decode(encoded: &str) -> Option<JoinToken> {
+    let bytes = without_checksum(encoded)?;
     let (expires, bytes) = bytes.split_first_chunk()?;
     let (authority, bytes) = bytes.split_first_chunk()?;
     let (secret, bytes) = bytes.split_first_chunk()?;

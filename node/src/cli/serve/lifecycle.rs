@@ -90,6 +90,7 @@ pub(crate) async fn run(
             system.kill();
             Err(started.map_or_else(StartError::Conflict, |started| duplicate_id::record(&config, started)))
         }
+        reason = crate::admin::sites::run(&system, &config, &shared.admin.site) => Err(StartError::Site(reason)),
     };
     logins::save(&system, &config);
     uploads.stop().await;

@@ -86,6 +86,11 @@ impl Running {
         self.addresses.iter().filter(|(of, _)| *of == kind).map(|(_, address)| *address).collect()
     }
 
+    /// The bound address of the listener for sites, while the cluster is a site.
+    pub fn site_address(&self) -> Option<SocketAddr> {
+        self.shared.admin.site.address.get().copied()
+    }
+
     /// The actors, after they have started.
     pub fn system(&self) -> Option<System> {
         self.shared.system()

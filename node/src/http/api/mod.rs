@@ -25,6 +25,7 @@ mod room_admin;
 mod rooms;
 mod rosters;
 mod sessions;
+mod sites;
 #[cfg(test)]
 mod tests;
 
@@ -165,6 +166,16 @@ static OPERATIONS: &[Operation] = operations! {
     delete "/nodes/{node}" NODES => cluster::remove;
     /// `drain` hands everything over; `return` ends a drain; `kill` and `start` need a cluster of `muster up`.
     post "/nodes/{node}/{action}" NODES => cluster::act;
+    /// The sites with their links, backlogs and numbers of addresses.
+    get "/sites" READ => sites::show;
+    /// Makes this cluster the primary site, or changes its addresses. It needs an API token with all scopes.
+    post "/sites/init" NODES => sites::init;
+    /// Creates a single-use token for a site, and changes the addresses of an existing one. It needs an API token with all scopes.
+    post "/sites/tokens" NODES => sites::add;
+    /// Makes this cluster a site, with a token of the primary site. It needs an API token with all scopes.
+    post "/sites/join" NODES => sites::join;
+    /// Removes a site permanently. 409: it is the home of addresses. It needs an API token with all scopes.
+    delete "/sites/members/{name}" NODES => sites::remove;
     /// The domains that have an LDAP directory, with the state of their synchronisation.
     get "/directories" by_handler(Scope::Read) => directories::list;
     /// The synchronisation of one domain, with the skipped entries.

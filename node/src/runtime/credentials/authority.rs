@@ -83,7 +83,23 @@ impl Authority {
 
     /// The certificate of a node for its public key. It serves both sides of a link.
     pub(crate) fn sign(&self, node: &str, key: &PKeyRef<impl HasPublic>) -> Result<X509, ErrorStack> {
-        let mut builder = builder(&name(node)?, key, NODE_DAYS)?;
+        self.complete(builder(&name(node)?, key, NODE_DAYS)?, node)
+    }
+
+    /// The certificate of a site. It is valid as long as this certificate authority, so that it outlasts every cut.
+    pub(crate) fn sign_site(
+        &self,
+        site: &str,
+        key: &PKeyRef<impl HasPublic>,
+        serial: u64,
+    ) -> Result<X509, ErrorStack> {
+        let mut builder = builder(&name(site)?, key, AUTHORITY_DAYS)?;
+        builder.set_serial_number(&*BigNum::from_slice(&serial.to_be_bytes())?.to_asn1_integer()?)?;
+        builder.set_not_after(self.certificate.not_after())?;
+        self.complete(builder, site)
+    }
+
+    fn complete(&self, mut builder: X509Builder, node: &str) -> Result<X509, ErrorStack> {
         builder.set_issuer_name(self.certificate.subject_name())?;
         let context = builder.x509v3_context(Some(&self.certificate), None);
         let extensions = [

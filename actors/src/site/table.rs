@@ -1,0 +1,173 @@
+//! The stored table of sites. A node changes it by compare-and-set, and then makes all nodes of its site read it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use muster_proto::site::SiteTable;
+use muster_proto::store::{Query, Reply, StoreError, Write};
+use serde::{Deserialize, Serialize};
+
+use crate::admin_rpc::{Request, Response};
+use crate::context::NodeContext;
+use crate::storage::{Batch, Storage};
+
+/// The time limit for other nodes to answer a [`SitesRequest`].
+pub(crate) const NODES_TIME_MAX: Duration = Duration::from_secs(2);
+/// The pause after a failed read at the start of a node.
+pub(crate) const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+/// The attempts to change the table while other nodes change it, too.
+const ATTEMPTS_MAX: usize = 16;
+
+/// A request about the sites to another node of the same site.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub enum SitesRequest {
+    /// The node reads the table, and responds when it acts by it.
+    Reload,
+    /// The node responds with the reports of its links, as JSON.
+    Links,
+}
+
+/// Why the table of sites was not changed.
+#[derive(Debug, thiserror::Error)]
+pub enum SiteTableError {
+    /// The change is not allowed. The text is for the operator.
+    #[error("{0}")]
+    Refused(String),
+    /// The store has failed. The change may have taken effect.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+}
+
+/// Computes the next table from the stored one. It runs again if another node has changed the table meanwhile.
+pub type TableChange<'a> = &'a mut dyn FnMut(Option<SiteTable>) -> Result<SiteTable, String>;
+
+/// Reads the table. `None`: the cluster is no site.
+///
+/// # Errors
+/// The store has failed, or the table is damaged.
+pub async fn read_site_table(storage: &dyn Storage) -> Result<Option<SiteTable>, StoreError> {
+    decode(read_bytes(storage).await?.as_deref())
+}
+
+async fn read_bytes(storage: &dyn Storage) -> Result<Option<Vec<u8>>, StoreError> {
+    let Reply::Document(bytes) = storage.query(Query::Document(SiteTable::key())).await? else {
+        return Ok(None);
+    };
+    Ok(bytes)
+}
+
+fn decode(bytes: Option<&[u8]>) -> Result<Option<SiteTable>, StoreError> {
+    let table = bytes.map(serde_json::from_slice).transpose();
+    table.map_err(|error| StoreError::Failed(format!("the table of sites is damaged: {error}")))
+}
+
+impl NodeContext {
+    /// Reads the table at the start of the node, and waits as long as the store is unavailable.
+    pub(crate) async fn load_site_table(self: &Arc<Self>) {
+        while !self.refresh_site_table().await {
+            tokio::time::sleep(RETRY_INTERVAL).await;
+        }
+    }
+
+    /// Acts by the stored table. Returns whether the store has answered.
+    pub(crate) async fn refresh_site_table(self: &Arc<Self>) -> bool {
+        // An earlier read must not be applied after a later one.
+        let _turn = self.site_links.table_reads.lock().await;
+        let read = read_site_table(&*self.storage).await;
+        let read = read.inspect_err(|error| tracing::debug!(%error, "the table of sites could not be read"));
+        read.map(|table| table.map(|table| self.apply_site_table(table))).is_ok()
+    }
+
+    fn apply_site_table(self: &Arc<Self>, table: SiteTable) {
+        if self.site_links.table.borrow().as_deref() == Some(&table) {
+            return;
+        }
+        tracing::info!(site = table.name(table.me), version = table.version, "the table of sites was read");
+        self.options.sites.set_table(table.clone());
+        self.add_site_links(&table);
+        self.site_links.table.send_replace(Some(Arc::new(table)));
+        let context = self.clone();
+        self.executors[0].run(move || context.on_site_table());
+    }
+
+    /// Changes the stored table, and waits until the nodes of this site act by it.
+    /// A node that misses the change reads it after the next change of the view, or within the interval of the settings.
+    ///
+    /// # Errors
+    /// See [`SiteTableError`].
+    pub(crate) async fn change_site_table(
+        self: &Arc<Self>,
+        change: TableChange<'_>,
+    ) -> Result<SiteTable, SiteTableError> {
+        for _ in 0..ATTEMPTS_MAX {
+            let before = read_bytes(&*self.storage).await?;
+            let next = change(decode(before.as_deref())?).map_err(SiteTableError::Refused)?;
+            let bytes = serde_json::to_vec(&next).unwrap_or_default();
+            self.storage
+                .write(Batch::unfenced(vec![Write::swap(SiteTable::key(), before, bytes.clone())]))
+                .await?;
+            if read_bytes(&*self.storage).await? == Some(bytes) {
+                self.reload_site_table_on_all_nodes().await;
+                return Ok(next);
+            }
+        }
+        Err(StoreError::Unavailable("other nodes are changing the table of sites".into()).into())
+    }
+
+    async fn reload_site_table_on_all_nodes(self: &Arc<Self>) {
+        let reload = |node| self.request(node, Request::Sites(SitesRequest::Reload), NODES_TIME_MAX);
+        let responses = join_all(self.others().into_iter().map(reload).collect::<Vec<_>>());
+        if !self.refresh_site_table().await {
+            self.settings_outdated.all();
+        }
+        if responses.await.iter().any(Result::is_err) {
+            tracing::warn!("a node has not confirmed the new table of sites in time");
+        }
+    }
+
+    /// Stores the newer facts in the table of an authenticated site.
+    ///
+    /// # Errors
+    /// The store has failed.
+    pub(super) async fn merge_site_table(self: &Arc<Self>, theirs: &SiteTable) -> Result<(), SiteTableError> {
+        let Some(ours) = self.options.sites.table() else { return Ok(()) };
+        let merged = |mut table: SiteTable| {
+            table.merge(theirs);
+            table
+        };
+        let next = merged(SiteTable::clone(&ours));
+        if next == *ours {
+            return Ok(());
+        }
+        let stored =
+            self.change_site_table(&mut |table| Ok(table.map_or_else(|| next.clone(), merged))).await;
+        if stored.is_err() && next.stop_reason().is_some() {
+            // An outdated site stops even if its store cannot keep the reason.
+            self.apply_site_table(next);
+        }
+        stored.map(drop)
+    }
+
+    /// Handles the request of another node of this site.
+    pub(crate) fn handle_sites_request(
+        self: &Arc<Self>,
+        request: SitesRequest,
+        respond: impl FnOnce(Response) + Send + 'static,
+    ) {
+        let context = self.clone();
+        match request {
+            SitesRequest::Links => {
+                respond(Response::Text(
+                    serde_json::to_string(&self.link_reports()).unwrap_or_default().into(),
+                ));
+            }
+            SitesRequest::Reload => self.executors[0].run(move || {
+                actix_rt::spawn(async move {
+                    context.load_site_table().await;
+                    respond(Response::Done);
+                });
+            }),
+        }
+    }
+}

@@ -1,0 +1,209 @@
+//! Both sides of `muster site join`. The new site sends its token and a public key, and gets a certificate and the table.
+
+use muster_actors::{SiteJoinRequest, System};
+use muster_proto::site::greeting::SiteProfile;
+use muster_proto::site::{SiteId, SiteTable};
+use muster_proto::store::{Key, Query, Reply, collection};
+use openssl::pkey::PKey;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use super::token::{SiteToken, TokenRecord};
+use super::{
+    EXAMPLES_MAX, check_new_site, check_nodes, describe, local_names, next_serial, of_primary, status,
+    stored_table,
+};
+use crate::admin::users::Users;
+use crate::runtime::certificates::now;
+use crate::runtime::credentials::PemPair;
+use crate::runtime::credentials::authority::{new_key, text};
+use crate::runtime::sites::credentials::SiteCredentials;
+
+/// The number of administrators' accounts that a joining cluster may have.
+const ADMINISTRATORS_MAX: usize = 16;
+
+/// The request of the joining cluster.
+#[derive(Serialize, Deserialize)]
+struct Application {
+    name: String,
+    secret: Vec<u8>,
+    profile: SiteProfile,
+    /// The table of a site that joins again for a new certificate.
+    table: Option<SiteTable>,
+    /// PEM. `None`: the primary site only checks the request, and the token stays valid.
+    public_key: Option<String>,
+}
+
+/// The answer of the primary site. Certificates are PEM.
+#[derive(Serialize, Deserialize)]
+struct Grant {
+    table: SiteTable,
+    authority: String,
+    certificate: String,
+    serial: u64,
+}
+
+/// Answers the requests of joining clusters, one at a time.
+pub(super) async fn serve(system: System) {
+    let mut requests = system.site_join_requests();
+    while let Some(SiteJoinRequest { body, reply }) = requests.recv().await {
+        drop(reply.send(answer(&system, body).await));
+    }
+}
+
+async fn answer(system: &System, body: Value) -> Result<Value, String> {
+    let application: Application = serde_json::from_value(body)
+        .map_err(|_| "the primary site cannot read the request. Run the same version at both sites")?;
+    let storage = system.storage();
+    let (mut record, stored) = TokenRecord::find(&*storage, &application.name, &application.secret).await?;
+    let table = of_primary(stored_table(system).await?)?;
+    if let Err(why) = check_application(system, &table, &record, &application).await {
+        tracing::warn!(site = application.name, "a cluster with a valid token was refused: {why}");
+        return Err(why);
+    }
+    let Some(public_key) = &application.public_key else { return Ok(Value::Null) };
+    let existing = table.find(&application.name);
+    let serial = next_serial(existing.and_then(|id| table.get(id)).unwrap_or(&record.site));
+    let credentials = SiteCredentials::load(system).await?;
+    let key = PKey::public_key_from_pem(public_key.as_bytes()).map_err(describe)?;
+    let certificate = credentials.signer()?.sign_site(&application.name, &key, serial);
+    let certificate = text(certificate.and_then(|certificate| certificate.to_pem()).map_err(describe)?);
+    record.consume(&*storage, stored).await?;
+    let mut me = SiteId::PRIMARY;
+    let mut change = |table| {
+        let mut table = of_primary(table)?;
+        me = table.find(&application.name).map_or_else(|| table.add(record.site.clone()), Ok)?;
+        table.change(me, |site| {
+            site.certificate = serial;
+            // An empty store replaces the earlier one, as in a recovery.
+            if existing.is_some() && application.table.is_none() {
+                site.generation = now().max(site.generation.saturating_add(1));
+            }
+        });
+        Ok(table)
+    };
+    let table = system.change_site_table(&mut change).await.map_err(describe)?;
+    tracing::info!(site = application.name, "a site has joined");
+    let grant =
+        Grant { table: SiteTable { me, ..table }, authority: credentials.authority, certificate, serial };
+    serde_json::to_value(grant).map_err(describe)
+}
+
+async fn check_application(
+    system: &System,
+    table: &SiteTable,
+    record: &TokenRecord,
+    application: &Application,
+) -> Result<(), String> {
+    let name = &application.name;
+    system
+        .site_profile()
+        .check(table.name(table.me), &application.profile, name)
+        .map_err(|refusal| refusal.text)?;
+    match (table.find(name), &application.table) {
+        (None, None) => check_new_site(system, table, &record.site).await,
+        (Some(id), None) => match status::home_counts(system, id) {
+            (0, 0) => Ok(()),
+            (accounts, rooms) => Err(format!(
+                "{name} is the home of {accounts} accounts and {rooms} rooms, and this cluster does not have its store. \
+                 Recover the site from a standby or a backup, or remove it first"
+            )),
+        },
+        (Some(id), Some(theirs)) if theirs.me == id => {
+            table.authenticate(theirs, None, None).map_err(|refusal| refusal.text)
+        }
+        (_, Some(theirs)) => Err(format!(
+            "the token is for the site {name}, and this cluster is the site {}",
+            theirs.name(theirs.me)
+        )),
+    }
+}
+
+/// Makes this cluster a site, or renews the certificate of this site. Returns the local accounts that it has removed.
+pub(crate) async fn join(
+    system: &System,
+    config: &crate::config::Sites,
+    token: &str,
+) -> Result<Vec<String>, String> {
+    let token: SiteToken = token.parse()?;
+    check_nodes(system)?;
+    let table = stored_table(system).await?;
+    let administrators = if table.is_none() { unused_administrators(system).await? } else { Vec::new() };
+    let addresses = config.addresses.get(&token.primary).unwrap_or(&token.addresses);
+    let apply = async |public_key| {
+        let (name, secret, profile) =
+            (token.name.clone(), token.secret.to_vec(), system.site_profile().clone());
+        let application = Application { name, secret, profile, table: table.clone(), public_key };
+        SiteJoinRequest::send(
+            addresses,
+            &token.certificate,
+            serde_json::to_value(application).map_err(describe)?,
+        )
+        .await
+    };
+    // Nothing is removed before the primary site has checked the request.
+    apply(None).await?;
+    remove_accounts(system, &administrators).await?;
+    let key = new_key().map_err(describe)?;
+    let grant = apply(Some(text(key.public_key_to_pem().map_err(describe)?))).await?;
+    let Grant { table: granted, authority, certificate, serial } =
+        serde_json::from_value(grant).map_err(describe)?;
+    let own = PemPair { certificate, key: text(key.private_key_to_pem_pkcs8().map_err(describe)?) };
+    let again = |error: String| {
+        format!("{error}. Run `muster site add {}` at the primary site, and join again", token.name)
+    };
+    SiteCredentials { authority, authority_key: None, own, serial }.store(system).await.map_err(again)?;
+    let mut change = |table: Option<SiteTable>| {
+        let mut table = table.unwrap_or_else(|| granted.clone());
+        table.merge(&granted);
+        Ok(table)
+    };
+    system.change_site_table(&mut change).await.map_err(describe).map_err(again)?;
+    Ok(administrators)
+}
+
+async fn count(system: &System, key: Key) -> Result<u64, String> {
+    let reply = system.storage().query(Query::Count(key)).await.map_err(describe)?;
+    Ok(if let Reply::Count(count) = reply { count } else { 0 })
+}
+
+/// The accounts of a fresh cluster: `muster init` creates an administrator. Any other address may exist at another site, too.
+async fn unused_administrators(system: &System) -> Result<Vec<String>, String> {
+    let names = local_names(system, "", ADMINISTRATORS_MAX + 1).await?;
+    let domains = Vec::from_iter(system.options().domains.configured());
+    let mut in_use = Vec::new();
+    for name in &names {
+        let is_administrator =
+            domains.iter().any(|domain| domain.admins.iter().any(|admin| admin.as_str() == name));
+        let is_unused = is_administrator
+            && names.len() <= ADMINISTRATORS_MAX
+            && count(system, Key::new(collection::ROSTER, &**name)).await? == 0
+            && count(system, Key::new(collection::ARCHIVE, &**name)).await? == 0;
+        if !is_unused && in_use.len() < EXAMPLES_MAX {
+            in_use.push(name.as_str());
+        }
+    }
+    if in_use.is_empty() {
+        return Ok(names);
+    }
+    Err(format!(
+        "this cluster has accounts or rooms of its own, such as {}. Their names may exist at another site. \
+         Delete them, or join with an empty store. Add an LDAP directory to the configuration only after the join",
+        in_use.join(", ")
+    ))
+}
+
+async fn remove_accounts(system: &System, accounts: &[String]) -> Result<(), String> {
+    for account in accounts {
+        Users::of_node(system).remove(account).await.map_err(describe)?;
+    }
+    // A removal that continued after the join would reach the account of that name at another site.
+    for domain in system.options().domains.configured().filter(|_| !system.options().sites.is_enabled()) {
+        if count(system, Key::new(collection::REMOVALS, &*domain.name)).await? > 0 {
+            return Err(
+                "the removal of an account is not complete yet. Run the command again in a minute".into()
+            );
+        }
+    }
+    Ok(())
+}

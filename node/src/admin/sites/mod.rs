@@ -1,0 +1,290 @@
+//! The membership of sites: the first site, tokens for further ones, removal and recovery. Errors are texts for the operator.
+
+pub(crate) mod join;
+pub(crate) mod status;
+mod token;
+
+use std::fmt::Display;
+use std::sync::Arc;
+
+use muster_actors::storage::{Batch, Storage};
+use muster_actors::{System, read_site_table};
+use muster_cluster::{NodeId, RegisterError, admission};
+use muster_proto::site::membership::check_addresses;
+use muster_proto::site::{Site, SiteId, SiteTable};
+use muster_proto::store::{FieldRange, Key, Query, Reply, collection};
+use openssl::hash::MessageDigest;
+use openssl::x509::X509;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::config::Config;
+use crate::runtime::certificates::now;
+use crate::runtime::sites::SiteRuntime;
+use crate::runtime::sites::credentials::SiteCredentials;
+use token::{SiteToken, TokenRecord};
+
+/// The default and the maximum lifetime of a token, in minutes.
+pub(crate) const MINUTES_DEFAULT: u64 = 60;
+const MINUTES_MAX: u64 = 24 * 60;
+/// The number of addresses that an error names.
+const EXAMPLES_MAX: usize = 5;
+const NO_SITE: &str = "this cluster is no site yet. To make it the primary site, run: \
+                       muster site init NAME --address HOST:7300";
+
+/// A site as an operator describes it.
+#[derive(Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct SiteDescription {
+    /// Lower-case letters, digits and hyphens.
+    pub(crate) name: String,
+    /// Where other sites reach its nodes, each as `host:port`. An existing site keeps its addresses if the list is empty.
+    #[serde(default)]
+    pub(crate) addresses: Vec<String>,
+    /// The start of the names that the site can create during a cut. Default: the name and a hyphen.
+    pub(crate) prefix: Option<String>,
+    /// Only for a token: its lifetime, 1 to 1440. Default: 60.
+    pub(crate) minutes: Option<u64>,
+    /// Only for the primary site: replace the certificate authority. All other sites must then join again.
+    #[serde(default)]
+    pub(crate) new_authority: bool,
+}
+
+impl SiteDescription {
+    /// The entry of a new site, or the changed entry of an existing one.
+    fn entry(&self, existing: Option<&Site>) -> Result<Site, String> {
+        let Some(site) = existing else {
+            return Site::new(&self.name, self.prefix.as_deref(), self.addresses.clone());
+        };
+        if self.prefix.as_ref().is_some_and(|prefix| *prefix != site.prefix) {
+            return Err(format!(
+                "{} has the prefix {:?}, and a prefix cannot be changed",
+                site.name, site.prefix
+            ));
+        }
+        let addresses = if self.addresses.is_empty() { &site.addresses } else { &self.addresses };
+        check_addresses(addresses)?;
+        Ok(Site { addresses: addresses.clone(), ..site.clone() })
+    }
+}
+
+fn describe(error: impl Display) -> String {
+    error.to_string()
+}
+
+/// Waits until the cluster is a site, and starts its tasks. Ends the node, and returns the reason, when the site must stop.
+pub(crate) async fn run(system: &System, config: &Config, runtime: &Arc<SiteRuntime>) -> String {
+    drop(system.watch_site_table().wait_for(Option::is_some).await);
+    runtime.start(system, config);
+    if system.options().sites.is_primary() {
+        actix_rt::spawn(join::serve(system.clone()));
+    }
+    let reason = system.site_stopped().await;
+    system.storage().close().await;
+    system.kill();
+    reason
+}
+
+/// Checks that this cluster can become a site.
+fn check_nodes(system: &System) -> Result<(), String> {
+    system.is_ready().map_err(|why| format!("this node is not ready: {why}"))?;
+    match system.nodes_without_sites().as_slice() {
+        [] => Ok(()),
+        old => Err(format!(
+            "these nodes run a version without sites: {}. Upgrade them, or remove them with `muster node remove`",
+            old.join(", ")
+        )),
+    }
+}
+
+async fn stored_table(system: &System) -> Result<Option<SiteTable>, String> {
+    read_site_table(&*system.storage()).await.map_err(describe)
+}
+
+/// The table, if this cluster is the primary site.
+fn of_primary(table: Option<SiteTable>) -> Result<SiteTable, String> {
+    let table = table.ok_or(NO_SITE)?;
+    if table.me != SiteId::PRIMARY {
+        let (own, primary) = (table.name(table.me), table.name(SiteId::PRIMARY));
+        return Err(format!("this is the site {own}. Run the command at the primary site, {primary}"));
+    }
+    Ok(table)
+}
+
+/// A serial number that is higher than that of a restored store, too.
+fn next_serial(site: &Site) -> u64 {
+    muster_actors::now().0.max(site.certificate.saturating_add(1))
+}
+
+/// Makes this cluster the primary site, or changes the addresses or the certificate authority of the primary site.
+pub(crate) async fn init(system: &System, description: &SiteDescription) -> Result<(), String> {
+    check_nodes(system)?;
+    let before = stored_table(system).await?.map(|table| of_primary(Some(table))).transpose()?;
+    let existing = before.as_ref().and_then(SiteTable::own);
+    if let Some(site) = existing.filter(|site| site.name != description.name) {
+        return Err(format!("this cluster is the site {} already, and a site cannot be renamed", site.name));
+    }
+    let mut entry = description.entry(existing)?;
+    if existing.is_none() || description.new_authority {
+        entry.certificate = next_serial(&entry);
+        SiteCredentials::generate(&entry.name, entry.certificate).map_err(describe)?.store(system).await?;
+    }
+    let mut change = |table: Option<SiteTable>| {
+        let mut table = of_primary(table.or_else(|| Some(SiteTable::first(entry.clone()))))?;
+        table.change(SiteId::PRIMARY, |site| {
+            site.addresses.clone_from(&entry.addresses);
+            site.certificate = site.certificate.max(entry.certificate);
+        });
+        Ok(table)
+    };
+    system.change_site_table(&mut change).await.map(drop).map_err(describe)
+}
+
+/// Creates the token for a site, and returns it with its expiry. An existing site gets its new addresses at once.
+pub(crate) async fn add(system: &System, description: &SiteDescription) -> Result<(String, u64), String> {
+    let minutes = description.minutes.unwrap_or(MINUTES_DEFAULT);
+    if !(1..=MINUTES_MAX).contains(&minutes) {
+        return Err(format!("the lifetime of a token must be 1 to {MINUTES_MAX} minutes"));
+    }
+    let table = of_primary(stored_table(system).await?)?;
+    let id = table.find(&description.name);
+    let entry = description.entry(id.and_then(|id| table.get(id)))?;
+    match id {
+        Some(SiteId::PRIMARY) => {
+            return Err("this is the primary site. `muster site init` changes its addresses".into());
+        }
+        Some(id) => {
+            let mut change = |table| {
+                let mut table = of_primary(table)?;
+                table.change(id, |site| site.addresses.clone_from(&entry.addresses));
+                Ok(table)
+            };
+            system.change_site_table(&mut change).await.map_err(describe)?;
+        }
+        None => check_new_site(system, &table, &entry).await?,
+    }
+    let credentials = SiteCredentials::load(system).await?;
+    let digest = X509::from_pem(credentials.own.certificate.as_bytes())
+        .and_then(|it| it.digest(MessageDigest::sha256()));
+    let token = SiteToken {
+        certificate: digest.map_err(describe)?[..].try_into().map_err(describe)?,
+        secret: rand::random(),
+        name: entry.name.clone(),
+        primary: table.name(SiteId::PRIMARY).to_owned(),
+        addresses: table.own().map(|site| site.addresses.clone()).unwrap_or_default(),
+    };
+    let expires = now() + minutes * 60;
+    TokenRecord::issue(&*system.storage(), entry, &token.secret, expires).await?;
+    Ok((token.to_string(), expires))
+}
+
+/// Checks that the prefix of a new site is free.
+async fn check_new_site(system: &System, table: &SiteTable, site: &Site) -> Result<(), String> {
+    table.check_new(site)?;
+    if table.own().is_some_and(|own| own.generation > 0) {
+        // A recovered store may lack the latest site, whose position a new site would take.
+        let links = status::links(system).await;
+        if let Some((_, peer)) = table.peers().find(|(id, _)| !links.get(id).is_some_and(status::is_up)) {
+            return Err(format!(
+                "this site was recovered, so a new site needs a working link to {}",
+                peer.name
+            ));
+        }
+    }
+    match local_names(system, &site.prefix, EXAMPLES_MAX).await?.as_slice() {
+        [] => Ok(()),
+        taken => Err(format!(
+            "addresses with the prefix {:?} exist already, such as {}. Choose another prefix with --prefix",
+            site.prefix,
+            taken.join(", ")
+        )),
+    }
+}
+
+/// At most `limit` accounts and rooms of this site that begin with the prefix.
+async fn local_names(system: &System, prefix: &str, limit: usize) -> Result<Vec<String>, String> {
+    let (storage, mut found) = (system.storage(), Vec::new());
+    for domain in system.options().domains.iter() {
+        for key in
+            [Key::new(collection::ACCOUNTS, &*domain.name), Key::new(collection::ROOMS, &*domain.conference)]
+        {
+            let range = FieldRange { prefix: prefix.to_owned(), after: String::new(), limit };
+            if let Reply::Map(names) = storage.query(Query::Names(key, range)).await.map_err(describe)? {
+                found.extend(names.into_iter().map(|(name, _)| name));
+            }
+        }
+        if found.len() >= limit {
+            break;
+        }
+    }
+    found.truncate(limit);
+    Ok(found)
+}
+
+/// The data that the removal of a site has given up.
+#[derive(Default, Serialize, Deserialize, ToSchema)]
+pub(crate) struct RemovedSite {
+    pub(crate) accounts: u64,
+    pub(crate) rooms: u64,
+    /// Entries that waited for the site at the primary site.
+    pub(crate) backlog_entries: u64,
+}
+
+/// Removes a site permanently, and revokes its token.
+pub(crate) async fn remove(system: &System, name: &str, is_forced: bool) -> Result<RemovedSite, String> {
+    let table = of_primary(stored_table(system).await?)?;
+    let id =
+        table.find(name).ok_or_else(|| format!("there is no site {name:?}: see `muster site status`"))?;
+    if id == SiteId::PRIMARY {
+        return Err("the primary site cannot be removed".into());
+    }
+    let (accounts, rooms) = status::home_counts(system, id);
+    if accounts + rooms > 0 && !is_forced {
+        return Err(format!(
+            "{name} is the home of {accounts} accounts and {rooms} rooms. Move them with `muster site move`, or delete them. \
+             With --force they are lost, together with their contacts, archives and files"
+        ));
+    }
+    let backlog_entries = status::backlog(system, id).await.0;
+    TokenRecord::revoke(&*system.storage(), name).await?;
+    let mut change = |table| {
+        let mut table = of_primary(table)?;
+        table.change(id, |site| site.is_removed = true);
+        Ok(table)
+    };
+    system.change_site_table(&mut change).await.map_err(describe)?;
+    tracing::warn!(site = name, accounts, rooms, "a site was removed");
+    Ok(RemovedSite { accounts, rooms, backlog_entries })
+}
+
+/// Makes a copy of a site's store the current one: raises the generation, and removes the old members from the view.
+/// Returns the new entry and these members. No node may serve from this store.
+pub(crate) async fn recover(
+    cluster: &muster_cluster::Config,
+    storage: &dyn Storage,
+    addresses: &[String],
+) -> Result<(Site, Vec<NodeId>), String> {
+    let table = read_site_table(storage).await.map_err(describe)?;
+    let mut table = table
+        .ok_or("this store belongs to no site. For a cluster without sites, run `muster cluster recover`")?;
+    table.recover(now());
+    let own = table.sites.get_mut(usize::from(table.me.0)).ok_or("the table of sites is damaged")?;
+    if own.is_removed {
+        return Err(format!("the site {} was removed, so it cannot be recovered", own.name));
+    }
+    if !addresses.is_empty() {
+        check_addresses(addresses)?;
+        own.addresses = addresses.to_vec();
+    }
+    let own = own.clone();
+    let store = async {
+        storage
+            .write(Batch::unfenced(vec![table.write()]))
+            .await
+            .map_err(|error| RegisterError(error.to_string()))
+    };
+    // The old nodes may still run on the original store. The generation keeps them out.
+    let removed =
+        admission::recover_with(cluster, &*storage.register(), true, store).await.map_err(describe)?;
+    Ok((own, removed))
+}

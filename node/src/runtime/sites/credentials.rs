@@ -1,0 +1,73 @@
+//! The certificate and the keys of a site. The store keeps them encrypted, so every node, standby and backup has them.
+
+use muster_actors::storage::Batch;
+use muster_actors::{SiteTls, System};
+use muster_proto::store::{Key, Query, Reply, Write, collection};
+use openssl::error::ErrorStack;
+use openssl::sha::sha256;
+use serde::{Deserialize, Serialize};
+
+use crate::runtime::credentials::authority::{new_key, text};
+use crate::runtime::credentials::{Authority, PemPair};
+use crate::runtime::sealing::SealingKey;
+
+/// The owner of the document, and the label of its encryption.
+const OWNER: &str = "credentials";
+
+/// The credentials of this site. Certificates and keys are PEM.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct SiteCredentials {
+    /// The certificate authority of all sites.
+    pub(crate) authority: String,
+    /// Its key. Only the primary site has it.
+    pub(crate) authority_key: Option<String>,
+    pub(crate) own: PemPair,
+    /// The serial number of the own certificate.
+    pub(crate) serial: u64,
+}
+
+fn sealing_key(system: &System) -> SealingKey {
+    SealingKey(sha256(&[b"site credentials ", &system.options().sasl_secret[..]].concat()))
+}
+
+impl SiteCredentials {
+    /// A new certificate authority, and the certificate of the primary site.
+    pub(crate) fn generate(name: &str, serial: u64) -> Result<Self, ErrorStack> {
+        let (authority, key) = (Authority::generate()?, new_key()?);
+        let own = PemPair::new(&authority.sign_site(name, &key, serial)?, &key)?;
+        let authority_key = Some(authority.to_pem()?.key);
+        Ok(Self { authority: text(authority.certificate.to_pem()?), authority_key, own, serial })
+    }
+
+    /// The certificate authority with its key.
+    pub(crate) fn signer(&self) -> Result<Authority, String> {
+        let key = self.authority_key.as_ref().ok_or("only the primary site has the certificate authority")?;
+        Authority::parse(self.authority.as_bytes(), key.as_bytes()).map_err(|error| error.to_string())
+    }
+
+    pub(crate) fn tls(&self) -> Result<SiteTls, String> {
+        SiteTls::new(&self.authority, &self.own.certificate, &self.own.key)
+            .map_err(|error| format!("the certificate of this site cannot be used: {error}"))
+    }
+
+    pub(crate) async fn load(system: &System) -> Result<Self, String> {
+        let reply = system.storage().query(Query::Document(Key::new(collection::SITES, OWNER))).await;
+        let Reply::Document(Some(sealed)) = reply.map_err(|error| error.to_string())? else {
+            return Err(
+                "the store has no certificate of this site: see \"Certificates\" in docs/sites.md".into()
+            );
+        };
+        let clear = sealing_key(system).decrypt(OWNER, &sealed).ok_or(
+            "the key of this site was stored with another secret. Restore the file of auth.secret_file, or see \
+             \"Certificates\" in docs/sites.md",
+        )?;
+        serde_json::from_slice(&clear).map_err(|error| error.to_string())
+    }
+
+    pub(crate) async fn store(&self, system: &System) -> Result<(), String> {
+        let clear = serde_json::to_vec(self).map_err(|error| error.to_string())?;
+        let sealed = sealing_key(system).encrypt(OWNER, &clear).map_err(|error| error.to_string())?;
+        let write = Write::Put(Key::new(collection::SITES, OWNER), sealed);
+        system.storage().write(Batch::unfenced(vec![write])).await.map_err(|error| error.to_string())
+    }
+}
