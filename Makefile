@@ -3,6 +3,7 @@ SHELL := /bin/bash
 .DEFAULT_GOAL := help
 
 NODES     ?= 3
+SITES     ?= 1
 STORE     ?= sqlite
 DIRECTORY ?=
 DOMAIN    ?= localhost
@@ -41,7 +42,7 @@ endef
 .PHONY: help
 help: ## Show this
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 12
-	@echo "Variables of up: NODES=$(NODES) STORE=sqlite|redis|postgres DIRECTORY=ldap DOMAIN=$(DOMAIN) DIR=$(DIR) PORT=$(PORT) PLAINTEXT=1 DETACH=1 \
+	@echo "Variables of up: NODES=$(NODES) SITES=$(SITES) STORE=sqlite|redis|postgres DIRECTORY=ldap DOMAIN=$(DOMAIN) DIR=$(DIR) PORT=$(PORT) PLAINTEXT=1 DETACH=1 \
 	  COMPONENTS=\"gateway bot\" PEERS=other.example=127.0.0.1:6229"
 
 .PHONY: needs
@@ -144,7 +145,7 @@ harness: quick
 
 .PHONY: up
 up: quick $(if $(filter redis postgres,$(STORE)),needs-$(STORE)) $(if $(filter ldap,$(DIRECTORY)),needs-ldap) ## Start a cluster with accounts romeo, juliet and admin; Ctrl-C stops it
-	@exec $(QUICK) up --nodes $(NODES) --store $(STORE) --domain $(DOMAIN) --dir $(DIR) --port $(PORT) $(if $(DIRECTORY),--directory $(DIRECTORY)) \
+	@exec $(QUICK) up --sites $(SITES) --nodes $(NODES) --store $(STORE) --domain $(DOMAIN) --dir $(DIR) --port $(PORT) $(if $(DIRECTORY),--directory $(DIRECTORY)) \
 	  $(if $(filter-out 0,$(PLAINTEXT)),--plaintext) $(if $(filter-out 0,$(DETACH)),--detach) \
 	  $(if $(COMPONENTS),--components "$(COMPONENTS)") $(if $(PEERS),--peers "$(PEERS)")
 
@@ -275,6 +276,11 @@ bench-import: $(if $(MUSTER),,build) ## Import ACCOUNTS=100000 with MESSAGES=100
 test-browser: quick ## The dashboard and the web chat in Chromium, while nodes are killed
 	$(call need,command -v chromium,chromium)
 	tests/interop/browser $(QUICK)
+
+.PHONY: test-sites
+test-sites: $(if $(MUSTER),,quick) ## Three sites in Chromium and with travelling clients, while links are cut and nodes are killed; MUSTER= names another binary
+	$(call need,command -v chromium,chromium)
+	tests/interop/sites $(or $(MUSTER),$(QUICK))
 
 .PHONY: test-monitoring
 test-monitoring: $(if $(MUSTER),,quick) ## The alert rules and the Grafana dashboard, against a Prometheus that scrapes three nodes; MUSTER= names another binary

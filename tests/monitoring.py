@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""The alert rules and the Grafana dashboard, against a real Prometheus that scrapes three nodes.
+"""The alert rules and the Grafana dashboard, against a real Prometheus that scrapes the three nodes of one site.
 
 Usage: monitoring.py MUSTER DIR   (the binary, and a directory that is deleted first; PORT= moves the ports)
 """
@@ -25,8 +25,8 @@ NODES = [f"127.0.0.1:{PORT + 58 + 10 * number}" for number in range(3)]
 PROMETHEUS = f"127.0.0.1:{PORT + 8}"
 # The values that Grafana puts into a query.
 VARIABLES = {"$job": "muster", "$instance": ".*", "$__rate_interval": "1m"}
-# Only nodes that get their certificates by ACME, or that have a directory, have these gauges.
-OPTIONAL = {"muster_certificate_renewal_failures", "muster_directory_server_up"}
+# Only nodes that get their certificates by ACME, or that have a directory or a standby, have these gauges.
+OPTIONAL = {"muster_certificate_renewal_failures", "muster_directory_server_up", "muster_site_standby_lag_seconds"}
 HTTP = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 
@@ -89,13 +89,20 @@ def start_prometheus():
 def check_dashboard():
     dashboard = json.loads((FILES / "grafana.json").read_text())
     queries = [target["expr"] for panel in dashboard["panels"] for target in panel.get("targets", [])]
+    queries = [one for one in queries if not any(name in one for name in OPTIONAL)]
     # Latencies exist only for requests that the store has served.
-    add = [MUSTER, "user", "add", "nurse@localhost", "--config", DIR / "cluster/node-0/muster.toml"]
+    add = [MUSTER, "user", "add", "nurse@localhost", "--config", DIR / "cluster/site-0/node-0/muster.toml"]
     subprocess.run(add, input=b"correct horse battery\n", check=True)
     until(f"all {len(queries)} queries of the dashboard return data", lambda: [one for one in queries if not query(one)])
     for variable in dashboard["templating"]["list"][1:]:
         selector, label = re.fullmatch(r"label_values\((.*), (\w+)\)", variable["query"]).groups()
         assert query(f'count by ({label}) ({selector}) and on ({label}) {{{label}!=""}}'), variable["name"]
+
+
+def change_link(action):
+    token = (DIR / "cluster/site-0/node-0/data/admin-token").read_text().strip()
+    url = f"http://{NODES[0]}/api/v1/network/site-0/site-1/{action}"
+    get(urllib.request.Request(url, method="POST", headers={"Authorization": f"Bearer {token}"}))
 
 
 def check_alerts():
@@ -109,7 +116,11 @@ def check_alerts():
     # A busy test machine stalls processes and slows the store.
     active = lambda: {alert["labels"]["alertname"] for alert in api("alerts")["alerts"]} - {"MusterNodeStalled", "MusterStoreSlow"}
     until("a healthy cluster has no alert, not even a pending one", active)
-    os.kill(int((DIR / "cluster/node-2/pid").read_text()), signal.SIGKILL)
+    change_link("cut")
+    until("a cut makes MusterSiteLinkDown pending, and no other alert", lambda: active() ^ {"MusterSiteLinkDown"})
+    change_link("heal")
+    until("the alert ends with the cut", active)
+    os.kill(int((DIR / "cluster/site-0/node-2/pid").read_text()), signal.SIGKILL)
     until("the death of a node makes its two alerts pending, and no other", lambda: active() ^ {"MusterNodeDown", "MusterMemberDown"})
     fired = lambda: [alert["annotations"]["summary"] for alert in api("alerts")["alerts"] if alert["state"] == "firing"]
     until("MusterNodeDown fires and names the node", lambda: f"The node {NODES[2]} does not answer." not in fired())
@@ -120,7 +131,7 @@ shutil.rmtree(DIR, ignore_errors=True)
 DIR.mkdir(parents=True)
 prometheus = start_prometheus()
 try:
-    subprocess.run([MUSTER, "up", "--nodes", "3", "--dir", DIR / "cluster", "--port", str(PORT), "--detach"], check=True, stdout=subprocess.DEVNULL)
+    subprocess.run([MUSTER, "up", "--sites", "2", "--nodes", "3", "--dir", DIR / "cluster", "--port", str(PORT), "--detach"], check=True, stdout=subprocess.DEVNULL)
     for node in NODES:
         subprocess.run(["promtool", "check", "metrics"], input=get(f"http://{node}/metrics"), check=True)
     print("promtool accepts the metrics of all nodes")

@@ -1,4 +1,4 @@
-# k8s/generate has written this file and muster.toml. Checksum: 00c031082bcfbf32c579a8d6e89783f9
+# k8s/generate has written this file and muster.toml. Checksum: b42a6fabba32deb5222942bf3eee3574
 ---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy

@@ -176,6 +176,21 @@ ingress:
 federation:
   enabled: true
 
+# Makes this release one of several sites. docs/sites.md has the steps; settings.sites has the limits.
+sites:
+  enabled: false
+  # Required: auth.secret_file, which must be the same at all sites.
+  authSecret: {name: "", key: auth-secret}
+  # The Service <release>-sites, at which the other sites reach this one.
+  service:
+    type: LoadBalancer
+    port: 7300
+    annotations: {}
+    # "Local" keeps the addresses of the other sites, which networkPolicy.sitesFrom needs.
+    externalTrafficPolicy: Local
+    loadBalancerClass: ""
+    loadBalancerSourceRanges: []
+
 # File uploads. settings.upload has the quotas and the retention.
 upload:
   # "off", "s3", or "directory".
@@ -215,6 +230,8 @@ networkPolicy:
     - podSelector: {}
   # Empty: all sources.
   ingressFrom: []
+  # The other sites, such as [{ipBlock: {cidr: 203.0.113.0/24}}]. Empty: all sources; mutual TLS protects the port.
+  sitesFrom: []
   # Further rules, for listeners in `settings`.
   extraRules: []
 

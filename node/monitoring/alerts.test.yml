@@ -434,3 +434,89 @@ tests:
       - { eval_time: 9m, expr: 'count by (instance) (ALERTS{alertname="MusterEventsDropped", alertstate="firing"})', exp_samples: [] }
       - { eval_time: 12m, expr: 'count by (instance) (ALERTS{alertname="MusterEventsDropped", alertstate="firing"})',
           exp_samples: [{ labels: '{instance="a"}', value: 1 }] }
+
+  - name: MusterSiteLinkDown
+    interval: 1m
+    input_series:
+      - { series: 'muster_site_link_up{job="muster", instance="a", site="tokyo"}', values: 1x9 0x60 }
+      - { series: 'muster_site_link_up{job="muster", instance="b", site="tokyo"}', values: 1x9 0x60 }
+      - { series: 'muster_site_link_up{job="muster", instance="a", site="paris"}', values: 1x9 0x60 }
+      - { series: 'muster_site_link_up{job="muster", instance="b", site="paris"}', values: 1x70 }
+    promql_expr_test:
+      - { eval_time: 11m, expr: 'count by (site) (ALERTS{alertname="MusterSiteLinkDown", alertstate="firing"})', exp_samples: [] }
+      - { eval_time: 13m, expr: 'count by (site) (ALERTS{alertname="MusterSiteLinkDown", alertstate="firing"})',
+          exp_samples: [{ labels: '{site="tokyo"}', value: 1 }] }
+
+  - name: MusterSiteLinkPartial
+    interval: 1m
+    input_series:
+      - { series: 'muster_site_link_up{job="muster", instance="a", site="tokyo"}', values: 1x9 0x60 }
+      - { series: 'muster_site_link_up{job="muster", instance="b", site="tokyo"}', values: 1x9 0x60 }
+      - { series: 'muster_site_link_up{job="muster", instance="a", site="paris"}', values: 1x9 0x60 }
+      - { series: 'muster_site_link_up{job="muster", instance="b", site="paris"}', values: 1x70 }
+    promql_expr_test:
+      - { eval_time: 14m, expr: 'count by (instance, site) (ALERTS{alertname="MusterSiteLinkPartial", alertstate="firing"})', exp_samples: [] }
+      - { eval_time: 16m, expr: 'count by (instance, site) (ALERTS{alertname="MusterSiteLinkPartial", alertstate="firing"})',
+          exp_samples: [{ labels: '{instance="a", site="paris"}', value: 1 }] }
+
+  - name: MusterSiteRefused
+    interval: 1m
+    input_series:
+      - { series: 'muster_site_refusals_total{job="muster", instance="a", site="tokyo", reason="secret"}', values: 0x9 10+10x60 }
+      - { series: 'muster_site_refusals_total{job="muster", instance="a", site="paris", reason="version"}', values: 0x9 3x60 }
+    promql_expr_test:
+      - { eval_time: 19m, expr: 'count by (site) (ALERTS{alertname="MusterSiteRefused", alertstate="firing"})', exp_samples: [] }
+      - { eval_time: 22m, expr: 'count by (site) (ALERTS{alertname="MusterSiteRefused", alertstate="firing"})',
+          exp_samples: [{ labels: '{site="tokyo"}', value: 1 }] }
+
+  - name: MusterSiteBacklogOld
+    interval: 1m
+    input_series:
+      - { series: 'muster_site_oldest_entry_seconds{job="muster", instance="a", site="tokyo"}', values: 0+60x70 }
+      - { series: 'muster_site_oldest_entry_seconds{job="muster", instance="b", site="tokyo"}', values: 0x70 }
+      - { series: 'muster_site_oldest_entry_seconds{job="muster", instance="a", site="paris"}', values: 0+60x9 0x60 }
+    promql_expr_test:
+      - { eval_time: 15m, expr: 'count by (site) (ALERTS{alertname="MusterSiteBacklogOld", alertstate="firing"})', exp_samples: [] }
+      - { eval_time: 17m, expr: 'count by (site) (ALERTS{alertname="MusterSiteBacklogOld", alertstate="firing"})',
+          exp_samples: [{ labels: '{site="tokyo"}', value: 1 }] }
+
+  - name: MusterSiteBacklogExpiring
+    interval: 1m
+    input_series:
+      - { series: 'muster_site_oldest_entry_seconds{job="muster", instance="a", site="tokyo"}', values: 431400+60x70 }
+      - { series: 'muster_site_oldest_entry_seconds{job="muster", instance="a", site="paris"}', values: 86400+60x70 }
+    promql_expr_test:
+      - { eval_time: 15m, expr: 'count by (site) (ALERTS{alertname="MusterSiteBacklogExpiring", alertstate="firing"})', exp_samples: [] }
+      - { eval_time: 17m, expr: 'count by (site) (ALERTS{alertname="MusterSiteBacklogExpiring", alertstate="firing"})',
+          exp_samples: [{ labels: '{site="tokyo"}', value: 1 }] }
+
+  - name: MusterSiteBacklogFull
+    interval: 1m
+    input_series:
+      - { series: 'muster_site_backlog_bytes{job="muster", instance="a", site="tokyo"}', values: 2000000000x70 }
+      - { series: 'muster_site_backlog_bytes{job="muster", instance="b", site="tokyo"}', values: 0x9 2000000000x60 }
+      - { series: 'muster_site_backlog_bytes{job="muster", instance="a", site="paris"}', values: 2000000000x70 }
+    promql_expr_test:
+      - { eval_time: 14m, expr: 'count by (site) (ALERTS{alertname="MusterSiteBacklogFull", alertstate="firing"})', exp_samples: [] }
+      - { eval_time: 16m, expr: 'count by (site) (ALERTS{alertname="MusterSiteBacklogFull", alertstate="firing"})',
+          exp_samples: [{ labels: '{site="tokyo"}', value: 1 }] }
+
+  - name: MusterSiteEntriesUnreadable
+    interval: 1m
+    input_series:
+      - { series: 'muster_site_entries_unreadable_total{job="muster", instance="a", site="tokyo"}', values: 0x9 1x60 }
+      - { series: 'muster_site_entries_unreadable_total{job="muster", instance="a", site="paris"}', values: 4x70 }
+    promql_expr_test:
+      - { eval_time: 9m, expr: 'count by (site) (ALERTS{alertname="MusterSiteEntriesUnreadable", alertstate="firing"})', exp_samples: [] }
+      - { eval_time: 11m, expr: 'count by (site) (ALERTS{alertname="MusterSiteEntriesUnreadable", alertstate="firing"})',
+          exp_samples: [{ labels: '{site="tokyo"}', value: 1 }] }
+
+  - name: MusterStandbyLagging
+    interval: 1m
+    input_series:
+      - { series: 'muster_site_standby_lag_seconds{job="muster", instance="a"}', values: 0+60x70 }
+      - { series: 'muster_site_standby_lag_seconds{job="muster", instance="b"}', values: 0+60x70 }
+    promql_expr_test:
+      - { eval_time: 10m, expr: 'count by (job) (ALERTS{alertname="MusterStandbyLagging", alertstate="firing"})', exp_samples: [] }
+      - { eval_time: 12m, expr: 'count by (job) (ALERTS{alertname="MusterStandbyLagging", alertstate="firing"})',
+          exp_samples: [{ labels: '{job="muster"}', value: 1 }] }

@@ -343,3 +343,77 @@ groups:
         annotations:
           summary: Events for the receiver {{ $labels.receiver }} were dropped after one day.
           description: Repair the webhook or the Redis stream. Then compare the data of your program with the HTTP API.
+
+  # The thresholds of the backlog suit the default limits in [sites].
+  - name: muster-sites
+    rules:
+      - alert: MusterSiteLinkDown
+        expr: max by (namespace, job, site) (muster_site_link_up) == 0
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: No node reaches the site {{ $labels.site }}.
+          description: >-
+            Local chat continues, and messages for that site wait on disk. Run `muster site status` at both sites, and check the network.
+
+      - alert: MusterSiteLinkPartial
+        expr: muster_site_link_up == 0 and on (namespace, job, site) muster_site_link_up == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: The node {{ $labels.instance }} does not reach the site {{ $labels.site }}, but other nodes do.
+          description: >-
+            Some users cannot reach that site. Check the firewall, the routes and [sites.addresses] of this node.
+
+      - alert: MusterSiteRefused
+        expr: sum by (namespace, job, site, reason) (rate(muster_site_refusals_total[5m])) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: Connections with the site {{ $labels.site }} are refused because of {{ $labels.reason }}.
+          description: >-
+            Run `muster site status` for the full reason, and correct the site that it names.
+
+      - alert: MusterSiteBacklogOld
+        expr: max by (namespace, job, site) (muster_site_oldest_entry_seconds) > 300
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: Messages for the site {{ $labels.site }} have waited for more than 15 minutes.
+          description: >-
+            If the link is up, check the store and the load of that site. Its inbox pauses while its store is unreachable.
+
+      - alert: MusterSiteBacklogExpiring
+        expr: max by (namespace, job, site) (muster_site_oldest_entry_seconds) > 5 * 86400
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: Messages for the site {{ $labels.site }} have waited for five days.
+          description: >-
+            By default they return as errors after seven days. Repair the link, or raise sites.backlog_seconds_max.
+
+      - alert: MusterSiteBacklogFull
+        expr: sum by (namespace, job, site) (muster_site_backlog_bytes) > 3 * 2 ^ 30
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: More than 3 GiB wait for the site {{ $labels.site }}.
+          description: >-
+            By default new messages are refused at 4 GiB. Repair the link, or raise sites.link_bytes_max if the store has the space.
+
+      - alert: MusterSiteEntriesUnreadable
+        expr: sum by (namespace, job, site) (increase(muster_site_entries_unreadable_total[1h])) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: Entries of the link to the site {{ $labels.site }} were unreadable, and were set aside.
+          description: >-
+            Later entries are delivered. The log names each entry. Compare the versions of both sites, and report a bug if they are equal.
+
+      - alert: MusterStandbyLagging
+        expr: max by (namespace, job) (muster_site_standby_lag_seconds) > 300
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: The PostgreSQL standby is more than five minutes behind.
+          description: >-
+            A loss of this site would lose the data of that time. Check the standby, its network, and the free disk space of the primary server.

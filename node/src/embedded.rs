@@ -88,7 +88,7 @@ const FILES: &[(&str, &[u8])] = files!(
     "domains.js" "room-settings.js" "servers.js"
     "main.js" "parts.js" "ring.js" "rooms.js" "settings.js" "traffic.js" "users.js" "words.js"
     "logins.js" "trace.js"
-    "groups.js"
+    "groups.js" "sites.js"
 );
 
 #[cfg(test)]

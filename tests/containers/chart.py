@@ -27,6 +27,7 @@ REFUSED = {
     'storage.kind=redis': 'storage.redis.addresses is empty',
     'storage.postgres.url=postgres://db/muster': 'storage.postgres.passwordSecret.name is empty',
     'upload.store=s3': 'upload.s3.bucketUrl is empty',
+    'sites.enabled=true': 'sites.authSecret.name is empty',
     'tls.existingSecret=a,tls.certManager.issuer=b': 'more than one source',
     'ingress.enabled=true,ingress.backendTls=false': 'ingress.proxies',
 }
@@ -63,7 +64,8 @@ def check_pod(pod, objects, root):
     file.write_text(re.sub('"/(etc|var|srv)/', rf'"{root}/\1/', file.read_text()))
     environment = {it['name']: it.get('value') or FIELDS.get(it['valueFrom']['fieldRef']['fieldPath'], '') for it in container['env']}
     run(MUSTER, 'check', '--config', file, env=environment | {'MUSTER_STORAGE__TIMEOUT_MS': '100'})
-    bound = {int(it['address'].rpartition(':')[2]) for it in config['listener'] if it['address'].startswith('[::]')}
+    addresses = [it['address'] for it in config['listener']] + [config.get('sites', {}).get('listen', '')]
+    bound = {int(address.rpartition(':')[2]) for address in addresses if address.startswith('[::]')}
     expect('the ports of the container', {port['containerPort'] for port in container['ports']}, bound)
     return config
 
@@ -106,6 +108,11 @@ expect('the dashboard', json.loads(objects['ConfigMap', 'muster-grafana']['data'
        json.loads((SOURCES / 'node/monitoring/grafana.json').read_text()))
 expect('Secrets beside existing ones', [name for kind, name in results['existing'][0] if kind == 'Secret'], [])
 expect('archives in Redis are limited', results['redis'][1]['archive']['bytes_max'] > 0, True)
+objects, config = results['sites']
+expect('the secret of all sites', config['auth']['secret_file'], '/etc/muster/secrets/all-sites/auth-secret')
+expect('the port for other sites', objects['Service', 'muster-sites']['spec']['ports'], [{'name': 'sites', 'port': 7443, 'targetPort': 'sites'}])
+rules = [rule for rule in objects['NetworkPolicy', 'muster']['spec']['ingress'] if rule['ports'] == [{'port': 'sites'}]]
+expect('the sources of that port', [rule['from'] for rule in rules], [[{'ipBlock': {'cidr': '203.0.113.0/24'}}]])
 for values, reason in REFUSED.items():
     refusal = subprocess.run([*TEMPLATE, '--set', values], text=True, capture_output=True)
     expect(f'the refusal of {values}: {refusal.stderr}', refusal.returncode != 0 and reason in refusal.stderr, True)

@@ -123,6 +123,11 @@ cluster:
 {{ include "muster.storage" . }}
 federation: {dns: {{ $values.federation.enabled }}}
 log: {format: json}
+{{- if $values.sites.enabled }}
+sites: {listen: "[::]:7300"}
+auth:
+  secret_file: {{ include "muster.secretFile" (list . $values.sites.authSecret "sites.authSecret") }}
+{{- end }}
 {{- with $values.upload }}{{ if ne .store "off" }}
 upload:
   store: {{ .store }}

@@ -42,6 +42,13 @@ spec:
         - port: component
       from: {{ toJson .componentsFrom }}
     {{- end }}
+    {{- if $.Values.sites.enabled }}
+    - ports:
+        - port: sites
+      {{- with .sitesFrom }}
+      from: {{ toJson . }}
+      {{- end }}
+    {{- end }}
     {{- with .extraRules }}{{ toYaml . | nindent 4 }}{{ end }}
 {{- end }}
 {{- end }}

@@ -111,6 +111,9 @@ spec:
             {{- if $.Values.components }}
             - {name: component, containerPort: 5347}
             {{- end }}
+            {{- if $.Values.sites.enabled }}
+            - {name: sites, containerPort: 7300}
+            {{- end }}
             - {name: metrics, containerPort: 5280}
             - {name: health, containerPort: 5282}
             - {name: link, containerPort: 5270}

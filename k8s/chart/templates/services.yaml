@@ -65,3 +65,28 @@ spec:
     - {name: component, port: 5347, targetPort: component}
     {{- end }}
 {{- end }}
+{{- if .Values.sites.enabled }}
+{{- $sites := .Values.sites.service }}
+---
+# The address for other sites. Any ready node accepts their connections.
+apiVersion: v1
+kind: Service
+metadata:
+  {{- include "muster.metadata" (list . "-sites") | nindent 2 }}
+  {{- with $sites.annotations }}
+  annotations:
+    {{- toYaml . | nindent 4 }}
+  {{- end }}
+spec:
+  type: {{ $sites.type }}
+  {{- if ne $sites.type "ClusterIP" }}
+  externalTrafficPolicy: {{ $sites.externalTrafficPolicy }}
+  {{- end }}
+  {{- range $key, $value := pick $sites "loadBalancerClass" "loadBalancerSourceRanges" }}
+  {{- if $value }}{{ dict $key $value | toYaml | nindent 2 }}{{ end }}
+  {{- end }}
+  selector:
+    {{- include "muster.selector" . | nindent 4 }}
+  ports:
+    - {name: sites, port: {{ $sites.port }}, targetPort: sites}
+{{- end }}

@@ -9,16 +9,21 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
 
+use super::dev_network;
+
 /// The file in the directory of the cluster that has the addresses and the passwords of its accounts.
 pub(crate) const ACCOUNTS_FILE: &str = "accounts";
 /// The users that the start page can open without a password. The administrator is not one of them.
+/// With sites, the position of a user is the number of the home site.
 pub(crate) const DEMO_USERS: [&str; 2] = ["romeo", "juliet"];
+/// The command of the process that carries the links between sites.
+pub(crate) const NETWORK_COMMAND: &str = "up-network";
 
 /// The time between SIGTERM and SIGKILL.
 const STOP_TIME_MAX: Duration = Duration::from_secs(30);
 
 /// The directories of the servers that the nodes use, which are stopped after the nodes.
-const STORES: [&str; 3] = ["redis", "postgres", "ldap"];
+const STORES: [&str; 4] = ["redis", "postgres", "ldap", dev_network::DIRECTORY];
 
 /// Starts a process with its log and its pid file in this directory.
 pub(crate) fn spawn(directory: &Path, mut command: Command) -> io::Result<Child> {
@@ -50,7 +55,7 @@ pub(crate) fn program() -> PathBuf {
 /// The running processes of a cluster, each with its directory. This includes processes that `muster up` did not start.
 ///
 /// A node is identified by its configuration file, so one that was started by hand is found, too. The servers of the
-/// store and the LDAP server are identified by their working directories.
+/// store, the LDAP server and the network are identified by their working directories.
 pub(crate) fn running(dir: &Path) -> Vec<(Pid, PathBuf)> {
     let processes = std::fs::read_dir("/proc").into_iter().flatten().flatten();
     let pids = processes.filter_map(|process| process.file_name().to_str()?.parse().ok());
@@ -60,13 +65,14 @@ pub(crate) fn running(dir: &Path) -> Vec<(Pid, PathBuf)> {
     found
 }
 
-/// The subdirectory of `dir` that belongs to a process.
+/// The directory of a process, if it is in `dir` or in one of its sites.
 fn directory_of(pid: i32, dir: &Path) -> Option<PathBuf> {
     let command = std::fs::read(format!("/proc/{pid}/cmdline")).ok()?;
     let command = String::from_utf8_lossy(&command);
     let cwd = std::fs::read_link(format!("/proc/{pid}/cwd")).unwrap_or_default();
     let program = command.split('\0').next()?;
-    let directory = if command.starts_with("redis-server") || program.ends_with("/slapd") {
+    let is_network = command.split('\0').nth(1) == Some(NETWORK_COMMAND);
+    let directory = if is_network || command.starts_with("redis-server") || program.ends_with("/slapd") {
         cwd
     } else if program.ends_with("/postgres") {
         cwd.parent()?.to_path_buf()
@@ -79,7 +85,8 @@ fn directory_of(pid: i32, dir: &Path) -> Option<PathBuf> {
         cwd.join(config).parent()?.to_path_buf()
     };
     let real = |path: &Path| path.canonicalize().ok();
-    (real(directory.parent()?)? == real(dir)?).then_some(directory)
+    let (parent, dir) = (real(directory.parent()?)?, real(dir)?);
+    (parent == dir || dev_network::is_site(&parent) && parent.parent() == Some(&dir)).then_some(directory)
 }
 
 /// The id of any running process of this cluster.
@@ -89,14 +96,14 @@ pub(crate) fn any_running(dir: &Path) -> Option<i32> {
 
 /// Ends all processes of a cluster, nodes first, and returns how many.
 pub(crate) async fn stop_all(dir: &Path) -> usize {
-    let (stores, nodes): (Vec<_>, Vec<_>) = running(dir)
-        .into_iter()
-        .partition(|(_, directory)| STORES.iter().any(|store| directory.ends_with(store)));
-    let mut stopped = 0;
-    for group in [nodes, stores] {
-        stopped += stop(group, dir).await;
-    }
-    stopped
+    stop_nodes(dir).await + stop(running(dir), dir).await
+}
+
+/// Ends the nodes of a cluster, and returns how many.
+pub(crate) async fn stop_nodes(dir: &Path) -> usize {
+    let mut nodes = running(dir);
+    nodes.retain(|(_, directory)| !STORES.iter().any(|store| directory.ends_with(store)));
+    stop(nodes, dir).await
 }
 
 /// Stops processes and returns their number. Processes of other users cannot be stopped and do not count.

@@ -119,6 +119,9 @@ enum Command {
     Up(up::Up),
     /// Stop a cluster that `muster up --detach` started
     Down(up::Down),
+    /// Carry the links between the sites of `muster up --sites`, which starts this command
+    #[command(name = crate::admin::dev_cluster::NETWORK_COMMAND, hide = true)]
+    Network,
     /// Print the completions for a shell, or write the man pages
     #[command(subcommand)]
     Generate(generate::Command),
@@ -172,6 +175,7 @@ pub fn run(cli: Cli) -> ExitCode {
         Command::Node(command) => cluster::run_node(command),
         Command::Up(up) => up::up(&up),
         Command::Down(down) => up::down(&down),
+        Command::Network => up::network::run(),
         Command::Generate(command) => generate::run(command),
         Command::Version => {
             say!("muster {}", env!("CARGO_PKG_VERSION"));

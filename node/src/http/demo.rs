@@ -11,7 +11,7 @@ use serde_json::json;
 use super::site::{self, Site};
 use super::state::Shared;
 use crate::admin::dev_cluster::{ACCOUNTS_FILE, DEMO_USERS};
-use crate::admin::users;
+use crate::admin::{dev_network, users};
 
 /// The directory of the development cluster, if this node belongs to one and the request comes from this machine.
 pub(super) fn directory<'a>(request: &HttpRequest, site: &Site, shared: &'a Shared) -> Option<&'a Path> {
@@ -48,7 +48,8 @@ pub(super) async fn credentials(
 ) -> HttpResponse {
     let find = || {
         let is_allowed = is_from_own_page(&request) && DEMO_USERS.contains(&name.as_str());
-        let file = directory(&request, &site, &shared).filter(|_| is_allowed)?.join(ACCOUNTS_FILE);
+        let file = dev_network::root(directory(&request, &site, &shared).filter(|_| is_allowed)?)
+            .join(ACCOUNTS_FILE);
         let wanted = format!("{name}@{}", shared.options().domains.first()?.name);
         let accounts = users::parse_accounts(&std::fs::read_to_string(file).ok()?).ok()?;
         accounts.into_iter().find(|(jid, _)| *jid == wanted)

@@ -1,5 +1,7 @@
 //! The start page, and the layout and the theme of all pages.
 
+use std::path::Path;
+
 use actix_web::http::StatusCode;
 use actix_web::http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, HeaderValue, REFERRER_POLICY};
 use actix_web::web::Data;
@@ -7,6 +9,7 @@ use actix_web::{HttpRequest, HttpResponse, Route, guard, web};
 
 use super::{Site, demo, static_file};
 use crate::admin::dev_cluster::DEMO_USERS;
+use crate::admin::dev_network::Network;
 use crate::config::Service;
 use crate::http::state::Shared;
 
@@ -120,8 +123,8 @@ pub(super) async fn start(request: HttpRequest, shared: Data<Shared>, site: Data
     let cards = CARDS.iter().filter(|card| site.serves(card.service));
     let cards =
         cards.map(|Card { path, title, text, .. }| format!("<a href=\"{path}\"><b>{title}</b>{text}</a>\n"));
-    let has_demo = site.serves(Service::Chat) && demo::directory(&request, &site, &shared).is_some();
-    let demo = if has_demo { demo_cards() } else { String::new() };
+    let demo = demo::directory(&request, &site, &shared).filter(|_| site.serves(Service::Chat));
+    let demo = demo.map(demo_cards).unwrap_or_default();
     let body = format!(
         "<h1 class=\"brand\">Muster</h1>\n\
          <p class=\"lead\">An XMPP chat server in which many nodes serve one domain.</p>\n\
@@ -133,11 +136,19 @@ pub(super) async fn start(request: HttpRequest, shared: Data<Shared>, site: Data
 }
 
 /// A link for each user of the demonstration. A second click reuses the tab, because two tabs must not share one OMEMO device.
-fn demo_cards() -> String {
-    let card = |name| {
+fn demo_cards(cluster_directory: &Path) -> String {
+    let layout = Network::of_site(cluster_directory).and_then(|network| network.layout().ok());
+    let card = |(number, name): (usize, &str)| {
+        let (origin, place) = match layout.as_ref().and_then(|layout| layout.sites.get(number)) {
+            Some((site, port)) => (format!("http://localhost:{port}"), format!(" at {}", escaped(site))),
+            None => Default::default(),
+        };
         format!(
-            "<a href=\"/chat?as={name}\" target=\"{name}\"><b>Chat as {name}</b>Opens in a new tab, logged in</a>\n"
+            "<a href=\"{origin}/chat?as={name}\" target=\"{name}\"><b>Chat as {name}</b>Opens in a new tab, logged in{place}</a>\n"
         )
     };
-    format!("<div class=\"cards demo\">\n{}</div>\n", DEMO_USERS.map(card).concat())
+    format!(
+        "<div class=\"cards demo\">\n{}</div>\n",
+        DEMO_USERS.into_iter().enumerate().map(card).collect::<String>()
+    )
 }

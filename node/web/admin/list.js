@@ -38,6 +38,7 @@ export function list({ path, query: more = {}, key, id = "jid", row, empty, noMa
       : h("ul", null, entries.map((entry) => h("li", { "data-key": entry[id] }, row(entry)))));
     update(body,
       page.unanswered?.length > 0 && h("p", { class: "error", "data-key": "unanswered" }, `The list is incomplete: no answer from ${page.unanswered.join(", ")}.`),
+      page.unanswered_sites?.length > 0 && h("p", { class: "error", "data-key": "sites" }, `The list is incomplete: no answer from the site ${page.unanswered_sites.join(", ")}.`),
       summary && entries.length > 0 && h("p", { class: "soft", "data-key": "summary" }, summary(page)),
       entries.length ? all() : h("p", { class: "soft" }, prefix ? noMatch ?? `No address begins with “${prefix}”.` : empty),
       page.next && h("button", { type: "button", onclick: () => read(page.next) }, "Show more"));

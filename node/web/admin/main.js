@@ -10,17 +10,19 @@ import { health } from "./health.js";
 import { attempt } from "./parts.js";
 import { rooms } from "./rooms.js";
 import { servers } from "./servers.js";
+import { sites } from "./sites.js";
 import { trace } from "./trace.js";
 import { traffic } from "./traffic.js";
 import { users } from "./users.js";
 
-const PAGES = { cluster: ["Cluster", cluster], users: ["Users", users], groups: ["Groups", groups], rooms: ["Rooms", rooms], domains: ["Domains", domains], directory: ["Directory", directory], servers: ["Servers", servers], traffic: ["Traffic", traffic], health: ["Health", health], trace: ["Troubleshooting", trace] };
+const PAGES = { cluster: ["Cluster", cluster], sites: ["Sites", sites], users: ["Users", users], groups: ["Groups", groups], rooms: ["Rooms", rooms], domains: ["Domains", domains], directory: ["Directory", directory], servers: ["Servers", servers], traffic: ["Traffic", traffic], health: ["Health", health], trace: ["Troubleshooting", trace] };
 const top = document.getElementById("top");
 const main = document.getElementById("main");
 let timer, shown = 0;
 
+const { sites: _, ...WITHOUT_SITES } = PAGES;
 /** The administrator of a domain does not see the pages about the cluster. */
-const pages = () => (session.cluster ? PAGES : { users: PAGES.users, groups: PAGES.groups, rooms: PAGES.rooms, domains: PAGES.domains, directory: PAGES.directory, trace: PAGES.trace });
+const pages = () => (session.cluster ? (session.site ? PAGES : WITHOUT_SITES) : { users: PAGES.users, groups: PAGES.groups, rooms: PAGES.rooms, domains: PAGES.domains, directory: PAGES.directory, trace: PAGES.trace });
 
 function place() {
   const [, name, entry, view] = location.hash.split("/");

@@ -21,8 +21,8 @@ export function rooms(main, jid, view) {
 function all(main) {
   const rooms = list({
     path: "/rooms", key: "rooms", placeholder: "Search by address", empty: "There are no persistent rooms and no active public rooms.",
-    row: ({ jid, name, public: isPublic, open }) => h("a", { href: `#/rooms/${encodeURIComponent(jid)}` },
-      name || jid.split("@")[0], h("small", null, [jid, !isPublic && "hidden", !open && "closed"].filter(Boolean).join(", "))),
+    row: ({ jid, name, public: isPublic, open, site }) => h("a", { href: `#/rooms/${encodeURIComponent(jid)}` },
+      name || jid.split("@")[0], h("small", null, [jid, !isPublic && "hidden", !open && "closed", site].filter(Boolean).join(", "))),
   });
   const service = session.rooms?.[0] ?? `conference.${session.domains[0]}`;
   const add = async () => {
@@ -107,6 +107,7 @@ function room(main, jid, view) {
       room.description && h("p", { class: "name" }, room.description),
       facts(
         room.subject && ["subject", room.subject],
+        room.site && ["home site", room.site],
         ["kind", is.filter(Boolean).join(", ")],
         ["owners", room.owners.join(", ") || "the administrators"],
         ["members", count(room.members)],

@@ -31,7 +31,8 @@ function all(main, onlyDisabled) {
   const accounts = list({
     path: "/accounts", query: onlyDisabled ? { enabled: false } : {}, key: "accounts", placeholder: "Search by address",
     empty: onlyDisabled ? "No account is disabled." : "There is no account yet.",
-    row: ({ jid, enabled }) => h("a", { href: `#/users/${encodeURIComponent(jid)}` }, jid, !enabled && h("small", null, "disabled")),
+    row: ({ jid, enabled, site }) => h("a", { href: `#/users/${encodeURIComponent(jid)}` }, jid,
+      (site || !enabled) && h("small", null, [!enabled && "disabled", site].filter(Boolean).join(", "))),
   });
   const add = async () => {
     const made = await ask({
@@ -39,8 +40,9 @@ function all(main, onlyDisabled) {
       fields: [
         { label: "Address", name: "jid", required: true, placeholder: `juliet@${session.domains[0]}` },
         { label: "Password", name: "password", type: "password", required: true, autocomplete: "new-password" },
+        ...(session.site ? [{ label: "Home site", name: "site", required: true, value: session.site }] : []),
       ],
-      work: ({ jid, password }) => call("POST", "/accounts", { jid: jid.includes("@") ? jid : `${jid}@${session.domains[0]}`, password }),
+      work: ({ jid, ...more }) => call("POST", "/accounts", { jid: jid.includes("@") ? jid : `${jid}@${session.domains[0]}`, ...more }),
       done: "The account was created.",
     });
     if (made) accounts.refresh();
@@ -59,10 +61,10 @@ function online(main) {
     path: "/online", key: "accounts", live: true, placeholder: "Search by address", empty: "Nobody is online.",
     label: "Online users", columns: ["Address", "Sessions", "Connected to", "Since", ""],
     summary: ({ total }) => `${plural(total, "user is", "users are")} online.`,
-    row: ({ jid, sessions, resumable, nodes, since, guest }) => [
+    row: ({ jid, sessions, resumable, nodes, since, guest, site }) => [
       h("th", { scope: "row", class: "long name" }, guest ? [jid, h("small", null, "guest")] : h("a", { href: `#/users/${encodeURIComponent(jid)}` }, jid)),
       h("td", { class: "number half" }, count(sessions), resumable > 0 && h("small", null, `${count(resumable)} resumable`)),
-      h("td", { class: "half name" }, nodes.join(", ") || "–"),
+      h("td", { class: "half name" }, nodes.join(", ") || "–", site && h("small", null, site)),
       h("td", { class: "half", title: since && date(since) }, since ? ago(since) : "–"),
       h("td", { class: "actions" }, action("accounts", "Disconnect", () => disconnect(jid).then(accounts.refresh), "", jid)),
     ],
@@ -167,6 +169,7 @@ function user(main, jid) {
           action("accounts", "Delete", remove, "danger"))),
       !account.enabled && h("p", { class: "error" }, "This account is disabled. Logins are refused."),
       facts(
+        account.site && ["home site", account.site],
         ["last active", account.last_active ? ago(account.last_active) : "unknown"],
         ["offline messages", count(account.waiting)],
         ["archived messages", count(account.archived ?? 0)],

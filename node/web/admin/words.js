@@ -6,6 +6,12 @@ const compact = new Intl.NumberFormat("en", { notation: "compact", maximumFracti
 export const count = (value) => (value >= 100_000 ? compact : number).format(value ?? 0);
 export const plural = (value, one, many = `${one}s`) => `${count(value)} ${value === 1 ? one : many}`;
 
+/** A number of bytes. */
+export function size(bytes) {
+  const [unit, name] = [[2 ** 30, "GiB"], [2 ** 20, "MiB"], [2 ** 10, "KiB"]].find(([unit]) => bytes >= unit) ?? [1, "bytes"];
+  return `${number.format(bytes / unit)} ${name}`;
+}
+
 export function duration(ms) {
   if (ms < 950) return `${Math.max(10, Math.round(ms / 10) * 10)} ms`;
   if (ms < 60_000) return `${number.format(ms / 1000)} s`;

@@ -54,7 +54,11 @@ pub(super) struct Network {
 impl Network {
     /// Trusts the authorities of the system, of `federation.ca`, and of a development cluster.
     pub(super) async fn new(config: &Config) -> io::Result<Self> {
-        let development = config.admin.cluster_directory.as_ref().map(|directory| directory.join("ca.pem"));
+        let development = config
+            .admin
+            .cluster_directory
+            .as_deref()
+            .map(|directory| crate::admin::dev_network::root(directory).join("ca.pem"));
         let files = [config.federation.ca.clone(), development];
         // Reading the authorities of the system takes tens of milliseconds.
         let tls = tokio::task::spawn_blocking(move || {

@@ -1,4 +1,4 @@
-//! The accounts of a development cluster: random passwords, kept in a file, made through the first node.
+//! The accounts of a development cluster: random passwords, kept in a file, made through the first node of their home site.
 
 use data_encoding::HEXLOWER;
 use muster_proto::uri;
@@ -8,8 +8,7 @@ use super::plan::Plan;
 use super::{Failure, demo, to_failure};
 use crate::admin::dev_cluster::{ACCOUNTS_FILE, DEMO_USERS};
 use crate::admin::users;
-use crate::cli::remote::{Remote, Response};
-use crate::http::api::NewAccount;
+use crate::cli::remote::Response;
 
 /// The addresses and the passwords of the accounts of the domain.
 pub(super) struct Passwords {
@@ -33,7 +32,7 @@ impl Passwords {
 
 /// Reads the file of passwords, and adds those that are missing.
 pub(super) fn passwords(plan: &Plan) -> Result<Passwords, Failure> {
-    let file = plan.dir.join(ACCOUNTS_FILE);
+    let file = plan.root.join(ACCOUNTS_FILE);
     let text = std::fs::read_to_string(&file).unwrap_or_default();
     let mut accounts =
         users::parse_accounts(&text).map_err(|error| to_failure(format!("{}: {error}", file.display())))?;
@@ -55,17 +54,30 @@ pub(super) fn passwords(plan: &Plan) -> Result<Passwords, Failure> {
 }
 
 /// Creates the local accounts that are missing. `with_demo` adds contacts and a room.
-pub(super) fn create(plan: &Plan, passwords: &Passwords, with_demo: bool) -> Result<(), Failure> {
-    let Some(first) = plan.nodes.first() else { return Ok(()) };
-    let token =
-        std::fs::read_to_string(first.directory.join("data").join("admin-token")).map_err(to_failure)?;
-    let node = Remote::over_tcp(first.http, token.trim());
+pub(super) fn create(plans: &[Plan], passwords: &Passwords, with_demo: bool) -> Result<(), Failure> {
+    for plan in plans {
+        create_at(plan, passwords)?;
+    }
+    let room = format!("/rooms/{}", uri::encode(&demo::room(&plans[0])));
+    // The cluster is useful without the demonstration, which other settings or a changed password can prevent.
+    if with_demo
+        && matches!(plans[0].first().remote()?.get(&room)?, Response::Error(404, _))
+        && let Err(error) = demo::create(plans, &passwords.accounts)
+    {
+        say!("The contacts and the room of romeo and juliet could not be created: {error}");
+    }
+    Ok(())
+}
+
+/// Creates the local accounts that have their home at this site.
+fn create_at(plan: &Plan, passwords: &Passwords) -> Result<(), Failure> {
+    let node = plan.first().remote()?;
     let is_local = |jid: &str| {
-        plan.ldap.is_none() || jid.split('@').next().is_none_or(|name| !DEMO_USERS.contains(&name))
+        let name = jid.split('@').next().unwrap_or_default();
+        plan.is_home_of(name) && (plan.ldap.is_none() || !DEMO_USERS.contains(&name))
     };
     for (jid, password) in passwords.accounts.iter().filter(|(jid, _)| is_local(jid)) {
-        let user = NewAccount { jid: jid.clone(), password: password.clone() };
-        match node.post("/accounts", &user)? {
+        match node.post("/accounts", &serde_json::json!({ "jid": jid, "password": password }))? {
             Response::Success(_) => {}
             // The account exists. If its password was generated just now, nobody knows the one in the store.
             Response::Error(409, _) if passwords.is_new(jid) => {
@@ -75,14 +87,6 @@ pub(super) fn create(plan: &Plan, passwords: &Passwords, with_demo: bool) -> Res
             Response::Error(409, _) => {}
             Response::Error(_, why) => return Err(to_failure(format!("{jid} could not be created: {why}"))),
         }
-    }
-    let room = format!("/rooms/{}", uri::encode(&demo::room(plan)));
-    // The cluster is useful without the demonstration, which other settings or a changed password can prevent.
-    if with_demo
-        && matches!(node.get(&room)?, Response::Error(404, _))
-        && let Err(error) = demo::create(plan, first, &passwords.accounts)
-    {
-        say!("The contacts and the room of romeo and juliet could not be created: {error}");
     }
     Ok(())
 }

@@ -15,7 +15,7 @@ use crate::runtime::credentials::{Authority, PemPair};
 
 /// Creates the missing authorities, and issues all certificates.
 pub(super) fn create(plan: &Plan) -> Result<(), Failure> {
-    let clients = authority(&plan.dir, "ca", "Muster development CA")?;
+    let clients = authority(&plan.root, "ca", "Muster development CA")?;
     let domain = jid::dns_name(&plan.domain);
     let mut names = vec![domain.to_string(), format!("conference.{domain}"), format!("pubsub.{domain}")];
     if plan.domain != "localhost" {

@@ -14,12 +14,12 @@ pub(super) fn file(name: &str) -> String {
 pub(super) fn create(plan: &Plan) -> Result<(), Failure> {
     let mut list = String::new();
     for name in &plan.components {
-        let path = plan.dir.join(file(name));
+        let path = plan.root.join(file(name));
         if !path.is_file() {
             write_secret(&path, random_secret().as_bytes())?;
         }
         let secret = std::fs::read_to_string(&path).map_err(to_failure)?;
         list.push_str(&format!("{name} {}\n", secret.trim()));
     }
-    write_secret(&plan.dir.join("components"), list.as_bytes())
+    write_secret(&plan.root.join("components"), list.as_bytes())
 }

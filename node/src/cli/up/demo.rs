@@ -12,7 +12,7 @@ use base64::engine::general_purpose::STANDARD;
 use muster_proto::ns;
 use openssl::ssl::{SslConnector, SslMethod, SslStream};
 
-use super::plan::{NodePlan, Plan};
+use super::plan::Plan;
 use crate::admin::dev_cluster::DEMO_USERS;
 
 /// How long the node may take to answer.
@@ -33,8 +33,10 @@ pub(super) fn room(plan: &Plan) -> String {
 }
 
 /// Creates the contacts, the room, its messages and the bookmarks. `accounts` has the addresses and the passwords.
-pub(super) fn create(plan: &Plan, node: &NodePlan, accounts: &[(String, String)]) -> Result<()> {
-    let [romeo, juliet] = DEMO_USERS.map(|name| Client::log_in(plan, node, name, accounts));
+pub(super) fn create(plans: &[Plan], accounts: &[(String, String)]) -> Result<()> {
+    let plan = &plans[0];
+    let home = |name| plans.iter().find(|plan| plan.is_home_of(name)).unwrap_or(plan);
+    let [romeo, juliet] = DEMO_USERS.map(|name| Client::log_in(home(name), name, accounts));
     let (mut romeo, mut juliet, room) = (romeo?, juliet?, room(plan));
     // A directory supplies the names, and its group makes them contacts.
     if plan.ldap.is_none() {
@@ -69,13 +71,13 @@ struct Client {
 }
 
 impl Client {
-    fn log_in(plan: &Plan, node: &NodePlan, name: &str, accounts: &[(String, String)]) -> Result<Self> {
+    fn log_in(plan: &Plan, name: &str, accounts: &[(String, String)]) -> Result<Self> {
         let jid = format!("{name}@{}", plan.domain);
         let (_, password) =
             accounts.iter().find(|(known, _)| *known == jid).context("an account is missing")?;
         let mut connector = SslConnector::builder(SslMethod::tls_client())?;
-        connector.set_ca_file(plan.dir.join("ca.pem"))?;
-        let tcp = TcpStream::connect(node.direct)?;
+        connector.set_ca_file(plan.root.join("ca.pem"))?;
+        let tcp = TcpStream::connect(plan.first().direct)?;
         tcp.set_read_timeout(Some(ANSWER_TIME_MAX))?;
         tcp.set_nodelay(true)?;
         let stream = connector.build().connect(&jid::dns_name(&plan.domain), tcp)?;

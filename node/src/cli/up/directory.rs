@@ -7,7 +7,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use super::plan::{NodePlan, Plan};
-use super::{Failure, certificates, components, to_failure};
+use super::{Failure, certificates, components, sites, to_failure};
 use crate::runtime::data_dir::random_secret;
 
 /// Makes directories, certificates and keys.
@@ -18,8 +18,8 @@ pub(super) fn create_files(plan: &Plan) -> Result<(), Failure> {
     }
     certificates::create(plan)?;
     components::create(plan)?;
-    let key = plan.dir.join("cluster.key");
-    if !key.is_file() {
+    let of_sites = plan.has_sites().then(|| plan.root.join("auth.secret"));
+    for key in of_sites.into_iter().chain([plan.dir.join("cluster.key")]).filter(|key| !key.is_file()) {
         write_secret(&key, random_secret().as_bytes())?;
     }
     Ok(())
@@ -68,7 +68,8 @@ pub(super) fn configure(plan: &Plan, node: &NodePlan, storage: &str) -> Result<s
     for name in &plan.components {
         let _ = write!(
             text,
-            "\n[[component]]\nname = \"{name}\"\nsecret_file = \"../{}\"\n",
+            "\n[[component]]\nname = \"{name}\"\nsecret_file = \"{}/{}\"\n",
+            plan.path_to_root(),
             components::file(name)
         );
     }
@@ -98,7 +99,7 @@ pub(super) fn configure(plan: &Plan, node: &NodePlan, storage: &str) -> Result<s
          ca_key = \"../cluster-ca.key\"\ncertificate = \"link.pem\"\nkey = \"link.key\"\nseeds = [{}]\n\n{storage}\n{}",
         plan.upload.port(),
         seeds.join(", "),
-        plan.settings,
+        sites::settings(plan, node.site),
     );
     let path = node.directory.join("muster.toml");
     write_public(&path, text.as_bytes())?;

@@ -14,6 +14,7 @@ use super::nodes::Nodes;
 use super::plan::Plan;
 use super::{Failure, to_failure};
 use crate::admin::dev_cluster::DEMO_USERS;
+use crate::admin::dev_network::SITE_PREFIX;
 use crate::cli::shell;
 
 /// The timeout for the start of the server.
@@ -31,12 +32,15 @@ const EXAMPLE: &str = "mercutio.ldif";
 /// Writes the files of the server, if the cluster has one.
 pub(super) fn create(plan: &Plan, passwords: &Passwords) -> Result<Option<Slapd>, Failure> {
     let Some(ports) = plan.ldap else { return Ok(None) };
-    let user = |(name, (full_name, id))| {
-        format!("{}entryUUID: {id}\n", slapd::user(name, full_name, passwords.of(plan, name)))
+    let user = |(site, (name, (full_name, id)))| {
+        format!(
+            "{}entryUUID: {id}\nl: {SITE_PREFIX}{site}\n",
+            slapd::user(name, full_name, passwords.of(plan, name))
+        )
     };
-    let ldif =
-        DEMO_USERS.into_iter().zip(ENTRIES).map(user).collect::<String>() + &slapd::group(GROUP, &DEMO_USERS);
-    let slapd = Slapd::create(&plan.dir.join("ldap"), vec![ports], &ldif).map_err(to_failure)?;
+    let ldif = DEMO_USERS.into_iter().zip(ENTRIES).enumerate().map(user).collect::<String>()
+        + &slapd::group(GROUP, &DEMO_USERS);
+    let slapd = Slapd::create(&plan.root.join("ldap"), vec![ports], &ldif).map_err(to_failure)?;
     if !slapd.file(EXAMPLE).exists() {
         let mercutio = slapd::user("mercutio", "Mercutio Escalus", &super::accounts::password());
         let (base, dn) = (slapd::BASE, slapd::user_dn("mercutio"));
@@ -47,6 +51,11 @@ pub(super) fn create(plan: &Plan, passwords: &Passwords) -> Result<Option<Slapd>
     Ok(Some(slapd))
 }
 
+/// The table that connects the domain to the server.
+pub(super) fn table(slapd: &Slapd, plan: &Plan) -> String {
+    slapd.table() + if plan.has_sites() { "site_attribute = \"l\"\n" } else { "" }
+}
+
 /// Starts the server, and gives it the passwords that were generated just now.
 pub(super) async fn start(
     slapd: &Slapd,
@@ -54,7 +63,7 @@ pub(super) async fn start(
     passwords: &Passwords,
     nodes: &mut Nodes,
 ) -> Result<(), Failure> {
-    let directory = plan.dir.join("ldap");
+    let directory = plan.root.join("ldap");
     nodes.spawn("slapd", &directory, slapd.command(0).map_err(to_failure)?)?;
     let deadline = Instant::now() + START_TIME_MAX;
     while !slapd.is_listening(0) {

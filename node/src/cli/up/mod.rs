@@ -6,11 +6,13 @@ mod components;
 mod demo;
 mod directory;
 mod ldap;
+pub(super) mod network;
 mod nodes;
 mod plan;
 mod postgres;
 mod redis;
 mod report;
+mod sites;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -35,9 +37,12 @@ const STORE_TIME_MAX: Duration = Duration::from_secs(20);
 /// Start a cluster for development.
 #[derive(Args)]
 pub(super) struct Up {
-    /// The number of nodes
+    /// The number of nodes, for each site
     #[arg(long, default_value_t = 3)]
     nodes: u16,
+    /// The number of sites, with delays between them. Site s adds 1000s to every port
+    #[arg(long, default_value_t = 1, conflicts_with = "prepare")]
+    sites: u16,
     /// The store for accounts and messages
     #[arg(long, value_enum, default_value_t = Store::Sqlite)]
     store: Store,
@@ -102,19 +107,20 @@ enum Directory {
 
 /// Starts, reports, and waits for Ctrl-C.
 pub(super) fn up(up: &Up) -> Result<(), Failure> {
-    let plan = Plan::new(up)?;
-    if let Some(running) = dev_cluster::any_running(&plan.dir) {
+    let plans = Plan::all(up)?;
+    let plan = &plans[0];
+    if let Some(running) = dev_cluster::any_running(&plan.root) {
         return Err(to_failure(format!(
             "a cluster runs in {} already (process {running}). Stop it with `{} down --dir {0}`, or start another one in \
              another directory on other ports: DIR=var/other{} (--dir, --port)",
-            plan.dir.display(),
+            plan.root.display(),
             shell::quote(&dev_cluster::program()),
             plan.free_port().map(|port| format!(" PORT={port}")).unwrap_or_default()
         )));
     }
-    plan.check_ports()?;
+    plans.iter().try_for_each(Plan::check_ports)?;
     if up.prepare {
-        return prepare(up, &plan);
+        return prepare(up, plan);
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(to_failure)?;
     runtime.block_on(async {
@@ -125,41 +131,41 @@ pub(super) fn up(up: &Up) -> Result<(), Failure> {
         let mut hup = signal(SignalKind::hangup()).map_err(to_failure)?;
         let mut nodes = Nodes::default();
         let started = tokio::select! {
-            started = start(up, &plan, &mut nodes) => started,
+            started = start(up, &plans, &mut nodes) => started,
             _ = term.recv() => Err(to_failure("stopped")),
             _ = int.recv() => Err(to_failure("stopped")),
             _ = hup.recv() => Err(to_failure("stopped")),
         };
         if let Err(failure) = started {
-            stop(&plan, &mut nodes).await;
+            stop(plan, &mut nodes).await;
             return Err(failure);
         }
         if up.detach {
             say!(
                 "Stop it with: {} down --dir {}",
                 shell::quote(&dev_cluster::program()),
-                shell::quote(&plan.dir)
+                shell::quote(&plan.root)
             );
-            report::print_link(&plan);
+            report::print_link(plan);
             return Ok(());
         }
         say!("Ctrl-C stops all nodes.");
-        report::print_link(&plan);
+        report::print_link(plan);
         let ended = tokio::select! {
             _ = term.recv() => Ok(()),
             _ = int.recv() => Ok(()),
             _ = hup.recv() => Ok(()),
-            failure = nodes.watch(&plan.dir) => Err(failure),
+            failure = nodes.watch(&plan.root) => Err(failure),
         };
         say!("stopping");
-        stop(&plan, &mut nodes).await;
+        stop(plan, &mut nodes).await;
         ended
     })
 }
 
 /// Ends every process of the cluster, including nodes that were started again by hand.
 async fn stop(plan: &Plan, nodes: &mut Nodes) {
-    dev_cluster::stop_all(&plan.dir).await;
+    dev_cluster::stop_all(&plan.root).await;
     nodes.reap();
 }
 
@@ -177,32 +183,64 @@ fn prepare(up: &Up, plan: &Plan) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn start(up: &Up, plan: &Plan, nodes: &mut Nodes) -> Result<(), Failure> {
-    directory::create_files(plan)?;
-    let passwords = accounts::passwords(plan)?;
-    let mut storage = match up.store {
-        Store::Sqlite => SQLITE.to_owned(),
-        Store::Redis => redis::start(plan, nodes).await?,
-        Store::Postgres => postgres::start(plan, nodes).await?,
-    };
-    let slapd = ldap::create(plan, &passwords)?;
-    if let Some(slapd) = &slapd {
-        ldap::start(slapd, plan, &passwords, nodes).await?;
-        storage.push_str(&slapd.table());
+async fn start(up: &Up, plans: &[Plan], nodes: &mut Nodes) -> Result<(), Failure> {
+    let first = &plans[0];
+    plans.iter().try_for_each(directory::create_files)?;
+    let passwords = accounts::passwords(first)?;
+    let mut storages = Vec::new();
+    for plan in plans {
+        storages.push(match up.store {
+            Store::Sqlite => SQLITE.to_owned(),
+            Store::Redis => redis::start(plan, nodes).await?,
+            Store::Postgres => postgres::start(plan, nodes).await?,
+        });
     }
-    recover(plan, &storage, &passwords).await?;
-    nodes.start(plan, &storage)?;
-    nodes.wait_until_ready(plan).await?;
-    accounts::create(plan, &passwords, !up.no_demo)?;
-    report::print(plan, &passwords.accounts);
+    sites::start_network(plans, nodes)?;
+    let slapd = ldap::create(first, &passwords)?;
+    if let Some(slapd) = &slapd {
+        ldap::start(slapd, first, &passwords, nodes).await?;
+        // Only an empty cluster can join, and the synchronisation would create accounts at once.
+        if sites::needs_join(plans) {
+            let mut early = Nodes::default();
+            start_nodes(plans, &storages, &passwords, &mut early).await?;
+            dev_cluster::stop_nodes(&first.root).await;
+            early.reap();
+        }
+        storages.iter_mut().for_each(|storage| storage.push_str(&ldap::table(slapd, first)));
+    }
+    start_nodes(plans, &storages, &passwords, nodes).await?;
+    accounts::create(plans, &passwords, !up.no_demo)?;
+    report::print(plans, &passwords.accounts);
     slapd.iter().for_each(ldap::print);
+    Ok(())
+}
+
+/// Starts the nodes of each site with its `[storage]` section, and joins the sites.
+async fn start_nodes(
+    plans: &[Plan],
+    storages: &[String],
+    passwords: &accounts::Passwords,
+    nodes: &mut Nodes,
+) -> Result<(), Failure> {
+    for (plan, storage) in plans.iter().zip(storages) {
+        recover(plan, storage, passwords).await?;
+        nodes.start(plan, storage)?;
+    }
+    for plan in plans {
+        nodes.wait_until_ready(plan).await?;
+    }
+    sites::join(plans)?;
+    sites::wait_for_links(plans, nodes).await?;
+    // A node that has just become part of a site loads the homes first.
+    for plan in plans.iter().filter(|plan| plan.has_sites()) {
+        nodes.wait_until_ready(plan).await?;
+    }
     Ok(())
 }
 
 /// Prepares the store of a directory that was last used with more nodes, another domain or another `--directory`.
 async fn recover(plan: &Plan, storage: &str, passwords: &accounts::Passwords) -> Result<(), Failure> {
-    let Some(first) = plan.nodes.first() else { return Ok(()) };
-    let config = Config::load(&directory::configure(plan, first, storage)?)?;
+    let config = Config::load(&directory::configure(plan, plan.first(), storage)?)?;
     if is_store_missing(&config) {
         return Ok(());
     }

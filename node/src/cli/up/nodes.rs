@@ -34,7 +34,9 @@ impl Nodes {
             let child = launch(&node.directory);
             let child =
                 child.map_err(|error| to_failure(format!("{} could not be started: {error}", node.id)))?;
-            self.0.push(Process { name: node.id.clone(), directory: node.directory.clone(), child });
+            let name =
+                if plan.has_sites() { format!("{} of {}", node.id, plan.name()) } else { node.id.clone() };
+            self.0.push(Process { name, directory: node.directory.clone(), child });
         }
         Ok(())
     }

@@ -7,15 +7,30 @@ use jid::BareJid;
 use muster_ldap::slapd::Ports;
 
 use super::{Failure, Up, to_failure};
+use crate::admin::dev_cluster::DEMO_USERS;
+use crate::admin::dev_network::SITE_PREFIX;
+use crate::cli::remote::Remote;
 
-/// The distance between the port ranges that are tried when the wanted one is in use.
+/// The distance between the ports of two sites, and between the ranges that are tried when the wanted one is in use.
 const RANGE_STEP: u16 = 1000;
 /// The lowest port that a cluster starts at; with `--plaintext` it uses the port below, too.
 const PORT_MIN: u16 = 1025;
 
-/// The cluster to start.
+/// The maximum number of sites.
+const SITES_MAX: u16 = 8;
+
+/// A cluster to start: the only one, or one site.
+#[derive(Clone)]
 pub(super) struct Plan {
+    /// The directory of the files that all sites share.
+    pub(super) root: PathBuf,
+    /// The directory of the nodes and their store. Without sites it is `root`.
     pub(super) dir: PathBuf,
+    /// The number of this site.
+    pub(super) site: u16,
+    /// The number of sites.
+    sites: u16,
+    /// The first client port of the first site.
     port: u16,
     pub(super) domain: String,
     pub(super) plaintext: bool,
@@ -33,6 +48,7 @@ pub(super) struct Plan {
 }
 
 /// A node of the cluster.
+#[derive(Clone)]
 pub(super) struct NodePlan {
     pub(super) id: String,
     pub(super) directory: PathBuf,
@@ -44,15 +60,20 @@ pub(super) struct NodePlan {
     pub(super) link: SocketAddr,
     pub(super) gossip: SocketAddr,
     pub(super) http: SocketAddr,
+    /// The listener for other sites.
+    pub(super) site: SocketAddr,
 }
 
 impl Plan {
-    /// Lays out ports and directories.
-    pub(super) fn new(up: &Up) -> Result<Self, Failure> {
+    /// Lays out ports and directories, for each site. The list is not empty.
+    pub(super) fn all(up: &Up) -> Result<Vec<Self>, Failure> {
+        if !(1..=SITES_MAX).contains(&up.sites) {
+            return Err(to_failure(format!("--sites must be between 1 and {SITES_MAX}")));
+        }
         if up.nodes == 0 || up.nodes > 64 {
             return Err(to_failure("--nodes must be between 1 and 64"));
         }
-        if !ports_fit(up.port, usize::from(up.nodes)) {
+        if !ports_fit(up.port, up.sites, usize::from(up.nodes)) {
             return Err(to_failure(format!(
                 "--port {} leaves no room for {} nodes: use 5222",
                 up.port, up.nodes
@@ -62,8 +83,7 @@ impl Plan {
             Ok(jid) if jid.node().is_none() => jid.domain().to_string(),
             _ => return Err(to_failure(format!("--domain {:?} is not the name of a domain", up.domain))),
         };
-        let dir = std::path::absolute(&up.dir).map_err(to_failure)?;
-        let nodes = (0..up.nodes).map(|number| NodePlan::new(&dir, up.port, number)).collect();
+        let root = std::path::absolute(&up.dir).map_err(to_failure)?;
         let full = |name: &str| if name.contains('.') { name.to_owned() } else { format!("{name}.{domain}") };
         let names = up.components.iter().flat_map(|names| names.split_whitespace());
         let components = names.map(full).collect();
@@ -74,22 +94,119 @@ impl Plan {
                 .map_err(|error| to_failure(format!("--settings {}: {error}", file.display())))
         });
         let settings = settings.transpose()?.unwrap_or_default();
-        let (port, plaintext, upload) = (up.port, up.plaintext, upload_at(up.port));
-        // The last digit of these ports differs from that of all other ports.
+        let (port, sites, plaintext, upload) = (up.port, up.sites, up.plaintext, upload_at(up.port));
+        // No port of a node has the last digit of these ports.
         let ldap = up.directory.map(|_| Ports { ldap: port + 15, ldaps: port + 5 });
-        Ok(Self { ldap, dir, port, domain, plaintext, components, peers, settings, upload, nodes })
+        let (dir, nodes) = (root.clone(), Vec::new());
+        let common = Self {
+            ldap,
+            root,
+            dir,
+            site: 0,
+            sites,
+            port,
+            domain,
+            plaintext,
+            components,
+            peers,
+            settings,
+            upload,
+            nodes,
+        };
+        Ok((0..sites).map(|site| common.at(port, site, up.nodes)).collect())
+    }
+
+    /// The plan of one site, if the first site begins at `port`.
+    fn at(&self, port: u16, site: u16, nodes: u16) -> Self {
+        let mut plan = Self { port, site, ..self.clone() };
+        plan.dir = if self.has_sites() { self.root.join(plan.name()) } else { self.root.clone() };
+        plan.upload = upload_at(plan.site_port());
+        plan.nodes = (0..nodes).map(|number| NodePlan::new(&plan.dir, plan.site_port(), number)).collect();
+        plan
+    }
+
+    fn site_port(&self) -> u16 {
+        self.port + self.site * RANGE_STEP
+    }
+
+    pub(super) fn has_sites(&self) -> bool {
+        self.sites > 1
+    }
+
+    /// The name of the site.
+    pub(super) fn name(&self) -> String {
+        format!("{SITE_PREFIX}{}", self.site)
+    }
+
+    /// The numbers of the other sites.
+    pub(super) fn other_sites(&self) -> impl Iterator<Item = u16> {
+        (0..self.sites).filter(|site| *site != self.site)
+    }
+
+    /// Whether the account with this name has its home here.
+    pub(super) fn is_home_of(&self, name: &str) -> bool {
+        let position = DEMO_USERS.iter().position(|user| *user == name && self.has_sites());
+        position.unwrap_or(0) == usize::from(self.site)
+    }
+
+    /// The first node. Every plan has one.
+    pub(super) fn first(&self) -> &NodePlan {
+        &self.nodes[0]
+    }
+
+    /// The path from the directory of a node to `root`.
+    pub(super) fn path_to_root(&self) -> &'static str {
+        if self.has_sites() { "../.." } else { ".." }
+    }
+
+    /// The address at which this site reaches another one. It has the last digit of the LDAP ports, and is above them.
+    pub(super) fn proxy_to(&self, site: u16) -> SocketAddr {
+        SocketAddr::from((Ipv4Addr::LOCALHOST, self.site_port() + 25 + site * 10))
+    }
+
+    /// Every port of this site, with its user and whether it is for UDP.
+    fn ports(&self) -> Vec<(&str, SocketAddr, bool)> {
+        let slapd =
+            self.ldap.into_iter().filter(|_| self.site == 0).flat_map(|ports| [ports.ldaps, ports.ldap]);
+        let mut ports = vec![("all nodes", self.upload, false)];
+        ports.extend(slapd.map(|port| ("slapd", (Ipv4Addr::LOCALHOST, port).into(), false)));
+        ports.extend(self.other_sites().map(|site| ("the network", self.proxy_to(site), false)));
+        for node in &self.nodes {
+            let NodePlan {
+                id,
+                directory: _,
+                plain,
+                starttls,
+                direct,
+                component,
+                server,
+                link,
+                gossip,
+                http,
+                site,
+            } = node;
+            let optional = [self.plaintext.then_some(plain), self.has_sites().then_some(site)];
+            let tcp = [starttls, direct, component, server, link, http]
+                .into_iter()
+                .chain(optional.into_iter().flatten());
+            ports.extend(tcp.map(|address| (id.as_str(), *address, false)));
+            ports.push((id, *gossip, true));
+        }
+        ports
+    }
+
+    /// The first port that cannot be used, with its user and the reason.
+    fn port_in_use(&self) -> Option<(&str, u16, std::io::Error)> {
+        self.ports().into_iter().find_map(|(user, address, is_udp)| {
+            let error =
+                if is_udp { UdpSocket::bind(address).err() } else { TcpListener::bind(address).err() };
+            Some((user, address.port(), error?))
+        })
     }
 
     /// Fails before anything is started if a port is in use, and names ports that are free.
     pub(super) fn check_ports(&self) -> Result<(), Failure> {
-        let of_slapd =
-            self.ldap.into_iter().flat_map(|ports| [("slapd", ports.ldaps), ("slapd", ports.ldap)]);
-        let mut shared = [("all nodes", self.upload.port())].into_iter().chain(of_slapd);
-        let of_all = shared.find_map(|(user, port)| {
-            Some((user, port, TcpListener::bind((Ipv4Addr::LOCALHOST, port)).err()?))
-        });
-        let in_use = || self.nodes.iter().find_map(|node| node.port_in_use(self.plaintext));
-        let Some((node, port, error)) = of_all.or_else(in_use) else { return Ok(()) };
+        let Some((node, port, error)) = self.port_in_use() else { return Ok(()) };
         let other = match self.free_port() {
             Some(free) => format!("Use other ports, which are free: PORT={free} (--port {free}). Or stop"),
             None => "Stop".to_owned(),
@@ -104,14 +221,13 @@ impl Plan {
     pub(super) fn free_port(&self) -> Option<u16> {
         let above = (self.port..=u16::MAX).step_by(usize::from(RANGE_STEP)).skip(1);
         let below = (PORT_MIN..=self.port).rev().step_by(usize::from(RANGE_STEP)).skip(1);
-        let is_free = |port: u16, number: u16| {
-            NodePlan::new(&self.dir, port, number).port_in_use(self.plaintext).is_none()
-        };
-        let count = self.nodes.len();
+        let count = u16::try_from(self.nodes.len()).ok()?;
+        let without_slapd = Self { ldap: None, ..self.clone() };
+        let is_free = |port: u16, site: u16| without_slapd.at(port, site, count).port_in_use().is_none();
         above
             .chain(below)
-            .filter(|port| ports_fit(*port, count) && TcpListener::bind(upload_at(*port)).is_ok())
-            .find(|port| (0..).take(count).all(|number| is_free(*port, number)))
+            .filter(|port| ports_fit(*port, self.sites, self.nodes.len()))
+            .find(|port| (0..self.sites).all(|site| is_free(*port, site)))
     }
 }
 
@@ -123,12 +239,13 @@ fn peer(text: &str) -> Result<(String, String), Failure> {
     }
 }
 
-/// Whether all ports of this number of nodes are valid if the first node starts at `port`.
-fn ports_fit(port: u16, nodes: usize) -> bool {
-    port >= PORT_MIN && usize::from(port) + nodes * 10 + 58 <= usize::from(u16::MAX)
+/// Whether all ports of this number of sites and nodes are valid if the first node starts at `port`.
+fn ports_fit(port: u16, sites: u16, nodes: usize) -> bool {
+    let last_site = usize::from(port) + usize::from((sites - 1) * RANGE_STEP);
+    port >= PORT_MIN && last_site + nodes.max(sites.into()) * 10 + 58 <= usize::from(u16::MAX)
 }
 
-/// The upload address that all nodes share. Its last digit differs from that of all other ports.
+/// The upload address that all nodes share. Only the ports for other sites have its last digit, and they are above it.
 fn upload_at(port: u16) -> SocketAddr {
     SocketAddr::from((Ipv4Addr::LOCALHOST, port + 6))
 }
@@ -152,42 +269,37 @@ impl NodePlan {
             link: at(52),
             gossip: at(53),
             http: at(58),
+            site: at(56),
         }
     }
 
-    /// The first of the node's ports that cannot be used, with the node's name and the reason.
-    fn port_in_use(&self, plaintext: bool) -> Option<(&str, u16, std::io::Error)> {
-        let tcp = [self.starttls, self.direct, self.component, self.server, self.link, self.http];
-        let mut tcp = tcp.into_iter().chain(plaintext.then_some(self.plain));
-        let failed = |address: SocketAddr, error| (self.id.as_str(), address.port(), error);
-        tcp.find_map(|address| Some(failed(address, TcpListener::bind(address).err()?)))
-            .or_else(|| Some(failed(self.gossip, UdpSocket::bind(self.gossip).err()?)))
+    /// The API of the node, which must have started.
+    pub(super) fn remote(&self) -> Result<Remote, Failure> {
+        let token =
+            std::fs::read_to_string(self.directory.join("data").join("admin-token")).map_err(to_failure)?;
+        Ok(Remote::over_tcp(self.http, token.trim()))
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use clap::Parser;
+
     use super::*;
 
+    #[derive(Parser)]
+    struct Arguments {
+        #[command(flatten)]
+        up: Up,
+    }
+
     #[test]
-    fn every_listener_has_a_port_of_its_own() {
-        let ports_of = |number| {
-            let node = NodePlan::new(std::path::Path::new(""), 5222, number);
-            let NodePlan {
-                id: _,
-                directory: _,
-                plain,
-                starttls,
-                direct,
-                component,
-                server,
-                link,
-                gossip,
-                http,
-            } = node;
-            [plain, starttls, direct, component, server, link, gossip, http]
-        };
-        let mut ports: Vec<_> = (0..64).flat_map(ports_of).chain([upload_at(5222)]).collect();
+    fn every_listener_of_every_site_has_a_port_of_its_own() {
+        let line = format!("up --sites {SITES_MAX} --nodes 64 --plaintext --directory ldap");
+        let plans = Plan::all(&Arguments::parse_from(line.split(' ')).up).ok().unwrap();
+        assert_eq!(plans[2].nodes[1].starttls.port(), 7232);
+        assert!(plans[2].nodes[1].directory.ends_with("var/up/site-2/node-1"));
+        let mut ports: Vec<_> = plans.iter().flat_map(Plan::ports).map(|(_, address, _)| address).collect();
         let count = ports.len();
         ports.sort_unstable();
         ports.dedup();

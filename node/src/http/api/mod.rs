@@ -19,6 +19,7 @@ mod error;
 pub(crate) mod groups;
 mod invitations;
 mod messages;
+mod network;
 mod openapi;
 mod processes;
 mod room_admin;
@@ -176,6 +177,10 @@ static OPERATIONS: &[Operation] = operations! {
     post "/sites/join" NODES => sites::join;
     /// Removes a site permanently. 409: it is the home of addresses. It needs an API token with all scopes.
     delete "/sites/members/{name}" NODES => sites::remove;
+    /// The links that are cut in a cluster of `muster up --sites`.
+    get "/network" READ => network::show;
+    /// `cut` stops all bytes between two sites, and `heal` ends the cut. Both need a cluster of `muster up --sites`.
+    post "/network/{site}/{other}/{action}" NODES => network::act;
     /// The domains that have an LDAP directory, with the state of their synchronisation.
     get "/directories" by_handler(Scope::Read) => directories::list;
     /// The synchronisation of one domain, with the skipped entries.

@@ -71,6 +71,8 @@ pub(super) struct Session {
     others: Vec<String>,
     /// Whether nodes can be killed and started here.
     development: bool,
+    /// The name of this site, if the cluster is one.
+    site: Option<String>,
 }
 
 pub(super) async fn log_in(
@@ -191,6 +193,7 @@ fn describe_session(caller: &Caller, shared: &Shared, site: &Site) -> Session {
         rooms: caller.conferences(),
         others: site.peer_origins.clone(),
         development: shared.access.cluster_directory.is_some(),
+        site: shared.options().sites.table().map(|table| table.name(table.me).to_owned()),
     }
 }
 

@@ -1,0 +1,137 @@
+//! The sites of a development cluster: their network, and the commands that join them.
+
+use std::fmt::Write as _;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use super::directory::write_public;
+use super::nodes::Nodes;
+use super::plan::Plan;
+use super::{Failure, to_failure};
+use crate::admin::dev_cluster::{self, NETWORK_COMMAND};
+use crate::admin::dev_network::{self, Layout, Link, Network};
+
+/// The file in the directory of a site that says that the site has joined.
+const JOINED_FILE: &str = "joined";
+/// The time in which all links must come up.
+const LINKS_TIME_MAX: Duration = Duration::from_secs(90);
+
+/// The first two sites are neighbours, and all others are far from every site.
+pub(super) fn round_trip_ms(one: &Plan, other: &Plan) -> u64 {
+    if one.site.max(other.site) < 2 { 80 } else { 150 }
+}
+
+/// Starts the process that carries the links.
+pub(super) fn start_network(plans: &[Plan], nodes: &mut Nodes) -> Result<(), Failure> {
+    let [first, _, ..] = plans else { return Ok(()) };
+    let link = |from: &Plan, to: &Plan| Link {
+        from: from.name(),
+        to: to.name(),
+        listen: from.proxy_to(to.site),
+        targets: to.nodes.iter().map(|node| node.site).collect(),
+        round_trip_ms: round_trip_ms(from, to),
+    };
+    let pairs = plans.iter().flat_map(|from| plans.iter().map(move |to| (from, to)));
+    let links = pairs.filter(|(from, to)| from.site != to.site).map(|(from, to)| link(from, to)).collect();
+    let sites = plans.iter().map(|plan| (plan.name(), plan.first().http.port())).collect();
+    let network = Network(first.root.join(dev_network::DIRECTORY));
+    network.create(&Layout { sites, links }).map_err(to_failure)?;
+    let mut command = Command::new(dev_cluster::program());
+    command.arg(NETWORK_COMMAND).current_dir(&network.0);
+    nodes.spawn("the network", &network.0, command)
+}
+
+/// The operator's settings, with the keys that a node of a site needs.
+pub(super) fn settings(plan: &Plan, listen: std::net::SocketAddr) -> String {
+    if !plan.has_sites() {
+        return plan.settings.clone();
+    }
+    let mut text = "[sites.addresses]\n".to_owned();
+    for site in plan.other_sites() {
+        let _ = writeln!(text, "{}{site} = [\"{}\"]", dev_network::SITE_PREFIX, plan.proxy_to(site));
+    }
+    text = format!("{text}\n{}\n", plan.settings);
+    // TOML allows each table only once.
+    for (table, key) in
+        [("sites", format!("listen = \"{listen}\"")), ("auth", "secret_file = \"../../auth.secret\"".into())]
+    {
+        let header = format!("\n[{table}]\n");
+        if !text.contains(&header) {
+            text.push_str(&header);
+        }
+        text = text.replacen(&header, &format!("{header}{key}\n"), 1);
+    }
+    text
+}
+
+/// Whether any site still has to join.
+pub(super) fn needs_join(plans: &[Plan]) -> bool {
+    plans.iter().any(|plan| plan.has_sites() && !plan.dir.join(JOINED_FILE).exists())
+}
+
+/// Joins the running sites with the commands of an operator.
+pub(super) fn join(plans: &[Plan]) -> Result<(), Failure> {
+    let [primary, _, ..] = plans else { return Ok(()) };
+    for plan in plans.iter().filter(|plan| !plan.dir.join(JOINED_FILE).exists()) {
+        // An earlier start may have ended before it wrote the file.
+        if status(plan)?["me"].is_null() {
+            let addresses = plan.nodes.iter().flat_map(|node| ["--address".into(), node.site.to_string()]);
+            let verb = if plan.site == 0 { "init" } else { "add" };
+            let arguments: Vec<_> = [verb.into(), plan.name()].into_iter().chain(addresses).collect();
+            let output = run(primary, &arguments)?;
+            if plan.site > 0 {
+                run(plan, &["join".into(), output.lines().last().unwrap_or_default().into()])?;
+            }
+        }
+        write_public(&plan.dir.join(JOINED_FILE), b"")?;
+    }
+    Ok(())
+}
+
+/// Runs `muster site …` at the first node of a site, and returns its output.
+fn run(plan: &Plan, arguments: &[String]) -> Result<String, Failure> {
+    let mut command = Command::new(dev_cluster::program());
+    command.arg("site").args(arguments).env("MUSTER_CONFIG", plan.first().directory.join("muster.toml"));
+    let output = command.output().map_err(to_failure)?;
+    if !output.status.success() {
+        let (verb, why) =
+            (arguments.first().map_or("", String::as_str), String::from_utf8_lossy(&output.stderr));
+        return Err(to_failure(format!(
+            "`muster site {verb}` has failed at {}: {}",
+            plan.name(),
+            why.trim()
+        )));
+    }
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+fn status(plan: &Plan) -> Result<serde_json::Value, Failure> {
+    plan.first().remote()?.get("/sites")?.into_result()
+}
+
+/// Waits until every site has measured its links to the other started sites.
+pub(super) async fn wait_for_links(plans: &[Plan], nodes: &mut Nodes) -> Result<(), Failure> {
+    let deadline = Instant::now() + LINKS_TIME_MAX;
+    for (plan, other) in plans.iter().flat_map(|plan| plan.other_sites().map(move |other| (plan, other))) {
+        let name = format!("{}{other}", dev_network::SITE_PREFIX);
+        loop {
+            let status = status(plan)?;
+            let link = status["sites"].as_array().into_iter().flatten().find(|site| site["name"] == *name);
+            if link.is_some_and(|link| link["link"] == "up" && link["round_trip_ms"].is_number()) {
+                break;
+            }
+            nodes.check()?;
+            if Instant::now() > deadline {
+                let why = link.and_then(|link| link["reason"].as_str()).unwrap_or("no answer");
+                let log = plan.first().directory.join("log");
+                return Err(to_failure(format!(
+                    "{} has no link to {name} ({why}); see {}",
+                    plan.name(),
+                    log.display()
+                )));
+            }
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    }
+    Ok(())
+}
