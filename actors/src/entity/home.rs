@@ -1,0 +1,119 @@
+//! Loads an entity. At a site, an account or a room is loaded only if the stored record names this site as its home.
+//!
+//! A room without a record asks its registrar. Its inputs wait in order meanwhile. So every room in memory has its name.
+
+use std::collections::VecDeque;
+
+use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
+use muster_proto::machine::{Effect, Out, Read};
+use muster_proto::room::Room;
+use muster_proto::session::{Input, Session};
+use muster_proto::stanza::Condition;
+
+use super::mailbox::Envelope;
+use super::{Call, EntityActor, EntityKind, HANDOVER_RETRY, State, UncommittedEffects};
+use crate::site::homes::HomeError;
+use crate::site::homes::claims::Residence;
+
+impl<M: EntityKind> EntityActor<M> {
+    pub(super) fn begin_loading(&mut self, ctx: &mut Context<Self>) {
+        if !self.context.options.sites.is_enabled() || ![Session::ID, Room::ID].contains(&M::ID) {
+            return self.load(ctx);
+        }
+        let (context, address) = (self.context.clone(), self.address.clone());
+        let found = async move { context.residence(&address, M::ID == Room::ID).await };
+        ctx.spawn(found.into_actor(self).map(|found, owner, ctx| owner.on_residence(found, 0, ctx)));
+    }
+
+    fn load(&mut self, ctx: &mut Context<Self>) {
+        let queries = Read::initial::<M>(&self.address).map(|read| self.context.providers.read(read));
+        let replies = futures_util::future::try_join_all(queries.collect::<Vec<_>>());
+        ctx.spawn(replies.into_actor(self).map(|replies, owner, ctx| owner.loaded(replies, ctx)));
+    }
+
+    /// `asked` is the number of calls that waited when the registrar was asked.
+    fn on_residence(&mut self, found: Result<Residence, HomeError>, asked: usize, ctx: &mut Context<Self>) {
+        let State::Loading(envelopes) = &self.state else { return };
+        let is_login = |it: &Envelope<Call>| matches!(it.body, Call::Input(Input::Login { .. }, _));
+        match found {
+            Ok(Residence::Here) => self.load(ctx),
+            Ok(Residence::Elsewhere) => self.pass_on(None, ctx),
+            Ok(Residence::Unknown) if M::ID == Room::ID => self.answer_as_missing(asked, ctx),
+            // A guest has no record.
+            Ok(Residence::Unknown) if envelopes.iter().any(is_login) => self.load(ctx),
+            Ok(Residence::Unknown) => {
+                let text = "This site does not know yet whether the account exists. Please try again later.";
+                self.pass_on(Some(HomeError::Busy(text.into())), ctx);
+            }
+            Err(error) => self.pass_on(Some(error), ctx),
+        }
+    }
+
+    /// Answers the first calls as a room that does not exist. Asks the registrar again for the others.
+    fn answer_as_missing(&mut self, count: usize, ctx: &mut Context<Self>) {
+        let State::Loading(mut envelopes) = std::mem::replace(&mut self.state, State::Gone) else { return };
+        for _ in 0..count {
+            let Some(envelope) = envelopes.pop_front() else { break };
+            match (self.effects_if_missing(&envelope.body), envelope.body) {
+                (effects, Call::Input(_, delivery)) => {
+                    let (lsn, effects) = (self.replica.appended(), effects.unwrap_or_default());
+                    let held = UncommittedEffects { lsn, effects, delivery, pending: None, commits: false, _reserved: None };
+                    self.perform_all(held, ctx);
+                }
+                (_, Call::Leave(_)) => self.report_left(),
+                _ => {}
+            }
+        }
+        let (asked, creates) = (envelopes.len(), envelopes.iter().any(|it| self.effects_if_missing(&it.body).is_none()));
+        self.state = State::Loading(envelopes);
+        if asked > 0 {
+            let (context, address) = (self.context.clone(), self.address.clone());
+            let found = async move { context.locate_room(&address, creates).await };
+            ctx.spawn(found.into_actor(self).map(move |found, owner, ctx| owner.on_residence(found, asked, ctx)));
+        } else if self.writes.is_some() {
+            ctx.run_later(HANDOVER_RETRY, |owner, ctx| owner.answer_as_missing(0, ctx));
+        } else {
+            self.retire(ctx);
+        }
+    }
+
+    /// The effects of a call on an entity that does not exist. `None`: the call can create it.
+    fn effects_if_missing(&self, call: &Call) -> Option<Vec<Effect<M>>> {
+        let Call::Input(input, _) = call else { return Some(vec![]) };
+        let mut out = Out { is_unrecorded: true, ..Out::default() };
+        let exists = self.context.panic_guard.guard(self.address.as_str(), || {
+            let mut machine = M::new(self.address.clone(), vec![]);
+            super::handle(&mut machine, input.clone(), &self.context.env(), &mut out);
+            machine.exists()
+        });
+        let continues = |effect: &Effect<M>| {
+            !matches!(effect, Effect::Route(_) | Effect::Fanout { .. } | Effect::Order(..) | Effect::Persist(_, None))
+        };
+        (!exists.unwrap_or(false) && !out.effects.iter().any(continues)).then_some(out.effects)
+    }
+
+    /// Ends the entity. Its stanzas and orders go to their home in order, or are refused with this error.
+    fn pass_on(&mut self, error: Option<HomeError>, ctx: &mut Context<Self>) {
+        let State::Loading(envelopes) = std::mem::replace(&mut self.state, State::Gone) else { return };
+        self.detach_writes();
+        self.retire(ctx);
+        for envelope in envelopes {
+            match (&envelope.body, &error) {
+                (Call::Input(Input::Stanza(_), _), _) | (Call::Input(Input::Order(_), _), None) => {}
+                _ => {
+                    self.refuse_all(VecDeque::from([envelope]), Condition::ResourceConstraint);
+                    continue;
+                }
+            }
+            match (envelope.body, &error) {
+                (Call::Input(Input::Stanza(stanza), delivery), None) => self.context.route(stanza, delivery),
+                (Call::Input(Input::Stanza(stanza), delivery), Some(error)) => {
+                    self.context.route_error(&stanza, error.clone(), &delivery);
+                    delivery.completion.settle();
+                }
+                (Call::Input(Input::Order(order), delivery), _) => self.context.order(&self.address, order, delivery),
+                _ => {}
+            }
+        }
+    }
+}

@@ -1,0 +1,77 @@
+//! Invitations that another site stores. That site also creates the invited account, because it has reserved the name.
+
+use std::sync::Arc;
+
+use futures_util::future::join_all;
+use jid::BareJid;
+use muster_proto::accounts::{self, AccountError};
+use muster_proto::invitations::{GRACE, Invitation, Token};
+use muster_proto::machine::Timestamp;
+use muster_proto::sasl::Credentials;
+use muster_proto::site::SiteId;
+use muster_proto::stanza::StanzaError;
+use serde::{Deserialize, Serialize};
+
+use crate::context::{NodeContext, now};
+use crate::site::requests::SiteRequest;
+
+/// Asks for an invitation that is open, or has expired a moment ago. The text is [`Token::path`].
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ReadInvitation(String);
+
+impl SiteRequest for ReadInvitation {
+    const NAME: &'static str = "read-invitation";
+    type Response = Option<Invitation>;
+
+    async fn answer(self, context: Arc<NodeContext>, _: SiteId) -> Result<Self::Response, String> {
+        let Some(token) = Token::from_path(&self.0) else { return Ok(None) };
+        match accounts::invitation(&context.accounts(), &token, Timestamp(now().0.saturating_sub(GRACE))).await {
+            Ok(invitation) => Ok(Some(invitation)),
+            Err(AccountError::NoInvitation) => Ok(None),
+            Err(error) => Err(error.to_string()),
+        }
+    }
+}
+
+/// Creates an account with an invitation of the asked site. The response is the error for the new user, if there is one.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct RegisterInvited {
+    pub(crate) account: BareJid,
+    pub(crate) credentials: Credentials,
+    /// See [`Token::path`].
+    pub(crate) token: String,
+}
+
+impl SiteRequest for RegisterInvited {
+    const NAME: &'static str = "register-invited";
+    type Response = Option<StanzaError>;
+
+    async fn answer(self, context: Arc<NodeContext>, _: SiteId) -> Result<Self::Response, String> {
+        let token = Token::from_path(&self.token).ok_or("The invitation cannot be read.")?;
+        Ok(context.register_here(&self.account, self.credentials, Some(token)).await.err())
+    }
+}
+
+impl NodeContext {
+    /// An invitation and the site that stores it. The owner's home has the invitations of an account; any site has those of a domain.
+    ///
+    /// # Errors
+    /// There is no such invitation, or a site that may have it cannot be reached.
+    pub(crate) async fn find_invitation(self: &Arc<Self>, token: &Token) -> Result<(SiteId, Invitation), StanzaError> {
+        let (home, read) = (self.options.home(&token.owner), || ReadInvitation(token.path()));
+        if let Some(invitation) = self.ask_site(home, read()).await? {
+            return Ok((home, invitation));
+        }
+        let sites = if token.owner.node().is_none() { self.other_sites() } else { vec![] };
+        let answers = join_all(sites.iter().map(|site| self.ask_site(*site, read()))).await;
+        let mut error = AccountError::NoInvitation.into();
+        for (site, answer) in sites.into_iter().zip(answers) {
+            match answer {
+                Ok(Some(invitation)) => return Ok((site, invitation)),
+                Ok(None) => {}
+                Err(unanswered) => error = unanswered.into(),
+            }
+        }
+        Err(error)
+    }
+}

@@ -1,0 +1,156 @@
+//! The home registry at work: its storage, the grants of names, and the exchange of records between sites.
+//!
+//! [`muster_proto::site::homes`] has the decisions and the stored forms.
+
+mod adoption;
+pub(crate) mod claims;
+pub(crate) mod exchange;
+mod follow;
+pub(crate) mod invitations;
+pub(crate) mod records;
+pub(crate) mod upkeep;
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
+
+use jid::BareJid;
+use muster_cluster::{Liveness, Role, Slot};
+use muster_proto::accounts::AccountError;
+use muster_proto::machine::store_error;
+use muster_proto::site::homes::stored::{LogEnd, Progress};
+use muster_proto::site::{SiteId, SiteTable};
+use muster_proto::stanza::{Condition, ErrorType, StanzaError};
+use muster_proto::store::StoreError;
+use muster_proto::token_bucket::TokenBucket;
+use tokio::sync::Notify;
+
+pub(crate) use self::records::NodeRequest;
+use super::SiteError;
+use crate::context::NodeContext;
+
+/// The interval at which a task looks at a condition that it waits for.
+const POLL: Duration = Duration::from_millis(50);
+
+/// The state of one node's work on the registry.
+#[derive(Default)]
+pub struct Homes {
+    is_started: AtomicBool,
+    is_loaded: AtomicBool,
+    progress: Mutex<Progress>,
+    /// The name and the end of this node's log of changes.
+    log: Mutex<(String, LogEnd)>,
+    /// One bit for each site whose records this node must compare with its own.
+    outdated: AtomicU64,
+    exchange_due: Notify,
+    /// Limits the queries to other registrars about unknown rooms.
+    lookups: Mutex<TokenBucket>,
+}
+
+/// Why the registry could not answer or change. A later attempt can succeed. The texts are for users and administrators.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum HomeError {
+    /// The store of this site has failed.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    /// Another site has failed.
+    #[error(transparent)]
+    Site(#[from] SiteError),
+    /// The text says why a site that decides cannot be reached.
+    #[error("{0}")]
+    Unreachable(String),
+    /// The text says what must end first.
+    #[error("{0}")]
+    Busy(String),
+}
+
+impl HomeError {
+    fn busy(text: &str) -> Self {
+        Self::Busy(format!("{text} Please try again later."))
+    }
+}
+
+impl From<HomeError> for StanzaError {
+    fn from(error: HomeError) -> Self {
+        match error {
+            HomeError::Store(error) => store_error(&error),
+            HomeError::Site(error) => error.into(),
+            HomeError::Unreachable(text) => Condition::RemoteServerTimeout.text(text).of_type(ErrorType::Wait),
+            HomeError::Busy(text) => Condition::ResourceConstraint.text(text).of_type(ErrorType::Wait),
+        }
+    }
+}
+
+impl From<HomeError> for AccountError {
+    fn from(error: HomeError) -> Self {
+        match error {
+            HomeError::Store(error) => Self::Store(error),
+            error => Self::Site(error.to_string()),
+        }
+    }
+}
+
+impl From<HomeError> for String {
+    fn from(error: HomeError) -> Self {
+        error.to_string()
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// The node of a task, while that node runs.
+fn running(context: &Weak<NodeContext>) -> Option<Arc<NodeContext>> {
+    let is_stopped = |it: &NodeContext| it.cluster().is_some_and(|it| *it.liveness().borrow() == Liveness::Stopped);
+    context.upgrade().filter(|context| !is_stopped(context))
+}
+
+impl NodeContext {
+    /// Starts the tasks of the registry if this cluster is a site, and waits until the records are in memory.
+    pub(crate) async fn load_homes(self: &Arc<Self>) {
+        self.start_homes();
+        while self.options.sites.is_enabled() && !self.homes.is_loaded.load(Ordering::Acquire) {
+            tokio::time::sleep(POLL).await;
+        }
+    }
+
+    /// Starts the tasks of the registry, if this cluster is a site and they do not run yet.
+    pub(super) fn start_homes(self: &Arc<Self>) {
+        self.homes.exchange_due.notify_one();
+        if self.options.sites.is_enabled() && !self.homes.is_started.swap(true, Ordering::AcqRel) {
+            actix_rt::spawn(follow::run(Arc::downgrade(self)));
+            actix_rt::spawn(exchange::run(Arc::downgrade(self)));
+            actix_rt::spawn(upkeep::run(Arc::downgrade(self)));
+        }
+    }
+
+    /// Whether this site may run accounts and rooms: see [`Progress::is_serving`].
+    pub(crate) fn knows_homes(&self) -> bool {
+        !self.options.sites.is_enabled()
+            || self.options.sites.table().is_none_or(|table| lock(&self.homes.progress).is_serving(&table))
+    }
+
+    fn table_of_sites(&self) -> Result<Arc<SiteTable>, HomeError> {
+        self.options.sites.table().ok_or_else(|| HomeError::Busy("This cluster is no site.".into()))
+    }
+
+    fn other_sites(&self) -> Vec<SiteId> {
+        self.options.sites.table().map_or(vec![], |table| table.peers().map(|(id, _)| id).collect())
+    }
+
+    /// Whether the link to any other site is down.
+    fn is_cut(&self) -> bool {
+        self.other_sites().into_iter().any(|site| self.options.sites.is_down(site))
+    }
+
+    /// Whether this node has a lease and all entities of this slot.
+    fn holds_slot(&self, (role, slot): (Role, Slot)) -> bool {
+        let is_owner = self.table().owner(role, slot).is_some_and(|owner| owner.incarnation.0 == self.me());
+        is_owner && !self.is_fenced() && !self.handovers.awaits(role, slot.0)
+    }
+
+    fn holds_address(&self, address: &BareJid) -> bool {
+        self.holds_slot(self.slot_of(address))
+    }
+}

@@ -1,0 +1,227 @@
+//! Reads and changes records in the store, and tells the other nodes and the other sites.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::{join_all, try_join, try_join_all};
+use jid::BareJid;
+use muster_cluster::{Slot, simulation};
+use muster_proto::machine::Timestamp;
+use muster_proto::site::homes::decisions::RETRY;
+use muster_proto::site::homes::stored::{self, Decision, HomeChanges, StoredHome};
+use muster_proto::site::homes::{HomeEntry, HomeRecord};
+use muster_proto::site::{Partition, SiteId};
+use muster_proto::store::{Query, Reply, StoreError, Write};
+use serde::{Deserialize, Serialize};
+
+use super::{HomeError, POLL, lock};
+use crate::admin_rpc::{Request, Response, until_safe};
+use crate::context::{NodeContext, now};
+use crate::replication::completion::DeliveryContext;
+use crate::site::logs::SiteNotice;
+use crate::site::requests::SiteRequest;
+use crate::storage::Batch;
+
+/// The number of attempts to change a record that other nodes change at the same time.
+const ATTEMPTS_MAX: usize = 20;
+/// The time limit for the answer of another node. A node that misses a change reads it from the store.
+const NODE_TIME_MAX: Duration = Duration::from_secs(3);
+
+/// A request to a node of this site. It crosses the link as JSON.
+#[derive(Serialize, Deserialize)]
+pub(crate) enum NodeRequest {
+    /// The store has these changes.
+    Changed(HomeChanges),
+    /// Asks for the rooms in memory: see [`NodeContext::running_rooms`].
+    Rooms,
+}
+
+/// A record for another site. The request returns when all nodes there know it.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct NewRecord(pub(super) HomeEntry);
+
+impl SiteNotice for NewRecord {
+    const NAME: &'static str = "home";
+
+    async fn apply(self, context: Arc<NodeContext>, _: SiteId, _: Partition) -> Result<(), String> {
+        Ok(context.keep_records(vec![self.0]).await?)
+    }
+}
+
+impl SiteRequest for NewRecord {
+    const NAME: &'static str = "confirm-home";
+    type Response = ();
+
+    async fn answer(self, context: Arc<NodeContext>, _: SiteId) -> Result<(), String> {
+        Ok(context.keep_records(vec![self.0]).await?)
+    }
+}
+
+/// The log that has the stanzas of an address.
+pub(super) fn partition_of(address: &BareJid) -> Partition {
+    Partition::of_slot(Slot::of(address.as_str().as_bytes()).0)
+}
+
+impl NodeContext {
+    pub(super) async fn read_fields(&self, query: Query) -> Result<Vec<(String, Vec<u8>)>, StoreError> {
+        Ok(if let Reply::Map(fields) = self.storage.query(query).await? { fields } else { vec![] })
+    }
+
+    pub(super) async fn read_value(&self, query: Query) -> Result<Option<Vec<u8>>, StoreError> {
+        Ok(if let Reply::Document(value) = self.storage.query(query).await? { value } else { None })
+    }
+
+    pub(super) async fn write_unfenced(&self, writes: Vec<Write>) -> Result<(), StoreError> {
+        self.storage.write(Batch::unfenced(writes)).await
+    }
+
+    pub(super) async fn read_home(&self, address: &BareJid) -> Result<StoredHome, StoreError> {
+        let [decision, listed] = StoredHome::queries(address).map(|query| self.storage.query(query));
+        let (decision, listed) = try_join(decision, listed).await?;
+        Ok(StoredHome::read(decision, listed))
+    }
+
+    /// Replaces the decision about an address, unless `decide` returns none. Returns what is stored afterwards.
+    ///
+    /// `decide` runs again if another change came first. A new record is published. After a crash, the check that is written with
+    /// the decision publishes it.
+    pub(super) async fn decide(
+        self: &Arc<Self>,
+        address: &BareJid,
+        mut decide: impl FnMut(&StoredHome) -> Option<Decision>,
+    ) -> Result<StoredHome, HomeError> {
+        let (mut found, mut nonce) = (self.read_home(address).await?, None);
+        for _ in 0..ATTEMPTS_MAX {
+            let wanted = if nonce == Some(found.decision.nonce) { None } else { decide(&found) };
+            let Some(decision) = wanted else { return self.publish(address, found).await };
+            if found.decision.removing_until > now() {
+                tokio::time::sleep(POLL).await;
+            } else {
+                let decision = Decision { nonce: simulation::random(), ..decision };
+                nonce = Some(decision.nonce);
+                let check = stored::check(address, Timestamp(now().0 + RETRY));
+                self.write_unfenced(vec![found.swap(address, &decision), check]).await?;
+            }
+            found = self.read_home(address).await?;
+        }
+        Err(HomeError::busy("Another change of this name is in progress."))
+    }
+
+    /// Sends an unpublished record to the other sites, and then adds it to the index. This node knows the record afterwards.
+    async fn publish(self: &Arc<Self>, address: &BareJid, found: StoredHome) -> Result<StoredHome, HomeError> {
+        found.listed.iter().for_each(|entry| _ = self.options.sites.homes().merge_entry(entry));
+        if let Some(record) = found.unpublished() {
+            let entry = HomeEntry { address: address.clone(), is_room: found.decision.is_room, record };
+            self.announce_record(&entry).await?;
+            self.keep_records(vec![entry]).await?;
+        }
+        Ok(found)
+    }
+
+    /// Appends a record to the logs for all other sites, in front of the later stanzas of its address.
+    pub(super) async fn announce_record(self: &Arc<Self>, entry: &HomeEntry) -> Result<(), HomeError> {
+        self.notify_sites(&self.other_sites(), partition_of(&entry.address), &NewRecord(entry.clone())).await
+    }
+
+    /// Appends a notice to one log for each of these sites, and waits until it is stored.
+    pub(super) async fn notify_sites<N: SiteNotice>(
+        self: &Arc<Self>,
+        sites: &[SiteId],
+        partition: Partition,
+        notice: &N,
+    ) -> Result<(), HomeError> {
+        let stored = until_safe(|completion| {
+            for site in sites {
+                self.notify_site(*site, partition, notice, DeliveryContext::new(completion.clone(), None));
+            }
+            completion.settle();
+        });
+        stored.await.map_err(|_| HomeError::busy("The log for another site could not be written."))
+    }
+
+    /// Waits until all other sites know this record, or a newer one.
+    pub(super) async fn confirm_record(self: &Arc<Self>, entry: &HomeEntry) -> Result<(), HomeError> {
+        let ask = |site| self.ask_site(site, NewRecord(entry.clone()));
+        try_join_all(self.other_sites().into_iter().map(ask)).await?;
+        Ok(())
+    }
+
+    /// Adds records to the index, unless it has newer ones. Returns when the nodes of this site know them.
+    pub(super) async fn keep_records(self: &Arc<Self>, kept: Vec<HomeEntry>) -> Result<(), HomeError> {
+        let (mut writes, me) = (vec![], self.options.sites.me());
+        for entry in &kept {
+            let known = self.options.sites.homes().get(entry.address.as_str());
+            if known < Some(entry.record) {
+                writes.push(entry.write());
+                writes.extend(known.map(|known| entry.with(known).removal()));
+                // Nothing may use the name here, if the answer to a claim was lost or this site was recovered.
+                if entry.record.home == me && entry.record.version > 1 {
+                    writes.push(stored::check(&entry.address, Timestamp(now().0 + RETRY)));
+                }
+            }
+        }
+        self.write_changes(HomeChanges { kept, forgotten: vec![] }, writes).await
+    }
+
+    /// Stores changes of the index together with an entry of this node's log, and then tells all nodes.
+    pub(super) async fn write_changes(
+        self: &Arc<Self>,
+        changes: HomeChanges,
+        writes: Vec<Write>,
+    ) -> Result<(), HomeError> {
+        if !writes.is_empty() {
+            // The store gets the entries in the order of their ids.
+            let written = {
+                let (writer, end) = &mut *lock(&self.homes.log);
+                if writer.is_empty() || now().0 > end.at.0 + super::follow::LOG_IDLE_MAX / 2 {
+                    (*writer, *end) = (format!("{:016x}", simulation::random()), Default::default());
+                }
+                let appended = changes.append(writer, end, now());
+                self.storage.write(Batch::unfenced(appended.into_iter().chain(writes).collect()))
+            };
+            written.await?;
+        }
+        self.apply_home_changes(&changes);
+        self.ask_nodes::<()>(self.others(), &NodeRequest::Changed(changes)).await;
+        Ok(())
+    }
+
+    pub(super) fn apply_home_changes(self: &Arc<Self>, changes: &HomeChanges) {
+        let homes = self.options.sites.homes();
+        changes.kept.iter().for_each(|entry| _ = homes.merge_entry(entry));
+        changes.forgotten.iter().for_each(|entry| homes.forget(entry));
+    }
+
+    /// Sends a request to these nodes. A node that does not answer in time gives `None`.
+    pub(super) async fn ask_nodes<A: serde::de::DeserializeOwned>(
+        self: &Arc<Self>,
+        nodes: Vec<u64>,
+        request: &NodeRequest,
+    ) -> Vec<Option<A>> {
+        let json: Box<str> = serde_json::to_string(request).unwrap_or_default().into();
+        let ask = |node| self.request(node, Request::Homes(json.clone()), NODE_TIME_MAX);
+        let read = |response| match response {
+            Ok(Response::Text(json)) => serde_json::from_str(&json).ok(),
+            _ => None,
+        };
+        join_all(nodes.into_iter().map(ask)).await.into_iter().map(read).collect()
+    }
+
+    /// Handles a [`NodeRequest`], and calls `respond` with the answer as JSON.
+    pub(crate) fn handle_home_request(self: &Arc<Self>, json: &str, respond: impl FnOnce(String) + Send + 'static) {
+        match serde_json::from_str(json) {
+            Ok(NodeRequest::Changed(changes)) => {
+                self.apply_home_changes(&changes);
+                respond("null".into());
+            }
+            Ok(NodeRequest::Rooms) => respond(serde_json::json!(self.running_rooms()).to_string()),
+            Err(_) => self.count_dropped("home_request"),
+        }
+    }
+
+    /// The record of an address in the memory of this node, if a site has the name.
+    pub(super) fn record_in_use(&self, address: &BareJid) -> Option<HomeRecord> {
+        let table = self.options.sites.table()?;
+        self.options.sites.homes().get(address.as_str()).filter(|record| record.is_in_use(&table))
+    }
+}
