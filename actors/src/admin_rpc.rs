@@ -46,6 +46,8 @@ pub enum Request {
     ReloadGroup(#[serde(with = "muster_proto::wire::VariantSince::<9>")] GroupId),
     /// A request about the sites.
     Sites(#[serde(with = "muster_proto::wire::VariantSince::<10>")] SitesRequest),
+    /// A request about the home registry, as JSON.
+    Homes(#[serde(with = "muster_proto::wire::VariantSince::<10>")] Box<str>),
 }
 
 /// The response to a [`Request`], or to a stanza of [`System::request`].
@@ -241,6 +243,11 @@ impl NodeContext {
             }
             Request::Sites(request) => {
                 self.handle_sites_request(request, move |response| context.respond(from, id, response));
+            }
+            Request::Homes(json) => {
+                self.handle_home_request(&json, move |json| {
+                    context.respond(from, id, Response::Text(json.into()))
+                });
             }
             Request::Admin(text) => {
                 let request = AdminRequest { text, id, from, context: Arc::downgrade(self) };

@@ -101,6 +101,8 @@ pub struct NodeContext {
     pub file_deleter: OnceLock<crate::FileDeleter>,
     /// Removes accounts from the administrators of the stored domains.
     pub administrator_removals: OnceLock<tokio::sync::mpsc::Sender<crate::accounts::AdministratorRemoval>>,
+    /// The work on the home registry.
+    pub(crate) homes: crate::site::homes::Homes,
     /// Entities without a replica.
     pub repair: ReplicaRepair,
     /// Whether all slots have arrived and all nodes had their replicas, at least once since the start.
@@ -175,6 +177,7 @@ impl NodeContext {
             group_reloads: GroupReloads::default(),
             file_deleter: OnceLock::new(),
             administrator_removals: OnceLock::new(),
+            homes: Default::default(),
             repair: ReplicaRepair::new(parts.copies_min),
             settled: AtomicBool::new(false),
             table: ArcSwap::from_pointee(Table::default()),

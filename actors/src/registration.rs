@@ -8,6 +8,7 @@ use muster_proto::Element;
 use muster_proto::accounts::{self, AccountError, Operation};
 use muster_proto::invitations::{self, Invitation, Reservation, Token};
 use muster_proto::machine::store_error;
+use muster_proto::sasl::Credentials;
 use muster_proto::stanza::{Condition, PresenceType, Stanza, StanzaError};
 use muster_proto::store::{Query, Reply};
 use muster_proto::stream::Registrant;
@@ -16,6 +17,7 @@ use muster_proto::{ns, xml::Build};
 use crate::context::{NodeContext, now};
 use crate::key_derivation;
 use crate::replication::completion::DeliveryContext;
+use crate::site::homes::invitations::RegisterInvited;
 
 impl NodeContext {
     /// The invitation of this token, if it can create an account now.
@@ -23,6 +25,10 @@ impl NodeContext {
     /// # Errors
     /// There is no such invitation, or the store does not answer.
     pub async fn invitation(self: &Arc<Self>, token: &Token) -> Result<Invitation, StanzaError> {
+        if self.options.sites.is_enabled() {
+            let (_, invitation) = self.find_invitation(token).await?;
+            return Ok(Some(invitation).filter(|it| it.is_open(now())).ok_or(AccountError::NoInvitation)?);
+        }
         Ok(accounts::invitation(&self.accounts(), token, now()).await?)
     }
 
@@ -71,22 +77,42 @@ impl NodeContext {
         let derived = key_derivation::offload(move || key_derivation::derive(&password, rounds)).await;
         let credentials =
             derived.map_err(|_| Condition::InternalServerError)?.map_err(|_| Condition::NotAcceptable)?;
+        let Some(token) = invitation.as_ref().filter(|_| self.options.sites.is_enabled()) else {
+            return self.register_here(&account, credentials, invitation).await;
+        };
+        let (site, _) = self.find_invitation(token).await?;
+        self.ask_site(site, RegisterInvited { account, credentials, token: token.path() })
+            .await?
+            .map_or(Ok(()), Err)
+    }
+
+    /// Creates the account of a registration at this site, which has its invitation.
+    pub(crate) async fn register_here(
+        self: &Arc<Self>,
+        account: &BareJid,
+        credentials: Credentials,
+        invitation: Option<Token>,
+    ) -> Result<(), StanzaError> {
         match invitation {
-            None => Operation::Create(Box::new(credentials)).run(&self.accounts(), &account).await?,
+            None => Operation::Create(Box::new(credentials)).run(&self.accounts(), account).await?,
             Some(token) => {
-                if accounts::register(&self.accounts(), &account, &credentials, &token).await? {
+                if accounts::register(&self.accounts(), account, &credentials, &token).await? {
                     let preauth = Element::bare("preauth", ns::PARS).with("token", token.to_string());
                     let request = Stanza::presence(PresenceType::Subscribe).with_from(account.clone());
                     self.route(request.with_to(token.owner).with(&preauth), DeliveryContext::default());
                 }
             }
         }
-        self.audit(&account, &account, "register", &Ok(()));
+        self.audit(account, account, "register", &Ok(()));
         metrics::counter!("muster_registrations_total").increment(1);
         Ok(())
     }
 
-    async fn check_reservation(&self, account: &BareJid, token: Option<&Token>) -> Result<(), StanzaError> {
+    pub(crate) async fn check_reservation(
+        &self,
+        account: &BareJid,
+        token: Option<&Token>,
+    ) -> Result<(), StanzaError> {
         let query = Query::Field(invitations::reservations(account.domain().as_str()), account.to_string());
         let reply = self.storage.query(query).await.map_err(|error| store_error(&error))?;
         let Reply::Document(Some(json)) = reply else { return Ok(()) };

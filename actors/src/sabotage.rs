@@ -13,6 +13,10 @@ pub const FENCE_OFF: &str = "fence-off";
 pub const TOKENS_STAY: &str = "tokens-stay";
 /// Repeated messages are handled again.
 pub const DEDUP_OFF: &str = "dedup-off";
+/// Every site grants every name, without its registrar.
+pub const SITE_GRANTS_TWICE: &str = "site-grants-twice";
+/// A move copies the data without waiting for the stanzas that other sites have sent before.
+pub const SITE_MOVE_NO_MARKERS: &str = "site-move-no-markers";
 /// A stanza with the text `abort-at-sender`, `abort-at-session` or `abort-at-room` ends the process that handles it there.
 pub const POISON: &str = "poison";
 

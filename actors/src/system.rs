@@ -334,6 +334,9 @@ impl System {
         if self.context.table().owner(Role::Sessions, Slot(0)).is_none() {
             return Err("no node owns accounts yet");
         }
+        if !self.context.knows_homes() {
+            return Err("recovering: reading the home registries of the other sites");
+        }
         if !self.context.settled.load(Ordering::Relaxed) {
             if !self.is_settled() {
                 return Err("starting: receiving slots and building replicas");
@@ -380,6 +383,7 @@ impl System {
     /// Requests slots as soon as the other nodes can be informed of the move.
     async fn join(self) {
         self.context.load_site_table().await;
+        self.context.load_homes().await;
         self.context.load_groups().await;
         match self.cluster.join().await {
             Ok(()) => tracing::info!("this node is a member of the cluster; slots are moving to it"),

@@ -188,6 +188,8 @@ pub struct Component {
     pub rights: Rights,
     /// The policy for stanzas that a lost connection has not confirmed.
     pub unconfirmed: Unconfirmed,
+    /// The name of the site to which it connects. Empty or unknown: the primary site.
+    pub site: String,
 }
 
 /// The policy for stanzas that a lost connection of a component has not confirmed.

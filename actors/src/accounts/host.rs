@@ -7,11 +7,13 @@ use futures_util::future::join_all;
 use jid::BareJid;
 use muster_cluster::simulation;
 use muster_proto::accounts::{
-    AccountEnvironment, AccountQuery, Change, Message, Operation, Outcome, Selection, within_quota,
+    AccountEnvironment, AccountError, AccountQuery, Change, Message, Operation, Outcome, Selection,
+    within_quota,
 };
 use muster_proto::machine::Timestamp;
 use muster_proto::options::Options;
 use muster_proto::sasl::Credentials;
+use muster_proto::site::SiteTable;
 use muster_proto::store::{Query, Reply, StoreError, Write};
 use muster_proto::upload::FileLocation;
 use tokio::sync::{mpsc, oneshot};
@@ -82,7 +84,7 @@ impl NodeContext {
             Operation::SetEnabled(false) => Some("disable"),
             Operation::RevokeDevice { .. } => Some("revoke device"),
             Operation::Close | Operation::Remove => Some("remove"),
-            Operation::Purge | Operation::Redeem(_) => None,
+            Operation::Purge | Operation::ClaimName | Operation::Redeem(_) => None,
         };
         let outcome = operation.run(&self.accounts(), &account).await;
         if let Some(change) = change {
@@ -157,18 +159,51 @@ impl AccountEnvironment for AccountHost {
         let is_removal = matches!(change, Change::Remove);
         let changed = self.providers.change(address, change, related);
         if matches!(change, Change::Create(_) | Change::Mirror(_, None)) {
+            let was_site = self.options().sites.is_enabled();
+            self.claim_name(address).await?;
             let domain = self.options().domain(address.domain().as_str());
             let has_quota = domain.is_some_and(|domain| domain.quota.accounts_max.is_some());
             let _turn = if has_quota { Some(self.providers.creation_turn(address).await) } else { None };
             let query = AccountQuery::Count(address.domain().to_string(), Selection::All);
             let count = async { self.providers.read(query.into()).await };
-            return within_quota(self, address, count, changed).await;
+            within_quota(self, address, count, changed).await?;
+            // The cluster has become a site meanwhile, and its list of accounts can lack this one.
+            return if !was_site && self.options().sites.is_enabled() {
+                self.claim_name(address).await
+            } else {
+                Ok(())
+            };
         }
         changed.await?;
         if let (true, HostProcess::Node(context)) = (is_removal, &self.process) {
             context.erase_logins(address);
         }
         Ok(())
+    }
+
+    async fn claim_name(&self, address: &BareJid) -> Outcome {
+        match &self.process {
+            HostProcess::Node(context) if context.options.sites.is_enabled() => {
+                Box::pin(context.claim_account(address)).await
+            }
+            HostProcess::Node(_) => Ok(()),
+            HostProcess::CommandLine(_) => match self.query(Query::Document(SiteTable::key())).await? {
+                Reply::Document(Some(_)) => Err(AccountError::Site(
+                    "This store belongs to a site. Only a running node can ask whether the name is free."
+                        .into(),
+                )),
+                _ => Ok(()),
+            },
+        }
+    }
+
+    async fn release_name(&self, address: &BareJid) {
+        if let HostProcess::Node(context) = &self.process
+            && context.options.sites.is_enabled()
+            && let Err(error) = Box::pin(context.release_account(address)).await
+        {
+            tracing::info!(%error, "the name of a removed account is released later");
+        }
     }
 
     async fn delete_file(&self, place: FileLocation) -> bool {

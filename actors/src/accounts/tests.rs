@@ -74,6 +74,7 @@ async fn providers(is_verify_only: bool, accounts_max: usize, time_max: Duration
 /// The keys that a login with PLAIN adds to Juliet's account.
 fn missing_keys() -> NewKeys {
     let at = SaslContext {
+        guest_prefix: String::new(),
         domain: DOMAIN.into(),
         tls: None,
         binding_offered: false,

@@ -57,19 +57,29 @@ impl<M: EntityKind> EntityActor<M> {
             match (self.effects_if_missing(&envelope.body), envelope.body) {
                 (effects, Call::Input(_, delivery)) => {
                     let (lsn, effects) = (self.replica.appended(), effects.unwrap_or_default());
-                    let held = UncommittedEffects { lsn, effects, delivery, pending: None, commits: false, _reserved: None };
+                    let held = UncommittedEffects {
+                        lsn,
+                        effects,
+                        delivery,
+                        pending: None,
+                        commits: false,
+                        _reserved: None,
+                    };
                     self.perform_all(held, ctx);
                 }
                 (_, Call::Leave(_)) => self.report_left(),
                 _ => {}
             }
         }
-        let (asked, creates) = (envelopes.len(), envelopes.iter().any(|it| self.effects_if_missing(&it.body).is_none()));
+        let (asked, creates) =
+            (envelopes.len(), envelopes.iter().any(|it| self.effects_if_missing(&it.body).is_none()));
         self.state = State::Loading(envelopes);
         if asked > 0 {
             let (context, address) = (self.context.clone(), self.address.clone());
             let found = async move { context.locate_room(&address, creates).await };
-            ctx.spawn(found.into_actor(self).map(move |found, owner, ctx| owner.on_residence(found, asked, ctx)));
+            ctx.spawn(
+                found.into_actor(self).map(move |found, owner, ctx| owner.on_residence(found, asked, ctx)),
+            );
         } else if self.writes.is_some() {
             ctx.run_later(HANDOVER_RETRY, |owner, ctx| owner.answer_as_missing(0, ctx));
         } else {
@@ -87,7 +97,10 @@ impl<M: EntityKind> EntityActor<M> {
             machine.exists()
         });
         let continues = |effect: &Effect<M>| {
-            !matches!(effect, Effect::Route(_) | Effect::Fanout { .. } | Effect::Order(..) | Effect::Persist(_, None))
+            !matches!(
+                effect,
+                Effect::Route(_) | Effect::Fanout { .. } | Effect::Order(..) | Effect::Persist(_, None)
+            )
         };
         (!exists.unwrap_or(false) && !out.effects.iter().any(continues)).then_some(out.effects)
     }
@@ -111,7 +124,9 @@ impl<M: EntityKind> EntityActor<M> {
                     self.context.route_error(&stanza, error.clone(), &delivery);
                     delivery.completion.settle();
                 }
-                (Call::Input(Input::Order(order), delivery), _) => self.context.order(&self.address, order, delivery),
+                (Call::Input(Input::Order(order), delivery), _) => {
+                    self.context.order(&self.address, order, delivery)
+                }
                 _ => {}
             }
         }

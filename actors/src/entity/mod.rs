@@ -9,6 +9,7 @@ mod client_inputs;
 mod effects;
 mod fair_queue;
 mod handover;
+mod home;
 mod idle;
 pub mod input;
 pub mod mailbox;
@@ -30,10 +31,10 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use actix::{Actor, ActorContext, ActorFutureExt, AsyncContext, Context, Handler, SpawnHandle, WrapFuture};
+use actix::{Actor, ActorContext, AsyncContext, Context, Handler, SpawnHandle};
 use jid::BareJid;
 use muster_cluster::{Lsn, hash64};
-use muster_proto::machine::{Effect, Env, Out, Read, Timestamp};
+use muster_proto::machine::{Effect, Env, Out, Timestamp};
 use muster_proto::session::Input;
 use muster_proto::stanza::Condition;
 use muster_proto::store::{Reply, StoreError};
@@ -439,9 +440,7 @@ impl<M: EntityKind> Actor for EntityActor<M> {
 
     fn started(&mut self, ctx: &mut Context<Self>) {
         if matches!(self.state, State::Loading(_)) {
-            let queries = Read::initial::<M>(&self.address).map(|read| self.context.providers.read(read));
-            let replies = futures_util::future::try_join_all(queries.collect::<Vec<_>>());
-            ctx.spawn(replies.into_actor(self).map(|replies, owner, ctx| owner.loaded(replies, ctx)));
+            self.begin_loading(ctx);
         }
     }
 }

@@ -445,6 +445,7 @@ pub(super) fn requests() -> Vec<Request> {
         Request::Admin("traffic".into()),
         Request::ReloadGroup(GroupId::new("capulet.lit", "household")),
         Request::Sites(crate::site::table::SitesRequest::Links),
+        Request::Homes("\"Rooms\"".into()),
     ]
 }
 

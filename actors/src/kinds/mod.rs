@@ -73,6 +73,11 @@ pub trait EntityKind: Machine<Input: EntityInput> + Clone + Send + Unpin {
         0
     }
 
+    /// Whether the machine has been created. A room needs its name for that.
+    fn exists(&self) -> bool {
+        true
+    }
+
     /// The number of client sessions in the machine, for operators.
     fn sessions(&self) -> usize {
         0

@@ -19,6 +19,10 @@ impl EntityKind for Room {
         (to.node().is_some() && options.conference(to.domain().as_str()).is_some()).then(|| to.to_bare())
     }
 
+    fn exists(&self) -> bool {
+        Self::exists(self)
+    }
+
     fn records(&self) -> usize {
         Self::records(self)
     }

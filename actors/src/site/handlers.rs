@@ -23,11 +23,19 @@ pub type NoticeWork = LocalBoxFuture<'static, Result<(), String>>;
 /// The requests that this site answers, by name.
 pub const REQUESTS: &[(&str, RequestHandler)] = &[
     request::<crate::connection::relay::ScramHashes>(),
+    request::<super::homes::claims::Claim>(),
+    request::<super::homes::records::NewRecord>(),
+    request::<super::homes::upkeep::ForgetRecord>(),
+    request::<super::homes::exchange::ReadDigests>(),
+    request::<super::homes::exchange::ReadRecords>(),
+    request::<super::homes::invitations::ReadInvitation>(),
+    request::<super::homes::invitations::RegisterInvited>(),
     // Add: request::<YourRequest>(),
 ];
 
 /// The notices that this site applies, by name.
 pub const NOTICES: &[(&str, NoticeHandler)] = &[
+    notice::<super::homes::records::NewRecord>(),
     // Add: notice::<YourNotice>(),
 ];
 
@@ -42,13 +50,17 @@ impl NodeContext {
     }
 
     /// Runs on each node that has received another table of sites, and at the start of a node of a site.
-    pub(super) fn on_site_table(self: &Arc<Self>) {}
+    pub(super) fn on_site_table(self: &Arc<Self>) {
+        self.start_homes();
+    }
 
     /// Runs on each node when it regards a link as down, and when the link is up again.
     pub(super) fn on_link_change(self: &Arc<Self>, _site: SiteId, _is_down: bool) {}
 
     /// Runs on each node when it has connected to a site: after its own start, and after every interruption.
-    pub(super) fn on_site_connected(self: &Arc<Self>, _site: SiteId) {}
+    pub(super) fn on_site_connected(self: &Arc<Self>, site: SiteId) {
+        self.compare_homes_with(site);
+    }
 }
 
 const fn request<R: SiteRequest>() -> (&'static str, RequestHandler) {

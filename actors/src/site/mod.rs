@@ -6,6 +6,7 @@ pub mod frames;
 pub mod handlers;
 mod handshake;
 pub mod links;
+pub mod homes;
 pub mod logs;
 mod multiplexer;
 pub mod requests;

@@ -3,7 +3,7 @@
 use jid::BareJid;
 use muster_actors::AccountHost;
 use muster_actors::storage::{Batch, Storage};
-use muster_proto::accounts::AccountEnvironment;
+use muster_proto::accounts::{AccountEnvironment, AccountError};
 use muster_proto::datetime;
 use muster_proto::domains::DomainRef;
 use muster_proto::groups::{self, GroupId};
@@ -73,6 +73,12 @@ pub(crate) async fn create(
             Some(_) => return Err(UserError::ClosedGroup(id.clone())),
             None => return Err(UserError::UnknownGroup(id.clone())),
         }
+    }
+    if let Some(name) = &name {
+        host.claim_name(name).await.map_err(|error| match error {
+            AccountError::Elsewhere(_) => UserError::Exists(name.clone()),
+            error => UserError::Unavailable(name.clone(), error),
+        })?;
     }
     let now = muster_actors::now();
     let invitation = Invitation {

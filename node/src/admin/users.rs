@@ -230,7 +230,7 @@ impl Users {
     async fn run(&self, jid: BareJid, operation: Operation) -> Result<BareJid, UserError> {
         match operation.run(&self.host, &jid).await {
             Ok(()) => Ok(jid),
-            Err(AccountError::Exists) => Err(UserError::Exists(jid)),
+            Err(AccountError::Exists | AccountError::Elsewhere(_)) => Err(UserError::Exists(jid)),
             Err(AccountError::Unknown) => Err(UserError::Unknown(jid)),
             Err(AccountError::ReadOnly) => Err(UserError::ReadOnly(jid)),
             Err(AccountError::Domain(why)) => Err(UserError::Quota(jid, why)),

@@ -146,6 +146,8 @@ pub struct Component {
     pub rights: Rights,
     /// The handling of unconfirmed stanzas after a connection is lost.
     pub unconfirmed: Unconfirmed,
+    /// The name of the site to which it connects. It is the same at every site. The default is the primary site.
+    pub site: String,
 }
 
 /// Checks the names, the addresses and the limits.

@@ -147,7 +147,13 @@ fn components(config: &Config) -> Result<Vec<Component>, SetupError> {
             BareJid::new(&component.name).map_or_else(|_| component.name.clone(), |jid| jid.to_string());
         let rights = component.rights.clone();
         let secret = trimmed(read_secret(file)?);
-        Ok(Component { name, secret, rights, unconfirmed: component.unconfirmed })
+        Ok(Component {
+            name,
+            secret,
+            rights,
+            unconfirmed: component.unconfirmed,
+            site: component.site.clone(),
+        })
     };
     config.components.iter().map(component).collect()
 }

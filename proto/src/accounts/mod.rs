@@ -72,6 +72,14 @@ pub trait AccountEnvironment {
         change: Change<'_>,
         related: Vec<Write>,
     ) -> impl Future<Output = Outcome>;
+    /// Makes this site the home of a name that has no account. [`AccountEnvironment::change`] does this for a new account.
+    fn claim_name(&self, _address: &BareJid) -> impl Future<Output = Outcome> {
+        async { Ok(()) }
+    }
+    /// Frees the name of a purged account for the other sites, if that is possible now.
+    fn release_name(&self, _address: &BareJid) -> impl Future<Output = ()> {
+        async {}
+    }
     /// Deletes an uploaded file. Returns whether the file is gone.
     fn delete_file(&self, place: FileLocation) -> impl Future<Output = bool>;
     /// Whether [`AccountEnvironment::deliver`] reaches a cluster.
@@ -101,6 +109,8 @@ pub enum Message {
 pub enum Operation {
     /// Creates the account. At most one of several simultaneous attempts succeeds.
     Create(Box<Credentials>),
+    /// Claims the name for this site, so that an invitation can reserve it.
+    ClaimName,
     /// Sets the password and revokes all access. If the user made the change, the session with this number continues.
     SetPassword(Box<Credentials>, Option<u64>),
     /// Enables the account, or disables it and revokes all access.
@@ -128,6 +138,12 @@ pub enum AccountError {
     /// The account exists already.
     #[error("This user name is taken.")]
     Exists,
+    /// The name has its home at this other site.
+    #[error("This user name is taken.")]
+    Elsewhere(crate::site::SiteId),
+    /// Another site must decide or confirm, and cannot do so now. The text says why.
+    #[error("{0}")]
+    Site(String),
     /// The account does not exist.
     #[error("This account does not exist.")]
     Unknown,
@@ -185,7 +201,7 @@ impl From<AccountError> for StanzaError {
             AccountError::Store(error) => return store_error(error),
             AccountError::NoInvitation => return registration::no_invitation(),
             AccountError::Domain(_) => Condition::NotAllowed,
-            AccountError::Exists => Condition::Conflict,
+            AccountError::Exists | AccountError::Elsewhere(_) => Condition::Conflict,
             AccountError::Spelling(_) => Condition::NotAcceptable,
             AccountError::Unknown => Condition::RegistrationRequired,
             AccountError::OtherName(_)
@@ -193,9 +209,10 @@ impl From<AccountError> for StanzaError {
             | AccountError::HasRole
             | AccountError::ReadOnly
             | AccountError::DisabledBySource => Condition::NotAllowed,
-            AccountError::Busy | AccountError::NotPurged | AccountError::Unconfirmed => {
-                Condition::ResourceConstraint
-            }
+            AccountError::Busy
+            | AccountError::NotPurged
+            | AccountError::Unconfirmed
+            | AccountError::Site(_) => Condition::ResourceConstraint,
         };
         condition.text(error.to_string())
     }
@@ -212,6 +229,7 @@ impl Operation {
     pub async fn run(self, host: &impl AccountEnvironment, account: &BareJid) -> Outcome {
         match self {
             Self::Create(credentials) => creation::create(host, account, &credentials, vec![]).await,
+            Self::ClaimName => host.claim_name(account).await,
             Self::SetPassword(credentials, by) => access::set_password(host, account, &credentials, by).await,
             Self::SetEnabled(enabled) => access::set_enabled(host, account, enabled).await,
             Self::RevokeDevice { client, device } => {

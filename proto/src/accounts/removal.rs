@@ -90,6 +90,9 @@ pub(super) async fn purge(host: &impl AccountEnvironment, address: &BareJid) -> 
         true => complete(host, address, &lock).await,
         false => erase_without_cluster(host, address).await,
     };
+    if purged.is_ok() && lock.check(host).is_ok() {
+        host.release_name(address).await;
+    }
     lock.release(host).await;
     files::delete_due(host, address.domain().as_str()).await?;
     purged.or_else(|error| if error == AccountError::NotPurged { Ok(()) } else { Err(error) })
@@ -165,6 +168,7 @@ pub(super) async fn complete(host: &impl AccountEnvironment, address: &BareJid, 
     let mut writes = records::closing_writes(address);
     writes.extend(records::erasure_writes(address));
     writes.push(Revocation::default().confirmation(address));
+    writes.extend(options.name_check(address, host.now()));
     writes.push(Write::Put(tombstone(address), host.now().0.to_string().into_bytes()));
     host.change(address, Change::Remove, writes).await?;
     Ok(host.write(vec![Write::RemoveField(records, address.to_string())]).await?)

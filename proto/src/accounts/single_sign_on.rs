@@ -25,6 +25,8 @@ impl From<AccountError> for BearerError {
         match error {
             AccountError::Store(_)
             | AccountError::Busy
+            | AccountError::Site(_)
+            | AccountError::Elsewhere(_)
             | AccountError::NotPurged
             | AccountError::Unconfirmed => Self::Unavailable(error.to_string()),
             error => Self::Invalid(error.to_string()),

@@ -39,6 +39,11 @@ impl Room {
         });
     }
 
+    /// Whether the room has been created.
+    pub fn exists(&self) -> bool {
+        self.exists
+    }
+
     /// A description of the room for administrators, as JSON.
     pub fn inspect(&self) -> Value {
         let occupant = |occupant: &super::Occupant| {

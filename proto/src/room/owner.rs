@@ -127,7 +127,7 @@ impl Room {
         out: &mut Out<Self>,
     ) {
         items.extend(self.revocations(&config, &items));
-        let mut writes = self.config_writes(&config);
+        let mut writes = self.config_writes(&config, env);
         if config.persistent {
             writes.extend(self.affiliation_writes(&items));
             if let Some(settings) = &settings {
@@ -175,11 +175,11 @@ impl Room {
         Ok(items)
     }
 
-    fn config_writes(&self, new: &Config) -> Vec<Write> {
+    fn config_writes(&self, new: &Config, env: &Env<'_>) -> Vec<Write> {
         match (self.config.persistent, new.persistent) {
             (false, true) => self.writes_for_whole_room(new),
             (true, true) => vec![self.document(new), self.listing(new)],
-            (true, false) => self.remove_all_writes(),
+            (true, false) => self.remove_all_writes(env),
             (false, false) => vec![],
         }
     }
@@ -237,7 +237,7 @@ impl Room {
     }
 
     fn destroy(&mut self, iq: Stanza, destroy_element: Element, env: &Env<'_>, out: &mut Out<Self>) {
-        let writes = if self.config.persistent { self.remove_all_writes() } else { vec![] };
+        let writes = if self.config.persistent { self.remove_all_writes(env) } else { vec![] };
         self.store_then(writes, iq, env, out, move |room, iq, env, out| {
             let notice = Notice { destroy: Some(destroy_element), ..Notice::default() };
             for occupant in room.occupants.iter() {

@@ -349,7 +349,7 @@ impl Room {
     }
 
     /// The writes that remove the whole room.
-    pub(super) fn remove_all_writes(&self) -> Vec<Write> {
+    pub(super) fn remove_all_writes(&self, env: &Env<'_>) -> Vec<Write> {
         let key = |collection| Key::new(collection, self.address.as_str());
         let mut writes = vec![
             Write::Remove(key(collection::ROOM)),
@@ -362,6 +362,7 @@ impl Room {
             self.unlisting(),
         ];
         writes.extend(self.quota_release_write());
+        writes.extend(env.options.name_check(&self.address, env.now));
         writes.extend(self.affiliations.keys().map(|user| {
             Write::RemoveField(Key::new(collection::MEMBERSHIPS, user.as_str()), self.address.to_string())
         }));

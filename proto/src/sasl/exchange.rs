@@ -37,6 +37,8 @@ pub struct SaslContext {
     pub client: Option<String>,
     /// Fresh and unpredictable, printable ASCII: the server's part of a nonce, and the name of an anonymous user.
     pub nonce: String,
+    /// The beginning of the name of an anonymous user: the prefix of this site.
+    pub guest_prefix: String,
     /// The secret for the salts of unknown users: [`crate::options::Options::sasl_secret`].
     pub secret: [u8; 32],
     /// The number of iterations that unknown users seem to have.
@@ -363,7 +365,8 @@ impl Exchange {
             Mechanism::OAuthBearer => self.oauth_bearer(message),
             Mechanism::External => self.external(message),
             Mechanism::Anonymous => {
-                let name: String = self.context.nonce.chars().filter(char::is_ascii_alphanumeric).collect();
+                let mut name = self.context.guest_prefix.clone();
+                name.extend(self.context.nonce.chars().filter(char::is_ascii_alphanumeric));
                 let account = self.account_of(&name).ok_or(Failure::TemporaryAuthFailure)?;
                 Ok(Step::Success { account, anonymous: true, data: None })
             }

@@ -13,6 +13,7 @@ const DOMAIN: &str = "capulet.lit";
 
 fn at(nonce: &str) -> SaslContext {
     SaslContext {
+        guest_prefix: String::new(),
         domain: DOMAIN.to_owned(),
         tls: None,
         binding_offered: false,

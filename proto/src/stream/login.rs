@@ -201,6 +201,7 @@ impl Stream {
             offer: self.downgrade_protection_input(domain, env),
             client: requests.as_ref().and_then(|requests| requests.client()),
             nonce: self.nonces.generate(env),
+            guest_prefix: env.options.own_prefix(),
             secret: env.options.sasl_secret,
             iterations: env.options.sasl_iterations,
             provider: domain.provider,

@@ -138,6 +138,18 @@ pub const JOIN_TOKENS: Collection = "join-tokens";
 pub const ISSUED_INVITATIONS: Collection = "issued-invitations";
 /// Document of the owner `cluster`: the table of sites, JSON.
 pub const SITES: Collection = "sites";
+/// Map of a bucket of the home registry: one field per record (address, line feed, version, home, state, kind), value empty.
+pub const HOMES: Collection = "homes";
+/// Document of an account or a room: the last change of its home record by this site, JSON.
+pub const HOME: Collection = "home";
+/// Log of a node: the home records that it has written recently, JSON.
+pub const HOME_CHANGES: Collection = "home-changes";
+/// Map of the owner `cluster`: the end of each log in [`HOME_CHANGES`], value JSON.
+pub const HOME_WRITERS: Collection = "home-writers";
+/// Map of the owner `cluster`: addresses whose home records need a check, field = due time and address, value empty.
+pub const HOME_CHECKS: Collection = "home-checks";
+/// Document of the owner `cluster`: how complete the home registry is, JSON.
+pub const HOME_PROGRESS: Collection = "home-progress";
 /// All collections.
 pub const ALL: &[Collection] = &[
     SITES,
@@ -186,6 +198,12 @@ pub const ALL: &[Collection] = &[
     EVENTS,
     CERTIFICATES,
     LOCK,
+    HOMES,
+    HOME,
+    HOME_CHANGES,
+    HOME_WRITERS,
+    HOME_CHECKS,
+    HOME_PROGRESS,
     REVOCATIONS,
     REMOVALS,
     REFERENCES,

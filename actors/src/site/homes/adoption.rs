@@ -36,9 +36,12 @@ impl NodeContext {
         }
         let domains = self.options.domains.iter().map(|it| (it.name.clone(), it.conference.clone()));
         for (name, conference) in domains.collect::<Vec<_>>() {
-            let names = |collection, owner: &str, range| Query::Names(Key::new(collection, owner), range).into();
-            self.adopt_all(false, false, &|range| AccountQuery::List(name.clone(), Selection::All, range).into())
-                .await?;
+            let names =
+                |collection, owner: &str, range| Query::Names(Key::new(collection, owner), range).into();
+            self.adopt_all(false, false, &|range| {
+                AccountQuery::List(name.clone(), Selection::All, range).into()
+            })
+            .await?;
             self.adopt_all(false, true, &|range| names(collection::RESERVATIONS, &name, range)).await?;
             self.adopt_all(false, true, &|range| names(collection::REMOVALS, &name, range)).await?;
             self.adopt_all(true, true, &|range| names(collection::ROOMS, &conference, range)).await?;
@@ -90,7 +93,8 @@ impl NodeContext {
         }
         if is_temporary {
             let due = Timestamp(now().0 + muster_proto::site::homes::decisions::GRACE);
-            self.write_unfenced(addresses.iter().map(|address| stored::check(address, due)).collect()).await?;
+            self.write_unfenced(addresses.iter().map(|address| stored::check(address, due)).collect())
+                .await?;
         }
         let entries = addresses.into_iter().map(|address| HomeEntry { address, is_room, record: ADOPTED });
         self.keep_records(entries.collect()).await

@@ -71,20 +71,30 @@ impl NodeContext {
     /// The name has another home, or its registrar cannot decide now.
     pub(crate) async fn claim_account(self: &Arc<Self>, address: &BareJid) -> Outcome {
         match self.claim(address, false, true).await? {
-            Some(record) if record.home != self.options.sites.me() => Err(AccountError::Elsewhere(record.home)),
+            Some(record) if record.home != self.options.sites.me() => {
+                Err(AccountError::Elsewhere(record.home))
+            }
             Some(record) if record.state == HomeState::Active => Ok(()),
             _ => Err(AccountError::Busy),
         }
     }
 
     /// Asks the registrar about a room without a record. With `creates`, a free name is claimed.
-    pub(crate) async fn locate_room(self: &Arc<Self>, room: &BareJid, creates: bool) -> Result<Residence, HomeError> {
+    pub(crate) async fn locate_room(
+        self: &Arc<Self>,
+        room: &BareJid,
+        creates: bool,
+    ) -> Result<Residence, HomeError> {
         self.claim(room, true, creates).await?;
         Ok(self.recorded_residence(room).unwrap_or(Residence::Unknown))
     }
 
     /// Reads the stored record of an entity that is about to be loaded.
-    pub(crate) async fn residence(self: &Arc<Self>, address: &BareJid, is_room: bool) -> Result<Residence, HomeError> {
+    pub(crate) async fn residence(
+        self: &Arc<Self>,
+        address: &BareJid,
+        is_room: bool,
+    ) -> Result<Residence, HomeError> {
         let until = Instant::now() + RECOVERY_TIME_MAX;
         while !self.knows_homes() || !self.homes.is_loaded.load(Ordering::Acquire) {
             if Instant::now() > until {
@@ -114,7 +124,11 @@ impl NodeContext {
 
     fn recorded_residence(&self, address: &BareJid) -> Option<Residence> {
         self.record_in_use(address)?;
-        Some(if self.options.location(address) == Location::Here { Residence::Here } else { Residence::Elsewhere })
+        Some(if self.options.location(address) == Location::Here {
+            Residence::Here
+        } else {
+            Residence::Elsewhere
+        })
     }
 
     pub(super) async fn is_stored_room(&self, room: &BareJid) -> Result<bool, HomeError> {
@@ -158,7 +172,8 @@ impl NodeContext {
     /// Notes that a name of this site is needed now, and puts its record in front of its next stanzas.
     async fn renew_name(self: &Arc<Self>, address: &BareJid, is_room: bool) -> Result<StoredHome, HomeError> {
         let me = self.options.sites.me();
-        let own = |found: &StoredHome| found.record().filter(|it| (it.home, it.state) == (me, HomeState::Active));
+        let own =
+            |found: &StoredHome| found.record().filter(|it| (it.home, it.state) == (me, HomeState::Active));
         let renew = |found: &StoredHome| {
             Some(Decision { record: Some(own(found)?), is_room, used: now(), ..found.decision.clone() })
         };
@@ -169,7 +184,11 @@ impl NodeContext {
         Ok(found)
     }
 
-    async fn answer_claim(self: &Arc<Self>, claim: Claim, from: SiteId) -> Result<Option<HomeRecord>, HomeError> {
+    async fn answer_claim(
+        self: &Arc<Self>,
+        claim: Claim,
+        from: SiteId,
+    ) -> Result<Option<HomeRecord>, HomeError> {
         let Claim { address, is_room, creates, known } = claim;
         let entry = |record| HomeEntry { address: address.clone(), is_room, record };
         if let Some(known) = known.filter(|_| from != self.options.sites.me()) {
@@ -178,7 +197,8 @@ impl NodeContext {
         let table = self.table_as_registrar(&address, from).await?;
         let mut confirmed = None;
         for _ in 0..3 {
-            let answer = |found: &StoredHome| decisions::grant(found.record(), confirmed, from, &table, now());
+            let answer =
+                |found: &StoredHome| decisions::grant(found.record(), confirmed, from, &table, now());
             let grant = |found: &StoredHome| match answer(found) {
                 Grant::Free(record) if creates => {
                     Some(Decision { record: Some(record), is_room, used: now(), ..found.decision.clone() })
@@ -219,7 +239,8 @@ impl NodeContext {
                 return Ok(table);
             }
             if let Some(site) = sources.iter().find(is_down).map(|site| table.name(*site)) {
-                let text = format!("The site {me} grants no names until it has read the homes of the site {site}.");
+                let text =
+                    format!("The site {me} grants no names until it has read the homes of the site {site}.");
                 return Err(HomeError::busy(&text));
             }
             if Instant::now() > until {

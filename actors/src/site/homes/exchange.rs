@@ -104,7 +104,8 @@ impl NodeContext {
             progress.is_adopted = true;
             self.store_progress(progress).await?;
         }
-        let (generation, outdated) = (Progress::generation(&table), self.homes.outdated.swap(0, Ordering::AcqRel));
+        let (generation, outdated) =
+            (Progress::generation(&table), self.homes.outdated.swap(0, Ordering::AcqRel));
         let mut missing = progress.sources(&table);
         missing.retain(|site| !merged.contains(&(*site, generation)));
         let is_wanted = |site: &SiteId| outdated & bit(*site) != 0 || missing.contains(site);
@@ -154,7 +155,7 @@ impl NodeContext {
         let homes = self.options.sites.homes();
         let theirs = self.ask_site(site, ReadDigests {}).await?;
         let digests = (0..=u8::MAX).zip(homes.digests().into_iter().zip(theirs));
-        let differing = digests.filter(|(_, (ours, theirs))| ours != theirs && *theirs != 0 || *ours != 0 && *theirs == 0);
+        let differing = digests.filter(|(_, (ours, theirs))| ours != theirs);
         let buckets = stream::iter(differing.map(|(bucket, _)| bucket)).map(Ok);
         buckets.try_for_each_concurrent(BUCKETS_AT_ONCE, |bucket| self.fetch_bucket(site, bucket)).await
     }

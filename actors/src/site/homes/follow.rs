@@ -53,7 +53,8 @@ impl NodeContext {
         let read = |(writer, json): (String, Vec<u8>)| Some((writer, serde_json::from_slice(&json).ok()?));
         let ends: BTreeMap<String, LogEnd> = ends.into_iter().filter_map(read).collect();
         let has_gap = |cursors: &Cursors| {
-            let missed = |(writer, end): (_, &LogEnd)| end.records.saturating_sub(*cursors.get(writer).unwrap_or(&0));
+            let missed =
+                |(writer, end): (_, &LogEnd)| end.records.saturating_sub(*cursors.get(writer).unwrap_or(&0));
             ends.iter().map(missed).any(|missed| missed > HomeChanges::KEPT_MAX / 2)
         };
         match cursors.as_mut().filter(|cursors| !has_gap(cursors)) {
@@ -84,11 +85,18 @@ impl NodeContext {
         self.options.sites.homes().set_adopting(is_adopting);
     }
 
-    async fn follow_log(self: &Arc<Self>, writer: &str, end: LogEnd, cursor: &mut u64) -> Result<(), StoreError> {
+    async fn follow_log(
+        self: &Arc<Self>,
+        writer: &str,
+        end: LogEnd,
+        cursor: &mut u64,
+    ) -> Result<(), StoreError> {
         let key = HomeChanges::log_key(writer);
         while *cursor < end.records {
             let page = Page { after: Some(*cursor), limit: ENTRIES_PER_PAGE, ..Page::default() };
-            let Reply::Page(entries) = self.storage.query(Query::Page(key.clone(), page)).await? else { break };
+            let Reply::Page(entries) = self.storage.query(Query::Page(key.clone(), page)).await? else {
+                break;
+            };
             let Some((last, _)) = entries.last() else { break };
             for (_, json) in &entries {
                 self.apply_home_changes(&serde_json::from_slice(json).unwrap_or_default());
@@ -111,7 +119,9 @@ impl NodeContext {
                 let mut fields = self.read_fields(stored::page(bucket, after, RECORDS_PER_PAGE)).await?;
                 stored::entries(&fields).iter().for_each(|entry| _ = homes.merge_entry(entry));
                 let is_full = fields.len() == RECORDS_PER_PAGE;
-                let Some((last, _)) = fields.pop().filter(|_| is_full) else { return Ok::<_, StoreError>(()) };
+                let Some((last, _)) = fields.pop().filter(|_| is_full) else {
+                    return Ok::<_, StoreError>(());
+                };
                 after = last;
             }
         };

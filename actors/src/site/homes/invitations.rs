@@ -25,7 +25,9 @@ impl SiteRequest for ReadInvitation {
 
     async fn answer(self, context: Arc<NodeContext>, _: SiteId) -> Result<Self::Response, String> {
         let Some(token) = Token::from_path(&self.0) else { return Ok(None) };
-        match accounts::invitation(&context.accounts(), &token, Timestamp(now().0.saturating_sub(GRACE))).await {
+        match accounts::invitation(&context.accounts(), &token, Timestamp(now().0.saturating_sub(GRACE)))
+            .await
+        {
             Ok(invitation) => Ok(Some(invitation)),
             Err(AccountError::NoInvitation) => Ok(None),
             Err(error) => Err(error.to_string()),
@@ -48,6 +50,9 @@ impl SiteRequest for RegisterInvited {
 
     async fn answer(self, context: Arc<NodeContext>, _: SiteId) -> Result<Self::Response, String> {
         let token = Token::from_path(&self.token).ok_or("The invitation cannot be read.")?;
+        if let Err(error) = context.check_reservation(&self.account, Some(&token)).await {
+            return Ok(Some(error));
+        }
         Ok(context.register_here(&self.account, self.credentials, Some(token)).await.err())
     }
 }
@@ -57,7 +62,10 @@ impl NodeContext {
     ///
     /// # Errors
     /// There is no such invitation, or a site that may have it cannot be reached.
-    pub(crate) async fn find_invitation(self: &Arc<Self>, token: &Token) -> Result<(SiteId, Invitation), StanzaError> {
+    pub(crate) async fn find_invitation(
+        self: &Arc<Self>,
+        token: &Token,
+    ) -> Result<(SiteId, Invitation), StanzaError> {
         let (home, read) = (self.options.home(&token.owner), || ReadInvitation(token.path()));
         if let Some(invitation) = self.ask_site(home, read()).await? {
             return Ok((home, invitation));

@@ -25,7 +25,6 @@ use muster_proto::store::StoreError;
 use muster_proto::token_bucket::TokenBucket;
 use tokio::sync::Notify;
 
-pub(crate) use self::records::NodeRequest;
 use super::SiteError;
 use crate::context::NodeContext;
 
@@ -75,7 +74,9 @@ impl From<HomeError> for StanzaError {
         match error {
             HomeError::Store(error) => store_error(&error),
             HomeError::Site(error) => error.into(),
-            HomeError::Unreachable(text) => Condition::RemoteServerTimeout.text(text).of_type(ErrorType::Wait),
+            HomeError::Unreachable(text) => {
+                Condition::RemoteServerTimeout.text(text).of_type(ErrorType::Wait)
+            }
             HomeError::Busy(text) => Condition::ResourceConstraint.text(text).of_type(ErrorType::Wait),
         }
     }
@@ -102,7 +103,8 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 /// The node of a task, while that node runs.
 fn running(context: &Weak<NodeContext>) -> Option<Arc<NodeContext>> {
-    let is_stopped = |it: &NodeContext| it.cluster().is_some_and(|it| *it.liveness().borrow() == Liveness::Stopped);
+    let is_stopped =
+        |it: &NodeContext| it.cluster().is_some_and(|it| *it.liveness().borrow() == Liveness::Stopped);
     context.upgrade().filter(|context| !is_stopped(context))
 }
 

@@ -108,7 +108,11 @@ impl NodeContext {
     }
 
     /// Sends an unpublished record to the other sites, and then adds it to the index. This node knows the record afterwards.
-    async fn publish(self: &Arc<Self>, address: &BareJid, found: StoredHome) -> Result<StoredHome, HomeError> {
+    async fn publish(
+        self: &Arc<Self>,
+        address: &BareJid,
+        found: StoredHome,
+    ) -> Result<StoredHome, HomeError> {
         found.listed.iter().for_each(|entry| _ = self.options.sites.homes().merge_entry(entry));
         if let Some(record) = found.unpublished() {
             let entry = HomeEntry { address: address.clone(), is_room: found.decision.is_room, record };
@@ -155,12 +159,13 @@ impl NodeContext {
                 writes.push(entry.write());
                 writes.extend(known.map(|known| entry.with(known).removal()));
                 // Nothing may use the name here, if the answer to a claim was lost or this site was recovered.
+                // Adopted records have version 1.
                 if entry.record.home == me && entry.record.version > 1 {
                     writes.push(stored::check(&entry.address, Timestamp(now().0 + RETRY)));
                 }
             }
         }
-        self.write_changes(HomeChanges { kept, forgotten: vec![] }, writes).await
+        self.write_changes(HomeChanges { kept, ..HomeChanges::default() }, writes).await
     }
 
     /// Stores changes of the index together with an entry of this node's log, and then tells all nodes.
@@ -190,6 +195,7 @@ impl NodeContext {
         let homes = self.options.sites.homes();
         changes.kept.iter().for_each(|entry| _ = homes.merge_entry(entry));
         changes.forgotten.iter().for_each(|entry| homes.forget(entry));
+        changes.progress.into_iter().for_each(|progress| self.set_progress(progress));
     }
 
     /// Sends a request to these nodes. A node that does not answer in time gives `None`.
@@ -208,7 +214,11 @@ impl NodeContext {
     }
 
     /// Handles a [`NodeRequest`], and calls `respond` with the answer as JSON.
-    pub(crate) fn handle_home_request(self: &Arc<Self>, json: &str, respond: impl FnOnce(String) + Send + 'static) {
+    pub(crate) fn handle_home_request(
+        self: &Arc<Self>,
+        json: &str,
+        respond: impl FnOnce(String) + Send + 'static,
+    ) {
         match serde_json::from_str(json) {
             Ok(NodeRequest::Changed(changes)) => {
                 self.apply_home_changes(&changes);

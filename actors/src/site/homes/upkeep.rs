@@ -13,17 +13,15 @@ use muster_proto::accounts;
 use muster_proto::invitations::{self, Reservation};
 use muster_proto::machine::Timestamp;
 use muster_proto::room::Room;
+use muster_proto::site::SiteId;
 use muster_proto::site::homes::decisions::{self, RETRY, Upkeep, Usage};
 use muster_proto::site::homes::stored::{self, Decision, HomeChanges, StoredHome};
 use muster_proto::site::homes::{HomeEntry, HomeRecord, HomeState};
-use muster_proto::site::{Partition, SiteId};
 use muster_proto::store::{FieldRange, Query, Write};
 use serde::{Deserialize, Serialize};
 
-use super::records::partition_of;
 use super::{HomeError, running};
 use crate::context::{NodeContext, now};
-use crate::site::logs::SiteNotice;
 use crate::site::requests::SiteRequest;
 
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -42,23 +40,6 @@ impl SiteRequest for ForgetRecord {
 
     async fn answer(self, context: Arc<NodeContext>, _: SiteId) -> Result<(), String> {
         Ok(context.forget_record(self.0).await?)
-    }
-}
-
-/// An account was removed. The next account of that name can have any home, and must not inherit roles or tokens.
-#[derive(Serialize, Deserialize)]
-pub(crate) struct AccountRemoved {
-    account: BareJid,
-    at: u64,
-}
-
-impl SiteNotice for AccountRemoved {
-    const NAME: &'static str = "account-name-released";
-
-    async fn apply(self, context: Arc<NodeContext>, _: SiteId, _: Partition) -> Result<(), String> {
-        let known = accounts::removed_at(&context.accounts(), &self.account).await.map_err(HomeError::from)?;
-        let write = accounts::tombstone_write(&self.account, self.at.max(known.unwrap_or(0)));
-        Ok(context.write_unfenced(vec![write]).await.map_err(HomeError::from)?)
     }
 }
 
@@ -85,7 +66,8 @@ impl NodeContext {
             let checks = page.iter().filter_map(|(field, _)| Some((field, stored::read_check(field)?)));
             let due: Vec<_> = checks.filter(|(_, (due, _))| *due <= start).collect();
             let own = stream::iter(due.iter().filter(|(_, (_, address))| self.holds_address(address)));
-            own.for_each_concurrent(CHECKS_AT_ONCE, |(field, (_, address))| self.run_check(field, address)).await;
+            own.for_each_concurrent(CHECKS_AT_ONCE, |(field, (_, address))| self.run_check(field, address))
+                .await;
             let Some((last, _)) = due.get(CHECKS_PER_PAGE - 1) else { return Ok(()) };
             after = (*last).clone();
         }
@@ -114,7 +96,7 @@ impl NodeContext {
             Upkeep::Done => {}
             Upkeep::Wait(until) => return Ok(Some(until)),
             Upkeep::Renew => self.replace_record(address, &found, found.record()).await?,
-            Upkeep::Release(removed) => self.release_name(address, &found, removed).await?,
+            Upkeep::Release(removed) => self.replace_record(address, &found, Some(removed)).await?,
             Upkeep::Forget(removed) => {
                 self.confirm_record(&entry(removed)).await?;
                 let forget = |site| self.ask_site(site, ForgetRecord(entry(removed)));
@@ -137,7 +119,8 @@ impl NodeContext {
             let is_running = self.kinds.of::<Room>().is_running(self.slot_of(address).1.0, address);
             is_running || !self.holds_address(address)
         } else {
-            let reservation = Query::Field(invitations::reservations(address.domain().as_str()), address.to_string());
+            let reservation =
+                Query::Field(invitations::reservations(address.domain().as_str()), address.to_string());
             let reservation = self.read_value(reservation).await?.unwrap_or_default();
             serde_json::from_slice::<Reservation>(&reservation).is_ok_and(|it| it.expires > now())
                 || accounts::is_being_removed(&self.accounts(), address).await?
@@ -154,22 +137,14 @@ impl NodeContext {
     ) -> Result<(), HomeError> {
         let replace = |found: &StoredHome| {
             let is_same = found.decision == seen.decision && found.record() == seen.record();
-            is_same.then(|| Decision { record, is_room: found.is_room(), used: now(), ..found.decision.clone() })
+            is_same.then(|| Decision {
+                record,
+                is_room: found.is_room(),
+                used: now(),
+                ..found.decision.clone()
+            })
         };
         self.decide(address, replace).await.map(drop)
-    }
-
-    async fn release_name(
-        self: &Arc<Self>,
-        address: &BareJid,
-        seen: &StoredHome,
-        removed: HomeRecord,
-    ) -> Result<(), HomeError> {
-        if let Some(at) = accounts::removed_at(&self.accounts(), address).await? {
-            let notice = AccountRemoved { account: address.clone(), at };
-            self.notify_sites(&self.other_sites(), partition_of(address), &notice).await?;
-        }
-        self.replace_record(address, seen, Some(removed)).await
     }
 
     /// Frees the name of a purged account at once, if all sites can be reached. Otherwise a check does it later.
@@ -182,9 +157,12 @@ impl NodeContext {
         if self.is_cut() || self.usage_of(address, false).await? != Usage::Unused {
             return Ok(());
         }
-        self.release_name(address, &found, removed).await?;
+        self.replace_record(address, &found, Some(removed)).await?;
         match self.read_home(address).await?.record() == Some(removed) {
-            true => self.confirm_record(&HomeEntry { address: address.clone(), is_room: false, record: removed }).await,
+            true => {
+                self.confirm_record(&HomeEntry { address: address.clone(), is_room: false, record: removed })
+                    .await
+            }
             false => Ok(()),
         }
     }
@@ -205,10 +183,13 @@ impl NodeContext {
         if seen.decision == Decision::default() {
             return Ok(());
         }
-        let (removing_until, nonce) = (Timestamp(now().0 + REMOVAL_TIME_MAX), muster_cluster::simulation::random());
+        let (removing_until, nonce) =
+            (Timestamp(now().0 + REMOVAL_TIME_MAX), muster_cluster::simulation::random());
         let mark = Decision { removing_until, nonce, ..Decision::default() };
         self.write_unfenced(vec![seen.swap(address, &mark)]).await?;
-        if self.read_home(address).await?.decision != mark || now().0 + REMOVAL_TIME_MAX / 2 > removing_until.0 {
+        if self.read_home(address).await?.decision != mark
+            || now().0 + REMOVAL_TIME_MAX / 2 > removing_until.0
+        {
             return Err(HomeError::busy("Another change of this name is in progress."));
         }
         Ok(self.write_unfenced(vec![Write::Remove(StoredHome::key(address))]).await?)

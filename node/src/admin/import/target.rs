@@ -77,6 +77,13 @@ impl Target {
         let (lock, is_locked, indexes, batches, in_flight) = Default::default();
         let mut target =
             Self { host, storage, is_dry_run, epoch: 0, lock, is_locked, indexes, batches, in_flight };
+        if target.value(Query::Document(muster_proto::site::SiteTable::key())).await?.is_some() {
+            return Err(ImportError::Busy(
+                "this store belongs to a site, and an import cannot ask the other sites whether a name is free. Import \
+                 before the cluster becomes a site"
+                    .into(),
+            ));
+        }
         if is_dry_run {
             return Ok(target);
         }

@@ -73,13 +73,16 @@ pub enum Upkeep {
 pub fn upkeep(stored: &StoredHome, usage: Usage, me: SiteId, is_cut: bool, now: Timestamp) -> Upkeep {
     let Some(record) = stored.record().filter(|record| record.home == me) else { return Upkeep::Done };
     let used = stored.decision.used.0;
-    let after = |time: u64, then| if now.0 < used + time { Upkeep::Wait(Timestamp(used + time)) } else { then };
+    let after =
+        |time: u64, then| if now.0 < used + time { Upkeep::Wait(Timestamp(used + time)) } else { then };
     let unless_cut = |then| if is_cut { Upkeep::Wait(Timestamp(now.0 + GRACE / 10)) } else { then };
     match (record.state, usage) {
         (HomeState::Active, Usage::Stored) => Upkeep::Done,
         _ if stored.decision.record != Some(record) => Upkeep::Renew,
         (HomeState::Removed, _) => after(REMOVED_KEPT, unless_cut(Upkeep::Forget(record))),
-        (_, Usage::Unused) => after(GRACE, unless_cut(Upkeep::Release(record.with_state(HomeState::Removed)))),
+        (_, Usage::Unused) => {
+            after(GRACE, unless_cut(Upkeep::Release(record.with_state(HomeState::Removed))))
+        }
         _ => after(GRACE / 2, Upkeep::Renew),
     }
 }

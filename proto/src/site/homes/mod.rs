@@ -11,7 +11,9 @@ use serde::{Deserialize, Serialize};
 
 pub use self::registry::{BUCKETS, HomeCounts, HomeRegistry};
 use super::{SiteId, SiteTable};
+use crate::machine::Timestamp;
 use crate::options::{HostKind, Options};
+use crate::store::Write;
 
 /// The home of one address. Of two records, the greater one is valid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -86,6 +88,16 @@ impl Options {
     /// The site that stores the data of an address. During a move, this is the old home.
     pub fn home(&self, address: &Jid) -> SiteId {
         self.sites.0.table.load().as_deref().map_or(SiteId::PRIMARY, |table| self.home_in(table, address).0)
+    }
+
+    /// The prefix of the names that this site grants. Empty without sites.
+    pub fn own_prefix(&self) -> String {
+        self.sites.table().and_then(|table| Some(table.get(table.me)?.prefix.clone())).unwrap_or_default()
+    }
+
+    /// The write that lets this site release a name that is not needed any more. `None`: this cluster is no site.
+    pub(crate) fn name_check(&self, address: &BareJid, now: Timestamp) -> Option<Write> {
+        self.sites.is_enabled().then(|| stored::check(address, Timestamp(now.0 + decisions::RETRY)))
     }
 
     /// The site that serves the component of this name. `None`: no component has the name.

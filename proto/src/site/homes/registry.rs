@@ -122,7 +122,8 @@ impl Tables {
         // The factors are odd, so two versions of one record never give the same value.
         *digest ^= (name | 1).wrapping_mul(packed.version << 7 | u64::from(packed.home.0 % 64) << 1 | 1);
         if let Some(counts) = self.counts.get(usize::from(packed.home.0)) {
-            counts[usize::from(packed.is_room)].fetch_add(if is_added { 1 } else { u64::MAX }, Ordering::Relaxed);
+            counts[usize::from(packed.is_room)]
+                .fetch_add(if is_added { 1 } else { u64::MAX }, Ordering::Relaxed);
         }
     }
 }
@@ -194,7 +195,8 @@ impl HomeRegistry {
     /// The numbers of accounts and rooms that have their home at a site.
     pub fn counts(&self, site: SiteId) -> HomeCounts {
         let counts = self.tables.get().and_then(|tables| tables.counts.get(usize::from(site.0)));
-        let [accounts, rooms] = counts.map_or([0, 0], |it| it.each_ref().map(|it| it.load(Ordering::Relaxed)));
+        let [accounts, rooms] =
+            counts.map_or([0, 0], |it| it.each_ref().map(|it| it.load(Ordering::Relaxed)));
         HomeCounts { accounts, rooms }
     }
 

@@ -163,6 +163,8 @@ pub struct HomeChanges {
     pub kept: Vec<HomeEntry>,
     /// Records of released names that no site needs any more.
     pub forgotten: Vec<HomeEntry>,
+    /// New progress of the site.
+    pub progress: Option<Progress>,
 }
 
 /// The end of one node's log of changes. JSON.
@@ -258,7 +260,8 @@ impl Progress {
     /// The sites that can know grants which this site lacks. A new site needs the primary site, and a recovered site needs all.
     pub fn sources(&self, table: &SiteTable) -> Vec<SiteId> {
         let generation = Self::generation(table);
-        let is_source = |id: &SiteId| self.merged != Some(generation) && (generation > 0 || *id == SiteId::PRIMARY);
+        let is_source =
+            |id: &SiteId| self.merged != Some(generation) && (generation > 0 || *id == SiteId::PRIMARY);
         table.peers().map(|(id, _)| id).filter(is_source).collect()
     }
 

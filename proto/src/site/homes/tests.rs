@@ -1,10 +1,9 @@
 use super::decisions::{GRACE, Grant, REMOVED_KEPT, Upkeep, Usage, grant, upkeep};
 use super::stored::{Progress, StoredHome};
 use super::*;
-use crate::machine::Timestamp;
 use crate::options::Component;
 use crate::site::Site;
-use crate::store::{Reply, Write};
+use crate::store::Reply;
 
 const VERONA: SiteId = SiteId(0);
 const MANTUA: SiteId = SiteId(1);
@@ -78,7 +77,8 @@ fn registries_agree_whatever_the_order_of_the_records() {
 #[test]
 fn every_kind_of_address_has_its_location() {
     let mut options = crate::testing::options();
-    let component = |name: &str, site: &str| Component { name: name.into(), site: site.into(), ..Default::default() };
+    let component =
+        |name: &str, site: &str| Component { name: name.into(), site: site.into(), ..Default::default() };
     options.components.extend([component("sms.lit", ""), component("fax.lit", "padua")]);
     let at = |address: &str| options.location(&Jid::new(address).unwrap());
     assert_eq!(at("padua-kate@capulet.lit"), Location::Here);
@@ -136,7 +136,8 @@ fn a_home_releases_an_unused_name_after_the_grace_period_but_not_during_a_cut() 
     let Write::SetField(_, field, _) = active.write() else { panic!() };
     let mut stored = StoredHome::read(Reply::Document(None), Reply::Map(vec![(field, vec![])]));
     assert_eq!(stored.listed, std::slice::from_ref(&active));
-    let check = |stored: &StoredHome, usage, is_cut, now| upkeep(stored, usage, MANTUA, is_cut, Timestamp(now));
+    let check =
+        |stored: &StoredHome, usage, is_cut, now| upkeep(stored, usage, MANTUA, is_cut, Timestamp(now));
     assert_eq!(check(&stored, Usage::Unused, false, GRACE), Upkeep::Renew, "the period begins now");
     assert_eq!(upkeep(&stored, Usage::Unused, PADUA, false, Timestamp(GRACE)), Upkeep::Done);
     stored.decision.record = Some(active.record);

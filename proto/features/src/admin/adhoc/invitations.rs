@@ -1,7 +1,7 @@
 //! Commands that make invitations (XEP-0401 §4).
 
 use jid::BareJid;
-use muster_proto::accounts::AccountQuery;
+use muster_proto::accounts::{AccountQuery, Operation};
 use muster_proto::datetime;
 use muster_proto::form::{Field, Form, FormKind};
 use muster_proto::hooks::{Cx, Responder};
@@ -115,6 +115,12 @@ impl<M: Responder> Command<M> for CreateAccount {
                     (Ok(Reply::Document(Some(_))), _) => call.fail(&format!("{name} exists already."), out),
                     (_, Ok(Reply::Document(Some(json)))) if is_reserved(&json) => {
                         call.fail(&format!("{name} is reserved by another invitation."), out);
+                    }
+                    _ if env.options.sites.is_enabled() => {
+                        out.operate(name, Operation::ClaimName, |session, claimed, env, out| match claimed {
+                            Ok(()) => create(session.address(), env, out, call, invitation),
+                            Err(error) => call.fail(&error.to_string(), out),
+                        });
                     }
                     _ => create(session.address(), env, out, call, invitation),
                 }
