@@ -48,6 +48,8 @@ pub enum Request {
     Sites(#[serde(with = "muster_proto::wire::VariantSince::<10>")] SitesRequest),
     /// A request about the home registry, as JSON.
     Homes(#[serde(with = "muster_proto::wire::VariantSince::<10>")] Box<str>),
+    /// A request about the logs between sites.
+    SiteLogs(#[serde(with = "muster_proto::wire::VariantSince::<10>")] crate::site::logs::LogRequest),
 }
 
 /// The response to a [`Request`], or to a stanza of [`System::request`].
@@ -249,6 +251,7 @@ impl NodeContext {
                     context.respond(from, id, Response::Text(json.into()))
                 });
             }
+            Request::SiteLogs(request) => self.respond(from, id, self.answer_log_request(request)),
             Request::Admin(text) => {
                 let request = AdminRequest { text, id, from, context: Arc::downgrade(self) };
                 if self.requests.admin.get().is_none_or(|admin| admin.try_send(request).is_err()) {

@@ -61,6 +61,8 @@ pub struct NodeContext {
     pub handovers: Handovers,
     /// Messages to other nodes that are not confirmed yet.
     pub deliveries: Deliveries,
+    /// The connections of the outboxes and inboxes that this node runs.
+    pub site_logs: crate::site::logs::SiteLogs,
     /// Messages that rooms have produced and not sent yet.
     pub backpressure: Backpressure,
     /// The credit for bursts of clients and for busy rooms.
@@ -157,6 +159,7 @@ impl NodeContext {
             site_links: Default::default(),
             handovers: Handovers::default(),
             deliveries: Deliveries::new(parts.executors[0].clone()),
+            site_logs: Default::default(),
             backpressure: Backpressure::default(),
             pacer: Pacer::new(parts.executors.len()),
             panic_guard,
@@ -276,6 +279,7 @@ impl NodeContext {
             options: &self.options,
             features: &self.features,
             queue: Default::default(),
+            arrival: None,
         }
     }
 

@@ -7,6 +7,7 @@
 mod adapters;
 mod fuzz;
 mod samples;
+mod site_logs;
 
 use std::fmt::Write;
 use std::path::{Path, PathBuf};

@@ -90,6 +90,7 @@ pub fn describe() {
     crate::federation::peer_metrics::describe();
     crate::push_failures::describe();
     crate::site::links::describe();
+    crate::site::log_metrics::describe();
     for &(name, help) in GAUGES {
         describe_gauge!(name, Unit::Count, help);
     }

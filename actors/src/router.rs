@@ -9,6 +9,8 @@ use muster_cluster::{Incarnation, SendError, Slot, Table};
 use muster_proto::machine::{SocketId, ToSocket};
 use muster_proto::remote_domain::RemoteDomain;
 use muster_proto::session::{Input, Order, Session};
+use muster_proto::site::Location;
+use muster_proto::site::entry::Content;
 use muster_proto::stanza::{Condition, Stanza, StanzaError};
 
 use crate::context::NodeContext;
@@ -36,6 +38,15 @@ impl NodeContext {
             },
             false => stanza,
         };
+        let location = stanza.to.as_ref().map_or(Location::Here, |to| self.options.location(to));
+        if location == Location::Here || self.options.refusal_while_inactive(&stanza).is_some() {
+            return self.route_here(stanza, delivery);
+        }
+        self.route_elsewhere(location, Content::Stanza(stanza), delivery);
+    }
+
+    /// Routes a stanza to an entity of this site, whichever home its receiver has.
+    pub fn route_here(self: &Arc<Self>, stanza: Stanza, delivery: DeliveryContext) {
         let Some(to) = &stanza.to else { return delivery.completion.settle() };
         tracing::trace!(
             trace = stanza.trace.0,
@@ -70,6 +81,8 @@ impl NodeContext {
 
     /// Routes one stanza to many accounts. Its payload crosses each link once.
     pub fn fanout(self: &Arc<Self>, stanza: Stanza, to: Vec<Jid>, delivery: DeliveryContext) {
+        let to =
+            if self.options.sites.is_enabled() { self.fanout_to_sites(&stanza, to, &delivery) } else { to };
         let table = self.table();
         let mut elsewhere: HashMap<u64, Vec<Jid>> = HashMap::default();
         for receiver in to {
@@ -101,6 +114,16 @@ impl NodeContext {
 
     /// Sends an order to the entity at an address.
     pub fn order(self: &Arc<Self>, address: &BareJid, order: Order, delivery: DeliveryContext) {
+        match self.options.location(address) {
+            Location::Here => self.order_here(address, order, delivery),
+            location => {
+                self.route_elsewhere(location, Content::Order { to: address.clone(), order }, delivery)
+            }
+        }
+    }
+
+    /// Sends an order to an entity of this site, whichever home its address has.
+    pub fn order_here(self: &Arc<Self>, address: &BareJid, order: Order, delivery: DeliveryContext) {
         self.call_in(self.kind_at(address), address, Call::Input(Input::Order(order), delivery));
     }
 

@@ -19,6 +19,12 @@ pub const SITE_GRANTS_TWICE: &str = "site-grants-twice";
 pub const SITE_MOVE_NO_MARKERS: &str = "site-move-no-markers";
 /// A stanza with the text `abort-at-sender`, `abort-at-session` or `abort-at-room` ends the process that handles it there.
 pub const POISON: &str = "poison";
+/// An inbox routes the entries that another site repeats like new ones.
+pub const SITE_DEDUP_OFF: &str = "site-dedup-off";
+/// A stanza for another site is acknowledged before the outbox has it.
+pub const SITE_ACK_BEFORE_WRITE: &str = "site-ack-before-write";
+/// A stanza for many receivers at another site crosses the link once for each of them.
+pub const SITE_CROSSES_TWICE: &str = "site-crosses-twice";
 
 /// Ends the process if [`POISON`] is on and the input is marked for this entity.
 pub(crate) fn abort_if_marked(kind: &str, input: &Input) {

@@ -458,6 +458,7 @@ impl System {
             self.context.drop_unclaimed_replicas();
             self.context.report_queue_state();
             self.context.resend_unconfirmed();
+            self.context.wake_outboxes();
             self.context.update_fence();
             self.context.sockets.check_idle();
             self.context.send_missing_snapshots();

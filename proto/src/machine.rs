@@ -13,6 +13,7 @@ use crate::push::PushReport;
 use crate::runtime_settings::{NodeBroadcast, OnlineUsers};
 use crate::sasl::Credentials;
 use crate::session::Order;
+use crate::site::Arrival;
 use crate::stanza::{Condition, ErrorType, Stanza, StanzaError};
 use crate::store::{Key, Query, Reply, Size, StoreError, Write};
 use crate::stream::StreamError;
@@ -44,6 +45,8 @@ pub struct Env<'a> {
     pub features: &'a Features,
     /// The state of the write queues that this step would add to.
     pub queue: QueueState,
+    /// The entry that has brought the input of this step from another site.
+    pub arrival: Option<&'a Arrival>,
 }
 
 /// An owned state machine, for example a session or a room. Its serialised form is its snapshot.

@@ -16,7 +16,7 @@ use crate::groups::LiveGroups;
 use crate::machine::Timestamp;
 use crate::room::config::Defaults;
 use crate::runtime_settings::LiveSettings;
-use crate::site::Sites;
+use crate::site::{LinkLimits, Sites};
 use crate::stanza::{Condition, StanzaError};
 use crate::stun_turn::CallServers;
 use crate::upload::Upload;
@@ -58,6 +58,8 @@ pub struct Options {
     pub started: Timestamp,
     /// Domains that external components serve (XEP-0114).
     pub components: Vec<Component>,
+    /// The limits of the logs to other sites.
+    pub links: LinkLimits,
     /// The rules for communication with other servers.
     pub federation: Federation,
     /// Settings that administrators change while the server runs.
@@ -86,6 +88,7 @@ impl Default for Options {
             calls: None,
             started: Timestamp(0),
             components: Vec::new(),
+            links: LinkLimits::default(),
             federation: Federation::default(),
             runtime_settings: LiveSettings::default(),
             sites: Sites::default(),
@@ -425,7 +428,7 @@ impl Options {
     }
 
     /// The name under which quotas count a sender. Another server can invent users and subdomains, so they all count together.
-    pub(crate) fn quota_key<'a>(&self, jid: &'a Jid) -> &'a str {
+    pub fn quota_key<'a>(&self, jid: &'a Jid) -> &'a str {
         match self.is_foreign(jid) {
             true => parent_domain(jid.domain().as_str()),
             false => jid.as_str().split('/').next().unwrap_or_default(),

@@ -19,7 +19,7 @@ const CAPACITY_MIN: usize = 8;
 
 /// A connected peer can have this many times more unacknowledged stanzas than a disconnected one. It is asked for
 /// acknowledgements, but thousands of contacts or occupants can send their presence at once.
-const ATTACHED_FACTOR: usize = 32;
+pub(crate) const ATTACHED_FACTOR: usize = 32;
 /// The same factor for bytes, if the peer acknowledges stanzas from time to time: the answer to one request can be
 /// large.
 const ATTACHED_BYTES_FACTOR: usize = 2;

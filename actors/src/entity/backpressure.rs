@@ -89,7 +89,7 @@ impl NodeContext {
     }
 
     /// Whether the load of the links forbids new inputs.
-    pub(super) fn is_congested(&self) -> bool {
+    pub(crate) fn is_congested(&self) -> bool {
         let Some(cluster) = self.cluster() else { return false };
         let held = self.backpressure.0.load(Ordering::Relaxed);
         !self.is_alone() && (cluster.is_congested(held) || self.deliveries.is_any_half_full())
@@ -100,10 +100,12 @@ impl<M: EntityKind> EntityActor<M> {
     /// Handles a call, or postpones it.
     pub(super) fn receive(&mut self, envelope: Envelope<Call>, ctx: &mut Context<Self>) {
         if M::FANS_OUT
-            && let Call::Input(input, _) = &envelope.body
+            && let Call::Input(input, delivery) = &envelope.body
             && self.must_wait(ctx)
         {
-            let sender = input::stanza(input).and_then(|stanza| self.context.sender_of(stanza));
+            // The entries of a partition must keep their order, because the room stores only the id of the last one.
+            let partition = delivery.arrival.as_ref().map(|arrival| arrival.cursor.producer);
+            let sender = partition.or_else(|| self.context.sender_of(input::stanza(input)?));
             return self.postponed().calls.push(sender, (Instant::now(), envelope));
         }
         self.dispatch(envelope.body, ctx);

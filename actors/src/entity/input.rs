@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use jid::BareJid;
 use muster_proto::machine::ToSocket;
-use muster_proto::session::{Input, SessionRequest, SmEvent};
+use muster_proto::session::{Input, Order, SessionRequest, SmEvent};
 use muster_proto::stanza::{Condition, Facts, Kind, MessageType, Stanza};
 use muster_proto::stream::{StreamCondition, StreamError};
 
@@ -135,6 +135,9 @@ impl NodeContext {
     /// Refuses an input on behalf of an owner that cannot take it.
     pub fn refuse(self: &Arc<Self>, input: Input, condition: Condition, delivery: DeliveryContext) {
         metrics::counter!("muster_refused_total", "condition" => condition.name()).increment(1);
+        if let Input::Order(Order::Log(input)) = input {
+            return self.refuse_log_input(*input, delivery);
+        }
         self.report_refusal(input, condition, &delivery);
         delivery.completion.settle();
     }
@@ -160,6 +163,7 @@ impl NodeContext {
                     Some(_) => self.send_to_socket(socket, too_busy()),
                 }
             }
+            Input::Order(Order::Log(input)) => self.report_log_refusal(&input, delivery),
             // The next acknowledgement includes this one.
             Input::SmEvent { event: SmEvent::Acked(_), .. } => {}
             // A stanza that was not handled must not be counted. The client resumes and repeats it.

@@ -3,6 +3,7 @@
 //! The actor loads its machine from the store, passes inputs to it, replicates its changes and performs its effects. All
 //! decisions are in the machine.
 
+mod arrival;
 mod backpressure;
 pub(crate) mod call;
 mod client_inputs;
@@ -344,7 +345,7 @@ impl<M: EntityKind> EntityActor<M> {
         let context = self.context.clone();
         let _in_progress = context.quarantine.record(delivery.fingerprint);
         let mut out = Out { is_unrecorded: self.replica.is_unreplicated(&context), ..Out::default() };
-        let env = context.env();
+        let env = Env { arrival: delivery.arrival.as_deref(), ..context.env() };
         let stepped =
             context.panic_guard.guard(self.address.as_str(), || step(machine, &env, &mut out)).is_ok();
         if !stepped {
@@ -355,13 +356,13 @@ impl<M: EntityKind> EntityActor<M> {
         if let Some(observation) = observation {
             observation.finish(machine.as_ref(), &out, &context);
         }
-        if let Some(excess) = &out.budget_excess {
-            crate::metrics::over_budget(&context, excess);
+        out.budget_excess.iter().for_each(|excess| crate::metrics::over_budget(&context, excess));
+        out.expired.iter().for_each(|expired| crate::metrics::archive_expired(&context, expired));
+        let now = env.now;
+        out.pushes.iter().for_each(|report| context.push_failures.record(report, now));
+        if delivery.arrival.is_some() {
+            arrival::finish_step(machine.as_mut(), &self.address, &mut out, &mut delivery, &context);
         }
-        if let Some(expired) = &out.expired {
-            crate::metrics::archive_expired(&context, expired);
-        }
-        out.pushes.iter().for_each(|report| context.push_failures.record(report, env.now));
         // After a refusal, an API client may send its message again with the same key.
         let is_refusal = |effect: &_| matches!(effect, Effect::Route(it) if context.is_awaited_refusal(it));
         if delivery.origin.is_none()
@@ -373,10 +374,10 @@ impl<M: EntityKind> EntityActor<M> {
         let mut delta = JournalDelta::default();
         if out.changed && !context.is_alone() {
             if let Some(key) = delivery.key {
-                self.journal.record(key, context.store_outage.journal_time(env.now));
+                self.journal.record(key, context.store_outage.journal_time(now));
                 self.dedup_until = Some(Instant::now() + Duration::from_secs(SILENT_SECONDS));
             }
-            let pending = self.journal.add_pending(&out.effects, env.now);
+            let pending = self.journal.add_pending(&out.effects, now);
             delta = JournalDelta { seen: delivery.key, pending, done: std::mem::take(&mut self.done) };
         }
         let pending = delta.pending.as_ref().map(|pending| pending.number);
@@ -404,6 +405,9 @@ impl<M: EntityKind> EntityActor<M> {
     /// After a step: moves to the new owner if requested, and ends if the machine is idle.
     fn after_step(&mut self, ctx: &mut Context<Self>) {
         self.count_sessions();
+        if let State::Ready(machine) = &mut self.state {
+            machine.publish(&self.context);
+        }
         self.set_timer(ctx);
         if !matches!(self.state, State::Ready(_)) || self.open_requests > 0 {
             return;

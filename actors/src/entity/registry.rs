@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use jid::BareJid;
 use muster_cluster::map::HashMap;
-use muster_proto::session::Input;
+use muster_proto::session::{Input, Order};
 
 use crate::context::NodeContext;
 use crate::entity::call::Inspector;
@@ -95,6 +95,7 @@ impl EntityRegistry {
                 };
                 if context.store_outage.is_recent() { bound + OUTAGE_MAILBOX_MAX } else { bound }
             }
+            Call::Input(Input::Order(Order::Log(_)), _) if !has_waited => MAILBOX_MAX + OUTAGE_MAILBOX_MAX,
             _ => usize::MAX,
         };
         match actors.get(address) {

@@ -125,7 +125,7 @@ pub(super) fn orders() -> Vec<Order> {
 
 /// The orders that version 7 does not have.
 pub(super) fn newer_orders() -> Vec<Order> {
-    vec![Order::LogOut("phone".into())]
+    vec![Order::LogOut("phone".into()), Order::Log(Box::new(super::site_logs::append()))]
 }
 
 pub(super) fn items() -> Vec<Item> {
@@ -395,7 +395,7 @@ pub(super) fn routed() -> Vec<RoutedMessage> {
 }
 
 /// The messages with a body for one kind of entity. The machine is the result of all the changes.
-fn of_kind<M: EntityKind>(address: &str, changes: Vec<M::Change>) -> Vec<Record> {
+pub(super) fn of_kind<M: EntityKind>(address: &str, changes: Vec<M::Change>) -> Vec<Record> {
     let (epoch, lsn, kind, body) = (12, 300, M::ID, DecodedBody::default);
     let address = BareJid::new(address).unwrap();
     let mut machine = M::new(address.clone(), vec![]);
@@ -428,10 +428,14 @@ pub(super) fn all() -> Vec<Record> {
     let node = PubsubNode::address_of("pubsub.capulet.lit", "news").unwrap();
     all.extend(of_kind::<PubsubNode>(node.as_str(), vec![created]));
     all.extend(of_kind::<Host>("capulet.lit", vec![]));
+    all.extend(super::site_logs::records());
     all.extend(newer_orders().into_iter().map(|order| {
         let routed = RoutedMessage::Input(Session::ID, bare(JULIET), Input::Order(order));
         let attempt = Attempt::First;
-        Record::new(NodeMessage::Delivery { epoch: 12, number: 251, key: key(), attempt, routed }, ())
+        Record::new(
+            NodeMessage::Delivery { epoch: 12, number: 251, key: key(), attempt, routed, arrival: None },
+            (),
+        )
     }));
     all
 }
@@ -446,6 +450,7 @@ pub(super) fn requests() -> Vec<Request> {
         Request::ReloadGroup(GroupId::new("capulet.lit", "household")),
         Request::Sites(crate::site::table::SitesRequest::Links),
         Request::Homes("\"Rooms\"".into()),
+        Request::SiteLogs(super::site_logs::request()),
     ]
 }
 
@@ -472,6 +477,7 @@ fn without_body() -> Vec<NodeMessage> {
         key: key(),
         attempt,
         routed,
+        arrival: None,
     }));
     all.extend(to_socket().into_iter().map(|message| NodeMessage::Socket { socket: SOCKET, message }));
     for why in [ReplicaError::Changes, ReplicaError::Outdated, ReplicaError::Unreadable] {

@@ -9,8 +9,10 @@ mod pubsub_node;
 mod remote_domain;
 mod room;
 mod session;
+mod site_outbox;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use jid::{BareJid, Jid};
 use muster_cluster::{Body, BodyError, Role};
@@ -23,6 +25,7 @@ use muster_proto::pubsub::PubsubNode;
 use muster_proto::remote_domain::RemoteDomain;
 use muster_proto::room::Room;
 use muster_proto::session::{Input, Session};
+use muster_proto::site::outbox::Outbox;
 use muster_proto::stanza::Stanza;
 use serde::{Deserialize, Serialize};
 
@@ -45,6 +48,7 @@ fn built_in() -> Vec<KindSpec> {
         KindSpec::of::<Host>(),
         KindSpec::of::<Component>(),
         KindSpec::of::<RemoteDomain>(),
+        KindSpec::of::<Outbox>(),
     ]
 }
 
@@ -110,6 +114,14 @@ pub trait EntityKind: Machine<Input: EntityInput> + Clone + Send + Unpin {
 
     /// All inputs of a connection up to the stanza of that number are safe.
     fn count(&mut self, _sid: u64, _number: u32, _out: &mut Out<Self>) {}
+
+    /// The time for which the confirmation of an entry from a backlog waits, so that slow clients can catch up.
+    fn backlog_pause(&mut self, _env: &Env<'_>) -> Duration {
+        Duration::ZERO
+    }
+
+    /// Passes the state of the machine to tasks of this node. Called after steps.
+    fn publish(&mut self, _context: &Arc<NodeContext>) {}
 }
 
 /// The input type of a machine. [`Stanza`] suits a kind that only takes routed stanzas; [`Input`] has all inputs.

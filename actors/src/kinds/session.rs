@@ -1,5 +1,7 @@
 //! Sessions as a kind of entity.
 
+use std::time::Duration;
+
 use jid::{BareJid, Jid};
 use muster_proto::hooks::Features;
 use muster_proto::machine::{Env, Out};
@@ -44,6 +46,10 @@ impl EntityKind for Session {
 
     fn has_connection(&self, sid: u64) -> bool {
         self.resource(sid).is_some()
+    }
+
+    fn backlog_pause(&mut self, env: &Env<'_>) -> Duration {
+        Self::backlog_pause(self, env)
     }
 
     fn count(&mut self, sid: u64, number: u32, out: &mut Out<Self>) {

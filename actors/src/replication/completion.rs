@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use jid::Jid;
 use muster_cluster::hash64;
 use muster_proto::machine::SocketId;
+use muster_proto::site::Arrival;
 use serde::{Deserialize, Serialize};
 
 use crate::poison::Fingerprint;
@@ -66,6 +67,8 @@ pub struct DeliveryContext {
     pub deaths: u8,
     /// Identifies the input in the crash log, while inputs are recorded.
     pub fingerprint: Option<Fingerprint>,
+    /// The entry that has brought the input from another site. The effects of the input do not inherit it.
+    pub arrival: Option<Box<Arrival>>,
 }
 
 impl DeliveryContext {
@@ -93,7 +96,8 @@ impl DeliveryContext {
     /// The context of a copy for one of many receivers.
     pub fn copy_for(&self, receiver: &Jid) -> Self {
         let name = |key: IdempotencyKey| key.for_effect(hash64(receiver.as_str().as_bytes()), 0);
-        Self { is_forwarded: self.is_forwarded, ..Self::new(self.completion.clone(), self.key.map(name)) }
+        let (is_forwarded, arrival) = (self.is_forwarded, self.arrival.clone());
+        Self { is_forwarded, arrival, ..Self::new(self.completion.clone(), self.key.map(name)) }
     }
 
     /// The context of the answer to a query that the input caused.

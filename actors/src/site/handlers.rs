@@ -44,7 +44,7 @@ impl NodeContext {
     pub(super) fn on_site_connection(self: &Arc<Self>, purpose: Purpose, connection: SiteConnection) {
         match purpose {
             Purpose::Requests => self.answer_site_requests(connection),
-            Purpose::Log(_) => {}
+            Purpose::Log(partition) => self.run_inbox(partition, connection),
             Purpose::Relay => self.accept_relay(connection),
         }
     }
@@ -56,6 +56,16 @@ impl NodeContext {
 
     /// Runs on each node when it regards a link as down, and when the link is up again.
     pub(super) fn on_link_change(self: &Arc<Self>, _site: SiteId, _is_down: bool) {}
+
+    /// Runs on the owner of an outbox that has refused presence or room traffic, or has let it expire. `slots` are those of the
+    /// senders. The link is up, and the outbox has room again.
+    pub(super) fn on_room_traffic_lost(
+        self: &Arc<Self>,
+        _site: SiteId,
+        _partition: Partition,
+        _slots: Vec<u16>,
+    ) {
+    }
 
     /// Runs on each node when it has connected to a site: after its own start, and after every interruption.
     pub(super) fn on_site_connected(self: &Arc<Self>, site: SiteId) {

@@ -1,12 +1,33 @@
-//! The ordered, durable logs between sites.
+//! The ordered, durable logs between sites: notices, the outboxes of this node, and their backlogs.
 
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
+use futures_util::future::{join_all, try_join_all};
+use jid::Jid;
+use muster_cluster::Slot;
+use muster_proto::machine::Machine;
+use muster_proto::site::entry::{CONTENT_BYTES_MAX, Class, Content, Refusal};
+use muster_proto::site::outbox::{self, Append, Backlog, Outbox, Status};
 use muster_proto::site::{Partition, SiteId};
-use serde::{Serialize, de::DeserializeOwned};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use crate::context::NodeContext;
+use super::inbox::InboxHandle;
+use super::outbox::OutboxFeed;
+use super::routing::outbox_call;
+use super::{SiteError, log_metrics};
+use crate::admin_rpc::{Request, Response, until_safe};
+use crate::context::{NodeContext, now};
+use crate::kinds::EntityKind;
+use crate::lock;
 use crate::replication::completion::DeliveryContext;
+use crate::system::System;
+
+/// The time limit for another node to answer a [`LogRequest`]. A node that has not answered by then has lost its lease.
+pub(super) const NODE_TIME_MAX: Duration = Duration::from_secs(3);
+/// The interval at which [`NodeContext::await_confirmed`] asks the outbox.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// An entry of a log that is no stanza and no order. It is JSON, has reserved space, and never expires.
 pub trait SiteNotice: Serialize + DeserializeOwned + 'static {
@@ -23,15 +44,211 @@ pub trait SiteNotice: Serialize + DeserializeOwned + 'static {
     ) -> impl Future<Output = Result<(), String>>;
 }
 
+/// The other site and the partition.
+pub(super) type LogId = (SiteId, Partition);
+
+/// The outboxes and inboxes that this node runs.
+#[derive(Default)]
+pub struct SiteLogs {
+    pub(super) outboxes: Mutex<BTreeMap<LogId, Arc<OutboxFeed>>>,
+    pub(super) inboxes: Mutex<BTreeMap<LogId, Arc<InboxHandle>>>,
+    /// The slots of the senders whose presence or room traffic has not reached its outbox.
+    losses: Mutex<BTreeMap<LogId, BTreeSet<u16>>>,
+}
+
+impl SiteLogs {
+    /// Remembers that an entry which needs a repair has not reached its outbox.
+    pub(super) fn note_loss(&self, append: &Append) {
+        lock(&self.losses).entry((append.site, append.partition)).or_default().insert(append.slot);
+    }
+
+    fn statuses(&self, site: SiteId) -> Vec<(Partition, Status)> {
+        let outboxes = lock(&self.outboxes);
+        let of_site = outboxes.iter().filter(|((other, _), _)| *other == site);
+        of_site.map(|((_, partition), feed)| (*partition, feed.status())).collect()
+    }
+}
+
+/// A request of one node to another node of its site.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub enum LogRequest {
+    /// Asks for the node's outboxes for that site. The response is JSON: a list of partitions with their [`Status`].
+    Status(SiteId),
+    /// The node ends its inbox for that site and partition, because the sender has a newer connection.
+    CloseInbox(SiteId, Partition),
+}
+
+/// The partition for the stanzas that this address sends, and for the orders to it.
+pub fn partition_of(address: &Jid) -> Partition {
+    Partition::of_slot(Slot::of(address.to_bare().as_str().as_bytes()).0)
+}
+
+pub(super) fn outbox_slot((site, partition): LogId) -> Slot {
+    Slot::of(outbox::address(site, partition).as_str().as_bytes())
+}
+
 impl NodeContext {
     /// Appends a notice to a log for another site. The completion is settled when this site has stored the notice.
     pub fn notify_site<N: SiteNotice>(
         self: &Arc<Self>,
-        _site: SiteId,
-        _partition: Partition,
-        _notice: &N,
+        site: SiteId,
+        partition: Partition,
+        notice: &N,
         delivery: DeliveryContext,
     ) {
-        delivery.completion.settle();
+        let notice = serde_json::to_value(notice).unwrap_or_default();
+        self.append_reserved(
+            (site, partition),
+            &Content::Notice { name: N::NAME.to_owned(), notice },
+            delivery,
+        );
+    }
+
+    fn append_reserved(
+        self: &Arc<Self>,
+        (site, partition): LogId,
+        content: &Content,
+        delivery: DeliveryContext,
+    ) {
+        let content = content.encode();
+        if content.len() > CONTENT_BYTES_MAX {
+            tracing::error!(
+                site = self.site_label(site),
+                bytes = content.len(),
+                "a notice is too large for a link"
+            );
+            return self.count_refused_entry(site, Refusal::Oversized);
+        }
+        self.append(
+            Append { site, partition, class: Class::Reserved, slot: 0, sender: 0, content },
+            delivery,
+        );
+    }
+
+    /// Waits until that site has confirmed the entries that a partition has now, and those that this node has routed to it.
+    ///
+    /// # Errors
+    /// The link is down, or the outbox does not answer.
+    pub async fn await_confirmed(
+        self: &Arc<Self>,
+        site: SiteId,
+        partition: Partition,
+    ) -> Result<(), SiteError> {
+        let unreachable = || SiteError::Unreachable(self.site_label(site));
+        let is_reachable = || {
+            let is_peer =
+                self.options.sites.table().is_some_and(|table| table.peers().any(|(id, _)| id == site));
+            is_peer && !self.options.sites.is_down(site)
+        };
+        if !is_reachable() {
+            return Err(unreachable());
+        }
+        let marker = |completion| {
+            self.append_reserved((site, partition), &Content::Empty, DeliveryContext::new(completion, None));
+        };
+        until_safe(marker).await.map_err(|_| unreachable())?;
+        let mut last = None;
+        while is_reachable() {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            let statuses = self.outbox_statuses(site, &[partition]).await;
+            if statuses
+                .get(&partition)
+                .is_some_and(|status| status.confirmed >= *last.get_or_insert(status.last))
+            {
+                return Ok(());
+            }
+        }
+        Err(unreachable())
+    }
+
+    /// The entries that wait for a site in all partitions. The figures can lag by a second.
+    pub async fn site_backlog(self: &Arc<Self>, site: SiteId) -> Backlog {
+        let partitions: Vec<_> = Partition::all().collect();
+        let mut statuses = self.outbox_statuses(site, &partitions).await;
+        // An outbox without an owner is measured in the store.
+        let missing = partitions.into_iter().filter(|partition| !statuses.contains_key(partition));
+        let stored = join_all(missing.map(async |partition| {
+            let address = outbox::address(site, partition);
+            let replies =
+                try_join_all(Outbox::load(&address).into_iter().map(|query| self.storage.query(query)));
+            Some((partition, Outbox::new(address, replies.await.ok()?).status()?))
+        }));
+        let stored = stored.await;
+        statuses.extend(stored.into_iter().flatten());
+        statuses.values().map(|status| status.backlog(now())).sum()
+    }
+
+    /// Asks the owners of these outboxes. The result lacks those whose owners do not answer.
+    async fn outbox_statuses(
+        self: &Arc<Self>,
+        site: SiteId,
+        partitions: &[Partition],
+    ) -> BTreeMap<Partition, Status> {
+        let table = self.table();
+        let owner =
+            |partition| Some(table.owner(Outbox::ROLE, outbox_slot((site, partition)))?.incarnation.0);
+        let owners: BTreeSet<u64> = partitions.iter().copied().filter_map(owner).collect();
+        let ask =
+            |node: &u64| self.request(*node, Request::SiteLogs(LogRequest::Status(site)), NODE_TIME_MAX);
+        let mut statuses = BTreeMap::new();
+        for (node, response) in owners.iter().zip(join_all(owners.iter().map(ask)).await) {
+            let Ok(Response::Text(json)) = response else { continue };
+            let reported: Vec<(Partition, Status)> = serde_json::from_str(&json).unwrap_or_default();
+            statuses.extend(reported.into_iter().filter(|(partition, _)| owner(*partition) == Some(*node)));
+        }
+        statuses
+    }
+
+    /// Answers a request of a node of this site.
+    pub(crate) fn answer_log_request(&self, request: LogRequest) -> Response {
+        match request {
+            LogRequest::Status(site) => Response::Text(
+                serde_json::to_string(&self.site_logs.statuses(site)).unwrap_or_default().into(),
+            ),
+            LogRequest::CloseInbox(site, partition) => {
+                lock(&self.site_logs.inboxes).remove(&(site, partition)).inspect(|inbox| inbox.close());
+                Response::Done
+            }
+        }
+    }
+
+    /// Loads the outboxes that this node owns, so that a backlog is sent without new input. Called periodically.
+    pub(crate) fn wake_outboxes(self: &Arc<Self>) {
+        let Some(table) = self.options.sites.table() else { return };
+        let can_load = !self.is_fenced() && self.storage.is_reachable();
+        let registry = self.kinds.of::<Outbox>();
+        // The outboxes for a removed site return their entries as errors.
+        for (site, entry) in (0..=u8::MAX).map(SiteId).zip(&table.sites).filter(|(site, _)| *site != table.me)
+        {
+            let statuses = self.site_logs.statuses(site);
+            log_metrics::report(&entry.name, statuses.iter().map(|(_, status)| status.backlog(now())).sum());
+            let is_missing = |partition: &Partition| statuses.iter().all(|(other, _)| other != partition);
+            for partition in Partition::all().filter(is_missing).filter(|_| can_load) {
+                let (address, slot) = (outbox::address(site, partition), outbox_slot((site, partition)));
+                if self.owns(Outbox::ROLE, slot)
+                    && !self.handovers.awaits(Outbox::ROLE, slot.0)
+                    && !registry.is_running(slot.0, &address)
+                {
+                    self.call(
+                        Outbox::ID,
+                        &address,
+                        outbox_call(outbox::Input::Wake, DeliveryContext::default()),
+                    );
+                }
+            }
+        }
+        if can_load && !self.store_outage.is_ongoing() {
+            let losses = std::mem::take(&mut *lock(&self.site_logs.losses));
+            for ((site, partition), slots) in losses {
+                self.on_room_traffic_lost(site, partition, slots.into_iter().collect());
+            }
+        }
+    }
+}
+
+impl System {
+    /// The entries that wait for a site in all partitions, also during a cut. The figures can lag by a second.
+    pub async fn site_backlog(&self, site: SiteId) -> Backlog {
+        self.context().site_backlog(site).await
     }
 }

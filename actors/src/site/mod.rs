@@ -6,10 +6,14 @@ pub mod frames;
 pub mod handlers;
 mod handshake;
 pub mod homes;
+mod inbox;
 pub mod links;
+pub mod log_metrics;
 pub mod logs;
 mod multiplexer;
+mod outbox;
 pub mod requests;
+mod routing;
 pub mod table;
 pub mod tls;
 

@@ -9,6 +9,7 @@ use jid::{BareJid, Jid};
 use muster_cluster::map::{HashMap, HashSet};
 use muster_cluster::{Incarnation, Slot, Table};
 use muster_proto::session::{Input, Session};
+use muster_proto::site::Arrival;
 use muster_proto::stanza::{Condition, Stanza};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -144,7 +145,7 @@ impl NodeContext {
         routed: RoutedMessage,
         delivery: DeliveryContext,
     ) -> Result<(), DeliveryError> {
-        let (epoch, key) = (table.epoch(), delivery.key);
+        let (epoch, key, arrival) = (table.epoch(), delivery.key, delivery.arrival.clone());
         let number = {
             let mut unconfirmed = lock(&self.deliveries.unconfirmed);
             // This check happens under the lock, because a new table collects the messages of dead nodes.
@@ -164,7 +165,7 @@ impl NodeContext {
             }
             number
         };
-        let message = NodeMessage::Delivery { epoch, number, key, attempt: Attempt::First, routed };
+        let message = NodeMessage::Delivery { epoch, number, key, attempt: Attempt::First, routed, arrival };
         match self.send(to, message) {
             // The node is dead, and its messages go to the new owners with the next table. Or this node was removed
             // from the cluster, and drops them when it joins again.
@@ -191,7 +192,9 @@ impl NodeContext {
         while let Some(&number) = unconfirmed.unsent.front() {
             if let Some(Some(InFlight { routed, delivery, since })) = unconfirmed.entry(number) {
                 let (epoch, key, routed) = (self.epoch(), delivery.key, routed.clone());
-                let message = NodeMessage::Delivery { epoch, number, key, attempt: Attempt::First, routed };
+                let arrival = delivery.arrival.clone();
+                let message =
+                    NodeMessage::Delivery { epoch, number, key, attempt: Attempt::First, routed, arrival };
                 if matches!(self.send(to, message), Err((_, Condition::ResourceConstraint))) {
                     return;
                 }
@@ -254,12 +257,13 @@ impl NodeContext {
         number: u64,
         key: Option<IdempotencyKey>,
         routed: RoutedMessage,
+        arrival: Option<Box<Arrival>>,
     ) {
         let context = self.clone();
         let completion = Completion::new(move || context.confirm(from, number));
         self.route_message(
             routed,
-            DeliveryContext { is_forwarded: true, ..DeliveryContext::new(completion, key) },
+            DeliveryContext { is_forwarded: true, arrival, ..DeliveryContext::new(completion, key) },
         );
     }
 
@@ -344,13 +348,15 @@ impl NodeContext {
                     continue;
                 };
                 let (key, is_forwarded, kept) = (delivery.key, delivery.is_forwarded, routed.clone());
+                let arrival = delivery.arrival.clone();
                 let number = unconfirmed.entry(owner).or_default().push(InFlight {
                     routed: kept,
                     delivery,
                     since: Instant::now(),
                 });
                 let attempt = if is_forwarded { Attempt::ForwardedRepeated } else { Attempt::Repeated };
-                let again = NodeMessage::Delivery { epoch: new.epoch(), number, key, attempt, routed };
+                let again =
+                    NodeMessage::Delivery { epoch: new.epoch(), number, key, attempt, routed, arrival };
                 if self.send(owner, again).is_err() {
                     self.count_dropped("delivery"); // the message is repeated later
                 }

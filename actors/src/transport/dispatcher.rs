@@ -75,9 +75,9 @@ impl NodeContext {
                 let delivery = DeliveryContext { origin, ..DeliveryContext::default() };
                 self.call(kind, &address, Call::Input(input, delivery));
             }
-            NodeMessage::Delivery { number, key, attempt, routed, .. } => {
+            NodeMessage::Delivery { number, key, attempt, routed, arrival, .. } => {
                 let _origin = repeated(from, attempt);
-                self.receive(from, number, key, routed);
+                self.receive(from, number, key, routed, arrival);
             }
             NodeMessage::Confirmed { numbers } => self.confirmed(from, &numbers),
             NodeMessage::Socket { socket, message } if socket.node == self.me() => {

@@ -4,6 +4,7 @@ use jid::BareJid;
 use muster_cluster::{Message, Role};
 use muster_proto::machine::{SocketId, ToSocket};
 use muster_proto::session::Input;
+use muster_proto::site::Arrival;
 use muster_proto::wire;
 use muster_proto::write_queue::QueueState;
 use serde::{Deserialize, Serialize};
@@ -42,6 +43,9 @@ pub enum NodeMessage {
         attempt: Attempt,
         /// The content.
         routed: RoutedMessage,
+        /// The entry that has brought it from another site.
+        #[serde(default, with = "wire::Since::<10>")]
+        arrival: Option<Box<Arrival>>,
     },
     /// Messages of the receiver are safe.
     Confirmed {

@@ -9,9 +9,14 @@ use muster_store::{Collection, Query, QueueState, Reply, Write, collection};
 
 use super::{Batch, Pending, Storage};
 
-/// The collections in the store for archives: messages of accounts and of rooms, their sizes and their old ids.
-pub(super) const ARCHIVES: [Collection; 4] =
-    [collection::ARCHIVE, collection::HISTORY, collection::ARCHIVE_SIZE, collection::ARCHIVE_IDS];
+/// The collections in the store for archives: messages of accounts and of rooms, their sizes and their ids at other servers and sites.
+pub(super) const ARCHIVES: [Collection; 5] = [
+    collection::ARCHIVE,
+    collection::HISTORY,
+    collection::ARCHIVE_SIZE,
+    collection::ARCHIVE_IDS,
+    collection::SITE_ARCHIVED,
+];
 
 /// Two stores that act as one.
 pub struct SplitStorage {

@@ -143,6 +143,8 @@ impl Archives {
                 collection::CREDENTIALS
                 | collection::ARCHIVE_SIZE
                 | collection::ARCHIVE_IDS
+                | collection::SITE_RECEIVED
+                | collection::SITE_ARCHIVED
                 | collection::IMPORTED => {}
                 collection::OFFLINE | collection::ARCHIVE => {
                     self.for_each_entry(key, |id, xml| {

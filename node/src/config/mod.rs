@@ -197,6 +197,7 @@ impl Config {
                 rooms: sections.rooms,
                 upload: sections.upload.options().map(Into::into),
                 started: muster_actors::now(),
+                links: sections.sites.link_limits(),
                 federation: Federated::new(peers::rules(&sections.federation, &sections.peer)),
                 ..Options::default()
             },

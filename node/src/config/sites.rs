@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
+use muster_proto::site::LinkLimits;
 use muster_proto::site::membership::check_addresses;
 use serde::{Deserialize, Serialize};
 
@@ -16,15 +17,42 @@ pub struct Sites {
     pub listen: SocketAddr,
     /// Addresses that replace those in the table of sites, by the name of the site.
     pub addresses: BTreeMap<String, Vec<String>>,
+    /// The bytes that may wait for each other site.
+    pub link_bytes_max: u64,
+    /// The bytes of one sender that may wait for each other site.
+    pub sender_bytes_max: u64,
+    /// The seconds after which a waiting message returns as an error.
+    pub backlog_seconds_max: u64,
+    /// The seconds for which confirmed entries are kept, for a site that recovers from a standby.
+    pub replay_seconds: u64,
+}
+
+impl Sites {
+    /// The limits of the logs to other sites.
+    pub(super) fn link_limits(&self) -> LinkLimits {
+        let Self { link_bytes_max, sender_bytes_max, backlog_seconds_max, replay_seconds, .. } = *self;
+        LinkLimits { link_bytes_max, sender_bytes_max, backlog_seconds_max, replay_seconds }
+    }
 }
 
 impl Default for Sites {
     fn default() -> Self {
-        Self { listen: SocketAddr::from(([0, 0, 0, 0], 7300)), addresses: BTreeMap::new() }
+        let LinkLimits { link_bytes_max, sender_bytes_max, backlog_seconds_max, replay_seconds } =
+            LinkLimits::default();
+        let (listen, addresses) = (SocketAddr::from(([0, 0, 0, 0], 7300)), BTreeMap::new());
+        Self { listen, addresses, link_bytes_max, sender_bytes_max, backlog_seconds_max, replay_seconds }
     }
 }
 
 pub(super) fn check(sites: &Sites, errors: &mut ConfigErrors) {
+    let minimums = [
+        ("sites.link_bytes_max", sites.link_bytes_max, 65_536),
+        ("sites.sender_bytes_max", sites.sender_bytes_max, 4_096),
+        ("sites.backlog_seconds_max", sites.backlog_seconds_max, 1),
+    ];
+    for (key, value, min) in minimums.into_iter().filter(|(_, value, min)| value < min) {
+        errors.at(key, format!("{value} is too small for any message"), format!("set it to {min} or more"));
+    }
     for (name, addresses) in &sites.addresses {
         if let Err(why) = check_addresses(addresses) {
             errors.at("sites.addresses", format!("{name}: {why}"), "correct the entry, or remove it");

@@ -33,6 +33,12 @@ impl Room {
         let mut conditions = error.children().filter(|child| child.ns() == ns::STANZAS);
         let user = from.to_bare();
         match conditions.find_map(|child| Condition::parse(child.name())) {
+            // The link to another site has failed. A cut removes no occupant.
+            Some(Condition::RemoteServerTimeout)
+                if env.options.sites.is_enabled() && !env.options.is_foreign(&user) =>
+            {
+                false
+            }
             Some(
                 Condition::Gone
                 | Condition::ItemNotFound

@@ -357,6 +357,7 @@ impl Room {
             Write::Remove(key(collection::HISTORY)),
             Write::Remove(key(collection::ARCHIVE_SIZE)),
             Write::Remove(key(collection::ARCHIVE_IDS)),
+            Write::Remove(key(collection::SITE_ARCHIVED)),
             Write::RemoveField(key(collection::IMPORTED), crate::imported::DATA_SECTION.to_owned()),
             Write::Remove(key(collection::FEATURES)),
             self.unlisting(),

@@ -233,10 +233,11 @@ impl Session {
         }
         // While older messages are being written to the store or read from it, newer ones wait behind them (RFC 6120
         // §10.1). Stored messages go to all readers, so only a message for all readers can wait.
-        let is_for_readers = || sids == self.message_receivers();
-        let queues =
-            self.has_older_messages(env) && classify(stanza).is_for_offline_store() && is_for_readers();
-        if queues && self.fits_offline_store(stanza, env) {
+        // The backlog of another site also waits in the store, while a client has much to read.
+        let is_backlog = env.arrival.is_some_and(|arrival| arrival.is_backlog) && !self.anonymous;
+        let must_wait = self.has_older_messages(env) || is_backlog && self.has_slow_reader(&sids, env);
+        let queues = must_wait && classify(stanza).is_for_offline_store() && sids == self.message_receivers();
+        if queues && (is_backlog || self.fits_offline_store(stanza, env)) {
             self.store_offline(stanza.clone(), env, out);
             return vec![];
         }

@@ -1,6 +1,7 @@
 //! An account in use: its bound resources, its roster, and everything that happens to them.
 
 mod apply;
+mod backlog;
 pub(crate) mod budget;
 mod client;
 pub(crate) mod daily_quota;
@@ -201,6 +202,8 @@ pub enum Order {
     Forget(BareJid),
     /// This device has invalidated its token to log out (XEP-0484 §3.6): end its push registrations.
     LogOut(#[serde(with = "crate::wire::VariantSince::<8>")] String),
+    /// An input for the outbox of a log to another site.
+    Log(#[serde(with = "crate::wire::VariantSince::<10>")] Box<crate::site::outbox::Input>),
     /// See [`crate::next`].
     #[cfg(feature = "next-version")]
     Steps(#[serde(with = "crate::wire::VariantSince::<{ crate::wire::NEXT }>")] u64),
@@ -373,7 +376,7 @@ impl Machine for Session {
             Input::Order(Order::EndStreams) => self.end_streams(env, out),
             Input::Order(Order::EndResource(name)) => self.end_resource(&name, env, out),
             Input::Shutdown => self.end_if_inactive(env, out),
-            Input::Order(Order::Unreachable(_)) => {}
+            Input::Order(Order::Unreachable(_) | Order::Log(_)) => {}
             #[cfg(feature = "next-version")]
             Input::Order(Order::Steps(_)) => {}
         }

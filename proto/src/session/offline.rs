@@ -96,11 +96,13 @@ impl Session {
         }
         let domain = self.address.domain();
         // A message that returns from a disconnected client has a time stamp already.
-        let is_new = !has_own_delay(&stanza, domain.as_str());
+        // So has a late message from another site.
+        let has_stamp = has_own_delay(&stanza, domain.as_str());
+        let is_new = !has_stamp || env.arrival.is_some();
         if !self.fits_offline_store(&stanza, env) {
             return self.overflow(&stanza, is_new, env, out);
         }
-        if is_new {
+        if !has_stamp {
             stanza.push(&delay(domain.as_str(), env.now, Some("Offline Storage")));
         }
         let id = (env.now.0 * 1_000).max(self.offline.id_last + 1);

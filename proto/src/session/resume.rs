@@ -31,6 +31,7 @@ impl Session {
                 self.notify_features(Some(sid), &Event::ClientState(is_active), env, out);
             }
             (_, SmEvent::Written(pacing::REPORT_ID)) => self.transient.windows.written(sid),
+            (_, SmEvent::Written(super::backlog::REPORT_ID)) => self.backlog_written(sid),
             (None, SmEvent::Written(id)) => self.on_written(sid, id, out),
             // The stream lets a client request management once. If the session is managed already, the answer was lost
             // with a node.

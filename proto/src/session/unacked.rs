@@ -50,7 +50,9 @@ impl Session {
         let copy_group = self.transient.share.as_mut().filter(|_| matches!(stanza.kind, Kind::Message(_)));
         let Some(managed) = &resource.managed else {
             copy_group.into_iter().for_each(|copy_group| copy_group.read = true);
-            return out.socket(resource.socket, ToSocket::Stanza(shown.unwrap_or(stanza)));
+            let (socket, bytes) = (resource.socket, stanza.bytes());
+            out.socket(socket, ToSocket::Stanza(shown.unwrap_or(stanza)));
+            return self.count_backlog(sid, socket, bytes, env, out);
         };
         managed.send(shown.as_ref().unwrap_or(&stanza), resource.socket, out);
         let copy_group = copy_group.map_or(0, |copy_group| {

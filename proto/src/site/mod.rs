@@ -2,9 +2,14 @@
 //!
 //! Each site has its own view, leases and store. Every account and room has one home site, which stores and runs it.
 
+pub mod entry;
 pub mod greeting;
 pub mod homes;
+pub mod inbox;
+pub mod link;
 pub mod membership;
+pub mod outbox;
+pub mod receipts;
 pub mod table;
 
 use std::sync::Arc;
@@ -14,6 +19,7 @@ use arc_swap::ArcSwapOption;
 use serde::{Deserialize, Serialize};
 
 pub use self::homes::{HomeRegistry, Location};
+pub use self::link::{Arrival, LinkLimits};
 pub use self::table::{Site, SiteTable};
 
 /// The maximum number of sites, including removed ones.

@@ -417,7 +417,7 @@ impl Client {
 fn env<'a>(random: &mut u64, now: Timestamp, options: &'a Options, features: &'a Features) -> Env<'a> {
     // Steps of the golden ratio: distinct, and the same in every run.
     *random = random.wrapping_add(0x9e37_79b9_7f4a_7c15);
-    Env { now, random: *random, options, features, queue: Default::default() }
+    Env { now, random: *random, options, features, queue: Default::default(), arrival: None }
 }
 
 fn load<M: Machine>(store: &MemoryStore, address: &BareJid) -> Replicated<M> {

@@ -70,7 +70,7 @@ pub const SYNC_GROUPS: Collection = "sync-groups";
 /// Map of a domain: accounts from the directory that the synchronisation must read again (bare JID), value empty.
 pub const SYNC_CHANGES: Collection = "sync-changes";
 /// The collections that are deleted with an account.
-pub const OF_ACCOUNT: [Collection; 16] = [
+pub const OF_ACCOUNT: [Collection; 18] = [
     CREDENTIALS,
     ROSTER,
     REQUESTS,
@@ -87,6 +87,8 @@ pub const OF_ACCOUNT: [Collection; 16] = [
     INVITATIONS,
     PERSISTENT_ROOMS,
     PUBSUB_USAGE,
+    SITE_RECEIVED,
+    SITE_ARCHIVED,
 ];
 /// Map of a domain: its shared groups, field = id, value JSON.
 pub const GROUPS: Collection = "groups";
@@ -150,6 +152,18 @@ pub const HOME_WRITERS: Collection = "home-writers";
 pub const HOME_CHECKS: Collection = "home-checks";
 /// Document of the owner `cluster`: how complete the home registry is, JSON.
 pub const HOME_PROGRESS: Collection = "home-progress";
+/// Log of an outbox: its entries for another site, each two lines of JSON.
+pub const SITE_LOG: Collection = "site-log";
+/// Document of an outbox: its producers and the positions in its log, JSON.
+pub const SITE_OUTBOX: Collection = "site-outbox";
+/// Document of an inbox: the last handled entry of each producer, JSON.
+pub const SITE_INBOX: Collection = "site-inbox";
+/// Map of an outbox or an inbox: entries that it could not read, field = their number modulo 64.
+pub const SITE_UNREADABLE: Collection = "site-unreadable";
+/// Map of an account: the id of the last entry that it stored in [`OFFLINE`] only, field = site and partition, value JSON.
+pub const SITE_RECEIVED: Collection = "site-received";
+/// Map of an account or a room: the same for its archive, in the store of the archives.
+pub const SITE_ARCHIVED: Collection = "site-archived";
 /// All collections.
 pub const ALL: &[Collection] = &[
     SITES,
@@ -213,6 +227,12 @@ pub const ALL: &[Collection] = &[
     CRASHES,
     JOIN_TOKENS,
     ISSUED_INVITATIONS,
+    SITE_LOG,
+    SITE_OUTBOX,
+    SITE_INBOX,
+    SITE_UNREADABLE,
+    SITE_RECEIVED,
+    SITE_ARCHIVED,
     PUBSUB_NODES,
     PUBSUB_MEMBERSHIPS,
     PUBSUB_USAGE,

@@ -138,8 +138,14 @@ impl Machines {
     fn feed(&mut self, number: usize, input: Input<'_>) {
         let Self { world, features, lines } = self;
         let mut effects = vec![];
-        let env =
-            Env { now: world.now, random: 7, options: &world.options, features, queue: Default::default() };
+        let env = Env {
+            now: world.now,
+            random: 7,
+            options: &world.options,
+            features,
+            queue: Default::default(),
+            arrival: None,
+        };
         lines[number].stream.handle(input, &env, &mut effects);
         for effect in effects {
             self.perform(number, effect);

@@ -76,8 +76,9 @@ pub(super) fn home_counts(_system: &System, _site: SiteId) -> (u64, u64) {
 }
 
 /// The entries and bytes that wait for that site, and the age of the oldest entry.
-pub(super) async fn backlog(_system: &System, _site: SiteId) -> (u64, u64, u64) {
-    (0, 0, 0)
+pub(super) async fn backlog(system: &System, site: SiteId) -> (u64, u64, u64) {
+    let backlog = system.site_backlog(site).await;
+    (backlog.entries, backlog.bytes, backlog.oldest_seconds)
 }
 
 /// Asks all nodes of this site. No request crosses a link.

@@ -109,6 +109,7 @@ impl Scene {
             options: &self.options,
             features: &self.features,
             queue: Default::default(),
+            arrival: None,
         };
         self.stream.handle(input, &env, &mut self.effects);
     }

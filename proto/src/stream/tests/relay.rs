@@ -81,7 +81,14 @@ impl Journey {
                 };
                 let mut home = site(HOME, Channel::Clear);
                 let (options, features) = (&home.options, &home.features);
-                let env = Env { now: Timestamp(1), random: 1, options, features, queue: Default::default() };
+                let env = Env {
+                    now: Timestamp(1),
+                    random: 1,
+                    options,
+                    features,
+                    queue: Default::default(),
+                    arrival: None,
+                };
                 home.stream = Stream::relayed(client.stream, [8; 16], &env).unwrap();
                 home.answers(Input::Relay(over_the_wire(&login)));
                 self.home = Some(home);

@@ -152,7 +152,14 @@ fn a_new_owner_expects_refusals_of_private_messages_for_a_minute() {
     scene.enter(HAG, "third");
     let mut room = scene.world.room(ROOM).unwrap().clone();
     let (options, features) = (&scene.world.options, &Features::new(vec![]));
-    let env = |now| Env { now: Timestamp(now), random: 1, options, features, queue: Default::default() };
+    let env = |now| Env {
+        now: Timestamp(now),
+        random: 1,
+        options,
+        features,
+        queue: Default::default(),
+        arrival: None,
+    };
     room.on_takeover(0, &env(scene.world.now.0), &mut Out::default());
     let error = format!("<error type='cancel'><service-unavailable xmlns='{}'/></error>", ns::STANZAS);
     let error = format!("<message from='{HAG}' to='{ROOM}/first' type='error' id='p'>{error}</message>");

@@ -22,7 +22,14 @@ fn at(now: Timestamp, act: impl FnOnce(&Env<'_>, &mut Out<Room>)) -> Out<Room> {
     let options = crate::testing::options();
     options.domains.update("montague.lit", |domain| domain.room_creators = RoomCreators::Anyone);
     let features = Features::new(vec![]);
-    let env = Env { now, random: 7, options: &options, features: &features, queue: Default::default() };
+    let env = Env {
+        now,
+        random: 7,
+        options: &options,
+        features: &features,
+        queue: Default::default(),
+        arrival: None,
+    };
     let mut out = Out::default();
     act(&env, &mut out);
     out

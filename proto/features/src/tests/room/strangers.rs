@@ -82,8 +82,14 @@ fn strangers_do_not_fill_the_queue_of_changes() {
 fn invented_users_do_not_fill_the_table_of_budgets() {
     let scene = Scene::open(&[]);
     let World { now, options, features, .. } = &scene.world;
-    let env =
-        muster_proto::machine::Env { now: *now, random: 0, options, features, queue: Default::default() };
+    let env = muster_proto::machine::Env {
+        now: *now,
+        random: 0,
+        options,
+        features,
+        queue: Default::default(),
+        arrival: None,
+    };
     let mut room = scene.world.room(ROOM).unwrap().clone();
     (0..10_000).for_each(|number| room.charge_reading(invented(number).parse().ok().as_ref(), 10, &env));
     assert!(room.long_search(HAG.parse().ok().as_ref(), &env).is_some());

@@ -25,6 +25,7 @@ fn with_env(step: impl FnOnce(&Env<'_>, &mut Out<Session>)) -> Out<Session> {
         options: &options,
         features: &features,
         queue: Default::default(),
+        arrival: None,
     };
     step(&env, &mut out);
     out

@@ -1,0 +1,35 @@
+//! The end of a step whose input has come from another site.
+
+use jid::BareJid;
+use muster_proto::machine::Out;
+use muster_proto::site::receipts;
+
+use crate::context::NodeContext;
+use crate::kinds::EntityKind;
+use crate::replication::completion::DeliveryContext;
+
+/// Stores the id of the entry with its message, and delays the confirmation of a backlog while clients are slow.
+pub(super) fn finish_step<M: EntityKind>(
+    machine: &mut M,
+    address: &BareJid,
+    out: &mut Out<M>,
+    delivery: &mut DeliveryContext,
+    context: &NodeContext,
+) {
+    let Some(arrival) = delivery.arrival.as_deref().copied() else { return };
+    if receipts::record(&mut out.effects, address.as_str(), &arrival) {
+        // The steps that follow the write concern other messages.
+        delivery.arrival = None;
+    }
+    if !arrival.is_backlog || delivery.replies > 0 {
+        return;
+    }
+    let pause = machine.backlog_pause(&context.env());
+    if !pause.is_zero() {
+        let completion = delivery.completion.clone();
+        actix_rt::spawn(async move {
+            tokio::time::sleep(pause).await;
+            completion.settle();
+        });
+    }
+}

@@ -1,0 +1,66 @@
+//! The records of the logs between sites.
+
+use muster_proto::machine::Timestamp;
+use muster_proto::session::{Input, Session};
+use muster_proto::site::entry::Class;
+use muster_proto::site::link::Cursor;
+use muster_proto::site::outbox::{self, Append, Change, Outbox, Segment};
+use muster_proto::site::{Arrival, Partition, SiteId};
+use muster_proto::{BareJid, wire};
+use serde_json::{from_value, json};
+
+use super::{Record, samples};
+use crate::kinds::EntityKind;
+use crate::site::logs::LogRequest;
+use crate::transport::deliveries::RoutedMessage;
+use crate::transport::message::{Attempt, NodeMessage};
+
+const SITE: SiteId = SiteId(2);
+const PARTITION: Partition = Partition(3);
+
+pub(super) fn append() -> outbox::Input {
+    let content = "\"empty\"".to_owned();
+    outbox::Input::Append(Append {
+        site: SITE,
+        partition: PARTITION,
+        class: Class::Message,
+        slot: 19,
+        sender: 5,
+        content,
+    })
+}
+
+pub(super) fn request() -> LogRequest {
+    LogRequest::CloseInbox(SITE, PARTITION)
+}
+
+/// The records of an outbox, and an input from another site. Only sites have them, and all their nodes have version 10.
+pub(super) fn records() -> Vec<Record> {
+    let checkpoint = json!({ "number": 7, "bytes": 80, "age_millis": 1_000 });
+    let log = json!({ "last": 9, "confirmed": 7, "checkpoints": [checkpoint], "lost_slots": [19] });
+    let changes = vec![
+        Change::Log(from_value(log).unwrap()),
+        Change::Began(Segment { producer: 77, first: 10 }),
+        Change::Appended { number: 10, at: Timestamp(4), class: Class::Request, sender: 5, bytes: 300 },
+        Change::Refused,
+        Change::Confirmed(8),
+        Change::Requests(from_value(json!({ "after": 9, "last": 10, "due": 6 })).unwrap()),
+    ];
+    let mut records = samples::of_kind::<Outbox>(outbox::address(SITE, PARTITION).as_str(), changes);
+    let cursor = Cursor { producer: 77, number: 10 };
+    let arrival =
+        Arrival { site: SITE, partition: PARTITION, cursor, written_at: Timestamp(4), is_backlog: true };
+    let juliet = BareJid::new("juliet@capulet.lit").unwrap();
+    let routed = RoutedMessage::Input(Session::ID, juliet, Input::Order(samples::orders().remove(0)));
+    let (attempt, arrival) = (Attempt::First, Some(Box::new(arrival)));
+    records.push(Record::new(
+        NodeMessage::Delivery { epoch: 12, number: 251, key: None, attempt, routed, arrival },
+        (),
+    ));
+    let since_10 = |Record { message, encode, reencode }| Record {
+        message,
+        encode: Box::new(move |message| encode(message).filter(|_| wire::version() >= 10)),
+        reencode,
+    };
+    records.into_iter().map(since_10).collect()
+}

@@ -1,0 +1,32 @@
+//! The outboxes of the logs to other sites as a kind of entity.
+
+use std::sync::Arc;
+
+use jid::{BareJid, Jid};
+use muster_proto::options::Options;
+use muster_proto::session::{Input, Order};
+use muster_proto::site::outbox::{self, Outbox};
+use muster_proto::stanza::Stanza;
+
+use super::{EntityInput, EntityKind, KindId};
+use crate::context::NodeContext;
+
+impl EntityKind for Outbox {
+    const ID: KindId = KindId(6);
+    const NAME: &'static str = "site_outbox";
+
+    /// No stanza can name an outbox.
+    fn entity_for(_: &Jid, _: Option<&Stanza>, _: &Options) -> Option<BareJid> {
+        None
+    }
+
+    fn publish(&mut self, context: &Arc<NodeContext>) {
+        context.publish_outbox(self);
+    }
+}
+
+impl EntityInput for outbox::Input {
+    fn from_input(input: Input) -> Option<Self> {
+        if let Input::Order(Order::Log(input)) = input { Some(*input) } else { None }
+    }
+}

@@ -1,0 +1,384 @@
+//! The connection of an inbox: it reads the entries of one partition, routes them, and confirms the stored cursor.
+//!
+//! An inbox runs on the node that has accepted the connection. It first ends older inboxes of its partition on all nodes.
+
+use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use futures_util::future::{join_all, try_join_all};
+use jid::Jid;
+use muster_cluster::map::HashMap;
+use muster_cluster::{Role, Slot};
+use muster_proto::machine::Timestamp;
+use muster_proto::site::entry::{self, BACKLOG_AGE_MIN, Content, Header, REQUEST_AGE_MAX, Refusal};
+use muster_proto::site::inbox::{self, Inbox, OVERTAKE_AFTER, Received};
+use muster_proto::site::link::{Batch as EntryBatch, Confirmation, Cursor, FRAME_BYTES_MAX, TransitTime};
+use muster_proto::site::{Arrival, PARTITIONS, Partition, SiteId, receipts};
+use muster_proto::stanza::{Kind, MessageType};
+use muster_proto::store::{Query, Write};
+use muster_proto::write_queue::QueueState;
+use tokio::io::{AsyncRead, AsyncWrite, BufReader};
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::connections::SiteConnection;
+use super::frames::{read_frame, write_json};
+use super::handlers::NOTICES;
+use super::log_metrics;
+use super::logs::{LogRequest, NODE_TIME_MAX};
+use crate::admin_rpc::Request;
+use crate::context::{NodeContext, now};
+use crate::replication::completion::{Completion, DeliveryContext, IdempotencyKey};
+use crate::storage::Batch;
+use crate::{lock, sabotage};
+
+/// The inbox sends a frame at least at this interval.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(2);
+/// The connection ends if the outbox has sent nothing for this time.
+const SILENCE_MAX: Duration = Duration::from_secs(60);
+/// The shortest time between two writes of the cursor, unless entries wait for one.
+const CURSOR_INTERVAL: Duration = Duration::from_millis(100);
+/// The interval at which a paused inbox checks its node.
+const PAUSE_INTERVAL: Duration = Duration::from_millis(100);
+/// An entry that is not safe after this time was lost with an entity. The connection ends, and the next one repeats the entry.
+const OPEN_TIME_MAX: Duration = Duration::from_secs(45);
+/// The shortest and the longest pause before a failed notice is repeated.
+const NOTICE_PAUSE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(10));
+/// The number of receivers whose stored ids an inbox keeps in memory.
+const RECEIPTS_MAX: usize = 4_096;
+/// The entries of a backlog for one request to the pacer.
+const PACED_ENTRIES: usize = 16;
+/// The cost of an entry, in copies of a stanza. One unit of the pacer's credit pays for [`COPIES_PER_UNIT`].
+const COPIES_PER_ENTRY: usize = 8;
+const COPIES_PER_UNIT: usize = 32;
+
+/// The state of an inbox that completions and newer connections change.
+#[derive(Default)]
+pub(super) struct InboxHandle {
+    inbox: Mutex<Inbox>,
+    is_closed: AtomicBool,
+    /// Another entry may be ready for routing.
+    routable: Notify,
+    /// The cursor may have advanced.
+    confirmable: Notify,
+}
+
+impl InboxHandle {
+    /// Makes the inbox route nothing more.
+    pub(super) fn close(&self) {
+        self.is_closed.store(true, Ordering::Release);
+        self.routable.notify_one();
+    }
+
+    fn settle(&self, number: u64) {
+        lock(&self.inbox).settle(number);
+        self.routable.notify_one();
+        self.confirmable.notify_one();
+    }
+}
+
+/// Runs one connection of an outbox of another site.
+struct InboxTask {
+    context: Arc<NodeContext>,
+    site: SiteId,
+    partition: Partition,
+    handle: Arc<InboxHandle>,
+    began: Instant,
+}
+
+/// By the bare address of a receiver: the ids of the last messages that it had stored.
+type Receipts = HashMap<String, Vec<Cursor>>;
+
+impl NodeContext {
+    /// Runs the inbox of a partition with a connection that another site has opened.
+    pub(super) fn run_inbox(self: &Arc<Self>, partition: Partition, connection: SiteConnection) {
+        // A node that is not ready may lack homes. The other site tries another node.
+        if partition.0 >= PARTITIONS || !self.can_run_inbox() {
+            return;
+        }
+        let (site, handle) = (connection.peer, Arc::new(InboxHandle::default()));
+        lock(&self.site_logs.inboxes)
+            .insert((site, partition), handle.clone())
+            .inspect(|older| older.close());
+        let task = InboxTask { context: self.clone(), site, partition, handle, began: Instant::now() };
+        actix_rt::spawn(async move {
+            if let Err(error) = task.run(connection).await {
+                let site = task.context.site_label(site);
+                tracing::debug!(site, partition = partition.0, %error, "the connection of an inbox has ended");
+            }
+            lock(&task.context.site_logs.inboxes).retain(|_, other| !Arc::ptr_eq(other, &task.handle));
+        });
+    }
+
+    fn can_run_inbox(&self) -> bool {
+        let has_owners = self.table().owner(Role::Sessions, Slot(0)).is_some();
+        has_owners && !self.is_fenced() && !self.draining.load(Ordering::Relaxed)
+    }
+}
+
+impl InboxTask {
+    async fn run(&self, connection: SiteConnection) -> io::Result<()> {
+        let close = LogRequest::CloseInbox(self.site, self.partition);
+        let close_at = |node| self.context.request(node, Request::SiteLogs(close), NODE_TIME_MAX);
+        join_all(self.context.others().into_iter().map(close_at)).await;
+        let stored = self.context.storage.query(Query::Document(inbox::key(self.site, self.partition))).await;
+        let inbox = Inbox::new(&stored.map_err(io::Error::other)?);
+        let first = Confirmation { cursors: inbox.cursors().to_vec() };
+        *lock(&self.handle.inbox) = inbox;
+        let (reader, mut writer) = tokio::io::split(connection.stream);
+        write_json(&mut writer, &first).await?;
+        // The entries that have arrived are repeated on the next connection.
+        tokio::select! {
+            biased;
+            ended = self.confirm_entries(writer) => ended,
+            ended = self.read_entries(BufReader::new(reader)) => ended,
+            ended = self.route_entries() => ended,
+        }
+    }
+
+    async fn write(&self, write: Write) -> io::Result<()> {
+        self.context.storage.write(Batch::unfenced(vec![write])).await.map_err(io::Error::other)
+    }
+
+    fn check_open(&self) -> io::Result<()> {
+        match self.handle.is_closed.load(Ordering::Acquire) || !self.context.can_run_inbox() {
+            true => Err(io::Error::other("a newer connection exists, or this node cannot route")),
+            false => Ok(()),
+        }
+    }
+
+    async fn read_entries(&self, mut reader: impl AsyncRead + Unpin) -> io::Result<()> {
+        let mut transit = TransitTime::default();
+        loop {
+            while lock(&self.handle.inbox).is_full() {
+                sleep(PAUSE_INTERVAL).await;
+            }
+            let frame = timeout(SILENCE_MAX, read_frame(&mut reader, FRAME_BYTES_MAX)).await??;
+            let (batch, entries) =
+                EntryBatch::decode(&frame).ok_or_else(|| io::Error::other("a malformed batch"))?;
+            let at = self.began.elapsed();
+            let late = transit.excess(batch.elapsed, at);
+            for (&(number, bytes), entry) in batch.entries.iter().zip(entries) {
+                let decoded =
+                    Header::split(entry).and_then(|(header, json)| Some((header.at, Content::decode(json)?)));
+                if decoded.is_none() {
+                    self.set_aside(number, entry).await?;
+                }
+                let (written_at, content) = decoded.unwrap_or((batch.now, Content::Empty));
+                let age =
+                    late.saturating_add(Duration::from_millis(batch.now.0.saturating_sub(written_at.0)));
+                let (cursor, may_be_repeated) =
+                    (Cursor { producer: batch.producer, number }, number <= batch.repeated_until);
+                lock(&self.handle.inbox).receive(Received {
+                    cursor,
+                    content,
+                    bytes,
+                    may_be_repeated,
+                    age,
+                    at,
+                });
+            }
+            if !batch.entries.is_empty() {
+                self.context.count_entries(log_metrics::RECEIVED, self.site, batch.entries.len());
+                self.handle.routable.notify_one();
+            }
+        }
+    }
+
+    async fn set_aside(&self, number: u64, entry: &[u8]) -> io::Result<()> {
+        self.write(entry::set_aside(&inbox::owner(self.site, self.partition), number, entry)).await?;
+        let (site, partition) = (self.context.site_label(self.site), self.partition.0);
+        tracing::error!(site, partition, number, "an entry of another site is unreadable and was set aside");
+        self.context.count_entries(log_metrics::UNREADABLE, self.site, 1);
+        Ok(())
+    }
+
+    /// Stores the cursor when it has advanced, and then confirms it.
+    async fn confirm_entries(&self, mut writer: impl AsyncWrite + Unpin) -> io::Result<()> {
+        let mut heartbeat_at = Instant::now() + HEARTBEAT_INTERVAL;
+        loop {
+            let _ = tokio::time::timeout_at(heartbeat_at, self.handle.confirmable.notified()).await;
+            self.check_open()?;
+            let next = {
+                let inbox = lock(&self.handle.inbox);
+                if inbox.open_time(self.began.elapsed()) > OPEN_TIME_MAX
+                    && !self.context.store_outage.is_recent()
+                {
+                    return Err(io::Error::other("an entry has not become safe in time"));
+                }
+                inbox
+                    .unstored()
+                    .map(|cursor| (cursor, inbox.write(inbox::key(self.site, self.partition), cursor)))
+            };
+            if next.is_none() && Instant::now() < heartbeat_at {
+                continue;
+            }
+            let mut confirmation = Confirmation::default();
+            if let Some((cursor, write)) = next {
+                let mut written = std::pin::pin!(self.write(write));
+                while timeout(HEARTBEAT_INTERVAL, &mut written).await.ok().transpose()?.is_none() {
+                    write_json(&mut writer, &confirmation).await?;
+                }
+                lock(&self.handle.inbox).stored(cursor);
+                self.handle.routable.notify_one();
+                confirmation.cursors.push(cursor);
+            }
+            write_json(&mut writer, &confirmation).await?;
+            heartbeat_at = Instant::now() + HEARTBEAT_INTERVAL;
+            if !lock(&self.handle.inbox).is_cursor_awaited() {
+                sleep(CURSOR_INTERVAL).await;
+            }
+        }
+    }
+
+    /// Whether this node would have to refuse new stanzas, or let them wait in memory.
+    fn must_pause(&self) -> bool {
+        let (context, storage) = (&self.context, &self.context.storage);
+        let has_store = storage.is_reachable() && storage.queue_state() == QueueState::Normal;
+        !has_store || context.store_outage.is_ongoing() || context.is_congested()
+    }
+
+    async fn route_entries(&self) -> io::Result<()> {
+        let (mut receipts, mut paced) = (Receipts::default(), (0, 0));
+        loop {
+            self.check_open()?;
+            let has_waiting = lock(&self.handle.inbox).has_waiting();
+            if !has_waiting {
+                self.handle.routable.notified().await;
+                continue;
+            }
+            if self.must_pause() {
+                sleep(PAUSE_INTERVAL).await;
+                if !self.context.storage.is_reachable() {
+                    // Only a request shows that the store is back.
+                    let _ = self
+                        .context
+                        .storage
+                        .query(Query::Document(inbox::key(self.site, self.partition)))
+                        .await;
+                }
+                continue;
+            }
+            let next = lock(&self.handle.inbox).next(self.began.elapsed());
+            let Some(mut entry) = next else {
+                let _ = timeout(OVERTAKE_AFTER / 2, self.handle.routable.notified()).await;
+                continue;
+            };
+            let age = entry.age.saturating_add(self.began.elapsed().saturating_sub(entry.at));
+            if age >= BACKLOG_AGE_MIN {
+                paced = (paced.0 + 1, paced.1 + COPIES_PER_ENTRY + entry.content.receivers().len());
+                if paced.0 >= PACED_ENTRIES
+                    && let Some(admitted) = self.context.pace(std::mem::take(&mut paced).1 / COPIES_PER_UNIT)
+                {
+                    admitted.await;
+                }
+            }
+            if !entry.may_be_repeated {
+                receipts = Receipts::default();
+            } else if !sabotage::is_on(sabotage::SITE_DEDUP_OFF) {
+                self.remove_stored(&mut entry, &mut receipts).await?;
+            }
+            self.check_open()?;
+            self.route(entry, age).await?;
+        }
+    }
+
+    /// Removes the receivers that have stored the message of this entry before.
+    async fn remove_stored(&self, entry: &mut Received, receipts: &mut Receipts) -> io::Result<()> {
+        let may_be_stored = match &entry.content {
+            Content::Stanza(stanza) => matches!(stanza.kind, Kind::Message(_)),
+            Content::Fanout { stanza, .. } => {
+                matches!(stanza.kind, Kind::Message(MessageType::Chat | MessageType::Normal))
+            }
+            Content::Order { .. } | Content::Notice { .. } | Content::Empty => false,
+        };
+        if !may_be_stored {
+            return Ok(());
+        }
+        if receipts.len() > RECEIPTS_MAX {
+            receipts.clear();
+        }
+        for receiver in entry.content.receivers() {
+            let receiver = receiver.to_bare();
+            if !receipts.contains_key(receiver.as_str()) {
+                let queries = receipts::queries(receiver.as_str(), self.site, self.partition);
+                let replies = try_join_all(queries.map(|query| self.context.storage.query(query))).await;
+                let cursors = replies.map_err(io::Error::other)?.iter().filter_map(receipts::read).collect();
+                receipts.insert(receiver.as_str().to_owned(), cursors);
+            }
+        }
+        let cursor = entry.cursor;
+        let has_stored = |to: &Jid| {
+            receipts
+                .get(to.to_bare().as_str())
+                .is_some_and(|stored| stored.iter().any(|last| last.covers(cursor)))
+        };
+        match &mut entry.content {
+            Content::Fanout { to, .. } => to.retain(|to| !has_stored(to)),
+            content if content.receivers().iter().any(has_stored) => *content = Content::Empty,
+            _ => {}
+        }
+        Ok(())
+    }
+
+    async fn route(&self, entry: Received, age: Duration) -> io::Result<()> {
+        let (context, Received { cursor, mut content, .. }) = (&self.context, entry);
+        let written_at =
+            Timestamp(now().0.saturating_sub(u64::try_from(age.as_millis()).unwrap_or(u64::MAX)));
+        let is_backlog = age >= BACKLOG_AGE_MIN;
+        if is_backlog {
+            content.stamp(written_at, &context.options);
+        }
+        let handle = self.handle.clone();
+        // A journal compares the lower half of the number, which wraps around.
+        let key = IdempotencyKey::new(cursor.producer, u64::from(self.site.0), cursor.number as u32);
+        let key = Some(key).filter(|_| !sabotage::is_on(sabotage::SITE_DEDUP_OFF));
+        let mut delivery = DeliveryContext::new(Completion::new(move || handle.settle(cursor.number)), key);
+        let arrival = Arrival { site: self.site, partition: self.partition, cursor, written_at, is_backlog };
+        delivery.arrival = Some(Box::new(arrival));
+        match content {
+            Content::Stanza(stanza) if stanza.is_request() && age >= REQUEST_AGE_MAX => {
+                let error = Refusal::Expired.error(context.options.sites.me(), &context.options);
+                context.route_error(&stanza, error, &delivery);
+                delivery.completion.settle();
+            }
+            Content::Stanza(stanza) => context.route(stanza, delivery),
+            Content::Fanout { stanza, to } => context.fanout(stanza, to, delivery),
+            Content::Order { to, order } => context.order(&to, order, delivery),
+            Content::Notice { name, notice } => {
+                if !self.apply_notice(&name, &notice).await? {
+                    self.set_aside(cursor.number, Content::Notice { name, notice }.encode().as_bytes())
+                        .await?;
+                }
+                delivery.completion.settle();
+            }
+            Content::Empty => delivery.completion.settle(),
+        }
+        Ok(())
+    }
+
+    /// Repeats a notice until it succeeds. Returns `false` if this version cannot read it.
+    async fn apply_notice(&self, name: &str, notice: &serde_json::Value) -> io::Result<bool> {
+        let Some((_, handler)) = NOTICES.iter().find(|(known, _)| *known == name) else { return Ok(false) };
+        let mut pause = NOTICE_PAUSE.0;
+        loop {
+            let Ok(work) = handler(self.context.clone(), self.site, self.partition, notice.clone()) else {
+                return Ok(false);
+            };
+            let Err(error) = work.await else { return Ok(true) };
+            let (site, partition) = (self.context.site_label(self.site), self.partition.0);
+            tracing::warn!(
+                site,
+                partition,
+                name,
+                error,
+                "a notice of another site has failed; later entries wait for it"
+            );
+            sleep(pause).await;
+            pause = NOTICE_PAUSE.1.min(pause * 2);
+            self.check_open()?;
+        }
+    }
+}

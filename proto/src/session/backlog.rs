@@ -1,0 +1,101 @@
+//! Flow control for the backlog of another site, which can arrive much faster than a client reads.
+//!
+//! Messages for a slow client wait in the offline store. Other stanzas cannot wait there, so the session confirms their entries
+//! late, and the inbox slows down.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::Session;
+use crate::machine::{Env, Out, SocketId, ToSocket};
+use crate::site::inbox::OVERDUE_AFTER;
+
+/// The id of a [`ToSocket::ReportWritten`] that follows a part of a backlog. No stored message has such a small id.
+pub(super) const REPORT_ID: u64 = 1;
+/// A client without stream management gets this many bytes of a backlog between two reports of its connection.
+const REPORT_BYTES: usize = 32 * 1024;
+/// A client is slow if its queue has reached this share of its limit, in percent.
+const SLOW_PERCENT: usize = 25;
+/// The pause has its full length at this share, in percent.
+const STOPPED_PERCENT: usize = 75;
+
+/// By the number of a session without stream management: the bytes of a backlog that its connection has not reported as written.
+#[derive(Clone, Debug, Default)]
+struct UnwrittenBacklog(BTreeMap<u64, usize>);
+
+fn percent(used: usize, limit: usize) -> usize {
+    used.saturating_mul(100) / limit.max(1)
+}
+
+impl Session {
+    /// Counts a stanza for a client without stream management, if the stanza is part of a backlog.
+    pub(super) fn count_backlog(
+        &mut self,
+        sid: u64,
+        socket: SocketId,
+        bytes: usize,
+        env: &Env<'_>,
+        out: &mut Out<Self>,
+    ) {
+        if !env.arrival.is_some_and(|arrival| arrival.is_backlog) {
+            return;
+        }
+        let bound: Vec<u64> = self.resources.iter().map(|resource| resource.sid).collect();
+        let UnwrittenBacklog(clients) = self.transient().value();
+        clients.retain(|other, _| bound.contains(other));
+        let unwritten = clients.entry(sid).or_default();
+        let reports = (*unwritten % REPORT_BYTES + bytes) / REPORT_BYTES;
+        *unwritten += bytes;
+        (0..reports).for_each(|_| out.socket(socket, ToSocket::ReportWritten(REPORT_ID)));
+    }
+
+    /// The connection of a client has written a part of a backlog.
+    pub(super) fn backlog_written(&mut self, sid: u64) {
+        if let Some(unwritten) =
+            self.transient().existing::<UnwrittenBacklog>().and_then(|all| all.0.get_mut(&sid))
+        {
+            *unwritten = unwritten.saturating_sub(REPORT_BYTES);
+        }
+    }
+
+    /// The share of its limit that the queue of a client uses, in percent.
+    fn queue_percent(&mut self, sid: u64, env: &Env<'_>) -> usize {
+        let limits = &env.options.limits;
+        if let Some((_, managed)) = self.managed(sid) {
+            let stanzas = match managed.missed() {
+                Some(missed) => percent(missed, limits.resume_queue_max),
+                None => percent(
+                    managed.queue.len(),
+                    limits.resume_queue_max.saturating_mul(crate::sm_queue::ATTACHED_FACTOR),
+                ),
+            };
+            return stanzas.max(percent(managed.bytes, self.unacked_bytes_max(env)));
+        }
+        let unwritten =
+            self.transient().existing::<UnwrittenBacklog>().and_then(|all| all.0.get(&sid).copied());
+        percent(unwritten.unwrap_or(0).saturating_sub(REPORT_BYTES), limits.unsent_bytes_max)
+    }
+
+    /// Whether one of these clients has much to read.
+    pub(super) fn has_slow_reader(&mut self, sids: &[u64], env: &Env<'_>) -> bool {
+        sids.iter().any(|sid| self.queue_percent(*sid, env) >= SLOW_PERCENT)
+    }
+
+    /// The time for which the confirmation of an entry from a backlog waits. It grows with the queues of the connected clients,
+    /// and with the stored messages that they have still to read.
+    pub fn backlog_pause(&mut self, env: &Env<'_>) -> Duration {
+        let connected =
+            self.resources.iter().filter(|it| it.managed.as_ref().is_none_or(|queue| queue.is_attached()));
+        let connected: Vec<_> = connected.map(|resource| (resource.sid, resource.wants_messages())).collect();
+        let stored = usize::try_from(self.offline.count).unwrap_or(usize::MAX);
+        let stored = percent(stored, env.options.limits.offline_messages_max);
+        // The store may fill up to a half without a pause.
+        let stored = stored.saturating_sub(100 - STOPPED_PERCENT);
+        let share = |(sid, is_reader)| self.queue_percent(sid, env).max(if is_reader { stored } else { 0 });
+        let fullest =
+            connected.into_iter().map(share).max().unwrap_or(0).clamp(SLOW_PERCENT, STOPPED_PERCENT);
+        // The square keeps the pause short while stored messages fill the queue only a little beyond the threshold.
+        let (excess, range) = ((fullest - SLOW_PERCENT) as u32, (STOPPED_PERCENT - SLOW_PERCENT) as u32);
+        OVERDUE_AFTER * excess.pow(2) / range.pow(2)
+    }
+}

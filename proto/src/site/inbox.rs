@@ -1,0 +1,186 @@
+//! The inbox of one partition: it decides when each received entry is routed, and when the cursor advances.
+//!
+//! Entries are routed in order. The stored cursors are the only state that outlives a connection, so an inbox needs no replica.
+//! The outbox repeats all entries behind the cursor, and their receivers recognise them by their ids.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use super::entry::Content;
+use super::link::{Cursor, WINDOW_BYTES};
+use super::{Partition, SiteId};
+use crate::store::{Key, Reply, Write, collection};
+
+/// The number of open entries, and the distance of their numbers. A journal recognises late entries within this distance.
+const OPEN_MAX: u64 = 64;
+/// No further entry is routed while the open ones have this size.
+const OPEN_BYTES_MAX: usize = 256 * 1024;
+/// After this time, later entries may pass an open entry by more than [`OPEN_MAX`] numbers.
+pub const OVERTAKE_AFTER: Duration = Duration::from_millis(250);
+/// After this time an entry no longer counts as open, so a slow receiver cannot stop the partition.
+pub const OVERDUE_AFTER: Duration = Duration::from_secs(2);
+/// The number of producers whose cursors are kept.
+const PRODUCERS_MAX: usize = 64;
+
+/// An entry that waits in an inbox.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Received {
+    /// Its id.
+    pub cursor: Cursor,
+    /// Its content.
+    pub content: Content,
+    /// Its size.
+    pub bytes: usize,
+    /// An earlier connection may have carried it.
+    pub may_be_repeated: bool,
+    /// Its age at its arrival.
+    pub age: Duration,
+    /// The time of its arrival.
+    pub at: Duration,
+}
+
+impl Received {
+    fn is_notice(&self) -> bool {
+        matches!(self.content, Content::Notice { .. })
+    }
+}
+
+/// The inbox for one connection. All times count from the start of that connection.
+#[derive(Debug, Default)]
+pub struct Inbox {
+    /// The stored cursors, newest last.
+    cursors: Vec<Cursor>,
+    waiting: VecDeque<Received>,
+    waiting_bytes: usize,
+    /// The routed entries that are not safe yet, by number: the time of routing and the size. All have the same producer.
+    open: BTreeMap<u64, (Duration, usize)>,
+    /// The last routed entry, and whether it is a notice.
+    routed: Option<(Cursor, bool)>,
+}
+
+/// The owner of the records of the inbox for that site and partition.
+pub fn owner(site: SiteId, partition: Partition) -> String {
+    format!("inbox-{}-{}.site.invalid", site.0, partition.0)
+}
+
+/// The key of the cursors of that inbox.
+pub fn key(site: SiteId, partition: Partition) -> Key {
+    Key::new(collection::SITE_INBOX, owner(site, partition))
+}
+
+impl Inbox {
+    /// The inbox with the document at its [`key`]. With unreadable cursors, the outbox repeats all entries that it has.
+    pub fn new(stored: &Reply) -> Self {
+        let Reply::Document(Some(json)) = stored else { return Self::default() };
+        let cursors = serde_json::from_slice(json).unwrap_or_else(|error| {
+            tracing::error!(%error, "the cursors of an inbox cannot be read; messages may be repeated");
+            Vec::new()
+        });
+        Self { cursors, ..Self::default() }
+    }
+
+    /// The stored cursors.
+    pub fn cursors(&self) -> &[Cursor] {
+        &self.cursors
+    }
+
+    /// Whether the sender has exceeded its window so far that the connection must not be read.
+    pub fn is_full(&self) -> bool {
+        self.waiting_bytes > 2 * WINDOW_BYTES || self.open.len() > WINDOW_BYTES / 64
+    }
+
+    /// Adds an entry, unless the inbox has had it.
+    pub fn receive(&mut self, entry: Received) {
+        let newest = self.waiting.back().map(|last| last.cursor).or(self.routed.map(|(cursor, _)| cursor));
+        if !newest.iter().chain(&self.cursors).any(|known| known.covers(entry.cursor)) {
+            self.waiting_bytes += entry.bytes;
+            self.waiting.push_back(entry);
+        }
+    }
+
+    /// Whether entries wait to be routed.
+    pub fn has_waiting(&self) -> bool {
+        !self.waiting.is_empty()
+    }
+
+    /// The next entry, if it may be routed now. It is open until [`Inbox::settle`].
+    pub fn next(&mut self, now: Duration) -> Option<Received> {
+        if !self.may_route(self.waiting.front()?, now) {
+            return None;
+        }
+        let entry = self.waiting.pop_front()?;
+        self.waiting_bytes -= entry.bytes;
+        self.open.insert(entry.cursor.number, (now, entry.bytes));
+        self.routed = Some((entry.cursor, entry.is_notice()));
+        Some(entry)
+    }
+
+    /// Whether the next entry waits for a write of the cursor.
+    pub fn is_cursor_awaited(&self) -> bool {
+        self.waiting.front().is_some_and(|entry| self.needs_stored_cursor(entry))
+    }
+
+    /// A notice must not be repeated after later stanzas, and a receiver stores the id of one producer only.
+    fn needs_stored_cursor(&self, entry: &Received) -> bool {
+        self.routed.is_some_and(|(last, is_notice)| {
+            last.producer != entry.cursor.producer || is_notice && !entry.is_notice()
+        })
+    }
+
+    fn may_route(&self, entry: &Received, now: Duration) -> bool {
+        if self.needs_stored_cursor(entry) {
+            return self.open.is_empty() && self.unstored().is_none();
+        }
+        if entry.is_notice() {
+            return self.open.is_empty();
+        }
+        let (mut count, mut bytes) = (0, 0);
+        for (number, (since, size)) in self.open.iter().rev() {
+            let age = now.saturating_sub(*since);
+            if age >= OVERDUE_AFTER {
+                break;
+            }
+            if age < OVERTAKE_AFTER && entry.cursor.number.saturating_sub(*number) >= OPEN_MAX {
+                return false;
+            }
+            (count, bytes) = (count + 1, bytes + size);
+        }
+        count < OPEN_MAX && bytes < OPEN_BYTES_MAX
+    }
+
+    /// Everything that the entry of that number has caused is safe.
+    pub fn settle(&mut self, number: u64) {
+        self.open.remove(&number);
+    }
+
+    /// The time for which the oldest open stanza or order has been open. A notice can take any time.
+    pub fn open_time(&self, now: Duration) -> Duration {
+        let oldest = self.open.values().next().filter(|_| !matches!(self.routed, Some((_, true))));
+        oldest.map_or(Duration::ZERO, |(since, _)| now.saturating_sub(*since))
+    }
+
+    /// The position up to which all entries are safe, if it is not stored yet.
+    pub fn unstored(&self) -> Option<Cursor> {
+        let (last, _) = self.routed?;
+        let number = self.open.keys().next().map_or(Some(last.number), |oldest| oldest.checked_sub(1))?;
+        let safe = Cursor { number, ..last };
+        (!self.cursors.iter().any(|stored| stored.covers(safe))).then_some(safe)
+    }
+
+    /// The write that stores a cursor from [`Inbox::unstored`] under that key.
+    pub fn write(&self, key: Key, cursor: Cursor) -> Write {
+        Write::Put(key, serde_json::to_vec(&self.cursors_with(cursor)).unwrap_or_default())
+    }
+
+    /// The store has this cursor, so it can be confirmed.
+    pub fn stored(&mut self, cursor: Cursor) {
+        self.cursors = self.cursors_with(cursor);
+    }
+
+    fn cursors_with(&self, cursor: Cursor) -> Vec<Cursor> {
+        let others = self.cursors.iter().copied().filter(|other| other.producer != cursor.producer);
+        let mut cursors: Vec<_> = others.chain([cursor]).collect();
+        cursors.drain(..cursors.len().saturating_sub(PRODUCERS_MAX));
+        cursors
+    }
+}

@@ -1,0 +1,212 @@
+//! The timer of an outbox: it measures the backlog, returns expired entries as errors, and removes confirmed ones.
+//!
+//! The log is read in pages, so the memory does not depend on the backlog. An outbox without stored entries has no timer.
+
+use super::log::{Checkpoint, Log};
+use super::{Change, Event, Outbox, WaitingRequests, log_key};
+use crate::machine::{Env, Machine, Out, Timestamp};
+use crate::site::entry::{self, Class, Content, Header, REQUEST_AGE_MAX, Refusal, Totals};
+use crate::store::{Page, Query, Reply, Write};
+
+/// The number of entries in one read of expiring entries.
+const PAGE_ENTRIES: usize = 128;
+/// The time after a confirmation at which the backlog is measured and the position is stored, in milliseconds.
+const REFRESH_MILLIS: u64 = 1_000;
+/// The longest time between two checks of a backlog, in milliseconds. The wall clock and the table of sites can change.
+const CHECK_MILLIS_MAX: u64 = 10_000;
+/// The number of steps in which confirmed entries age.
+const REPLAY_STEPS: u64 = 60;
+const REQUEST_MILLIS_MAX: u64 = REQUEST_AGE_MAX.as_secs() * 1_000;
+
+type Entries = Vec<(u64, Vec<u8>)>;
+
+fn replay_step(env: &Env<'_>) -> u64 {
+    (env.options.links.replay_seconds.saturating_mul(1_000) / REPLAY_STEPS).max(REFRESH_MILLIS)
+}
+
+impl Outbox {
+    /// The time at which an entry of this time expires. The entries for a removed site expire at once.
+    fn expiry(&self, at: Timestamp, env: &Env<'_>) -> Timestamp {
+        match self.is_removed(env) {
+            true => Timestamp(0),
+            false => {
+                Timestamp(at.0.saturating_add(env.options.links.backlog_seconds_max.saturating_mul(1_000)))
+            }
+        }
+    }
+
+    /// Brings the timer forward, if there is work.
+    pub(super) fn schedule(&mut self, env: &Env<'_>) {
+        let after = |millis: u64| Timestamp(env.now.0.saturating_add(millis));
+        let has_entries = self.log.trimmed.number < self.log.last;
+        let has_head = self.log.head != self.log.tail;
+        let needs_refresh = self.progress.is_dirty || has_entries && !self.progress.is_head_current;
+        if self.log.has_replay() {
+            self.progress.replay_at.get_or_insert(after(replay_step(env)));
+        }
+        let times = [
+            self.progress.timer,
+            needs_refresh.then(|| after(REFRESH_MILLIS)),
+            has_entries.then(|| after(CHECK_MILLIS_MAX)),
+            has_head.then(|| self.expiry(self.log.head_at, env)),
+            self.requests.map(|requests| requests.due),
+            self.progress.replay_at,
+        ];
+        self.progress.timer = times.into_iter().flatten().min();
+    }
+
+    pub(super) fn maintain(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
+        let Some(written) = self.progress.written else { return };
+        let start = self.log.start();
+        if self.is_removed(env) && start >= self.log.last && self.log.trimmed.number < self.log.last {
+            return self.remove_all(out);
+        }
+        self.age_confirmed(env, out);
+        if self.progress.is_dirty {
+            self.store(self.log.clone(), vec![], out);
+        }
+        let is_expired = self.expiry(self.log.head_at, env) <= env.now;
+        let is_current = std::mem::replace(&mut self.progress.is_head_current, true);
+        if start < self.log.last && (is_expired || !is_current) {
+            let end = (written == self.log.last).then_some((written, self.log.tail));
+            let limit = if is_expired { PAGE_ENTRIES } else { 1 };
+            self.read((start, written, limit), out, move |outbox, page, env, out| {
+                outbox.expire(page, end, env, out)
+            });
+        }
+        if let Some(requests) = self.requests.filter(|requests| requests.due <= env.now) {
+            self.check_requests(requests, written, out);
+        }
+    }
+
+    /// Reads at most `limit` entries with numbers above `after` and up to `until`.
+    fn read<F>(&mut self, (after, until, limit): (u64, u64, usize), out: &mut Out<Self>, then: F)
+    where
+        F: FnOnce(&mut Self, Entries, &Env<'_>, &mut Out<Self>) + Send + 'static,
+    {
+        self.progress.open_queries += 1;
+        let page = Page { after: Some(after), before: Some(until + 1), limit, newest: false };
+        out.query(Query::Page(log_key(&self.address()), page), move |outbox, reply, env, out| {
+            outbox.progress.open_queries -= 1;
+            outbox.progress.timer = None;
+            if let Ok(Reply::Page(entries)) = reply {
+                then(outbox, entries, env, out);
+                return outbox.schedule(env);
+            }
+            outbox.progress.is_head_current = false;
+            outbox.progress.timer = Some(Timestamp(env.now.0 + REFRESH_MILLIS));
+        });
+    }
+
+    /// Removes the expired entries at the start of the backlog, and notes the first other one. `end` has the last number and
+    /// the totals at the time of the query, if all entries were written then.
+    fn expire(&mut self, page: Entries, end: Option<(u64, Totals)>, env: &Env<'_>, out: &mut Out<Self>) {
+        let (mut log, mut writes, is_removed) = (self.log.clone(), vec![], self.is_removed(env));
+        if log.confirmed >= log.last {
+            return;
+        }
+        let mut is_current = false;
+        if let Some((last, tail)) = end.filter(|_| page.is_empty()) {
+            // Only requests were waiting, and they have timed out.
+            (log.head, log.head_at, log.expired, is_current) = (tail, env.now, last, true);
+        }
+        for (number, entry) in page {
+            let Some((header, content)) = Header::split(&entry) else {
+                writes.extend(self.set_aside(number, &entry));
+                continue;
+            };
+            (log.head, log.head_at) = (header.before, header.at);
+            if number <= log.confirmed || self.expiry(header.at, env) > env.now {
+                is_current = true;
+                break;
+            }
+            (log.expired, log.head) = (number, header.before.with(content.len() as u64));
+            if matches!(header.class, Class::Answer | Class::Reserved) && !is_removed {
+                log.kept += 1;
+            } else {
+                log.lost_slots.extend(header.class.needs_repair().then_some(header.slot));
+                writes.extend(self.give_up(number, &entry, env, out));
+            }
+        }
+        self.progress.is_head_current &= is_current;
+        if log.expired != self.log.expired || !writes.is_empty() {
+            self.store(log, writes, out);
+        } else if log != self.log {
+            self.commit(Change::Log(Box::new(log)), out);
+        }
+    }
+
+    /// Answers the requests in the next page of their range that have waited too long.
+    fn check_requests(&mut self, requests: WaitingRequests, written: u64, out: &mut Out<Self>) {
+        let (after, until) = (requests.after.max(self.log.start()), requests.last.min(written));
+        self.read((after, until, PAGE_ENTRIES), out, move |outbox, page, env, out| {
+            let Some(mut requests) = outbox.requests else { return };
+            let mut writes = vec![];
+            if page.is_empty() {
+                requests.after = requests.after.max(until);
+                requests.due = Timestamp(env.now.0 + REFRESH_MILLIS);
+            }
+            for (number, entry) in page {
+                let request = Header::split(&entry).filter(|(header, _)| header.class == Class::Request);
+                if let Some((header, _)) = request.filter(|_| number > outbox.log.start()) {
+                    requests.due = Timestamp(header.at.0.saturating_add(REQUEST_MILLIS_MAX));
+                    if requests.due > env.now {
+                        break;
+                    }
+                    writes.extend(outbox.give_up(number, &entry, env, out));
+                }
+                requests.after = requests.after.max(number);
+            }
+            outbox.commit(Change::Requests(Some(requests).filter(|it| it.after < it.last)), out);
+            if !writes.is_empty() {
+                outbox.progress.is_head_current = false;
+                out.persist(writes);
+            }
+        });
+    }
+
+    /// Returns an entry to its sender. The result removes it from the log.
+    fn give_up(&mut self, number: u64, entry: &[u8], env: &Env<'_>, out: &mut Out<Self>) -> Vec<Write> {
+        let decoded = Header::split(entry).and_then(|(header, json)| Some((header, Content::decode(json)?)));
+        let Some((header, content)) = decoded else { return self.set_aside(number, entry) };
+        let refusal = if self.is_removed(env) { Refusal::Removed } else { Refusal::Expired };
+        self.progress.events.push(Event::Refused(refusal));
+        if let Some(error) = content.error(header.class, refusal.error(self.site, env.options)) {
+            out.route(error);
+        }
+        vec![Write::RemoveEntry(log_key(&self.address()), number)]
+    }
+
+    fn set_aside(&mut self, number: u64, entry: &[u8]) -> Vec<Write> {
+        self.progress.events.push(Event::Unreadable(number));
+        let address = self.address();
+        vec![entry::set_aside(address.as_str(), number, entry), Write::RemoveEntry(log_key(&address), number)]
+    }
+
+    /// Removes the confirmed entries whose replay period has ended. The period pauses while the link is down.
+    fn age_confirmed(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
+        if self.progress.replay_at.take_if(|at| *at <= env.now).is_none()
+            || env.options.sites.is_down(self.site)
+        {
+            return;
+        }
+        let mut log = self.log.clone();
+        if !log.age(replay_step(env), &env.options.links) {
+            return self.commit(Change::Log(Box::new(log)), out);
+        }
+        let trim = (log.trimmed != self.log.trimmed)
+            .then(|| Write::Trim(log_key(&self.address()), log.trimmed.number));
+        self.store(log, trim.into_iter().collect(), out);
+    }
+
+    /// Removes the log for a removed site.
+    fn remove_all(&mut self, out: &mut Out<Self>) {
+        let last = self.log.last;
+        let mut log =
+            Log { checkpoints: Default::default(), lost_slots: Default::default(), ..self.log.clone() };
+        log.confirm(last);
+        log.trim(Checkpoint { number: last, bytes: log.tail.bytes, age_millis: 0 });
+        self.progress.replay_at = None;
+        self.store(log, vec![Write::Trim(log_key(&self.address()), last)], out);
+    }
+}
