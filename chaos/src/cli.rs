@@ -64,10 +64,13 @@ struct Run {
     /// Start a second cluster of as many nodes, whose users write to those of the first. Faults happen in both
     #[arg(long)]
     federated: bool,
+    /// Join this number of clusters as sites, with round trips of 80 and 150 ms. The last site is a single node on SQLite
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=3))]
+    sites: u8,
     /// Keep the accounts in two replicated OpenLDAP servers, so that `mix` has their faults. Naming such a fault does the same
     #[arg(long)]
     directory: bool,
-    /// The duration of the faults with `outage` in their names
+    /// The duration of the faults with `outage` in their names, and of `site-long-cut`
     #[arg(long, default_value_t = 60)]
     outage_seconds: u32,
     #[command(flatten)]
@@ -113,6 +116,9 @@ struct Prove {
     /// Minutes of faults in each run
     #[arg(long, default_value_t = 0.5)]
     minutes: f64,
+    /// Check the servers whose sites are broken, in place of the others
+    #[arg(long)]
+    sites: bool,
     #[command(flatten)]
     place: PathArgs,
 }
@@ -122,8 +128,8 @@ pub fn harness() -> ExitCode {
     let done = match Cli::parse().command {
         Command::Run(run) => run_plan(&run.plan(), run.place),
         Command::Replay(replay) => plan_of(&replay.what).and_then(|plan| run_plan(&plan, replay.place)),
-        Command::Prove(Prove { seed, minutes, place }) => {
-            self_test::prove(&place.muster, &place.out, seed, minutes)
+        Command::Prove(Prove { seed, minutes, sites, place }) => {
+            self_test::prove(&place.muster, &place.out, seed, minutes, sites)
         }
         Command::Attach(attach) => run_attached(&attach),
         Command::List => {
@@ -150,6 +156,10 @@ fn run_plan(plan: &Plan, place: PathArgs) -> anyhow::Result<bool> {
         plan.minutes,
         plan.faults.join(", ")
     );
+    anyhow::ensure!(
+        plan.sites == 1 || !(plan.federated || plan.directory),
+        "a run with sites has no second domain and no LDAP directory"
+    );
     let place = TrialPaths { muster: place.muster, other: place.other, out: place.out };
     std::fs::create_dir_all(&place.out).with_context(|| place.out.display().to_string())?;
     let history = trial::run(plan, &place)?;
@@ -164,7 +174,9 @@ fn run_attached(Attach { target, domain, run }: &Attach) -> anyhow::Result<bool>
 
 impl Run {
     fn plan(&self) -> Plan {
-        let all = traffic::ALL.iter().filter(|kind| !kind.by_name);
+        let all = traffic::ALL
+            .iter()
+            .filter(|kind| !kind.by_name || self.sites > 1 && traffic::OF_SITES.contains(&kind.name));
         let all = all.map(|kind| kind.name.to_owned()).collect();
         let mut loads = if self.load.iter().any(|load| load == "all") { all } else { self.load.clone() };
         if self.federated {
@@ -175,7 +187,11 @@ impl Run {
             loads.push("poison".to_owned());
             environment.push(("MUSTER_SABOTAGE".to_owned(), "poison".to_owned()));
         }
+        if self.fault.iter().any(|fault| fault == faults::OUTBOX_FULL.name) {
+            environment.push((faults::SMALL_OUTBOX.0.to_owned(), faults::SMALL_OUTBOX.1.to_owned()));
+        }
         Plan {
+            sites: self.sites.into(),
             seed: self.seed.unwrap_or_else(|| u64::from(rand::random::<u32>())),
             nodes: self.nodes,
             minutes: self.minutes,
@@ -223,7 +239,7 @@ fn list(out: &mut impl Write) -> std::io::Result<()> {
         writeln!(out, "  {:<18} {}", kind.name, kind.description)?;
     }
     writeln!(out, "\nInvariants:")?;
-    for invariant in invariants::ALL {
+    for invariant in invariants::ALL.iter().chain(invariants::OF_SITES) {
         writeln!(
             out,
             "  {:<24} {}\n  {:<24} ({})",

@@ -16,6 +16,7 @@ pub mod measure;
 pub mod million;
 mod nodes;
 mod self_test;
+pub mod site_bench;
 mod testbed;
 mod traffic;
 mod trial;

@@ -50,13 +50,46 @@ const ALL: [Sabotage; 4] = [
     },
 ];
 
-/// Breaks the server in each way, and returns whether it was caught each time.
+const OF_SITES: [Sabotage; 5] = [
+    Sabotage {
+        name: "site-dedup-off",
+        what: "an inbox delivers repeated entries again",
+        fault: "site-cut-crash",
+        caught_by: &["no-duplicates", "delivered-across-sites"],
+    },
+    Sabotage {
+        name: "site-ack-before-write",
+        what: "a message is acknowledged before the outbox has it",
+        fault: "site-death",
+        caught_by: &["acknowledged-is-kept", "delivered-across-sites"],
+    },
+    Sabotage {
+        name: "site-crosses-twice",
+        what: "a room's message crosses a link once for each occupant",
+        fault: "site-calm",
+        caught_by: &["crosses-once"],
+    },
+    Sabotage {
+        name: "site-move-no-markers",
+        what: "a move does not wait for the stanzas in the links",
+        fault: "site-move",
+        caught_by: &["acknowledged-is-kept", "delivered-across-sites", "order-per-pair", "rooms-reach-all"],
+    },
+    Sabotage {
+        name: "site-grants-twice",
+        what: "a registrar grants a name to every site that asks",
+        fault: "site-same-name",
+        caught_by: &["one-home"],
+    },
+];
+
+/// Breaks the server in each way, or its sites, and returns whether it was caught each time.
 ///
 /// # Errors
 /// A run could not be made.
-pub fn prove(muster: &Path, out: &Path, seed: u64, minutes: f64) -> anyhow::Result<bool> {
+pub fn prove(muster: &Path, out: &Path, seed: u64, minutes: f64, of_sites: bool) -> anyhow::Result<bool> {
     let mut all = true;
-    for sabotage in &ALL {
+    for sabotage in if of_sites { &OF_SITES[..] } else { &ALL[..] } {
         eprintln!("{}: {}", sabotage.name, sabotage.what);
         let plan = Plan {
             seed,
@@ -72,7 +105,9 @@ pub fn prove(muster: &Path, out: &Path, seed: u64, minutes: f64) -> anyhow::Resu
             federated: false,
             directory: false,
             outage_seconds: 0.0,
+            sites: 1,
         };
+        let plan = if of_sites { with_sites(plan) } else { plan };
         let place = TrialPaths { muster: muster.to_owned(), other: None, out: out.join(sabotage.name) };
         std::fs::create_dir_all(&place.out).with_context(|| place.out.display().to_string())?;
         let history = trial::run(&plan, &place)?;
@@ -86,4 +121,10 @@ pub fn prove(muster: &Path, out: &Path, seed: u64, minutes: f64) -> anyhow::Resu
         }
     }
     Ok(all)
+}
+
+/// The same plan for three small sites. Only broken data counts there, so its time limits are generous.
+fn with_sites(plan: Plan) -> Plan {
+    let loads = ["pairs", "rooms", "travellers", "contacts"].map(str::to_owned).to_vec();
+    Plan { sites: 3, nodes: 2, loads, factor: 1.0, latency_ms_max: 10_000, outage_seconds: 60.0, ..plan }
 }

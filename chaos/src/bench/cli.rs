@@ -13,7 +13,7 @@ use muster_chaos::load::{
     Chat, Failover, Groups, Idle, LoadParameters, LoginStorm, Offline, Pace, Register, Report, Rooms,
 };
 use muster_chaos::measure::{Cores, Processes};
-use muster_chaos::{baseline, compare, million};
+use muster_chaos::{baseline, compare, million, site_bench};
 
 /// A larger number of clients on one machine is refused.
 const CLIENTS_MAX: usize = 1_100_000;
@@ -130,6 +130,8 @@ enum Command {
     Part(million::Generator),
     /// Start Muster, the floor and, if asked for, other servers, and measure them side by side
     Compare(compare::Options),
+    /// Start two sites with a delay between them, and measure latency, throughput and memory beside their aims
+    Sites(site_bench::Options),
 }
 
 #[derive(Args)]
@@ -258,6 +260,7 @@ pub(super) fn run() -> anyhow::Result<()> {
         Command::Million(options) => million::run(&options),
         Command::Part(part) => part.run(),
         Command::Compare(options) => compare::run(&options),
+        Command::Sites(options) => site_bench::run(&options),
     }
 }
 

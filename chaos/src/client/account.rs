@@ -70,8 +70,8 @@ impl Accounts {
 
     /// A line for each account at a domain, as `muster user import` reads them: address, space, password.
     #[must_use]
-    pub fn file(&self, numbers: std::ops::Range<usize>, domain: &str) -> String {
-        let numbers = numbers.filter(|number| self.domain_of(*number) == domain);
+    pub fn file(&self, numbers: &[usize], domain: &str) -> String {
+        let numbers = numbers.iter().copied().filter(|number| self.domain_of(*number) == domain);
         numbers.map(|number| format!("{} {}\n", self.bare(number), self.password)).collect()
     }
 

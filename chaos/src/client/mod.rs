@@ -2,6 +2,7 @@
 //! but not parsed.
 
 mod account;
+mod blocking;
 mod connection;
 mod engine;
 mod login;
@@ -12,6 +13,7 @@ mod transport;
 mod websocket;
 
 pub use account::{Account, Accounts, RemoteAccounts};
+pub(crate) use blocking::BlockingClient;
 pub use engine::{Clients, Engine, Load};
 pub(crate) use login::attribute;
 pub use login::{ClientSettings, LoginResult, Mechanism, Purpose, ResumeState};

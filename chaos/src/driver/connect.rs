@@ -11,6 +11,9 @@ use crate::history::{Disconnection, FailedResumption, SessionRecord, Violation};
 
 /// The pause after a failed attempt, in milliseconds.
 const PAUSE: std::ops::Range<u64> = 50..250;
+/// After this number of failed attempts, the pause is longer by the factor.
+const QUICK_ATTEMPTS: usize = 10;
+const SLOW_FACTOR: u64 = 4;
 
 impl TrafficDriver {
     /// Handles a completed login, which has resumed a session or bound a new one.
@@ -86,13 +89,15 @@ impl TrafficDriver {
             session.previous_node = session.node;
         } else if let SessionState::LoggingIn { since } = session.state {
             let took = (now - since).as_secs_f64();
-            session.tried.push(format!("node-{} for {took:.2} s: {why}", session.node));
+            let node = self.shared_history.write().node_name(session.node);
+            session.tried.push(format!("{node} for {took:.2} s: {why}"));
         }
         if why.contains("handled-count-too-high") {
             let what = format!("client {id}: {why}");
             self.shared_history.write().violations.push(Violation { at: now, invariant: "h-is-exact", what });
         }
-        let pause = Duration::from_millis(self.rng.random_range(PAUSE));
+        let factor = if self.sessions[id].tried.len() > QUICK_ATTEMPTS { SLOW_FACTOR } else { 1 };
+        let pause = Duration::from_millis(self.rng.random_range(PAUSE) * factor);
         let session = &mut self.sessions[id];
         session.state = SessionState::Disconnected { next: now + pause };
         session.asked_at = None;
@@ -136,12 +141,12 @@ impl TrafficDriver {
 
     /// A random node other than the client's last one.
     fn another_node(&mut self, id: ClientId) -> usize {
-        let first = if self.remote_clients().contains(&id) { self.remote_first } else { 0 };
+        let (first, nodes) = (self.targets[id].start, self.targets[id].len());
         let last = self.sessions[id].node.saturating_sub(first);
         if self.sessions[id].id.is_none() && self.sessions[id].lost_at.is_none() {
-            return first + (id + self.rng.random_range(0..self.nodes)) % self.nodes;
+            return first + (id + self.rng.random_range(0..nodes)) % nodes;
         }
-        let step = self.rng.random_range(1..self.nodes.max(2));
-        first + (last + step) % self.nodes
+        let step = self.rng.random_range(1..nodes.max(2));
+        first + (last + step) % nodes
     }
 }

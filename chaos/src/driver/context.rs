@@ -140,12 +140,24 @@ impl TrafficContext<'_> {
             return None;
         }
         found.arrived_at.get_or_insert(at);
-        let archive = found.receiver_archive();
         let archive_id =
             find(stanza, b"<stanza-id").and_then(|at| crate::client::attribute(&stanza[at..], "id"));
-        history.archive_ids.extend(archive_id.map(|id| (archive, id)));
+        history.archive_ids.extend(archive_id.map(|id| (message, id)));
         history.receipts.push(ReceivedMessage { message, session, at });
         Some(message)
+    }
+
+    /// Whether a fault has begun and was not removed yet, and clients may act.
+    pub(crate) fn is_fault_active(&self) -> bool {
+        self.composing
+            && self.history().incidents.last().is_some_and(|it| !it.steps.is_empty() && it.healed.is_none())
+    }
+
+    /// Tells the faults whether the clients of a kind of traffic have a wrong picture of each other now.
+    pub(crate) fn report_discrepancy(&self, traffic: &'static str, discrepancy: Option<String>) {
+        if let Some(sites) = &mut self.history().sites {
+            sites.discrepancies.insert(traffic, discrepancy);
+        }
     }
 
     /// Records a violation of an invariant.

@@ -4,6 +4,7 @@ mod connect;
 mod context;
 mod session;
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -15,7 +16,7 @@ pub(crate) use context::TrafficContext;
 use session::{Session, SessionState};
 
 use crate::client::{ClientId, Clients, Load};
-use crate::history::{Kind, SharedHistory};
+use crate::history::{Kind, Message, Placement, SharedHistory};
 use crate::load::body::StampReader;
 use crate::traffic::Traffic;
 
@@ -31,6 +32,9 @@ const LOGIN_TIME_MAX: Duration = Duration::from_secs(90);
 const SERVICE: Duration = Duration::from_secs(4);
 /// Time limit for the last messages to arrive after that.
 const DRAIN_TIME_MAX: Duration = Duration::from_secs(40);
+
+/// With sites, the last message has arrived when none has arrived for this time.
+const SETTLE: Duration = Duration::from_millis(1500);
 
 /// Signals between the clients and the thread that injects faults.
 #[derive(Debug, Default)]
@@ -64,10 +68,10 @@ pub struct TrafficDriver {
     /// The traffic to which each client belongs.
     owner: Vec<usize>,
     phase: Phase,
-    /// Targets that run from the beginning.
-    nodes: usize,
-    /// The first target of the second cluster, which has as many nodes.
-    remote_first: usize,
+    /// For each client: the targets to which it connects.
+    targets: Vec<Range<usize>>,
+    /// Whether a fault needs all clients to be silent.
+    is_paused: bool,
 }
 
 impl TrafficDriver {
@@ -92,10 +96,10 @@ impl TrafficDriver {
             sessions: owner.iter().map(|_| Session::new()).collect(),
             reader: StampReader::default(),
             traffic,
+            targets: vec![0..nodes; owner.len()],
             owner,
             phase: Phase::LoggingIn,
-            nodes,
-            remote_first: 0,
+            is_paused: false,
         }
     }
 
@@ -112,9 +116,17 @@ impl TrafficDriver {
         far.unwrap_or_default()
     }
 
-    /// Names the first target of the second cluster.
-    pub fn set_remote_first(&mut self, first: usize) {
-        self.remote_first = first;
+    /// The sites of each client.
+    #[must_use]
+    pub fn placements(&self, sites: usize) -> Vec<Placement> {
+        let all = self.traffic.iter();
+        all.flat_map(|traffic| (0..traffic.clients()).map(move |index| traffic.placement(index, sites)))
+            .collect()
+    }
+
+    /// Names the targets to which each client connects.
+    pub fn set_targets(&mut self, targets: Vec<Range<usize>>) {
+        self.targets = targets;
     }
 
     /// Calls one kind of traffic with its context.
@@ -130,7 +142,7 @@ impl TrafficDriver {
             shared_history: &self.shared_history,
             reader: &self.reader,
             now: self.shared_history.now(),
-            composing: matches!(self.phase, Phase::Running | Phase::Serving { .. }),
+            composing: !self.is_paused && matches!(self.phase, Phase::Running | Phase::Serving { .. }),
         };
         act(&mut *self.traffic[index], &mut context)
     }
@@ -142,7 +154,7 @@ impl TrafficDriver {
             self.phase = Phase::Done;
         }
         self.phase = match self.phase {
-            Phase::LoggingIn if self.is_in_or_closed() || now > LOGIN_TIME_MAX => {
+            Phase::LoggingIn if self.is_in_or_closed() || clients.now() > LOGIN_TIME_MAX => {
                 self.signals.began.store(true, Ordering::Relaxed);
                 Phase::Running
             }
@@ -188,8 +200,19 @@ impl TrafficDriver {
                 && message.acked_at.is_some()
                 && message.arrived_at.is_none()
                 && !history.needs_catch_up(message)
+                && !history.may_be_rolled_back(message)
         });
-        !owed && !missing
+        // A room's last messages reach the occupants at other sites after their acknowledgement.
+        let since_receipt = self
+            .shared_history
+            .now()
+            .saturating_sub(history.receipts.last().map_or(Duration::ZERO, |last| last.at));
+        let is_reflected = |message: &Message| {
+            message.composed_at < history.final_state.healed_at
+                || message.arrived_at.or(message.refused_at).is_some()
+        };
+        let is_settled = || since_receipt > SETTLE && history.messages.iter().all(is_reflected);
+        !owed && !missing && (history.sites.is_none() || is_settled())
     }
 
     fn is_answered(&self) -> bool {
@@ -231,6 +254,7 @@ impl Load for TrafficDriver {
     }
 
     fn tick(&mut self, clients: &mut Clients) -> Option<Duration> {
+        self.is_paused = self.shared_history.write().is_paused();
         self.maintain_connections(clients);
         for index in 0..self.traffic.len() {
             self.with(index, clients, |traffic, context| traffic.tick(context));

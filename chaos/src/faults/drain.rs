@@ -18,7 +18,7 @@ fn injection(injection: &mut Injection<'_>) -> anyhow::Result<()> {
     let node = injection.victim();
     injection.record_affected(node);
     injection.step(format!("{} is drained", injection.name(node)));
-    if let Err(error) = injection.testbed.nodes[node].run(["node", "drain"]) {
+    if let Err(error) = injection.testbed.nodes[node].run(&["node", "drain"]) {
         injection.record_violation("ends-when-asked", format!("{error:#}"));
     }
     injection.step(format!("{} is empty", injection.name(node)));

@@ -6,9 +6,10 @@ use std::time::Duration;
 use rand::Rng;
 use rand::rngs::StdRng;
 
+use crate::client::Accounts;
 use crate::history::{History, Incident, SharedHistory, Step, Violation};
 use crate::interrupt;
-use crate::testbed::{DOMAIN, Testbed};
+use crate::testbed::{DOMAIN, SITE_NAMES, Testbed};
 
 /// Time limit for the cluster to recover.
 const RECOVERY_TIME_MAX: Duration = Duration::from_secs(60);
@@ -16,6 +17,16 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The usual duration of a fault.
 const FAULT_SECONDS: std::ops::Range<f64> = 6.0..12.0;
+
+/// The settings of a run that faults need.
+pub struct RunSettings {
+    /// The duration of a long outage.
+    pub outage_seconds: f64,
+    /// The latency limit of the run. A high limit stands for a busy machine.
+    pub latency_max: Duration,
+    /// The accounts of the run.
+    pub accounts: Accounts,
+}
 
 /// A fault in progress.
 pub struct Injection<'a> {
@@ -25,41 +36,63 @@ pub struct Injection<'a> {
     pub rng: &'a mut StdRng,
     /// The duration of a long outage.
     pub outage_seconds: f64,
+    /// The other clusters of the run.
+    pub(super) others: Vec<&'a mut Testbed>,
+    pub(super) latency_max: Duration,
+    pub(super) accounts: &'a Accounts,
     shared_history: &'a SharedHistory,
-    incident: usize,
 }
 
 impl<'a> Injection<'a> {
-    /// Begins the record of a fault.
-    pub(crate) fn begin(
-        fault: &'static str,
-        testbed: &'a mut Testbed,
+    /// Prepares a fault in the cluster at this position.
+    pub(crate) fn new(
+        testbeds: &'a mut [Testbed],
+        at: usize,
         rng: &'a mut StdRng,
         shared_history: &'a SharedHistory,
-        outage_seconds: f64,
+        settings: &'a RunSettings,
     ) -> Self {
-        let mut history = shared_history.write();
-        let incident = history.incidents.len();
-        history.incidents.push(Incident {
-            fault,
-            what: String::new(),
-            from: shared_history.now(),
-            healed: None,
-            whole: None,
-            nodes: Vec::new(),
-            steps: Vec::new(),
-        });
-        drop(history);
-        Self { testbed, rng, outage_seconds, shared_history, incident }
+        let mut others: Vec<_> = testbeds.iter_mut().collect();
+        let RunSettings { outage_seconds, latency_max, ref accounts } = *settings;
+        Self {
+            testbed: others.remove(at),
+            others,
+            rng,
+            outage_seconds,
+            latency_max,
+            accounts,
+            shared_history,
+        }
     }
 
-    fn record(&self, change: impl FnOnce(&mut Incident, Duration)) {
-        change(&mut self.shared_history.write().incidents[self.incident], self.shared_history.now());
+    /// Begins the record of a fault, and ends that of the previous one if it is open.
+    pub(crate) fn begin_next(&self, fault: &'static str) {
+        self.record(|incident, at| incident.whole = incident.whole.or(Some(at)));
+        self.history().incidents.push(Incident { fault, from: self.now(), ..Incident::default() });
+    }
+
+    /// The time since the start of the run.
+    pub(super) fn now(&self) -> Duration {
+        self.shared_history.now()
+    }
+
+    /// Changes the record of the current fault.
+    pub(super) fn record(&self, change: impl FnOnce(&mut Incident, Duration)) {
+        if let Some(incident) = self.history().incidents.last_mut() {
+            change(incident, self.now());
+        }
     }
 
     /// Records a step. The first one is the description of the fault.
     pub fn step(&self, what: impl Into<String>) {
-        let what = what.into();
+        let mut what = what.into();
+        // A step of the store names no node, so it needs the name of the site.
+        if self.testbed.config.site.is_some()
+            && self.is_first_step()
+            && !SITE_NAMES.iter().any(|name| what.contains(name))
+        {
+            what = format!("{}: {what}", SITE_NAMES[self.testbed.site()]);
+        }
         eprintln!("{:8.2}  {what}", self.shared_history.now().as_secs_f64());
         self.record(|incident, at| {
             if incident.what.is_empty() {
@@ -68,6 +101,10 @@ impl<'a> Injection<'a> {
             }
             incident.steps.push(Step { at, what });
         });
+    }
+
+    fn is_first_step(&self) -> bool {
+        self.history().incidents.last().is_some_and(|incident| incident.steps.is_empty())
     }
 
     /// Locks the record of the run.
@@ -90,7 +127,7 @@ impl<'a> Injection<'a> {
     /// Records an affected node.
     pub fn record_affected(&self, node: usize) {
         // The diagrams show the first cluster.
-        if self.testbed.config.domain != DOMAIN {
+        if self.testbed.config.domain != DOMAIN || self.testbed.site() != 0 {
             return;
         }
         self.record(|incident, _| incident.nodes.push(node));
@@ -148,12 +185,7 @@ impl<'a> Injection<'a> {
     /// The name of a node.
     #[must_use]
     pub fn name(&self, node: usize) -> String {
-        let name = self.testbed.nodes[node].name.clone();
-        if self.testbed.config.domain == DOMAIN {
-            name
-        } else {
-            format!("{name} of {}", self.testbed.config.domain)
-        }
+        self.testbed.node_name(node)
     }
 
     /// Lets the fault last for the usual time.

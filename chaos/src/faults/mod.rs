@@ -17,6 +17,7 @@ mod pause;
 mod poison;
 mod rolling;
 mod rotate;
+mod sites;
 mod slow;
 mod store_failover;
 mod store_hung;
@@ -28,8 +29,9 @@ mod takeover;
 mod upgrade;
 
 pub(crate) use directory::PREFIX as DIRECTORY_PREFIX;
-pub use injection::Injection;
+pub use injection::{Injection, RunSettings};
 pub(crate) use poison::POISON;
+pub(crate) use sites::{OUTBOX_FULL, SMALL_OUTBOX};
 
 use crate::testbed::{Store, TestbedConfig};
 
@@ -55,7 +57,15 @@ impl Fault {
         let has_store = self.stores.is_empty() || self.stores.contains(&config.store);
         let has_peer = self.name != cluster_partition::APART.name || config.peer.is_some();
         let has_directory = !self.name.starts_with(DIRECTORY_PREFIX) || config.has_directory;
-        has_directory && has_builds && has_store && has_peer && config.nodes >= self.nodes_min
+        let has_sites = !self.name.starts_with(sites::PREFIX) || config.site.is_some();
+        let has_spare = self.name != join::JOIN.name || config.spare > 0;
+        has_directory
+            && has_builds
+            && has_store
+            && has_peer
+            && has_sites
+            && has_spare
+            && config.nodes >= self.nodes_min
     }
 }
 
@@ -98,12 +108,12 @@ const BY_NAME: &[Fault] = &[
 
 /// All faults.
 pub fn all() -> impl Iterator<Item = &'static Fault> {
-    MIXED.iter().chain(BY_NAME)
+    MIXED.iter().chain(BY_NAME).chain(sites::MIXED).chain(sites::BY_NAME)
 }
 
-/// The faults that `mix` selects for such a cluster.
-pub fn mixed(config: &TestbedConfig) -> impl Iterator<Item = &'static Fault> {
-    MIXED.iter().filter(|fault| fault.fits(config))
+/// The faults from which `mix` selects those that fit.
+pub fn mixed() -> impl Iterator<Item = &'static Fault> {
+    MIXED.iter().chain(sites::MIXED)
 }
 
 /// The fault of that name.

@@ -14,7 +14,7 @@ fn injection(injection: &mut Injection<'_>) -> anyhow::Result<()> {
     let (node, before) = (injection.victim(), epochs(injection)?);
     for command in ["rotate-key", "rotate-certificates"] {
         injection.step(format!("{} runs `muster cluster {command}`", injection.name(node)));
-        injection.testbed.nodes[node].run(["cluster", command])?;
+        injection.testbed.nodes[node].run(&["cluster", command])?;
     }
     injection.wait_fault_duration()?;
     let after = epochs(injection)?;

@@ -25,6 +25,8 @@ fn injection(injection: &mut Injection<'_>) -> anyhow::Result<()> {
             replace(injection, node, what)?;
             injection.wait_until_recovered()?;
         }
+        // The whole site now has one version, which differs from that of its peers after the first round.
+        injection.wait_until_sites_converge()?;
     }
     injection.healed();
     Ok(())

@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use serde::Serialize;
 
+use super::{Hold, Movable};
+
 /// A fault, from its beginning until the cluster is complete again.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Incident {
@@ -21,6 +23,14 @@ pub struct Incident {
     pub nodes: Vec<usize>,
     /// The steps of the fault.
     pub steps: Vec<Step>,
+    /// The site that has lost all its nodes at once, and when.
+    pub site_death: Option<(usize, Duration)>,
+    /// The account or room that has moved, and its new home.
+    pub moved: Option<(Movable, usize)>,
+    /// Whether an outbox has overflowed.
+    pub has_overflow: bool,
+    /// The periods in which links were cut or a site was dead, and nothing else was broken.
+    pub holds: Vec<Hold>,
 }
 
 /// A moment of a fault.

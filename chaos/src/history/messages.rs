@@ -110,5 +110,6 @@ impl History {
             self.failed_resumptions.iter().map(|refusal| (&self.sessions[refusal.life], refusal.at));
         self.has_multiple_faults
             && lost.any(|(life, at)| life.client == message.to && at > message.composed_at)
+            || self.may_be_in_dead_session(message)
     }
 }

@@ -4,6 +4,7 @@ mod fault;
 mod messages;
 mod samples;
 mod sessions;
+mod sites;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -14,6 +15,7 @@ pub use messages::{Archive, Kind, Message, MessageId, ReceivedMessage};
 pub use samples::{NodeSample, Sample};
 use serde::Serialize;
 pub use sessions::{Disconnection, FailedResumption, SessionId, SessionRecord};
+pub use sites::{Crossing, Hold, Movable, Placement, Rollback, SiteHistory};
 
 use crate::client::ClientId;
 use crate::testbed::Commit;
@@ -25,8 +27,8 @@ pub struct History {
     pub messages: Vec<Message>,
     /// Received messages, in order.
     pub receipts: Vec<ReceivedMessage>,
-    /// The archive ids in received messages (XEP-0359).
-    pub archive_ids: Vec<(Archive, String)>,
+    /// The archive id (XEP-0359) of each received message.
+    pub archive_ids: BTreeSet<(MessageId, String)>,
     /// Refused messages whose error says that they may have been delivered.
     pub in_doubt: BTreeSet<MessageId>,
     /// The addresses of persistent rooms, by number.
@@ -61,8 +63,10 @@ pub struct History {
     pub violations: Vec<Violation>,
     /// When each connection between two clusters was opened.
     pub streams: Vec<Duration>,
-    /// The nodes of the second cluster, if there is one.
-    pub remote: Option<Box<History>>,
+    /// The nodes of each cluster after the first, with its name.
+    pub others: Vec<(String, History)>,
+    /// The facts of a run with sites.
+    pub sites: Option<SiteHistory>,
     /// The state after all faults were removed.
     pub final_state: FinalState,
 }
@@ -132,6 +136,8 @@ pub struct FinalState {
     pub archives: Vec<(Archive, Vec<MessageId>)>,
     /// Received archive ids that a query did not accept as `after`.
     pub refused_ids: Vec<(Archive, String)>,
+    /// Received messages that their receiver's archive has under another id.
+    pub changed_ids: Vec<MessageId>,
     /// Whether all nodes were restarted.
     pub restarted: bool,
     /// For each live session: the number of sent stanzas, and the number of acknowledged ones.
@@ -172,6 +178,12 @@ impl Default for SharedHistory {
 }
 
 impl SharedHistory {
+    /// An empty history with the same beginning.
+    #[must_use]
+    pub fn sibling(&self) -> Self {
+        Self { begin: self.begin, history: Arc::default() }
+    }
+
     /// Time since the beginning.
     #[must_use]
     pub fn now(&self) -> Duration {

@@ -34,4 +34,6 @@ pub struct NodeSample {
     pub under_replicated: Option<u64>,
     /// Resident memory, in KiB.
     pub rss_kib: u64,
+    /// The entries for other sites in the outboxes that the node owns.
+    pub backlog: u64,
 }

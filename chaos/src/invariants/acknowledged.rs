@@ -16,6 +16,7 @@ fn check(history: &History, _: &RunConditions) -> Vec<String> {
             && message.acked_at.is_some()
             && message.arrived_at.is_none()
             && message.refused_at.is_none()
+            && !history.may_be_rolled_back(message)
             && !(history.needs_catch_up(message) && history.is_archived_for_receiver(*number))
     });
     let say = |(number, message): (usize, &crate::history::Message)| {

@@ -1,9 +1,9 @@
 //! Archives contain each acknowledged message once, in order.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use super::{Invariant, RunConditions};
-use crate::history::{Archive, History, MessageId};
+use crate::history::{Archive, History, Message, MessageId};
 
 pub(super) const COMPLETE: Invariant = Invariant {
     name: "archived-once",
@@ -28,19 +28,29 @@ fn ids_work(history: &History, _: &RunConditions) -> Vec<String> {
 }
 
 fn check(history: &History, _: &RunConditions) -> Vec<String> {
+    // `delivered-across-sites` checks the others.
+    errors(history, |message| history.homes_of(message).is_none_or(|(from, to)| from == to))
+}
+
+/// The selected messages that are missing, repeated or misplaced in an archive.
+pub(super) fn errors(history: &History, is_selected: impl Fn(&Message) -> bool) -> Vec<String> {
     if !history.final_state.restarted {
         return Vec::new();
     }
-    let archives: HashMap<_, _> =
-        history.final_state.archives.iter().map(|(owner, found)| (*owner, found)).collect();
+    let archives: HashMap<_, HashSet<_>> =
+        history.final_state.archives.iter().map(|(owner, found)| (*owner, found.iter().collect())).collect();
     let mut found: Vec<String> = history
         .final_state
         .archives
         .iter()
-        .flat_map(|(owner, archive)| disorder(history, *owner, archive))
+        .flat_map(|(owner, archive)| disorder(history, *owner, archive, &is_selected))
         .collect();
     for (number, message) in history.messages.iter().enumerate() {
-        if message.acked_at.is_none() || message.refused_at.is_some() {
+        if message.acked_at.is_none()
+            || message.refused_at.is_some()
+            || !is_selected(message)
+            || history.may_be_rolled_back(message)
+        {
             continue;
         }
         for owner in history.archives_of(message) {
@@ -58,7 +68,12 @@ fn check(history: &History, _: &RunConditions) -> Vec<String> {
 }
 
 /// Messages that are there twice, or before an earlier one of the same sender.
-fn disorder(history: &History, owner: Archive, archive: &[MessageId]) -> Vec<String> {
+fn disorder(
+    history: &History,
+    owner: Archive,
+    archive: &[MessageId],
+    is_selected: &dyn Fn(&Message) -> bool,
+) -> Vec<String> {
     let (mut last, mut found) = (HashMap::new(), Vec::new());
     for number in archive {
         let Some(message) =
@@ -66,7 +81,9 @@ fn disorder(history: &History, owner: Archive, archive: &[MessageId]) -> Vec<Str
         else {
             continue;
         };
-        if let Some(before) = last.insert(message.from, *number).filter(|before| *before >= *number) {
+        if let Some(before) =
+            last.insert(message.from, *number).filter(|before| *before >= *number && is_selected(message))
+        {
             found.push(format!("message {number} comes after {before} in the archive of {owner:?}"));
         }
     }

@@ -20,7 +20,7 @@ fn check(history: &History, _: &RunConditions) -> Vec<String> {
     for receipt in history.receipts.iter().filter(|receipt| is_within(receipt.message)) {
         if let Some(before) = seen.insert((receipt.session, receipt.message), receipt.at) {
             let message = &history.messages[receipt.message];
-            if history.may_be_handled_twice(message) {
+            if history.may_be_handled_twice(message) || history.may_be_repeated_by_room(message) {
                 continue;
             }
             found.push(format!(

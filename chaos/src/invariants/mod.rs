@@ -17,6 +17,7 @@ mod room_messages;
 mod room_order;
 mod service;
 mod sessions;
+mod sites;
 mod stored;
 mod tokens;
 mod views;
@@ -26,6 +27,8 @@ use std::time::Duration;
 
 pub(crate) use directory::DIRECTORY_LOGINS;
 pub(crate) use refusals::POISON_CONTAINED;
+pub use sites::ALL as OF_SITES;
+pub(crate) use sites::{DELIVERED_ACROSS_SITES, ONE_HOME, RECOVERY, SITES_CONVERGE, STATE_KEPT};
 pub(crate) use tokens::TOKENS;
 
 use crate::history::History;
@@ -52,7 +55,7 @@ pub struct Invariant {
     pub check: fn(&History, &RunConditions) -> Vec<String>,
 }
 
-/// All invariants.
+/// The invariants of every run.
 pub const ALL: &[Invariant] = &[
     acknowledged::KEPT,
     duplicates::NONE_RESUMED,
@@ -92,19 +95,32 @@ fn recorded_violations(history: &History, about: &str) -> Vec<String> {
 }
 
 #[cfg(test)]
-mod testing {
+pub(crate) mod testing {
     //! Small pieces of histories.
 
     use std::time::Duration;
 
     use super::RunConditions;
-    use crate::history::{Kind, Message, ReceivedMessage, SessionRecord};
+    use crate::history::{History, Kind, Message, Placement, ReceivedMessage, SessionRecord, SiteHistory};
+
+    pub(crate) fn at(seconds: u64) -> Duration {
+        Duration::from_secs(seconds)
+    }
+
+    /// A history of three sites, whose clients connect to these homes.
+    pub(crate) fn with_sites(homes: &[usize]) -> History {
+        let placements = homes.iter().copied().map(Placement::at).collect();
+        History {
+            sites: Some(SiteHistory { count: 3, placements, ..SiteHistory::default() }),
+            ..History::default()
+        }
+    }
 
     pub(super) fn terms() -> RunConditions {
         RunConditions { has_only_single_faults: true, latency_max: Duration::from_millis(250) }
     }
 
-    pub(super) fn message(kind: Kind) -> Message {
+    pub(crate) fn message(kind: Kind) -> Message {
         Message {
             kind,
             from: 0,
@@ -117,7 +133,7 @@ mod testing {
         }
     }
 
-    pub(super) fn life(client: usize) -> SessionRecord {
+    pub(crate) fn life(client: usize) -> SessionRecord {
         SessionRecord { client, from: Duration::ZERO, to: None, room: None }
     }
 

@@ -22,8 +22,9 @@ fn check(history: &History, _: &RunConditions) -> Vec<String> {
             continue;
         }
         // A new session gets messages to its full address at once, and stored messages after its presence.
-        let is_stored =
-            history.needs_catch_up(message) && message.composed_at < history.sessions[receipt.session].from;
+        let is_stored = message.composed_at < history.sessions[receipt.session].from
+            && (history.needs_catch_up(message)
+                || history.sites.is_some() && history.replaces_lost_session(receipt.session));
         if is_stored || history.may_be_handled_twice(message) {
             continue;
         }

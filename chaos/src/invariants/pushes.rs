@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{Invariant, RunConditions};
-use crate::history::{History, Message};
+use crate::history::{History, Incident, Kind, Message};
 
 pub(super) const ONE: Invariant = Invariant {
     name: "pushed-once",
@@ -15,17 +15,25 @@ pub(super) const ONE: Invariant = Invariant {
 /// The app's server is a service of the cluster. It cannot store notifications during a long outage, and loses them when all nodes die.
 fn is_countable(history: &History, message: &Message) -> bool {
     const IN_FLIGHT: Duration = Duration::from_secs(2);
-    let is_severe = |fault: &str| fault.contains("outage") || ["crash-all", "poison"].contains(&fault);
-    history.incidents.iter().filter(|incident| is_severe(incident.fault)).all(|incident| {
-        message.composed_at + IN_FLIGHT < incident.from
-            || incident.whole.is_some_and(|whole| whole < message.composed_at)
-    })
+    let is_severe = |incident: &&Incident| {
+        let is_primary_dead = incident.site_death.is_some_and(|(site, _)| site == 0);
+        incident.fault.contains("outage")
+            || ["crash-all", "poison"].contains(&incident.fault)
+            || is_primary_dead
+    };
+    !history.may_be_rolled_back(message)
+        && history.incidents.iter().filter(is_severe).all(|incident| {
+            message.composed_at + IN_FLIGHT < incident.from
+                || incident.whole.is_some_and(|whole| whole < message.composed_at)
+        })
 }
 
 fn check(history: &History, _: &RunConditions) -> Vec<String> {
     let mut found = vec![];
     for (phone, count) in &history.final_state.pushes {
-        let to_phone = || history.messages.iter().filter(|message| message.to == *phone);
+        let to_phone = || {
+            history.messages.iter().filter(|message| message.kind == Kind::Offline && message.to == *phone)
+        };
         let written = to_phone().filter(|message| message.written.is_some());
         let acked =
             written.clone().filter(|message| message.acked_at.is_some() && message.refused_at.is_none());
@@ -47,7 +55,6 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::history::Kind;
     use crate::invariants::testing::{message, terms};
 
     #[test]

@@ -27,7 +27,9 @@ fn reach_nobody(history: &History, _: &RunConditions) -> Vec<String> {
         message.refused_at.is_some()
             && is_known
             && !history.may_be_handled_twice(message)
-            && (message.arrived_at.is_some() || history.is_archived_for_receiver(*number))
+            && !history.may_be_rolled_back(message)
+            && (message.arrived_at.is_some() && !history.may_be_repeated_by_room(message)
+                || history.is_archived_for_receiver(*number))
     });
     wrong
         .map(|(number, message)| {

@@ -27,19 +27,30 @@ fn check(history: &History, conditions: &RunConditions) -> Vec<String> {
         .iter()
         .enumerate()
         .filter_map(|(number, life)| {
-            let (room, since) = life.room.filter(|_| life.to.is_none())?;
-            Some((number, life.client, room, since))
+            let (room, since) = life.room?;
+            // A session that has died with its site must have all messages that were composed well before.
+            let gaps = history.gaps_of_occupant(number, room);
+            (life.to.is_none() || gaps.iter().any(|gap| gap.end == Duration::MAX)).then_some((
+                number,
+                life.client,
+                room,
+                since,
+                gaps,
+            ))
         })
         .collect();
     let mut found = Vec::new();
     for (number, message) in history.messages.iter().enumerate() {
         let Some(acked) = message.acked_at.filter(|_| message.kind == Kind::Room) else { continue };
-        if message.refused_at.is_some() {
+        if message.refused_at.is_some() || history.may_be_rolled_back(message) {
             continue;
         }
-        for (life, client, room, since) in &stays {
+        for (life, client, room, since, gaps) in &stays {
             let there = *room == message.to && *since + ENTERED_BEFORE < message.composed_at;
-            if there && !receipts.contains(&(number, *life)) {
+            if there
+                && !gaps.iter().any(|gap| gap.contains(&message.composed_at))
+                && !receipts.contains(&(number, *life))
+            {
                 found.push(format!(
                     "room {room}: message {number} from client {}, composed at {:.3} s, acknowledged at {:.3} s, \
                      never came to client {client}",

@@ -1,6 +1,6 @@
 //! All occupants of a room see its messages in the same order.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use super::{Invariant, RunConditions};
 use crate::history::{History, Kind, MessageId, SessionId};
@@ -15,9 +15,10 @@ pub(super) const PER_ROOM: Invariant = Invariant {
 fn check(history: &History, _: &RunConditions) -> Vec<String> {
     // By room: the messages that each session saw, in order and without repetitions.
     let mut rooms: HashMap<usize, HashMap<SessionId, Vec<MessageId>>> = HashMap::new();
+    let mut counted = HashSet::new();
     for receipt in &history.receipts {
         let message = &history.messages[receipt.message];
-        if message.kind == Kind::Room {
+        if message.kind == Kind::Room && counted.insert((receipt.session, receipt.message)) {
             let seen = rooms.entry(message.to).or_default().entry(receipt.session).or_default();
             seen.push(receipt.message);
         }
@@ -25,29 +26,29 @@ fn check(history: &History, _: &RunConditions) -> Vec<String> {
     let mut found = Vec::new();
     for (room, sights) in &rooms {
         let mut sights: Vec<_> = sights.iter().collect();
-        // Each session is compared with the one that saw most.
+        // Each session is compared with all that saw more. A single one is not enough, because sessions end with their site.
         sights.sort_by_key(|(life, seen)| (std::cmp::Reverse(seen.len()), **life));
-        let Some((_, longest)) = sights.first() else { continue };
-        let mut places = HashMap::new();
-        for (place, message) in longest.iter().enumerate() {
-            places.entry(*message).or_insert(place);
-        }
-        for (life, seen) in &sights[1..] {
-            let mut last = None;
-            let mut counted = std::collections::HashSet::new();
-            for message in seen.iter().filter(|message| counted.insert(**message)) {
-                let Some(place) = places.get(message) else { continue };
-                if last.is_some_and(|last| last > place) {
-                    let client = history.sessions[**life].client;
-                    found.push(format!(
-                        "room {room}: client {client} saw message {message} later than others"
-                    ));
+        for (at, (_, longer)) in sights.iter().enumerate() {
+            let places: HashMap<_, _> =
+                longer.iter().enumerate().map(|(place, message)| (*message, place)).collect();
+            for (life, seen) in &sights[at + 1..] {
+                let mut last = None;
+                for (message, place) in
+                    seen.iter().filter_map(|message| Some((message, places.get(message)?)))
+                {
+                    if last.is_some_and(|last| last > place) {
+                        let client = history.sessions[**life].client;
+                        found.push(format!(
+                            "room {room}: client {client} saw message {message} later than others"
+                        ));
+                    }
+                    last = last.max(Some(place));
                 }
-                last = last.max(Some(place));
             }
         }
     }
     found.sort();
+    found.dedup();
     found
 }
 

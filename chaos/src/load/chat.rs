@@ -38,6 +38,8 @@ pub struct Chat {
     /// When an open loop sends its next message.
     next_at: Duration,
     next_from: usize,
+    /// The distance between the ids of senders: 1 if both clients of a pair write.
+    sender_step: usize,
     latency: Latency,
     delivered: u64,
     /// The number of received messages, measured or not, and the time of the last one.
@@ -63,12 +65,18 @@ impl Chat {
             window: None,
             next_at: Duration::ZERO,
             next_from: 0,
+            sender_step: 1,
             latency: Latency::default(),
             delivered: 0,
             received: 0,
             last_received_at: Duration::ZERO,
             stopped: false,
         }
+    }
+
+    /// Lets only the first client of each pair write.
+    pub(crate) fn one_way(self) -> Self {
+        Self { sender_step: 2, ..self }
     }
 
     /// Routes all messages through the component with this domain.
@@ -117,7 +125,10 @@ impl Chat {
         self.next_at = now;
         self.last_received_at = now;
         if let Pace::Closed(window) = self.pace {
-            for id in (0..self.sent.len()).flat_map(|id| std::iter::repeat_n(id, window as usize)) {
+            for id in (0..self.sent.len())
+                .step_by(self.sender_step)
+                .flat_map(|id| std::iter::repeat_n(id, window as usize))
+            {
                 self.send(id, now, clients);
             }
         }
@@ -129,7 +140,7 @@ impl Chat {
         let step = Duration::from_secs_f64(1.0 / rate.max(0.001));
         while self.next_at <= now {
             self.send(self.next_from, self.next_at, clients);
-            self.next_from = (self.next_from + 1) % self.sent.len();
+            self.next_from = (self.next_from + self.sender_step) % self.sent.len();
             self.next_at += step;
         }
         let wait = self.next_at.saturating_sub(now);

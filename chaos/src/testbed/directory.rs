@@ -30,14 +30,14 @@ pub struct Directory {
 }
 
 impl Directory {
-    /// Starts the servers with the first `count` accounts that belong to this domain.
+    /// Starts the servers with those of the accounts that belong to this domain.
     pub(super) fn start(
         directory: &Path,
         domain: &'static str,
         accounts: &Accounts,
-        count: usize,
+        numbers: &[usize],
     ) -> anyhow::Result<Self> {
-        let numbers = (0..count).filter(|number| accounts.domain_of(*number) == domain);
+        let numbers = numbers.iter().copied().filter(|number| accounts.domain_of(*number) == domain);
         let names = numbers.map(|number| accounts.account(number).name);
         let users: Vec<_> = ["probe".to_owned()].into_iter().chain(names).collect();
         let (password, keys) = (accounts.password.clone(), scram_keys(&accounts.password, SCRAM_ROUNDS)?);

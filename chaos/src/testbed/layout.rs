@@ -19,6 +19,8 @@ const LINK: usize = 52;
 const GOSSIP: usize = 53;
 const HTTP: usize = 58;
 const SERVER: usize = 7;
+/// The harness chooses this port itself.
+const SITE: usize = 55;
 /// A range that contains no default port of Muster.
 const PORTS: std::ops::Range<usize> = 24_001..26_000;
 /// The time limit for the handover of a stopping node.
@@ -75,26 +77,39 @@ impl Layout {
         self.address(number, SERVER)
     }
 
+    /// Where a node listens for other sites.
+    pub(super) fn site(&self, number: usize) -> SocketAddr {
+        self.address(number, SITE)
+    }
+
     pub(super) fn nodes(&self) -> usize {
         self.count
     }
 
     /// Changes each configuration to use the proxies and the store of the testbed.
-    pub(super) fn configure(&self, storage: Option<&Table>) -> anyhow::Result<()> {
+    pub(super) fn configure(&self, testbed: &TestbedConfig, storage: Option<&Table>) -> anyhow::Result<()> {
         let seeds: Vec<_> =
             self.addresses().iter().map(|ends| Value::String(ends.gossip_proxy.to_string())).collect();
         for number in 0..self.count {
             let config = self.directory.join(format!("node-{number}")).join("muster.toml");
             let mut file: Table = fs::read_to_string(&config)?.parse()?;
-            let shown = self.addresses()[number].link_proxy.ip().to_string();
-            set(&mut file, "cluster", "advertise", Value::String(shown));
-            set(&mut file, "cluster", "seeds", Value::Array(seeds.clone()));
+            if !testbed.is_measured {
+                let shown = self.addresses()[number].link_proxy.ip().to_string();
+                set(&mut file, "cluster", "advertise", Value::String(shown));
+                set(&mut file, "cluster", "seeds", Value::Array(seeds.clone()));
+                set(&mut file, "log", "level", "info,muster_actors::writes=trace".into());
+            }
+            if let Some(site) = &testbed.site {
+                let proxy =
+                    |(name, proxy): &(&str, SocketAddr)| ((*name).into(), vec![proxy.to_string()].into());
+                set(&mut file, "sites", "addresses", Value::Table(site.peers.iter().map(proxy).collect()));
+                set(&mut file, "sites", "listen", self.site(number).to_string().into());
+                set(&mut file, "auth", "secret_file", site.secret_file.display().to_string().into());
+            }
             set(&mut file, "node", "drain_seconds_max", Value::Integer(DRAIN_SECONDS_MAX));
             // The same authority signs the certificates of both clusters, if there are two.
             let authority = self.directory.join("ca.pem").display().to_string();
             set(&mut file, "federation", "ca", Value::String(authority));
-            let level = "info,muster_actors::writes=trace";
-            set(&mut file, "log", "level", Value::String(level.to_owned()));
             if let Some(storage) = storage {
                 file.insert("storage".into(), Value::Table(storage.clone()));
             }

@@ -9,14 +9,19 @@ mod postgres;
 mod process;
 mod redis;
 mod sentinels;
+mod sites;
 mod status;
+mod store_files;
+mod wan;
 mod writes;
 
+use std::fs::File;
+use std::io::BufReader;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, bail};
+use anyhow::bail;
 
 pub use balancer::Balancer;
 pub use directory::{Directory, SERVERS as DIRECTORY_SERVERS};
@@ -25,7 +30,11 @@ use network::{LinkState, Network};
 pub use node::{Node, ProcessState};
 pub use redis::Redis;
 pub use sentinels::Sentinels;
-pub use status::{Member, StatusClient};
+pub use sites::{
+    SITE_NAMES, SiteConfig, join_sites, round_trip, wait_until_linked, why_not_linked, why_registries_differ,
+};
+pub use status::{Member, Metrics, StatusClient};
+pub use wan::Wan;
 pub use writes::Commit;
 
 use crate::client::Accounts;
@@ -60,6 +69,10 @@ pub struct TestbedConfig {
     pub domain: &'static str,
     /// The cluster that it federates with, if there is one.
     pub peer: Option<Peer>,
+    /// The settings of the cluster as a site, if it is one.
+    pub site: Option<SiteConfig>,
+    /// Whether the cluster serves a benchmark. Its nodes then connect to each other directly, and log no commits.
+    pub is_measured: bool,
 }
 
 /// Another cluster.
@@ -108,6 +121,25 @@ pub trait StoreServer: Send {
     fn add_standby(&mut self) -> anyhow::Result<()> {
         bail!("this store has no standby")
     }
+
+    /// Stops the standby. The primary continues without it.
+    ///
+    /// # Errors
+    /// There is no standby.
+    fn detach_standby(&mut self) -> anyhow::Result<()> {
+        bail!("this store has no standby")
+    }
+
+    /// Kills the primary, and starts the detached server as the primary. A second call reverses the first.
+    ///
+    /// # Errors
+    /// There is no standby, or it does not start.
+    fn swap_with_standby(&mut self) -> anyhow::Result<()> {
+        bail!("this store has no standby")
+    }
+
+    /// The directory with the data of the server.
+    fn data(&self) -> PathBuf;
 }
 
 /// A cluster under test.
@@ -126,15 +158,17 @@ pub struct Testbed {
     pub balancer: Option<Balancer>,
     /// The LDAP directory that has the accounts, if there is one.
     pub directory: Option<Directory>,
+    /// The network between the sites, if the cluster is one.
+    pub wan: Option<Arc<Wan>>,
     layout: Layout,
 }
 
 impl Testbed {
-    /// Writes everything, makes the accounts and starts the first nodes.
+    /// Writes everything, makes the accounts with these numbers and starts the first nodes.
     ///
     /// # Errors
     /// A program is missing or does not start.
-    pub fn start(config: TestbedConfig, accounts: &Accounts, count: usize) -> anyhow::Result<Self> {
+    pub fn start(config: TestbedConfig, accounts: &Accounts, numbers: &[usize]) -> anyhow::Result<Self> {
         let layout = Layout::write(&config)?;
         let mut server: Option<Box<dyn StoreServer>> = None;
         let mut sentinels = None;
@@ -154,18 +188,27 @@ impl Testbed {
             }
             Store::Sentinel => Some(sentinels.insert(Sentinels::start(&layout.directory)?).storage()),
         };
-        layout.configure(storage.as_ref())?;
+        layout.configure(&config, storage.as_ref())?;
         let pids = Arc::new(Mutex::new(vec![None; layout.nodes()]));
         let network = Network::start(&layout.addresses(), pids.clone())?;
         let nodes = (0..layout.nodes()).map(|number| layout.node(number, &config, &pids)).collect();
-        let mut testbed =
-            Self { config, nodes, network, server, sentinels, balancer: None, directory: None, layout };
+        let mut testbed = Self {
+            config,
+            nodes,
+            network,
+            server,
+            sentinels,
+            balancer: None,
+            directory: None,
+            wan: None,
+            layout,
+        };
         if testbed.config.has_directory {
-            let directory = Directory::start(testbed.directory(), testbed.config.domain, accounts, count)?;
+            let directory = Directory::start(testbed.directory(), testbed.config.domain, accounts, numbers)?;
             testbed.nodes.iter().try_for_each(|node| directory.configure(&node.config))?;
             testbed.directory = Some(directory);
-        } else {
-            testbed.import(accounts, count)?;
+        } else if !numbers.is_empty() {
+            testbed.import(&accounts.file(numbers, testbed.config.domain))?;
         }
         for number in 0..testbed.config.nodes {
             testbed.start_node(number)?;
@@ -182,16 +225,36 @@ impl Testbed {
         Ok(testbed)
     }
 
-    fn import(&self, accounts: &Accounts, count: usize) -> anyhow::Result<()> {
+    /// Creates accounts with `muster user import`, which reads these lines. A site becomes their home.
+    ///
+    /// # Errors
+    /// The command fails.
+    pub fn import(&self, lines: &str) -> anyhow::Result<()> {
         let file = self.layout.directory.join("chaos-accounts");
-        std::fs::write(&file, accounts.file(0..count, self.config.domain))?;
-        let mut import = process::Command::new(&self.config.muster);
-        import.args(["user", "import"]).arg(&file).arg("--config").arg(&self.nodes[0].config);
-        let done = import.output().context("muster cannot be run")?;
-        if !done.status.success() {
-            bail!("the accounts could not be created: {}", String::from_utf8_lossy(&done.stderr));
+        std::fs::write(&file, lines)?;
+        self.nodes[0].run(&["user", "import", &file.to_string_lossy()]).map(drop)
+    }
+
+    /// The position of this cluster among the sites. A cluster that is no site has 0.
+    #[must_use]
+    pub fn site(&self) -> usize {
+        self.config.site.as_ref().map_or(0, |site| site.index)
+    }
+
+    /// The name of a node, with its site or with the domain of a second cluster.
+    #[must_use]
+    pub fn node_name(&self, node: usize) -> String {
+        format!("{}{}", self.nodes[node].name, self.name_suffix())
+    }
+
+    /// The text that follows the name of a node, such as ` of tokyo`. It is empty for the only or first cluster of a domain.
+    #[must_use]
+    pub fn name_suffix(&self) -> String {
+        match &self.config.site {
+            Some(site) => format!(" of {}", SITE_NAMES[site.index]),
+            None if self.config.domain == DOMAIN => String::new(),
+            None => format!(" of {}", self.config.domain),
         }
-        Ok(())
     }
 
     /// Starts a node that does not run.
@@ -279,6 +342,7 @@ impl Testbed {
     /// Something does not start.
     pub fn heal(&mut self) -> anyhow::Result<()> {
         self.network.heal();
+        self.wan.iter().for_each(|wan| wan.set_cuts(&[]));
         self.balancer.iter().for_each(|balancer| balancer.set(LinkState::Open));
         if let Some(server) = &mut self.server {
             server.heal()?;
@@ -334,11 +398,12 @@ impl Testbed {
         views.windows(2).any(|pair| pair[0] != pair[1]).then(|| "nodes act by different views".to_owned())
     }
 
-    /// The commits in the logs of all nodes, in order of time.
+    /// The first and the last commit of each node in each slot and epoch, in order of time.
     #[must_use]
     pub fn commits(&self) -> Vec<Commit> {
-        let logs = self.nodes.iter().map(|node| std::fs::read_to_string(node.log()).unwrap_or_default());
-        writes::read(logs.enumerate())
+        let open =
+            |(number, node): (usize, &Node)| Some((number, BufReader::new(File::open(node.log()).ok()?)));
+        writes::read(self.nodes.iter().enumerate().filter_map(open))
     }
 
     /// A status client for each node, for other threads.

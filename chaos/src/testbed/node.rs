@@ -131,13 +131,12 @@ impl Node {
         self.directory.join("log")
     }
 
-    /// Runs a command of `muster` with the configuration of this node.
+    /// Runs a command of `muster` with the configuration of this node, and returns its output.
     ///
     /// # Errors
     /// The command fails or times out.
-    pub fn run(&self, words: [&str; 2]) -> anyhow::Result<()> {
-        let mut command = Command::new(&self.program);
-        let done = command.args(words).arg("--config").arg(&self.config).output()?;
+    pub fn run(&self, words: &[&str]) -> anyhow::Result<String> {
+        let done = self.command(words).output()?;
         if !done.status.success() {
             bail!(
                 "{}: `muster {}` failed: {}",
@@ -146,6 +145,30 @@ impl Node {
                 String::from_utf8_lossy(&done.stderr)
             );
         }
-        Ok(())
+        Ok(String::from_utf8_lossy(&done.stdout).into_owned())
+    }
+
+    /// A command of `muster` with the configuration of this node.
+    #[must_use]
+    pub fn command(&self, words: &[&str]) -> Command {
+        let mut command = Command::new(&self.program);
+        command.args(words).arg("--config").arg(&self.config);
+        command
+    }
+
+    /// Removes the listener that the clients of the harness use from the configuration, and returns the former text of the file.
+    ///
+    /// # Errors
+    /// The file cannot be read or written.
+    pub fn hide_from_clients(&self) -> anyhow::Result<String> {
+        let text = std::fs::read_to_string(&self.config)?;
+        let mut file: toml::Table = text.parse()?;
+        let listeners = file.get_mut("listener").and_then(toml::Value::as_array_mut);
+        let address = toml::Value::String(self.clients.to_string());
+        listeners
+            .context("the node has no listener")?
+            .retain(|listener| listener.get("address") != Some(&address));
+        std::fs::write(&self.config, toml::to_string(&file)?)?;
+        Ok(text)
     }
 }

@@ -34,7 +34,9 @@ struct Server {
 
 impl Postgres {
     pub(super) fn start(testbed: &Path) -> anyhow::Result<Self> {
-        let directory = std::env::temp_dir().join(format!("muster-chaos-{}", std::process::id()));
+        // Each cluster of a run has its own servers.
+        let name = format!("muster-chaos-{}-{:08x}", std::process::id(), rand::random::<u32>());
+        let directory = std::env::temp_dir().join(name);
         std::fs::create_dir_all(&directory)?;
         if is_root() {
             run(Command::new("chown").arg("postgres").arg(&directory))?;
@@ -147,6 +149,36 @@ impl StoreServer for Postgres {
         run(copy.current_dir(&self.directory))?;
         self.standby.run(&self.directory, &self.log)?;
         self.primary.waits_for_standby(true)
+    }
+
+    fn detach_standby(&mut self) -> anyhow::Result<()> {
+        self.primary.waits_for_standby(false)?;
+        self.standby.process.take().map_or(Ok(()), |mut process| process.kill())
+    }
+
+    fn swap_with_standby(&mut self) -> anyhow::Result<()> {
+        self.kill()?;
+        self.standby.run(&self.directory, &self.log)?;
+        // The server listens before it has replayed its log.
+        let deadline = Instant::now() + START_TIME_MAX;
+        while let Err(error) = run(program("pg_isready")?.args([
+            "-h",
+            "127.0.0.1",
+            "-p",
+            &self.standby.address.port().to_string(),
+        ])) {
+            anyhow::ensure!(Instant::now() < deadline, error);
+            std::thread::sleep(Duration::from_millis(100));
+        }
+        if self.standby.data.join("standby.signal").exists() {
+            return self.promote();
+        }
+        std::mem::swap(&mut self.primary, &mut self.standby);
+        Ok(())
+    }
+
+    fn data(&self) -> PathBuf {
+        self.primary.data.clone()
     }
 }
 

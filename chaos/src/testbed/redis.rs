@@ -150,4 +150,8 @@ impl StoreServer for Redis {
     fn heal(&mut self) -> anyhow::Result<()> {
         Redis::heal(self)
     }
+
+    fn data(&self) -> PathBuf {
+        self.directory.clone()
+    }
 }

@@ -11,6 +11,8 @@ use super::network::Pids;
 
 /// The timeout of a request to a node.
 const ANSWER_TIME_MAX: Duration = Duration::from_millis(700);
+/// The timeout of a request whose answer needs the store or another site.
+const REQUEST_TIME_MAX: Duration = Duration::from_secs(20);
 
 static AGENT: LazyLock<ureq::Agent> = LazyLock::new(|| {
     let config = ureq::Agent::config_builder().timeout_global(Some(ANSWER_TIME_MAX));
@@ -51,6 +53,31 @@ pub struct Member {
     pub incarnation: u64,
     /// Its state.
     pub state: String,
+}
+
+/// A site as one node sees it.
+#[derive(Clone, Debug, Deserialize)]
+pub struct SiteStatus {
+    /// Its name.
+    pub name: String,
+    /// Whether the node belongs to it.
+    pub is_me: bool,
+    /// Rises with each recovery.
+    pub generation: u64,
+    /// `up`, `down` or `refused`.
+    pub link: Option<String>,
+    /// Why the link is not up.
+    pub reason: Option<String>,
+    /// The entries for it that it has not confirmed.
+    pub backlog_entries: Option<u64>,
+    /// Their size.
+    pub backlog_bytes: Option<u64>,
+    /// The age of the first of them.
+    pub oldest_entry_seconds: Option<f64>,
+    /// The accounts whose home it is.
+    pub accounts: Option<u64>,
+    /// The rooms whose home it is.
+    pub rooms: Option<u64>,
 }
 
 /// The metrics of a node: the name of each line with its labels, and its value.
@@ -105,10 +132,38 @@ impl StatusClient {
     /// # Errors
     /// It does not answer.
     pub fn status(&self) -> anyhow::Result<Status> {
-        let token = std::fs::read_to_string(&self.token)?;
-        let request = AGENT.get(format!("http://{}/api/v1/status", self.http));
-        let mut answer = request.header("authorization", format!("Bearer {}", token.trim())).call()?;
-        Ok(serde_json::from_str(&answer.body_mut().read_to_string()?)?)
+        Ok(serde_json::from_str(&self.read("status", ANSWER_TIME_MAX)?)?)
+    }
+
+    /// All sites as it sees them.
+    ///
+    /// # Errors
+    /// It does not answer.
+    pub fn sites(&self) -> anyhow::Result<Vec<SiteStatus>> {
+        let mut answer: serde_json::Value = serde_json::from_str(&self.read("sites", REQUEST_TIME_MAX)?)?;
+        Ok(serde_json::from_value(answer.get_mut("sites").map(serde_json::Value::take).unwrap_or_default())?)
+    }
+
+    /// Creates an account through the API, and returns the HTTP status.
+    ///
+    /// # Errors
+    /// It does not answer.
+    pub fn create_account(&self, jid: &str, password: &str) -> anyhow::Result<u16> {
+        let request = AGENT.post(format!("http://{}/api/v1/accounts", self.http));
+        let request = request.config().timeout_global(Some(REQUEST_TIME_MAX)).build();
+        let body = serde_json::json!({ "jid": jid, "password": password }).to_string();
+        let request = request.header("authorization", self.authorization()?).content_type("application/json");
+        Ok(request.send(body)?.status().as_u16())
+    }
+
+    fn read(&self, resource: &str, time_max: Duration) -> anyhow::Result<String> {
+        let request = AGENT.get(format!("http://{}/api/v1/{resource}", self.http));
+        let request = request.config().timeout_global(Some(time_max)).build();
+        Ok(request.header("authorization", self.authorization()?).call()?.body_mut().read_to_string()?)
+    }
+
+    fn authorization(&self) -> std::io::Result<String> {
+        Ok(format!("Bearer {}", std::fs::read_to_string(&self.token)?.trim()))
     }
 
     /// The node's metrics.

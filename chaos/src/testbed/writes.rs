@@ -1,5 +1,8 @@
 //! Reads the commits of nodes from their logs. Each commit has a line with its slot and epoch.
 
+use std::collections::HashMap;
+use std::io::BufRead;
+
 use serde::Serialize;
 
 /// A commit of an owner.
@@ -15,13 +18,21 @@ pub struct Commit {
     pub epoch: u64,
 }
 
-/// Reads the logs of nodes.
-pub(super) fn read(logs: impl Iterator<Item = (usize, String)>) -> Vec<Commit> {
+/// Reads the logs of nodes. Of a node's commits in one slot and epoch it keeps the first and the last, which show every overlap.
+pub(super) fn read(logs: impl Iterator<Item = (usize, impl BufRead)>) -> Vec<Commit> {
     let mut all = Vec::new();
     for (node, log) in logs {
-        all.extend(log.lines().filter_map(|line| line_of(node, line)));
+        let mut last = HashMap::new();
+        let lines = log.split(b'\n').map_while(Result::ok);
+        for commit in lines.filter_map(|line| line_of(node, &String::from_utf8_lossy(&line))) {
+            if last.insert((commit.slot.clone(), commit.epoch), commit.clone()).is_none() {
+                all.push(commit);
+            }
+        }
+        all.extend(last.into_values());
     }
-    all.sort_by(|one, other| one.at.cmp(&other.at));
+    all.sort_by(|one, other| (&one.at, &one.slot).cmp(&(&other.at, &other.slot)));
+    all.dedup();
     all
 }
 
@@ -46,10 +57,12 @@ mod tests {
             )
         };
         let other = "node-1 2026-01-01T00:00:01.5Z  INFO muster: nothing slot=3 epoch=4\n".to_owned();
-        let all = read([(0, line(2, 9) + &other), (1, line(1, 8))].into_iter());
+        let logs = [line(2, 9) + &other + &line(3, 9) + &line(4, 9), line(1, 8)];
+        let all = read(logs.iter().map(String::as_bytes).enumerate());
         assert_eq!(
             all.iter().map(|one| (one.node, one.slot.as_str(), one.epoch)).collect::<Vec<_>>(),
-            [(1, "rooms 8", 7), (0, "rooms 9", 7)]
+            [(1, "rooms 8", 7), (0, "rooms 9", 7), (0, "rooms 9", 7)]
         );
+        assert!(all[2].at.contains(":04."));
     }
 }

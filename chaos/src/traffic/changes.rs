@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::{Size, Traffic};
 use crate::client::{ClientId, attribute};
 use crate::driver::TrafficContext;
-use crate::history::{Change, History};
+use crate::history::{Change, History, Placement};
 
 /// Entries that a client changes in turn.
 const ENTRIES: usize = 4;
@@ -95,6 +95,10 @@ fn published_item(domain: &str, change: &Change) -> (String, Option<String>) {
 impl Traffic for StoredDataTraffic {
     fn clients(&self) -> usize {
         self.open.len()
+    }
+
+    fn placement(&self, index: usize, sites: usize) -> Placement {
+        Placement { may_move: index == 0, ..Placement::at((index + 1) % sites) }
     }
 
     fn bound(&mut self, id: ClientId, context: &mut TrafficContext<'_>) {

@@ -27,7 +27,7 @@ pub(super) struct Churn {
 }
 
 pub(super) fn make(first: ClientId, size: &Size) -> Box<dyn Traffic> {
-    let count = size.scale(CLIENTS);
+    let count = size.scale(CLIENTS).max(size.sites);
     Box::new(Churn { first, states: vec![State::Out { until: Duration::ZERO }; count] })
 }
 

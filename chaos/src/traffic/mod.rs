@@ -3,6 +3,7 @@
 mod abuse;
 pub(crate) mod changes;
 mod churn;
+mod contacts;
 mod offline;
 mod pairs;
 mod phones;
@@ -10,9 +11,11 @@ mod poison;
 mod rooms;
 mod tokens;
 
+use std::time::Duration;
+
 use crate::client::ClientId;
 use crate::driver::TrafficContext;
-use crate::history::History;
+use crate::history::{History, Placement};
 
 /// A kind of traffic: it owns some clients, and acts for them.
 pub(crate) trait Traffic {
@@ -22,6 +25,11 @@ pub(crate) trait Traffic {
     /// Clients that have their accounts at the other cluster.
     fn remote_clients(&self) -> std::ops::Range<ClientId> {
         0..0
+    }
+
+    /// The sites of a client, by its position in this traffic.
+    fn placement(&self, index: usize, sites: usize) -> Placement {
+        Placement::at(index % sites)
     }
 
     /// A client has a new session.
@@ -58,7 +66,7 @@ pub struct Kind {
     pub description: &'static str,
     /// Creates the traffic, with client ids from the given one on.
     pub(crate) make: fn(ClientId, &Size) -> Box<dyn Traffic>,
-    /// Whether the traffic runs only if it is named.
+    /// Whether the traffic runs only if it is named. A run with sites names [`OF_SITES`] with `all`.
     pub(crate) by_name: bool,
 }
 
@@ -71,6 +79,8 @@ pub struct Size {
     pub domain: String,
     /// 1.0 is for a machine of two cores; clients and rates follow it.
     pub factor: f64,
+    /// The number of sites, or 1.
+    pub sites: usize,
 }
 
 impl Size {
@@ -78,10 +88,20 @@ impl Size {
     fn scale(&self, number: usize) -> usize {
         ((number as f64 * self.factor).round() as usize).max(1)
     }
+
+    /// Scales a number of senders with this interval. If each site needs more of them, their interval grows instead.
+    fn scale_senders(&self, number: usize, per_site: usize, every: Duration) -> (usize, Duration) {
+        let scaled = self.scale(number);
+        let count = if self.sites > 1 { scaled.max(per_site * self.sites) } else { scaled };
+        (count, every.mul_f64(count as f64 / scaled as f64))
+    }
 }
 
+/// The kinds that `all` includes only in a run with sites.
+pub const OF_SITES: [&str; 2] = ["travellers", "contacts"];
+
 /// All kinds.
-pub const ALL: [Kind; 11] = [
+pub const ALL: [Kind; 13] = [
     Kind {
         name: "pairs",
         description: "pairs who write to each other, both managed",
@@ -125,6 +145,18 @@ pub const ALL: [Kind; 11] = [
         description: "clients that log in and leave, over and over",
         make: churn::make,
         by_name: false,
+    },
+    Kind {
+        name: "travellers",
+        description: "pairs of which one client connects to another site than its home, or has an account that moves",
+        make: pairs::make_travellers,
+        by_name: true,
+    },
+    Kind {
+        name: "contacts",
+        description: "contacts at all sites that change their presence during faults",
+        make: contacts::make,
+        by_name: true,
     },
     Kind {
         name: "abuse",

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::{Size, Traffic};
 use crate::client::ClientId;
 use crate::driver::TrafficContext;
-use crate::history::Kind;
+use crate::history::{Kind, Placement};
 use crate::load::body::MessageTemplate;
 
 const PAIRS: usize = 2;
@@ -70,6 +70,10 @@ impl Offline {
 impl Traffic for Offline {
     fn clients(&self) -> usize {
         2 * self.next.len()
+    }
+
+    fn placement(&self, index: usize, sites: usize) -> Placement {
+        Placement { may_move: index == 1, ..Placement::at(index % sites) }
     }
 
     fn bound(&mut self, id: ClientId, context: &mut TrafficContext<'_>) {

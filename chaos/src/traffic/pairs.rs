@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::{Size, Traffic};
 use crate::client::ClientId;
 use crate::driver::TrafficContext;
-use crate::history::Kind;
+use crate::history::{Kind, Placement};
 use crate::load::body::MessageTemplate;
 
 const PAIRS: usize = 8;
@@ -18,26 +18,35 @@ pub struct Pairs {
     kind: Kind,
     first: ClientId,
     count: usize,
+    every: Duration,
+    are_travellers: bool,
     templates: Vec<MessageTemplate>,
     next: Vec<Duration>,
     opened: bool,
 }
 
 pub(super) fn make(first: ClientId, size: &Size) -> Box<dyn Traffic> {
-    of_kind(Kind::Pair, first, size)
+    Box::new(Pairs::new(Kind::Pair, first, size))
 }
 
 /// Pairs at two clusters.
 pub(super) fn make_far(first: ClientId, size: &Size) -> Box<dyn Traffic> {
-    of_kind(Kind::Federated, first, size)
+    Box::new(Pairs::new(Kind::Federated, first, size))
 }
 
-fn of_kind(kind: Kind, first: ClientId, size: &Size) -> Box<dyn Traffic> {
-    let (templates, next) = (Vec::new(), Vec::new());
-    Box::new(Pairs { kind, first, count: size.scale(PAIRS) * 2, templates, next, opened: false })
+/// A pair with a traveller, and a pair with an account that may move.
+pub(super) fn make_travellers(first: ClientId, size: &Size) -> Box<dyn Traffic> {
+    Box::new(Pairs { count: 4, are_travellers: true, ..Pairs::new(Kind::Pair, first, size) })
 }
 
 impl Pairs {
+    fn new(kind: Kind, first: ClientId, size: &Size) -> Self {
+        // Each site has a local pair, and a pair with the next site.
+        let (pairs, every) = size.scale_senders(PAIRS, 2, EVERY);
+        let (templates, next) = (Vec::new(), Vec::new());
+        Self { kind, first, count: pairs * 2, every, are_travellers: false, templates, next, opened: false }
+    }
+
     fn partner(&self, index: usize) -> ClientId {
         let half = self.count / 2;
         self.first + if self.kind == Kind::Federated { (index + half) % self.count } else { index ^ 1 }
@@ -52,6 +61,17 @@ impl Traffic for Pairs {
     fn remote_clients(&self) -> std::ops::Range<ClientId> {
         let end = self.first + self.count;
         if self.kind == Kind::Federated { end - self.count / 2..end } else { end..end }
+    }
+
+    fn placement(&self, index: usize, sites: usize) -> Placement {
+        match (self.are_travellers, index % 4) {
+            (true, 0) => Placement { visited: 0, ..Placement::at(1 % sites) },
+            (true, 1) => Placement::at(0),
+            (true, 2) => Placement::at(0).movable(),
+            (true, _) => Placement::at(sites - 1),
+            (false, 3) => Placement::at((index / 4 + 1) % sites),
+            (false, _) => Placement::at(index / 4 % sites),
+        }
     }
 
     fn bound(&mut self, id: ClientId, context: &mut TrafficContext<'_>) {
@@ -69,12 +89,13 @@ impl Traffic for Pairs {
         }
         if context.composing && self.next.is_empty() {
             // The first message waits until presence has been handled. Start times are staggered over the interval.
-            let at = |index: usize| context.now + EVERY + EVERY.mul_f64(index as f64 / self.count as f64);
+            let at =
+                |index: usize| context.now + EVERY + self.every.mul_f64(index as f64 / self.count as f64);
             self.next = (0..self.count).map(at).collect();
         }
         for index in 0..self.next.len() {
             if context.composing && context.now >= self.next[index] {
-                self.next[index] = context.now.max(self.next[index] + EVERY);
+                self.next[index] = context.now.max(self.next[index] + self.every);
                 let to = self.partner(index);
                 context.compose(self.kind, self.first + index, to, &mut self.templates[index]);
             }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::{Size, Traffic};
 use crate::client::{ClientId, attribute};
 use crate::driver::TrafficContext;
-use crate::history::{History, Kind};
+use crate::history::{History, Kind, Placement};
 use crate::load::body::MessageTemplate;
 
 const PHONES: usize = 2;
@@ -82,6 +82,11 @@ impl Phones {
 impl Traffic for Phones {
     fn clients(&self) -> usize {
         2 * self.phones.len()
+    }
+
+    /// The app server runs at the primary site, so phones of other sites could not reach it during a cut.
+    fn placement(&self, index: usize, sites: usize) -> Placement {
+        Placement::at(if index % 2 == 1 { 0 } else { (index / 2 + 1) % sites })
     }
 
     fn bound(&mut self, id: ClientId, context: &mut TrafficContext<'_>) {

@@ -1,109 +1,217 @@
 //! Rooms whose occupants talk in turn (XEP-0045); all sessions are managed.
+//!
+//! With sites, these rooms have occupants of all sites and a silent visitor, who enters and leaves during faults. Each site also has a local room.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
-
-use memchr::memmem::find;
 
 use super::{Size, Traffic};
 use crate::client::{ClientId, attribute};
 use crate::driver::TrafficContext;
-use crate::history::{FinalRoomState, History, Kind};
+use crate::history::{FinalRoomState, History, Kind, Placement};
+use crate::invariants::STATE_KEPT;
 use crate::load::body::MessageTemplate;
+use crate::testbed::SITE_NAMES;
 
 const ROOMS: usize = 3;
-const OCCUPANTS: usize = 5;
+/// The occupants of a room that talk.
+const SPEAKERS: usize = 5;
 /// The interval between messages in each room.
 const EVERY: Duration = Duration::from_millis(350);
 /// A client that could not enter tries again after this time.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
+/// The interval at which visitors enter or leave.
+const VISIT: Duration = Duration::from_secs(4);
 const MESSAGE_BYTES: usize = 240;
 
 struct Room {
     address: String,
+    /// The home of all its occupants, if they have the same one.
+    site: Option<usize>,
+    /// The client that has last created it.
+    creator: Option<ClientId>,
     template: MessageTemplate,
     next: Duration,
     turn: usize,
-    /// The occupants that the room reports at rest.
+    /// The occupants that the room should report at rest, and those that it reports.
+    expected: Vec<String>,
     reported: Option<Vec<String>>,
     asked: bool,
 }
 
-/// Rooms of five.
+#[derive(Default)]
+struct Occupant {
+    room: usize,
+    is_inside: bool,
+    /// Whether the client is a visitor that has left.
+    has_left: bool,
+    /// When the client tries to enter again.
+    retry_at: Option<Duration>,
+    /// The clients that it sees in the room.
+    seen: BTreeSet<ClientId>,
+}
+
+/// Rooms of five. The visitors follow the speakers of all rooms.
 pub(super) struct Rooms {
     first: ClientId,
     rooms: Vec<Room>,
-    inside: Vec<bool>,
-    /// When an occupant tries to enter again.
-    retry_at: Vec<Option<Duration>>,
-    expected: Vec<Vec<String>>,
+    occupants: Vec<Occupant>,
+    every: Duration,
+    has_sites: bool,
+    next_visit: Duration,
     opened: bool,
 }
 
 pub(super) fn make(first: ClientId, size: &Size) -> Box<dyn Traffic> {
+    let ((shared, every), has_sites) = (size.scale_senders(ROOMS, 1, EVERY), size.sites > 1);
     let room = |number: usize| {
-        let address = format!("room-{number}@{}", size.conference);
+        let site = number.checked_sub(shared);
+        // A site can create a room with its prefix during a cut.
+        let prefix = site.map(|site| format!("{}-", SITE_NAMES[site])).unwrap_or_default();
+        let address = format!("{prefix}room-{number}@{}", size.conference);
         let template = MessageTemplate::new(&address, "groupchat", MESSAGE_BYTES);
-        Room { address, template, next: Duration::ZERO, turn: 0, reported: None, asked: false }
+        let (next, expected) = (Duration::ZERO, Vec::new());
+        Room { address, site, creator: None, template, next, turn: 0, expected, reported: None, asked: false }
     };
-    let rooms: Vec<_> = (0..size.scale(ROOMS)).map(room).collect();
-    let count = rooms.len() * OCCUPANTS;
-    Box::new(Rooms {
-        first,
-        rooms,
-        inside: vec![false; count],
-        retry_at: vec![None; count],
-        expected: Vec::new(),
-        opened: false,
-    })
+    let (local, visitors) = if has_sites { (size.sites, shared) } else { (0, 0) };
+    let rooms: Vec<_> = (0..shared + local).map(room).collect();
+    let speakers = (0..rooms.len() * SPEAKERS).map(|index| index / SPEAKERS);
+    let occupants =
+        speakers.chain(0..visitors).map(|room| Occupant { room, ..Occupant::default() }).collect();
+    Box::new(Rooms { first, rooms, occupants, every, has_sites, next_visit: Duration::ZERO, opened: false })
 }
 
 impl Rooms {
-    fn enter(&mut self, id: ClientId, context: &mut TrafficContext<'_>) {
-        let index = id - self.first;
-        (self.inside[index], self.retry_at[index]) = (false, None);
-        let room = &self.rooms[index / OCCUPANTS].address;
+    fn enter(&mut self, index: usize, context: &mut TrafficContext<'_>) {
+        let (id, room) = (self.first + index, self.occupants[index].room);
+        self.occupants[index] = Occupant { room, ..Occupant::default() };
+        // The first speaker creates the room, so that the harness chooses its home.
+        if self.has_sites && self.rooms[room].creator.is_none() && index != room * SPEAKERS {
+            self.occupants[index].retry_at = Some(context.now + RETRY_AFTER);
+            return;
+        }
         let muc = "<x xmlns='http://jabber.org/protocol/muc'><history maxstanzas='0'/></x>";
-        context.send(id, format!("<presence to='{room}/n{id}'>{muc}</presence>"));
+        context.send(id, format!("<presence to='{}/n{id}'>{muc}</presence>", self.rooms[room].address));
     }
 
     fn presence(&mut self, id: ClientId, stanza: &[u8], context: &mut TrafficContext<'_>) {
-        let index = id - self.first;
-        let own = format!("{}/n{id}", self.rooms[index / OCCUPANTS].address);
-        if attribute(stanza, "from").as_deref() != Some(own.as_str()) {
+        let (occupant, text) = (&mut self.occupants[id - self.first], String::from_utf8_lossy(stanza));
+        let (number, room) = (occupant.room, &self.rooms[occupant.room]);
+        let nick =
+            |from: String| from.strip_prefix(&room.address)?.strip_prefix("/n")?.parse::<ClientId>().ok();
+        let Some(from) = attribute(stanza, "from").and_then(nick).filter(|_| !occupant.has_left) else {
             return;
+        };
+        let (kind, is_persistent) =
+            (attribute(stanza, "type"), context.history().persistent_rooms.contains_key(&number));
+        if kind.is_none()
+            && self.has_sites
+            && is_persistent
+            && room.creator == Some(from)
+            && !text.contains("affiliation='owner'")
+        {
+            context.record_violation(STATE_KEPT, format!("{} has lost its owner: {text}", room.address));
         }
-        match attribute(stanza, "type").as_deref() {
-            None => {
-                self.inside[index] = true;
-                // The creator of a room unlocks it (XEP-0045 §10.1.2).
-                if find(stanza, b"code='201'").or_else(|| find(stanza, b"code=\"201\"")).is_some() {
-                    let room = &self.rooms[index / OCCUPANTS].address;
-                    // Only a persistent room has an archive that survives a restart. Every second room is temporary.
-                    let mut fields = "";
-                    if (index / OCCUPANTS).is_multiple_of(2) {
-                        fields = "<field var='muc#roomconfig_persistentroom'><value>1</value></field>";
-                        context.history().persistent_rooms.insert(index / OCCUPANTS, room.clone());
-                    }
-                    let form = format!("<x xmlns='jabber:x:data' type='submit'>{fields}</x>");
-                    let query = format!("<query xmlns='http://jabber.org/protocol/muc#owner'>{form}</query>");
-                    context.send(id, format!("<iq type='set' id='open' to='{room}'>{query}</iq>"));
-                }
-                if let Some(life) = context.session_id(id) {
-                    let (room, now) = (index / OCCUPANTS, context.now);
-                    context.history().sessions[life].room.get_or_insert((room, now));
-                }
-            }
+        match (kind.as_deref(), from == id) {
+            (None, false) => drop(occupant.seen.insert(from)),
+            (Some("unavailable"), false) => drop(occupant.seen.remove(&from)),
+            (None, true) => self.entered(id, text.contains("code='201'"), context),
             // The room is still locked, or the nickname is still in use.
-            Some("error") if !self.inside[index] => self.retry_at[index] = Some(context.now + RETRY_AFTER),
-            Some("unavailable") if self.inside[index] => {
-                self.inside[index] = false;
-                let what =
-                    format!("client {id} was put out of its room: {}", String::from_utf8_lossy(stanza));
-                context.record_violation("rooms-keep-their-occupants", what);
-                self.retry_at[index] = Some(context.now + RETRY_AFTER);
+            (Some("error"), true) if !occupant.is_inside => {
+                occupant.retry_at = Some(context.now + RETRY_AFTER)
+            }
+            (Some("unavailable"), true) => {
+                if occupant.is_inside && !context.history().may_lose_occupants(number) {
+                    let what = format!("client {id} was put out of its room: {text}");
+                    context.record_violation("rooms-keep-their-occupants", what);
+                }
+                *occupant = Occupant {
+                    room: number,
+                    retry_at: Some(context.now + RETRY_AFTER),
+                    ..Occupant::default()
+                };
             }
             _ => {}
         }
+    }
+
+    fn entered(&mut self, id: ClientId, is_new: bool, context: &mut TrafficContext<'_>) {
+        let occupant = &mut self.occupants[id - self.first];
+        let (number, was_inside) = (occupant.room, occupant.is_inside);
+        (occupant.is_inside, occupant.retry_at) = (true, None);
+        occupant.seen.insert(id);
+        if is_new {
+            self.created(id, number, context);
+        }
+        let is_speaker = id - self.first < self.rooms.len() * SPEAKERS;
+        if let Some(life) = context.session_id(id).filter(|_| is_speaker && !was_inside) {
+            let history = &mut *context.history();
+            match (history.sessions[life].room, &mut history.sites) {
+                (None, _) => history.sessions[life].room = Some((number, context.now)),
+                (Some(_), Some(sites)) => sites.reentries.push((life, context.now)),
+                (Some(_), None) => {}
+            }
+        }
+    }
+
+    /// The creator of a room unlocks it (XEP-0045 §10.1.2).
+    fn created(&mut self, id: ClientId, number: usize, context: &mut TrafficContext<'_>) {
+        let room = &mut self.rooms[number];
+        room.creator = Some(id);
+        if let Some(sites) = &mut context.history().sites {
+            sites.room_creations.push((number, context.now, sites.placements[id].home));
+            sites.local_rooms.extend(room.site.map(|site| (number, site)));
+        }
+        // Only a persistent room has an archive that survives a restart. Every second room is temporary.
+        let mut fields = "";
+        if number.is_multiple_of(2) {
+            fields = "<field var='muc#roomconfig_persistentroom'><value>1</value></field>";
+            let has_existed =
+                context.history().persistent_rooms.insert(number, room.address.clone()).is_some();
+            if has_existed && self.has_sites {
+                context.record_violation(
+                    STATE_KEPT,
+                    format!("the persistent room {} was created again", room.address),
+                );
+            }
+        }
+        let form = format!("<x xmlns='jabber:x:data' type='submit'>{fields}</x>");
+        let query = format!("<query xmlns='http://jabber.org/protocol/muc#owner'>{form}</query>");
+        context.send(id, format!("<iq type='set' id='open' to='{}'>{query}</iq>", room.address));
+    }
+
+    /// Each visitor that is inside leaves, and each that has left enters.
+    fn visit(&mut self, context: &mut TrafficContext<'_>) {
+        self.next_visit = context.now + VISIT;
+        for index in self.rooms.len() * SPEAKERS..self.occupants.len() {
+            let (id, Occupant { room, is_inside, has_left, .. }) =
+                (self.first + index, &self.occupants[index]);
+            if *has_left {
+                self.enter(index, context);
+            } else if *is_inside {
+                context.send(
+                    id,
+                    format!("<presence to='{}/n{id}' type='unavailable'/>", self.rooms[*room].address),
+                );
+                self.occupants[index] = Occupant { room: *room, has_left: true, ..Occupant::default() };
+            }
+        }
+    }
+
+    /// The clients that want to be in a room.
+    fn members(&self, room: usize) -> impl Iterator<Item = ClientId> {
+        let all = self.occupants.iter().enumerate();
+        all.filter(move |(_, it)| it.room == room && !it.has_left).map(|(index, _)| self.first + index)
+    }
+
+    /// A client that is not in its room, or whose list of occupants is wrong.
+    fn discrepancy(&self, context: &TrafficContext<'_>) -> Option<String> {
+        (0..self.rooms.len()).find_map(|room| {
+            let members: BTreeSet<_> = self.members(room).collect();
+            let seen = |id: ClientId| &self.occupants[id - self.first].seen;
+            let id = members.iter().find(|id| !context.is_online(**id) || *seen(**id) != members)?;
+            Some(format!("client {id} sees {:?} in room {room}, in place of {members:?}", seen(*id)))
+        })
     }
 
     /// Reads the nicknames from a room's answer (XEP-0045 §6.5).
@@ -126,12 +234,18 @@ impl Rooms {
 
 impl Traffic for Rooms {
     fn clients(&self) -> usize {
-        self.inside.len()
+        self.occupants.len()
+    }
+
+    fn placement(&self, index: usize, sites: usize) -> Placement {
+        let room = self.occupants[index].room;
+        let seat = if index < self.rooms.len() * SPEAKERS { index % SPEAKERS } else { 1 };
+        Placement::at(self.rooms[room].site.unwrap_or((room + seat) % sites))
     }
 
     fn bound(&mut self, id: ClientId, context: &mut TrafficContext<'_>) {
         context.send(id, "<presence/>");
-        self.enter(id, context);
+        self.enter(id - self.first, context);
     }
 
     fn on_stanza(&mut self, id: ClientId, stanza: &[u8], context: &mut TrafficContext<'_>) {
@@ -145,40 +259,46 @@ impl Traffic for Rooms {
     fn tick(&mut self, context: &mut TrafficContext<'_>) {
         if !self.opened {
             self.opened = true;
-            (0..self.inside.len()).for_each(|index| context.open(self.first + index));
+            (0..self.occupants.len()).for_each(|index| context.open(self.first + index));
         }
-        for index in 0..self.retry_at.len() {
-            if self.retry_at[index].is_some_and(|at| context.now >= at)
+        for index in 0..self.occupants.len() {
+            if self.occupants[index].retry_at.is_some_and(|at| context.now >= at)
                 && context.is_online(self.first + index)
             {
-                self.enter(self.first + index, context);
+                self.enter(index, context);
             }
         }
         for (number, room) in self.rooms.iter_mut().enumerate() {
-            let speaker = number * OCCUPANTS + room.turn % OCCUPANTS;
+            let speaker = number * SPEAKERS + room.turn % SPEAKERS;
             if context.composing && context.now >= room.next {
-                room.next = context.now.max(room.next + EVERY);
+                room.next = context.now.max(room.next + self.every);
                 room.turn += 1;
                 // A room refuses messages of a client that has not entered.
-                if self.inside[speaker] {
+                if self.occupants[speaker].is_inside {
                     context.compose(Kind::Room, self.first + speaker, number, &mut room.template);
                 }
             }
         }
+        if self.has_sites {
+            if context.now >= self.next_visit && context.is_fault_active() {
+                self.visit(context);
+            }
+            context.report_discrepancy("rooms", self.discrepancy(context));
+        }
     }
 
     fn query_final_state(&mut self, context: &mut TrafficContext<'_>) {
-        for (number, room) in self.rooms.iter_mut().enumerate() {
-            let occupants = number * OCCUPANTS..(number + 1) * OCCUPANTS;
-            let in_it = |index: &usize| self.inside[*index] && context.is_online(self.first + index);
-            let should: Vec<_> = occupants.clone().filter(in_it).collect();
-            if let Some(asks) = should.first() {
-                let (id, to) = (self.first + asks, &room.address);
+        for number in 0..self.rooms.len() {
+            let in_it = |id: &ClientId| self.occupants[id - self.first].is_inside && context.is_online(*id);
+            let should: Vec<_> = self.members(number).filter(in_it).collect();
+            let room = &mut self.rooms[number];
+            if let Some(id) = should.first() {
                 let query = "<query xmlns='http://jabber.org/protocol/disco#items'/>";
-                context.send(id, format!("<iq type='get' id='who{number}' to='{to}'>{query}</iq>"));
+                context
+                    .send(*id, format!("<iq type='get' id='who{number}' to='{}'>{query}</iq>", room.address));
                 room.asked = true;
             }
-            self.expected.push(should.into_iter().map(|index| format!("n{}", self.first + index)).collect());
+            room.expected = should.into_iter().map(|id| format!("n{id}")).collect();
         }
     }
 
@@ -187,8 +307,9 @@ impl Traffic for Rooms {
     }
 
     fn conclude(&self, history: &mut History) {
-        for (room, expected) in self.rooms.iter().zip(&self.expected) {
-            let (address, expected, actual) = (room.address.clone(), expected.clone(), room.reported.clone());
+        for room in &self.rooms {
+            let (address, expected, actual) =
+                (room.address.clone(), room.expected.clone(), room.reported.clone());
             history.final_state.rooms.push(FinalRoomState { address, expected, actual });
         }
     }

@@ -13,8 +13,8 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use super::{Size, Traffic};
 use crate::client::{ClientId, attribute, hmac_sha256, plain};
 use crate::driver::TrafficContext;
-use crate::history::{History, SharedHistory, TokenLogins, Violation};
-use crate::invariants::TOKENS;
+use crate::history::{History, Placement, SharedHistory, TokenLogins, Violation};
+use crate::invariants::{STATE_KEPT, TOKENS};
 
 /// Logins with one token before it is revoked.
 const USES: u32 = 6;
@@ -37,16 +37,20 @@ enum Outcome {
 /// The traffic: it only starts and ends the thread.
 struct Tokens {
     first: ClientId,
+    /// With sites, a second account keeps one token for the whole run.
+    count: usize,
     thread: Option<JoinHandle<TokenLogins>>,
     ends: Arc<AtomicBool>,
     result: TokenLogins,
 }
 
-pub(super) fn make(first: ClientId, _: &Size) -> Box<dyn Traffic> {
-    Box::new(Tokens { first, thread: None, ends: Arc::default(), result: TokenLogins::default() })
+pub(super) fn make(first: ClientId, size: &Size) -> Box<dyn Traffic> {
+    let count = size.sites.min(2);
+    Box::new(Tokens { first, count, thread: None, ends: Arc::default(), result: TokenLogins::default() })
 }
 
 /// One client at a time, with its token.
+#[derive(Clone)]
 struct TokenClient {
     nodes: Vec<SocketAddr>,
     /// The node of the next login.
@@ -61,13 +65,32 @@ struct TokenClient {
 }
 
 impl TokenClient {
+    fn request_token(&mut self) -> Option<String> {
+        match self.log_in(None, &format!("<request-token xmlns='urn:xmpp:fast:0' mechanism='{MECHANISM}'/>"))
+        {
+            Outcome::Accepted(token) => token,
+            Outcome::Refused | Outcome::Unknown => None,
+        }
+    }
+
+    /// Uses a token that is never revoked, or gets it first.
+    fn use_lasting_token(&mut self, token: &mut Option<String>) {
+        if token.is_none() {
+            *token = self.request_token();
+        } else if self.log_in(token.as_deref(), "<fast xmlns='urn:xmpp:fast:0'/>") == Outcome::Refused {
+            *token = None;
+            let what = format!("the token of {} is no longer valid", self.user);
+            let violation = Violation { at: self.shared_history.now(), invariant: STATE_KEPT, what };
+            self.shared_history.write().violations.push(violation);
+        }
+    }
+
     /// Gets a token, uses it and revokes it.
     fn use_one_token(&mut self, ends: &AtomicBool) {
         self.client += 1;
-        let request = format!("<request-token xmlns='urn:xmpp:fast:0' mechanism='{MECHANISM}'/>");
-        let Outcome::Accepted(Some(token)) = self.log_in(None, &request) else { return };
+        let Some(token) = self.request_token() else { return };
         for _ in 0..USES {
-            if ends.load(Ordering::Relaxed) {
+            if ends.load(Ordering::Relaxed) || self.shared_history.write().is_paused() {
                 return;
             }
             std::thread::sleep(PAUSE);
@@ -84,6 +107,9 @@ impl TokenClient {
             return;
         };
         for _ in 0..self.nodes.len() {
+            if ends.load(Ordering::Relaxed) && self.result.refused > 0 {
+                return;
+            }
             match self.log_in(Some(&token), "<fast xmlns='urn:xmpp:fast:0'/>") {
                 Outcome::Accepted(_) => self.record_violation("accepted a token that was ended"),
                 Outcome::Refused => self.result.refused += 1,
@@ -94,7 +120,8 @@ impl TokenClient {
 
     fn record_violation(&self, what: &str) {
         let node = (self.node + self.nodes.len() - 1) % self.nodes.len();
-        let what = format!("node-{node} {what} of client {}", self.client);
+        let node = self.shared_history.write().node_name(node);
+        let what = format!("{node} {what} of client {}", self.client);
         let violation = Violation { at: self.shared_history.now(), invariant: TOKENS, what };
         self.shared_history.write().violations.push(violation);
     }
@@ -163,7 +190,11 @@ fn outcome(heard: &str) -> Option<Outcome> {
 
 impl Traffic for Tokens {
     fn clients(&self) -> usize {
-        1
+        self.count
+    }
+
+    fn placement(&self, index: usize, sites: usize) -> Placement {
+        if index == 0 { Placement::at(0) } else { Placement::at(sites - 1).movable() }
     }
 
     fn bound(&mut self, _: ClientId, _: &mut TrafficContext<'_>) {}
@@ -183,10 +214,15 @@ impl Traffic for Tokens {
             shared_history: context.shared_history.clone(),
             result: TokenLogins::default(),
         };
+        let user = accounts.account(self.first + 1).name;
+        let mut lasting = (self.count > 1).then(|| (TokenClient { user, ..holder.clone() }, None));
         let ends = self.ends.clone();
         let live = move || {
             while !ends.load(Ordering::Relaxed) {
-                holder.use_one_token(&ends);
+                if !holder.shared_history.write().is_paused() {
+                    lasting.iter_mut().for_each(|(client, token)| client.use_lasting_token(token));
+                    holder.use_one_token(&ends);
+                }
                 std::thread::sleep(PAUSE);
             }
             holder.result

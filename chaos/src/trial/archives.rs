@@ -1,10 +1,13 @@
 //! Reads the archives of accounts and rooms (XEP-0313 §4), and tries the archive ids that clients have received.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use crate::client::{ClientId, Clients};
+use crate::client::{ClientId, Clients, attribute};
 use crate::history::{Archive, FinalState, History, MessageId};
 use crate::load::body;
+
+/// The number of received ids that are tried although the archive has listed them. All other received ids are tried.
+const LISTED_IDS_TRIED: usize = 20;
 
 /// Reads one archive, one query at a time.
 pub(super) struct ArchiveReader {
@@ -18,6 +21,10 @@ pub(super) struct ArchiveReader {
     after: Option<String>,
     /// Whether the last page has arrived. Later queries try ids.
     is_read: bool,
+    /// The ids with which messages were delivered.
+    received: Vec<(MessageId, String)>,
+    /// The id of each message in the archive.
+    listed: HashMap<MessageId, String>,
     /// Received ids that were not tried yet.
     untried: BTreeSet<String>,
     refused: Vec<String>,
@@ -43,8 +50,8 @@ impl ArchiveReader {
             Archive::Account(_) => String::new(),
             Archive::Room(room) => format!(" to='{}'", history.persistent_rooms[&room]),
         };
-        let received = history.archive_ids.iter().filter(|(of, _)| *of == archive);
-        let untried = received.map(|(_, id)| id.clone()).collect();
+        let received =
+            history.archive_ids.iter().filter(|(of, _)| history.messages[*of].receiver_archive() == archive);
         Self {
             archive,
             to,
@@ -52,7 +59,9 @@ impl ArchiveReader {
             page: vec![],
             after: None,
             is_read: false,
-            untried,
+            received: received.cloned().collect(),
+            listed: HashMap::new(),
+            untried: BTreeSet::new(),
             refused: vec![],
         }
     }
@@ -78,7 +87,20 @@ impl ArchiveReader {
 
     /// An entry of the archive has arrived.
     pub(super) fn entry(&mut self, stanza: &[u8], bodies: &body::StampReader) {
-        self.page.extend(bodies.read(stanza).and_then(|(_, number)| usize::try_from(number).ok()));
+        let Some(message) = bodies.read(stanza).and_then(|(_, number)| usize::try_from(number).ok()) else {
+            return;
+        };
+        self.page.push(message);
+        let id = memchr::memmem::find(stanza, b"<result").and_then(|at| attribute(&stanza[at..], "id"));
+        self.listed.extend(id.map(|id| (message, id)));
+    }
+
+    /// The ids to try. A rate limit delays each query, so a long run cannot try all.
+    fn ids_to_try(&self) -> BTreeSet<String> {
+        let step = self.received.len().div_ceil(LISTED_IDS_TRIED);
+        let all = self.received.iter().enumerate();
+        let tried = all.filter(|(at, (message, id))| at % step == 0 || self.listed.get(message) != Some(id));
+        tried.map(|(_, (_, id))| id.clone()).collect()
     }
 
     /// A query was answered. Returns false if it must be repeated later.
@@ -95,6 +117,9 @@ impl ArchiveReader {
             let last = text.split_once("<last>").and_then(|(_, rest)| rest.split_once("</last>"));
             self.after = last.map(|(last, _)| last.to_owned());
             self.is_read = self.after.is_none() || text.contains("complete='true'");
+            if self.is_read {
+                self.untried = self.ids_to_try();
+            }
         }
         if self.is_read {
             self.after = self.untried.pop_first();
@@ -104,6 +129,11 @@ impl ArchiveReader {
 
     /// Records the results. An unfinished archive counts as unreadable.
     pub(super) fn conclude(self, rest: &mut FinalState) {
+        let changed = self
+            .received
+            .iter()
+            .filter(|(message, id)| self.listed.get(message).is_some_and(|now| now != id));
+        rest.changed_ids.extend(changed.map(|(message, _)| *message));
         if self.is_done() {
             rest.archives.push((self.archive, self.messages));
         }

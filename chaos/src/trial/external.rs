@@ -44,13 +44,13 @@ pub fn run(plan: &Plan, domain: &str, target: SocketAddr, out: &Path) -> anyhow:
         signal.store(true, Ordering::Relaxed);
     });
     engine.run(&mut driver)?;
-    let mut probes = ProbeClients::new(first_probe, plan.nodes, absent);
+    let mut probes = ProbeClients::new(first_probe, (0..plan.nodes).collect(), absent);
     engine.run(&mut probes)?;
     probes.conclude(&mut shared_history.write());
     drop(engine);
 
     step("restart")?;
-    let mut readers = Readers::new(&shared_history.write(), plan.nodes, absent);
+    let mut readers = Readers::new(&shared_history.write(), vec![0..plan.nodes; count], absent);
     Engine::new(&targets, settings, count)?.run(&mut readers)?;
     let mut history = std::mem::take(&mut *shared_history.write());
     readers.conclude(&mut history);

@@ -11,11 +11,12 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 use super::Plan;
+use crate::client::Accounts;
 use crate::driver::Signals;
-use crate::faults::{self, Fault, Injection};
+use crate::faults::{self, Fault, Injection, RunSettings};
 use crate::history::SharedHistory;
 use crate::interrupt;
-use crate::testbed::{Testbed, TestbedConfig};
+use crate::testbed::Testbed;
 
 /// The pause before each fault, in seconds.
 const CALM: std::ops::Range<f64> = 3.0..8.0;
@@ -25,12 +26,15 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub(super) fn begin(
     testbeds: Vec<Testbed>,
     plan: Plan,
+    accounts: Accounts,
     shared_history: SharedHistory,
     signals: Arc<Signals>,
 ) -> anyhow::Result<JoinHandle<anyhow::Result<Vec<Testbed>>>> {
-    let faults = chosen(&plan, &testbeds[0].config)?;
+    let faults = chosen(&plan, &testbeds)?;
+    let latency_max = Duration::from_millis(plan.latency_ms_max);
+    let settings = RunSettings { outage_seconds: plan.outage_seconds, latency_max, accounts };
     let thread = std::thread::Builder::new().name("faults".into()).spawn(move || {
-        let done = work(testbeds, &plan, &faults, &shared_history, &signals);
+        let done = work(testbeds, &plan, &settings, &faults, &shared_history, &signals);
         signals.broken.fetch_or(done.is_err(), Ordering::Relaxed);
         signals.healed.store(true, Ordering::Relaxed);
         done
@@ -38,17 +42,18 @@ pub(super) fn begin(
     Ok(thread)
 }
 
-fn chosen(plan: &Plan, config: &TestbedConfig) -> anyhow::Result<Vec<&'static Fault>> {
+fn chosen(plan: &Plan, testbeds: &[Testbed]) -> anyhow::Result<Vec<&'static Fault>> {
+    let fits = |fault: &&Fault| testbeds.iter().any(|testbed| fault.fits(&testbed.config));
     let mut chosen = Vec::new();
     for name in &plan.faults {
         if name == "mix" {
-            chosen.extend(faults::mixed(config));
+            chosen.extend(faults::mixed().filter(fits));
             continue;
         }
         let fault = faults::named(name)
             .with_context(|| format!("there is no fault {name:?}: see `muster-chaos list`"))?;
-        if !fault.fits(config) {
-            bail!("{name} needs other nodes, another store or another build: see `muster-chaos list`");
+        if !fits(&fault) {
+            bail!("{name} needs sites, other nodes, another store or another build: see `muster-chaos list`");
         }
         chosen.push(fault);
     }
@@ -58,6 +63,7 @@ fn chosen(plan: &Plan, config: &TestbedConfig) -> anyhow::Result<Vec<&'static Fa
 fn work(
     mut testbeds: Vec<Testbed>,
     plan: &Plan,
+    settings: &RunSettings,
     faults: &[&'static Fault],
     shared_history: &SharedHistory,
     signals: &Signals,
@@ -70,6 +76,7 @@ fn work(
             return Ok(testbeds);
         }
     }
+    Injection::new(&mut testbeds, 0, &mut rng, shared_history, settings).wait_until_sites_converge()?;
     let end = Instant::now() + Duration::from_secs_f64(plan.minutes * 60.0);
     let mut bag: Vec<&Fault> = Vec::new();
     // Each named fault happens once, even if the time is over.
@@ -85,11 +92,13 @@ fn work(
             bag = faults.to_vec();
         }
         let fault = bag.swap_remove(rng.random_range(0..bag.len()));
-        let at = if testbeds.len() > 1 { rng.random_range(0..testbeds.len()) } else { 0 };
-        let mut injection =
-            Injection::begin(fault.name, &mut testbeds[at], &mut rng, shared_history, plan.outage_seconds);
+        let fitting: Vec<_> = (0..testbeds.len()).filter(|at| fault.fits(&testbeds[*at].config)).collect();
+        let at = if fitting.len() > 1 { fitting[rng.random_range(0..fitting.len())] } else { fitting[0] };
+        let mut injection = Injection::new(&mut testbeds, at, &mut rng, shared_history, settings);
+        injection.begin_next(fault.name);
         (fault.injection)(&mut injection).with_context(|| format!("the fault {}", fault.name))?;
         injection.wait_until_recovered()?;
+        injection.wait_until_sites_converge()?;
         injection.recovered();
     }
     interrupt::sleep(Duration::from_secs_f64(CALM.start))?;

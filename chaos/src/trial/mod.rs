@@ -5,14 +5,18 @@ pub mod external;
 mod federation;
 mod injector;
 mod monitor;
+mod population;
 mod probes;
 mod readers;
+mod sites;
 
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
+use monitor::Monitor;
+use population::Population;
 use probes::ProbeClients;
 use readers::Readers;
 use serde::{Deserialize, Serialize};
@@ -23,7 +27,7 @@ use crate::client::{
 use crate::driver::{Signals, TrafficDriver};
 use crate::history::{History, SharedHistory, Violation};
 use crate::interrupt;
-use crate::testbed::{DOMAIN, REMOTE_DOMAIN, Store, Testbed, TestbedConfig};
+use crate::testbed::{DOMAIN, REMOTE_DOMAIN, SITE_NAMES, Store, Testbed, TestbedConfig};
 use crate::traffic::{self, Size, Traffic};
 
 /// The time limit for a node to stop.
@@ -61,6 +65,13 @@ pub struct Plan {
     /// The duration of a long outage of the store.
     #[serde(default)]
     pub outage_seconds: f64,
+    /// The number of sites. 1: the cluster is no site.
+    #[serde(default = "no_sites")]
+    pub sites: usize,
+}
+
+fn no_sites() -> usize {
+    1
 }
 
 /// The latency that two idle cores achieve with an optimised build.
@@ -91,15 +102,67 @@ pub fn run(plan: &Plan, place: &TrialPaths) -> anyhow::Result<History> {
     }
     let mut accounts = accounts_of(DOMAIN);
     let (shared_history, signals) = (SharedHistory::default(), Arc::new(Signals::default()));
-    let mut driver = TrafficDriver::new(
-        traffic_of(plan, DOMAIN)?,
-        plan.nodes,
-        plan.seed,
-        shared_history.clone(),
-        signals.clone(),
-    );
+    let traffic = traffic_of(plan, DOMAIN)?;
+    let mut driver =
+        TrafficDriver::new(traffic, plan.nodes, plan.seed, shared_history.clone(), signals.clone());
     accounts.remote =
         RemoteAccounts { domain: REMOTE_DOMAIN.into(), numbers: driver.remote_clients(), odd: false };
+    let population = Population::new(plan, &driver);
+    let testbeds = start(plan, place, directory, &accounts, &population);
+    let testbeds = testbeds.context("the cluster could not be started")?;
+    shared_history.write().sites = population.site_history(&testbeds);
+    driver.set_targets(population.targets(&testbeds));
+    let addresses: Vec<_> =
+        testbeds.iter().flat_map(|testbed| &testbed.nodes).map(|node| node.clients).collect();
+    let connect =
+        || Engine::new(&Targets::of(&addresses), settings(accounts.clone()), population.placements.len());
+    // The views of different clusters have nothing to do with each other, so each has a history of its nodes.
+    let others: Vec<_> = testbeds.iter().skip(1).map(|_| shared_history.sibling()).collect();
+    let monitors = testbeds.iter().zip([&shared_history].into_iter().chain(&others));
+    let monitors = monitors.map(|(testbed, history)| Monitor::begin(testbed, history.clone()));
+    let monitors = monitors.collect::<anyhow::Result<Vec<_>>>()?;
+    let breaking =
+        injector::begin(testbeds, plan.clone(), accounts.clone(), shared_history.clone(), signals.clone())?;
+    let mut engine = connect()?;
+    let played = engine.run(&mut driver);
+    signals.broken.store(played.is_err(), std::sync::atomic::Ordering::Relaxed);
+    let broke = breaking.join().map_err(|_| anyhow::anyhow!("the thread of faults panicked"))?;
+    drop(monitors);
+    played?;
+    let mut testbeds = broke?;
+    shared_history.write().streams = federation::streams(&testbeds, &shared_history);
+    let mut newcomers =
+        ProbeClients::new(population.newcomers, population.probed_nodes(&testbeds), population.absent);
+    engine.run(&mut newcomers)?;
+    newcomers.conclude(&mut shared_history.write());
+    drop(engine);
+    eprintln!("{:8.2}  everything is restarted", shared_history.now().as_secs_f64());
+    restart(&mut testbeds[..plan.sites], &shared_history)?;
+    let mut readers = Readers::new(&shared_history.write(), population.targets(&testbeds), population.absent);
+    connect()?.run(&mut readers)?;
+    let mut history = std::mem::take(&mut *shared_history.write());
+    readers.conclude(&mut history);
+    sites::search_stores(&testbeds, &accounts, &mut history);
+    history.writes = testbeds[0].commits();
+    for (testbed, other) in testbeds.iter().skip(1).zip(others) {
+        let (samples, writes) = (std::mem::take(&mut other.write().samples), testbed.commits());
+        let (name, incidents) = match &testbed.config.site {
+            Some(site) => (SITE_NAMES[site.index], history.incidents.clone()),
+            None => ("second cluster", Vec::new()),
+        };
+        history.others.push((name.to_owned(), History { samples, writes, incidents, ..History::default() }));
+    }
+    Ok(history)
+}
+
+/// Starts the clusters of a plan in a directory, with all accounts.
+fn start(
+    plan: &Plan,
+    place: &TrialPaths,
+    directory: PathBuf,
+    accounts: &Accounts,
+    population: &Population,
+) -> anyhow::Result<Vec<Testbed>> {
     let config = TestbedConfig {
         muster: place.muster.clone(),
         other: place.other.clone(),
@@ -111,47 +174,15 @@ pub fn run(plan: &Plan, place: &TrialPaths) -> anyhow::Result<History> {
         environment: plan.environment.clone(),
         domain: DOMAIN,
         peer: None,
+        site: None,
+        is_measured: false,
     };
-    // At the end, one new client for each node logs in. All of them write to one offline account.
-    let (newcomers, absent) = (driver.count(), driver.count() + plan.nodes);
-    let count = absent + 1;
-    let testbeds = match plan.federated {
-        false => Testbed::start(config, &accounts, count).map(|testbed| vec![testbed]),
-        true => federation::start(config, &accounts, count),
-    };
-    let testbeds = testbeds.context("the cluster could not be started")?;
-    driver.set_remote_first(testbeds[0].nodes.len());
-    let targets: Vec<_> =
-        testbeds.iter().flat_map(|testbed| &testbed.nodes).map(|node| node.clients).collect();
-    let settings = settings(accounts);
-    let watch = monitor::Monitor::begin(&testbeds[0], shared_history.clone())?;
-    let far = testbeds.get(1).map(federation::Observer::begin).transpose()?;
-    let breaking = injector::begin(testbeds, plan.clone(), shared_history.clone(), signals.clone())?;
-    let mut engine = Engine::new(&Targets::of(&targets), settings.clone(), count)?;
-    let played = engine.run(&mut driver);
-    signals.broken.store(played.is_err(), std::sync::atomic::Ordering::Relaxed);
-    let broke = breaking.join().map_err(|_| anyhow::anyhow!("the thread of faults panicked"))?;
-    drop(watch);
-    played?;
-    let mut testbeds = broke?;
-    if let Some(far) = far {
-        far.conclude(&testbeds, &shared_history);
+    let numbers: Vec<_> = (0..population.placements.len()).collect();
+    match (plan.sites, plan.federated) {
+        (1, false) => Testbed::start(config, accounts, &numbers).map(|testbed| vec![testbed]),
+        (1, true) => federation::start(config, accounts, &numbers),
+        (sites, _) => sites::start(&config, sites, accounts, &population.placements),
     }
-    testbeds.truncate(1);
-    let mut testbed = testbeds.remove(0);
-    let mut newcomers = ProbeClients::new(newcomers, plan.nodes, absent);
-    engine.run(&mut newcomers)?;
-    newcomers.conclude(&mut shared_history.write());
-    drop(engine);
-    eprintln!("{:8.2}  everything is restarted", shared_history.now().as_secs_f64());
-    restart(&mut testbed, &shared_history)?;
-    let mut engine = Engine::new(&Targets::of(&targets), settings, count)?;
-    let mut readers = Readers::new(&shared_history.write(), plan.nodes, absent);
-    engine.run(&mut readers)?;
-    readers.conclude(&mut shared_history.write());
-    shared_history.write().writes = testbed.commits();
-    let history = std::mem::take(&mut *shared_history.write());
-    Ok(history)
 }
 
 fn accounts_of(domain: &str) -> Accounts {
@@ -177,8 +208,20 @@ fn settings(accounts: Accounts) -> ClientSettings {
     }
 }
 
-/// Stops every node, one after the other, and starts them all.
-fn restart(testbed: &mut Testbed, shared_history: &SharedHistory) -> anyhow::Result<()> {
+/// Stops every node, one after the other, and starts them all. Sites do this at the same time.
+fn restart(testbeds: &mut [Testbed], shared_history: &SharedHistory) -> anyhow::Result<()> {
+    std::thread::scope(|scope| {
+        let threads: Vec<_> = testbeds
+            .iter_mut()
+            .map(|testbed| scope.spawn(|| restart_cluster(testbed, shared_history)))
+            .collect();
+        threads
+            .into_iter()
+            .try_for_each(|thread| thread.join().map_err(|_| anyhow::anyhow!("a restart panicked"))?)
+    })
+}
+
+fn restart_cluster(testbed: &mut Testbed, shared_history: &SharedHistory) -> anyhow::Result<()> {
     let all = testbed.running();
     for node in &all {
         if let Err(error) = testbed.stop_node(*node, END_TIME_MAX) {
@@ -197,8 +240,12 @@ fn restart(testbed: &mut Testbed, shared_history: &SharedHistory) -> anyhow::Res
 }
 
 fn traffic_of(plan: &Plan, domain: &str) -> anyhow::Result<Vec<Box<dyn Traffic>>> {
-    let size =
-        Size { conference: format!("conference.{domain}"), domain: domain.into(), factor: plan.factor };
+    let size = Size {
+        conference: format!("conference.{domain}"),
+        domain: domain.into(),
+        factor: plan.factor,
+        sites: plan.sites,
+    };
     let (mut all, mut first) = (Vec::new(), 0);
     for name in &plan.loads {
         let kind = traffic::ALL.iter().find(|kind| kind.name == name);

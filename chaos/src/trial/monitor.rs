@@ -7,9 +7,11 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use crate::history::{NodeSample, Sample, SharedHistory};
-use crate::testbed::{StatusClient, Testbed};
+use crate::testbed::{Metrics, StatusClient, Testbed};
 
 const EVERY: Duration = Duration::from_millis(250);
+/// A run with sites has more nodes, and observes each less often.
+const EVERY_WITH_SITES: Duration = Duration::from_millis(500);
 /// Metrics are read once in this number of samples.
 const METRICS_EVERY: u32 = 4;
 
@@ -25,22 +27,22 @@ impl Monitor {
     pub(super) fn begin(testbed: &Testbed, shared_history: SharedHistory) -> anyhow::Result<Self> {
         let over = Arc::<AtomicBool>::default();
         let last: LatestSamples = Arc::new(Mutex::new(vec![None; testbed.nodes.len()]));
+        let every = if testbed.config.site.is_some() { EVERY_WITH_SITES } else { EVERY };
         let mut threads = Vec::new();
         for (number, observer) in testbed.observers().into_iter().enumerate() {
             let (over, last) = (over.clone(), last.clone());
             threads.push(thread("look", move || {
                 let mut looks = 0u32;
-                let mut bare = None;
+                let mut metrics = None;
                 while !over.load(Ordering::Relaxed) {
                     // Metrics cost more than the rest, and change slower.
                     if looks.is_multiple_of(METRICS_EVERY) {
-                        bare =
-                            observer.metrics().ok().and_then(|all| all.sum("muster_under_replicated_slots"));
+                        metrics = observer.pid().and_then(|_| observer.metrics().ok());
                     }
                     looks += 1;
-                    let seen = sample(&observer, bare);
+                    let seen = sample(&observer, metrics.as_ref());
                     last.lock().expect("the lock is not poisoned")[number] = seen;
-                    std::thread::sleep(EVERY);
+                    std::thread::sleep(every);
                 }
             })?);
         }
@@ -50,7 +52,7 @@ impl Monitor {
                 let nodes = last.lock().expect("the lock is not poisoned").clone();
                 let sample = Sample { at: shared_history.now(), nodes };
                 shared_history.write().samples.push(sample);
-                std::thread::sleep(EVERY);
+                std::thread::sleep(every);
             }
         })?);
         Ok(Self { over, threads })
@@ -61,9 +63,10 @@ fn thread(name: &str, work: impl FnOnce() + Send + 'static) -> std::io::Result<J
     std::thread::Builder::new().name(name.into()).spawn(work)
 }
 
-fn sample(observer: &StatusClient, bare: Option<f64>) -> Option<NodeSample> {
+fn sample(observer: &StatusClient, metrics: Option<&Metrics>) -> Option<NodeSample> {
     let pid = observer.pid()?;
     let status = observer.status().ok()?;
+    let metric = |name| metrics.and_then(|all| all.sum(name)).map(|sum| sum as u64);
     Some(NodeSample {
         pid,
         ready: observer.readiness().is_ok(),
@@ -71,7 +74,8 @@ fn sample(observer: &StatusClient, bare: Option<f64>) -> Option<NodeSample> {
         view_epoch: status.view_epoch,
         moving: status.slots_arriving + status.slots_leaving,
         members: status.nodes.into_iter().map(|seen| seen.member).collect(),
-        under_replicated: bare.map(|slots| slots as u64),
+        under_replicated: metric("muster_under_replicated_slots"),
+        backlog: metric("muster_site_backlog_entries").unwrap_or_default(),
         rss_kib: resident_kib(pid).unwrap_or_default(),
     })
 }

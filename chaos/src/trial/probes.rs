@@ -22,19 +22,21 @@ struct ProbeClient {
 pub(super) struct ProbeClients {
     first: ClientId,
     absent: ClientId,
+    /// The target of each client.
+    nodes: Vec<usize>,
     all: Vec<ProbeClient>,
     until: Option<Duration>,
 }
 
 impl ProbeClients {
     /// Uses the accounts from `first` on, one for each node. Their messages go to `absent`.
-    pub(super) fn new(first: ClientId, nodes: usize, absent: ClientId) -> Self {
-        Self { first, absent, all: vec![ProbeClient::default(); nodes], until: None }
+    pub(super) fn new(first: ClientId, nodes: Vec<usize>, absent: ClientId) -> Self {
+        Self { first, absent, all: vec![ProbeClient::default(); nodes.len()], nodes, until: None }
     }
 
     /// Records the results in the history.
     pub(super) fn conclude(&self, history: &mut History) {
-        for (node, newcomer) in self.all.iter().enumerate() {
+        for (node, newcomer) in self.nodes.iter().copied().zip(&self.all) {
             let done = match newcomer {
                 ProbeClient { why: Some(why), .. } => Err(why.clone()),
                 ProbeClient { received: false, .. } => {
@@ -88,7 +90,7 @@ impl Load for ProbeClients {
     fn tick(&mut self, clients: &mut Clients) -> Option<Duration> {
         let now = clients.now();
         let until = *self.until.get_or_insert_with(|| {
-            (0..self.all.len()).for_each(|node| clients.open_at(self.first + node, node, None));
+            self.nodes.iter().zip(self.first..).for_each(|(node, id)| clients.open_at(id, *node, None));
             now + TIME_MAX
         });
         let over = self.all.iter().all(|one| one.why.is_some() || (one.received && one.acked));

@@ -1,6 +1,7 @@
 //! After the restart of all nodes, clients read their rosters, published items and archives, and the absent user logs in.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::time::Duration;
 
 use super::archives::ArchiveReader;
@@ -16,7 +17,8 @@ const RETRY_AFTER: Duration = Duration::from_millis(500);
 
 /// Clients that read stored data at the end.
 pub(super) struct Readers {
-    nodes: usize,
+    /// For each client: the targets to which it connects.
+    targets: Vec<Range<usize>>,
     /// Accounts whose rosters have not been read yet.
     unread: BTreeSet<ClientId>,
     absent: ClientId,
@@ -38,9 +40,9 @@ pub(super) struct Readers {
 
 impl Readers {
     /// Readers for the accounts with changed rosters, and for the offline account.
-    pub(super) fn new(history: &History, nodes: usize, absent: ClientId) -> Self {
+    pub(super) fn new(history: &History, targets: Vec<Range<usize>>, absent: ClientId) -> Self {
         Self {
-            nodes,
+            targets,
             unread: history.changes.iter().map(|change| change.client).collect(),
             absent,
             expected: history.final_state.left_for_absent,
@@ -176,7 +178,9 @@ impl Load for Readers {
         let (due, later) = std::mem::take(&mut self.reconnect_at).into_iter().partition(|(at, _)| *at <= now);
         self.reconnect_at = later;
         let due: Vec<(Duration, ClientId)> = due;
-        due.into_iter().for_each(|(_, id)| clients.open_at(id, id % self.nodes, None));
+        due.into_iter().for_each(|(_, id)| {
+            clients.open_at(id, self.targets[id].start + id % self.targets[id].len(), None)
+        });
         let (due, later) = std::mem::take(&mut self.busy).into_iter().partition(|(at, _)| *at <= now);
         self.busy = later;
         let due: Vec<(Duration, ClientId)> = due;

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use super::figures::{FaultImpact, availability};
 use crate::chart::{Axis, Band, COLOURS, Canvas, Mark, Plot, Scale, stacked};
-use crate::history::{History, Kind};
+use crate::history::{History, Kind, NodeSample};
+use crate::testbed::SITE_NAMES;
 
 const WIDTH: f64 = 960.0;
 /// The number of columns of the histogram. Each bound is [`FACTOR`] times the previous one.
@@ -22,7 +23,10 @@ pub fn timeline(history: &History) -> String {
     let availability = plot(
         history,
         end,
-        "Availability: messages that arrived within a second",
+        &format!(
+            "Availability: {}messages that arrived within a second",
+            if history.sites.is_some() { "local " } else { "" }
+        ),
         "percent of those sent in each second",
         100.0,
         &[("", COLOURS[0], Mark::Area, served)],
@@ -50,7 +54,52 @@ pub fn timeline(history: &History) -> String {
         &[("", COLOURS[3], Mark::Area, away)],
         170.0,
     );
-    stacked(&[availability, waiting, away, memory(history, end)])
+    let mut all = vec![availability, waiting, away];
+    if history.sites.is_some() {
+        let backlog =
+            |nodes: &[Option<NodeSample>]| nodes.iter().flatten().map(|node| node.backlog as f64).sum();
+        let largest = |nodes: &[Option<NodeSample>]| {
+            nodes.iter().flatten().map(|node| node.rss_kib as f64 / 1024.0).fold(0.0, f64::max)
+        };
+        all.push(by_site(history, end, ("Backlog", "entries in the outboxes of each site"), backlog));
+        all.push(by_site(
+            history,
+            end,
+            ("Memory", "resident, MiB, of the largest node of each site"),
+            largest,
+        ));
+    } else {
+        all.push(memory(history, end));
+    }
+    stacked(&all)
+}
+
+/// A plot with a title and a label that has one line for each site.
+fn by_site(
+    history: &History,
+    end: f64,
+    (title, label): (&str, &str),
+    value: fn(&[Option<NodeSample>]) -> f64,
+) -> Canvas {
+    let sites = [history].into_iter().chain(history.others.iter().map(|(_, other)| other));
+    let points =
+        |site: &History| site.samples.iter().map(|it| (it.at.as_secs_f64(), value(&it.nodes))).collect();
+    let series: Vec<SeriesSpec<'_>> =
+        sites.enumerate().map(|(at, site)| (SITE_NAMES[at], COLOURS[at], Mark::Line, points(site))).collect();
+    let most = series.iter().flat_map(|line| &line.3).map(|(_, value)| *value).fold(1.0, f64::max);
+    plot(history, end, title, label, most, &series, 180.0)
+}
+
+/// Keeps the lowest and the highest point of each column of pixels, so that the picture of a long run stays small.
+fn thinned(points: &[(f64, f64)]) -> Vec<(f64, f64)> {
+    let mut kept = Vec::new();
+    for column in points.chunks(points.len().div_ceil(WIDTH as usize).max(1)) {
+        let by_value = |one: &&(f64, f64), other: &&(f64, f64)| one.1.total_cmp(&other.1);
+        kept.extend(column.iter().min_by(by_value).into_iter().chain(column.iter().max_by(by_value)));
+    }
+    kept.sort_by(|one: &(f64, f64), other| one.0.total_cmp(&other.0));
+    kept.dedup();
+    kept
 }
 
 /// The longest delay of a message by the second of its composition. Messages to offline accounts are excluded.
@@ -85,7 +134,7 @@ fn plot(
         plot.band(Band { from: incident.from.as_secs_f64(), to, label, colour });
     }
     for (label, colour, mark, points) in series {
-        plot.add(label, colour, *mark, points.clone());
+        plot.add(label, colour, *mark, thinned(points));
     }
     plot.draw()
 }

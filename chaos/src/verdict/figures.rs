@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use crate::history::{Disconnection, History, Kind};
+use crate::history::{Disconnection, History, Kind, Message};
 
 /// A slower message counts against availability.
 const AVAILABLE_LATENCY_MAX: Duration = Duration::from_secs(1);
@@ -28,11 +28,17 @@ pub struct FaultImpact {
     pub whole_after: Vec<f64>,
 }
 
-/// Messages between pairs by the second in which they were composed: how many, and how many arrived within one.
+/// Whether a message belongs to a pair whose clients are in the same cluster, and at home there.
+fn is_local_chat(history: &History, message: &Message) -> bool {
+    message.kind == Kind::Pair
+        && (history.sites.is_none() || history.fixed_sites_of(message).is_some_and(|(from, to)| from == to))
+}
+
+/// Messages between local pairs by the second in which they were composed: how many, and how many arrived within one.
 #[must_use]
 pub fn availability(history: &History) -> Vec<(f64, usize, usize)> {
     let mut seconds: Vec<(usize, usize)> = Vec::new();
-    for message in history.messages.iter().filter(|message| message.kind == Kind::Pair) {
+    for message in history.messages.iter().filter(|message| is_local_chat(history, message)) {
         let second = usize::try_from(message.composed_at.as_secs()).unwrap_or(usize::MAX);
         seconds.resize(seconds.len().max(second + 1), (0, 0));
         let prompt = message
@@ -91,10 +97,14 @@ fn waits(history: &History, from: Duration, next: Duration) -> Vec<f64> {
         .map(|absence| history.sessions[absence.life].client)
         .collect();
     let mut longest: BTreeMap<usize, f64> = BTreeMap::new();
-    for message in history.messages.iter().filter(|message| message.kind == Kind::Pair) {
+    for message in history
+        .messages
+        .iter()
+        .filter(|message| window.contains(&message.composed_at) && is_local_chat(history, message))
+    {
         let there = !gone.contains(&message.from) && !gone.contains(&message.to);
         let arrived = message.arrived_at.filter(|arrived| *arrived < next);
-        if let (Some(arrived), true, true) = (arrived, there, window.contains(&message.composed_at)) {
+        if let (Some(arrived), true) = (arrived, there) {
             let took = arrived.saturating_sub(message.composed_at).as_secs_f64();
             let most = longest.entry(message.from).or_default();
             *most = most.max(took);

@@ -5,7 +5,8 @@ use std::fmt::Write as _;
 
 use super::Finding;
 use super::figures::{FaultImpact, availability, quantile};
-use crate::history::{Disconnection, History};
+use crate::history::{Disconnection, History, Incident, Message, SiteHistory};
+use crate::testbed::{SITE_NAMES, round_trip};
 use crate::trial::Plan;
 
 /// Violations of one invariant that are shown.
@@ -33,18 +34,22 @@ pub(super) fn page(
         "Seed {}, {} nodes, {:?}, {} minutes of {faults}, under {loads}.\n",
         plan.seed, plan.nodes, plan.store, plan.minutes
     );
+    if let Some(sites) = &history.sites {
+        describe_sites(&mut page, history, sites);
+    }
     let acked = history.messages.iter().filter(|message| message.acked_at.is_some()).count();
     let (all, prompt) = availability(history)
         .iter()
         .fold((0, 0), |(all, prompt), (_, more, more_prompt)| (all + more, prompt + more_prompt));
     let _ = writeln!(
         page,
-        "{} messages, {acked} acknowledged; {} arrivals. {} sessions were resumed, {} were not. Of the messages between pairs \
+        "{} messages, {acked} acknowledged; {} arrivals. {} sessions were resumed, {} were not. Of the messages between {}pairs \
          {:.2} % arrived within a second.\n",
         history.messages.len(),
         history.receipts.len(),
         history.disconnections.len(),
         history.failed_resumptions.len(),
+        if history.sites.is_some() { "local " } else { "" },
         100.0 * prompt as f64 / (all as f64).max(1.0)
     );
     page.push_str("![Availability](availability.svg)\n\n## What was promised\n\n| | promise | source |\n|---|---|---|\n");
@@ -77,17 +82,41 @@ pub(super) fn page(
     page
 }
 
+/// The sites, the traffic between them, and the sessions that faults were permitted to end.
+fn describe_sites(page: &mut String, history: &History, sites: &SiteHistory) {
+    let names = &SITE_NAMES[..sites.count];
+    let trip = |to: usize| format!("{} ms to {}", round_trip(0, to).as_millis(), names[to]);
+    let trips: Vec<_> = (1..sites.count).map(trip).collect();
+    let is_remote = |message: &&Message| history.homes_of(message).is_some_and(|(from, to)| from != to);
+    let count = |is: fn(&&Incident) -> bool| history.incidents.iter().filter(is).count();
+    let _ = writeln!(
+        page,
+        "The sites are {}. The last one is a single node on SQLite. Round trips take {}. {} messages went to another site, and {} of all \
+         messages were refused with an error. The run had {} faults, with {} deaths of a whole site and {} moves. These deaths and moves \
+         ended {} sessions, which is permitted. *Served after* describes the pairs within one site.\n",
+        names.join(", "),
+        trips.join(" and "),
+        history.messages.iter().filter(is_remote).count(),
+        history.messages.iter().filter(|message| message.refused_at.is_some()).count(),
+        history.incidents.len(),
+        count(|incident| incident.site_death.is_some()),
+        count(|incident| incident.moved.is_some()),
+        history.failed_resumptions.iter().filter(|failure| history.may_lose_session(failure)).count(),
+    );
+}
+
 fn waited_longest(page: &mut String, history: &History, longest: &[&Disconnection]) {
     page.push_str("\n## Who was away longest\n\n| from | seconds | client | left | why | found | tried before |\n|---|---|---|---|---|---|---|\n");
     for absence in longest {
         let (from, took) = (absence.from.as_secs_f64(), (absence.to - absence.from).as_secs_f64());
         let client = history.sessions[absence.life].client;
         let Disconnection { left, found, why, tried, .. } = absence;
+        let more =
+            tried.len().checked_sub(SHOWN_MAX).filter(|more| *more > 0).map(|more| format!("{more} more"));
+        let tried: Vec<_> = tried.iter().take(SHOWN_MAX).cloned().chain(more).collect();
         let (why, tried) = (without_tags(why), without_tags(&tried.join("; ")));
-        let _ = writeln!(
-            page,
-            "| {from:.2} | {took:.2} | {client} | node-{left} | {why} | node-{found} | {tried} |"
-        );
+        let (left, found) = (history.node_name(*left), history.node_name(*found));
+        let _ = writeln!(page, "| {from:.2} | {took:.2} | {client} | {left} | {why} | {found} | {tried} |");
     }
 }
 

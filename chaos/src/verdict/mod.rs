@@ -81,8 +81,10 @@ fn judge(plan: &Plan, history: &History) -> Vec<Finding> {
     };
     let judge = |invariant: &invariants::Invariant| {
         let mut violations = (invariant.check)(history, &conditions);
-        let far = history.remote.iter().flat_map(|far| (invariant.check)(far, &conditions));
-        violations.extend(far.map(|violation| format!("second cluster: {violation}")));
+        for (name, other) in &history.others {
+            let found = (invariant.check)(other, &conditions);
+            violations.extend(found.into_iter().map(|violation| format!("{name}: {violation}")));
+        }
         let count = violations.len();
         violations.truncate(REPORTED_MAX);
         Finding {
@@ -93,7 +95,8 @@ fn judge(plan: &Plan, history: &History) -> Vec<Finding> {
             violations,
         }
     };
-    invariants::ALL.iter().map(judge).collect()
+    let of_sites = invariants::OF_SITES.iter().filter(|_| history.sites.is_some());
+    of_sites.chain(invariants::ALL).map(judge).collect()
 }
 
 fn print_summary(report: &Report<'_>, out: &Path) {
