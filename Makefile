@@ -200,6 +200,8 @@ EACH_ONCE := --seed 1 --minutes 0.01 --factor 0.4
 # Time limits only detect hangs here. `make chaos` and `make abuse` check the real ones.
 UNTIMED   := $(CHAOS) run --latency 10000
 
+SMALL_SITES := $(UNTIMED) $(EACH_ONCE) --sites 3 --nodes 2
+
 .PHONY: test-chaos
 test-chaos: test-programs quick needs-redis
 	$(UNTIMED) --muster $(QUICK) --out $(TARGET)/chaos --seed 1 --minutes 1.2
@@ -209,6 +211,7 @@ test-chaos: test-programs quick needs-redis
 	$(CHAOS) prove --minutes 0.35 --muster $(TARGET)/debug/muster-sabotaged --out $(TARGET)/chaos/prove
 	$(UNTIMED) --muster $(TARGET)/debug/muster-sabotaged --out $(TARGET)/chaos/poison $(EACH_ONCE) --fault poison --load pairs,rooms
 	$(UNTIMED) --muster $(QUICK) --out $(TARGET)/chaos/outage $(EACH_ONCE) --fault outage-crash,crash-all
+	$(SMALL_SITES) --muster $(QUICK) --out $(TARGET)/chaos/sites --fault site-cut-crash --load pairs,rooms,churn
 
 OUTAGE_SECONDS ?= 600
 OUTAGES := store-outage,outage-crash,outage-crash-all,crash-all$(if $(filter sqlite,$(STORE)),$(,)disk-outage)
@@ -216,6 +219,16 @@ OUTAGES := store-outage,outage-crash,outage-crash-all,crash-all$(if $(filter sql
 .PHONY: test-outages
 test-outages: harness $(if $(filter redis postgres,$(STORE)),needs-$(STORE)) ## Outages of STORE for OUTAGE_SECONDS (600) each, with and without deaths of nodes
 	$(CHAOS) run --muster $(QUICK) --out var/outages $(EACH_ONCE) --store $(STORE) --fault $(OUTAGES) --outage-seconds $(OUTAGE_SECONDS)
+
+SITE_FAULTS := site-short-cut,site-cut,site-one-way,site-pair-cut,site-flap,site-long-cut,site-cut-crash,site-cut-restart,site-death
+SITE_FAULTS := $(SITE_FAULTS),site-move,site-move-crash,site-same-name,site-calm,upgrade
+
+.PHONY: test-site-faults
+test-site-faults: test-programs quick $(if $(filter postgres,$(STORE)),needs-postgres) ## Each fault between three sites once, and servers whose sites are broken on purpose; STORE=sqlite|postgres
+	$(SMALL_SITES) --muster $(QUICK) --store $(STORE) --out var/site-faults/each --fault $(SITE_FAULTS) --other $(TARGET)/debug/muster-next
+	$(SMALL_SITES) --muster $(QUICK) --store $(STORE) --out var/site-faults/outbox-full --fault site-outbox-full
+	$(SMALL_SITES) --muster $(QUICK) --store $(STORE) --out var/site-faults/loss --fault site-loss
+	$(CHAOS) prove --sites --muster $(TARGET)/debug/muster-sabotaged --out var/site-faults/prove
 
 .PHONY: test-directory-faults
 test-directory-faults: harness needs-ldap ## Kill and suspend the servers of an LDAP directory under load; MUSTER= names another binary
@@ -443,8 +456,8 @@ LOAD    ?= all
 SEED    ?=
 
 .PHONY: chaos
-chaos: harness needs-redis $(if $(DIRECTORY)$(findstring directory-,$(FAULT)),needs-ldap) $(if $(filter postgres,$(STORE)),needs-postgres) $(if $(UPGRADE_FROM),build-older) ## Break a cluster on purpose for MINUTES (5), FAULT=mix LOAD=all NODES=3 STORE=sqlite|redis|sentinel|postgres DIRECTORY=ldap SEED= UPGRADE_FROM=<git revision>; see its report
-	@exec $(CHAOS) run --muster $(if $(UPGRADE_FROM),$(OLDER)/target/quick/muster --other $(QUICK),$(QUICK)) --out var/chaos --minutes $(MINUTES) --nodes $(NODES) \
+chaos: harness needs-redis $(if $(DIRECTORY)$(findstring directory-,$(FAULT)),needs-ldap) $(if $(filter postgres,$(STORE)),needs-postgres) $(if $(UPGRADE_FROM),build-older) ## Break a cluster on purpose for MINUTES (5), FAULT=mix LOAD=all NODES=3 SITES=1 STORE=sqlite|redis|sentinel|postgres DIRECTORY=ldap SEED= UPGRADE_FROM=<git revision>; see its report
+	@exec $(CHAOS) run --muster $(if $(UPGRADE_FROM),$(OLDER)/target/quick/muster --other $(QUICK),$(QUICK)) --out var/chaos --minutes $(MINUTES) --nodes $(NODES) --sites $(or $(SITES),1) \
 	  --store $(STORE) --fault $(FAULT) --load $(LOAD) $(if $(SEED),--seed $(SEED)) $(if $(DIRECTORY),--directory)
 
 OLDER := $(TARGET)/older
@@ -466,6 +479,11 @@ bench-parts: needs ## Measure what is hot by itself: parse, splice, write, envel
 bench-directory: needs-ldap $(if $(MUSTER),,build) ## Synchronise USERS (100000) in GROUPS (2000) from slapd, with photos of PHOTO_BYTES (0); MUSTER=
 	$(call need,command -v python3 && command -v openssl,python3 openssl)
 	tests/directory_bench.py $(or $(MUSTER),$(RELEASE)) var/bench-directory $(or $(USERS),100000) $(or $(GROUPS),2000) $(PHOTO_BYTES)
+
+.PHONY: bench-sites
+bench-sites: needs-redis $(if $(MUSTER),,build) ## Latency, throughput and memory of two sites beside their aims; MUSTER= names the binary, OTHER= an older one to compare with
+	cargo build --release --locked -p muster-chaos --bin muster-bench
+	@$(TARGET)/release/muster-bench sites --muster $(or $(MUSTER),$(RELEASE)) $(if $(OTHER),--other $(OTHER))
 
 .PHONY: bench-million
 bench-million: build ## Hold N=1020000 sessions in one domain, messages flowing for MINUTES=5, then kill a node

@@ -2,7 +2,7 @@
 
 use rand::Rng;
 
-use super::{Fault, Injection, LONG, SHORT};
+use super::{Fault, LONG, SHORT};
 
 /// The time for clients to log in and enter their rooms after a restart, in seconds.
 const RETURN_SECONDS: f64 = 3.0;

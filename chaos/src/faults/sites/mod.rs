@@ -169,9 +169,12 @@ impl Injection<'_> {
         }
         let time_max = CONVERGE_TIME_MAX + self.latency_max * 6;
         let why_not_delivered = |injection: &mut Self| {
-            let mut all = injection.others.iter_mut().chain([&mut injection.testbed]);
+            let all = injection.others.iter_mut().chain([&mut injection.testbed]);
             let why = all
-                .find_map(|site| Some(format!("{}: {}", SITE_NAMES[site.site()], site.why_not_recovered()?)));
+                .filter_map(|site| {
+                    Some(format!("{}: {}", SITE_NAMES[site.site()], site.why_not_recovered()?))
+                })
+                .min();
             why.or_else(|| why_not_linked(&injection.testbeds()))
         };
         if let Some(why) = self.poll(time_max, why_not_delivered)? {
