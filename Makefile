@@ -300,6 +300,11 @@ test-monitoring: $(if $(MUSTER),,quick) ## The alert rules and the Grafana dashb
 	$(call need,command -v prometheus && command -v promtool && command -v python3,prometheus python3)
 	tests/monitoring.py $(or $(MUSTER),$(QUICK)) $(TARGET)/monitoring
 
+.PHONY: test-site-recovery
+test-site-recovery: $(if $(MUSTER),,quick) ## A lost site continues on a PostgreSQL standby, and the primary site on a backup; MUSTER= names another binary
+	$(call need,ls /usr/lib/postgresql/*/bin/pg_basebackup && command -v python3,postgresql python3)
+	tests/site_recovery.py $(or $(MUSTER),$(QUICK))
+
 .PHONY: test-gajim
 test-gajim: web $(if $(MUSTER),,quick) ## Gajim and the web chat exchange OMEMO messages and pictures while a node is killed; MUSTER= names another binary
 	$(call need,command -v chromium && command -v xvfb-run && command -v xauth && command -v dbus-run-session && dpkg -s gajim-omemo,chromium xvfb xauth dbus gajim gajim-omemo)

@@ -379,7 +379,31 @@ async fn respond(
 
 #[cfg(test)]
 mod tests {
+    use muster_proto::site::Site;
+
     use super::*;
+
+    #[test]
+    fn a_request_waits_for_the_connection_and_ends_with_its_size_its_time_or_the_link() {
+        actix::System::new().block_on(async {
+            let context =
+                crate::testing::context(muster_proto::hooks::Features::new(vec![]), Default::default()).await;
+            let (peer, table) =
+                (SiteId(1), SiteTable { me: SiteId(0), version: 1, sites: vec![Site::default(); 2] });
+            context.options.sites.set_table(table.clone());
+            context.add_site_links(&table);
+            let ask = |bytes, time_max| context.exchange(peer, "weather", "x".repeat(bytes).into(), time_max);
+            assert!(matches!(ask(1, Duration::ZERO).await, Err(SiteError::Unreachable(_))));
+            assert!(matches!(ask(MESSAGE_BYTES_MAX, DOWN_AFTER).await, Err(SiteError::Failed(_))));
+            let ((near, far), link) = (tokio::io::duplex(4096), context.site_link(peer).unwrap());
+            context.answer_site_requests(SiteConnection { peer, stream: Box::new(far) });
+            let sending = context.send_site_requests(&link, SiteConnection { peer, stream: Box::new(near) });
+            let answered = select(ask(8 << 20, DOWN_AFTER).boxed_local(), sending.boxed_local()).await;
+            assert!(matches!(answered, Either::Left((Err(SiteError::Unsupported(_)), _))));
+            link.is_down.send_replace(true);
+            assert!(matches!(ask(1, DOWN_AFTER).now_or_never(), Some(Err(SiteError::Unreachable(_)))));
+        });
+    }
 
     #[test]
     fn a_small_message_passes_a_large_one_and_an_unknown_one_is_skipped() {

@@ -78,6 +78,10 @@ const OTHERS: &[(&str, &str, &str)] = &[
     ("DELETE /domains/{name}", "", ""),
     ("POST /domains/{name}/{action}", "", ""),
     ("POST /cluster/join-tokens {}", "", ""),
+    ("POST /sites/init {\"name\":\"\"}", "", ""),
+    ("POST /sites/tokens {\"name\":\"\"}", "", ""),
+    ("POST /sites/join {\"token\":\"\"}", "", ""),
+    ("DELETE /sites/members/{name}", "", ""),
     ("GET /session", "", ALL_READERS),
     ("GET /accounts", "", ALL_READERS),
     ("GET /online", "", ALL_READERS),
@@ -244,7 +248,9 @@ fn each_role_may_do_exactly_what_the_table_says() {
     for (request, roles) in table(&api) {
         for (caller, headers) in &callers {
             // No account gets the secrets of the cluster.
-            let may = is_among(caller, roles) && !(request.contains("join-tokens") && caller.contains('@'));
+            let secret = ["join-tokens", "/sites/init", "/sites/tokens", "/sites/join", "/sites/members"];
+            let is_secret = secret.iter().any(|path| request.contains(path));
+            let may = is_among(caller, roles) && !(is_secret && caller.contains('@'));
             if !(may && request == "POST /drain") {
                 let Answer(status, answer, _) = api.send(headers, &request);
                 assert!(status != 401 && (status != 403) == may, "{caller}: {request}: {status} {answer}");

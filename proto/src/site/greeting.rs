@@ -202,8 +202,16 @@ impl SiteTable {
                 ours.name, ours.prefix, other.name, other.prefix
             )));
         }
-        // A site that this table lacks is new. Its certificate proves that the primary site has added it.
-        let Some(known) = self.get(theirs.me) else { return Ok(()) };
+        let Some(known) = self.get(theirs.me) else {
+            // A site that this table lacks is new. The certificate of an earlier site of that name does not prove this.
+            let mut earlier = self.sites.iter().filter(|site| site.name == *name);
+            return match certificate.is_some_and(|it| earlier.any(|site| it.serial <= site.certificate)) {
+                true => {
+                    wrong_name(format!("a node claims to be a new site {name}, and has an older certificate"))
+                }
+                false => Ok(()),
+            };
+        };
         if known.is_removed {
             return Err(RefusalReason::Removed.because(format!("the site {name} was removed")));
         }
@@ -246,6 +254,12 @@ mod tests {
         assert_eq!(reason(|ours, _, _| ours.sites[1].is_removed = true), Some(Removed));
         assert_eq!(reason(|ours, _, _| ours.sites[1].generation = 1), Some(Generation));
         assert_eq!(reason(|ours, _, _| ours.sites[1].certificate = 6), Some(Certificate));
+        let removed_returns_as_new = reason(|ours, theirs, _| {
+            (ours.sites[1].is_removed, ours.sites[1].certificate) = (true, 5);
+            theirs.sites.push(theirs.sites[1].clone());
+            theirs.me = SiteId(3);
+        });
+        assert_eq!(removed_returns_as_new, Some(Name));
         assert_eq!(table(0).authenticate(&table(1), None, Some(SiteId(2))).unwrap_err().reason, Name);
     }
 

@@ -137,7 +137,7 @@ impl Plan {
             writes: vec![],
             bytes: 0,
             pending: VecDeque::new(),
-            names: collection::ALL.iter().copied().collect(),
+            names: collection::ALL.to_vec(),
         };
         while let Some(item) = reader.next()? {
             match (item, &self.files) {

@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used)] // all of it is a test
 
+mod connections;
 mod invariants;
 
 use std::time::Duration;
