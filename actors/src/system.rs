@@ -383,6 +383,7 @@ impl System {
     /// Requests slots as soon as the other nodes can be informed of the move.
     async fn join(self) {
         self.context.load_site_table().await;
+        self.stop_outdated_site();
         self.context.load_homes().await;
         self.context.load_groups().await;
         match self.cluster.join().await {

@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use muster::{Node, Running};
 use muster_tests::client::LocalpartSuffix;
+use muster_tests::stage::Nodes;
 use muster_tests::stage::sites::SiteNodes;
 use serde_json::{Value, json};
 
@@ -45,7 +46,7 @@ fn a_cluster_joins_only_with_a_valid_token_the_same_domains_and_no_addresses() {
 
 #[test]
 fn a_foreign_certificate_is_refused_until_the_site_joins_again_and_a_removed_site_stays_stopped() {
-    let sites = muster_tests::Nodes::sites(&[2, 1], "");
+    let sites = Nodes::sites(&[2, 1], "");
     let old_token = sites.token(1);
     let replace = json!({ "name": "verona", "new_authority": true });
     assert_eq!(sites.site(0).api("POST", "sites/init", &replace).0, 200);
