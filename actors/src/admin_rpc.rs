@@ -50,6 +50,8 @@ pub enum Request {
     Homes(#[serde(with = "muster_proto::wire::VariantSince::<10>")] Box<str>),
     /// A request about the logs between sites.
     SiteLogs(#[serde(with = "muster_proto::wire::VariantSince::<10>")] crate::site::logs::LogRequest),
+    /// The node copies the changes of the primary site, also the settings of this domain. It responds with a text after a failure.
+    CopyChanges(#[serde(with = "muster_proto::wire::VariantSince::<10>")] Box<str>),
 }
 
 /// The response to a [`Request`], or to a stanza of [`System::request`].
@@ -252,6 +254,15 @@ impl NodeContext {
                 });
             }
             Request::SiteLogs(request) => self.respond(from, id, self.answer_log_request(request)),
+            Request::CopyChanges(domain) => {
+                let context = Arc::downgrade(self);
+                self.copy_requests.push(domain, move |is_copied| {
+                    let response = if is_copied { Response::Done } else { Response::Text("failed".into()) };
+                    if let Some(context) = context.upgrade() {
+                        context.respond(from, id, response);
+                    }
+                });
+            }
             Request::Admin(text) => {
                 let request = AdminRequest { text, id, from, context: Arc::downgrade(self) };
                 if self.requests.admin.get().is_none_or(|admin| admin.try_send(request).is_err()) {

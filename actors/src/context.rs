@@ -99,6 +99,10 @@ pub struct NodeContext {
     pub settings_outdated: Arc<crate::nodes::OutdatedSettings>,
     /// The shared groups that must be read again.
     pub group_reloads: GroupReloads,
+    /// The requests to copy the data of the primary site.
+    pub copy_requests: crate::site::copy::CopyRequests,
+    /// The calls of other sites to the administration API.
+    pub site_calls: crate::site::administration::SiteCalls,
     /// Deletes the files of removed accounts.
     pub file_deleter: OnceLock<crate::FileDeleter>,
     /// Removes accounts from the administrators of the stored domains.
@@ -178,6 +182,8 @@ impl NodeContext {
             executors: parts.executors,
             settings_outdated: Arc::default(),
             group_reloads: GroupReloads::default(),
+            copy_requests: Default::default(),
+            site_calls: Default::default(),
             file_deleter: OnceLock::new(),
             administrator_removals: OnceLock::new(),
             homes: Default::default(),

@@ -14,6 +14,7 @@ use crate::runtime_settings::{NodeBroadcast, OnlineUsers};
 use crate::sasl::Credentials;
 use crate::session::Order;
 use crate::site::Arrival;
+use crate::site::reads::{OnGathered, SiteRead};
 use crate::stanza::{Condition, ErrorType, Stanza, StanzaError};
 use crate::store::{Key, Query, Reply, Size, StoreError, Write};
 use crate::stream::StreamError;
@@ -94,7 +95,7 @@ pub trait Machine: Serialize + DeserializeOwned + Sized + 'static {
 }
 
 /// A query for the store or for the provider of accounts.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Read {
     /// For the store.
     Store(Query),
@@ -202,12 +203,14 @@ pub enum Effect<M: Machine> {
     DeriveKeys(Box<str>, OnDerived<M>),
     /// Send an order to the session of another account.
     Order(BareJid, Order),
-    /// Run an operation on an account.
+    /// Run an operation at the site that has its data.
     Operate(BareJid, Box<Operation>, OnAccountOperation<M>),
-    /// Broadcast a message to all nodes. Continues after the nodes have handled it.
+    /// Broadcast a message to the nodes of all sites. Continues after the nodes have handled it.
     Broadcast(NodeBroadcast, OnBroadcast<M>),
     /// Count the accounts of a domain that are online, on all nodes.
     CountOnlineUsers(Box<str>, OnCounted<M>),
+    /// Read from the stores of several sites: see [`Out::gather`].
+    Gather(Box<SiteRead>, OnGathered<M>),
     /// Connect to another server. The machine of the remote domain gets either the connection or [`Order::Unreachable`].
     Connect(Connect),
 }

@@ -63,6 +63,9 @@ pub struct OnlineUsers {
     pub idle: u64,
     /// Some of the accounts, and whether they are active: [`LIST_MAX`] of each node.
     pub accounts: Vec<(String, bool)>,
+    /// The names of the sites whose users are missing.
+    #[serde(skip)]
+    pub unanswered: Vec<String>,
 }
 
 impl OnlineUsers {

@@ -6,6 +6,7 @@ mod groups;
 mod joining;
 mod leaving;
 mod push;
+mod site_administration;
 mod site_membership;
 mod slow_reader;
 

@@ -10,12 +10,13 @@ use muster_proto::accounts::{
     AccountEnvironment, AccountError, AccountQuery, Change, Message, Operation, Outcome, Selection,
     within_quota,
 };
-use muster_proto::machine::Timestamp;
+use muster_proto::machine::{Read, Timestamp};
 use muster_proto::options::Options;
 use muster_proto::sasl::Credentials;
-use muster_proto::site::SiteTable;
+use muster_proto::site::{SiteId, SiteTable};
 use muster_proto::store::{Query, Reply, StoreError, Write};
 use muster_proto::upload::FileLocation;
+use serde_json::Value;
 use tokio::sync::{mpsc, oneshot};
 
 use super::AccountProviders;
@@ -54,6 +55,24 @@ impl AccountHost {
             process: HostProcess::CommandLine(Box::new(options)),
         }
     }
+
+    /// Passes a call to [`System::site_calls`] at any node of a site, and waits at most two minutes for the result.
+    ///
+    /// # Errors
+    /// The site has refused the call or has not answered, or no node runs. The text is for users.
+    pub async fn call_site(&self, site: SiteId, call: Value) -> Result<Value, String> {
+        let context = self.node().map_err(|error| error.to_string())?;
+        context.call_site(site, call).await.map_err(|error| error.to_string())
+    }
+
+    fn node(&self) -> Result<&Arc<NodeContext>, StoreError> {
+        match &self.process {
+            HostProcess::Node(context) => Ok(context),
+            HostProcess::CommandLine(_) => {
+                Err(StoreError::Unavailable("only a running node reaches other sites".into()))
+            }
+        }
+    }
 }
 
 impl NodeContext {
@@ -84,9 +103,14 @@ impl NodeContext {
             Operation::SetEnabled(false) => Some("disable"),
             Operation::RevokeDevice { .. } => Some("revoke device"),
             Operation::Close | Operation::Remove => Some("remove"),
-            Operation::Purge | Operation::ClaimName | Operation::Redeem(_) => None,
+            Operation::Purge
+            | Operation::ClaimName
+            | Operation::Redeem(_)
+            | Operation::Configure(..)
+            | Operation::RevokeRights
+            | Operation::JoinGroups(_) => None,
         };
-        let outcome = operation.run(&self.accounts(), &account).await;
+        let outcome = self.operate(account.clone(), operation).await;
         if let Some(change) = change {
             self.audit(&requester, &account, change, &outcome);
         }
@@ -206,6 +230,14 @@ impl AccountEnvironment for AccountHost {
         }
     }
 
+    async fn query_site(&self, site: SiteId, query: Query) -> Result<Reply, StoreError> {
+        self.node()?.read_at(site, &Read::Store(query).into()).await
+    }
+
+    async fn operate(&self, account: &BareJid, operation: Operation) -> Outcome {
+        self.node()?.operate(account.clone(), operation).await
+    }
+
     async fn delete_file(&self, place: FileLocation) -> bool {
         let Some(delete) = self.files.clone() else { return false };
         let deleted = tokio::task::spawn_blocking(move || delete(&place)).await;
@@ -224,9 +256,11 @@ impl AccountEnvironment for AccountHost {
         for message in messages {
             match message {
                 Message::Barrier => context.await_nodes().await,
-                // A node that does not confirm reads the settings from the store later.
-                Message::Broadcast(what) => _ = context.broadcast(what).await,
-                Message::GroupChanged(id) => context.announce_group(id).await,
+                Message::Broadcast(what) => is_done &= context.broadcast_to_sites(what).await == 0,
+                Message::GroupChanged(id) => {
+                    context.share_groups();
+                    context.announce_group(id).await;
+                }
                 Message::RemoveAdministrator(account) => {
                     is_done &= context.remove_administrator(account).await
                 }

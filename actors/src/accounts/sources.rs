@@ -40,6 +40,11 @@ pub trait AccountSource: Send + Sync + 'static {
         Ok(false)
     }
 
+    /// The name of the site that the source gives as the home of this user, in lower case.
+    async fn site_of(&self, _address: &BareJid) -> Result<Option<String>, Refusal> {
+        Ok(None)
+    }
+
     /// The pause between two passes that ask [`Self::has_user`] about each account. `None`: the source needs no such passes.
     fn check_interval(&self) -> Option<Duration> {
         None

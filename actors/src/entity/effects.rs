@@ -149,14 +149,17 @@ impl<M: EntityKind> EntityActor<M> {
             Effect::Socket(socket, message) => self.context.send_to_socket(socket, message),
             Effect::Connect(connect) => self.context.connect_to_server(connect),
             Effect::Broadcast(what, then) => {
-                self.continue_after(self.context.broadcast(what), then, delivery, ctx)
+                self.continue_after(self.context.broadcast_to_sites(what), then, delivery, ctx)
             }
             Effect::Operate(account, operation, then) => {
                 let outcome = self.context.clone().run_operation(self.address.clone(), account, *operation);
                 self.continue_after(outcome, then, delivery, ctx)
             }
             Effect::CountOnlineUsers(domain, then) => {
-                self.continue_after(self.context.online_users(&domain), then, delivery, ctx)
+                self.continue_after(self.context.online_users_of_sites(domain), then, delivery, ctx)
+            }
+            Effect::Gather(read, then) => {
+                self.continue_after(self.context.clone().gather(*read), then, delivery, ctx)
             }
             Effect::Query(query, then) => {
                 let answer = self.context.providers.read(query);

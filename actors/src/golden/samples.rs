@@ -451,11 +451,13 @@ pub(super) fn requests() -> Vec<Request> {
         Request::Sites(crate::site::table::SitesRequest::Links),
         Request::Homes("\"Rooms\"".into()),
         Request::SiteLogs(super::site_logs::request()),
+        Request::CopyChanges("capulet.lit".into()),
     ]
 }
 
 pub(super) fn responses() -> Vec<Response> {
-    let users = OnlineUsers { active: 1, idle: 2, accounts: vec![("juliet@capulet.lit".into(), true)] };
+    let accounts = vec![("juliet@capulet.lit".into(), true)];
+    let users = OnlineUsers { active: 1, idle: 2, accounts, unanswered: vec![] };
     vec![Response::Done, Response::OnlineUsers(users), Response::Text("[]".into())]
 }
 

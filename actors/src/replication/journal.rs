@@ -110,7 +110,10 @@ impl Item {
             Effect::Socket(..) | Effect::Query(..) | Effect::DeriveKeys(..) | Effect::Connect(_) => {
                 return None;
             }
-            Effect::Broadcast(..) | Effect::Operate(..) | Effect::CountOnlineUsers(..) => return None,
+            Effect::Broadcast(..)
+            | Effect::Operate(..)
+            | Effect::Gather(..)
+            | Effect::CountOnlineUsers(..) => return None,
         })
     }
 
@@ -127,6 +130,7 @@ impl Item {
             | Effect::DeriveKeys(..)
             | Effect::Broadcast(..)
             | Effect::Operate(..)
+            | Effect::Gather(..)
             | Effect::CountOnlineUsers(..)
             | Effect::Connect(_) => None,
         }

@@ -31,6 +31,14 @@ pub const REQUESTS: &[(&str, RequestHandler)] = &[
     request::<super::homes::invitations::ReadInvitation>(),
     request::<super::homes::invitations::RegisterInvited>(),
     // Add: request::<YourRequest>(),
+    request::<super::reads::ReadStore>(),
+    request::<super::copy::CopyChanges>(),
+    request::<super::copy::GroupsChanged>(),
+    request::<super::administration::Operate>(),
+    request::<super::administration::Announce>(),
+    request::<super::administration::CountOnlineUsers>(),
+    request::<super::administration::CallApi>(),
+    request::<super::administration::IsNamedHome>(),
 ];
 
 /// The notices that this site applies, by name.
@@ -52,6 +60,7 @@ impl NodeContext {
     /// Runs on each node that has received another table of sites, and at the start of a node of a site.
     pub(super) fn on_site_table(self: &Arc<Self>) {
         self.start_homes();
+        self.start_copy();
     }
 
     /// Runs on each node when it regards a link as down, and when the link is up again.
@@ -70,6 +79,7 @@ impl NodeContext {
     /// Runs on each node when it has connected to a site: after its own start, and after every interruption.
     pub(super) fn on_site_connected(self: &Arc<Self>, site: SiteId) {
         self.compare_homes_with(site);
+        self.copy_requests.push("".into(), |_| {});
     }
 }
 

@@ -1,6 +1,8 @@
 //! The traffic between sites: connections, requests, and the ordered logs. [`muster_proto::site`] has the decisions.
 
+pub mod administration;
 pub mod connections;
+pub mod copy;
 mod dial;
 pub mod frames;
 pub mod handlers;
@@ -12,6 +14,7 @@ pub mod log_metrics;
 pub mod logs;
 mod multiplexer;
 mod outbox;
+pub mod reads;
 pub mod requests;
 mod routing;
 pub mod table;

@@ -25,6 +25,7 @@ const WAITING_IN_OUTAGE_MAX: usize = 16;
 const MATCHES_MAX: usize = 16;
 
 /// The answer to the search for an address. It has no `Debug`, because it can hold keys.
+#[allow(clippy::large_enum_variant)] // the large variant is the usual one
 pub enum Lookup {
     /// Exactly one entry matches, and has this address.
     Found {

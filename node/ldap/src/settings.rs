@@ -1,5 +1,6 @@
 //! The settings of a directory, and the presets that complete them.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -76,6 +77,10 @@ pub struct Settings {
     pub mail_attribute: String,
     /// The attribute with a photo.
     pub photo_attribute: String,
+    /// The attribute that names the home site of a user. Empty: the directory chooses no homes.
+    pub site_attribute: String,
+    /// The site for each value of `site_attribute` that is not the name of a site. Case does not matter.
+    pub site_values: BTreeMap<String, String>,
     /// The entry below which groups are searched.
     pub group_base: String,
     /// The filter that selects groups.
@@ -120,6 +125,8 @@ impl Default for Settings {
             display_name_attribute: String::new(),
             mail_attribute: String::new(),
             photo_attribute: String::new(),
+            site_attribute: String::new(),
+            site_values: BTreeMap::new(),
             group_base: String::new(),
             group_filter: String::new(),
             group_name_attribute: String::new(),
@@ -203,6 +210,8 @@ impl Settings {
         let fix = "set both bind_dn and password_file, or neither for anonymous searches";
         check(all.bind_dn.is_empty() || all.password_file.is_some(), "password_file", "is missing", fix);
         check(!all.bind_dn.is_empty() || all.password_file.is_none(), "bind_dn", "is missing", fix);
+        let has_attribute = all.site_values.is_empty() || !all.site_attribute.is_empty();
+        check(has_attribute, "site_attribute", "is missing", "name the attribute that has the site_values");
         let fix = "leave it out for the default";
         check((1..=20).contains(&all.timeout_seconds), "timeout_seconds", "must be 1 to 20", fix);
         check((1..=256).contains(&all.connections_max), "connections_max", "must be 1 to 256", fix);
@@ -221,6 +230,7 @@ impl Settings {
             ("mail_attribute", &all.mail_attribute),
             ("photo_attribute", &all.photo_attribute),
             ("group_name_attribute", &all.group_name_attribute),
+            ("site_attribute", &all.site_attribute),
         ] {
             let is_name = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-;".contains(&byte));
             check(is_name, key, "is not the name of an attribute", "write letters, digits and - only");

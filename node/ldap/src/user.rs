@@ -24,6 +24,8 @@ pub struct User {
     pub modified: u64,
     /// The last change of the password, in seconds since 1970. Zero: unknown, as in OpenLDAP without a password policy.
     pub password_changed: u64,
+    /// The name of the home site that the entry gives, in lower case. Such a site need not exist.
+    pub site: Option<String>,
     /// The profile, if it was requested.
     pub profile: Option<Profile>,
 }
@@ -66,6 +68,7 @@ impl User {
                 &["uSNChanged", "userAccountControl", "accountExpires", "whenChanged", "pwdLastSet"]
             }
         });
+        names.extend(Some(settings.site_attribute.as_str()).filter(|name| !name.is_empty()));
         if has_profile {
             names.extend([settings.display_name_attribute.as_str(), "cn", "givenName", "sn"]);
             names.extend([settings.mail_attribute.as_str(), &settings.photo_attribute]);
@@ -101,9 +104,18 @@ impl User {
                 .time("pwdChangedTime")
                 .or_else(|| entry.windows_time("pwdLastSet"))
                 .unwrap_or(0),
+            site: site(entry, settings),
             profile,
         })
     }
+}
+
+/// The site that the entry names. Of several values the least counts, because servers return them in any order.
+fn site(entry: &Entry, settings: &Settings) -> Option<String> {
+    let values = entry.texts(&settings.site_attribute).map(|value| value.trim().to_lowercase());
+    let value = values.filter(|value| !value.is_empty()).min()?;
+    let mapped = settings.site_values.iter().find(|(known, _)| known.to_lowercase() == value);
+    Some(mapped.map_or(value, |(_, site)| site.to_lowercase()))
 }
 
 /// Whether the entry is disabled at this Unix time.
@@ -138,6 +150,17 @@ mod tests {
             let entry = Entry::of("uid=a", &[(name, &[value.as_bytes()])]);
             assert_eq!(is_disabled(&entry, 1_800_000_000), expected, "{name}: {value}");
         }
+    }
+
+    #[test]
+    fn an_attribute_names_the_site_directly_or_by_a_table() {
+        let site_values = [("New York".to_owned(), "nyc".to_owned())].into();
+        let settings = Settings { site_attribute: "l".into(), site_values, ..Settings::default() };
+        let named = |values: &[&[u8]]| site(&Entry::of("uid=a", &[("l", values)]), &settings);
+        assert_eq!(named(&[b"Tokyo "]).unwrap(), "tokyo");
+        assert_eq!(named(&[b"Tokyo", b"new york"]).unwrap(), "nyc");
+        assert_eq!(named(&[b" "]), None);
+        assert!(User::attributes(&settings, false).contains(&"l"));
     }
 
     #[test]

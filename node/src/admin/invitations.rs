@@ -61,7 +61,7 @@ pub(crate) async fn create(
     let storage = providers.storage();
     for (jid, must_exist) in [(name.as_ref(), false), (request.from.is_some().then_some(&owner), true)] {
         let Some(jid) = jid else { continue };
-        match (providers.exists(jid).await?.is_some(), must_exist) {
+        match (options.foreign_home(jid).is_some() || providers.exists(jid).await?.is_some(), must_exist) {
             (true, false) => return Err(UserError::Exists(jid.clone())),
             (false, true) => return Err(UserError::Unknown(jid.clone())),
             _ => {}

@@ -20,6 +20,7 @@ pub(crate) mod rotation;
 pub(crate) mod rpc;
 pub(crate) mod sessions;
 pub(crate) mod settings;
+pub(crate) mod site_calls;
 pub(crate) mod sites;
 pub(crate) mod traces;
 pub(crate) mod traffic;

@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::sessions::SessionToken;
+use super::site_calls::Call;
 use super::users::{UserError, Users};
 
 /// The field of the record. No session has this id.
@@ -73,8 +74,8 @@ pub(crate) async fn create(
             Issuer::Token(scopes.iter().map(|scope| scope.name().to_owned()).collect())
         }
         Principal::Account(admin) => {
-            let credentials = host.exists(admin).await?.ok_or_else(|| UserError::Unknown(admin.clone()))?;
-            Issuer::Account(admin.to_string(), token.fingerprint(&credentials))
+            let found = fingerprint(host, admin, &token).await?;
+            Issuer::Account(admin.to_string(), found.ok_or_else(|| UserError::Unknown(admin.clone()))?)
         }
     };
     let expires = Timestamp(host.now().0 + LIFETIME_MILLIS);
@@ -110,11 +111,9 @@ pub(crate) async fn is_valid(
             scopes.retain(|scope| names.iter().any(|name| name == scope.name()));
             allows(Principal::Token(&scopes))
         }
-        Issuer::Account(admin, fingerprint) => {
+        Issuer::Account(admin, at_creation) => {
             let Ok(admin) = BareJid::stored(&admin) else { return Ok(false) };
-            let is_unchanged =
-                host.exists(&admin).await?.is_some_and(|it| token.fingerprint(&it) == fingerprint);
-            is_unchanged && allows(Principal::Account(&admin))
+            fingerprint(host, &admin, token).await? == Some(at_creation) && allows(Principal::Account(&admin))
         }
     })
 }
@@ -139,6 +138,21 @@ pub(crate) async fn redeem(users: &Users, token: &SessionToken, password: &str) 
         tracing::warn!(%error, "the lock of a password link was not released; the link cannot be used again");
     }
     outcome
+}
+
+/// The fingerprint of an administrator's credentials, which stay at their home. `None`: the account does not exist.
+async fn fingerprint(
+    host: &AccountHost,
+    admin: &BareJid,
+    token: &SessionToken,
+) -> Result<Option<String>, StoreError> {
+    match host.options().foreign_home(admin) {
+        None => Ok(host.exists(admin).await?.map(|found| token.fingerprint(&found))),
+        Some(home) => {
+            let call = Call::Fingerprint(admin.clone(), token.to_string());
+            call.send(host, home).await.map_err(StoreError::Unavailable)
+        }
+    }
 }
 
 fn hash(token: &SessionToken) -> String {

@@ -67,7 +67,7 @@ impl SessionToken {
     }
 
     /// A hash of the keys and the state of the account.
-    pub(super) fn fingerprint(&self, credentials: &Credentials) -> String {
+    pub(crate) fn fingerprint(&self, credentials: &Credentials) -> String {
         // Device passwords come and go during a session.
         let credentials = Credentials { devices: vec![], subject: None, ..credentials.clone() };
         self.hash(&serde_json::to_vec(&credentials).expect("keys are plain data"))
@@ -95,7 +95,7 @@ struct Session {
 }
 
 /// The state of a session.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Validity {
     /// The store has the session.
     Confirmed,

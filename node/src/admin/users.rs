@@ -223,8 +223,9 @@ impl Users {
         if self.exists(&jid).await? { Ok(jid) } else { Err(UserError::Unknown(jid)) }
     }
 
+    /// Whether any site has the account.
     async fn exists(&self, jid: &BareJid) -> Result<bool, UserError> {
-        Ok(self.host.exists(jid).await?.is_some())
+        Ok(self.host.options().foreign_home(jid).is_some() || self.host.exists(jid).await?.is_some())
     }
 
     async fn run(&self, jid: BareJid, operation: Operation) -> Result<BareJid, UserError> {

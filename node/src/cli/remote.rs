@@ -1,5 +1,6 @@
 //! The command line's client for the admin API of a running node.
 
+use std::collections::BTreeSet;
 use std::net::{SocketAddr, TcpStream};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
@@ -113,11 +114,16 @@ impl Remote {
 
     /// Reads all pages of a list. `field` names the list in each page.
     pub(super) fn get_all<T: DeserializeOwned>(&self, path: &str, field: &str) -> Result<Vec<T>, Failure> {
-        let (mut all, mut after) = (Vec::new(), String::new());
+        let (mut all, mut after, mut missing) = (Vec::new(), String::new(), BTreeSet::new());
         loop {
             let mut page =
                 self.get(&format!("{path}?limit=1000&after={}", uri::encode(&after)))?.into_result()?;
             all.extend(serde_json::from_value::<Vec<T>>(page[field].take()).map_err(to_failure)?);
+            for site in page["unanswered_sites"].as_array().into_iter().flatten().filter_map(Value::as_str) {
+                if missing.insert(site.to_owned()) {
+                    eprintln!("warning: the site {site} did not answer, so its entries are missing");
+                }
+            }
             match page["next"].as_str() {
                 Some(next) => after = next.to_owned(),
                 None => return Ok(all),

@@ -26,6 +26,9 @@ pub(super) enum Command {
     Add {
         /// The address of the account, such as romeo@example.org
         jid: String,
+        /// The home site of the account; by default the site of this node
+        #[arg(long, value_name = "NAME")]
+        site: Option<String>,
         #[command(flatten)]
         password: PasswordSource,
         #[command(flatten)]
@@ -99,7 +102,7 @@ pub(super) enum Command {
 
 pub(super) fn run(command: Command) -> Result<(), Failure> {
     match command {
-        Command::Add { jid, password, file } => add(&file.load()?, &jid, password.read()?),
+        Command::Add { jid, site, password, file } => add(&file.load()?, &jid, password.read()?, site),
         Command::Remove { jid, file } => remove(&file.load()?, &jid),
         Command::Password { jid, password, file } => set_password(&file.load()?, &jid, password.read()?),
         Command::ResetLink { jid, file } => reset_link(&file.load()?, &jid),
@@ -113,11 +116,12 @@ pub(super) fn run(command: Command) -> Result<(), Failure> {
     }
 }
 
-fn add(config: &Config, jid: &str, password: String) -> Result<(), Failure> {
+fn add(config: &Config, jid: &str, password: String, site: Option<String>) -> Result<(), Failure> {
     match Remote::find(config)? {
         Some(node) => {
-            drop(node.post("/accounts", &NewAccount { jid: jid.to_owned(), password })?.into_result()?)
+            drop(node.post("/accounts", &NewAccount { jid: jid.to_owned(), password, site })?.into_result()?)
         }
+        None if site.is_some() => return Err(to_failure("--site needs a running node")),
         None => drop(with_users(config, async |users| users.add(jid, &password).await)?),
     }
     say!("{jid}: added");

@@ -44,7 +44,7 @@ async fn challenge(shared: Data<Shared>, token: Path<String>) -> HttpResponse {
         && token.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
     let answer = match shared.system() {
         _ if !is_token => Some(None),
-        Some(system) => acme::key_authorization(&*system.storage(), &token).await.ok(),
+        Some(system) => acme::key_authorization(&system, &token).await.ok(),
         None => None,
     };
     match answer {

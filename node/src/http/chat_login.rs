@@ -4,8 +4,8 @@
 
 use std::time::Duration;
 
-use actix_web::HttpResponse;
 use actix_web::web::{Data, Json};
+use actix_web::{HttpRequest, HttpResponse};
 use jid::BareJid;
 use muster_actors::System;
 use muster_actors::diagnostics::{LoginAttempt, LoginResult};
@@ -44,6 +44,11 @@ pub(super) async fn begin_session(
 pub(super) struct Logout {
     jid: String,
     password: String,
+}
+
+/// The account of a request to [`log_out`].
+pub(super) fn account(_: &HttpRequest, _: &System, body: &str) -> Option<BareJid> {
+    BareJid::new(&serde_json::from_str::<Logout>(body).ok()?.jid).ok()
 }
 
 /// `/chat/logout`: revokes the device password of a page. The answer does not show whether the password was right.

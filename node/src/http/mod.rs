@@ -13,6 +13,7 @@ mod connection;
 mod dashboard;
 mod demo;
 mod discovery;
+pub(crate) mod forwarding;
 mod health;
 mod http2;
 mod invite;
@@ -44,6 +45,7 @@ use actix_web::{App, Error, HttpResponse};
 use crate::config::Service;
 use crate::runtime::acme::CHALLENGE_PATH;
 pub(crate) use connection::Connection;
+use forwarding::at_home;
 pub(crate) use site::Site;
 use state::Shared;
 
@@ -124,12 +126,12 @@ fn routes(app: &mut ServiceConfig, site: &Site) {
         app.route("/chat", page::route().to(chat::page))
             .route("/chat/settings.json", page::route().to(chat::settings))
             .route("/chat/demo/{name}", web::post().to(demo::credentials))
-            .route("/chat/logout", web::post().to(chat_login::log_out))
+            .route("/chat/logout", at_home(web::post().to(chat_login::log_out), chat_login::account))
             .route("/chat/{file:.*}", page::route().to(chat::file))
             .route("/invite/{token}", page::route().to(invite::page))
             .route("/invite/{token}", web::post().to(invite::register))
-            .route("/password/{token}", page::route().to(password::page))
-            .route("/password/{token}", web::post().to(password::set))
+            .route("/password/{token}", at_home(page::route().to(password::page), password::account))
+            .route("/password/{token}", at_home(web::post().to(password::set), password::account))
             .configure(account::routes);
     }
     if site.serves(Service::Chat) || site.serves(Service::Dashboard) {

@@ -1,9 +1,9 @@
 //! `/password/TOKEN`: the page of a one-time link, at which a user chooses a password. Viewing the page does not use the link up.
 
-use actix_web::HttpResponse;
 use actix_web::http::StatusCode;
 use actix_web::http::header::{CACHE_CONTROL, HeaderValue, REFERRER_POLICY};
 use actix_web::web::{Data, Form, Path};
+use actix_web::{HttpRequest, HttpResponse};
 use jid::BareJid;
 use muster_actors::System;
 use muster_proto::accounts::registration;
@@ -22,6 +22,11 @@ use crate::config::Service;
 #[derive(Deserialize)]
 pub(super) struct PasswordForm {
     password: String,
+}
+
+/// The account of a link.
+pub(super) fn account(request: &HttpRequest, _: &System, _: &str) -> Option<BareJid> {
+    Some(SessionToken::parse(request.match_info().get("token")?)?.account)
 }
 
 /// The page with the form.

@@ -102,6 +102,11 @@ impl Site {
         }
     }
 
+    /// The listener for the requests that other sites pass on. `is_secure`: the client uses TLS there.
+    pub(super) fn forwarded(is_secure: bool) -> Self {
+        Self { services: vec![Service::Chat, Service::Dashboard], is_secure, ..Self::administration() }
+    }
+
     pub(crate) fn serves(&self, service: Service) -> bool {
         self.services.contains(&service)
     }

@@ -11,16 +11,18 @@ use actix_web::{HttpRequest, HttpResponse, ResponseError};
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use muster_actors::diagnostics::{LoginAttempt, LoginResult};
 use muster_actors::{CodeFlow, System, now};
+use muster_proto::accounts::single_sign_on::Identity;
 use muster_proto::sasl::bearer::BearerError;
 use muster_proto::sasl::{Credentials, Hash};
 use serde::{Deserialize, Serialize};
 
-use super::account::{self, attempt, confidential_peer};
+use super::account::{self, confidential_peer};
 use super::invite::starting;
 use super::page::{escaped, private};
 use super::site::{self, Site};
 use super::state::Shared;
-use super::{api, chat_login};
+use super::{api, chat_login, forwarding};
+use crate::admin::site_calls::{Call, HttpReply, Origin, other_home};
 use crate::config::Service;
 
 /// The path to which the provider sends the browser back.
@@ -33,7 +35,7 @@ const COOKIE_ID_CHARS: usize = 8;
 /// The page that a login opens. No request can name another one.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-enum Page {
+pub(super) enum Page {
     Chat,
     Admin,
     Account,
@@ -198,7 +200,7 @@ pub(super) async fn begin(
             let value = URL_SAFE_NO_PAD.encode(serde_json::to_vec(&flow).expect("a flow is plain data"));
             redirect(&url, cookie(&site, &parameters.state, value, FLOW_SECONDS))
         }
-        Err(error) => failed(&system, &flow, &error),
+        Err(error) => failed(&flow.domain, &flow.page_url(&system), &error),
     }
 }
 
@@ -265,28 +267,61 @@ async fn finish(
     if !matches!(user, Err(BearerError::Invalid(_))) {
         system.login_undecided(peer, None);
     }
-    let user = user.map_err(|error| failed(system, flow, &error))?;
-    let transport = if flow.page == Page::Admin { "dashboard" } else { "web page" };
-    let attempt =
-        LoginAttempt { transport, mechanism: "OpenID Connect", ..attempt(request, &user.account, peer) };
+    let user = user.map_err(|error| failed(&flow.domain, &url, &error))?;
+    let origin = forwarding::origin(request);
+    let home = other_home(system.options(), &user.account);
+    // The first login of a user creates the account at this site.
+    let has_home = system.options().foreign_home(&user.account).is_some();
+    match home.map_err(|why| refuse(StatusCode::SERVICE_UNAVAILABLE, &why))?.filter(|_| has_home) {
+        None => Ok(open((shared, site, system), &origin, &user, flow.page, &url).await),
+        Some(home) => {
+            let call = Call::SignOn(origin, user, serde_json::json!(flow.page), url.clone());
+            let reply = forwarding::send(system, home, &call).await;
+            reply
+                .map(HttpReply::into_response)
+                .map_err(|error| refuse(error.status_code(), &error.to_string()))
+        }
+    }
+}
+
+/// Begins the session of a user whom the provider has identified, and opens the page at this URL. It runs at the user's home.
+pub(super) async fn open(
+    (shared, site, system): (&Shared, &Site, &System),
+    origin: &Origin,
+    user: &Identity,
+    page: Page,
+    url: &str,
+) -> HttpResponse {
+    let Some(peer) = origin.address else { return HttpResponse::Forbidden().finish() };
+    let attempt = LoginAttempt {
+        account: &user.account,
+        address: peer,
+        transport: if page == Page::Admin { "dashboard" } else { "web page" },
+        mechanism: "OpenID Connect",
+        client: origin.software.as_deref(),
+    };
     let is_enabled = |found: Credentials| match found.disabled {
         true => Err(BearerError::Invalid("the account is disabled".into())),
         false => Ok(found),
     };
-    let found = system.accounts().admit(&user).await.and_then(is_enabled);
+    let found = system.accounts().admit(user).await.and_then(is_enabled);
     tracing::info!(target: "muster::audit", who = %user.account, %peer, right = found.is_ok(), "single sign-on");
-    let found = found.map_err(|error| {
-        system.record_login(&attempt, LoginResult::Failed { reason: &error.to_string(), exists: false });
-        failed(system, flow, &error)
-    })?;
-    let opened = match flow.page {
+    let found = match found {
+        Ok(found) => found,
+        Err(error) => {
+            system.record_login(&attempt, LoginResult::Failed { reason: &error.to_string(), exists: false });
+            return failed(user.account.domain().as_str(), url, &error);
+        }
+    };
+    let opened = match page {
         Page::Admin => {
-            api::begin_session(shared, site, &attempt, &found).await.map(|(_, it)| redirect(&url, it))
+            let token = api::begin_session(shared, &attempt, &found).await;
+            token.map(|token| redirect(url, api::session_cookie(&token, site)))
         }
         Page::Account => account::begin_session(shared, site, &attempt, &found).await,
         Page::Chat => chat_login::begin_session(system, &attempt, &found).await,
     };
-    opened.map_err(|error| refuse(error.status_code(), &account::sentence(&error)))
+    opened.unwrap_or_else(|error| problem(error.status_code(), &account::sentence(&error), url))
 }
 
 /// A redirect that sets a cookie.
@@ -297,8 +332,8 @@ pub(super) fn redirect(url: &str, cookie: Cookie<'_>) -> HttpResponse {
 }
 
 /// The reason of an outage can name internal hosts, so only the log gets it.
-fn failed(system: &System, flow: &Flow, error: &BearerError) -> HttpResponse {
-    tracing::info!(domain = flow.domain, reason = %error, "single sign-on failed");
+fn failed(domain: &str, back: &str, error: &BearerError) -> HttpResponse {
+    tracing::info!(domain, reason = %error, "single sign-on failed");
     let (status, text) = match error {
         BearerError::Unavailable(_) => {
             let text = "The login service or the database is unavailable. Please try again in a minute.";
@@ -309,7 +344,7 @@ fn failed(system: &System, flow: &Flow, error: &BearerError) -> HttpResponse {
             format!("The server has refused the login: {error}. Your administrator can help."),
         ),
     };
-    problem(status, &text, &flow.page_url(system))
+    problem(status, &text, back)
 }
 
 fn problem(status: StatusCode, text: &str, back: &str) -> HttpResponse {

@@ -8,11 +8,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use actix_rt::Arbiter;
+use jid::BareJid;
 use metrics::{Unit, counter, describe_counter, describe_gauge, gauge};
 use muster_actors::{AccountHost, System};
 use muster_ldap::{Directory, Settings};
 use muster_proto::domains::DomainState;
 use muster_proto::ns;
+use muster_proto::site::SiteId;
 use muster_proto::stanza::Stanza;
 use muster_sync::{Report, Synchroniser};
 use serde::{Deserialize, Serialize};
@@ -196,6 +198,10 @@ impl muster_sync::Node for Responsible {
 
     fn is_responsible(&self) -> bool {
         !self.task.has_ended.load(Ordering::Relaxed) && self.system.owns_name(&self.task.domain)
+    }
+
+    async fn move_account(&self, account: &BareJid, site: SiteId) -> Result<(), String> {
+        self.system.move_to_named_site(account, site).await.map_err(|error| error.to_string())
     }
 
     async fn request(&self, request: Stanza) -> Result<(), String> {

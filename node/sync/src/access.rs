@@ -7,6 +7,7 @@ use jid::BareJid;
 use muster_proto::accounts::{AccountEnvironment, mirror};
 use muster_proto::groups::{self, GroupError, GroupId, Member};
 use muster_proto::sasl::{External, Source};
+use muster_proto::site::Location;
 use muster_proto::store::{Key, Write, collection};
 
 use crate::listing::Listing;
@@ -26,7 +27,13 @@ impl<N: Node> Pass<'_, N> {
             let page = names(self.host, &key, &after).await?;
             let Some(last) = page.last() else { return Ok(()) };
             after.clone_from(last);
-            let addresses: Vec<_> = page.iter().filter_map(|name| BareJid::stored(name).ok()).collect();
+            let mut addresses: Vec<_> = page.iter().filter_map(|name| BareJid::stored(name).ok()).collect();
+            // The notice of an arriving account can precede its record in the registry.
+            let is_arriving = |name: &String| {
+                BareJid::stored(name).is_ok_and(|it| self.host.options().location(&it) == Location::Moving)
+            };
+            let page: Vec<_> = page.into_iter().filter(|name| !is_arriving(name)).collect();
+            addresses.retain(|address| self.host.options().foreign_home(address).is_none());
             let accounts =
                 try_join_all(addresses.iter().map(|address| mirror::read(self.host, address))).await?;
             let mut writes = vec![];
@@ -90,18 +97,30 @@ impl<N: Node> Pass<'_, N> {
             if !self.has_time(deadline)? {
                 break;
             }
-            let outcomes =
-                join_all(batch.iter().map(|(address, user)| mirror::apply(host, address, user))).await;
+            let batch: Vec<_> = batch.iter().filter(|update| !self.must_wait(update)).collect();
+            let outcomes = join_all(batch.iter().map(|(address, user)| {
+                let is_foreign = self.is_foreign(address);
+                async move {
+                    match is_foreign {
+                        // The home changes the account. Only its groups change here.
+                        true => Ok(Some(user.clone())),
+                        false => mirror::apply(host, address, user).await.map(|account| account.external),
+                    }
+                }
+            }))
+            .await;
             let mut changed = vec![];
-            for ((address, _), outcome) in batch.iter().zip(outcomes) {
-                match outcome.map(|account| account.external) {
+            for ((address, _), outcome) in batch.into_iter().zip(outcomes) {
+                match outcome {
                     Ok(user) => changed.extend(user.map(|user| (address, self.record_for(address, &user)))),
                     Err(error) => self.skip_account(address, error)?,
                 }
             }
             changed
                 .retain(|(address, record)| record.is_pending || self.records.user(address) != Some(record));
-            self.leave_groups(&mut changed).await?;
+            if host.options().sites.is_primary() {
+                self.leave_groups(&mut changed).await?;
+            }
             let (mut writes, mut notices) = (vec![], vec![]);
             for (address, mut record) in changed {
                 tracing::debug!(domain = self.domain, id = &*record.id, state = ?record.state, "the directory has changed an account");

@@ -119,7 +119,9 @@ impl<N: Node> Pass<'_, N> {
         let (roles, reading) = (self.roles(graph), self.reading);
         let member_hash = |position| {
             let (address, record) = self.member_at(listing, position)?;
-            Some(hash(&[address.as_str().as_bytes(), record.name.as_bytes(), &record.period.to_le_bytes()]))
+            // A new account at another site is in no group.
+            let period = record.period.wrapping_add(record.home_version as u32);
+            Some(hash(&[address.as_str().as_bytes(), record.name.as_bytes(), &period.to_le_bytes()]))
         };
         let hashes: Vec<_> =
             (0..listing.users.len()).map(|position| member_hash(position).unwrap_or(0)).collect();
@@ -243,7 +245,8 @@ impl<N: Node> Pass<'_, N> {
         }
         let mut joining = vec![];
         if group.record.is_stale && vertex.is_some() {
-            let wanted = self.wanted(&group, graph, listing).into_iter();
+            let wanted =
+                self.wanted(&group, graph, listing).into_iter().filter(|(it, _)| self.is_verified(it));
             joining.extend(wanted.map(|(address, name)| Member { address, name: Some(name) }));
         }
         // Members leave before the group gets a role, and join after it has lost one.

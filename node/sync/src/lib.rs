@@ -7,6 +7,7 @@ mod access;
 mod directory;
 mod groups;
 mod hold;
+mod homes;
 mod listing;
 mod nesting;
 mod pass;

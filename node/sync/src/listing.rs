@@ -17,6 +17,8 @@ pub(crate) struct Listed {
     pub(crate) address: BareJid,
     pub(crate) dn: Box<str>,
     pub(crate) user: External,
+    /// See [`User::site`].
+    pub(crate) site: Option<Box<str>>,
     /// See [`version`].
     pub(crate) version: u64,
 }
@@ -67,6 +69,7 @@ impl Listing {
                     version: version(&user),
                     user: external(&user),
                     dn: user.dn.into(),
+                    site: user.site.map(Into::into),
                 });
             }
             Ok((None, user)) => {

@@ -1,8 +1,10 @@
 //! One pass: its steps in the order of their urgency, and its time limit.
 
+use jid::BareJid;
 use muster_ldap::Settings;
 use muster_proto::accounts::{AccountEnvironment, AccountError};
 use muster_proto::sasl::ExternalState;
+use muster_proto::site::SiteId;
 use muster_proto::stanza::Stanza;
 use muster_proto::store::Write;
 
@@ -24,6 +26,8 @@ pub trait Node {
     fn is_responsible(&self) -> bool;
     /// Sends a request to an account in the name of the server. The error is a text for administrators.
     fn request(&self, request: Stanza) -> impl Future<Output = Result<(), String>>;
+    /// Begins to move an account to the site that the directory names. The error is a text for administrators.
+    fn move_account(&self, account: &BareJid, site: SiteId) -> impl Future<Output = Result<(), String>>;
 }
 
 /// The synchronisation of one domain. Drop it when another node becomes responsible, because it keeps a copy of the records.
@@ -118,14 +122,21 @@ impl<N: Node> Pass<'_, N> {
         // This comes first. A user who logs in for the first time during the listing must not count as missing.
         self.read_changed_accounts().await?;
         let listing = Listing::read(reader, self.domain, self.records, &mut self.report).await;
-        let plan = Plan::new(&listing, self.records, self.reading);
+        self.follow_homes(&listing).await?;
+        let mut plan = Plan::new(&listing, self.records, self.reading);
+        // The home retires an account whose name has another user, and removes it from the groups.
+        plan.removals.retain(|(address, user)| !user.is_active() || !self.is_foreign(address));
         self.update_access(plan, &listing).await?;
         // The unread part can have a second entry with the name of a new user. Such users are created when they log in.
         if let Some(error) = listing.error.clone() {
             return Err(error.into());
         }
         self.update_profiles(&listing, reader).await?;
-        self.update_groups(&listing, reader).await
+        if self.host.options().sites.is_primary() {
+            self.update_groups(&listing, reader).await?;
+        }
+        self.move_accounts(&listing).await;
+        Ok(())
     }
 
     /// The time at which a step that begins now must stop.

@@ -80,8 +80,9 @@ impl<N: Node> Pass<'_, N> {
 
     /// The new users whose names no account has ever had. The other new users get their accounts here, one by one.
     async fn unused_names<'a>(&mut self, listing: &'a Listing) -> Result<HashSet<&'a BareJid>, Error> {
-        let is_new =
-            |listed: &&Listed| listed.user.is_active() && self.records.user(&listed.address).is_none();
+        let is_new = |listed: &&Listed| {
+            listed.user.is_active() && self.records.user(&listed.address).is_none() && self.is_home_of(listed)
+        };
         let new: Vec<_> = listing.users.iter().filter(is_new).collect();
         let (mut unused, mut used, host) = (HashSet::new(), vec![], self.host);
         let accounts = Key::new(collection::ACCOUNTS, self.domain);
@@ -98,7 +99,8 @@ impl<N: Node> Pass<'_, N> {
                     continue;
                 }
                 free -= u64::from(!exists);
-                match is_unused && !exists {
+                // With sites, the registrar must grant each name.
+                match is_unused && !exists && !host.options().sites.is_enabled() {
                     true => unused.extend([&listed.address]),
                     false => used.push((listed.address.clone(), listed.user.clone())),
                 }
@@ -217,7 +219,7 @@ impl<N: Node> Pass<'_, N> {
                 None if old.photo != 0 => PhotoChange::Remove,
                 _ => PhotoChange::Keep,
             };
-            let is_same = (new.text, new.photo) == (old.text, old.photo);
+            let is_same = (new.text, new.photo) == (old.text, old.photo) || self.is_foreign(address);
             let (node, request) = (self.node, (!is_same).then(|| loaded.profile.request(address, photo)));
             requests.push(async move {
                 if let Some(request) = request { node.request(request).await } else { Ok(()) }

@@ -82,6 +82,9 @@ pub(crate) struct UserRecord {
     /// A login has changed the account. Its groups and its entry for searches have not followed yet.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) is_pending: bool,
+    /// For an account of another site, its version in the home registry when its home confirmed the user. Otherwise zero.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) home_version: u64,
     /// The groups of administrators that the user has left with the loss of access, and joins again on return.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) left_groups: BTreeSet<String>,

@@ -2,14 +2,16 @@
 
 mod accounts;
 mod groups;
+mod sites;
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 
 use jid::BareJid;
 use muster_ldap::{Dn, Error, Group, Malformed, Member, Profile, Settings, User};
 use muster_proto::accounts::{AccountEnvironment, Message, mirror};
 use muster_proto::groups::GroupId;
 use muster_proto::sasl::Credentials;
+use muster_proto::site::SiteId;
 use muster_proto::stanza::Stanza;
 use muster_proto::testing::accounts::{TestHost, finish};
 use muster_proto::testing::{World, options};
@@ -68,6 +70,8 @@ struct TestNode<'a> {
     host: TestHost<'a>,
     /// The node dies after it has been asked so often whether it is responsible.
     checks_left: Cell<usize>,
+    /// The moves that the pass has begun.
+    moves: RefCell<Vec<(BareJid, SiteId)>>,
 }
 
 impl<'a> Node for TestNode<'a> {
@@ -79,6 +83,11 @@ impl<'a> Node for TestNode<'a> {
 
     fn is_responsible(&self) -> bool {
         self.checks_left.replace(self.checks_left.get().saturating_sub(1)) > 0
+    }
+
+    async fn move_account(&self, account: &BareJid, site: SiteId) -> Result<(), String> {
+        self.moves.borrow_mut().push((account.clone(), site));
+        Ok(())
     }
 
     async fn request(&self, request: Stanza) -> Result<(), String> {
@@ -103,6 +112,12 @@ fn address(name: &str) -> BareJid {
 impl Company {
     /// A synchronised directory of romeo, juliet and so many further users. The first two are in the group `Verona`.
     fn of(others: usize) -> Self {
+        let mut company = Self::before_first_pass(others);
+        assert_eq!(company.pass().users, others + 2);
+        company
+    }
+
+    fn before_first_pass(others: usize) -> Self {
         let options = options();
         options.domains.update(DOMAIN, |domain| domain.search = true);
         let (world, settings) = (World::with_features(options, muster_features::all()), Settings::default());
@@ -116,7 +131,6 @@ impl Company {
             company.hire(&name, &format!("id of {name}"));
         }
         company.set_group("Verona", &["romeo", "juliet"]);
-        assert_eq!(company.pass().users, others + 2);
         company
     }
 
@@ -130,6 +144,7 @@ impl Company {
             version: String::new(),
             modified: self.world.now.0 / 1_000,
             password_changed: 0,
+            site: None,
             profile: Some(profile),
         });
     }
@@ -168,7 +183,8 @@ impl Company {
     /// Runs a pass, after which 30 seconds go by.
     fn pass_until_death(&mut self, checks: usize) -> Report {
         self.passes += 1;
-        let node = TestNode { host: self.world.host(), checks_left: checks.into() };
+        let node =
+            TestNode { host: self.world.host(), checks_left: checks.into(), moves: RefCell::default() };
         // Each host counts its random numbers from zero.
         (0..self.passes * 1_000).for_each(|_| _ = node.host.random());
         let report = finish(self.synchroniser.pass(&node, Ok(self.server.clone()))).clone();

@@ -18,12 +18,15 @@ pub mod references;
 pub mod registration;
 mod removal;
 mod retirement;
+mod rights;
 pub mod single_sign_on;
 pub mod stored;
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use jid::BareJid;
+use serde::{Deserialize, Serialize};
 
 pub use self::access::Revocation;
 pub use self::creation::{invitation, register};
@@ -40,6 +43,7 @@ use crate::options::Options;
 use crate::runtime_settings::NodeBroadcast;
 use crate::sasl::Credentials;
 use crate::session::Order;
+use crate::site::{Location, SiteId};
 use crate::stanza::{Condition, Stanza, StanzaError};
 use crate::store::{FieldRange, Key, Query, Reply, StoreError, Write};
 use crate::upload::FileLocation;
@@ -80,6 +84,14 @@ pub trait AccountEnvironment {
     fn release_name(&self, _address: &BareJid) -> impl Future<Output = ()> {
         async {}
     }
+    /// Queries the store of another site. Only a node can.
+    fn query_site(&self, _site: SiteId, _query: Query) -> impl Future<Output = Result<Reply, StoreError>> {
+        async { Err(StoreError::Unavailable("only a running node reaches other sites".into())) }
+    }
+    /// Runs an operation at the site that has its data: see [`Operation::location`]. Only a node can.
+    fn operate(&self, _account: &BareJid, _operation: Operation) -> impl Future<Output = Outcome> {
+        async { Err(AccountError::Unconfirmed) }
+    }
     /// Deletes an uploaded file. Returns whether the file is gone.
     fn delete_file(&self, place: FileLocation) -> impl Future<Output = bool>;
     /// Whether [`AccountEnvironment::deliver`] reaches a cluster.
@@ -104,8 +116,8 @@ pub enum Message {
     Barrier,
 }
 
-/// An operation on one account.
-#[derive(Clone, Debug)]
+/// An operation on one account. It crosses links between sites as JSON.
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Operation {
     /// Creates the account. At most one of several simultaneous attempts succeeds.
     Create(Box<Credentials>),
@@ -123,6 +135,7 @@ pub enum Operation {
         device: String,
     },
     /// Marks an invitation to become a contact as used by this address (XEP-0379).
+    #[serde(skip)]
     Redeem(Token),
     /// Removes the credentials, and records that [`Operation::Purge`] must follow.
     Close,
@@ -130,6 +143,12 @@ pub enum Operation {
     Purge,
     /// Closes and purges the account.
     Remove,
+    /// Sets a field of the [settings](crate::runtime_settings::Settings) of the address's domain to this JSON, or removes it.
+    Configure(String, Option<String>),
+    /// Removes a closed account of another site from its groups and from the administrators.
+    RevokeRights,
+    /// Adds a new account of another site to the groups of its invitation.
+    JoinGroups(BTreeSet<String>),
 }
 
 /// The reason why an operation failed. The texts are for users and administrators.
@@ -222,6 +241,18 @@ impl From<AccountError> for StanzaError {
 pub type Outcome = Result<(), AccountError>;
 
 impl Operation {
+    /// The site at which the operation must run.
+    pub fn location(&self, account: &BareJid, options: &Options) -> Location {
+        match self {
+            Self::SetPassword(..) | Self::SetEnabled(_) | Self::Remove => options.location(account),
+            Self::Configure(..) | Self::RevokeRights | Self::JoinGroups(_) if !options.sites.is_primary() => {
+                Location::At(SiteId::PRIMARY)
+            }
+            // A new account lives where it is created. The session that has the data requests the other operations.
+            _ => Location::Here,
+        }
+    }
+
     /// Runs the operation.
     ///
     /// # Errors
@@ -242,6 +273,18 @@ impl Operation {
             }
             Self::Close => removal::close(host, account).await,
             Self::Purge => removal::purge(host, account).await,
+            Self::Configure(field, json) => {
+                rights::configure(host, account.domain().as_str(), &field, json).await
+            }
+            Self::RevokeRights => rights::revoke_all(host, account).await,
+            // The record of the account can still be on its way.
+            Self::JoinGroups(_)
+                if host.options().foreign_home(account).is_none()
+                    && host.exists(account).await?.is_none() =>
+            {
+                Err(AccountError::Unknown)
+            }
+            Self::JoinGroups(ids) => Ok(groups::invited::add(host, account, &ids).await?),
             Self::Remove => {
                 removal::close(host, account).await?;
                 removal::purge(host, account).await

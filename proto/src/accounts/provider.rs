@@ -1,6 +1,7 @@
 //! The requests to the provider of a domain's accounts, as data. The trait `Accounts` of `muster-actors` carries them out.
 
 use jid::BareJid;
+use serde::{Deserialize, Serialize};
 
 use crate::sasl::bearer::BearerSupport;
 use crate::sasl::upgrade::NewKeys;
@@ -41,7 +42,7 @@ impl Capabilities {
 }
 
 /// A subset of the accounts of a domain.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Selection {
     /// All accounts.
     All,
@@ -50,7 +51,7 @@ pub enum Selection {
 }
 
 /// A query of a machine. Each is answered with a [`crate::store::Reply`].
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AccountQuery {
     /// Whether the account exists. The answer is a `Document`: see [`super::records::exists`].
     Exists(BareJid),

@@ -6,14 +6,13 @@ use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use jid::BareJid;
 
 use super::lock::Lock;
-use super::records;
 use super::{
     AccountEnvironment, AccountError, Change, Message, Outcome, Pages, RETRY_DELAY, Revocation, fields,
     files, mirror, pubsub_upgrade, references, value,
 };
+use super::{Operation, records, rights};
 use crate::groups;
 use crate::options::HostKind;
-use crate::runtime_settings::NodeBroadcast;
 use crate::sasl::{Credentials, Hash};
 use crate::session::Order;
 use crate::stanza::{PresenceType, Stanza};
@@ -145,15 +144,10 @@ pub(super) async fn complete(host: &impl AccountEnvironment, address: &BareJid, 
     }
     files::discard(host, address).await?;
     let options = host.options();
-    // A node knows the administrators of the many domains that were added at run time. The command line reads them all.
-    let read = options.domains.iter().take_while(|domain| !domain.is_stored || !host.has_cluster());
-    for domain in read.chain(options.administered_by(address)) {
-        remove_administrator(host, address, &domain.name).await?;
-    }
-    if options.domains.administered_by(address).iter().any(|domain| domain.is_editable()) {
-        is_complete &=
-            host.has_cluster() && host.deliver(vec![Message::RemoveAdministrator(address.clone())]).await;
-    }
+    is_complete &= match options.sites.is_primary() {
+        true => rights::revoke_roles(host, address).await?,
+        false => host.operate(address, Operation::RevokeRights).await.is_ok(),
+    };
     // Nodes in the earlier layout are in no index.
     is_complete &= pubsub_upgrade::run(host, options.domains.configured()).await.is_ok();
     for name in [collection::MEMBERSHIPS, collection::PUBSUB_MEMBERSHIPS, collection::REFERENCES] {
@@ -257,29 +251,4 @@ fn notice(host: &impl AccountEnvironment, address: &BareJid, holder: &str) -> Op
         }
         _ => None,
     }
-}
-
-/// Removes the account from the administrators that a command has set (XEP-0133 §4.29).
-async fn remove_administrator(host: &impl AccountEnvironment, address: &BareJid, domain: &str) -> Outcome {
-    const FIELD: &str = "admins";
-    let key = || Key::new(collection::SETTINGS, domain);
-    let others = async || {
-        let stored = value(host, Query::Field(key(), FIELD.into())).await?.unwrap_or_default();
-        let mut admins: BTreeSet<String> = serde_json::from_slice(&stored).unwrap_or_default();
-        Ok::<_, StoreError>(admins.remove(address.as_str()).then(|| serde_json::json!(admins).to_string()))
-    };
-    if others().await?.is_none() {
-        return Ok(());
-    }
-    let lock = Lock::take(host, domain).await?;
-    let removed = async {
-        let Some(json) = others().await? else { return Ok(()) };
-        host.write(vec![Write::SetField(key(), FIELD.into(), json.clone().into_bytes())]).await?;
-        let changed = NodeBroadcast::Changed(domain.into(), FIELD.into(), Some(json.into()));
-        host.deliver(vec![Message::Broadcast(changed)]).await;
-        Ok(())
-    }
-    .await;
-    lock.release(host).await;
-    removed
 }

@@ -1,6 +1,7 @@
 //! Finds or creates the account of a user whom a token has identified.
 
 use jid::BareJid;
+use serde::{Deserialize, Serialize};
 
 use super::access::ATTEMPTS_MAX;
 use super::{AccountEnvironment, AccountError, Change, mirror};
@@ -8,7 +9,7 @@ use crate::sasl::bearer::BearerError;
 use crate::sasl::{Credentials, External, Source};
 
 /// The user of a valid token.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identity {
     /// The account that the token names.
     pub account: BareJid,

@@ -10,7 +10,7 @@ use jid::BareJid;
 use super::stored::{self, account_key, domains_key, groups_key, members_key, revisions_key};
 use super::{GROUPS_MAX, Group, GroupError, GroupId, Member, clean_name, invited};
 use crate::accounts::{AccountEnvironment, Lock, Message, fields};
-use crate::store::{FieldRange, Key, Query, StoreError, Write, collection};
+use crate::store::{FieldRange, Key, Query, Reply, StoreError, Write, collection};
 
 /// The number of members in one query or one batch of writes.
 const BATCH_SIZE: usize = 512;
@@ -134,7 +134,7 @@ async fn publish(host: &impl AccountEnvironment, id: &GroupId) -> Result<(), Sto
     Ok(())
 }
 
-/// The addresses that are no accounts of this domain.
+/// The addresses that are no accounts of this domain at any site.
 async fn missing_accounts(
     host: &impl AccountEnvironment,
     domain: &str,
@@ -143,7 +143,8 @@ async fn missing_accounts(
     let listed = stored::entries_of(host, (collection::ACCOUNTS, domain), addresses.iter().copied()).await?;
     let (listed, mut missing) = (BTreeMap::from_iter(listed), vec![]);
     for address in addresses.iter().copied().filter(|address| !listed.contains_key(address.as_str())) {
-        if address.domain().as_str() != domain || host.exists(address).await?.is_none() {
+        let is_elsewhere = host.options().foreign_home(address).is_some();
+        if address.domain().as_str() != domain || (!is_elsewhere && host.exists(address).await?.is_none()) {
             missing.push(address.clone());
         }
     }
@@ -161,8 +162,30 @@ async fn public_names(
         let part = |name: &str| entry.get(name).and_then(serde_json::Value::as_str).unwrap_or_default();
         Some((address, format!("{} {}", part("first"), part("last"))))
     };
-    let entries = stored::entries_of(host, (collection::DIRECTORY, domain), addresses.into_iter()).await?;
+    let mut by_home = BTreeMap::<_, BTreeSet<_>>::new();
+    for address in addresses {
+        by_home.entry(host.options().foreign_home(address)).or_default().insert(address.to_string());
+    }
+    let mut entries = vec![];
+    for (home, addresses) in by_home {
+        let query = Query::Fields(Key::new(collection::DIRECTORY, domain), addresses);
+        match home {
+            None => entries.extend(fields(host, query).await?),
+            // A member whose home does not answer has no name.
+            Some(home) => {
+                if let Ok(Reply::Map(found)) = host.query_site(home, query).await {
+                    entries.extend(found);
+                }
+            }
+        }
+    }
     Ok(entries.into_iter().filter_map(name).collect())
+}
+
+/// Refuses a change of the copy that another site than the primary one keeps.
+fn require_primary(host: &impl AccountEnvironment) -> Result<(), GroupError> {
+    let refusal = || GroupError::Invalid("Only the primary site changes shared groups.".into());
+    host.options().sites.is_primary().then_some(()).ok_or_else(refusal)
 }
 
 /// The name of the lock that serialises changes of the settings of a group. No address has this form.
@@ -230,6 +253,7 @@ async fn replace(
     id: &GroupId,
     new: Option<&Group>,
 ) -> Result<bool, GroupError> {
+    require_primary(host)?;
     let mut operation = Operation::new(host, id);
     if stored::get(host, id).await?.as_ref() == new {
         operation.finish().await?;
@@ -274,6 +298,7 @@ pub async fn change_members(
     add: &[Member],
     remove: &[BareJid],
 ) -> Result<MemberChanges, GroupError> {
+    require_primary(host)?;
     stored::get(host, id).await?.ok_or(GroupError::Unknown)?;
     let (mut operation, mut changes) = (Operation::new(host, id), MemberChanges::default());
     let add: BTreeMap<_, _> = add.iter().map(|member| (&member.address, member)).collect();
@@ -312,8 +337,11 @@ pub async fn set_members(
     change_members(host, id, &add, &remove).await
 }
 
-/// Removes a closed account from its groups.
+/// Removes a closed account from its groups. At another site than the primary one this has no effect.
 pub(crate) async fn leave_all(host: &impl AccountEnvironment, account: &BareJid) -> Result<(), StoreError> {
+    if !host.options().sites.is_primary() {
+        return Ok(());
+    }
     let index = fields(host, Query::Map(account_key(account))).await?;
     for (id, _) in &index {
         let id = GroupId::new(account.domain().as_str(), id);

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use jid::BareJid;
 
 use super::{Group, GroupError, GroupId, change_members, get};
-use crate::accounts::AccountEnvironment;
+use crate::accounts::{AccountEnvironment, Operation};
 use crate::store::{Key, StoreError, Write, collection};
 
 impl Group {
@@ -37,8 +37,27 @@ pub(super) fn read(field: &str, json: &[u8]) -> Option<(BareJid, BTreeSet<String
     Some((BareJid::stored(field.strip_prefix('\n')?).ok()?, serde_json::from_slice(json).ok()?))
 }
 
-/// Adds the account to those of the groups that still take invited users, and removes the record.
+/// Lets the account join the groups, and removes the record. The record stays while the primary site cannot be reached.
 pub(crate) async fn join(
+    host: &impl AccountEnvironment,
+    account: &BareJid,
+    groups: &BTreeSet<String>,
+) -> Result<(), StoreError> {
+    if groups.is_empty() {
+        return Ok(());
+    }
+    if host.options().sites.is_primary() {
+        add(host, account, groups).await?;
+    } else if (host.exists(account).await?.is_some() || host.options().foreign_home(account).is_some())
+        && host.operate(account, Operation::JoinGroups(groups.clone())).await.is_err()
+    {
+        return Ok(());
+    }
+    host.write(vec![Write::RemoveField(key(account), field(account))]).await
+}
+
+/// Adds the account to those of the groups that still take invited users.
+pub(crate) async fn add(
     host: &impl AccountEnvironment,
     account: &BareJid,
     groups: &BTreeSet<String>,
@@ -51,9 +70,5 @@ pub(crate) async fn join(
             return Err(error);
         }
     }
-    if groups.is_empty() {
-        Ok(())
-    } else {
-        host.write(vec![Write::RemoveField(key(account), field(account))]).await
-    }
+    Ok(())
 }

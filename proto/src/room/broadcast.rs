@@ -238,6 +238,7 @@ pub(super) fn traced(trace: Trace, effects: &mut [Effect<Room>]) {
             | Effect::Order(..)
             | Effect::Broadcast(..)
             | Effect::Operate(..)
+            | Effect::Gather(..)
             | Effect::CountOnlineUsers(..)
             | Effect::Connect(_) => {}
         }

@@ -118,6 +118,7 @@ impl Session {
             | Effect::DeriveKeys(..)
             | Effect::Broadcast(..)
             | Effect::Operate(..)
+            | Effect::Gather(..)
             | Effect::CountOnlineUsers(..) => false,
         };
         if out.effects[first..].iter().all(is_plain) {
@@ -138,6 +139,7 @@ impl Session {
                 Effect::DeriveKeys(password, then) => Effect::DeriveKeys(password, self.counted(then)),
                 Effect::Broadcast(what, then) => Effect::Broadcast(what, self.counted(then)),
                 Effect::Operate(account, what, then) => Effect::Operate(account, what, self.counted(then)),
+                Effect::Gather(read, then) => Effect::Gather(read, self.counted(then)),
                 Effect::CountOnlineUsers(domain, then) => {
                     Effect::CountOnlineUsers(domain, self.counted(then))
                 }

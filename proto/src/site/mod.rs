@@ -2,6 +2,7 @@
 //!
 //! Each site has its own view, leases and store. Every account and room has one home site, which stores and runs it.
 
+pub mod copy;
 pub mod entry;
 pub mod greeting;
 pub mod homes;
@@ -9,6 +10,7 @@ pub mod inbox;
 pub mod link;
 pub mod membership;
 pub mod outbox;
+pub mod reads;
 pub mod receipts;
 pub mod table;
 

@@ -8,12 +8,14 @@ use std::time::Duration;
 
 use jid::BareJid;
 
+use super::store::MemoryStore;
 use super::{Event, World};
 use crate::accounts::{AccountEnvironment, Change, Message, Operation, Outcome, stored};
 use crate::groups::{self, Affected, GroupId};
 use crate::machine::Timestamp;
 use crate::options::Options;
 use crate::sasl::Credentials;
+use crate::site::SiteId;
 use crate::store::{Query, Reply, StoreError, Write};
 use crate::upload::FileLocation;
 use crate::{room, session};
@@ -27,6 +29,8 @@ pub struct TestHost<'a> {
     pub has_cluster: bool,
     /// All receivers refuse their messages.
     pub is_overloaded: bool,
+    /// The store of every other site. `None`: no site can be reached.
+    pub other_site: Option<&'a MemoryStore>,
     /// The deleted files.
     pub deleted: RefCell<Vec<FileLocation>>,
 }
@@ -65,6 +69,7 @@ impl World {
             world: RefCell::new(self),
             has_cluster: true,
             is_overloaded: false,
+            other_site: None,
             deleted: RefCell::default(),
         }
     }
@@ -121,6 +126,10 @@ impl AccountEnvironment for TestHost<'_> {
 
     async fn change(&self, address: &BareJid, change: Change<'_>, related: Vec<Write>) -> Outcome {
         stored::apply(address, change, related, |query| self.query(query), |writes| self.write(writes)).await
+    }
+
+    async fn query_site(&self, _: SiteId, query: Query) -> Result<Reply, StoreError> {
+        self.other_site.ok_or_else(|| StoreError::Unavailable("the link is cut".into()))?.query(&query)
     }
 
     async fn delete_file(&self, place: FileLocation) -> bool {

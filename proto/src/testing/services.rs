@@ -55,6 +55,9 @@ impl World {
                     self.broadcast(what);
                     self.answer(event(table, address, then, 0));
                 }
+                Effect::Gather(read, then) => {
+                    self.answer(event(table, address, then, self.store.read(read.read).map(Into::into)))
+                }
                 Effect::CountOnlineUsers(domain, then) => {
                     self.answer(event(table, address, then, self.online_users(&domain)))
                 }

@@ -93,6 +93,10 @@ impl World {
                     let outcome = self.operate(&account, *operation);
                     self.continue_with(&address, then, outcome);
                 }
+                Effect::Gather(read, then) => {
+                    let gathered = self.store.read(read.read).map(Into::into);
+                    self.continue_with(&address, then, gathered);
+                }
                 Effect::CountOnlineUsers(domain, then) => {
                     self.continue_with(&address, then, self.online_users(&domain))
                 }
@@ -132,7 +136,10 @@ impl World {
                 Effect::Socket(socket, what) => self.send_to_socket(socket, what),
                 Effect::Order(account, order) => self.order(account, order),
                 Effect::Connect(connect) => self.connects.push(connect),
-                Effect::Broadcast(..) | Effect::Operate(..) | Effect::CountOnlineUsers(..) => {
+                Effect::Broadcast(..)
+                | Effect::Operate(..)
+                | Effect::Gather(..)
+                | Effect::CountOnlineUsers(..) => {
                     panic!("not for rooms")
                 }
             }

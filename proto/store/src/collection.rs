@@ -59,6 +59,8 @@ pub const SETTINGS: Collection = "settings";
 pub const DOMAINS: Collection = "domains";
 /// Log of the owner `cluster`: the names of the last changed [`DOMAINS`], as JSON. The ids count from 1.
 pub const DOMAIN_CHANGES: Collection = "domain-changes";
+/// Map of the owner `cluster`: the removed [`DOMAINS`] whose data this site has erased, value = the time of their creation.
+pub const ERASED_DOMAINS: Collection = "erased-domains";
 /// Map of an account: one field per persistent room that counts for it (bare JID), value empty. Rooms write it.
 pub const PERSISTENT_ROOMS: Collection = "persistent-rooms";
 /// Map of a domain: the state of the synchronisation with its directory, and requests of administrators, value JSON.
@@ -170,6 +172,7 @@ pub const ALL: &[Collection] = &[
     CREDENTIALS,
     DOMAINS,
     DOMAIN_CHANGES,
+    ERASED_DOMAINS,
     ACCOUNTS,
     DISABLED,
     ROSTER,

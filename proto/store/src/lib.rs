@@ -59,7 +59,7 @@ impl Key {
 }
 
 /// A query to the store. Answers arrive in the order of one owner's queries and writes.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Query {
     /// The value of a document.
     Document(Key),
@@ -83,7 +83,7 @@ pub enum Query {
 }
 
 /// A range of the entries of a log. The reply has them in ascending order of id, also if `newest` is set.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Page {
     /// Only entries with a greater id.
     pub after: Option<u64>,
@@ -131,7 +131,7 @@ impl Size {
 }
 
 /// A range of the fields of a map, in the order of their names.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FieldRange {
     /// Only names with this prefix.
     pub prefix: String,

@@ -259,5 +259,7 @@ pub const MARKERS: &str = "urn:xmpp:chat-markers:0";
 pub const HINTS: &str = "urn:xmpp:hints";
 /// Room Activity Indicators (XEP-0437).
 pub const RAI: &str = "urn:xmpp:rai:0";
+/// Names a site whose part of a list is missing.
+pub const UNANSWERED: &str = "urn:muster:unanswered:0";
 /// Internal queries to accounts and rooms, for administrators. Clients cannot send them.
 pub const INSPECTION: &str = "urn:muster:inspection:0";

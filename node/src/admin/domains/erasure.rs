@@ -1,6 +1,7 @@
 //! Erases the data of removed domains. The owner of a domain's name on the ring does it, and every step can be repeated.
 //!
 //! The record of the domain goes last. So another node continues after a crash, and the name is not free before.
+//! Each site erases its own part. The primary site removes the record after all others have finished.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,9 +10,10 @@ use futures_util::future::{join_all, try_join_all};
 use jid::{BareJid, Jid};
 use muster_actors::System;
 use muster_actors::storage::Batch;
-use muster_proto::accounts::{self, AccountError, AccountQuery, Operation, Selection};
+use muster_proto::accounts::{self, AccountEnvironment, AccountError, AccountQuery, Operation, Selection};
 use muster_proto::domains::DomainState;
 use muster_proto::options::Domain;
+use muster_proto::site::copy;
 use muster_proto::stanza::{IqType, Stanza};
 use muster_proto::store::{Collection, FieldRange, Key, Page, Query, Reply, Write, collection};
 use muster_proto::xml::{Build, el};
@@ -78,12 +80,18 @@ impl Erasure<'_> {
 
     async fn run(&self) -> Result<(), DomainError> {
         let (Domain { name, conference, pubsub, .. }, host) = (self.domain, self.admin.system.accounts());
+        let is_primary = host.options().sites.is_primary();
+        if self.is_finished(&host.query(self.progress()).await?) {
+            return if is_primary { self.remove_record().await } else { Ok(()) };
+        }
         if !self.admin.notify().await {
             return Err(unfinished("a node has not confirmed the removal"));
         }
         self.check()?;
-        groups::remove_all(&host, name).await.map_err(unfinished)?;
-        self.revoke_rooms().await?;
+        if is_primary {
+            groups::remove_all(&host, name).await.map_err(unfinished)?;
+            self.revoke_rooms().await?;
+        }
         self.drain(collection::ROOMS, conference, async |room, _| self.destroy_room(room).await).await?;
         self.drain(collection::PUBSUB_NODES, pubsub, async |_, listing| self.delete_node(listing).await)
             .await?;
@@ -98,9 +106,37 @@ impl Erasure<'_> {
             return Err(unfinished("the removal of an account is not complete"));
         }
         self.hand_over_files().await?;
-        self.revoke_rights().await?;
+        if is_primary {
+            self.revoke_rights().await?;
+        }
         for (owner, _) in self.domain.hosts() {
-            self.write(removals(owner)).await?;
+            let mut writes = removals(owner);
+            writes.retain(|write| is_primary || !copy::OF_DOMAIN.contains(&write.key().collection));
+            self.write(writes).await?;
+        }
+        if !host.options().sites.is_enabled() {
+            return self.remove_record().await;
+        }
+        let created = self.created.to_string().into_bytes();
+        self.write(vec![Write::SetField(self.progress().key().clone(), name.clone(), created)]).await
+    }
+
+    /// The query whose reply shows whether a site has erased its part.
+    fn progress(&self) -> Query {
+        Query::Field(Key::new(collection::ERASED_DOMAINS, "cluster"), self.domain.name.clone())
+    }
+
+    fn is_finished(&self, progress: &Reply) -> bool {
+        *progress == Reply::Document(Some(self.created.to_string().into_bytes()))
+    }
+
+    /// Frees the name, unless another site still has data of the domain.
+    async fn remove_record(&self) -> Result<(), DomainError> {
+        let (name, host) = (&self.domain.name, self.admin.system.accounts());
+        for (site, _) in host.options().sites.table().iter().flat_map(|table| table.peers()) {
+            if !host.query_site(site, self.progress()).await.is_ok_and(|it| self.is_finished(&it)) {
+                return Ok(());
+            }
         }
         self.admin.change(name, |record| Ok(record.filter(|record| record.created != self.created))).await?;
         tracing::info!(target: "muster::audit", domain = name, "the data of a removed domain is erased");

@@ -101,7 +101,7 @@ pub(crate) async fn run(
 }
 
 /// Starts the tasks that need the actors.
-fn start_tasks(system: &System, config: &Config, shared: &Shared) -> Result<(), StartError> {
+fn start_tasks(system: &System, config: &Config, shared: &Arc<Shared>) -> Result<(), StartError> {
     if let Some(files) = &system.options().upload {
         system.delete_files_with(file_store::deleter(config, files));
     }
@@ -112,6 +112,7 @@ fn start_tasks(system: &System, config: &Config, shared: &Shared) -> Result<(), 
         actix_rt::spawn(members_file::remove_unlisted(system.clone(), file.clone()));
     }
     shared.set_system(system.clone());
+    actix_rt::spawn(http::forwarding::serve(system.site_calls(), system.clone(), shared.clone()));
     events::start(system, config);
     actix_rt::spawn(crate::runtime::accounts::cancellations::run(system.clone(), config.node.id.clone()));
     actix_rt::spawn(shared.stored_domains.clone().follow(system.clone()));

@@ -20,6 +20,7 @@ use serde::Deserialize;
 
 use self::view::Notice;
 use super::api::{self, ApiError};
+use super::forwarding::at_home;
 use super::site::{self, Site};
 use super::sso::{self, DomainQuery, host_cookie, is_same_secret, redirect};
 use super::state::Shared;
@@ -30,8 +31,38 @@ pub(super) const PATH: &str = "/account";
 const COOKIE: &str = "muster-account";
 
 pub(super) fn routes(app: &mut ServiceConfig) {
-    app.route(PATH, super::page::route().to(page)).route(PATH, web::post().to(submit));
+    app.route(PATH, at_home(super::page::route().to(page), account));
+    app.route(PATH, at_home(web::post().to(submit), account));
     app.service(web::redirect(format!("{PATH}/"), PATH));
+}
+
+/// The account that a request logs in to, or else that of its session.
+fn account(request: &HttpRequest, system: &System, body: &str) -> Option<BareJid> {
+    let field = |name: &str| url::form_urlencoded::parse(body.as_bytes()).find(|(key, _)| key == name);
+    let Some((_, name)) = field("jid") else {
+        return Some(token(request, request.app_data::<Data<Site>>()?)?.account);
+    };
+    let query = Query::<DomainQuery>::from_query(request.query_string()).ok()?;
+    named_account(request, system, query.domain.as_deref(), name.trim())
+}
+
+/// The account with the address or the user name that a user has typed.
+fn named_account(
+    request: &HttpRequest,
+    system: &System,
+    domain: Option<&str>,
+    name: &str,
+) -> Option<BareJid> {
+    match sso::page_domains(request, system, domain).first().filter(|_| !name.contains('@')) {
+        Some(domain) => BareJid::of(name, domain).ok(),
+        None => BareJid::new(name).ok(),
+    }
+}
+
+/// The token in the cookie of a request.
+fn token(request: &HttpRequest, site: &Site) -> Option<SessionToken> {
+    let cookie = request.cookie(host_cookie(site, COOKIE, String::new(), 0).name())?;
+    SessionToken::parse(cookie.value()).map(SessionToken::for_account_page)
 }
 
 /// A submitted form.
@@ -60,11 +91,7 @@ pub(super) fn confidential_peer(request: &HttpRequest, site: &Site) -> Option<Ip
 }
 
 /// A login with a password on this page, for the login history.
-pub(super) fn attempt<'a>(
-    request: &'a HttpRequest,
-    account: &'a BareJid,
-    address: IpAddr,
-) -> LoginAttempt<'a> {
+fn attempt<'a>(request: &'a HttpRequest, account: &'a BareJid, address: IpAddr) -> LoginAttempt<'a> {
     let client = site::header_text(request.headers(), USER_AGENT);
     LoginAttempt { account, address, transport: "account page", mechanism: "password", client }
 }
@@ -121,9 +148,7 @@ async fn submit(
 impl Visit {
     /// The session of this browser with its account.
     async fn session(&self) -> Result<Option<(SessionToken, Credentials)>, ApiError> {
-        let cookie = self.request.cookie(host_cookie(&self.site, COOKIE, String::new(), 0).name());
-        let token = cookie.and_then(|cookie| SessionToken::parse(cookie.value()));
-        let Some(token) = token.map(SessionToken::for_account_page) else { return Ok(None) };
+        let Some(token) = token(&self.request, &self.site) else { return Ok(None) };
         // The account is read first. So a password that changes after the check of the session also stops the change.
         let found = self.system.providers().exists(&token.account).await?;
         let validity = self.shared.admin.sessions.check(self.system.providers(), &token, now()).await?;
@@ -201,12 +226,8 @@ impl Visit {
             let text = "a device password cannot open this page; use your main password or single sign-on";
             return Err(ApiError::new(StatusCode::UNAUTHORIZED, text));
         }
-        let domains = sso::page_domains(&self.request, &self.system, self.domain.as_deref());
-        let account = match domains.first().filter(|_| !name.contains('@')) {
-            Some(domain) => BareJid::of(name, domain),
-            None => BareJid::new(name),
-        };
-        let account = account.map_err(|_| ApiError::bad_request("this is not a chat address"))?;
+        let account = named_account(&self.request, &self.system, self.domain.as_deref(), name);
+        let account = account.ok_or_else(|| ApiError::bad_request("this is not a chat address"))?;
         self.require_active(&account)?;
         let attempt = attempt(&self.request, &account, peer);
         let found = api::authenticate(&self.system, &attempt, password).await?;

@@ -21,8 +21,9 @@ use serde::Deserialize;
 
 use super::caller::{Caller, Credential};
 use super::error::ApiError;
-use super::{Operation, Scope, ScopeLevel, sessions};
+use super::{Operation, Scope, ScopeLevel, placement, sessions};
 use crate::config::{Config, tokens};
+use crate::http::forwarding::Forwarded;
 use crate::http::state::Shared;
 
 /// The rate limit of each caller: 200 requests per second, with a burst of the same size.
@@ -90,9 +91,10 @@ pub(super) async fn check(
     };
     let authorization = authorize(&caller, scope, extent, request.request()).await;
     request.extensions_mut().insert(caller.clone());
+    let sender = caller.clone();
     let answer = async move {
         match authorization {
-            Ok(()) => next.call(request).await.map(ServiceResponse::map_into_boxed_body),
+            Ok(()) => placement::dispatch(operation, &sender, request, next).await,
             Err(refused) => Ok(request.into_response(refused.error_response())),
         }
     };
@@ -139,6 +141,10 @@ async fn admit(scope: Scope, request: &HttpRequest) -> Result<Caller, ApiError> 
 }
 
 async fn identify(shared: &Shared, scope: Scope, request: &HttpRequest) -> Result<Credential, ApiError> {
+    let forwarded = request.extensions().get::<Forwarded>().and_then(|forwarded| forwarded.0.clone());
+    if let Some(caller) = forwarded {
+        return Ok(caller.into());
+    }
     let header = |name: &str| request.headers().get(name).and_then(|value| value.to_str().ok());
     if let Some(presented) = header(AUTHORIZATION.as_str()).and_then(|value| value.strip_prefix("Bearer ")) {
         return identify_token(shared, presented.trim());

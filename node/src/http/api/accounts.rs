@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use actix_web::HttpRequest;
 use actix_web::web::{Bytes, Data, Json, Path, Query, ReqData};
 use futures_util::future::try_join_all;
 use jid::BareJid;
@@ -23,14 +24,19 @@ use utoipa::{IntoParams, ToSchema};
 use super::caller::Caller;
 use super::connections::{Cursor, DomainFilter};
 use super::error::{ApiError, check_stanza};
+use super::placement::{find_site, named_site};
 use super::{ApiResult, Created, Done, WithStatus};
 use crate::admin::password_links::{self, PasswordLink};
+use crate::admin::site_calls::{Call, own_name};
 use crate::admin::users::{self, UserError, Users};
+use crate::http::forwarding::{self, is_forwarded};
 use crate::http::state::Shared;
 
 /// The default and the maximum number of entries on one page.
 pub(super) const PAGE: usize = 50;
 pub(super) const PAGE_MAX: usize = 1_000;
+/// The number of lines of an import that one call passes to another site.
+const LINES_PER_CALL: usize = 500;
 
 /// A new account.
 #[derive(Serialize, Deserialize, ToSchema)]
@@ -39,6 +45,9 @@ pub struct NewAccount {
     pub jid: String,
     /// The password in clear text.
     pub password: String,
+    /// The home site. Default: the site that is asked.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub site: Option<String>,
 }
 
 /// The filter of a list of accounts.
@@ -71,11 +80,17 @@ pub(super) struct AccountPage {
     accounts: Vec<ListedAccount>,
     /// The value of `after` for the next page.
     next: Option<String>,
+    /// The sites that have not answered. Their entries are missing. Omitted if there are none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    unanswered_sites: Vec<String>,
 }
 
 #[derive(Serialize, ToSchema)]
 struct ListedAccount {
     jid: String,
+    /// The home site. Omitted if the cluster is no site.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    site: Option<String>,
     enabled: bool,
     /// The number of stored messages; only with `waiting`.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -97,6 +112,9 @@ pub(super) struct ImportResult {
 #[derive(Serialize, Deserialize, ToSchema)]
 pub(super) struct Account {
     jid: String,
+    /// The home site. Omitted if the cluster is no site.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    site: Option<String>,
     enabled: bool,
     /// The system that manages the account: `ldap`, `oidc`, `jwt` or `http`. Null for a local account.
     source: Option<String>,
@@ -195,7 +213,12 @@ pub(super) async fn list(
     let queries: Vec<_> = disabled.into_iter().zip(found.iter().map(messages)).collect();
     let mut accounts = Vec::new();
     for (jid, (disabled, messages)) in found.iter().zip(queries) {
-        let mut account = ListedAccount { jid: jid.clone(), enabled: !disabled, messages: None };
+        let mut account = ListedAccount {
+            jid: jid.clone(),
+            site: own_name(system.options()),
+            enabled: !disabled,
+            messages: None,
+        };
         if let Some(messages) = messages {
             // An entry can be older than the last message that was fetched or removed.
             let Reply::Count(count @ 1..) = messages.await? else { continue };
@@ -203,7 +226,7 @@ pub(super) async fn list(
         }
         accounts.push(account);
     }
-    Ok(Json(AccountPage { accounts, next }))
+    Ok(Json(AccountPage { accounts, next, unanswered_sites: vec![] }))
 }
 
 pub(super) async fn create(
@@ -212,11 +235,13 @@ pub(super) async fn create(
     account: Json<NewAccount>,
 ) -> Created<Address> {
     caller.authorize(&account.jid)?;
+    account.site.as_deref().map(|name| find_site(shared.options(), name)).transpose()?;
     let jid = users(&shared)?.1.add(&account.jid, &account.password).await?;
     Ok(WithStatus(Address { jid: jid.to_string() }))
 }
 
 pub(super) async fn import(
+    request: HttpRequest,
     caller: ReqData<Caller>,
     shared: Data<Shared>,
     text: Bytes,
@@ -224,7 +249,28 @@ pub(super) async fn import(
     let text = std::str::from_utf8(&text).map_err(|_| ApiError::bad_request("the file is not UTF-8"))?;
     let accounts = users::parse_accounts(text)?;
     accounts.iter().try_for_each(|(jid, _)| caller.authorize(jid))?;
-    let added = users(&shared)?.1.import(accounts).await?;
+    let ((system, users), options, added) = (users(&shared)?, shared.options(), accounts.len());
+    let (me, mut by_site) = (options.sites.me(), BTreeMap::<_, Vec<_>>::new());
+    let for_new = named_site(options, &request)?.unwrap_or(me);
+    for (jid, secret) in accounts {
+        let home = BareJid::new(&jid).ok().and_then(|address| options.home_record(&address));
+        by_site.entry(home.map_or(for_new, |record| record.home)).or_default().push((jid, secret));
+    }
+    users.import(by_site.remove(&me).unwrap_or_default()).await?;
+    if is_forwarded(&request) && !by_site.is_empty() {
+        return Err(ApiError::unavailable("an account has just changed its home; please repeat the import"));
+    }
+    for (site, accounts) in by_site {
+        for lines in accounts.chunks(LINES_PER_CALL) {
+            let text = lines.iter().map(|(jid, secret)| format!("{jid} {secret}\n")).collect();
+            let mut call = forwarding::call(&request, text, Some(caller.known()));
+            if let Call::Http(_, call) = &mut call {
+                // The query can name another site.
+                call.uri = request.path().to_owned();
+            }
+            forwarding::send(&system, site, &call).await?.into_result()?;
+        }
+    }
     Ok(Json(ImportResult { added }))
 }
 
@@ -242,6 +288,7 @@ pub(super) async fn show(
     let mut account: Value = inspect(&system, &jid, "account").await?;
     name_nodes(&system, &mut account["clients"]);
     account["jid"] = jid.as_str().into();
+    account["site"] = own_name(system.options()).into();
     account["enabled"] = (!system.providers().is_disabled(&jid).await?).into();
     let external = system.providers().exists(&jid).await?.and_then(|found| found.external);
     account["source"] = json!(external.map(|external| external.source));

@@ -13,6 +13,7 @@ use muster_proto::options::Options;
 
 use super::error::ApiError;
 use crate::admin::sessions::SessionToken;
+use crate::admin::site_calls::KnownCaller;
 
 /// The number of addresses in one line of the audit log. A larger change has several lines.
 const SUBJECTS_PER_LINE: usize = 100;
@@ -24,6 +25,18 @@ pub(super) enum Credential {
     Token { name: String, scopes: Vec<Scope> },
     /// A session of the dashboard.
     Session(SessionToken),
+}
+
+impl From<KnownCaller> for Credential {
+    fn from(caller: KnownCaller) -> Self {
+        match caller {
+            KnownCaller::Token(name, names) => {
+                let is_named = |scope: &Scope| names.iter().any(|name| name == scope.name());
+                Self::Token { name, scopes: Scope::ALL.into_iter().filter(is_named).collect() }
+            }
+            KnownCaller::Account(account) => Self::Session(SessionToken::new(account)),
+        }
+    }
 }
 
 /// The sender of one request.
@@ -56,6 +69,16 @@ impl Caller {
         match &self.credential {
             Credential::Token { .. } => None,
             Credential::Session(session) => Some(session),
+        }
+    }
+
+    /// The caller without its secret, for another site.
+    pub(super) fn known(&self) -> KnownCaller {
+        match &self.credential {
+            Credential::Token { name, scopes } => {
+                KnownCaller::Token(name.clone(), scopes.iter().map(|scope| scope.name().to_owned()).collect())
+            }
+            Credential::Session(session) => KnownCaller::Account(session.account.clone()),
         }
     }
 

@@ -14,6 +14,7 @@ use super::caller::Caller;
 use super::error::ApiError;
 use super::{ApiResult, system};
 use crate::admin::rpc::{Topic, query_all_with};
+use crate::admin::site_calls::own_name;
 use crate::http::state::Shared;
 
 /// The parameters of a page in a list that is sorted by address.
@@ -44,13 +45,19 @@ pub(super) struct OnlinePage {
     total: usize,
     /// The value of `after` for the next page.
     next: Option<String>,
-    /// The nodes that have not answered. Their accounts are missing.
+    /// The nodes that have not answered, as `SITE/NODE` at other sites. Their accounts are missing.
     unanswered: Vec<String>,
+    /// The sites that have not answered. Their entries are missing. Omitted if there are none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    unanswered_sites: Vec<String>,
 }
 
 #[derive(Serialize, ToSchema)]
 struct OnlineUser {
     jid: String,
+    /// The home site. Omitted if the cluster is no site.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    site: Option<String>,
     sessions: usize,
     /// The number of sessions that have lost their connection and can be resumed.
     resumable: usize,
@@ -162,12 +169,13 @@ pub(super) async fn online(
         let OnlineAccount { sessions, resumable, nodes, since, is_guest: guest } = account;
         let holders = members.iter().filter(|seen| nodes.contains(&seen.member.incarnation.0));
         let nodes: BTreeSet<_> = holders.map(|seen| seen.member.node.to_string()).collect();
-        (jid.clone(), OnlineUser { jid, sessions, resumable, nodes: Vec::from_iter(nodes), since, guest })
+        let (nodes, site) = (Vec::from_iter(nodes), own_name(shared.options()));
+        (jid.clone(), OnlineUser { jid, site, sessions, resumable, nodes, since, guest })
     };
     let total = answers.iter().map(|(_, (total, _))| total).sum();
     let (accounts, next) =
         cursor.page(answers.into_iter().flat_map(|(_, (_, page))| page).map(user).collect());
-    Ok(Json(OnlinePage { accounts, total, next, unanswered }))
+    Ok(Json(OnlinePage { accounts, total, next, unanswered, unanswered_sites: vec![] }))
 }
 
 pub(super) async fn servers(shared: Data<Shared>, cursor: Query<Cursor>) -> ApiResult<PeerPage> {

@@ -11,6 +11,7 @@ use muster_proto::store::StoreError;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::admin::site_calls::HttpReply;
 use crate::admin::users::UserError;
 
 /// The body of an error: a readable description.
@@ -40,8 +41,26 @@ impl ApiError {
         Self::new(StatusCode::NOT_FOUND, error)
     }
 
+    pub(crate) fn unavailable(error: impl Into<String>) -> Self {
+        Self::new(StatusCode::SERVICE_UNAVAILABLE, error)
+    }
+
     pub(crate) fn starting() -> Self {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, "the node is still starting")
+    }
+}
+
+impl HttpReply {
+    /// The body of a successful response of another site, or its error.
+    pub(super) fn into_result(self) -> Result<String, ApiError> {
+        let status = StatusCode::from_u16(self.status).unwrap_or(StatusCode::BAD_GATEWAY);
+        if status.is_success() {
+            return Ok(self.body);
+        }
+        Err(ApiError::new(
+            status,
+            serde_json::from_str::<Refusal>(&self.body).map_or(self.body.clone(), |it| it.error),
+        ))
     }
 }
 
@@ -106,7 +125,9 @@ pub(super) fn check_stanza(answer: Stanza) -> Result<Stanza, ApiError> {
     let status = match condition {
         "item-not-found" => StatusCode::NOT_FOUND,
         "conflict" => StatusCode::CONFLICT,
-        "resource-constraint" | "internal-server-error" => StatusCode::SERVICE_UNAVAILABLE,
+        "resource-constraint" | "internal-server-error" | "remote-server-timeout" => {
+            StatusCode::SERVICE_UNAVAILABLE
+        }
         _ => StatusCode::BAD_REQUEST,
     };
     let text = error.children().find(|child| child.name() == "text").map(|text| text.text());

@@ -21,6 +21,7 @@ mod invitations;
 mod messages;
 mod network;
 mod openapi;
+mod placement;
 mod processes;
 mod room_admin;
 mod rooms;
@@ -47,7 +48,7 @@ pub use accounts::NewAccount;
 pub(super) use error::ApiError;
 pub use error::Refusal;
 pub(crate) use messages::SentMessages;
-pub(super) use sessions::{authenticate, begin_session};
+pub(super) use sessions::{authenticate, begin_session, end_session, log_in_here, session_cookie};
 
 /// The path of the API.
 pub(crate) const PATH: &str = "/api/v1";

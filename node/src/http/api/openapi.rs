@@ -19,7 +19,7 @@ const JSON: &str = "application/json";
     info(
         title = "Muster",
         version = "1",
-        description = "Administration and messages over HTTP. Any node answers for the whole cluster. Fields may be added within version 1."
+        description = "Administration and messages over HTTP. Any node answers for the whole cluster. With sites, the parameter `site` runs a call at the site of that name. Fields may be added within version 1."
     ),
     servers((url = "/api/v1"))
 )]

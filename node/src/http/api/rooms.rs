@@ -15,7 +15,9 @@ use super::accounts::{Address, inspect, read_page};
 use super::caller::Caller;
 use super::connections::{Cursor, DomainFilter};
 use super::error::{ApiError, check_stanza};
+use super::placement::find_site;
 use super::{ApiResult, Created, Done, WithStatus, system};
+use crate::admin::site_calls::own_name;
 use crate::http::state::Shared;
 
 /// A new room.
@@ -28,6 +30,8 @@ pub(super) struct NewRoom {
     owner: Option<String>,
     public: Option<bool>,
     members_only: Option<bool>,
+    /// The home site. Default: the site that is asked.
+    site: Option<String>,
 }
 
 /// A page of rooms.
@@ -36,11 +40,17 @@ pub(super) struct RoomPage {
     rooms: Vec<ListedRoom>,
     /// The value of `after` for the next page.
     next: Option<String>,
+    /// The sites that have not answered. Their entries are missing. Omitted if there are none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    unanswered_sites: Vec<String>,
 }
 
 #[derive(Serialize, ToSchema)]
 struct ListedRoom {
     jid: String,
+    /// The home site. Omitted if the cluster is no site.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    site: Option<String>,
     name: String,
     public: bool,
     open: bool,
@@ -49,6 +59,9 @@ struct ListedRoom {
 #[derive(Serialize, Deserialize, ToSchema)]
 pub(super) struct Room {
     jid: String,
+    /// The home site. Omitted if the cluster is no site.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    site: Option<String>,
     name: String,
     description: String,
     subject: Option<String>,
@@ -107,14 +120,14 @@ pub(super) async fn list(
     for (jid, listing) in found.iter().zip(queries) {
         let Reply::Document(Some(listing)) = listing.await? else { continue };
         let Listing { name, public, is_open: open, .. } = Listing::from_json(&listing);
-        rooms.push(ListedRoom { jid: jid.clone(), name, public, open });
+        rooms.push(ListedRoom { jid: jid.clone(), site: own_name(system.options()), name, public, open });
     }
-    Ok(Json(RoomPage { rooms, next }))
+    Ok(Json(RoomPage { rooms, next, unanswered_sites: vec![] }))
 }
 
 pub(super) async fn show(shared: Data<Shared>, jid: Path<String>) -> ApiResult<Room> {
     let room = room(&shared, &jid)?;
-    Ok(Json(inspect(&system(&shared)?, &room, "room").await?))
+    Ok(Json(Room { site: own_name(shared.options()), ..inspect(&system(&shared)?, &room, "room").await? }))
 }
 
 pub(super) async fn create(
@@ -124,6 +137,7 @@ pub(super) async fn create(
 ) -> Created<Address> {
     let room = room(&shared, &new.jid)?;
     caller.authorize(room.as_str())?;
+    new.site.as_deref().map(|name| find_site(shared.options(), name)).transpose()?;
     let owner = new.owner.as_deref().map(BareJid::new).transpose();
     let owner =
         owner.map_err(|error| ApiError::bad_request(format!("the owner is not an address: {error}")))?;

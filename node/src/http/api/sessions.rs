@@ -2,7 +2,6 @@
 
 use actix_web::cookie::{Cookie, SameSite, time};
 use actix_web::http::StatusCode;
-use actix_web::http::header::USER_AGENT;
 use actix_web::web::{Data, Json, ReqData};
 use actix_web::{CustomizeResponder, HttpRequest, Responder};
 use jid::BareJid;
@@ -18,9 +17,10 @@ use super::error::ApiError;
 use super::{ApiResult, Done, Scope};
 use crate::admin::rpc::{Topic, query_all};
 use crate::admin::sessions::{SESSION_SECONDS, SessionToken, Validity};
+use crate::admin::site_calls::{Call, Origin, other_home};
 use crate::config::Service;
-use crate::http::Site;
 use crate::http::state::Shared;
+use crate::http::{Site, forwarding};
 
 pub(super) const COOKIE: &str = "muster-admin";
 
@@ -39,7 +39,15 @@ pub(super) async fn current(
         .and_then(|cookie| SessionToken::parse(cookie.value()))
         .ok_or_else(unauthorized)?;
     let system = shared.system().ok_or_else(ApiError::starting)?;
-    match shared.admin.sessions.check(system.providers(), &token, now()).await? {
+    let validity = match other_home(system.options(), &token.account).map_err(ApiError::unavailable)? {
+        None => shared.admin.sessions.check(system.providers(), &token, now()).await?,
+        Some(_) if !system.options().has_role(&token.account) => Validity::Ended,
+        Some(home) => {
+            let checked = Call::CheckSession(token.to_string()).send(&system.accounts(), home).await;
+            checked.map_err(ApiError::unavailable)?
+        }
+    };
+    match validity {
         Validity::Ended => Err(unauthorized()),
         Validity::Cached if scope != Scope::Read => {
             let why = "the dashboard cannot make changes while the store is unavailable";
@@ -83,10 +91,10 @@ pub(super) async fn log_in(
 ) -> WithCookie<Session> {
     let peer = request.peer_addr().map(|peer| peer.ip());
     let peer = peer.filter(|peer| site.serves(Service::Dashboard) && (site.is_secure || peer.is_loopback()));
-    let Some(peer) = peer else {
+    if peer.is_none() {
         let why = "passwords are not accepted here: the listener needs TLS and \"dashboard\" in serves";
         return Err(ApiError::new(StatusCode::FORBIDDEN, why));
-    };
+    }
     let LoginRequest { jid, password } = login.into_inner();
     let jid = match site.domain_of(request.head()).or_else(|| shared.options().domains.first()) {
         Some(domain) if !jid.contains('@') => format!("{jid}@{}", domain.name),
@@ -94,27 +102,38 @@ pub(super) async fn log_in(
     };
     let account = BareJid::new(&jid).map_err(|_| wrong_credentials())?;
     let system = shared.system().ok_or_else(ApiError::starting)?;
-    let client = request.headers().get(USER_AGENT).and_then(|value| value.to_str().ok());
-    let attempt = LoginAttempt {
-        account: &account,
-        address: peer,
-        transport: "dashboard",
-        mechanism: "password",
-        client,
+    let origin = forwarding::origin(&request);
+    let token = match other_home(system.options(), &account).map_err(ApiError::unavailable)? {
+        None => log_in_here(&shared, &origin, &account, &password).await?,
+        Some(home) => {
+            let reply = forwarding::send(&system, home, &Call::LogIn(origin, account, password)).await?;
+            SessionToken::parse(&reply.into_result()?).ok_or_else(wrong_credentials)?
+        }
     };
-    let credentials = authenticate(&system, &attempt, &password).await?;
-    let (token, cookie) = begin_session(&shared, &site, &attempt, &credentials).await?;
+    let cookie = session_cookie(&token, &site);
     let caller = Caller::new(Credential::Session(token), Scope::Read, shared.access.options.clone());
     Ok(Json(describe_session(&caller, &shared, &site)).customize().add_cookie(&cookie))
+}
+
+/// Checks the password of an account whose home is this site, and begins its session.
+pub(crate) async fn log_in_here(
+    shared: &Shared,
+    origin: &Origin,
+    account: &BareJid,
+    password: &str,
+) -> Result<SessionToken, ApiError> {
+    let (address, client) = (origin.address.ok_or_else(wrong_credentials)?, origin.software.as_deref());
+    let attempt = LoginAttempt { account, address, transport: "dashboard", mechanism: "password", client };
+    let credentials = authenticate(&super::system(shared)?, &attempt, password).await?;
+    begin_session(shared, &attempt, &credentials).await
 }
 
 /// Begins the session of an authenticated user, if the user is an administrator.
 pub(crate) async fn begin_session(
     shared: &Shared,
-    site: &Site,
     attempt: &LoginAttempt<'_>,
     credentials: &Credentials,
-) -> Result<(SessionToken, Cookie<'static>), ApiError> {
+) -> Result<SessionToken, ApiError> {
     let (system, account) = (shared.system().ok_or_else(ApiError::starting)?, attempt.account);
     if let Some(why) = system.options().unavailability(account.domain().as_str()) {
         return Err(ApiError::new(StatusCode::FORBIDDEN, why));
@@ -133,8 +152,20 @@ pub(crate) async fn begin_session(
     }
     shared.admin.sessions.begin(&*system.storage(), &token, credentials, now()).await?;
     system.record_login(attempt, LoginResult::Succeeded);
-    let cookie = cookie(token.to_string(), SESSION_SECONDS.into(), site.is_secure);
-    Ok((token, cookie))
+    Ok(token)
+}
+
+/// The cookie of a new session.
+pub(crate) fn session_cookie(token: &SessionToken, site: &Site) -> Cookie<'static> {
+    cookie(token.to_string(), SESSION_SECONDS.into(), site.is_secure)
+}
+
+/// Ends the session of an account whose home is this site.
+pub(crate) async fn end_session(shared: &Shared, session: &SessionToken) -> Result<(), ApiError> {
+    let system = super::system(shared)?;
+    shared.admin.sessions.end(&*system.storage(), session).await?;
+    query_all::<()>(&system, Topic::Logout).await;
+    Ok(())
 }
 
 /// Checks a password within the rate limits. Only the login history gets the reason of a failure.
@@ -212,8 +243,13 @@ pub(super) async fn log_out(
 ) -> WithCookie<Done> {
     if let Some(session) = caller.session() {
         let system = shared.system().ok_or_else(ApiError::starting)?;
-        shared.admin.sessions.end(&*system.storage(), session).await?;
-        query_all::<()>(&system, Topic::Logout).await;
+        match other_home(system.options(), &session.account).map_err(ApiError::unavailable)? {
+            None => end_session(&shared, session).await?,
+            Some(home) => {
+                let ended = Call::EndSession(session.to_string()).send::<()>(&system.accounts(), home).await;
+                ended.map_err(ApiError::unavailable)?;
+            }
+        }
     }
     Ok(Json(Done {}).customize().add_cookie(&cookie(String::new(), 0, site.is_secure)))
 }

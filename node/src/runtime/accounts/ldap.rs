@@ -104,6 +104,10 @@ impl AccountSource for LdapSource {
         })
     }
 
+    async fn site_of(&self, address: &BareJid) -> Result<Option<String>, Refusal> {
+        Ok(if let Lookup::Found { user, .. } = self.find(address).await? { user.site } else { None })
+    }
+
     async fn has_user(&self, address: &BareJid) -> Result<bool, Refusal> {
         Ok(!matches!(self.find(address).await?, Lookup::Absent(_)))
     }

@@ -3,10 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use muster_actors::System;
 use muster_actors::storage::{Batch, Storage};
 use muster_proto::store::{Key, Query, Reply, StoreError, Write, collection};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use tokio::sync::Semaphore;
 
 use crate::runtime::certificates::{Names, RenewalStatus};
 use crate::runtime::sealing::SealingKey;
@@ -82,12 +84,19 @@ async fn field(storage: &dyn Storage, owner: &str, name: &str) -> Result<Option<
     }
 }
 
-/// The answer to the challenge with this token (RFC 8555 §8.3), if the challenge is open.
-pub(crate) async fn key_authorization(
-    storage: &dyn Storage,
-    token: &str,
-) -> Result<Option<Vec<u8>>, StoreError> {
-    field(storage, CHALLENGES, token).await
+/// The answer to the challenge with this token (RFC 8555 §8.3), if the challenge is open at any site.
+pub(crate) async fn key_authorization(system: &System, token: &str) -> Result<Option<Vec<u8>>, StoreError> {
+    /// Anybody can request a challenge, so only few requests at once reach the other sites.
+    static LOOKUPS: Semaphore = Semaphore::const_new(8);
+    let own = field(&*system.storage(), CHALLENGES, token).await?;
+    if own.is_some() || !system.options().sites.is_enabled() {
+        return Ok(own);
+    }
+    let _permit = LOOKUPS.acquire().await;
+    match system.gather(Query::Field(key(CHALLENGES), token.to_owned()).into()).await?.reply {
+        Reply::Document(answer) => Ok(answer),
+        _ => Ok(None),
+    }
 }
 
 /// Asks the node that renews to try now.

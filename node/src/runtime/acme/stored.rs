@@ -41,6 +41,10 @@ impl Renewer {
         certificates: &Certificates,
         round: &mut Round,
     ) -> Result<(), StoreError> {
+        // The other sites copy these certificates with the records of the domains.
+        if !self.system.options().sites.is_primary() {
+            return Ok(());
+        }
         let members: Vec<_> = self.system.members().into_iter().map(|seen| seen.member).collect();
         let Some(me) = members.iter().find(|member| member.node.as_str() == self.node) else { return Ok(()) };
         if round.announced != me.incarnation.0 {

@@ -16,6 +16,7 @@ use muster_actors::{AccountProviders, System};
 use muster_proto::accounts::{AccountError, with_lock};
 use muster_proto::domains::DomainState;
 use muster_proto::options::Domain;
+use muster_proto::site::SiteId;
 use muster_proto::store::StoreError;
 
 use super::certificates::{Certificate, Certificates, Source};
@@ -235,6 +236,10 @@ impl StoredDomains {
         name: &str,
         edit: impl FnOnce(Option<DomainRecord>) -> Result<Option<DomainRecord>, E>,
     ) -> Result<(), E> {
+        if let Some(table) = system.options().sites.table().filter(|table| table.me != SiteId::PRIMARY) {
+            let why = format!("only the primary site changes domains; ask {}", table.name(SiteId::PRIMARY));
+            return Err(AccountError::Site(why).into());
+        }
         let _turn = self.turn.lock().await;
         let write = async {
             let position = self.read_changes().await.map_err(AccountError::from)?;

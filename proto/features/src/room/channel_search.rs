@@ -9,9 +9,10 @@ use minidom::Element;
 use muster_proto::form::{Field, Form, FormKind, invalid_value};
 use muster_proto::handler;
 use muster_proto::hooks::{AddressKind, Cx, Feature, Hooks, IqAnswer, Responder, Spec};
-use muster_proto::machine::{Out, Timestamp, store_error};
+use muster_proto::machine::{Env, Out, Read, store_error};
 use muster_proto::ns;
 use muster_proto::room::Listing;
+use muster_proto::site::reads::{Gathered, unanswered_elements};
 use muster_proto::stanza::{Condition, ErrorType, IqType, Stanza, StanzaError};
 use muster_proto::store::{Key, Query, Reply, collection};
 use muster_proto::xml::{Build, el};
@@ -125,21 +126,23 @@ fn answer<M: Responder>(
 ) -> IqAnswer {
     let service = iq.to.as_ref().map(|to| to.domain().as_str()).unwrap_or_default();
     let (directory, numbers) = (Key::new(collection::ROOMS, service), occupants::key(service));
-    let with_numbers = move |iq: Stanza, numbers: Fields, out: &mut Out<M>| {
-        read(directory, iq, out, move |iq, rooms, now, out| {
+    let with_numbers = move |iq: Stanza, numbers: Fields, env: &Env<'_>, out: &mut Out<M>| {
+        read(directory, iq, env, out, move |iq, rooms, unanswered, env, out| {
             let room = |(address, json): (String, Vec<u8>)| PublicRoom {
                 listing: Listing::from_json(&json),
-                occupants: numbers.get(&address).map_or(0, |json| occupants::read(json, now)),
+                occupants: numbers.get(&address).map_or(0, |json| occupants::read(json, env.now)),
                 sort_key: address.clone(),
                 address,
             };
             let public = rooms.into_iter().map(room).filter(|room| room.listing.public);
-            out.route(iq.result(Some(&write(public.collect()))));
+            out.route(iq.result(Some(&write(public.collect()).children_of(unanswered_elements(unanswered)))));
         });
     };
     match counts {
-        true => read(numbers, iq.clone(), cx.out, |iq, numbers, _, out| with_numbers(iq, numbers, out)),
-        false => with_numbers(iq.clone(), Fields::new(), cx.out),
+        true => read(numbers, iq.clone(), cx.env, cx.out, |iq, numbers, _, env, out| {
+            with_numbers(iq, numbers, env, out)
+        }),
+        false => with_numbers(iq.clone(), Fields::new(), cx.env, cx.out),
     }
     IqAnswer::Deferred
 }
@@ -147,23 +150,28 @@ fn answer<M: Responder>(
 /// The fields of a stored map, by the address of the room.
 type Fields = BTreeMap<String, Vec<u8>>;
 
-/// Reads a map for a request, and charges the requester.
+/// Reads a map of all sites for a request, and charges the requester. `then` also gets the sites that have not answered.
 fn read<M: Responder>(
     key: Key,
     iq: Stanza,
+    env: &Env<'_>,
     out: &mut Out<M>,
-    then: impl FnOnce(Stanza, Fields, Timestamp, &mut Out<M>) + Send + 'static,
+    then: impl FnOnce(Stanza, Fields, &[String], &Env<'_>, &mut Out<M>) + Send + 'static,
 ) {
-    out.query(Query::Map(key), move |responder, reply, env, out| match reply {
-        Ok(Reply::Map(rooms)) => {
-            if let Some((session, _)) = responder.account_mut(out) {
-                session.charge_work((rooms.len() / ROOMS_PER_POINT) as u64, env);
+    out.gather(
+        Read::Store(Query::Map(key)),
+        env.options,
+        move |responder, gathered, env, out| match gathered {
+            Ok(Gathered { reply: Reply::Map(rooms), unanswered }) => {
+                if let Some((session, _)) = responder.account_mut(out) {
+                    session.charge_work((rooms.len() / ROOMS_PER_POINT) as u64, env);
+                }
+                then(iq, rooms.into_iter().collect(), &unanswered, env, out);
             }
-            then(iq, rooms.into_iter().collect(), env.now, out);
-        }
-        Ok(_) => out.refuse(&iq, Condition::InternalServerError),
-        Err(error) => out.refuse(&iq, store_error(&error)),
-    });
+            Ok(_) => out.refuse(&iq, Condition::InternalServerError),
+            Err(error) => out.refuse(&iq, store_error(&error)),
+        },
+    );
 }
 
 /// Lists the rooms for disco#items. A client that requests no page gets the first one.

@@ -2,15 +2,18 @@
 //!
 //! The directory only yields candidates. Each of them is asked for its vCard, so a search shows nothing that the vCard hides.
 
+use std::sync::{Arc, Mutex, PoisonError};
+
 use jid::BareJid;
 use minidom::Element;
 use muster_proto::accounts::{AccountQuery, Selection};
 use muster_proto::form::Form;
 use muster_proto::hooks::{AddressKind, Cx, Feature, Hooks, IqAnswer, Responder, Spec};
-use muster_proto::machine::{Env, Out, store_error};
+use muster_proto::machine::{Env, Out, Read, store_error};
 use muster_proto::ns;
 use muster_proto::options::Options;
 use muster_proto::session::Session;
+use muster_proto::site::reads::{Gathered, SiteRead, has_word, unanswered_elements};
 use muster_proto::stanza::{Condition, ErrorType, IqType, Kind, Stanza, StanzaError};
 use muster_proto::store::{FieldRange, Key, Query, Reply, Write, collection};
 use muster_proto::xml::{Build, el};
@@ -24,6 +27,8 @@ const RESULTS_MAX: usize = 100;
 const ENTRIES_PER_POINT: usize = 20;
 /// Points for the check of one candidate.
 const CHECK_POINTS: u64 = 2;
+/// With sites, so many candidates are asked at once, because each answer can take a round trip.
+const CHECKS_AT_ONCE: usize = 25;
 /// Longest entry, in characters.
 const CHARS_MAX: usize = 100;
 
@@ -53,9 +58,7 @@ impl Entry {
     fn matches(&self, wanted: &[(&str, String)]) -> bool {
         wanted.iter().all(|(name, text)| {
             let written = self.fields().into_iter().find(|(field, _)| field == name);
-            let written = written.map(|(_, written)| written.to_lowercase()).unwrap_or_default();
-            written.starts_with(text.as_str())
-                || written.split(' ').any(|word| word.starts_with(text.as_str()))
+            written.is_some_and(|(_, written)| has_word(written, text))
         })
     }
 
@@ -129,13 +132,18 @@ fn handle_search(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaErr
     // Users without a vCard are found by their user names.
     let prefix = text("nick").filter(|_| wanted.len() == 1);
     let (iq, has_form) = (iq.clone(), form.is_some());
-    cx.out.query(Query::Map(directory(&domain.name)), move |session, reply, env, out| match reply {
-        Ok(Reply::Map(all)) => {
+    let words = wanted.iter().map(|(name, text)| ((*name).to_owned(), text.clone())).collect();
+    let read = SiteRead { read: Query::Map(directory(&domain.name)).into(), words };
+    cx.out.gather(read, cx.env.options, move |session, gathered, env, out| match gathered {
+        Ok(Gathered { reply: Reply::Map(all), unanswered }) => {
             let read = (all.len() / ENTRIES_PER_POINT) as u64;
             let candidates = candidates(all, &wanted);
             session.charge_work(read + candidates.len() as u64 * CHECK_POINTS, env);
-            let candidates = candidates.into_iter();
-            Search { iq, has_form, wanted, prefix, candidates, found: vec![] }.check_next(session, env, out);
+            let checks = if env.options.sites.is_enabled() { CHECKS_AT_ONCE } else { 1 };
+            let (candidates, found) = (candidates.into_iter(), vec![]);
+            let search = Search { iq, has_form, wanted, prefix, candidates, found, unanswered, checks };
+            let search = Arc::new(Mutex::new(Some(search)));
+            (0..checks).for_each(|_| check_next(search.clone(), session, env, out));
         }
         Ok(_) => out.refuse(&iq, Condition::InternalServerError),
         Err(error) => out.refuse(&iq, store_error(&error)),
@@ -157,55 +165,91 @@ struct Search {
     prefix: Option<String>,
     candidates: std::vec::IntoIter<BareJid>,
     found: Vec<(String, Entry)>,
+    /// The sites whose users can be missing.
+    unanswered: Vec<String>,
+    /// The number of sequences of [`check_next`] that have not ended.
+    checks: usize,
+}
+
+/// A search that its checks share. `None`: it has ended.
+type SharedSearch = Arc<Mutex<Option<Search>>>;
+
+/// Asks the next candidate for its vCard, in the name of the user who searches. The last check finishes the search.
+fn check_next(shared: SharedSearch, session: &mut Session, env: &Env<'_>, out: &mut Out<Session>) {
+    let mut state = shared.lock().unwrap_or_else(PoisonError::into_inner);
+    let Some(search) = state.as_mut() else { return };
+    // The answer of a blocked account would never arrive.
+    let is_blocked = |account: &BareJid| env.features.hides_presence(session, account);
+    let Some(account) = search.candidates.find(|account| !is_blocked(account)) else {
+        search.checks -= 1;
+        if let Some(search) = state.take_if(|search| search.checks == 0) {
+            search.finish(session, env, out);
+        }
+        return;
+    };
+    drop(state);
+    let request = el("vCard", ns::VCARD).child(el("query", ns::SEARCH));
+    session.request(
+        IqType::Get,
+        account.clone().into(),
+        &request,
+        env,
+        out,
+        move |session, answer, env, out| {
+            let mut state = shared.lock().unwrap_or_else(PoisonError::into_inner);
+            if let Some(search) = state.take_if(|search| !search.add(&account, answer, env.options)) {
+                let error = Condition::ResourceConstraint.text("The search failed. Please try again later.");
+                out.refuse(&search.iq, error.of_type(ErrorType::Wait));
+            }
+            drop(state);
+            check_next(shared, session, env, out);
+        },
+    );
 }
 
 impl Search {
-    /// Asks the next candidate for its vCard, in the name of the user who searches.
-    fn check_next(mut self, session: &mut Session, env: &Env<'_>, out: &mut Out<Session>) {
-        // The answer of a blocked account would never arrive.
-        let is_blocked = |account: &BareJid| env.features.hides_presence(session, account);
-        let Some(account) = self.candidates.find(|account| !is_blocked(account)) else {
-            return self.finish(session, out);
+    /// Notes the answer of a candidate. Returns `false` if an account of this site has given none.
+    fn add(&mut self, account: &BareJid, answer: Option<&Stanza>, options: &Options) -> bool {
+        let is_temporary = |error: Element| error.attr("type") == Some("wait");
+        let Some(answer) = answer.filter(|it| !it.child("error", ns::CLIENT).is_some_and(is_temporary))
+        else {
+            let Some((home, table)) = options.foreign_home(account).zip(options.sites.table()) else {
+                return false;
+            };
+            self.unanswered.push(table.name(home).to_owned());
+            return true;
         };
-        let request = el("vCard", ns::VCARD).child(el("query", ns::SEARCH));
-        session.request(
-            IqType::Get,
-            account.clone().into(),
-            &request,
-            env,
-            out,
-            move |session, answer, env, out| {
-                let is_temporary = |error: Element| error.attr("type") == Some("wait");
-                let Some(answer) =
-                    answer.filter(|it| !it.child("error", ns::CLIENT).is_some_and(is_temporary))
-                else {
-                    let error =
-                        Condition::ResourceConstraint.text("The search failed. Please try again later.");
-                    return out.refuse(&self.iq, error.of_type(ErrorType::Wait));
-                };
-                let entry = answer.child("vCard", ns::VCARD).map(|vcard| Entry::of(&vcard));
-                let entry = entry.filter(|entry| entry.matches(&self.wanted));
-                self.found.extend(entry.map(|entry| (account.to_string(), entry)));
-                self.check_next(session, env, out);
-            },
-        );
+        let entry = answer.child("vCard", ns::VCARD).map(|vcard| Entry::of(&vcard));
+        let entry = entry.filter(|entry| entry.matches(&self.wanted));
+        self.found.extend(entry.map(|entry| (account.to_string(), entry)));
+        true
     }
 
-    fn finish(self, session: &Session, out: &mut Out<Session>) {
-        let Self { iq, has_form, prefix, found, .. } = self;
-        let Some(prefix) = prefix else { return out.route(iq.result(Some(&result(&found, has_form)))) };
+    fn finish(mut self, session: &Session, env: &Env<'_>, out: &mut Out<Session>) {
+        self.found.sort_by(|(one, _), (other, _)| one.cmp(other));
+        let Some(prefix) = self.prefix.take() else { return self.answer(out) };
         let names = FieldRange { prefix, limit: RESULTS_MAX, ..FieldRange::default() };
         let domain = session.address.domain().to_string();
-        let disabled = AccountQuery::List(domain.clone(), Selection::Disabled, names.clone());
-        out.query(AccountQuery::List(domain, Selection::All, names), move |_, reply, _, out| match reply {
-            Ok(named) => out.query(disabled, move |_, reply, _, out| match reply {
+        let [all, disabled] = [Selection::All, Selection::Disabled]
+            .map(|selection| Read::Accounts(AccountQuery::List(domain.clone(), selection, names.clone())));
+        out.gather(all, env.options, move |_, named, env, out| match named {
+            Ok(named) => out.gather(disabled, env.options, move |_, disabled, _, out| match disabled {
                 Ok(disabled) => {
-                    out.route(iq.result(Some(&result(&with_names(found, named, disabled), has_form))))
+                    self.unanswered.extend([named.unanswered, disabled.unanswered].concat());
+                    self.found = with_names(std::mem::take(&mut self.found), named.reply, disabled.reply);
+                    self.answer(out);
                 }
-                Err(error) => out.refuse(&iq, store_error(&error)),
+                Err(error) => out.refuse(&self.iq, store_error(&error)),
             }),
-            Err(error) => out.refuse(&iq, store_error(&error)),
+            Err(error) => out.refuse(&self.iq, store_error(&error)),
         });
+    }
+
+    fn answer(mut self, out: &mut Out<Session>) {
+        self.unanswered.sort();
+        self.unanswered.dedup();
+        let result = result(&self.found, self.has_form).children_of(unanswered_elements(&self.unanswered));
+        out.route(self.iq.result(Some(&result)));
     }
 }
 

@@ -4,6 +4,7 @@
 
 mod connections;
 mod invariants;
+mod shared;
 
 use std::time::Duration;
 

@@ -170,6 +170,7 @@ impl<M: Responder> Command<M> for EndSession {
         // A full JID names one session, a bare one all of that account.
         let jids = jids_in(form)?;
         let accounts = jids.iter().map(|jid| call.account(jid)).collect::<Result<Vec<_>, _>>()?;
+        accounts.iter().try_for_each(|account| call.require_reachable(account, cx.env))?;
         // The response is sent first, because the requester's session may be one of those that end.
         call.complete("The sessions are being ended.", cx.out);
         for (account, jid) in accounts.into_iter().zip(jids) {

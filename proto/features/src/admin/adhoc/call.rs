@@ -8,7 +8,7 @@ use muster_proto::hooks::{Cx, Responder, State};
 use muster_proto::machine::{Env, Machine, Out, Timestamp, store_error};
 use muster_proto::ns;
 use muster_proto::sasl::Hash;
-use muster_proto::stanza::{Condition, Stanza, StanzaError};
+use muster_proto::stanza::{Condition, ErrorType, Stanza, StanzaError};
 use muster_proto::store::StoreError;
 use muster_proto::xml::{Build, el};
 use serde::{Deserialize, Serialize};
@@ -110,6 +110,16 @@ impl Call {
         is_account.then(|| jid.to_bare()).ok_or_else(refusal)
     }
 
+    /// Refuses a command about an account whose home cannot be reached.
+    pub(super) fn require_reachable(&self, account: &BareJid, env: &Env<'_>) -> Result<(), StanzaError> {
+        let home = env.options.home(account);
+        let Some(table) = env.options.sites.table().filter(|_| env.options.sites.is_down(home)) else {
+            return Ok(());
+        };
+        let text = format!("The site {} cannot be reached now. Please try again later.", table.name(home));
+        Err(Condition::RemoteServerTimeout.text(text).of_type(ErrorType::Wait))
+    }
+
     /// Sends the client a form to fill in.
     pub(super) fn send_form(&self, form: &Form, cx: &mut Cx<'_, '_, impl Responder>) {
         let until = Timestamp(cx.env.now.0 + LIFETIME_MS);
@@ -140,6 +150,18 @@ impl Call {
     /// Completes the command with a result.
     pub(super) fn report(&self, result: Element, out: &mut Out<impl Machine>) {
         self.answer("completed", [result], out);
+    }
+
+    /// Completes the command with a result, and with a warning if the parts of some sites are missing.
+    pub(super) fn report_of_sites(
+        &self,
+        result: Element,
+        unanswered: &[String],
+        out: &mut Out<impl Machine>,
+    ) {
+        let warning = format!("The result lacks the sites that did not answer: {}.", unanswered.join(", "));
+        let warning = (!unanswered.is_empty()).then(|| note("warn", &warning));
+        self.answer("completed", warning.into_iter().chain([result]), out);
     }
 
     /// Completes the command with an error note (§3.6).

@@ -1,4 +1,4 @@
-//! Commands that list connected users (XEP-0133 §4.15 to §4.17, §4.20 to §4.22). Every node is asked.
+//! Commands that list connected users (XEP-0133 §4.15 to §4.17, §4.20 to §4.22). Every node of every site is asked.
 
 use muster_proto::form::{Field, FieldKind, Form, FormKind};
 use muster_proto::hooks::{Cx, Responder};
@@ -93,9 +93,10 @@ impl<M: Responder> Command<M> for Online {
         let max = max_items(form)?;
         let this = *self;
         let domain = call.domain().into();
-        let then = Box::new(move |_: &mut M, users: OnlineUsers, _: &Env<'_>, out: &mut Out<M>| {
+        let then = Box::new(move |_: &mut M, mut users: OnlineUsers, _: &Env<'_>, out: &mut Out<M>| {
+            let unanswered = std::mem::take(&mut users.unanswered);
             let result = Form::new(FormKind::Result, ns::ADMIN).field(this.field(users, max));
-            call.report(result.to_element(), out);
+            call.report_of_sites(result.to_element(), &unanswered, out);
         });
         cx.out.effects.push(Effect::CountOnlineUsers(domain, then));
         Ok(())

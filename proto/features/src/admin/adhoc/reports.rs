@@ -75,17 +75,18 @@ fn result() -> Form {
     Form::new(FormKind::Result, ns::ADMIN)
 }
 
-/// Queries the store, and completes the command with the result of `show`. `show` returns `None` for an unexpected type of reply.
+/// Queries the stores of the sites, and completes the command with the result of `show`. `show` returns `None` for an unexpected type of reply.
 fn report(
     cx: &mut Cx<'_, '_, impl Responder>,
     call: Call,
     query: impl Into<Read>,
     show: impl FnOnce(Reply) -> Option<Element> + Send + 'static,
 ) {
-    cx.out.query(query, move |_, reply, _, out| {
+    let read: Read = query.into();
+    cx.out.gather(read, cx.env.options, move |_, gathered, _, out| {
         let unexpected = || StoreError::Failed("unexpected type of reply".into());
-        match reply.and_then(|reply| show(reply).ok_or_else(unexpected)) {
-            Ok(result) => call.report(result, out),
+        match gathered.and_then(|all| Ok((show(all.reply).ok_or_else(unexpected)?, all.unanswered))) {
+            Ok((result, unanswered)) => call.report_of_sites(result, &unanswered, out),
             Err(error) => call.store_failed(&error, out),
         }
     });
@@ -152,6 +153,7 @@ impl<M: Responder> Command<M> for ShowRoster {
             return Err(bad_request("bad-payload").text("One roster at a time."));
         };
         let (roster, account) = (Key::new(collection::ROSTER, account.as_str()), account.clone());
+        call.require_reachable(&account, cx.env)?;
         let lists = cx.env.options.groups.visible(&account, cx.env.options);
         report(cx, call, Query::Map(roster), move |reply| {
             let Reply::Map(fields) = reply else { return None };

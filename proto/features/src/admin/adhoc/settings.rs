@@ -2,15 +2,16 @@
 
 use std::collections::BTreeSet;
 
+use jid::BareJid;
 use minidom::Element;
+use muster_proto::accounts::{AccountError, Operation};
 use muster_proto::form::{Field, FieldKind, Form, FormKind};
 use muster_proto::hooks::{Cx, Responder};
 use muster_proto::machine::{Env, Out};
 use muster_proto::ns;
 use muster_proto::options::Domain;
-use muster_proto::runtime_settings::{LIST_MAX, NodeBroadcast, Settings};
+use muster_proto::runtime_settings::{LIST_MAX, Settings};
 use muster_proto::stanza::StanzaError;
-use muster_proto::store::{Key, Write, collection};
 
 use super::call::Call;
 use super::{Command, bad_request, form};
@@ -63,7 +64,7 @@ fn result(var: &str, values: impl IntoIterator<Item = String>) -> Option<Element
     (!field.values.is_empty()).then(|| Form::new(FormKind::Result, ns::ADMIN).field(field).to_element())
 }
 
-/// Stores a field of the settings, and answers when it is in force on every node.
+/// Stores a field of the settings at the primary site, and answers when it is in force on every node.
 pub(super) fn change(
     call: Call,
     field: &'static str,
@@ -71,24 +72,18 @@ pub(super) fn change(
     result: Option<Element>,
     out: &mut Out<impl Responder>,
 ) {
-    let key = Key::new(collection::SETTINGS, call.domain());
-    let write = match &json {
-        Some(json) => Write::SetField(key, field.to_owned(), json.clone().into_bytes()),
-        None => Write::RemoveField(key, field.to_owned()),
+    let Ok(domain) = BareJid::stored(call.domain()) else {
+        return call.fail("The domain is not valid.", out);
     };
-    out.store(vec![write], move |_, reply, _, out| {
-        if let Err(error) = reply {
-            return call.store_failed(&error, out);
-        }
-        let changed = NodeBroadcast::Changed(call.domain().into(), field.into(), json.map(Into::into));
-        out.broadcast(changed, move |_, unconfirmed, _, out| match (unconfirmed, result) {
-            (0, Some(result)) => call.report(result, out),
-            (0, None) => call.complete("Done.", out),
-            _ => call.warn(
-                "The change is stored, but not all nodes have confirmed it. They apply it within a minute.",
-                out,
-            ),
-        });
+    out.operate(domain, Operation::Configure(field.into(), json), move |_, outcome, _, out| match (outcome, result) {
+        (Ok(()), Some(result)) => call.report(result, out),
+        (Ok(()), None) => call.complete("Done.", out),
+        (Err(AccountError::Unconfirmed), _) => call.warn(
+            "The change is stored, but not all nodes have confirmed it. They apply it within a minute after they can be reached.",
+            out,
+        ),
+        (Err(AccountError::Store(error)), _) => call.store_failed(&error, out),
+        (Err(error), _) => call.fail(&error.to_string(), out),
     });
 }
 

@@ -8,7 +8,7 @@ use muster_proto::authorization::Scope;
 use muster_proto::datetime;
 use muster_proto::form::{Field, FieldKind, Form, FormKind};
 use muster_proto::hooks::{Cx, IqAnswer, Responder};
-use muster_proto::machine::{Env, Out};
+use muster_proto::machine::{Env, Out, Read};
 use muster_proto::ns;
 use muster_proto::options::Domain;
 use muster_proto::stanza::{Condition, IqType, Kind, Stanza, StanzaError};
@@ -98,6 +98,7 @@ impl<M: Responder> Command<M> for LastLogin {
         if accounts.len() > ACCOUNTS_MAX {
             return Err(bad_request("bad-payload").text(format!("{ACCOUNTS_MAX} accounts at a time.")));
         }
+        accounts.iter().try_for_each(|account| call.require_reachable(account, cx.env))?;
         let found = CollectedReports { remaining: accounts, accounts: vec![], times: vec![], call };
         found.query_next(cx.session, cx.env, cx.out);
         Ok(())
@@ -161,17 +162,20 @@ impl<M: Responder> Command<M> for Statistics {
         let account = named.pop_first().filter(|_| named.is_empty());
         let account =
             account.ok_or_else(|| bad_request("bad-payload").text("Please name exactly one account."))?;
-        let count = |name| Query::Count(Key::new(name, account.as_str()));
+        call.require_reachable(&account, cx.env)?;
+        let count = |name| Read::Store(Query::Count(Key::new(name, account.as_str())));
         let (contacts, waiting) = (count(collection::ROSTER), count(collection::OFFLINE));
-        query_account(&account.clone(), cx.session, cx.env, cx.out, move |info, _, _, out| {
+        query_account(&account.clone(), cx.session, cx.env, cx.out, move |info, _, env, out| {
             let Some(info) = info else { return call.fail(&format!("{account} does not exist."), out) };
-            out.query(contacts, move |_, contacts, _, out| {
-                out.query(waiting, move |_, waiting, _, out| match (contacts, waiting) {
-                    (Ok(Reply::Count(contacts)), Ok(Reply::Count(waiting))) => {
-                        call.report(report(contacts, waiting, info), out);
+            out.gather(contacts, env.options, move |_, contacts, env, out| {
+                out.gather(waiting, env.options, move |_, waiting, _, out| {
+                    match (contacts.map(|it| it.reply), waiting.map(|it| it.reply)) {
+                        (Ok(Reply::Count(contacts)), Ok(Reply::Count(waiting))) => {
+                            call.report(report(contacts, waiting, info), out);
+                        }
+                        (Err(error), _) | (_, Err(error)) => call.store_failed(&error, out),
+                        _ => call.fail("The store is unavailable.", out),
                     }
-                    (Err(error), _) | (_, Err(error)) => call.store_failed(&error, out),
-                    _ => call.fail("The store is unavailable.", out),
                 });
             });
         });

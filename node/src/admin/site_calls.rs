@@ -1,0 +1,103 @@
+//! Calls of the HTTP server of one site to that of another. They cross the link as JSON, and the called site trusts them.
+
+use std::net::IpAddr;
+
+use jid::BareJid;
+use muster_actors::{AccountHost, is_moving};
+use muster_proto::accounts::single_sign_on::Identity;
+use muster_proto::options::Options;
+use muster_proto::site::{Location, SiteId};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+/// A call, with the type of its result.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Call {
+    /// A request to the API or for a page. Gives an [`HttpReply`].
+    Http(Origin, HttpCall),
+    /// A login to the dashboard with an address and a password. Gives an [`HttpReply`] whose body is the token of the session.
+    LogIn(Origin, BareJid, String),
+    /// Ends a single sign-on, and opens this page at this URL. Gives an [`HttpReply`].
+    SignOn(Origin, Identity, Value, String),
+    /// Gives the validity of the session with this token.
+    CheckSession(String),
+    /// Ends the session with this token.
+    EndSession(String),
+    /// Gives the fingerprint of an account's credentials for this token, or null without an account.
+    Fingerprint(BareJid, String),
+    /// The called site copies the changes of the primary site, and its nodes apply them.
+    CopyChanges,
+}
+
+/// The client of the calling site.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Origin {
+    /// `None`: the client uses the Unix socket.
+    pub(crate) address: Option<IpAddr>,
+    /// Whether the client uses TLS.
+    pub(crate) is_secure: bool,
+    /// The header `User-Agent`.
+    pub(crate) software: Option<String>,
+}
+
+/// An HTTP request.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct HttpCall {
+    pub(crate) method: String,
+    /// The path and the query.
+    pub(crate) uri: String,
+    pub(crate) headers: Vec<(String, String)>,
+    pub(crate) body: String,
+    /// The caller of the API, whom the calling site has authenticated. A page checks its own cookie.
+    pub(crate) caller: Option<KnownCaller>,
+}
+
+/// An authenticated caller of the API.
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum KnownCaller {
+    /// The name of a token, and the names of its scopes.
+    Token(String, Vec<String>),
+    /// An administrator.
+    Account(BareJid),
+}
+
+/// An HTTP response.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct HttpReply {
+    pub(crate) status: u16,
+    pub(crate) headers: Vec<(String, String)>,
+    pub(crate) body: String,
+}
+
+impl Call {
+    /// Sends the call. The error is a text for users, which names a site that cannot be reached.
+    pub(crate) async fn send<T: DeserializeOwned>(
+        &self,
+        host: &AccountHost,
+        site: SiteId,
+    ) -> Result<T, String> {
+        let result = host.call_site(site, json!(self)).await?;
+        serde_json::from_value(result)
+            .map_err(|error| format!("The answer of the other site is invalid: {error}"))
+    }
+}
+
+/// The site that answers for an address. `None`: this one.
+///
+/// # Errors
+/// The address is moving.
+pub(crate) fn other_home(options: &Options, address: &BareJid) -> Result<Option<SiteId>, String> {
+    match options.location(address) {
+        Location::Here => Ok(None),
+        Location::At(site) => Ok(Some(site)),
+        Location::Moving => Err(is_moving(address)),
+    }
+}
+
+/// The name of this site. `None`: the cluster is no site.
+pub(crate) fn own_name(options: &Options) -> Option<String> {
+    options.sites.table().map(|table| table.name(table.me).to_owned())
+}

@@ -1,0 +1,237 @@
+//! Passes requests to the site that has their data, and answers those that other sites pass on.
+//!
+//! A forwarded request runs through the same routes as any other. It is never forwarded again.
+
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use actix_http::{BoxedPayloadStream, Payload, Request};
+use actix_service::{ServiceExt, ServiceFactory, boxed, map_config};
+use actix_web::body::{self, BoxBody, MessageBody};
+use actix_web::dev::{AppConfig, ServiceRequest, ServiceResponse};
+use actix_web::http::StatusCode;
+use actix_web::http::header::{HOST, HeaderName, HeaderValue, USER_AGENT};
+use actix_web::middleware::{Next, from_fn};
+use actix_web::web::{self, Bytes, Data};
+use actix_web::{App, Error, HttpMessage, HttpRequest, HttpResponse, Route};
+use futures_util::stream;
+use jid::BareJid;
+use muster_actors::{SiteCall, System, now};
+use muster_proto::site::SiteId;
+use serde_json::{Value, json};
+use tokio::sync::{OnceCell, Semaphore, mpsc};
+
+use super::api::{self, ApiError};
+use super::page::{escaped, private};
+use super::site::{self, Site};
+use super::sso;
+use super::state::Shared;
+use crate::admin::rpc::{Topic, query_all};
+use crate::admin::sessions::SessionToken;
+use crate::admin::site_calls::{Call, HttpCall, HttpReply, KnownCaller, Origin, other_home};
+
+/// The number of calls of other sites that this node handles at once. Further ones wait.
+const CALLS_MAX: usize = 256;
+/// The maximum size of the body of a forwarded request, in bytes.
+const BODY_BYTES_MAX: usize = 64 * 1024;
+/// The headers that the API reads after the authentication.
+const API_HEADERS: [&str; 2] = ["content-type", "idempotency-key"];
+/// The headers that pages read.
+const PAGE_HEADERS: [&str; 4] = ["content-type", "cookie", "origin", "user-agent"];
+
+/// Marks a request that another site has passed on.
+#[derive(Clone)]
+pub(super) struct Forwarded(pub(super) Option<KnownCaller>);
+
+/// Whether another site has passed this request on.
+pub(super) fn is_forwarded(request: &HttpRequest) -> bool {
+    request.extensions().contains::<Forwarded>()
+}
+
+/// The client of a request.
+pub(super) fn origin(request: &HttpRequest) -> Origin {
+    Origin {
+        address: request.peer_addr().map(|peer| peer.ip()),
+        is_secure: request.app_data::<Data<Site>>().is_some_and(|site| site.is_secure),
+        software: site::header_text(request.headers(), USER_AGENT).map(str::to_owned),
+    }
+}
+
+fn payload(bytes: Bytes) -> Payload {
+    let payload: BoxedPayloadStream = Box::pin(stream::iter([Ok(bytes)]));
+    Payload::Stream { payload }
+}
+
+/// Reads the body of a request. The handler can read it again.
+pub(super) async fn read_body(request: &mut ServiceRequest) -> Result<String, ApiError> {
+    let stream =
+        request.extract::<web::Payload>().await.map_err(|error| ApiError::bad_request(error.to_string()))?;
+    let bytes = stream.to_bytes_limited(BODY_BYTES_MAX).await;
+    let bytes =
+        bytes.map_err(|_| ApiError::bad_request(format!("the body may have {BODY_BYTES_MAX} bytes")))?;
+    let bytes = bytes.map_err(|error| ApiError::bad_request(error.to_string()))?;
+    request.set_payload(payload(bytes.clone()));
+    String::from_utf8(bytes.into()).map_err(|_| ApiError::bad_request("the body is not UTF-8"))
+}
+
+/// The call that repeats a request at another site. Only a request to the API has a caller.
+pub(super) fn call(request: &HttpRequest, body: String, caller: Option<KnownCaller>) -> Call {
+    let names: &[&str] = if caller.is_some() { &API_HEADERS } else { &PAGE_HEADERS };
+    let passed = request.headers().iter().filter(|(name, _)| names.contains(&name.as_str()));
+    let mut headers: Vec<_> = passed.filter_map(header_text).collect();
+    headers.extend(site::host(request.head()).map(|host| (HOST.to_string(), host.to_owned())));
+    let uri = request.uri().path_and_query().map(ToString::to_string).unwrap_or_default();
+    Call::Http(origin(request), HttpCall { method: request.method().to_string(), uri, headers, body, caller })
+}
+
+fn header_text((name, value): (&HeaderName, &HeaderValue)) -> Option<(String, String)> {
+    Some((name.to_string(), value.to_str().ok()?.to_owned()))
+}
+
+/// Sends a call whose result is an HTTP response. Fails with status 503 if the site cannot be reached.
+pub(super) async fn send(system: &System, site: SiteId, call: &Call) -> Result<HttpReply, ApiError> {
+    call.send(&system.accounts(), site).await.map_err(ApiError::unavailable)
+}
+
+impl HttpReply {
+    pub(super) async fn of(response: HttpResponse) -> Self {
+        let (status, headers) =
+            (response.status().as_u16(), response.headers().iter().filter_map(header_text).collect());
+        let body = body::to_bytes(response.into_body()).await.unwrap_or_default();
+        Self { status, headers, body: String::from_utf8_lossy(&body).into_owned() }
+    }
+
+    pub(super) fn into_response(self) -> HttpResponse {
+        let mut response =
+            HttpResponse::build(StatusCode::from_u16(self.status).unwrap_or(StatusCode::BAD_GATEWAY));
+        for header in self.headers {
+            response.append_header(header);
+        }
+        response.body(self.body)
+    }
+}
+
+/// Finds the account of a request for a page, from the request and its body.
+pub(super) type AccountOfPage = fn(&HttpRequest, &System, &str) -> Option<BareJid>;
+
+/// Lets the home of an account answer the requests for a page.
+pub(super) fn at_home(route: Route, account: AccountOfPage) -> Route {
+    route.wrap(from_fn(move |request, next| page_at_home(account, request, next)))
+}
+
+async fn page_at_home(
+    account: AccountOfPage,
+    mut request: ServiceRequest,
+    next: Next<impl MessageBody + 'static>,
+) -> Result<ServiceResponse<BoxBody>, Error> {
+    let system = request.app_data::<Data<Shared>>().and_then(|shared| shared.system());
+    let system = system.filter(|it| it.options().sites.is_enabled() && !is_forwarded(request.request()));
+    if let Some(system) = system {
+        let body = read_body(&mut request).await?;
+        let home = account(request.request(), &system, &body).map(|it| other_home(system.options(), &it));
+        let reply = match home.transpose().map(Option::flatten) {
+            Ok(None) => return Ok(next.call(request).await?.map_into_boxed_body()),
+            Ok(Some(home)) => send(&system, home, &call(request.request(), body, None)).await,
+            Err(why) => Err(ApiError::unavailable(why)),
+        };
+        let unavailable = |error: ApiError| {
+            let text = escaped(&error.to_string());
+            let body = format!(
+                "<h1>This page is unavailable</h1>\n<p class=\"problem\" role=\"alert\">{text}</p>\n"
+            );
+            private("Unavailable", StatusCode::SERVICE_UNAVAILABLE, &body)
+        };
+        return Ok(request.into_response(reply.map_or_else(unavailable, HttpReply::into_response)));
+    }
+    Ok(next.call(request).await?.map_into_boxed_body())
+}
+
+/// The routes for forwarded requests.
+type Routes = boxed::RcService<Request, HttpResponse, Error>;
+
+/// Answers the calls of other sites.
+struct Responder {
+    shared: Arc<Shared>,
+    system: System,
+    /// For clients without TLS and with it. The first request builds them.
+    routes: [OnceCell<Routes>; 2],
+}
+
+/// Answers the calls of other sites as long as the node runs.
+pub(crate) async fn serve(mut calls: mpsc::Receiver<SiteCall>, system: System, shared: Arc<Shared>) {
+    let responder = Rc::new(Responder { shared, system, routes: Default::default() });
+    let permits = Arc::new(Semaphore::new(CALLS_MAX));
+    while let (Ok(permit), Some((call, result))) = (permits.clone().acquire_owned().await, calls.recv().await)
+    {
+        let responder = responder.clone();
+        actix_rt::spawn(async move {
+            // The calling site may have given up.
+            let _ = result.send(responder.answer(call).await);
+            drop(permit);
+        });
+    }
+}
+
+impl Responder {
+    async fn answer(&self, call: Value) -> Result<Value, String> {
+        let Self { shared, system, .. } = self;
+        let unknown = |_| "The other site runs a version that cannot do this. Please upgrade it first.";
+        let parse = |token: &str| SessionToken::parse(token).ok_or("The token is invalid.");
+        Ok(match serde_json::from_value(call).map_err(unknown)? {
+            Call::Http(origin, call) => json!(HttpReply::of(self.run(origin, call).await?).await),
+            Call::LogIn(origin, account, password) => {
+                let token = api::log_in_here(shared, &origin, &account, &password).await;
+                let response = token.map(|token| HttpResponse::Ok().body(token.to_string()));
+                json!(HttpReply::of(response.unwrap_or_else(HttpResponse::from_error)).await)
+            }
+            Call::SignOn(origin, user, page, url) => {
+                let page = serde_json::from_value(page).map_err(unknown)?;
+                let site = Site::forwarded(origin.is_secure);
+                let response = sso::open((shared, &site, system), &origin, &user, page, &url).await;
+                json!(HttpReply::of(response).await)
+            }
+            Call::CheckSession(token) => {
+                let validity = shared.admin.sessions.check(system.providers(), &parse(&token)?, now()).await;
+                json!(validity.map_err(|error| error.to_string())?)
+            }
+            Call::EndSession(token) => {
+                json!(api::end_session(shared, &parse(&token)?).await.map_err(|error| error.to_string())?)
+            }
+            Call::Fingerprint(account, token) => {
+                let (token, found) = (parse(&token)?, system.providers().exists(&account).await);
+                json!(found.map_err(|error| error.to_string())?.map(|found| token.fingerprint(&found)))
+            }
+            Call::CopyChanges => {
+                system.copy_shared().await;
+                query_all::<bool>(system, Topic::Domains).await;
+                Value::Null
+            }
+        })
+    }
+
+    async fn run(&self, origin: Origin, call: HttpCall) -> Result<HttpResponse, String> {
+        let invalid = || "The forwarded request is invalid.".to_owned();
+        let mut request = Request::with_payload(payload(call.body.into()));
+        request.extensions_mut().insert(Forwarded(call.caller));
+        let head = request.head_mut();
+        head.method = call.method.parse().map_err(|_| invalid())?;
+        head.uri = call.uri.parse().map_err(|_| invalid())?;
+        head.peer_addr = origin.address.map(|address| SocketAddr::new(address, 0));
+        for (name, value) in call.headers {
+            head.headers.append(name.parse().map_err(|_| invalid())?, value.parse().map_err(|_| invalid())?);
+        }
+        let routes =
+            self.routes[usize::from(origin.is_secure)].get_or_try_init(|| self.build(origin.is_secure));
+        let routes = routes.await.map_err(|()| "The other site cannot start its HTTP routes.")?;
+        Ok(actix_service::Service::call(routes, request).await.unwrap_or_else(HttpResponse::from_error))
+    }
+
+    async fn build(&self, is_secure: bool) -> Result<Routes, ()> {
+        let site = Data::new(Site::forwarded(is_secure));
+        let app = App::new().app_data(Data::from(self.shared.clone())).app_data(site.clone());
+        let app = app.configure(|app| super::routes(app, &site));
+        let service = map_config(app, |()| AppConfig::default()).new_service(()).await?;
+        Ok(boxed::rc_service(service.map(|response: ServiceResponse| response.into_parts().1)))
+    }
+}

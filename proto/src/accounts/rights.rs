@@ -1,0 +1,82 @@
+//! Changes of the settings of a domain, and the removal of an account's groups and roles. They run only at the primary site.
+
+use std::collections::BTreeSet;
+
+use jid::BareJid;
+
+use super::lock::Lock;
+use super::{AccountEnvironment, AccountError, Message, Outcome, value};
+use crate::groups;
+use crate::runtime_settings::NodeBroadcast;
+use crate::store::{Key, Query, StoreError, Write, collection};
+
+/// Stores or removes a field of the settings of a domain, and tells the nodes of all sites.
+pub(super) async fn configure(
+    host: &impl AccountEnvironment,
+    domain: &str,
+    field: &str,
+    json: Option<String>,
+) -> Outcome {
+    let key = Key::new(collection::SETTINGS, domain);
+    let write = match &json {
+        Some(json) => Write::SetField(key, field.to_owned(), json.clone().into_bytes()),
+        None => Write::RemoveField(key, field.to_owned()),
+    };
+    host.write(vec![write]).await?;
+    let changed = NodeBroadcast::Changed(domain.into(), field.into(), json.map(Into::into));
+    host.deliver(vec![Message::Broadcast(changed)]).await.then_some(()).ok_or(AccountError::Unconfirmed)
+}
+
+/// Removes an account that another site has closed from its groups and from the administrators.
+pub(super) async fn revoke_all(host: &impl AccountEnvironment, address: &BareJid) -> Outcome {
+    // The request is late, and the name has a new account.
+    if host.exists(address).await?.is_some() {
+        return Ok(());
+    }
+    groups::leave_all(host, address).await?;
+    revoke_roles(host, address).await?.then_some(()).ok_or(AccountError::Unconfirmed)
+}
+
+/// Removes an account from the administrators of all domains. Returns whether that is complete.
+pub(super) async fn revoke_roles(
+    host: &impl AccountEnvironment,
+    address: &BareJid,
+) -> Result<bool, AccountError> {
+    let options = host.options();
+    // A node knows the administrators of the many domains that were added at run time. The command line reads them all.
+    let read = options.domains.iter().take_while(|domain| !domain.is_stored || !host.has_cluster());
+    for domain in read.chain(options.administered_by(address)) {
+        remove_administrator(host, address, &domain.name).await?;
+    }
+    if options.domains.administered_by(address).iter().any(|domain| domain.is_editable()) {
+        let removal = Message::RemoveAdministrator(address.clone());
+        return Ok(host.has_cluster() && host.deliver(vec![removal]).await);
+    }
+    Ok(true)
+}
+
+/// Removes the account from the administrators that a command has set (XEP-0133 §4.29).
+async fn remove_administrator(host: &impl AccountEnvironment, address: &BareJid, domain: &str) -> Outcome {
+    const FIELD: &str = "admins";
+    let others = async || {
+        let stored = Query::Field(Key::new(collection::SETTINGS, domain), FIELD.into());
+        let stored = value(host, stored).await?.unwrap_or_default();
+        let mut admins: BTreeSet<String> = serde_json::from_slice(&stored).unwrap_or_default();
+        Ok::<_, StoreError>(admins.remove(address.as_str()).then(|| serde_json::json!(admins).to_string()))
+    };
+    if others().await?.is_none() {
+        return Ok(());
+    }
+    let lock = Lock::take(host, domain).await?;
+    let removed = async {
+        let Some(json) = others().await? else { return Ok(()) };
+        match configure(host, domain, FIELD, Some(json)).await {
+            // A node or a site that does not confirm reads the settings later.
+            Err(AccountError::Unconfirmed) => Ok(()),
+            outcome => outcome,
+        }
+    }
+    .await;
+    lock.release(host).await;
+    removed
+}

@@ -1,0 +1,149 @@
+//! The API and the pages of two sites.
+
+use std::time::{Duration, Instant};
+
+use muster::config::Kind;
+use muster_tests::stage::Nodes;
+use serde_json::{Value, json};
+
+const ROMEO: &str = "romeo@capulet.lit";
+const PASSWORD: &str = "a long password";
+
+/// Calls the API, checks the status, and returns the answer.
+#[track_caller]
+fn call(site: &Nodes, request: &str, body: Value, expected: u16) -> Value {
+    let (method, path) = request.split_once(' ').unwrap();
+    let (status, answer) = site.api(method, path, &body);
+    assert_eq!(status, expected, "{request}: {answer}");
+    answer
+}
+
+#[track_caller]
+fn get(site: &Nodes, path: &str) -> Value {
+    call(site, &format!("GET {path}"), Value::Null, 200)
+}
+
+/// A request of a browser. Returns the status, the new cookie and the body.
+fn browse(site: &Nodes, request: &str, cookie: &str, body: &str) -> (u16, String, String) {
+    let (method, path) = request.split_once(' ').unwrap();
+    let agent: ureq::Agent =
+        ureq::Agent::config_builder().http_status_as_error(false).max_redirects(0).build().into();
+    let kind = if body.starts_with('{') { "application/json" } else { "application/x-www-form-urlencoded" };
+    let request = ureq::http::Request::builder()
+        .method(method)
+        .uri(format!("http://{}{path}", site.addresses(0, Kind::Http)[0]))
+        .header("cookie", cookie)
+        .header("content-type", kind);
+    let mut answer = match body {
+        "" => agent.run(request.body(()).unwrap()).unwrap(),
+        _ => agent.run(request.body(body).unwrap()).unwrap(),
+    };
+    let cookie = answer.headers().get("set-cookie").and_then(|it| it.to_str().ok()?.split(';').next());
+    let cookie = cookie.unwrap_or_default().to_owned();
+    (answer.status().as_u16(), cookie, answer.body_mut().read_to_string().unwrap())
+}
+
+#[track_caller]
+fn eventually(holds: impl Fn() -> bool) {
+    let deadline = Instant::now() + Duration::from_secs(30);
+    while !holds() {
+        assert!(Instant::now() < deadline, "the condition does not hold in time");
+        std::thread::sleep(Duration::from_millis(50));
+    }
+}
+
+fn add(site: &Nodes, jid: &str, home: Option<&str>) {
+    call(site, "POST accounts", json!({ "jid": jid, "password": PASSWORD, "site": home }), 201);
+}
+
+fn entries(page: &Value, member: &str) -> Vec<String> {
+    let text =
+        |entry: &Value| format!("{} {}", entry["jid"].as_str().unwrap(), entry["site"].as_str().unwrap());
+    page[member].as_array().unwrap().iter().map(text).collect()
+}
+
+#[test]
+fn any_site_administers_all_sites() {
+    let sites = Nodes::sites(&[1, 1], &format!("[admin]\nadmins = [\"{ROMEO}\"]\n"));
+    let (verona, mantua) = (&**sites.site(0), &**sites.site(1));
+    add(verona, ROMEO, Some("mantua"));
+    add(verona, "juliet@capulet.lit", None);
+    add(mantua, "tybalt@capulet.lit", Some("verona"));
+    call(verona, "POST accounts", json!({ "jid": ROMEO, "password": PASSWORD }), 409);
+    call(
+        verona,
+        "POST accounts",
+        json!({ "jid": "x@capulet.lit", "password": PASSWORD, "site": "rome" }),
+        400,
+    );
+    call(verona, "POST rooms", json!({ "jid": "cell@conference.capulet.lit", "site": "mantua" }), 201);
+
+    let first = get(mantua, "accounts?limit=2");
+    assert_eq!(entries(&first, "accounts"), ["juliet@capulet.lit verona", "romeo@capulet.lit mantua"]);
+    let second = get(mantua, &format!("accounts?limit=2&after={}", first["next"].as_str().unwrap()));
+    assert_eq!(
+        (entries(&second, "accounts"), &second["next"]),
+        (vec!["tybalt@capulet.lit verona".into()], &Value::Null)
+    );
+    assert_eq!(entries(&get(verona, "accounts?site=mantua"), "accounts"), ["romeo@capulet.lit mantua"]);
+    assert_eq!(entries(&get(verona, "rooms"), "rooms"), ["cell@conference.capulet.lit mantua"]);
+    assert_eq!(get(verona, "rooms/cell%40conference.capulet.lit")["site"], "mantua");
+    call(verona, "POST messages", json!({ "to": ROMEO, "from": "juliet@capulet.lit", "body": "Come" }), 200);
+    call(verona, "POST messages", json!({ "to": "cell@conference.capulet.lit", "body": "Pray" }), 200);
+    let romeo = get(verona, &format!("accounts/{ROMEO}"));
+    assert_eq!(json!([romeo["site"], romeo["waiting"]]), json!(["mantua", 1]));
+    let trace = call(verona, "POST traces", json!({ "jid": ROMEO }), 201);
+    get(verona, &format!("traces/{}", trace["id"].as_str().unwrap()));
+
+    call(mantua, "POST groups/capulet.lit", json!({ "id": "house" }), 201);
+    let members = json!({ "add": [{ "jid": ROMEO }, { "jid": "juliet@capulet.lit" }] });
+    call(mantua, "POST groups/capulet.lit/house/members", members, 200);
+    assert_eq!(
+        [verona, mantua].map(|site| get(site, "groups/capulet.lit")["groups"][0]["members"].clone()),
+        [2, 2]
+    );
+
+    let cookie = pages_work_at_another_site(verona, mantua);
+    a_removed_domain_is_erased_at_each_site(verona, mantua);
+
+    sites.cut(0, 1);
+    sites.wait_for_link(0, 1, "down");
+    sites.wait_for_link(1, 0, "down");
+    let refusal = call(verona, &format!("GET accounts/{ROMEO}"), Value::Null, 503);
+    assert!(refusal["error"].as_str().unwrap().contains("mantua"), "{refusal}");
+    call(mantua, "DELETE groups/capulet.lit/house", Value::Null, 503);
+    assert_eq!(get(mantua, "groups/capulet.lit/house")["members"], 2);
+    let page = get(mantua, "accounts");
+    assert_eq!((entries(&page, "accounts").len(), &page["unanswered_sites"]), (1, &json!(["verona"])));
+    assert_eq!([verona, mantua].map(|site| browse(site, "GET /api/v1/session", &cookie, "").0), [503, 200]);
+}
+
+/// Romeo's home is Mantua, and he uses the pages of Verona. Returns the cookie of his session of the dashboard.
+fn pages_work_at_another_site(verona: &Nodes, mantua: &Nodes) -> String {
+    let log_in = |password: &str| {
+        browse(verona, "POST /api/v1/session", "", &json!({ "jid": ROMEO, "password": password }).to_string())
+    };
+    assert_eq!(log_in("wrong").0, 401);
+    let (_, old, _) = log_in(PASSWORD);
+    assert_eq!(browse(verona, &format!("GET /api/v1/accounts/{ROMEO}"), &old, "").0, 200);
+
+    let link = call(mantua, &format!("POST accounts/{ROMEO}/password-link"), json!({}), 201);
+    let token = link["url"].as_str().unwrap().rsplit('/').next().unwrap();
+    assert_eq!(browse(verona, &format!("POST /password/{token}"), "", "password=another-password").0, 200);
+    assert_eq!(browse(verona, "GET /api/v1/session", &old, "").0, 401);
+
+    let form = format!("action=login&jid={ROMEO}&password=another-password");
+    let (status, cookie, _) = browse(verona, "POST /account", "", &form);
+    assert_eq!(status, 303);
+    assert!(browse(verona, "GET /account", &cookie, "").2.contains(ROMEO));
+    log_in("another-password").1
+}
+
+fn a_removed_domain_is_erased_at_each_site(verona: &Nodes, mantua: &Nodes) {
+    call(mantua, "POST domains", json!({ "name": "friars.example" }), 201);
+    add(mantua, "john@friars.example", None);
+    call(mantua, "DELETE domains/friars.example?confirm=friars.example", Value::Null, 202);
+    eventually(|| verona.api("GET", "domains/friars.example", &Value::Null).0 == 404);
+    call(verona, "POST domains", json!({ "name": "friars.example" }), 201);
+    assert_eq!(get(mantua, "domains/friars.example")["accounts"]["used"], 0);
+}
