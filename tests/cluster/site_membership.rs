@@ -38,6 +38,9 @@ fn a_cluster_joins_only_with_a_valid_token_the_same_domains_and_no_addresses() {
     assert_eq!(sites.join(1, &token), (200, json!({ "removed_accounts": [administrator] })));
     assert_refused(sites.join(2, &token), "used already");
     assert!(sites.wait_for_link(0, 1, "up")["round_trip_ms"].is_number());
+    sites.site(1).account("pisa-galileo@capulet.lit");
+    assert_refused(add("pisa"), "pisa-galileo@capulet.lit");
+    assert_refused(sites.site(0).api("DELETE", "sites/members/mantua", &Value::Null), "home of 1 accounts");
     assert_refused(
         sites.site(1).api("POST", "sites/tokens", &json!({ "name": "rome" })),
         "at the primary site, verona",

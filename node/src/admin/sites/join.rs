@@ -2,6 +2,7 @@
 
 use muster_actors::{SiteJoinRequest, System};
 use muster_proto::site::greeting::SiteProfile;
+use muster_proto::site::homes::HomeCounts;
 use muster_proto::site::{SiteId, SiteTable};
 use muster_proto::store::{Key, Query, Reply, collection};
 use openssl::pkey::PKey;
@@ -10,8 +11,7 @@ use serde_json::Value;
 
 use super::token::{SiteToken, TokenRecord};
 use super::{
-    EXAMPLES_MAX, check_new_site, check_nodes, describe, local_names, next_serial, of_primary, status,
-    stored_table,
+    EXAMPLES_MAX, check_new_site, check_nodes, describe, local_names, next_serial, of_primary, stored_table,
 };
 use crate::admin::users::Users;
 use crate::runtime::certificates::now;
@@ -102,9 +102,9 @@ async fn check_application(
         .map_err(|refusal| refusal.text)?;
     match (table.find(name), &application.table) {
         (None, None) => check_new_site(system, table, &record.site).await,
-        (Some(id), None) => match status::home_counts(system, id) {
-            (0, 0) => Ok(()),
-            (accounts, rooms) => Err(format!(
+        (Some(id), None) => match system.options().sites.homes().counts(id) {
+            HomeCounts { accounts: 0, rooms: 0 } => Ok(()),
+            HomeCounts { accounts, rooms } => Err(format!(
                 "{name} is the home of {accounts} accounts and {rooms} rooms, and this cluster does not have its store. \
                  Recover the site from a standby or a backup, or remove it first"
             )),

@@ -7,9 +7,11 @@ mod token;
 use std::fmt::Display;
 use std::sync::Arc;
 
+use futures_util::future::try_join_all;
 use muster_actors::storage::{Batch, Storage};
 use muster_actors::{System, read_site_table};
 use muster_cluster::{NodeId, RegisterError, admission};
+use muster_proto::site::homes::{HomeCounts, stored};
 use muster_proto::site::membership::check_addresses;
 use muster_proto::site::{Site, SiteId, SiteTable};
 use muster_proto::store::{FieldRange, Key, Query, Reply, collection};
@@ -191,7 +193,12 @@ async fn check_new_site(system: &System, table: &SiteTable, site: &Site) -> Resu
             ));
         }
     }
-    match local_names(system, &site.prefix, EXAMPLES_MAX).await?.as_slice() {
+    // The registry lacks the oldest addresses of the primary site for a while after `init`.
+    let mut taken = local_names(system, &site.prefix, EXAMPLES_MAX).await?;
+    if taken.is_empty() {
+        taken = registered_names(system, table, &site.prefix).await?;
+    }
+    match taken.as_slice() {
         [] => Ok(()),
         taken => Err(format!(
             "addresses with the prefix {:?} exist already, such as {}. Choose another prefix with --prefix",
@@ -199,6 +206,21 @@ async fn check_new_site(system: &System, table: &SiteTable, site: &Site) -> Resu
             taken.join(", ")
         )),
     }
+}
+
+/// Some accounts and rooms of any site that begin with the prefix.
+async fn registered_names(system: &System, table: &SiteTable, prefix: &str) -> Result<Vec<String>, String> {
+    let storage = system.storage();
+    let queries =
+        (0..=u8::MAX).map(|bucket| storage.query(stored::with_prefix(bucket, prefix, EXAMPLES_MAX)));
+    let mut found = Vec::new();
+    for reply in try_join_all(queries).await.map_err(describe)? {
+        let Reply::Map(fields) = reply else { continue };
+        let in_use = stored::entries(&fields).into_iter().filter(|entry| entry.record.is_in_use(table));
+        found.extend(in_use.map(|entry| entry.address.to_string()));
+    }
+    found.truncate(EXAMPLES_MAX);
+    Ok(found)
 }
 
 /// At most `limit` accounts and rooms of this site that begin with the prefix.
@@ -238,14 +260,19 @@ pub(crate) async fn remove(system: &System, name: &str, is_forced: bool) -> Resu
     if id == SiteId::PRIMARY {
         return Err("the primary site cannot be removed".into());
     }
-    let (accounts, rooms) = status::home_counts(system, id);
+    let HomeCounts { accounts, rooms } = system.options().sites.homes().counts(id);
     if accounts + rooms > 0 && !is_forced {
         return Err(format!(
             "{name} is the home of {accounts} accounts and {rooms} rooms. Move them with `muster site move`, or delete them. \
              With --force they are lost, together with their contacts, archives and files"
         ));
     }
-    let backlog_entries = status::backlog(system, id).await.0;
+    if !is_forced && !status::links(system).await.get(&id).is_some_and(status::is_up) {
+        return Err(format!(
+            "the link to {name} is not up, so the site may have accounts and rooms that are unknown here. With --force they are lost"
+        ));
+    }
+    let backlog_entries = system.site_backlog(id).await.entries;
     TokenRecord::revoke(&*system.storage(), name).await?;
     let mut change = |table| {
         let mut table = of_primary(table)?;

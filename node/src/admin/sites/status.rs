@@ -70,27 +70,15 @@ pub(crate) async fn links(system: &System) -> BTreeMap<SiteId, LinkReport> {
     by_site.into_values().filter_map(worst).collect()
 }
 
-/// The accounts and the rooms whose home is that site.
-pub(super) fn home_counts(_system: &System, _site: SiteId) -> (u64, u64) {
-    (0, 0)
-}
-
-/// The entries and bytes that wait for that site, and the age of the oldest entry.
-pub(super) async fn backlog(system: &System, site: SiteId) -> (u64, u64, u64) {
-    let backlog = system.site_backlog(site).await;
-    (backlog.entries, backlog.bytes, backlog.oldest_seconds)
-}
-
 /// Asks all nodes of this site. No request crosses a link.
 pub(crate) async fn status(system: &System, runtime: &SiteRuntime) -> SitesStatus {
     let Some(table) = system.options().sites.table() else { return SitesStatus::default() };
-    let backlogs = join_all(table.peers().map(|(id, _)| async move { (id, backlog(system, id).await) }));
+    let backlogs = join_all(table.peers().map(|(id, _)| async move { (id, system.site_backlog(id).await) }));
     let (links, backlogs) = join(links(system), backlogs).await;
     let backlogs = BTreeMap::from_iter(backlogs);
     let site = |(id, site): (SiteId, &Site)| {
-        let (link, (accounts, rooms)) = (links.get(&id), home_counts(system, id));
-        let (backlog_entries, backlog_bytes, oldest_entry_seconds) =
-            backlogs.get(&id).copied().unwrap_or_default();
+        let (link, counts) = (links.get(&id), system.options().sites.homes().counts(id));
+        let backlog = backlogs.get(&id).copied().unwrap_or_default();
         SiteStatus {
             name: site.name.clone(),
             prefix: site.prefix.clone(),
@@ -101,11 +89,11 @@ pub(crate) async fn status(system: &System, runtime: &SiteRuntime) -> SitesStatu
             link: (id != table.me).then(|| link.map_or(LinkState::Down, |link| link.state)),
             reason: link.and_then(|link| link.reason.clone()),
             round_trip_ms: link.and_then(|link| link.round_trip).map(|time| time.as_micros() as f64 / 1000.0),
-            backlog_entries,
-            backlog_bytes,
-            oldest_entry_seconds,
-            accounts,
-            rooms,
+            backlog_entries: backlog.entries,
+            backlog_bytes: backlog.bytes,
+            oldest_entry_seconds: backlog.oldest_seconds,
+            accounts: counts.accounts,
+            rooms: counts.rooms,
         }
     };
     SitesStatus {

@@ -38,6 +38,11 @@ pub fn page(bucket: u8, after: String, limit: usize) -> Query {
     Query::Names(index(bucket), FieldRange { after, limit, ..FieldRange::default() })
 }
 
+/// The query for some records of one bucket whose addresses begin with the prefix. [`entries`] reads the answer.
+pub fn with_prefix(bucket: u8, prefix: &str, limit: usize) -> Query {
+    Query::Names(index(bucket), FieldRange { prefix: prefix.to_owned(), limit, ..FieldRange::default() })
+}
+
 /// The records in fields of the index.
 pub fn entries(fields: &[(String, Vec<u8>)]) -> Vec<HomeEntry> {
     fields.iter().filter_map(|(name, _)| HomeEntry::from_field(name)).collect()
