@@ -63,7 +63,7 @@ async fn answer(system: &System, body: Value) -> Result<Value, String> {
     }
     let Some(public_key) = &application.public_key else { return Ok(Value::Null) };
     let existing = table.find(&application.name);
-    let serial = next_serial(existing.and_then(|id| table.get(id)).unwrap_or(&record.site));
+    let serial = next_serial(table.sites.iter().max_by_key(|site| site.certificate).unwrap_or(&record.site));
     let credentials = SiteCredentials::load(system).await?;
     let key = PKey::public_key_from_pem(public_key.as_bytes()).map_err(describe)?;
     let certificate = credentials.signer()?.sign_site(&application.name, &key, serial);
