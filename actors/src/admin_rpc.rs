@@ -13,12 +13,14 @@ use muster_cluster::{hash64, simulation};
 use muster_proto::groups::GroupId;
 use muster_proto::runtime_settings::{NodeBroadcast, OnlineUsers};
 use muster_proto::session::Order;
+use muster_proto::site::SiteId;
 use muster_proto::stanza::{Stanza, Trace};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::context::NodeContext;
 use crate::replication::completion::{Completion, DeliveryContext, IdempotencyKey};
+use crate::site::repair::RepairWork;
 use crate::site::table::SitesRequest;
 use crate::system::System;
 use crate::transport::message::NodeMessage;
@@ -52,6 +54,8 @@ pub enum Request {
     SiteLogs(#[serde(with = "muster_proto::wire::VariantSince::<10>")] crate::site::logs::LogRequest),
     /// The node copies the changes of the primary site, also the settings of this domain. It responds with a text after a failure.
     CopyChanges(#[serde(with = "muster_proto::wire::VariantSince::<10>")] Box<str>),
+    /// The node takes part in a repair with another site.
+    Repair(#[serde(with = "muster_proto::wire::VariantSince::<10>")] (SiteId, RepairWork)),
 }
 
 /// The response to a [`Request`], or to a stanza of [`System::request`].
@@ -211,7 +215,8 @@ impl NodeContext {
             Jid::new(&format!("{}/{RESOURCE_PREFIX}{}-{}", domain.name, self.me(), pending.id)).ok()
         });
         let sent = from.map(|from| {
-            self.route(request.with_from(from).with_id(&pending.id.to_string()), DeliveryContext::default());
+            let id = self.options.host_request_id(pending.id.to_string());
+            self.route(request.with_from(from).with_id(&id), DeliveryContext::default());
         });
         async move {
             sent.ok_or(RequestError::Unreachable)?;
@@ -262,6 +267,10 @@ impl NodeContext {
                         context.respond(from, id, response);
                     }
                 });
+            }
+            Request::Repair((site, work)) => {
+                self.request_repair(site, work);
+                self.respond(from, id, Response::Done);
             }
             Request::Admin(text) => {
                 let request = AdminRequest { text, id, from, context: Arc::downgrade(self) };

@@ -109,6 +109,8 @@ pub struct NodeContext {
     pub administrator_removals: OnceLock<tokio::sync::mpsc::Sender<crate::accounts::AdministratorRemoval>>,
     /// The work on the home registry.
     pub(crate) homes: crate::site::homes::Homes,
+    /// The repairs of presence and rooms with other sites.
+    pub(crate) site_repairs: crate::site::repair::SiteRepairs,
     /// Entities without a replica.
     pub repair: ReplicaRepair,
     /// Whether all slots have arrived and all nodes had their replicas, at least once since the start.
@@ -187,6 +189,7 @@ impl NodeContext {
             file_deleter: OnceLock::new(),
             administrator_removals: OnceLock::new(),
             homes: Default::default(),
+            site_repairs: Default::default(),
             repair: ReplicaRepair::new(parts.copies_min),
             settled: AtomicBool::new(false),
             table: ArcSwap::from_pointee(Table::default()),

@@ -32,10 +32,15 @@ impl NodeContext {
             self.report_awaited_refusal(&stanza);
         }
         let stanza = match stanza.to.as_ref().is_some_and(|to| to.node().is_none()) {
-            true => match self.take_response(stanza) {
-                Ok(()) => return delivery.completion.settle(),
-                Err(stanza) => stanza,
-            },
+            true => {
+                if let Some(site) = self.options.asking_site(&stanza) {
+                    return self.send_to_site(site, Content::Stanza(stanza), delivery);
+                }
+                match self.take_response(stanza) {
+                    Ok(()) => return delivery.completion.settle(),
+                    Err(stanza) => stanza,
+                }
+            }
             false => stanza,
         };
         let location = stanza.to.as_ref().map_or(Location::Here, |to| self.options.location(to));
@@ -221,7 +226,8 @@ impl NodeContext {
                 return self.deliver_or_refuse(owner, table, routed, delivery);
             }
             // Each node tells its own entities.
-            Input::NodeLost(_) | Input::AddressesLost(_) | Input::Shutdown | Input::GroupsChanged => return,
+            Input::NodeLost(_) | Input::AddressesLost(_) | Input::Shutdown => return,
+            Input::GroupsChanged | Input::Repair(_) => return,
             input => {
                 NodeMessage::Input { epoch: self.epoch(), origin: delivery.origin, kind, address, input }
             }

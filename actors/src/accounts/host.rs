@@ -264,6 +264,7 @@ impl AccountEnvironment for AccountHost {
                 Message::RemoveAdministrator(account) => {
                     is_done &= context.remove_administrator(account).await
                 }
+                Message::Removed(account, at) => is_done &= context.announce_removal(account, at).await,
                 Message::Order(..) | Message::Stanza(_) => routed.push(message),
             }
         }
@@ -276,6 +277,7 @@ impl AccountEnvironment for AccountHost {
                     Message::Barrier
                     | Message::Broadcast(_)
                     | Message::GroupChanged(_)
+                    | Message::Removed(..)
                     | Message::RemoveAdministrator(_) => delivery.completion.settle(),
                 }
             })

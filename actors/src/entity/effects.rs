@@ -162,10 +162,11 @@ impl<M: EntityKind> EntityActor<M> {
                 self.continue_after(self.context.clone().gather(*read), then, delivery, ctx)
             }
             Effect::Query(query, then) => {
-                let answer = self.context.providers.read(query);
+                let answer = self.context.read_for_entity(query);
                 self.continue_in_order(answer, then, Completion::default(), delivery.for_reply(), ctx);
             }
             Effect::Store(writes, then) => {
+                self.context.share_memberships(&self.address, &writes, &effect_delivery.completion);
                 let written = self.write(writes, Retry::UntilTimeout);
                 let written = async move { written.await.map(|()| Reply::Done) };
                 let completion = effect_delivery.completion;

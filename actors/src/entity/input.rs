@@ -64,7 +64,7 @@ pub fn stanza(input: &Input) -> Option<&Stanza> {
         Input::SmEvent { event: SmEvent::Stanza(_, stanza), .. } => Some(stanza),
         Input::Login { .. } | Input::SmEvent { .. } | Input::Closed { .. } | Input::Shutdown => None,
         Input::Reattach { .. } | Input::NodeLost(_) | Input::AddressesLost(_) | Input::Order(_) => None,
-        Input::GroupsChanged => None,
+        Input::GroupsChanged | Input::Repair(_) => None,
     }
 }
 
@@ -94,7 +94,8 @@ pub fn fingerprint(address: &BareJid, input: &Input) -> Option<Fingerprint> {
         Input::Reattach { sid, socket, .. } => Fingerprint::of_event(address, &(sid, socket)),
         Input::Closed { socket, .. } => Fingerprint::of_event(address, socket),
         Input::Order(order) => Fingerprint::of_event(address, order),
-        Input::NodeLost(_) | Input::AddressesLost(_) | Input::Shutdown | Input::GroupsChanged => return None,
+        Input::NodeLost(_) | Input::AddressesLost(_) | Input::Shutdown => return None,
+        Input::GroupsChanged | Input::Repair(_) => return None,
     })
 }
 
@@ -175,6 +176,7 @@ impl NodeContext {
             | Input::AddressesLost(_)
             | Input::Order(_)
             | Input::GroupsChanged
+            | Input::Repair(_)
             | Input::Shutdown => {}
         }
     }

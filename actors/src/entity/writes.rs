@@ -59,6 +59,7 @@ impl<M: EntityKind> EntityActor<M> {
         next: AfterWrite<M>,
         ctx: &mut Context<Self>,
     ) {
+        self.context.share_memberships(&self.address, &writes, &done);
         let answer = match writes.is_empty() {
             true => Pending::ready(Ok(())),
             false => self.write(writes.clone(), Retry::UntilWritten { held_bytes }),

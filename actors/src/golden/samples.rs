@@ -452,6 +452,7 @@ pub(super) fn requests() -> Vec<Request> {
         Request::Homes("\"Rooms\"".into()),
         Request::SiteLogs(super::site_logs::request()),
         Request::CopyChanges("capulet.lit".into()),
+        Request::Repair((muster_proto::site::SiteId(1), Default::default())),
     ]
 }
 

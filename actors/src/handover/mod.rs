@@ -388,11 +388,16 @@ impl NodeContext {
         if let Some(lost) = slots_of_sessions(&diff.owner_died) {
             self.sockets.broadcast(|| SocketCall::SlotsLost(lost.clone()));
         }
+        if diff.starts_empty || !diff.state_lost.is_empty() {
+            self.report_lost_state();
+        }
         if !diff.state_lost.is_empty() {
             let (context, gone) = (self.clone(), diff.state_lost.clone());
             let gone: LostAddresses = Arc::new(move |address| {
-                // Accounts of a remote domain are not affected.
-                if context.options.host(address.domain().as_str()).is_none() {
+                // Addresses of a remote domain or of another site are not affected.
+                if context.options.host(address.domain().as_str()).is_none()
+                    || !context.options.is_here(address)
+                {
                     return false;
                 }
                 let (role, slot) = context.slot_of(address);

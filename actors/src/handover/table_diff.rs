@@ -41,6 +41,8 @@ pub(super) struct TableDiff {
     pub(super) owner_died: HashSet<SlotKey>,
     /// Slots whose owner and backup died. Nothing of them is left.
     pub(super) state_lost: HashSet<SlotKey>,
+    /// This node gets slots that had no owner, as at the start of the whole cluster.
+    pub(super) starts_empty: bool,
     pub(super) dead: HashSet<u64>,
     alive: HashSet<u64>,
     owned: HashSet<SlotKey>,
@@ -71,6 +73,7 @@ impl TableDiff {
         let [had_copies, has_copies] = tables.map(|table| node(table.backup(role, slot)));
         if after == Some(me) {
             self.owned.insert(slot_key);
+            self.starts_empty |= before.is_none();
         }
         let Some(before) = before else { return };
         let is_other = |node: &u64| *node != me && self.alive.contains(node);

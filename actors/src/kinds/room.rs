@@ -35,6 +35,7 @@ impl EntityInput for room::Input {
             Input::AddressesLost(lost) => Some(Self::AddressesLost(lost)),
             Input::Shutdown => Some(Self::Shutdown),
             Input::GroupsChanged => Some(Self::GroupsChanged),
+            Input::Repair(repair) => Some(Self::Repair(repair)),
             _ => None,
         }
     }

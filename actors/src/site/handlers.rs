@@ -44,6 +44,10 @@ pub const REQUESTS: &[(&str, RequestHandler)] = &[
 /// The notices that this site applies, by name.
 pub const NOTICES: &[(&str, NoticeHandler)] = &[
     notice::<super::homes::records::NewRecord>(),
+    notice::<super::repair::Resync>(),
+    notice::<super::repair::Refresh>(),
+    notice::<super::indexes::Memberships>(),
+    notice::<super::indexes::ForgetAccount>(),
     // Add: notice::<YourNotice>(),
 ];
 
@@ -61,19 +65,23 @@ impl NodeContext {
     pub(super) fn on_site_table(self: &Arc<Self>) {
         self.start_homes();
         self.start_copy();
+        self.repair_after_site_table();
     }
 
     /// Runs on each node when it regards a link as down, and when the link is up again.
-    pub(super) fn on_link_change(self: &Arc<Self>, _site: SiteId, _is_down: bool) {}
+    pub(super) fn on_link_change(self: &Arc<Self>, site: SiteId, is_down: bool) {
+        self.repair_after_link_change(site, is_down);
+    }
 
     /// Runs on the owner of an outbox that has refused presence or room traffic, or has let it expire. `slots` are those of the
     /// senders. The link is up, and the outbox has room again.
     pub(super) fn on_room_traffic_lost(
         self: &Arc<Self>,
-        _site: SiteId,
-        _partition: Partition,
-        _slots: Vec<u16>,
+        site: SiteId,
+        partition: Partition,
+        slots: Vec<u16>,
     ) {
+        self.report_lost_room_traffic(site, partition, slots);
     }
 
     /// Runs on each node when it has connected to a site: after its own start, and after every interruption.

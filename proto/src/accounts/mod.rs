@@ -34,7 +34,7 @@ pub(crate) use self::lock::Lock;
 pub use self::lock::with_lock;
 pub use self::provider::{AccountQuery, Capabilities, Change, Selection};
 pub use self::quota::within_quota;
-pub use self::removal::{is_recorded as is_being_removed, removed_at};
+pub use self::removal::{forget_removed, is_recorded as is_being_removed, removed_at};
 pub use self::retirement::retired_address;
 use crate::groups::{self, GroupId};
 use crate::invitations::Token;
@@ -112,6 +112,8 @@ pub enum Message {
     GroupChanged(GroupId),
     /// The domains that were added at run time must remove this account from their administrators.
     RemoveAdministrator(BareJid),
+    /// All other sites must remove the rights of this account, which was removed at this time.
+    Removed(BareJid, Timestamp),
     /// Delays the following messages until all nodes know the changes of credentials that this node has written.
     Barrier,
 }

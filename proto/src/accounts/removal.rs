@@ -12,9 +12,11 @@ use super::{
 };
 use super::{Operation, records, rights};
 use crate::groups;
+use crate::machine::Timestamp;
 use crate::options::HostKind;
 use crate::sasl::{Credentials, Hash};
 use crate::session::Order;
+use crate::site::Location;
 use crate::stanza::{PresenceType, Stanza};
 use crate::store::{Key, Query, StoreError, Write, collection};
 
@@ -22,6 +24,8 @@ use crate::store::{Key, Query, StoreError, Write, collection};
 const ATTEMPTS_MAX: usize = 4;
 /// The reason of the references that the removal adds for contacts.
 const POSSIBLE_REFERENCE: &str = "possible";
+/// Ends the record of a removal at another site. This site only removes the rights of that account.
+const ELSEWHERE: &str = "\nelsewhere";
 
 fn removals_key(domain: &str) -> Key {
     Key::new(collection::REMOVALS, domain)
@@ -29,6 +33,10 @@ fn removals_key(domain: &str) -> Key {
 
 fn tombstone(address: &BareJid) -> Key {
     Key::new(collection::TOMBSTONE, URL_SAFE_NO_PAD.encode(Hash::Sha256.digest(address.as_str().as_bytes())))
+}
+
+fn tombstone_write(address: &BareJid, removed_at: Timestamp) -> Write {
+    Write::Put(tombstone(address), removed_at.0.to_string().into_bytes())
 }
 
 /// When the previous account of this name was removed, in milliseconds since 1970.
@@ -101,13 +109,18 @@ pub(super) async fn purge(host: &impl AccountEnvironment, address: &BareJid) -> 
 pub(super) async fn resume(host: &impl AccountEnvironment, domain: &str) -> Result<(), StoreError> {
     let mut pages = Pages::of(removals_key(domain));
     while let Some(names) = pages.next(host).await? {
-        for address in names.iter().filter_map(|name| BareJid::stored(name).ok()) {
+        for name in &names {
+            let Ok(address) = BareJid::stored(name.trim_end_matches(ELSEWHERE)) else { continue };
             let lock = match Lock::try_take(host, address.as_str()).await {
                 Ok(lock) => lock,
                 Err(AccountError::Store(error)) => return Err(error),
                 Err(_) => continue,
             };
-            if let Err(error) = complete(host, &address, &lock).await {
+            let outcome = match name.ends_with(ELSEWHERE) {
+                true => complete_elsewhere(host, &address, &lock).await,
+                false => complete(host, &address, &lock).await,
+            };
+            if let Err(error) = outcome {
                 tracing::warn!(?error, "the removal of an account is not complete and will be repeated");
             }
             lock.release(host).await;
@@ -150,9 +163,10 @@ pub(super) async fn complete(host: &impl AccountEnvironment, address: &BareJid, 
     };
     // Nodes in the earlier layout are in no index.
     is_complete &= pubsub_upgrade::run(host, options.domains.configured()).await.is_ok();
-    for name in [collection::MEMBERSHIPS, collection::PUBSUB_MEMBERSHIPS, collection::REFERENCES] {
-        let index = Key::new(name, address.as_str());
-        is_complete &= notify_all(host, address, index, lock).await?;
+    is_complete &= notify_holders(host, address, lock).await?;
+    let removed_at = host.now();
+    if is_complete && options.sites.is_enabled() {
+        is_complete = host.deliver(vec![Message::Removed(address.clone(), removed_at)]).await;
     }
     if !is_complete {
         return Err(AccountError::NotPurged);
@@ -163,9 +177,58 @@ pub(super) async fn complete(host: &impl AccountEnvironment, address: &BareJid, 
     writes.extend(records::erasure_writes(address));
     writes.push(Revocation::default().confirmation(address));
     writes.extend(options.name_check(address, host.now()));
-    writes.push(Write::Put(tombstone(address), host.now().0.to_string().into_bytes()));
+    writes.push(tombstone_write(address, removed_at));
     host.change(address, Change::Remove, writes).await?;
     Ok(host.write(vec![Write::RemoveField(records, address.to_string())]).await?)
+}
+
+/// Removes the rights that an account of another site has here. [`resume`] notifies the holders that do not confirm now.
+///
+/// # Errors
+/// The store failed, and the removal is not recorded.
+pub async fn forget_removed(
+    host: &impl AccountEnvironment,
+    address: &BareJid,
+    removed_at: Timestamp,
+) -> Result<(), StoreError> {
+    let record =
+        Write::SetField(removals_key(address.domain().as_str()), format!("{address}{ELSEWHERE}"), vec![]);
+    host.write(vec![tombstone_write(address, removed_at), record]).await?;
+    let Ok(lock) = Lock::try_take(host, address.as_str()).await else { return Ok(()) };
+    if let Err(error) = complete_elsewhere(host, address, &lock).await {
+        tracing::warn!(?error, "the rights of a removed account of another site will be removed later");
+    }
+    lock.release(host).await;
+    Ok(())
+}
+
+async fn complete_elsewhere(host: &impl AccountEnvironment, address: &BareJid, lock: &Lock) -> Outcome {
+    let record = Write::RemoveField(removals_key(address.domain().as_str()), format!("{address}{ELSEWHERE}"));
+    // A replayed log can bring the notice after a new account has taken the name here.
+    if host.exists(address).await?.is_some() {
+        return Ok(host.write(vec![record]).await?);
+    }
+    let rooms = Key::new(collection::PERSISTENT_ROOMS, address.as_str());
+    // A room that counts for the account need not list it any more.
+    let is_complete =
+        notify_all(host, address, rooms, lock).await? & notify_holders(host, address, lock).await?;
+    if !is_complete {
+        return Err(AccountError::NotPurged);
+    }
+    Ok(host.write(vec![Write::Remove(Key::new(collection::PUBSUB_USAGE, address.as_str())), record]).await?)
+}
+
+/// Notifies the holders in the indexes of this store. Returns whether all have confirmed.
+async fn notify_holders(
+    host: &impl AccountEnvironment,
+    address: &BareJid,
+    lock: &Lock,
+) -> Result<bool, AccountError> {
+    let mut is_complete = true;
+    for name in [collection::MEMBERSHIPS, collection::PUBSUB_MEMBERSHIPS, collection::REFERENCES] {
+        is_complete &= notify_all(host, address, Key::new(name, address.as_str()), lock).await?;
+    }
+    Ok(is_complete)
 }
 
 /// The writes that depend on data that the session removes.
@@ -210,7 +273,7 @@ async fn notify_all(
     Ok(is_complete)
 }
 
-/// Notifies holders. Returns the holders that have not confirmed.
+/// Notifies holders. Returns the holders that have not confirmed. For a holder at another site, the log confirms.
 async fn notify(
     host: &impl AccountEnvironment,
     address: &BareJid,
@@ -218,6 +281,16 @@ async fn notify(
     lock: &Lock,
 ) -> Result<BTreeSet<String>, AccountError> {
     open.retain(|holder| notice(host, address, holder).is_some());
+    let is_elsewhere = |holder: &String| {
+        BareJid::stored(holder)
+            .is_ok_and(|holder| matches!(host.options().location(&holder), Location::At(_)))
+    };
+    let elsewhere = open.iter().filter(|holder| is_elsewhere(holder) && *holder != address.as_str());
+    let notices: Vec<_> = elsewhere.filter_map(|holder| notice(host, address, holder)).collect();
+    if !notices.is_empty() && !host.deliver(notices).await {
+        return Err(AccountError::Unconfirmed);
+    }
+    open.retain(|holder| !is_elsewhere(holder));
     for attempt in 0..ATTEMPTS_MAX {
         if open.is_empty() {
             break;

@@ -178,7 +178,7 @@ impl<P: Protocol> Machine for ExternalDomain<P> {
             Input::NodeLost(node) => self.handle_lost_sockets(|lost| lost.node == node, env, out),
             Input::Stanza(stanza) => P::send(self, stanza, env, out),
             Input::Order(order) => P::handle_order(self, order, env, out),
-            Input::AddressesLost(_) | Input::Shutdown | Input::GroupsChanged => {}
+            Input::AddressesLost(_) | Input::Shutdown | Input::GroupsChanged | Input::Repair(_) => {}
         }
         while let Some(sid) = self.overflowing.pop() {
             self.expire(sid, env, out);

@@ -2,6 +2,7 @@
 //! that it answers, its hooks, and its replicated state.
 
 mod budgets;
+mod event;
 mod registry;
 mod responder;
 mod room;
@@ -17,7 +18,8 @@ use crate::stanza::{Condition, Stanza, StanzaError};
 use crate::store::{Key, Write, collection};
 
 pub use budgets::Budgets;
-pub use registry::{Event, Features, Filter, HookPoint, Hooks, NodeChange, NodeHooks, Verdict};
+pub use event::{Event, HookPoint};
+pub use registry::{Features, Filter, Hooks, NodeChange, NodeHooks, Verdict};
 pub use responder::{AccountOrService, Handler, Requests, Responder};
 pub use room::{RelayRule, RoomCx, RoomEvent, RoomFilter, RoomHookPoint};
 pub use state::{FeatureChange, State, States};

@@ -63,6 +63,7 @@ pub trait Responder: AccountOrService {
             return then(self, None, env, out);
         }
         let id = format!("{:016x}-{open}", env.random);
+        let id = if self.account().is_some() { id } else { env.options.host_request_id(id) };
         let iq = Stanza::iq(kind, &id, Some(payload)).with_from(self.address().clone()).with_to(to.clone());
         let until = Timestamp(env.now.0 + TIMEOUT);
         self.requests().0.push(Request { id: id.into(), to, until, then: Box::new(then) });

@@ -114,6 +114,15 @@ impl Budget {
         self.named(key)
     }
 
+    /// The budget for a stanza of a user, and the time at which it is charged.
+    /// The backlog of another site has its own budget, which runs on the times at which its stanzas were written.
+    fn of_sender(&mut self, user: &BareJid, env: &Env<'_>) -> Option<(&mut UserBudget, Duration)> {
+        match env.backlog_time() {
+            Some(at) => Some((self.named(&format!("{user}\nbacklog"))?, Duration::from_millis(at.0))),
+            None => Some((self.of_user(user, env)?, Duration::from_millis(env.now.0))),
+        }
+    }
+
     /// The budget of this name, unless the table is full.
     fn named(&mut self, key: &str) -> Option<&mut UserBudget> {
         let is_known = self.users.len() < USERS_MAX || self.users.contains_key(key);
@@ -186,8 +195,8 @@ impl Room {
     ) -> Result<(), StanzaError> {
         let (user, now) = (from.to_bare(), Duration::from_millis(env.now.0));
         let cost = self.occupants.session_count() as u64;
-        let share = self.budget.of_user(&user, env);
-        if share.is_some_and(|share| share.presences.take(1, &PRESENCES_FREE, now))
+        let share = self.budget.of_sender(&user, env);
+        if share.is_some_and(|(share, at)| share.presences.take(1, &PRESENCES_FREE, at))
             || self.group_budget(&user, env).presences.take(cost, &presences(env), now)
         {
             return Ok(());
@@ -301,11 +310,11 @@ impl Room {
         let Some(from) = message.from.as_ref().filter(|_| bytes > SENT_BYTES_FREE) else { return Ok(()) };
         let now = Duration::from_millis(env.now.0);
         let tokens = env.options.limits.room_sent_bytes_per_minute_max as u64;
-        let share = self.budget.of_user(&from.to_bare(), env);
+        let share = self.budget.of_sender(&from.to_bare(), env);
         let tokens = tokens * SENT_PERIOD.as_secs() / MINUTE.as_secs();
         let rate = |tokens| Rate { tokens, period: SENT_PERIOD };
-        let is_large = message.content_bytes() > LARGE_BYTES;
-        if share.is_some_and(|share| share.sent.take(bytes as u64, &rate(tokens / 2), now))
+        let is_large = message.content_bytes() > LARGE_BYTES && env.backlog_time().is_none();
+        if share.is_some_and(|(share, at)| share.sent.take(bytes as u64, &rate(tokens / 2), at))
             && (!is_large
                 || self.group_budget(&from.to_bare(), env).sent.take(bytes as u64, &rate(tokens), now))
         {

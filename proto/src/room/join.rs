@@ -15,6 +15,7 @@ use super::{Change, Room};
 use crate::hooks::RoomEvent;
 use crate::machine::{Env, Machine, Out};
 use crate::ns;
+use crate::site::repair::{CHECK_ID, is_check};
 use crate::stanza::{Condition, ErrorType, Facts, MessageType, PresenceType, Stanza, StanzaError};
 use crate::xml::{Build, el};
 
@@ -36,6 +37,10 @@ impl Room {
         };
         match kind {
             PresenceType::Available => self.available(&from, stanza, env, out),
+            PresenceType::Unavailable if stanza.id.as_deref() == Some(CHECK_ID) => {
+                self.remove_after_check(&from, env, out);
+            }
+            PresenceType::Probe if is_check(&stanza) => self.answer_check(&from, &stanza, env, out),
             PresenceType::Unavailable => self.leave(&from, &stanza, env, out),
             PresenceType::Error => self.bounced(&from, &stanza, env, out),
             // These types neither enter nor leave (§17.3), and a room subscribes to nobody.
@@ -273,6 +278,7 @@ impl Room {
             self.send_presence(&occupant, &presence, &Notice::default(), Audience::Others, env, out);
             self.send_presence(&occupant, &presence, &Notice::default(), Audience::OwnExcept(from), env, out);
         }
+        self.set_restored(from, false, out);
         let x = stanza.child("x", ns::MUC);
         let versions = self.send_affiliations(x.as_ref(), &occupant, from, env, out);
         let notice = Notice { own_codes: self.room_codes(), versions, ..plain };

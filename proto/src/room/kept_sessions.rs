@@ -115,6 +115,7 @@ impl Room {
                 continue;
             };
             self.notify_features(&RoomEvent::Joining(&user, &join), env, out);
+            self.set_restored(&jid, !env.options.is_here(&jid), out);
             let role = affiliation.default_role(&self.config);
             let sessions = vec![OccupantSession { jid, presence: Stanza::presence(PresenceType::Available) }];
             self.commit(Change::Entered(Occupant { jid: occupant, user, affiliation, role, sessions }), out);

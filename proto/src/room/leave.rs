@@ -49,9 +49,15 @@ impl Room {
         self.remove_sessions(gone.collect(), 333, env, out);
     }
 
-    /// The occupants that other servers and components serve.
+    /// The occupants that other servers, components and other sites serve.
     pub fn external_occupants(&self, options: &Options) -> impl Iterator<Item = &Occupant> {
-        self.occupants.iter().filter(|occupant| !is_local(&occupant.user, options))
+        self.occupants.iter().filter(|occupant| self.is_external(occupant, options))
+    }
+
+    /// An occupant of another site with a kept session stays through a restart, like a local one.
+    fn is_external(&self, occupant: &Occupant, options: &Options) -> bool {
+        !is_local(&occupant.user, options)
+            || !options.is_here(&occupant.user) && !occupant.sessions.iter().any(|it| self.keeps(&it.jid))
     }
 
     /// The service stops (§11.2). Local clients learn that from the end of their streams; all others are told.
@@ -59,7 +65,7 @@ impl Room {
     pub(super) fn remove_external_users(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
         let mut gone = vec![];
         let is_inactive = env.options.unavailability(self.address.domain().as_str()).is_some();
-        for occupant in self.occupants.iter().filter(|it| is_inactive || !is_local(&it.user, env.options)) {
+        for occupant in self.occupants.iter().filter(|it| is_inactive || self.is_external(it, env.options)) {
             self.send_presence(occupant, &unavailable(), &Notice::codes(&[332]), Audience::Own, env, out);
             gone.extend(occupant.sessions.iter().map(|session| session.jid.clone()));
         }
@@ -119,6 +125,7 @@ impl Room {
     fn remove_session(&mut self, occupant: &Occupant, session: &FullJid, env: &Env<'_>, out: &mut Out<Self>) {
         self.commit(Change::Left(session.clone()), out);
         self.update_kept_session(session, out);
+        self.set_restored(session, false, out);
         self.notify_features(&RoomEvent::Left(&occupant.user), env, out);
     }
 

@@ -36,6 +36,7 @@ mod removal;
 mod sealed_sender;
 mod settings;
 mod shared_groups;
+mod site_repair;
 mod unaffiliated;
 mod unlock;
 mod versions;
@@ -123,6 +124,8 @@ pub enum Input {
     Shutdown,
     /// The node has read a change of the shared groups that grant the room.
     GroupsChanged,
+    /// A step of the repair after a cut from another site.
+    Repair(crate::site::repair::Repair),
 }
 
 /// Changes of the room's state. New variants are only appended.
@@ -183,6 +186,7 @@ pub(crate) fn state_kinds() -> Vec<StateKind> {
         StateKind::of::<pending_broadcasts::PendingBroadcasts>(),
         StateKind::of::<quota::QuotaOwner>(),
         StateKind::of::<settings::Settings>(),
+        StateKind::of::<site_repair::RestoredSessions>(),
         StateKind::of::<versions::WantsVersions>(),
     ]
 }
@@ -226,6 +230,7 @@ impl Machine for Room {
             Input::GroupsChanged => self.follow_groups(env, out),
             Input::Stanza(stanza) => self.handle_stanza(stanza, env, out),
             Input::AddressesLost(lost) => self.remove_lost_users(&lost, env, out),
+            Input::Repair(repair) => self.repair(repair, env, out),
             Input::Shutdown => self.remove_external_users(env, out),
         }
         #[cfg(feature = "next-version")]

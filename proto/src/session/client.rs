@@ -10,7 +10,7 @@ use crate::machine::{Env, Machine, Out};
 use crate::options::HostKind;
 use crate::pubsub::PubsubNode;
 use crate::stanza::{Condition, Kind, MessageType, PresenceType, Stanza, StanzaError};
-use crate::write_queue;
+use crate::{ns, write_queue};
 
 /// The destination of a stanza.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -90,9 +90,7 @@ impl Session {
                     self.bounce(sid, &stanza, error, env, out);
                 }
             }
-            (_, Destination::Host(HostKind::PubSub)) if PubsubNode::name_in(&stanza).is_some() => {
-                out.route(stanza)
-            }
+            (_, Destination::Host(HostKind::PubSub)) if needs_service(&stanza, env) => out.route(stanza),
             (Kind::Iq(_), Destination::Host(host)) => self.answer(host.into(), &stanza, env, out),
             (Kind::Message(kind), Destination::Host(_)) => {
                 // RFC 6121 §8.4: the server itself accepts no messages.
@@ -161,6 +159,12 @@ impl Session {
             (Destination::Own | Destination::Other, _) => AddressKind::Account,
         }
     }
+}
+
+/// Whether the session cannot answer a stanza to a publish-subscribe service. Only the primary site stores the lists of nodes.
+fn needs_service(stanza: &Stanza, env: &Env<'_>) -> bool {
+    let reads_lists = || stanza.payload.as_ref().is_some_and(|payload| *payload.ns != *ns::DISCO_INFO);
+    PubsubNode::name_in(stanza).is_some() || !env.options.sites.is_primary() && reads_lists()
 }
 
 pub(super) fn verb(stanza: &Stanza) -> Option<Verb> {

@@ -178,6 +178,9 @@ impl Session {
                     self.commit(Change::Refused, out);
                 }
                 sids.iter().for_each(|sid| self.track_nickname(*sid, &stanza, out));
+                if env.options.sites.is_enabled() && !self.track_presence(&sids, &stanza, env, out) {
+                    return;
+                }
                 self.deliver_to_sessions(sids, &stanza, env, out)
             }
             DeliveryDecision::StoreOffline => {

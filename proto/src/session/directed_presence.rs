@@ -50,6 +50,9 @@ impl Session {
         for jid in stale {
             self.commit(Change::Directed(sid, jid, false), out);
         }
+        if env.options.sites.is_enabled() {
+            self.keep_directed(sid, &stanza, env, out);
+        }
         if self.is_own(&to) {
             self.handle_inbound(stanza, env, out);
         } else {

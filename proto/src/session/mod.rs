@@ -22,6 +22,7 @@ pub mod resources;
 mod resume;
 pub mod roster;
 mod shared_groups;
+mod site_repair;
 pub mod strangers;
 pub mod stream_management;
 mod subscribing;
@@ -180,6 +181,9 @@ pub enum Input {
     /// The node has read a change of the shared groups that can concern this entity.
     #[serde(skip)]
     GroupsChanged,
+    /// A step of the repair after a cut from another site.
+    #[serde(skip)]
+    Repair(crate::site::repair::Repair),
 }
 
 /// Tells whether the session of an account, or a room, is lost.
@@ -284,7 +288,7 @@ pub enum Change {
 
 /// The types in [`Session::features`] and [`Resource::features`] that the session itself uses.
 pub(crate) fn state_kinds() -> Vec<StateKind> {
-    vec![
+    let mut kinds = vec![
         StateKind::of::<daily_quota::DailyUsage>(),
         StateKind::of::<negotiation::ReadsArchive>(),
         StateKind::of::<pacing::DeferredWork>(),
@@ -293,7 +297,9 @@ pub(crate) fn state_kinds() -> Vec<StateKind> {
         StateKind::of::<Generation>(),
         StateKind::of::<Nodes>(),
         StateKind::of::<crate::pubsub::last::DelayedItems>(),
-    ]
+    ];
+    kinds.extend(site_repair::state_kinds());
+    kinds
 }
 
 impl Machine for Session {
@@ -364,6 +370,7 @@ impl Machine for Session {
             Input::Closed { socket, resumable } => self.closed(socket, resumable, env, out),
             Input::Stanza(stanza) => self.receive_or_hold(stanza, env, out),
             Input::GroupsChanged => self.follow_groups(env, out),
+            Input::Repair(repair) => self.repair(repair, env, out),
             Input::NodeLost(node) => self.node_lost(node, env, out),
             Input::AddressesLost(lost) => {
                 self.contacts_lost(&lost, env, out);
@@ -427,6 +434,7 @@ impl Machine for Session {
         self.retry_delivery(env, out);
         self.expire_reserve(env);
         self.on_groups_timer(env, out);
+        self.hide_doubted(env, out);
         self.release_deferred(env, out);
         self.notify_features(None, &Event::Timer, env, out);
         self.finish_step(first, env, out);

@@ -7,6 +7,7 @@ use super::{Change, ProbeScope, Resource, Session};
 use crate::classify::classify;
 use crate::hooks::{Cx, Event, Filter};
 use crate::machine::{Effect, Env, Machine, Out};
+use crate::site::repair::is_check;
 use crate::stanza::{Condition, Kind, PresenceType, Stanza};
 
 /// The id of unavailable presence to rooms for a client that is gone. Rooms repeat it in their confirmation.
@@ -107,6 +108,7 @@ impl Session {
             self.deliver_to_own_resources(stanza, (!by_itself).then_some(sid), env, out);
         }
         self.commit(Change::Presence(sid, None), out);
+        self.forget_shown(out);
         if was_available {
             self.notify_features(Some(sid), &Event::Unavailable(stanza), env, out);
         }
@@ -146,6 +148,9 @@ impl Session {
     /// Answers a probe (§4.3.2).
     pub(super) fn answer_probe(&mut self, probe: &Stanza, env: &Env<'_>, out: &mut Out<Self>) {
         let (Some(from), Some(to)) = (&probe.from, &probe.to) else { return };
+        if is_check(probe) && env.options.conference(from.domain().as_str()).is_some() {
+            return self.answer_room_check(from, to, out);
+        }
         if !self.exists || !self.receives_broadcasts(from) {
             let no = Stanza::presence(PresenceType::Unsubscribed).with_from(self.address.clone());
             return out.route(no.with_to(from.to_bare()));
@@ -194,7 +199,7 @@ impl Session {
     }
 
     /// The contacts that are subscribed to the user's presence.
-    fn presence_subscribers(&self, env: &Env<'_>) -> Vec<Jid> {
+    pub(super) fn presence_subscribers(&self, env: &Env<'_>) -> Vec<Jid> {
         let watchers = self.roster.addresses(None, |item| item.from).into_iter();
         let seeing = watchers.filter(|contact| !env.features.hides_presence(self, contact));
         seeing.map(|contact| contact.clone().into()).collect()
@@ -209,7 +214,7 @@ impl Session {
     }
 
     /// Delivers a presence to the available resources of the account.
-    fn deliver_to_own_resources(
+    pub(super) fn deliver_to_own_resources(
         &mut self,
         stanza: &Stanza,
         without: Option<u64>,

@@ -2,6 +2,7 @@
 //!
 //! Each site has its own view, leases and store. Every account and room has one home site, which stores and runs it.
 
+mod answers;
 pub mod copy;
 pub mod entry;
 pub mod greeting;
@@ -12,6 +13,7 @@ pub mod membership;
 pub mod outbox;
 pub mod reads;
 pub mod receipts;
+pub mod repair;
 pub mod table;
 
 use std::sync::Arc;

@@ -15,6 +15,7 @@ use super::{AuthenticatedClient, Effect, Peer, Profile, State, Stream, StreamCon
 use crate::machine::{Env, Resumption};
 use crate::sasl::Failure;
 use crate::session::SessionRequest;
+use crate::site::Location;
 use crate::stanza::{Condition, Stanza, StanzaError};
 use crate::xml::reader::Header;
 
@@ -55,6 +56,14 @@ impl Stream {
             let method = super::LoginMethod { mechanism: "handshake".into(), software: None };
             out.push(Effect::LoginFailed { account: Some(domain), method, refusal });
             return Err(StreamCondition::NotAuthorized.into());
+        }
+        if let (Location::At(home), Some(table)) = (env.options.location(&domain), env.options.sites.table())
+        {
+            let text = format!(
+                "{domain} belongs to the site {}; please connect to a node of that site",
+                table.name(home)
+            );
+            return Err(StreamError::with_text(StreamCondition::HostUnknown, text));
         }
         self.raise_size_limit(env);
         self.peer = Peer::LoggedIn(AuthenticatedClient { account: domain, anonymous: false });

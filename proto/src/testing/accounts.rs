@@ -155,7 +155,7 @@ impl AccountEnvironment for TestHost<'_> {
                         domains.update(&domain.name, |it| it.admins.retain(|admin| *admin != account));
                     }
                 }
-                Message::Barrier => {}
+                Message::Barrier | Message::Removed(..) => {}
             }
         }
         world.run();

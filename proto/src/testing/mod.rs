@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use jid::{BareJid, FullJid, Jid};
 
-pub use self::fixtures::{options, stanza};
+pub use self::fixtures::{enable_sites, options, stanza};
 pub use self::managed::SmCounts;
 use self::replicated::Replicated;
 pub use self::store::MemoryStore;
@@ -274,11 +274,16 @@ impl World {
         self.run_event(Event::Room(BareJid::new(address).expect("the test's JID is valid"), input));
     }
 
-    /// Tells every machine in memory that these accounts and rooms are lost, and forgets them.
-    pub fn lose(&mut self, lost: LostAddresses) {
+    /// Forgets these accounts and rooms, and tells no machine.
+    pub fn lose_silently(&mut self, lost: &dyn Fn(&BareJid) -> bool) {
         self.sessions.retain(|address, _| !lost(address));
         self.rooms.retain(|address, _| !lost(address));
         self.pubsub_nodes.retain(|address, _| !lost(address));
+    }
+
+    /// Tells every machine in memory that these accounts and rooms are lost, and forgets them.
+    pub fn lose(&mut self, lost: LostAddresses) {
+        self.lose_silently(&*lost);
         for address in self.sessions.keys() {
             self.events
                 .push_back(Event::Session(address.clone(), session::Input::AddressesLost(lost.clone())));

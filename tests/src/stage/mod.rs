@@ -1,6 +1,7 @@
-//! Stages: the same scene with machines in memory, with one node, and with a cluster whose players are on different nodes.
+//! Stages: the same scene with machines in memory, with one node, with a cluster, and with sites.
 
 pub mod certificates;
+mod homes;
 mod memory;
 pub mod nodes;
 pub mod sites;
@@ -86,6 +87,12 @@ impl Stage {
         Self::on(&Nodes::three())
     }
 
+    /// Two sites that other scenes use, too. Consecutive accounts have different homes, and each player connects at home.
+    pub fn sites() -> Self {
+        let number = next_scene();
+        Self::new(Box::new(homes::SitesBackend::new(number)), LocalpartSuffix::of(number))
+    }
+
     /// A scene on these nodes.
     pub fn on(nodes: &Arc<Nodes>) -> Self {
         Self::at(nodes, (0..nodes.most()).collect())
@@ -93,8 +100,7 @@ impl Stage {
 
     /// A scene on these nodes, whose players connect only to some of them.
     pub fn at(nodes: &Arc<Nodes>, doors: Vec<usize>) -> Self {
-        static SCENES: AtomicUsize = AtomicUsize::new(0);
-        let number = SCENES.fetch_add(1, Ordering::Relaxed);
+        let number = next_scene();
         Self::new(Box::new(NodesBackend::new(nodes.clone(), doors, number)), LocalpartSuffix::of(number))
     }
 
@@ -177,6 +183,12 @@ impl Stage {
     }
 }
 
+/// The number of a new scene on shared nodes.
+fn next_scene() -> usize {
+    static SCENES: AtomicUsize = AtomicUsize::new(0);
+    SCENES.fetch_add(1, Ordering::Relaxed)
+}
+
 impl Drop for Stage {
     fn drop(&mut self) {
         if std::thread::panicking() {
@@ -223,7 +235,7 @@ impl SceneState {
     }
 }
 
-/// Makes each scene three tests: in memory, on one node, and on a cluster of three with each player on the next node.
+/// Makes each scene four tests: in memory, on one node, on a cluster of three with each player on the next node, and on sites.
 #[macro_export]
 macro_rules! on_every_stage {
     ($($(#[$meta:meta])* fn $name:ident($stage:ident: &mut Stage) $scene:block)*) => {
@@ -246,6 +258,11 @@ macro_rules! on_every_stage {
             #[test]
             fn cluster() {
                 $crate::Stage::cluster().play(scene);
+            }
+
+            #[test]
+            fn sites() {
+                $crate::Stage::sites().play(scene);
             }
         })*
     };

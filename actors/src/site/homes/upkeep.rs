@@ -135,6 +135,9 @@ impl NodeContext {
         seen: &StoredHome,
         record: Option<HomeRecord>,
     ) -> Result<(), HomeError> {
+        if !seen.is_room() && record.is_some_and(|record| record.state == HomeState::Removed) {
+            self.await_forgotten(address).await?;
+        }
         let replace = |found: &StoredHome| {
             let is_same = found.decision == seen.decision && found.record() == seen.record();
             is_same.then(|| Decision {

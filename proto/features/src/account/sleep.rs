@@ -15,6 +15,7 @@ use muster_proto::hooks::{Cx, Event, Feature, Filter, HookPoint, Hooks, Spec, St
 use muster_proto::machine::Timestamp;
 use muster_proto::ns;
 use muster_proto::session::{self, Resource, Session, gone_presence};
+use muster_proto::site::repair::{SLEEPER_CHECK_ID, check, is_check};
 use muster_proto::stanza::{Facts, IqType, Kind, MessageType, PresenceType, Stanza};
 use muster_proto::xml::el;
 use serde::{Deserialize, Serialize};
@@ -147,6 +148,7 @@ impl Feature for Sleep {
             let is_evicted = |it: &Sleeper| name.is_none_or(|name| it.jid.resource().as_str() == name);
             select(cx.session, is_evicted).into_iter().for_each(|sid| leave_all(cx, sid));
         });
+        hooks.on(HookPoint::SiteRefresh, check_rooms);
         let changes = [HookPoint::Available, HookPoint::Detached, HookPoint::Resumed, HookPoint::Closed];
         for point in changes.into_iter().chain([HookPoint::Timer]) {
             hooks.on(point, |cx, event| {
@@ -200,6 +202,15 @@ fn on_session_closing(cx: &mut Cx<'_, '_>) {
     sleeper.schedule.check_at = Timestamp(cx.env.now.0 + CHECK_MILLIS - cx.env.random % (CHECK_MILLIS / 2));
     cx.change::<Sleepers>(&Change::Add(sleeper));
     stored::write(cx);
+}
+
+/// Checks that the sleepers are still in their rooms at another site. A room answers only if it has lost one.
+fn check_rooms(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
+    let Event::SiteRefresh(site) = *event else { return };
+    for sleeper in sleepers(cx.session) {
+        let rooms = sleeper.occupancies.addresses().filter(|it| cx.env.options.may_be_room_of(it, site));
+        rooms.for_each(|room| cx.out.route(check(sleeper.jid.clone(), SLEEPER_CHECK_ID).with_to(room)));
+    }
 }
 
 /// A registration was enabled or has ended.
@@ -407,6 +418,8 @@ fn on_incoming(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
                 on_room_lost(cx, sid, &room);
             }
         }
+        // No answer tells the room that the device is still an occupant.
+        Kind::Presence(PresenceType::Probe) if is_check(stanza) => {}
         Kind::Message(_) if !is_bound && stanza.facts.contains(Facts::RESULT) => {}
         // The room sends a private message to each address with that nickname. The account takes one copy.
         Kind::Message(MessageType::Chat | MessageType::Normal) if !is_bound => {
@@ -451,5 +464,7 @@ fn is_not_joined_error(answer: &Stanza) -> bool {
 mod blocking_tests;
 #[cfg(test)]
 mod restart_tests;
+#[cfg(test)]
+mod site_tests;
 #[cfg(test)]
 mod tests;

@@ -75,13 +75,16 @@ fn check_message(cx: &mut RoomCx<'_, '_>, message: &mut Stanza) -> Verdict {
         return Verdict::Pass;
     }
     let user = author.user.clone();
-    let forgotten = Timestamp(cx.env.now.0.saturating_sub(u64::from(seconds) * 1_000));
+    let written = cx.env.backlog_time();
+    let at = written.unwrap_or(cx.env.now);
+    let forgotten = Timestamp(at.0.saturating_sub(u64::from(seconds) * 1_000));
     let last = cx.room.features.get::<RecentSenders>().and_then(|writers| writers.0.get(&user));
-    if last.is_some_and(|last| *last > forgotten) {
+    // The clock of another site can differ from that of the room.
+    if last.is_some_and(|last| *last > forgotten && written.is_none_or(|at| *last <= at)) {
         let text = format!("This room is in slow mode: wait {seconds} seconds between two messages.");
         return Verdict::Refuse(Condition::PolicyViolation.text(text).of_type(ErrorType::Wait));
     }
-    cx.room.change_state::<RecentSenders>(&MessageSent { user, at: cx.env.now, forgotten }, cx.out);
+    cx.room.change_state::<RecentSenders>(&MessageSent { user, at, forgotten }, cx.out);
     Verdict::Pass
 }
 

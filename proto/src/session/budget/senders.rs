@@ -130,6 +130,8 @@ impl Session {
             {
                 0
             }
+            // The backlog of another site arrives faster than its senders have written it.
+            Kind::Message(_) if env.backlog_time().is_some() => 0,
             Kind::Message(MessageType::Chat | MessageType::Normal | MessageType::Headline) => {
                 self.copy_cost(stanza)
             }

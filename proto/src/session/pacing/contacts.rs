@@ -58,6 +58,7 @@ impl Session {
             return;
         }
         let probe = self.probe_of(sid, env, out);
+        self.note_probe(sid, env, out);
         let window = self.transient.windows.entry(sid);
         contacts.iter().for_each(|contact| window.expect(contact.clone(), Expected::Presence, env));
         send(self.marked(probe), contacts, env, out);

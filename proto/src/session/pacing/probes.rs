@@ -10,6 +10,7 @@ use super::deferred::{DeferredChange, DeferredProbe};
 use super::window::{Expected, WINDOW, Window};
 use crate::machine::{Effect, Env, Out};
 use crate::session::shared_groups::PROBE_ID;
+use crate::site::SiteId;
 use crate::stanza::{PresenceType, Stanza};
 
 /// The receivers of a probe, among the contacts that the user is subscribed to.
@@ -19,6 +20,8 @@ pub enum ProbeScope {
     All,
     /// The contacts in hosted domains, except these. They may send no answer.
     HostedExcept(BTreeSet<Jid>),
+    /// The contacts at that other site. They answer with their presence.
+    Site(SiteId),
 }
 
 fn is_hosted(contact: &BareJid, env: &Env<'_>) -> bool {
@@ -46,6 +49,7 @@ impl Session {
         out: &mut Out<Self>,
     ) {
         let probe = self.marked(probe);
+        self.note_probe(sid, env, out);
         if self.roster.len_max() <= WINDOW {
             return send(probe, self.next_contacts(None, &scope, WINDOW, env), env, out);
         }
@@ -71,6 +75,7 @@ impl Session {
         let is_in_scope = |contact: &BareJid| match scope {
             ProbeScope::All => true,
             ProbeScope::HostedExcept(except) => is_hosted(contact, env) && !except.contains::<Jid>(contact),
+            ProbeScope::Site(site) => env.options.is_at(contact, *site),
         };
         let contacts = self.roster.addresses(after, |item| item.to).into_iter();
         let contacts = contacts.filter(|it| is_in_scope(it) && !env.features.hides_presence(self, it));
@@ -95,8 +100,11 @@ impl Session {
             let contacts = self.next_contacts(next.after.as_ref(), &next.scope, free, env);
             let last = contacts.last().filter(|_| contacts.len() == free).cloned();
             self.change_deferred(sid, &DeferredChange::Probed(last), out);
-            let expected =
-                if next.scope == ProbeScope::All { Expected::Presence } else { Expected::Optional };
+            self.note_probe(sid, env, out);
+            let expected = match next.scope {
+                ProbeScope::All | ProbeScope::Site(_) => Expected::Presence,
+                ProbeScope::HostedExcept(_) => Expected::Optional,
+            };
             let window = self.transient.windows.entry(sid);
             contacts.iter().for_each(|contact| window.expect(contact.clone(), expected.clone(), env));
             send(probe, contacts, env, out);

@@ -4,6 +4,7 @@ use jid::BareJid;
 
 use super::belongs_to;
 use crate::machine::{Env, Timestamp};
+use crate::site::Location;
 use crate::stanza::{Kind, PresenceType, Stanza};
 
 /// The size of a window, in probes. A probe causes up to about ten stanzas.
@@ -60,15 +61,19 @@ impl Window {
         self.open.iter().map(|request| request.load).sum()
     }
 
-    /// Adds a request to this address.
+    /// Adds a request to this address. A site that is cut off sends no answer, so it takes no part of the window.
     pub(super) fn expect(&mut self, from: BareJid, expected: Expected, env: &Env<'_>) {
+        let location = env.options.location(&from);
+        if matches!(location, Location::At(site) if env.options.sites.is_down(site)) {
+            return;
+        }
         let is_hosted = env.options.host(from.domain().as_str()).is_some();
         let load = match expected {
             Expected::Presence | Expected::Optional => 1,
             Expected::JoinComplete if is_hosted => JOIN_LOAD,
             Expected::JoinComplete | Expected::Answer(_) => QUERY_LOAD,
         };
-        let is_certain = is_hosted && !matches!(expected, Expected::Optional);
+        let is_certain = is_hosted && location == Location::Here && !matches!(expected, Expected::Optional);
         let until =
             Timestamp(env.now.0 + if is_certain { CERTAIN_ANSWER_MILLIS } else { UNCERTAIN_ANSWER_MILLIS });
         self.open.push(OpenRequest { from, expected, load, until });

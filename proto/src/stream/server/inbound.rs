@@ -6,7 +6,7 @@ use subtle::ConstantTimeEq;
 
 use super::super::framing::Output;
 use super::super::{Channel, Effect, Peer, State, Stream, StreamCondition, StreamError, oversize};
-use super::{DialbackClaim, Step, dialback_key, is_federated, is_served, parse_domain};
+use super::{DialbackClaim, Step, dialback_key, is_federated, is_served, may_be_bidirectional, parse_domain};
 use crate::machine::Env;
 use crate::ns;
 use crate::stanza::Condition;
@@ -50,7 +50,7 @@ impl Stream {
                     let external = el("mechanism", ns::SASL).text_of("EXTERNAL");
                     features.push(el("mechanisms", ns::SASL).child(external));
                 }
-                features.push(el("bidi", ns::BIDI_FEATURE));
+                features.extend(may_be_bidirectional(env.options).then(|| el("bidi", ns::BIDI_FEATURE)));
                 // XEP-0220 §2.4.2.
                 features.push(el("dialback", ns::DIALBACK_FEATURE).child(el("errors", ns::DIALBACK_FEATURE)));
                 // No further features follow a dialback.

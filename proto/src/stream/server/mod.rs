@@ -248,6 +248,11 @@ fn is_served(options: &Options, domain: &str) -> bool {
     options.host(domain).is_some() || options.component(domain).is_some()
 }
 
+/// Whether XEP-0288 is in use. Each site opens its own connections, and a peer that answered on all of them would lose the order.
+fn may_be_bidirectional(options: &Options) -> bool {
+    !options.sites.is_enabled()
+}
+
 /// Whether federation with this domain is allowed.
 fn is_federated(options: &Options, domain: &BareJid) -> bool {
     domain.node().is_none() && options.remote(domain.as_str()) == Some(RemoteKind::Server)

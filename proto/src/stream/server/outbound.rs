@@ -5,7 +5,7 @@ use minidom::Element;
 
 use super::super::framing::Output;
 use super::super::{Channel, CloseReason, Effect, State, Stream, StreamCondition, StreamError, oversize};
-use super::{Outgoing, Step, dialback_key, inbound};
+use super::{Outgoing, Step, dialback_key, inbound, may_be_bidirectional};
 use crate::machine::Env;
 use crate::ns;
 use crate::xml::{Build, el};
@@ -103,7 +103,7 @@ impl Stream {
             inbound::write("verify", &attributes, &escaped(&claim.key), out);
             return Ok(State::Server(Step::Dialback));
         }
-        if features.has_child("bidi", ns::BIDI_FEATURE) {
+        if features.has_child("bidi", ns::BIDI_FEATURE) && may_be_bidirectional(env.options) {
             out.element(&el("bidi", ns::BIDI).child(oversize::announcement(env)));
             self.server().is_bidirectional = true;
         }

@@ -177,3 +177,16 @@ fn a_stanza_over_a_limit_costs_only_itself_in_both_directions() {
     assert_eq!(scene.stream.write_counted(6, &roster, &mut bytes), WriteOutcome::Written);
     assert_eq!(scene.stream.confirm_flushed(), Some(6));
 }
+
+#[test]
+fn a_component_at_the_wrong_site_learns_its_site() {
+    let mut scene = scene();
+    crate::testing::enable_sites(&scene.options);
+    scene.options.components[0].site = "mantua".into();
+    scene.says(HEADER);
+    scene.hears();
+    let hash = super::super::component::handshake(&scene.stream.id(), b"hush");
+    scene.says(&format!("<handshake>{hash}</handshake>"));
+    let heard = scene.hears();
+    assert!(heard.contains("<host-unknown") && heard.contains("belongs to the site mantua"), "{heard}");
+}

@@ -237,6 +237,18 @@ fn a_bidirectional_stream_carries_stanzas_both_ways() {
 }
 
 #[test]
+fn a_site_neither_offers_nor_requests_a_bidirectional_stream() {
+    for is_caller in [true, false] {
+        let (mut caller, mut called) = (Side::caller(None), Side::called());
+        called.sees = &[OURS];
+        crate::testing::enable_sites(if is_caller { &caller.scene.options } else { &called.scene.options });
+        meet(&mut caller, &mut called);
+        assert!(enters(&caller) && enters(&called));
+        assert!(!caller.scene.stream.is_bidirectional() && !called.scene.stream.is_bidirectional());
+    }
+}
+
+#[test]
 fn a_server_may_not_claim_names_without_end() {
     let (mut caller, mut called) = (Side::caller(None), Side::called());
     meet(&mut caller, &mut called);

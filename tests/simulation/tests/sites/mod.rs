@@ -3,6 +3,8 @@
 #![allow(clippy::unwrap_used)] // all of it is a test
 
 mod connections;
+mod cuts;
+mod features;
 mod invariants;
 mod shared;
 

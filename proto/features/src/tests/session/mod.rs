@@ -13,6 +13,7 @@ mod remote_domain;
 mod removal;
 mod roster;
 mod safe;
+mod sites;
 mod strangers;
 mod subscriptions;
 mod waiting;

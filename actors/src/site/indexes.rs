@@ -1,0 +1,130 @@
+//! Data that one address keeps about an account of another site.
+//!
+//! Rooms, contacts and nodes write their indexes to their own store, so each site removes the rights of a removed account itself.
+//! Only the list of an account's rooms is also sent to its home, because its session reads that list.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::{Either, join_all};
+use jid::BareJid;
+use muster_proto::accounts::{self, AccountQuery, references};
+use muster_proto::machine::{Read, Timestamp};
+use muster_proto::site::{Location, Partition, SiteId};
+use muster_proto::store::{Key, Reply, StoreError, Write, collection};
+use serde::{Deserialize, Serialize};
+use tokio::time::timeout;
+
+use super::SiteError;
+use super::logs::{SiteNotice, partition_of};
+use crate::admin_rpc::until_safe;
+use crate::context::NodeContext;
+use crate::replication::completion::{Completion, DeliveryContext};
+
+/// The number of memberships in one notice.
+const MEMBERSHIPS_PER_NOTICE_MAX: usize = 256;
+/// The time limit for a site to confirm the removal of an account. The release of its name is repeated later.
+const FORGET_TIME_MAX: Duration = Duration::from_secs(5);
+
+/// A room lists these accounts of the receiving site as members (`true`), or no longer does.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Memberships {
+    room: BareJid,
+    accounts: Vec<(BareJid, bool)>,
+}
+
+impl SiteNotice for Memberships {
+    const NAME: &'static str = "memberships";
+
+    async fn apply(self, context: Arc<NodeContext>, _: SiteId, _: Partition) -> Result<(), String> {
+        let write = |(account, is_member): (BareJid, bool)| {
+            let (key, room) = (Key::new(collection::MEMBERSHIPS, account.as_str()), self.room.to_string());
+            if is_member { Write::SetField(key, room, vec![]) } else { Write::RemoveField(key, room) }
+        };
+        let writes = self.accounts.into_iter().map(write).collect();
+        context.providers.write(writes).await.map_err(|error| error.to_string())
+    }
+}
+
+/// An account of the sending site was removed.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct ForgetAccount {
+    account: BareJid,
+    removed_at: Timestamp,
+}
+
+impl SiteNotice for ForgetAccount {
+    const NAME: &'static str = "forget-account";
+
+    async fn apply(self, context: Arc<NodeContext>, _: SiteId, _: Partition) -> Result<(), String> {
+        let forgotten = accounts::forget_removed(&context.accounts(), &self.account, self.removed_at).await;
+        forgotten.map_err(|error| error.to_string())
+    }
+}
+
+impl NodeContext {
+    /// Sends the memberships among these writes of a room to the homes of their accounts. `done` stays open until the logs have them.
+    #[inline]
+    pub(crate) fn share_memberships(self: &Arc<Self>, room: &BareJid, writes: &[Write], done: &Completion) {
+        if !self.options.sites.is_enabled() {
+            return;
+        }
+        let mut by_site = BTreeMap::<SiteId, Vec<(BareJid, bool)>>::new();
+        for write in writes.iter().filter(|write| write.key().collection == collection::MEMBERSHIPS) {
+            if let Ok(account) = BareJid::stored(&write.key().owner)
+                && references::is_local(&account, &self.options)
+                && let Location::At(home) = self.options.location(&account)
+            {
+                by_site.entry(home).or_default().push((account, matches!(write, Write::SetField(..))));
+            }
+        }
+        for (site, accounts) in by_site {
+            for some in accounts.chunks(MEMBERSHIPS_PER_NOTICE_MAX) {
+                let notice = Memberships { room: room.clone(), accounts: some.to_vec() };
+                self.notify_site(site, partition_of(room), &notice, DeliveryContext::new(done.clone(), None));
+            }
+        }
+    }
+
+    /// Tells all other sites that an account was removed. Returns whether all logs have the notice.
+    pub(crate) async fn announce_removal(self: &Arc<Self>, account: BareJid, removed_at: Timestamp) -> bool {
+        let Some(table) = self.options.sites.table() else { return true };
+        let (partition, notice) = (partition_of(&account), &ForgetAccount { account, removed_at });
+        let tell = |(site, _)| {
+            until_safe(move |done| {
+                self.notify_site(site, partition, notice, DeliveryContext::new(done, None))
+            })
+        };
+        join_all(table.peers().map(tell)).await.iter().all(Result::is_ok)
+    }
+
+    /// Waits until all other sites have applied the removal of an account. Otherwise a new account of that name could lose its rights.
+    pub(super) async fn await_forgotten(self: &Arc<Self>, account: &BareJid) -> Result<(), SiteError> {
+        let Some(table) = self.options.sites.table() else { return Ok(()) };
+        for (site, _) in table.peers() {
+            let confirmed = timeout(FORGET_TIME_MAX, self.await_confirmed(site, partition_of(account))).await;
+            confirmed.map_err(|_| SiteError::Unreachable(table.name(site).to_owned()))??;
+        }
+        Ok(())
+    }
+
+    /// Answers the query of an entity. The home registry knows whether an account of another site exists.
+    pub(crate) fn read_for_entity(
+        &self,
+        read: Read,
+    ) -> impl Future<Output = Result<Reply, StoreError>> + use<> {
+        match &read {
+            Read::Accounts(AccountQuery::Exists(account))
+                if matches!(self.options.location(account), Location::At(_)) =>
+            {
+                let record = self.options.sites.homes().get(account.as_str());
+                let in_use =
+                    record.zip(self.options.sites.table()).filter(|(record, table)| record.is_in_use(table));
+                let credentials = in_use.map(|_| b"{}".to_vec());
+                Either::Left(std::future::ready(Ok(Reply::Document(credentials))))
+            }
+            _ => Either::Right(self.providers.read(read)),
+        }
+    }
+}

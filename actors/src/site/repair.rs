@@ -1,0 +1,430 @@
+//! Drives the repair of presence and rooms with another site. [`muster_proto::site::repair`] explains its steps.
+//!
+//! A node that may have dropped presence appends [`Resync`] to each partition. The other site doubts the senders of that
+//! partition, and answers with [`Refresh`]. Each node visits its own entities at a limited rate, and merges requests that overlap.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use jid::BareJid;
+use muster_cluster::Slot;
+use muster_proto::machine::Timestamp;
+use muster_proto::room::Room;
+use muster_proto::session::{Input, LostAddresses, Session};
+use muster_proto::site::repair::{Repair, RepairStep};
+use muster_proto::site::{Partition, Site, SiteId};
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep};
+
+use super::logs::{SiteNotice, partition_of};
+use crate::admin_rpc::Request;
+use crate::context::{NodeContext, now};
+use crate::entity::Call;
+use crate::kinds::{EntityKind, KindId};
+use crate::lock;
+use crate::replication::completion::DeliveryContext;
+
+/// The interval at which a node visits entities.
+const TICK: Duration = Duration::from_millis(100);
+/// Requests are collected for this number of ticks, because every node and every partition of the other site sends one.
+const COLLECTING_TICKS: u32 = 10;
+/// The sessions of one node that doubt their contacts in one tick.
+const DOUBTS_PER_TICK: usize = 500;
+/// The entities of a whole site that refresh in one tick. Each adds about one entry to the link.
+const REFRESHES_PER_TICK: usize = 300;
+/// The accounts of a whole site that repeat their probes in one tick. Each causes as many answers as a login.
+const PROBES_PER_TICK: usize = 20;
+/// A new view within this time after a repair repeats the repair. A node may have died before it had done its part.
+const REPEAT_TIME: Duration = Duration::from_secs(15);
+/// Other nodes may have dropped probes this long before this node regarded the link as down, in milliseconds.
+const DETECTION_MILLIS: u64 = 45_000;
+/// The time limit for the other nodes of this site to accept a request.
+const CONFIRM_TIME_MAX: Duration = Duration::from_secs(3);
+
+/// A set of partitions, one bit for each.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Partitions(pub u16);
+
+impl Partitions {
+    const ALL: Self = Self(u16::MAX);
+
+    fn of(partition: Partition) -> Self {
+        Self(1_u16.checked_shl(partition.0.into()).unwrap_or(0))
+    }
+
+    fn first(self) -> Option<Partition> {
+        Partition::all().find(|partition| self.0 & Self::of(*partition).0 != 0)
+    }
+
+    fn has_sender(self, address: &BareJid) -> bool {
+        self.0 & Self::of(partition_of(address)).0 != 0
+    }
+}
+
+/// The work that a notice of another site causes on every node.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RepairWork {
+    /// The senders of the other site whose presence is doubted.
+    pub doubt: Partitions,
+    /// The senders of this site that refresh.
+    pub refresh: Partitions,
+    /// The slots of the other site's rooms that clients leave.
+    pub lost_rooms: BTreeSet<u16>,
+}
+
+/// The work of one node with one site.
+#[derive(Clone, Default, PartialEq)]
+struct NodeWork {
+    asked: RepairWork,
+    /// This node appends [`Resync`] to all partitions.
+    resyncs: bool,
+    /// Clients repeat the probes that they have sent since this time.
+    probes_since: Option<Timestamp>,
+    /// The site was removed.
+    forgets: bool,
+}
+
+impl NodeWork {
+    /// The work after this site may have dropped presence, or lost sessions and rooms.
+    fn both_ways() -> Self {
+        Self {
+            asked: RepairWork { doubt: Partitions::ALL, ..RepairWork::default() },
+            resyncs: true,
+            ..Self::default()
+        }
+    }
+
+    fn merge(&mut self, other: Self) {
+        self.asked.doubt.0 |= other.asked.doubt.0;
+        self.asked.refresh.0 |= other.asked.refresh.0;
+        self.asked.lost_rooms.extend(other.asked.lost_rooms);
+        self.resyncs |= other.resyncs;
+        self.probes_since = self.probes_since.into_iter().chain(other.probes_since).min();
+        self.forgets |= other.forgets;
+    }
+}
+
+/// The repairs of this node.
+#[derive(Default)]
+pub(crate) struct SiteRepairs(Mutex<RepairState>);
+
+#[derive(Default)]
+struct RepairState {
+    /// The work that has not begun. A site has an entry while its task runs.
+    requested: BTreeMap<SiteId, NodeWork>,
+    /// For each link that is down: the time since which probes may have been dropped.
+    dropping_since: BTreeMap<SiteId, Timestamp>,
+    /// The other sites in the previous table, with their generations.
+    generations: BTreeMap<SiteId, u64>,
+    /// State was lost before the node had read its table of sites.
+    has_unreported_loss: bool,
+}
+
+/// Presence of this partition's senders may be missing before this entry, or these senders may have lost their state.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Resync {
+    /// The slots of the senders whose presence or room traffic was refused, or has expired.
+    lost_senders: BTreeSet<u16>,
+}
+
+/// The sending site doubts the presence of the receiving site's senders in these partitions.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Refresh {
+    partitions: Partitions,
+}
+
+impl SiteNotice for Resync {
+    const NAME: &'static str = "resync";
+
+    async fn apply(
+        self,
+        context: Arc<NodeContext>,
+        from: SiteId,
+        partition: Partition,
+    ) -> Result<(), String> {
+        let mut work = RepairWork { doubt: Partitions::of(partition), ..RepairWork::default() };
+        if !self.lost_senders.is_empty() {
+            // A client may have left a room without effect. Only the checks of all rooms find such an occupant.
+            (work.lost_rooms, work.refresh) = (self.lost_senders, Partitions::ALL);
+        }
+        context.request_repair_everywhere(from, work).await
+    }
+}
+
+impl SiteNotice for Refresh {
+    const NAME: &'static str = "refresh";
+
+    async fn apply(self, context: Arc<NodeContext>, from: SiteId, _: Partition) -> Result<(), String> {
+        context
+            .request_repair_everywhere(from, RepairWork { refresh: self.partitions, ..RepairWork::default() })
+            .await
+    }
+}
+
+impl NodeContext {
+    /// Hides the contacts at a site whose link is down, and repairs both sides when it is up again.
+    pub(super) fn repair_after_link_change(self: &Arc<Self>, site: SiteId, is_down: bool) {
+        let mut work = NodeWork { resyncs: !is_down, ..NodeWork::both_ways() };
+        let mut state = lock(&self.site_repairs.0);
+        if is_down {
+            // A node that has started during a cut does not know when the cut began.
+            let since =
+                Some(now().0.saturating_sub(DETECTION_MILLIS)).filter(|at| *at > self.options.started.0);
+            state.dropping_since.entry(site).or_insert(Timestamp(since.unwrap_or(0)));
+        } else {
+            work.probes_since = state.dropping_since.remove(&site);
+        }
+        drop(state);
+        self.add_repair(site, work);
+    }
+
+    /// Forgets removed sites, and repairs with recovered ones. A recovered site gets old presence again from the replayed logs.
+    pub(super) fn repair_after_site_table(self: &Arc<Self>) {
+        let Some(table) = self.options.sites.table() else { return };
+        let generations: BTreeMap<_, _> = table.peers().map(|(id, site)| (id, site.generation)).collect();
+        let mut state = lock(&self.site_repairs.0);
+        let before = std::mem::replace(&mut state.generations, generations.clone());
+        let has_lost_state = std::mem::take(&mut state.has_unreported_loss);
+        drop(state);
+        for (site, old) in before {
+            match generations.get(&site) {
+                None => self.add_repair(site, NodeWork { forgets: true, ..NodeWork::default() }),
+                Some(new) if *new > old => self.add_repair(site, NodeWork::both_ways()),
+                Some(_) => {}
+            }
+        }
+        if has_lost_state {
+            self.report_lost_state();
+        }
+    }
+
+    /// Tells all other sites that sessions and rooms of this site were lost.
+    pub(crate) fn report_lost_state(self: &Arc<Self>) {
+        let mut state = lock(&self.site_repairs.0);
+        let table = self.options.sites.table();
+        state.has_unreported_loss = table.is_none();
+        drop(state);
+        for (site, _) in table.iter().flat_map(|table| table.peers()) {
+            self.add_repair(site, NodeWork::both_ways());
+        }
+    }
+
+    /// Tells a site that presence or room traffic of the senders in these slots was lost.
+    pub(super) fn report_lost_room_traffic(
+        self: &Arc<Self>,
+        site: SiteId,
+        partition: Partition,
+        slots: Vec<u16>,
+    ) {
+        let resync = Resync { lost_senders: slots.into_iter().collect() };
+        self.notify_site(site, partition, &resync, DeliveryContext::default());
+    }
+
+    async fn request_repair_everywhere(
+        self: &Arc<Self>,
+        site: SiteId,
+        work: RepairWork,
+    ) -> Result<(), String> {
+        let ask = |node| self.request(node, Request::Repair((site, work.clone())), CONFIRM_TIME_MAX);
+        let responses = join_all(self.others().into_iter().chain([self.me()]).map(ask)).await;
+        responses.into_iter().try_for_each(|response| response.map(drop).map_err(|error| error.to_string()))
+    }
+
+    /// Begins the part of this node.
+    pub(crate) fn request_repair(self: &Arc<Self>, site: SiteId, asked: RepairWork) {
+        self.add_repair(site, NodeWork { asked, ..NodeWork::default() });
+    }
+
+    fn add_repair(self: &Arc<Self>, site: SiteId, work: NodeWork) {
+        let mut state = lock(&self.site_repairs.0);
+        let is_running = state.requested.contains_key(&site);
+        state.requested.entry(site).or_default().merge(work);
+        drop(state);
+        if !is_running {
+            let context = Arc::downgrade(self);
+            self.executors[0].run(move || drop(actix_rt::spawn(RepairTask::new(site).run(context))));
+        }
+    }
+
+    /// The entities of a kind on this node that are senders of these partitions.
+    fn senders_in<M: EntityKind>(&self, partitions: Partitions) -> Vec<(KindId, BareJid)> {
+        let mut found = vec![];
+        self.kinds.of::<M>().call_each(|address| {
+            found.extend(partitions.has_sender(address).then(|| (M::ID, address.clone())));
+            None
+        });
+        found
+    }
+
+    /// Selects the accounts and rooms of a removed site.
+    fn addresses_of_removed(self: &Arc<Self>, site: SiteId) -> LostAddresses {
+        let (sites, table) = (self.options.sites.clone(), self.options.sites.table());
+        let Site { prefix, .. } = table.and_then(|table| table.get(site).cloned()).unwrap_or_default();
+        Arc::new(move |address| match sites.homes().get(address.as_str()) {
+            Some(record) => record.home == site,
+            // Anonymous accounts have no record.
+            None => !prefix.is_empty() && address.as_str().starts_with(&prefix),
+        })
+    }
+}
+
+/// The entities that wait for a step.
+type Visits = VecDeque<(KindId, BareJid)>;
+
+/// The repair of one node with one site. The task ends when it has no work.
+struct RepairTask {
+    site: SiteId,
+    /// The work since the task began, and the epoch of the view in which it has last begun.
+    begun: (NodeWork, u64),
+    /// The partitions that are being doubted, and those that are next.
+    doubted: (Partitions, Partitions),
+    doubts: Visits,
+    refreshes: Visits,
+    probes_since: Timestamp,
+    /// The sessions add themselves.
+    probes: Arc<Mutex<Visits>>,
+}
+
+impl RepairTask {
+    fn new(site: SiteId) -> Self {
+        Self {
+            site,
+            begun: Default::default(),
+            doubted: Default::default(),
+            doubts: Visits::new(),
+            refreshes: Visits::new(),
+            probes_since: Timestamp(u64::MAX),
+            probes: Arc::default(),
+        }
+    }
+
+    async fn run(mut self, context: Weak<NodeContext>) {
+        let mut busy_at = Instant::now();
+        for tick in (0..COLLECTING_TICKS).rev().cycle() {
+            sleep(TICK).await;
+            let Some(context) = context.upgrade() else { return };
+            // An entity that is moving would miss its visit.
+            let is_settled =
+                context.epoch() > 0 && !context.is_fenced() && context.handovers.arriving_count() == 0;
+            if tick == 0 && is_settled {
+                let mut state = lock(&context.site_repairs.0);
+                let mut work = state.requested.get_mut(&self.site).map(std::mem::take).unwrap_or_default();
+                if std::mem::replace(&mut self.begun.1, context.epoch()) != context.epoch() {
+                    work.merge(self.begun.0.clone());
+                }
+                if work != NodeWork::default() {
+                    drop(state);
+                    self.begin(&context, work);
+                    busy_at = Instant::now();
+                } else if busy_at.elapsed() > REPEAT_TIME {
+                    state.requested.remove(&self.site);
+                    return;
+                }
+            }
+            if self.visit(&context) {
+                busy_at = Instant::now();
+            }
+        }
+    }
+
+    fn begin(&mut self, context: &Arc<NodeContext>, mut work: NodeWork) {
+        let site = self.site;
+        // Clients enter their rooms again, so this step is never repeated.
+        let lost = std::mem::take(&mut work.asked.lost_rooms);
+        self.begun.0.merge(work.clone());
+        let visit_all = |step, mut all: Visits| call(context, site, &mut all, usize::MAX, step);
+        if work.forgets {
+            let all =
+                [context.senders_in::<Session>(Partitions::ALL), context.senders_in::<Room>(Partitions::ALL)];
+            return visit_all(RepairStep::Forget(context.addresses_of_removed(site)), all.concat().into());
+        }
+        if !lost.is_empty() {
+            let node = context.clone();
+            let is_lost = move |room: &BareJid| {
+                lost.contains(&Slot::of(room.as_str().as_bytes()).0) && node.options.is_at(room, site)
+            };
+            visit_all(
+                RepairStep::LeaveRooms(Arc::new(is_lost)),
+                context.senders_in::<Session>(Partitions::ALL).into(),
+            );
+        }
+        for partition in Partition::all().filter(|_| work.resyncs) {
+            context.notify_site(site, partition, &Resync::default(), DeliveryContext::default());
+        }
+        self.doubted.1.0 |= work.asked.doubt.0;
+        let refresh = work.asked.refresh;
+        if refresh != Partitions::default() {
+            self.refreshes.retain(|(_, address)| !refresh.has_sender(address));
+            self.refreshes.extend(context.senders_in::<Room>(refresh));
+            self.refreshes.extend(context.senders_in::<Session>(refresh));
+        }
+        if let Some(since) = work.probes_since {
+            self.probes_since = self.probes_since.min(since);
+            self.probes = Arc::default();
+            let (probes, since) = (self.probes.clone(), self.probes_since);
+            let add = move |session: &Session| {
+                lock(&probes)
+                    .extend(session.has_probed_since(since).then(|| (Session::ID, session.address.clone())));
+            };
+            context.inspect(|_| true, add);
+        }
+    }
+
+    /// Visits the next entities. Returns whether there were any.
+    fn visit(&mut self, context: &Arc<NodeContext>) -> bool {
+        let is_busy = !(self.doubts.is_empty() && self.refreshes.is_empty() && lock(&self.probes).is_empty());
+        if self.doubted.0 == Partitions::default() && self.doubted.1 != Partitions::default() {
+            self.doubted = (self.doubted.1, Partitions::default());
+            self.doubts = context.senders_in::<Session>(Partitions::ALL).into();
+        }
+        let is_down = context.options.sites.is_down(self.site);
+        let (site, partitions) = (self.site, self.doubted.0);
+        let is_doubted = move |account: &BareJid| partitions.has_sender(account);
+        call(context, site, &mut self.doubts, DOUBTS_PER_TICK, RepairStep::Doubt(Arc::new(is_doubted)));
+        if let Some(partition) = partitions.first().filter(|_| self.doubts.is_empty()) {
+            self.doubted.0 = Partitions::default();
+            if !is_down {
+                context.notify_site(
+                    self.site,
+                    partition,
+                    &Refresh { partitions },
+                    DeliveryContext::default(),
+                );
+            }
+        }
+        // The end of a cut begins a new repair. Only the probes of the earlier cut must be kept for it.
+        if is_down {
+            self.refreshes.clear();
+            if !std::mem::take(&mut *lock(&self.probes)).is_empty() {
+                let mut state = lock(&context.site_repairs.0);
+                let since = state.dropping_since.entry(self.site).or_insert(self.probes_since);
+                *since = self.probes_since.min(*since);
+            }
+        }
+        let share = |of_site: usize| of_site.div_ceil(context.others().len() + 1);
+        call(context, site, &mut self.refreshes, share(REFRESHES_PER_TICK), RepairStep::Refresh);
+        call(
+            context,
+            site,
+            &mut lock(&self.probes),
+            share(PROBES_PER_TICK),
+            RepairStep::Probe(self.probes_since),
+        );
+        is_busy
+    }
+}
+
+/// Sends a step of the repair with that site to the first `count` entities.
+fn call(context: &NodeContext, site: SiteId, visits: &mut Visits, count: usize, step: RepairStep) {
+    let repair = Repair { site, step };
+    for (kind, address) in visits.drain(..count.min(visits.len())) {
+        context.call_if_running(
+            kind,
+            &address,
+            Call::Input(Input::Repair(repair.clone()), DeliveryContext::default()),
+        );
+    }
+}

@@ -1,0 +1,89 @@
+//! The part of a room in the repair after a cut: see [`crate::site::repair`]. A cut alone removes no occupant.
+
+use std::collections::BTreeSet;
+
+use jid::{FullJid, Jid};
+use serde::{Deserialize, Serialize};
+
+use super::broadcast::deliver;
+use super::{Room, room_lost_presence};
+use crate::accounts::references::is_local;
+use crate::hooks::State;
+use crate::machine::{Effect, Env, Out};
+use crate::site::repair::{CHECK_ID, Repair, RepairStep, check};
+use crate::stanza::Stanza;
+
+/// Kept sessions of other sites that the room has restored from the store. Their clients may show occupants who are gone.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct RestoredSessions(BTreeSet<FullJid>);
+
+impl State for RestoredSessions {
+    type Change = (FullJid, bool);
+    const NAME: &'static str = "restored-sessions";
+
+    fn apply(&mut self, (jid, is_restored): Self::Change) {
+        match is_restored {
+            true => self.0.insert(jid),
+            false => self.0.remove(&jid),
+        };
+    }
+}
+
+impl Room {
+    pub(super) fn repair(&mut self, Repair { site, step }: Repair, env: &Env<'_>, out: &mut Out<Self>) {
+        let accounts = self.occupants.iter().filter(|occupant| is_local(&occupant.user, env.options));
+        let sessions = accounts.flat_map(|occupant| &occupant.sessions).map(|session| &session.jid);
+        match step {
+            RepairStep::Refresh => {
+                let there = sessions.filter(|jid| env.options.is_at(jid, site));
+                let to: Vec<Jid> = there.map(|jid| jid.clone().into()).collect();
+                if !to.is_empty() {
+                    deliver(check(self.address.clone(), CHECK_ID), to, out);
+                }
+            }
+            RepairStep::Forget(is_gone) => {
+                let gone: Vec<_> = sessions.filter(|jid| is_gone(&jid.to_bare())).cloned().collect();
+                self.remove_sessions(gone, 333, env, out);
+            }
+            RepairStep::Doubt(_) | RepairStep::Probe(_) | RepairStep::LeaveRooms(_) => {}
+        }
+    }
+
+    /// Answers the check of a client that is no occupant, or whose list of occupants is from before a restart.
+    pub(super) fn answer_check(
+        &mut self,
+        from: &FullJid,
+        probe: &Stanza,
+        env: &Env<'_>,
+        out: &mut Out<Self>,
+    ) {
+        if !self.has_client(from) {
+            out.effects.extend(probe.to.clone().map(|occupant| removal(occupant, from)));
+        } else if self.is_restored(from) && probe.id.as_deref() == Some(CHECK_ID) {
+            self.remove_after_check(from, env, out);
+        }
+    }
+
+    /// Removes a session that has lost its state, or stanzas of the room.
+    pub(super) fn remove_after_check(&mut self, session: &FullJid, env: &Env<'_>, out: &mut Out<Self>) {
+        let Some(occupant) = self.occupants.by_session(session) else { return };
+        out.effects.push(removal(occupant.jid.clone().into(), session));
+        self.remove_sessions(vec![session.clone()], 333, env, out);
+    }
+
+    fn is_restored(&self, session: &FullJid) -> bool {
+        self.features.get::<RestoredSessions>().is_some_and(|restored| restored.0.contains(session))
+    }
+
+    /// Records whether a session is in the room without having got its list of occupants.
+    pub(super) fn set_restored(&mut self, session: &FullJid, is_restored: bool, out: &mut Out<Self>) {
+        if self.is_restored(session) != is_restored {
+            self.change_state::<RestoredSessions>(&(session.clone(), is_restored), out);
+        }
+    }
+}
+
+/// Tells a client that it is not in the room. Its account drops the presence if the client knows that already.
+fn removal(occupant: Jid, client: &FullJid) -> Effect<Room> {
+    Effect::Route(room_lost_presence(occupant).with_to(client.clone()).with_id(CHECK_ID))
+}

@@ -1,0 +1,237 @@
+//! The part of an account in the repair after a cut: see [`crate::site::repair`]. Without sites, none of this state exists.
+
+mod shown;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use jid::{BareJid, Jid};
+use serde::{Deserialize, Serialize};
+
+use super::{Change, LostAddresses, ProbeScope, Resource, Session};
+use crate::accounts::references::is_local;
+use crate::classify::classify;
+use crate::hooks::state::StateKind;
+use crate::hooks::{Event, FeatureChange, State};
+use crate::machine::{Effect, Env, Machine, Out, Timestamp};
+use crate::room;
+use crate::site::SiteId;
+use crate::site::repair::{CHECK_ID, Repair, RepairStep, check};
+use crate::stanza::{Kind, PresenceType, Stanza};
+
+/// The size of the directed presence that a client keeps for one receiver, in bytes. A larger one is repeated without content.
+const DIRECTED_BYTES_MAX: usize = 1_024;
+
+/// The hosted rooms that have confirmed to a client that it is an occupant.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct JoinedRooms(BTreeSet<BareJid>);
+
+impl State for JoinedRooms {
+    type Change = (BareJid, bool);
+    const NAME: &'static str = "joined-rooms";
+
+    fn apply(&mut self, (room, is_joined): Self::Change) {
+        match is_joined {
+            true => self.0.insert(room),
+            false => self.0.remove(&room),
+        };
+    }
+}
+
+/// The last directed presence of a client to accounts of other sites, as XML.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct SentPresence(BTreeMap<Jid, String>);
+
+impl State for SentPresence {
+    type Change = (Jid, Option<String>);
+    const NAME: &'static str = "sent-presence";
+
+    fn apply(&mut self, (to, xml): Self::Change) {
+        match xml {
+            Some(xml) => self.0.insert(to, xml),
+            None => self.0.remove(&to),
+        };
+    }
+}
+
+/// The time of the last probe of a client.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct ProbedAt(Timestamp);
+
+impl State for ProbedAt {
+    type Change = Timestamp;
+    const NAME: &'static str = "probed-at";
+
+    fn apply(&mut self, at: Timestamp) {
+        self.0 = at;
+    }
+}
+
+pub(super) fn state_kinds() -> [StateKind; 4] {
+    [
+        StateKind::of::<JoinedRooms>(),
+        StateKind::of::<ProbedAt>(),
+        StateKind::of::<SentPresence>(),
+        StateKind::of::<shown::ShownClients>(),
+    ]
+}
+
+impl Resource {
+    fn has_joined(&self, room: &BareJid) -> bool {
+        self.features.get::<JoinedRooms>().is_some_and(|joined| joined.0.contains(room))
+    }
+
+    fn sends_presence_to(&self, room: &BareJid) -> bool {
+        self.directed.iter().any(|to| super::pacing::belongs_to(to, room))
+    }
+
+    /// The addresses of the client in the rooms that it has joined.
+    fn occupant_addresses(&self) -> impl Iterator<Item = &Jid> {
+        self.directed.iter().filter(|to| self.has_joined(&to.to_bare()))
+    }
+
+    fn has_probed_since(&self, since: Timestamp) -> bool {
+        self.is_available() && self.features.get::<ProbedAt>().is_some_and(|at| at.0 >= since)
+    }
+}
+
+impl Session {
+    pub(super) fn repair(&mut self, Repair { site, step }: Repair, env: &Env<'_>, out: &mut Out<Self>) {
+        match step {
+            RepairStep::Doubt(is_selected) => {
+                self.doubt_clients(site, &*is_selected, env.options.sites.is_down(site), env, out);
+            }
+            RepairStep::Refresh => {
+                self.resources.iter().for_each(|client| self.refresh(client, site, env, out));
+                self.notify_features(None, &Event::SiteRefresh(site), env, out);
+            }
+            RepairStep::Probe(since) => {
+                let clients = self.resources.iter().filter(|client| client.has_probed_since(since));
+                for sid in clients.map(|client| client.sid).collect::<Vec<_>>() {
+                    let probe = self.probe_of(sid, env, out);
+                    self.probe_contacts(sid, probe, ProbeScope::Site(site), env, out);
+                }
+            }
+            RepairStep::LeaveRooms(is_selected) => self.give_up_rooms(&is_selected, true, env, out),
+            RepairStep::Forget(is_selected) => {
+                self.doubt_clients(site, &|_| true, true, env, out);
+                self.give_up_rooms(&is_selected, false, env, out);
+            }
+        }
+    }
+
+    /// Whether an available client has sent probes since that time.
+    pub fn has_probed_since(&self, since: Timestamp) -> bool {
+        self.resources.iter().any(|client| client.has_probed_since(since))
+    }
+
+    /// Sends the presence of a client to its receivers at that site again, and checks its rooms there.
+    fn refresh(&self, client: &Resource, site: SiteId, env: &Env<'_>, out: &mut Out<Self>) {
+        let is_there = |to: &Jid| is_local(&to.to_bare(), env.options) && env.options.is_at(to, site);
+        if let Some(presence) = &client.presence {
+            let mut subscribers = self.presence_subscribers(env);
+            subscribers.retain(is_there);
+            self.fan_out_presence(presence, subscribers, env, out);
+        }
+        let is_visible = |to: &&Jid| !env.features.hides_presence(self, &to.to_bare());
+        for to in client.directed.iter().filter(|to| is_there(to)).filter(is_visible) {
+            let xml = client.features.get::<SentPresence>().and_then(|sent| sent.0.get(to));
+            let sent = xml.and_then(|xml| Stanza::parse(xml.as_bytes()).ok());
+            let presence = sent.unwrap_or_else(|| Stanza::presence(PresenceType::Available));
+            self.route_presence(presence.with_from(client.jid.clone()).with_to(to.clone()), env, out);
+        }
+        let rooms = client.occupant_addresses().filter(|to| env.options.may_be_room_of(to, site));
+        let to: Vec<_> = rooms.cloned().collect();
+        if !to.is_empty() {
+            out.effects.push(Effect::Fanout { stanza: check(client.jid.clone(), CHECK_ID), to });
+        }
+    }
+
+    /// Tells clients that they are no longer in these rooms. A room that still exists gets unavailable presence.
+    fn give_up_rooms(&mut self, is_lost: &LostAddresses, exists: bool, env: &Env<'_>, out: &mut Out<Self>) {
+        let mut lost = vec![];
+        for client in &self.resources {
+            let addresses = client.occupant_addresses().filter(|to| is_lost(&to.to_bare()));
+            lost.extend(addresses.map(|to| (client.sid, client.jid.clone(), to.clone())));
+        }
+        for (sid, client, occupant) in lost {
+            if exists {
+                out.route(left_presence(client.clone().into(), occupant.clone()));
+            }
+            // Features that follow the rooms of a client see this presence, too.
+            self.handle_inbound(room::room_lost_presence(occupant.clone()).with_to(client), env, out);
+            self.commit(Change::Directed(sid, occupant, false), out);
+        }
+    }
+
+    /// Answers the check of a room if the account has no such occupant.
+    pub(super) fn answer_room_check(&self, room: &Jid, occupant: &Jid, out: &mut Out<Self>) {
+        let is_inside =
+            |client: &Resource| client.jid == *occupant && client.sends_presence_to(&room.to_bare());
+        if !self.resources.iter().any(is_inside) {
+            out.route(left_presence(occupant.clone(), room.clone()));
+        }
+    }
+
+    /// Records a presence that these clients are about to get. `false`: the presence tells them nothing, and is dropped.
+    pub(super) fn track_presence(
+        &mut self,
+        sids: &[u64],
+        presence: &Stanza,
+        env: &Env<'_>,
+        out: &mut Out<Self>,
+    ) -> bool {
+        let (Kind::Presence(kind @ (PresenceType::Available | PresenceType::Unavailable)), Some(from)) =
+            (presence.kind, &presence.from)
+        else {
+            return true;
+        };
+        let is_available = kind == PresenceType::Available;
+        if env.options.conference(from.domain().as_str()).is_none() {
+            self.track_client(from, is_available, env, out);
+            return true;
+        }
+        let client = sids.first().and_then(|sid| self.resource(*sid));
+        let Some(client) = client.filter(|_| classify(presence).is_self_presence()) else { return true };
+        let (sid, room) = (client.sid, from.to_bare());
+        let was_joined = client.has_joined(&room);
+        let is_joined = is_available && client.sends_presence_to(&room);
+        if is_joined != was_joined {
+            // A room may never have confirmed a departure. So the limit of directed presence bounds this state.
+            let joined = client.features.get::<JoinedRooms>().filter(|it| it.0.len() > client.directed.len());
+            let left = joined.into_iter().flat_map(|it| &it.0).filter(|it| !client.sends_presence_to(it));
+            let changes: Vec<_> = left.map(|it| (it.clone(), false)).chain([(room, is_joined)]).collect();
+            changes.iter().for_each(|change| self.change_client::<JoinedRooms>(sid, change, out));
+        }
+        is_available || was_joined || presence.id.as_deref() != Some(CHECK_ID)
+    }
+
+    /// Keeps the directed presence of a client to an account of another site, so that a repair can repeat it.
+    pub(super) fn keep_directed(&mut self, sid: u64, presence: &Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+        let (Some(client), Some(to)) = (self.resource(sid), &presence.to) else { return };
+        if !is_local(&to.to_bare(), env.options) || env.options.is_here(to) {
+            return;
+        }
+        let is_kept = client.directed.contains(to) && presence.content_bytes() <= DIRECTED_BYTES_MAX;
+        let xml = is_kept.then(|| String::from_utf8_lossy(&presence.to_xml()).into_owned());
+        let known = client.features.get::<SentPresence>().into_iter().flat_map(|sent| sent.0.keys());
+        let ended = known.filter(|to| !client.directed.contains(to)).map(|to| (to.clone(), None));
+        let changes: Vec<_> = ended.chain([(to.clone(), xml)]).collect();
+        changes.iter().for_each(|change| self.change_client::<SentPresence>(sid, change, out));
+    }
+
+    /// Records that a client sends probes now. A cut can drop them.
+    pub(super) fn note_probe(&mut self, sid: u64, env: &Env<'_>, out: &mut Out<Self>) {
+        if env.options.sites.is_enabled() && self.roster.len_max() > 0 {
+            self.change_client::<ProbedAt>(sid, &env.now, out);
+        }
+    }
+
+    fn change_client<S: State>(&mut self, sid: u64, change: &S::Change, out: &mut Out<Self>) {
+        self.commit(Change::ClientFeature(sid, FeatureChange::new::<S>(change)), out);
+    }
+}
+
+/// The presence that removes a client from a room with status 333.
+fn left_presence(client: Jid, room: Jid) -> Stanza {
+    Stanza::presence(PresenceType::Unavailable).with_from(client).with_to(room).with_id(CHECK_ID)
+}

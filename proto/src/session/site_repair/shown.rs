@@ -1,0 +1,150 @@
+//! The clients of other sites that an account shows as available. A cut can drop their unavailable presence.
+
+use std::collections::BTreeMap;
+
+use jid::{BareJid, Jid};
+use serde::{Deserialize, Serialize};
+
+use crate::hooks::{FeatureChange, State};
+use crate::machine::{Env, Machine, Out, Timestamp};
+use crate::session::{Change, Session};
+use crate::site::repair::DOUBT_MILLIS;
+use crate::site::{Location, SiteId};
+use crate::stanza::{PresenceType, Stanza};
+
+/// The number of recorded clients. A cut does not hide further ones.
+const SHOWN_MAX: usize = 10_000;
+/// The number of clients that become unavailable in one step, so that the user's clients can read their presence in time.
+const HIDDEN_PER_STEP: usize = 200;
+/// The pause between two such steps, in milliseconds.
+const PAUSE_MILLIS: u64 = 200;
+
+/// The clients, by address.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct ShownClients {
+    /// The home of each, and the time at which a doubted client becomes unavailable.
+    clients: BTreeMap<Jid, (SiteId, Option<Timestamp>)>,
+    /// The time of the next step.
+    next: Option<Timestamp>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) enum ShownChange {
+    Available(Jid, SiteId),
+    Unavailable(Vec<Jid>),
+    /// These clients become unavailable at this time, or at an earlier one that they have already.
+    Doubted(Vec<Jid>, Timestamp),
+    Next(Option<Timestamp>),
+}
+
+impl State for ShownClients {
+    type Change = ShownChange;
+    const NAME: &'static str = "shown-clients";
+
+    fn apply(&mut self, change: ShownChange) {
+        match change {
+            ShownChange::Available(jid, site) => drop(self.clients.insert(jid, (site, None))),
+            ShownChange::Unavailable(all) => all.iter().for_each(|jid| _ = self.clients.remove(jid)),
+            ShownChange::Doubted(all, at) => {
+                let earlier = |old: Option<Timestamp>| Some(old.map_or(at, |old| old.min(at)));
+                for jid in all {
+                    self.clients.entry(jid).and_modify(|(_, due)| *due = earlier(*due));
+                }
+                self.next = earlier(self.next);
+            }
+            ShownChange::Next(next) => self.next = next,
+        }
+        self.next = self.next.filter(|_| !self.clients.is_empty());
+    }
+
+    fn next_timer(&self) -> Option<Timestamp> {
+        self.next
+    }
+}
+
+impl Session {
+    fn shown(&self) -> Option<&ShownClients> {
+        self.features.get()
+    }
+
+    fn change_shown(&mut self, change: &ShownChange, out: &mut Out<Self>) {
+        self.commit(Change::Feature(FeatureChange::new::<ShownClients>(change)), out);
+    }
+
+    /// Records the presence of an account or a client, if it has another home.
+    pub(super) fn track_client(
+        &mut self,
+        from: &Jid,
+        is_available: bool,
+        env: &Env<'_>,
+        out: &mut Out<Self>,
+    ) {
+        if !is_available {
+            let Some(ShownClients { clients, .. }) = self.shown() else { return };
+            let mut gone: Vec<_> =
+                clients.get_key_value(from).map(|(jid, _)| jid.clone()).into_iter().collect();
+            if from.is_bare() {
+                gone.extend(clients.range(from.to_bare().resources()).map(|(jid, _)| jid.clone()));
+            }
+            if !gone.is_empty() {
+                self.change_shown(&ShownChange::Unavailable(gone), out);
+            }
+            return;
+        }
+        let Location::At(site) = env.options.location(from) else { return };
+        let is_new = self.shown().is_none_or(|shown| match shown.clients.get(from) {
+            Some(known) => *known != (site, None),
+            None => shown.clients.len() < SHOWN_MAX,
+        });
+        if is_new && env.options.domain(from.domain().as_str()).is_some() && self.available().next().is_some()
+        {
+            self.change_shown(&ShownChange::Available(from.clone(), site), out);
+        }
+    }
+
+    /// Doubts the clients of the selected accounts of a site. `is_urgent`: they become unavailable now.
+    pub(super) fn doubt_clients(
+        &mut self,
+        site: SiteId,
+        is_selected: &dyn Fn(&BareJid) -> bool,
+        is_urgent: bool,
+        env: &Env<'_>,
+        out: &mut Out<Self>,
+    ) {
+        let all = self.shown().into_iter().flat_map(|shown| &shown.clients);
+        let selected = all.filter(|(jid, (home, _))| *home == site && is_selected(&jid.to_bare()));
+        let doubted: Vec<_> = selected.map(|(jid, _)| jid.clone()).collect();
+        if !doubted.is_empty() {
+            let at = Timestamp(env.now.0 + if is_urgent { 0 } else { DOUBT_MILLIS });
+            self.change_shown(&ShownChange::Doubted(doubted, at), out);
+            self.hide_doubted(env, out);
+        }
+    }
+
+    /// Sends unavailable presence for the next doubted clients whose time has come.
+    pub(in crate::session) fn hide_doubted(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
+        let Some(shown) = self.shown().filter(|shown| shown.next.is_some_and(|at| at <= env.now)) else {
+            return;
+        };
+        let mut doubted: Vec<_> =
+            shown.clients.iter().filter_map(|(jid, (_, at))| Some(((*at)?, jid))).collect();
+        doubted.sort();
+        let count = doubted.iter().take(HIDDEN_PER_STEP).take_while(|(at, _)| *at <= env.now).count();
+        let next = doubted.get(count).map(|(at, _)| Timestamp(at.0.max(env.now.0 + PAUSE_MILLIS)));
+        let gone: Vec<_> = doubted[..count].iter().map(|(_, jid)| (*jid).clone()).collect();
+        self.change_shown(&ShownChange::Unavailable(gone.clone()), out);
+        self.change_shown(&ShownChange::Next(next), out);
+        for client in gone {
+            let presence = Stanza::presence(PresenceType::Unavailable).with_from(client);
+            self.deliver_to_own_resources(&presence, None, env, out);
+        }
+    }
+
+    /// Forgets all clients when the user has no available client any more.
+    pub(in crate::session) fn forget_shown(&mut self, out: &mut Out<Self>) {
+        if self.shown().is_some() && self.available().next().is_none() {
+            self.commit(Change::Feature(FeatureChange::replace::<ShownClients>(None)), out);
+        }
+    }
+}

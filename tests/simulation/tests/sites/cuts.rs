@@ -1,0 +1,195 @@
+//! Presence and rooms during and after a cut, and after a site has lost its live state.
+
+use super::*;
+
+const UNAVAILABLE: &str = "type='unavailable'";
+const PING: &str = "<ping xmlns='urn:xmpp:ping'/>";
+
+/// Romeo at the primary site and Juliet at the site with one node, as contacts.
+async fn friends(world: &World) -> (User, User) {
+    let (romeo, juliet) = (world.user(VERONA, "romeo").await, world.user(PADUA, "padua-juliet").await);
+    romeo.befriend(&juliet).await;
+    settle(&[&romeo, &juliet]).await;
+    (romeo, juliet)
+}
+
+/// Waits until the repairs after the start are over, and forgets what the users have received.
+async fn settle(users: &[&User]) {
+    sleep(seconds(30)).await;
+    users.iter().for_each(|user| drop(user.take()));
+}
+
+fn from(address: &str) -> String {
+    format!("from='{address}'")
+}
+
+/// The presence of an address that the user has received within the next minute, in order. `true`: available.
+async fn presence_of(user: &User, address: &str) -> Vec<bool> {
+    sleep(seconds(60)).await;
+    let presences = user.take().into_iter().filter(|it| it.name == "presence" && it.has(&from(address)));
+    presences.map(|it| !it.has(UNAVAILABLE)).collect()
+}
+
+#[test]
+fn contacts_are_hidden_during_a_cut_and_have_their_new_state_afterwards() {
+    simulate(Layout::default(), async |world| {
+        let (romeo, juliet) = friends(&world).await;
+        let phone = world.connect(PADUA, 0, "padua-juliet", "phone").await.unwrap();
+        world.cut_off(PADUA);
+        // This presence enters the log before the link is down, and arrives when it is outdated.
+        phone.send("<presence/>");
+        romeo.expect_all(&[UNAVAILABLE, &from(&juliet.address)]).await;
+        juliet.expect_all(&[UNAVAILABLE, &from(&romeo.address)]).await;
+        let phone_address = phone.address.clone();
+        drop(phone);
+        juliet.send("<presence><status>on the balcony</status></presence>");
+        sleep(seconds(30)).await;
+        world.heal();
+        romeo.expect_all(&["on the balcony", &from(&juliet.address)]).await;
+        assert_eq!(presence_of(&romeo, &phone_address).await, [true, false]);
+        let shown = presence_of(&juliet, &romeo.address).await;
+        assert!(!shown.is_empty() && !shown.contains(&false), "{shown:?}");
+    });
+}
+
+#[test]
+fn directed_presence_returns_after_a_cut() {
+    simulate(Layout::default(), async |world| {
+        let (romeo, juliet) = (world.user(VERONA, "romeo").await, world.user(PADUA, "padua-juliet").await);
+        romeo.send(&format!("<presence to='{}'><status>in the orchard</status></presence>", juliet.bare()));
+        juliet.expect("in the orchard").await;
+        settle(&[&juliet]).await;
+        world.cut_off(PADUA);
+        juliet.expect_all(&[UNAVAILABLE, &from(&romeo.address)]).await;
+        world.heal();
+        juliet.expect("in the orchard").await;
+    });
+}
+
+#[test]
+fn a_client_that_logs_in_during_a_cut_gets_the_last_items_afterwards() {
+    const NODE: &str = "<pubsub xmlns='http://jabber.org/protocol/pubsub'>";
+    simulate(Layout::default(), async |world| {
+        let (romeo, juliet) = friends(&world).await;
+        let item = "<item><mood xmlns='urn:example'>banished</mood></item>";
+        romeo.ask("set", "", &format!("{NODE}<publish node='mood'>{item}</publish></pubsub>")).await;
+        let subscribe = format!("{NODE}<subscribe node='mood' jid='{}'/></pubsub>", juliet.bare());
+        assert!(juliet.ask("set", romeo.bare(), &subscribe).await.has("type='result'"));
+        world.cut_off(PADUA);
+        sleep(seconds(30)).await;
+        let phone = world.connect(PADUA, 0, "padua-juliet", "phone").await.unwrap();
+        phone.send("<presence/>");
+        assert!(phone.within(seconds(100), &["banished"]).await.is_none());
+        world.heal();
+        phone.expect("banished").await;
+        phone.expect_all(&["<presence", &from(&romeo.address)]).await;
+    });
+}
+
+#[test]
+fn occupants_stay_through_a_cut_and_slow_mode_accepts_their_backlog() {
+    simulate(Layout::default(), async |world| {
+        let (romeo, juliet, hall) =
+            (world.user(VERONA, "romeo").await, world.user(PADUA, "padua-juliet").await, room("hall"));
+        romeo.enter(&hall, "R").await;
+        let field = "<field var='muc#roomconfig_slow_mode_duration'><value>10</value></field>";
+        let form = format!("<x xmlns='jabber:x:data' type='submit'>{field}</x>");
+        romeo
+            .ask("set", &hall, &format!("<query xmlns='http://jabber.org/protocol/muc#owner'>{form}</query>"))
+            .await;
+        settle(&[]).await;
+        juliet.enter(&hall, "J").await;
+        settle(&[&romeo, &juliet]).await;
+        world.cut_off(PADUA);
+        for (body, pause) in [("first", 15), ("second", 1), ("hasty", 15)] {
+            juliet.say(&hall, body);
+            romeo.say(&hall, &format!("after-{body}"));
+            sleep(seconds(pause)).await;
+        }
+        assert!(juliet.ask("get", &format!("{hall}/J"), PING).await.has("remote-server-timeout"));
+        world.heal();
+        romeo.expect("<body>second").await;
+        juliet.expect("<body>after-hasty").await;
+        juliet.expect_all(&["id='hasty'", "policy-violation"]).await;
+        assert_eq!(presence_of(&romeo, &format!("{hall}/J")).await, [false; 0]);
+        assert!(juliet.take().iter().all(|it| !it.has(UNAVAILABLE)));
+    });
+}
+
+#[test]
+fn a_restarted_site_leaves_no_ghosts_and_its_rooms_ask_clients_to_enter_again() {
+    for is_cut_off in [false, true] {
+        simulate(Layout::default(), async move |world| {
+            let (romeo, juliet) = friends(&world).await;
+            let (hall, tomb) = (room("hall"), room("padua-tomb"));
+            romeo.enter(&hall, "R").await;
+            juliet.enter(&tomb, "J").await;
+            settle(&[]).await;
+            juliet.enter(&hall, "J").await;
+            romeo.enter(&tomb, "R").await;
+            settle(&[&romeo]).await;
+            if is_cut_off {
+                world.cut_off(PADUA);
+            }
+            world.restart(PADUA).await;
+            sleep(seconds(if is_cut_off { 60 } else { 0 })).await;
+            world.heal();
+            romeo.expect_all(&[UNAVAILABLE, &from(&format!("{hall}/J")), "code='333'"]).await;
+            romeo.expect_all(&[UNAVAILABLE, &from(&format!("{tomb}/R")), "code='333'", "code='110'"]).await;
+            romeo.expect_all(&[UNAVAILABLE, &from(&juliet.address)]).await;
+            romeo.enter(&tomb, "R").await;
+            assert_eq!(presence_of(&romeo, &format!("{tomb}/R")).await, [false; 0]);
+        });
+    }
+}
+
+#[test]
+fn lost_nodes_of_one_site_do_not_affect_the_users_of_another() {
+    simulate(Layout { nodes: [5, 1, 1], ..Layout::default() }, async |world| {
+        let (juliet, hall) = (world.user(PADUA, "padua-juliet").await, room("padua-hall"));
+        juliet.enter(&hall, "J").await;
+        let mut locals = vec![];
+        for number in 0..12 {
+            locals.push(world.user(VERONA, &format!("guest{number}")).await);
+            locals[number].befriend(&juliet).await;
+            locals[number].enter(&hall, &format!("G{number}")).await;
+        }
+        settle(&locals.iter().chain([&juliet]).collect::<Vec<_>>()).await;
+        [3, 4].into_iter().for_each(|node| world.site(VERONA).nodes.kill(node, false));
+        sleep(seconds(90)).await;
+        let seen = juliet.take();
+        for (number, user) in locals.iter().enumerate() {
+            let is_gone = |address: &str| seen.iter().any(|it| it.has(UNAVAILABLE) && it.has(&from(address)));
+            let is_lost = user.end().is_some();
+            assert_eq!((is_gone(&user.address), is_gone(&format!("{hall}/G{number}"))), (is_lost, is_lost));
+            let is_about_padua = |it: &String| it.contains(&from(juliet.bare())) || it.contains("code='110'");
+            assert!(is_lost || !user.take().iter().any(|it| it.has(UNAVAILABLE) && is_about_padua(&it.xml)));
+        }
+        assert!(locals.iter().any(|user| user.end().is_some()), "no session had both copies on these nodes");
+    });
+}
+
+#[test]
+fn occupants_enter_again_after_stanzas_of_their_room_have_expired() {
+    let layout =
+        Layout { configure: |_, options| options.links.backlog_seconds_max = 60, ..Layout::default() };
+    simulate(layout, async |world| {
+        let (romeo, juliet, hall) =
+            (world.user(VERONA, "romeo").await, world.user(PADUA, "padua-juliet").await, room("hall"));
+        let nurse = world.user(VERONA, "nurse").await;
+        romeo.enter(&hall, "R").await;
+        nurse.enter(&hall, "N").await;
+        settle(&[]).await;
+        juliet.enter(&hall, "J").await;
+        settle(&[&romeo, &juliet]).await;
+        world.cut_off(PADUA);
+        drop(nurse);
+        sleep(seconds(300)).await;
+        assert_eq!(presence_of(&romeo, &format!("{hall}/J")).await, [false; 0]);
+        world.heal();
+        juliet.expect_all(&[UNAVAILABLE, &from(&format!("{hall}/J")), "code='333'"]).await;
+        juliet.enter(&hall, "J").await;
+        assert_eq!(presence_of(&romeo, &format!("{hall}/J")).await, [false, true]);
+        assert!(juliet.take().iter().all(|it| !it.has(UNAVAILABLE)));
+    });
+}

@@ -1,0 +1,102 @@
+//! Features whose data is at another site than their user.
+
+use muster_proto::BareJid;
+use muster_proto::accounts::Operation;
+use muster_proto::stanza::Stanza;
+
+use super::*;
+
+const ADMIN: &str = "<query xmlns='http://jabber.org/protocol/muc#admin'>";
+const PUBSUB: &str = "<pubsub xmlns='http://jabber.org/protocol/pubsub'>";
+const OWNER: &str = "<pubsub xmlns='http://jabber.org/protocol/pubsub#owner'>";
+const SERVICE: &str = "pubsub.verona.lit";
+
+#[test]
+fn a_member_hears_of_activity_in_a_room_of_another_site() {
+    simulate(Layout::default(), async |world| {
+        let (romeo, juliet, hall) =
+            (world.user(VERONA, "romeo").await, world.user(PADUA, "padua-juliet").await, room("hall"));
+        romeo.enter(&hall, "R").await;
+        romeo
+            .ask(
+                "set",
+                &hall,
+                &format!("{ADMIN}<item affiliation='member' jid='{}'/></query>", juliet.bare()),
+            )
+            .await;
+        sleep(seconds(2)).await;
+        juliet.send("<presence to='conference.verona.lit'><rai xmlns='urn:xmpp:rai:0'/></presence>");
+        sleep(seconds(2)).await;
+        romeo.say(&hall, "news");
+        juliet.expect(&format!("<activity>{hall}</activity>")).await;
+    });
+}
+
+#[test]
+fn a_removed_account_loses_its_rights_at_other_sites_also_after_a_cut() {
+    simulate(Layout::default(), async |world| {
+        let (romeo, juliet, hall) =
+            (world.user(VERONA, "romeo").await, world.user(PADUA, "padua-juliet").await, room("hall"));
+        let nurse = world.user(MANTUA, "mantua-nurse").await;
+        let (name, contact) = (juliet.bare().to_owned(), format!("<item jid='{}'/>", juliet.bare()));
+        romeo.enter(&hall, "R").await;
+        romeo.ask("set", &hall, &format!("{ADMIN}<item affiliation='admin' jid='{name}'/></query>")).await;
+        nurse.ask("set", "", &format!("<query xmlns='jabber:iq:roster'>{contact}</query>")).await;
+        juliet.ask("set", SERVICE, &format!("{PUBSUB}<create node='diary'/></pubsub>")).await;
+        let rights = async || {
+            [
+                romeo
+                    .ask("get", &hall, &format!("{ADMIN}<item affiliation='admin'/></query>"))
+                    .await
+                    .has(&name),
+                nurse.ask("get", "", "<query xmlns='jabber:iq:roster'/>").await.has(&name),
+                nurse
+                    .ask("get", SERVICE, "<query xmlns='http://jabber.org/protocol/disco#items'/>")
+                    .await
+                    .has("diary"),
+            ]
+        };
+        assert_eq!(rights().await, [true; 3]);
+        world.cut(PADUA, MANTUA);
+        sleep(seconds(30)).await;
+        let account = BareJid::new(&name).unwrap();
+        world
+            .on_site(PADUA, async move |system| Operation::Remove.run(&system.accounts(), &account).await)
+            .await
+            .unwrap();
+        sleep(seconds(30)).await;
+        assert_eq!(rights().await, [false, true, false]);
+        world.heal();
+        sleep(seconds(60)).await;
+        assert_eq!(rights().await, [false; 3]);
+    });
+}
+
+#[test]
+fn a_node_of_the_service_passes_to_an_owner_of_another_site() {
+    simulate(Layout::default(), async |world| {
+        let (romeo, juliet) = (world.user(VERONA, "romeo").await, world.user(PADUA, "padua-juliet").await);
+        romeo.ask("set", SERVICE, &format!("{PUBSUB}<create node='verses'/></pubsub>")).await;
+        sleep(seconds(2)).await;
+        let item = |jid, affiliation| format!("<affiliation jid='{jid}' affiliation='{affiliation}'/>");
+        let items = item(juliet.bare(), "owner") + &item(romeo.bare(), "none");
+        let transfer = format!("{OWNER}<affiliations node='verses'>{items}</affiliations></pubsub>");
+        assert!(romeo.ask("set", SERVICE, &transfer).await.has("type='result'"));
+        let own = juliet.ask("get", SERVICE, &format!("{PUBSUB}<affiliations/></pubsub>")).await;
+        assert!(own.has("node='verses'") && own.has("affiliation='owner'"), "{}", own.xml);
+    });
+}
+
+#[test]
+fn the_answer_to_a_request_of_the_server_returns_to_the_asking_site() {
+    simulate(Layout::default(), async |world| {
+        let juliet = world.user(PADUA, "padua-juliet").await;
+        let ping = format!(
+            "<iq xmlns='jabber:client' type='get' to='{}'><vCard xmlns='vcard-temp'/></iq>",
+            juliet.bare()
+        );
+        let request = Stanza::parse(ping.as_bytes()).unwrap();
+        let answer = world.on_site(MANTUA, async move |system| system.request(request).await).await;
+        assert!(answer.unwrap().is_answer());
+    });
+}
