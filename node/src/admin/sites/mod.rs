@@ -11,6 +11,7 @@ use futures_util::future::try_join_all;
 use muster_actors::storage::{Batch, Storage};
 use muster_actors::{System, read_site_table};
 use muster_cluster::{NodeId, RegisterError, admission};
+use muster_proto::accounts::{AccountQuery, Selection};
 use muster_proto::site::homes::{HomeCounts, stored};
 use muster_proto::site::membership::check_addresses;
 use muster_proto::site::{Site, SiteId, SiteTable};
@@ -225,13 +226,13 @@ async fn registered_names(system: &System, table: &SiteTable, prefix: &str) -> R
 
 /// At most `limit` accounts and rooms of this site that begin with the prefix.
 async fn local_names(system: &System, prefix: &str, limit: usize) -> Result<Vec<String>, String> {
-    let (storage, mut found) = (system.storage(), Vec::new());
+    let (range, mut found) =
+        (FieldRange { prefix: prefix.to_owned(), after: String::new(), limit }, Vec::new());
     for domain in system.options().domains.iter() {
-        for key in
-            [Key::new(collection::ACCOUNTS, &*domain.name), Key::new(collection::ROOMS, &*domain.conference)]
-        {
-            let range = FieldRange { prefix: prefix.to_owned(), after: String::new(), limit };
-            if let Reply::Map(names) = storage.query(Query::Names(key, range)).await.map_err(describe)? {
+        let accounts = AccountQuery::List(domain.name.clone(), Selection::All, range.clone());
+        let rooms = Query::Names(Key::new(collection::ROOMS, &*domain.conference), range.clone());
+        for read in [accounts.into(), rooms.into()] {
+            if let Reply::Map(names) = system.providers().read(read).await.map_err(describe)? {
                 found.extend(names.into_iter().map(|(name, _)| name));
             }
         }
