@@ -114,7 +114,7 @@ impl NodeContext {
 
     fn can_run_inbox(&self) -> bool {
         let has_owners = self.table().owner(Role::Sessions, Slot(0)).is_some();
-        has_owners && !self.is_fenced() && !self.draining.load(Ordering::Relaxed)
+        has_owners && self.knows_homes() && !self.is_fenced() && !self.draining.load(Ordering::Relaxed)
     }
 }
 

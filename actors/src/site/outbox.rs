@@ -103,6 +103,7 @@ impl NodeContext {
         let feed = lock(&self.site_logs.outboxes).get(&id).cloned();
         let Some(feed) = feed.or_else(|| self.start_outbox_task(id, &status)) else { return };
         let mut state = lock(&feed.state);
+        let has_written = state.status.written != status.written;
         state.status = status;
         for event in events {
             match event {
@@ -120,7 +121,7 @@ impl NodeContext {
                 }
             }
         }
-        if !state.recent.is_empty() {
+        if has_written {
             feed.changed.notify_one();
         }
     }

@@ -16,7 +16,7 @@ use super::log_metrics;
 use crate::context::NodeContext;
 use crate::entity::Call;
 use crate::kinds::EntityKind;
-use crate::replication::completion::{Completion, DeliveryContext};
+use crate::replication::completion::DeliveryContext;
 use crate::router::REFUSED;
 use crate::sabotage;
 
@@ -140,7 +140,7 @@ impl NodeContext {
     pub(crate) fn refuse_log_input(self: &Arc<Self>, input: outbox::Input, delivery: DeliveryContext) {
         match input {
             outbox::Input::Append(append) if append.class == Class::Reserved => {
-                let (context, completion): (_, Completion) = (self.clone(), delivery.completion);
+                let (context, completion) = (self.clone(), delivery.completion);
                 self.executors[0].run(move || {
                     actix_rt::spawn(async move {
                         tokio::time::sleep(RETRY_AFTER).await;

@@ -15,6 +15,8 @@ pub mod reads;
 pub mod receipts;
 pub mod repair;
 pub mod table;
+#[cfg(test)]
+mod link_tests;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,0 +1,171 @@
+//! Tests of entries, frames, inboxes and stored ids.
+
+use std::time::Duration;
+
+use super::entry::{Class, Content, Header};
+use super::inbox::{self, Inbox, OVERDUE_AFTER, OVERTAKE_AFTER, Received};
+use super::link::{Batch, Cursor, TransitTime};
+use super::{Arrival, Partition, Site, SiteId, SiteTable, receipts};
+use crate::machine::{Effect, Timestamp};
+use crate::options::Options;
+use crate::session::{Order, Session};
+use crate::stanza::Trace;
+use crate::store::{Key, Query, Reply, Write, collection};
+use crate::testing::{MemoryStore, options, stanza};
+
+pub(super) const TOKYO: SiteId = SiteId(1);
+const START: Duration = Duration::ZERO;
+
+/// The options of the primary site, which has one peer.
+pub(super) fn site_options() -> Options {
+    let (options, site) = (options(), |name: &str| Site { name: name.into(), ..Site::default() });
+    options.sites.set_table(SiteTable { me: SiteId::PRIMARY, version: 1, sites: vec![site("berlin"), site("tokyo")] });
+    options
+}
+
+/// A chat message whose body is also its id.
+pub(super) fn chat(body: &str) -> Content {
+    let addresses = "from='romeo@montague.lit/r' to='juliet@capulet.lit'";
+    Content::Stanza(stanza(&format!("<message type='chat' id='{body}' {addresses}><body>{body}</body></message>")))
+}
+
+fn at(producer: u64, number: u64) -> Cursor {
+    Cursor { producer, number }
+}
+
+fn receive(inbox: &mut Inbox, cursor: Cursor, content: Content) {
+    inbox.receive(Received { cursor, content, bytes: 100, may_be_repeated: false, age: START, at: START });
+}
+
+/// The numbers of all entries that can be routed now.
+fn route(inbox: &mut Inbox, now: Duration) -> Vec<u64> {
+    std::iter::from_fn(|| inbox.next(now)).map(|entry| entry.cursor.number).collect()
+}
+
+#[test]
+fn an_entry_keeps_all_parts_of_a_stanza() {
+    let mut iq = stanza("<iq type='set' id='1' to='a@b/c' xml:lang='de'><q xmlns='urn:q'>\"ü\"\n</q></iq>");
+    (iq.extra, iq.trace) = (Some(" xmlns:x='urn:x' x:y='z'".into()), Trace::awaited(9));
+    let header = Header { at: Timestamp(5), class: Class::Request, slot: 7, ..Header::default() };
+    let entry = header.encode(&Content::Stanza(iq.clone()).encode());
+    let (read, json) = Header::split(&entry).unwrap();
+    let content = Content::decode(json).unwrap();
+    assert_eq!((read, content.stanza(), content.stanza().unwrap().trace.0), (header, Some(&iq), iq.trace.0));
+}
+
+#[test]
+fn the_format_of_entries_is_fixed_and_tolerates_additions() {
+    let head = r#"{"at":5,"class":"message","slot":7,"before":{"entries":1,"bytes":2}}"#;
+    let json = r#"{"stanza":{"name":"message","type":"chat","to":"juliet@capulet.lit","from":"romeo@montague.lit/r","id":"a","facts":1,"trace":0,"children":"<body>a</body>"}}"#;
+    let entry = format!("{head}\n{json}");
+    assert_eq!(Header::split(entry.as_bytes()).unwrap().0.encode(&chat("a").encode()), entry.as_bytes());
+    let newer = entry.replace(r#""slot""#, r#""new":1,"slot""#).replace(r#""id""#, r#""new":[],"id""#);
+    let newer = newer.replace(r#""class":"message""#, r#""class":"new""#);
+    let (header, content) = Header::split(newer.as_bytes()).unwrap();
+    assert_eq!((header.class, Content::decode(content)), (Class::Reserved, Some(chat("a"))));
+    let order = Order::Log(Box::new(super::outbox::Input::Confirmed(9)));
+    let forged = Content::Order { to: super::outbox::address(TOKYO, Partition(0)), order }.encode();
+    for bad in [&json.replace("</body>", ""), &json.replace("juliet@", "@"), r#"{"new":1}"#, "", &forged] {
+        assert_eq!(Content::decode(bad.as_bytes()), None, "{bad}");
+    }
+}
+
+#[test]
+fn stanzas_have_the_class_of_the_table_for_cuts() {
+    let (romeo, juliet, room) = ("romeo@montague.lit/r", "juliet@capulet.lit", "ball@conference.capulet.lit/r");
+    let typing = "<composing xmlns='http://jabber.org/protocol/chatstates'/>";
+    let cases = [
+        ("presence", "", romeo, juliet, "", Class::Broadcast),
+        ("presence", "type='probe'", romeo, juliet, "", Class::Broadcast),
+        ("presence", "type='subscribe'", romeo, juliet, "", Class::Message),
+        ("presence", "type='unavailable'", romeo, room, "", Class::Presence),
+        ("presence", "", room, juliet, "", Class::Presence),
+        ("presence", "", "tybalt@mantua.lit/t", juliet, "", Class::Presence),
+        ("message", "type='chat'", romeo, juliet, typing, Class::Typing),
+        ("message", "type='headline'", romeo, juliet, "<body/>", Class::Message),
+        ("message", "type='groupchat'", romeo, room, "<body/>", Class::Message),
+        ("message", "type='groupchat'", room, juliet, "<body/>", Class::Presence),
+        ("message", "type='error'", romeo, juliet, "", Class::Answer),
+        ("iq", "type='get'", romeo, room, "", Class::Request),
+        ("iq", "type='result'", romeo, juliet, "", Class::Answer),
+    ];
+    for (name, kind, from, to, children, class) in cases {
+        let xml = format!("<{name} {kind} from='{from}' to='{to}'>{children}</{name}>");
+        assert_eq!(Content::Stanza(stanza(&xml)).class(&options()), class, "{xml}");
+    }
+}
+
+#[test]
+fn a_batch_is_read_as_written_and_a_short_one_is_refused() {
+    let frame = Batch { producer: 4, ..Batch::default() }.encode(&[(1, b"a\nb".to_vec()), (3, b"cd".to_vec())]);
+    let (batch, entries) = Batch::decode(&frame).unwrap();
+    assert_eq!((batch.producer, batch.entries, entries), (4, vec![(1, 3), (3, 2)], vec![&b"a\nb"[..], b"cd"]));
+    assert_eq!(Batch::decode(&frame[..frame.len() - 1]), None);
+}
+
+#[test]
+fn a_stalled_connection_adds_to_the_age_and_a_slow_clock_does_not() {
+    let mut transit = TransitTime::default();
+    for hour in 0..100 {
+        assert_eq!(transit.excess(hour * 3_599_000, Duration::from_millis(80 + hour * 3_600_000)), START);
+    }
+    let late = transit.excess(99 * 3_599_000, Duration::from_millis(5_080 + 99 * 3_600_000));
+    assert_eq!(late, Duration::from_secs(5));
+}
+
+#[test]
+fn an_inbox_keeps_its_window_and_passes_a_slow_receiver() {
+    let mut inbox = Inbox::default();
+    (1..=300).for_each(|number| receive(&mut inbox, at(1, number), chat("a")));
+    assert_eq!(route(&mut inbox, START), Vec::from_iter(1..=64));
+    (1..=64).filter(|number| *number != 3).for_each(|number| inbox.settle(number));
+    assert_eq!((route(&mut inbox, START), inbox.unstored()), (vec![65, 66], Some(at(1, 2))));
+    assert_eq!(route(&mut inbox, OVERTAKE_AFTER), Vec::from_iter(67..=127));
+    assert_eq!(route(&mut inbox, OVERDUE_AFTER), [128, 129, 130]);
+    assert_eq!((inbox.open_time(OVERDUE_AFTER), inbox.unstored()), (OVERDUE_AFTER, Some(at(1, 2))));
+    inbox.settle(3);
+    assert_eq!(inbox.unstored(), Some(at(1, 64)));
+}
+
+#[test]
+fn a_notice_and_a_new_producer_wait_for_earlier_entries_and_for_the_stored_cursor() {
+    let mut inbox = Inbox::default();
+    let notice = || Content::Notice { name: "news".into(), notice: 7.into() };
+    for (cursor, content) in [(at(1, 1), chat("a")), (at(1, 2), notice()), (at(1, 3), chat("b")), (at(2, 9), chat("c"))] {
+        receive(&mut inbox, cursor, content);
+    }
+    assert_eq!(route(&mut inbox, START), [1]);
+    assert!(route(&mut inbox, OVERDUE_AFTER).is_empty());
+    inbox.settle(1);
+    for number in [2, 3] {
+        assert_eq!(route(&mut inbox, START), [number]);
+        inbox.settle(number);
+        assert!(route(&mut inbox, START).is_empty() && inbox.is_cursor_awaited());
+        inbox.stored(inbox.unstored().unwrap());
+    }
+    assert_eq!(route(&mut inbox, START), [9]);
+    inbox.settle(9);
+    let (mut store, key) = (MemoryStore::default(), inbox::key(TOKYO, Partition(0)));
+    store.persist(&[inbox.write(key.clone(), at(2, 9))]);
+    let mut next = Inbox::new(&store.query(&Query::Document(key)).unwrap());
+    [at(1, 3), at(2, 9), at(2, 10), at(2, 10)].into_iter().for_each(|cursor| receive(&mut next, cursor, chat("d")));
+    assert_eq!(route(&mut next, START), [10]);
+    assert!(Inbox::new(&Reply::Document(Some(b"?".to_vec()))).cursors().is_empty());
+}
+
+#[test]
+fn the_id_of_a_message_is_stored_in_one_batch_with_all_its_copies() {
+    let juliet = "juliet@capulet.lit";
+    let append = |name| Effect::<Session>::Persist(vec![Write::Append(Key::new(name, juliet), 1, vec![])], None);
+    let (partition, cursor) = (Partition(2), at(1, 5));
+    let arrival = Arrival { site: TOKYO, partition, cursor, written_at: Timestamp(0), is_backlog: false };
+    assert!(!receipts::record(&mut [append(collection::UPLOADS)], juliet, &arrival));
+    let mut effects = [append(collection::ARCHIVE), append(collection::OFFLINE)];
+    assert!(receipts::record(&mut effects, juliet, &arrival));
+    let [Effect::Persist(first, _), Effect::Persist(second, _)] = &effects else { panic!() };
+    assert_eq!((first.len(), second.len()), (3, 0));
+    let mut store = MemoryStore::default();
+    store.persist(first);
+    let read = |partition| receipts::queries(juliet, TOKYO, partition).map(|it| receipts::read(&store.query(&it).unwrap()));
+    assert_eq!((read(partition), read(Partition(3))), ([Some(cursor), None], [None, None]));
+}
