@@ -1,7 +1,10 @@
 //! Rooms as a kind of entity.
 
+use std::time::Duration;
+
 use jid::{BareJid, Jid};
 use muster_cluster::Role;
+use muster_proto::machine::Env;
 use muster_proto::options::Options;
 use muster_proto::room::{self, Room};
 use muster_proto::session::Input;
@@ -25,6 +28,10 @@ impl EntityKind for Room {
 
     fn records(&self) -> usize {
         Self::records(self)
+    }
+
+    fn backlog_pause(&mut self, env: &Env<'_>) -> Duration {
+        Self::backlog_pause(self, env)
     }
 }
 

@@ -86,6 +86,8 @@ struct InboxTask {
     partition: Partition,
     handle: Arc<InboxHandle>,
     began: Instant,
+    /// The incarnation of this node. A node that joins again has dropped the open entries.
+    incarnation: u64,
 }
 
 /// By the bare address of a receiver: the ids of the last messages that it had stored.
@@ -102,7 +104,8 @@ impl NodeContext {
         lock(&self.site_logs.inboxes)
             .insert((site, partition), handle.clone())
             .inspect(|older| older.close());
-        let task = InboxTask { context: self.clone(), site, partition, handle, began: Instant::now() };
+        let (began, incarnation) = (Instant::now(), self.me());
+        let task = InboxTask { context: self.clone(), site, partition, handle, began, incarnation };
         actix_rt::spawn(async move {
             if let Err(error) = task.run(connection).await {
                 let site = task.context.site_label(site);
@@ -143,7 +146,9 @@ impl InboxTask {
     }
 
     fn check_open(&self) -> io::Result<()> {
-        match self.handle.is_closed.load(Ordering::Acquire) || !self.context.can_run_inbox() {
+        let is_replaced =
+            self.handle.is_closed.load(Ordering::Acquire) || self.incarnation != self.context.me();
+        match is_replaced || !self.context.can_run_inbox() {
             true => Err(io::Error::other("a newer connection exists, or this node cannot route")),
             false => Ok(()),
         }

@@ -5,6 +5,7 @@ pub mod admin;
 pub mod affiliations;
 mod anonymity;
 pub mod archived;
+mod backlog;
 mod bounces;
 mod broadcast;
 mod budget;

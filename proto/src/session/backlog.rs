@@ -99,3 +99,48 @@ impl Session {
         OVERDUE_AFTER * excess.pow(2) / range.pow(2)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::hooks::Features;
+    use crate::machine::{Effect, Machine, Timestamp};
+    use crate::session::{Input, SmEvent};
+    use crate::site::link::Cursor;
+    use crate::site::{Arrival, Partition, SiteId};
+    use crate::testing::{World, options, stanza};
+
+    #[test]
+    fn a_client_without_stream_management_slows_a_backlog_down_until_it_has_read() {
+        let mut world = World::new(options());
+        world.account("juliet@capulet.lit");
+        world.enter("juliet@capulet.lit/balcony");
+        let mut session = world.session("juliet@capulet.lit").unwrap().clone();
+        let (sid, socket) = (session.resources[0].sid, session.resources[0].socket);
+        let (now, cursor) = (Timestamp(1), Cursor::default());
+        let arrival =
+            Arrival { site: SiteId(1), partition: Partition(0), cursor, written_at: now, is_backlog: true };
+        let (options, features) = (&options(), &Features::new(vec![]));
+        let env =
+            Env { now, random: 1, options, features, queue: Default::default(), arrival: Some(&arrival) };
+        let message = |kind: &str| {
+            let addresses = "from='romeo@montague.lit/r' to='juliet@capulet.lit'";
+            let body = "x".repeat(10_000);
+            Input::Stanza(stanza(&format!(
+                "<message type='{kind}' {addresses}><body>{body}</body></message>"
+            )))
+        };
+        let mut out = Out::default();
+        session.handle(message("chat"), &env, &mut out);
+        assert_eq!((session.offline.count, session.backlog_pause(&env)), (0, Duration::ZERO));
+        (0..90).for_each(|_| session.handle(message("headline"), &env, &mut out));
+        session.handle(message("chat"), &env, &mut out);
+        assert_eq!((session.offline.count, session.backlog_pause(&env)), (1, OVERDUE_AFTER));
+        for effect in std::mem::take(&mut out.effects) {
+            if let Effect::Socket(_, ToSocket::ReportWritten(id)) = effect {
+                session.handle(Input::SmEvent { sid, socket, event: SmEvent::Written(id) }, &env, &mut out);
+            }
+        }
+        assert_eq!(session.backlog_pause(&env), Duration::ZERO);
+    }
+}

@@ -19,14 +19,20 @@ const START: Duration = Duration::ZERO;
 /// The options of the primary site, which has one peer.
 pub(super) fn site_options() -> Options {
     let (options, site) = (options(), |name: &str| Site { name: name.into(), ..Site::default() });
-    options.sites.set_table(SiteTable { me: SiteId::PRIMARY, version: 1, sites: vec![site("berlin"), site("tokyo")] });
+    options.sites.set_table(SiteTable {
+        me: SiteId::PRIMARY,
+        version: 1,
+        sites: vec![site("berlin"), site("tokyo")],
+    });
     options
 }
 
 /// A chat message whose body is also its id.
 pub(super) fn chat(body: &str) -> Content {
     let addresses = "from='romeo@montague.lit/r' to='juliet@capulet.lit'";
-    Content::Stanza(stanza(&format!("<message type='chat' id='{body}' {addresses}><body>{body}</body></message>")))
+    Content::Stanza(stanza(&format!(
+        "<message type='chat' id='{body}' {addresses}><body>{body}</body></message>"
+    )))
 }
 
 fn at(producer: u64, number: u64) -> Cursor {
@@ -72,7 +78,8 @@ fn the_format_of_entries_is_fixed_and_tolerates_additions() {
 
 #[test]
 fn stanzas_have_the_class_of_the_table_for_cuts() {
-    let (romeo, juliet, room) = ("romeo@montague.lit/r", "juliet@capulet.lit", "ball@conference.capulet.lit/r");
+    let (romeo, juliet, room) =
+        ("romeo@montague.lit/r", "juliet@capulet.lit", "ball@conference.capulet.lit/r");
     let typing = "<composing xmlns='http://jabber.org/protocol/chatstates'/>";
     let cases = [
         ("presence", "", romeo, juliet, "", Class::Broadcast),
@@ -97,9 +104,13 @@ fn stanzas_have_the_class_of_the_table_for_cuts() {
 
 #[test]
 fn a_batch_is_read_as_written_and_a_short_one_is_refused() {
-    let frame = Batch { producer: 4, ..Batch::default() }.encode(&[(1, b"a\nb".to_vec()), (3, b"cd".to_vec())]);
+    let frame =
+        Batch { producer: 4, ..Batch::default() }.encode(&[(1, b"a\nb".to_vec()), (3, b"cd".to_vec())]);
     let (batch, entries) = Batch::decode(&frame).unwrap();
-    assert_eq!((batch.producer, batch.entries, entries), (4, vec![(1, 3), (3, 2)], vec![&b"a\nb"[..], b"cd"]));
+    assert_eq!(
+        (batch.producer, batch.entries, entries),
+        (4, vec![(1, 3), (3, 2)], vec![&b"a\nb"[..], b"cd"])
+    );
     assert_eq!(Batch::decode(&frame[..frame.len() - 1]), None);
 }
 
@@ -131,7 +142,9 @@ fn an_inbox_keeps_its_window_and_passes_a_slow_receiver() {
 fn a_notice_and_a_new_producer_wait_for_earlier_entries_and_for_the_stored_cursor() {
     let mut inbox = Inbox::default();
     let notice = || Content::Notice { name: "news".into(), notice: 7.into() };
-    for (cursor, content) in [(at(1, 1), chat("a")), (at(1, 2), notice()), (at(1, 3), chat("b")), (at(2, 9), chat("c"))] {
+    for (cursor, content) in
+        [(at(1, 1), chat("a")), (at(1, 2), notice()), (at(1, 3), chat("b")), (at(2, 9), chat("c"))]
+    {
         receive(&mut inbox, cursor, content);
     }
     assert_eq!(route(&mut inbox, START), [1]);
@@ -148,7 +161,9 @@ fn a_notice_and_a_new_producer_wait_for_earlier_entries_and_for_the_stored_curso
     let (mut store, key) = (MemoryStore::default(), inbox::key(TOKYO, Partition(0)));
     store.persist(&[inbox.write(key.clone(), at(2, 9))]);
     let mut next = Inbox::new(&store.query(&Query::Document(key)).unwrap());
-    [at(1, 3), at(2, 9), at(2, 10), at(2, 10)].into_iter().for_each(|cursor| receive(&mut next, cursor, chat("d")));
+    [at(1, 3), at(2, 9), at(2, 10), at(2, 10)]
+        .into_iter()
+        .for_each(|cursor| receive(&mut next, cursor, chat("d")));
     assert_eq!(route(&mut next, START), [10]);
     assert!(Inbox::new(&Reply::Document(Some(b"?".to_vec()))).cursors().is_empty());
 }
@@ -156,7 +171,8 @@ fn a_notice_and_a_new_producer_wait_for_earlier_entries_and_for_the_stored_curso
 #[test]
 fn the_id_of_a_message_is_stored_in_one_batch_with_all_its_copies() {
     let juliet = "juliet@capulet.lit";
-    let append = |name| Effect::<Session>::Persist(vec![Write::Append(Key::new(name, juliet), 1, vec![])], None);
+    let append =
+        |name| Effect::<Session>::Persist(vec![Write::Append(Key::new(name, juliet), 1, vec![])], None);
     let (partition, cursor) = (Partition(2), at(1, 5));
     let arrival = Arrival { site: TOKYO, partition, cursor, written_at: Timestamp(0), is_backlog: false };
     assert!(!receipts::record(&mut [append(collection::UPLOADS)], juliet, &arrival));
@@ -166,6 +182,8 @@ fn the_id_of_a_message_is_stored_in_one_batch_with_all_its_copies() {
     assert_eq!((first.len(), second.len()), (3, 0));
     let mut store = MemoryStore::default();
     store.persist(first);
-    let read = |partition| receipts::queries(juliet, TOKYO, partition).map(|it| receipts::read(&store.query(&it).unwrap()));
+    let read = |partition| {
+        receipts::queries(juliet, TOKYO, partition).map(|it| receipts::read(&store.query(&it).unwrap()))
+    };
     assert_eq!((read(partition), read(Partition(3))), ([Some(cursor), None], [None, None]));
 }

@@ -9,14 +9,14 @@ pub mod greeting;
 pub mod homes;
 pub mod inbox;
 pub mod link;
+#[cfg(test)]
+mod link_tests;
 pub mod membership;
 pub mod outbox;
 pub mod reads;
 pub mod receipts;
 pub mod repair;
 pub mod table;
-#[cfg(test)]
-mod link_tests;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -41,7 +41,17 @@ impl Fixture {
     fn new() -> Self {
         let (store, now) = (MemoryStore::default(), Timestamp(20_000 * DAY));
         let (outbox, replica, queue) = (load(&store), load(&store), QueueState::Normal);
-        Self { outbox, replica, store, options: site_options(), queue, now, steps: 0, writes: 0, errors: vec![] }
+        Self {
+            outbox,
+            replica,
+            store,
+            options: site_options(),
+            queue,
+            now,
+            steps: 0,
+            writes: 0,
+            errors: vec![],
+        }
     }
 
     fn restart(&mut self) {
@@ -52,7 +62,8 @@ impl Fixture {
     fn step(&mut self, step: impl FnOnce(&mut Outbox, &Env<'_>, &mut Out<Outbox>)) {
         self.steps += 1;
         let (options, features) = (&self.options, &Features::new(vec![]));
-        let env = Env { now: self.now, random: self.steps, options, features, queue: self.queue, arrival: None };
+        let env =
+            Env { now: self.now, random: self.steps, options, features, queue: self.queue, arrival: None };
         let (mut out, mut effects) = (Out::default(), VecDeque::new());
         step(&mut self.outbox, &env, &mut out);
         loop {
@@ -61,7 +72,9 @@ impl Fixture {
             effects.extend(out.effects.drain(..));
             match effects.pop_front() {
                 Some(Effect::Route(error)) => self.errors.push(error),
-                Some(Effect::Query(read, then)) => then(&mut self.outbox, self.store.read(read), &env, &mut out),
+                Some(Effect::Query(read, then)) => {
+                    then(&mut self.outbox, self.store.read(read), &env, &mut out)
+                }
                 Some(Effect::Persist(writes, then)) => {
                     self.store.persist(&writes);
                     self.writes += 1;
@@ -80,7 +93,14 @@ impl Fixture {
     /// Appends an entry. Returns the last number of the log.
     fn append(&mut self, sender: u64, content: &Content) -> u64 {
         let (class, content) = (content.class(&self.options), content.encode());
-        self.input(Input::Append(Append { site: TOKYO, partition: Partition(3), class, slot: 19, sender, content }));
+        self.input(Input::Append(Append {
+            site: TOKYO,
+            partition: Partition(3),
+            class,
+            slot: 19,
+            sender,
+            content,
+        }));
         self.status().last
     }
 
@@ -101,7 +121,9 @@ impl Fixture {
     }
 
     fn stored(&self) -> u64 {
-        let Ok(Reply::Count(count)) = self.store.query(&Query::Count(log_key(&own_address()))) else { panic!() };
+        let Ok(Reply::Count(count)) = self.store.query(&Query::Count(log_key(&own_address()))) else {
+            panic!()
+        };
         count
     }
 
@@ -116,11 +138,14 @@ fn notice() -> Content {
 
 fn request(id: &str) -> Content {
     let addresses = "from='romeo@montague.lit/r' to='juliet@capulet.lit/j'";
-    Content::Stanza(stanza(&format!("<iq type='get' id='{id}' {addresses}><ping xmlns='urn:xmpp:ping'/></iq>")))
+    Content::Stanza(stanza(&format!(
+        "<iq type='get' id='{id}' {addresses}><ping xmlns='urn:xmpp:ping'/></iq>"
+    )))
 }
 
 fn room_message() -> Content {
-    let stanza = stanza("<message type='groupchat' from='ball@conference.capulet.lit/r'><body>hi</body></message>");
+    let stanza =
+        stanza("<message type='groupchat' from='ball@conference.capulet.lit/r'><body>hi</body></message>");
     Content::Fanout { stanza, to: vec!["juliet@capulet.lit/j".parse().unwrap()] }
 }
 
@@ -130,13 +155,18 @@ fn an_entry_can_be_sent_only_after_the_store_has_it() {
     let mut held = Vec::new();
     fixture.step(|outbox, env, out| {
         let (partition, class, content) = (Partition(3), Class::Message, chat("a").encode());
-        outbox.handle(Input::Append(Append { site: TOKYO, partition, class, slot: 0, sender: 1, content }), env, out);
+        outbox.handle(
+            Input::Append(Append { site: TOKYO, partition, class, slot: 0, sender: 1, content }),
+            env,
+            out,
+        );
         held = std::mem::take(&mut out.effects);
     });
     assert!(fixture.outbox.take_events().is_empty());
     assert_eq!(fixture.status().written, 0);
     // A successor knows no written entry before it has repeated the write.
-    let mut successor = Fixture { outbox: fixture.outbox.clone(), replica: fixture.outbox.clone(), ..Fixture::new() };
+    let mut successor =
+        Fixture { outbox: fixture.outbox.clone(), replica: fixture.outbox.clone(), ..Fixture::new() };
     successor.step(|outbox, env, out| outbox.on_takeover(1, env, out));
     assert_eq!(successor.outbox.status(), None);
     successor.step(|outbox, env, out| outbox.on_takeover(0, env, out));
@@ -173,13 +203,20 @@ fn a_restart_keeps_the_backlog_and_begins_a_new_producer() {
 fn a_full_outbox_refuses_messages_and_takes_notices_and_errors() {
     let mut fixture = Fixture::new();
     let bytes = chat("a").encode().len() as u64;
-    (fixture.options.links.link_bytes_max, fixture.options.links.sender_bytes_max) = (16 * 4 * bytes, 3 * bytes);
+    (fixture.options.links.link_bytes_max, fixture.options.links.sender_bytes_max) =
+        (16 * 4 * bytes, 3 * bytes);
     (0..4).for_each(|_| _ = fixture.append(1, &chat("a")));
     let errors = fixture.take_errors();
-    assert!(matches!(&errors[..], [error] if error.contains("of your messages wait for the site tokyo")), "{errors:?}");
+    assert!(
+        matches!(&errors[..], [error] if error.contains("of your messages wait for the site tokyo")),
+        "{errors:?}"
+    );
     (0..2).for_each(|_| _ = fixture.append(2, &chat("a")));
     let errors = fixture.take_errors();
-    assert!(matches!(&errors[..], [error] if error.contains("type='wait'") && error.contains("tokyo")), "{errors:?}");
+    assert!(
+        matches!(&errors[..], [error] if error.contains("type='wait'") && error.contains("tokyo")),
+        "{errors:?}"
+    );
     fixture.append(3, &room_message());
     assert_eq!((fixture.stored(), fixture.status().lost_slots, fixture.errors.len()), (4, vec![19], 0));
     let mut error = chat("a").stanza().unwrap().clone();
@@ -203,7 +240,13 @@ fn the_state_does_not_grow_with_the_backlog() {
     let mut fixture = Fixture::new();
     for sender in 0..SENDERS_MAX as u64 + 50 {
         let class = Class::Message;
-        fixture.outbox.apply(Change::Appended { number: sender + 1, at: fixture.now, class, sender, bytes: sender });
+        fixture.outbox.apply(Change::Appended {
+            number: sender + 1,
+            at: fixture.now,
+            class,
+            sender,
+            bytes: sender,
+        });
     }
     assert_eq!(fixture.outbox.senders.len(), SENDERS_MAX);
     assert!(!fixture.outbox.senders.contains_key(&49), "the smallest senders are forgotten");
@@ -246,7 +289,10 @@ fn a_request_times_out_after_thirty_seconds_unless_it_is_confirmed() {
     for id in ["id='first'", "id='second'"] {
         fixture.wait(10 * SECOND);
         let errors = fixture.take_errors();
-        assert!(matches!(&errors[..], [it] if it.contains(id) && it.contains("remote-server-timeout")), "{errors:?}");
+        assert!(
+            matches!(&errors[..], [it] if it.contains(id) && it.contains("remote-server-timeout")),
+            "{errors:?}"
+        );
     }
     assert_eq!((fixture.stored(), fixture.outbox.requests), (2, None));
 }
@@ -283,7 +329,10 @@ fn an_unreadable_entry_is_set_aside_and_does_not_stop_the_expiry() {
     let mut fixture = Fixture::new();
     let numbers = ["a", "b"].map(|body| fixture.append(1, &chat(body)));
     let key = log_key(&own_address());
-    fixture.store.persist(&[Write::RemoveEntry(key.clone(), numbers[0]), Write::Append(key, numbers[0], b"?".to_vec())]);
+    fixture.store.persist(&[
+        Write::RemoveEntry(key.clone(), numbers[0]),
+        Write::Append(key, numbers[0], b"?".to_vec()),
+    ]);
     fixture.now.0 += 8 * DAY;
     fixture.wait(20 * SECOND);
     assert!(fixture.outbox.take_events().contains(&Event::Unreadable(numbers[0])));

@@ -36,6 +36,8 @@ struct Input {
     acknowledged: Cell<u32>,
     end: RefCell<Option<String>>,
     changed: Notify,
+    /// The time that the client needs for each stanza.
+    read_pause: Cell<Duration>,
 }
 
 impl User {
@@ -154,6 +156,11 @@ impl User {
         }
     }
 
+    /// Makes the client wait for this time after each stanza that it reads.
+    pub fn set_read_pause(&self, pause: Duration) {
+        self.input.read_pause.set(pause);
+    }
+
     /// Takes all elements that have arrived.
     pub fn take(&self) -> Vec<Element> {
         self.input.elements.take()
@@ -204,6 +211,9 @@ async fn exchange(
                 note!(history, "{label} receives {}", element.xml);
                 input.elements.borrow_mut().push(element);
                 input.changed.notify_waiters();
+                if !input.read_pause.get().is_zero() {
+                    sleep(input.read_pause.get()).await;
+                }
             }
         }
     }

@@ -1,8 +1,8 @@
 //! The logs between sites: latency, exactly-once delivery through faults, limits, and backlogs.
 
+use muster_actors::storage::Batch;
 use muster_proto::site::{Partition, outbox};
 use muster_proto::store::{Key, Write, collection};
-use muster_actors::storage::Batch;
 use tokio::time::Instant;
 
 use super::*;
@@ -15,7 +15,9 @@ const fn millis(count: u64) -> Duration {
 
 /// The numbers in the bodies `<body>n1</body>`, `<body>n2</body>`… of these stanzas.
 fn numbers<T: AsRef<[u8]>>(stanzas: impl IntoIterator<Item = T>) -> Vec<u32> {
-    let number = |xml: T| String::from_utf8_lossy(xml.as_ref()).split_once("<body>n")?.1.split('<').next()?.parse().ok();
+    let number = |xml: T| {
+        String::from_utf8_lossy(xml.as_ref()).split_once("<body>n")?.1.split('<').next()?.parse().ok()
+    };
     stanzas.into_iter().filter_map(number).collect()
 }
 
@@ -71,6 +73,22 @@ fn a_message_takes_one_delay_and_crosses_once() {
 }
 
 #[test]
+fn a_link_carries_5000_messages_a_second_at_a_round_trip_of_150_ms() {
+    simulate(Layout { nodes: [1, 1, 1], delay: millis(75), ..Layout::default() }, async |world| {
+        let (romeo, juliet) = (world.user(VERONA, "romeo").await, world.user(MANTUA, "mantua-juliet").await);
+        sleep(seconds(5)).await;
+        let began = Instant::now();
+        // One sender uses one partition.
+        for tick in 0..100 {
+            tokio::time::sleep_until(began + millis(4) * tick).await;
+            (0..20).for_each(|index| romeo.chat(juliet.bare(), &format!("n{}", tick * 20 + index)));
+        }
+        sleep(millis(150)).await;
+        assert_eq!(received(&juliet), Vec::from_iter(0..2_000));
+    });
+}
+
+#[test]
 fn messages_arrive_once_and_in_order_whichever_node_dies() {
     for (seed, (site, place)) in (0..).zip([(VERONA, 1), (VERONA, 2), (MANTUA, 1), (MANTUA, 2)]) {
         simulate(Layout { seed, nodes: [3, 3, 1], ..Layout::default() }, async move |world| {
@@ -91,7 +109,9 @@ fn messages_arrive_once_and_in_order_whichever_node_dies() {
                 }
             }
             sleep(seconds(25)).await;
-            for mut numbers in [received(&juliet), stored(&world, MANTUA, collection::ARCHIVE, juliet.bare()).await] {
+            for mut numbers in
+                [received(&juliet), stored(&world, MANTUA, collection::ARCHIVE, juliet.bare()).await]
+            {
                 numbers.sort_by_key(|number| number / 1_000);
                 let sent = (0..4).flat_map(|index| index * 1_000..index * 1_000 + 100);
                 assert_eq!(numbers, Vec::from_iter(sent), "seed {seed}");
@@ -119,19 +139,15 @@ fn a_restarted_site_stores_no_message_twice() {
             // The cursor is lost, so the outbox repeats all entries.
             let cursors = Partition::all().map(|partition| muster_proto::site::inbox::key(VERONA, partition));
             world.site(site).store.put(Batch::unfenced(cursors.map(Write::Remove).collect())).await;
-            let history = stored(&world, site, collection::HISTORY, &ball).await;
-            assert!(history.len() > 20);
+            assert!(stored(&world, site, collection::HISTORY, &ball).await.len() > 20);
             world.start(site);
             world.wait_ready(site).await;
             await_empty(&world, VERONA, site).await;
             for name in [collection::ARCHIVE, collection::OFFLINE] {
                 assert_eq!(stored(&world, site, name, &juliet).await, Vec::from_iter(0..40), "{name}");
             }
-            assert_eq!(stored(&world, site, collection::HISTORY, &ball).await, history);
-            sleep(seconds(2)).await;
-            let errors = romeo.take().into_iter().filter(|element| element.has("type='error'"));
-            let refused = numbers(errors.map(|element| element.xml));
-            assert_eq!([history, refused].concat(), Vec::from_iter(0..40), "stored or refused, never both");
+            // The repeated presence makes romeo an occupant again.
+            assert_eq!(stored(&world, site, collection::HISTORY, &ball).await, Vec::from_iter(0..40));
         });
     }
 }
@@ -206,7 +222,10 @@ fn a_damaged_entry_is_set_aside_and_blocks_nothing() {
                     [3] => String::from_utf8(entry).unwrap().replace("</body>", "").into_bytes(),
                     _ => continue,
                 };
-                let writes = vec![Write::RemoveEntry(key.clone(), number), Write::Append(key.clone(), number, damaged)];
+                let writes = vec![
+                    Write::RemoveEntry(key.clone(), number),
+                    Write::Append(key.clone(), number, damaged),
+                ];
                 store.put(Batch::unfenced(writes)).await;
             }
         }
@@ -232,7 +251,10 @@ fn an_inbox_pauses_while_its_store_is_unavailable() {
         world.site(MANTUA).store.set_unavailable(false);
         await_empty(&world, VERONA, MANTUA).await;
         assert_eq!(received(&juliet), Vec::from_iter(0..10));
-        assert_eq!(stored(&world, MANTUA, collection::OFFLINE, &account("mantua-nurse")).await, Vec::from_iter(0..10));
+        assert_eq!(
+            stored(&world, MANTUA, collection::OFFLINE, &account("mantua-nurse")).await,
+            Vec::from_iter(0..10)
+        );
         assert!(received(&romeo).is_empty());
     });
 }
@@ -257,25 +279,30 @@ fn a_site_with_an_older_store_gets_the_confirmed_messages_again() {
 #[test]
 fn a_backlog_larger_than_the_queue_of_a_client_does_not_end_its_session() {
     let configure = |_, options: &mut muster_proto::options::Options| {
-        (options.limits.resume_queue_bytes_max, options.limits.offline_messages_max) = (120_000, 400);
+        (options.limits.resume_queue_bytes_max, options.limits.offline_messages_max) = (1_500_000, 200);
     };
     simulate(Layout { nodes: [1, 1, 1], configure, ..Layout::default() }, async |world| {
         let (romeo, juliet) = (world.user(VERONA, "romeo").await, world.user(MANTUA, "mantua-juliet").await);
         romeo.enter(&room("ball"), "romeo").await;
         juliet.enter(&room("ball"), "juliet").await;
         world.cut_off(MANTUA);
-        for number in 0..1_000 {
-            romeo.chat(juliet.bare(), &format!("n{number}"));
-            romeo.say(&room("ball"), &format!("n{}", 1_000 + number));
-            sleep(millis(20)).await;
+        let padding = format!("<x xmlns='urn:padding'>{}</x>", "x".repeat(4_000));
+        for number in 0..700 {
+            let receivers = [("chat", juliet.bare(), number), ("groupchat", &room("ball"), 1_000 + number)];
+            for (kind, to, number) in receivers {
+                romeo.send(&format!(
+                    "<message to='{to}' type='{kind}'><body>n{number}</body>{padding}</message>"
+                ));
+            }
+            sleep(millis(100)).await;
         }
-        juliet.set_read_pause(millis(20));
+        juliet.set_read_pause(millis(10));
         world.heal();
         await_empty(&world, VERONA, MANTUA).await;
-        sleep(seconds(30)).await;
+        sleep(seconds(10)).await;
         assert_eq!(juliet.end(), None);
         let mut numbers = received(&juliet);
         numbers.sort_by_key(|number| number / 1_000);
-        assert_eq!(numbers, Vec::from_iter(0..2_000));
+        assert_eq!(numbers, Vec::from_iter((0..700).chain(1_000..1_700)));
     });
 }

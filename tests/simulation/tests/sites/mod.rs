@@ -6,6 +6,7 @@ mod connections;
 mod cuts;
 mod features;
 mod invariants;
+mod logs;
 mod shared;
 
 use std::time::Duration;
