@@ -89,8 +89,8 @@ impl Session {
         let connected: Vec<_> = connected.map(|resource| (resource.sid, resource.wants_messages())).collect();
         let stored = usize::try_from(self.offline.count).unwrap_or(usize::MAX);
         let stored = percent(stored, env.options.limits.offline_messages_max);
-        // The store may fill up to a half without a pause.
-        let stored = stored.saturating_sub(100 - STOPPED_PERCENT);
+        // The pause begins when the offline store is half full, and has its full length at three quarters.
+        let stored = stored.saturating_mul(2).saturating_sub(STOPPED_PERCENT);
         let share = |(sid, is_reader)| self.queue_percent(sid, env).max(if is_reader { stored } else { 0 });
         let fullest =
             connected.into_iter().map(share).max().unwrap_or(0).clamp(SLOW_PERCENT, STOPPED_PERCENT);

@@ -279,7 +279,7 @@ fn a_site_with_an_older_store_gets_the_confirmed_messages_again() {
 #[test]
 fn a_backlog_larger_than_the_queue_of_a_client_does_not_end_its_session() {
     let configure = |_, options: &mut muster_proto::options::Options| {
-        (options.limits.resume_queue_bytes_max, options.limits.offline_messages_max) = (1_500_000, 200);
+        (options.limits.resume_queue_bytes_max, options.limits.offline_messages_max) = (1_500_000, 400);
     };
     simulate(Layout { nodes: [1, 1, 1], configure, ..Layout::default() }, async |world| {
         let (romeo, juliet) = (world.user(VERONA, "romeo").await, world.user(MANTUA, "mantua-juliet").await);
