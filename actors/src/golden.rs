@@ -5,6 +5,7 @@
 //! never changes.
 
 mod adapters;
+mod admin;
 mod fuzz;
 mod samples;
 mod site_logs;
@@ -206,8 +207,8 @@ fn every_variant_has_a_sample() {
     covers(&samples::writes());
     covers(&samples::routed());
     covers(&samples::mails());
-    covers(&samples::requests());
-    covers(&samples::responses());
+    covers(&admin::requests());
+    covers(&admin::responses());
 }
 
 /// Snapshots contain the complete state of a machine.

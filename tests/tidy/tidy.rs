@@ -407,7 +407,7 @@ fn upward_imports(path: &str, text: &str) -> Vec<String> {
     let to_root = "super::".repeat(path.trim_end_matches("/mod.rs").split('/').count());
     let code = text.lines().take_while(|line| *line != "mod tests {").collect::<Vec<_>>().join("\n");
     let targets = text.split("crate::").skip(1).chain(code.split(&to_root).skip(1));
-    let names = targets.map(|rest| rest.split([':', ';', ' ', ',']).next().unwrap());
+    let names = targets.map(|rest| rest.split([':', ';', ' ', ',', ')']).next().unwrap());
     names.filter(|name| !NODE_LAYERS[..permitted].contains(name)).map(str::to_owned).collect()
 }
 
@@ -416,6 +416,7 @@ fn the_layers_of_node_import_in_one_direction() {
     const ROOT: [&str; 5] = ["lib.rs", "main.rs", "embedded.rs", "next.rs", "sabotaged.rs"];
     let text = "use crate::config::Config; use crate::http::Site; use super::super::cli; use crate::Node;";
     assert_eq!(upward_imports("admin/users.rs", text), ["http", "Node", "cli"]);
+    assert_eq!(upward_imports("admin/a/b.rs", "pub(in crate::admin) pub(in crate::cli)"), ["cli"]);
     let mut faults = Vec::new();
     for (name, text) in sources() {
         let Some(path) = name.strip_prefix("node/src/").filter(|path| !ROOT.contains(path)) else { continue };

@@ -3,7 +3,7 @@
 use jid::{BareJid, FullJid, Jid};
 use muster_proto::component::{self, Component, ComponentConnection, RequestChange};
 use muster_proto::external::{self, Protocol};
-use muster_proto::groups::{GroupId, Member, MemberList};
+use muster_proto::groups::{Member, MemberList};
 use muster_proto::hooks::{FeatureChange, States};
 use muster_proto::host::Host;
 use muster_proto::machine::{Machine, Resumption, SocketId, Timestamp, ToSocket};
@@ -14,7 +14,6 @@ use muster_proto::room::config::Config;
 use muster_proto::room::history::HistoryEntry;
 use muster_proto::room::occupants::{Occupant, OccupantSession};
 use muster_proto::room::{self, Room, Subject};
-use muster_proto::runtime_settings::{NodeBroadcast, OnlineUsers};
 use muster_proto::session::resources::Resource;
 use muster_proto::session::roster::ListUpdate;
 use muster_proto::session::stream_management::ExpiredResource;
@@ -29,7 +28,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::Record;
-use crate::admin_rpc::{Request, Response};
+use super::admin::{requests, responses};
 use crate::kinds::EntityKind;
 use crate::replication::completion::IdempotencyKey;
 use crate::replication::journal::{DeliveryJournal, Item, JournalDelta, PendingEffects};
@@ -51,7 +50,7 @@ fn bare(text: &str) -> BareJid {
     full(text).to_bare()
 }
 
-fn message() -> Stanza {
+pub(super) fn message() -> Stanza {
     let xml = format!(
         "<message from='{ROMEO}' to='{JULIET}' id='m1' type='chat' xml:lang='it'><body>Buona notte</body></message>"
     );
@@ -438,28 +437,6 @@ pub(super) fn all() -> Vec<Record> {
         )
     }));
     all
-}
-
-pub(super) fn requests() -> Vec<Request> {
-    vec![
-        Request::Barrier,
-        Request::Notify(NodeBroadcast::Announce("capulet.lit".into(), message())),
-        Request::Notify(NodeBroadcast::Changed("capulet.lit".into(), "admins".into(), Some("[]".into()))),
-        Request::OnlineUsers("capulet.lit".into()),
-        Request::Admin("traffic".into()),
-        Request::ReloadGroup(GroupId::new("capulet.lit", "household")),
-        Request::Sites(crate::site::table::SitesRequest::Links),
-        Request::Homes("\"Rooms\"".into()),
-        Request::SiteLogs(super::site_logs::request()),
-        Request::CopyChanges("capulet.lit".into()),
-        Request::Repair((muster_proto::site::SiteId(1), Default::default())),
-    ]
-}
-
-pub(super) fn responses() -> Vec<Response> {
-    let accounts = vec![("juliet@capulet.lit".into(), true)];
-    let users = OnlineUsers { active: 1, idle: 2, accounts, unanswered: vec![] };
-    vec![Response::Done, Response::OnlineUsers(users), Response::Text("[]".into())]
 }
 
 fn without_body() -> Vec<NodeMessage> {
