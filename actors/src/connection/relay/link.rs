@@ -28,6 +28,8 @@ pub struct RelayLink {
     silent_intervals: u8,
     /// The other side has closed the connection.
     is_closed: bool,
+    /// A write has failed. Only this reveals a closed connection while the link does not read.
+    has_write_failed: bool,
 }
 
 impl RelayLink {
@@ -41,6 +43,7 @@ impl RelayLink {
             sent: 0,
             silent_intervals: 0,
             is_closed: false,
+            has_write_failed: false,
         }
     }
 
@@ -74,6 +77,7 @@ impl RelayLink {
         }
         let written = ready!(self.poll_write_output(cx));
         (self.output, self.sent) = (Vec::new(), 0);
+        self.has_write_failed |= written.is_err();
         Poll::Ready(written)
     }
 
@@ -127,7 +131,7 @@ impl RelayLink {
         // Heartbeats also count while the caller takes no frames.
         let cx = &mut Context::from_waker(Waker::noop());
         while !self.is_closed && self.input.len() < FRAME_BYTES_MAX && self.poll_read(cx).is_ready() {}
-        if self.input.len() >= FRAME_BYTES_MAX {
+        if self.input.len() >= FRAME_BYTES_MAX && !self.has_write_failed {
             // Backpressure hides the heartbeats.
             self.silent_intervals = 0;
             return !sites.is_down(self.peer);
@@ -161,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slow_reader_stops_the_writer_and_only_a_cut_ends_its_link() {
+    fn a_slow_reader_stops_the_writer_and_a_cut_ends_its_link() {
         let ([mut writer, mut reader], sites) = (pair(), Sites::default());
         let cx = &mut Context::from_waker(Waker::noop());
         while writer.poll_write(cx, &[b'x'; 100_000]).is_ready() {}
@@ -171,5 +175,16 @@ mod tests {
         );
         sites.set_down(SiteId(1), true);
         assert!(!reader.beat(&sites));
+    }
+
+    #[test]
+    fn a_slow_reader_notices_that_the_writer_has_closed_the_connection() {
+        let ([mut writer, mut reader], sites) = (pair(), Sites::default());
+        let cx = &mut Context::from_waker(Waker::noop());
+        while writer.poll_write(cx, &[b'x'; 100_000]).is_ready() {}
+        assert!(reader.beat(&sites));
+        drop(writer);
+        assert!(matches!(reader.poll_flush(cx), Poll::Ready(Err(_))));
+        assert!(!(0..=SILENT_INTERVALS_MAX).all(|_| reader.beat(&sites)));
     }
 }
