@@ -113,13 +113,16 @@ impl TokenRecord {
         storage.write(Batch::unfenced(vec![Write::Remove(Self::key(name))])).await.map_err(describe)
     }
 
-    /// The record of a valid token, and its stored bytes.
+    /// The record of a valid token, and its stored bytes. The sender is not authenticated, so errors name no internal host.
     pub(super) async fn find(
         storage: &dyn Storage,
         name: &str,
         secret: &[u8],
     ) -> Result<(Self, Vec<u8>), String> {
-        let bytes = Self::read(storage, name).await?.unwrap_or_default();
+        let read = Self::read(storage, name).await;
+        let read = read.inspect_err(|error| tracing::debug!(%error, "the token of a site could not be read"));
+        let bytes = read.map_err(|_| "the primary site cannot read its store. Please try again")?;
+        let bytes = bytes.unwrap_or_default();
         let record = serde_json::from_slice::<Self>(&bytes).ok();
         let why = match record.filter(|record| openssl::memcmp::eq(&record.digest, &sha256(secret))) {
             None => "is unknown, or a newer one has replaced it",

@@ -45,6 +45,8 @@ enum Placement {
     Holder,
     /// The handler divides the request.
     Divided,
+    /// Only at the site that is asked. The operation reads the caller's cookie, or changes who is trusted.
+    Direct,
 }
 
 impl Placement {
@@ -53,6 +55,8 @@ impl Placement {
             (_, path) if ["/accounts/{jid}", "/rooms/{jid}"].iter().any(|it| path.starts_with(it)) => {
                 Self::Home("jid")
             }
+            (_, "/session" | "/cluster/join-tokens" | "/sites/members/{name}")
+            | (_, "/sites/init" | "/sites/tokens" | "/sites/join") => Self::Direct,
             ("post", "/traces") => Self::Home("jid"),
             ("post", "/messages") => Self::Home("to"),
             ("post", "/invitations") => Self::Home("from"),
@@ -94,6 +98,14 @@ fn choose(
 ) -> Result<Option<SiteId>, ApiError> {
     let member = |name: &str| Some(serde_json::from_str::<Value>(body).ok()?[name].as_str()?.to_owned());
     let chosen = match placement {
+        Placement::Direct => {
+            let is_other = named_site(options, request)?.is_some_and(|site| site != options.sites.me());
+            if is_other || is_forwarded(request) {
+                let why = "this call is not passed between sites: send it to a node of that site";
+                return Err(ApiError::new(StatusCode::FORBIDDEN, why));
+            }
+            None
+        }
         Placement::Primary => Some(SiteId::PRIMARY),
         Placement::Chosen => member("site").map(|name| find_site(options, &name)).transpose()?,
         Placement::Home(name) => {
