@@ -85,6 +85,7 @@ impl NodeContext {
             match (greeted.await, &failure) {
                 (Ok(connection), _) => {
                     lock(&self.site_links.failed_addresses).remove(&address);
+                    self.site_links.handshakes.record_site(address.ip());
                     return Ok((connection, address));
                 }
                 // A refusal tells the operator more than another address that is unreachable.

@@ -1,9 +1,10 @@
 //! The greetings on a new connection. The dialling site sends an [`Opening`], and the accepting site an [`Acceptance`].
 
+use std::collections::BTreeSet;
 use std::io;
-use std::net::TcpStream;
-use std::sync::Arc;
+use std::net::{IpAddr, TcpStream};
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use muster_cluster::simulation::{self, Pipe};
@@ -21,7 +22,9 @@ use super::frames::{read_json, write_json};
 use super::handlers::{NOTICES, REQUESTS};
 use super::tls::{JOIN_TIME_MAX, PeerCertificate, SecuredStream, SiteJoinRequest};
 use crate::context::NodeContext;
+use crate::overload::KeyedSemaphore;
 use crate::system::System;
+use crate::{lock, network};
 
 /// The maximum size of a greeting. The largest table of sites fits.
 pub(super) const GREETING_BYTES_MAX: usize = 512 * 1024;
@@ -29,6 +32,42 @@ pub(super) const GREETING_BYTES_MAX: usize = 512 * 1024;
 const ANONYMOUS_BYTES_MAX: usize = 32 * 1024;
 /// The time limit for TLS, and then for the other side's greeting.
 pub(super) const STEP_TIME_MAX: Duration = Duration::from_secs(5);
+/// The limits of incoming handshakes in progress: in total, and from one network.
+const HANDSHAKES_MAX: usize = 1024;
+const HANDSHAKES_PER_NETWORK_MAX: usize = 256;
+/// The number of networks of other sites that a node remembers.
+const KNOWN_NETWORKS_MAX: usize = 4096;
+
+/// The limits of incoming handshakes. The networks of sites have their own, so that strangers cannot lock sites out.
+pub(super) struct HandshakeLimits {
+    /// The networks from which a node has shown a valid certificate.
+    known_networks: Mutex<BTreeSet<IpAddr>>,
+    known: KeyedSemaphore<IpAddr>,
+    unknown: KeyedSemaphore<IpAddr>,
+}
+
+impl Default for HandshakeLimits {
+    fn default() -> Self {
+        let limits = || KeyedSemaphore::new(HANDSHAKES_MAX, HANDSHAKES_PER_NETWORK_MAX);
+        Self { known_networks: Mutex::default(), known: limits(), unknown: limits() }
+    }
+}
+
+impl HandshakeLimits {
+    fn of(&self, from: IpAddr) -> &KeyedSemaphore<IpAddr> {
+        let is_known = lock(&self.known_networks).contains(&network(from));
+        if is_known { &self.known } else { &self.unknown }
+    }
+
+    /// A node at this address has shown a valid certificate.
+    pub(super) fn record_site(&self, address: IpAddr) {
+        let mut known = lock(&self.known_networks);
+        if known.len() >= KNOWN_NETWORKS_MAX {
+            known.pop_first();
+        }
+        known.insert(network(address));
+    }
+}
 
 /// The first frame of the dialling side.
 #[derive(Serialize, Deserialize)]
@@ -221,10 +260,10 @@ impl System {
 
     /// Accepts a connection at the listener for sites. The socket must be non-blocking.
     /// The node closes it if the node is not ready, or if too many handshakes are in progress.
-    pub fn accept_site(&self, tcp: TcpStream, from: std::net::IpAddr) {
+    pub fn accept_site(&self, tcp: TcpStream, from: IpAddr) {
         let (context, links) = (self.context().clone(), &self.context().site_links);
         let Some(tls) = links.tls.load_full().filter(|_| context.serves_sites()) else { return };
-        let Some(permit) = links.handshakes.try_acquire(crate::network(from)) else {
+        let Some(permit) = links.handshakes.of(from).try_acquire(network(from)) else {
             return crate::metrics::connection_refused();
         };
         let executors = &self.context().executors;
@@ -232,6 +271,9 @@ impl System {
             actix_rt::spawn(async move {
                 let accept = async {
                     let secured = in_time(tls.secure(tokio::net::TcpStream::from_std(tcp)?, false)).await?;
+                    if matches!(secured.certificate, PeerCertificate::Valid(_)) {
+                        context.site_links.handshakes.record_site(from);
+                    }
                     context.answer_greeting(secured, &format!("the node at {from}")).await
                 };
                 if let Err(error) = accept.await {
@@ -240,5 +282,22 @@ impl System {
                 drop(permit);
             });
         });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn strangers_cannot_use_up_the_handshakes_of_sites() {
+        let (limits, site) = (HandshakeLimits::default(), IpAddr::from([192, 0, 2, 1]));
+        let acquire = |from: IpAddr| limits.of(from).try_acquire(from);
+        let strangers = (0..=u8::MAX).cycle().map(|host| IpAddr::from([198, 51, 100, host]));
+        let held: Vec<_> = strangers.map_while(acquire).collect();
+        assert_eq!(held.len(), HANDSHAKES_MAX);
+        assert!(acquire(site).is_none());
+        limits.record_site(site);
+        assert!(acquire(site).is_some());
     }
 }

@@ -4,7 +4,7 @@
 //! was answered for [`DOWN_AFTER`]. An answer needs both directions, so both sites notice a one-way cut.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
@@ -19,12 +19,11 @@ use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::{Instant, sleep};
 
 use super::connections::Purpose;
-use super::handshake::ConnectError;
+use super::handshake::{ConnectError, HandshakeLimits};
 use super::multiplexer::{ANSWERS_MAX, RequestQueue};
 use super::tls::{SiteJoinRequest, SiteTls};
 use crate::context::NodeContext;
 use crate::lock;
-use crate::overload::KeyedSemaphore;
 
 /// The time without an answered heartbeat after which a link is down.
 pub const DOWN_AFTER: Duration = Duration::from_secs(15);
@@ -35,9 +34,6 @@ const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// The interval at which refusals of one site and reason are logged.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
-/// The limits of incoming handshakes in progress: in total, and from one network.
-const HANDSHAKES_MAX: usize = 1024;
-const HANDSHAKES_PER_NETWORK_MAX: usize = 256;
 
 /// The links of this node, and everything that new connections need. Without sites it is empty.
 pub struct SiteLinks {
@@ -53,7 +49,7 @@ pub struct SiteLinks {
     /// The reason why other sites cannot connect to this node.
     pub(crate) listener_error: Mutex<Option<String>>,
     pub(super) profile: OnceLock<SiteProfile>,
-    pub(super) handshakes: KeyedSemaphore<IpAddr>,
+    pub(super) handshakes: HandshakeLimits,
     /// One permit for each request of another site that this node is answering.
     pub(super) answers: Arc<Semaphore>,
     pub(super) failed_addresses: Mutex<BTreeMap<SocketAddr, Instant>>,
@@ -72,7 +68,7 @@ impl Default for SiteLinks {
             join_requests: OnceLock::new(),
             listener_error: Mutex::default(),
             profile: OnceLock::new(),
-            handshakes: KeyedSemaphore::new(HANDSHAKES_MAX, HANDSHAKES_PER_NETWORK_MAX),
+            handshakes: HandshakeLimits::default(),
             answers: Arc::new(Semaphore::new(ANSWERS_MAX)),
             failed_addresses: Mutex::default(),
             logged_refusals: Mutex::default(),
