@@ -86,6 +86,8 @@ fn any_site_administers_all_sites() {
         (vec!["tybalt@capulet.lit verona".into()], &Value::Null)
     );
     assert_eq!(entries(&get(verona, "accounts?site=mantua"), "accounts"), ["romeo@capulet.lit mantua"]);
+    call(verona, "POST cluster/join-tokens?site=mantua", json!({}), 403);
+    call(mantua, "POST sites/tokens?site=verona", json!({ "name": "mantua" }), 403);
     assert_eq!(entries(&get(verona, "rooms"), "rooms"), ["cell@conference.capulet.lit mantua"]);
     assert_eq!(get(verona, "rooms/cell%40conference.capulet.lit")["site"], "mantua");
     call(verona, "POST messages", json!({ "to": ROMEO, "from": "juliet@capulet.lit", "body": "Come" }), 200);
