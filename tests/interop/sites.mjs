@@ -2,7 +2,7 @@
 // Usage: node sites.mjs DIR PORT [SCREENSHOTS]   (the directory and the first port of `make up`)
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
-import { openAs, say, sees, show, start } from "./chat.mjs";
+import { WAIT_MS, openAs, say, sees, show, start } from "./chat.mjs";
 
 const [dir, port, screenshots] = process.argv.slice(2);
 const origin = (site) => `http://localhost:${Number(port) + 58 + 1000 * site}`;
@@ -56,10 +56,13 @@ await say(romeo, "It is my soul that calls upon my name");
 await backlog(before + 1);
 await show(romeo, "Verona");
 await say(romeo, "He jests at scars");
-await romeo.waitForSelector('.chat-msg:has-text("He jests at scars") .chat-msg__receipt');
+const phone = await (await browser.newContext()).newPage();
+phone.setDefaultTimeout(WAIT_MS);
+await phone.goto(`${origin(0)}/chat?as=romeo`);
+await sees(phone, "He jests at scars");
 assert.equal(await juliet.locator("text=Is she asleep?").count(), 0);
 await inspect("sites-cut");
-console.log("during the cut a local room works, and the backlog grows");
+console.log("during the cut a second device logs in and reads a local room, and the backlog grows");
 
 await admin.click(`${LINK} button:text-is("Heal")`);
 await sees(juliet, "Is she asleep?");

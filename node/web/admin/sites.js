@@ -121,7 +121,7 @@ export function sites(main) {
     if (broken.length) return [`${plural(broken.length, "link is", "links are")} down`, "Each site continues to serve its users. Messages for the other site wait on disk."];
     if (links.some(({ directions }) => directions.some(isWaiting))) return ["A backlog is being delivered", "All links are up."];
     if (own.sites.length === 1) return ["There is one site", "Add another with muster site add."];
-    return [`All ${own.sites.length} sites are connected`, cuts ? "Cut a link below, and continue to chat." : "No message waits for another site."];
+    return [`All ${own.sites.length} sites are connected`, cuts ? "Open romeo and juliet from the start page. Then cut a link below, and continue to chat." : "No message waits for another site."];
   }
 
   function draw() {
