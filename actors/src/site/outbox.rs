@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use jid::BareJid;
-use muster_proto::site::entry::{CONTENT_BYTES_MAX, Content, Header};
+use muster_proto::site::entry::{CONTENT_BYTES_MAX, Content, Header, Refusal};
 use muster_proto::site::link::{BATCH_BYTES, Batch, Confirmation, WINDOW_BYTES};
 use muster_proto::site::outbox::{self, Event, Input, Outbox, Status};
 use muster_proto::store::{Page, Query, Reply};
@@ -108,7 +108,14 @@ impl NodeContext {
         for event in events {
             match event {
                 Event::Written { previous, number, entry } => state.push(previous, number, entry),
-                Event::Refused(refusal) => self.count_refused_entry(id.0, refusal),
+                Event::Refused(refusal) => {
+                    if refusal == Refusal::Expired {
+                        // The sender has got an error, so the copy in memory must not be sent.
+                        state.recent.clear();
+                        state.recent_bytes = 0;
+                    }
+                    self.count_refused_entry(id.0, refusal);
+                }
                 Event::Unreadable(number) => {
                     let (site, partition) = (self.site_label(id.0), id.1.0);
                     tracing::error!(

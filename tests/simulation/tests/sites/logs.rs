@@ -205,6 +205,24 @@ fn requests_fail_during_a_cut_and_messages_are_refused_or_expire() {
 }
 
 #[test]
+fn an_expired_message_is_not_sent_from_memory_after_the_cut() {
+    simulate(Layout::default(), async |world| {
+        let (romeo, juliet) = (world.user(VERONA, "romeo").await, world.user(MANTUA, "mantua-juliet").await);
+        await_empty(&world, VERONA, MANTUA).await;
+        world.cut_off(MANTUA);
+        sleep(seconds(20)).await;
+        chat(&romeo, juliet.bare(), 0..3, millis(100)).await;
+        world.skip(7 * DAY);
+        sleep(seconds(15)).await;
+        assert_eq!(received(&romeo), [0, 1, 2]);
+        world.heal();
+        romeo.chat(juliet.bare(), "later");
+        await_empty(&world, VERONA, MANTUA).await;
+        assert!(received(&juliet).is_empty());
+    });
+}
+
+#[test]
 fn a_damaged_entry_is_set_aside_and_blocks_nothing() {
     simulate(Layout::default(), async |world| {
         let (romeo, juliet) = (world.user(PADUA, "padua-romeo").await, world.user(VERONA, "juliet").await);
