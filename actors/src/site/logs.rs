@@ -216,7 +216,6 @@ impl NodeContext {
     pub(crate) fn wake_outboxes(self: &Arc<Self>) {
         let Some(table) = self.options.sites.table() else { return };
         let can_load = !self.is_fenced() && self.storage.is_reachable();
-        let registry = self.kinds.of::<Outbox>();
         // The outboxes for a removed site return their entries as errors.
         for (site, entry) in (0..=u8::MAX).map(SiteId).zip(&table.sites).filter(|(site, _)| *site != table.me)
         {
@@ -225,10 +224,8 @@ impl NodeContext {
             let is_missing = |partition: &Partition| statuses.iter().all(|(other, _)| other != partition);
             for partition in Partition::all().filter(is_missing).filter(|_| can_load) {
                 let (address, slot) = (outbox::address(site, partition), outbox_slot((site, partition)));
-                if self.owns(Outbox::ROLE, slot)
-                    && !self.handovers.awaits(Outbox::ROLE, slot.0)
-                    && !registry.is_running(slot.0, &address)
-                {
+                // A running outbox lacks its task if it has arrived before the table that names this node.
+                if self.owns(Outbox::ROLE, slot) && !self.handovers.awaits(Outbox::ROLE, slot.0) {
                     self.call(
                         Outbox::ID,
                         &address,

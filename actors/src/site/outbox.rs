@@ -176,7 +176,7 @@ impl OutboxTask {
     fn can_connect(&self) -> bool {
         let (sites, site) = (&self.context.options.sites, self.id.0);
         let is_peer = sites.table().is_some_and(|table| table.peers().any(|(id, _)| id == site));
-        is_peer && !sites.is_down(site) && !self.context.is_fenced()
+        is_peer && !sites.is_down(site) && !self.context.is_fenced() && self.is_owned()
     }
 
     async fn until(&self, is_true: impl Fn() -> bool) {
@@ -238,7 +238,7 @@ impl OutboxTask {
         let unconfirmed = Unconfirmed::default();
         tokio::select! {
             biased;
-            ended = self.read_confirmations(reader, &unconfirmed) => ended,
+            ended = self.read_confirmations(reader, position, &unconfirmed) => ended,
             ended = self.send_entries(writer, position, status.last, &unconfirmed) => ended,
         }
     }
@@ -246,6 +246,7 @@ impl OutboxTask {
     async fn read_confirmations(
         &self,
         mut reader: impl AsyncRead + Unpin,
+        mut confirmed: u64,
         unconfirmed: &Unconfirmed,
     ) -> io::Result<()> {
         let mut repaired_at: Option<Instant> = None;
@@ -255,8 +256,12 @@ impl OutboxTask {
             let status = self.feed.status();
             if let Some(position) = status.position_of(&confirmation.cursors) {
                 unconfirmed.borrow_mut().retain(|(last, _)| *last > position);
-                self.tell_outbox(Input::Confirmed(position));
+                confirmed = position;
                 self.feed.changed.notify_one();
+            }
+            // A heartbeat repeats the position, because a busy outbox can refuse it, and a previous owner can pass on an older one.
+            if confirmed != status.confirmed {
+                self.tell_outbox(Input::Confirmed(confirmed));
             }
             // A repair causes more traffic, so it waits for room in the outbox.
             let limits = &self.context.options.links;
