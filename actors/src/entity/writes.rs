@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use actix::{AsyncContext, Context};
 use muster_proto::machine::{Effect, OnPersisted, OnReply};
+use muster_proto::session::Order;
 use muster_proto::store::{Reply, StoreError, Write};
 use muster_proto::write_queue::QueueState;
 use tokio::time::{Sleep, sleep};
@@ -88,10 +89,12 @@ impl<M: EntityKind> EntityActor<M> {
     /// The worst state of the queues that an input would add to: that of this node, and that of the receiver's node.
     pub(super) fn queue_state(&self, input: &Input, is_of_client: bool) -> QueueState {
         let own = self.context.storage.queue_state();
-        let Some(stanza) = input::stanza(input) else { return own };
-        if self.writes.as_ref().is_some_and(|writes| writes.is_rejected) {
+        if self.writes.as_ref().is_some_and(|writes| writes.is_rejected)
+            && (input::stanza(input).is_some() || matches!(input, Input::Order(Order::Log(_))))
+        {
             return QueueState::Overfull;
         }
+        let Some(stanza) = input::stanza(input) else { return own };
         let outage = &self.context.store_outage;
         match &stanza.to {
             _ if !is_of_client || !outage.is_ongoing() => own,
