@@ -63,6 +63,8 @@ pub(super) struct InboxHandle {
     routable: Notify,
     /// The cursor may have advanced.
     confirmable: Notify,
+    /// An entry waits for a write of the cursor.
+    cursor_awaited: Notify,
 }
 
 impl InboxHandle {
@@ -233,7 +235,7 @@ impl InboxTask {
             write_json(&mut writer, &confirmation).await?;
             heartbeat_at = Instant::now() + HEARTBEAT_INTERVAL;
             if !lock(&self.handle.inbox).is_cursor_awaited() {
-                sleep(CURSOR_INTERVAL).await;
+                let _ = timeout(CURSOR_INTERVAL, self.handle.cursor_awaited.notified()).await;
             }
         }
     }
@@ -255,6 +257,8 @@ impl InboxTask {
                 continue;
             }
             if self.must_pause() {
+                // Writes that an earlier connection has caused can finish during the pause.
+                receipts.clear();
                 sleep(PAUSE_INTERVAL).await;
                 if !self.context.storage.is_reachable() {
                     // Only a request shows that the store is back.
@@ -268,6 +272,9 @@ impl InboxTask {
             }
             let next = lock(&self.handle.inbox).next(self.began.elapsed());
             let Some(mut entry) = next else {
+                if lock(&self.handle.inbox).is_cursor_awaited() {
+                    self.handle.cursor_awaited.notify_one();
+                }
                 let _ = timeout(OVERTAKE_AFTER / 2, self.handle.routable.notified()).await;
                 continue;
             };
