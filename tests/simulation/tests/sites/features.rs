@@ -63,6 +63,7 @@ fn a_removed_account_loses_its_rights_at_other_sites_also_after_a_cut() {
         world
             .on_site(PADUA, async move |system| Operation::Remove.run(&system.accounts(), &account).await)
             .await
+            .unwrap()
             .unwrap();
         sleep(seconds(30)).await;
         assert_eq!(rights().await, [false, true, false]);
@@ -97,6 +98,6 @@ fn the_answer_to_a_request_of_the_server_returns_to_the_asking_site() {
         );
         let request = Stanza::parse(ping.as_bytes()).unwrap();
         let answer = world.on_site(MANTUA, async move |system| system.request(request).await).await;
-        assert!(answer.unwrap().is_answer());
+        assert!(answer.unwrap().unwrap().is_answer());
     });
 }
