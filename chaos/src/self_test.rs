@@ -13,21 +13,26 @@ struct Sabotage {
     name: &'static str,
     what: &'static str,
     fault: &'static str,
+    loads: &'static [&'static str],
     /// At least one of these invariants must be violated.
     caught_by: &'static [&'static str],
 }
+
+const LOADS: &[&str] = &["pairs", "rooms", "tokens"];
 
 const ALL: [Sabotage; 4] = [
     Sabotage {
         name: "acks-before-backup",
         what: "effects are released before the backup has their changes",
         fault: "isolate",
+        loads: LOADS,
         caught_by: &["acknowledged-is-kept", "rooms-reach-all", "h-is-exact"],
     },
     Sabotage {
         name: "fence-off",
         what: "an owner without a lease goes on, and waits for no backup",
         fault: "isolate",
+        loads: LOADS,
         caught_by: &[
             "acknowledged-is-kept",
             "rooms-reach-all",
@@ -40,46 +45,75 @@ const ALL: [Sabotage; 4] = [
         name: "dedup-off",
         what: "a receiver takes what it has seen before",
         fault: "isolate",
+        loads: LOADS,
         caught_by: &["no-duplicates"],
     },
     Sabotage {
         name: "tokens-stay",
         what: "tokens that a client ends stay valid",
         fault: "calm",
+        loads: LOADS,
         caught_by: &["tokens-hold"],
     },
 ];
 
-const OF_SITES: [Sabotage; 5] = [
+/// One for each invariant of sites.
+const OF_SITES: [Sabotage; 8] = [
+    Sabotage {
+        name: "site-ack-waits",
+        what: "an acknowledgement waits for a site that is cut off",
+        fault: "site-cut",
+        loads: &["pairs"],
+        caught_by: &["cut-off-site-works"],
+    },
     Sabotage {
         name: "site-dedup-off",
         what: "an inbox delivers repeated entries again",
-        fault: "site-cut-crash",
-        caught_by: &["no-duplicates", "delivered-across-sites"],
-    },
-    Sabotage {
-        name: "site-ack-before-write",
-        what: "a message is acknowledged before the outbox has it",
-        fault: "site-death",
-        caught_by: &["acknowledged-is-kept", "delivered-across-sites"],
+        fault: "crash",
+        loads: &["pairs", "rooms"],
+        caught_by: &["delivered-across-sites", "no-duplicates"],
     },
     Sabotage {
         name: "site-crosses-twice",
         what: "a room's message crosses a link once for each occupant",
         fault: "site-calm",
+        loads: &["pairs"],
         caught_by: &["crosses-once"],
     },
     Sabotage {
-        name: "site-move-no-markers",
-        what: "a move does not wait for the stanzas in the links",
-        fault: "site-move",
-        caught_by: &["acknowledged-is-kept", "delivered-across-sites", "order-per-pair", "rooms-reach-all"],
+        name: "site-grants-twice",
+        what: "every site grants every name",
+        fault: "site-same-name",
+        loads: &["pairs"],
+        caught_by: &["one-home"],
     },
     Sabotage {
-        name: "site-grants-twice",
-        what: "a registrar grants a name to every site that asks",
-        fault: "site-same-name",
-        caught_by: &["one-home"],
+        name: "site-no-repair",
+        what: "presence is not repaired after a cut",
+        fault: "site-cut",
+        loads: &["contacts"],
+        caught_by: &["sites-converge"],
+    },
+    Sabotage {
+        name: "site-move-loses-tokens",
+        what: "a move does not copy the tokens of an account",
+        fault: "site-move",
+        loads: &["tokens"],
+        caught_by: &["cuts-and-moves-keep-state"],
+    },
+    Sabotage {
+        name: "site-any-generation",
+        what: "sites accept a site that was recovered elsewhere",
+        fault: "site-loss",
+        loads: &["pairs"],
+        caught_by: &["recovery-keeps-data"],
+    },
+    Sabotage {
+        name: "site-backlog-in-memory",
+        what: "an outbox keeps its backlog in memory",
+        fault: "site-long-cut",
+        loads: &["pairs"],
+        caught_by: &["unreachable-site-costs-nothing"],
     },
 ];
 
@@ -97,7 +131,7 @@ pub fn prove(muster: &Path, out: &Path, seed: u64, minutes: f64, of_sites: bool)
             minutes,
             store: Store::Sqlite,
             faults: vec![sabotage.fault.to_owned()],
-            loads: ["pairs", "rooms", "tokens"].map(str::to_owned).to_vec(),
+            loads: sabotage.loads.iter().copied().map(str::to_owned).collect(),
             // More traffic makes short faults visible.
             factor: 2.0,
             latency_ms_max: trial::latency_ms_max(),
@@ -123,8 +157,8 @@ pub fn prove(muster: &Path, out: &Path, seed: u64, minutes: f64, of_sites: bool)
     Ok(all)
 }
 
-/// The same plan for three small sites. Only broken data counts there, so its time limits are generous.
+/// The same plan for three small sites. A fault between sites happens once. A crash must hit a short moment, so it is repeated.
 fn with_sites(plan: Plan) -> Plan {
-    let loads = ["pairs", "rooms", "travellers", "contacts"].map(str::to_owned).to_vec();
-    Plan { sites: 3, nodes: 2, loads, factor: 1.0, latency_ms_max: 10_000, outage_seconds: 60.0, ..plan }
+    let (minutes, factor) = if plan.faults == ["crash"] { (plan.minutes * 3.0, 3.0) } else { (0.01, 0.4) };
+    Plan { sites: 3, nodes: 2, minutes, factor, latency_ms_max: 10_000, outage_seconds: 60.0, ..plan }
 }

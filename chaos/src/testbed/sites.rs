@@ -1,6 +1,9 @@
 //! Clusters that are joined as sites, with the commands that an operator uses.
 
+use std::fs::File;
+use std::io::Write;
 use std::net::SocketAddr;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -43,7 +46,8 @@ impl TestbedConfig {
         std::fs::create_dir_all(&self.directory)?;
         let secret_file = std::fs::canonicalize(&self.directory)?.join("auth.secret");
         if !secret_file.exists() {
-            std::fs::write(&secret_file, data_encoding::HEXLOWER.encode(&rand::random::<[u8; 32]>()))?;
+            let mut file = File::options().write(true).create_new(true).mode(0o600).open(&secret_file)?;
+            file.write_all(data_encoding::HEXLOWER.encode(&rand::random::<[u8; 32]>()).as_bytes())?;
         }
         let others = (0..wan.sites()).filter(|other| *other != index);
         let peers = others.map(|other| (SITE_NAMES[other], wan.proxy(index, other))).collect();

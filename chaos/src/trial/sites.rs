@@ -4,13 +4,15 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::client::Accounts;
+use crate::client::{Accounts, scram_keys};
 use crate::history::{History, Kind, Placement};
 use crate::testbed::{DOMAIN, Testbed, TestbedConfig, Wan, join_sites, round_trip, wait_until_linked};
 
 /// Spare accounts for the faults: at each site, and at the last site, whose accounts fill its outbox.
 const SPARE_ACCOUNTS: usize = 2;
 const SPARE_ACCOUNTS_OF_LAST_SITE: usize = 16;
+/// The iterations of the SCRAM keys, the minimum of RFC 7677.
+const SCRAM_ROUNDS: u32 = 4096;
 /// The time limit for all sites to know all accounts.
 const RECORDS_TIME_MAX: Duration = Duration::from_secs(60);
 
@@ -27,6 +29,8 @@ pub(super) fn start(
     accounts: &Accounts,
     placements: &[Placement],
 ) -> anyhow::Result<Vec<Testbed>> {
+    // With ready keys the nodes derive none, so the start takes seconds less.
+    let accounts = &Accounts { password: scram_keys(&accounts.password, SCRAM_ROUNDS)?, ..accounts.clone() };
     let wan = Arc::new(Wan::open(sites)?);
     let numbers_at =
         |site| (0..placements.len()).filter(|id| placements[*id].home == site).collect::<Vec<_>>();

@@ -92,7 +92,7 @@ fn describe_sites(page: &mut String, history: &History, sites: &SiteHistory) {
     let _ = writeln!(
         page,
         "The sites are {}. The last one is a single node on SQLite. Round trips take {}. {} messages went to another site, and {} of all \
-         messages were refused with an error. The run had {} faults, with {} deaths of a whole site and {} moves. These deaths and moves \
+         messages were refused with an error. Faults: {}. Deaths of a whole site: {}. Moves: {}. The deaths and moves \
          ended {} sessions, which is permitted. *Served after* describes the pairs within one site.\n",
         names.join(", "),
         trips.join(" and "),

@@ -60,7 +60,7 @@ pub(super) const FLAP: Fault = Fault {
 
 pub(super) const CUT_CRASH: Fault = Fault {
     name: "site-cut-crash",
-    description: "during a cut of more than 15 s, a node of the cut-off site is killed and started again",
+    description: "during a cut of 19 s, or of --outage-seconds if that is less, a node of the cut-off site is killed and started again",
     nodes_min: 2,
     stores: &[],
     injection: cut_crash,
@@ -101,7 +101,8 @@ fn flap(injection: &mut Injection<'_>) -> anyhow::Result<()> {
 fn cut_crash(injection: &mut Injection<'_>) -> anyhow::Result<()> {
     let (from, node) = (injection.now(), injection.victim());
     injection.cut_off(injection.testbed.site())?;
-    let seconds = injection.rng.random_range(1.0..SHORT.end);
+    let length = LONG.start.min(injection.outage_seconds);
+    let seconds = length * injection.rng.random_range(0.05..0.6);
     injection.hold(seconds, None)?;
     injection.step(format!("{} is killed", injection.name(node)));
     injection.testbed.kill_node(node)?;
@@ -109,7 +110,7 @@ fn cut_crash(injection: &mut Injection<'_>) -> anyhow::Result<()> {
     injection.step(format!("{} is started again", injection.name(node)));
     injection.testbed.start_node(node)?;
     injection.wait_until_recovered()?;
-    let left = LONG.start - (injection.now() - from).as_secs_f64();
+    let left = length - (injection.now() - from).as_secs_f64();
     injection.hold(left.max(SHORT.start), None)?;
     injection.end_cut()
 }

@@ -59,13 +59,20 @@ fn delay(
     conditions: &RunConditions,
 ) -> Option<String> {
     let events: Vec<_> = events.collect();
-    let mut latencies: Vec<_> =
-        events.iter().filter_map(|(from, to)| Some((*to)?.saturating_sub(*from))).collect();
+    // The next step of the fault can kill a node, and with it the last events.
+    let last_events = hold.time.end.saturating_sub((HOLD_MIN / 2).max(conditions.latency_max / 4));
+    let latency = |(from, to): &(Duration, Option<Duration>)| match to {
+        Some(to) => Some(to.saturating_sub(*from)),
+        None => (*from < last_events).then_some(Duration::MAX),
+    };
+    let mut latencies: Vec<_> = events.iter().filter_map(latency).collect();
     latencies.sort_unstable();
     let p99 = latencies.get(latencies.len().saturating_sub(1) * 99 / 100).copied().unwrap_or_default();
     let began_early = events.iter().any(|(from, _)| *from + HOLD_MIN / 2 < hold.time.end);
     let problem = if began_early && !events.iter().any(|(_, to)| to.is_some_and(|to| to < hold.time.end)) {
         "none was complete before the fault ended".to_owned()
+    } else if p99 == Duration::MAX {
+        "one in a hundred was never complete".to_owned()
     } else if p99 > LATENCY_MAX.max(conditions.latency_max) {
         format!("one in a hundred took {} ms or more", p99.as_millis())
     } else {
