@@ -85,7 +85,7 @@ pub struct EntityActor<M: EntityKind> {
     ack_requests: VecDeque<(Instant, u64, u64)>,
     /// Whether the timer for the oldest request for an acknowledgement runs.
     is_ack_timer_set: bool,
-    /// Until this time a repeated input must be recognised.
+    /// Until this time a repeated input must be recognised. Other sites repeat inputs even to a single node.
     dedup_until: Option<Instant>,
     /// Inputs of resuming clients that wait for the store.
     resuming: Vec<(Input, DeliveryContext)>,
@@ -361,6 +361,9 @@ impl<M: EntityKind> EntityActor<M> {
         let now = env.now;
         out.pushes.iter().for_each(|report| context.push_failures.record(report, now));
         if delivery.arrival.is_some() {
+            if out.changed {
+                self.dedup_until = Some(Instant::now() + Duration::from_secs(SILENT_SECONDS));
+            }
             arrival::finish_step(machine.as_mut(), &self.address, &mut out, &mut delivery, &context);
         }
         // After a refusal, an API client may send its message again with the same key.

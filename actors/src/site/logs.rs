@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::inbox::InboxHandle;
 use super::outbox::OutboxFeed;
+use super::retries::RetryQueues;
 use super::routing::outbox_call;
 use super::{SiteError, log_metrics};
 use crate::admin_rpc::{Request, Response, until_safe};
@@ -52,6 +53,7 @@ pub(super) type LogId = (SiteId, Partition);
 pub struct SiteLogs {
     pub(super) outboxes: Mutex<BTreeMap<LogId, Arc<OutboxFeed>>>,
     pub(super) inboxes: Mutex<BTreeMap<LogId, Arc<InboxHandle>>>,
+    pub(super) retries: RetryQueues,
     /// The slots of the senders whose presence or room traffic has not reached its outbox.
     losses: Mutex<BTreeMap<LogId, BTreeSet<u16>>>,
 }

@@ -18,6 +18,7 @@ mod outbox;
 pub mod reads;
 pub mod repair;
 pub mod requests;
+mod retries;
 mod routing;
 pub mod table;
 pub mod tls;

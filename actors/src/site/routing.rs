@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use jid::{BareJid, Jid};
 use muster_cluster::{Slot, hash64};
@@ -24,8 +23,6 @@ use crate::sabotage;
 const RECEIVERS_MAX: usize = 2_048;
 /// The kind of idempotency keys for the entries of a stanza with many receivers.
 const FANOUT_ENTRY: u64 = 1;
-/// The time after which an entry with reserved space is offered again to an outbox that could not take it.
-const RETRY_AFTER: Duration = Duration::from_millis(250);
 
 impl NodeContext {
     /// Routes a stanza or an order whose receiver has another home, or is moving.
@@ -94,13 +91,24 @@ impl NodeContext {
     }
 
     /// Appends a stanza or an order to the log for that site. The completion is settled when this site has stored the entry.
-    pub(crate) fn send_to_site(self: &Arc<Self>, site: SiteId, content: Content, delivery: DeliveryContext) {
+    pub(crate) fn send_to_site(
+        self: &Arc<Self>,
+        site: SiteId,
+        content: Content,
+        mut delivery: DeliveryContext,
+    ) {
+        // An order has no sender that could repeat it, so it follows the record of its receiver. Sites soon agree on that record.
+        if let Content::Order { to, .. } = &content
+            && self.options.sites.homes().get(to.as_str()).is_some_and(|record| record.home == site)
+        {
+            delivery.arrival = None;
+        }
         let Some(sender) = content.sender() else { return delivery.completion.settle() };
         let (class, is_down) = (content.class(&self.options), self.options.sites.is_down(site));
         let is_removed =
             self.options.sites.table().is_none_or(|table| table.get(site).is_none_or(|site| site.is_removed));
         let refusal = match class {
-            // No site forwards for another.
+            // No site forwards stanzas for another.
             _ if delivery.arrival.is_some() => Refusal::Misdirected,
             _ if is_removed => Refusal::Removed,
             Class::Request if is_down => Refusal::Down,
@@ -132,6 +140,16 @@ impl NodeContext {
         if sabotage::is_on(sabotage::SITE_ACK_BEFORE_WRITE) {
             std::mem::take(&mut delivery.completion).settle();
         }
+        if append.class == Class::Reserved
+            && self.site_logs.retries.has_entries((append.site, append.partition))
+        {
+            return self.append_later(append, delivery);
+        }
+        self.pass_to_outbox(append, delivery);
+    }
+
+    /// As [`NodeContext::append`], but the entry passes those that wait for another attempt.
+    pub(super) fn pass_to_outbox(self: &Arc<Self>, append: Append, delivery: DeliveryContext) {
         let address = outbox::address(append.site, append.partition);
         self.call(Outbox::ID, &address, outbox_call(outbox::Input::Append(append), delivery));
     }
@@ -140,14 +158,7 @@ impl NodeContext {
     pub(crate) fn refuse_log_input(self: &Arc<Self>, input: outbox::Input, delivery: DeliveryContext) {
         match input {
             outbox::Input::Append(append) if append.class == Class::Reserved => {
-                let (context, completion) = (self.clone(), delivery.completion);
-                self.executors[0].run(move || {
-                    actix_rt::spawn(async move {
-                        tokio::time::sleep(RETRY_AFTER).await;
-                        // The journal has recorded the key of the refused attempt.
-                        context.append(append, DeliveryContext::new(completion, None));
-                    });
-                });
+                self.append_later(append, delivery)
             }
             input => {
                 self.report_log_refusal(&input, &delivery);
