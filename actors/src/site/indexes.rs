@@ -11,7 +11,7 @@ use futures_util::future::{Either, join_all};
 use jid::BareJid;
 use muster_proto::accounts::{self, AccountQuery, references};
 use muster_proto::machine::{Read, Timestamp};
-use muster_proto::site::{Location, Partition, SiteId};
+use muster_proto::site::{Partition, SiteId};
 use muster_proto::store::{Key, Reply, StoreError, Write, collection};
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
@@ -64,6 +64,12 @@ impl SiteNotice for ForgetAccount {
 }
 
 impl NodeContext {
+    /// The other site that has the data of an account, also while the account moves.
+    fn other_home(&self, account: &BareJid) -> Option<SiteId> {
+        let sites = &self.options.sites;
+        sites.is_enabled().then(|| self.options.home(account)).filter(|home| *home != sites.me())
+    }
+
     /// Sends the memberships among these writes of a room to the homes of their accounts. `done` stays open until the logs have them.
     #[inline]
     pub(crate) fn share_memberships(self: &Arc<Self>, room: &BareJid, writes: &[Write], done: &Completion) {
@@ -74,7 +80,7 @@ impl NodeContext {
         for write in writes.iter().filter(|write| write.key().collection == collection::MEMBERSHIPS) {
             if let Ok(account) = BareJid::stored(&write.key().owner)
                 && references::is_local(&account, &self.options)
-                && let Location::At(home) = self.options.location(&account)
+                && let Some(home) = self.other_home(&account)
             {
                 by_site.entry(home).or_default().push((account, matches!(write, Write::SetField(..))));
             }
@@ -115,9 +121,7 @@ impl NodeContext {
         read: Read,
     ) -> impl Future<Output = Result<Reply, StoreError>> + use<> {
         match &read {
-            Read::Accounts(AccountQuery::Exists(account))
-                if matches!(self.options.location(account), Location::At(_)) =>
-            {
+            Read::Accounts(AccountQuery::Exists(account)) if self.other_home(account).is_some() => {
                 let record = self.options.sites.homes().get(account.as_str());
                 let in_use =
                     record.zip(self.options.sites.table()).filter(|(record, table)| record.is_in_use(table));

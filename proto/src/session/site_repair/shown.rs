@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 use crate::hooks::{FeatureChange, State};
 use crate::machine::{Env, Machine, Out, Timestamp};
 use crate::session::{Change, Session};
+use crate::site::SiteId;
 use crate::site::repair::DOUBT_MILLIS;
-use crate::site::{Location, SiteId};
 use crate::stanza::{PresenceType, Stanza};
 
 /// The number of recorded clients. A cut does not hide further ones.
@@ -92,7 +92,11 @@ impl Session {
             }
             return;
         }
-        let Location::At(site) = env.options.location(from) else { return };
+        // The clients of a moving account are still at its old home.
+        let site = env.options.home(from);
+        if site == env.options.sites.me() {
+            return;
+        }
         let is_new = self.shown().is_none_or(|shown| match shown.clients.get(from) {
             Some(known) => *known != (site, None),
             None => shown.clients.len() < SHOWN_MAX,
