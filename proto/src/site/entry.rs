@@ -222,6 +222,16 @@ fn is_account(address: &Jid, options: &Options) -> bool {
     address.node().is_some() && options.domain(address.domain().as_str()).is_some()
 }
 
+/// Whether the stanza is a request that waits at most [`REQUEST_AGE_MAX`].
+///
+/// The requests of an account to its rooms wait like messages, because nobody repeats them. They register a client for
+/// activity indicators, keep a sleeping device in the room, or find blocked occupants.
+pub fn is_urgent_request(stanza: &Stanza) -> bool {
+    let is_of_account = stanza.from.as_ref().is_some_and(|from| from.is_bare())
+        && stanza.payload.as_ref().is_some_and(|it| *it.ns == *ns::RAI || *it.ns == *ns::OCCUPANTS);
+    stanza.is_request() && !is_of_account
+}
+
 impl Class {
     /// The class of a stanza for this receiver.
     pub fn of(stanza: &Stanza, to: &Jid, options: &Options) -> Self {
@@ -230,7 +240,7 @@ impl Class {
         };
         match stanza.kind {
             _ if stanza.is_answer() => Self::Answer,
-            Kind::Iq(_) => Self::Request,
+            Kind::Iq(_) if is_urgent_request(stanza) => Self::Request,
             Kind::Message(_) if stanza.facts.only_chat_state() => Self::Typing,
             Kind::Message(MessageType::Groupchat) if is_from(is_room) => Self::Presence,
             Kind::Presence(PresenceType::Available | PresenceType::Unavailable | PresenceType::Probe) => {
@@ -240,7 +250,7 @@ impl Class {
                     Self::Presence
                 }
             }
-            Kind::Message(_) | Kind::Presence(_) => Self::Message,
+            Kind::Message(_) | Kind::Presence(_) | Kind::Iq(_) => Self::Message,
         }
     }
 

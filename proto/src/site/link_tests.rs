@@ -81,6 +81,7 @@ fn stanzas_have_the_class_of_the_table_for_cuts() {
     let (romeo, juliet, room) =
         ("romeo@montague.lit/r", "juliet@capulet.lit", "ball@conference.capulet.lit/r");
     let typing = "<composing xmlns='http://jabber.org/protocol/chatstates'/>";
+    let watch = format!("<watch xmlns='{}'/>", crate::ns::RAI);
     let cases = [
         ("presence", "", romeo, juliet, "", Class::Broadcast),
         ("presence", "type='probe'", romeo, juliet, "", Class::Broadcast),
@@ -94,6 +95,8 @@ fn stanzas_have_the_class_of_the_table_for_cuts() {
         ("message", "type='groupchat'", room, juliet, "<body/>", Class::Presence),
         ("message", "type='error'", romeo, juliet, "", Class::Answer),
         ("iq", "type='get'", romeo, room, "", Class::Request),
+        ("iq", "type='set'", romeo, room, watch.as_str(), Class::Request),
+        ("iq", "type='set'", juliet, room, watch.as_str(), Class::Message),
         ("iq", "type='result'", romeo, juliet, "", Class::Answer),
     ];
     for (name, kind, from, to, children, class) in cases {
