@@ -209,6 +209,9 @@ async fn start(up: &Up, plans: &[Plan], nodes: &mut Nodes) -> Result<(), Failure
         storages.iter_mut().for_each(|storage| storage.push_str(&ldap::table(slapd, first)));
     }
     start_nodes(plans, &storages, &passwords, nodes).await?;
+    if slapd.is_some() {
+        sites::wait_for_directory(plans).await?;
+    }
     accounts::create(plans, &passwords, !up.no_demo)?;
     report::print(plans, &passwords.accounts);
     slapd.iter().for_each(ldap::print);

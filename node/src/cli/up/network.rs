@@ -30,7 +30,7 @@ struct Line {
 }
 
 /// Carries the links of the network in the working directory, until the process is stopped.
-pub(in crate::cli) fn run() -> Result<(), Failure> {
+pub(crate) fn run() -> Result<(), Failure> {
     let network = Network(".".into());
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(to_failure)?;
     runtime.block_on(async {

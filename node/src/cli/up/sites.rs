@@ -4,12 +4,15 @@ use std::fmt::Write as _;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use muster_proto::uri;
+
 use super::directory::write_public;
 use super::nodes::Nodes;
 use super::plan::Plan;
 use super::{Failure, to_failure};
-use crate::admin::dev_cluster::{self, NETWORK_COMMAND};
+use crate::admin::dev_cluster::{self, DEMO_USERS, NETWORK_COMMAND};
 use crate::admin::dev_network::{self, Layout, Link, Network};
+use crate::cli::remote::Response;
 
 /// The file in the directory of a site that says that the site has joined.
 const JOINED_FILE: &str = "joined";
@@ -107,6 +110,23 @@ fn run(plan: &Plan, arguments: &[String]) -> Result<String, Failure> {
 
 fn status(plan: &Plan) -> Result<serde_json::Value, Failure> {
     plan.first().remote()?.get("/sites")?.into_result()
+}
+
+/// Waits until the synchronisation with the directory has created romeo and juliet at their homes.
+pub(super) async fn wait_for_directory(plans: &[Plan]) -> Result<(), Failure> {
+    let deadline = Instant::now() + LINKS_TIME_MAX;
+    for (plan, name) in plans.iter().filter(|plan| plan.has_sites()).zip(DEMO_USERS) {
+        let path = format!("/accounts/{}", uri::encode(&format!("{name}@{}", plan.domain)));
+        while let Response::Error(_, why) = plan.first().remote()?.get(&path)? {
+            // A developer may have removed the user from the directory.
+            if Instant::now() > deadline {
+                say!("The directory has not created {name} at {}: {why}", plan.name());
+                break;
+            }
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    }
+    Ok(())
 }
 
 /// Waits until every site has measured its links to the other started sites.
