@@ -87,7 +87,7 @@ const [success] = await juliet.expect(/<success.*<\/success>/);
 const [token, session, address] = [/ token='([^']+)'/, /<enabled[^>]* id='([^']+)'/, /identifier>([^<]+)</].map((pattern) => success.match(pattern)[1]);
 juliet.send(chat(ROMEO, "from the next desk"));
 await romeo.expect("from the next desk");
-assert.match(JSON.stringify(await api(HOME, "GET", "/accounts/juliet@localhost/logins")), new RegExp(ADDRESS));
+assert.match(JSON.stringify(await api(0, "GET", "/accounts/juliet%40localhost/logins")), new RegExp(ADDRESS));
 console.log("SCRAM with channel binding and Bind 2 work abroad, and the home sees the client's address");
 
 for (const site of [HOME, 2, 0]) {

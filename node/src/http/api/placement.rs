@@ -109,11 +109,7 @@ fn choose(
         Placement::Primary => Some(SiteId::PRIMARY),
         Placement::Chosen => member("site").map(|name| find_site(options, &name)).transpose()?,
         Placement::Home(name) => {
-            let in_path = request
-                .match_info()
-                .load::<BTreeMap<String, String>>()
-                .ok()
-                .and_then(|mut it| it.remove(name));
+            let in_path = request.match_info().get(name).and_then(muster_proto::uri::decode);
             let text = in_path.or_else(|| member(name)).or_else(|| parameter(request, name));
             // The handler refuses a malformed address. A domain has no home.
             let address = text.and_then(|text| Jid::new(&text).ok()).filter(|it| it.node().is_some());
