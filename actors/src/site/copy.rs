@@ -175,6 +175,8 @@ impl System {
 
 async fn follow_primary(context: Weak<NodeContext>, mut queue: mpsc::Receiver<PassRequest>) {
     let (mut next_poll, mut last_compared) = (Instant::now(), String::new());
+    // The generation of the groups before the first of the passes that have failed.
+    let mut behind_since = None;
     loop {
         let mut requests = vec![];
         let _ = timeout_at(next_poll, queue.recv_many(&mut requests, WAITING_MAX)).await;
@@ -186,10 +188,18 @@ async fn follow_primary(context: Weak<NodeContext>, mut queue: mpsc::Receiver<Pa
         settings.extend(polled.iter().cloned());
         let mut is_copied = false;
         if let Some(keeper) = Keeper::of(&context) {
+            let generation = context.options.groups.generation();
             let copied = keeper.pass(settings).await;
             let report =
                 |error: &StoreError| tracing::debug!(%error, "the data of the primary site was not copied");
             is_copied = copied.inspect_err(report).is_ok();
+            if !is_copied {
+                behind_since.get_or_insert(generation);
+            } else if behind_since.take().is_some_and(|before| before != context.options.groups.generation())
+            {
+                // This site has refused the probes of new members, so their sites must ask for its presence again.
+                context.report_lost_state();
+            }
         }
         requests.into_iter().for_each(|(_, confirm)| confirm(is_copied));
         if is_poll {
