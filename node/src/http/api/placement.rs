@@ -1,6 +1,5 @@
 //! The site at which a call of the API runs: the home of its address, the primary site, all sites, or the one that it names.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use actix_web::body::{BoxBody, MessageBody};
