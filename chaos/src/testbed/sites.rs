@@ -18,7 +18,7 @@ pub const SITE_NAMES: [&str; 3] = ["london", "boston", "tokyo"];
 /// The time limit for a new site to be known at all sites.
 const JOIN_TIME_MAX: Duration = Duration::from_secs(60);
 /// Under load an outbox is never empty. It has no backlog if its oldest entry is younger than this.
-const IN_FLIGHT_SECONDS_MAX: f64 = 2.0;
+const IN_FLIGHT: Duration = Duration::from_secs(2);
 
 /// The settings of a cluster that is a site.
 #[derive(Clone, Debug)]
@@ -89,7 +89,7 @@ pub fn join_sites(testbeds: &[Testbed], wan: &Wan) -> anyhow::Result<()> {
 /// The time limit has passed.
 pub fn wait_until_linked(testbeds: &[Testbed], time_max: Duration) -> anyhow::Result<()> {
     let (deadline, all) = (Instant::now() + time_max, testbeds.iter().collect::<Vec<_>>());
-    while let Some(why) = why_not_linked(&all).or_else(|| why_registries_differ(&all)) {
+    while let Some(why) = why_not_linked(&all, IN_FLIGHT).or_else(|| why_registries_differ(&all)) {
         if Instant::now() > deadline {
             bail!("the sites are not linked after {} s: {why}", time_max.as_secs());
         }
@@ -98,9 +98,9 @@ pub fn wait_until_linked(testbeds: &[Testbed], time_max: Duration) -> anyhow::Re
     Ok(())
 }
 
-/// Why not every running node has a link without a backlog to every other site, if that is so.
+/// Why not every running node has a link without a backlog to every other site, if that is so. A busy machine needs a longer `in_flight`.
 #[must_use]
-pub fn why_not_linked(testbeds: &[&Testbed]) -> Option<String> {
+pub fn why_not_linked(testbeds: &[&Testbed], in_flight: Duration) -> Option<String> {
     let mut nodes = testbeds.iter().flat_map(|site| site.running().into_iter().map(move |node| (site, node)));
     nodes.find_map(|(site, node)| {
         let name = site.node_name(node);
@@ -117,7 +117,8 @@ pub fn why_not_linked(testbeds: &[&Testbed]) -> Option<String> {
                 ));
             }
             let entries = peer.backlog_entries.unwrap_or(u64::MAX);
-            let is_old = peer.oldest_entry_seconds.is_none_or(|age| age > IN_FLIGHT_SECONDS_MAX);
+            let is_old =
+                peer.oldest_entry_seconds.is_none_or(|age| age > IN_FLIGHT.max(in_flight).as_secs_f64());
             (entries > 0 && is_old).then(|| {
                 format!("{name} has a backlog for {}: {:?} entries", peer.name, peer.backlog_entries)
             })

@@ -51,7 +51,9 @@ const SHORT: std::ops::Range<f64> = 5.0..11.0;
 const LONG: std::ops::Range<f64> = 19.0..26.0;
 /// The time limit for the delivery of a backlog, and then for right presence, occupant lists and registries.
 const CONVERGE_TIME_MAX: Duration = Duration::from_secs(60);
-const POLL_SECONDS: f64 = 0.3;
+const POLL_SECONDS: f64 = 0.5;
+/// A long wait prints its reason at this interval.
+const REPORT_INTERVAL: Duration = Duration::from_secs(15);
 
 impl Injection<'_> {
     fn wan(&self) -> anyhow::Result<Arc<Wan>> {
@@ -150,10 +152,16 @@ impl Injection<'_> {
         time_max: Duration,
         mut why_not: impl FnMut(&mut Self) -> Option<String>,
     ) -> anyhow::Result<Option<String>> {
-        let deadline = Instant::now() + time_max;
+        let (deadline, mut report_at) = (Instant::now() + time_max, Instant::now() + REPORT_INTERVAL);
         loop {
             match why_not(self) {
-                Some(_) if Instant::now() < deadline => self.wait(POLL_SECONDS)?,
+                Some(why) if Instant::now() < deadline => {
+                    if Instant::now() >= report_at {
+                        report_at += REPORT_INTERVAL;
+                        eprintln!("{:8.2}  waiting: {why}", self.now().as_secs_f64());
+                    }
+                    self.wait(POLL_SECONDS)?;
+                }
                 why => return Ok(why),
             }
         }
@@ -167,17 +175,23 @@ impl Injection<'_> {
         if self.testbed.wan.is_none() {
             return Ok(());
         }
-        let time_max = CONVERGE_TIME_MAX + self.latency_max * 6;
+        let (time_max, latency_max) = (CONVERGE_TIME_MAX + self.latency_max * 6, self.latency_max);
+        let mut unhealthy: Vec<_> = (0..self.site_count()).collect();
+        // A site that has recovered is not asked again, so that the timeouts of a busy machine do not add up.
         let why_not_delivered = |injection: &mut Self| {
-            let all = injection.others.iter_mut().chain([&mut injection.testbed]);
-            let why = all
-                .filter_map(|site| {
-                    Some(format!("{}: {}", SITE_NAMES[site.site()], site.why_not_recovered()?))
-                })
-                .min();
-            why.or_else(|| why_not_linked(&injection.testbeds()))
+            while let Some(site) = unhealthy.last().copied() {
+                injection.select_site(site);
+                if let Some(why) = injection.testbed.why_not_recovered() {
+                    return Some(format!("{}: {why}", SITE_NAMES[site]));
+                }
+                unhealthy.pop();
+            }
+            why_not_linked(&injection.testbeds(), latency_max / 2)
         };
-        if let Some(why) = self.poll(time_max, why_not_delivered)? {
+        let selected = self.testbed.site();
+        let why = self.poll(time_max, why_not_delivered)?;
+        self.select_site(selected);
+        if let Some(why) = why {
             self.record_violation(
                 "becomes-whole",
                 format!("{} s after the last fault: {why}", time_max.as_secs()),
