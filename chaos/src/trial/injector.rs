@@ -96,7 +96,10 @@ fn work(
         let at = if fitting.len() > 1 { fitting[rng.random_range(0..fitting.len())] } else { fitting[0] };
         let mut injection = Injection::new(&mut testbeds, at, &mut rng, shared_history, settings);
         injection.begin_next(fault.name);
-        (fault.injection)(&mut injection).with_context(|| format!("the fault {}", fault.name))?;
+        match (fault.injection)(&mut injection).with_context(|| format!("the fault {}", fault.name)) {
+            Err(error) if plan.sites > 1 && !interrupt::is_interrupted() => injection.give_up(&error)?,
+            done => done?,
+        }
         injection.wait_until_recovered()?;
         injection.wait_until_sites_converge()?;
         injection.recovered();

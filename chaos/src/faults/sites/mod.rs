@@ -167,6 +167,18 @@ impl Injection<'_> {
         }
     }
 
+    /// Ends a fault whose own clients or commands have failed. That is a broken promise, and the run continues.
+    ///
+    /// # Errors
+    /// A process does not start.
+    pub(crate) fn give_up(&mut self, error: &anyhow::Error) -> anyhow::Result<()> {
+        self.record_violation("service-returns", format!("{error:#}"));
+        self.with_sites(|sites| sites.is_paused = false);
+        self.healed();
+        self.testbed.heal()?;
+        self.others.iter_mut().try_for_each(|other| other.heal())
+    }
+
     /// Waits until all sites have recovered and delivered their backlogs, and then until all clients know the truth.
     ///
     /// # Errors
