@@ -133,11 +133,15 @@ $(WEB)/chat/chat.html.gz: $(wildcard node/web/*.* node/web/chat/*)
 	npm ci --prefix $(WEB) --omit=dev --ignore-scripts --no-audit --no-fund --silent
 	node node/web/pack.mjs $(WEB) $(WEB)/chat $(OMEMO)
 
+# A plain `cargo test` replaces the program in debug/ by an unoptimised one.
+LINK_QUICK := @mkdir -p $(dir $(QUICK)) && { [ $(QUICK) -ef $(TARGET)/debug/muster ] || ln -f $(TARGET)/debug/muster $(QUICK); }
+
 .PHONY: quick
 quick: needs web
+ifndef BUILT
 	$(BUILD) --bin muster
-	@# A plain `cargo test` replaces the program in debug/ by an unoptimised one.
-	@mkdir -p $(dir $(QUICK)) && { [ $(QUICK) -ef $(TARGET)/debug/muster ] || ln -f $(TARGET)/debug/muster $(QUICK); }
+	$(LINK_QUICK)
+endif
 
 .PHONY: harness
 harness: quick
@@ -153,10 +157,11 @@ up: quick $(if $(filter redis postgres,$(STORE)),needs-$(STORE)) $(if $(filter l
 down: ## Stop what `make up DETACH=1` started in DIR
 	@exec $(QUICK) down --dir $(DIR)
 
-# Parts that are joined by + run at the same time. Chaos and clients mostly wait, and the simulation uses the idle processors.
+# Parts that are joined by + run at the same time. Chaos and clients mostly wait, and the other parts use the idle processors.
+# With BUILT=1 the parts do not call cargo for their programs, because that call would wait for the compiler of another part.
 .PHONY: test
 test: ## Run all tests except the separate ones in docs/testing.md
-	@tests/run needs-all needs-clients+check test-programs test-code test-chaos+test-clients+test-simulation
+	@BUILT=1 tests/run needs-all needs-clients+test-programs test-chaos+test-clients+test-when-idle test-units+test-integration
 
 .PHONY: test-fast
 test-fast: ## The same without long simulations, chaos, and the clients of other projects
@@ -182,12 +187,25 @@ needs-clients: needs-ldap needs-redis needs-postgres needs-pebble
 .PHONY: test-programs
 test-programs: needs web
 	$(BUILD) --bin muster --bin muster-chaos --test '*'
+	$(LINK_QUICK)
 	cargo build --workspace --locked $(FOR_TESTS) --bin muster-sabotaged --bin muster-next --test broken --test upgrades
 
+.PHONY: test-when-idle
+test-when-idle:
+	nice -n 19 $(MAKE) --no-print-directory check test-simulation
+	nice -n 19 $(TEST) --lib --no-run
+	nice -n 19 $(TEST) --doc
+
 .PHONY: test-code
-test-code: quick needs-ldap needs-redis needs-postgres needs-pebble
-	$(TEST) --lib
+test-code: test-units test-integration
 	$(TEST) --doc
+
+.PHONY: test-units
+test-units: needs web needs-ldap needs-redis needs-postgres
+	$(TEST) --lib
+
+.PHONY: test-integration
+test-integration: quick needs-ldap needs-redis needs-postgres needs-pebble
 	SEEDS=100 $(TEST) --profile dev --test '*'
 	tests/certificates.py $(QUICK) first
 
@@ -203,7 +221,7 @@ UNTIMED   := $(CHAOS) run --latency 10000
 SMALL_SITES := $(UNTIMED) $(EACH_ONCE) --sites 3 --nodes 2
 
 .PHONY: test-chaos
-test-chaos: test-programs quick needs-redis
+test-chaos: $(if $(BUILT),,test-programs) quick needs-redis
 	$(UNTIMED) --muster $(QUICK) --out $(TARGET)/chaos --seed 1 --minutes 1.2
 	$(UNTIMED) --muster $(QUICK) --out $(TARGET)/chaos/abuse --seed 1 --minutes 0.35 --fault calm --load pairs,rooms,abuse
 	$(UNTIMED) --federated --muster $(QUICK) --out $(TARGET)/chaos/federated --nodes 2 --load pairs --fault apart --seed 1 --minutes 0.05
