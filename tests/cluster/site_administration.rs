@@ -8,6 +8,9 @@ use serde_json::{Value, json};
 
 const ROMEO: &str = "romeo@capulet.lit";
 const PASSWORD: &str = "a long password";
+/// The second HTTP listener of each node.
+const PAGES: &str =
+    "[[listener]]\nkind = \"http\"\naddress = \"127.0.0.1:6\"\nserves = [\"dashboard\", \"chat\"]\n";
 
 /// Calls the API, checks the status, and returns the answer.
 #[track_caller]
@@ -31,7 +34,7 @@ fn browse(site: &Nodes, request: &str, cookie: &str, body: &str) -> (u16, String
     let kind = if body.starts_with('{') { "application/json" } else { "application/x-www-form-urlencoded" };
     let request = ureq::http::Request::builder()
         .method(method)
-        .uri(format!("http://{}{path}", site.addresses(0, Kind::Http)[0]))
+        .uri(format!("http://{}{path}", site.addresses(0, Kind::Http)[1]))
         .header("cookie", cookie)
         .header("content-type", kind);
     let mut answer = match body {
@@ -64,7 +67,7 @@ fn entries(page: &Value, member: &str) -> Vec<String> {
 
 #[test]
 fn any_site_administers_all_sites() {
-    let sites = Nodes::sites(&[1, 1], &format!("[admin]\nadmins = [\"{ROMEO}\"]\n"));
+    let sites = Nodes::sites(&[1, 1], &format!("{PAGES}[admin]\nadmins = [\"{ROMEO}\"]\n"));
     let (verona, mantua) = (&**sites.site(0), &**sites.site(1));
     add(verona, ROMEO, Some("mantua"));
     add(verona, "juliet@capulet.lit", None);
