@@ -40,6 +40,7 @@ pub struct Chat {
     next_from: usize,
     /// The distance between the ids of senders: 1 if both clients of a pair write.
     sender_step: usize,
+    quiet_max: Duration,
     latency: Latency,
     delivered: u64,
     /// The number of received messages, measured or not, and the time of the last one.
@@ -66,6 +67,7 @@ impl Chat {
             next_at: Duration::ZERO,
             next_from: 0,
             sender_step: 1,
+            quiet_max: QUIET_MAX,
             latency: Latency::default(),
             delivered: 0,
             received: 0,
@@ -77,6 +79,11 @@ impl Chat {
     /// Lets only the first client of each pair write.
     pub(crate) fn one_way(self) -> Self {
         Self { sender_step: 2, ..self }
+    }
+
+    /// Waits for this time before missing messages count as lost.
+    pub(crate) fn with_quiet_max(self, quiet_max: Duration) -> Self {
+        Self { quiet_max, ..self }
     }
 
     /// Routes all messages through the component with this domain.
@@ -198,7 +205,7 @@ impl Load for Chat {
             return Some(self.keep_pace(now, clients));
         }
         self.stopped = true;
-        let quiet = now.saturating_sub(self.last_received_at) > QUIET_MAX;
+        let quiet = now.saturating_sub(self.last_received_at) > self.quiet_max;
         let all = self.received >= self.sent.iter().sum();
         (!quiet && !all).then_some(TICK)
     }

@@ -15,6 +15,8 @@ const PASSWORD: &str = "bench-password";
 /// The iterations that Muster uses.
 const SCRAM_ROUNDS: u32 = 10_000;
 const MESSAGE_BYTES: usize = 260;
+/// A lost message ends the benchmark, so a stall of the machine must not count as a loss.
+const QUIET_MAX: Duration = Duration::from_secs(30);
 /// The time limit for both sites to know all accounts.
 pub(super) const RECORDS_TIME_MAX: Duration = Duration::from_secs(180);
 
@@ -127,7 +129,7 @@ pub(super) fn chat(
 ) -> anyhow::Result<Report> {
     let count = numbers.len();
     let (mut engine, parameters) = clients(clusters, numbers, seconds)?;
-    let mut chat = Chat::new(parameters, count, pace, MESSAGE_BYTES).one_way();
+    let mut chat = Chat::new(parameters, count, pace, MESSAGE_BYTES).one_way().with_quiet_max(QUIET_MAX);
     engine.run(&mut chat)?;
     engine.close();
     let report = chat.report();
