@@ -1,0 +1,254 @@
+//! The task that advances the move of one address at this site.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::{join_all, try_join_all};
+use jid::BareJid;
+use muster_proto::room::Room;
+use muster_proto::session::{Order, Session};
+use muster_proto::site::homes::moves::{Move, MoveStep};
+use muster_proto::site::homes::stored::{Decision, StoredHome};
+use muster_proto::site::homes::{HomeEntry, HomeRecord, HomeState};
+use muster_proto::site::{Partition, SiteId};
+use muster_proto::store::{FieldRange, Key, Query, collection};
+use serde::{Deserialize, Serialize};
+use tokio::sync::oneshot;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::context::NodeContext;
+use crate::entity::Call;
+use crate::entity::registry::EntityRegistry;
+use crate::replication::completion::DeliveryContext;
+use crate::sabotage;
+use crate::site::homes::records::{NodeRequest, partition_of};
+use crate::site::homes::{HomeError, POLL, lock, running};
+use crate::site::requests::SiteRequest;
+
+/// The pause before a failed step is repeated.
+const RETRY: Duration = Duration::from_secs(1);
+/// One attempt waits this long for an entity to finish its work.
+const REST_TIME_MAX: Duration = Duration::from_secs(10);
+
+/// The marker of a move. The asked site holds new stanzas for the address, and answers when the home has all earlier ones.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct DrainLogs(HomeEntry);
+
+impl SiteRequest for DrainLogs {
+    const NAME: &'static str = "move-marker";
+    const TIME_MAX: Duration = Duration::from_secs(20);
+    type Response = ();
+
+    async fn answer(self, context: Arc<NodeContext>, _: SiteId) -> Result<(), String> {
+        if context.read_home(&self.0.address).await.map_err(HomeError::from)?.decision.moving.is_some() {
+            return Err("The previous home has not finished the previous move.".into());
+        }
+        context.keep_records(vec![self.0.clone()]).await?;
+        Ok(context.ask_all_nodes(&NodeRequest::Flush(self.0)).await?)
+    }
+}
+
+impl NodeContext {
+    /// Starts the task for an address, if this node owns its slot. A running task looks at the address again.
+    pub(in crate::site::homes) fn wake_move(self: &Arc<Self>, address: &BareJid) {
+        if !self.holds_address(address) || lock(&self.homes.moves).insert(address.clone(), true).is_some() {
+            return;
+        }
+        let (node, address) = (Arc::downgrade(self), address.clone());
+        self.spawn_home_task(async move || {
+            while let Some(context) = running(&node) {
+                {
+                    let mut tasks = lock(&context.homes.moves);
+                    if tasks.insert(address.clone(), false) != Some(true) || !context.holds_address(&address) {
+                        tasks.remove(&address);
+                        return;
+                    }
+                }
+                let advanced = context.advance_move(&address).await;
+                if advanced != Ok(false) {
+                    lock(&context.homes.moves).insert(address.clone(), true);
+                }
+                if let Err(error) = advanced {
+                    context.note_problem(&address, error).await;
+                    sleep(RETRY).await;
+                }
+            }
+        });
+    }
+
+    /// Whether this site has work for a move of this address.
+    pub(in crate::site::homes) async fn has_move_work(&self, address: &BareJid, found: &StoredHome) -> Result<bool, HomeError> {
+        let state = found.record().map(|record| (record.state, record.home == self.options.sites.me()));
+        Ok(match state {
+            _ if found.decision.moving.is_some() => true,
+            Some((HomeState::Releasing, _)) => true,
+            Some((HomeState::Moving | HomeState::Copying, is_home)) => is_home || self.record_in_use(address).is_none(),
+            _ => self.has_held(address).await?,
+        })
+    }
+
+    /// Performs one step. Returns whether there was one.
+    async fn advance_move(self: &Arc<Self>, address: &BareJid) -> Result<bool, HomeError> {
+        let (found, table) = (self.decide(address, |_| None).await?, self.table_of_sites()?);
+        let entry = found.record().map(|record| HomeEntry { address: address.clone(), is_room: found.is_room(), record });
+        let in_use = entry.clone().filter(|entry| entry.record.is_in_use(&table));
+        let state = in_use.as_ref().map(|entry| entry.record.state);
+        let is_held = matches!(state, Some(HomeState::Moving | HomeState::Copying));
+        if state == Some(HomeState::Releasing) || !is_held && self.has_held(address).await? {
+            return self.release_held(address, in_use).await.map(|()| true);
+        }
+        let is_home = in_use.as_ref().is_some_and(|entry| entry.record.home == table.me);
+        let (Some(entry), true) = (entry, found.decision.moving.is_some() || is_held && is_home) else { return Ok(false) };
+        if !lock(&self.homes.progress).is_complete(&table) {
+            return Err(HomeError::busy("This site has not read the homes of all other sites since its recovery."));
+        }
+        let is_current = found.decision.record == Some(entry.record);
+        match found.decision.moving.clone() {
+            Some(Move { step: MoveStep::Cancelling, to, .. }) => {
+                self.discard_copy(&entry.with(found.decision.record.unwrap_or(entry.record)), to).await?;
+                self.set_move(address, &found, None, None).await?;
+            }
+            Some(moving) if is_current && moving.step <= MoveStep::Copying => match table.peers().any(|(id, _)| id == moving.to) {
+                true => self.perform_step(&entry, &found, moving).await?,
+                false => drop(self.stop_move(address).await?),
+            },
+            // After a recovery, the other sites can know a later step than this store.
+            moving if is_home => {
+                let record = is_held.then(|| HomeRecord {
+                    // The lost site can have published later versions to a site that lacked them at the merge.
+                    version: entry.record.version.saturating_add(2),
+                    ..entry.record.with_state(HomeState::Releasing)
+                });
+                let moving = moving.map(|it| Move { step: MoveStep::Cancelling, ..it });
+                self.set_move(address, &found, record, moving).await?;
+            }
+            _ => {
+                self.erase_copy(&entry).await?;
+                self.set_move(address, &found, None, None).await?;
+            }
+        }
+        Ok(true)
+    }
+
+    async fn perform_step(self: &Arc<Self>, entry: &HomeEntry, found: &StoredHome, moving: Move) -> Result<(), HomeError> {
+        let (address, record) = (&entry.address, entry.record);
+        let next = |step| Some(Move { step, problem: None, ..moving.clone() });
+        let (record, moving) = match moving.step {
+            MoveStep::Draining => {
+                self.drain_sites(entry).await?;
+                (Some(record.with_state(HomeState::Copying)), next(MoveStep::Stopping))
+            }
+            MoveStep::Stopping => {
+                self.ask_all_nodes(&NodeRequest::Flush(entry.clone())).await?;
+                self.bring_to_rest(entry).await?;
+                (None, next(MoveStep::Saving))
+            }
+            MoveStep::Saving => {
+                if let Some(room) = self.bring_to_rest(entry).await? {
+                    self.store_moved_room(address, &room).await?;
+                }
+                (None, next(MoveStep::Copying))
+            }
+            _ => {
+                self.evict(entry);
+                if let Some(position) = self.send_rows(entry, moving.to, moving.position.clone()).await? {
+                    (None, Some(Move { position, problem: None, ..moving }))
+                } else {
+                    // The last stanzas from the old home must precede the first ones from the new home.
+                    let confirmed = |site| self.await_confirmed(site, partition_of(address));
+                    try_join_all(self.other_sites().into_iter().map(confirmed)).await?;
+                    if !self.is_copy_complete(entry, moving.to).await? {
+                        tracing::error!(jid = %self.redacted(address), "a move is cancelled, because the copy differs from the data");
+                        return self.stop_move(address).await.map(drop);
+                    }
+                    let committed = HomeRecord { home: moving.to, ..record.with_state(HomeState::Releasing) };
+                    (Some(committed), next(MoveStep::Cleaning))
+                }
+            }
+        };
+        self.set_move(address, found, record, moving).await
+    }
+
+    /// Stores the progress of a move, unless the move has changed since `seen`. Without a new record, the old one stays.
+    pub(in crate::site::homes) async fn set_move(
+        self: &Arc<Self>,
+        address: &BareJid,
+        seen: &StoredHome,
+        record: Option<HomeRecord>,
+        moving: Option<Move>,
+    ) -> Result<(), HomeError> {
+        let replace = |found: &StoredHome| {
+            let is_same = (found.record(), &found.decision.moving) == (seen.record(), &seen.decision.moving);
+            let (record, is_room) = (record.or(found.decision.record), found.is_room());
+            is_same.then(|| Decision { record, is_room, moving: moving.clone(), ..found.decision.clone() })
+        };
+        self.decide(address, replace).await.map(drop)
+    }
+
+    async fn note_problem(self: &Arc<Self>, address: &BareJid, error: HomeError) {
+        let problem = Some(error.to_string());
+        let note = |found: &StoredHome| {
+            let moving = found.decision.moving.clone().filter(|it| it.problem != problem)?;
+            Some(Decision { moving: Some(Move { problem: problem.clone(), ..moving }), ..found.decision.clone() })
+        };
+        let is_noted = self.decide(address, note).await.is_ok();
+        tracing::debug!(jid = %self.redacted(address), %error, is_noted, "a step of a move will be repeated");
+    }
+
+    async fn drain_sites(self: &Arc<Self>, entry: &HomeEntry) -> Result<(), HomeError> {
+        if !sabotage::is_on(sabotage::SITE_MOVE_NO_MARKERS) {
+            let drain = |site| self.ask_site(site, DrainLogs(entry.clone()));
+            try_join_all(self.other_sites().into_iter().map(drain)).await?;
+        }
+        // A session confirms a revocation in the store of its own site.
+        let (address, key) = (entry.address.as_str(), Key::new(collection::REVOCATIONS, entry.address.domain().as_str()));
+        let range = FieldRange { prefix: address.to_owned(), after: String::new(), limit: 64 };
+        let names = self.read_fields(Query::Names(key, range)).await?;
+        match names.iter().any(|(name, _)| name.split('/').next() == Some(address)) {
+            true => Err(HomeError::busy("The sessions of the account must first confirm a revocation.")),
+            false => Ok(()),
+        }
+    }
+
+    /// Acts by this record, and waits until the home has the stanzas that this node has routed before.
+    pub(in crate::site::homes) async fn flush_routes(self: &Arc<Self>, entry: &HomeEntry) -> bool {
+        self.learn_record(entry);
+        join_all(self.executors.iter().map(|executor| executor.barrier())).await;
+        let home = entry.record.home;
+        home == self.options.sites.me()
+            || try_join_all(Partition::all().map(|partition| self.await_confirmed(home, partition))).await.is_ok()
+    }
+
+    fn registry_of(&self, entry: &HomeEntry) -> (&EntityRegistry, u16) {
+        let registry = if entry.is_room { self.kinds.of::<Room>() } else { self.kinds.of::<Session>() };
+        (registry, self.slot_of(&entry.address).1.0)
+    }
+
+    /// Ends the streams, and waits until the entity has no unfinished work. Returns a room that is in memory.
+    async fn bring_to_rest(self: &Arc<Self>, entry: &HomeEntry) -> Result<Option<Box<Room>>, HomeError> {
+        let ((registry, slot), address) = (self.registry_of(entry), &entry.address);
+        let until = Instant::now() + REST_TIME_MAX;
+        while self.holds_address(address) && Instant::now() < until {
+            if !registry.is_running(slot, address) {
+                return Ok(None);
+            }
+            if !entry.is_room {
+                let order = muster_proto::session::Input::Order(Order::Relocate(()));
+                registry.call_if_running(slot, address, Call::Input(order, DeliveryContext::default()));
+            }
+            let (answer, answered) = oneshot::channel();
+            registry.call_if_running(slot, address, Call::ReportRest(answer));
+            if let Ok(Ok(room)) = timeout(REST_TIME_MAX, answered).await {
+                return Ok(room);
+            }
+            sleep(POLL).await;
+        }
+        Err(HomeError::busy("The account or room has not finished its work."))
+    }
+
+    /// Removes the entity of an address from the memory of this node, and ends its replica.
+    pub(in crate::site::homes) fn evict(&self, entry: &HomeEntry) {
+        let (registry, slot) = self.registry_of(entry);
+        registry.call_if_running(slot, &entry.address, Call::Evict);
+    }
+}

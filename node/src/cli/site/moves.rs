@@ -1,0 +1,77 @@
+//! `muster site move`: starts or cancels the move of an account or a room, and follows its progress.
+
+use std::time::Duration;
+
+use clap::Args;
+use muster_proto::uri;
+use serde_json::{Value, json};
+
+use crate::cli::remote::Remote;
+use crate::cli::{ConfigFile, Failure, to_failure};
+
+const INTERVAL: Duration = Duration::from_millis(250);
+/// The number of failed requests for the status in a row after which the command ends.
+const FAILURES_MAX: usize = 40;
+
+#[derive(Args)]
+pub(in crate::cli) struct MoveArguments {
+    /// The account or room
+    address: String,
+    /// The new home. Without it, the command shows the home and the progress of a move
+    site: Option<String>,
+    /// Cancel the move. This is possible until the new home has all data
+    #[arg(long)]
+    cancel: bool,
+    /// Return at once. The move continues in the servers
+    #[arg(long)]
+    no_wait: bool,
+    #[command(flatten)]
+    file: ConfigFile,
+}
+
+fn describe(address: &str, status: &Value) -> String {
+    let text = |name: &str| status[name].as_str().unwrap_or_default();
+    match (text("step"), status["problem"].as_str()) {
+        ("", _) => format!("The home of {address} is {}.", text("home")),
+        (step, None) => format!("{step} for {}: {} records copied", text("to"), status["copied"]),
+        (step, Some(problem)) => format!("{step} for {}: waiting. {problem}", text("to")),
+    }
+}
+
+pub(super) fn run(arguments: MoveArguments) -> Result<(), Failure> {
+    let MoveArguments { address, site, cancel, no_wait, file } = arguments;
+    let remote = Remote::must_find(&file)?.with_timeout(Duration::from_secs(45));
+    let path = format!("/sites/moves/{}", uri::encode(&address));
+    let mut status = match &site {
+        _ if cancel => remote.delete(&path),
+        Some(site) => remote.post(&path, &json!({ "site": site })),
+        None => remote.get(&path),
+    }?
+    .into_result()?;
+    let (mut shown, mut failures) = (String::new(), 0);
+    loop {
+        let line = describe(&address, &status);
+        if line != shown {
+            say!("{line}");
+            shown = line;
+        }
+        if no_wait || site.is_none() && !cancel {
+            return Ok(());
+        }
+        if status["to"].is_null() {
+            return match site.filter(|site| !cancel && status["home"] != **site) {
+                Some(site) => Err(to_failure(format!("the move to {site} was cancelled: see the log of the home"))),
+                None => Ok(()),
+            };
+        }
+        std::thread::sleep(INTERVAL);
+        match remote.get(&path).and_then(|response| response.into_result()) {
+            Ok(new) => (status, failures) = (new, 0),
+            Err(_) if failures < FAILURES_MAX => failures += 1,
+            Err(error) => {
+                eprintln!("The move continues in the servers. `muster site move {address}` shows its progress.");
+                return Err(error);
+            }
+        }
+    }
+}

@@ -1,0 +1,133 @@
+//! The stanzas and orders that one site holds for an address while it moves.
+//!
+//! The machine only appends them to a log, once and in order. A task of its node delivers and removes them after the move.
+
+use jid::BareJid;
+use serde::{Deserialize, Serialize};
+
+use crate::machine::{Env, Machine, Out, Timestamp};
+use crate::session::Input;
+use crate::site::entry::{Class, Content};
+use crate::stanza::{Condition, ErrorType, StanzaError};
+use crate::store::{Key, Page, Query, Reply, Size, Write, collection};
+use crate::write_queue::{self, QueueState};
+
+/// The number of stanzas that one site holds for one address.
+pub const HELD_MAX: u64 = 20_000;
+/// Their size in bytes.
+pub const HELD_BYTES_MAX: u64 = 256 << 20;
+/// A full log is measured again after this number of milliseconds.
+const MEASURE_INTERVAL: u64 = 1_000;
+
+/// An entry of the log. Stored as JSON.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct HeldEntry {
+    /// Its id in the log.
+    pub id: u64,
+    /// When it was written, by the clock of the holding site.
+    pub at: Timestamp,
+    /// A stanza or an order.
+    pub content: Content,
+}
+
+/// The writer of one log. Serialised, it is its own snapshot.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HeldStanzas {
+    address: BareJid,
+    last_id: u64,
+    /// Upper bounds of the number and the bytes of the entries.
+    size: (u64, u64),
+    #[serde(skip)]
+    measured_at: Timestamp,
+}
+
+/// Changes of [`HeldStanzas`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Change {
+    /// An entry of this id and size was appended.
+    Appended(u64, u64),
+    /// The log has this number of entries and bytes. A refusal is also recorded in this way, so that it is not repeated.
+    Measured(u64, u64),
+}
+
+/// The key of the log.
+pub fn key(address: &BareJid) -> Key {
+    Key::new(collection::MOVE_HELD, address.as_str())
+}
+
+/// The error for a stanza that cannot be held.
+pub fn refusal() -> StanzaError {
+    let text = "The recipient is moving to another site, and too many messages wait for it. Please try again later.";
+    Condition::ResourceConstraint.text(text).of_type(ErrorType::Wait)
+}
+
+fn size_query(address: &BareJid) -> Query {
+    Query::Size(key(address), Page { limit: 2 * HELD_MAX as usize, newest: true, ..Page::default() })
+}
+
+impl Machine for HeldStanzas {
+    type Input = Input;
+    type Change = Change;
+
+    fn load(address: &BareJid) -> Vec<Query> {
+        vec![size_query(address)]
+    }
+
+    fn new(address: BareJid, replies: Vec<Reply>) -> Self {
+        let size = if let Some(Reply::Size(size)) = replies.first() { *size } else { Size::default() };
+        Self { address, last_id: size.last, size: (size.entries, size.bytes), measured_at: Timestamp(0) }
+    }
+
+    fn handle(&mut self, input: Input, env: &Env<'_>, out: &mut Out<Self>) {
+        let content = match input {
+            Input::Stanza(stanza) => Content::Stanza(stanza),
+            Input::Order(order) => Content::Order { to: self.address.clone(), order },
+            _ => return,
+        };
+        if let Some(error) = self.refusal(content.class(env.options), env, out) {
+            self.commit(Change::Measured(self.size.0, self.size.1), out);
+            return content.stanza().into_iter().for_each(|stanza| out.refuse(stanza, error.clone()));
+        }
+        let id = crate::archive::next_id(self.last_id, env.now);
+        let entry = super::stored::json(&HeldEntry { id, at: env.sent_at(), content });
+        self.commit(Change::Appended(id, entry.len() as u64), out);
+        let append = Write::Append(key(&self.address), id, entry);
+        out.persist([append].into_iter().chain(env.options.name_check(&self.address, env.now)).collect());
+    }
+
+    fn apply(&mut self, change: Change) {
+        match change {
+            Change::Appended(id, bytes) => (self.last_id, self.size) = (id, (self.size.0 + 1, self.size.1 + bytes)),
+            Change::Measured(entries, bytes) => self.size = (entries, bytes),
+        }
+    }
+
+    fn is_idle(&self) -> bool {
+        true
+    }
+}
+
+impl HeldStanzas {
+    /// Answers can use twice the limit, and orders have none.
+    fn refusal(&mut self, class: Class, env: &Env<'_>, out: &mut Out<Self>) -> Option<StanzaError> {
+        let factor = match class {
+            Class::Reserved => return None,
+            Class::Answer => 2,
+            _ if env.queue >= QueueState::Full => return Some(write_queue::refusal()),
+            _ => 1,
+        };
+        if self.size.0 < factor * HELD_MAX && self.size.1 < factor * HELD_BYTES_MAX {
+            return None;
+        }
+        // The entries of an earlier move can be gone.
+        if env.now.0 >= self.measured_at.0 + MEASURE_INTERVAL {
+            self.measured_at = env.now;
+            out.query(size_query(&self.address), |held, reply, _, out| {
+                if let Ok(Reply::Size(size)) = reply {
+                    held.commit(Change::Measured(size.entries, size.bytes), out);
+                }
+            });
+        }
+        Some(refusal())
+    }
+}
