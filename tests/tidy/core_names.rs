@@ -35,6 +35,7 @@ const EXCEPTIONS: &[(&str, &str, &str)] = &[
     ("proto/src/classify/", "*", "one table says what each kind of payload means to a user"),
     ("proto/src/export.rs", "PRIVATE vcard", "the format of XEP-0227 has a place for each"),
     ("proto/src/accounts/retirement.rs", "vcard", "moves each collection of an account"),
+    ("proto/src/site/homes/moves.rs", "vcard", "copies each collection of an account"),
     ("proto/src/stream/transitions.rs", "CSI", "its elements are no stanzas, so the stream reads them"),
     ("proto/src/session/", "CARBONS carbons", "an unacknowledged copy is delivered again as its original"),
     ("proto/src/session/guests.rs", "PUSH", "guests must not reach other servers through an app server"),

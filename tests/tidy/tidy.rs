@@ -258,8 +258,10 @@ fn only_the_provider_reads_and_writes_stored_accounts() {
         "collection::ACCOUNTS",
         "collection::DISABLED",
     ];
-    const ALLOWED: [&str; 9] = [
+    const ALLOWED: [&str; 10] = [
         "accounts/stored.rs",
+        // It copies the stored records of an account to another site.
+        "site/homes/moves.rs",
         // These only leave the credentials out of a list.
         "accounts/records.rs",
         "admin/archives.rs",

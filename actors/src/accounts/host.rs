@@ -180,6 +180,9 @@ impl AccountEnvironment for AccountHost {
     }
 
     async fn change(&self, address: &BareJid, change: Change<'_>, related: Vec<Write>) -> Outcome {
+        if self.options().is_moving(address) {
+            return Err(AccountError::moving());
+        }
         let is_removal = matches!(change, Change::Remove);
         let changed = self.providers.change(address, change, related);
         if matches!(change, Change::Create(_) | Change::Mirror(_, None)) {

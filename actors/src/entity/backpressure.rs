@@ -139,6 +139,11 @@ impl<M: EntityKind> EntityActor<M> {
         }
     }
 
+    /// Whether inputs wait for the pacer or for a link.
+    pub(super) fn has_postponed(&self) -> bool {
+        self.postponed.as_ref().is_some_and(|postponed| !postponed.calls.is_empty())
+    }
+
     fn postponed(&mut self) -> &mut PostponedInputs {
         self.postponed.get_or_insert_default()
     }

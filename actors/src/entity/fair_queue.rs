@@ -20,6 +20,10 @@ impl<T> Default for FairQueue<T> {
 }
 
 impl<T> FairQueue<T> {
+    pub(super) fn is_empty(&self) -> bool {
+        self.items.is_empty()
+    }
+
     /// Adds an item. An item without a sender neither overtakes nor is overtaken.
     pub(super) fn push(&mut self, sender: Option<u64>, item: T) {
         let round = match sender {

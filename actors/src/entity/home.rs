@@ -2,6 +2,7 @@
 //!
 //! A room without a record asks its registrar. Its inputs wait in order meanwhile. So every room in memory has its name.
 
+use std::any::Any;
 use std::collections::VecDeque;
 
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
@@ -9,6 +10,7 @@ use muster_proto::machine::{Effect, Out, Read};
 use muster_proto::room::Room;
 use muster_proto::session::{Input, Session};
 use muster_proto::stanza::Condition;
+use tokio::sync::oneshot;
 
 use super::mailbox::Envelope;
 use super::{Call, EntityActor, EntityKind, HANDOVER_RETRY, State, UncommittedEffects};
@@ -31,11 +33,58 @@ impl<M: EntityKind> EntityActor<M> {
         ctx.spawn(replies.into_actor(self).map(|replies, owner, ctx| owner.loaded(replies, ctx)));
     }
 
+    /// A room that has just moved continues with its occupants.
+    fn load_room(&mut self, ctx: &mut Context<Self>) {
+        let (context, address) = (self.context.clone(), self.address.clone());
+        let moved = async move { context.moved_room(&address).await };
+        ctx.spawn(moved.into_actor(self).map(|moved, owner, ctx| {
+            match moved.map(|room| (room? as Box<dyn Any>).downcast::<M>().ok()) {
+                Err(error) => owner.pass_on(Some(error), ctx),
+                Ok(None) => owner.load(ctx),
+                Ok(Some(room)) => {
+                    let State::Loading(envelopes) = std::mem::replace(&mut owner.state, State::Gone) else {
+                        return;
+                    };
+                    owner.state = State::Inherited(room, envelopes);
+                    owner.take_over(ctx);
+                    owner.after_step(ctx);
+                }
+            }
+        }));
+    }
+
+    /// See [`Call::ReportRest`].
+    pub(super) fn report_rest(&mut self, answer: oneshot::Sender<Option<Box<Room>>>) {
+        let has_work =
+            self.open_requests > 0 || !self.held.is_empty() || self.writes.is_some() || self.has_postponed();
+        let is_safe = self.journal.is_settled() && self.unacked.is_clear() && self.leaving.is_none();
+        if let State::Ready(machine) = &self.state
+            && machine.sessions() == 0
+            && is_safe
+            && !has_work
+        {
+            // The asking task can have ended.
+            _ = answer.send((machine.as_ref() as &dyn Any).downcast_ref::<Room>().cloned().map(Box::new));
+        }
+    }
+
+    /// See [`Call::Evict`].
+    pub(super) fn evict(&mut self, ctx: &mut Context<Self>) {
+        if matches!(self.state, State::Ready(_)) {
+            self.replica.end::<M>(&self.context, &self.address);
+            self.detach_writes();
+            self.retire(ctx);
+            self.take_postponed(ctx);
+            self.leaving.take().into_iter().for_each(|_| self.report_left());
+        }
+    }
+
     /// `asked` is the number of calls that waited when the registrar was asked.
     fn on_residence(&mut self, found: Result<Residence, HomeError>, asked: usize, ctx: &mut Context<Self>) {
         let State::Loading(envelopes) = &self.state else { return };
         let is_login = |it: &Envelope<Call>| matches!(it.body, Call::Input(Input::Login { .. }, _));
         match found {
+            Ok(Residence::Here) if M::ID == Room::ID => self.load_room(ctx),
             Ok(Residence::Here) => self.load(ctx),
             Ok(Residence::Elsewhere) => self.pass_on(None, ctx),
             Ok(Residence::Unknown) if M::ID == Room::ID => self.answer_as_missing(asked, ctx),

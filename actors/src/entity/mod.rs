@@ -243,7 +243,7 @@ impl<M: EntityKind> EntityActor<M> {
                 Call::Leave(_) => self.report_left(),
                 Call::InputSafe(..) | Call::EffectsSafe(_) | Call::Resume => {}
                 Call::ReplicaAck(..) | Call::ReplicaNack(..) | Call::Replicate | Call::Encoded(..) => {}
-                Call::Inspect(_) | Call::Discard => {}
+                Call::Inspect(_) | Call::Discard | Call::ReportRest(_) | Call::Evict => {}
             }
         }
     }
@@ -294,6 +294,8 @@ impl<M: EntityKind> EntityActor<M> {
                     inspect(machine.as_ref());
                 }
             }
+            Call::ReportRest(answer) => self.report_rest(answer),
+            Call::Evict => self.evict(ctx),
             Call::Discard => {
                 (self.state, self.postponed) = (State::Gone, None);
                 ctx.stop();

@@ -124,7 +124,7 @@ pub(super) fn orders() -> Vec<Order> {
 
 /// The orders that version 7 does not have.
 pub(super) fn newer_orders() -> Vec<Order> {
-    vec![Order::LogOut("phone".into()), Order::Log(Box::new(super::site_logs::append()))]
+    vec![Order::LogOut("phone".into()), Order::Log(Box::new(super::site_logs::append())), Order::Relocate(())]
 }
 
 pub(super) fn items() -> Vec<Item> {

@@ -4,6 +4,7 @@
 //! work for every kind in the table.
 
 mod component;
+mod held_stanzas;
 mod host;
 mod pubsub_node;
 mod remote_domain;
@@ -48,6 +49,7 @@ fn built_in() -> Vec<KindSpec> {
         KindSpec::of::<Host>(),
         KindSpec::of::<Component>(),
         KindSpec::of::<RemoteDomain>(),
+        KindSpec::of::<muster_proto::site::homes::held::HeldStanzas>(),
         KindSpec::of::<Outbox>(),
     ]
 }

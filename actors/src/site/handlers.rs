@@ -30,6 +30,9 @@ pub const REQUESTS: &[(&str, RequestHandler)] = &[
     request::<super::homes::exchange::ReadRecords>(),
     request::<super::homes::invitations::ReadInvitation>(),
     request::<super::homes::invitations::RegisterInvited>(),
+    request::<super::homes::moves::ControlMove>(),
+    request::<super::homes::moves::steps::DrainLogs>(),
+    request::<super::homes::moves::copy::ReadCopySizes>(),
     // Add: request::<YourRequest>(),
     request::<super::reads::ReadStore>(),
     request::<super::copy::CopyChanges>(),
@@ -48,6 +51,8 @@ pub const NOTICES: &[(&str, NoticeHandler)] = &[
     notice::<super::repair::Refresh>(),
     notice::<super::indexes::Memberships>(),
     notice::<super::indexes::ForgetAccount>(),
+    notice::<super::homes::moves::copy::CopiedRows>(),
+    notice::<super::homes::moves::held::HeldEntries>(),
     // Add: notice::<YourNotice>(),
 ];
 

@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use jid::{BareJid, Jid};
+use jid::Jid;
 use muster_cluster::{Slot, hash64};
 use muster_proto::session::{Input, Order};
 use muster_proto::site::entry::{CONTENT_BYTES_MAX, Class, Content, Refusal};
 use muster_proto::site::outbox::{self, Append, Outbox};
 use muster_proto::site::{Location, Partition, SiteId};
-use muster_proto::stanza::{Condition, Stanza};
+use muster_proto::stanza::Stanza;
 
 use super::log_metrics;
 use crate::context::NodeContext;
@@ -34,20 +34,11 @@ impl NodeContext {
     ) {
         match (location, content) {
             (Location::At(site), content) => self.send_to_site(site, content, delivery),
-            (_, Content::Stanza(stanza)) => match stanza.to.as_ref().map(Jid::to_bare) {
-                Some(address) => self.hold_for_move(&address, Input::Stanza(stanza), delivery),
-                None => delivery.completion.settle(),
+            (_, content) => match content.receivers() {
+                [receiver] => self.hold_for_move(&receiver.to_bare(), content, delivery),
+                _ => delivery.completion.settle(),
             },
-            (_, Content::Order { to, order }) => self.hold_for_move(&to, Input::Order(order), delivery),
-            (_, Content::Fanout { .. } | Content::Notice { .. } | Content::Empty) => {
-                delivery.completion.settle()
-            }
         }
-    }
-
-    /// Keeps a stanza or an order until its receiver has moved.
-    fn hold_for_move(self: &Arc<Self>, _address: &BareJid, input: Input, delivery: DeliveryContext) {
-        self.refuse(input, Condition::ResourceConstraint, delivery);
     }
 
     /// Sends a stanza to its receivers at other sites, with one entry for each site. Returns the other receivers.

@@ -28,7 +28,7 @@ pub fn changes_key(domain: &str) -> Key {
 }
 
 /// The write that makes the synchronisation read this account again, if the account is from a directory.
-pub(super) fn change_notice(address: &BareJid, external: Option<&External>) -> Option<Write> {
+pub fn change_notice(address: &BareJid, external: Option<&External>) -> Option<Write> {
     let notice = || Write::SetField(changes_key(address.domain().as_str()), address.to_string(), vec![]);
     external.filter(|external| external.source == Source::Ldap).map(|_| notice())
 }

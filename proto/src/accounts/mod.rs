@@ -216,6 +216,13 @@ pub enum AccountError {
     Store(#[from] StoreError),
 }
 
+impl AccountError {
+    /// The error for a change of an account that is being copied to another site.
+    pub fn moving() -> Self {
+        Self::Site("This account is moving to another site. Please try again in a minute.".into())
+    }
+}
+
 impl From<AccountError> for StanzaError {
     fn from(error: AccountError) -> Self {
         let condition = match &error {

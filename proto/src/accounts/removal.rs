@@ -72,6 +72,9 @@ pub(super) async fn record_and_close(
     address: &BareJid,
     found: &Credentials,
 ) -> Outcome {
+    if host.options().is_moving(address) {
+        return Err(AccountError::moving());
+    }
     // The record comes first, because a batch is atomic only within one slot.
     let record = Write::SetField(removals_key(address.domain().as_str()), address.to_string(), vec![]);
     host.write(vec![record]).await?;

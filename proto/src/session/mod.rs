@@ -208,6 +208,8 @@ pub enum Order {
     LogOut(#[serde(with = "crate::wire::VariantSince::<8>")] String),
     /// An input for the outbox of a log to another site.
     Log(#[serde(with = "crate::wire::VariantSince::<10>")] Box<crate::site::outbox::Input>),
+    /// The account moves to another site: end all sessions, so that the clients log in there.
+    Relocate(#[serde(with = "crate::wire::VariantSince::<10>")] ()),
     /// See [`crate::next`].
     #[cfg(feature = "next-version")]
     Steps(#[serde(with = "crate::wire::VariantSince::<{ crate::wire::NEXT }>")] u64),
@@ -380,6 +382,7 @@ impl Machine for Session {
             Input::Order(Order::Revoke(revocation)) => self.revoke(&revocation, env, out),
             Input::Order(Order::Forget(account)) => self.forget_account(&account, env, out),
             Input::Order(Order::LogOut(device)) => self.log_out(device, env, out),
+            Input::Order(Order::Relocate(())) => self.end_for_move(env, out),
             Input::Order(Order::EndStreams) => self.end_streams(env, out),
             Input::Order(Order::EndResource(name)) => self.end_resource(&name, env, out),
             Input::Shutdown => self.end_if_inactive(env, out),

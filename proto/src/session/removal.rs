@@ -7,7 +7,7 @@ use super::{Change, Session};
 use crate::accounts::records;
 use crate::accounts::{Revocation, references};
 use crate::hooks::{Cx, Event, FeatureChange, State, States};
-use crate::machine::{Effect, Env, Machine, Out};
+use crate::machine::{Effect, Env, Machine, Out, ToSocket};
 use crate::pubsub::{self, Nodes};
 use crate::stanza::{PresenceType, Stanza};
 use crate::store::{Key, Query, Reply, collection};
@@ -55,6 +55,20 @@ impl Session {
     pub(super) fn end_streams(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
         self.end_revoked(&Revocation::default(), env, out);
         self.notify_features(None, &Event::Evicted(None), env, out);
+    }
+
+    /// Ends all sessions before a move. Tokens, push registrations and sleeping devices stay.
+    pub(super) fn end_for_move(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
+        let reason =
+            StreamError::with_text(StreamCondition::Reset, "this account moves; please connect again");
+        for sid in self.sids() {
+            self.refuse_deferred(sid, env, out);
+            // The client cannot resume, so it must learn now which stanzas it need not repeat.
+            if let Some((client, managed)) = self.managed(sid).filter(|(_, managed)| managed.is_attached()) {
+                out.socket(client.socket, ToSocket::Ack(managed.inbound_handled));
+            }
+            self.end(sid, reason.clone(), env, out);
+        }
     }
 
     /// Ends all sessions if the domain is suspended or removed. Tokens and push registrations stay.

@@ -17,7 +17,7 @@ fn collection_for(writes: &[Write]) -> Option<Collection> {
     writes.iter().find_map(|write| match write {
         Write::Append(key, ..) => match key.collection {
             collection::ARCHIVE | collection::HISTORY => Some(collection::SITE_ARCHIVED),
-            collection::OFFLINE => Some(collection::SITE_RECEIVED),
+            collection::OFFLINE | collection::MOVE_HELD => Some(collection::SITE_RECEIVED),
             _ => None,
         },
         _ => None,
@@ -39,6 +39,12 @@ pub fn record<M: Machine>(effects: &mut [Effect<M>], receiver: &str, arrival: &A
         cursor,
     ));
     true
+}
+
+/// The write which says that this receiver has handled all entries up to the cursor.
+pub fn write(receiver: &str, site: SiteId, partition: Partition, cursor: Cursor) -> Write {
+    let json = serde_json::to_vec(&cursor).unwrap_or_default();
+    Write::SetField(Key::new(collection::SITE_RECEIVED, receiver), field(site, partition), json)
 }
 
 /// The queries for the last stored messages that this receiver has from that site and partition.

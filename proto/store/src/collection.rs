@@ -166,6 +166,10 @@ pub const SITE_UNREADABLE: Collection = "site-unreadable";
 pub const SITE_RECEIVED: Collection = "site-received";
 /// Map of an account or a room: the same for its archive, in the store of the archives.
 pub const SITE_ARCHIVED: Collection = "site-archived";
+/// Log of an account or a room: the stanzas and orders that this site holds while the address moves, JSON.
+pub const MOVE_HELD: Collection = "move-held";
+/// Log of a room: its state with the occupants while it moves. The entries together are one JSON text.
+pub const MOVED_ROOM: Collection = "moved-room";
 /// All collections.
 pub const ALL: &[Collection] = &[
     SITES,
@@ -221,6 +225,8 @@ pub const ALL: &[Collection] = &[
     HOME_WRITERS,
     HOME_CHECKS,
     HOME_PROGRESS,
+    MOVE_HELD,
+    MOVED_ROOM,
     REVOCATIONS,
     REMOVALS,
     REFERENCES,

@@ -97,6 +97,6 @@ impl NodeContext {
                 .await?;
         }
         let entries = addresses.into_iter().map(|address| HomeEntry { address, is_room, record: ADOPTED });
-        self.keep_records(entries.collect()).await
+        self.store_records(entries.collect()).await
     }
 }

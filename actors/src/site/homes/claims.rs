@@ -8,6 +8,7 @@ use jid::BareJid;
 use muster_cluster::simulation;
 use muster_proto::accounts::{AccountError, Outcome};
 use muster_proto::site::homes::decisions::{self, Grant};
+use muster_proto::site::homes::moves::MoveStep;
 use muster_proto::site::homes::stored::{Decision, Progress, StoredHome};
 use muster_proto::site::homes::{HomeEntry, HomeRecord, HomeState};
 use muster_proto::site::{Location, SiteId, SiteTable};
@@ -102,7 +103,13 @@ impl NodeContext {
             }
             sleep(POLL).await;
         }
-        self.decide(address, |_| None).await?;
+        let found = self.decide(address, |_| None).await?;
+        // The stanzas that the home has accepted before it began to hold them must still be handled.
+        let is_stopping = found.decision.moving.as_ref().is_some_and(|it| it.step == MoveStep::Stopping);
+        if is_stopping && found.decision.record == self.record_in_use(address) {
+            return Ok(Residence::Here);
+        }
+        self.check_cleaned(address, &found)?;
         let is_adopting = self.options.sites.homes().is_adopting();
         let residence = self.recorded_residence(address);
         if is_room && (residence == Some(Residence::Here) || residence.is_none() && is_adopting) {
@@ -123,12 +130,17 @@ impl NodeContext {
     }
 
     fn recorded_residence(&self, address: &BareJid) -> Option<Residence> {
-        self.record_in_use(address)?;
-        Some(if self.options.location(address) == Location::Here {
-            Residence::Here
-        } else {
-            Residence::Elsewhere
-        })
+        let record = self.record_in_use(address)?;
+        let is_here = record.home == self.options.sites.me() && record.state != HomeState::Copying;
+        Some(if is_here { Residence::Here } else { Residence::Elsewhere })
+    }
+
+    /// Fails if this site still has the data of an address that has moved, and was removed at its new home.
+    fn check_cleaned(&self, address: &BareJid, found: &StoredHome) -> Result<(), HomeError> {
+        match found.decision.moving.is_some() && self.record_in_use(address).is_none() {
+            true => Err(HomeError::busy("This site has not finished a move of this name.")),
+            false => Ok(()),
+        }
     }
 
     pub(super) async fn is_stored_room(&self, room: &BareJid) -> Result<bool, HomeError> {
@@ -143,7 +155,9 @@ impl NodeContext {
         creates: bool,
     ) -> Result<Option<HomeRecord>, HomeError> {
         let table = self.table_of_sites()?;
-        let known = self.renew_name(address, is_room).await?.record();
+        let found = self.renew_name(address, is_room).await?;
+        self.check_cleaned(address, &found)?;
+        let known = found.record();
         if known.is_some_and(|known| known.is_in_use(&table)) {
             return Ok(known);
         }

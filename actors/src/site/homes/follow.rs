@@ -110,14 +110,14 @@ impl NodeContext {
         Ok(())
     }
 
-    async fn read_index(&self) -> Result<(), StoreError> {
+    async fn read_index(self: &Arc<Self>) -> Result<(), StoreError> {
         let homes = self.options.sites.homes();
         homes.begin_pass();
         let read_bucket = async |bucket| {
             let mut after = String::new();
             loop {
                 let mut fields = self.read_fields(stored::page(bucket, after, RECORDS_PER_PAGE)).await?;
-                stored::entries(&fields).iter().for_each(|entry| _ = homes.merge_entry(entry));
+                stored::entries(&fields).iter().for_each(|entry| self.learn_record(entry));
                 let is_full = fields.len() == RECORDS_PER_PAGE;
                 let Some((last, _)) = fields.pop().filter(|_| is_full) else {
                     return Ok::<_, StoreError>(());

@@ -7,9 +7,11 @@ pub(crate) mod claims;
 pub(crate) mod exchange;
 mod follow;
 pub(crate) mod invitations;
+pub(crate) mod moves;
 pub(crate) mod records;
 pub(crate) mod upkeep;
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
@@ -44,6 +46,9 @@ pub struct Homes {
     exchange_due: Notify,
     /// Limits the queries to other registrars about unknown rooms.
     lookups: Mutex<TokenBucket>,
+    /// The addresses with a running task for their move, and whether the task must look at the store again.
+    moves: Mutex<BTreeMap<BareJid, bool>>,
+    gates: Mutex<BTreeMap<BareJid, moves::held::Gate>>,
 }
 
 /// Why the registry could not answer or change. A later attempt can succeed. The texts are for users and administrators.
@@ -131,6 +136,11 @@ impl NodeContext {
     pub(crate) fn knows_homes(&self) -> bool {
         !self.options.sites.is_enabled()
             || self.options.sites.table().is_none_or(|table| lock(&self.homes.progress).is_serving(&table))
+    }
+
+    /// Starts a task from any thread.
+    fn spawn_home_task<F: Future<Output = ()> + 'static>(&self, task: impl FnOnce() -> F + Send + 'static) {
+        self.executors[0].run(move || drop(actix_rt::spawn(task())));
     }
 
     fn table_of_sites(&self) -> Result<Arc<SiteTable>, HomeError> {

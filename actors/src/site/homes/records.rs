@@ -8,8 +8,9 @@ use jid::BareJid;
 use muster_cluster::{Slot, simulation};
 use muster_proto::machine::Timestamp;
 use muster_proto::site::homes::decisions::RETRY;
+use muster_proto::site::homes::moves::{Move, MoveStep};
 use muster_proto::site::homes::stored::{self, Decision, HomeChanges, StoredHome};
-use muster_proto::site::homes::{HomeEntry, HomeRecord};
+use muster_proto::site::homes::{HomeEntry, HomeRecord, HomeState};
 use muster_proto::site::{Partition, SiteId};
 use muster_proto::store::{Query, Reply, StoreError, Write};
 use serde::{Deserialize, Serialize};
@@ -34,6 +35,12 @@ pub(crate) enum NodeRequest {
     Changed(HomeChanges),
     /// Asks for the rooms in memory: see [`NodeContext::running_rooms`].
     Rooms,
+    /// See [`NodeContext::flush_routes`]. This request and the following ones are answered with a Boolean.
+    Flush(HomeEntry),
+    /// See [`NodeContext::pause_holding`].
+    Pause(BareJid),
+    /// The node forgets the entity and the cached credentials.
+    Evict(HomeEntry),
 }
 
 /// A record for another site. The request returns when all nodes there know it.
@@ -113,11 +120,11 @@ impl NodeContext {
         address: &BareJid,
         found: StoredHome,
     ) -> Result<StoredHome, HomeError> {
-        found.listed.iter().for_each(|entry| _ = self.options.sites.homes().merge_entry(entry));
+        found.listed.iter().for_each(|entry| self.learn_record(entry));
         if let Some(record) = found.unpublished() {
             let entry = HomeEntry { address: address.clone(), is_room: found.decision.is_room, record };
             self.announce_record(&entry).await?;
-            self.keep_records(vec![entry]).await?;
+            self.store_records(vec![entry]).await?;
         }
         Ok(found)
     }
@@ -150,8 +157,44 @@ impl NodeContext {
         Ok(())
     }
 
+    /// As [`NodeContext::store_records`], for records from other sites.
+    pub(super) async fn keep_records(self: &Arc<Self>, mut kept: Vec<HomeEntry>) -> Result<(), HomeError> {
+        let me = self.options.sites.me();
+        for HomeEntry { address, record, .. } in &mut kept {
+            let known = self.options.sites.homes().get(address.as_str());
+            let Some(known) = known.filter(|known| known < record && known.state != HomeState::Removed)
+            else {
+                continue;
+            };
+            // This site must first deliver what it has held.
+            if known.state != HomeState::Active && record.state == HomeState::Active {
+                record.state = HomeState::Releasing;
+            }
+            // A recovered site still has the data of an address that has moved meanwhile.
+            if known.home == me && record.home != me {
+                let cleaning = Move {
+                    to: record.home,
+                    step: MoveStep::Cleaning,
+                    position: Default::default(),
+                    problem: None,
+                };
+                let clean = |found: &StoredHome| {
+                    let is_home = found.record().is_some_and(|it| it.home == me && it < *record);
+                    is_home.then(|| Decision {
+                        record: Some(*record),
+                        is_room: found.is_room(),
+                        moving: Some(cleaning.clone()),
+                        ..found.decision.clone()
+                    })
+                };
+                self.decide(address, clean).await?;
+            }
+        }
+        self.store_records(kept).await
+    }
+
     /// Adds records to the index, unless it has newer ones. Returns when the nodes of this site know them.
-    pub(super) async fn keep_records(self: &Arc<Self>, kept: Vec<HomeEntry>) -> Result<(), HomeError> {
+    pub(super) async fn store_records(self: &Arc<Self>, kept: Vec<HomeEntry>) -> Result<(), HomeError> {
         let (mut writes, me) = (vec![], self.options.sites.me());
         for entry in &kept {
             let known = self.options.sites.homes().get(entry.address.as_str());
@@ -160,7 +203,8 @@ impl NodeContext {
                 writes.extend(known.map(|known| entry.with(known).removal()));
                 // Nothing may use the name here, if the answer to a claim was lost or this site was recovered.
                 // Adopted records have version 1.
-                if entry.record.home == me && entry.record.version > 1 {
+                let is_own = entry.record.home == me && entry.record.version > 1;
+                if is_own || entry.record.state == HomeState::Releasing {
                     writes.push(stored::check(&entry.address, Timestamp(now().0 + RETRY)));
                 }
             }
@@ -193,7 +237,7 @@ impl NodeContext {
 
     pub(super) fn apply_home_changes(self: &Arc<Self>, changes: &HomeChanges) {
         let homes = self.options.sites.homes();
-        changes.kept.iter().for_each(|entry| _ = homes.merge_entry(entry));
+        changes.kept.iter().for_each(|entry| self.learn_record(entry));
         changes.forgotten.iter().for_each(|entry| homes.forget(entry));
         changes.progress.into_iter().for_each(|progress| self.set_progress(progress));
     }
@@ -213,6 +257,15 @@ impl NodeContext {
         join_all(nodes.into_iter().map(ask)).await.into_iter().map(read).collect()
     }
 
+    /// Sends a request to all nodes of this site, and fails unless each has carried it out.
+    pub(super) async fn ask_all_nodes(self: &Arc<Self>, request: &NodeRequest) -> Result<(), HomeError> {
+        let answers = self.ask_nodes(self.others().into_iter().chain([self.me()]).collect(), request).await;
+        match answers.into_iter().all(|answer| answer == Some(true)) {
+            true => Ok(()),
+            false => Err(HomeError::busy("A node has not answered, or its log for the home has a backlog.")),
+        }
+    }
+
     /// Handles a [`NodeRequest`], and calls `respond` with the answer as JSON.
     pub(crate) fn handle_home_request(
         self: &Arc<Self>,
@@ -225,6 +278,23 @@ impl NodeContext {
                 respond("null".into());
             }
             Ok(NodeRequest::Rooms) => respond(serde_json::json!(self.running_rooms()).to_string()),
+            Ok(NodeRequest::Flush(entry)) => {
+                let context = self.clone();
+                self.spawn_home_task(move || async move {
+                    respond(context.flush_routes(&entry).await.to_string())
+                });
+            }
+            Ok(NodeRequest::Pause(address)) => {
+                let context = self.clone();
+                self.spawn_home_task(move || async move {
+                    respond(context.pause_holding(&address).await.to_string())
+                });
+            }
+            Ok(NodeRequest::Evict(entry)) => {
+                self.evict(&entry);
+                self.providers.cache.evict(entry.address.as_str());
+                respond(true.to_string());
+            }
             Err(_) => self.count_dropped("home_request"),
         }
     }

@@ -87,6 +87,10 @@ impl NodeContext {
     /// Returns the time of the next check, unless a decision has written one.
     async fn check_name(self: &Arc<Self>, address: &BareJid) -> Result<Option<Timestamp>, HomeError> {
         let (found, me) = (self.decide(address, |_| None).await?, self.options.sites.me());
+        if self.has_move_work(address, &found).await? {
+            self.wake_move(address);
+            return Ok(Some(Timestamp(now().0 + RETRY)));
+        }
         if found.record().is_none() {
             return self.remove_decision(address, &found).await.map(|()| None);
         }
@@ -174,6 +178,9 @@ impl NodeContext {
         let (address, found) = (removed.address.clone(), self.read_home(&removed.address).await?);
         if found.record() > Some(removed.record) || removed.record.state != HomeState::Removed {
             return Ok(());
+        }
+        if found.decision.moving.is_some() {
+            return Err(HomeError::busy("The old home has not removed its data yet."));
         }
         // The decision goes first. Without the index, it would be published again.
         self.remove_decision(&address, &found).await?;

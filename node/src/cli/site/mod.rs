@@ -1,5 +1,6 @@
 //! `muster site`: the membership of sites, their status, and their recovery.
 
+mod moves;
 mod status;
 
 use std::fs::OpenOptions;
@@ -58,6 +59,8 @@ pub(super) enum Command {
         #[command(flatten)]
         file: ConfigFile,
     },
+    /// Move an account or a room to another site, with its history. Run it at any site
+    Move(moves::MoveArguments),
     /// Continue a lost site on a promoted standby or a restored backup. Run it before the nodes start. The old site stops
     Recover {
         /// A new address at which other sites reach this one; may be repeated. Default: the old addresses
@@ -126,6 +129,7 @@ pub(super) fn run(command: Command) -> Result<(), Failure> {
         Command::Join { token, file } => join(&file, token)?,
         Command::Secret { output, file } => write_secret(&file, &output)?,
         Command::Status { json, file } => status::show(&Remote::must_find(&file)?, json)?,
+        Command::Move(arguments) => moves::run(arguments)?,
         Command::Recover { addresses, file } => recover(&file, &addresses)?,
         Command::Remove { name, force, file } => {
             let path = format!("/sites/members/{}?force={force}", uri::encode(&name));

@@ -60,7 +60,9 @@ pub(super) fn run(arguments: MoveArguments) -> Result<(), Failure> {
         }
         if status["to"].is_null() {
             return match site.filter(|site| !cancel && status["home"] != **site) {
-                Some(site) => Err(to_failure(format!("the move to {site} was cancelled: see the log of the home"))),
+                Some(site) => {
+                    Err(to_failure(format!("the move to {site} was cancelled: see the log of the home")))
+                }
                 None => Ok(()),
             };
         }
@@ -69,7 +71,9 @@ pub(super) fn run(arguments: MoveArguments) -> Result<(), Failure> {
             Ok(new) => (status, failures) = (new, 0),
             Err(_) if failures < FAILURES_MAX => failures += 1,
             Err(error) => {
-                eprintln!("The move continues in the servers. `muster site move {address}` shows its progress.");
+                eprintln!(
+                    "The move continues in the servers. `muster site move {address}` shows its progress."
+                );
                 return Err(error);
             }
         }

@@ -19,6 +19,7 @@ mod error;
 pub(crate) mod groups;
 mod invitations;
 mod messages;
+mod moves;
 mod network;
 mod openapi;
 mod placement;
@@ -178,6 +179,12 @@ static OPERATIONS: &[Operation] = operations! {
     post "/sites/join" NODES => sites::join;
     /// Removes a site permanently. 409: it is the home of addresses. It needs an API token with all scopes.
     delete "/sites/members/{name}" NODES => sites::remove;
+    /// The home of an account or a room, and the progress of its move.
+    get "/sites/moves/{address}" READ => moves::show;
+    /// Begins to move an account or a room to another site. 409: a site is unreachable, or another move is in progress.
+    post "/sites/moves/{address}" NODES => moves::start;
+    /// Cancels a move, unless the new home has taken over.
+    delete "/sites/moves/{address}" NODES => moves::cancel;
     /// The links that are cut in a cluster of `muster up --sites`.
     get "/network" READ => network::show;
     /// `cut` stops all bytes between two sites, and `heal` ends the cut. Both need a cluster of `muster up --sites`.

@@ -39,18 +39,28 @@ fn parse(system: &System, address: &str) -> Result<BareJid, ApiError> {
         return Err(ApiError::new(StatusCode::CONFLICT, "this cluster is no site: see `muster site init`"));
     }
     let parsed = BareJid::new(address).ok().filter(|address| address.node().is_some());
-    parsed.ok_or_else(|| ApiError::bad_request(format!("{address:?} is not the address of an account or a room")))
+    parsed.ok_or_else(|| {
+        ApiError::bad_request(format!("{address:?} is not the address of an account or a room"))
+    })
 }
 
 fn report(system: &System, status: Result<MoveStatus, SiteError>) -> ApiResult<AddressHome> {
     let status = status.map_err(|error| match error {
         SiteError::Unreachable(_) => ApiError::new(StatusCode::SERVICE_UNAVAILABLE, error.to_string()),
-        SiteError::Unsupported(_) | SiteError::Failed(_) => ApiError::new(StatusCode::CONFLICT, error.to_string()),
+        SiteError::Unsupported(_) | SiteError::Failed(_) => {
+            ApiError::new(StatusCode::CONFLICT, error.to_string())
+        }
     })?;
     let table = system.options().sites.table();
     let name = |site| table.as_ref().map_or("unknown", |table| table.name(site)).to_owned();
     let step = status.step.and_then(|step| Some(serde_json::to_value(step).ok()?.as_str()?.to_owned()));
-    Ok(Json(AddressHome { home: name(status.home), to: status.to.map(name), step, copied: status.rows, problem: status.problem }))
+    Ok(Json(AddressHome {
+        home: name(status.home),
+        to: status.to.map(name),
+        step,
+        copied: status.rows,
+        problem: status.problem,
+    }))
 }
 
 pub(super) async fn show(shared: Data<Shared>, address: Path<String>) -> ApiResult<AddressHome> {
@@ -58,11 +68,17 @@ pub(super) async fn show(shared: Data<Shared>, address: Path<String>) -> ApiResu
     report(&system, system.move_status(&parse(&system, &address)?).await)
 }
 
-pub(super) async fn start(shared: Data<Shared>, address: Path<String>, new: Json<NewMove>) -> ApiResult<AddressHome> {
+pub(super) async fn start(
+    shared: Data<Shared>,
+    address: Path<String>,
+    new: Json<NewMove>,
+) -> ApiResult<AddressHome> {
     let system = system(&shared)?;
     let address = parse(&system, &address)?;
     let site = system.options().sites.table().and_then(|table| table.find(&new.site));
-    let site = site.ok_or_else(|| ApiError::bad_request(format!("there is no site {:?}: see `muster site status`", new.site)))?;
+    let site = site.ok_or_else(|| {
+        ApiError::bad_request(format!("there is no site {:?}: see `muster site status`", new.site))
+    })?;
     // A caller that disconnects must not leave the account locked.
     let starting = system.clone();
     let started = actix_rt::spawn(async move { starting.move_address(&address, site).await }).await;

@@ -57,7 +57,8 @@ pub fn key(address: &BareJid) -> Key {
 
 /// The error for a stanza that cannot be held.
 pub fn refusal() -> StanzaError {
-    let text = "The recipient is moving to another site, and too many messages wait for it. Please try again later.";
+    let text =
+        "The recipient is moving to another site, and too many messages wait for it. Please try again later.";
     Condition::ResourceConstraint.text(text).of_type(ErrorType::Wait)
 }
 
@@ -97,7 +98,9 @@ impl Machine for HeldStanzas {
 
     fn apply(&mut self, change: Change) {
         match change {
-            Change::Appended(id, bytes) => (self.last_id, self.size) = (id, (self.size.0 + 1, self.size.1 + bytes)),
+            Change::Appended(id, bytes) => {
+                (self.last_id, self.size) = (id, (self.size.0 + 1, self.size.1 + bytes))
+            }
             Change::Measured(entries, bytes) => self.size = (entries, bytes),
         }
     }

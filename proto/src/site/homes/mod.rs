@@ -3,6 +3,8 @@
 //! The registrar of a name grants it to one site. From then on only that home changes the record, until it moves or releases it.
 
 pub mod decisions;
+pub mod held;
+pub mod moves;
 mod registry;
 pub mod stored;
 
@@ -26,10 +28,12 @@ pub struct HomeRecord {
     pub state: HomeState,
 }
 
-/// The state of an address in the registry.
+/// The state of an address in the registry. Only [`HomeState::Releasing`] becomes another state without a new version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum HomeState {
+    /// A move has ended, and the home runs the address. Each site delivers what it has held, and then stores the state `Active`.
+    Releasing,
     /// The home runs the address.
     Active,
     /// The address is about to move. The home still runs it, and the other sites hold their stanzas.
@@ -90,6 +94,14 @@ impl Options {
         self.sites.0.table.load().as_deref().map_or(SiteId::PRIMARY, |table| self.home_in(table, address).0)
     }
 
+    /// Whether the data of an address must not change, because it is about to be copied to another site.
+    pub fn is_moving(&self, address: &BareJid) -> bool {
+        let is_moving = |record: HomeRecord| matches!(record.state, HomeState::Moving | HomeState::Copying);
+        self.sites.table().is_some_and(|table| {
+            self.sites.homes().get(address.as_str()).is_some_and(|it| it.is_in_use(&table) && is_moving(it))
+        })
+    }
+
     /// The prefix of the names that this site grants. Empty without sites.
     pub fn own_prefix(&self) -> String {
         self.sites.table().and_then(|table| Some(table.get(table.me)?.prefix.clone())).unwrap_or_default()
@@ -109,7 +121,7 @@ impl Options {
         let table = self.sites.0.table.load();
         let Some(table) = table.as_deref() else { return Location::Here };
         match self.home_in(table, address) {
-            (_, HomeState::Copying) => Location::Moving,
+            (_, HomeState::Copying | HomeState::Releasing) => Location::Moving,
             (home, _) if home == table.me => Location::Here,
             (_, HomeState::Moving) => Location::Moving,
             (home, _) => Location::At(home),

@@ -182,7 +182,11 @@ impl Part {
 
     /// The collection that names this part between sites.
     pub fn collection(&self) -> Collection {
-        let (Self::Document(key) | Self::Map(key) | Self::Log(key) | Self::SharedMap(key) | Self::Field(key, _)) = self;
+        let (Self::Document(key)
+        | Self::Map(key)
+        | Self::Log(key)
+        | Self::SharedMap(key)
+        | Self::Field(key, _)) = self;
         key.collection
     }
 
@@ -212,11 +216,17 @@ pub struct Row {
 impl Row {
     /// The rows in an answer of the store.
     pub fn all(part: &Part, reply: Reply) -> Vec<Self> {
-        let row = |name, value: Vec<u8>| Self { collection: part.collection().into(), name, value: STANDARD.encode(value) };
+        let row = |name, value: Vec<u8>| Self {
+            collection: part.collection().into(),
+            name,
+            value: STANDARD.encode(value),
+        };
         match reply {
             Reply::Document(value) => value.into_iter().map(|value| row(String::new(), value)).collect(),
             Reply::Map(fields) => fields.into_iter().map(|(name, value)| row(name, value)).collect(),
-            Reply::Page(entries) => entries.into_iter().map(|(id, value)| row(id.to_string(), value)).collect(),
+            Reply::Page(entries) => {
+                entries.into_iter().map(|(id, value)| row(id.to_string(), value)).collect()
+            }
             Reply::Done | Reply::Count(_) | Reply::Size(_) => vec![],
         }
     }
@@ -233,7 +243,8 @@ mod tests {
 
     #[test]
     fn every_collection_of_an_account_moves_or_is_known_to_stay() {
-        let moved: Vec<_> = Part::all(&BareJid::new("juliet@capulet.lit").unwrap()).iter().map(Part::collection).collect();
+        let moved: Vec<_> =
+            Part::all(&BareJid::new("juliet@capulet.lit").unwrap()).iter().map(Part::collection).collect();
         let staying = [collection::PERSISTENT_ROOMS, collection::PUBSUB_USAGE];
         for name in collection::OF_ACCOUNT.into_iter().filter(|name| !name.starts_with("site-")) {
             assert_ne!(moved.contains(&name), staying.contains(&name), "{name}");

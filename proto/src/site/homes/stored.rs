@@ -8,6 +8,7 @@
 use jid::BareJid;
 use serde::{Deserialize, Serialize};
 
+use super::moves::{IncomingCopy, Move};
 use super::registry::bucket_of;
 use super::{HomeEntry, HomeRecord, HomeState};
 use crate::machine::Timestamp;
@@ -18,7 +19,8 @@ use crate::store::{FieldRange, Key, Query, Reply, Write, collection};
 const OWNER: &str = "cluster";
 /// The times of checks are multiples of this number of milliseconds, so that repeated reminders become one.
 const CHECK_STEP: u64 = 5_000;
-const STATES: [(HomeState, &str); 4] = [
+const STATES: [(HomeState, &str); 5] = [
+    (HomeState::Releasing, "releasing"),
     (HomeState::Active, "active"),
     (HomeState::Moving, "moving"),
     (HomeState::Copying, "copying"),
@@ -104,6 +106,10 @@ pub struct Decision {
     pub used: Timestamp,
     /// The document is about to be removed. No change may replace it before this time.
     pub removing_until: Timestamp,
+    /// The unfinished move from this site.
+    pub moving: Option<Move>,
+    /// The last copy that this site has received.
+    pub incoming: IncomingCopy,
     /// Random, so that a writer recognises its own change.
     pub nonce: u64,
 }

@@ -5,9 +5,11 @@
 mod connections;
 mod cuts;
 mod features;
+mod homes;
 mod invariants;
 mod logs;
 mod shared;
+mod moves;
 
 use std::time::Duration;
 

@@ -56,7 +56,8 @@ impl SiteRequest for ReadCopySizes {
 
     async fn answer(self, context: Arc<NodeContext>, _: SiteId) -> Result<Self::Response, String> {
         let found = context.read_home(&self.0.address).await.map_err(HomeError::from)?;
-        match found.decision.incoming == (IncomingCopy { version: self.0.record.version, is_complete: true }) {
+        match found.decision.incoming == (IncomingCopy { version: self.0.record.version, is_complete: true })
+        {
             true => Ok(Some(context.sizes_of(&self.0.address).await?)),
             false => Ok(None),
         }
@@ -87,10 +88,14 @@ impl NodeContext {
         while let Some(part) = parts.get(position.part).filter(|_| sent_bytes < ROUND_BYTES) {
             let (rows, last) = self.read_rows(part, &position.after).await?;
             position.rows += rows.len() as u64;
-            (position.part, position.after) = last.map_or((position.part + 1, String::new()), |last| (position.part, last));
+            (position.part, position.after) =
+                last.map_or((position.part + 1, String::new()), |last| (position.part, last));
             for row in rows {
                 if row.bytes() > CONTENT_BYTES_MAX - 2 * NOTICE_BYTES {
-                    return Err(HomeError::Busy(format!("A value in \"{}\" is too large for the link.", row.collection)));
+                    return Err(HomeError::Busy(format!(
+                        "A value in \"{}\" is too large for the link.",
+                        row.collection
+                    )));
                 }
                 (batch_bytes, sent_bytes) = (batch_bytes + row.bytes(), sent_bytes + row.bytes());
                 batch.push(row);
@@ -115,12 +120,17 @@ impl NodeContext {
         if rows.is_empty() || !matches!(part, Part::Map(_) | Part::SharedMap(_)) {
             return Ok((rows, last));
         }
-        let values = self.storage.query(Query::Fields(key, rows.into_iter().map(|row| row.name).collect())).await?;
+        let values =
+            self.storage.query(Query::Fields(key, rows.into_iter().map(|row| row.name).collect())).await?;
         Ok((Row::all(part, values), last))
     }
 
     /// Lets the other site remove what it has received. `entry` has the record of the cancellation.
-    pub(super) async fn discard_copy(self: &Arc<Self>, entry: &HomeEntry, to: SiteId) -> Result<(), HomeError> {
+    pub(super) async fn discard_copy(
+        self: &Arc<Self>,
+        entry: &HomeEntry,
+        to: SiteId,
+    ) -> Result<(), HomeError> {
         let notice = CopiedRows { entry: entry.clone(), rows: vec![], is_last: true };
         let sites = Vec::from_iter(self.other_sites().into_iter().filter(|site| *site == to));
         self.notify_sites(&sites, partition_of(&entry.address), &notice).await
@@ -131,10 +141,13 @@ impl NodeContext {
         let (address, version) = (&entry.address, entry.record.version);
         let (found, begun) = (self.read_home(address).await?, IncomingCopy { version, is_complete: false });
         // A replayed log can bring a copy after a later change of the record. The copy is needed only if this site is the home.
-        let is_home = found.record().is_some_and(|it| it.home == self.options.sites.me() && it.state != HomeState::Removed);
+        let is_home = found
+            .record()
+            .is_some_and(|it| it.home == self.options.sites.me() && it.state != HomeState::Removed);
         let is_outdated = found.record().is_some_and(|it| it.version > version) && !is_home;
         let is_discard = entry.record.state != HomeState::Copying;
-        let is_needless = if is_discard { is_home || found.decision.incoming.version == 0 } else { is_outdated };
+        let is_needless =
+            if is_discard { is_home || found.decision.incoming.version == 0 } else { is_outdated };
         if found.decision.incoming > begun || is_needless {
             return Ok(());
         }
@@ -159,27 +172,44 @@ impl NodeContext {
         Ok(())
     }
 
-    async fn set_incoming(self: &Arc<Self>, entry: &HomeEntry, incoming: IncomingCopy) -> Result<(), HomeError> {
+    async fn set_incoming(
+        self: &Arc<Self>,
+        entry: &HomeEntry,
+        incoming: IncomingCopy,
+    ) -> Result<(), HomeError> {
         let set = |found: &StoredHome| {
-            (found.decision.incoming < incoming).then(|| Decision { incoming, is_room: entry.is_room, ..found.decision.clone() })
+            (found.decision.incoming < incoming).then(|| Decision {
+                incoming,
+                is_room: entry.is_room,
+                ..found.decision.clone()
+            })
         };
         self.decide(&entry.address, set).await.map(drop)
     }
 
     /// Whether the new home has as much data as this site, in every part.
-    pub(super) async fn is_copy_complete(self: &Arc<Self>, entry: &HomeEntry, to: SiteId) -> Result<bool, HomeError> {
+    pub(super) async fn is_copy_complete(
+        self: &Arc<Self>,
+        entry: &HomeEntry,
+        to: SiteId,
+    ) -> Result<bool, HomeError> {
         let theirs = self.ask_site(to, ReadCopySizes(entry.clone())).await?;
         Ok(theirs == Some(self.sizes_of(&entry.address).await?))
     }
 
     async fn sizes_of(&self, address: &BareJid) -> Result<Vec<u64>, HomeError> {
         let queries = Part::all(address).into_iter().filter_map(Part::size_query);
-        Ok(try_join_all(queries.map(|query| self.storage.query(query))).await?.iter().map(Part::size).collect())
+        Ok(try_join_all(queries.map(|query| self.storage.query(query)))
+            .await?
+            .iter()
+            .map(Part::size)
+            .collect())
     }
 
     /// Removes the data of an address that this site does not run.
     pub(super) async fn erase_copy(self: &Arc<Self>, entry: &HomeEntry) -> Result<(), HomeError> {
-        self.write_unfenced(Part::all(&entry.address).into_iter().filter_map(Part::removal).collect()).await?;
+        self.write_unfenced(Part::all(&entry.address).into_iter().filter_map(Part::removal).collect())
+            .await?;
         self.forget_loaded(entry).await
     }
 
@@ -195,7 +225,9 @@ impl NodeContext {
             _ => serde_json::to_vec(room).map_err(|error| HomeError::Busy(error.to_string()))?,
         };
         let key = moved_room_key(address);
-        let chunks = (1..).zip(json.chunks(ROOM_CHUNK_BYTES)).map(|(id, chunk)| Write::Append(key.clone(), id, chunk.to_vec()));
+        let chunks = (1..)
+            .zip(json.chunks(ROOM_CHUNK_BYTES))
+            .map(|(id, chunk)| Write::Append(key.clone(), id, chunk.to_vec()));
         Ok(self.write_unfenced([Write::Remove(key.clone())].into_iter().chain(chunks).collect()).await?)
     }
 

@@ -68,8 +68,15 @@ pub(crate) struct HeldEntries {
 impl SiteNotice for HeldEntries {
     const NAME: &'static str = "move-held";
 
-    async fn apply(self, context: Arc<NodeContext>, from: SiteId, partition: Partition) -> Result<(), String> {
-        if let Some(entry) = self.entry.clone().filter(|it| context.record_in_use(&it.address) < Some(it.record)) {
+    async fn apply(
+        self,
+        context: Arc<NodeContext>,
+        from: SiteId,
+        partition: Partition,
+    ) -> Result<(), String> {
+        if let Some(entry) =
+            self.entry.clone().filter(|it| context.record_in_use(&it.address) < Some(it.record))
+        {
             context.keep_records(vec![entry]).await?;
         }
         Ok(context.deliver_held(self, from, partition).await?)
@@ -78,7 +85,12 @@ impl SiteNotice for HeldEntries {
 
 impl NodeContext {
     /// Keeps a stanza or an order until its receiver has moved. The completion is settled when this site has stored it.
-    pub(in crate::site) fn hold_for_move(self: &Arc<Self>, address: &BareJid, content: Content, delivery: DeliveryContext) {
+    pub(in crate::site) fn hold_for_move(
+        self: &Arc<Self>,
+        address: &BareJid,
+        content: Content,
+        delivery: DeliveryContext,
+    ) {
         let mut gates = lock(&self.homes.gates);
         // The record changes under this lock.
         let location = self.options.location(address);
@@ -102,7 +114,13 @@ impl NodeContext {
         }
     }
 
-    fn append_held(self: &Arc<Self>, address: &BareJid, content: Content, mut delivery: DeliveryContext, writing: Arc<()>) {
+    fn append_held(
+        self: &Arc<Self>,
+        address: &BareJid,
+        content: Content,
+        mut delivery: DeliveryContext,
+        writing: Arc<()>,
+    ) {
         let input = match content {
             Content::Stanza(stanza) => Input::Stanza(stanza),
             Content::Order { order, .. } => Input::Order(order),
@@ -165,7 +183,7 @@ impl NodeContext {
     fn learn_later(self: &Arc<Self>, entry: &HomeEntry) {
         if self.options.sites.homes().get(entry.address.as_str()) < Some(entry.record) {
             let (context, entry) = (self.clone(), entry.clone());
-            self.spawn_home_task(async move || {
+            self.spawn_home_task(move || async move {
                 sleep(WRITE_CHECK_INTERVAL).await;
                 context.learn_record(&entry);
             });
@@ -179,11 +197,10 @@ impl NodeContext {
             let mut gates = lock(&self.homes.gates);
             let gate = gates.entry(address.clone()).or_default();
             gate.paused_until = Some(until);
-            gate.writing.clone()
+            Arc::downgrade(&gate.writing)
         };
         actix_rt::spawn(self.clone().end_pause(address.clone(), until));
-        // The gate has one clone, and this function another.
-        let writing = Arc::downgrade(&{ writing });
+        // The gate itself has one clone.
         while writing.strong_count() > 1 && Instant::now() + PAUSE_TIME_MAX / 2 < until {
             sleep(WRITE_CHECK_INTERVAL).await;
         }
@@ -220,24 +237,37 @@ impl NodeContext {
     }
 
     /// Delivers the log of an address, and ends its move at this site.
-    pub(super) async fn release_held(self: &Arc<Self>, address: &BareJid, entry: Option<HomeEntry>) -> Result<(), HomeError> {
+    pub(super) async fn release_held(
+        self: &Arc<Self>,
+        address: &BareJid,
+        entry: Option<HomeEntry>,
+    ) -> Result<(), HomeError> {
         let releasing = entry.as_ref().filter(|entry| entry.record.state == HomeState::Releasing);
         if releasing.is_some_and(|entry| entry.record.home == self.options.sites.me()) {
             // The entity continues with its occupants and its timers. It ignores an answer that it has not asked for.
             let answer = Stanza::iq(IqType::Result, "load", None).with_from(address.to_domain());
-            let load = |done| self.route_here(answer.with_to(Jid::from(address.clone())), DeliveryContext::new(done, None));
-            until_safe(load).await.map_err(|_| HomeError::busy("The account or room could not be loaded."))?;
+            let load = |done| {
+                self.route_here(answer.with_to(Jid::from(address.clone())), DeliveryContext::new(done, None))
+            };
+            until_safe(load)
+                .await
+                .map_err(|_| HomeError::busy("The account or room could not be loaded."))?;
             self.remove_moved_room(address).await?;
         }
         while self.release_page(address, &entry).await? >= ENTRIES_PER_PAGE {}
         let Some(releasing) = releasing else { return Ok(()) };
         self.ask_all_nodes(&NodeRequest::Pause(address.clone())).await?;
         while self.release_page(address, &entry).await? > 0 {}
-        self.store_records(vec![releasing.with(HomeRecord { state: HomeState::Active, ..releasing.record })]).await
+        self.store_records(vec![releasing.with(HomeRecord { state: HomeState::Active, ..releasing.record })])
+            .await
     }
 
     /// Passes on the first entries of the log, and removes them. Returns the number of entries that were read.
-    async fn release_page(self: &Arc<Self>, address: &BareJid, entry: &Option<HomeEntry>) -> Result<usize, HomeError> {
+    async fn release_page(
+        self: &Arc<Self>,
+        address: &BareJid,
+        entry: &Option<HomeEntry>,
+    ) -> Result<usize, HomeError> {
         let first = Query::Page(held::key(address), Page { limit: ENTRIES_PER_PAGE, ..Page::default() });
         let Reply::Page(page) = self.storage.query(first).await? else { return Ok(0) };
         let (mut groups, mut bytes, mut last) = (BTreeMap::<Partition, Vec<HeldEntry>>::new(), 0, None);
@@ -258,14 +288,20 @@ impl NodeContext {
             }
         }
         let Some(last) = last else { return Ok(0) };
-        let is_current = entry.as_ref().is_none_or(|it| self.record_in_use(address).is_some_and(|now| now.version == it.record.version));
+        let is_current = entry
+            .as_ref()
+            .is_none_or(|it| self.record_in_use(address).is_some_and(|now| now.version == it.record.version));
         if !is_current || !self.holds_address(address) {
             return Err(HomeError::busy("The address has another home or another owner now."));
         }
         let (me, home) = (self.options.sites.me(), self.options.home(address));
         let pass = async |(partition, entries)| {
             let notice = HeldEntries { address: address.clone(), entry: entry.clone(), now: now(), entries };
-            if home == me { self.deliver_held(notice, me, partition).await } else { self.notify_sites(&[home], partition, &notice).await }
+            if home == me {
+                self.deliver_held(notice, me, partition).await
+            } else {
+                self.notify_sites(&[home], partition, &notice).await
+            }
         };
         try_join_all(groups.into_iter().map(pass)).await?;
         self.write_unfenced(vec![Write::Trim(held::key(address), last)]).await?;
@@ -273,11 +309,21 @@ impl NodeContext {
     }
 
     /// Delivers held entries at the home. As for an inbox, the id of each message is stored with it, so none arrives twice.
-    async fn deliver_held(self: &Arc<Self>, notice: HeldEntries, site: SiteId, partition: Partition) -> Result<(), HomeError> {
+    async fn deliver_held(
+        self: &Arc<Self>,
+        notice: HeldEntries,
+        site: SiteId,
+        partition: Partition,
+    ) -> Result<(), HomeError> {
         let HeldEntries { address, entry, now: sent_at, entries } = notice;
-        let (producer, partition) = (entry.map_or(0, |it| it.record.version), Partition(PARTITIONS + partition.0 % PARTITIONS));
-        let (Some(first), Some(last)) = (entries.first().map(|it| it.id), entries.last().map(|it| it.id)) else { return Ok(()) };
-        let queries = receipts::queries(address.as_str(), site, partition).map(|query| self.storage.query(query));
+        let (producer, partition) =
+            (entry.map_or(0, |it| it.record.version), Partition(PARTITIONS + partition.0 % PARTITIONS));
+        let (Some(first), Some(last)) = (entries.first().map(|it| it.id), entries.last().map(|it| it.id))
+        else {
+            return Ok(());
+        };
+        let queries =
+            receipts::queries(address.as_str(), site, partition).map(|query| self.storage.query(query));
         let stored: Vec<_> = try_join_all(queries).await?.iter().filter_map(receipts::read).collect();
         let source = hash64(format!("held {address} {}", site.0).as_bytes());
         let delivered = until_safe(|completion| {
@@ -285,9 +331,20 @@ impl NodeContext {
                 let cursor = Cursor { producer, number: id };
                 if !stored.iter().any(|stored| stored.covers(cursor)) {
                     let age = sent_at.0.saturating_sub(at.0);
-                    let (written_at, is_backlog) = (Timestamp(now().0.saturating_sub(age)), Duration::from_millis(age) >= BACKLOG_AGE_MIN);
-                    let delivery = DeliveryContext::new(completion.clone(), Some(IdempotencyKey::new(source, first, number)));
-                    self.deliver_entry(&address, content, Arrival { site, partition, cursor, written_at, is_backlog }, delivery);
+                    let (written_at, is_backlog) = (
+                        Timestamp(now().0.saturating_sub(age)),
+                        Duration::from_millis(age) >= BACKLOG_AGE_MIN,
+                    );
+                    let delivery = DeliveryContext::new(
+                        completion.clone(),
+                        Some(IdempotencyKey::new(source, first, number)),
+                    );
+                    self.deliver_entry(
+                        &address,
+                        content,
+                        Arrival { site, partition, cursor, written_at, is_backlog },
+                        delivery,
+                    );
                 }
             }
             completion.settle();
@@ -296,14 +353,27 @@ impl NodeContext {
         let cursor = Cursor { producer, number: last };
         match stored.iter().any(|stored| stored.covers(cursor)) {
             true => Ok(()),
-            false => Ok(self.write_unfenced(vec![receipts::write(address.as_str(), site, partition, cursor)]).await?),
+            false => Ok(self
+                .write_unfenced(vec![receipts::write(address.as_str(), site, partition, cursor)])
+                .await?),
         }
     }
 
-    fn deliver_entry(self: &Arc<Self>, address: &BareJid, mut content: Content, arrival: Arrival, mut delivery: DeliveryContext) {
+    fn deliver_entry(
+        self: &Arc<Self>,
+        address: &BareJid,
+        mut content: Content,
+        arrival: Arrival,
+        mut delivery: DeliveryContext,
+    ) {
         let age = Duration::from_millis(now().0.saturating_sub(arrival.written_at.0));
-        if let Some(request) = content.stanza().filter(|stanza| stanza.is_request() && age >= REQUEST_AGE_MAX) {
-            self.route_error(request, Refusal::Expired.error(self.options.sites.me(), &self.options), &delivery);
+        if let Some(request) = content.stanza().filter(|stanza| stanza.is_request() && age >= REQUEST_AGE_MAX)
+        {
+            self.route_error(
+                request,
+                Refusal::Expired.error(self.options.sites.me(), &self.options),
+                &delivery,
+            );
             return delivery.completion.settle();
         }
         if arrival.is_backlog {

@@ -79,11 +79,19 @@ impl NodeContext {
     ///
     /// # Errors
     /// As that function.
-    pub async fn move_address(self: &Arc<Self>, address: &BareJid, to: SiteId) -> Result<MoveStatus, SiteError> {
+    pub async fn move_address(
+        self: &Arc<Self>,
+        address: &BareJid,
+        to: SiteId,
+    ) -> Result<MoveStatus, SiteError> {
         self.control_move(address, MoveCommand::Start(to)).await
     }
 
-    async fn control_move(self: &Arc<Self>, address: &BareJid, command: MoveCommand) -> Result<MoveStatus, SiteError> {
+    async fn control_move(
+        self: &Arc<Self>,
+        address: &BareJid,
+        command: MoveCommand,
+    ) -> Result<MoveStatus, SiteError> {
         let ask = |site| self.ask_site(site, ControlMove { address: address.clone(), command });
         let asked = self.options.home(address);
         let first = ask(asked).await?;
@@ -108,7 +116,8 @@ impl NodeContext {
         let is_begun = |found: &StoredHome| {
             found.decision.moving.as_ref().is_some_and(|it| it.to == to && it.step != MoveStep::Cancelling)
         };
-        let other_move = || format!("Another move of {address} is in progress. Wait for its end, or cancel it.");
+        let other_move =
+            || format!("Another move of {address} is in progress. Wait for its end, or cancel it.");
         let found = loop {
             let found = self.read_home(address).await.map_err(HomeError::from)?;
             match is_at_rest(&found) {
@@ -124,7 +133,12 @@ impl NodeContext {
             is_at_rest(found).then(|| Decision {
                 record: found.record().map(|record| record.with_state(HomeState::Moving)),
                 is_room: found.is_room(),
-                moving: Some(Move { to, step: MoveStep::Draining, position: Position::default(), problem: None }),
+                moving: Some(Move {
+                    to,
+                    step: MoveStep::Draining,
+                    position: Position::default(),
+                    problem: None,
+                }),
                 ..found.decision.clone()
             })
         };
@@ -139,7 +153,11 @@ impl NodeContext {
         let found = begun.map_err(|error| error.to_string())??;
         let site = self.table_of_sites()?.name(to).to_owned();
         tracing::info!(target: "muster::audit", address = %self.redacted(address), site, "a move has begun");
-        if is_begun(&found) || found.record().is_some_and(|it| it.home == to) { Ok(found) } else { Err(other_move()) }
+        if is_begun(&found) || found.record().is_some_and(|it| it.home == to) {
+            Ok(found)
+        } else {
+            Err(other_move())
+        }
     }
 
     fn check_sites_for_move(&self, to: SiteId) -> Result<(), String> {
@@ -150,10 +168,16 @@ impl NodeContext {
         for (id, site) in table.peers() {
             let name = &site.name;
             match self.site_version(id).filter(|_| !self.options.sites.is_down(id)) {
-                None => return Err(format!("A move needs all sites, and the site {name} cannot be reached now.")),
+                None => {
+                    return Err(format!(
+                        "A move needs all sites, and the site {name} cannot be reached now."
+                    ));
+                }
                 Some(version) if version != own_version() => {
                     let own = table.name(table.me);
-                    return Err(format!("A move needs equal versions, and those of the sites {own} and {name} differ."));
+                    return Err(format!(
+                        "A move needs equal versions, and those of the sites {own} and {name} differ."
+                    ));
                 }
                 Some(_) => {}
             }

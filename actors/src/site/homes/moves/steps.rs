@@ -55,11 +55,12 @@ impl NodeContext {
             return;
         }
         let (node, address) = (Arc::downgrade(self), address.clone());
-        self.spawn_home_task(async move || {
+        self.spawn_home_task(move || async move {
             while let Some(context) = running(&node) {
                 {
                     let mut tasks = lock(&context.homes.moves);
-                    if tasks.insert(address.clone(), false) != Some(true) || !context.holds_address(&address) {
+                    if tasks.insert(address.clone(), false) != Some(true) || !context.holds_address(&address)
+                    {
                         tasks.remove(&address);
                         return;
                     }
@@ -77,12 +78,18 @@ impl NodeContext {
     }
 
     /// Whether this site has work for a move of this address.
-    pub(in crate::site::homes) async fn has_move_work(&self, address: &BareJid, found: &StoredHome) -> Result<bool, HomeError> {
+    pub(in crate::site::homes) async fn has_move_work(
+        &self,
+        address: &BareJid,
+        found: &StoredHome,
+    ) -> Result<bool, HomeError> {
         let state = found.record().map(|record| (record.state, record.home == self.options.sites.me()));
         Ok(match state {
             _ if found.decision.moving.is_some() => true,
             Some((HomeState::Releasing, _)) => true,
-            Some((HomeState::Moving | HomeState::Copying, is_home)) => is_home || self.record_in_use(address).is_none(),
+            Some((HomeState::Moving | HomeState::Copying, is_home)) if self.options.is_moving(address) => {
+                is_home
+            }
             _ => self.has_held(address).await?,
         })
     }
@@ -90,7 +97,11 @@ impl NodeContext {
     /// Performs one step. Returns whether there was one.
     async fn advance_move(self: &Arc<Self>, address: &BareJid) -> Result<bool, HomeError> {
         let (found, table) = (self.decide(address, |_| None).await?, self.table_of_sites()?);
-        let entry = found.record().map(|record| HomeEntry { address: address.clone(), is_room: found.is_room(), record });
+        let entry = found.record().map(|record| HomeEntry {
+            address: address.clone(),
+            is_room: found.is_room(),
+            record,
+        });
         let in_use = entry.clone().filter(|entry| entry.record.is_in_use(&table));
         let state = in_use.as_ref().map(|entry| entry.record.state);
         let is_held = matches!(state, Some(HomeState::Moving | HomeState::Copying));
@@ -98,9 +109,13 @@ impl NodeContext {
             return self.release_held(address, in_use).await.map(|()| true);
         }
         let is_home = in_use.as_ref().is_some_and(|entry| entry.record.home == table.me);
-        let (Some(entry), true) = (entry, found.decision.moving.is_some() || is_held && is_home) else { return Ok(false) };
+        let (Some(entry), true) = (entry, found.decision.moving.is_some() || is_held && is_home) else {
+            return Ok(false);
+        };
         if !lock(&self.homes.progress).is_complete(&table) {
-            return Err(HomeError::busy("This site has not read the homes of all other sites since its recovery."));
+            return Err(HomeError::busy(
+                "This site has not read the homes of all other sites since its recovery.",
+            ));
         }
         let is_current = found.decision.record == Some(entry.record);
         match found.decision.moving.clone() {
@@ -108,17 +123,15 @@ impl NodeContext {
                 self.discard_copy(&entry.with(found.decision.record.unwrap_or(entry.record)), to).await?;
                 self.set_move(address, &found, None, None).await?;
             }
-            Some(moving) if is_current && moving.step <= MoveStep::Copying => match table.peers().any(|(id, _)| id == moving.to) {
-                true => self.perform_step(&entry, &found, moving).await?,
-                false => drop(self.stop_move(address).await?),
-            },
+            Some(moving) if is_current && moving.step <= MoveStep::Copying => {
+                match table.peers().any(|(id, _)| id == moving.to) {
+                    true => self.perform_step(&entry, &found, moving).await?,
+                    false => drop(self.stop_move(address).await?),
+                }
+            }
             // After a recovery, the other sites can know a later step than this store.
             moving if is_home => {
-                let record = is_held.then(|| HomeRecord {
-                    // The lost site can have published later versions to a site that lacked them at the merge.
-                    version: entry.record.version.saturating_add(2),
-                    ..entry.record.with_state(HomeState::Releasing)
-                });
+                let record = is_held.then(|| entry.record.with_state(HomeState::Releasing));
                 let moving = moving.map(|it| Move { step: MoveStep::Cancelling, ..it });
                 self.set_move(address, &found, record, moving).await?;
             }
@@ -130,7 +143,12 @@ impl NodeContext {
         Ok(true)
     }
 
-    async fn perform_step(self: &Arc<Self>, entry: &HomeEntry, found: &StoredHome, moving: Move) -> Result<(), HomeError> {
+    async fn perform_step(
+        self: &Arc<Self>,
+        entry: &HomeEntry,
+        found: &StoredHome,
+        moving: Move,
+    ) -> Result<(), HomeError> {
         let (address, record) = (&entry.address, entry.record);
         let next = |step| Some(Move { step, problem: None, ..moving.clone() });
         let (record, moving) = match moving.step {
@@ -189,7 +207,10 @@ impl NodeContext {
         let problem = Some(error.to_string());
         let note = |found: &StoredHome| {
             let moving = found.decision.moving.clone().filter(|it| it.problem != problem)?;
-            Some(Decision { moving: Some(Move { problem: problem.clone(), ..moving }), ..found.decision.clone() })
+            Some(Decision {
+                moving: Some(Move { problem: problem.clone(), ..moving }),
+                ..found.decision.clone()
+            })
         };
         let is_noted = self.decide(address, note).await.is_ok();
         tracing::debug!(jid = %self.redacted(address), %error, is_noted, "a step of a move will be repeated");
@@ -201,7 +222,8 @@ impl NodeContext {
             try_join_all(self.other_sites().into_iter().map(drain)).await?;
         }
         // A session confirms a revocation in the store of its own site.
-        let (address, key) = (entry.address.as_str(), Key::new(collection::REVOCATIONS, entry.address.domain().as_str()));
+        let (address, key) =
+            (entry.address.as_str(), Key::new(collection::REVOCATIONS, entry.address.domain().as_str()));
         let range = FieldRange { prefix: address.to_owned(), after: String::new(), limit: 64 };
         let names = self.read_fields(Query::Names(key, range)).await?;
         match names.iter().any(|(name, _)| name.split('/').next() == Some(address)) {
@@ -216,7 +238,9 @@ impl NodeContext {
         join_all(self.executors.iter().map(|executor| executor.barrier())).await;
         let home = entry.record.home;
         home == self.options.sites.me()
-            || try_join_all(Partition::all().map(|partition| self.await_confirmed(home, partition))).await.is_ok()
+            || try_join_all(Partition::all().map(|partition| self.await_confirmed(home, partition)))
+                .await
+                .is_ok()
     }
 
     fn registry_of(&self, entry: &HomeEntry) -> (&EntityRegistry, u16) {

@@ -1,0 +1,238 @@
+//! Moves of accounts and rooms, also with crashes and cuts.
+
+use muster_proto::BareJid;
+use muster_proto::site::homes::HomeState;
+use muster_proto::site::homes::moves::{MoveStatus, MoveStep};
+use muster_proto::store::{Key, Page, Query, Reply, collection};
+
+use super::homes::open_room;
+use super::*;
+
+async fn begin(world: &World, asked: SiteId, address: &str, to: SiteId) -> Result<MoveStatus, String> {
+    let address = BareJid::new(address).unwrap();
+    let begun = world.on_site(asked, async move |system| system.move_address(&address, to).await).await;
+    begun.unwrap().map_err(|error| error.to_string())
+}
+
+/// Waits until every node routes the stanzas of the address to this home.
+async fn settle(world: &World, address: &str, home: SiteId) {
+    let records = || SITES.into_iter().flat_map(|site| world.records(site, address));
+    let is_settled =
+        || records().all(|it| it.is_some_and(|it| (it.home, it.state) == (home, HomeState::Active)));
+    assert!(world.until(seconds(120), is_settled).await, "{:?}", records().collect::<Vec<_>>());
+}
+
+/// The ids and the bodies in the archive of an address.
+async fn archive(world: &World, site: SiteId, owner: &str) -> Vec<(u64, String)> {
+    let all =
+        Query::Page(Key::new(collection::ARCHIVE, owner), Page { limit: usize::MAX, ..Page::default() });
+    let Reply::Page(entries) = world.site(site).store.query(all).await else { panic!() };
+    let body =
+        |xml: &[u8]| Some(String::from_utf8_lossy(xml).split_once("<body>")?.1.split_once('<')?.0.to_owned());
+    entries.into_iter().map(|(id, xml)| (id, body(&xml).unwrap())).collect()
+}
+
+/// The numbers of the messages of one sender, in the order of the archive.
+fn numbers(archive: &[(u64, String)], sender: usize) -> Vec<u32> {
+    archive.iter().filter_map(|(_, body)| body.strip_prefix(&format!("s{sender}-"))?.parse().ok()).collect()
+}
+
+async fn senders(world: &World) -> [User; 3] {
+    [world.user(VERONA, "s0").await, world.user(MANTUA, "s1").await, world.user(PADUA, "s2").await]
+}
+
+async fn write(senders: &[User], to: &str, numbers: std::ops::Range<u32>, pause: Duration) {
+    for number in numbers {
+        senders.iter().enumerate().for_each(|(at, sender)| sender.chat(to, &format!("s{at}-{number}")));
+        sleep(pause).await;
+    }
+}
+
+#[test]
+fn an_account_moves_there_and_back_while_all_sites_write_to_it() {
+    simulate(Layout::default(), async |world| {
+        let (senders, juliet) = (senders(&world).await, world.user(VERONA, "juliet").await);
+        let address = account("juliet");
+        juliet.befriend(&senders[2]).await;
+        write(&senders, &address, 0..50, Duration::from_millis(20)).await;
+        sleep(seconds(1)).await;
+        let before = archive(&world, VERONA, &address).await;
+        let moves = async {
+            sleep(Duration::from_millis(200)).await;
+            for (asked, to) in [(PADUA, MANTUA), (MANTUA, VERONA), (PADUA, PADUA)] {
+                begin(&world, asked, &address, to).await.unwrap();
+                settle(&world, &address, to).await;
+            }
+        };
+        tokio::join!(write(&senders, &address, 50..600, Duration::from_millis(15)), moves);
+        sleep(seconds(5)).await;
+        let after = archive(&world, PADUA, &address).await;
+        assert_eq!(after[..before.len()], before, "the ids stay");
+        (0..3).for_each(|sender| assert_eq!(numbers(&after, sender), Vec::from_iter(0..600), "s{sender}"));
+        for site in [VERONA, MANTUA] {
+            assert_eq!(archive(&world, site, &address).await, []);
+            let accounts = Query::Field(Key::new(collection::ACCOUNTS, DOMAIN), address.clone());
+            assert_eq!(world.site(site).store.query(accounts).await, Reply::Document(None));
+        }
+
+        assert!(juliet.end().is_some());
+        senders[2].expect_all(&["type='unavailable'", &juliet.address]).await;
+        let juliet = world.connect(PADUA, 0, "juliet", "again").await.unwrap();
+        juliet.send("<presence/>");
+        senders[2].expect_all(&["<presence", &juliet.address]).await;
+        juliet.expect_all(&["<presence", &senders[2].address]).await;
+        juliet.expect("<body>s0-599<").await;
+    });
+}
+
+#[test]
+fn a_room_keeps_its_occupants_and_the_order_of_its_messages() {
+    simulate(Layout::default(), async |world| {
+        let (users, kept, brief) = (senders(&world).await, room("kept"), room("brief"));
+        open_room(&users[0], &brief, "s0").await;
+        for (at, user) in users.iter().enumerate() {
+            user.enter(&kept, &format!("s{at}")).await;
+        }
+        users[2].enter(&brief, "s2").await;
+        sleep(seconds(1)).await;
+        users.iter().for_each(|user| drop(user.take()));
+        let talk = async {
+            for number in 0..60 {
+                users.iter().enumerate().for_each(|(at, user)| user.say(&kept, &format!("s{at}-{number}")));
+                sleep(Duration::from_millis(50)).await;
+            }
+        };
+        let moves = async {
+            for address in [&kept, &brief] {
+                begin(&world, PADUA, address, MANTUA).await.unwrap();
+                settle(&world, address, MANTUA).await;
+            }
+        };
+        tokio::join!(talk, moves);
+        sleep(seconds(40)).await;
+        let heard = users.each_ref().map(|user| {
+            let elements = user.take();
+            assert!(!elements.iter().any(|it| it.has("<presence") || it.has("type='error'")));
+            elements.iter().filter_map(|it| Some((0, it.attr("id")?.to_owned()))).collect::<Vec<_>>()
+        });
+        assert!(heard[0] == heard[1] && heard[1] == heard[2]);
+        (0..3).for_each(|sender| assert_eq!(numbers(&heard[0], sender), Vec::from_iter(0..60)));
+        users[2].say(&brief, "still here");
+        users[0].expect("still here").await;
+    });
+}
+
+/// Kills one node or a whole site at several moments of a move. The senders at the other sites must lose nothing.
+fn crash_during_moves(site: SiteId, is_whole: bool) {
+    simulate(Layout::default(), async move |world| {
+        let senders = senders(&world).await;
+        for (round, delay) in (0..8).map(|round| (round, Duration::from_millis(10 + 130 * round))) {
+            let (name, place) =
+                (format!("juliet{round}"), 1 + round as usize % (world.site(site).nodes.count() - 1).max(1));
+            let address = account(&name);
+            world.create_account(VERONA, &name).await.unwrap();
+            settle(&world, &address, VERONA).await;
+            let crash = async {
+                begin(&world, VERONA, &address, MANTUA).await.unwrap();
+                sleep(delay).await;
+                if is_whole {
+                    world.kill(site, false)
+                } else {
+                    world.site(site).nodes.kill(place, false)
+                }
+                sleep(seconds(4)).await;
+                world.start(site);
+                world.wait_ready(site).await;
+            };
+            tokio::join!(write(&senders, &address, 0..40, Duration::from_millis(50)), crash);
+            settle(&world, &address, MANTUA).await;
+            sleep(seconds(20)).await;
+            let after = archive(&world, MANTUA, &address).await;
+            for sender in (0..3).filter(|sender| !is_whole || *sender != usize::from(site.0)) {
+                assert_eq!(numbers(&after, sender), Vec::from_iter(0..40), "round {round}, s{sender}");
+            }
+            assert!(numbers(&after, site.0.into()).is_sorted_by(|a, b| a < b), "round {round}");
+            assert_eq!(archive(&world, VERONA, &address).await, []);
+        }
+    });
+}
+
+#[test]
+fn a_move_survives_the_crash_of_the_old_home() {
+    crash_during_moves(VERONA, true);
+}
+
+#[test]
+fn a_move_survives_the_crash_of_the_new_home() {
+    crash_during_moves(MANTUA, true);
+}
+
+#[test]
+fn a_move_survives_the_crash_of_one_node() {
+    crash_during_moves(VERONA, false);
+}
+
+#[test]
+fn a_move_needs_all_sites_waits_during_a_cut_and_can_be_cancelled() {
+    simulate(Layout::default(), async |world| {
+        let (senders, address) = (senders(&world).await, account("juliet"));
+        world.create_account(VERONA, "juliet").await.unwrap();
+        assert!(begin(&world, MANTUA, &account("nobody"), PADUA).await.unwrap_err().contains("no account"));
+        begin(&world, VERONA, &address, MANTUA).await.unwrap();
+        let is_copying = || world.records(VERONA, &address)[0].unwrap().state == HomeState::Copying;
+        while !is_copying() {
+            sleep(Duration::from_millis(1)).await;
+        }
+        world.cut_off(MANTUA);
+        let acknowledged = senders[2].acknowledged().await;
+        write(&senders, &address, 0..10, Duration::from_millis(10)).await;
+        assert_eq!(
+            senders[2].acknowledged().await,
+            acknowledged + 10,
+            "no acknowledgement waits for the move"
+        );
+        sleep(seconds(30)).await;
+        let jid = BareJid::new(&address).unwrap();
+        let control = async move |system: muster_actors::System| {
+            let status = system.move_status(&jid).await.unwrap();
+            system.cancel_move(&jid).await.unwrap();
+            status
+        };
+        let status = world.on_site(PADUA, control).await.unwrap();
+        assert_eq!(status.step, Some(MoveStep::Copying));
+        assert!(status.problem.unwrap().contains("mantua"));
+        sleep(seconds(5)).await;
+        assert_eq!(numbers(&archive(&world, VERONA, &address).await, 2), Vec::from_iter(0..10));
+        assert!(begin(&world, VERONA, &address, PADUA).await.unwrap_err().contains("needs all sites"));
+
+        world.heal();
+        settle(&world, &address, VERONA).await;
+        sleep(seconds(30)).await;
+        assert_eq!(numbers(&archive(&world, VERONA, &address).await, 1), Vec::from_iter(0..10));
+        let credentials = Query::Document(Key::new(collection::CREDENTIALS, address.as_str()));
+        assert_eq!(world.site(MANTUA).store.query(credentials).await, Reply::Document(None));
+    });
+}
+
+#[test]
+fn sites_that_are_recovered_from_before_a_move_agree_on_its_result() {
+    for lost in [VERONA, MANTUA] {
+        simulate(Layout::default(), async move |world| {
+            let (senders, address) = (senders(&world).await, account("juliet"));
+            world.create_account(VERONA, "juliet").await.unwrap();
+            write(&senders, &address, 0..5, seconds(1)).await;
+            let snapshot = world.site(lost).store.snapshot();
+            world.create_account(PADUA, &format!("{}-late", name(lost))).await.unwrap();
+            begin(&world, VERONA, &address, MANTUA).await.unwrap();
+            settle(&world, &address, MANTUA).await;
+            world.kill(lost, true);
+            world.recover(lost, &snapshot).await;
+            world.create_account(lost, &format!("{}-late", name(lost))).await.unwrap_err();
+            sleep(seconds(60)).await;
+            settle(&world, &address, MANTUA).await;
+            assert_eq!(archive(&world, MANTUA, &address).await.len(), 15);
+            assert_eq!(archive(&world, VERONA, &address).await, []);
+            world.connect(MANTUA, 0, "juliet", "r").await.unwrap();
+        });
+    }
+}
