@@ -211,6 +211,8 @@ async fn complete_elsewhere(host: &impl AccountEnvironment, address: &BareJid, l
     if host.exists(address).await?.is_some() {
         return Ok(host.write(vec![record]).await?);
     }
+    // An account that has moved has left its files here.
+    files::discard(host, address).await?;
     let rooms = Key::new(collection::PERSISTENT_ROOMS, address.as_str());
     // A room that counts for the account need not list it any more.
     let is_complete =

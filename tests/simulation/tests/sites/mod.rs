@@ -8,8 +8,8 @@ mod features;
 mod homes;
 mod invariants;
 mod logs;
-mod shared;
 mod moves;
+mod shared;
 
 use std::time::Duration;
 

@@ -226,7 +226,12 @@ fn sites_that_are_recovered_from_before_a_move_agree_on_its_result() {
             begin(&world, VERONA, &address, MANTUA).await.unwrap();
             settle(&world, &address, MANTUA).await;
             world.kill(lost, true);
-            world.recover(lost, &snapshot).await;
+            world.replace(lost, &snapshot);
+            let mut table = world.table(lost);
+            table.recover(7);
+            world.site(lost).store.put(muster_actors::storage::Batch::unfenced(vec![table.write()])).await;
+            world.start(lost);
+            world.wait_ready(lost).await;
             world.create_account(lost, &format!("{}-late", name(lost))).await.unwrap_err();
             sleep(seconds(60)).await;
             settle(&world, &address, MANTUA).await;
