@@ -64,8 +64,8 @@ impl Session {
         for sid in self.sids() {
             self.refuse_deferred(sid, env, out);
             // The client cannot resume, so it must learn now which stanzas it need not repeat.
-            if let Some((client, managed)) = self.managed(sid).filter(|(_, managed)| managed.is_attached()) {
-                out.socket(client.socket, ToSocket::Ack(managed.inbound_handled));
+            if let Some((socket, managed)) = self.managed(sid).filter(|(_, managed)| managed.is_attached()) {
+                out.socket(socket, ToSocket::Ack(managed.inbound_handled));
             }
             self.end(sid, reason.clone(), env, out);
         }

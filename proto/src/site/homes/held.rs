@@ -90,7 +90,11 @@ impl Machine for HeldStanzas {
             return content.stanza().into_iter().for_each(|stanza| out.refuse(stanza, error.clone()));
         }
         let id = crate::archive::next_id(self.last_id, env.now);
-        let entry = super::stored::json(&HeldEntry { id, at: env.sent_at(), content });
+        let entry = super::stored::json(&HeldEntry {
+            id,
+            at: env.arrival.map_or(env.now, |it| it.written_at),
+            content,
+        });
         self.commit(Change::Appended(id, entry.len() as u64), out);
         let append = Write::Append(key(&self.address), id, entry);
         out.persist([append].into_iter().chain(env.options.name_check(&self.address, env.now)).collect());
