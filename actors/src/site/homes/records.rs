@@ -162,7 +162,7 @@ impl NodeContext {
         let me = self.options.sites.me();
         for HomeEntry { address, record, .. } in &mut kept {
             let known = self.options.sites.homes().get(address.as_str());
-            let Some(known) = known.filter(|known| known < record && known.state != HomeState::Removed)
+            let Some(known) = known.filter(|known| *known < *record && known.state != HomeState::Removed)
             else {
                 continue;
             };

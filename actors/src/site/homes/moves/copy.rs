@@ -69,7 +69,7 @@ fn moved_room_key(room: &BareJid) -> Key {
 }
 
 impl NodeContext {
-    /// Sends one round of data, and waits for its confirmation. Returns the next position, or none after the last round.
+    /// Sends one round of data, and waits for its confirmation. Returns the next position, or none if all was sent before.
     pub(super) async fn send_rows(
         self: &Arc<Self>,
         entry: &HomeEntry,
@@ -77,6 +77,9 @@ impl NodeContext {
         mut position: Position,
     ) -> Result<Option<Position>, HomeError> {
         let (parts, partition) = (Part::all(&entry.address), partition_of(&entry.address));
+        if position.part >= parts.len() {
+            return Ok(None);
+        }
         // Each attempt during a cut would add the same data to the log.
         if self.options.sites.is_down(to) {
             return Err(crate::site::SiteError::Unreachable(self.table_of_sites()?.name(to).into()).into());
@@ -108,7 +111,7 @@ impl NodeContext {
         let is_last = position.part >= parts.len();
         send(batch, is_last).await?;
         self.await_confirmed(to, partition).await?;
-        Ok((!is_last).then_some(position))
+        Ok(Some(position))
     }
 
     /// One page of a part, and the name after which the next page begins.

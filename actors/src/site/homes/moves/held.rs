@@ -160,7 +160,10 @@ impl NodeContext {
         let mut is_opener = false;
         loop {
             let mut gates = lock(&self.homes.gates);
-            let Some(gate) = gates.get_mut(address) else { return drop(homes.merge_entry(entry)) };
+            let Some(gate) = gates.get_mut(address) else {
+                homes.merge_entry(entry);
+                return;
+            };
             if !is_opener && (gate.is_opening || homes.get(address.as_str()) >= Some(*record)) {
                 drop(gates);
                 return self.learn_later(entry);
