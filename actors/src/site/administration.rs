@@ -236,6 +236,6 @@ impl System {
                 "The directory of that site does not name it as the home yet.".into(),
             ));
         }
-        Err(SiteError::Failed("This version cannot move accounts.".into()))
+        self.move_address(account, site).await.map(drop)
     }
 }
