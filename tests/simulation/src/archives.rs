@@ -13,11 +13,11 @@ use crate::parser::Parser;
 use crate::store::Store;
 
 /// A message with the session in which it was sent.
-type SentMessage = (Message, u32);
+pub type SentMessage = (Message, u32);
 
-/// Reads all archives and reports differences to the oracle.
-pub async fn compare(store: &Store, roles: &[Role], oracle: &Oracle) {
-    let accepted = oracle.accepted();
+/// Reads the archive of each address from its store, and reports differences to the oracle. The accepted messages must be
+/// there.
+pub async fn compare(store_of: impl Fn(&str) -> Store, roles: &[Role], accepted: &[Message], oracle: &Oracle) {
     let accounts = roles.iter().map(|role| (Kind::Chat, role.number));
     for (kind, number) in accounts.chain([(Kind::Room, PERSISTENT_ROOM)]) {
         let (key, received) = match kind {
@@ -31,11 +31,16 @@ pub async fn compare(store: &Store, roles: &[Role], oracle: &Oracle) {
             message.kind == kind && (message.to == number || kind == Kind::Chat && message.from == number)
         };
         let acknowledged: Vec<_> = accepted.iter().filter(belongs).cloned().collect();
-        let archived: Vec<_> = store.log(key.clone()).await.iter().filter_map(|xml| written(xml)).collect();
+        let archived = read(&store_of(&key.owner), key.clone()).await;
         for (invariant, what) in differences(&archived, &acknowledged, &received) {
             oracle.fault(invariant, &format!("archive of {}: {what}", key.owner));
         }
     }
+}
+
+/// The messages of an archive, oldest first.
+pub async fn read(store: &Store, key: Key) -> Vec<SentMessage> {
+    store.log(key).await.iter().filter_map(|xml| written(xml)).collect()
 }
 
 fn written(xml: &[u8]) -> Option<SentMessage> {

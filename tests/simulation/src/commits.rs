@@ -4,6 +4,8 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use tokio::time::Instant;
+
 use crate::network::HostId;
 
 /// The commits of all nodes. A handle.
@@ -13,6 +15,8 @@ pub struct Commits(Arc<Mutex<CommitsState>>);
 #[derive(Default)]
 struct CommitsState {
     last: BTreeMap<(&'static str, String), LastCommits>,
+    /// The first and the last commit for each address.
+    periods: BTreeMap<String, (Instant, Instant)>,
     faults: Vec<String>,
 }
 
@@ -34,6 +38,8 @@ impl Commits {
     /// Notes that a node commits for an address, with the epoch of its view.
     pub fn note(&self, kind: &'static str, address: &str, by: HostId, epoch: u64) {
         let mut known = self.known();
+        let now = Instant::now();
+        known.periods.entry(address.to_owned()).or_insert((now, now)).1 = now;
         let last = known.last.entry((kind, address.to_owned())).or_default();
         if epoch > last.epoch {
             *last = LastCommits { epoch, by: vec![by] };
@@ -46,6 +52,11 @@ impl Commits {
             );
             known.faults.push(fault);
         }
+    }
+
+    /// The first and the last commit for an address.
+    pub fn period(&self, address: &str) -> Option<(Instant, Instant)> {
+        self.known().periods.get(address).copied()
     }
 
     /// Forgets the commits, because epochs start again from an older view. Violations stay.

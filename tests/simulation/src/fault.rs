@@ -128,7 +128,8 @@ pub fn pair(nodes: usize, rng: &mut Rng) -> Vec<ScheduledFault> {
     vec![act(at, change), act(about_then, fault.expect("there are others"))]
 }
 
-fn fault(nodes: usize, rng: &mut Rng) -> Fault {
+/// A random fault of a cluster with at least two nodes.
+pub fn fault(nodes: usize, rng: &mut Rng) -> Fault {
     let one = rng.below(nodes);
     let other = (one + 1 + rng.below(nodes - 1)) % nodes;
     match rng.below(24) {

@@ -46,30 +46,27 @@ pub enum Invariant {
     NothingUnderWay,
     /// Without another fault, a node stops in order within its time limit.
     LeavesInTime,
+    /// Logins, chats and rooms within a site are not delayed by its links. No acknowledgement waits for another site.
+    LocalService,
+    /// Without faults, the body of a message crosses each link at most once in each direction.
+    OneCrossing,
+    /// A conversation within a site appears on no link, and in no store of another site.
+    Residency,
+    /// At most one site runs an address. Of concurrent creations of one name, at most one succeeds.
+    OneHome,
+    /// After all faults, backlogs and moves end. Within a minute, home registries, presence and occupant lists are right.
+    SitesConverge,
+    /// No cut or move changes a subscription, an affiliation or an archive id, or invalidates a token.
+    DataUnchanged,
+    /// A recovered site has everything that its standby had, and its peers refuse the old site.
+    Recovery,
+    /// The memory of a node does not grow with the length of a cut.
+    BoundedMemory,
+    /// A fault of one site delays no traffic between the other sites.
+    Independence,
 }
 
 impl Invariant {
-    /// All of them.
-    pub const ALL: [Self; 17] = [
-        Self::Kept,
-        Self::NotRefused,
-        Self::NotDoubled,
-        Self::PairOrder,
-        Self::Stored,
-        Self::Archived,
-        Self::RoomOrder,
-        Self::ExactCount,
-        Self::SessionSurvives,
-        Self::RoomSurvives,
-        Self::OneWriter,
-        Self::OneOwner,
-        Self::Membership,
-        Self::ViewConverges,
-        Self::ServiceReturns,
-        Self::NothingUnderWay,
-        Self::LeavesInTime,
-    ];
-
     /// When the invariant must hold. Violations under other faults are only counted.
     pub fn demand(self) -> FaultTolerance {
         match self {
@@ -81,6 +78,9 @@ impl Invariant {
             Self::ExactCount => FaultTolerance::Always,
             Self::Membership | Self::ViewConverges | Self::ServiceReturns => FaultTolerance::Always,
             Self::NothingUnderWay | Self::LeavesInTime => FaultTolerance::Always,
+            Self::LocalService | Self::OneCrossing | Self::Residency => FaultTolerance::Always,
+            Self::OneHome | Self::SitesConverge | Self::DataUnchanged => FaultTolerance::Always,
+            Self::Recovery | Self::BoundedMemory | Self::Independence => FaultTolerance::Always,
         }
     }
 }

@@ -111,6 +111,12 @@ impl Network {
         Some(recording)
     }
 
+    /// The number of recorded bytes.
+    pub fn recorded_bytes(&self) -> usize {
+        let length = |recording: &Recording| recording.lock().unwrap_or_else(PoisonError::into_inner).len();
+        self.state().recordings.iter().flatten().map(|(_, _, recording)| length(recording)).sum()
+    }
+
     /// The bytes that the chosen writers have written to the chosen readers, one connection after the other.
     pub fn recorded(&self, is_chosen: impl Fn(HostId, HostId) -> bool) -> Vec<u8> {
         let mut bytes = vec![];

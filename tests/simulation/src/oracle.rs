@@ -31,7 +31,7 @@ type SessionKey = (usize, u32);
 /// The oracle of a history.
 pub struct Oracle {
     history: History,
-    store: Store,
+    stores: Vec<Store>,
     phase: Cell<Phase>,
     known: RefCell<OracleState>,
 }
@@ -52,20 +52,36 @@ struct OracleState {
     faults: Vec<(Invariant, String)>,
 }
 
-#[derive(Default)]
-struct Delivery {
+/// The progress of one message.
+#[derive(Clone, Default)]
+pub struct Delivery {
     /// When the message was sent last.
-    at: Option<Instant>,
-    acked: bool,
-    refused: bool,
-    /// The clients that have received it.
-    received: BTreeSet<usize>,
+    pub at: Option<Instant>,
+    /// The sender's session in which it was sent last.
+    pub session: u32,
+    /// When the sender got the acknowledgement.
+    pub acked: Option<Instant>,
+    /// Whether it came back as an error.
+    pub refused: bool,
+    /// The clients that have received it, each with the first time.
+    pub received: BTreeMap<usize, Instant>,
+}
+
+impl Delivery {
+    /// Whether the message was acknowledged and not refused.
+    pub fn is_accepted(&self) -> bool {
+        self.acked.is_some() && !self.refused
+    }
+
+    fn receive(&mut self, client: usize) {
+        self.received.entry(client).or_insert_with(Instant::now);
+    }
 }
 
 impl Oracle {
     /// An oracle without records.
-    pub fn new(history: History, store: Store) -> Self {
-        Self { history, store, phase: Cell::new(Phase::Talk), known: RefCell::default() }
+    pub fn new(history: History, stores: Vec<Store>) -> Self {
+        Self { history, stores, phase: Cell::new(Phase::Talk), known: RefCell::default() }
     }
 
     /// The present task of the clients.
@@ -121,7 +137,9 @@ impl Oracle {
     /// A message was sent, or sent again in another session.
     pub fn sent(&self, message: &Message, session: u32) {
         note!(self.history, "u{} sends {}", message.from, message.id(session));
-        self.known.borrow_mut().sent.entry(message.clone()).or_default().at = Some(Instant::now());
+        let mut known = self.known.borrow_mut();
+        let delivery = known.sent.entry(message.clone()).or_default();
+        (delivery.at, delivery.session) = (Some(Instant::now()), session);
     }
 
     /// The message must arrive.
@@ -132,7 +150,7 @@ impl Oracle {
     /// The server has acknowledged the message.
     pub fn acknowledged(&self, message: &Message, session: u32) {
         note!(self.history, "u{} is acknowledged {}", message.from, message.id(session));
-        self.known.borrow_mut().sent.entry(message.clone()).or_default().acked = true;
+        self.known.borrow_mut().sent.entry(message.clone()).or_default().acked = Some(Instant::now());
     }
 
     /// The message came back as an error. This is a violation if the sender had the right to send it.
@@ -146,7 +164,7 @@ impl Oracle {
 
     /// Whether the store has failed after the message was sent.
     fn has_store_failed_since(&self, message: &Message) -> bool {
-        self.store.failed_at() > self.known.borrow().sent.get(message).and_then(|delivery| delivery.at)
+        self.stores.iter().filter_map(Store::failed_at).max() > self.known.borrow().sent.get(message).and_then(|delivery| delivery.at)
     }
 
     /// A client has received a message from offline storage. Newer messages overtake it if it cannot be read, so its
@@ -157,7 +175,7 @@ impl Oracle {
             return self.received(client, session, message, of);
         }
         note!(self.history, "u{client} receives {} from the store", message.id(of));
-        self.known.borrow_mut().sent.entry(message.clone()).or_default().received.insert(client);
+        self.known.borrow_mut().sent.entry(message.clone()).or_default().receive(client);
     }
 
     /// A client has received a message, which its sender sent in session `of`.
@@ -167,7 +185,7 @@ impl Oracle {
         let (mut doubled, mut late) = (false, None);
         {
             let mut known = self.known.borrow_mut();
-            known.sent.entry(message.clone()).or_default().received.insert(client);
+            known.sent.entry(message.clone()).or_default().receive(client);
             if known.once.insert((key, message.clone(), of)) {
                 known.received.entry(key).or_default().push((message.clone(), of));
                 let line = (key, message.kind.clone(), message.from, message.to, of);
@@ -204,8 +222,18 @@ impl Oracle {
     /// The messages that were acknowledged and not refused.
     pub fn accepted(&self) -> Vec<Message> {
         let known = self.known.borrow();
-        let acknowledged = known.sent.iter().filter(|(_, delivery)| delivery.acked && !delivery.refused);
+        let acknowledged = known.sent.iter().filter(|(_, delivery)| delivery.is_accepted());
         acknowledged.map(|(message, _)| message.clone()).collect()
+    }
+
+    /// All messages that were sent.
+    pub fn deliveries(&self) -> BTreeMap<Message, Delivery> {
+        self.known.borrow().sent.clone()
+    }
+
+    /// The number of the last session of a client.
+    pub fn last_session(&self, client: usize) -> u32 {
+        self.known.borrow().sessions.get(&client).copied().unwrap_or_default()
     }
 
     /// The chat messages that each session of a client has received, in order.
@@ -258,13 +286,13 @@ impl OracleState {
         };
         receivers
             .into_iter()
-            .filter(|client| received.is_none_or(|received| !received.contains(client)))
+            .filter(|client| received.is_none_or(|received| !received.contains_key(client)))
             .collect()
     }
 
     fn judge_kept(&self, roles: &[Role], found: &mut Vec<(Invariant, String)>) {
         for (message, delivery) in
-            self.sent.iter().filter(|(_, delivery)| delivery.acked && !delivery.refused)
+            self.sent.iter().filter(|(_, delivery)| delivery.is_accepted())
         {
             let mut missing = self.missing(message, roles);
             if message.kind == Kind::Room {

@@ -257,7 +257,7 @@ pub(crate) fn account(address: &str) -> Write {
 
 async fn direct(scene: FaultTargets, script: Script, mut rng: Rng) -> Outcome {
     let FaultTargets { nodes, network, store, history } = scene.clone();
-    let oracle = Rc::new(Oracle::new(history.clone(), store.clone()));
+    let oracle = Rc::new(Oracle::new(history.clone(), vec![store.clone()]));
     let mut roles = match script.crowd {
         Some(count) => crowd(count),
         None => choose_roles(&mut rng),
@@ -302,21 +302,27 @@ async fn direct(scene: FaultTargets, script: Script, mut rng: Rng) -> Outcome {
     look_under_way(&scene, &oracle).await;
     sleep(settle.saturating_sub(REST)).await;
     sleepers.iter().for_each(|role| begin(role, &mut rng));
+    exchange_last_messages(&oracle, &roles).await;
+    let epoch = converged(&scene, &oracle);
+    oracle.judge(&roles);
+    archives::compare(|_| store.clone(), &roles, &oracle.accepted(), &oracle).await;
+    nodes.commits().faults().iter().for_each(|fault| oracle.fault(Invariant::OneOwner, fault));
+    store.faults().iter().for_each(|fault| oracle.fault(Invariant::OneWriter, fault));
+    let demanded = |invariant: Invariant, _: &str| borne || invariant.demand() == FaultTolerance::Always;
+    verdict(&oracle, demanded, epoch, &history)
+}
+
+/// Lets each client write to all its receivers, and waits for these messages.
+pub(crate) async fn exchange_last_messages(oracle: &Oracle, roles: &[Role]) {
     oracle.set_phase(Phase::Last);
     let last = Instant::now();
     // Each client sends its last messages within one and a half of its intervals.
     sleep(Duration::from_millis(roles.iter().map(|role| role.pace * 3 / 2).fold(2_000, u64::max))).await;
-    while !oracle.is_served(&roles) && last.elapsed() < SERVICE_TIME_MAX {
+    while !oracle.is_served(roles) && last.elapsed() < SERVICE_TIME_MAX {
         sleep(Duration::from_millis(200)).await;
     }
     // Late and repeated messages arrive now.
     sleep(Duration::from_secs(1)).await;
-    let epoch = converged(&scene, &oracle);
-    oracle.judge(&roles);
-    archives::compare(&scene.store, &roles, &oracle).await;
-    nodes.commits().faults().iter().for_each(|fault| oracle.fault(Invariant::OneOwner, fault));
-    store.faults().iter().for_each(|fault| oracle.fault(Invariant::OneWriter, fault));
-    verdict(&oracle, borne, epoch, &history)
 }
 
 async fn inject_faults(acts: Vec<ScheduledFault>, scene: &FaultTargets, rng: &mut Rng) {
@@ -330,7 +336,7 @@ async fn inject_faults(acts: Vec<ScheduledFault>, scene: &FaultTargets, rng: &mu
 }
 
 /// Removes all faults.
-fn heal(scene: &FaultTargets) {
+pub(crate) fn heal(scene: &FaultTargets) {
     note!(scene.history, "everything is healed");
     scene.network.heal();
     scene.store.heal();
@@ -344,7 +350,7 @@ fn heal(scene: &FaultTargets) {
 
 /// Checks that no delivery is in progress after a long time without messages. Pings continue during that time, so each
 /// node must be idle at one of several moments.
-async fn look_under_way(scene: &FaultTargets, oracle: &Oracle) {
+pub(crate) async fn look_under_way(scene: &FaultTargets, oracle: &Oracle) {
     let busy = |place: usize| {
         let status = scene.nodes.status(place)?;
         let (slots, owed) = (status.slots_arriving + status.slots_leaving, status.deliveries_unconfirmed);
@@ -359,7 +365,8 @@ async fn look_under_way(scene: &FaultTargets, oracle: &Oracle) {
     found.iter().for_each(|(_, what)| oracle.fault(Invariant::NothingUnderWay, what));
 }
 
-fn converged(scene: &FaultTargets, oracle: &Oracle) -> u64 {
+/// Checks that all nodes are ready in one view. Returns its epoch.
+pub(crate) fn converged(scene: &FaultTargets, oracle: &Oracle) -> u64 {
     let nodes = &scene.nodes;
     let all: Vec<_> = (0..nodes.count()).filter_map(|place| nodes.status(place)).collect();
     let epochs: Vec<u64> = all.iter().map(|status| status.epoch).collect();
@@ -375,13 +382,10 @@ fn converged(scene: &FaultTargets, oracle: &Oracle) -> u64 {
     epochs.into_iter().max().unwrap_or_default()
 }
 
-fn verdict(oracle: &Oracle, borne: bool, epoch: u64, history: &History) -> Outcome {
-    let demanded = |invariant: &Invariant| match invariant.demand() {
-        FaultTolerance::Always => true,
-        FaultTolerance::SingleFault => borne,
-    };
+/// Divides the violations into those of demanded invariants and the others.
+pub(crate) fn verdict(oracle: &Oracle, demanded: impl Fn(Invariant, &str) -> bool, epoch: u64, history: &History) -> Outcome {
     let (violations, tolerated): (Vec<_>, Vec<_>) =
-        oracle.faults().into_iter().partition(|(invariant, _)| demanded(invariant));
+        oracle.faults().into_iter().partition(|(invariant, what)| demanded(*invariant, what));
     let tolerated = tolerated.into_iter().map(|(invariant, _)| invariant).collect();
     Outcome { violations, tolerated, epoch, history: history.text(), sum: history.sum() }
 }

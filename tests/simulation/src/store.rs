@@ -42,6 +42,8 @@ struct Shared {
     views: Mutex<Vec<(u64, Vec<u8>)>>,
     /// The writers of each slot.
     writers: Commits,
+    /// The number of batches that nodes have written.
+    batches: AtomicUsize,
 }
 
 /// The content of a store at one moment, as a standby or a backup has it.
@@ -65,6 +67,7 @@ impl Default for Store {
             cut: Mutex::default(),
             views: Mutex::default(),
             writers: Commits::default(),
+            batches: AtomicUsize::new(0),
         }))
     }
 }
@@ -146,6 +149,11 @@ impl Store {
         found
     }
 
+    /// The register of views, without the connection of a node.
+    pub fn register(&self) -> &dyn ViewRegister {
+        &self.0.register
+    }
+
     /// Reads directly, like an administrator.
     pub async fn query(&self, query: Query) -> Reply {
         self.0.memory.query(query).await.expect("it is open")
@@ -165,6 +173,11 @@ impl Store {
         }
     }
 
+    /// The number of batches that nodes have written.
+    pub fn batches(&self) -> usize {
+        self.0.batches.load(Ordering::Relaxed)
+    }
+
     /// Violations by writers.
     pub fn faults(&self) -> Vec<String> {
         self.0.writers.faults()
@@ -176,6 +189,7 @@ impl Store {
 
     async fn write(&self, by: HostId, batch: Batch) -> Result<(), StoreError> {
         let fence = batch.fence;
+        self.0.batches.fetch_add(1, Ordering::Relaxed);
         let written = self.0.memory.write(batch).await;
         if let (Some(fence), Ok(())) = (fence, &written) {
             self.0.writers.note("slot", &fence.slot.to_string(), by, fence.epoch);

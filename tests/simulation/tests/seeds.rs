@@ -1,5 +1,5 @@
 //! Runs thousands of histories, each from a seed. `SEED=n` runs one history and prints it, `SEEDS=n` sets their number,
-//! `FIRST=n` the first seed.
+//! `FIRST=n` the first seed. `SITES=3` chooses the histories with sites.
 
 mod sites;
 
@@ -8,15 +8,27 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 
-use muster_simulation::{Invariant, aloud, play};
+use muster_simulation::{Invariant, Outcome, aloud};
 
 /// The default number of histories.
 const SEEDS: u64 = 2_000;
+/// The default number of histories with sites.
+const SEEDS_WITH_SITES: u64 = 100;
 /// The number of failed seeds whose histories are printed.
 const SHOWN_MAX: usize = 3;
 
 fn number(name: &str) -> Option<u64> {
     std::env::var(name).ok()?.parse().ok()
+}
+
+fn has_sites() -> bool {
+    let sites = number("SITES").unwrap_or(1);
+    assert!([1, 3].contains(&sites), "a history has 1 or 3 sites");
+    sites == 3
+}
+
+fn play(seed: u64, loud: bool) -> Outcome {
+    if has_sites() { muster_simulation::sites::play(seed, loud) } else { muster_simulation::play(seed, loud) }
 }
 
 /// A failed history: the seed, the violation, and the events.
@@ -41,7 +53,8 @@ fn every_history_keeps_the_promise() {
         assert!(outcome.violations.is_empty(), "seed {seed}: {:#?}", outcome.violations);
         return;
     }
-    let (first, count) = (number("FIRST").unwrap_or(0), number("SEEDS").unwrap_or(SEEDS));
+    let default = if has_sites() { SEEDS_WITH_SITES } else { SEEDS };
+    let (first, count) = (number("FIRST").unwrap_or(0), number("SEEDS").unwrap_or(default));
     let next = AtomicU64::new(first);
     let (failures, tolerated) = (Mutex::new(vec![]), Mutex::default());
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
@@ -77,7 +90,16 @@ fn every_history_keeps_the_promise() {
 
 #[test]
 fn the_same_seed_is_the_same_history() {
-    for seed in 0..20 {
+    repeats(0..20, muster_simulation::play);
+}
+
+#[test]
+fn the_same_seed_is_the_same_history_with_sites() {
+    repeats(7..9, muster_simulation::sites::play);
+}
+
+fn repeats(seeds: std::ops::Range<u64>, play: fn(u64, bool) -> Outcome) {
+    for seed in seeds {
         let (one, two) = (play(seed, false), play(seed, false));
         if one.sum != two.sum {
             let differs = one.history.lines().zip(two.history.lines()).find(|(one, two)| one != two);

@@ -66,7 +66,8 @@ impl Connection {
         Ok(connection)
     }
 
-    async fn header(&mut self) -> Result<(), DisconnectReason> {
+    /// Opens a stream, and reads its features.
+    pub async fn header(&mut self) -> Result<(), DisconnectReason> {
         self.send(&format!(
             "<?xml version='1.0'?><stream:stream to='{DOMAIN}' version='1.0' xmlns='jabber:client' xmlns:stream='http://etherx.jabber.org/streams'>"
         ))

@@ -10,6 +10,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::external::domain_of;
+use crate::fault::FaultTargets;
 use crate::invariant::Invariant;
 use crate::network::{HostId, Network};
 use crate::nodes::Nodes;
@@ -67,6 +68,8 @@ pub struct Client {
     said_last: bool,
     /// When the client leaves its node without a fault.
     roams: Option<Instant>,
+    /// Chooses the site for each connection.
+    locate: Option<Box<dyn FnMut() -> FaultTargets>>,
 }
 
 impl Client {
@@ -84,12 +87,21 @@ impl Client {
             again: VecDeque::new(),
             said_last: false,
             roams: None,
+            locate: None,
         }
+    }
+
+    /// The client chooses a site with this function before each connection.
+    pub fn among_sites(self, locate: impl FnMut() -> FaultTargets + 'static) -> Self {
+        Self { locate: Some(Box::new(locate)), ..self }
     }
 
     /// Runs until the history ends.
     pub async fn run(mut self) {
         loop {
+            if let Some(site) = self.locate.as_mut().map(|locate| locate()) {
+                (self.network, self.nodes) = (site.network, site.nodes);
+            }
             let node = self.nodes.choose(&mut self.rng);
             let why = match self.connect(node).await {
                 Ok(connection) => self.talk(connection, node).await,

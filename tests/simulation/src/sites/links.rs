@@ -87,6 +87,11 @@ impl Links {
         self.network.heal();
     }
 
+    /// The number of bytes that all sites have written.
+    pub fn bytes(&self) -> usize {
+        self.network.recorded_bytes()
+    }
+
     /// All bytes that one site has written to another, as text.
     pub fn written(&self, from: SiteId, to: SiteId) -> String {
         let sites = self.clusters().clone();

@@ -1,12 +1,19 @@
 //! Several sites. Each is a cluster with its own network, store and gossip, and a further network connects them.
 
+mod checks;
+mod colleagues;
+mod histories;
 pub(crate) mod links;
+mod operations;
+mod plan;
 mod user;
 mod world;
 
 pub use muster_proto::site::SiteId;
 
+pub use self::histories::{play, play_plan};
 pub use self::links::Links;
+pub use self::plan::{Plan, SiteAct, SiteFault};
 pub use self::user::User;
 pub use self::world::{Layout, World, simulate};
 pub use crate::client::connection::{DOMAIN, PASSWORD};

@@ -44,6 +44,8 @@ pub struct Layout {
     pub configure: fn(SiteId, &mut Options),
     /// Changes the table of sites before a site stores it. `None`: the cluster is no site.
     pub table: fn(SiteTable) -> Option<SiteTable>,
+    /// Nodes have two versions, and each changes its version with a restart.
+    pub two_versions: bool,
     /// Events are printed as they happen. The variable `LOG` also switches this on, and prints the log of the nodes.
     pub loud: bool,
 }
@@ -57,6 +59,7 @@ impl Default for Layout {
             clocks_ahead: [Duration::ZERO; 3],
             configure: |_, _| {},
             table: Some,
+            two_versions: false,
             loud: false,
         }
     }
@@ -127,7 +130,7 @@ impl World {
             limits: Limits::default(),
             storage: storage::Config::default(),
             owners: count,
-            two_versions: false,
+            two_versions: self.layout.two_versions,
             uplink: Some(self.links.attach(site)),
             clock_ahead: self.layout.clocks_ahead[usize::from(site.0)],
         };

@@ -10,6 +10,7 @@ mod invariants;
 mod logs;
 mod moves;
 mod shared;
+mod steps;
 
 use std::time::Duration;
 
