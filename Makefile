@@ -211,7 +211,8 @@ test-integration: quick needs-ldap needs-redis needs-postgres needs-pebble
 
 .PHONY: test-simulation
 test-simulation: needs web
-	FIRST=100 SEEDS=900 nice -n 19 $(TEST) --profile dev --test seeds every_history
+	FIRST=100 SEEDS=700 nice -n 19 $(TEST) --profile dev --test seeds every_history
+	SITES=3 SEEDS=30 nice -n 19 $(TEST) --profile dev --test seeds every_history
 	nice -n 19 $(TEST) --profile dev $(FOR_TESTS) --test broken --test upgrades
 
 EACH_ONCE := --seed 1 --minutes 0.01 --factor 0.4
@@ -346,9 +347,13 @@ test-gajim-directory: needs-ldap $(if $(MUSTER),,quick) ## Gajim shows a new col
 
 # In thousands, or one of them aloud with what its nodes log.
 .PHONY: simulate
-simulate: needs web ## Play SEEDS (2000) histories of a whole cluster from FIRST (0), or replay one: SEED=n
+simulate: needs web ## Play SEEDS (2000) histories of a whole cluster from FIRST (0), or replay one: SEED=n. SITES=3: histories of three sites
 	$(if $(SEED),SEED=$(SEED)) $(if $(SEEDS),SEEDS=$(SEEDS)) $(if $(FIRST),FIRST=$(FIRST)) \
-	  $(TEST) --profile dev --test seeds every_history -- --nocapture
+	  $(if $(SITES),SITES=$(SITES)) $(TEST) --profile dev --test seeds every_history -- --nocapture
+
+.PHONY: test-site-steps
+test-site-steps: needs web ## Kill each simulated node and site at every step of a delivery, a grant and a move
+	STEPS=all $(TEST) --profile dev --test seeds sites::steps
 
 .PHONY: fuzz
 fuzz: needs web ## Try random words for SECONDS (60) for each kind

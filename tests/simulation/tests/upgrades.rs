@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use muster_simulation::{Fault, ScheduledFault, Script, play_script};
+use muster_simulation::{Fault, ScheduledFault, Script, play_script, sites};
 
 /// The number of random histories.
 const SEEDS: u64 = 100;
@@ -39,4 +39,19 @@ fn a_cluster_is_upgraded_and_downgraded_under_load() {
 #[test]
 fn invariants_hold_with_two_versions_and_faults() {
     (0..SEEDS).for_each(|seed| holds(seed, Script { paired: seed % 2 == 0, ..Script::default() }));
+}
+
+/// One site after the other replaces its nodes by the other version. The single node of the last site stays.
+#[test]
+fn sites_are_upgraded_one_at_a_time() {
+    for seed in 0..3 {
+        let roll = |site, seconds| sites::SiteAct {
+            at: Duration::from_secs(seconds),
+            lasts: Duration::from_secs(1),
+            fault: sites::SiteFault::Inside(site, Fault::Roll),
+        };
+        let acts = vec![roll(sites::MANTUA, 1), roll(sites::VERONA, 10)];
+        let outcome = sites::play_plan(seed, sites::Plan { acts, two_versions: true, ..Default::default() }, false);
+        assert!(outcome.violations.is_empty(), "seed {seed}: {}\n{:#?}", outcome.history, outcome.violations);
+    }
 }
