@@ -60,8 +60,6 @@ pub enum Invariant {
     DataUnchanged,
     /// A recovered site has everything that its standby had, and its peers refuse the old site.
     Recovery,
-    /// The memory of a node does not grow with the length of a cut.
-    BoundedMemory,
     /// A fault of one site delays no traffic between the other sites.
     Independence,
 }
@@ -80,7 +78,7 @@ impl Invariant {
             Self::NothingUnderWay | Self::LeavesInTime => FaultTolerance::Always,
             Self::LocalService | Self::OneCrossing | Self::Residency => FaultTolerance::Always,
             Self::OneHome | Self::SitesConverge | Self::DataUnchanged => FaultTolerance::Always,
-            Self::Recovery | Self::BoundedMemory | Self::Independence => FaultTolerance::Always,
+            Self::Recovery | Self::Independence => FaultTolerance::Always,
         }
     }
 }

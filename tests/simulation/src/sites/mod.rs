@@ -4,6 +4,7 @@ mod checks;
 mod colleagues;
 mod histories;
 pub(crate) mod links;
+mod memory;
 mod operations;
 mod plan;
 mod user;
@@ -13,6 +14,7 @@ pub use muster_proto::site::SiteId;
 
 pub use self::histories::{play, play_plan};
 pub use self::links::Links;
+pub use self::memory::{memory_growth_during_a_cut, run_alone};
 pub use self::plan::{Plan, SiteAct, SiteFault};
 pub use self::user::User;
 pub use self::world::{Layout, World, simulate};

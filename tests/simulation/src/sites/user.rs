@@ -19,6 +19,8 @@ use crate::parser::Element;
 const EXPECT_TIME_MAX: Duration = Duration::from_secs(90);
 /// The interval at which a silent client sends a space, so that the server keeps its connection.
 const KEEPALIVE: Duration = Duration::from_secs(20);
+/// The history has this much of each stanza.
+const NOTED_CHARS_MAX: usize = 1_000;
 
 /// A connected client. It does not resume its session. Dropping it ends its stream.
 pub struct User {
@@ -194,7 +196,7 @@ async fn exchange(
             element = connection.receive() => element?,
             xml = queue.recv() => {
                 let Some(xml) = xml else { return connection.send("</stream:stream>").await };
-                note!(history, "{label} sends {xml}");
+                note!(history, "{label} sends {xml:.NOTED_CHARS_MAX$}");
                 connection.send(&xml).await?;
                 continue;
             }
@@ -208,7 +210,7 @@ async fn exchange(
             "r" => connection.send(&format!("<a xmlns='urn:xmpp:sm:3' h='{stanzas}'/>")).await?,
             "a" => input.acknowledged.set(element.attr("h").and_then(|h| h.parse().ok()).unwrap_or_default()),
             _ => {
-                note!(history, "{label} receives {}", element.xml);
+                note!(history, "{label} receives {:.NOTED_CHARS_MAX$}", element.xml);
                 input.elements.borrow_mut().push(element);
                 input.changed.notify_waiters();
                 if !input.read_pause.get().is_zero() {

@@ -25,3 +25,11 @@ fn a_cut_off_site_serves_its_users_also_after_a_restart() {
         assert!(!world.links.written(MANTUA, VERONA).contains("-letter"));
     });
 }
+
+#[test]
+fn memory_does_not_grow_during_a_cut_of_two_days() {
+    run_alone("sites::invariants::memory_does_not_grow_during_a_cut_of_two_days", || {
+        let growth = memory_growth_during_a_cut();
+        assert!(growth < 0.25, "{growth}");
+    });
+}
