@@ -349,7 +349,7 @@ test-gajim-directory: needs-ldap $(if $(MUSTER),,quick) ## Gajim shows a new col
 .PHONY: simulate
 simulate: needs web ## Play SEEDS (2000) histories of a whole cluster from FIRST (0), or replay one: SEED=n. SITES=3: histories of three sites
 	$(if $(SEED),SEED=$(SEED)) $(if $(SEEDS),SEEDS=$(SEEDS)) $(if $(FIRST),FIRST=$(FIRST)) \
-	  $(if $(SITES),SITES=$(SITES)) $(TEST) --profile dev --test seeds every_history -- --nocapture
+	  SITES=$(SITES) $(TEST) --profile dev --test seeds every_history -- --nocapture
 
 .PHONY: test-site-steps
 test-site-steps: needs web ## Kill each simulated node and site at every step of a delivery, a grant and a move

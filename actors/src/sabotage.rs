@@ -25,6 +25,20 @@ pub const SITE_DEDUP_OFF: &str = "site-dedup-off";
 pub const SITE_ACK_BEFORE_WRITE: &str = "site-ack-before-write";
 /// A stanza for many receivers at another site crosses the link once for each of them.
 pub const SITE_CROSSES_TWICE: &str = "site-crosses-twice";
+/// A stanza for a site whose link is down is not acknowledged.
+pub const SITE_ACK_WAITS: &str = "site-ack-waits";
+/// A site sends the stanzas for all other sites to the primary site.
+pub const SITE_SENDS_TO_PRIMARY: &str = "site-sends-to-primary";
+/// Presence and occupant lists are not repaired after a cut.
+pub const SITE_NO_REPAIR: &str = "site-no-repair";
+/// A move does not copy the login tokens of an account.
+pub const SITE_MOVE_LOSES_TOKENS: &str = "site-move-loses-tokens";
+/// Sites accept a site that was recovered elsewhere, and that site does not stop.
+pub const SITE_ANY_GENERATION: &str = "site-any-generation";
+/// An outbox keeps all unsent entries in memory.
+pub const SITE_BACKLOG_IN_MEMORY: &str = "site-backlog-in-memory";
+/// No outbox sends while any link is down.
+pub const SITE_LINKS_WAIT_TOGETHER: &str = "site-links-wait-together";
 
 /// Ends the process if [`POISON`] is on and the input is marked for this entity.
 pub(crate) fn abort_if_marked(kind: &str, input: &Input) {

@@ -51,7 +51,7 @@ impl GuardedStream {
             peer.is_some_and(|site| site.generation <= self.generation && site.certificate <= self.serial)
                 && table.stop_reason().is_none()
         });
-        match is_current {
+        match is_current || crate::sabotage::is_on(crate::sabotage::SITE_ANY_GENERATION) {
             true => Ok(Pin::new(&mut self.stream)),
             false => {
                 Err(io::Error::other("one of the sites was recovered, was removed or has a new certificate"))

@@ -24,7 +24,7 @@ use super::tls::{JOIN_TIME_MAX, PeerCertificate, SecuredStream, SiteJoinRequest}
 use crate::context::NodeContext;
 use crate::overload::KeyedSemaphore;
 use crate::system::System;
-use crate::{lock, network};
+use crate::{lock, network, sabotage};
 
 /// The maximum size of a greeting. The largest table of sites fits.
 pub(super) const GREETING_BYTES_MAX: usize = 512 * 1024;
@@ -145,6 +145,9 @@ impl NodeContext {
         dialled: Option<SiteId>,
     ) -> Result<(), ConnectError> {
         let certificate = if let PeerCertificate::Valid(valid) = certificate { Some(valid) } else { None };
+        if sabotage::is_on(sabotage::SITE_ANY_GENERATION) {
+            return Ok(self.merge_site_table(&theirs.table).await.map_err(io::Error::other)?);
+        }
         let ours = self.greeting()?;
         ours.table.authenticate(&theirs.table, certificate, dialled)?;
         self.merge_site_table(&theirs.table).await.map_err(io::Error::other)?;

@@ -24,8 +24,8 @@ use super::logs::{LogId, outbox_slot};
 use super::routing::outbox_call;
 use crate::context::{NodeContext, now};
 use crate::kinds::EntityKind;
-use crate::lock;
 use crate::replication::completion::DeliveryContext;
+use crate::{lock, sabotage};
 
 /// The bytes of written entries that wait in memory for the connection.
 const RECENT_BYTES_MAX: usize = 1 << 20;
@@ -75,7 +75,8 @@ impl FeedState {
     fn push(&mut self, previous: u64, number: u64, entry: Vec<u8>) {
         self.recent_bytes += entry.len();
         self.recent.push_back((previous, number, entry));
-        while self.recent_bytes > RECENT_BYTES_MAX && self.pop().is_some() {}
+        let is_bounded = !sabotage::is_on(sabotage::SITE_BACKLOG_IN_MEMORY);
+        while is_bounded && self.recent_bytes > RECENT_BYTES_MAX && self.pop().is_some() {}
     }
 
     fn pop(&mut self) -> Option<(u64, Vec<u8>)> {
@@ -277,6 +278,11 @@ impl OutboxTask {
         }
     }
 
+    fn is_any_link_down(&self) -> bool {
+        let sites = &self.context.options.sites;
+        sites.table().is_some_and(|table| table.peers().any(|(site, _)| sites.is_down(site)))
+    }
+
     async fn send_entries(
         &self,
         mut writer: impl AsyncWrite + Unpin,
@@ -303,6 +309,9 @@ impl OutboxTask {
                     write_frame(&mut writer, &header(0).encode(&[])).await?;
                 }
                 continue;
+            }
+            while sabotage::is_on(sabotage::SITE_LINKS_WAIT_TOGETHER) && self.is_any_link_down() {
+                sleep(CHECK_INTERVAL).await;
             }
             let (producer, count) = batch_of(&entries, &self.feed.status());
             let batch: Entries = entries.drain(..count).collect();

@@ -9,7 +9,7 @@ use muster_proto::session::{Input, Order};
 use muster_proto::site::entry::{CONTENT_BYTES_MAX, Class, Content, Refusal};
 use muster_proto::site::outbox::{self, Append, Outbox};
 use muster_proto::site::{Location, Partition, SiteId};
-use muster_proto::stanza::Stanza;
+use muster_proto::stanza::{Kind, MessageType, Stanza};
 
 use super::log_metrics;
 use crate::context::NodeContext;
@@ -32,7 +32,14 @@ impl NodeContext {
         content: Content,
         delivery: DeliveryContext,
     ) {
+        let is_diverted =
+            sabotage::is_on(sabotage::SITE_SENDS_TO_PRIMARY) && !self.options.sites.is_primary();
         match (location, content) {
+            (Location::At(_), Content::Stanza(stanza))
+                if is_diverted && stanza.kind == Kind::Message(MessageType::Chat) =>
+            {
+                self.send_to_site(SiteId::PRIMARY, Content::Stanza(stanza), delivery);
+            }
             (Location::At(site), content) => self.send_to_site(site, content, delivery),
             (_, content) => match content.receivers() {
                 [receiver] => self.hold_for_move(&receiver.to_bare(), content, delivery),
@@ -141,6 +148,9 @@ impl NodeContext {
 
     /// As [`NodeContext::append`], but the entry passes those that wait for another attempt.
     pub(super) fn pass_to_outbox(self: &Arc<Self>, append: Append, delivery: DeliveryContext) {
+        if sabotage::is_on(sabotage::SITE_ACK_WAITS) && self.options.sites.is_down(append.site) {
+            std::mem::forget(delivery.completion.clone());
+        }
         let address = outbox::address(append.site, append.partition);
         self.call(Outbox::ID, &address, outbox_call(outbox::Input::Append(append), delivery));
     }

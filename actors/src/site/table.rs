@@ -137,7 +137,9 @@ impl NodeContext {
             table
         };
         let next = merged(SiteTable::clone(&ours));
-        if next == *ours {
+        let stays =
+            crate::sabotage::is_on(crate::sabotage::SITE_ANY_GENERATION) && next.stop_reason().is_some();
+        if next == *ours || stays {
             return Ok(());
         }
         let stored =

@@ -17,7 +17,12 @@ pub type SentMessage = (Message, u32);
 
 /// Reads the archive of each address from its store, and reports differences to the oracle. The accepted messages must be
 /// there.
-pub async fn compare(store_of: impl Fn(&str) -> Store, roles: &[Role], accepted: &[Message], oracle: &Oracle) {
+pub async fn compare(
+    store_of: impl Fn(&str) -> Store,
+    roles: &[Role],
+    accepted: &[Message],
+    oracle: &Oracle,
+) {
     let accounts = roles.iter().map(|role| (Kind::Chat, role.number));
     for (kind, number) in accounts.chain([(Kind::Room, PERSISTENT_ROOM)]) {
         let (key, received) = match kind {

@@ -164,7 +164,8 @@ impl Oracle {
 
     /// Whether the store has failed after the message was sent.
     fn has_store_failed_since(&self, message: &Message) -> bool {
-        self.stores.iter().filter_map(Store::failed_at).max() > self.known.borrow().sent.get(message).and_then(|delivery| delivery.at)
+        self.stores.iter().filter_map(Store::failed_at).max()
+            > self.known.borrow().sent.get(message).and_then(|delivery| delivery.at)
     }
 
     /// A client has received a message from offline storage. Newer messages overtake it if it cannot be read, so its
@@ -291,9 +292,7 @@ impl OracleState {
     }
 
     fn judge_kept(&self, roles: &[Role], found: &mut Vec<(Invariant, String)>) {
-        for (message, delivery) in
-            self.sent.iter().filter(|(_, delivery)| delivery.is_accepted())
-        {
+        for (message, delivery) in self.sent.iter().filter(|(_, delivery)| delivery.is_accepted()) {
             let mut missing = self.missing(message, roles);
             if message.kind == Kind::Room {
                 // A client that entered later does not receive the message.

@@ -383,7 +383,12 @@ pub(crate) fn converged(scene: &FaultTargets, oracle: &Oracle) -> u64 {
 }
 
 /// Divides the violations into those of demanded invariants and the others.
-pub(crate) fn verdict(oracle: &Oracle, demanded: impl Fn(Invariant, &str) -> bool, epoch: u64, history: &History) -> Outcome {
+pub(crate) fn verdict(
+    oracle: &Oracle,
+    demanded: impl Fn(Invariant, &str) -> bool,
+    epoch: u64,
+    history: &History,
+) -> Outcome {
     let (violations, tolerated): (Vec<_>, Vec<_>) =
         oracle.faults().into_iter().partition(|(invariant, what)| demanded(*invariant, what));
     let tolerated = tolerated.into_iter().map(|(invariant, _)| invariant).collect();

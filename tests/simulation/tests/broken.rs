@@ -58,13 +58,19 @@ fn is_caught_among_sites(broken: &'static str, by: Invariant, lasts: u64, fault:
     sabotage::enable(broken);
     let act = |fault| SiteAct { at: Duration::from_secs(1), lasts: Duration::from_secs(lasts), fault };
     let plan = Plan { acts: fault.into_iter().map(act).collect(), ..Plan::default() };
-    let is_caught = |seed| sites::play_plan(seed, plan.clone(), false).violations.iter().any(|(it, _)| *it == by);
+    let is_caught =
+        |seed| sites::play_plan(seed, plan.clone(), false).violations.iter().any(|(it, _)| *it == by);
     assert!((0..SEEDS).any(is_caught), "{broken} is not noticed in {SEEDS} histories");
 }
 
 #[test]
 fn an_acknowledgement_that_waits_for_another_site_is_found() {
-    is_caught_among_sites(sabotage::SITE_ACK_WAITS, Invariant::LocalService, 25, Some(SiteFault::CutOff(PADUA)));
+    is_caught_among_sites(
+        sabotage::SITE_ACK_WAITS,
+        Invariant::LocalService,
+        25,
+        Some(SiteFault::CutOff(PADUA)),
+    );
 }
 
 #[test]
@@ -96,7 +102,12 @@ fn a_name_that_is_granted_twice_is_found() {
 
 #[test]
 fn presence_that_is_not_repaired_after_a_cut_is_found() {
-    is_caught_among_sites(sabotage::SITE_NO_REPAIR, Invariant::SitesConverge, 25, Some(SiteFault::CutOff(PADUA)));
+    is_caught_among_sites(
+        sabotage::SITE_NO_REPAIR,
+        Invariant::SitesConverge,
+        25,
+        Some(SiteFault::CutOff(PADUA)),
+    );
 }
 
 #[test]

@@ -51,7 +51,8 @@ fn sites_are_upgraded_one_at_a_time() {
             fault: sites::SiteFault::Inside(site, Fault::Roll),
         };
         let acts = vec![roll(sites::MANTUA, 1), roll(sites::VERONA, 10)];
-        let outcome = sites::play_plan(seed, sites::Plan { acts, two_versions: true, ..Default::default() }, false);
+        let outcome =
+            sites::play_plan(seed, sites::Plan { acts, two_versions: true, ..Default::default() }, false);
         assert!(outcome.violations.is_empty(), "seed {seed}: {}\n{:#?}", outcome.history, outcome.violations);
     }
 }

@@ -61,10 +61,16 @@ impl StoredData {
         for site in SITES {
             let here: Vec<_> = owners.iter().filter(|owner| world.home(owner) == Some(site)).collect();
             world.site(site).store.scan(|record| {
-                let is_checked = [AFFILIATIONS, ARCHIVE, CREDENTIALS, HISTORY, ROSTER, TOKENS].contains(&record.collection);
+                let is_checked = [AFFILIATIONS, ARCHIVE, CREDENTIALS, HISTORY, ROSTER, TOKENS]
+                    .contains(&record.collection);
                 if is_checked && here.iter().any(|owner| *owner == record.owner) {
                     let position = format!("{:?}", record.position);
-                    records.insert((record.collection.into(), record.owner.into(), position, record.value.into()));
+                    records.insert((
+                        record.collection.into(),
+                        record.owner.into(),
+                        position,
+                        record.value.into(),
+                    ));
                 }
             });
         }
@@ -117,7 +123,8 @@ impl Checks {
             let Some(to) = self.receiving_site(&message).filter(|_| !delivery.refused) else { continue };
             let is_late = |at: Option<Instant>| at.unwrap_or_else(Instant::now) > sent + DELAY_MAX;
             if self.plan.is_healthy(from) && is_late(delivery.acked) {
-                self.oracle.fault(Invariant::LocalService, &format!("{} is acknowledged late", message.id(0)));
+                self.oracle
+                    .fault(Invariant::LocalService, &format!("{} is acknowledged late", message.id(0)));
             }
             let arrival = match message.kind {
                 Kind::Chat if self.roles[message.to].peers.is_empty() => continue,
@@ -158,7 +165,11 @@ impl Checks {
                 if let Some(before) = last.insert(sender, message.number).filter(|it| *it >= message.number) {
                     let what = format!("archive of {}: {} follows {before}", key.owner, message.id(session));
                     // A recovered site repeats no message that its archives have.
-                    let invariant = if self.plan.recovered().is_some() { Invariant::Recovery } else { Invariant::Archived };
+                    let invariant = if self.plan.recovered().is_some() {
+                        Invariant::Recovery
+                    } else {
+                        Invariant::Archived
+                    };
                     self.oracle.fault(invariant, &what);
                 }
             }
@@ -173,7 +184,8 @@ impl Checks {
         for (from, to) in SITES.into_iter().flat_map(|from| others(from).map(move |to| (from, to))) {
             let (text, mut seen) = (self.world.links.written(from, to), BTreeSet::new());
             for (message, session) in bodies(&text).filter(|body| !seen.insert(body.clone())) {
-                let what = format!("{} crosses twice from {} to {}", message.id(session), name(from), name(to));
+                let what =
+                    format!("{} crosses twice from {} to {}", message.id(session), name(from), name(to));
                 self.oracle.fault(Invariant::OneCrossing, &what);
             }
             if seen.is_empty() {
@@ -189,7 +201,10 @@ impl Checks {
                 let users = [message.from, message.to];
                 let is_foreign = |site: &SiteId| users.iter().all(|user| HOMES[*user] != *site);
                 if users.iter().all(|user| self.plan.is_resident(*user)) && sites.iter().any(is_foreign) {
-                    self.oracle.fault(Invariant::Residency, &format!("{} is in {place} {sites:?}", message.id(session)));
+                    self.oracle.fault(
+                        Invariant::Residency,
+                        &format!("{} is in {place} {sites:?}", message.id(session)),
+                    );
                 }
             }
         };
@@ -197,7 +212,8 @@ impl Checks {
             let mut stored = String::new();
             self.world.site(site).store.scan(|record| stored += &String::from_utf8_lossy(record.value));
             check(&stored, &[site], "the store of");
-            others(site).for_each(|to| check(&self.world.links.written(site, to), &[site, to], "the link of"));
+            others(site)
+                .for_each(|to| check(&self.world.links.written(site, to), &[site, to], "the link of"));
         }
     }
 
@@ -231,8 +247,12 @@ impl Checks {
     fn different_records(&self) -> Vec<String> {
         let twins = ["twin", "mantua-twin", "padua-twin"].map(account);
         let differs = |address: String| {
-            let records: Vec<_> = SITES.into_iter().flat_map(|site| self.world.records(site, &address)).collect();
-            records.windows(2).any(|two| two[0] != two[1]).then(|| format!("{address} has the records {records:?}"))
+            let records: Vec<_> =
+                SITES.into_iter().flat_map(|site| self.world.records(site, &address)).collect();
+            records
+                .windows(2)
+                .any(|two| two[0] != two[1])
+                .then(|| format!("{address} has the records {records:?}"))
         };
         self.addresses().chain(twins).chain([room(CONTESTED_ROOM)]).filter_map(differs).collect()
     }
@@ -241,7 +261,9 @@ impl Checks {
     pub async fn sites_converge(&self, colleagues: &Colleagues) {
         for site in SITES {
             let nodes = self.world.site(site).nodes;
-            self.world.until(BACKLOG_TIME_MAX, || (0..nodes.count()).all(|place| nodes.is_ready(place))).await;
+            self.world
+                .until(BACKLOG_TIME_MAX, || (0..nodes.count()).all(|place| nodes.is_ready(place)))
+                .await;
         }
         if !self.world.wait_for_empty_backlogs(BACKLOG_TIME_MAX).await {
             self.oracle.fault(Invariant::SitesConverge, "a backlog does not end");
@@ -255,7 +277,9 @@ impl Checks {
 
     /// Invariants 6 and 7: subscriptions, affiliations, archive ids and tokens from before a fault are at the present home.
     fn data_unchanged(&self) {
-        for (collection, owner, position, _) in self.data.0.borrow().difference(&StoredData::read(&self.world)) {
+        for (collection, owner, position, _) in
+            self.data.0.borrow().difference(&StoredData::read(&self.world))
+        {
             let what = format!("{position} of {collection} of {owner} is changed or missing");
             self.oracle.fault(Invariant::DataUnchanged, &what);
         }

@@ -78,7 +78,13 @@ pub async fn prepare(world: &World, rng: &mut Rng) {
 impl Colleagues {
     /// Starts all clients.
     pub fn start(world: &World, oracle: &Rc<Oracle>, contest: Instant, has_new_friends: bool) -> Self {
-        let all = Self { world: world.clone(), oracle: oracle.clone(), views: Rc::default(), contest, has_new_friends };
+        let all = Self {
+            world: world.clone(),
+            oracle: oracle.clone(),
+            views: Rc::default(),
+            contest,
+            has_new_friends,
+        };
         for number in 0..HOMES.len() {
             tokio::task::spawn_local(all.clone().run(number, world.rng()));
         }
@@ -183,7 +189,8 @@ impl Colleagues {
         let online = || (0..HOMES.len()).filter_map(|number| Some((number, views.get(&nick(number))?)));
         for (number, view) in online() {
             let contacts = online().filter(|(other, _)| self.are_contacts(number, *other));
-            let truth: BTreeMap<_, _> = contacts.map(|(other, view)| (nick(other), view.status.clone())).collect();
+            let truth: BTreeMap<_, _> =
+                contacts.map(|(other, view)| (nick(other), view.status.clone())).collect();
             if view.contacts != truth {
                 found.push(format!("p{number} sees the contacts {:?}, not {truth:?}", view.contacts));
             }

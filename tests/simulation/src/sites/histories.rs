@@ -77,9 +77,12 @@ async fn request_token(world: &World, site: SiteId, user: &str) -> Result<(), Di
     let mut connection = Connection::dial(&world.site(site).network, 0, Port::Clients).await?;
     connection.header().await?;
     let plain = STANDARD.encode(format!("\0{user}\0{PASSWORD}"));
-    let request = "<user-agent id='phone'/><request-token xmlns='urn:xmpp:fast:0' mechanism='HT-SHA-256-NONE'/>";
+    let request =
+        "<user-agent id='phone'/><request-token xmlns='urn:xmpp:fast:0' mechanism='HT-SHA-256-NONE'/>";
     let start = "<authenticate xmlns='urn:xmpp:sasl:2' mechanism='PLAIN'>";
-    connection.send(&format!("{start}<initial-response>{plain}</initial-response>{request}</authenticate>")).await?;
+    connection
+        .send(&format!("{start}<initial-response>{plain}</initial-response>{request}</authenticate>"))
+        .await?;
     let success = connection.expect("success").await?;
     success.has("<token").then_some(()).ok_or(DisconnectReason(success.xml))
 }
@@ -92,11 +95,13 @@ impl Checks {
         awake.into_iter().for_each(|role| self.start_client(role));
         // A recovered site can forget a grant and a subscription, and a full outbox refuses a subscription.
         let contest = Instant::now() + WARM_UP + world.rng().millis(0, 5_000);
-        let colleagues = Colleagues::start(world, oracle, contest, !plan.small_outboxes && plan.recovered().is_none());
+        let colleagues =
+            Colleagues::start(world, oracle, contest, !plan.small_outboxes && plan.recovered().is_none());
         let creations = spawn_local(self.clone().create_one_name_everywhere(contest));
         sleep(WARM_UP).await;
         self.data.remember(&self.world);
-        let acts: Vec<_> = plan.acts.iter().map(|act| spawn_local(self.clone().perform(act.clone()))).collect();
+        let acts: Vec<_> =
+            plan.acts.iter().map(|act| spawn_local(self.clone().perform(act.clone()))).collect();
         sleep(Duration::from_secs(6)).await;
         for task in acts {
             task.await.expect("faults do not panic");
@@ -137,10 +142,13 @@ impl Checks {
     /// A client connects at the present home of its account. A traveller connects anywhere.
     fn start_client(&self, role: &Role) {
         let (world, mut rng) = (self.world.clone(), self.world.rng());
-        let (address, travels) = (account(&format!("u{}", role.number)), self.plan.traveller == Some(role.number));
+        let (address, travels) =
+            (account(&format!("u{}", role.number)), self.plan.traveller == Some(role.number));
         let first = world.site(HOMES[role.number]);
         let client = Client::new(role.clone(), rng.fork(), first.network, first.nodes, self.oracle.clone());
-        let locate = move || world.site(if travels { *rng.pick(&SITES) } else { world.home(&address).unwrap_or(VERONA) });
+        let locate = move || {
+            world.site(if travels { *rng.pick(&SITES) } else { world.home(&address).unwrap_or(VERONA) })
+        };
         spawn_local(client.among_sites(locate).run());
     }
 
@@ -219,7 +227,8 @@ impl Checks {
         }
         sleep(world.rng().millis(1_000, 20_000)).await;
         let old = world.recover(site, &standby).await;
-        let is_known = || others(site).all(|peer| world.generations(peer, site).iter().all(|known| *known > 0));
+        let is_known =
+            || others(site).all(|peer| world.generations(peer, site).iter().all(|known| *known > 0));
         if !world.until(RECOVERY_TIME_MAX, is_known).await {
             self.oracle.fault(Invariant::Recovery, "the peers do not learn the new generation");
         }
@@ -231,7 +240,8 @@ impl Checks {
         sleep(Duration::from_secs(1)).await;
         places.for_each(|place| old.nodes.kill(place, false));
         for peer in others(site).filter(|peer| !world.site(*peer).store.find(OLD_MESSAGE).is_empty()) {
-            self.oracle.fault(Invariant::Recovery, &format!("{} accepts a message of the old site", name(peer)));
+            self.oracle
+                .fault(Invariant::Recovery, &format!("{} accepts a message of the old site", name(peer)));
         }
     }
 }

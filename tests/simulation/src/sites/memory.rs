@@ -25,7 +25,8 @@ pub fn run_alone(name: &str, test: impl FnOnce()) {
         return test();
     }
     let mut command = Command::new(std::env::current_exe().expect("the test program exists"));
-    let output = command.args(["--exact", name]).env(IS_ALONE, "1").output().expect("the test program starts");
+    let output =
+        command.args(["--exact", name]).env(IS_ALONE, "1").output().expect("the test program starts");
     let text = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success() && text.contains(" 1 passed"), "{text}");
 }
@@ -43,7 +44,8 @@ fn memory_outside_stores(world: &World) -> f64 {
 async fn write(sender: &User, to: &str, numbers: std::ops::Range<usize>) {
     let padding = "x".repeat(BODY_BYTES);
     for number in numbers {
-        sender.send(&format!("<message to='{to}' type='chat' id='m{number}'><body>{padding}</body></message>"));
+        sender
+            .send(&format!("<message to='{to}' type='chat' id='m{number}'><body>{padding}</body></message>"));
         sleep(Duration::from_millis(30)).await;
     }
     sleep(Duration::from_secs(2)).await;

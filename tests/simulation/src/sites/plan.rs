@@ -126,7 +126,8 @@ impl Plan {
 
     /// Whether a site has no fault of its own.
     pub(super) fn is_healthy(&self, site: SiteId) -> bool {
-        !self.has(|fault| matches!(fault, SiteFault::Inside(at, _) | SiteFault::Recover(at, _) if *at == site))
+        !self
+            .has(|fault| matches!(fault, SiteFault::Inside(at, _) | SiteFault::Recover(at, _) if *at == site))
     }
 
     /// Whether two sites and their link have no faults. Both can be the same site.
@@ -144,7 +145,8 @@ impl Plan {
         let loses_room_traffic = self.small_outboxes;
         // A move ends the sessions of its account.
         let is_moved = |client: usize| {
-            self.moves(&account(&format!("u{client}"))) && what.split([' ', ':']).any(|word| word == format!("u{client}"))
+            self.moves(&account(&format!("u{client}")))
+                && what.split([' ', ':']).any(|word| word == format!("u{client}"))
         };
         match invariant {
             Invariant::SessionSurvives | Invariant::RoomSurvives if (0..HOMES.len()).any(is_moved) => false,
@@ -162,7 +164,9 @@ impl SiteFault {
         one != other
             && match *self {
                 Self::CutOff(site) | Self::CutOffForDays(site) => site == one || site == other,
-                Self::Cut(a, b) | Self::CutOneWay(a, b) | Self::Flap(a, b) => [(a, b), (b, a)].contains(&(one, other)),
+                Self::Cut(a, b) | Self::CutOneWay(a, b) | Self::Flap(a, b) => {
+                    [(a, b), (b, a)].contains(&(one, other))
+                }
                 Self::Inside(..) | Self::Recover(..) | Self::Move(..) => false,
             }
     }

@@ -84,7 +84,8 @@ impl Run {
 fn at_every_step(script: impl AsyncFn(Run) + Copy + 'static) {
     let steps = Rc::new(Cell::new(vec![]));
     let play = |death| {
-        let (layout, steps) = (Layout { delay: Duration::from_millis(5), ..Layout::default() }, steps.clone());
+        let (layout, steps) =
+            (Layout { delay: Duration::from_millis(5), ..Layout::default() }, steps.clone());
         simulate(layout, async move |world| script(Run { world, death, steps }).await);
     };
     play(None);
@@ -159,7 +160,10 @@ fn a_grant_survives_a_death_at_every_step() {
         assert!(first.into_iter().chain(second).filter(|it| *it).count() <= 1, "{first:?} {second:?}");
         let has_account = |site: &SiteId| {
             let mut has = false;
-            run.world.site(*site).store.scan(|it| has |= (it.collection, it.owner) == (collection::CREDENTIALS, &address));
+            run.world
+                .site(*site)
+                .store
+                .scan(|it| has |= (it.collection, it.owner) == (collection::CREDENTIALS, &address));
             has
         };
         let homes: Vec<_> = SITES.into_iter().filter(has_account).collect();
