@@ -23,8 +23,8 @@ use crate::admin_rpc::Request;
 use crate::context::{NodeContext, now};
 use crate::entity::Call;
 use crate::kinds::{EntityKind, KindId};
-use crate::lock;
 use crate::replication::completion::DeliveryContext;
+use crate::{lock, sabotage};
 
 /// The interval at which a node visits entities.
 const TICK: Duration = Duration::from_millis(100);
@@ -239,6 +239,9 @@ impl NodeContext {
     }
 
     fn add_repair(self: &Arc<Self>, site: SiteId, work: NodeWork) {
+        if sabotage::is_on(sabotage::SITE_NO_REPAIR) {
+            return;
+        }
         let mut state = lock(&self.site_repairs.0);
         let is_running = state.requested.contains_key(&site);
         state.requested.entry(site).or_default().merge(work);
