@@ -53,11 +53,13 @@ fn a_message_that_reaches_an_external_domain_twice_is_found() {
     assert!((0..SEEDS).any(is_caught));
 }
 
-/// Histories with sites and at most one fault, which lasts this number of seconds.
-fn is_caught_among_sites(broken: &'static str, by: Invariant, lasts: u64, fault: Option<SiteFault>) {
+fn act(at_seconds: u64, lasts_seconds: u64, fault: SiteFault) -> SiteAct {
+    SiteAct { at: Duration::from_secs(at_seconds), lasts: Duration::from_secs(lasts_seconds), fault }
+}
+
+fn is_caught_among_sites(broken: &'static str, by: Invariant, acts: &[SiteAct]) {
     sabotage::enable(broken);
-    let act = |fault| SiteAct { at: Duration::from_secs(1), lasts: Duration::from_secs(lasts), fault };
-    let plan = Plan { acts: fault.into_iter().map(act).collect(), ..Plan::default() };
+    let plan = Plan { acts: acts.to_vec(), ..Plan::default() };
     let is_caught =
         |seed| sites::play_plan(seed, plan.clone(), false).violations.iter().any(|(it, _)| *it == by);
     assert!((0..SEEDS).any(is_caught), "{broken} is not noticed in {SEEDS} histories");
@@ -68,36 +70,36 @@ fn an_acknowledgement_that_waits_for_another_site_is_found() {
     is_caught_among_sites(
         sabotage::SITE_ACK_WAITS,
         Invariant::LocalService,
-        25,
-        Some(SiteFault::CutOff(PADUA)),
+        &[act(1, 25, SiteFault::CutOff(PADUA))],
     );
 }
 
 #[test]
 fn an_entry_that_is_handled_twice_is_found() {
-    let fault = SiteFault::CutOneWay(MANTUA, VERONA);
-    is_caught_among_sites(sabotage::SITE_DEDUP_OFF, Invariant::Archived, 10, Some(fault));
+    let fault = SiteFault::Resets(VERONA);
+    is_caught_among_sites(sabotage::SITE_DEDUP_OFF, Invariant::Archived, &[act(1, 20, fault)]);
 }
 
 #[test]
 fn an_acknowledgement_before_the_outbox_has_the_message_is_found() {
-    let fault = SiteFault::Inside(MANTUA, Fault::CutOff(0, false));
-    is_caught_among_sites(sabotage::SITE_ACK_BEFORE_WRITE, Invariant::Stored, 6, Some(fault));
+    let inside = |fault| SiteFault::Inside(VERONA, fault);
+    let acts = [act(1, 6, inside(Fault::StoreCut(0))), act(5, 1, inside(Fault::KillAll))];
+    is_caught_among_sites(sabotage::SITE_ACK_BEFORE_WRITE, Invariant::Stored, &acts);
 }
 
 #[test]
 fn a_body_that_crosses_a_link_twice_is_found() {
-    is_caught_among_sites(sabotage::SITE_CROSSES_TWICE, Invariant::OneCrossing, 0, None);
+    is_caught_among_sites(sabotage::SITE_CROSSES_TWICE, Invariant::OneCrossing, &[]);
 }
 
 #[test]
 fn a_message_at_a_third_site_is_found() {
-    is_caught_among_sites(sabotage::SITE_SENDS_TO_PRIMARY, Invariant::Residency, 0, None);
+    is_caught_among_sites(sabotage::SITE_SENDS_TO_PRIMARY, Invariant::Residency, &[]);
 }
 
 #[test]
 fn a_name_that_is_granted_twice_is_found() {
-    is_caught_among_sites(sabotage::SITE_GRANTS_TWICE, Invariant::OneHome, 0, None);
+    is_caught_among_sites(sabotage::SITE_GRANTS_TWICE, Invariant::OneHome, &[]);
 }
 
 #[test]
@@ -105,21 +107,20 @@ fn presence_that_is_not_repaired_after_a_cut_is_found() {
     is_caught_among_sites(
         sabotage::SITE_NO_REPAIR,
         Invariant::SitesConverge,
-        25,
-        Some(SiteFault::CutOff(PADUA)),
+        &[act(1, 25, SiteFault::CutOff(PADUA))],
     );
 }
 
 #[test]
 fn a_move_that_loses_tokens_is_found() {
     let fault = SiteFault::Move(sites::account("u0"), MANTUA);
-    is_caught_among_sites(sabotage::SITE_MOVE_LOSES_TOKENS, Invariant::DataUnchanged, 0, Some(fault));
+    is_caught_among_sites(sabotage::SITE_MOVE_LOSES_TOKENS, Invariant::DataUnchanged, &[act(1, 0, fault)]);
 }
 
 #[test]
 fn a_site_that_accepts_an_old_generation_is_found() {
     let fault = SiteFault::Recover(PADUA, true);
-    is_caught_among_sites(sabotage::SITE_ANY_GENERATION, Invariant::Recovery, 2, Some(fault));
+    is_caught_among_sites(sabotage::SITE_ANY_GENERATION, Invariant::Recovery, &[act(1, 2, fault)]);
 }
 
 #[test]
@@ -134,5 +135,5 @@ fn a_backlog_in_memory_is_found() {
 #[test]
 fn a_dead_site_that_delays_the_others_is_found() {
     let fault = SiteFault::CutOff(PADUA);
-    is_caught_among_sites(sabotage::SITE_LINKS_WAIT_TOGETHER, Invariant::Independence, 25, Some(fault));
+    is_caught_among_sites(sabotage::SITE_LINKS_WAIT_TOGETHER, Invariant::Independence, &[act(1, 25, fault)]);
 }

@@ -190,6 +190,13 @@ impl Checks {
                     sleep(rng.millis(0, 1_500)).await;
                 }
             }
+            SiteFault::Resets(site) => {
+                let end = Instant::now() + lasts;
+                while Instant::now() < end {
+                    others(site).for_each(|other| world.links.reset(site, other));
+                    sleep(rng.millis(250, 700)).await;
+                }
+            }
             SiteFault::Inside(site, fault) => {
                 ScheduledFault { at: Duration::ZERO, lasts, fault }.play(world.site(site), rng).await;
             }

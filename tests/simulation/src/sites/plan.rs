@@ -26,6 +26,8 @@ pub enum SiteFault {
     CutOneWay(SiteId, SiteId),
     /// The link between two sites fails and returns repeatedly. Sometimes its connections break.
     Flap(SiteId, SiteId),
+    /// All connections of a site break several times a second.
+    Resets(SiteId),
     /// A fault within a site.
     Inside(SiteId, Fault),
     /// A site is lost, and recovered from a standby that lags. With the flag, the old site runs in isolation and returns.
@@ -71,7 +73,13 @@ impl Plan {
             3 => vec![inner_fault(site, rng)],
             4 => vec![link_fault(rng), inner_fault(site, rng)],
             5 => SITES.map(|site| inner_fault(site, rng)).into_iter().chain([link_fault(rng)]).collect(),
-            6 => vec![SiteFault::Inside(site, Fault::KillAll), link_fault(rng)],
+            6 => {
+                let store_fault = SiteFault::Inside(site, Fault::StoreCut(0));
+                vec![
+                    SiteFault::Inside(site, Fault::KillAll),
+                    if rng.one_in(3) { store_fault } else { link_fault(rng) },
+                ]
+            }
             7 => vec![account_move(rng), room_move(rng)],
             8 => {
                 let operation = if rng.one_in(2) { account_move(rng) } else { room_move(rng) };
@@ -163,7 +171,9 @@ impl SiteFault {
     fn cuts(&self, one: SiteId, other: SiteId) -> bool {
         one != other
             && match *self {
-                Self::CutOff(site) | Self::CutOffForDays(site) => site == one || site == other,
+                Self::CutOff(site) | Self::CutOffForDays(site) | Self::Resets(site) => {
+                    site == one || site == other
+                }
                 Self::Cut(a, b) | Self::CutOneWay(a, b) | Self::Flap(a, b) => {
                     [(a, b), (b, a)].contains(&(one, other))
                 }
@@ -178,11 +188,12 @@ fn another(site: SiteId, rng: &mut Rng) -> SiteId {
 
 fn link_fault(rng: &mut Rng) -> SiteFault {
     let one = *rng.pick(&SITES);
-    match (rng.below(9), another(one, rng)) {
+    match (rng.below(10), another(one, rng)) {
         (0..2, _) => SiteFault::CutOff(one),
         (2, _) => SiteFault::CutOffForDays(one),
         (3..5, other) => SiteFault::Cut(one, other),
         (5..7, other) => SiteFault::CutOneWay(one, other),
+        (7, _) => SiteFault::Resets(one),
         (_, other) => SiteFault::Flap(one, other),
     }
 }
