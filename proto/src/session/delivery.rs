@@ -140,7 +140,9 @@ impl Session {
     }
 
     fn filter_and_deliver(&mut self, mut stanza: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
-        if stanza.to.is_none() || stanza.from.is_none() || Self::is_stale_leave_confirmation(&stanza) {
+        let is_stale =
+            Self::is_stale_leave_confirmation(&stanza) || self.is_stale_room_presence(&stanza, env);
+        if stanza.to.is_none() || stanza.from.is_none() || is_stale {
             return;
         }
         // The session of the sender refuses messages earlier. A message that it has accepted still fits into a full queue.

@@ -100,6 +100,17 @@ impl Session {
         }
     }
 
+    /// Whether a room of another site shows an occupant to a client that has not asked to enter. After a cut, the room answers the
+    /// request of an earlier session with the same address. The client would never learn that this session has left.
+    pub(super) fn is_stale_room_presence(&self, stanza: &Stanza, env: &Env<'_>) -> bool {
+        let (Some(_), Some(from), Some(to)) = (env.arrival, &stanza.from, &stanza.to) else { return false };
+        let is_in_room = |jid: &Jid| jid.node() == from.node() && jid.domain() == from.domain();
+        stanza.kind == Kind::Presence(PresenceType::Available)
+            && from.is_full()
+            && env.options.conference(from.domain().as_str()).is_some()
+            && self.resources.iter().any(|it| it.jid == *to && !it.directed.iter().any(is_in_room))
+    }
+
     /// The other addresses in the same room that have directed presence of a client, oldest first.
     fn other_nicknames(&self, sid: u64, occupant: &Jid) -> Vec<Jid> {
         let is_in_room = |jid: &Jid| jid.node() == occupant.node() && jid.domain() == occupant.domain();

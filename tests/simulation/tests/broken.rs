@@ -82,8 +82,10 @@ fn an_entry_that_is_handled_twice_is_found() {
 
 #[test]
 fn an_acknowledgement_before_the_outbox_has_the_message_is_found() {
-    let inside = |fault| SiteFault::Inside(VERONA, fault);
-    let acts = [act(1, 6, inside(Fault::StoreCut(0))), act(5, 1, inside(Fault::KillAll))];
+    let inside = |fault| SiteFault::Inside(PADUA, fault);
+    let dies_without_store =
+        |at| [act(at, 3, inside(Fault::StoreAway)), act(at + 2, 2, inside(Fault::KillAll))];
+    let acts = [1, 9, 17, 25].map(dies_without_store).concat();
     is_caught_among_sites(sabotage::SITE_ACK_BEFORE_WRITE, Invariant::Stored, &acts);
 }
 

@@ -145,8 +145,9 @@ impl Checks {
         let is_after_standby = self.standby_time.get().is_some_and(|time| delivery.acked > Some(time));
         let is_from_lost_site = self.plan.recovered() == Some(HOMES[message.from]);
         // A room refuses the message of a lost occupant. The error needs the session that has sent the message.
+        let loses_room = self.plan.loses(VERONA) || self.plan.moves(&room("r0")) && self.plan.loses_a_site();
         let has_lost_error = message.kind == Kind::Room
-            && (self.plan.loses_a_site() || self.plan.small_outboxes)
+            && (loses_room || self.plan.small_outboxes)
             && delivery.session != self.oracle.last_session(message.from);
         is_after_standby && is_from_lost_site || has_lost_error
     }

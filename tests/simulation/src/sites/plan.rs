@@ -143,9 +143,14 @@ impl Plan {
         self.is_healthy(one) && self.is_healthy(other) && !self.has(|fault| fault.cuts(one, other))
     }
 
-    /// Whether a whole site loses its sessions and its occupants.
+    /// Whether this site loses all its sessions and occupants.
+    pub(super) fn loses(&self, site: SiteId) -> bool {
+        self.recovered() == Some(site) || self.has(|fault| *fault == SiteFault::Inside(site, Fault::KillAll))
+    }
+
+    /// Whether any site does.
     pub(super) fn loses_a_site(&self) -> bool {
-        self.has(|fault| matches!(fault, SiteFault::Inside(_, Fault::KillAll) | SiteFault::Recover(..)))
+        SITES.into_iter().any(|site| self.loses(site))
     }
 
     /// Whether a violation with this description counts under these faults. `docs/sites.md` lists what is not promised.

@@ -33,3 +33,23 @@ fn memory_does_not_grow_during_a_cut_of_two_days() {
         assert!(growth < 0.25, "{growth}");
     });
 }
+
+#[test]
+fn a_new_session_does_not_enter_a_room_that_its_predecessor_asked_for_during_a_cut() {
+    simulate(Layout::default(), async |world| {
+        let (romeo, juliet) = (world.user(VERONA, "romeo").await, world.user(MANTUA, "juliet").await);
+        romeo.enter(&room("hall"), "romeo").await;
+        assert!(world.wait_home(&room("hall"), VERONA, seconds(5)).await);
+        world.cut_off(MANTUA);
+        let muc = "<x xmlns='http://jabber.org/protocol/muc'/>";
+        juliet.send(&format!("<presence to='{}/juliet'>{muc}</presence>", room("hall")));
+        drop(juliet);
+        sleep(seconds(1)).await;
+        let juliet = world.connect(MANTUA, 0, "juliet", "r").await.unwrap();
+        juliet.send("<presence/>");
+        sleep(seconds(1)).await;
+        world.heal();
+        romeo.expect_all(&["/juliet'", "type='unavailable'"]).await;
+        assert_eq!(juliet.within(seconds(2), &["<presence", &room("hall")]).await, None);
+    });
+}
