@@ -57,6 +57,7 @@ pub use overload::rate_limits::{Admission, network};
 pub use overload::{KeyedSemaphore, Permit};
 pub use push_failures::FailingAppServer;
 pub use queued_messages::keep_longest;
+pub use site::SiteError;
 pub use site::administration::{SiteCall, is_moving};
 pub use site::links::{LinkReport, LinkState};
 pub use site::reads::LIST_TIME_MAX;

@@ -3,8 +3,7 @@
 use actix_web::http::StatusCode;
 use actix_web::web::{Data, Json, Path};
 use jid::BareJid;
-use muster_actors::System;
-use muster_actors::site::SiteError;
+use muster_actors::{SiteError, System};
 use muster_proto::site::homes::moves::MoveStatus;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
