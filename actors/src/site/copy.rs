@@ -142,9 +142,12 @@ impl NodeContext {
             return;
         };
         let context = self.clone();
-        actix_rt::spawn(async move {
-            let ask = |(site, _)| context.ask_site(site, GroupsChanged {});
-            join_all(table.peers().map(ask)).await;
+        // The caller can be on any thread.
+        self.executors[0].run(move || {
+            actix_rt::spawn(async move {
+                let ask = |(site, _)| context.ask_site(site, GroupsChanged {});
+                join_all(table.peers().map(ask)).await;
+            });
         });
     }
 }

@@ -118,8 +118,6 @@ struct RepairState {
     dropping_since: BTreeMap<SiteId, Timestamp>,
     /// The other sites in the previous table, with their generations.
     generations: BTreeMap<SiteId, u64>,
-    /// State was lost before the node had read its table of sites.
-    has_unreported_loss: bool,
 }
 
 /// Presence of this partition's senders may be missing before this entry, or these senders may have lost their state.
@@ -185,10 +183,7 @@ impl NodeContext {
     pub(super) fn repair_after_site_table(self: &Arc<Self>) {
         let Some(table) = self.options.sites.table() else { return };
         let generations: BTreeMap<_, _> = table.peers().map(|(id, site)| (id, site.generation)).collect();
-        let mut state = lock(&self.site_repairs.0);
-        let before = std::mem::replace(&mut state.generations, generations.clone());
-        let has_lost_state = std::mem::take(&mut state.has_unreported_loss);
-        drop(state);
+        let before = std::mem::replace(&mut lock(&self.site_repairs.0).generations, generations.clone());
         for (site, old) in before {
             match generations.get(&site) {
                 None => self.add_repair(site, NodeWork { forgets: true, ..NodeWork::default() }),
@@ -196,17 +191,11 @@ impl NodeContext {
                 Some(_) => {}
             }
         }
-        if has_lost_state {
-            self.report_lost_state();
-        }
     }
 
     /// Tells all other sites that sessions and rooms of this site were lost.
     pub(crate) fn report_lost_state(self: &Arc<Self>) {
-        let mut state = lock(&self.site_repairs.0);
         let table = self.options.sites.table();
-        state.has_unreported_loss = table.is_none();
-        drop(state);
         for (site, _) in table.iter().flat_map(|table| table.peers()) {
             self.add_repair(site, NodeWork::both_ways());
         }
