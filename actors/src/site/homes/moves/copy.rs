@@ -17,6 +17,7 @@ use muster_proto::store::{Key, Page, Query, Reply, Write, collection};
 use serde::{Deserialize, Serialize};
 
 use crate::context::NodeContext;
+use crate::sabotage;
 use crate::site::homes::HomeError;
 use crate::site::homes::records::{NodeRequest, partition_of};
 use crate::site::logs::SiteNotice;
@@ -160,7 +161,9 @@ impl NodeContext {
         }
         let parts = Part::all(address);
         let write = |row: &Row| parts.iter().find(|part| part.collection() == row.collection)?.write(row);
-        let writes: Vec<_> = rows.iter().filter_map(write).collect();
+        let loses_tokens = sabotage::is_on(sabotage::SITE_MOVE_LOSES_TOKENS);
+        let rows = rows.iter().filter(|row| !(loses_tokens && row.collection == collection::TOKENS));
+        let writes: Vec<_> = rows.filter_map(write).collect();
         if !writes.is_empty() {
             self.write_unfenced(writes).await?;
         }
@@ -197,7 +200,8 @@ impl NodeContext {
         to: SiteId,
     ) -> Result<bool, HomeError> {
         let theirs = self.ask_site(to, ReadCopySizes(entry.clone())).await?;
-        Ok(theirs == Some(self.sizes_of(&entry.address).await?))
+        let is_unchecked = sabotage::is_on(sabotage::SITE_MOVE_LOSES_TOKENS) && theirs.is_some();
+        Ok(is_unchecked || theirs == Some(self.sizes_of(&entry.address).await?))
     }
 
     async fn sizes_of(&self, address: &BareJid) -> Result<Vec<u64>, HomeError> {
