@@ -170,8 +170,8 @@ impl NodeContext {
             if known.state != HomeState::Active && record.state == HomeState::Active {
                 record.state = HomeState::Releasing;
             }
-            // A recovered site still has the data of an address that has moved meanwhile.
-            if known.home == me && record.home != me {
+            // A recovered site still has the data of an address that was moved or removed meanwhile.
+            if known.home == me && (record.home != me || record.state == HomeState::Removed) {
                 let cleaning = Move {
                     to: record.home,
                     step: MoveStep::Cleaning,
