@@ -11,6 +11,7 @@ use futures_util::future::try_join_all;
 use jid::{BareJid, Jid};
 use muster_cluster::hash64;
 use muster_proto::machine::Timestamp;
+use muster_proto::room::Room;
 use muster_proto::session::Input;
 use muster_proto::site::entry::{BACKLOG_AGE_MIN, Content, REQUEST_AGE_MAX, Refusal};
 use muster_proto::site::homes::held::{self, HeldEntry, HeldStanzas};
@@ -255,12 +256,22 @@ impl NodeContext {
             until_safe(load)
                 .await
                 .map_err(|_| HomeError::busy("The account or room could not be loaded."))?;
+            // A refused stanza also counts as safe.
+            let is_running = self.kinds.of::<Room>().is_running(self.slot_of(address).1.0, address);
+            if !is_running && self.moved_room(address).await?.is_some() {
+                return Err(HomeError::busy("The room could not be loaded."));
+            }
             self.remove_moved_room(address).await?;
         }
         while self.release_page(address, &entry).await? >= ENTRIES_PER_PAGE {}
         let Some(releasing) = releasing else { return Ok(()) };
+        let paused_at = Instant::now();
         self.ask_all_nodes(&NodeRequest::Pause(address.clone())).await?;
         while self.release_page(address, &entry).await? > 0 {}
+        // After the pause, nodes write to the log again. Newer stanzas would overtake these entries.
+        if paused_at.elapsed() > PAUSE_TIME_MAX / 2 {
+            return Err(HomeError::busy("The held stanzas were delivered too slowly."));
+        }
         self.store_records(vec![releasing.with(HomeRecord { state: HomeState::Active, ..releasing.record })])
             .await
     }
