@@ -24,6 +24,9 @@ use crate::replication::completion::{Completion, CompletionState, DeliveryContex
 /// that is safe so far, and later the rest.
 const ACK_WAIT_MAX: Duration = Duration::from_millis(250);
 
+/// How long the end of the streams of a moving account waits for the inputs of its clients to become safe.
+const RELOCATION_WAIT_MAX: Duration = Duration::from_secs(30);
+
 /// After this time without further inputs, the socket is told that all inputs were handled. Until then the socket keeps them.
 const REPORT_DELAY: Duration = Duration::from_secs(2);
 
@@ -34,6 +37,12 @@ pub(super) struct RepeatedInputs(VecDeque<((u32, u64), Completion)>);
 impl<M: EntityKind> EntityActor<M> {
     /// Handles an input once, in its order.
     pub(super) fn handle_input(&mut self, input: Input, delivery: DeliveryContext, ctx: &mut Context<Self>) {
+        if input::is_relocation(&input) {
+            return self.relocate(input, delivery, ctx);
+        }
+        if self.is_relocating() && ClientInput::of(&input) != ClientInput::Other {
+            return self.resuming.push((input, delivery));
+        }
         match (ClientInput::of(&input), delivery.origin) {
             (ClientInput::Event { sid, .. } | ClientInput::AckRequest { sid }, Some((socket, _))) if matches!(&self.state, State::Ready(machine) if !machine.has_connection(sid)) =>
             {
@@ -56,8 +65,10 @@ impl<M: EntityKind> EntityActor<M> {
                 self.resuming.push((input, delivery));
                 self.await_all();
                 ctx.run_later(ACK_WAIT_MAX, |owner, ctx| {
-                    owner.handle_resuming(ctx);
-                    owner.after_step(ctx);
+                    if !owner.is_relocating() {
+                        owner.handle_resuming(ctx);
+                        owner.after_step(ctx);
+                    }
                 });
             }
             _ => {
@@ -70,6 +81,31 @@ impl<M: EntityKind> EntityActor<M> {
                 self.feed(input, delivery, true, ctx);
             }
         }
+    }
+
+    /// Ends the streams of a moving account when all handled inputs are safe. Later inputs of clients wait behind the order.
+    ///
+    /// So the last acknowledgement covers exactly the routed stanzas, and a client repeats only the others at the new home.
+    fn relocate(&mut self, order: Input, delivery: DeliveryContext, ctx: &mut Context<Self>) {
+        let is_first = !self.is_relocating();
+        if is_first {
+            self.resuming.push((order, delivery));
+        } else {
+            delivery.completion.settle();
+        }
+        if self.unacked.is_clear() {
+            self.handle_resuming(ctx);
+        } else if is_first {
+            self.await_all();
+            ctx.run_later(RELOCATION_WAIT_MAX, |owner, ctx| {
+                owner.handle_resuming(ctx);
+                owner.after_step(ctx);
+            });
+        }
+    }
+
+    fn is_relocating(&self) -> bool {
+        self.resuming.iter().any(|(waiting, _)| input::is_relocation(waiting))
     }
 
     fn handle_client_event(
@@ -258,7 +294,12 @@ impl<M: EntityKind> EntityActor<M> {
 
     fn handle_resuming(&mut self, ctx: &mut Context<Self>) {
         for (input, delivery) in std::mem::take(&mut self.resuming) {
-            self.feed(input, delivery, true, ctx);
+            match ClientInput::of(&input) {
+                ClientInput::Event { .. } | ClientInput::AckRequest { .. } => {
+                    self.handle_input(input, delivery, ctx)
+                }
+                ClientInput::Resumption | ClientInput::Other => self.feed(input, delivery, true, ctx),
+            }
         }
     }
 

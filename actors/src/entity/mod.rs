@@ -87,7 +87,7 @@ pub struct EntityActor<M: EntityKind> {
     is_ack_timer_set: bool,
     /// Until this time a repeated input must be recognised. Other sites repeat inputs even to a single node.
     dedup_until: Option<Instant>,
-    /// Inputs of resuming clients that wait for the store.
+    /// Inputs that wait until earlier ones are safe: resumptions, or a relocation and the later inputs of clients.
     resuming: Vec<(Input, DeliveryContext)>,
     /// Effects whose changes are not committed yet.
     held: VecDeque<UncommittedEffects<M>>,
