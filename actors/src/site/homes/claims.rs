@@ -104,6 +104,7 @@ impl NodeContext {
             sleep(POLL).await;
         }
         let found = self.decide(address, |_| None).await?;
+        self.check_copied(&found)?;
         // The stanzas that the home has accepted before it began to hold them must still be handled.
         let is_stopping = found.decision.moving.as_ref().is_some_and(|it| it.step == MoveStep::Stopping);
         if is_stopping && found.decision.record == self.record_in_use(address) {

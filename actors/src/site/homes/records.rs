@@ -170,6 +170,14 @@ impl NodeContext {
             if known.state != HomeState::Active && record.state == HomeState::Active {
                 record.state = HomeState::Releasing;
             }
+            let has_arrived = known.home != me && record.home == me && record.state != HomeState::Removed;
+            if has_arrived
+                && self.record_in_use(address).is_some()
+                && self.expect_copy(address, known).await?
+                && record.state == HomeState::Active
+            {
+                record.state = HomeState::Releasing;
+            }
             // A recovered site still has the data of an address that was moved or removed meanwhile.
             if known.home == me && (record.home != me || record.state == HomeState::Removed) {
                 let cleaning = Move {
@@ -191,6 +199,19 @@ impl NodeContext {
             }
         }
         self.store_records(kept).await
+    }
+
+    /// Notes that the data of an address that has moved here is missing, if it is. Only a recovered site can lack it.
+    async fn expect_copy(self: &Arc<Self>, address: &BareJid, old: HomeRecord) -> Result<bool, HomeError> {
+        let until =
+            Timestamp(now().0.saturating_add(self.options.links.replay_seconds.saturating_mul(1_000)));
+        let expect = |found: &StoredHome| {
+            // Another node of this site can have stored the new record already.
+            let is_new = found.record().is_some_and(|it| it.home != self.options.sites.me());
+            (is_new && !found.decision.incoming.follows(old))
+                .then(|| Decision { awaits_copy_until: until, ..found.decision.clone() })
+        };
+        Ok(self.decide(address, expect).await?.decision.awaits_copy_until > now())
     }
 
     /// Adds records to the index, unless it has newer ones. Returns when the nodes of this site know them.

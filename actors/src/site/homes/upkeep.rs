@@ -91,6 +91,7 @@ impl NodeContext {
             self.wake_move(address);
             return Ok(Some(Timestamp(now().0 + RETRY)));
         }
+        self.check_copied(&found)?;
         if found.record().is_none() {
             return self.remove_decision(address, &found).await.map(|()| None);
         }

@@ -6,6 +6,7 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use jid::BareJid;
 use serde::{Deserialize, Serialize};
 
+use super::{HomeRecord, HomeState};
 use crate::site::SiteId;
 use crate::store::{Collection, FieldRange, Key, Page, Query, Reply, Write, collection};
 
@@ -93,6 +94,15 @@ pub struct IncomingCopy {
     pub version: u64,
     /// No more data of this copy is accepted.
     pub is_complete: bool,
+}
+
+impl IncomingCopy {
+    /// Whether this is the complete copy of a move that began at this record of the old home, or later.
+    pub fn follows(self, old: HomeRecord) -> bool {
+        // A discarded copy has the version of its cancellation.
+        self.is_complete
+            && (self.version > old.version || self.version == old.version && old.state == HomeState::Copying)
+    }
 }
 
 /// The state of a move, for administrators.
@@ -240,6 +250,16 @@ impl Row {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_complete_copy_of_the_last_move_follows_a_record() {
+        let follows = |version, is_complete, state| {
+            IncomingCopy { version, is_complete }.follows(HomeRecord { version: 5, home: SiteId(1), state })
+        };
+        assert!(follows(5, true, HomeState::Copying) && follows(7, true, HomeState::Active));
+        assert!(!follows(5, false, HomeState::Copying) && !follows(3, true, HomeState::Active));
+        assert!(!follows(5, true, HomeState::Active), "the copy was discarded");
+    }
 
     #[test]
     fn every_collection_of_an_account_moves_or_is_known_to_stay() {

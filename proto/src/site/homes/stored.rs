@@ -110,6 +110,10 @@ pub struct Decision {
     pub moving: Option<Move>,
     /// The last copy that this site has received.
     pub incoming: IncomingCopy,
+    /// This site was recovered from before a move to it. The address waits for the replayed copy until this time.
+    pub awaits_copy_until: Timestamp,
+    /// The version of the record for which this site has removed the rights of an account of a removed site.
+    pub forgotten_version: u64,
     /// Random, so that a writer recognises its own change.
     pub nonce: u64,
 }
@@ -153,6 +157,12 @@ impl StoredHome {
     /// Whether the address is a room.
     pub fn is_room(&self) -> bool {
         self.listed.first().map_or(self.decision.is_room, |entry| entry.is_room)
+    }
+
+    /// Whether this site is the home, and still waits for the data: see [`Decision::awaits_copy_until`].
+    pub fn awaits_copy(&self, me: SiteId, now: Timestamp) -> bool {
+        self.decision.awaits_copy_until > now
+            && self.record().is_some_and(|it| it.home == me && it.state != HomeState::Removed)
     }
 
     /// The decided record, if the index does not have it yet. Then the other sites can lack it, too.

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use futures_util::future::try_join_all;
 use jid::BareJid;
 use muster_proto::accounts::mirror;
+use muster_proto::machine::Timestamp;
 use muster_proto::room::Room;
 use muster_proto::site::entry::CONTENT_BYTES_MAX;
 use muster_proto::site::homes::moves::{IncomingCopy, Part, Position, ROWS_PER_PAGE, Row};
@@ -16,7 +17,7 @@ use muster_proto::site::{Partition, SiteId};
 use muster_proto::store::{Key, Page, Query, Reply, Write, collection};
 use serde::{Deserialize, Serialize};
 
-use crate::context::NodeContext;
+use crate::context::{NodeContext, now};
 use crate::sabotage;
 use crate::site::homes::HomeError;
 use crate::site::homes::records::{NodeRequest, partition_of};
@@ -187,10 +188,22 @@ impl NodeContext {
             (found.decision.incoming < incoming).then(|| Decision {
                 incoming,
                 is_room: entry.is_room,
+                awaits_copy_until: match incoming.is_complete {
+                    true => Timestamp::default(),
+                    false => found.decision.awaits_copy_until,
+                },
                 ..found.decision.clone()
             })
         };
         self.decide(&entry.address, set).await.map(drop)
+    }
+
+    /// Fails while a recovered site waits for the data of an address that has moved to it.
+    pub(in crate::site::homes) fn check_copied(&self, found: &StoredHome) -> Result<(), HomeError> {
+        match found.awaits_copy(self.options.sites.me(), now()) {
+            true => Err(HomeError::busy("This site was recovered, and waits for the data of this address.")),
+            false => Ok(()),
+        }
     }
 
     /// Whether the new home has as much data as this site, in every part.

@@ -339,6 +339,7 @@ impl NodeContext {
         let queries =
             receipts::queries(address.as_str(), site, partition).map(|query| self.storage.query(query));
         let stored: Vec<_> = try_join_all(queries).await?.iter().filter_map(receipts::read).collect();
+        let awaits_copy = self.read_home(&address).await?.awaits_copy(self.options.sites.me(), now());
         let source = hash64(format!("held {address} {}", site.0).as_bytes());
         let delivered = until_safe(|completion| {
             for (number, HeldEntry { id, at, content }) in (2..).zip(entries) {
@@ -354,7 +355,7 @@ impl NodeContext {
                         Some(IdempotencyKey::new(source, first, number)),
                     );
                     self.deliver_entry(
-                        &address,
+                        (&address, awaits_copy),
                         content,
                         Arrival { site, partition, cursor, written_at, is_backlog },
                         delivery,
@@ -375,7 +376,7 @@ impl NodeContext {
 
     fn deliver_entry(
         self: &Arc<Self>,
-        address: &BareJid,
+        (address, awaits_copy): (&BareJid, bool),
         mut content: Content,
         arrival: Arrival,
         mut delivery: DeliveryContext,
@@ -395,8 +396,10 @@ impl NodeContext {
         }
         let me = self.options.sites.me();
         let location = match self.record_in_use(address) {
-            Some(record) if record.home == me && record.state != HomeState::Copying => Location::Here,
-            // The address has begun its next move.
+            Some(record) if record.home == me && record.state != HomeState::Copying && !awaits_copy => {
+                Location::Here
+            }
+            // The address has begun its next move, or its data has not been replayed yet.
             _ => self.options.location(address),
         };
         delivery.arrival = (!matches!(location, Location::At(_))).then(|| Box::new(arrival));

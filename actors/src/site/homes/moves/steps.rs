@@ -97,6 +97,7 @@ impl NodeContext {
     /// Performs one step. Returns whether there was one.
     async fn advance_move(self: &Arc<Self>, address: &BareJid) -> Result<bool, HomeError> {
         let (found, table) = (self.decide(address, |_| None).await?, self.table_of_sites()?);
+        self.check_copied(&found)?;
         let entry = found.record().map(|record| HomeEntry {
             address: address.clone(),
             is_room: found.is_room(),
