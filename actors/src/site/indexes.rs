@@ -70,6 +70,14 @@ impl NodeContext {
         sites.is_enabled().then(|| self.options.home(account)).filter(|home| *home != sites.me())
     }
 
+    /// The other sites that need a change for an account. During a move the copy can lack it, and only the old home knows the new one.
+    fn possible_homes(&self, account: &BareJid) -> Vec<SiteId> {
+        match self.options.sites.table().filter(|_| self.options.is_moving(account)) {
+            Some(table) => table.peers().map(|(site, _)| site).collect(),
+            None => self.other_home(account).into_iter().collect(),
+        }
+    }
+
     /// Sends the memberships among these writes of a room to the homes of their accounts. `done` stays open until the logs have them.
     #[inline]
     pub(crate) fn share_memberships(self: &Arc<Self>, room: &BareJid, writes: &[Write], done: &Completion) {
@@ -80,9 +88,13 @@ impl NodeContext {
         for write in writes.iter().filter(|write| write.key().collection == collection::MEMBERSHIPS) {
             if let Ok(account) = BareJid::stored(&write.key().owner)
                 && references::is_local(&account, &self.options)
-                && let Some(home) = self.other_home(&account)
             {
-                by_site.entry(home).or_default().push((account, matches!(write, Write::SetField(..))));
+                for site in self.possible_homes(&account) {
+                    by_site
+                        .entry(site)
+                        .or_default()
+                        .push((account.clone(), matches!(write, Write::SetField(..))));
+                }
             }
         }
         for (site, accounts) in by_site {
