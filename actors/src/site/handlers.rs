@@ -26,6 +26,7 @@ pub const REQUESTS: &[(&str, RequestHandler)] = &[
     request::<super::homes::claims::Claim>(),
     request::<super::homes::records::NewRecord>(),
     request::<super::homes::upkeep::ForgetRecord>(),
+    request::<super::homes::lost::ConfirmForgotten>(),
     request::<super::homes::exchange::ReadDigests>(),
     request::<super::homes::exchange::ReadRecords>(),
     request::<super::homes::invitations::ReadInvitation>(),

@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
 use super::SiteError;
+use super::homes::lost::ConfirmForgotten;
 use super::logs::{SiteNotice, partition_of};
 use crate::admin_rpc::until_safe;
 use crate::context::NodeContext;
@@ -52,13 +53,16 @@ impl SiteNotice for Memberships {
 pub(super) struct ForgetAccount {
     account: BareJid,
     removed_at: Timestamp,
+    /// The version of its record in the home registry.
+    version: u64,
 }
 
 impl SiteNotice for ForgetAccount {
     const NAME: &'static str = "forget-account";
 
     async fn apply(self, context: Arc<NodeContext>, _: SiteId, _: Partition) -> Result<(), String> {
-        let forgotten = accounts::forget_removed(&context.accounts(), &self.account, self.removed_at).await;
+        let forgotten =
+            accounts::forget_removed(&context.accounts(), &self.account, self.removed_at, self.version).await;
         forgotten.map_err(|error| error.to_string())
     }
 }
@@ -108,7 +112,9 @@ impl NodeContext {
     /// Tells all other sites that an account was removed. Returns whether all logs have the notice.
     pub(crate) async fn announce_removal(self: &Arc<Self>, account: BareJid, removed_at: Timestamp) -> bool {
         let Some(table) = self.options.sites.table() else { return true };
-        let (partition, notice) = (partition_of(&account), &ForgetAccount { account, removed_at });
+        // An account without a record gets version 1 from the adoption.
+        let version = self.options.sites.homes().get(account.as_str()).map_or(1, |record| record.version);
+        let (partition, notice) = (partition_of(&account), &ForgetAccount { account, removed_at, version });
         let tell = |(site, _)| {
             until_safe(move |done| {
                 self.notify_site(site, partition, notice, DeliveryContext::new(done, None))
@@ -117,12 +123,13 @@ impl NodeContext {
         join_all(table.peers().map(tell)).await.iter().all(Result::is_ok)
     }
 
-    /// Waits until all other sites have applied the removal of an account. Otherwise a new account of that name could lose its rights.
+    /// Waits until all other sites have completed the removal of an account. Otherwise a new account of that name could lose its rights.
     pub(super) async fn await_forgotten(self: &Arc<Self>, account: &BareJid) -> Result<(), SiteError> {
         let Some(table) = self.options.sites.table() else { return Ok(()) };
         for (site, _) in table.peers() {
             let confirmed = timeout(FORGET_TIME_MAX, self.await_confirmed(site, partition_of(account))).await;
             confirmed.map_err(|_| SiteError::Unreachable(table.name(site).to_owned()))??;
+            self.ask_site(site, ConfirmForgotten { account: account.clone(), lost: None }).await?;
         }
         Ok(())
     }

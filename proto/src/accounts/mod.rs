@@ -34,7 +34,9 @@ pub(crate) use self::lock::Lock;
 pub use self::lock::with_lock;
 pub use self::provider::{AccountQuery, Capabilities, Change, Selection};
 pub use self::quota::within_quota;
-pub use self::removal::{forget_removed, is_recorded as is_being_removed, removed_at};
+pub use self::removal::{
+    forget_lost, forget_removed, is_being_forgotten, is_recorded as is_being_removed, removed_at,
+};
 pub use self::retirement::retired_address;
 use crate::groups::{self, GroupId};
 use crate::invitations::Token;

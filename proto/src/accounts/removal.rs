@@ -17,6 +17,7 @@ use crate::options::HostKind;
 use crate::sasl::{Credentials, Hash};
 use crate::session::Order;
 use crate::site::Location;
+use crate::site::homes::HomeState;
 use crate::stanza::{PresenceType, Stanza};
 use crate::store::{Key, Query, StoreError, Write, collection};
 
@@ -187,15 +188,18 @@ pub(super) async fn complete(host: &impl AccountEnvironment, address: &BareJid, 
 
 /// Removes the rights that an account of another site has here. [`resume`] notifies the holders that do not confirm now.
 ///
+/// `version` is that of the account's record in the home registry. A higher version belongs to a new account.
+///
 /// # Errors
 /// The store failed, and the removal is not recorded.
 pub async fn forget_removed(
     host: &impl AccountEnvironment,
     address: &BareJid,
     removed_at: Timestamp,
+    version: u64,
 ) -> Result<(), StoreError> {
-    let record =
-        Write::SetField(removals_key(address.domain().as_str()), format!("{address}{ELSEWHERE}"), vec![]);
+    let (key, field) = elsewhere_field(address);
+    let record = Write::SetField(key, field, version.to_string().into_bytes());
     host.write(vec![tombstone_write(address, removed_at), record]).await?;
     let Ok(lock) = Lock::try_take(host, address.as_str()).await else { return Ok(()) };
     if let Err(error) = complete_elsewhere(host, address, &lock).await {
@@ -205,10 +209,45 @@ pub async fn forget_removed(
     Ok(())
 }
 
+/// As [`forget_removed`], for an account that was lost with its site. The primary site also removes its roles and groups.
+///
+/// # Errors
+/// The store failed, or the roles are not removed yet.
+pub async fn forget_lost(host: &impl AccountEnvironment, address: &BareJid, version: u64) -> Outcome {
+    if host.options().sites.is_primary() {
+        groups::leave_all(host, address).await?;
+        if !rights::revoke_roles(host, address).await? {
+            return Err(AccountError::NotPurged);
+        }
+    }
+    Ok(forget_removed(host, address, host.now(), version).await?)
+}
+
+/// Whether [`forget_removed`] has begun for this account, and is not complete.
+///
+/// # Errors
+/// The store failed.
+pub async fn is_being_forgotten(
+    host: &impl AccountEnvironment,
+    address: &BareJid,
+) -> Result<bool, StoreError> {
+    let (key, field) = elsewhere_field(address);
+    Ok(value(host, Query::Field(key, field)).await?.is_some())
+}
+
+fn elsewhere_field(address: &BareJid) -> (Key, String) {
+    (removals_key(address.domain().as_str()), format!("{address}{ELSEWHERE}"))
+}
+
 async fn complete_elsewhere(host: &impl AccountEnvironment, address: &BareJid, lock: &Lock) -> Outcome {
-    let record = Write::RemoveField(removals_key(address.domain().as_str()), format!("{address}{ELSEWHERE}"));
-    // A replayed log can bring the notice after a new account has taken the name here.
-    if host.exists(address).await?.is_some() {
+    let (key, field) = elsewhere_field(address);
+    let Some(stored) = value(host, Query::Field(key.clone(), field.clone())).await? else { return Ok(()) };
+    let version = serde_json::from_slice::<u64>(&stored).unwrap_or(u64::MAX);
+    let record = Write::RemoveField(key, field);
+    // A replayed log can bring the notice after a new account has taken the name, at any site.
+    let known = host.options().sites.homes().get(address.as_str());
+    let is_taken = known.is_some_and(|it| it.state != HomeState::Removed && it.version > version);
+    if is_taken || host.exists(address).await?.is_some() {
         return Ok(host.write(vec![record]).await?);
     }
     // An account that has moved has left its files here.

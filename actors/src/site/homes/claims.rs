@@ -225,7 +225,7 @@ impl NodeContext {
                 _ if !creates => return Ok(None),
                 Grant::Free(_) => {}
                 Grant::Unconfirmed(removed) => {
-                    self.confirm_record(&entry(removed)).await.map_err(|error| {
+                    self.confirm_release(&entry(removed)).await.map_err(|error| {
                         let text = "This name was removed recently, and is free when all sites know that.";
                         HomeError::Busy(format!("{text} {error}"))
                     })?;

@@ -7,6 +7,7 @@ pub(crate) mod claims;
 pub(crate) mod exchange;
 mod follow;
 pub(crate) mod invitations;
+pub(crate) mod lost;
 pub(crate) mod moves;
 pub(crate) mod records;
 pub(crate) mod upkeep;
@@ -129,6 +130,7 @@ impl NodeContext {
             actix_rt::spawn(follow::run(Arc::downgrade(self)));
             actix_rt::spawn(exchange::run(Arc::downgrade(self)));
             actix_rt::spawn(upkeep::run(Arc::downgrade(self)));
+            actix_rt::spawn(lost::run(Arc::downgrade(self)));
         }
     }
 

@@ -1,0 +1,119 @@
+//! Accounts that were lost with a removed site. Each site removes their rights, before a registrar grants their names again.
+
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use futures_util::future::try_join_all;
+use jid::BareJid;
+use muster_proto::accounts;
+use muster_proto::site::SiteId;
+use muster_proto::site::homes::stored::{self, Decision, StoredHome};
+use muster_proto::site::homes::{HomeEntry, HomeRecord, HomeState};
+use serde::{Deserialize, Serialize};
+
+use super::{HomeError, lock, running};
+use crate::context::NodeContext;
+use crate::site::requests::SiteRequest;
+
+/// The interval at which a node looks for removed sites in its table.
+const INTERVAL: Duration = Duration::from_secs(1);
+const RECORDS_PER_PAGE: usize = 1_000;
+
+/// Fails while a removed account still has rights at the asked site.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ConfirmForgotten {
+    pub(in crate::site) account: BareJid,
+    /// The record of the account, if its home was removed. No notice has announced such a removal.
+    pub(in crate::site) lost: Option<HomeRecord>,
+}
+
+impl SiteRequest for ConfirmForgotten {
+    const NAME: &'static str = "confirm-forgotten";
+    type Response = ();
+
+    async fn answer(self, context: Arc<NodeContext>, _: SiteId) -> Result<(), String> {
+        if let Some(record) = self.lost {
+            context.forget_lost(&self.account, record).await?;
+        }
+        let is_open = accounts::is_being_forgotten(&context.accounts(), &self.account).await;
+        match is_open.map_err(HomeError::from)? {
+            true => Err("The rights of the previous account of this name are still being removed.".into()),
+            false => Ok(()),
+        }
+    }
+}
+
+/// Removes the rights of lost accounts, once for each removed site. [`ConfirmForgotten`] covers an account that a node has missed.
+pub(super) async fn run(node: Weak<NodeContext>) {
+    let mut done = Vec::<SiteId>::new();
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        let Some(context) = running(&node) else { return };
+        let Some(table) = context.options.sites.table() else { continue };
+        // A recovered site can have the record of an account that has left the removed site.
+        let is_complete = lock(&context.homes.progress).is_complete(&table);
+        if !is_complete || !context.homes.is_loaded.load(Ordering::Acquire) {
+            continue;
+        }
+        for (id, site) in (0..=u8::MAX).zip(table.sites.iter()).map(|(id, site)| (SiteId(id), site)) {
+            if site.is_removed && !done.contains(&id) && context.options.sites.homes().counts(id).accounts > 0
+            {
+                match context.forget_accounts_of(id).await {
+                    Ok(()) => done.push(id),
+                    Err(error) => {
+                        tracing::debug!(%error, "the rights of lost accounts will be removed later")
+                    }
+                }
+            }
+        }
+    }
+}
+
+impl NodeContext {
+    /// Waits until all sites know that a name is free, and have removed the rights of a lost account.
+    pub(super) async fn confirm_release(self: &Arc<Self>, entry: &HomeEntry) -> Result<(), HomeError> {
+        self.confirm_record(entry).await?;
+        if !entry.is_room && entry.record.state != HomeState::Removed {
+            let request = || ConfirmForgotten { account: entry.address.clone(), lost: Some(entry.record) };
+            let sites = self.other_sites().into_iter().chain([self.options.sites.me()]);
+            try_join_all(sites.map(|site| self.ask_site(site, request()))).await?;
+        }
+        Ok(())
+    }
+
+    /// Removes the rights of those accounts of a removed site whose slots this node owns.
+    async fn forget_accounts_of(self: &Arc<Self>, site: SiteId) -> Result<(), HomeError> {
+        // An account in another state can have completed a move.
+        let is_lost =
+            |it: &HomeEntry| !it.is_room && (it.record.home, it.record.state) == (site, HomeState::Active);
+        for bucket in 0..=u8::MAX {
+            let mut next = Some(String::new());
+            while let Some(after) = next {
+                let fields = self.read_fields(stored::page(bucket, after, RECORDS_PER_PAGE)).await?;
+                next = fields.get(RECORDS_PER_PAGE - 1).map(|(last, _)| last.clone());
+                for entry in stored::entries(&fields) {
+                    if is_lost(&entry) && self.holds_address(&entry.address) {
+                        self.forget_lost(&entry.address, entry.record).await?;
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Begins to remove the rights of a lost account, unless that was done before or the name has a newer record.
+    async fn forget_lost(self: &Arc<Self>, account: &BareJid, record: HomeRecord) -> Result<(), HomeError> {
+        let (found, version) = (self.read_home(account).await?, record.version);
+        if found.decision.forgotten_version >= version
+            || found.record().is_some_and(|it| it.version > version)
+        {
+            return Ok(());
+        }
+        let begun = accounts::forget_lost(&self.accounts(), account, version).await;
+        begun.map_err(|error| HomeError::Busy(error.to_string()))?;
+        let note =
+            |found: &StoredHome| Some(Decision { forgotten_version: version, ..found.decision.clone() });
+        self.decide(account, note).await.map(drop)
+    }
+}
