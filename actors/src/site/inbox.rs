@@ -351,7 +351,9 @@ impl InboxTask {
         let arrival = Arrival { site: self.site, partition: self.partition, cursor, written_at, is_backlog };
         delivery.arrival = Some(Box::new(arrival));
         match content {
-            Content::Stanza(stanza) if age >= REQUEST_AGE_MAX && entry::is_urgent_request(&stanza) => {
+            Content::Stanza(stanza)
+                if age >= REQUEST_AGE_MAX && entry::is_urgent_request(&stanza, &context.options) =>
+            {
                 let error = Refusal::Expired.error(context.options.sites.me(), &context.options);
                 context.route_error(&stanza, error, &delivery);
                 delivery.completion.settle();

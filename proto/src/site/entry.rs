@@ -224,11 +224,11 @@ fn is_account(address: &Jid, options: &Options) -> bool {
 
 /// Whether the stanza is a request that waits at most [`REQUEST_AGE_MAX`].
 ///
-/// The requests of an account to its rooms wait like messages, because nobody repeats them. They register a client for
-/// activity indicators, keep a sleeping device in the room, or find blocked occupants.
-pub fn is_urgent_request(stanza: &Stanza) -> bool {
-    let is_of_account = stanza.from.as_ref().is_some_and(|from| from.is_bare())
-        && stanza.payload.as_ref().is_some_and(|it| *it.ns == *ns::RAI || *it.ns == *ns::OCCUPANTS);
+/// Only the server sends a request from the bare address of an account to a room. Such a request waits like a message,
+/// because nobody repeats it.
+pub fn is_urgent_request(stanza: &Stanza, options: &Options) -> bool {
+    let is_of_account = stanza.from.as_ref().is_some_and(|from| from.is_bare() && is_account(from, options))
+        && stanza.to.as_ref().is_some_and(|to| is_room(to, options));
     stanza.is_request() && !is_of_account
 }
 
@@ -240,7 +240,7 @@ impl Class {
         };
         match stanza.kind {
             _ if stanza.is_answer() => Self::Answer,
-            Kind::Iq(_) if is_urgent_request(stanza) => Self::Request,
+            Kind::Iq(_) if is_urgent_request(stanza, options) => Self::Request,
             Kind::Message(_) if stanza.facts.only_chat_state() => Self::Typing,
             Kind::Message(MessageType::Groupchat) if is_from(is_room) => Self::Presence,
             Kind::Presence(PresenceType::Available | PresenceType::Unavailable | PresenceType::Probe) => {

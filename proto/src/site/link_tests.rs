@@ -97,6 +97,7 @@ fn stanzas_have_the_class_of_the_table_for_cuts() {
         ("iq", "type='get'", romeo, room, "", Class::Request),
         ("iq", "type='set'", romeo, room, watch.as_str(), Class::Request),
         ("iq", "type='set'", juliet, room, watch.as_str(), Class::Message),
+        ("iq", "type='set'", juliet, romeo, watch.as_str(), Class::Request),
         ("iq", "type='result'", romeo, juliet, "", Class::Answer),
     ];
     for (name, kind, from, to, children, class) in cases {
