@@ -13,6 +13,8 @@ use muster_import::{Progress, Source};
 use muster_proto::accounts::AccountEnvironment;
 use muster_proto::imported::Imported;
 use muster_proto::sasl::Hash;
+use muster_proto::site::{SiteId, SiteTable};
+use muster_proto::store::{Query, Reply};
 use tokio::sync::mpsc::{self, Receiver};
 
 use super::owner::drop_privileges;
@@ -212,8 +214,43 @@ pub(super) struct Mechanisms {
     /// Offer all mechanisms. Accounts that lack keys then need an app that tries further mechanisms, or a new password
     #[arg(long, conflicts_with = "update")]
     all: bool,
+    /// Offer exactly these SCRAM mechanisms. With several sites, name those for which the accounts of every site have keys
+    #[arg(long, value_name = "MECHANISM", value_delimiter = ',', value_parser = parse_mechanism, conflicts_with_all = ["update", "all"])]
+    offer: Vec<Hash>,
     #[command(flatten)]
     file: ConfigFile,
+}
+
+fn parse_mechanism(name: &str) -> Result<Hash, String> {
+    let hash = Hash::ALL.into_iter().find(|hash| mechanisms::name(*hash).eq_ignore_ascii_case(name));
+    hash.ok_or_else(|| format!("choose from {}", Hash::ALL.map(mechanisms::name).join(", ")))
+}
+
+impl Mechanisms {
+    fn is_change(&self) -> bool {
+        self.update || self.all || !self.offer.is_empty()
+    }
+
+    /// Why the store of this site cannot make the change.
+    fn refusal(&self, table: &SiteTable) -> Option<&'static str> {
+        if self.is_change() && table.me != SiteId::PRIMARY {
+            return Some("The offer applies to all sites. Change it at the primary site.");
+        }
+        (self.update && table.peers().next().is_some()).then_some(
+            "--update counts only the accounts of this site, but the offer applies to all sites. \
+             Run this command without --update at each site, and name the common mechanisms with --offer.",
+        )
+    }
+
+    /// The wanted offer. `None`: all hashes.
+    fn scram(&self, totals: &KeyCounts) -> Option<Vec<Hash>> {
+        if self.update {
+            return totals.common();
+        }
+        let named: Vec<_> =
+            Hash::ALL.into_iter().filter(|hash| self.all || self.offer.contains(hash)).collect();
+        (named.len() < Hash::ALL.len()).then_some(named)
+    }
 }
 
 /// Shows or changes the SCRAM mechanisms that a domain offers since an import.
@@ -224,15 +261,22 @@ pub(super) fn mechanisms(options: &Mechanisms) -> Result<(), Failure> {
         let domain =
             jid::BareJid::new(&options.domain).ok().and_then(|it| config.options.domain(it.as_str()));
         let domain = domain.ok_or_else(|| UserError::Domain(options.domain.clone()))?.name.clone();
+        if let Reply::Document(Some(json)) = users.host.query(Query::Document(SiteTable::key())).await?
+            && let Ok(table) = serde_json::from_slice::<SiteTable>(&json)
+            && let Some(refusal) = options.refusal(&table)
+        {
+            return Ok(Err(refusal));
+        }
         let mut totals = KeyCounts::of(&users.host, &domain).await?;
-        let scram = if options.all { None } else { totals.common() };
-        if (options.update || options.all) && scram != totals.rules.scram {
+        let scram = options.scram(&totals);
+        if options.is_change() && scram != totals.rules.scram {
             totals.rules = Imported { scram, ..totals.rules };
             users.host.write(vec![totals.rules.write(&domain)]).await?;
             say!("The offer has changed. Running nodes follow within a minute.");
         }
-        Ok(totals)
+        Ok(Ok(totals))
     })?;
+    let totals = totals.map_err(|refusal| Failure::Exit(EXIT_CONFIG, refusal.into()))?;
     for (hash, count) in Hash::ALL.into_iter().zip(totals.with_keys) {
         let is_offered = totals.rules.scram.as_ref().is_none_or(|hashes| hashes.contains(&hash));
         let state = if is_offered { "offered" } else { "not offered" };
