@@ -110,7 +110,7 @@ impl NodeContext {
         {
             return Ok(());
         }
-        let begun = accounts::forget_lost(&self.accounts(), account, version).await;
+        let begun = Box::pin(accounts::forget_lost(&self.accounts(), account, version)).await;
         begun.map_err(|error| HomeError::Busy(error.to_string()))?;
         let note =
             |found: &StoredHome| Some(Decision { forgotten_version: version, ..found.decision.clone() });
