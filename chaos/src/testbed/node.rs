@@ -110,6 +110,11 @@ impl Node {
         }
     }
 
+    /// From the next start on it has no rate limit for the requests of an account.
+    pub fn lift_request_limit(&mut self) {
+        self.environment.push(("MUSTER_LIMITS__WORK_PER_MINUTE_MAX".to_owned(), "1000000000".to_owned()));
+    }
+
     /// The state of the process.
     #[must_use]
     pub fn state(&self) -> ProcessState {

@@ -1,13 +1,11 @@
 //! Reads the archives of accounts and rooms (XEP-0313 §4), and tries the archive ids that clients have received.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::time::Duration;
 
 use crate::client::{ClientId, Clients, attribute};
-use crate::history::{Archive, FinalState, History, MessageId};
+use crate::history::{Archive, FinalState, History, MessageId, Movable};
 use crate::load::body;
-
-/// The number of received ids that are tried although the archive has listed them. All other received ids are tried.
-const LISTED_IDS_TRIED: usize = 20;
 
 /// Reads one archive, one query at a time.
 pub(super) struct ArchiveReader {
@@ -32,14 +30,21 @@ pub(super) struct ArchiveReader {
 
 impl ArchiveReader {
     /// A reader for each archive, by the client that runs it. An occupant reads the archive of its room.
+    /// An occupant with the home of the room is preferred, because each query of another one takes a round trip between sites.
     pub(super) fn all(history: &History) -> BTreeMap<ClientId, Self> {
+        let home = |subject: Movable| history.home_at(subject, Duration::MAX);
         let mut clients = BTreeMap::new();
         for message in &history.messages {
             for archive in history.archives_of(message) {
-                clients.insert(
-                    archive,
-                    if let Archive::Account(owner) = archive { owner } else { message.from },
-                );
+                let (client, is_near) = match archive {
+                    Archive::Account(owner) => (owner, true),
+                    Archive::Room(room) => {
+                        (message.from, home(Movable::Account(message.from)) == home(Movable::Room(room)))
+                    }
+                };
+                if is_near || !clients.contains_key(&archive) {
+                    clients.insert(archive, client);
+                }
             }
         }
         clients.into_iter().map(|(archive, client)| (client, Self::new(archive, history))).collect()
@@ -52,6 +57,8 @@ impl ArchiveReader {
         };
         let received =
             history.archive_ids.iter().filter(|(of, _)| history.messages[*of].receiver_archive() == archive);
+        let received: Vec<(MessageId, String)> = received.cloned().collect();
+        let untried = received.iter().map(|(_, id)| id.clone()).collect();
         Self {
             archive,
             to,
@@ -59,9 +66,9 @@ impl ArchiveReader {
             page: vec![],
             after: None,
             is_read: false,
-            received: received.cloned().collect(),
+            received,
             listed: HashMap::new(),
-            untried: BTreeSet::new(),
+            untried,
             refused: vec![],
         }
     }
@@ -95,14 +102,6 @@ impl ArchiveReader {
         self.listed.extend(id.map(|id| (message, id)));
     }
 
-    /// The ids to try. A rate limit delays each query, so a long run cannot try all.
-    fn ids_to_try(&self) -> BTreeSet<String> {
-        let step = self.received.len().div_ceil(LISTED_IDS_TRIED);
-        let all = self.received.iter().enumerate();
-        let tried = all.filter(|(at, (message, id))| at % step == 0 || self.listed.get(message) != Some(id));
-        tried.map(|(_, (_, id))| id.clone()).collect()
-    }
-
     /// A query was answered. Returns false if it must be repeated later.
     pub(super) fn answered(&mut self, stanza: &[u8]) -> bool {
         let text = String::from_utf8_lossy(stanza);
@@ -117,9 +116,6 @@ impl ArchiveReader {
             let last = text.split_once("<last>").and_then(|(_, rest)| rest.split_once("</last>"));
             self.after = last.map(|(last, _)| last.to_owned());
             self.is_read = self.after.is_none() || text.contains("complete='true'");
-            if self.is_read {
-                self.untried = self.ids_to_try();
-            }
         }
         if self.is_read {
             self.after = self.untried.pop_first();

@@ -138,7 +138,8 @@ pub fn run(plan: &Plan, place: &TrialPaths) -> anyhow::Result<History> {
     drop(engine);
     eprintln!("{:8.2}  everything is restarted", shared_history.now().as_secs_f64());
     restart(&mut testbeds[..plan.sites], &shared_history)?;
-    let mut readers = Readers::new(&shared_history.write(), population.targets(&testbeds), population.absent);
+    let targets = population.targets_at_home(&testbeds, &shared_history.write());
+    let mut readers = Readers::new(&shared_history.write(), targets, population.absent);
     connect()?.run(&mut readers)?;
     let mut history = std::mem::take(&mut *shared_history.write());
     readers.conclude(&mut history);
@@ -231,6 +232,12 @@ fn restart_cluster(testbed: &mut Testbed, shared_history: &SharedHistory) -> any
                 what: format!("{error:#}"),
             };
             shared_history.write().violations.push(violation);
+        }
+    }
+    if testbed.wan.is_some() {
+        // The readers try every archive id. The default limit permits ten queries in a second.
+        for node in &mut testbed.nodes {
+            node.lift_request_limit();
         }
     }
     for node in &all {

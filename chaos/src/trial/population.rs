@@ -1,11 +1,12 @@
 //! The accounts of a run, and the nodes to which their clients connect.
 
 use std::ops::Range;
+use std::time::Duration;
 
 use super::{Plan, sites};
 use crate::client::ClientId;
 use crate::driver::TrafficDriver;
-use crate::history::{Placement, SiteHistory};
+use crate::history::{History, Movable, Placement, SiteHistory};
 use crate::testbed::Testbed;
 
 /// The accounts of the traffic, then one new user for each node, one absent user, and the spare accounts of faults.
@@ -39,6 +40,14 @@ impl Population {
     /// For each client: the numbers of its nodes, among the nodes of all clusters.
     pub(super) fn targets(&self, testbeds: &[Testbed]) -> Vec<Range<usize>> {
         self.placements.iter().map(|placement| nodes_of(testbeds, placement.visited)).collect()
+    }
+
+    /// As [`Self::targets`], but each client of a run with sites connects to the last home of its account.
+    pub(super) fn targets_at_home(&self, testbeds: &[Testbed], history: &History) -> Vec<Range<usize>> {
+        let site = |id: ClientId| {
+            history.home_at(Movable::Account(id), Duration::MAX).unwrap_or(self.placements[id].visited)
+        };
+        (0..self.placements.len()).map(|id| nodes_of(testbeds, site(id))).collect()
     }
 
     /// The node of each new user.
