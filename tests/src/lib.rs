@@ -1,5 +1,5 @@
-//! Conversations with the server, written as scenes and played on three stages: machines in memory, one node, and a
-//! cluster of three.
+//! Conversations with the server, written as scenes and played on four stages: machines in memory, one node, a
+//! cluster of three, and two sites.
 //!
 //! A scene uses the server as clients do: through connections. Sent and received XML is compared as trees by the rules
 //! of [`pattern`].
