@@ -39,7 +39,10 @@ impl Commits {
     pub fn note(&self, kind: &'static str, address: &str, by: HostId, epoch: u64) {
         let mut known = self.known();
         let now = Instant::now();
-        known.periods.entry(address.to_owned()).or_insert((now, now)).1 = now;
+        // Every site holds stanzas for a moving address.
+        if kind != "held_stanzas" {
+            known.periods.entry(address.to_owned()).or_insert((now, now)).1 = now;
+        }
         let last = known.last.entry((kind, address.to_owned())).or_default();
         if epoch > last.epoch {
             *last = LastCommits { epoch, by: vec![by] };

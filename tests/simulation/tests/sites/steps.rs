@@ -155,6 +155,8 @@ fn a_grant_survives_a_death_at_every_step() {
             [one.await.unwrap(), other.await.unwrap()]
         };
         let first = run.interrupt(both).await;
+        // A dead node keeps the lock of the account for a minute.
+        run.world.skip(seconds(60));
         // An interrupted creation must not block the name for the site that has the grant.
         let second = [again(MANTUA).await.unwrap(), again(PADUA).await.unwrap()];
         assert!(first.into_iter().chain(second).filter(|it| *it).count() <= 1, "{first:?} {second:?}");
