@@ -89,6 +89,8 @@ pub struct LoginResult {
     pub refused: Option<String>,
     /// The resumption id of a new session, if it can be resumed.
     pub id: Option<String>,
+    /// The messages that arrived between the binding and `<enabled/>`. Stream management does not count them.
+    pub early_messages: Vec<Vec<u8>>,
 }
 
 enum Step {
@@ -213,7 +215,12 @@ impl Login {
             step @ Step::Challenge(_) if settings.pipelines && starts(stanza, "<stream:features") => {
                 self.step = step
             }
-            step @ (Step::Bound | Step::Enabled) if is_unsolicited(stanza) => self.step = step,
+            step @ (Step::Bound | Step::Enabled) if is_unsolicited(stanza) => {
+                if starts(stanza, "<message") {
+                    self.login_result.early_messages.push(stanza.to_vec());
+                }
+                self.step = step;
+            }
             _ => bail!("unexpected: {}", String::from_utf8_lossy(stanza)),
         }
         Ok(NextStep::Wait)
@@ -400,7 +407,9 @@ pub(super) mod tests {
             NextStep::Wait
         );
         assert_eq!(take(&mut login, "<iq type='result' id='bind'/>", "<enable"), NextStep::Wait);
+        assert_eq!(take(&mut login, "<message id='early'/>", ""), NextStep::Wait);
         assert_eq!(take(&mut login, "<enabled/>", ""), NextStep::Done);
+        assert_eq!(login.login_result().early_messages, [b"<message id='early'/>".to_vec()]);
     }
 
     #[test]

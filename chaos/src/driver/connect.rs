@@ -52,6 +52,11 @@ impl TrafficDriver {
             drop(history);
             self.sessions[id].begin(session_id, login_result.id);
             self.with(self.owner[id], clients, |traffic, context| traffic.bound(id, context));
+            for message in &login_result.early_messages {
+                self.with(self.owner[id], clients, |traffic, context| {
+                    traffic.on_stanza(id, message, context)
+                });
+            }
         }
         self.with(self.owner[id], clients, |_, context| context.write(id));
     }
