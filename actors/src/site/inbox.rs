@@ -50,6 +50,8 @@ const NOTICE_PAUSE: (Duration, Duration) = (Duration::from_millis(100), Duration
 const RECEIPTS_MAX: usize = 4_096;
 /// The entries of a backlog for one request to the pacer.
 const PACED_ENTRIES: usize = 16;
+/// For the pacer, each part of this size counts as a further entry. Large entries would otherwise fill the links between nodes.
+const PACED_ENTRY_BYTES: usize = 4_096;
 /// The cost of an entry, in copies of a stanza. One unit of the pacer's credit pays for [`COPIES_PER_UNIT`].
 const COPIES_PER_ENTRY: usize = 8;
 const COPIES_PER_UNIT: usize = 32;
@@ -280,7 +282,9 @@ impl InboxTask {
             };
             let age = entry.age.saturating_add(self.began.elapsed().saturating_sub(entry.at));
             if age >= BACKLOG_AGE_MIN {
-                paced = (paced.0 + 1, paced.1 + COPIES_PER_ENTRY + entry.content.receivers().len());
+                let weight = 1 + entry.bytes / PACED_ENTRY_BYTES;
+                let copies = weight * COPIES_PER_ENTRY + entry.content.receivers().len();
+                paced = (paced.0 + weight, paced.1 + copies);
                 if paced.0 >= PACED_ENTRIES
                     && let Some(admitted) = self.context.pace(std::mem::take(&mut paced).1 / COPIES_PER_UNIT)
                 {
