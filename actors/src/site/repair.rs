@@ -82,6 +82,8 @@ struct NodeWork {
     resyncs: bool,
     /// Clients repeat the probes that they have sent since this time.
     probes_since: Option<Timestamp>,
+    /// The site was recovered.
+    leaves_rooms: bool,
     /// The site was removed.
     forgets: bool,
 }
@@ -102,6 +104,7 @@ impl NodeWork {
         self.asked.lost_rooms.extend(other.asked.lost_rooms);
         self.resyncs |= other.resyncs;
         self.probes_since = self.probes_since.into_iter().chain(other.probes_since).min();
+        self.leaves_rooms |= other.leaves_rooms;
         self.forgets |= other.forgets;
     }
 }
@@ -187,7 +190,9 @@ impl NodeContext {
         for (site, old) in before {
             match generations.get(&site) {
                 None => self.add_repair(site, NodeWork { forgets: true, ..NodeWork::default() }),
-                Some(new) if *new > old => self.add_repair(site, NodeWork::both_ways()),
+                Some(new) if *new > old => {
+                    self.add_repair(site, NodeWork { leaves_rooms: true, ..NodeWork::both_ways() })
+                }
                 Some(_) => {}
             }
         }
@@ -324,14 +329,18 @@ impl RepairTask {
 
     fn begin(&mut self, context: &Arc<NodeContext>, mut work: NodeWork) {
         let site = self.site;
-        // Clients enter their rooms again, so this step is never repeated.
+        // Clients enter their rooms again, so these steps are never repeated.
         let lost = std::mem::take(&mut work.asked.lost_rooms);
+        let leaves_rooms = std::mem::take(&mut work.leaves_rooms);
         self.begun.0.merge(work.clone());
         let visit_all = |step, mut all: Visits| call(context, site, &mut all, usize::MAX, step);
         if work.forgets {
             let all =
                 [context.senders_in::<Session>(Partitions::ALL), context.senders_in::<Room>(Partitions::ALL)];
             return visit_all(RepairStep::Forget(context.addresses_of_removed(site)), all.concat().into());
+        }
+        if leaves_rooms {
+            visit_all(RepairStep::Recovered, context.senders_in::<Session>(Partitions::ALL).into());
         }
         if !lost.is_empty() {
             let node = context.clone();

@@ -92,9 +92,10 @@ impl NodeContext {
     pub(crate) fn send_to_site(
         self: &Arc<Self>,
         site: SiteId,
-        content: Content,
+        mut content: Content,
         mut delivery: DeliveryContext,
     ) {
+        content.shorten_error(&self.options);
         // An order has no sender that could repeat it, so it follows the record of its receiver. Sites soon agree on that record.
         if let Content::Order { to, .. } = &content
             && self.options.sites.homes().get(to.as_str()).is_some_and(|record| record.home == site)

@@ -45,7 +45,10 @@ impl Room {
                 let gone: Vec<_> = sessions.filter(|jid| is_gone(&jid.to_bare())).cloned().collect();
                 self.remove_sessions(gone, 333, env, out);
             }
-            RepairStep::Doubt(_) | RepairStep::Probe(_) | RepairStep::LeaveRooms(_) => {}
+            RepairStep::Doubt(_)
+            | RepairStep::Probe(_)
+            | RepairStep::LeaveRooms(_)
+            | RepairStep::Recovered => {}
         }
     }
 

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use jid::{BareJid, Jid};
 use serde::{Deserialize, Serialize};
 
-use super::{Change, LostAddresses, ProbeScope, Resource, Session};
+use super::{Change, ProbeScope, Resource, Session};
 use crate::accounts::references::is_local;
 use crate::classify::classify;
 use crate::hooks::state::StateKind;
@@ -111,10 +111,19 @@ impl Session {
                     self.probe_contacts(sid, probe, ProbeScope::Site(site), env, out);
                 }
             }
-            RepairStep::LeaveRooms(is_selected) => self.give_up_rooms(&is_selected, true, env, out),
+            // The confirmation of a request to enter can be among the lost stanzas.
+            RepairStep::LeaveRooms(is_selected) => {
+                self.give_up_rooms(&|_, room| is_selected(room), true, env, out)
+            }
+            RepairStep::Recovered => {
+                let is_lost = |client: &Resource, room: &BareJid| {
+                    client.has_joined(room) && env.options.is_at(room, site)
+                };
+                self.give_up_rooms(&is_lost, true, env, out);
+            }
             RepairStep::Forget(is_selected) => {
                 self.doubt_clients(site, &|_| true, true, env, out);
-                self.give_up_rooms(&is_selected, false, env, out);
+                self.give_up_rooms(&|_, room| is_selected(room), false, env, out);
             }
         }
     }
@@ -147,10 +156,18 @@ impl Session {
     }
 
     /// Tells clients that they are no longer in these rooms. A room that still exists gets unavailable presence.
-    fn give_up_rooms(&mut self, is_lost: &LostAddresses, exists: bool, env: &Env<'_>, out: &mut Out<Self>) {
+    fn give_up_rooms(
+        &mut self,
+        is_lost: &dyn Fn(&Resource, &BareJid) -> bool,
+        exists: bool,
+        env: &Env<'_>,
+        out: &mut Out<Self>,
+    ) {
+        let is_occupant = |to: &Jid| to.is_full() && env.options.conference(to.domain().as_str()).is_some();
         let mut lost = vec![];
         for client in &self.resources {
-            let addresses = client.occupant_addresses().filter(|to| is_lost(&to.to_bare()));
+            let addresses =
+                client.directed.iter().filter(|to| is_occupant(to) && is_lost(client, &to.to_bare()));
             lost.extend(addresses.map(|to| (client.sid, client.jid.clone(), to.clone())));
         }
         for (sid, client, occupant) in lost {

@@ -320,6 +320,16 @@ impl Content {
         if is_awaited { stanza.error(error) } else { None }
     }
 
+    /// Removes the repeated body from an error for a room. Otherwise it would cross the link again for each occupant that has left.
+    pub fn shorten_error(&mut self, options: &Options) {
+        if let Self::Stanza(stanza) = self
+            && stanza.kind == Kind::Message(MessageType::Error)
+            && stanza.to.as_ref().is_some_and(|to| is_room(to, options))
+        {
+            stanza.remove(Facts::BODY, |child| child.name() == "body");
+        }
+    }
+
     /// Adds the time of writing to a late message (XEP-0203).
     pub fn stamp(&mut self, written_at: Timestamp, options: &Options) {
         let Some(to) = self.receivers().first() else { return };

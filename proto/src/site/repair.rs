@@ -41,6 +41,10 @@ pub enum RepairStep {
     Probe(Timestamp),
     /// Stanzas of these rooms were lost. Clients leave them, and are told to enter again.
     LeaveRooms(LostAddresses),
+    /// The site was recovered without the occupants of its rooms. Clients leave these rooms, and are told to enter again.
+    ///
+    /// A check is not enough. A replayed request can make a client an occupant again, while its list of occupants is outdated.
+    Recovered,
     /// The site was removed with these accounts and rooms.
     Forget(LostAddresses),
 }

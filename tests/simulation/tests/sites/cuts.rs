@@ -193,3 +193,56 @@ fn occupants_enter_again_after_stanzas_of_their_room_have_expired() {
         assert!(juliet.take().iter().all(|it| !it.has(UNAVAILABLE)));
     });
 }
+
+#[test]
+fn a_client_whose_confirmation_has_expired_leaves_no_ghost() {
+    simulate(Layout::default(), async |world| {
+        let (romeo, juliet, hall) =
+            (world.user(VERONA, "romeo").await, world.user(PADUA, "padua-juliet").await, room("hall"));
+        romeo.enter(&hall, "R").await;
+        settle(&[]).await;
+        world.cut_one_way(VERONA, PADUA);
+        juliet
+            .send(&format!("<presence to='{hall}/J'><x xmlns='http://jabber.org/protocol/muc'/></presence>"));
+        romeo.expect(&from(&format!("{hall}/J"))).await;
+        sleep(seconds(20)).await;
+        world.skip(seconds(7 * 86_400));
+        sleep(seconds(15)).await;
+        world.heal();
+        for user in [&romeo, &juliet] {
+            user.expect_all(&[UNAVAILABLE, &from(&format!("{hall}/J")), "code='333'"]).await;
+        }
+    });
+}
+
+#[test]
+fn a_replayed_request_to_enter_does_not_hide_the_loss_of_a_room() {
+    simulate(Layout::default(), async |world| {
+        let (romeo, juliet, tomb) =
+            (world.user(VERONA, "romeo").await, world.user(PADUA, "padua-juliet").await, room("padua-tomb"));
+        juliet.enter(&tomb, "J").await;
+        sleep(seconds(2)).await;
+        let standby = world.site(PADUA).store.snapshot();
+        romeo.enter(&tomb, "R").await;
+        sleep(seconds(2)).await;
+        world.kill(PADUA, true);
+        world.recover(PADUA, &standby).await;
+        romeo.expect_all(&[UNAVAILABLE, &from(&format!("{tomb}/R")), "code='333'"]).await;
+    });
+}
+
+#[test]
+fn a_message_for_an_occupant_that_has_left_does_not_cross_back() {
+    simulate(Layout::default(), async |world| {
+        let (romeo, juliet, hall) =
+            (world.user(VERONA, "romeo").await, world.user(PADUA, "padua-juliet").await, room("hall"));
+        romeo.enter(&hall, "R").await;
+        sleep(seconds(2)).await;
+        juliet.enter(&hall, "J").await;
+        romeo.say(&hall, "farewell");
+        drop(juliet);
+        sleep(seconds(2)).await;
+        let returned = world.links.written(PADUA, VERONA);
+        assert!(returned.contains("farewell") && !returned.contains("<body>farewell"));
+    });
+}
