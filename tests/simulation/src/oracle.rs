@@ -118,6 +118,11 @@ impl Oracle {
         self.known.borrow_mut().online.remove(&client);
     }
 
+    /// The number of clients that have a connection.
+    pub fn online_count(&self) -> usize {
+        self.known.borrow().online.len()
+    }
+
     /// A client has started a session.
     pub fn began(&self, client: usize, session: u32, node: HostId) {
         note!(self.history, "u{client} begins session {session} at n{node}");

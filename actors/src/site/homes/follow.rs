@@ -8,7 +8,6 @@ use std::time::Duration;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use muster_proto::site::homes::stored::{self, HomeChanges, LogEnd, Progress};
 use muster_proto::store::{Page, Query, Reply, StoreError, Write};
-use tokio::time::Instant;
 
 use super::{lock, running};
 use crate::context::{NodeContext, now};
@@ -17,8 +16,10 @@ use crate::context::{NodeContext, now};
 const INTERVAL: Duration = Duration::from_secs(2);
 /// A log without new entries is removed after this number of milliseconds. Its writer begins another one after half of that time.
 pub(super) const LOG_IDLE_MAX: u64 = 24 * 60 * 60 * 1_000;
-/// A node that could not read the logs for this time reads the whole index again.
-const LAG_MAX: Duration = Duration::from_secs(60 * 60);
+/// A node that could not read the logs for this number of milliseconds reads the whole index again.
+///
+/// The wall clock measures it, because that clock also ends the logs, and advances while a machine is suspended.
+const LAG_MAX: u64 = 60 * 60 * 1_000;
 const RECORDS_PER_PAGE: usize = 4_096;
 const ENTRIES_PER_PAGE: usize = 256;
 const BUCKETS_AT_ONCE: usize = 8;
@@ -28,12 +29,13 @@ type Cursors = BTreeMap<String, u64>;
 
 /// Keeps the registry of this node up to date while the node runs.
 pub(super) async fn run(node: Weak<NodeContext>) {
-    let (mut cursors, mut read_at) = (None, Instant::now());
+    let (mut cursors, mut read_at) = (None, now());
     while let Some(context) = running(&node) {
-        cursors.take_if(|_| read_at.elapsed() > LAG_MAX);
+        let began = now();
+        cursors.take_if(|_| began.0.abs_diff(read_at.0) > LAG_MAX);
         match context.follow_homes(&mut cursors).await {
             Ok(()) => {
-                read_at = Instant::now();
+                read_at = began;
                 if !context.homes.is_loaded.swap(true, Ordering::AcqRel) {
                     context.homes.exchange_due.notify_one();
                 }

@@ -134,6 +134,10 @@ impl Colleagues {
                     _ => {
                         is_in_lobby = !is_in_lobby;
                         set_occupancy(user, LOBBY, number, is_in_lobby);
+                        // A lost room does not confirm a departure.
+                        if !is_in_lobby {
+                            self.views.borrow_mut().entry(nick(number)).or_default().occupants.remove(LOBBY);
+                        }
                     }
                 }
             }

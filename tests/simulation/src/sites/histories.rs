@@ -175,7 +175,10 @@ impl Checks {
         let all_ways = |site| others(site).flat_map(|other| both_ways(site, other)).collect::<Vec<_>>();
         match fault {
             SiteFault::CutOff(site) => self.cut(&all_ways(site), sleep(lasts)).await,
-            SiteFault::CutOffForDays(site) => self.cut(&all_ways(site), world.pass_two_days(lasts)).await,
+            SiteFault::CutOffForDays(site) => {
+                let are_connected = || self.oracle.online_count() == HOMES.len() - 1;
+                self.cut(&all_ways(site), world.pass_two_days(lasts, are_connected)).await;
+            }
             SiteFault::Cut(one, other) => self.cut(&both_ways(one, other), sleep(lasts)).await,
             SiteFault::CutOneWay(one, other) => self.cut(&[(one, other)], sleep(lasts)).await,
             SiteFault::Flap(one, other) => {

@@ -63,7 +63,10 @@ pub fn memory_growth_during_a_cut() -> f64 {
         write(&romeo, juliet.bare(), 0..FIRST_MESSAGES).await;
         let before = memory_outside_stores(&world);
         let numbers = FIRST_MESSAGES..FIRST_MESSAGES + MESSAGES;
-        tokio::join!(write(&romeo, juliet.bare(), numbers), world.pass_two_days(Duration::from_secs(18)));
+        tokio::join!(
+            write(&romeo, juliet.bare(), numbers),
+            world.pass_two_days(Duration::from_secs(18), || true)
+        );
         let growth = memory_outside_stores(&world) - before;
         world.heal();
         for number in 0..FIRST_MESSAGES + MESSAGES {

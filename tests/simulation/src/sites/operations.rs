@@ -18,6 +18,8 @@ use crate::store::Snapshot;
 
 /// The time limit for a move, including the faults that delay it.
 const MOVE_TIME_MAX: Duration = Duration::from_secs(150);
+/// The wall clocks wait this long for a client without a connection.
+const RECONNECTION_TIME_MAX: Duration = Duration::from_secs(15);
 /// The interval at which an administrator asks for a state.
 const POLL: Duration = Duration::from_millis(250);
 
@@ -47,9 +49,12 @@ impl World {
     }
 
     /// Lets two days pass on the wall clocks, in steps of four hours, while this time passes for timers.
-    pub async fn pass_two_days(&self, time: Duration) {
+    ///
+    /// Each step waits for `are_connected`, because a session without a connection expires in it.
+    pub async fn pass_two_days(&self, time: Duration, are_connected: impl Fn() -> bool) {
         for _ in 0..12 {
             sleep(time / 12).await;
+            self.until(RECONNECTION_TIME_MAX, &are_connected).await;
             self.skip(Duration::from_secs(4 * 3_600));
         }
     }
