@@ -140,8 +140,8 @@ impl Session {
     }
 
     fn filter_and_deliver(&mut self, mut stanza: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
-        let is_stale =
-            Self::is_stale_leave_confirmation(&stanza) || self.is_stale_room_presence(&stanza, env);
+        let is_stale = Self::is_stale_leave_confirmation(&stanza) && !self.is_for_occupant(&stanza)
+            || self.is_stale_room_presence(&stanza, env);
         if stanza.to.is_none() || stanza.from.is_none() || is_stale {
             return;
         }

@@ -180,6 +180,14 @@ impl Session {
         }
     }
 
+    /// Whether the sender is a room that has confirmed the receiver as an occupant. Always false without sites.
+    ///
+    /// After a cut, a client can get the confirmation for an earlier session. It must then also learn that this session has left.
+    pub(super) fn is_for_occupant(&self, stanza: &Stanza) -> bool {
+        let (Some(from), Some(to)) = (&stanza.from, &stanza.to) else { return false };
+        self.resources.iter().any(|client| client.jid == *to && client.has_joined(&from.to_bare()))
+    }
+
     /// Answers the check of a room if the account has no such occupant.
     pub(super) fn answer_room_check(&self, room: &Jid, occupant: &Jid, out: &mut Out<Self>) {
         let is_inside =

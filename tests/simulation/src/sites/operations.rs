@@ -23,10 +23,10 @@ const RECONNECTION_TIME_MAX: Duration = Duration::from_secs(15);
 /// The interval at which an administrator asks for a state.
 const POLL: Duration = Duration::from_millis(250);
 
-/// Makes the outboxes so small that a few messages fill them.
+/// Makes the outboxes so small that a cut fills them. The answer to a client that enters a room must still fit.
 pub(super) fn shrink_outboxes(options: &mut Options) {
-    options.links.link_bytes_max = 16 * 4_000;
-    options.links.sender_bytes_max = 3_000;
+    options.links.link_bytes_max = 16 * 9_000;
+    options.links.sender_bytes_max = 8_000;
 }
 
 impl World {

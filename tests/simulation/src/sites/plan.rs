@@ -161,7 +161,11 @@ impl Plan {
             self.moves(&account(&format!("u{client}")))
                 && what.split([' ', ':']).any(|word| word == format!("u{client}"))
         };
+        // A fault within a site can leave a session without a connection while hours pass.
+        let expires_sessions = self.has(|fault| matches!(fault, SiteFault::CutOffForDays(_)))
+            && self.has(|fault| matches!(fault, SiteFault::Inside(..)));
         match invariant {
+            Invariant::SessionSurvives if expires_sessions => false,
             Invariant::SessionSurvives | Invariant::RoomSurvives if (0..HOMES.len()).any(is_moved) => false,
             Invariant::NotRefused | Invariant::RoomSurvives if loses_room_traffic => false,
             Invariant::Kept if loses_room_traffic && what.starts_with("r-") => false,

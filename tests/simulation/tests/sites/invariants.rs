@@ -53,3 +53,25 @@ fn a_new_session_does_not_enter_a_room_that_its_predecessor_asked_for_during_a_c
         assert_eq!(juliet.within(seconds(2), &["<presence", &room("hall")]).await, None);
     });
 }
+
+#[test]
+fn a_client_that_gets_the_occupants_for_its_predecessor_also_learns_of_its_departure() {
+    simulate(Layout::default(), async |world| {
+        let (romeo, juliet) = (world.user(VERONA, "romeo").await, world.user(MANTUA, "juliet").await);
+        romeo.enter(&room("hall"), "romeo").await;
+        assert!(world.wait_home(&room("hall"), VERONA, seconds(5)).await);
+        world.cut_off(MANTUA);
+        let muc = "<x xmlns='http://jabber.org/protocol/muc'/>";
+        let request = format!("<presence to='{}/juliet'>{muc}</presence>", room("hall"));
+        juliet.send(&request);
+        drop(juliet);
+        sleep(seconds(1)).await;
+        let juliet = world.connect(MANTUA, 0, "juliet", "r").await.unwrap();
+        juliet.send(&request);
+        sleep(seconds(1)).await;
+        world.heal();
+        sleep(seconds(10)).await;
+        let own = juliet.take().into_iter().filter(|it| it.has("code='110'"));
+        assert_eq!(Vec::from_iter(own.map(|it| it.has("type='unavailable'"))), [false, true, false]);
+    });
+}
