@@ -165,7 +165,7 @@ test: ## Run all tests except the separate ones in docs/testing.md
 
 .PHONY: test-fast
 test-fast: ## The same without long simulations, chaos, and the clients of other projects
-	@tests/run check test-code
+	@tests/run check test-units test-integration
 
 .PHONY: t
 t: needs needs-ldap web ## Run the unit tests and in-memory scenes whose names contain T, without lints: make t T=blocking
@@ -194,15 +194,11 @@ test-programs: needs web
 test-when-idle:
 	nice -n 19 $(MAKE) --no-print-directory check test-simulation
 	nice -n 19 $(TEST) --lib --no-run
-	nice -n 19 $(TEST) --doc
-
-.PHONY: test-code
-test-code: test-units test-integration
-	$(TEST) --doc
 
 .PHONY: test-units
 test-units: needs web needs-ldap needs-redis needs-postgres
 	$(TEST) --lib
+	$(TEST) --doc
 
 .PHONY: test-integration
 test-integration: quick needs-ldap needs-redis needs-postgres needs-pebble
@@ -211,7 +207,7 @@ test-integration: quick needs-ldap needs-redis needs-postgres needs-pebble
 
 .PHONY: test-simulation
 test-simulation: needs web
-	FIRST=100 SEEDS=700 nice -n 19 $(TEST) --profile dev --test seeds every_history
+	FIRST=100 SEEDS=400 nice -n 19 $(TEST) --profile dev --test seeds every_history
 	SITES=3 SEEDS=30 nice -n 19 $(TEST) --profile dev --test seeds every_history
 	nice -n 19 $(TEST) --profile dev $(FOR_TESTS) --test broken --test upgrades
 

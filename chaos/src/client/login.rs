@@ -163,9 +163,7 @@ impl Login {
             Frame::Stanza(stanza) => stanza,
             Frame::End => bail!("the stream was closed"),
         };
-        if starts(stanza, "<stream:error") {
-            bail!("{}", String::from_utf8_lossy(stanza));
-        }
+        anyhow::ensure!(!starts(stanza, "<stream:error"), "{}", String::from_utf8_lossy(stanza));
         match std::mem::replace(&mut self.step, Step::Features) {
             Step::Features if starts(stanza, "<stream:features") => {
                 return self.features(stanza, settings, out);
@@ -216,9 +214,7 @@ impl Login {
                 self.step = step
             }
             step @ (Step::Bound | Step::Enabled) if is_unsolicited(stanza) => {
-                if starts(stanza, "<message") {
-                    self.login_result.early_messages.push(stanza.to_vec());
-                }
+                self.login_result.early_messages.extend(starts(stanza, "<message").then(|| stanza.to_vec()));
                 self.step = step;
             }
             _ => bail!("unexpected: {}", String::from_utf8_lossy(stanza)),
