@@ -57,6 +57,11 @@ impl System {
         self.context.change_site_table(change).await
     }
 
+    /// Waits until this node has read the home registry. Before that, a login would go to the registrar instead of the home.
+    pub async fn homes_loaded(&self) {
+        self.context.homes_loaded().await;
+    }
+
     /// Uses this certificate for new connections between sites.
     pub fn set_site_tls(&self, tls: SiteTls) {
         self.context.site_links.tls.store(Some(Arc::new(tls)));

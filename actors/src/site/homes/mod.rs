@@ -118,6 +118,11 @@ impl NodeContext {
     /// Starts the tasks of the registry if this cluster is a site, and waits until the records are in memory.
     pub(crate) async fn load_homes(self: &Arc<Self>) {
         self.start_homes();
+        self.homes_loaded().await;
+    }
+
+    /// Waits until the records are in memory. A cluster that is no site does not wait.
+    pub(crate) async fn homes_loaded(&self) {
         while self.options.sites.is_enabled() && !self.homes.is_loaded.load(Ordering::Acquire) {
             tokio::time::sleep(POLL).await;
         }

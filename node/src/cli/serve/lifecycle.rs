@@ -376,14 +376,17 @@ impl ClientListeners {
             .collect()
     }
 
-    /// Starts to accept.
+    /// Starts to accept. At a site, connections wait in the kernel until the node has read the home registry.
     fn accept(self, system: &System) -> Vec<Arc<ClientListener>> {
         let connections_max = listen::connections_max();
         let mut listeners = Vec::new();
         for (settings, socket, listener) in self.0 {
             listeners.push(listener.clone());
             let acceptor = Acceptor { system: system.clone(), listener, settings, connections_max };
-            actix_rt::spawn(listen::accept_all(socket, acceptor));
+            actix_rt::spawn(async move {
+                acceptor.system.homes_loaded().await;
+                listen::accept_all(socket, acceptor).await;
+            });
         }
         listeners
     }
