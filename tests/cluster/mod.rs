@@ -8,6 +8,7 @@ mod leaving;
 mod push;
 mod site_administration;
 mod site_membership;
+mod site_moves;
 mod slow_reader;
 
 use muster_tests::setup::gather;

@@ -1,0 +1,62 @@
+//! A room and an account move between two sites, through the admin API.
+
+use std::time::{Duration, Instant};
+
+use muster_tests::Stage;
+use muster_tests::setup::{gather, listen_for};
+use muster_tests::stage::Nodes;
+use serde_json::{Value, json};
+
+use super::UserPair;
+
+const HALL: &str = "hall@conference.capulet.lit";
+const ROMEO: &str = "romeo@montague.lit";
+
+#[track_caller]
+fn begin_move(asked: &Nodes, address: &str, to: &str) {
+    let (status, answer) = asked.api("POST", &format!("sites/moves/{address}"), &json!({ "site": to }));
+    assert_eq!(status, 200, "{answer}");
+}
+
+#[track_caller]
+fn wait_for_home(asked: &Nodes, address: &str, home: &str) {
+    let deadline = Instant::now() + Duration::from_secs(60);
+    loop {
+        let (_, answer) = asked.api("GET", &format!("sites/moves/{address}"), &Value::Null);
+        if answer["home"] == home && answer["to"].is_null() {
+            return;
+        }
+        assert!(Instant::now() < deadline, "the move does not end: {answer}");
+        std::thread::sleep(Duration::from_millis(50));
+    }
+}
+
+#[test]
+fn a_room_moves_with_its_occupants_and_an_account_with_its_messages() {
+    let sites = Nodes::sites(&[1, 1], "");
+    let (verona, mantua) = (sites.site(0), sites.site(1));
+    let mut at_verona = Stage::on(verona);
+    let mut at_mantua = Stage::resume(&at_verona, mantua, vec![0]);
+    let juliet = at_verona.enter("juliet@capulet.lit/balcony");
+    let romeo = at_mantua.enter("romeo@montague.lit/orchard");
+    gather(HALL, &[(&juliet, "Juliet"), (&romeo, "Romeo")]);
+    let mut couple = UserPair { romeo, juliet, room: HALL.to_owned(), said: 0 };
+    let (room, account) = (at_verona.real(HALL), at_verona.real(ROMEO));
+
+    at_verona.scene("The room moves while its occupants talk");
+    couple.talk();
+    begin_move(mantua, &room, "mantua");
+    couple.talk();
+    wait_for_home(mantua, &room, "mantua");
+    couple.talk();
+    couple.listen(0);
+
+    at_verona.scene("Romeo moves, and Juliet writes to him meanwhile");
+    begin_move(verona, &account, "verona");
+    couple.romeo.hears_the_end("reset");
+    couple.juliet.says(&format!("<message to='{ROMEO}' type='chat'><body>Welcome</body></message>"));
+    wait_for_home(verona, &account, "verona");
+    let romeo = at_verona.bind("romeo@montague.lit/orchard");
+    romeo.says("<presence/>");
+    listen_for(&romeo, |heard| String::from(heard).contains("Welcome"));
+}
