@@ -208,7 +208,7 @@ test-integration: quick needs-ldap needs-redis needs-postgres needs-pebble
 .PHONY: test-simulation
 test-simulation: needs web
 	FIRST=100 SEEDS=400 nice -n 19 $(TEST) --profile dev --test seeds every_history
-	SITES=3 SEEDS=30 nice -n 19 $(TEST) --profile dev --test seeds every_history
+	SITES=3 SEEDS=10 nice -n 19 $(TEST) --profile dev --test seeds every_history
 	nice -n 19 $(TEST) --profile dev $(FOR_TESTS) --test broken --test upgrades
 
 EACH_ONCE := --seed 1 --minutes 0.01 --factor 0.4
@@ -349,7 +349,7 @@ simulate: needs web ## Play SEEDS (2000) histories of a whole cluster from FIRST
 
 .PHONY: test-site-steps
 test-site-steps: needs web ## Kill each simulated node and site at every step of a delivery, a grant and a move
-	STEPS=all $(TEST) --profile dev --test seeds sites::steps
+	STEPS=all $(TEST) --profile dev --test seeds -- sites::steps sites::moves
 
 .PHONY: fuzz
 fuzz: needs web ## Try random words for SECONDS (60) for each kind

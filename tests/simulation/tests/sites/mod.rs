@@ -17,6 +17,11 @@ use std::time::Duration;
 use muster_simulation::sites::*;
 use tokio::time::sleep;
 
+/// Whether tests try all moments of a crash, instead of a sample.
+fn runs_all_steps() -> bool {
+    std::env::var_os("STEPS").is_some()
+}
+
 const fn seconds(count: u64) -> Duration {
     Duration::from_secs(count)
 }

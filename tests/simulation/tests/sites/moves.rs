@@ -126,7 +126,8 @@ fn a_room_keeps_its_occupants_and_the_order_of_its_messages() {
 fn crash_during_moves(site: SiteId, is_whole: bool) {
     simulate(Layout::default(), async move |world| {
         let senders = senders(&world).await;
-        for (round, delay) in (0..8).map(|round| (round, Duration::from_millis(10 + 130 * round))) {
+        let rounds = (0..8).step_by(if runs_all_steps() { 1 } else { 3 });
+        for (round, delay) in rounds.map(|round| (round, Duration::from_millis(10 + 130 * round))) {
             let (name, place) =
                 (format!("juliet{round}"), 1 + round as usize % (world.site(site).nodes.count() - 1).max(1));
             let address = account(&name);

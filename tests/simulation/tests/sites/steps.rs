@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use super::*;
 
 /// The default number of runs for each operation.
-const RUNS: usize = 8;
+const RUNS: usize = 4;
 /// A site with one of its nodes, or with all of them. Clients connect to the last node.
 type Victim = (SiteId, Option<usize>);
 const VICTIMS: [Victim; 8] = [
@@ -91,9 +91,9 @@ fn at_every_step(script: impl AsyncFn(Run) + Copy + 'static) {
     play(None);
     let deaths: Vec<_> = steps.take().into_iter().flat_map(|at| VICTIMS.map(|victim| (victim, at))).collect();
     assert!(deaths.len() > RUNS);
-    // An odd stride reaches all victims.
-    let stride = if std::env::var_os("STEPS").is_some() { 1 } else { (deaths.len() / RUNS) | 1 };
-    for (run, death) in deaths.iter().enumerate().step_by(stride) {
+    // Twice an odd number reaches four different victims.
+    let stride = if runs_all_steps() { 1 } else { 2 * ((deaths.len() / RUNS / 2) | 1) };
+    for (run, death) in deaths.iter().enumerate().skip(stride / 2).step_by(stride) {
         println!("run {run} of {}: {death:?}", deaths.len());
         play(Some(*death));
     }
