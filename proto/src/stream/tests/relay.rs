@@ -257,7 +257,7 @@ fn an_unreachable_home_and_a_move_are_temporary_failures() {
     journey.fails_temporarily(&login);
 
     let mut journey = Journey::opened();
-    let moving = HomeRecord { home: VISITED, version: 1, state: HomeState::Moving };
+    let moving = HomeRecord { home: VISITED, version: 1, state: HomeState::Copying };
     journey.visited.options.sites.homes().merge(JULIET, moving);
     journey.fails_temporarily(&login);
 
