@@ -19,9 +19,12 @@ pub(super) struct NetworkCuts {
 }
 
 fn network(shared: &Shared) -> Result<Network, ApiError> {
-    shared.access.cluster_directory.as_deref().and_then(Network::of_site).ok_or_else(|| {
-        ApiError::new(StatusCode::FORBIDDEN, "only a cluster of `muster up --sites` cuts and heals its links")
-    })
+    shared
+        .access
+        .cluster_directory
+        .as_deref()
+        .and_then(Network::of_site)
+        .ok_or_else(|| ApiError::not_found("only a cluster of `muster up --sites` cuts and heals its links"))
 }
 
 pub(super) async fn show(shared: Data<Shared>) -> ApiResult<NetworkCuts> {
