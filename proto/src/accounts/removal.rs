@@ -186,7 +186,7 @@ pub(super) async fn complete(host: &impl AccountEnvironment, address: &BareJid, 
     Ok(host.write(vec![Write::RemoveField(records, address.to_string())]).await?)
 }
 
-/// Removes the rights that an account of another site has here. [`resume`] notifies the holders that do not confirm now.
+/// Removes the rights that an account of another site has here. `resume` notifies the holders that do not confirm now.
 ///
 /// `version` is that of the account's record in the home registry. A higher version belongs to a new account.
 ///

@@ -15,7 +15,7 @@ use crate::store::{Key, Reply, Write, collection};
 const OPEN_MAX: u64 = 64;
 /// No further entry is routed while the open ones have this size.
 const OPEN_BYTES_MAX: usize = 256 * 1024;
-/// After this time, later entries may pass an open entry by more than [`OPEN_MAX`] numbers.
+/// After this time, later entries may pass an open entry by more than `OPEN_MAX` numbers.
 pub const OVERTAKE_AFTER: Duration = Duration::from_millis(250);
 /// After this time an entry no longer counts as open, so a slow receiver cannot stop the partition.
 pub const OVERDUE_AFTER: Duration = Duration::from_secs(2);
