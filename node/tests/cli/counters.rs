@@ -36,10 +36,12 @@ fn every_documented_counter_exists_from_the_start() {
     let documented: Vec<_> = rows.filter_map(|row| row.split('`').nth(1)).collect();
     assert!(documented.len() > 40);
     let exists = |name: &str| text.lines().any(|line| line.split([' ', '{']).next() == Some(name));
-    // These have a series for each configured LDAP server, and this node has none.
+    // These have a series for each LDAP server or each other site, and this node has none.
     let of_servers = ["muster_directory_errors_total", "muster_directory_queries_total"];
-    let missing: Vec<_> =
-        documented.into_iter().filter(|name| !exists(name) && !of_servers.contains(name)).collect();
+    let of_sites =
+        |name: &str| name.starts_with("muster_site_entries_") || name == "muster_site_refusals_total";
+    let is_expected = |name: &&str| !of_servers.contains(name) && !of_sites(name);
+    let missing: Vec<_> = documented.into_iter().filter(is_expected).filter(|name| !exists(name)).collect();
     assert!(missing.is_empty(), "start these counters at zero where they are described: {missing:?}");
     assert!(text.contains("muster_storage_writes_refused_total{why=\"full\"} 0"));
 }
