@@ -78,6 +78,9 @@ pub enum RequestError {
     /// No answer came in time.
     #[error("no answer came in time; please try again")]
     Timeout,
+    /// Too many orders and notices wait for an outbox of another site. Nothing was sent.
+    #[error("too many entries wait for another site; please try again later")]
+    Busy,
 }
 
 /// A request that a node has sent to this node's administration API.
@@ -341,8 +344,7 @@ impl System {
     /// # Errors
     /// It is not known whether the order was carried out.
     pub async fn order(&self, account: &BareJid, order: Order) -> Result<(), RequestError> {
-        until_safe(|completion| self.context().order(account, order, DeliveryContext::new(completion, None)))
-            .await
+        self.context().order_until_safe(account, order).await
     }
 
     /// Checks an attempt to log in over HTTP against the limits for clients. Returns its delay; `None`: too many

@@ -96,7 +96,7 @@ impl NodeContext {
         match invitation {
             None => Operation::Create(Box::new(credentials)).run(&self.accounts(), account).await?,
             Some(token) => {
-                if accounts::register(&self.accounts(), account, &credentials, &token).await? {
+                if self.register_invited(account, credentials, &token).await? {
                     let preauth = Element::bare("preauth", ns::PARS).with("token", token.to_string());
                     let request = Stanza::presence(PresenceType::Subscribe).with_from(account.clone());
                     self.route(request.with_to(token.owner).with(&preauth), DeliveryContext::default());

@@ -43,7 +43,20 @@ impl NodeContext {
             }
             false => stanza,
         };
+        if self.options.sites.is_enabled() {
+            return self.route_in_order(stanza, delivery);
+        }
+        self.route_here(stanza, delivery);
+    }
+
+    /// Routes a stanza that has waited on its way. The stanza passes those that wait behind it.
+    pub(crate) fn route_again(self: &Arc<Self>, stanza: Stanza, delivery: DeliveryContext) {
         let location = stanza.to.as_ref().map_or(Location::Here, |to| self.options.location(to));
+        self.route_to(location, stanza, delivery);
+    }
+
+    /// Routes a stanza whose receiver has this location.
+    pub(crate) fn route_to(self: &Arc<Self>, location: Location, stanza: Stanza, delivery: DeliveryContext) {
         if location == Location::Here || self.options.refusal_while_inactive(&stanza).is_some() {
             return self.route_here(stanza, delivery);
         }

@@ -9,6 +9,7 @@ use muster_proto::hooks::Features;
 use muster_proto::machine::SocketId;
 use muster_proto::options::{Domain, Limits, Options};
 use muster_proto::sasl::Credentials;
+use muster_proto::site::{Site, SiteId, SiteTable};
 use muster_proto::store::{Key, Write, collection};
 
 use crate::connection::listener::{ClientListener, ListenerTls};
@@ -62,6 +63,15 @@ pub async fn context(features: Features, limits: Limits) -> Arc<NodeContext> {
     }));
     context.set_me(7);
     context.set_table(Arc::new(table(1, &[("alone", 7, State::Up)])));
+    context
+}
+
+/// As [`context`], at the first of two sites. The node has not loaded the home registry, and reaches no other site.
+pub async fn site() -> Arc<NodeContext> {
+    let context = context(Features::new(vec![]), Limits::default()).await;
+    let site = |name: &str| Site { name: name.into(), prefix: format!("{name}-"), ..Site::default() };
+    let sites = vec![site("verona"), site("mantua")];
+    context.options.sites.set_table(SiteTable { me: SiteId::PRIMARY, version: 1, sites });
     context
 }
 

@@ -271,19 +271,16 @@ impl AccountEnvironment for AccountHost {
                 Message::Order(..) | Message::Stanza(_) => routed.push(message),
             }
         }
-        let send = |message| {
-            until_safe(move |completion| {
-                let delivery = DeliveryContext::new(completion, None);
-                match message {
-                    Message::Order(account, order) => context.order(&account, order, delivery),
-                    Message::Stanza(stanza) => context.route(stanza, delivery),
-                    Message::Barrier
-                    | Message::Broadcast(_)
-                    | Message::GroupChanged(_)
-                    | Message::Removed(..)
-                    | Message::RemoveAdministrator(_) => delivery.completion.settle(),
-                }
-            })
+        let send = async |message| match message {
+            Message::Order(account, order) => context.order_until_safe(&account, order).await,
+            Message::Stanza(stanza) => {
+                until_safe(|done| context.route(stanza, DeliveryContext::new(done, None))).await
+            }
+            Message::Barrier
+            | Message::Broadcast(_)
+            | Message::GroupChanged(_)
+            | Message::Removed(..)
+            | Message::RemoveAdministrator(_) => Ok(()),
         };
         join_all(routed.into_iter().map(send)).await.iter().all(Result::is_ok) && is_done
     }

@@ -47,8 +47,8 @@ pub enum Call {
     Encoded(u64, Result<Encoded, Condition>),
     /// Run a function that reads the machine.
     Inspect(Inspector),
-    /// Answer if the entity has no sessions and no unfinished work. A room answers with a copy of itself.
-    ReportRest(tokio::sync::oneshot::Sender<Option<Box<muster_proto::room::Room>>>),
+    /// Answer if the entity has no sessions and no unfinished work. The answer is the machine as JSON, or empty without state to move.
+    ReportRest(tokio::sync::oneshot::Sender<serde_json::Result<Vec<u8>>>),
     /// The address has moved between sites: end, together with the replica.
     Evict,
     /// The slot was lost, or the node was removed from the cluster: end at once and drop all state.

@@ -2,13 +2,11 @@
 //!
 //! A room without a record asks its registrar. Its inputs wait in order meanwhile. So every room in memory has its name.
 
-use std::any::Any;
 use std::collections::VecDeque;
 
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
 use muster_proto::machine::{Effect, Out, Read};
-use muster_proto::room::Room;
-use muster_proto::session::{Input, Session};
+use muster_proto::session::Input;
 use muster_proto::stanza::Condition;
 use tokio::sync::oneshot;
 
@@ -19,11 +17,11 @@ use crate::site::homes::claims::Residence;
 
 impl<M: EntityKind> EntityActor<M> {
     pub(super) fn begin_loading(&mut self, ctx: &mut Context<Self>) {
-        if !self.context.options.sites.is_enabled() || ![Session::ID, Room::ID].contains(&M::ID) {
+        if !self.context.options.sites.is_enabled() || !M::HAS_HOME {
             return self.load(ctx);
         }
         let (context, address) = (self.context.clone(), self.address.clone());
-        let found = async move { context.residence(&address, M::ID == Room::ID).await };
+        let found = async move { context.residence(&address, M::CLAIMS_NAME).await };
         ctx.spawn(found.into_actor(self).map(|found, owner, ctx| owner.on_residence(found, 0, ctx)));
     }
 
@@ -34,27 +32,25 @@ impl<M: EntityKind> EntityActor<M> {
     }
 
     /// A room that has just moved continues with its occupants.
-    fn load_room(&mut self, ctx: &mut Context<Self>) {
+    fn load_moved(&mut self, ctx: &mut Context<Self>) {
         let (context, address) = (self.context.clone(), self.address.clone());
-        let moved = async move { context.moved_room(&address).await };
-        ctx.spawn(moved.into_actor(self).map(|moved, owner, ctx| {
-            match moved.map(|room| (room? as Box<dyn Any>).downcast::<M>().ok()) {
-                Err(error) => owner.pass_on(Some(error), ctx),
-                Ok(None) => owner.load(ctx),
-                Ok(Some(room)) => {
-                    let State::Loading(envelopes) = std::mem::replace(&mut owner.state, State::Gone) else {
-                        return;
-                    };
-                    owner.state = State::Inherited(room, envelopes);
-                    owner.take_over(ctx);
-                    owner.after_step(ctx);
-                }
+        let moved = async move { context.moved_room::<M>(&address).await };
+        ctx.spawn(moved.into_actor(self).map(|moved, owner, ctx| match moved {
+            Err(error) => owner.pass_on(Some(error), ctx),
+            Ok(None) => owner.load(ctx),
+            Ok(Some(machine)) => {
+                let State::Loading(envelopes) = std::mem::replace(&mut owner.state, State::Gone) else {
+                    return;
+                };
+                owner.state = State::Inherited(machine, envelopes);
+                owner.take_over(ctx);
+                owner.after_step(ctx);
             }
         }));
     }
 
     /// See [`Call::ReportRest`].
-    pub(super) fn report_rest(&mut self, answer: oneshot::Sender<Option<Box<Room>>>) {
+    pub(super) fn report_rest(&mut self, answer: oneshot::Sender<serde_json::Result<Vec<u8>>>) {
         let has_work =
             self.open_requests > 0 || !self.held.is_empty() || self.writes.is_some() || self.has_postponed();
         let is_safe = self.journal.is_settled() && self.unacked.is_clear() && self.leaving.is_none();
@@ -63,8 +59,9 @@ impl<M: EntityKind> EntityActor<M> {
             && is_safe
             && !has_work
         {
+            let json = if machine.has_state_to_move() { serde_json::to_vec(machine) } else { Ok(vec![]) };
             // The asking task can have ended.
-            _ = answer.send((machine.as_ref() as &dyn Any).downcast_ref::<Room>().cloned().map(Box::new));
+            _ = answer.send(json);
         }
     }
 
@@ -84,10 +81,10 @@ impl<M: EntityKind> EntityActor<M> {
         let State::Loading(envelopes) = &self.state else { return };
         let is_login = |it: &Envelope<Call>| matches!(it.body, Call::Input(Input::Login { .. }, _));
         match found {
-            Ok(Residence::Here) if M::ID == Room::ID => self.load_room(ctx),
+            Ok(Residence::Here) if M::CLAIMS_NAME => self.load_moved(ctx),
             Ok(Residence::Here) => self.load(ctx),
             Ok(Residence::Elsewhere) => self.pass_on(None, ctx),
-            Ok(Residence::Unknown) if M::ID == Room::ID => self.answer_as_missing(asked, ctx),
+            Ok(Residence::Unknown) if M::CLAIMS_NAME => self.answer_as_missing(asked, ctx),
             // A guest has no record.
             Ok(Residence::Unknown) if envelopes.iter().any(is_login) => self.load(ctx),
             Ok(Residence::Unknown) => {
@@ -168,7 +165,9 @@ impl<M: EntityKind> EntityActor<M> {
                 }
             }
             match (envelope.body, &error) {
-                (Call::Input(Input::Stanza(stanza), delivery), None) => self.context.route(stanza, delivery),
+                (Call::Input(Input::Stanza(stanza), delivery), None) => {
+                    self.context.route_again(stanza, delivery)
+                }
                 (Call::Input(Input::Stanza(stanza), delivery), Some(error)) => {
                     self.context.route_error(&stanza, error.clone(), &delivery);
                     delivery.completion.settle();

@@ -11,6 +11,7 @@ use std::time::Duration;
 use actix::{AsyncContext, Context};
 use muster_proto::machine::{Effect, OnPersisted, OnReply};
 use muster_proto::session::Order;
+use muster_proto::stanza::{IqType, Kind};
 use muster_proto::store::{Reply, StoreError, Write};
 use muster_proto::write_queue::QueueState;
 use tokio::time::{Sleep, sleep};
@@ -95,6 +96,12 @@ impl<M: EntityKind> EntityActor<M> {
             return QueueState::Overfull;
         }
         let Some(stanza) = input::stanza(input) else { return own };
+        // These stanzas can cause orders, or change the members of a room.
+        if self.context.are_retries_full()
+            && (stanza.kind == Kind::Iq(IqType::Set) || M::FANS_OUT && !input::is_groupchat(input))
+        {
+            return QueueState::Overfull;
+        }
         let outage = &self.context.store_outage;
         match &stanza.to {
             _ if !is_of_client || !outage.is_ongoing() => own,

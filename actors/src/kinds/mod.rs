@@ -69,6 +69,10 @@ pub trait EntityKind: Machine<Input: EntityInput> + Clone + Send + Unpin {
     const ROLE: Role = Role::Sessions;
     /// Whether one input can cause many messages. Such an entity postpones its inputs while links are loaded.
     const FANS_OUT: bool = false;
+    /// Whether the home registry has a record for each entity. A site loads such an entity only if it is the home.
+    const HAS_HOME: bool = false;
+    /// Whether a stanza can create the entity, as for a room. The entity then claims its name, and keeps its state in a move.
+    const CLAIMS_NAME: bool = false;
 
     /// The address of the entity that serves `to`, if it is of this kind. The slot is a hash of that address.
     /// `stanza` is the stanza that is being routed; an order has none.
@@ -82,6 +86,11 @@ pub trait EntityKind: Machine<Input: EntityInput> + Clone + Send + Unpin {
     /// Whether the machine has been created. A room needs its name for that.
     fn exists(&self) -> bool {
         true
+    }
+
+    /// Whether the machine has state that is not in the store and must move with it to another site.
+    fn has_state_to_move(&self) -> bool {
+        false
     }
 
     /// The number of client sessions in the machine, for operators.

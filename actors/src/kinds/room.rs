@@ -17,6 +17,8 @@ impl EntityKind for Room {
     const NAME: &'static str = "room";
     const ROLE: Role = Role::Rooms;
     const FANS_OUT: bool = true;
+    const HAS_HOME: bool = true;
+    const CLAIMS_NAME: bool = true;
 
     fn entity_for(to: &Jid, _: Option<&Stanza>, options: &Options) -> Option<BareJid> {
         (to.node().is_some() && options.conference(to.domain().as_str()).is_some()).then(|| to.to_bare())
@@ -24,6 +26,10 @@ impl EntityKind for Room {
 
     fn exists(&self) -> bool {
         Self::exists(self)
+    }
+
+    fn has_state_to_move(&self) -> bool {
+        self.occupant_count() > 0
     }
 
     fn records(&self) -> usize {

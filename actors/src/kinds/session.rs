@@ -15,6 +15,7 @@ use crate::diagnostics::Peer;
 impl EntityKind for Session {
     const ID: KindId = KindId(0);
     const NAME: &'static str = "session";
+    const HAS_HOME: bool = true;
 
     fn entity_for(to: &Jid, _: Option<&Stanza>, options: &Options) -> Option<BareJid> {
         (to.node().is_some() && options.domain(to.domain().as_str()).is_some()).then(|| to.to_bare())

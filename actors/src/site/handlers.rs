@@ -8,17 +8,25 @@ use muster_proto::site::{Partition, SiteId};
 use serde_json::Value;
 
 use super::connections::{Purpose, SiteConnection};
+use super::homes::HomeError;
 use super::logs::SiteNotice;
 use super::requests::SiteRequest;
 use crate::context::NodeContext;
+use crate::replication::completion::DeliveryContext;
 
 /// Decodes a request and answers it.
 pub type RequestHandler =
     fn(Arc<NodeContext>, SiteId, Value) -> LocalBoxFuture<'static, Result<Value, String>>;
-/// Decodes a notice and returns the work that applies it.
-pub type NoticeHandler = fn(Arc<NodeContext>, SiteId, Partition, Value) -> serde_json::Result<NoticeWork>;
 /// See [`SiteNotice::apply`].
-pub type NoticeWork = LocalBoxFuture<'static, Result<(), String>>;
+pub type NoticeWork = LocalBoxFuture<'static, Result<(), HomeError>>;
+
+/// A [`SiteNotice`] without its type.
+pub struct NoticeHandler {
+    /// Decodes a notice and returns the work that applies it.
+    pub apply: fn(Arc<NodeContext>, SiteId, Partition, Value) -> serde_json::Result<NoticeWork>,
+    /// Decodes a notice and calls [`SiteNotice::refuse`].
+    pub refuse: fn(&Arc<NodeContext>, Value, &DeliveryContext),
+}
 
 /// The requests that this site answers, by name.
 pub const REQUESTS: &[(&str, RequestHandler)] = &[
@@ -31,6 +39,7 @@ pub const REQUESTS: &[(&str, RequestHandler)] = &[
     request::<super::homes::exchange::ReadRecords>(),
     request::<super::homes::invitations::ReadInvitation>(),
     request::<super::homes::invitations::RegisterInvited>(),
+    request::<super::homes::invitations::RegisterReserved>(),
     request::<super::homes::moves::ControlMove>(),
     request::<super::homes::moves::steps::DrainLogs>(),
     request::<super::homes::moves::copy::ReadCopySizes>(),
@@ -108,7 +117,13 @@ const fn request<R: SiteRequest>() -> (&'static str, RequestHandler) {
 }
 
 const fn notice<N: SiteNotice>() -> (&'static str, NoticeHandler) {
-    (N::NAME, |context, from, partition, notice| {
-        Ok(serde_json::from_value::<N>(notice)?.apply(context, from, partition).boxed_local())
-    })
+    let handler = NoticeHandler {
+        apply: |context, from, partition, notice| {
+            Ok(serde_json::from_value::<N>(notice)?.apply(context, from, partition).boxed_local())
+        },
+        refuse: |context, notice, delivery| {
+            serde_json::from_value::<N>(notice).into_iter().for_each(|it| it.refuse(context, delivery));
+        },
+    };
+    (N::NAME, handler)
 }

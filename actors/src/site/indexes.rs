@@ -17,9 +17,9 @@ use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
 use super::SiteError;
+use super::homes::HomeError;
 use super::homes::lost::ConfirmForgotten;
 use super::logs::{SiteNotice, partition_of};
-use crate::admin_rpc::until_safe;
 use crate::context::NodeContext;
 use crate::replication::completion::{Completion, DeliveryContext};
 
@@ -38,13 +38,13 @@ pub(super) struct Memberships {
 impl SiteNotice for Memberships {
     const NAME: &'static str = "memberships";
 
-    async fn apply(self, context: Arc<NodeContext>, _: SiteId, _: Partition) -> Result<(), String> {
+    async fn apply(self, context: Arc<NodeContext>, _: SiteId, _: Partition) -> Result<(), HomeError> {
         let write = |(account, is_member): (BareJid, bool)| {
             let (key, room) = (Key::new(collection::MEMBERSHIPS, account.as_str()), self.room.to_string());
             if is_member { Write::SetField(key, room, vec![]) } else { Write::RemoveField(key, room) }
         };
         let writes = self.accounts.into_iter().map(write).collect();
-        context.providers.write(writes).await.map_err(|error| error.to_string())
+        Ok(context.providers.write(writes).await?)
     }
 }
 
@@ -60,10 +60,11 @@ pub(super) struct ForgetAccount {
 impl SiteNotice for ForgetAccount {
     const NAME: &'static str = "forget-account";
 
-    async fn apply(self, context: Arc<NodeContext>, _: SiteId, _: Partition) -> Result<(), String> {
+    async fn apply(self, context: Arc<NodeContext>, _: SiteId, _: Partition) -> Result<(), HomeError> {
         let forgotten =
             accounts::forget_removed(&context.accounts(), &self.account, self.removed_at, self.version).await;
-        forgotten.map_err(|error| error.to_string())
+        // Only one small write can fail, so each error counts as an outage. Without this notice, a new account could get old rights.
+        forgotten.map_err(|error| StoreError::Unavailable(error.to_string()).into())
     }
 }
 
@@ -116,7 +117,7 @@ impl NodeContext {
         let version = self.options.sites.homes().get(account.as_str()).map_or(1, |record| record.version);
         let (partition, notice) = (partition_of(&account), &ForgetAccount { account, removed_at, version });
         let tell = |(site, _)| {
-            until_safe(move |done| {
+            self.until_appended(move |done| {
                 self.notify_site(site, partition, notice, DeliveryContext::new(done, None))
             })
         };

@@ -48,7 +48,7 @@ pub fn describe() {
     describe_counter!(
         UNREADABLE,
         Unit::Count,
-        "Entries for or from a site that could not be read and were set aside."
+        "Entries for or from a site that could not be read or applied and were set aside."
     );
 }
 

@@ -13,12 +13,13 @@ use muster_proto::site::outbox::{self, Append, Backlog, Outbox, Status};
 use muster_proto::site::{Partition, SiteId};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
+use super::homes::HomeError;
 use super::inbox::InboxHandle;
 use super::outbox::OutboxFeed;
 use super::retries::RetryQueues;
 use super::routing::outbox_call;
 use super::{SiteError, log_metrics};
-use crate::admin_rpc::{Request, Response, until_safe};
+use crate::admin_rpc::{Request, Response};
 use crate::context::{NodeContext, now};
 use crate::kinds::EntityKind;
 use crate::lock;
@@ -37,12 +38,16 @@ pub trait SiteNotice: Serialize + DeserializeOwned + 'static {
 
     /// Applies the notice at the receiving site, after all earlier entries of its partition are safe. Later entries wait.
     /// The inbox repeats the notice after an error and after a failover, so it must be idempotent.
+    /// The inbox sets a notice aside that keeps failing. An error of an unavailable store does not count.
     fn apply(
         self,
         context: Arc<NodeContext>,
         from: SiteId,
         partition: Partition,
-    ) -> impl Future<Output = Result<(), String>>;
+    ) -> impl Future<Output = Result<(), HomeError>>;
+
+    /// Informs the senders of the stanzas in a notice that is set aside.
+    fn refuse(self, _context: &Arc<NodeContext>, _delivery: &DeliveryContext) {}
 }
 
 /// The other site and the partition.
@@ -148,7 +153,7 @@ impl NodeContext {
         let marker = |completion| {
             self.append_reserved((site, partition), &Content::Empty, DeliveryContext::new(completion, None));
         };
-        until_safe(marker).await.map_err(|_| unreachable())?;
+        self.until_appended(marker).await.map_err(|_| unreachable())?;
         let mut last = None;
         while is_reachable() {
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -236,7 +241,7 @@ impl NodeContext {
                 }
             }
         }
-        if can_load && !self.store_outage.is_ongoing() {
+        if can_load && !self.store_outage.is_ongoing() && !self.are_retries_full() {
             let losses = std::mem::take(&mut *lock(&self.site_logs.losses));
             for ((site, partition), slots) in losses {
                 self.on_room_traffic_lost(site, partition, slots.into_iter().collect());

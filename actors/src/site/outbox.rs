@@ -269,6 +269,7 @@ impl OutboxTask {
             let has_room = status.bytes <= limits.partition_bytes_max().min(limits.sender_bytes_max) / 2;
             if !status.lost_slots.is_empty()
                 && has_room
+                && !self.context.are_retries_full()
                 && repaired_at.is_none_or(|at| at.elapsed() >= REPAIR_INTERVAL)
             {
                 repaired_at = Some(Instant::now());

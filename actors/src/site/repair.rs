@@ -18,6 +18,7 @@ use muster_proto::site::{Partition, Site, SiteId};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
+use super::homes::HomeError;
 use super::logs::{SiteNotice, partition_of};
 use crate::admin_rpc::Request;
 use crate::context::{NodeContext, now};
@@ -145,7 +146,7 @@ impl SiteNotice for Resync {
         context: Arc<NodeContext>,
         from: SiteId,
         partition: Partition,
-    ) -> Result<(), String> {
+    ) -> Result<(), HomeError> {
         let mut work = RepairWork { doubt: Partitions::of(partition), ..RepairWork::default() };
         if !self.lost_senders.is_empty() {
             // A client may have left a room without effect. Only the checks of all rooms find such an occupant.
@@ -158,7 +159,7 @@ impl SiteNotice for Resync {
 impl SiteNotice for Refresh {
     const NAME: &'static str = "refresh";
 
-    async fn apply(self, context: Arc<NodeContext>, from: SiteId, _: Partition) -> Result<(), String> {
+    async fn apply(self, context: Arc<NodeContext>, from: SiteId, _: Partition) -> Result<(), HomeError> {
         context
             .request_repair_everywhere(from, RepairWork { refresh: self.partitions, ..RepairWork::default() })
             .await
@@ -221,10 +222,13 @@ impl NodeContext {
         self: &Arc<Self>,
         site: SiteId,
         work: RepairWork,
-    ) -> Result<(), String> {
+    ) -> Result<(), HomeError> {
         let ask = |node| self.request(node, Request::Repair((site, work.clone())), CONFIRM_TIME_MAX);
         let responses = join_all(self.others().into_iter().chain([self.me()]).map(ask)).await;
-        responses.into_iter().try_for_each(|response| response.map(drop).map_err(|error| error.to_string()))
+        responses
+            .into_iter()
+            .try_for_each(|it| it.map(drop))
+            .map_err(|error| HomeError::Busy(error.to_string()))
     }
 
     /// Begins the part of this node.
@@ -306,7 +310,7 @@ impl RepairTask {
             // An entity that is moving would miss its visit.
             let is_settled =
                 context.epoch() > 0 && !context.is_fenced() && context.handovers.arriving_count() == 0;
-            if tick == 0 && is_settled {
+            if tick == 0 && is_settled && !context.are_retries_full() {
                 let mut state = lock(&context.site_repairs.0);
                 let mut work = state.requested.get_mut(&self.site).map(std::mem::take).unwrap_or_default();
                 if std::mem::replace(&mut self.begun.1, context.epoch()) != context.epoch() {

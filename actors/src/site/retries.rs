@@ -1,38 +1,59 @@
 //! Orders and notices that their outbox could not take. Each node offers them again, one at a time and in their order.
 //!
 //! An attempt has a key of its own, because the journal of the outbox can have recorded the key of the refused one.
+//!
+//! A queue drops no entry. While a queue is full, the sources of such entries wait or fail: see [`NodeContext::are_retries_full`].
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use jid::BareJid;
 use muster_cluster::simulation;
+use muster_proto::session::Order;
+use muster_proto::site::Location;
 use muster_proto::site::entry::{CONTENT_BYTES_MAX, Refusal};
 use muster_proto::site::outbox::Append;
 use tokio::time::sleep;
 
 use super::logs::LogId;
-use crate::admin_rpc::until_safe;
+use crate::admin_rpc::{RequestError, until_safe};
 use crate::context::NodeContext;
 use crate::lock;
 use crate::replication::completion::{Completion, DeliveryContext, IdempotencyKey};
 
 /// The pause after a failed attempt.
 const RETRY_AFTER: Duration = Duration::from_millis(250);
-/// The number of entries that one node keeps for one outbox.
+/// A queue is full with this number of entries.
 const ENTRIES_MAX: usize = 16_384;
-/// Their size in bytes.
+/// A queue is full with this number of bytes.
 const BYTES_MAX: usize = 2 * CONTENT_BYTES_MAX;
 
 /// The waiting entries of this node. Each queue has one task.
 #[derive(Default)]
-pub(super) struct RetryQueues(Mutex<BTreeMap<LogId, RetryQueue>>);
+pub(super) struct RetryQueues {
+    queues: Mutex<BTreeMap<LogId, RetryQueue>>,
+    is_any_full: AtomicBool,
+}
 
 struct RetryQueue {
-    entries: VecDeque<(Append, Completion)>,
+    entries: VecDeque<(Append, DeliveryContext)>,
     bytes: usize,
     /// The key of the latest attempt.
     attempt: IdempotencyKey,
+}
+
+impl RetryQueue {
+    fn is_full(&self) -> bool {
+        self.entries.len() >= ENTRIES_MAX || self.bytes >= BYTES_MAX
+    }
+
+    /// Whether another node repeats the entry, and no repetition is lost as a duplicate. A journal can have recorded its key.
+    fn can_leave_to_sender(&self, delivery: &DeliveryContext) -> bool {
+        let is_waiting = |key| self.entries.iter().any(|(_, waiting)| waiting.key == Some(key));
+        delivery.is_forwarded && delivery.key.is_none_or(is_waiting)
+    }
 }
 
 /// The result of [`RetryQueues::push`].
@@ -42,18 +63,18 @@ enum Queued {
     First,
     /// The queue has the entry.
     Waiting,
-    /// The queue is full. The completion is dropped, so no sender takes the entry for stored.
-    Dropped,
+    /// The queue is full. The node that has sent the entry gets no confirmation, so it keeps and repeats the entry.
+    LeftToSender,
 }
 
 impl RetryQueues {
     /// Whether entries wait for this outbox.
     pub(super) fn has_entries(&self, log: LogId) -> bool {
-        lock(&self.0).contains_key(&log)
+        lock(&self.queues).contains_key(&log)
     }
 
     fn push(&self, append: Append, delivery: DeliveryContext) -> Queued {
-        let (mut queues, log) = (lock(&self.0), (append.site, append.partition));
+        let (mut queues, log) = (lock(&self.queues), (append.site, append.partition));
         let queued = if queues.contains_key(&log) { Queued::Waiting } else { Queued::First };
         let queue = queues.entry(log).or_insert_with(|| RetryQueue {
             entries: VecDeque::new(),
@@ -64,18 +85,18 @@ impl RetryQueues {
         if delivery.key.is_some_and(|key| key.source == queue.attempt.source) {
             return queued;
         }
-        let bytes = queue.bytes + append.content.len();
-        if queued == Queued::Waiting && (queue.entries.len() >= ENTRIES_MAX || bytes > BYTES_MAX) {
-            return Queued::Dropped;
+        if queue.is_full() && queue.can_leave_to_sender(&delivery) {
+            return Queued::LeftToSender;
         }
-        queue.bytes = bytes;
-        queue.entries.push_back((append, delivery.completion));
+        queue.bytes += append.content.len();
+        queue.entries.push_back((append, delivery));
+        self.is_any_full.fetch_or(queue.is_full(), Ordering::Relaxed);
         queued
     }
 
     /// The first entry, and the key for its next attempt. An empty queue is removed.
     fn next_attempt(&self, log: LogId) -> Option<(Append, IdempotencyKey)> {
-        let mut queues = lock(&self.0);
+        let mut queues = lock(&self.queues);
         let queue = queues.get_mut(&log)?;
         let Some(append) = queue.entries.front().map(|(append, _)| append.clone()) else {
             queues.remove(&log);
@@ -87,15 +108,45 @@ impl RetryQueues {
 
     /// Removes the first entry, and returns its completion.
     fn pop(&self, log: LogId) -> Option<Completion> {
-        let mut queues = lock(&self.0);
+        let mut queues = lock(&self.queues);
         let queue = queues.get_mut(&log)?;
-        let (append, completion) = queue.entries.pop_front()?;
+        let (append, delivery) = queue.entries.pop_front()?;
         queue.bytes -= append.content.len();
-        Some(completion)
+        self.is_any_full.store(queues.values().any(RetryQueue::is_full), Ordering::Relaxed);
+        Some(delivery.completion)
     }
 }
 
 impl NodeContext {
+    /// Whether this node must cause no further orders and notices, because too many wait for an outbox.
+    ///
+    /// Entities then refuse the stanzas that can cause one. Inboxes and repairs pause, and tasks get an error.
+    #[inline]
+    pub(crate) fn are_retries_full(&self) -> bool {
+        self.site_logs.retries.is_any_full.load(Ordering::Relaxed)
+    }
+
+    /// As [`until_safe`], for a function that appends orders or notices. It is not called while too many of them wait.
+    pub(super) async fn until_appended(&self, append: impl FnOnce(Completion)) -> Result<(), RequestError> {
+        if self.are_retries_full() {
+            return Err(RequestError::Busy);
+        }
+        until_safe(append).await
+    }
+
+    /// Sends an order, and waits until it is carried out, or stored for another site.
+    pub(crate) async fn order_until_safe(
+        self: &Arc<Self>,
+        account: &BareJid,
+        order: Order,
+    ) -> Result<(), RequestError> {
+        let send = |completion| self.order(account, order, DeliveryContext::new(completion, None));
+        match self.options.location(account) {
+            Location::At(_) => self.until_appended(send).await,
+            Location::Here | Location::Moving => until_safe(send).await,
+        }
+    }
+
     /// Keeps an order or a notice until its outbox has stored it, behind those that wait already.
     pub(super) fn append_later(self: &Arc<Self>, append: Append, delivery: DeliveryContext) {
         let log = (append.site, append.partition);
@@ -105,7 +156,7 @@ impl NodeContext {
                 self.executors[0].run(move || drop(actix_rt::spawn(context.offer_waiting(log))));
             }
             Queued::Waiting => {}
-            Queued::Dropped => self.count_refused_entry(log.0, Refusal::Busy),
+            Queued::LeftToSender => self.count_refused_entry(log.0, Refusal::Busy),
         }
     }
 
@@ -125,10 +176,13 @@ impl NodeContext {
 
 #[cfg(test)]
 mod tests {
+    use muster_proto::hooks::Features;
     use muster_proto::site::entry::Class;
     use muster_proto::site::{Partition, SiteId};
+    use muster_proto::stanza::Stanza;
 
     use super::*;
+    use crate::testing;
 
     const LOG: LogId = (SiteId(1), Partition(3));
 
@@ -137,12 +191,11 @@ mod tests {
     }
 
     #[test]
-    fn a_refused_attempt_keeps_its_place_and_a_full_queue_takes_nothing() {
+    fn a_refused_attempt_keeps_its_place() {
         let queues = RetryQueues::default();
         let push = |append, key| queues.push(append, DeliveryContext::new(Completion::default(), key));
         assert_eq!(push(entry("a".into()), None), Queued::First);
         assert_eq!(push(entry("b".into()), None), Queued::Waiting);
-        assert_eq!(push(entry("c".repeat(BYTES_MAX)), None), Queued::Dropped);
         let (refused, key) = queues.next_attempt(LOG).unwrap();
         assert_eq!(push(refused, Some(key)), Queued::Waiting);
         for content in ["a", "b"] {
@@ -152,5 +205,43 @@ mod tests {
             queues.pop(LOG).unwrap().settle();
         }
         assert!(queues.next_attempt(LOG).is_none() && !queues.has_entries(LOG));
+    }
+
+    #[test]
+    fn a_full_queue_keeps_each_entry_that_no_other_node_repeats() {
+        let queues = RetryQueues::default();
+        let push = |content: &str, is_forwarded, key| {
+            queues.push(entry(content.into()), DeliveryContext { is_forwarded, key, ..Default::default() })
+        };
+        let key = Some(IdempotencyKey::single(1));
+        assert_eq!(push(&"x".repeat(BYTES_MAX), true, None), Queued::First);
+        assert_eq!(push("own", false, None), Queued::Waiting);
+        assert_eq!(push("repeated", true, None), Queued::LeftToSender);
+        assert_eq!(push("with key", true, key), Queued::Waiting);
+        assert_eq!(push("with key", true, key), Queued::LeftToSender);
+        for content in ["own", "with key"] {
+            queues.pop(LOG).unwrap().settle();
+            assert_eq!(queues.next_attempt(LOG).unwrap().0.content, content);
+        }
+    }
+
+    #[test]
+    fn tasks_and_rooms_answer_with_errors_until_a_full_queue_has_room() {
+        actix::System::new().block_on(async {
+            let context = testing::context(Features::new(vec![]), Default::default()).await;
+            let retries = &context.site_logs.retries;
+            let is_refused_by_room = async || {
+                let xml = "<iq xmlns='jabber:client' type='set' id='1' to='hall@conference.capulet.lit'>\
+                    <query xmlns='http://jabber.org/protocol/muc#admin'/></iq>";
+                let answer = context.request_entity(Stanza::parse(xml.as_bytes()).unwrap()).await.unwrap();
+                String::from_utf8_lossy(&answer.inner).contains("resource-constraint")
+            };
+            (0..ENTRIES_MAX).for_each(|_| _ = retries.push(entry("a".into()), DeliveryContext::default()));
+            assert_eq!(context.until_appended(Completion::settle).await, Err(RequestError::Busy));
+            assert!(is_refused_by_room().await);
+            retries.pop(LOG).unwrap().settle();
+            assert_eq!(context.until_appended(Completion::settle).await, Ok(()));
+            assert!(!is_refused_by_room().await);
+        });
     }
 }

@@ -59,6 +59,8 @@ impl NodeContext {
         for receiver in to {
             match self.options.location(&receiver) {
                 Location::Here => here.push(receiver),
+                // The caller routes these stanzas one by one.
+                _ if self.has_unlocated_stanzas(&receiver) => here.push(receiver),
                 Location::At(site) if delivery.arrival.is_none() => {
                     elsewhere.entry(site).or_default().push(receiver)
                 }

@@ -83,32 +83,48 @@ pub async fn register(
     let lock = lock(host, token).await?;
     let created = async {
         let invitation = invitation(host, token, Timestamp(host.now().0.saturating_sub(GRACE))).await?;
-        if !invitation.account {
-            return Err(AccountError::NoInvitation);
-        }
-        if let Some(name) = invitation.name.clone().filter(|name| name != address.as_str()) {
-            return Err(AccountError::OtherName(name));
-        }
-        let mut writes = invitation.usage_writes(token, address);
-        let is_contact = invitation.contact && token.owner.node().is_some();
-        if is_contact {
-            // The newcomer requests the presence of the inviting user, and approves the opposite request.
-            let item = Item { ask: true, approved: true, ..Item::default() };
-            let roster = Key::new(collection::ROSTER, address.as_str());
-            writes.push(Write::SetField(roster, token.owner.to_string(), item.to_json()));
-            writes.push(references::write(&token.owner, address, references::CONTACT, true));
-        }
-        writes.extend(invited::record(address, &invitation.groups));
         lock.check(host)?;
-        create(host, address, credentials, writes).await?;
-        if let Err(error) = invited::join(host, address, &invitation.groups).await {
-            tracing::warn!(%error, "a new account joins the groups of its invitation later");
-        }
-        Ok(is_contact)
+        let writes = invitation.usage_writes(token, address);
+        create_invited(host, address, credentials, (token, &invitation), writes).await
     }
     .await;
     lock.release(host).await;
     created
+}
+
+/// Creates an account with an open invitation, together with further writes. Returns whether the owner becomes a contact.
+///
+/// The invitation is not marked as used, because another site can store it.
+///
+/// # Errors
+/// As [`register`].
+pub async fn create_invited(
+    host: &impl AccountEnvironment,
+    address: &BareJid,
+    credentials: &Credentials,
+    (token, invitation): (&Token, &Invitation),
+    mut writes: Vec<Write>,
+) -> Result<bool, AccountError> {
+    if !invitation.account {
+        return Err(AccountError::NoInvitation);
+    }
+    if let Some(name) = invitation.name.clone().filter(|name| name != address.as_str()) {
+        return Err(AccountError::OtherName(name));
+    }
+    let is_contact = invitation.contact && token.owner.node().is_some();
+    if is_contact {
+        // The newcomer requests the presence of the inviting user, and approves the opposite request.
+        let item = Item { ask: true, approved: true, ..Item::default() };
+        let roster = Key::new(collection::ROSTER, address.as_str());
+        writes.push(Write::SetField(roster, token.owner.to_string(), item.to_json()));
+        writes.push(references::write(&token.owner, address, references::CONTACT, true));
+    }
+    writes.extend(invited::record(address, &invitation.groups));
+    create(host, address, credentials, writes).await?;
+    if let Err(error) = invited::join(host, address, &invitation.groups).await {
+        tracing::warn!(%error, "a new account joins the groups of its invitation later");
+    }
+    Ok(is_contact)
 }
 
 /// Marks an open invitation as used by a new contact.

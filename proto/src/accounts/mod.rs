@@ -29,7 +29,7 @@ use jid::BareJid;
 use serde::{Deserialize, Serialize};
 
 pub use self::access::Revocation;
-pub use self::creation::{invitation, register};
+pub use self::creation::{create_invited, invitation, register};
 pub(crate) use self::lock::Lock;
 pub use self::lock::with_lock;
 pub use self::provider::{AccountQuery, Capabilities, Change, Selection};

@@ -1,15 +1,18 @@
 //! Invitations that another site stores. That site also creates the invited account, because it has reserved the name.
+//!
+//! An invitation moves with its owner, but a reserved name stays. Then the home of the name creates the account.
 
 use std::sync::Arc;
 
 use futures_util::future::join_all;
 use jid::BareJid;
-use muster_proto::accounts::{self, AccountError};
-use muster_proto::invitations::{GRACE, Invitation, Token};
+use muster_proto::accounts::{self, AccountError, Operation};
+use muster_proto::invitations::{self, GRACE, Invitation, Token};
 use muster_proto::machine::Timestamp;
 use muster_proto::sasl::Credentials;
 use muster_proto::site::SiteId;
 use muster_proto::stanza::StanzaError;
+use muster_proto::store::Write;
 use serde::{Deserialize, Serialize};
 
 use crate::context::{NodeContext, now};
@@ -57,7 +60,60 @@ impl SiteRequest for RegisterInvited {
     }
 }
 
+/// Creates the account whose name the asked site has reserved for an open invitation of the asking site.
+/// The response says whether the owner becomes a contact, or is the error for the new user.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct RegisterReserved {
+    registration: RegisterInvited,
+    invitation: Invitation,
+}
+
+impl SiteRequest for RegisterReserved {
+    const NAME: &'static str = "register-reserved";
+    type Response = Result<bool, StanzaError>;
+
+    async fn answer(self, context: Arc<NodeContext>, _: SiteId) -> Result<Self::Response, String> {
+        let RegisterInvited { account, credentials, token } = self.registration;
+        let token = Token::from_path(&token).ok_or("The invitation cannot be read.")?;
+        if let Err(error) = context.check_reservation(&account, Some(&token)).await {
+            return Ok(Err(error));
+        }
+        let end =
+            Write::RemoveField(invitations::reservations(account.domain().as_str()), account.to_string());
+        let (host, invitation) = (context.accounts(), (&token, &self.invitation));
+        Ok(accounts::create_invited(&host, &account, &credentials, invitation, vec![end])
+            .await
+            .map_err(Into::into))
+    }
+}
+
 impl NodeContext {
+    /// Creates an account with an invitation of this site. Returns whether the owner of the invitation becomes a contact.
+    pub(crate) async fn register_invited(
+        self: &Arc<Self>,
+        account: &BareJid,
+        credentials: Credentials,
+        token: &Token,
+    ) -> Result<bool, StanzaError> {
+        let (host, me) = (self.accounts(), self.options.sites.me());
+        if let Some(record) = self.record_in_use(account).filter(|record| record.home != me) {
+            let invitation =
+                accounts::invitation(&host, token, Timestamp(now().0.saturating_sub(GRACE))).await?;
+            if invitation.name.as_deref() == Some(account.as_str()) {
+                let registration =
+                    RegisterInvited { account: account.clone(), credentials, token: token.path() };
+                let is_contact =
+                    self.ask_site(record.home, RegisterReserved { registration, invitation }).await??;
+                // The invitation can create no second account, because its only name is taken.
+                if let Err(error) = Operation::Redeem(token.clone()).run(&host, account).await {
+                    tracing::warn!(%error, "an invitation was not marked as used");
+                }
+                return Ok(is_contact);
+            }
+        }
+        Ok(accounts::register(&host, account, &credentials, token).await?)
+    }
+
     /// An invitation and the site that stores it. The owner's home has the invitations of an account; any site has those of a domain.
     ///
     /// # Errors

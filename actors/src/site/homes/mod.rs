@@ -10,6 +10,7 @@ pub(crate) mod invitations;
 pub(crate) mod lost;
 pub(crate) mod moves;
 pub(crate) mod records;
+mod unlocated;
 pub(crate) mod upkeep;
 
 use std::collections::BTreeMap;
@@ -50,6 +51,7 @@ pub struct Homes {
     /// The addresses with a running task for their move, and whether the task must look at the store again.
     moves: Mutex<BTreeMap<BareJid, bool>>,
     gates: Mutex<BTreeMap<BareJid, moves::held::Gate>>,
+    unlocated: Mutex<muster_cluster::map::HashMap<BareJid, unlocated::UnlocatedRoom>>,
 }
 
 /// Why the registry could not answer or change. A later attempt can succeed. The texts are for users and administrators.

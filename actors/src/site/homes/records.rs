@@ -16,7 +16,7 @@ use muster_proto::store::{Query, Reply, StoreError, Write};
 use serde::{Deserialize, Serialize};
 
 use super::{HomeError, POLL, lock};
-use crate::admin_rpc::{Request, Response, until_safe};
+use crate::admin_rpc::{Request, Response};
 use crate::context::{NodeContext, now};
 use crate::replication::completion::DeliveryContext;
 use crate::site::logs::SiteNotice;
@@ -50,8 +50,8 @@ pub(crate) struct NewRecord(pub(super) HomeEntry);
 impl SiteNotice for NewRecord {
     const NAME: &'static str = "home";
 
-    async fn apply(self, context: Arc<NodeContext>, _: SiteId, _: Partition) -> Result<(), String> {
-        Ok(context.keep_records(vec![self.0]).await?)
+    async fn apply(self, context: Arc<NodeContext>, _: SiteId, _: Partition) -> Result<(), HomeError> {
+        context.keep_records(vec![self.0]).await
     }
 }
 
@@ -141,7 +141,7 @@ impl NodeContext {
         partition: Partition,
         notice: &N,
     ) -> Result<(), HomeError> {
-        let stored = until_safe(|completion| {
+        let stored = self.until_appended(|completion| {
             for site in sites {
                 self.notify_site(*site, partition, notice, DeliveryContext::new(completion.clone(), None));
             }

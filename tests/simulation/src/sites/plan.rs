@@ -156,16 +156,19 @@ impl Plan {
     /// Whether a violation with this description counts under these faults. `docs/sites.md` lists what is not promised.
     pub(super) fn demands(&self, invariant: Invariant, what: &str) -> bool {
         let loses_room_traffic = self.small_outboxes;
+        let is_named = |client: usize| what.split([' ', ':']).any(|word| word == format!("u{client}"));
         // A move ends the sessions of its account.
-        let is_moved = |client: usize| {
-            self.moves(&account(&format!("u{client}")))
-                && what.split([' ', ':']).any(|word| word == format!("u{client}"))
+        let is_moved = |client: usize| is_named(client) && self.moves(&account(&format!("u{client}")));
+        // After the death of its node, a session is detached before its client notices. The clocks can then skip four hours,
+        // and the session must expire. A resident of a healthy site has no such node.
+        let can_expire = |client: usize| {
+            let is_inside = |fault: &SiteFault| matches!(fault, SiteFault::Inside(site, _) if *site == HOMES[client] || !self.is_resident(client));
+            is_named(client)
+                && self.has(|it| matches!(it, SiteFault::CutOffForDays(_)))
+                && self.has(is_inside)
         };
-        // A fault within a site can leave a session without a connection while hours pass.
-        let expires_sessions = self.has(|fault| matches!(fault, SiteFault::CutOffForDays(_)))
-            && self.has(|fault| matches!(fault, SiteFault::Inside(..)));
         match invariant {
-            Invariant::SessionSurvives if expires_sessions => false,
+            Invariant::SessionSurvives if (0..HOMES.len()).any(can_expire) => false,
             Invariant::SessionSurvives | Invariant::RoomSurvives if (0..HOMES.len()).any(is_moved) => false,
             Invariant::NotRefused | Invariant::RoomSurvives if loses_room_traffic => false,
             Invariant::Kept if loses_room_traffic && what.starts_with("r-") => false,
@@ -227,4 +230,19 @@ fn account_move(rng: &mut Rng) -> SiteFault {
 /// The room `r0` has its first home at the primary site.
 fn room_move(rng: &mut Rng) -> SiteFault {
     SiteFault::Move(room("r0"), another(VERONA, rng))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn days_of_a_cut_excuse_only_the_sessions_that_a_fault_within_a_site_can_detach() {
+        let act = |fault| SiteAct { at: Duration::ZERO, lasts: Duration::ZERO, fault };
+        let faults = [SiteFault::CutOffForDays(PADUA), SiteFault::Inside(MANTUA, Fault::Kill(0, true))];
+        let plan = Plan { acts: faults.map(act).into(), traveller: Some(3), ..Plan::default() };
+        let must_survive =
+            |client| plan.demands(Invariant::SessionSurvives, &format!("session 1 of u{client}: expired"));
+        assert_eq!([0, 1, 2, 3].map(must_survive), [true, false, true, false]);
+    }
 }

@@ -1,9 +1,15 @@
 //! Moves of accounts and rooms, also with crashes and cuts.
 
+use muster_actors::System;
+use muster_actors::storage::Batch;
 use muster_proto::BareJid;
+use muster_proto::accounts::Operation;
+use muster_proto::invitations::{Invitation, Token};
+use muster_proto::machine::Timestamp;
 use muster_proto::site::homes::HomeState;
 use muster_proto::site::homes::moves::{MoveStatus, MoveStep};
 use muster_proto::store::{Key, Page, Query, Reply, collection};
+use muster_proto::stream::Registrant;
 
 use super::homes::open_room;
 use super::*;
@@ -194,7 +200,7 @@ fn a_move_needs_all_sites_waits_during_a_cut_and_can_be_cancelled() {
         );
         sleep(seconds(30)).await;
         let jid = BareJid::new(&address).unwrap();
-        let control = async move |system: muster_actors::System| {
+        let control = async move |system: System| {
             let status = system.move_status(&jid).await.unwrap();
             system.cancel_move(&jid).await.unwrap();
             status
@@ -230,7 +236,7 @@ fn sites_that_are_recovered_from_before_a_move_agree_on_its_result() {
             world.replace(lost, &snapshot);
             let mut table = world.table(lost);
             table.recover(7);
-            world.site(lost).store.put(muster_actors::storage::Batch::unfenced(vec![table.write()])).await;
+            world.site(lost).store.put(Batch::unfenced(vec![table.write()])).await;
             world.start(lost);
             world.wait_ready(lost).await;
             world.create_account(lost, &format!("{}-late", name(lost))).await.unwrap_err();
@@ -241,4 +247,35 @@ fn sites_that_are_recovered_from_before_a_move_agree_on_its_result() {
             world.connect(MANTUA, 0, "juliet", "r").await.unwrap();
         });
     }
+}
+
+#[test]
+fn an_invitation_with_a_reserved_name_works_once_after_its_owner_has_moved() {
+    simulate(Layout::default(), async |world| {
+        let (owner, nurse) = (account("juliet"), BareJid::new(&account("nurse")).unwrap());
+        world.create_account(VERONA, "juliet").await.unwrap();
+        let name = nurse.clone();
+        let claim = async move |system: System| Operation::ClaimName.run(&system.accounts(), &name).await;
+        world.on_site(VERONA, claim).await.unwrap().unwrap();
+        let token = Token::new(BareJid::new(&owner).unwrap(), [7; 12]);
+        let (name, expires) = (Some(nurse.to_string()), Timestamp(u64::MAX / 2));
+        let invitation = Invitation { account: true, name, expires, ..Invitation::default() };
+        world.site(VERONA).store.put(Batch::unfenced(invitation.creation_writes(&token))).await;
+        world.move_address(&owner, MANTUA).await.unwrap();
+        settle(&world, &owner, MANTUA).await;
+
+        let registrant =
+            Registrant { account: nurse, password: "r0m30".into(), invitation: Some(token.clone()) };
+        for is_first in [true, false] {
+            let registrant = registrant.clone();
+            let register = async move |system: System| system.register(registrant, None).await;
+            let registered = world.on_site(PADUA, register).await.unwrap();
+            assert_eq!(registered.is_ok(), is_first, "{registered:?}");
+        }
+        let credentials = Query::Document(Key::new(collection::CREDENTIALS, account("nurse")));
+        assert_ne!(world.site(VERONA).store.query(credentials).await, Reply::Document(None));
+        let stored = world.site(MANTUA).store.query(Query::Field(token.key(), token.id)).await;
+        let Reply::Document(Some(json)) = stored else { panic!() };
+        assert_eq!(Invitation::read(&json).unwrap().used_by, Some(account("nurse")));
+    });
 }

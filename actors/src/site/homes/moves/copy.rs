@@ -8,7 +8,6 @@ use futures_util::future::try_join_all;
 use jid::BareJid;
 use muster_proto::accounts::mirror;
 use muster_proto::machine::Timestamp;
-use muster_proto::room::Room;
 use muster_proto::site::entry::CONTENT_BYTES_MAX;
 use muster_proto::site::homes::moves::{IncomingCopy, Part, Position, ROWS_PER_PAGE, Row};
 use muster_proto::site::homes::stored::{Decision, StoredHome};
@@ -18,6 +17,7 @@ use muster_proto::store::{Key, Page, Query, Reply, Write, collection};
 use serde::{Deserialize, Serialize};
 
 use crate::context::{NodeContext, now};
+use crate::kinds::EntityKind;
 use crate::sabotage;
 use crate::site::homes::HomeError;
 use crate::site::homes::records::{NodeRequest, partition_of};
@@ -43,8 +43,8 @@ pub(crate) struct CopiedRows {
 impl SiteNotice for CopiedRows {
     const NAME: &'static str = "move-rows";
 
-    async fn apply(self, context: Arc<NodeContext>, _: SiteId, _: Partition) -> Result<(), String> {
-        Ok(context.receive_rows(self).await?)
+    async fn apply(self, context: Arc<NodeContext>, _: SiteId, _: Partition) -> Result<(), HomeError> {
+        context.receive_rows(self).await
     }
 }
 
@@ -239,11 +239,7 @@ impl NodeContext {
     }
 
     /// Stores a room with its occupants, so that its next home can continue with them.
-    pub(super) async fn store_moved_room(&self, address: &BareJid, room: &Room) -> Result<(), HomeError> {
-        let json = match room.occupant_count() {
-            0 => vec![],
-            _ => serde_json::to_vec(room).map_err(|error| HomeError::Busy(error.to_string()))?,
-        };
+    pub(super) async fn store_moved_room(&self, address: &BareJid, json: &[u8]) -> Result<(), HomeError> {
         let key = moved_room_key(address);
         let chunks = (1..)
             .zip(json.chunks(ROOM_CHUNK_BYTES))
@@ -252,7 +248,10 @@ impl NodeContext {
     }
 
     /// The room that a move has stored. It is valid only until this site has released the held stanzas.
-    pub(crate) async fn moved_room(&self, address: &BareJid) -> Result<Option<Box<Room>>, HomeError> {
+    pub(crate) async fn moved_room<M: EntityKind>(
+        &self,
+        address: &BareJid,
+    ) -> Result<Option<Box<M>>, HomeError> {
         if self.record_in_use(address).is_none_or(|record| record.state != HomeState::Releasing) {
             return Ok(None);
         }

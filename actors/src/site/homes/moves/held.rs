@@ -28,6 +28,7 @@ use crate::context::{NodeContext, now};
 use crate::entity::Call;
 use crate::kinds::EntityKind;
 use crate::replication::completion::{Completion, DeliveryContext, IdempotencyKey};
+use crate::router::REFUSED;
 use crate::site::homes::records::{NodeRequest, partition_of};
 use crate::site::homes::{HomeError, lock};
 use crate::site::logs::SiteNotice;
@@ -74,13 +75,21 @@ impl SiteNotice for HeldEntries {
         context: Arc<NodeContext>,
         from: SiteId,
         partition: Partition,
-    ) -> Result<(), String> {
+    ) -> Result<(), HomeError> {
         if let Some(entry) =
             self.entry.clone().filter(|it| context.record_in_use(&it.address) < Some(it.record))
         {
             context.keep_records(vec![entry]).await?;
         }
-        Ok(context.deliver_held(self, from, partition).await?)
+        context.deliver_held(self, from, partition).await
+    }
+
+    fn refuse(self, context: &Arc<NodeContext>, delivery: &DeliveryContext) {
+        let (options, refusal) = (&context.options, Refusal::Expired);
+        for HeldEntry { id, content, .. } in self.entries {
+            let error = content.error(content.class(options), refusal.error(options.sites.me(), options));
+            error.into_iter().for_each(|error| context.route(error, delivery.for_effect(REFUSED, id)));
+        }
     }
 }
 
@@ -196,6 +205,9 @@ impl NodeContext {
 
     /// Keeps new stanzas for an address in memory. Returns whether the earlier ones are in the log.
     pub(in crate::site::homes) async fn pause_holding(self: &Arc<Self>, address: &BareJid) -> bool {
+        // Repeated attempts would otherwise keep the same stanzas in memory, and unconfirmed, for any time.
+        let previous = lock(&self.homes.gates).get(address).and_then(|gate| gate.paused_until);
+        previous.into_iter().for_each(|until| self.end_pause(address, until));
         let until = Instant::now() + PAUSE_TIME_MAX;
         let writing = {
             let mut gates = lock(&self.homes.gates);
@@ -203,7 +215,11 @@ impl NodeContext {
             gate.paused_until = Some(until);
             Arc::downgrade(&gate.writing)
         };
-        actix_rt::spawn(self.clone().end_pause(address.clone(), until));
+        let (context, address) = (self.clone(), address.clone());
+        actix_rt::spawn(async move {
+            sleep_until(until).await;
+            context.end_pause(&address, until);
+        });
         // The gate itself has one clone.
         while writing.strong_count() > 1 && Instant::now() + PAUSE_TIME_MAX / 2 < until {
             sleep(WRITE_CHECK_INTERVAL).await;
@@ -211,18 +227,17 @@ impl NodeContext {
         writing.strong_count() <= 1
     }
 
-    /// Writes the paused stanzas to the log if the move has not ended in time.
-    async fn end_pause(self: Arc<Self>, address: BareJid, until: Instant) {
-        sleep_until(until).await;
+    /// Writes the paused stanzas to the log, if the pause with this time limit still lasts.
+    fn end_pause(self: &Arc<Self>, address: &BareJid, until: Instant) {
         let mut is_opener = false;
         loop {
             let mut gates = lock(&self.homes.gates);
             let is_due = |gate: &&mut Gate| is_opener || gate.paused_until == Some(until) && !gate.is_opening;
-            let Some(gate) = gates.get_mut(&address).filter(is_due) else { return };
+            let Some(gate) = gates.get_mut(address).filter(is_due) else { return };
             if gate.paused.is_empty() {
                 (gate.paused_until, gate.is_opening) = (None, false);
-                if self.options.location(&address) != Location::Moving {
-                    gates.remove(&address);
+                if self.options.location(address) != Location::Moving {
+                    gates.remove(address);
                 }
                 return;
             }
@@ -230,7 +245,7 @@ impl NodeContext {
             let (paused, writing) = (std::mem::take(&mut gate.paused), gate.writing.clone());
             drop(gates);
             for (content, delivery) in paused {
-                self.append_held(&address, content, delivery, writing.clone());
+                self.append_held(address, content, delivery, writing.clone());
             }
         }
     }
@@ -258,7 +273,7 @@ impl NodeContext {
                 .map_err(|_| HomeError::busy("The account or room could not be loaded."))?;
             // A refused stanza also counts as safe.
             let is_running = self.kinds.of::<Room>().is_running(self.slot_of(address).1.0, address);
-            if !is_running && self.moved_room(address).await?.is_some() {
+            if !is_running && self.moved_room::<Room>(address).await?.is_some() {
                 return Err(HomeError::busy("The room could not be loaded."));
             }
             self.remove_moved_room(address).await?;
@@ -404,5 +419,26 @@ impl NodeContext {
         };
         delivery.arrival = (!matches!(location, Location::At(_))).then(|| Box::new(arrival));
         self.pass_content(location, content, delivery);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing;
+
+    #[test]
+    fn a_repeated_pause_stores_the_stanzas_of_the_previous_one() {
+        actix::System::new().block_on(async {
+            let (context, juliet) = (testing::site().await, BareJid::new("juliet@capulet.lit").unwrap());
+            let record = HomeRecord { version: 2, home: SiteId(1), state: HomeState::Releasing };
+            context.options.sites.homes().merge(juliet.as_str(), record);
+            assert!(context.pause_holding(&juliet).await);
+            let xml = b"<message xmlns='jabber:client' to='juliet@capulet.lit'><body>Hist!</body></message>";
+            context.route(Stanza::parse(xml).unwrap(), DeliveryContext::default());
+            assert!(!context.has_held(&juliet).await.unwrap());
+            assert!(context.pause_holding(&juliet).await);
+            assert!(context.has_held(&juliet).await.unwrap());
+        });
     }
 }

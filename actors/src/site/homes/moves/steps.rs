@@ -163,8 +163,8 @@ impl NodeContext {
                 (None, next(MoveStep::Saving))
             }
             MoveStep::Saving => {
-                if let Some(room) = self.bring_to_rest(entry).await? {
-                    self.store_moved_room(address, &room).await?;
+                if let Some(json) = self.bring_to_rest(entry).await?.filter(|_| entry.is_room) {
+                    self.store_moved_room(address, &json).await?;
                 }
                 (None, next(MoveStep::Copying))
             }
@@ -249,8 +249,8 @@ impl NodeContext {
         (registry, self.slot_of(&entry.address).1.0)
     }
 
-    /// Ends the streams, and waits until the entity has no unfinished work. Returns a room that is in memory.
-    async fn bring_to_rest(self: &Arc<Self>, entry: &HomeEntry) -> Result<Option<Box<Room>>, HomeError> {
+    /// Ends the streams, and waits until the entity has no unfinished work. Returns the answer to [`Call::ReportRest`], if it runs.
+    async fn bring_to_rest(self: &Arc<Self>, entry: &HomeEntry) -> Result<Option<Vec<u8>>, HomeError> {
         let ((registry, slot), address) = (self.registry_of(entry), &entry.address);
         let until = Instant::now() + REST_TIME_MAX;
         while self.holds_address(address) && Instant::now() < until {
@@ -263,8 +263,8 @@ impl NodeContext {
             }
             let (answer, answered) = oneshot::channel();
             registry.call_if_running(slot, address, Call::ReportRest(answer));
-            if let Ok(Ok(room)) = timeout(REST_TIME_MAX, answered).await {
-                return Ok(room);
+            if let Ok(Ok(json)) = timeout(REST_TIME_MAX, answered).await {
+                return json.map(Some).map_err(|error| HomeError::Busy(error.to_string()));
             }
             sleep(POLL).await;
         }

@@ -2,6 +2,8 @@
 //!
 //! An inbox runs on the node that has accepted the connection. It first ends older inboxes of its partition on all nodes.
 
+mod notices;
+
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -25,7 +27,6 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::connections::SiteConnection;
 use super::frames::{read_frame, write_json};
-use super::handlers::NOTICES;
 use super::log_metrics;
 use super::logs::{LogRequest, NODE_TIME_MAX};
 use crate::admin_rpc::Request;
@@ -42,10 +43,8 @@ const SILENCE_MAX: Duration = Duration::from_secs(60);
 const CURSOR_INTERVAL: Duration = Duration::from_millis(100);
 /// The interval at which a paused inbox checks its node.
 const PAUSE_INTERVAL: Duration = Duration::from_millis(100);
-/// An entry that is not safe after this time was lost with an entity. The connection ends, and the next one repeats the entry.
+/// The connection ends if an entry is not safe after this time. The next connection repeats the entry.
 const OPEN_TIME_MAX: Duration = Duration::from_secs(45);
-/// The shortest and the longest pause before a failed notice is repeated.
-const NOTICE_PAUSE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(10));
 /// The number of receivers whose stored ids an inbox keeps in memory.
 const RECEIPTS_MAX: usize = 4_096;
 /// The entries of a backlog for one request to the pacer.
@@ -76,10 +75,29 @@ impl InboxHandle {
         self.routable.notify_one();
     }
 
-    fn settle(&self, number: u64) {
-        lock(&self.inbox).settle(number);
-        self.routable.notify_one();
-        self.confirmable.notify_one();
+    /// The completion of the entry of that number.
+    fn completion(self: &Arc<Self>, number: u64) -> Completion {
+        let entry = OpenEntry(Some(self.clone()));
+        Completion::new(move || entry.settle(number))
+    }
+}
+
+/// A routed entry that is not safe yet. An entity that is discarded or evicted drops its completions, and with them this value.
+/// Then the connection ends at once, and the next one repeats the entry.
+struct OpenEntry(Option<Arc<InboxHandle>>);
+
+impl OpenEntry {
+    fn settle(mut self, number: u64) {
+        let Some(handle) = self.0.take() else { return };
+        lock(&handle.inbox).settle(number);
+        handle.routable.notify_one();
+        handle.confirmable.notify_one();
+    }
+}
+
+impl Drop for OpenEntry {
+    fn drop(&mut self) {
+        self.0.take().inspect(|handle| handle.close());
     }
 }
 
@@ -153,7 +171,9 @@ impl InboxTask {
         let is_replaced =
             self.handle.is_closed.load(Ordering::Acquire) || self.incarnation != self.context.me();
         match is_replaced || !self.context.can_run_inbox() {
-            true => Err(io::Error::other("a newer connection exists, or this node cannot route")),
+            true => Err(io::Error::other(
+                "a newer connection exists, an entry was lost, or this node cannot route",
+            )),
             false => Ok(()),
         }
     }
@@ -199,7 +219,7 @@ impl InboxTask {
     async fn set_aside(&self, number: u64, entry: &[u8]) -> io::Result<()> {
         self.write(entry::set_aside(&inbox::owner(self.site, self.partition), number, entry)).await?;
         let (site, partition) = (self.context.site_label(self.site), self.partition.0);
-        tracing::error!(site, partition, number, "an entry of another site is unreadable and was set aside");
+        tracing::error!(site, partition, number, "an entry of another site is unusable and was set aside");
         self.context.count_entries(log_metrics::UNREADABLE, self.site, 1);
         Ok(())
     }
@@ -215,6 +235,12 @@ impl InboxTask {
                 if inbox.open_time(self.began.elapsed()) > OPEN_TIME_MAX
                     && !self.context.store_outage.is_recent()
                 {
+                    let (site, partition) = (self.context.site_label(self.site), self.partition.0);
+                    tracing::warn!(
+                        site,
+                        partition,
+                        "an entry of another site is overdue and will be repeated"
+                    );
                     return Err(io::Error::other("an entry has not become safe in time"));
                 }
                 inbox
@@ -246,7 +272,10 @@ impl InboxTask {
     fn must_pause(&self) -> bool {
         let (context, storage) = (&self.context, &self.context.storage);
         let has_store = storage.is_reachable() && storage.queue_state() == QueueState::Normal;
-        !has_store || context.store_outage.is_ongoing() || context.is_congested()
+        !has_store
+            || context.store_outage.is_ongoing()
+            || context.is_congested()
+            || context.are_retries_full()
     }
 
     async fn route_entries(&self) -> io::Result<()> {
@@ -347,11 +376,10 @@ impl InboxTask {
         if is_backlog {
             content.stamp(written_at, &context.options);
         }
-        let handle = self.handle.clone();
         // A journal compares the lower half of the number, which wraps around.
         let key = IdempotencyKey::new(cursor.producer, u64::from(self.site.0), cursor.number as u32);
         let key = Some(key).filter(|_| !sabotage::is_on(sabotage::SITE_DEDUP_OFF));
-        let mut delivery = DeliveryContext::new(Completion::new(move || handle.settle(cursor.number)), key);
+        let mut delivery = DeliveryContext::new(self.handle.completion(cursor.number), key);
         let arrival = Arrival { site: self.site, partition: self.partition, cursor, written_at, is_backlog };
         delivery.arrival = Some(Box::new(arrival));
         match content {
@@ -366,37 +394,27 @@ impl InboxTask {
             Content::Fanout { stanza, to } => context.fanout(stanza, to, delivery),
             Content::Order { to, order } => context.order(&to, order, delivery),
             Content::Notice { name, notice } => {
-                if !self.apply_notice(&name, &notice).await? {
-                    self.set_aside(cursor.number, Content::Notice { name, notice }.encode().as_bytes())
-                        .await?;
-                }
+                self.handle_notice(cursor.number, name, notice, &delivery).await?;
                 delivery.completion.settle();
             }
             Content::Empty => delivery.completion.settle(),
         }
         Ok(())
     }
+}
 
-    /// Repeats a notice until it succeeds. Returns `false` if this version cannot read it.
-    async fn apply_notice(&self, name: &str, notice: &serde_json::Value) -> io::Result<bool> {
-        let Some((_, handler)) = NOTICES.iter().find(|(known, _)| *known == name) else { return Ok(false) };
-        let mut pause = NOTICE_PAUSE.0;
-        loop {
-            let Ok(work) = handler(self.context.clone(), self.site, self.partition, notice.clone()) else {
-                return Ok(false);
-            };
-            let Err(error) = work.await else { return Ok(true) };
-            let (site, partition) = (self.context.site_label(self.site), self.partition.0);
-            tracing::warn!(
-                site,
-                partition,
-                name,
-                error,
-                "a notice of another site has failed; later entries wait for it"
-            );
-            sleep(pause).await;
-            pause = NOTICE_PAUSE.1.min(pause * 2);
-            self.check_open()?;
-        }
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_lost_completion_ends_the_connection() {
+        let handle = Arc::new(InboxHandle::default());
+        handle.completion(1).settle();
+        let completion = handle.completion(2);
+        drop(completion.clone());
+        assert!(!handle.is_closed.load(Ordering::Acquire), "a part of the entry is still in progress");
+        completion.settle();
+        assert!(handle.is_closed.load(Ordering::Acquire));
     }
 }

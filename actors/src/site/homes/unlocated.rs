@@ -1,0 +1,161 @@
+//! Keeps the order of the stanzas for a room whose home was unknown.
+//!
+//! A stanza for a room without a record waits in an entity of this site, which asks the registrar. When the record arrives, later
+//! stanzas would go directly to the home. So the node of their sender keeps them until its earlier ones are safe.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use jid::{BareJid, Jid};
+use muster_proto::room::Room;
+use muster_proto::site::Location;
+use muster_proto::stanza::Stanza;
+use tokio::time::{Instant, sleep};
+
+use super::{HomeError, lock};
+use crate::context::NodeContext;
+use crate::kinds::EntityKind;
+use crate::replication::completion::{Completion, DeliveryContext};
+
+/// The number of later stanzas that a node keeps for one room. Further ones get an error.
+const LATER_MAX: usize = 4_096;
+/// Later stanzas wait at most this long. The time exceeds the time limit of a registrar.
+const WAIT_MAX: Duration = Duration::from_secs(20);
+/// The interval at which a node checks whether the earlier stanzas are safe.
+const CHECK_INTERVAL: Duration = Duration::from_millis(5);
+
+/// The stanzas of one node for one room.
+#[derive(Default)]
+pub(super) struct UnlocatedRoom {
+    /// Each stanza that was routed without a record has a strong reference, until it is safe.
+    earlier: Weak<()>,
+    /// `Some`: a task sends these stanzas after the earlier ones.
+    later: Option<Vec<(Stanza, DeliveryContext)>>,
+}
+
+impl UnlocatedRoom {
+    fn has_stanzas(&self) -> bool {
+        self.earlier.strong_count() > 0 || self.later.is_some()
+    }
+}
+
+impl NodeContext {
+    /// Routes a stanza at a site. The stanza passes no earlier one that waits for the record of its room.
+    pub(crate) fn route_in_order(self: &Arc<Self>, stanza: Stanza, mut delivery: DeliveryContext) {
+        let Some(room) = stanza.to.as_ref().and_then(|to| Room::entity_for(to, None, &self.options)) else {
+            return self.route_again(stanza, delivery);
+        };
+        // The record is read first. If it arrives between both reads, the location follows it.
+        let has_record = self.record_in_use(&room).is_some();
+        let location = self.options.location(&room);
+        if location == Location::Here {
+            if !has_record {
+                let (reference, completion) = (self.note_unlocated(room), delivery.completion);
+                delivery.completion = Completion::new(move || {
+                    drop(reference);
+                    completion.settle();
+                });
+            }
+            return self.route_here(stanza, delivery);
+        }
+        let mut rooms = lock(&self.homes.unlocated);
+        let Some(unlocated) = rooms.get_mut(&room).filter(|it| it.has_stanzas()) else {
+            drop(rooms);
+            return self.route_to(location, stanza, delivery);
+        };
+        if unlocated.later.is_none() {
+            let (context, earlier) = (self.clone(), unlocated.earlier.clone());
+            self.spawn_home_task(move || context.send_later(room, earlier));
+        }
+        let later = unlocated.later.get_or_insert_default();
+        if later.len() < LATER_MAX {
+            return later.push((stanza, delivery));
+        }
+        drop(rooms);
+        self.route_error(&stanza, HomeError::busy("Too many stanzas wait for this room."), &delivery);
+        delivery.completion.settle();
+    }
+
+    /// Whether a stanza for this receiver must pass [`NodeContext::route_in_order`].
+    pub(in crate::site) fn has_unlocated_stanzas(&self, to: &Jid) -> bool {
+        Room::entity_for(to, None, &self.options).is_some_and(|room| {
+            lock(&self.homes.unlocated).get(&room).is_some_and(UnlocatedRoom::has_stanzas)
+        })
+    }
+
+    /// Returns the reference for one more stanza that is routed without a record.
+    fn note_unlocated(&self, room: BareJid) -> Arc<()> {
+        let mut rooms = lock(&self.homes.unlocated);
+        if rooms.len() == rooms.capacity() {
+            rooms.retain(|_, it| it.has_stanzas());
+        }
+        let unlocated = rooms.entry(room).or_default();
+        let reference = unlocated.earlier.upgrade().unwrap_or_default();
+        unlocated.earlier = Arc::downgrade(&reference);
+        reference
+    }
+
+    async fn send_later(self: Arc<Self>, room: BareJid, earlier: Weak<()>) {
+        let until = Instant::now() + WAIT_MAX;
+        while earlier.strong_count() > 0 && Instant::now() < until {
+            sleep(CHECK_INTERVAL).await;
+        }
+        loop {
+            let mut rooms = lock(&self.homes.unlocated);
+            let later = rooms.get_mut(&room).and_then(|it| it.later.as_mut()).map(std::mem::take);
+            let Some(later) = later.filter(|later| !later.is_empty()) else {
+                rooms.remove(&room);
+                return;
+            };
+            drop(rooms);
+            for (stanza, delivery) in later {
+                self.route_again(stanza, delivery);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::Ordering;
+
+    use muster_proto::site::homes::{HomeRecord, HomeState};
+    use muster_proto::site::{SiteId, outbox};
+    use muster_proto::store::{Page, Query, Reply};
+
+    use super::*;
+    use crate::admin_rpc::until_safe;
+    use crate::site::logs::partition_of;
+    use crate::testing;
+
+    #[test]
+    fn no_stanza_passes_one_that_waits_for_the_record_of_its_room() {
+        actix::System::new().block_on(async {
+            let (context, home) = (testing::site().await, SiteId(1));
+            let (romeo, room) = (Jid::new("romeo@capulet.lit/a").unwrap(), "hall@conference.capulet.lit");
+            let presence = |id| {
+                let xml = format!("<presence xmlns='jabber:client' from='{romeo}' to='{room}/r' id='{id}'/>");
+                Stanza::parse(xml.as_bytes()).unwrap()
+            };
+            let sent = until_safe(|completion| {
+                let delivery = DeliveryContext::new(completion, None);
+                context.route(presence("first"), delivery.clone());
+                context
+                    .options
+                    .sites
+                    .homes()
+                    .merge(room, HomeRecord { version: 2, home, state: HomeState::Active });
+                context.route(presence("second"), delivery.clone());
+                context.fanout(presence("third"), vec![Jid::new(&format!("{room}/r")).unwrap()], delivery);
+                context.homes.is_loaded.store(true, Ordering::Release);
+            });
+            sent.await.unwrap();
+            let log = outbox::log_key(&outbox::address(home, partition_of(&romeo)));
+            let all = Query::Page(log, Page { limit: 10, ..Page::default() });
+            let Ok(Reply::Page(entries)) = context.storage.query(all).await else { panic!() };
+            let position =
+                |id| entries.iter().position(|(_, entry)| String::from_utf8_lossy(entry).contains(id));
+            assert_eq!(["first", "second", "third"].map(position), [Some(0), Some(1), Some(2)]);
+        });
+    }
+}
