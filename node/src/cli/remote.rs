@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::{SocketAddr, TcpStream};
 use std::os::unix::net::UnixStream;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use muster_proto::uri;
@@ -25,7 +25,8 @@ const CONNECT_TIME_MAX: Duration = Duration::from_secs(2);
 pub(super) struct Remote {
     agent: ureq::Agent,
     base: String,
-    authorization: String,
+    /// The file with the token. A node writes a new token at each start, so each request reads the file.
+    token_file: PathBuf,
     /// The timeout of GET and POST requests.
     time_max: Duration,
 }
@@ -45,16 +46,14 @@ impl Remote {
         if let Some(path) = &config.admin.socket
             && UnixStream::connect(path).is_ok()
         {
-            let token = token(config, &path.display().to_string())?;
-            return Ok(Some(Self::over_unix_socket(path, token.trim())));
+            return Self::over_unix_socket(path, config.admin_token_file()).map(Some);
         }
         let Some(listener) = config.admin_listener() else { return Ok(None) };
         let address = listener.address;
         if TcpStream::connect_timeout(&address, CONNECT_TIME_MAX).is_err() {
             return Ok(None);
         }
-        let token = token(config, &address.to_string())?;
-        Ok(Some(Self::over_tcp(address, token.trim())))
+        Self::over_tcp(address, config.admin_token_file()).map(Some)
     }
 
     /// The node of this configuration file.
@@ -76,26 +75,31 @@ impl Remote {
         })
     }
 
-    pub(super) fn over_tcp(address: SocketAddr, token: &str) -> Self {
-        let base = format!("http://{address}{PATH}");
-        Self {
-            agent: settings().into(),
-            base,
-            authorization: format!("Bearer {token}"),
-            time_max: RESPONSE_TIME_MAX,
-        }
+    pub(super) fn over_tcp(address: SocketAddr, token_file: PathBuf) -> Result<Self, Failure> {
+        Self::new(settings().into(), format!("http://{address}{PATH}"), token_file)
     }
 
-    fn over_unix_socket(socket: &Path, token: &str) -> Self {
+    fn over_unix_socket(socket: &Path, token_file: PathBuf) -> Result<Self, Failure> {
         let connector = UnixConnector(socket.to_path_buf());
         let agent = ureq::Agent::with_parts(settings(), connector, DefaultResolver::default());
         // The address only fills the `Host` header.
-        Self {
-            agent,
-            base: format!("http://127.0.0.1{PATH}"),
-            authorization: format!("Bearer {token}"),
-            time_max: RESPONSE_TIME_MAX,
-        }
+        Self::new(agent, format!("http://127.0.0.1{PATH}"), token_file)
+    }
+
+    fn new(agent: ureq::Agent, base: String, token_file: PathBuf) -> Result<Self, Failure> {
+        let remote = Self { agent, base, token_file, time_max: RESPONSE_TIME_MAX };
+        remote.authorization()?;
+        Ok(remote)
+    }
+
+    fn authorization(&self) -> Result<String, Failure> {
+        let token = std::fs::read_to_string(&self.token_file).map_err(|error| {
+            to_failure(format!(
+                "a node answers, but its token {} cannot be read: {error} (run this as the user that runs muster)",
+                self.token_file.display()
+            ))
+        })?;
+        Ok(format!("Bearer {}", token.trim()))
     }
 
     pub(super) fn with_timeout(self, time_max: Duration) -> Self {
@@ -109,7 +113,7 @@ impl Remote {
             .config()
             .timeout_global(Some(self.time_max))
             .build();
-        read_response(request.header("authorization", &self.authorization).call())
+        read_response(request.header("authorization", self.authorization()?).call())
     }
 
     /// Reads all pages of a list. `field` names the list in each page.
@@ -133,7 +137,7 @@ impl Remote {
 
     pub(super) fn delete(&self, path: &str) -> Result<Response, Failure> {
         let request = self.agent.delete(format!("{}{path}", self.base));
-        read_response(request.header("authorization", &self.authorization).call())
+        read_response(request.header("authorization", self.authorization()?).call())
     }
 
     pub(super) fn post(&self, path: &str, body: &impl Serialize) -> Result<Response, Failure> {
@@ -143,17 +147,17 @@ impl Remote {
             .config()
             .timeout_global(Some(self.time_max))
             .build();
-        read_response(request.header("authorization", &self.authorization).send_json(body))
+        read_response(request.header("authorization", self.authorization()?).send_json(body))
     }
 
     pub(super) fn patch(&self, path: &str, body: &impl Serialize) -> Result<Response, Failure> {
         let request = self.agent.patch(format!("{}{path}", self.base));
-        read_response(request.header("authorization", &self.authorization).send_json(body))
+        read_response(request.header("authorization", self.authorization()?).send_json(body))
     }
 
     pub(super) fn post_text(&self, path: &str, body: &str) -> Result<Response, Failure> {
         let request = self.agent.post(format!("{}{path}", self.base));
-        read_response(request.header("authorization", &self.authorization).send(body))
+        read_response(request.header("authorization", self.authorization()?).send(body))
     }
 }
 
@@ -163,16 +167,6 @@ fn settings() -> ureq::config::Config {
         .http_status_as_error(false)
         .proxy(None)
         .build()
-}
-
-fn token(config: &Config, place: &str) -> Result<String, Failure> {
-    let file = config.admin_token_file();
-    std::fs::read_to_string(&file).map_err(|error| {
-        to_failure(format!(
-            "a node answers on {place}, but its token {} cannot be read: {error} (run this as the user that runs muster)",
-            file.display()
-        ))
-    })
 }
 
 fn read_response(

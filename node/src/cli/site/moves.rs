@@ -1,6 +1,6 @@
 //! `muster site move`: starts or cancels the move of an account or a room, and follows its progress.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use clap::Args;
 use muster_proto::uri;
@@ -10,8 +10,8 @@ use crate::cli::remote::Remote;
 use crate::cli::{ConfigFile, Failure, to_failure};
 
 const INTERVAL: Duration = Duration::from_millis(250);
-/// The number of failed requests for the status in a row after which the command ends.
-const FAILURES_MAX: usize = 40;
+/// The time without a status after which the command ends. A node can restart within this time.
+const SILENCE_MAX: Duration = Duration::from_secs(120);
 
 #[derive(Args)]
 pub(in crate::cli) struct MoveArguments {
@@ -48,7 +48,7 @@ pub(super) fn run(arguments: MoveArguments) -> Result<(), Failure> {
         None => remote.get(&path),
     }?
     .into_result()?;
-    let (mut shown, mut failures) = (String::new(), 0);
+    let (mut shown, mut answered_at) = (String::new(), Instant::now());
     loop {
         let line = describe(&address, &status);
         if line != shown {
@@ -68,8 +68,8 @@ pub(super) fn run(arguments: MoveArguments) -> Result<(), Failure> {
         }
         std::thread::sleep(INTERVAL);
         match remote.get(&path).and_then(|response| response.into_result()) {
-            Ok(new) => (status, failures) = (new, 0),
-            Err(_) if failures < FAILURES_MAX => failures += 1,
+            Ok(new) => (status, answered_at) = (new, Instant::now()),
+            Err(_) if answered_at.elapsed() < SILENCE_MAX => {}
             Err(error) => {
                 eprintln!(
                     "The move continues in the servers. `muster site move {address}` shows its progress."

@@ -275,9 +275,7 @@ impl NodePlan {
 
     /// The API of the node, which must have started.
     pub(super) fn remote(&self) -> Result<Remote, Failure> {
-        let token =
-            std::fs::read_to_string(self.directory.join("data").join("admin-token")).map_err(to_failure)?;
-        Ok(Remote::over_tcp(self.http, token.trim()))
+        Remote::over_tcp(self.http, self.directory.join("data").join("admin-token"))
     }
 }
 
