@@ -22,8 +22,8 @@ use crate::system::System;
 
 /// The time limit for a site to confirm an announcement. Its own nodes have three seconds.
 const ANNOUNCE_TIME_MAX: Duration = Duration::from_secs(5);
-/// The number of calls of other sites that wait for this node's API. Further ones are refused.
-const CALLS_WAITING_MAX: usize = 256;
+/// The number of calls that the API has not taken yet. It fits all open requests, because the API limits each class of calls itself.
+const CALLS_WAITING_MAX: usize = 4_096;
 
 /// Runs an operation at the site that has its data.
 #[derive(Serialize, Deserialize)]

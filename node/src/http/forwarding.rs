@@ -20,9 +20,10 @@ use jid::BareJid;
 use muster_actors::{SiteCall, System, now};
 use muster_proto::site::SiteId;
 use serde_json::{Value, json};
-use tokio::sync::{OnceCell, Semaphore, mpsc};
+use tokio::sync::{OnceCell, mpsc};
 
 use super::api::{self, ApiError};
+use super::call_limits::CallLimits;
 use super::page::{escaped, private};
 use super::site::{self, Site};
 use super::sso;
@@ -31,8 +32,6 @@ use crate::admin::rpc::{Topic, query_all};
 use crate::admin::sessions::SessionToken;
 use crate::admin::site_calls::{Call, HttpCall, HttpReply, KnownCaller, Origin, other_home};
 
-/// The number of calls of other sites that this node handles at once. Further ones wait.
-const CALLS_MAX: usize = 256;
 /// The maximum size of the body of a forwarded request, in bytes.
 const BODY_BYTES_MAX: usize = 64 * 1024;
 /// The headers that the API reads after the authentication.
@@ -154,21 +153,20 @@ type Routes = boxed::RcService<Request, HttpResponse, Error>;
 struct Responder {
     shared: Arc<Shared>,
     system: System,
+    limits: CallLimits,
     /// For clients without TLS and with it. The first request builds them.
     routes: [OnceCell<Routes>; 2],
 }
 
 /// Answers the calls of other sites as long as the node runs.
 pub(crate) async fn serve(mut calls: mpsc::Receiver<SiteCall>, system: System, shared: Arc<Shared>) {
-    let responder = Rc::new(Responder { shared, system, routes: Default::default() });
-    let permits = Arc::new(Semaphore::new(CALLS_MAX));
-    while let (Ok(permit), Some((call, result))) = (permits.clone().acquire_owned().await, calls.recv().await)
-    {
+    let responder =
+        Rc::new(Responder { shared, system, limits: CallLimits::new(), routes: Default::default() });
+    while let Some((call, result)) = calls.recv().await {
         let responder = responder.clone();
         actix_rt::spawn(async move {
             // The calling site may have given up.
             let _ = result.send(responder.answer(call).await);
-            drop(permit);
         });
     }
 }
@@ -178,7 +176,12 @@ impl Responder {
         let Self { shared, system, .. } = self;
         let unknown = |_| "The other site runs a version that cannot do this. Please upgrade it first.";
         let parse = |token: &str| SessionToken::parse(token).ok_or("The token is invalid.");
-        Ok(match serde_json::from_value(call).map_err(unknown)? {
+        let call = serde_json::from_value(call).map_err(unknown)?;
+        if shared.system().is_none() {
+            return Err("The other site is starting. Please try again.".into());
+        }
+        let _permits = self.limits.admit(&call).await.ok_or("The other site is busy. Please try again.")?;
+        Ok(match call {
             Call::Http(origin, call) => json!(HttpReply::of(self.run(origin, call).await?).await),
             Call::LogIn(origin, account, password) => {
                 let token = api::log_in_here(shared, &origin, &account, &password).await;

@@ -6,6 +6,7 @@ pub(crate) mod api;
 pub mod assets;
 mod bodies;
 mod bosh;
+mod call_limits;
 mod chat;
 mod chat_login;
 mod clients;
