@@ -62,6 +62,11 @@ impl System {
         self.context.homes_loaded().await;
     }
 
+    /// Whether the home registry is up to date. A recovered site must first read the registries of the other sites.
+    pub fn knows_homes(&self) -> bool {
+        self.context.knows_homes()
+    }
+
     /// Uses this certificate for new connections between sites.
     pub fn set_site_tls(&self, tls: SiteTls) {
         self.context.site_links.tls.store(Some(Arc::new(tls)));

@@ -75,9 +75,8 @@ fn describe(error: impl Display) -> String {
     error.to_string()
 }
 
-/// Waits until the cluster is a site, and starts its tasks. Ends the node, and returns the reason, when the site must stop.
+/// Starts the tasks of a site. Ends the node, and returns the reason, when the site must stop.
 pub(crate) async fn run(system: &System, config: &Config, runtime: &Arc<SiteRuntime>) -> String {
-    drop(system.watch_site_table().wait_for(Option::is_some).await);
     runtime.start(system, config);
     if system.options().sites.is_primary() {
         actix_rt::spawn(join::serve(system.clone()));

@@ -74,25 +74,26 @@ pub(crate) async fn run(
         system = System::start_with(setup, async |store, providers| shared.stored_domains.open(store, providers).await) => system?,
         () = until_stop(&mut command_receiver) => return Err(StartError::Stopped),
     };
-    // Only members are told of a change. After a failure, the next poll reads the changes.
-    let _ = shared.stored_domains.refresh().await;
-    start_tasks(&system, &config, &shared)?;
-    actix_rt::spawn(join::server::serve(system.clone(), shared.admin.clone(), join_requests));
-    tracing::info!(version = env!("CARGO_PKG_VERSION"), "the node is running");
-    // This thread accepts bursts of connections, so it gets a lower priority than the others. Threads that it has already started
-    // keep their priority.
-    priority::lower_priority();
-    listeners.extend(clients.accept(&system));
+    let serve = async {
+        wait_for_homes(&system, &mut command_receiver).await?;
+        start_tasks(&system, &config, &shared).await?;
+        actix_rt::spawn(join::server::serve(system.clone(), shared.admin.clone(), join_requests));
+        listeners.extend(clients.accept(&system));
+        handle_commands(&config, &listeners, certificates, &system, &shared.admin, &mut command_receiver)
+            .await;
+        Ok(())
+    };
     let end = tokio::select! {
-        () = handle_commands(&config, &listeners, certificates, &system, &shared.admin, &mut command_receiver) => Ok(()),
+        end = serve => end,
         started = system.replaced() => {
             system.storage().close().await;
             system.kill();
             Err(started.map_or_else(StartError::Conflict, |started| duplicate_id::record(&config, started)))
         }
-        reason = crate::admin::sites::run(&system, &config, &shared.admin.site) => Err(StartError::Site(reason)),
+        reason = run_site(&system, &config, &shared) => Err(StartError::Site(reason)),
     };
-    logins::save(&system, &config);
+    // A node that has not started its tasks has not read the saved history either.
+    shared.system().inspect(|system| logins::save(system, &config));
     uploads.stop().await;
     for server in http_servers {
         server.stop(false).await;
@@ -100,8 +101,29 @@ pub(crate) async fn run(
     end
 }
 
+/// Without the home registry, logins, calls of the API and background tasks would act at the wrong site.
+async fn wait_for_homes(system: &System, command_receiver: &mut CommandReceiver) -> Result<(), StartError> {
+    tokio::select! {
+        biased;
+        () = system.homes_loaded() => Ok(()),
+        () = until_stop(command_receiver) => {
+            system.kill();
+            Err(StartError::Stopped)
+        }
+    }
+}
+
+/// Waits until the cluster is a site, and runs the tasks of a site. Returns the reason when the site must stop.
+async fn run_site(system: &System, config: &Config, shared: &Arc<Shared>) -> String {
+    drop(system.watch_site_table().wait_for(Option::is_some).await);
+    actix_rt::spawn(http::forwarding::serve(system.site_calls(), system.clone(), shared.clone()));
+    crate::admin::sites::run(system, config, &shared.admin.site).await
+}
+
 /// Starts the tasks that need the actors.
-fn start_tasks(system: &System, config: &Config, shared: &Arc<Shared>) -> Result<(), StartError> {
+async fn start_tasks(system: &System, config: &Config, shared: &Shared) -> Result<(), StartError> {
+    // Only members are told of a change. After a failure, the next poll reads the changes.
+    let _ = shared.stored_domains.refresh().await;
     if let Some(files) = &system.options().upload {
         system.delete_files_with(file_store::deleter(config, files));
     }
@@ -112,7 +134,6 @@ fn start_tasks(system: &System, config: &Config, shared: &Arc<Shared>) -> Result
         actix_rt::spawn(members_file::remove_unlisted(system.clone(), file.clone()));
     }
     shared.set_system(system.clone());
-    actix_rt::spawn(http::forwarding::serve(system.site_calls(), system.clone(), shared.clone()));
     events::start(system, config);
     actix_rt::spawn(crate::runtime::accounts::cancellations::run(system.clone(), config.node.id.clone()));
     actix_rt::spawn(shared.stored_domains.clone().follow(system.clone()));
@@ -129,6 +150,10 @@ fn start_tasks(system: &System, config: &Config, shared: &Arc<Shared>) -> Result
         shared.certificates.clone(),
         shared.stored_domains.clone(),
     ));
+    tracing::info!(version = env!("CARGO_PKG_VERSION"), "the node is running");
+    // This thread accepts bursts of connections, so it gets a lower priority than the others. Threads that it has already started
+    // keep their priority.
+    priority::lower_priority();
     Ok(())
 }
 
@@ -376,17 +401,14 @@ impl ClientListeners {
             .collect()
     }
 
-    /// Starts to accept. At a site, connections wait in the kernel until the node has read the home registry.
+    /// Starts to accept.
     fn accept(self, system: &System) -> Vec<Arc<ClientListener>> {
         let connections_max = listen::connections_max();
         let mut listeners = Vec::new();
         for (settings, socket, listener) in self.0 {
             listeners.push(listener.clone());
             let acceptor = Acceptor { system: system.clone(), listener, settings, connections_max };
-            actix_rt::spawn(async move {
-                acceptor.system.homes_loaded().await;
-                listen::accept_all(socket, acceptor).await;
-            });
+            actix_rt::spawn(listen::accept_all(socket, acceptor));
         }
         listeners
     }

@@ -13,6 +13,8 @@ use data_encoding::HEXLOWER;
 use jid::{BareJid, Jid};
 use muster_proto::authorization::Target;
 use muster_proto::ns;
+use muster_proto::options::Options;
+use muster_proto::site::Location;
 use muster_proto::stanza::{MessageType, Stanza};
 use muster_proto::xml::{Build, el};
 use openssl::sha::sha256;
@@ -50,6 +52,8 @@ pub(super) struct SendResult {
     id: String,
     /// This node has sent a message with this key before, and did not send it again.
     repeated: bool,
+    /// The message waits in the store of this site for the home of its receiver. A later error goes to the account in `from`.
+    queued: bool,
 }
 
 /// The header `idempotency-key`.
@@ -94,6 +98,31 @@ impl SentMessages {
     }
 }
 
+/// Whether the home of this receiver cannot be reached or is changing. The site that is asked then handles the message.
+pub(super) fn must_wait(options: &Options, to: &Jid) -> bool {
+    match options.location(to) {
+        Location::Here => false,
+        Location::At(site) => options.sites.is_down(site),
+        Location::Moving => true,
+    }
+}
+
+/// Refuses a message that cannot wait here for the home of its receiver.
+fn check_queueing(options: &Options, to: &BareJid, has_key: bool) -> Result<(), ApiError> {
+    let problem = if options.domain(to.domain().as_str()).is_some() && options.home_record(to).is_none() {
+        "only that site knows whether the account exists"
+    } else if has_key {
+        "only the home can check an Idempotency-Key. Repeat the call later, or send it without the key to let the message wait"
+    } else {
+        return Ok(());
+    };
+    let cause = match (options.location(to), options.sites.table()) {
+        (Location::At(site), Some(table)) => format!("the site {} cannot be reached now", table.name(site)),
+        _ => format!("{to} is moving to another site"),
+    };
+    Err(ApiError::unavailable(format!("{cause}, and {problem}")))
+}
+
 pub(super) async fn send(
     IdempotencyKey(key): IdempotencyKey,
     caller: ReqData<Caller>,
@@ -114,7 +143,11 @@ pub(super) async fn send(
     let id =
         sha256(key.as_deref().map_or_else(|| rand::random::<[u8; 16]>().to_vec(), Into::into).as_slice());
     let id = HEXLOWER.encode(&id[..12]);
-    let answer = |repeated| Json(SendResult { id: id.clone(), repeated });
+    let queued = !system.options().is_here(&to);
+    if queued && to.node().is_some() {
+        check_queueing(system.options(), &to.to_bare(), key.is_some())?;
+    }
+    let answer = |repeated| Json(SendResult { id: id.clone(), repeated, queued });
     if key.as_ref().is_some_and(|key| shared.sent.contains(key)) {
         return Ok(answer(true));
     }

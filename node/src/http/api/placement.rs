@@ -16,10 +16,10 @@ use muster_proto::site::SiteId;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use super::Operation;
 use super::caller::Caller;
 use super::connections::Cursor;
 use super::error::{ApiError, malformed};
+use super::{Operation, messages};
 use crate::admin::site_calls::{Call, HttpReply, other_home};
 use crate::http::forwarding::{self, is_forwarded};
 use crate::http::state::Shared;
@@ -34,6 +34,8 @@ enum Placement {
     Asked,
     /// At the home of the address in this part of the path, member of the body, or parameter of the query.
     Home(&'static str),
+    /// At the home of the receiver of a message. A message that can wait for that home stays at this site.
+    Receiver,
     /// At the site that the member `site` of the body names.
     Chosen,
     /// At the primary site.
@@ -57,7 +59,7 @@ impl Placement {
             (_, "/session" | "/cluster/join-tokens" | "/sites/members/{name}")
             | (_, "/sites/init" | "/sites/tokens" | "/sites/join") => Self::Direct,
             ("post", "/traces") => Self::Home("jid"),
-            ("post", "/messages") => Self::Home("to"),
+            ("post", "/messages") => Self::Receiver,
             ("post", "/invitations") => Self::Home("from"),
             ("get", "/invitations") => Self::Home("owner"),
             ("post", "/accounts" | "/rooms") => Self::Chosen,
@@ -107,6 +109,12 @@ fn choose(
         }
         Placement::Primary => Some(SiteId::PRIMARY),
         Placement::Chosen => member("site").map(|name| find_site(options, &name)).transpose()?,
+        Placement::Receiver => match member("to").and_then(|to| Jid::new(&to).ok()) {
+            Some(to) if !is_forwarded(request) && messages::must_wait(options, &to) => {
+                Some(options.sites.me())
+            }
+            _ => return choose(Placement::Home("to"), options, request, body),
+        },
         Placement::Home(name) => {
             let in_path = request.match_info().get(name).and_then(muster_proto::uri::decode);
             let text = in_path.or_else(|| member(name)).or_else(|| parameter(request, name));
@@ -132,8 +140,12 @@ pub(super) async fn dispatch(
 ) -> Result<ServiceResponse<BoxBody>, Error> {
     let here = async |request| Ok::<_, Error>(next.call(request).await?.map_into_boxed_body());
     let system = request.app_data::<Data<Shared>>().and_then(|shared| shared.system());
-    let system = system.filter(|system| system.options().sites.is_enabled());
     let placement = Placement::of(operation);
+    let needs_homes = !matches!(placement, Placement::Asked | Placement::Direct);
+    if needs_homes && !system.as_ref().is_some_and(System::knows_homes) {
+        return Ok(request.into_response(ApiError::starting().error_response()));
+    }
+    let system = system.filter(|system| system.options().sites.is_enabled());
     let Some(system) = system.filter(|_| placement != Placement::Divided) else { return here(request).await };
     let body = forwarding::read_body(&mut request).await;
     let chosen =
