@@ -140,7 +140,7 @@ impl Session {
     }
 
     fn filter_and_deliver(&mut self, mut stanza: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
-        let is_stale = Self::is_stale_leave_confirmation(&stanza) && !self.is_for_occupant(&stanza)
+        let is_stale = Self::is_stale_leave_confirmation(&stanza) && !self.is_for_occupant(&stanza, env)
             || self.is_stale_room_presence(&stanza, env);
         if stanza.to.is_none() || stanza.from.is_none() || is_stale {
             return;

@@ -22,9 +22,13 @@ impl Session {
         env: &Env<'_>,
         out: &mut Out<Self>,
     ) {
-        let (Some(to), Some(resource)) = (stanza.to.clone(), self.resource(sid)) else { return };
-        let is_tracked = resource.directed.contains(&to);
+        let Some(to) = stanza.to.clone() else { return };
         let is_local_room = env.options.conference(to.domain().as_str()).is_some();
+        if is_local_room && env.options.sites.is_enabled() {
+            self.begin_joined_rooms(sid, env, out);
+        }
+        let Some(resource) = self.resource(sid) else { return };
+        let is_tracked = resource.directed.contains(&to);
         let mut stale = if is_local_room { self.other_nicknames(sid, &to) } else { vec![] };
         // The current nickname stays until the room confirms a new one.
         let has_nickname = kind == PresenceType::Available && !is_tracked && !stale.is_empty();

@@ -22,17 +22,21 @@ use crate::stanza::{Kind, PresenceType, Stanza};
 const DIRECTED_BYTES_MAX: usize = 1_024;
 
 /// The hosted rooms that have confirmed to a client that it is an occupant.
+///
+/// The record begins with the client's first presence to or from a room at a site. Until then, all its rooms count as confirmed,
+/// because the client has entered them before the cluster became a site.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct JoinedRooms(BTreeSet<BareJid>);
+struct JoinedRooms(Option<BTreeSet<BareJid>>);
 
 impl State for JoinedRooms {
     type Change = (BareJid, bool);
     const NAME: &'static str = "joined-rooms";
 
     fn apply(&mut self, (room, is_joined): Self::Change) {
+        let rooms = self.0.get_or_insert_default();
         match is_joined {
-            true => self.0.insert(room),
-            false => self.0.remove(&room),
+            true => rooms.insert(room),
+            false => rooms.remove(&room),
         };
     }
 }
@@ -76,8 +80,12 @@ pub(super) fn state_kinds() -> [StateKind; 4] {
 }
 
 impl Resource {
+    fn joined_rooms(&self) -> Option<&BTreeSet<BareJid>> {
+        self.features.get::<JoinedRooms>()?.0.as_ref()
+    }
+
     fn has_joined(&self, room: &BareJid) -> bool {
-        self.features.get::<JoinedRooms>().is_some_and(|joined| joined.0.contains(room))
+        self.joined_rooms().map_or_else(|| self.sends_presence_to(room), |joined| joined.contains(room))
     }
 
     fn sends_presence_to(&self, room: &BareJid) -> bool {
@@ -183,9 +191,22 @@ impl Session {
     /// Whether the sender is a room that has confirmed the receiver as an occupant. Always false without sites.
     ///
     /// After a cut, a client can get the confirmation for an earlier session. It must then also learn that this session has left.
-    pub(super) fn is_for_occupant(&self, stanza: &Stanza) -> bool {
+    pub(super) fn is_for_occupant(&self, stanza: &Stanza, env: &Env<'_>) -> bool {
         let (Some(from), Some(to)) = (&stanza.from, &stanza.to) else { return false };
-        self.resources.iter().any(|client| client.jid == *to && client.has_joined(&from.to_bare()))
+        env.options.sites.is_enabled()
+            && self.resources.iter().any(|client| client.jid == *to && client.has_joined(&from.to_bare()))
+    }
+
+    /// Begins the record of [`JoinedRooms`] if the client has none. It must precede each change of the client's rooms at a site.
+    pub(super) fn begin_joined_rooms(&mut self, sid: u64, env: &Env<'_>, out: &mut Out<Self>) {
+        let Some(client) = self.resource(sid).filter(|client| client.joined_rooms().is_none()) else {
+            return;
+        };
+        let rooms =
+            client.directed.iter().filter(|to| env.options.conference(to.domain().as_str()).is_some());
+        let joined = JoinedRooms(Some(rooms.map(Jid::to_bare).collect()));
+        let change = FeatureChange::replace::<JoinedRooms>(serde_json::to_string(&joined).ok());
+        self.commit(Change::ClientFeature(sid, change), out);
     }
 
     /// Answers the check of a room if the account has no such occupant.
@@ -222,9 +243,10 @@ impl Session {
         let is_joined = is_available && client.sends_presence_to(&room);
         if is_joined != was_joined {
             // A room may never have confirmed a departure. So the limit of directed presence bounds this state.
-            let joined = client.features.get::<JoinedRooms>().filter(|it| it.0.len() > client.directed.len());
-            let left = joined.into_iter().flat_map(|it| &it.0).filter(|it| !client.sends_presence_to(it));
+            let joined = client.joined_rooms().filter(|it| it.len() > client.directed.len());
+            let left = joined.into_iter().flatten().filter(|it| !client.sends_presence_to(it));
             let changes: Vec<_> = left.map(|it| (it.clone(), false)).chain([(room, is_joined)]).collect();
+            self.begin_joined_rooms(sid, env, out);
             changes.iter().for_each(|change| self.change_client::<JoinedRooms>(sid, change, out));
         }
         is_available || was_joined || presence.id.as_deref() != Some(CHECK_ID)

@@ -78,3 +78,29 @@ fn an_error_of_a_link_does_not_remove_an_occupant() {
         assert_eq!(world.room(hall).is_some_and(|room| room.occupant("R").is_some()), stays);
     }
 }
+
+#[test]
+fn a_client_that_has_entered_before_the_cluster_became_a_site_learns_that_its_room_is_lost() {
+    let join =
+        |room: &str| format!("<presence to='{room}/J'><x xmlns='{}'/></presence>", muster_proto::ns::MUC);
+    let hall = "hall@conference.capulet.lit";
+    for enters_another_room in [false, true] {
+        let mut world = new_world();
+        let juliet = world.enter(JULIET);
+        world.says(juliet, &join(hall));
+        enable_sites(&world.options);
+        if enters_another_room {
+            world.says(juliet, &join("garden@conference.capulet.lit"));
+        }
+        world.hears(juliet);
+        let status =
+            format!("<x xmlns='{}'><status code='110'/><status code='333'/></x>", muster_proto::ns::MUC_USER);
+        let removal = format!(
+            "<presence type='unavailable' id='site-check' from='{hall}/J' to='{JULIET}'>{status}</presence>"
+        );
+        world.arrives(&removal);
+        assert_eq!(hears(&mut world, juliet), [format!("presence unavailable {hall}/J")]);
+        world.arrives(&removal);
+        assert!(world.hears(juliet).is_empty());
+    }
+}
