@@ -98,6 +98,8 @@ pub struct Socket {
     /// The number of events that the session has handled.
     events_handled: u64,
     unacked: UnackedEvents,
+    /// A gap in the messages of the session was noticed, and a repetition was requested.
+    is_resend_requested: bool,
     /// A timer runs that asks the client for an acknowledgement.
     is_ack_timer_set: bool,
     /// The peer has sent data since the last idle check.
@@ -162,6 +164,7 @@ impl Socket {
             events_sent: 0,
             events_handled: 0,
             unacked: UnackedEvents::default(),
+            is_resend_requested: false,
             is_ack_timer_set: false,
             has_received: false,
             gate: ReadGate::default(),

@@ -42,18 +42,18 @@ impl Socket {
     fn write_counted(&mut self, number: u32, stanza: &Stanza, ctx: &mut Context<Self>) {
         match self.stream.write_counted(number, stanza, self.unsent.buffer()) {
             WriteOutcome::Written => {
-                self.unacked.is_resend_requested = false;
+                self.is_resend_requested = false;
                 self.peer_metrics.iter().for_each(|measured| measured.sent());
             }
             WriteOutcome::Refused(error) => {
-                self.unacked.is_resend_requested = false;
+                self.is_resend_requested = false;
                 metrics::counter!("muster_stanzas_over_limit_total", "direction" => "out").increment(1);
                 tracing::debug!(peer = %self.peer(), trace = stanza.trace.0, "a stanza over a limit of the peer was not sent");
                 error.into_iter().for_each(|error| self.send_event(SessionEvent::Client(error)));
             }
             WriteOutcome::Duplicate => return,
             // The missing stanzas arrive first, and then this message again.
-            WriteOutcome::OutOfOrder if self.unacked.is_resend_requested => return,
+            WriteOutcome::OutOfOrder if self.is_resend_requested => return,
             WriteOutcome::OutOfOrder => return self.reattach(),
         }
         if self.stream.needs_ack_request() && !std::mem::replace(&mut self.is_ack_timer_set, true) {

@@ -320,12 +320,12 @@ fn a_client_with_too_large_a_backlog_is_disconnected() {
 
 #[test]
 fn the_size_of_a_connection_and_a_session_is_limited() {
-    // Together with tokio's overhead for a task, this fits the allocator's size class of 1,024 bytes.
+    // tokio adds 104 bytes to a task. One byte above 1,024 takes the allocator's next size class, 1,280 bytes.
     let sizes = [
         size_of::<ContextFut<Socket, Context<Socket>>>(),
         size_of::<ContextFut<EntityActor<Session>, Context<EntityActor<Session>>>>(),
     ];
-    assert!(sizes.iter().all(|size| *size <= 928), "{sizes:?}");
+    assert!(sizes.iter().all(|size| *size <= 1024 - 104), "{sizes:?}");
 }
 
 #[actix::test]

@@ -67,8 +67,6 @@ pub(super) struct UnackedEvents {
     pub(super) received: u64,
     /// The request for a session, until it is answered.
     session_request: Option<Box<SessionRequest>>,
-    /// A gap in the messages of the session was noticed, and a repetition was requested.
-    pub(super) is_resend_requested: bool,
 }
 
 impl UnackedEvents {
@@ -186,7 +184,7 @@ impl Socket {
     /// The session has another owner, or a message of the session was lost.
     pub(super) fn reattach(&mut self) {
         let (Some(sid), Some(account)) = (self.sid, self.stream.account().cloned()) else { return };
-        self.unacked.is_resend_requested = true;
+        self.is_resend_requested = true;
         let input =
             Input::Reattach { sid: sid.get(), socket: self.id, last_written: self.stream.last_written() };
         self.call_entity(&account, input, DeliveryContext::default());

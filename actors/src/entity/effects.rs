@@ -285,7 +285,7 @@ impl<M: EntityKind> EntityActor<M> {
             }
             delivery.completion.settle();
         }
-        let writes = self.replayed_writes;
+        let writes = self.replayed_writes as usize;
         self.step(ctx, DeliveryContext::default(), |machine, env, out| machine.on_takeover(writes, env, out));
     }
 }

@@ -92,14 +92,14 @@ pub struct EntityActor<M: EntityKind> {
     /// Effects whose changes are not committed yet.
     held: VecDeque<UncommittedEffects<M>>,
     /// The number of pending queries and other asynchronous requests.
-    open_requests: usize,
+    open_requests: u32,
     /// Queries whose answers are handled in order. Receivers drop a message as a duplicate if over 64 later ones overtake it.
     queries: Option<Box<PendingQueries<M>>>,
     /// The writes of accepted inputs that the store has not confirmed.
     writes: Option<Box<writes::AcceptedWrites<M>>>,
     repeated: Option<Box<client_inputs::RepeatedInputs>>,
     /// The number of writes of a previous owner that are being completed.
-    replayed_writes: usize,
+    replayed_writes: u32,
     /// Duplicate inputs that wait for pending queries.
     duplicates: Vec<DeliveryContext>,
     /// Inputs of a room that wait for the pacer or for a link.

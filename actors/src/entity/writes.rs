@@ -150,7 +150,7 @@ impl<M: EntityKind> EntityActor<M> {
             }
             AfterWrite::Takeover => {
                 self.replayed_writes -= 1;
-                let left = self.replayed_writes;
+                let left = self.replayed_writes as usize;
                 (
                     DeliveryContext::default(),
                     Box::new(move |machine, _, env, out| machine.on_takeover(left, env, out)),
