@@ -41,7 +41,7 @@ impl Tls {
         for authority in authorities {
             store.add_cert(authority).map_err(tls_error("certificate authority"))?;
         }
-        let mut builder = context_builder().map_err(tls_error("settings"))?;
+        let mut builder = link_context_builder().map_err(tls_error("settings"))?;
         builder.set_cert_store(store.build());
         builder.set_certificate(own).map_err(tls_error("certificate chain"))?;
         for issuer in &chain[1..] {
@@ -58,7 +58,11 @@ impl Tls {
     }
 }
 
-fn context_builder() -> Result<SslContextBuilder, ErrorStack> {
+/// The TLS settings of links between nodes and between sites: version 1.3, a required certificate, and no resumption.
+///
+/// # Errors
+/// OpenSSL refuses a setting.
+pub fn link_context_builder() -> Result<SslContextBuilder, ErrorStack> {
     let mut builder = SslContextBuilder::new(SslMethod::tls())?;
     builder.set_min_proto_version(Some(SslVersion::TLS1_3))?;
     builder.set_verify(SslVerifyMode::PEER | SslVerifyMode::FAIL_IF_NO_PEER_CERT);

@@ -1,9 +1,8 @@
 //! The API and the pages of two sites.
 
-use std::time::{Duration, Instant};
-
 use muster::config::Kind;
 use muster_tests::stage::Nodes;
+use muster_tests::stage::sites::poll_until;
 use serde_json::{Value, json};
 
 const ROMEO: &str = "romeo@capulet.lit";
@@ -44,15 +43,6 @@ fn browse(site: &Nodes, request: &str, cookie: &str, body: &str) -> (u16, String
     let cookie = answer.headers().get("set-cookie").and_then(|it| it.to_str().ok()?.split(';').next());
     let cookie = cookie.unwrap_or_default().to_owned();
     (answer.status().as_u16(), cookie, answer.body_mut().read_to_string().unwrap())
-}
-
-#[track_caller]
-fn eventually(holds: impl Fn() -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(30);
-    while !holds() {
-        assert!(Instant::now() < deadline, "the condition does not hold in time");
-        std::thread::sleep(Duration::from_millis(50));
-    }
 }
 
 fn add(site: &Nodes, jid: &str, home: Option<&str>) {
@@ -121,6 +111,10 @@ fn any_site_administers_all_sites() {
     let page = get(mantua, "accounts");
     assert_eq!((entries(&page, "accounts").len(), &page["unanswered_sites"]), (1, &json!(["verona"])));
     assert_eq!([verona, mantua].map(|site| browse(site, "GET /api/v1/session", &cookie, "").0), [503, 200]);
+    assert_eq!(call(verona, "POST messages", json!({ "to": ROMEO, "body": "Wait" }), 200)["queued"], true);
+    call(verona, "POST messages", json!({ "to": "mantua-nobody@capulet.lit", "body": "Wait" }), 503);
+    sites.heal(0, 1);
+    poll_until("the message arrives", || get(mantua, &format!("accounts/{ROMEO}")), |it| it["waiting"] == 2);
 }
 
 /// Romeo's home is Mantua, and he uses the pages of Verona. Returns the cookie of his session of the dashboard.
@@ -148,7 +142,8 @@ fn a_removed_domain_is_erased_at_each_site(verona: &Nodes, mantua: &Nodes) {
     call(mantua, "POST domains", json!({ "name": "friars.example" }), 201);
     add(mantua, "john@friars.example", None);
     call(mantua, "DELETE domains/friars.example?confirm=friars.example", Value::Null, 202);
-    eventually(|| verona.api("GET", "domains/friars.example", &Value::Null).0 == 404);
+    let domain = || verona.api("GET", "domains/friars.example", &Value::Null);
+    poll_until("the domain is erased", domain, |(status, _)| *status == 404);
     call(verona, "POST domains", json!({ "name": "friars.example" }), 201);
     assert_eq!(get(mantua, "domains/friars.example")["accounts"]["used"], 0);
 }

@@ -1,11 +1,11 @@
 //! Clusters become sites, replace their certificates and are removed, through the admin API and real TLS.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use muster::{Node, Running};
 use muster_tests::client::LocalpartSuffix;
 use muster_tests::stage::Nodes;
-use muster_tests::stage::sites::SiteNodes;
+use muster_tests::stage::sites::{SiteNodes, poll_until};
 use serde_json::{Value, json};
 
 #[track_caller]
@@ -66,11 +66,8 @@ fn a_foreign_certificate_is_refused_until_the_site_joins_again_and_a_removed_sit
     sites.wait_for_link(1, 0, "up");
 
     assert_eq!(sites.site(0).api("DELETE", "sites/members/mantua", &Value::Null).0, 200);
-    let (removed, deadline) = (sites.site(1).take(0), Instant::now() + Duration::from_secs(30));
-    while !removed.has_ended() {
-        assert!(Instant::now() < deadline, "the removed site stops");
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    let removed = sites.site(1).take(0);
+    poll_until("the removed site stops", || removed.has_ended(), |has_ended| *has_ended);
     assert!(removed.wait().unwrap_err().to_string().contains("was removed"));
     let restarted = Node::start(sites.site(1).config(0)).unwrap();
     assert!(!restarted.wait_until_ready(Duration::from_secs(30)) && restarted.has_ended());

@@ -1,10 +1,9 @@
 //! A room and an account move between two sites, through the admin API.
 
-use std::time::{Duration, Instant};
-
 use muster_tests::Stage;
 use muster_tests::setup::{gather, listen_for};
 use muster_tests::stage::Nodes;
+use muster_tests::stage::sites::poll_until;
 use serde_json::{Value, json};
 
 use super::UserPair;
@@ -20,15 +19,8 @@ fn begin_move(asked: &Nodes, address: &str, to: &str) {
 
 #[track_caller]
 fn wait_for_home(asked: &Nodes, address: &str, home: &str) {
-    let deadline = Instant::now() + Duration::from_secs(60);
-    loop {
-        let (_, answer) = asked.api("GET", &format!("sites/moves/{address}"), &Value::Null);
-        if answer["home"] == home && answer["to"].is_null() {
-            return;
-        }
-        assert!(Instant::now() < deadline, "the move does not end: {answer}");
-        std::thread::sleep(Duration::from_millis(50));
-    }
+    let status = || asked.api("GET", &format!("sites/moves/{address}"), &Value::Null).1;
+    poll_until("the move ends", status, |status| status["home"] == home && status["to"].is_null());
 }
 
 #[test]

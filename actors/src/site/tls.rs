@@ -11,10 +11,7 @@ use muster_proto::site::greeting::SiteCertificate;
 use openssl::error::ErrorStack;
 use openssl::hash::MessageDigest;
 use openssl::pkey::PKey;
-use openssl::ssl::{
-    Ssl, SslContext, SslContextBuilder, SslMethod, SslMode, SslRef, SslSessionCacheMode, SslVerifyMode,
-    SslVersion,
-};
+use openssl::ssl::{Ssl, SslContext, SslContextBuilder, SslRef, SslVerifyMode};
 use openssl::x509::{X509, X509VerifyResult};
 use rustix::net::sockopt;
 use serde_json::Value;
@@ -137,18 +134,8 @@ impl SiteJoinRequest {
 }
 
 fn context_builder() -> Result<SslContextBuilder, ErrorStack> {
-    let mut builder = SslContextBuilder::new(SslMethod::tls())?;
-    builder.set_min_proto_version(Some(SslVersion::TLS1_3))?;
+    let mut builder = muster_cluster::link_context_builder()?;
     builder.set_verify_callback(SslVerifyMode::PEER, |_, _| true);
-    builder.set_mode(
-        SslMode::AUTO_RETRY
-            | SslMode::ACCEPT_MOVING_WRITE_BUFFER
-            | SslMode::ENABLE_PARTIAL_WRITE
-            | SslMode::RELEASE_BUFFERS,
-    );
-    builder.set_read_ahead(true);
-    builder.set_session_cache_mode(SslSessionCacheMode::OFF);
-    builder.set_num_tickets(0)?;
     Ok(builder)
 }
 

@@ -14,6 +14,7 @@ use super::user::with_store;
 use super::{ConfigFile, Failure, shell, to_failure};
 use crate::admin::join::MINUTES_DEFAULT;
 use crate::admin::rotation::{RotationOptions, RotationResult};
+use crate::config::Config;
 use crate::runtime::{data_dir, setup};
 
 #[derive(Subcommand)]
@@ -166,7 +167,8 @@ fn rotate(options: &Rotate, certificates: bool) -> Result<(), Failure> {
     Ok(())
 }
 
-fn recover(file: &ConfigFile, is_copy: bool) -> Result<(), Failure> {
+/// The configuration and the settings of the cluster for a recovery. From here on, a command of root has the rights of the service.
+pub(super) fn prepare_recovery(file: &ConfigFile) -> Result<(Config, muster_cluster::Config), Failure> {
     let config = file.load()?;
     super::owner::drop_privileges(&config)?;
     if is_store_missing(&config) {
@@ -177,6 +179,11 @@ fn recover(file: &ConfigFile, is_copy: bool) -> Result<(), Failure> {
     }
     let mut cluster = setup::cluster(&config).map_err(to_failure)?;
     cluster.lock = data_dir::inspect_lock(&config);
+    Ok((config, cluster))
+}
+
+fn recover(file: &ConfigFile, is_copy: bool) -> Result<(), Failure> {
+    let (config, cluster) = prepare_recovery(file)?;
     let removed = with_store(&config, async |storage| {
         admission::recover(&cluster, &*storage.register(), is_copy).await.map_err(to_failure)
     })?;

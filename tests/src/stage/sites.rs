@@ -1,6 +1,7 @@
 //! Sites in this process. Each has its own SQLite file, and joins through the admin API. Proxies carry and cut the links.
 
 use std::collections::BTreeMap;
+use std::fmt::Debug;
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
@@ -12,8 +13,8 @@ use super::Nodes;
 
 /// The names of the sites. The first one is the primary site.
 pub const SITE_NAMES: [&str; 3] = ["verona", "mantua", "padua"];
-/// The time limit for a link to reach a state. A link is down after 15 seconds.
-const LINK_TIME_MAX: Duration = Duration::from_secs(40);
+/// The time limit for a site to reach a state. A link is down after 15 seconds.
+const STATE_TIME_MAX: Duration = Duration::from_secs(60);
 /// The address of each site in the table. The nodes use the proxies in its place.
 const UNUSED_ADDRESS: &str = "127.0.0.1:9";
 
@@ -82,12 +83,9 @@ impl SiteNodes {
     pub fn init(&self) {
         let (status, answer) = self.sites[0].api("POST", "sites/init", &description(0));
         assert_eq!(status, 200, "{answer}");
-        let deadline = Instant::now() + LINK_TIME_MAX;
-        while (0..self.sites[0].most())
-            .any(|node| self.sites[0].with_node(node, Running::site_address) == Some(None))
-        {
-            assert!(Instant::now() < deadline, "the primary site listens");
-            std::thread::sleep(Duration::from_millis(10));
+        for node in 0..self.sites[0].most() {
+            let address = || self.sites[0].with_node(node, Running::site_address);
+            poll_until("the primary site listens", address, |address| *address != Some(None));
         }
     }
 
@@ -146,15 +144,25 @@ impl SiteNodes {
     /// # Panics
     /// The link does not reach the state in time.
     pub fn wait_for_link(&self, from: usize, to: usize, state: &str) -> Value {
-        let deadline = Instant::now() + LINK_TIME_MAX;
-        loop {
-            let status = self.status(from, to);
-            if status["link"] == state {
-                return status;
-            }
-            assert!(Instant::now() < deadline, "the link from {} is not {state}: {status}", SITE_NAMES[from]);
-            std::thread::sleep(Duration::from_millis(50));
+        let what = format!("the link from {} is {state}", SITE_NAMES[from]);
+        poll_until(&what, || self.status(from, to), |status| status["link"] == state)
+    }
+}
+
+/// Reads a state until it is the expected one, and returns that state.
+///
+/// # Panics
+/// The state is not reached within a minute.
+#[track_caller]
+pub fn poll_until<T: Debug>(what: &str, read: impl Fn() -> T, is_expected: impl Fn(&T) -> bool) -> T {
+    let deadline = Instant::now() + STATE_TIME_MAX;
+    loop {
+        let state = read();
+        if is_expected(&state) {
+            return state;
         }
+        assert!(Instant::now() < deadline, "this did not happen: {what}. The last state: {state:?}");
+        std::thread::sleep(Duration::from_millis(20));
     }
 }
 

@@ -12,12 +12,12 @@ use clap::{Args, Subcommand};
 use muster_proto::uri;
 use serde_json::json;
 
+use super::cluster::prepare_recovery;
 use super::remote::Remote;
-use super::serve::is_store_missing;
 use super::user::with_store;
 use super::{ConfigFile, Failure, to_failure};
 use crate::admin::sites::{self, MINUTES_DEFAULT, RemovedSite, SiteDescription};
-use crate::runtime::{data_dir, setup};
+use crate::runtime::setup;
 
 #[derive(Subcommand)]
 pub(super) enum Command {
@@ -175,16 +175,7 @@ fn write_secret(file: &ConfigFile, output: &Path) -> Result<(), Failure> {
 }
 
 fn recover(file: &ConfigFile, addresses: &[String]) -> Result<(), Failure> {
-    let config = file.load()?;
-    super::owner::drop_privileges(&config)?;
-    if is_store_missing(&config) {
-        return Err(to_failure(format!(
-            "{} does not exist: restore it first",
-            config.storage.path.display()
-        )));
-    }
-    let mut cluster = setup::cluster(&config).map_err(to_failure)?;
-    cluster.lock = data_dir::inspect_lock(&config);
+    let (config, cluster) = prepare_recovery(file)?;
     let (site, removed) = with_store(&config, async |storage| {
         sites::recover(&cluster, &*storage, addresses).await.map_err(to_failure)
     })?;
