@@ -306,8 +306,9 @@ test-browser: quick ## The dashboard and the web chat in Chromium, while nodes a
 	tests/interop/browser $(QUICK)
 
 .PHONY: test-sites
-test-sites: $(if $(MUSTER),,quick) ## Three sites in Chromium and with travelling clients, while links are cut and nodes are killed; MUSTER= names another binary
-	$(call need,command -v chromium,chromium)
+test-sites: needs-ldap $(if $(MUSTER),,quick) ## Three sites in Chromium and with travelling clients, and two with LDAP, components, push, federation and files; MUSTER= names another binary
+	$(call need,command -v chromium && command -v python3,chromium python3)
+	python3 -B tests/site_features.py $(or $(MUSTER),$(QUICK))
 	tests/interop/sites $(or $(MUSTER),$(QUICK))
 
 .PHONY: test-monitoring
@@ -318,7 +319,7 @@ test-monitoring: $(if $(MUSTER),,quick) ## The alert rules and the Grafana dashb
 .PHONY: test-site-recovery
 test-site-recovery: $(if $(MUSTER),,quick) ## A lost site continues on a PostgreSQL standby, and the primary site on a backup; MUSTER= names another binary
 	$(call need,ls /usr/lib/postgresql/*/bin/pg_basebackup && command -v python3,postgresql python3)
-	tests/site_recovery.py $(or $(MUSTER),$(QUICK))
+	python3 -B tests/site_recovery.py $(or $(MUSTER),$(QUICK))
 
 .PHONY: test-gajim
 test-gajim: web $(if $(MUSTER),,quick) ## Gajim and the web chat exchange OMEMO messages and pictures while a node is killed; MUSTER= names another binary
