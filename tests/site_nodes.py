@@ -15,12 +15,16 @@ MUSTER = str(Path(sys.argv[1]).resolve())
 # This time without the expected state counts as a hang.
 HANG_SECONDS = 60
 DOMAIN, PASSWORD = 'verona.lit', 'wherefore art thou'
-PROCESSES = []
+PROCESSES, PORTS = [], set()
 
 
 def free_port():
-    with socket.create_server(('127.0.0.1', 0)) as bound:
-        return bound.getsockname()[1]
+    """The system can offer a port again while its process has not started."""
+    while True:
+        with socket.create_server(('127.0.0.1', 0)) as bound:
+            if (port := bound.getsockname()[1]) not in PORTS:
+                PORTS.add(port)
+                return port
 
 
 def until(what, probe):
