@@ -1,7 +1,7 @@
 //! Compresses archived messages before they are stored, and decompresses them when they are read.
 //!
 //! A compressed entry is [`MAGIC`], its tag in four bytes, and a frame of Zstandard. Other entries are XML, which begins with `<`. Both
-//! kinds can be in one archive. Older versions read only XML, so an operator turns compression on when all nodes are newer.
+//! kinds can be in one archive, and every node reads both, whatever its own setting is.
 
 use std::cell::RefCell;
 use std::io;
@@ -100,7 +100,7 @@ fn decompress_page(reply: Reply) -> Result<Reply, StoreError> {
 #[async_trait]
 impl Storage for CompressedArchives {
     fn query(&self, query: Query) -> Pending<Reply> {
-        let is_page = matches!(query, Query::Page(..) | Query::Tagged(..));
+        let is_page = matches!(query, Query::Page(..) | Query::Tagged(..) | Query::Search(..));
         let is_expanded = is_page && ARCHIVES.contains(&query.key().collection);
         let stored = self.store.query(query);
         if !is_expanded {

@@ -58,6 +58,9 @@ pub struct Config {
     /// Whether archived messages are written compressed: `compressed` of `[archive]`.
     #[serde(skip)]
     pub compresses_archives: bool,
+    /// Whether the store creates its full-text index: `search` of `[archive]`. [`muster_store::Query::Search`] needs it.
+    #[serde(skip)]
+    pub indexes_archives: bool,
 }
 
 impl Default for Config {
@@ -85,6 +88,7 @@ impl Default for Config {
             recent_writes_bytes_max: 16 * 1024 * 1024,
             archive: None,
             compresses_archives: false,
+            indexes_archives: false,
         }
     }
 }

@@ -22,6 +22,7 @@ mod remote;
 pub mod restore_marker;
 mod retrying;
 mod scan;
+mod search;
 mod slots;
 mod split;
 mod sqlite;
@@ -145,10 +146,14 @@ pub struct FencingToken {
 /// A store cannot be used; the error names the setting to fix. [`StartError::is_temporary`] tells whether trying again later
 /// may help.
 pub async fn open(config: &Config) -> Result<Arc<dyn Storage>, StartError> {
-    let mut store = open_one(config).await?;
-    if let Some(archive) = &config.archive {
-        store = Arc::new(SplitStorage::new(store, open_one(archive).await?));
-    }
+    let store = match config.archive.as_deref() {
+        None => open_one(config).await?,
+        Some(archive) => {
+            let main = Config { indexes_archives: false, ..config.clone() };
+            let archive = Config { indexes_archives: config.indexes_archives, ..archive.clone() };
+            Arc::new(SplitStorage::new(open_one(&main).await?, open_one(&archive).await?))
+        }
+    };
     Ok(Arc::new(CompressedArchives::new(store, config.compresses_archives)))
 }
 

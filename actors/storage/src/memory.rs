@@ -123,7 +123,9 @@ impl State {
                 let wanted = fields.filter(|name| names.contains(name)).take(names.limit);
                 Reply::Map(wanted.map(|name| (name.clone(), vec![])).collect())
             }
-            Query::Page(key, page) => Reply::Page(self.page(&record_key(key), &page, |_| true)),
+            Query::Page(key, page) | Query::Search(key, page, _) => {
+                Reply::Page(self.page(&record_key(key), &page, |_| true))
+            }
             Query::Tagged(key, page, tag) => {
                 let is_wanted = |value: &[u8]| compression::tag(&key, value).is_none_or(|found| found == tag);
                 Reply::Page(self.page(&record_key(key.clone()), &page, is_wanted))

@@ -68,7 +68,10 @@ impl MemoryStore {
             (Query::Tagged(_, page, tag), Some(StoredValue::Log(entries))) => {
                 Reply::Page(read_page(entries, page, |value| key.tag(value) == Some(*tag)))
             }
-            (Query::Page(..) | Query::Tagged(..), _) => Reply::Page(vec![]),
+            (Query::Search(_, page, search), Some(StoredValue::Log(entries))) => {
+                Reply::Page(read_page(entries, page, |value| search.matches(value)))
+            }
+            (Query::Page(..) | Query::Tagged(..) | Query::Search(..), _) => Reply::Page(vec![]),
             (Query::Size(_, page), Some(StoredValue::Log(entries))) => Reply::Size(Size::of(
                 read_page(entries, page, |_| true).iter().map(|(id, value)| (*id, value.len())),
             )),

@@ -26,6 +26,8 @@ pub const PRIVATE: Collection = "private";
 pub const ARCHIVE: Collection = "archive";
 /// Document of an account or a room: the size of its archive, JSON.
 pub const ARCHIVE_SIZE: Collection = "archive-size";
+/// Document of a domain or a conference domain: the progress of the daily check of its archives, JSON.
+pub const ARCHIVE_SWEEP: Collection = "archive-sweep";
 /// Map of an account or a room: its imported messages, field = the id on the old server, value = the id of the entry.
 pub const ARCHIVE_IDS: Collection = "archive-ids";
 /// Map of an account, a room or a node: digests of what an import has written, field = section, value JSON.
@@ -173,6 +175,7 @@ pub const MOVED_ROOM: Collection = "moved-room";
 /// All collections.
 pub const ALL: &[Collection] = &[
     SITES,
+    ARCHIVE_SWEEP,
     CREDENTIALS,
     DOMAINS,
     DOMAIN_CHANGES,

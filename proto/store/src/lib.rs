@@ -6,7 +6,7 @@ pub mod collection;
 pub mod conversation;
 
 use std::collections::BTreeSet;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use muster_wire::byte_list;
 use serde::{Deserialize, Deserializer, Serialize, de::Error};
@@ -80,7 +80,36 @@ pub enum Query {
     Count(Key),
     /// The size of some entries of a log. The store reads them all, so ask for a few thousand at once.
     Size(Key, Page),
+    /// Entries of an archive that can match a search: all that match, and some others. A store without a full-text index answers with
+    /// all entries. This query does not cross links.
+    #[serde(skip)]
+    Search(Key, Page, Arc<Search>),
 }
+
+/// A full-text search. An entry matches if its text contains all terms, also as parts of longer words.
+#[derive(Debug)]
+pub struct Search {
+    /// The terms. They contain no white space.
+    pub terms: Vec<String>,
+    /// Returns the text of an entry. Stores keep an index of the results, so all searches of a log must use the same function.
+    pub text_of: fn(&[u8]) -> String,
+}
+
+impl Search {
+    /// Whether the text of an entry contains all terms.
+    pub fn matches(&self, entry: &[u8]) -> bool {
+        let text = (self.text_of)(entry);
+        self.terms.iter().all(|term| text.contains(term))
+    }
+}
+
+impl PartialEq for Search {
+    fn eq(&self, other: &Self) -> bool {
+        self.terms == other.terms
+    }
+}
+
+impl Eq for Search {}
 
 /// A range of the entries of a log. The reply has them in ascending order of id, also if `newest` is set.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -229,6 +258,7 @@ impl Query {
             | Self::Names(key, _)
             | Self::Page(key, _)
             | Self::Tagged(key, ..)
+            | Self::Search(key, ..)
             | Self::Size(key, _)
             | Self::Count(key) => key,
         }

@@ -5,6 +5,7 @@ mod idempotence;
 mod order;
 mod register;
 pub(crate) mod scan;
+pub(crate) mod search;
 mod shapes;
 
 use std::future::Future;
@@ -22,6 +23,7 @@ pub(crate) struct StoreUnderTest(pub(crate) Arc<dyn Storage>);
 pub(crate) async fn holds(store: Arc<dyn Storage>) {
     let subject = StoreUnderTest(store);
     shapes::play(&subject).await;
+    search::play(&subject).await;
     order::play(&subject).await;
     fencing::play(&subject).await;
     register::play(&subject).await;

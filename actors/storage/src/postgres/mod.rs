@@ -6,6 +6,7 @@ mod errors;
 mod plan;
 mod scan;
 mod schema;
+mod search;
 mod server;
 mod session;
 mod standbys;
@@ -34,8 +35,9 @@ const WORKERS: usize = 4;
 /// The settings are invalid, or PostgreSQL refuses them or cannot be reached. The error names the fix.
 pub async fn open(config: &Config) -> Result<RemoteStore, StartError> {
     let server = Server::new(config)?;
+    let has_index = config.indexes_archives;
     let connect = move || async move {
-        schema::prepare(&server).await?;
+        schema::prepare(&server, has_index).await?;
         let server = Arc::new(server);
         let workers: Vec<_> = (0..WORKERS).map(|_| StoreWorker::new(Arc::clone(&server))).collect();
         Ok::<_, StartError>((workers, true))

@@ -4,6 +4,7 @@ use tokio_postgres::{Client, Error};
 
 use super::super::error::StartError;
 use super::errors::{self, RetryAction};
+use super::search::{self, ArchiveTable};
 use super::server::Server;
 
 /// The version of the tables that this build uses.
@@ -11,6 +12,10 @@ const VERSION: i64 = 1;
 
 /// Attempts to create the tables. Nodes that start at the same time can conflict.
 const ATTEMPTS: u32 = 10;
+
+/// The table that has the archives. The subquery keeps the planner from `entries_by_tag`, which would read all entries of an archive.
+pub(super) const ARCHIVES: ArchiveTable =
+    ArchiveTable { name: "entries", key: "owner = $2 AND collection = (SELECT $3)" };
 
 const TABLES: &str = "
     CREATE TABLE IF NOT EXISTS documents (owner BYTEA NOT NULL, collection TEXT NOT NULL, value BYTEA NOT NULL,
@@ -31,21 +36,24 @@ const TAGS: &str = "
     ALTER TABLE entries ADD COLUMN IF NOT EXISTS tag INT;
     CREATE INDEX IF NOT EXISTS entries_by_tag ON entries (owner, tag, id) WHERE collection = 'archive';";
 
-async fn create(client: &Client) -> Result<(), Error> {
+async fn create(client: &Client, has_index: bool) -> Result<(), Error> {
     client.batch_execute(TABLES).await?;
     let has_tags = client.query_one("SELECT to_regclass('entries_by_tag') IS NOT NULL", &[]).await?;
-    if has_tags.get(0) { Ok(()) } else { client.batch_execute(TAGS).await }
+    if !has_tags.get::<_, bool>(0) {
+        client.batch_execute(TAGS).await?;
+    }
+    if has_index { search::create(client, ARCHIVES).await } else { Ok(()) }
 }
 
-/// Creates missing tables.
+/// Creates missing tables, with the full-text index if `has_index` is set.
 ///
 /// # Errors
 /// PostgreSQL cannot be reached or refuses the user, or a newer version has written the tables.
-pub(super) async fn prepare(server: &Server) -> Result<(), StartError> {
+pub(super) async fn prepare(server: &Server, has_index: bool) -> Result<(), StartError> {
     let session = server.connect().await.map_err(|error| unavailable(&error))?;
     let client = session.client();
     for attempt in 1.. {
-        match create(client).await {
+        match create(client, has_index).await {
             Ok(()) => break,
             // A concurrent `CREATE TABLE IF NOT EXISTS` can fail with a duplicate name.
             Err(error)

@@ -129,7 +129,7 @@ pub(super) fn query<'a>(session: &'a Session, query: &'a Query) -> Step<'a> {
             session.run(Sql::Names, key_parameters(key, &bounds))
         }
         Query::Count(key) => session.run(Sql::Count, key_parameters(key, &[])),
-        Query::Page(key, page) => session
+        Query::Page(key, page) | Query::Search(key, page, _) => session
             .run(if page.newest { Sql::Newest } else { Sql::Oldest }, key_parameters(key, &bounds(page))),
         Query::Tagged(key, page, tag) => {
             let values =

@@ -10,11 +10,11 @@ use tokio_postgres::{Error, Row};
 use super::super::remote::worker::{BACKOFF, Worker};
 use super::super::remote::{self, Request, RequestBody};
 use super::errors::{self, RetryAction};
-use super::plan;
 use super::server::Server;
 use super::session::{Session, Value, pipeline};
 use super::statements::{self, Sql, signed};
 use super::transaction;
+use super::{plan, schema, search};
 
 /// Interval at which old batch ids are deleted.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(600);
@@ -22,6 +22,7 @@ const CLEANUP_INTERVAL: Duration = Duration::from_secs(600);
 /// The result of a request.
 pub(super) enum Outcome {
     Rows(Vec<Row>),
+    Found(Vec<(u64, Vec<u8>)>),
     Written(Result<(), StoreError>),
     Succeeded(bool),
 }
@@ -67,6 +68,9 @@ impl Worker for StoreWorker {
         for (request, outcome) in group.into_iter().zip(outcomes) {
             match (request.into_body(), outcome) {
                 (RequestBody::Query(query, answer), Outcome::Rows(rows)) => answer.send(reply(&query, &rows)),
+                (RequestBody::Query(_, answer), Outcome::Found(entries)) => {
+                    answer.send(Ok(Reply::Page(entries)))
+                }
                 (RequestBody::Write(_, _, answer), Outcome::Written(written)) => answer.send(written),
                 (RequestBody::Load(answer), Outcome::Rows(rows)) => {
                     answer.send(Ok(rows.first().map(|row| row.get(0))))
@@ -114,7 +118,16 @@ impl StoreWorker {
         for at in register {
             outcomes[at] = Some(register_call(session, &group[at].body).await?);
         }
-        for round in rounds {
+        for mut round in rounds {
+            // A search has several statements, so it cannot be part of the pipeline.
+            for at in &round.queries {
+                if let RequestBody::Query(Query::Search(archive, page, terms), _) = &group[*at].body {
+                    outcomes[*at] = Some(Outcome::Found(
+                        search::find(session.client(), schema::ARCHIVES, archive, page, terms).await?,
+                    ));
+                }
+            }
+            round.queries.retain(|at| outcomes[*at].is_none());
             let queries = round.queries.iter().filter_map(|at| match &group[*at].body {
                 RequestBody::Query(query, _) => Some(statements::query(session, query)),
                 _ => None,
@@ -212,10 +225,10 @@ fn reply(query: &Query, rows: &[Row]) -> Result<Reply, StoreError> {
             let fields: Result<_, _> = rows.iter().map(field).collect();
             Reply::Map(fields.map_err(|_| StoreError::Failed("the name of a field is not UTF-8".to_owned()))?)
         }
-        Query::Page(_, page) | Query::Tagged(_, page, _) if page.newest => {
+        Query::Page(_, page) | Query::Tagged(_, page, _) | Query::Search(_, page, _) if page.newest => {
             Reply::Page(rows.iter().rev().map(|row| (id(row), row.get(1))).collect())
         }
-        Query::Page(..) | Query::Tagged(..) => {
+        Query::Page(..) | Query::Tagged(..) | Query::Search(..) => {
             Reply::Page(rows.iter().map(|row| (id(row), row.get(1))).collect())
         }
         Query::Count(_) => Reply::Count(rows.first().map_or(0, id)),

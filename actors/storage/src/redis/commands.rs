@@ -67,8 +67,8 @@ fn of_query(query: &Query, prefix: &str, by: ScriptReference) -> Vec<Cmd> {
         Query::Map(key) => vec![on("HGETALL", key)],
         // A hash has no order, so all names are read.
         Query::Names(key, _) => vec![on("HKEYS", key)],
-        // Tags have no index, because Redis would have to keep it in memory.
-        Query::Page(key, page) | Query::Tagged(key, page, _) => {
+        // Tags and words have no index, because Redis would have to keep it in memory.
+        Query::Page(key, page) | Query::Tagged(key, page, _) | Query::Search(key, page, _) => {
             let (command, first, last, limit) = range(page);
             let mut range = on(command, key);
             range.arg(first).arg(last).arg("LIMIT").arg(0).arg(limit);
@@ -159,7 +159,9 @@ pub(super) fn reply(query: &Query, values: Vec<Value>) -> Result<Reply, StoreErr
         Query::Fields(_, names) => values_of(names, next()?).map(Reply::Map),
         Query::Map(_) => fields(next()?).map(Reply::Map),
         Query::Names(_, names) => self::names(next()?, names).map(Reply::Map),
-        Query::Page(_, page) | Query::Tagged(_, page, _) => entries(next()?, page.newest).map(Reply::Page),
+        Query::Page(_, page) | Query::Tagged(_, page, _) | Query::Search(_, page, _) => {
+            entries(next()?, page.newest).map(Reply::Page)
+        }
         Query::Count(_) => Ok(Reply::Count(length(next()?)? + length(next()?)?)),
         Query::Size(..) => size(next()?).map(Reply::Size),
     }

@@ -10,6 +10,7 @@ mod reader;
 mod register;
 mod scan;
 mod schema;
+mod search;
 mod statements;
 #[cfg(test)]
 mod tests;

@@ -7,7 +7,7 @@ use rusqlite::Connection;
 
 use super::super::budget::Permit;
 use super::super::pending::AnswerSender;
-use super::{Request, Shared, errors, statements};
+use super::{Request, Shared, errors, search, statements};
 
 /// The maximum number of queries that are answered from one snapshot.
 const GROUP_MAX: usize = 256;
@@ -29,6 +29,10 @@ pub(super) fn run(
             match request {
                 Request::Query { query, slot, answer, permit } => {
                     if shared.loads.follows_a_write(slot) {
+                        forward(Request::Query { query, slot, answer, permit }, &[slot], writer, shared);
+                    } else if search::is_behind(connection, &query).unwrap_or_default() {
+                        // Only the writer can extend the index. Earlier queries are answered first.
+                        serve(connection, &mut group, shared);
                         forward(Request::Query { query, slot, answer, permit }, &[slot], writer, shared);
                     } else {
                         group.push((query, slot, answer, permit));

@@ -10,7 +10,7 @@ use rusqlite::{Connection, OpenFlags, TransactionBehavior};
 
 use super::super::config::{Config, Synchronous};
 use super::super::error::StartError;
-use super::errors;
+use super::{errors, search};
 
 /// How long a transaction waits for another process.
 pub(super) const LOCK_TIME_MAX: Duration = Duration::from_secs(5);
@@ -190,6 +190,9 @@ fn migrate(connection: &mut Connection, config: &Config) -> Result<(), StartErro
             "the index of message archives is being built; this takes some seconds for each million messages"
         );
         transaction.execute_batch(TAGS).map_err(to_error)?;
+    }
+    if config.indexes_archives {
+        search::create(&transaction).map_err(to_error)?;
     }
     if found < known {
         transaction.pragma_update(None, "user_version", known).map_err(to_error)?;

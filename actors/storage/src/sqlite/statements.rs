@@ -32,13 +32,13 @@ pub(super) fn query(connection: &Connection, query: &Query) -> rusqlite::Result<
             .collect::<rusqlite::Result<_>>()
             .map(Reply::Map),
         Query::Names(key, names) => self::names(connection, key, names).map(Reply::Map),
-        Query::Page(key, page) => {
-            let sql = if page.newest { NEWEST } else { OLDEST };
-            entries(connection, sql, key, page, &key.collection).map(Reply::Page)
-        }
+        Query::Page(key, page) => read_page(connection, key, page).map(Reply::Page),
         Query::Tagged(key, page, tag) => {
             let sql = if page.newest { NEWEST_TAGGED } else { OLDEST_TAGGED };
             entries(connection, sql, key, page, &tag.cast_signed()).map(Reply::Page)
+        }
+        Query::Search(key, page, search) => {
+            super::search::find(connection, key, page, search).map(Reply::Page)
         }
         Query::Size(key, page) => size(connection, key, page).map(Reply::Size),
         Query::Count(key) => connection
@@ -111,7 +111,7 @@ page!(OLDEST, OLDEST_TAGGED, SIZE_OF_OLDEST, "id");
 page!(NEWEST, NEWEST_TAGGED, SIZE_OF_NEWEST, "id DESC");
 
 /// The bounds of a page, and the number of its entries.
-fn bounds(page: &Page) -> (i64, i64, i64) {
+pub(super) fn bounds(page: &Page) -> (i64, i64, i64) {
     let limit = i64::try_from(page.limit).unwrap_or(i64::MAX);
     (page.after.map_or(-1, signed), page.before.map_or(i64::MAX, signed), limit)
 }
@@ -126,6 +126,15 @@ fn size(connection: &Connection, key: &Key, page: &Page) -> rusqlite::Result<Siz
             Ok(Size { entries: number(0)?, bytes: number(1)?, first: number(2)?, last: number(3)? })
         },
     )
+}
+
+/// The entries of a page, in rising order of id.
+pub(super) fn read_page(
+    connection: &Connection,
+    key: &Key,
+    page: &Page,
+) -> rusqlite::Result<Vec<(u64, Vec<u8>)>> {
+    entries(connection, if page.newest { NEWEST } else { OLDEST }, key, page, &key.collection)
 }
 
 fn entries(
@@ -149,7 +158,7 @@ fn entries(
 }
 
 /// Ids and epochs stay below 2^53. A higher number can only be a range bound, so saturating is safe.
-fn signed(id: u64) -> i64 {
+pub(super) fn signed(id: u64) -> i64 {
     i64::try_from(id).unwrap_or(i64::MAX)
 }
 

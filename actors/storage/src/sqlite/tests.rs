@@ -15,7 +15,12 @@ use crate::config::Synchronous;
 use crate::contract::{self, StoreUnderTest, all, document, log};
 
 fn config(path: &Path) -> Config {
-    Config { path: path.to_path_buf(), synchronous: Synchronous::Normal, ..Config::default() }
+    Config {
+        path: path.to_path_buf(),
+        synchronous: Synchronous::Normal,
+        indexes_archives: true,
+        ..Config::default()
+    }
 }
 
 fn open(path: &Path) -> Arc<dyn Backend> {
@@ -35,7 +40,7 @@ fn sqlite_holds_the_contract() {
 #[test]
 fn sqlite_holds_the_contract_when_every_write_is_synced() {
     let directory = tempfile::tempdir().unwrap();
-    let config = Config { path: directory.path().join("db"), ..Config::default() };
+    let config = Config { synchronous: Synchronous::Full, ..config(&directory.path().join("db")) };
     contract::run(contract::backend_holds(Arc::new(Sqlite::open(&config).unwrap())));
 }
 
@@ -110,6 +115,24 @@ fn messages_of_an_older_version_are_found_in_their_conversation() {
             // Only the older version's messages with others are among them.
             assert_eq!(entries.iter().map(|(id, _)| *id).collect::<Vec<_>>(), [1, 2, 4, 5]);
         }
+    });
+}
+
+#[test]
+fn searches_use_an_index_that_loses_the_words_of_removed_messages() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("db");
+    let store = StoreUnderTest(Arc::new(crate::CompressedArchives::new(open(&path), true)));
+    let other = rusqlite::Connection::open(&path).unwrap();
+    let sql = "SELECT count(*) FROM search_tokens";
+    let rows = async || other.query_row(sql, [], |row| row.get::<_, i64>(0)).unwrap().unsigned_abs();
+    contract::run(async {
+        contract::search::uses_an_index(&store, &rows).await;
+        // An older version knows nothing of the index.
+        contract::search::find(&store, &contract::search::archive("other@capulet.lit"), "night").await;
+        assert!(rows().await > 0);
+        other.execute("DELETE FROM entries WHERE owner = 'other@capulet.lit'", []).unwrap();
+        assert_eq!(rows().await, 0);
     });
 }
 

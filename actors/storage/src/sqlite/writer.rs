@@ -2,11 +2,11 @@
 
 use std::sync::mpsc::Receiver;
 
-use muster_store::{Reply, StoreError};
+use muster_store::{Query, Reply, StoreError};
 use rusqlite::Connection;
 use tokio::sync::oneshot;
 
-use super::{Request, Shared, errors, statements};
+use super::{Request, Shared, errors, search, statements};
 
 /// The maximum number of requests in one transaction. This bounds the latency of the first one.
 const GROUP_MAX: usize = 2_048;
@@ -26,8 +26,9 @@ pub(super) fn run(connection: &Connection, requests: &Receiver<Request>, shared:
     while let Ok(first) = requests.recv() {
         group.push(first);
         drain(requests, &mut group);
-        let writes = group.iter().any(|request| {
-            !matches!(request, Request::Query { .. } | Request::Load { .. } | Request::Close { .. })
+        let writes = group.iter().any(|request| match request {
+            Request::Query { query, .. } => matches!(query, Query::Search(..)),
+            request => !matches!(request, Request::Load { .. } | Request::Close { .. }),
         });
         let begun = begin(connection, writes);
         if writes && begun.is_ok() {
@@ -112,7 +113,10 @@ fn attempt(connection: &Connection, group: &[Request]) -> rusqlite::Result<Vec<R
 
 fn execute(connection: &Connection, request: &Request) -> rusqlite::Result<RequestResult> {
     match request {
-        Request::Query { query, .. } => statements::query(connection, query).map(RequestResult::Reply),
+        Request::Query { query, .. } => {
+            search::extend(connection, query)?;
+            statements::query(connection, query).map(RequestResult::Reply)
+        }
         Request::Write { batch, batch_id, slots, .. } => {
             let held = batch.fence.map_or(Ok(true), |fence| statements::check_fence(connection, fence))?;
             let first = match batch_id {

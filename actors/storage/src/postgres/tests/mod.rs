@@ -12,7 +12,7 @@ use crate::{Backend, Batch, BatchId, Config, StartError, slots};
 use fixture::Server;
 
 fn config(server: &Server) -> Config {
-    Config { url: server.url(), ..Config::default() }
+    Config { url: server.url(), indexes_archives: true, ..Config::default() }
 }
 
 async fn open(config: &Config) -> Arc<dyn Backend> {
@@ -35,6 +35,20 @@ async fn until_reachable(store: &Arc<dyn Backend>) {
 fn postgres_holds_the_contract() {
     let server = Server::start();
     contract::run(async { contract::backend_holds(open(&config(&server)).await).await });
+}
+
+#[test]
+fn searches_use_an_index_that_loses_the_words_of_removed_messages() {
+    let server = Server::start();
+    contract::run(async {
+        let store = crate::CompressedArchives::new(open(&config(&server)).await, true);
+        let (client, connection) =
+            tokio_postgres::connect(&server.url(), tokio_postgres::NoTls).await.unwrap();
+        tokio::spawn(connection);
+        let sql = "SELECT count(tokens) FROM search_entries";
+        let rows = async || client.query_one(sql, &[]).await.unwrap().get::<_, i64>(0).unsigned_abs();
+        contract::search::uses_an_index(&StoreUnderTest(Arc::new(store)), rows).await;
+    });
 }
 
 #[test]
