@@ -235,6 +235,11 @@ OUTAGES := store-outage,outage-crash,outage-crash-all,crash-all$(if $(filter sql
 test-outages: harness $(if $(filter redis postgres,$(STORE)),needs-$(STORE)) ## Outages of STORE for OUTAGE_SECONDS (600) each, with and without deaths of nodes
 	$(CHAOS) run --muster $(QUICK) --out var/outages $(EACH_ONCE) --store $(STORE) --fault $(OUTAGES) --outage-seconds $(OUTAGE_SECONDS)
 
+.PHONY: test-store
+test-store: needs ## The storage contract against your server: URL=postgres://… (an empty database) or redis://HOST:PORT; PASSWORD_FILE= TLS=1 CA=
+	STORE_URL='$(URL)' STORE_PASSWORD_FILE='$(abspath $(PASSWORD_FILE))' STORE_TLS='$(TLS)' STORE_CA='$(abspath $(CA))' \
+		cargo test --locked -p muster-storage --lib -- --ignored contract::external
+
 SITE_FAULTS := site-short-cut,site-cut,site-one-way,site-pair-cut,site-flap,site-long-cut,site-cut-crash,site-cut-restart,site-death
 SITE_FAULTS := $(SITE_FAULTS),site-move,site-move-crash,site-same-name,site-calm,upgrade
 

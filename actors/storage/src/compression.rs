@@ -17,7 +17,7 @@ use zstd::zstd_safe::get_frame_content_size;
 use super::{Batch, Pending, Storage};
 
 /// The logs with messages.
-const ARCHIVES: [Collection; 2] = [collection::ARCHIVE, collection::HISTORY];
+pub(super) const ARCHIVES: [Collection; 2] = [collection::ARCHIVE, collection::HISTORY];
 /// The first byte of a compressed entry.
 const MAGIC: u8 = 1;
 /// The bytes before the frame.

@@ -22,6 +22,8 @@ pub struct Config {
     /// PostgreSQL: the servers, user and database. The node uses the server that accepts writes. The password belongs into
     /// `password_file`. Default `postgres://muster@127.0.0.1:5432/muster`.
     pub url: String,
+    /// PostgreSQL: the connections of each node, from 1 to 64. Fewer connections make larger groups of writes. Default 4.
+    pub connections: usize,
     /// Redis: `host:port` of the server, of the sentinels, or of some nodes of the cluster. Default `127.0.0.1:6379`.
     pub addresses: Vec<String>,
     /// Redis: the kind of servers at these addresses. Default `standalone`, which detects a Redis Cluster.
@@ -72,6 +74,7 @@ impl Default for Config {
             path: "/var/lib/muster/muster.db".into(),
             synchronous: Synchronous::Full,
             url: "postgres://muster@127.0.0.1:5432/muster".to_owned(),
+            connections: 4,
             addresses: vec!["127.0.0.1:6379".to_owned()],
             topology: Topology::Standalone,
             sentinel_master: "mymaster".to_owned(),

@@ -282,6 +282,9 @@ fn store(section: &str, storage: &Storage, errors: &mut ConfigErrors) {
                 let fix = "for example \"postgres://muster@db1:5432,db2:5432/muster\"";
                 errors.at(&key("url"), "must be the URL of a PostgreSQL database", fix);
             }
+            if !(1..=64).contains(&storage.connections) {
+                errors.at(&key("connections"), "must be from 1 to 64", "4 is the default");
+            }
             storage.ca.iter().for_each(|ca| drop(certificates(&key("ca"), ca, errors)));
         }
         StoreKind::Redis => {

@@ -243,9 +243,10 @@ fn the_store_for_archives_is_resolved_and_checked_like_the_first() {
     let archive = |keys: &str| parse(&format!("{LEAST}[storage.archive]\n{keys}"), &[]);
     let config = archive("kind = \"sqlite\"\npath = \"archive.db\"\n").unwrap();
     assert_eq!(config.storage.archive.as_ref().unwrap().path, Path::new("/etc/muster/archive.db"));
-    let errors =
-        archive("kind = \"postgres\"\nurl = \"x\"\npassword_file = \"none\"\n").unwrap_err().to_string();
-    for part in ["storage.archive.url", "storage.archive.password_file"] {
+    let errors = archive("kind = \"postgres\"\nurl = \"x\"\npassword_file = \"none\"\nconnections = 0\n")
+        .unwrap_err()
+        .to_string();
+    for part in ["storage.archive.url", "storage.archive.password_file", "storage.archive.connections"] {
         assert!(errors.contains(part), "{errors}");
     }
 }

@@ -1,5 +1,6 @@
 //! The tests that every store must pass.
 
+pub(crate) mod external;
 mod fencing;
 mod idempotence;
 mod order;

@@ -22,11 +22,10 @@ pub(super) fn retry_action(error: &Error) -> RetryAction {
     if [SqlState::T_R_SERIALIZATION_FAILURE, SqlState::T_R_DEADLOCK_DETECTED].contains(code) {
         return RetryAction::Retry;
     }
-    // An earlier error has aborted the transaction, and that error determines the retry.
-    if *code == SqlState::IN_FAILED_SQL_TRANSACTION {
-        return RetryAction::None;
-    }
-    let is_blocked = [SqlState::READ_ONLY_SQL_TRANSACTION, SqlState::LOCK_NOT_AVAILABLE].contains(code);
+    // A new session creates missing functions. Behind a pooler, a failover does not always end the connection.
+    let is_blocked =
+        [SqlState::READ_ONLY_SQL_TRANSACTION, SqlState::LOCK_NOT_AVAILABLE, SqlState::UNDEFINED_FUNCTION]
+            .contains(code);
     // The error classes: connection, insufficient resources, shutdown, I/O, internal error.
     let is_of_server = ["08", "53", "57", "58", "XX"].iter().any(|class| code.code().starts_with(class));
     if is_blocked || is_of_server { RetryAction::Reconnect } else { RetryAction::None }

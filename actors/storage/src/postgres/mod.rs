@@ -1,20 +1,26 @@
-//! The shared store in PostgreSQL 12 or later, or an engine that speaks its protocol (YugabyteDB, CockroachDB).
+//! The shared store in PostgreSQL 12 or later.
 //!
-//! A group of writes is one transaction. A few connections serve the slots in parallel; each slot always uses the same one.
+//! A group of writes is one statement, and so is a group of queries. A few connections serve the slots in parallel; each slot
+//! always uses the same one.
 
 mod errors;
+mod function;
+mod layout;
+mod maintenance;
+mod partitions;
 mod plan;
+mod queries;
+mod register;
 mod scan;
 mod schema;
 mod search;
 mod server;
 mod session;
 mod standbys;
-mod statements;
 #[cfg(test)]
 mod tests;
-mod transaction;
 mod worker;
+mod writes;
 
 use std::sync::Arc;
 
@@ -26,20 +32,18 @@ use server::Server;
 pub use standbys::{Standbys, standbys};
 use worker::StoreWorker;
 
-/// Connections of each node.
-const WORKERS: usize = 4;
-
 /// Connects, creates or updates the schema, and starts the thread.
 ///
 /// # Errors
 /// The settings are invalid, or PostgreSQL refuses them or cannot be reached. The error names the fix.
 pub async fn open(config: &Config) -> Result<RemoteStore, StartError> {
     let server = Server::new(config)?;
-    let has_index = config.indexes_archives;
+    let (connections, has_index) = (config.connections.max(1), config.indexes_archives);
     let connect = move || async move {
         schema::prepare(&server, has_index).await?;
         let server = Arc::new(server);
-        let workers: Vec<_> = (0..WORKERS).map(|_| StoreWorker::new(Arc::clone(&server))).collect();
+        tokio::spawn(maintenance::repeat(Arc::clone(&server)));
+        let workers: Vec<_> = (0..connections).map(|_| StoreWorker::new(Arc::clone(&server))).collect();
         Ok::<_, StartError>((workers, true))
     };
     remote::worker::open(config, "store-postgres", |slot, workers| usize::from(slot) % workers, connect).await
@@ -48,6 +52,6 @@ pub async fn open(config: &Config) -> Result<RemoteStore, StartError> {
 /// Reads the clock of the primary.
 pub(super) async fn clock_offset(config: &Config) -> Result<ClockOffset, String> {
     let server = Server::new(config).map_err(|error| error.to_string())?;
-    let reading = async { ClockOffset::measure(server.connect().await?.time()).await };
+    let reading = async { ClockOffset::measure(session::time(&server.connect().await?)).await };
     reading.await.map_err(|error| errors::text(&error))
 }

@@ -10,7 +10,7 @@ use super::super::slots;
 pub(super) struct Round {
     /// Queries. No earlier write in the round concerns their slots.
     pub(super) queries: Vec<usize>,
-    /// Writes.
+    /// Writes. No two of them have a slot in common.
     pub(super) writes: Vec<usize>,
 }
 
@@ -30,7 +30,7 @@ pub(super) fn rounds(group: &[Request]) -> (Vec<Round>, Vec<usize>) {
         let mut round = Round::default();
         let (mut written, mut postponed) = (HashSet::new(), HashSet::new());
         waiting.retain(|(at, writes, slots)| {
-            let is_blocked = |slot: &u16| postponed.contains(slot) || !writes && written.contains(slot);
+            let is_blocked = |slot: &u16| postponed.contains(slot) || written.contains(slot);
             if slots.iter().any(is_blocked) {
                 postponed.extend(slots.iter().copied());
                 return true;

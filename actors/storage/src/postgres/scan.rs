@@ -6,9 +6,11 @@ use std::time::Duration;
 
 use futures_util::TryStreamExt;
 use tokio::time::timeout;
-use tokio_postgres::{Client, Error, Row};
+use tokio_postgres::types::Type;
+use tokio_postgres::{Error, Row};
 
 use super::super::{Config, Position, Record, ScanError, StartError, Visitor};
+use super::layout::Layout;
 use super::server::Server;
 use super::{errors, schema};
 
@@ -19,26 +21,30 @@ const BEGIN: &str = "BEGIN ISOLATION LEVEL REPEATABLE READ, READ ONLY;
     SET LOCAL statement_timeout = 0; SET LOCAL idle_in_transaction_session_timeout = 0";
 
 /// The order keeps the records of one owner together, so they compress well and are restored in few batches.
-const TABLES: [&str; 3] = [
-    "SELECT collection, owner, NULL::BYTEA, NULL::BIGINT, value FROM documents ORDER BY owner, collection",
-    "SELECT collection, owner, field, NULL::BIGINT, value FROM fields ORDER BY owner, collection, field",
-    "SELECT collection, owner, NULL::BYTEA, id, value FROM entries ORDER BY owner, collection, id",
+const TABLES: [&str; 4] = [
+    "SELECT collection, owner, NULL::BYTEA, NULL::BIGINT, value FROM documents ORDER BY {slot, }owner, collection",
+    "SELECT collection, owner, field, NULL::BIGINT, value FROM fields ORDER BY {slot, }owner, collection, field",
+    "SELECT collection, owner, NULL::BYTEA, id, value FROM entries ORDER BY {slot, }owner, collection, id",
+    "{SELECT collection, owner, NULL::BYTEA, id, value FROM archives ORDER BY slot, owner, collection, id}",
 ];
 
 /// Visits the records of one snapshot.
 pub(crate) async fn scan(config: &Config, visit: Visitor<'_>) -> Result<ControlFlow<()>, ScanError> {
     let server = Server::new(config)?;
     let silent = |_| StartError::PostgresUnreachable("no answer in time".to_owned());
-    let session = timeout(server.timeout() * 6, server.connect()).await.map_err(silent)?;
-    let session = session.map_err(|error| schema::unavailable(&error))?;
-    let client: &Client = session.client();
+    let client = timeout(server.timeout() * 6, server.connect()).await.map_err(silent)?;
+    let client = client.map_err(|error| schema::unavailable(&error))?;
     answer(client.batch_execute(BEGIN)).await?;
-    if !answer(client.query_one("SELECT to_regclass('register') IS NOT NULL", &[])).await?.get::<_, bool>(0) {
+    if !answer(schema::exists(&client, "register")).await? {
         return Ok(ControlFlow::Continue(()));
     }
-    schema::check_version(client).await?;
-    for sql in TABLES {
-        let mut rows = pin!(answer(client.query_raw(sql, std::iter::empty::<i32>())).await?);
+    let layout = schema::known_layout(&client).await?;
+    if layout == Layout::Partitioned {
+        // A snapshot does not keep the rows of a partition that is dropped later.
+        answer(client.batch_execute("LOCK TABLE archives IN ACCESS SHARE MODE")).await?;
+    }
+    for sql in TABLES.iter().map(|template| layout.render(template)).filter(|sql| !sql.is_empty()) {
+        let mut rows = pin!(answer(client.query_typed_raw(&sql, std::iter::empty::<(i32, Type)>())).await?);
         while let Some(row) = answer(rows.try_next()).await? {
             let malformed = || ScanError::Interrupted("a row is malformed".to_owned());
             if visit(record(&row).ok_or_else(malformed)?).is_break() {

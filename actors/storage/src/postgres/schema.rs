@@ -4,58 +4,80 @@ use tokio_postgres::{Client, Error};
 
 use super::super::error::StartError;
 use super::errors::{self, RetryAction};
-use super::search::{self, ArchiveTable};
+use super::layout::Layout;
+use super::partitions::{self, IDS};
+use super::search;
 use super::server::Server;
+use super::session::{Session, Value, run};
 
-/// The version of the tables that this build uses.
-const VERSION: i64 = 1;
+/// The version of new tables. This build also uses tables of version 1, and leaves them usable for earlier builds.
+const VERSION: i64 = 2;
 
 /// Attempts to create the tables. Nodes that start at the same time can conflict.
 const ATTEMPTS: u32 = 10;
 
-/// The table that has the archives. The subquery keeps the planner from `entries_by_tag`, which would read all entries of an archive.
-pub(super) const ARCHIVES: ArchiveTable =
-    ArchiveTable { name: "entries", key: "owner = $2 AND collection = (SELECT $3)" };
+/// After `SELECT` or `PERFORM`, this keeps other nodes from creating functions or partitions until the transaction ends.
+pub(super) const LOCK: &str = "FROM register WHERE key = 'schema' FOR UPDATE";
 
+/// `marks` changes with each write. Free space in its pages lets PostgreSQL update a row without touching the index.
 const TABLES: &str = "
-    CREATE TABLE IF NOT EXISTS documents (owner BYTEA NOT NULL, collection TEXT NOT NULL, value BYTEA NOT NULL,
-        PRIMARY KEY (owner, collection));
-    CREATE TABLE IF NOT EXISTS fields (owner BYTEA NOT NULL, collection TEXT NOT NULL, field BYTEA NOT NULL,
-        value BYTEA NOT NULL, PRIMARY KEY (owner, collection, field));
-    CREATE TABLE IF NOT EXISTS entries (owner BYTEA NOT NULL, collection TEXT NOT NULL, id BIGINT NOT NULL,
-        value BYTEA NOT NULL, PRIMARY KEY (owner, collection, id));
-    CREATE TABLE IF NOT EXISTS slots (slot INT PRIMARY KEY, epoch BIGINT NOT NULL);
-    CREATE TABLE IF NOT EXISTS marks (slot INT NOT NULL, writer BIGINT NOT NULL, number BIGINT NOT NULL,
-        at TIMESTAMPTZ NOT NULL, PRIMARY KEY (slot, writer));
-    CREATE TABLE IF NOT EXISTS register (key TEXT PRIMARY KEY, epoch BIGINT NOT NULL, value BYTEA NOT NULL,
-        until TIMESTAMPTZ);
-    INSERT INTO register (key, epoch, value) VALUES ('schema', 1, '') ON CONFLICT (key) DO NOTHING;";
+    CREATE TABLE register (key TEXT PRIMARY KEY, epoch BIGINT NOT NULL, value BYTEA NOT NULL, until TIMESTAMPTZ);
+    CREATE TABLE documents (slot INT NOT NULL, owner BYTEA NOT NULL, collection TEXT NOT NULL, value BYTEA NOT NULL,
+        PRIMARY KEY (slot, owner, collection));
+    CREATE TABLE fields (slot INT NOT NULL, owner BYTEA NOT NULL, collection TEXT NOT NULL, field BYTEA NOT NULL,
+        value BYTEA NOT NULL, PRIMARY KEY (slot, owner, collection, field));
+    CREATE TABLE entries (id BIGINT NOT NULL, slot INT NOT NULL, tag INT, owner BYTEA NOT NULL, collection TEXT NOT NULL,
+        value BYTEA NOT NULL, PRIMARY KEY (slot, owner, collection, id));
+    CREATE TABLE archives (LIKE entries, PRIMARY KEY (slot, owner, collection, id)) PARTITION BY RANGE (id);
+    CREATE INDEX archives_by_tag ON archives (slot, owner, tag, id) WHERE tag IS NOT NULL;
+    CREATE TABLE slots (slot INT PRIMARY KEY, epoch BIGINT NOT NULL);
+    CREATE TABLE marks (slot INT NOT NULL, writer BIGINT NOT NULL, number BIGINT NOT NULL, at TIMESTAMPTZ NOT NULL,
+        PRIMARY KEY (slot, writer)) WITH (fillfactor = 50);";
 
-/// Adds the tag column and its index. Both statements lock the table, so they run only once.
+/// Adds the tag column and its index to version 1. Both statements lock the table, so they run only once.
 const TAGS: &str = "
     ALTER TABLE entries ADD COLUMN IF NOT EXISTS tag INT;
     CREATE INDEX IF NOT EXISTS entries_by_tag ON entries (owner, tag, id) WHERE collection = 'archive';";
 
-async fn create(client: &Client, has_index: bool) -> Result<(), Error> {
-    client.batch_execute(TABLES).await?;
-    let has_tags = client.query_one("SELECT to_regclass('entries_by_tag') IS NOT NULL", &[]).await?;
-    if !has_tags.get::<_, bool>(0) {
-        client.batch_execute(TAGS).await?;
-    }
-    if has_index { search::create(client, ARCHIVES).await } else { Ok(()) }
+/// Whether a table or an index with this name exists.
+pub(super) async fn exists(client: &Client, name: &str) -> Result<bool, Error> {
+    run(client, "SELECT to_regclass($1) IS NOT NULL", &[Value::Text(name)]).await?[0].try_get(0)
 }
 
-/// Creates missing tables, with the full-text index if `has_index` is set.
+/// The version of the tables. 0: the table `register` has none.
+pub(super) async fn version(client: &Client) -> Result<i64, Error> {
+    run(client, "SELECT coalesce(max(epoch), 0) FROM register WHERE key = 'schema'", &[]).await?[0].try_get(0)
+}
+
+/// Creates all tables in one transaction.
+async fn create(client: &Client, has_index: bool) -> Result<(), Error> {
+    if !exists(client, "register").await? {
+        let (start, end) = (IDS.start, IDS.end);
+        let text = format!(
+            "{TABLES}
+            CREATE TABLE archives_before_2010 PARTITION OF archives FOR VALUES FROM (MINVALUE) TO ({start});
+            CREATE TABLE archives_from_2100 PARTITION OF archives FOR VALUES FROM ({end}) TO (MAXVALUE);
+            INSERT INTO register (key, epoch, value) VALUES ('schema', {VERSION}, '')"
+        );
+        client.batch_execute(&text).await?;
+    }
+    let found = version(client).await?;
+    if found == 1 && !exists(client, "entries_by_tag").await? {
+        client.batch_execute(TAGS).await?;
+    }
+    if has_index && found <= VERSION { search::create(client, Layout::of(found)).await } else { Ok(()) }
+}
+
+/// Creates missing tables, functions and partitions, and the full-text index if `has_index` is set.
 ///
 /// # Errors
 /// PostgreSQL cannot be reached or refuses the user, or a newer version has written the tables.
 pub(super) async fn prepare(server: &Server, has_index: bool) -> Result<(), StartError> {
-    let session = server.connect().await.map_err(|error| unavailable(&error))?;
-    let client = session.client();
+    let client = server.connect().await.map_err(|error| unavailable(&error))?;
     for attempt in 1.. {
-        match create(client, has_index).await {
+        match create(&client, has_index).await {
             Ok(()) => break,
-            // A concurrent `CREATE TABLE IF NOT EXISTS` can fail with a duplicate name.
+            // Another node has created the tables meanwhile.
             Err(error)
                 if attempt < ATTEMPTS
                     && !errors::is_login_refused(&error)
@@ -63,7 +85,13 @@ pub(super) async fn prepare(server: &Server, has_index: bool) -> Result<(), Star
             Err(error) => return Err(unavailable(&error)),
         }
     }
-    check_version(client).await
+    if known_layout(&client).await? == Layout::Plain {
+        tracing::info!(
+            "the tables have version 1, without partitions; docs/storage.md says how to convert them"
+        );
+    }
+    let rest = async { partitions::create_ahead(&Session::new(client).await?).await };
+    rest.await.map_err(|error| unavailable(&error))
 }
 
 /// The error of a connection that cannot be used.
@@ -74,9 +102,10 @@ pub(super) fn unavailable(error: &Error) -> StartError {
     }
 }
 
-/// Refuses tables that a newer version has written.
-pub(super) async fn check_version(client: &Client) -> Result<(), StartError> {
-    let row = client.query_one("SELECT epoch FROM register WHERE key = 'schema'", &[]).await;
-    let found: i64 = row.map_err(|error| unavailable(&error))?.get(0);
-    if found > VERSION { Err(StartError::PostgresNewerSchema { found, known: VERSION }) } else { Ok(()) }
+/// The layout of the tables. Refuses tables that a newer version has written.
+pub(super) async fn known_layout(client: &Client) -> Result<Layout, StartError> {
+    match version(client).await.map_err(|error| unavailable(&error))? {
+        found if found > VERSION => Err(StartError::PostgresNewerSchema { found, known: VERSION }),
+        found => Ok(Layout::of(found)),
+    }
 }

@@ -10,7 +10,8 @@ use tokio_postgres::{Client, Error, Row};
 
 use super::super::search::{self, Entries, Operators};
 use super::super::slots;
-use super::statements::signed;
+use super::layout::Layout;
+use super::session::{Session, signed};
 
 /// A stale row has `NULL` as its tokens. The slot is the last column of the key, because older versions do not know the slot of an
 /// entry. Each lookup reads the pending list of the GIN index, so that list is short.
@@ -38,19 +39,22 @@ const SCHEMA: &str = "
             CONTINUE WHEN log_slot IS NULL;
             -- The statement can have left entries between the removed ones.
             INSERT INTO search_entries (slot, owner, collection, id)
-            SELECT log_slot, owner, collection, id FROM $archives WHERE $key AND id BETWEEN log.first AND log.last;
+            SELECT log_slot, owner, collection, id FROM {archives|entries} WHERE {slot = log_slot AND }owner = log.owner
+                AND collection = (SELECT log.collection) AND id BETWEEN log.first AND log.last;
         END LOOP;
         RETURN NULL;
     END $$;
     CREATE OR REPLACE FUNCTION search_matches(TSQUERY) RETURNS TABLE (owner BYTEA, collection TEXT, id BIGINT)
         LANGUAGE sql STABLE SET enable_seqscan = off SET jit = off SET max_parallel_workers_per_gather = 0
         AS 'SELECT owner, collection, id FROM search_entries WHERE tokens @@ $1';
-    DROP TRIGGER IF EXISTS search_entry_written ON $archives;
-    CREATE TRIGGER search_entry_written AFTER INSERT OR UPDATE OF value ON $archives FOR EACH ROW
+    DROP TRIGGER IF EXISTS search_entry_written ON {archives|entries};
+    CREATE TRIGGER search_entry_written AFTER INSERT OR UPDATE OF value ON {archives|entries} FOR EACH ROW
         WHEN (NEW.id < (date_part('epoch', clock_timestamp()) - 60) * 1000000) EXECUTE FUNCTION search_entry_written();
-    CREATE TRIGGER search_entries_removed AFTER DELETE ON $archives REFERENCING OLD TABLE AS removed
+    CREATE TRIGGER search_entries_removed AFTER DELETE ON {archives|entries} REFERENCING OLD TABLE AS removed
         FOR EACH STATEMENT EXECUTE FUNCTION search_entries_removed();";
 
+/// The entries of the archive. The subquery keeps the planner from `entries_by_tag`, which would read all of them.
+const ENTRIES: &str = "{archives|entries} WHERE {slot = $1 AND }owner = $2 AND collection = (SELECT $3)";
 /// The rows of the archive in the index.
 const ROWS: &str = "search_entries WHERE slot = $1 AND owner = $2 AND collection = $3";
 /// The bounds of a page.
@@ -58,38 +62,28 @@ const BOUNDS: &str = "id > $4 AND id < $5";
 
 const OPERATORS: Operators = Operators { and: "&", or: "|" };
 
-/// The table that has the archives.
-#[derive(Clone, Copy)]
-pub(super) struct ArchiveTable {
-    pub(super) name: &'static str,
-    /// The condition for the entries of one archive. `$1` is its slot, `$2` its owner, and `$3` its collection.
-    pub(super) key: &'static str,
-}
-
 type Parameter<'a> = (&'a (dyn ToSql + Sync), Type);
 
 /// Creates the index, unless the archives have its triggers. Rows that no trigger has kept true are removed.
-pub(super) async fn create(client: &Client, table: ArchiveTable) -> Result<(), Error> {
+pub(super) async fn create(client: &Client, layout: Layout) -> Result<(), Error> {
     let sql =
         "SELECT 1 FROM pg_trigger WHERE tgrelid = to_regclass($1) AND tgname = 'search_entries_removed'";
-    if !client.query_typed(sql, &[(&table.name, Type::TEXT)]).await?.is_empty() {
+    if !client.query_typed(sql, &[(&layout.render("{archives|entries}"), Type::TEXT)]).await?.is_empty() {
         return Ok(());
     }
-    let key = table.key.replace("$1", "log_slot").replace("$2", "log.owner").replace("$3", "log.collection");
-    client.batch_execute(&SCHEMA.replace("$archives", table.name).replace("$key", &key)).await
+    client.batch_execute(&layout.render(SCHEMA)).await
 }
 
 /// Extends the index, and returns the entries of a page that can match, in rising order of id.
 ///
 /// The statements depend on each other. So the connection must have no open transaction, and no other statement with unread rows.
 pub(super) async fn find(
-    client: &Client,
-    table: ArchiveTable,
+    session: &Session,
     archive: &Key,
     page: &Page,
     search: &Search,
 ) -> Result<Entries, Error> {
-    let index = Index { client, archive, entries: format!("{} WHERE {}", table.name, table.key) };
+    let index = Index { client: &session.client, archive, entries: session.layout.render(ENTRIES) };
     let indexed =
         if search::uses_index(search) { index.extend(search, search::step(page)).await? } else { None };
     let Some(indexed) = indexed else { return Ok(search::merge(page, index.page(page).await?)) };

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use openssl::ssl::{SslConnector, SslMethod};
 use postgres_openssl::MakeTlsConnector;
+use tokio_postgres::Client;
 use tokio_postgres::config::{LoadBalanceHosts, SslMode, TargetSessionAttrs};
 
 use super::super::config::Config;
 use super::super::error::StartError;
 use super::errors;
-use super::session::Session;
 
 /// A server, or several of which one is the primary.
 pub(super) struct Server {
@@ -56,8 +56,8 @@ impl Server {
         self.timeout
     }
 
-    /// Connects to the primary. The connection ends when the session is dropped.
-    pub(super) async fn connect(&self) -> Result<Session, tokio_postgres::Error> {
+    /// Connects to the primary. The connection ends when the client is dropped.
+    pub(super) async fn connect(&self) -> Result<Client, tokio_postgres::Error> {
         let (client, connection) = loop {
             // `connect_timeout` covers only TCP. After a server that accepts and then hangs, the next attempt has a new order.
             let attempt = self.settings.connect(self.tls.clone());
@@ -70,7 +70,7 @@ impl Server {
                 tracing::debug!(error = errors::text(&error), "a connection to PostgreSQL ended");
             }
         });
-        Ok(Session::new(client))
+        Ok(client)
     }
 }
 

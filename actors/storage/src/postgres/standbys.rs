@@ -25,8 +25,8 @@ pub struct Standbys {
 pub async fn standbys(config: &Config) -> Result<Standbys, String> {
     let server = Server::new(config).map_err(|error| error.to_string())?;
     let reading = async {
-        let session = server.connect().await?;
-        let row = session.client().query_one(QUERY, &[]).await?;
+        let client = server.connect().await?;
+        let row = client.query_typed_one(QUERY, &[]).await?;
         Ok(Standbys { lag_seconds: row.try_get(0)?, is_one_missing: row.try_get(1)? })
     };
     reading.await.map_err(|error| errors::text(&error))

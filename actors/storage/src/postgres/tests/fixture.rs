@@ -56,7 +56,8 @@ impl Server {
             &["-D", &data, "-U", "muster", "-A", "trust", "--no-sync", "--locale=C", "-E", "UTF8"],
             server.folder.path(),
         );
-        let settings = "fsync = off\nmax_connections = 50\nwal_level = replica\nsynchronous_commit = on\n";
+        let settings = "fsync = off\nmax_connections = 50\nwal_level = replica\nsynchronous_commit = on\n\
+            shared_preload_libraries = pg_stat_statements\n";
         server.configure(settings);
         server.resume();
         server
@@ -118,6 +119,11 @@ impl Server {
     /// Ends the server at once, as after `kill -9` of all its processes.
     pub(super) fn kill(&mut self) {
         run("pg_ctl", &["-D", &self.data(), "-m", "immediate", "-w", "stop"], self.folder.path());
+    }
+
+    /// The content of its log file.
+    pub(super) fn log(&self) -> String {
+        fs::read_to_string(self.folder.path().join("log")).unwrap()
     }
 
     /// Its address for `storage.url`.

@@ -1,18 +1,30 @@
 //! The store against real PostgreSQL servers: the contract, restarts, and failover to a standby.
 
+mod concurrency;
 mod fixture;
+mod layouts;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use muster_store::{StoreError, Write};
+use tokio_postgres::Client;
 
 use crate::contract::{self, StoreUnderTest, all, document, log};
 use crate::{Backend, Batch, BatchId, Config, StartError, slots};
 use fixture::Server;
 
 fn config(server: &Server) -> Config {
-    Config { url: server.url(), indexes_archives: true, ..Config::default() }
+    Config { kind: crate::Kind::Postgres, url: server.url(), indexes_archives: true, ..Config::default() }
+}
+
+/// A connection for the statements of a test.
+async fn connect(server: &Server) -> Client {
+    super::Server::new(&config(server)).unwrap().connect().await.unwrap()
+}
+
+async fn number(client: &Client, query: &str) -> i64 {
+    client.query_one(query, &[]).await.unwrap().get(0)
 }
 
 async fn open(config: &Config) -> Arc<dyn Backend> {
@@ -39,22 +51,23 @@ fn postgres_holds_the_contract() {
 
 #[test]
 fn searches_use_an_index_that_loses_the_words_of_removed_messages() {
-    let server = Server::start();
-    contract::run(async {
-        let store = crate::CompressedArchives::new(open(&config(&server)).await, true);
-        let (client, connection) =
-            tokio_postgres::connect(&server.url(), tokio_postgres::NoTls).await.unwrap();
-        tokio::spawn(connection);
-        let sql = "SELECT count(tokens) FROM search_entries";
-        let rows = async || client.query_one(sql, &[]).await.unwrap().get::<_, i64>(0).unsigned_abs();
-        contract::search::uses_an_index(&StoreUnderTest(Arc::new(store)), rows).await;
-    });
+    for tables in ["", layouts::VERSION_1] {
+        let server = Server::start();
+        contract::run(async {
+            let client = connect(&server).await;
+            client.batch_execute(tables).await.unwrap();
+            let store = crate::CompressedArchives::new(open(&config(&server)).await, true);
+            let rows =
+                async || number(&client, "SELECT count(tokens) FROM search_entries").await.unsigned_abs();
+            contract::search::uses_an_index(&StoreUnderTest(Arc::new(store)), rows).await;
+        });
+    }
 }
 
 #[test]
 fn a_scan_shows_one_snapshot_and_fails_with_its_server() {
     let mut server = Server::start();
-    let config = Config { kind: crate::Kind::Postgres, ..config(&server) };
+    let config = config(&server);
     contract::run(async {
         assert!(contract::scan::records(&config, || ()).await.is_empty());
         contract::scan::holds(&config).await;
@@ -93,7 +106,7 @@ fn a_stale_batch_that_is_repeated_stays_stale() {
             Arc::new(Batch::fenced(slot, epoch, vec![Write::Put(document("a@x"), value.into())]))
         };
         assert_eq!(store.write_once(BatchId { writer: 1, number: 1 }, batch(7, "new")).await, Ok(()));
-        // Both are in one group: the first is stale, the second is not.
+        // Both are sent at once: the first is stale, the second is not.
         let stale = store.write_once(BatchId { writer: 2, number: 1 }, batch(6, "old"));
         let newer = store.write_once(BatchId { writer: 2, number: 2 }, batch(8, "newest"));
         assert_eq!((stale.await, newer.await), (Err(StoreError::Stale), Ok(())));

@@ -1,0 +1,171 @@
+//! The two functions in the database: one runs a list of queries, and the other a list of writes.
+//!
+//! A list of any length takes one statement and one round trip. PostgreSQL caches the plans within a function, so a
+//! connection has no prepared statements or settings, and works behind any pooler.
+
+use std::fmt::Write as _;
+
+use futures_util::TryStreamExt;
+use muster_cluster::hash64;
+use muster_store::Key;
+use tokio_postgres::types::Type;
+use tokio_postgres::{Client, Error, Row};
+
+use super::super::{compression, slots};
+use super::layout::Layout;
+use super::schema;
+use super::session::{Value, run};
+
+/// One execution of a statement within a function, with its arguments. A statement reads `field` as `_field[i]`.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Call<'a> {
+    /// The index of the statement in the list of its function.
+    pub(super) statement: usize,
+    /// The number of following calls that belong to this one. A statement with `$run` handles them all at once.
+    pub(super) joined: usize,
+    /// The index of the query, or the first slot of the batch.
+    pub(super) request: usize,
+    pub(super) slot: u16,
+    pub(super) owner: &'a str,
+    pub(super) collection: &'a str,
+    pub(super) field: &'a str,
+    pub(super) value: &'a [u8],
+    pub(super) expected: &'a [u8],
+    pub(super) id: i64,
+    pub(super) before: i64,
+    pub(super) limit: i64,
+    pub(super) tag: Option<u32>,
+    pub(super) epoch: i64,
+    pub(super) writer: Option<u64>,
+}
+
+impl<'a> Call<'a> {
+    /// A call about this key.
+    pub(super) fn of(statement: usize, key: &'a Key) -> Self {
+        let (owner, collection) = (&*key.owner, key.collection);
+        Self { statement, slot: slots::slot(key), owner, collection, ..Self::default() }
+    }
+
+    /// Whether the key is that of an archive of messages.
+    pub(super) fn is_archive(&self) -> bool {
+        compression::ARCHIVES.contains(&self.collection)
+    }
+}
+
+/// A parameter of a function: an array with one element for each call. It has a name, a type and the source of its elements.
+type Parameter = (&'static str, &'static str, Type, for<'a> fn(&Call<'a>) -> Value<'a>);
+
+/// A function has only those parameters that its text uses.
+static PARAMETERS: [Parameter; 15] = [
+    ("_statement", "INT", Type::INT4_ARRAY, |call| Value::index(call.statement)),
+    ("_joined", "INT", Type::INT4_ARRAY, |call| Value::index(call.joined)),
+    ("_request", "INT", Type::INT4_ARRAY, |call| Value::index(call.request)),
+    ("_slot", "INT", Type::INT4_ARRAY, |call| Value::Int(Some(call.slot.into()))),
+    ("_owner", "BYTEA", Type::BYTEA_ARRAY, |call| Value::Bytes(call.owner.as_bytes())),
+    ("_collection", "TEXT", Type::TEXT_ARRAY, |call| Value::Text(call.collection)),
+    ("_field", "BYTEA", Type::BYTEA_ARRAY, |call| Value::Bytes(call.field.as_bytes())),
+    ("_value", "BYTEA", Type::BYTEA_ARRAY, |call| Value::Bytes(call.value)),
+    ("_expected", "BYTEA", Type::BYTEA_ARRAY, |call| Value::Bytes(call.expected)),
+    ("_id", "BIGINT", Type::INT8_ARRAY, |call| Value::Number(Some(call.id))),
+    ("_before", "BIGINT", Type::INT8_ARRAY, |call| Value::Number(Some(call.before))),
+    ("_limit", "BIGINT", Type::INT8_ARRAY, |call| Value::Number(Some(call.limit))),
+    ("_tag", "INT", Type::INT4_ARRAY, |call| Value::Int(call.tag.map(u32::cast_signed))),
+    ("_epoch", "BIGINT", Type::INT8_ARRAY, |call| Value::Number(Some(call.epoch))),
+    ("_writer", "BIGINT", Type::INT8_ARRAY, |call| Value::Number(call.writer.map(u64::cast_signed))),
+];
+
+/// Each statement follows one index in its order. Its plan is made once and must not depend on the size of the tables then.
+const SETTINGS: &str = "SET plan_cache_mode = force_generic_plan SET enable_seqscan = off
+    SET enable_bitmapscan = off SET enable_sort = off SET jit = off";
+
+/// `$key` in a statement: the condition for the key of the call.
+const KEY: &str = "{slot = _slot[i] AND }owner = _owner[i] AND collection = _collection[i]";
+
+/// `$run` in a statement: the indices `k` of the call and the joined ones, without those of skipped batches.
+const RUN: &str = "generate_series(i, i + _joined[i]) AS k WHERE _request[k] <> ALL (skipped)";
+/// The same for a call without joined ones. Its plan is faster to start.
+const RUN_OF_ONE: &str = "(SELECT i AS k) AS one WHERE true";
+
+/// The source of a function.
+pub(super) struct Source {
+    /// The first part of its name.
+    pub(super) name: &'static str,
+    /// Its result and its volatility.
+    pub(super) returns: &'static str,
+    /// Its variables and its loop over `i`. `$statement` stands for the execution of call `i`.
+    pub(super) body: &'static str,
+    /// The text before each statement.
+    pub(super) prefix: &'static str,
+    /// The statements. `$log` is the table that has the log of the call.
+    pub(super) statements: &'static [&'static str],
+}
+
+impl Source {
+    fn body(&self, layout: Layout) -> String {
+        let is_archive = format!("_collection[i] IN ('{}')", compression::ARCHIVES.join("', '"));
+        let mut cases = "CASE _statement[i]".to_owned();
+        for (number, text) in self.statements.iter().enumerate() {
+            let code = format!("{}{};", self.prefix, text.replace("$key", KEY));
+            let code = branch(&code, "$run", "_joined[i] = 0", [RUN_OF_ONE, RUN]);
+            let code = branch(&code, "$log", &is_archive, ["{archives|entries}", "entries"]);
+            let _ = write!(cases, "\nWHEN {number} THEN {code}");
+        }
+        layout.render(&self.body.replace("$statement", &(cases + "\nEND CASE")))
+    }
+}
+
+/// Code in which a condition chooses between two replacements of a placeholder.
+fn branch(code: &str, placeholder: &str, condition: &str, replacements: [&str; 2]) -> String {
+    let [then, otherwise] = replacements.map(|replacement| code.replace(placeholder, replacement));
+    if then == otherwise { then } else { format!("IF {condition} THEN {then} ELSE {otherwise} END IF;") }
+}
+
+/// A function that exists in the database.
+pub(super) struct Function {
+    select: String,
+    parameters: Vec<&'static Parameter>,
+}
+
+impl Function {
+    /// Creates the function unless it exists. Its name has a hash of its text, so each version of Muster uses its own.
+    pub(super) async fn create(client: &Client, source: &Source, layout: Layout) -> Result<Self, Error> {
+        let body = source.body(layout);
+        let parameters: Vec<_> =
+            PARAMETERS.iter().filter(|(name, ..)| body.contains(&format!("{name}["))).collect();
+        let declared: Vec<_> = parameters.iter().map(|(name, kind, ..)| format!("{name} {kind}[]")).collect();
+        let (declared, returns) = (declared.join(", "), source.returns);
+        let text = format!("({declared}) RETURNS {returns} LANGUAGE plpgsql {SETTINGS} AS $${body}$$");
+        let name = format!("{}_{:016x}", source.name, hash64(text.as_bytes()));
+        if run(client, "SELECT to_regproc($1) IS NULL", &[Value::Text(&name)]).await?[0].get(0) {
+            client
+                .batch_execute(&format!("SELECT {}; CREATE OR REPLACE FUNCTION {name}{text}", schema::LOCK))
+                .await?;
+        }
+        let placeholders: Vec<_> = (1..=parameters.len()).map(|number| format!("${number}")).collect();
+        Ok(Self { select: format!("SELECT * FROM {name}({})", placeholders.join(", ")), parameters })
+    }
+
+    /// Executes the calls in their order, in one transaction. Returns after its commit.
+    pub(super) async fn execute(&self, client: &Client, calls: &[Call<'_>]) -> Result<Vec<Row>, Error> {
+        if calls.is_empty() {
+            return Ok(Vec::new());
+        }
+        let arrays = self
+            .parameters
+            .iter()
+            .map(|(_, _, kind, element)| (calls.iter().map(element).collect::<Vec<_>>(), kind.clone()));
+        let arrays: Vec<_> = arrays.collect();
+        client.query_typed_raw(&self.select, arrays).await?.try_collect().await
+    }
+}
+
+/// Declares the statements of a function: the enum `Sql`, and `STATEMENTS` with their texts.
+macro_rules! statements {
+    ($($name:ident = $text:expr;)*) => {
+        #[derive(Clone, Copy)]
+        enum Sql { $($name),* }
+
+        const STATEMENTS: &[&str] = &[$($text),*];
+    };
+}
+pub(super) use statements;

@@ -1,0 +1,36 @@
+//! Periodic work that any node can do. It has its own connection, so requests do not wait for it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time;
+use tokio_postgres::Error;
+
+use super::server::Server;
+use super::session::Session;
+use super::{errors, partitions};
+
+/// The pause between two runs, and the time limit of one.
+const INTERVAL: Duration = Duration::from_secs(600);
+
+/// Deletes the batch ids of processes that have not written for an hour. So it locks no row that a writer needs.
+const FORGET_MARKS: &str = "DELETE FROM marks WHERE at < now() - interval '1 hour'
+    AND writer IN (SELECT writer FROM marks GROUP BY writer HAVING max(at) < now() - interval '1 hour')";
+
+/// Runs until the thread of the store ends.
+pub(super) async fn repeat(server: Arc<Server>) {
+    loop {
+        time::sleep(INTERVAL).await;
+        if let Ok(Err(error)) = time::timeout(INTERVAL, run(&server)).await {
+            tracing::info!(error = errors::text(&error), "the maintenance of PostgreSQL is postponed");
+        }
+    }
+}
+
+/// Deletes old batch ids, creates the next partition, and drops empty ones.
+pub(super) async fn run(server: &Server) -> Result<(), Error> {
+    let session = Session::new(server.connect().await?).await?;
+    session.client.batch_execute(FORGET_MARKS).await?;
+    partitions::create_ahead(&session).await?;
+    partitions::drop_empty(&session).await
+}

@@ -1,0 +1,79 @@
+//! The partitions of the table `archives`: one for each quarter of a year in UTC, with names such as `archives_2026_q4`.
+//!
+//! The ids of messages are microseconds since 1970. Two permanent partitions have the ids outside of [`IDS`].
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+use tokio_postgres::Error;
+
+use super::layout::Layout;
+use super::schema::LOCK;
+use super::session::{self, Session, run};
+
+/// A day in microseconds.
+pub(super) const DAY: i64 = 86_400_000_000;
+/// The ids of the years 2010 to 2099.
+pub(super) const IDS: Range<i64> = 14_610 * DAY..47_482 * DAY;
+/// The partition of a quarter is created so many days before its first day.
+const DAYS_AHEAD: i64 = 31;
+
+/// The tables of all partitions.
+const PARTITIONS: &str =
+    "pg_inherits JOIN pg_class ON pg_class.oid = inhrelid WHERE inhparent = 'archives'::regclass";
+/// The format of names, for `to_char`.
+const NAME: &str = r#"'"archives"_YYYY"_q"Q'"#;
+
+/// Creates the missing partitions for these ids. Unlike `PARTITION OF`, `ATTACH` blocks no query, write or backup.
+pub(super) async fn create(session: &Session, ids: &[i64]) -> Result<(), Error> {
+    if session.layout == Layout::Plain {
+        return Ok(());
+    }
+    let days: BTreeSet<_> =
+        ids.iter().filter(|id| IDS.contains(id)).map(|id| (id / DAY).to_string()).collect();
+    let days = Vec::from_iter(days).join(", ");
+    let text = format!(
+        "DO $$ DECLARE start TIMESTAMP; BEGIN
+        PERFORM {LOCK};
+        FOR start IN SELECT DISTINCT date_trunc('quarter', TIMESTAMP 'epoch' + days * interval '1 day')
+            FROM unnest(ARRAY[{days}]::INT[]) AS days LOOP
+            CONTINUE WHEN EXISTS (SELECT FROM {PARTITIONS} AND relname = to_char(start, {NAME}));
+            EXECUTE format('CREATE TABLE %I (LIKE archives)', to_char(start, {NAME}));
+            EXECUTE format('ALTER TABLE archives ATTACH PARTITION %I FOR VALUES FROM (%s) TO (%s)', to_char(start, {NAME}),
+                extract(epoch FROM start)::BIGINT * 1000000, extract(epoch FROM start + interval '3 months')::BIGINT * 1000000);
+        END LOOP; END $$"
+    );
+    session.client.batch_execute(&text).await
+}
+
+/// Creates the partitions for new messages.
+pub(super) async fn create_ahead(session: &Session) -> Result<(), Error> {
+    let now = (session::time(&session.client).await? * 1e6) as i64;
+    create(session, &[now, now + DAYS_AHEAD * DAY]).await
+}
+
+/// Drops the empty partitions of past quarters. This locks the archives for a moment, so it gives up soon.
+///
+/// # Errors
+/// Also if a long transaction, such as a backup, uses the archives.
+pub(super) async fn drop_empty(session: &Session) -> Result<(), Error> {
+    if session.layout == Layout::Plain {
+        return Ok(());
+    }
+    let past = format!(
+        "SELECT relname::TEXT FROM {PARTITIONS} AND relname ~ '^archives_[0-9]+_q[1-4]$'
+        AND relname < to_char(now() - interval '2 days', {NAME})"
+    );
+    for row in run(&session.client, &past, &[]).await? {
+        let name: &str = row.get(0);
+        let is_empty = format!("SELECT min(slot) IS NULL FROM {name}");
+        if run(&session.client, &is_empty, &[]).await?[0].get(0) {
+            let text = format!(
+                "SET LOCAL lock_timeout = 100; SET LOCAL statement_timeout = 500; LOCK TABLE ONLY archives, {name};
+                DO $$ BEGIN IF ({is_empty}) THEN DROP TABLE {name}; END IF; END $$"
+            );
+            session.client.batch_execute(&text).await?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,184 @@
+//! The SQL of each query. Owners and fields are `BYTEA`, because they can contain any character, and are sorted by their bytes.
+
+use std::time::SystemTime;
+
+use muster_store::{Page, Query, Reply, Size, StoreError};
+use tokio_postgres::{Error, Row};
+
+use super::function::{Call, Source, statements};
+use super::layout::Layout;
+use super::partitions::DAY;
+use super::session::{Session, signed};
+
+/// The newest page of an archive is first looked for in this time, in microseconds. Each further partition costs time.
+const RECENT: i64 = 92 * DAY;
+
+/// The function for queries. Each row has the index of its query, and some of a name, a number and a value.
+/// A joined call continues a page that is not full.
+pub(super) const SOURCE: Source = Source {
+    name: "muster_read",
+    returns: "TABLE (row_query INT, row_name BYTEA, row_number BIGINT, row_value BYTEA) STABLE",
+    body: "DECLARE i INT := 1; returned BIGINT; BEGIN WHILE i <= cardinality(_statement) LOOP
+            $statement;
+            IF _joined[i] > 0 THEN
+                GET DIAGNOSTICS returned = ROW_COUNT;
+                IF returned < _limit[i] THEN _limit[i + 1] := _limit[i] - returned; ELSE i := i + 1; END IF;
+            END IF;
+            i := i + 1;
+        END LOOP; END",
+    prefix: "RETURN QUERY SELECT _request[i], ",
+    statements: STATEMENTS,
+};
+
+/// The entries of a page of `$log`, in this order.
+macro_rules! page {
+    ($order:literal) => {
+        concat!(
+            "$log WHERE $key AND id > _id[i] AND id < _before[i] ORDER BY id ",
+            $order,
+            " LIMIT _limit[i]"
+        )
+    };
+}
+
+/// The entries with a tag. Version 1 can also have entries without one, which older builds have written.
+///
+/// Only the index of tags can give the order, because the collection is not compared with `=`. The primary key would read all entries.
+macro_rules! tagged {
+    ($order:literal) => {
+        concat!(
+            "NULL::BYTEA, id, value FROM (",
+            tagged!($order, "{archives WHERE slot = _slot[i]|entries WHERE collection = ANY (ARRAY['archive'])} AND tag = _tag[i]"),
+            "{| UNION ALL ",
+            tagged!($order, "entries WHERE collection = ANY (ARRAY['archive']) AND tag IS NULL"),
+            "}) AS page ORDER BY id ",
+            $order,
+            " LIMIT _limit[i]"
+        )
+    };
+    ($order:literal, $rows:literal) => {
+        concat!(
+            "(SELECT id, value FROM ",
+            $rows,
+            " AND owner = _owner[i] AND id > _id[i] AND id < _before[i] ORDER BY tag ",
+            $order,
+            ", id ",
+            $order,
+            " LIMIT _limit[i])"
+        )
+    };
+}
+
+/// Four rows with the fields of [`Size`].
+macro_rules! size {
+    ($order:literal) => {
+        concat!(
+            "NULL::BYTEA, unnest(ARRAY[count(*), sum(bytes), min(id), max(id)]), NULL::BYTEA
+            FROM (SELECT id, length(value) AS bytes FROM ",
+            page!($order),
+            ") AS page"
+        )
+    };
+}
+
+statements! {
+    Document = "NULL::BYTEA, NULL::BIGINT, value FROM documents WHERE $key";
+    Field = "field, NULL::BIGINT, value FROM fields WHERE $key AND field = _field[i]";
+    Map = "field, NULL::BIGINT, value FROM fields WHERE $key ORDER BY field";
+    Newest = concat!("NULL::BYTEA, id, value FROM ", page!("DESC"));
+    Oldest = concat!("NULL::BYTEA, id, value FROM ", page!("ASC"));
+    Count = "NULL::BYTEA, (SELECT count(*) FROM fields WHERE $key) + (SELECT count(*) FROM $log WHERE $key), NULL::BYTEA";
+    // The value is the prefix. No UTF-8 text contains the byte 255.
+    Names = "field, NULL::BIGINT, ''::BYTEA FROM fields WHERE $key AND field > _field[i]
+        AND field >= _value[i] AND field < _value[i] || decode('ff', 'hex') ORDER BY field LIMIT _limit[i]";
+    NewestTagged = tagged!("DESC");
+    OldestTagged = tagged!("ASC");
+    SizeOfNewest = size!("DESC");
+    SizeOfOldest = size!("ASC");
+}
+
+/// Runs the queries in one statement. Returns the rows of each.
+pub(super) async fn read(session: &Session, queries: &[&Query]) -> Result<Vec<Vec<Row>>, Error> {
+    let mut calls = Vec::with_capacity(queries.len());
+    for (request, query) in queries.iter().enumerate() {
+        add_calls(request, query, &mut calls);
+        if session.layout == Layout::Partitioned
+            && matches!(query, Query::Page(_, page) | Query::Tagged(_, page, _) if page.newest)
+        {
+            read_recent_first(&mut calls);
+        }
+    }
+    let mut found: Vec<_> = queries.iter().map(|_| Vec::new()).collect();
+    for row in session.read.execute(&session.client, &calls).await? {
+        found[row.get::<_, i32>(0).unsigned_abs() as usize].push(row);
+    }
+    Ok(found)
+}
+
+fn add_calls<'a>(request: usize, query: &'a Query, calls: &mut Vec<Call<'a>>) {
+    let call = |sql: Sql| Call { request, ..Call::of(sql as usize, query.key()) };
+    let paged = |page: &Page, newest, oldest| Call {
+        id: page.after.map_or(-1, signed),
+        before: page.before.map_or(i64::MAX, signed),
+        limit: signed(page.limit),
+        ..call(if page.newest { newest } else { oldest })
+    };
+    let only = match query {
+        Query::Document(_) => call(Sql::Document),
+        Query::Field(_, field) => Call { field, ..call(Sql::Field) },
+        Query::Fields(_, names) => {
+            return calls.extend(names.iter().map(|field| Call { field, ..call(Sql::Field) }));
+        }
+        Query::Map(_) => call(Sql::Map),
+        Query::Names(_, names) => Call {
+            field: &names.after,
+            value: names.prefix.as_bytes(),
+            limit: signed(names.limit),
+            ..call(Sql::Names)
+        },
+        Query::Count(_) => call(Sql::Count),
+        Query::Page(_, page) | Query::Search(_, page, _) => paged(page, Sql::Newest, Sql::Oldest),
+        Query::Tagged(_, page, tag) => {
+            Call { tag: Some(*tag), ..paged(page, Sql::NewestTagged, Sql::OldestTagged) }
+        }
+        Query::Size(_, page) => paged(page, Sql::SizeOfNewest, Sql::SizeOfOldest),
+    };
+    calls.push(only);
+}
+
+/// Divides the last call, which reads a page from its end, into one for [`RECENT`] entries and one for older ones.
+fn read_recent_first(calls: &mut Vec<Call<'_>>) {
+    let Some(call) = calls.last_mut().filter(|call| call.is_archive()) else { return };
+    let now = SystemTime::UNIX_EPOCH.elapsed().map_or(0, |time| signed(time.as_micros()));
+    let last_older = call.before.min(now) - RECENT;
+    if last_older > call.id {
+        let older = Call { before: last_older + 1, ..*call };
+        (call.id, call.joined) = (last_older, 1);
+        calls.push(older);
+    }
+}
+
+/// The reply to a query, from its rows.
+pub(super) fn reply(query: &Query, rows: &[Row]) -> Result<Reply, StoreError> {
+    let number = |row: &Row| row.get::<_, Option<i64>>(2).map_or(0, i64::unsigned_abs);
+    let entry = |row: &Row| (number(row), row.get(3));
+    Ok(match query {
+        Query::Document(_) | Query::Field(..) => Reply::Document(rows.first().map(|row| row.get(3))),
+        Query::Map(_) | Query::Fields(..) | Query::Names(..) => {
+            let field = |row: &Row| String::from_utf8(row.get(1)).map(|name| (name, row.get(3)));
+            let fields: Result<_, _> = rows.iter().map(field).collect();
+            Reply::Map(fields.map_err(|_| StoreError::Failed("the name of a field is not UTF-8".to_owned()))?)
+        }
+        Query::Page(_, page) | Query::Tagged(_, page, _) | Query::Search(_, page, _) if page.newest => {
+            Reply::Page(rows.iter().rev().map(entry).collect())
+        }
+        Query::Page(..) | Query::Tagged(..) | Query::Search(..) => {
+            Reply::Page(rows.iter().map(entry).collect())
+        }
+        Query::Count(_) => Reply::Count(rows.first().map_or(0, number)),
+        Query::Size(..) => {
+            let [entries, bytes, first, last] = [0, 1, 2, 3].map(|at| rows.get(at).map_or(0, number));
+            Reply::Size(Size { entries, bytes, first, last })
+        }
+    })
+}

@@ -1,0 +1,41 @@
+//! The view register: two rows of the table `register`.
+
+use std::time::Duration;
+
+use tokio_postgres::{Client, Error};
+
+use super::super::remote::LEASE_KEY_TIME_MAX;
+use super::session::{Value, run, signed};
+
+const FIRST_VIEW: &str = "INSERT INTO register (key, epoch, value) VALUES ('view', $2, $3)
+    ON CONFLICT (key) DO NOTHING RETURNING epoch";
+const NEXT_VIEW: &str =
+    "UPDATE register SET epoch = $2, value = $3 WHERE key = 'view' AND epoch = $1 RETURNING epoch";
+/// The lock prevents a change of the view while the lease key is granted.
+const CLAIM: &str = "WITH view AS (SELECT epoch FROM register WHERE key = 'view' AND epoch = $1 FOR SHARE)
+    INSERT INTO register (key, epoch, value, until)
+    SELECT 'lease', epoch, $2, now() + $3 * interval '1 millisecond' FROM view
+    ON CONFLICT (key) DO UPDATE SET epoch = excluded.epoch, value = excluded.value, until = excluded.until
+    WHERE register.value = excluded.value OR register.until <= now() RETURNING epoch";
+
+fn number(number: impl TryInto<i64>) -> Value<'static> {
+    Value::Number(Some(signed(number)))
+}
+
+/// Reads the view.
+pub(super) async fn load(client: &Client) -> Result<Option<Vec<u8>>, Error> {
+    let rows = run(client, "SELECT value FROM register WHERE key = 'view'", &[]).await?;
+    Ok(rows.first().map(|row| row.get(0)))
+}
+
+/// Replaces the view if it has the expected epoch. 0 expects no view. Returns whether it was replaced.
+pub(super) async fn swap(client: &Client, expected: u64, epoch: u64, view: &[u8]) -> Result<bool, Error> {
+    let text = if expected == 0 { FIRST_VIEW } else { NEXT_VIEW };
+    Ok(!run(client, text, &[number(expected), number(epoch), Value::Bytes(view)]).await?.is_empty())
+}
+
+/// Takes the lease key if the view has this epoch. Returns whether the holder has the key.
+pub(super) async fn claim(client: &Client, holder: u64, epoch: u64, time: Duration) -> Result<bool, Error> {
+    let (holder, time) = (holder.to_be_bytes(), time.min(LEASE_KEY_TIME_MAX).as_millis());
+    Ok(!run(client, CLAIM, &[number(epoch), Value::Bytes(&holder), number(time)]).await?.is_empty())
+}

@@ -1,0 +1,206 @@
+//! Groups of requests, and writers that meet. A transaction of the test holds the writers at a known point.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures_util::future::join_all;
+use muster_store::{Key, Query, Reply, StoreError, Write, collection};
+use tokio_postgres::Client;
+
+use super::fixture::Server;
+use super::{config, connect, number, open, put};
+use crate::contract::{self, StoreUnderTest, document, map};
+use crate::{Batch, BatchId, Config, slots};
+
+/// Waits until so many connections wait for a lock.
+async fn until_blocked(client: &Client, connections: i64) {
+    let until = Instant::now() + Duration::from_secs(20);
+    while number(client, "SELECT count(*) FROM pg_locks WHERE NOT granted").await != connections {
+        assert!(Instant::now() < until, "the writers do not reach the lock");
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+}
+
+/// Archives in different slots.
+fn archives(count: usize) -> Vec<Key> {
+    let keys = (0..).map(|n| Key::new(collection::ARCHIVE, format!("{n}@x")));
+    let mut used = std::collections::HashSet::from([slots::slot(&document("first@x"))]);
+    keys.filter(|key| used.insert(slots::slot(key))).take(count).collect()
+}
+
+#[test]
+fn a_group_of_writes_is_one_statement_and_so_is_a_group_of_queries() {
+    let server = Server::start();
+    contract::run(async {
+        let store = open(&Config { connections: 1, timeout_ms: 60_000, ..config(&server) }).await;
+        store.write(put("first@x", "1")).await.unwrap();
+        let client = connect(&server).await;
+        let prepare = "SET pg_stat_statements.track = none; CREATE EXTENSION pg_stat_statements;
+            SELECT pg_stat_statements_reset(); BEGIN; LOCK TABLE documents";
+        client.batch_execute(prepare).await.unwrap();
+        let first = store.write(put("first@x", "2"));
+        until_blocked(&client, 1).await;
+        let (keys, mut writes) = (archives(200), Vec::new());
+        for (number, key) in (1..).zip(&keys) {
+            let append = |id| Write::Append(key.clone(), id, b"<message/>".to_vec());
+            let changes = vec![
+                append(1),
+                append(2),
+                Write::Trim(key.clone(), 1),
+                Write::Put(document(&key.owner), vec![]),
+            ];
+            let batch = Arc::new(Batch::fenced(slots::slot(key), 1, changes));
+            writes.push(store.write_once(BatchId { writer: 1, number }, batch));
+        }
+        let queries: Vec<_> = keys.iter().map(|key| store.query(Query::Count(key.clone()))).collect();
+        client.batch_execute("COMMIT").await.unwrap();
+        assert_eq!((first.await, join_all(writes).await), (Ok(()), vec![Ok(()); 200]));
+        assert_eq!(join_all(queries).await, vec![Ok(Reply::Count(1)); 200]);
+        // An idle worker reads the view.
+        let statements =
+            "SELECT sum(calls)::BIGINT FROM pg_stat_statements WHERE query NOT LIKE '%FROM register%'";
+        assert_eq!(
+            number(&client, statements).await,
+            3,
+            "the first write, all other writes, and all queries"
+        );
+    });
+}
+
+#[test]
+fn each_batch_of_a_group_has_its_own_outcome() {
+    let server = Server::start();
+    contract::run(async {
+        let store = open(&Config { connections: 1, timeout_ms: 60_000, ..config(&server) }).await;
+        let (client, keys) = (connect(&server).await, archives(15));
+        let write = |key: &Key, number, epoch, id| {
+            let batch = Batch::fenced(slots::slot(key), epoch, vec![Write::Append(key.clone(), id, vec![])]);
+            store.write_once(BatchId { writer: 1, number }, Arc::new(batch))
+        };
+        for key in &keys {
+            write(key, 1, 5, 1).await.unwrap();
+        }
+        client.batch_execute("BEGIN; LOCK TABLE documents").await.unwrap();
+        let first = store.write(put("first@x", "1"));
+        until_blocked(&client, 1).await;
+        // The number, the epoch, the outcome, and the entries afterwards.
+        let cases = [
+            (2, 5, Ok(()), 2),
+            (2, 4, Err(StoreError::Stale), 1),
+            (1, 5, Ok(()), 1),
+            (1, 4, Ok(()), 1),
+            (2, 6, Ok(()), 2),
+        ];
+        let cases = || keys.iter().zip(cases.iter().cycle());
+        let written: Vec<_> =
+            cases().map(|(key, (number, epoch, ..))| write(key, *number, *epoch, 2)).collect();
+        client.batch_execute("COMMIT").await.unwrap();
+        first.await.unwrap();
+        for ((key, (.., outcome, entries)), written) in cases().zip(written) {
+            assert_eq!(&written.await, outcome);
+            assert_eq!(store.query(Query::Count(key.clone())).await, Ok(Reply::Count(*entries)));
+        }
+    });
+}
+
+#[test]
+fn a_write_that_waits_behind_a_newer_owner_is_stale() {
+    let server = Server::start();
+    contract::run(async {
+        let config = Config { timeout_ms: 60_000, ..config(&server) };
+        let (old, new, client) = (open(&config).await, open(&config).await, connect(&server).await);
+        let fenced =
+            |epoch, value| Batch::fenced(slots::slot(&document("a@x")), epoch, put("a@x", value).writes);
+        old.write(fenced(1, "first")).await.unwrap();
+        // The new owner has raised the epoch, and has not committed.
+        client.batch_execute("BEGIN; SELECT FROM documents FOR UPDATE").await.unwrap();
+        let newer = new.write(fenced(2, "new"));
+        until_blocked(&client, 1).await;
+        let older = old.write(fenced(1, "old"));
+        until_blocked(&client, 2).await;
+        client.batch_execute("COMMIT").await.unwrap();
+        assert_eq!((newer.await, older.await), (Ok(()), Err(StoreError::Stale)));
+        assert_eq!(StoreUnderTest(old).document("a@x").await.as_deref(), Some(&b"new"[..]));
+    });
+}
+
+#[test]
+fn a_newer_owner_waits_for_a_write_that_has_passed_the_fence() {
+    let server = Server::start();
+    contract::run(async {
+        let config = Config { timeout_ms: 60_000, ..config(&server) };
+        let (old, new, client) = (open(&config).await, open(&config).await, connect(&server).await);
+        let slot = slots::slot(&document("a@x"));
+        old.write(Batch::fenced(slot, 1, put("a@x", "first").writes)).await.unwrap();
+        client.batch_execute("BEGIN; SELECT FROM documents FOR UPDATE").await.unwrap();
+        let older = old.write(Batch::fenced(slot, 1, put("a@x", "old").writes));
+        until_blocked(&client, 1).await;
+        let newer = new.write(Batch::fenced(slot, 2, vec![]));
+        until_blocked(&client, 2).await;
+        client.batch_execute("COMMIT").await.unwrap();
+        assert_eq!((newer.await, older.await), (Ok(()), Ok(())));
+    });
+}
+
+#[test]
+fn a_batch_is_written_once_although_attempts_overlap_and_connections_are_lost() {
+    let server = Server::start();
+    contract::run(async {
+        let config = Config { timeout_ms: 60_000, ..config(&server) };
+        let (stores, client) = ([open(&config).await, open(&config).await], connect(&server).await);
+        // The first execution leaves 1, and a second one would leave 2.
+        let swap = |expected, value| Write::swap(document("a@x"), expected, vec![value]);
+        let batch = Arc::new(Batch::unfenced(vec![swap(Some(vec![1]), 2), swap(None, 1)]));
+        client.batch_execute("BEGIN; LOCK TABLE documents").await.unwrap();
+        let attempts =
+            stores.each_ref().map(|store| store.write_once(BatchId { writer: 1, number: 1 }, batch.clone()));
+        until_blocked(&client, 2).await;
+        client
+            .batch_execute("SELECT pg_terminate_backend(pid) FROM pg_locks WHERE NOT granted")
+            .await
+            .unwrap();
+        client.batch_execute("COMMIT").await.unwrap();
+        assert_eq!(join_all(attempts).await, [Ok(()), Ok(())]);
+        assert_eq!(StoreUnderTest(stores[0].clone()).document("a@x").await, Some(vec![1]));
+    });
+}
+
+#[test]
+fn a_write_fails_if_its_commit_fails() {
+    let server = Server::start();
+    contract::run(async {
+        let store = open(&config(&server)).await;
+        let unique = "ALTER TABLE documents ADD UNIQUE (value) DEFERRABLE INITIALLY DEFERRED";
+        connect(&server).await.batch_execute(unique).await.unwrap();
+        assert_eq!(store.write(put("a@x", "same")).await, Ok(()));
+        assert!(matches!(store.write(put("b@x", "same")).await, Err(StoreError::Failed(_))));
+    });
+}
+
+#[test]
+fn nodes_that_write_the_same_records_in_opposite_orders_do_not_deadlock() {
+    let server = Server::start();
+    contract::run(async {
+        let config = Config { timeout_ms: 60_000, ..config(&server) };
+        let write = async |node: usize| {
+            let store = open(&config).await;
+            for round in 0..30 {
+                let change = |n: usize| {
+                    let (key, field) = (map(&format!("{}@x", n % 7)), n.to_string());
+                    match (n + node + round) % 3 {
+                        0 => Write::RemoveField(key, field),
+                        1 => Write::SetField(key, field, vec![]),
+                        _ => Write::Put(document(&field), vec![]),
+                    }
+                };
+                let mut writes: Vec<_> = (0..100).map(change).collect();
+                if node == 1 {
+                    writes.reverse();
+                }
+                store.write(Batch::unfenced(writes)).await.unwrap();
+            }
+        };
+        join_all((0..3).map(write)).await;
+    });
+    assert!(!server.log().contains("deadlock"), "{}", server.log());
+}

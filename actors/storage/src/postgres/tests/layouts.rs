@@ -1,0 +1,182 @@
+//! The tables of the previous version, and the partitions of the new ones.
+
+use std::ops::ControlFlow;
+
+use muster_store::{Key, Page, Query, Reply, Write, collection};
+use tokio_postgres::Client;
+
+use super::super::maintenance;
+use super::super::partitions::DAY;
+use super::fixture::Server;
+use super::{config, connect, number, open, put};
+use crate::contract::{self, StoreUnderTest, all, document, external};
+use crate::{Batch, Config, Position, Record, slots};
+
+/// The tables that builds with version 1 create.
+pub(super) const VERSION_1: &str = "
+    CREATE TABLE documents (owner BYTEA NOT NULL, collection TEXT NOT NULL, value BYTEA NOT NULL,
+        PRIMARY KEY (owner, collection));
+    CREATE TABLE fields (owner BYTEA NOT NULL, collection TEXT NOT NULL, field BYTEA NOT NULL,
+        value BYTEA NOT NULL, PRIMARY KEY (owner, collection, field));
+    CREATE TABLE entries (owner BYTEA NOT NULL, collection TEXT NOT NULL, id BIGINT NOT NULL,
+        value BYTEA NOT NULL, tag INT, PRIMARY KEY (owner, collection, id));
+    CREATE INDEX entries_by_tag ON entries (owner, tag, id) WHERE collection = 'archive';
+    CREATE TABLE slots (slot INT PRIMARY KEY, epoch BIGINT NOT NULL);
+    CREATE TABLE marks (slot INT NOT NULL, writer BIGINT NOT NULL, number BIGINT NOT NULL,
+        at TIMESTAMPTZ NOT NULL, PRIMARY KEY (slot, writer));
+    CREATE TABLE register (key TEXT PRIMARY KEY, epoch BIGINT NOT NULL, value BYTEA NOT NULL, until TIMESTAMPTZ);
+    INSERT INTO register (key, epoch, value) VALUES ('schema', 1, '');";
+
+const VERSION: &str = "SELECT epoch FROM register WHERE key = 'schema'";
+
+/// The first microsecond of the year 2020.
+const YEAR_2020: u64 = 18_262 * DAY.unsigned_abs();
+/// The length of the first quarter of that year.
+const QUARTER: u64 = 91 * DAY.unsigned_abs();
+
+fn archive() -> Key {
+    Key::new(collection::ARCHIVE, "a@x")
+}
+
+async fn maintain(server: &Server) -> Result<(), tokio_postgres::Error> {
+    maintenance::run(&super::super::Server::new(&config(server)).unwrap()).await
+}
+
+/// The partitions of the years 2010 to 2024.
+async fn old_partitions(client: &Client) -> Vec<String> {
+    let query = "SELECT tablename::TEXT FROM pg_tables WHERE tablename BETWEEN 'archives_2010' AND 'archives_2025' ORDER BY 1";
+    client.query(query, &[]).await.unwrap().iter().map(|row| row.get(0)).collect()
+}
+
+#[test]
+fn tables_of_version_1_hold_the_contract_and_stay_usable_for_earlier_builds() {
+    let server = Server::start();
+    contract::run(async {
+        let client = connect(&server).await;
+        client.batch_execute(VERSION_1).await.unwrap();
+        let store = open(&config(&server)).await;
+        contract::backend_holds(store.clone()).await;
+        maintain(&server).await.unwrap();
+
+        let earlier_build =
+            "INSERT INTO entries (owner, collection, id, value) VALUES ('a@x', 'archive', 1, 'old')";
+        client.batch_execute(earlier_build).await.unwrap();
+        store.write(Batch::unfenced(vec![Write::Append(archive(), 2, b"new".to_vec())])).await.unwrap();
+        let found = store.query(Query::Tagged(archive(), all(), archive().tag(b"new").unwrap())).await;
+        assert_eq!(found, Ok(Reply::Page(vec![(1, b"old".to_vec()), (2, b"new".to_vec())])));
+        assert_eq!(number(&client, "SELECT count(*) FROM entries WHERE owner = 'a@x'").await, 2);
+        assert_eq!(number(&client, VERSION).await, 1);
+    });
+}
+
+#[test]
+fn a_scan_of_version_1_fills_tables_of_version_2() {
+    let server = Server::start();
+    contract::run(async {
+        let (client, old) = (connect(&server).await, config(&server));
+        client.batch_execute(VERSION_1).await.unwrap();
+        client.batch_execute("CREATE DATABASE converted").await.unwrap();
+        contract::scan::holds(&old).await;
+        let messages = (0..8).map(|n| Write::Append(archive(), YEAR_2020 + n * QUARTER, vec![b'<']));
+        open(&old).await.write(Batch::unfenced(messages.collect())).await.unwrap();
+
+        let mut writes = Vec::new();
+        let mut copy = |record: Record<'_>| {
+            let (key, value) =
+                (Key::new(record.collection.to_owned().leak(), record.owner), record.value.to_vec());
+            writes.push(match record.position {
+                Position::Document => Write::Put(key, value),
+                Position::Field(name) => Write::SetField(key, name.to_owned(), value),
+                Position::Entry(id) => Write::Append(key, id, value),
+            });
+            ControlFlow::Continue(())
+        };
+        crate::scan(&old, &mut copy).await.unwrap();
+        let new = Config { url: format!("{}?dbname=converted", old.url), ..old.clone() };
+        open(&new).await.write(Batch::unfenced(writes)).await.unwrap();
+        assert!(contract::scan::records(&new, || ()).await == contract::scan::records(&old, || ()).await);
+        let client = super::super::Server::new(&new).unwrap().connect().await.unwrap();
+        assert_eq!(number(&client, VERSION).await, 2);
+        let slot = number(&client, "SELECT max(slot)::BIGINT FROM archives").await;
+        assert_eq!(slot, i64::from(slots::slot(&archive())));
+    });
+}
+
+#[test]
+fn partitions_are_created_for_any_id_and_dropped_when_they_are_empty() {
+    let server = Server::start();
+    contract::run(async {
+        let (store, client) = (StoreUnderTest(open(&config(&server)).await), connect(&server).await);
+        let ahead = "SELECT count(to_regclass('archives_' || to_char(day AT TIME ZONE 'UTC', 'YYYY\"_q\"Q')))
+            FROM unnest(ARRAY[now(), now() + interval '30 days']) AS day";
+        assert_eq!(number(&client, ahead).await, 2);
+        let ids = [0, YEAR_2020 - 1, YEAR_2020, YEAR_2020 + QUARTER - 1, YEAR_2020 + QUARTER, (1 << 53) - 1];
+        let append = |id| Write::Append(archive(), id, b"<message/>".to_vec());
+        store.write(ids.map(append)).await;
+        assert_eq!(
+            old_partitions(&client).await,
+            ["archives_2019_q4", "archives_2020_q1", "archives_2020_q2"]
+        );
+        let read = async |page| match store.0.query(Query::Page(archive(), page)).await {
+            Ok(Reply::Page(entries)) => entries.into_iter().map(|(id, _)| id).collect::<Vec<_>>(),
+            other => panic!("{other:?}"),
+        };
+        assert_eq!(read(all()).await, ids);
+        // These bounds put the beginning of the recent time before, on and after an entry.
+        let day = DAY.unsigned_abs();
+        for before in [ids[4] + day - 2, ids[4] + day - 1, ids[4] + day, ids[4] + 2 * day, ids[5]] {
+            for limit in 0..7 {
+                let page = Page { before: Some(before), limit, newest: true, after: None };
+                assert_eq!(read(page).await, ids[5_usize.saturating_sub(limit)..5]);
+            }
+        }
+
+        store.write([Write::Trim(archive(), YEAR_2020)]).await;
+        // A backup keeps a partition from being dropped, but not from being created.
+        client.batch_execute("BEGIN; LOCK TABLE archives IN ACCESS SHARE MODE").await.unwrap();
+        assert!(maintain(&server).await.is_err());
+        store
+            .write([append(YEAR_2020 - 2 * QUARTER), Write::RemoveEntry(archive(), YEAR_2020 - 2 * QUARTER)])
+            .await;
+        client.batch_execute("COMMIT").await.unwrap();
+        assert_eq!(old_partitions(&client).await.len(), 4);
+        maintain(&server).await.unwrap();
+        assert_eq!(old_partitions(&client).await, ["archives_2020_q1", "archives_2020_q2"]);
+        assert_eq!((read(all()).await, number(&client, ahead).await), (ids[3..].to_vec(), 2));
+
+        store.write([append(YEAR_2020 - 1)]).await;
+        assert_eq!(store.count(archive()).await, 4, "a dropped partition is created again");
+        store.write([Write::Remove(archive())]).await;
+        assert_eq!(number(&client, "SELECT count(*) FROM archives").await, 0);
+    });
+}
+
+#[test]
+fn only_the_batch_ids_of_silent_writers_are_deleted() {
+    let server = Server::start();
+    contract::run(async {
+        let (_store, client) = (open(&config(&server)).await, connect(&server).await);
+        let marks = "INSERT INTO marks VALUES (1, 10, 1, now() - interval '61 minutes'), (1, 20, 1, now() - interval '59 minutes'),
+            (2, 20, 1, now() - interval '61 minutes')";
+        client.batch_execute(marks).await.unwrap();
+        maintain(&server).await.unwrap();
+        assert_eq!(number(&client, "SELECT sum(writer)::BIGINT FROM marks").await, 40);
+    });
+}
+
+#[test]
+fn the_contract_refuses_a_database_that_is_in_use() {
+    let server = Server::start();
+    contract::run(async {
+        let (config, client) = (config(&server), connect(&server).await);
+        client.batch_execute("CREATE TABLE documents (title TEXT)").await.unwrap();
+        assert!(external::open_if_unused(&config).await.is_err(), "the table belongs to another program");
+        client.batch_execute("DROP TABLE documents").await.unwrap();
+        let store = external::open_if_unused(&config).await.unwrap();
+        store.write(put("a@x", "1")).await.unwrap();
+        assert!(external::open_if_unused(&config).await.is_err());
+        store.write(Batch::unfenced(vec![Write::Remove(document("a@x"))])).await.unwrap();
+        assert!(store.register().compare_and_set(0, 1, vec![]).await.unwrap());
+        assert!(external::open_if_unused(&config).await.is_err());
+    });
+}

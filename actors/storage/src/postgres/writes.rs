@@ -1,0 +1,154 @@
+//! The SQL of each write. One statement checks the fencing tokens and the ids of many batches, and writes those that pass.
+//!
+//! All nodes lock rows in the same order, which prevents deadlocks: fencing tokens, batch ids, and then records.
+
+use muster_store::{StoreError, Write};
+use tokio_postgres::Error;
+use tokio_postgres::error::SqlState;
+
+use super::super::{Batch, BatchId, compression, slots};
+use super::function::{Call, Source, statements};
+use super::partitions;
+use super::session::{Session, signed};
+
+/// The function for writes. The first slot of a batch identifies it. `skipped` has the batches that are stale or were
+/// written before. The result has the stale ones.
+pub(super) const SOURCE: Source = Source {
+    name: "muster_write",
+    returns: "SETOF INT",
+    body: "DECLARE i INT := 1; skipped INT[] := ARRAY[]::INT[]; marked INT[];
+        BEGIN WHILE i <= cardinality(_statement) LOOP
+            IF _joined[i] > 0 OR _request[i] <> ALL (skipped) THEN $statement; END IF;
+            i := i + _joined[i] + 1;
+        END LOOP; END",
+    prefix: "",
+    statements: STATEMENTS,
+};
+
+statements! {
+    // An equal epoch only locks the row, which keeps a newer owner out until the commit.
+    // A batch that was written before the change of the owner is not stale.
+    Fence = "INSERT INTO slots AS stored (slot, epoch) SELECT _slot[k], _epoch[k] FROM $run
+        ON CONFLICT (slot) DO UPDATE SET epoch = greatest(stored.epoch, excluded.epoch) WHERE stored.epoch <> excluded.epoch;
+        IF FOUND THEN FOR n IN i .. i + _joined[i] LOOP
+            CONTINUE WHEN _epoch[n] = (SELECT epoch FROM slots WHERE slot = _slot[n]);
+            skipped := skipped || _slot[n];
+            PERFORM FROM marks WHERE slot = _slot[n] AND writer = _writer[n] AND number >= _id[n];
+            IF NOT FOUND THEN RETURN NEXT _slot[n]; END IF;
+        END LOOP; END IF";
+    // The row lock blocks a retry until the first attempt has ended. The first slot of a batch decides whether it is new.
+    Mark = "WITH changed AS (INSERT INTO marks AS stored (slot, writer, number, at)
+            SELECT _slot[k], _writer[k], _id[k], now() FROM $run
+            ON CONFLICT (slot, writer) DO UPDATE SET number = excluded.number, at = excluded.at
+            WHERE stored.number < excluded.number RETURNING slot)
+        SELECT ARRAY(SELECT slot FROM changed) INTO marked;
+        IF cardinality(marked) <= _joined[i] THEN
+            skipped := skipped || ARRAY(SELECT _request[k] FROM $run AND _request[k] = _slot[k] AND _slot[k] <> ALL (marked));
+        END IF";
+    Append = "INSERT INTO $log ({slot, }owner, collection, id, value, tag)
+        SELECT {_slot[k], }_owner[k], _collection[k], _id[k], _value[k], _tag[k] FROM $run
+        ON CONFLICT ({slot, }owner, collection, id) DO UPDATE SET value = excluded.value, tag = excluded.tag";
+    SetField = "INSERT INTO fields ({slot, }owner, collection, field, value)
+        SELECT {_slot[k], }_owner[k], _collection[k], _field[k], _value[k] FROM $run
+        ON CONFLICT ({slot, }owner, collection, field) DO UPDATE SET value = excluded.value";
+    Put = "INSERT INTO documents ({slot, }owner, collection, value)
+        SELECT {_slot[k], }_owner[k], _collection[k], _value[k] FROM $run
+        ON CONFLICT ({slot, }owner, collection) DO UPDATE SET value = excluded.value";
+    PutIfAbsent = "INSERT INTO documents ({slot, }owner, collection, value)
+        VALUES ({_slot[i], }_owner[i], _collection[i], _value[i]) ON CONFLICT ({slot, }owner, collection) DO NOTHING";
+    PutIfEqual = "UPDATE documents SET value = _value[i] WHERE $key AND value = _expected[i]";
+    RemoveField = "DELETE FROM fields WHERE $key AND field = _field[i]";
+    RemoveEntry = "DELETE FROM $log WHERE $key AND id = _id[i]";
+    Trim = "DELETE FROM $log WHERE $key AND id <= _id[i]";
+    Remove = "DELETE FROM documents WHERE $key; DELETE FROM fields WHERE $key; DELETE FROM $log WHERE $key";
+}
+
+/// Writes batches that have no slot in common. Returns the outcome of each.
+///
+/// # Errors
+/// The transaction failed, and none of them was written. After a lost connection the outcome is unknown.
+pub(super) async fn write(
+    session: &Session,
+    batches: &[(&Batch, Option<BatchId>)],
+) -> Result<Vec<Result<(), StoreError>>, Error> {
+    let calls = calls(batches);
+    let stale = match session.write.execute(&session.client, &calls).await {
+        // No partition exists for an id, for example for that of an imported message.
+        Err(error) if error.code() == Some(&SqlState::CHECK_VIOLATION) => {
+            let appended =
+                calls.iter().filter(|call| call.is_archive() && call.statement == Sql::Append as usize);
+            let ids: Vec<_> = appended.map(|call| call.id).collect();
+            partitions::create(session, &ids).await?;
+            session.write.execute(&session.client, &calls).await?
+        }
+        stale => stale?,
+    };
+    let is_stale = |slot: u16| stale.iter().any(|row| row.get::<_, i32>(0) == i32::from(slot));
+    let outcome = |batch: &Batch| match batch.fence {
+        Some(fence) if is_stale(fence.slot) => Err(StoreError::Stale),
+        _ => Ok(()),
+    };
+    Ok(batches.iter().map(|(batch, _)| outcome(batch)).collect())
+}
+
+/// The calls for these batches, in the order of their locks.
+fn calls<'a>(batches: &[(&'a Batch, Option<BatchId>)]) -> Vec<Call<'a>> {
+    let (mut calls, mut records) = (Vec::new(), Vec::new());
+    for (batch, batch_id) in batches {
+        let slots = slots::of_batch(batch);
+        let Some(request) = slots.first().copied().map(usize::from) else { continue };
+        let (writer, id) = (batch_id.map(|id| id.writer), batch_id.map_or(0, |id| signed(id.number)));
+        let check =
+            |sql: Sql, slot| Call { statement: sql as usize, request, slot, writer, id, ..Call::default() };
+        calls.extend(
+            batch.fence.map(|fence| Call { epoch: signed(fence.epoch), ..check(Sql::Fence, fence.slot) }),
+        );
+        calls.extend(slots.iter().filter(|_| batch_id.is_some()).map(|slot| check(Sql::Mark, *slot)));
+        records.extend(batch.writes.iter().map(|write| Call { request, ..call(write) }));
+    }
+    calls.sort_unstable_by_key(|call| (call.statement, call.slot));
+    // Both sorts are stable, so the writes to one row keep their order. No write passes a removal of several rows.
+    records.sort_by_key(key);
+    let is_of_one_row =
+        |call: &Call<'_>| ![Sql::Trim as usize, Sql::Remove as usize].contains(&call.statement);
+    for rows in records.chunk_by_mut(|a, b| key(a) == key(b) && is_of_one_row(a) && is_of_one_row(b)) {
+        rows.sort_by_key(|call| (call.field, call.id));
+    }
+    calls.append(&mut records);
+    calls.chunk_by_mut(can_join).for_each(|run| run[0].joined = run.len() - 1);
+    calls
+}
+
+/// The order of keys. It keeps the writes to one table together.
+fn key<'a>(call: &Call<'a>) -> (bool, &'a str, u16, &'a str) {
+    (call.is_archive(), call.collection, call.slot, call.owner)
+}
+
+/// Whether one execution can handle both calls. An `INSERT` must not change a row twice.
+fn can_join(a: &Call<'_>, b: &Call<'_>) -> bool {
+    a.statement == b.statement
+        && [Sql::Fence, Sql::Mark, Sql::Append, Sql::SetField, Sql::Put]
+            .iter()
+            .any(|sql| *sql as usize == a.statement)
+        && a.is_archive() == b.is_archive()
+        && (key(a), a.field, a.id) != (key(b), b.field, b.id)
+}
+
+fn call(write: &Write) -> Call<'_> {
+    let call = |sql: Sql| Call::of(sql as usize, write.key());
+    match write {
+        Write::Put(_, value) => Call { value, ..call(Sql::Put) },
+        Write::Swap(swap) => match &swap.expected {
+            None => Call { value: &swap.value, ..call(Sql::PutIfAbsent) },
+            Some(expected) => Call { value: &swap.value, expected, ..call(Sql::PutIfEqual) },
+        },
+        Write::SetField(_, field, value) => Call { field, value, ..call(Sql::SetField) },
+        Write::RemoveField(_, field) => Call { field, ..call(Sql::RemoveField) },
+        Write::Append(key, id, value) => {
+            Call { id: signed(*id), value, tag: compression::tag(key, value), ..call(Sql::Append) }
+        }
+        Write::Trim(_, id) => Call { id: signed(*id), ..call(Sql::Trim) },
+        Write::RemoveEntry(_, id) => Call { id: signed(*id), ..call(Sql::RemoveEntry) },
+        Write::Remove(_) => call(Sql::Remove),
+    }
+}
