@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use jid::BareJid;
-use muster_cluster::{Slot, Table, hash64};
+use muster_cluster::Slot;
 use muster_proto::groups::{self, Affected, GroupId, Totals};
 use muster_proto::room::Room;
-use muster_proto::session::{Input, Session, Unloaded};
+use muster_proto::session::{Input, Session};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -16,7 +16,6 @@ use crate::admin_rpc::Request;
 use crate::context::NodeContext;
 use crate::entity::Call;
 use crate::entity::registry::EntityRegistry;
-use crate::kinds::EntityKind;
 use crate::replication::completion::DeliveryContext;
 
 /// The interval at which a node compares the revisions in the store, in case it has missed a message.
@@ -122,35 +121,6 @@ impl NodeContext {
                 sleep(WAKE_PAUSE).await;
             }
         }
-    }
-
-    /// Handles a call for a local account that is not in memory, if the call does not need the account. Otherwise returns the call.
-    pub(crate) fn spare_load(
-        self: &Arc<Self>,
-        registry: &EntityRegistry,
-        address: &BareJid,
-        table: &Arc<Table>,
-        call: Call,
-    ) -> Option<Call> {
-        let Call::Input(Input::Stanza(stanza), delivery) = &call else { return Some(call) };
-        // An account without an entity has no client, unless its slot has just moved.
-        let is_offline = || {
-            let slot = Slot::of(address.as_str().as_bytes()).0;
-            registry.kind.id == Session::ID
-                && !registry.is_running(slot, address)
-                && self.is_current_table(table)
-        };
-        match Unloaded::decide(stanza, &self.options, is_offline) {
-            Unloaded::Load => return Some(call),
-            Unloaded::Ignore => {}
-            Unloaded::Answer(answer) => {
-                self.route(answer, delivery.for_effect(hash64(address.as_str().as_bytes()), 0))
-            }
-        }
-        if let Call::Input(_, delivery) = call {
-            delivery.completion.settle();
-        }
-        None
     }
 }
 

@@ -180,10 +180,6 @@ impl NodeContext {
                 let goes_to = self.handovers.destination((kind.role, slot.0)).filter(|to| !self.is_dead(*to));
                 return self.call_remote(goes_to.unwrap_or(owner), &table, kind.id, address, call);
             }
-            call = match self.spare_load(registry, address, &table, call) {
-                Some(call) => call,
-                None => return,
-            };
             match registry.call(self, slot.0, address, call, false, || self.is_current_table(&table)) {
                 Ok(()) => return,
                 Err((full, true)) => return self.refuse_call(full, Condition::ResourceConstraint),

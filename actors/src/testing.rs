@@ -38,7 +38,15 @@ pub fn table(epoch: u64, members: &[(&str, u64, State)]) -> Table {
 
 /// A single node on this thread, with two accounts.
 pub async fn context(features: Features, limits: Limits) -> Arc<NodeContext> {
-    let storage = Arc::new(Memory::default());
+    context_with_store(Arc::new(Memory::default()), features, limits).await
+}
+
+/// The same with another store.
+pub async fn context_with_store(
+    storage: Arc<dyn Storage>,
+    features: Features,
+    limits: Limits,
+) -> Arc<NodeContext> {
     let credentials = Credentials::derive("r0m30", [1; 32], 16).unwrap();
     let json = serde_json::to_vec(&credentials).unwrap();
     let account = |name: &str| Write::Put(Key::new(collection::CREDENTIALS, name), json.clone());

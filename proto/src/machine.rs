@@ -60,7 +60,7 @@ pub trait Machine: Serialize + DeserializeOwned + Sized + 'static {
     /// Whether the answer to [`AccountQuery::Exists`] precedes the answers to [`Machine::load`].
     const IS_ACCOUNT: bool = false;
 
-    /// The queries to the store before the first input.
+    /// The queries to the store before the first input. Consecutive queries with the same owner are one request.
     fn load(address: &BareJid) -> Vec<Query>;
 
     /// Builds the machine from the answers to [`Machine::load`], in the same order.
@@ -101,14 +101,6 @@ pub enum Read {
     Store(Query),
     /// For the provider of the domain's accounts.
     Accounts(AccountQuery),
-}
-
-impl Read {
-    /// The queries whose answers [`Machine::new`] takes.
-    pub fn initial<M: Machine>(address: &BareJid) -> impl Iterator<Item = Self> {
-        let account = M::IS_ACCOUNT.then(|| Self::Accounts(AccountQuery::Exists(address.clone())));
-        account.into_iter().chain(M::load(address).into_iter().map(Self::Store))
-    }
 }
 
 impl From<Query> for Read {

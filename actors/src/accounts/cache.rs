@@ -86,24 +86,38 @@ impl CredentialCache {
     ) -> Result<Option<Credentials>, StoreError> {
         let revision = self.revision();
         let answer = answer.await;
-        let mut generations = self.generations();
         match &answer {
-            // After a change in the meantime, the answer can be out of date.
-            Ok(Some(found)) if is_complete(found) && revision == self.revision() => {
-                generations.insert(account, found, self.limits.accounts_max);
-            }
-            Ok(Some(found)) if is_complete(found) => generations.remove(account),
-            Ok(None) => generations.remove(account),
+            Ok(found) => self.record(account, found.as_ref(), revision, is_complete),
             Err(StoreError::Unavailable(_)) => {
+                let generations = self.generations();
                 let cached = generations.young.get(account).or_else(|| generations.old.get(account));
                 if let Some((found, _)) = cached.filter(|(_, at)| at.elapsed() < self.limits.time_max) {
                     metrics::counter!("muster_keys_recalled_total").increment(1);
                     return Ok(Some(found.clone()));
                 }
             }
-            Ok(Some(_)) | Err(StoreError::Stale | StoreError::Failed(_)) => {}
+            Err(StoreError::Stale | StoreError::Failed(_)) => {}
         }
         answer
+    }
+
+    /// Records the answer of a provider. `revision` is [`CredentialCache::revision`] from before the request.
+    pub(super) fn record(
+        &self,
+        account: &str,
+        found: Option<&Credentials>,
+        revision: u64,
+        is_complete: fn(&Credentials) -> bool,
+    ) {
+        let mut generations = self.generations();
+        match found {
+            Some(found) if !is_complete(found) => {}
+            // After a change in the meantime, the answer can be out of date.
+            Some(found) if revision == self.revision() => {
+                generations.insert(account, found, self.limits.accounts_max);
+            }
+            _ => generations.remove(account),
+        }
     }
 
     fn generations(&self) -> MutexGuard<'_, CacheGenerations> {

@@ -49,6 +49,11 @@ pub trait Accounts: Send + Sync + 'static {
         true
     }
 
+    /// Whether [`Accounts::exists`] reads only the credentials in the node's store. The load of an account then includes that query.
+    fn is_stored(&self) -> bool {
+        false
+    }
+
     /// The state of an account, or `None` if it does not exist. The answer may omit the keys.
     /// Messages to the account can wait for this answer, so a directory should answer from a local copy.
     async fn exists(&self, address: &BareJid) -> Result<Option<Credentials>, StoreError>;

@@ -4,12 +4,12 @@ use std::collections::HashMap;
 use std::sync::{Arc, PoisonError, RwLock};
 
 use futures_util::FutureExt;
-use futures_util::future::{BoxFuture, Either};
+use futures_util::future::{BoxFuture, Either, try_join};
 use jid::BareJid;
 use muster_proto::accounts::{AccountError, AccountQuery, Capabilities, Change, Outcome, Selection};
 use muster_proto::machine::Read;
 use muster_proto::sasl::Credentials;
-use muster_proto::store::{FieldRange, Reply, StoreError, Write, collection};
+use muster_proto::store::{FieldRange, Query, Reply, StoreError, Write, collection};
 
 use super::Accounts;
 use super::cache::{CacheLimits, CredentialCache};
@@ -87,9 +87,26 @@ impl AccountProviders {
     /// See [`Accounts::exists`]. The cache answers while the provider is unavailable.
     pub async fn exists(&self, address: &BareJid) -> Result<Option<Credentials>, StoreError> {
         let provider = self.provider_of(address.domain().as_str());
-        let found = provider.exists(address);
-        // An answer without keys can be incomplete, so it must not serve a later login. Mirrored accounts never have keys.
-        self.cache.read(address.as_str(), found, |found| found.has_keys() || found.external.is_some()).await
+        self.cache.read(address.as_str(), provider.exists(address), can_serve_login).await
+    }
+
+    /// The answer to [`AccountQuery::Exists`], followed by the replies to queries of the store about the same account.
+    /// The store gets one request.
+    pub(crate) async fn read_account(
+        &self,
+        address: &BareJid,
+        queries: Vec<Query>,
+    ) -> Result<Vec<Reply>, StoreError> {
+        let (found, mut replies) = if self.provider_of(address.domain().as_str()).is_stored() {
+            let revision = self.cache.revision();
+            let (found, replies) = self.stored.exists_with(address, queries).await?;
+            self.cache.record(address.as_str(), found.as_ref(), revision, can_serve_login);
+            (found, replies)
+        } else {
+            try_join(self.exists(address), self.storage().query_all(queries)).await?
+        };
+        replies.insert(0, state_reply(found));
+        Ok(replies)
     }
 
     /// See [`Accounts::scram_keys`]. The cache answers while the provider is unavailable.
@@ -157,12 +174,7 @@ impl AccountProviders {
 
     async fn answer(&self, query: AccountQuery) -> Result<Reply, StoreError> {
         Ok(match query {
-            AccountQuery::Exists(address) => Reply::Document(self.exists(&address).await?.map(
-                |Credentials { disabled, generation, .. }| {
-                    let state = Credentials { disabled, generation, ..Credentials::default() };
-                    serde_json::to_vec(&state).expect("the state of an account is plain data")
-                },
-            )),
+            AccountQuery::Exists(address) => state_reply(self.exists(&address).await?),
             AccountQuery::List(domain, selection, names) => {
                 let addresses = self.provider_of(&domain).list(&domain, selection, names).await?;
                 Reply::Map(addresses.into_iter().map(|address| (address, vec![])).collect())
@@ -211,4 +223,17 @@ impl AccountProviders {
         }
         self.storage().write(Batch::unfenced(writes)).await
     }
+}
+
+/// An answer without keys can be incomplete, so it must not serve a later login. Mirrored accounts never have keys.
+fn can_serve_login(found: &Credentials) -> bool {
+    found.has_keys() || found.external.is_some()
+}
+
+/// The answer to [`AccountQuery::Exists`]. It has no keys.
+fn state_reply(found: Option<Credentials>) -> Reply {
+    Reply::Document(found.map(|Credentials { disabled, generation, .. }| {
+        let state = Credentials { disabled, generation, ..Credentials::default() };
+        serde_json::to_vec(&state).expect("the state of an account is plain data")
+    }))
 }

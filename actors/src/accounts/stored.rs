@@ -8,7 +8,7 @@ use jid::BareJid;
 use muster_proto::accounts::{AccountQuery, Change, Outcome, Selection, records, stored};
 use muster_proto::sasl::upgrade::NewKeys;
 use muster_proto::sasl::{self, Credentials, Hash};
-use muster_proto::store::{FieldRange, Reply, StoreError, Write};
+use muster_proto::store::{FieldRange, Query, Reply, StoreError, Write};
 
 use super::sources::common_hashes;
 use super::{AccountSource, Accounts};
@@ -31,6 +31,17 @@ impl StoredAccounts {
         Self(storage, Vec::new())
     }
 
+    /// [`Accounts::exists`] and the replies to further queries, in one request.
+    pub(super) async fn exists_with(
+        &self,
+        address: &BareJid,
+        mut queries: Vec<Query>,
+    ) -> Result<(Option<Credentials>, Vec<Reply>), StoreError> {
+        queries.push(stored::look_up(address));
+        let mut replies = self.0.query_all(queries).await?;
+        Ok((replies.pop().as_ref().and_then(stored::account), replies))
+    }
+
     pub(super) async fn apply(&self, address: &BareJid, change: Change<'_>, related: Vec<Write>) -> Outcome {
         let write = |writes| self.0.write(Batch::unfenced(writes));
         stored::apply(address, change, related, |query| self.0.query(query), write).await
@@ -49,6 +60,10 @@ impl Accounts for StoredAccounts {
 
     fn is_read_only(&self) -> bool {
         false
+    }
+
+    fn is_stored(&self) -> bool {
+        true
     }
 
     async fn exists(&self, address: &BareJid) -> Result<Option<Credentials>, StoreError> {

@@ -443,4 +443,4 @@ fn close_reason_text(ending: &CloseReason) -> String {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

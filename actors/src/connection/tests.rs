@@ -73,14 +73,14 @@ async fn hurried(context: &Arc<NodeContext>) {
 }
 
 /// A client that has a session.
-async fn client(context: &Arc<NodeContext>) -> TcpStream {
+pub(crate) async fn client(context: &Arc<NodeContext>) -> TcpStream {
     let mut client = newcomer(context).await;
     hears(&mut client, "<jid>").await;
     client
 }
 
 /// Reads until this text arrives. Returns everything that was read.
-async fn hears(client: &mut TcpStream, what: &str) -> String {
+pub(crate) async fn hears(client: &mut TcpStream, what: &str) -> String {
     let mut all = Vec::new();
     let read = async {
         while !String::from_utf8_lossy(&all).contains(what) {

@@ -5,7 +5,8 @@
 use std::collections::VecDeque;
 
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
-use muster_proto::machine::{Effect, Out, Read};
+use futures_util::future::try_join_all;
+use muster_proto::machine::{Effect, Out};
 use muster_proto::session::Input;
 use muster_proto::stanza::Condition;
 use tokio::sync::oneshot;
@@ -26,8 +27,16 @@ impl<M: EntityKind> EntityActor<M> {
     }
 
     fn load(&mut self, ctx: &mut Context<Self>) {
-        let queries = Read::initial::<M>(&self.address).map(|read| self.context.providers.read(read));
-        let replies = futures_util::future::try_join_all(queries.collect::<Vec<_>>());
+        let (providers, address) = (self.context.providers.clone(), self.address.clone());
+        let replies = async move {
+            let queries = M::load(&address);
+            if M::IS_ACCOUNT {
+                return providers.read_account(&address, queries).await;
+            }
+            let requests = queries.chunk_by(|one, next| one.key().owner == next.key().owner);
+            let parts = try_join_all(requests.map(|queries| providers.storage().query_all(queries.to_vec())));
+            Ok(parts.await?.into_iter().flatten().collect())
+        };
         ctx.spawn(replies.into_actor(self).map(|replies, owner, ctx| owner.loaded(replies, ctx)));
     }
 

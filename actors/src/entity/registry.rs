@@ -5,8 +5,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use jid::BareJid;
+use muster_cluster::hash64;
 use muster_cluster::map::HashMap;
-use muster_proto::session::{Input, Order};
+use muster_proto::session::{Input, Order, Session, Unloaded};
 
 use crate::context::NodeContext;
 use crate::entity::call::Inspector;
@@ -67,7 +68,7 @@ impl EntityRegistry {
 
     /// Calls the entity at this address and starts it if needed. `still_ours` is evaluated under the lock of the shard,
     /// so no call can follow the one that tells the entity to leave. A call that `has_waited` in another bounded queue is
-    /// not refused.
+    /// not refused, and always starts the entity. Other stanzas start an account only if they need it: see [`Unloaded`].
     ///
     /// # Errors
     /// Gives the call back. `true`: the mailbox is full. `false`: this node no longer owns the slot.
@@ -101,6 +102,21 @@ impl EntityRegistry {
         match actors.get(address) {
             Some(mailbox) if mailbox.connected() => mailbox.send(call, bound).map_err(|call| (call, true)),
             _ => {
+                // A call that has waited can come under the lock of the unconfirmed messages, and must not be settled there.
+                if let Call::Input(Input::Stanza(stanza), delivery) = &call
+                    && !has_waited
+                    && self.kind.id == Session::ID
+                    && let Unloaded::Skip(answer) = Unloaded::decide(stanza, &context.options)
+                {
+                    drop(actors);
+                    if let Some(answer) = answer {
+                        context.route(answer, delivery.for_effect(hash64(address.as_str().as_bytes()), 0));
+                    }
+                    if let Call::Input(_, delivery) = call {
+                        delivery.completion.settle();
+                    }
+                    return Ok(());
+                }
                 let mailbox =
                     (self.kind.start)(&shard.executor, context.clone(), address.clone(), slot, None);
                 let sent = mailbox.send(call, bound).map_err(|call| (call, true));

@@ -1,5 +1,7 @@
 //! Tests of entities: a panic loses only one step, and a repeated input is handled once and acknowledged only when safe.
 
+mod loading;
+
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

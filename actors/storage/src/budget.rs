@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use muster_store::{StoreError, Write};
+use muster_store::{Query, StoreError, Write};
 
 /// The maximum number of waiting requests.
 pub(super) const REQUESTS_MAX: usize = 65_536;
@@ -51,6 +51,11 @@ impl Drop for Permit {
         self.budget.requests.fetch_sub(1, Ordering::Relaxed);
         self.budget.bytes.fetch_sub(self.bytes, Ordering::Relaxed);
     }
+}
+
+/// The approximate size of a query in memory.
+pub(super) fn bytes_of_query(query: &Query) -> usize {
+    64 + query.key().owner.len()
 }
 
 /// The approximate size of these writes in memory.

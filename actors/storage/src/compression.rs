@@ -88,6 +88,11 @@ pub(super) fn expanded(collection: &str, value: &[u8]) -> Option<Vec<u8>> {
     (value.first() == Some(&MAGIC) && ARCHIVES.contains(&collection)).then(|| decompress(value).ok())?
 }
 
+fn reads_messages(query: &Query) -> bool {
+    matches!(query, Query::Page(..) | Query::Tagged(..) | Query::Search(..))
+        && ARCHIVES.contains(&query.key().collection)
+}
+
 fn decompress_page(reply: Reply) -> Result<Reply, StoreError> {
     let Reply::Page(mut entries) = reply else { return Ok(reply) };
     for (id, entry) in entries.iter_mut().filter(|(_, entry)| entry.first() == Some(&MAGIC)) {
@@ -100,15 +105,16 @@ fn decompress_page(reply: Reply) -> Result<Reply, StoreError> {
 #[async_trait]
 impl Storage for CompressedArchives {
     fn query(&self, query: Query) -> Pending<Reply> {
-        let is_page = matches!(query, Query::Page(..) | Query::Tagged(..) | Query::Search(..));
-        let is_expanded = is_page && ARCHIVES.contains(&query.key().collection);
+        let is_expanded = reads_messages(&query);
         let stored = self.store.query(query);
-        if !is_expanded {
-            return stored;
-        }
-        let (answer, pending) = Pending::channel();
-        stored.then(move |reply| answer.send(reply.and_then(decompress_page)));
-        pending
+        if is_expanded { stored.and_then(decompress_page) } else { stored }
+    }
+
+    fn query_all(&self, queries: Vec<Query>) -> Pending<Vec<Reply>> {
+        let are_expanded: Vec<_> = queries.iter().map(reads_messages).collect();
+        let expand = |(reply, is_expanded)| if is_expanded { decompress_page(reply) } else { Ok(reply) };
+        let stored = self.store.query_all(queries);
+        stored.and_then(move |replies| replies.into_iter().zip(are_expanded).map(expand).collect())
     }
 
     fn write(&self, mut batch: Batch) -> Pending<()> {

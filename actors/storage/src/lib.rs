@@ -54,6 +54,13 @@ pub trait Storage: Send + Sync + 'static {
     /// Runs a query. Requests of one slot are served and answered in the order of the calls.
     fn query(&self, query: Query) -> Pending<Reply>;
 
+    /// Runs several queries, and answers with their replies in the same order, or with the first error.
+    ///
+    /// Queries of one slot are one request: they take one place in the queue, and one round trip to a server.
+    fn query_all(&self, queries: Vec<Query>) -> Pending<Vec<Reply>> {
+        query_each(self, queries)
+    }
+
     /// Writes a batch atomically. The answer means that it is durable.
     ///
     /// A batch is atomic within each slot. If slots lie on several servers (Redis Cluster), the slot of the fence is
@@ -76,6 +83,11 @@ pub trait Storage: Send + Sync + 'static {
 
     /// Serves earlier requests, then closes. Later calls are answered with [`muster_store::StoreError::Unavailable`].
     async fn close(&self);
+}
+
+/// Runs each query as a request of its own.
+fn query_each(store: &(impl Storage + ?Sized), queries: Vec<Query>) -> Pending<Vec<Reply>> {
+    Pending::all(queries.into_iter().map(|query| store.query(query)).collect())
 }
 
 /// A store that recognises repeated batches. [`RetryingStorage`] needs this to repeat them.

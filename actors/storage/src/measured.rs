@@ -83,7 +83,7 @@ impl Meters {
     }
 }
 
-fn observe_query(since: Instant, answer: &Result<Reply, StoreError>) {
+fn observe_query<T>(since: Instant, answer: &Result<T, StoreError>) {
     let meters = Meters::shared();
     meters.query.record(since.elapsed());
     meters.count(answer);
@@ -100,6 +100,13 @@ impl Storage for MeteredStorage {
     fn query(&self, query: Query) -> Pending<Reply> {
         let since = Instant::now();
         let pending = self.store.query(query).observed(since, observe_query);
+        self.update_gauges();
+        pending
+    }
+
+    fn query_all(&self, queries: Vec<Query>) -> Pending<Vec<Reply>> {
+        let since = Instant::now();
+        let pending = self.store.query_all(queries).observed(since, observe_query);
         self.update_gauges();
         pending
     }

@@ -130,6 +130,36 @@ impl<T> Pending<T> {
     }
 }
 
+impl<T: Send + 'static> Pending<T> {
+    /// Converts a successful answer, on the thread that produces it.
+    pub(super) fn and_then<U: Send + 'static>(
+        self,
+        convert: impl FnOnce(T) -> Result<U, StoreError> + Send + 'static,
+    ) -> Pending<U> {
+        let (answer, pending) = Pending::channel();
+        self.then(move |result| answer.send(result.and_then(convert)));
+        pending
+    }
+
+    /// The answers of a few requests in their order, or the first error.
+    pub(super) fn all(parts: Vec<Self>) -> Pending<Vec<T>> {
+        let (answer, pending) = Pending::channel();
+        Self::collect(Vec::with_capacity(parts.len()), parts.into_iter(), answer);
+        pending
+    }
+
+    fn collect(mut values: Vec<T>, mut rest: std::vec::IntoIter<Self>, answer: AnswerSender<Vec<T>>) {
+        let Some(next) = rest.next() else { return answer.send(Ok(values)) };
+        next.then(move |result| match result {
+            Ok(value) => {
+                values.push(value);
+                Self::collect(values, rest, answer);
+            }
+            Err(error) => answer.send(Err(error)),
+        });
+    }
+}
+
 impl<T: Unpin> Future for Pending<T> {
     type Output = Result<T, StoreError>;
 

@@ -18,6 +18,12 @@ pub(super) fn of_query(query: &Query) -> u16 {
     slot(query.key())
 }
 
+/// The slot of these queries. `None`: they have several slots, or none.
+pub(super) fn of_queries(queries: &[Query]) -> Option<u16> {
+    let mut slots = queries.iter().map(of_query);
+    slots.next().filter(|first| slots.all(|slot| slot == *first))
+}
+
 /// The slots of a batch, without duplicates. The slot of its fence comes first.
 pub(super) fn of_batch(batch: &Batch) -> Vec<u16> {
     let mut slots = Vec::with_capacity(1);

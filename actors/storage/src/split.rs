@@ -35,13 +35,32 @@ fn is_archive(write: &Write) -> bool {
     ARCHIVES.contains(&write.key().collection)
 }
 
+fn reads_archive(query: &Query) -> bool {
+    ARCHIVES.contains(&query.key().collection)
+}
+
 #[async_trait]
 impl Storage for SplitStorage {
     fn query(&self, query: Query) -> Pending<Reply> {
-        match ARCHIVES.contains(&query.key().collection) {
+        match reads_archive(&query) {
             true => self.archive.query(query),
             false => self.main.query(query),
         }
+    }
+
+    /// Each store gets its part as one request.
+    fn query_all(&self, queries: Vec<Query>) -> Pending<Vec<Reply>> {
+        let sources: Vec<_> = queries.iter().map(|query| usize::from(reads_archive(query))).collect();
+        if !sources.contains(&1) {
+            return self.main.query_all(queries);
+        }
+        let (archive, main) = queries.into_iter().partition(reads_archive);
+        Pending::all(vec![self.main.query_all(main), self.archive.query_all(archive)]).and_then(
+            move |parts| {
+                let mut parts: Vec<_> = parts.into_iter().map(Vec::into_iter).collect();
+                Ok(sources.into_iter().filter_map(|source| parts[source].next()).collect())
+            },
+        )
     }
 
     /// A batch is atomic within each store. It is written when both stores have confirmed their parts. If one part fails, the

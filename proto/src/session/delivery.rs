@@ -114,7 +114,8 @@ impl Session {
         {
             return out.route(result);
         }
-        if self.exists || stanza.is_answer() {
+        let caused_load = self.transient.is_just_loaded && stanza.kind == Kind::Presence(PresenceType::Probe);
+        if self.exists || stanza.is_answer() || caused_load {
             return self.handle_inbound(stanza, env, out);
         }
         // The account may have been created after this machine was loaded.

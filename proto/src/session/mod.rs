@@ -29,6 +29,7 @@ mod subscribing;
 pub mod subscription;
 mod transient;
 mod unacked;
+mod unloaded;
 pub mod verifiers;
 
 use std::collections::BTreeMap;
@@ -55,9 +56,9 @@ pub use queued_messages::QueuedMessages;
 pub use removal::Generation;
 pub use resources::Resource;
 pub use roster::{Item, Roster};
-pub use shared_groups::Unloaded;
 pub use stream_management::SmEvent;
 use transient::TransientState;
+pub use unloaded::Unloaded;
 
 /// An account in use. Serialised, it is its own snapshot.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -335,7 +336,8 @@ impl Machine for Session {
             _ => States::default(),
         };
         removal::generation(credentials).into_iter().for_each(|change| features.apply(change));
-        let transient = TransientState::default();
+        let mut transient = TransientState::default();
+        transient.is_just_loaded = true;
         Self {
             address,
             exists,
@@ -390,6 +392,7 @@ impl Machine for Session {
             #[cfg(feature = "next-version")]
             Input::Order(Order::Steps(_)) => {}
         }
+        self.transient.is_just_loaded = false;
         if !is_stanza_of_client {
             self.release_deferred(env, out);
         }

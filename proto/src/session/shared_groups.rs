@@ -8,9 +8,7 @@ use jid::{BareJid, Jid};
 use super::{Change, Session};
 use crate::hooks::Event;
 use crate::machine::{Env, Machine, Out, Timestamp};
-use crate::options::Options;
-use crate::pubsub::last;
-use crate::stanza::{Facts, Kind, MessageType, PresenceType, Stanza};
+use crate::stanza::{Kind, PresenceType, Stanza};
 
 /// The id of the probes of an account with shared contacts.
 pub(super) const PROBE_ID: &str = "shared";
@@ -20,8 +18,6 @@ const PROBE_WAIT_MILLIS: u64 = 10_000;
 const EARLY_PROBES_MAX: usize = 8_192;
 /// The bytes of the waiting probes.
 const EARLY_BYTES_MAX: usize = 8 * 1024 * 1024;
-/// A probe that needs only presence does not load an offline member of a group with more members than this.
-const LOADED_GROUP_MAX: usize = 100;
 
 /// The progress of a session in following the groups. It is not replicated.
 #[derive(Clone, Debug, Default)]
@@ -43,47 +39,6 @@ struct EarlyProbes {
 impl GroupProgress {
     pub(super) fn next_timer(&self) -> Option<Timestamp> {
         self.due.or_else(|| Some(self.early.as_ref()?.probes.first()?.0))
-    }
-}
-
-/// The handling of a stanza for an account that is not in memory.
-#[derive(Debug, PartialEq)]
-pub enum Unloaded {
-    /// The account gets the stanza, and is loaded if necessary.
-    Load,
-    /// The account has no client, so the stanza has no effect.
-    Ignore,
-    /// This is the answer of an account without clients.
-    Answer(Stanza),
-}
-
-impl Unloaded {
-    /// Decides for a stanza. Most members of a large group are offline, and the traffic of the others must not load them.
-    pub fn decide(stanza: &Stanza, options: &Options, is_unloaded: impl FnOnce() -> bool) -> Self {
-        let is_candidate = matches!(stanza.kind, Kind::Presence(_) | Kind::Message(MessageType::Headline));
-        let (true, Some(from), Some(to)) = (is_candidate, &stanza.from, &stanza.to) else {
-            return Self::Load;
-        };
-        let is_of_colleague = || to.is_bare() && from.node().is_some() && from.domain() == to.domain();
-        if options.groups.generation() == 0 || !is_of_colleague() || !is_unloaded() {
-            return Self::Load;
-        }
-        let is_in_large_group = || {
-            let (lists, sender) = (options.groups.visible(&to.to_bare(), options), from.to_bare());
-            lists.iter().any(|list| list.members().len() > LOADED_GROUP_MAX && list.member(&sender).is_some())
-        };
-        match stanza.kind {
-            Kind::Presence(PresenceType::Available | PresenceType::Unavailable) => Self::Ignore,
-            Kind::Message(_) if stanza.facts.contains(Facts::PUBSUB_EVENT) && is_in_large_group() => {
-                Self::Ignore
-            }
-            Kind::Presence(PresenceType::Probe) if last::wants_no_items(stanza) && is_in_large_group() => {
-                Self::Answer(
-                    Stanza::presence(PresenceType::Unavailable).with_from(to.clone()).with_to(from.clone()),
-                )
-            }
-            _ => Self::Load,
-        }
     }
 }
 

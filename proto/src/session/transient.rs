@@ -40,6 +40,8 @@ pub(crate) struct TransientState {
     pub(super) is_refused: bool,
     /// Whether the current message is a copy of one that another client already got.
     pub(super) is_later_copy: bool,
+    /// Whether the machine comes from the store and has not finished its first input. The load began after that input was sent.
+    pub(super) is_just_loaded: bool,
     /// The state of features that is not replicated.
     features: Transient,
     /// Unanswered requests of the server.

@@ -426,9 +426,9 @@ fn env<'a>(random: &mut u64, now: Timestamp, options: &'a Options, features: &'a
 }
 
 fn load<M: Machine>(store: &MemoryStore, address: &BareJid) -> Replicated<M> {
-    let replies = crate::machine::Read::initial::<M>(address)
-        .map(|read| store.read(read))
-        .collect::<Result<Vec<_>, _>>();
+    let account = M::IS_ACCOUNT.then(|| crate::accounts::stored::look_up(address));
+    let queries = account.into_iter().chain(M::load(address));
+    let replies = queries.map(|query| store.query(&query)).collect::<Result<Vec<_>, _>>();
     Replicated::new(
         address.clone(),
         replies.expect("a test fails the store only while machines are in memory"),

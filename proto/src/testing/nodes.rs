@@ -25,10 +25,11 @@ impl World {
 
     /// Passes a stanza to an account. As on a node, some stanzas do not load it.
     pub(super) fn route_to_account(&mut self, account: BareJid, stanza: Stanza) {
-        match Unloaded::decide(&stanza, &self.options, || !self.sessions.contains_key(&account)) {
-            Unloaded::Ignore => {}
-            Unloaded::Answer(answer) => self.route(answer),
-            Unloaded::Load => self.events.push_back(Event::Session(account, Input::Stanza(stanza))),
+        match Unloaded::decide(&stanza, &self.options) {
+            Unloaded::Skip(answer) if !self.sessions.contains_key(&account) => {
+                answer.into_iter().for_each(|answer| self.route(answer));
+            }
+            _ => self.events.push_back(Event::Session(account, Input::Stanza(stanza))),
         }
     }
 

@@ -245,6 +245,9 @@ impl Store {
                 let reply = if is_away { Err(away()) } else { self.0.memory.query(query).await };
                 answer(reply);
             }
+            Job::Queries(queries, answer) => {
+                answer(if is_away { Err(away()) } else { self.0.memory.query_all(queries).await });
+            }
             Job::Write(batch, answer) => answer(match write_error {
                 Some(error) => Err(error),
                 None => self.write(of, batch).await,
@@ -278,6 +281,7 @@ type Answer<T> = oneshot::Sender<Result<T, RegisterError>>;
 
 enum Job {
     Query(Query, AnswerCallback<Reply>),
+    Queries(Vec<Query>, AnswerCallback<Vec<Reply>>),
     Write(Batch, AnswerCallback<()>),
     Load(Answer<Option<Vec<u8>>>),
     Set(u64, u64, Vec<u8>, Answer<bool>),
@@ -312,6 +316,12 @@ impl Storage for StoreConnection {
     fn query(&self, query: Query) -> Pending<Reply> {
         let (answer, pending) = Pending::later();
         self.send(Job::Query(query, Box::new(answer)));
+        pending
+    }
+
+    fn query_all(&self, queries: Vec<Query>) -> Pending<Vec<Reply>> {
+        let (answer, pending) = Pending::later();
+        self.send(Job::Queries(queries, Box::new(answer)));
         pending
     }
 

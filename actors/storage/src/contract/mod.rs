@@ -1,5 +1,6 @@
 //! The tests that every store must pass.
 
+mod batched_reads;
 pub(crate) mod external;
 mod fencing;
 mod idempotence;
@@ -26,6 +27,7 @@ pub(crate) async fn holds(store: Arc<dyn Storage>) {
     shapes::play(&subject).await;
     search::play(&subject).await;
     order::play(&subject).await;
+    batched_reads::play(&subject).await;
     fencing::play(&subject).await;
     register::play(&subject).await;
 }

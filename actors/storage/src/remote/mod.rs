@@ -19,7 +19,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::budget::{self, Budget, Permit};
 use super::pending::AnswerSender;
-use super::{Backend, Batch, BatchId, Pending, Storage, slots};
+use super::{Backend, Batch, BatchId, Pending, Storage, query_each, slots};
 pub(super) use register::SLOT as REGISTER_SLOT;
 
 /// The longest time for which a node can hold the lease key of the view register.
@@ -61,6 +61,8 @@ pub(super) struct Request {
     queued_at: Instant,
     /// The reserved capacity of the queue. Requests to the register have none.
     _permit: Option<Permit>,
+    /// The further queries of a [`Storage::query_all`]. They join the same group.
+    following: Vec<Request>,
 }
 
 /// The content of a request, with the sender for its answer.
@@ -114,13 +116,30 @@ impl RemoteStore {
 impl Storage for RemoteStore {
     fn query(&self, query: Query) -> Pending<Reply> {
         let slot = slots::of_query(&query);
-        let permit = match self.admit(slot, 64 + query.key().owner.len()) {
+        let permit = match self.admit(slot, budget::bytes_of_query(&query)) {
             Ok(permit) => permit,
             Err(error) => return Pending::ready(Err(error)),
         };
         let (answer, pending) = Pending::channel();
         self.workers.of(slot).send(RequestBody::Query(query, answer), slot, Some(permit));
         pending
+    }
+
+    fn query_all(&self, queries: Vec<Query>) -> Pending<Vec<Reply>> {
+        let Some(slot) = slots::of_queries(&queries) else { return query_each(self, queries) };
+        let mut permit = match self.admit(slot, queries.iter().map(budget::bytes_of_query).sum()) {
+            Ok(permit) => Some(permit),
+            Err(error) => return Pending::ready(Err(error)),
+        };
+        let request = |query| {
+            let (answer, pending) = Pending::channel();
+            (Request::new(RequestBody::Query(query, answer), slot, permit.take()), pending)
+        };
+        let (mut following, replies): (Vec<_>, Vec<_>) = queries.into_iter().map(request).unzip();
+        let first = following.remove(0);
+        // If the worker has ended, the queries fail as unavailable.
+        let _ = self.workers.of(slot).requests.send(Request { following, ..first });
+        Pending::all(replies)
     }
 
     fn write(&self, batch: Batch) -> Pending<()> {
@@ -168,11 +187,15 @@ impl WorkerHandle {
 
     /// Sends a request. If the worker has ended, the request fails as unavailable.
     fn send(&self, body: RequestBody, slot: u16, permit: Option<Permit>) {
-        let _ = self.requests.send(Request { body, slot, queued_at: Instant::now(), _permit: permit });
+        let _ = self.requests.send(Request::new(body, slot, permit));
     }
 }
 
 impl Request {
+    fn new(body: RequestBody, slot: u16, permit: Option<Permit>) -> Self {
+        Self { body, slot, queued_at: Instant::now(), _permit: permit, following: Vec::new() }
+    }
+
     /// Returns the body, and releases the reserved capacity of the queue.
     pub(super) fn into_body(self) -> RequestBody {
         self.body

@@ -14,7 +14,7 @@ use super::{RemoteStore, Request, RequestBody, WorkerHandle, WorkerPool};
 use crate::budget::Budget;
 use crate::{Config, StartError};
 
-/// The maximum number of requests in a group.
+/// A group ends when it has this number of requests.
 const GROUP_MAX: usize = 512;
 /// After this idle time a worker checks whether the server is reachable.
 const PROBE_TIME: Duration = Duration::from_secs(1);
@@ -125,11 +125,15 @@ fn gather(
     queue: &mut mpsc::UnboundedReceiver<Request>,
 ) -> (Vec<Request>, Option<oneshot::Sender<()>>) {
     let mut group = Vec::new();
-    for request in std::iter::once(first).chain(std::iter::from_fn(|| queue.try_recv().ok())).take(GROUP_MAX)
-    {
+    for mut request in std::iter::once(first).chain(std::iter::from_fn(|| queue.try_recv().ok())) {
+        let following = std::mem::take(&mut request.following);
         match request.body {
             RequestBody::Close(done) => return (group, Some(done)),
             _ => group.push(request),
+        }
+        group.extend(following);
+        if group.len() >= GROUP_MAX {
+            break;
         }
     }
     (group, None)

@@ -19,7 +19,7 @@ use muster_cluster::ViewRegister;
 use muster_store::{Query, QueueState, Reply, StoreError};
 use tokio::time::Instant;
 
-use super::{Backend, Batch, Pending, Retry, StartError, Storage, budget};
+use super::{Backend, Batch, Pending, Retry, StartError, Storage, budget, query_each};
 use queue::{Queue, SentRequest};
 pub(super) use report::describe;
 
@@ -81,6 +81,15 @@ impl Storage for RetryingStorage {
     fn query(&self, query: Query) -> Pending<Reply> {
         let passes = self.0.queue().can_bypass(&query);
         if passes { self.0.store.query(query) } else { self.0.queue_query(query) }
+    }
+
+    /// Behind a write of their slot, the queries wait as single requests.
+    fn query_all(&self, queries: Vec<Query>) -> Pending<Vec<Reply>> {
+        let passes = {
+            let queue = self.0.queue();
+            queries.iter().all(|query| queue.can_bypass(query))
+        };
+        if passes { self.0.store.query_all(queries) } else { query_each(self, queries) }
     }
 
     fn write(&self, batch: Batch) -> Pending<()> {
@@ -202,11 +211,6 @@ fn run_timer(shared: &Weak<Shared>) {
         let Some(shared) = shared.upgrade() else { return };
         pause = if shared.tick() { TICK_INTERVALS.0 } else { TICK_INTERVALS.1 };
     }
-}
-
-/// About how many bytes a query keeps in memory.
-fn bytes_of(query: &Query) -> usize {
-    64 + query.key().owner.len()
 }
 
 /// About how many bytes a batch keeps in memory.

@@ -10,8 +10,8 @@ use tokio::time::Instant;
 
 use super::super::pending::AnswerSender;
 use super::super::{Backend, Batch, BatchId, Pending, Retry, budget, slots};
+use super::bytes_of_batch;
 use super::report::OutageReporter;
-use super::{bytes_of, bytes_of_batch};
 
 /// How long a query may wait behind a write of its slot.
 const QUERY_TIME_MAX: Duration = Duration::from_secs(5);
@@ -163,7 +163,7 @@ impl Queue {
         answer: AnswerSender<Reply>,
         now: Instant,
     ) -> Result<(), StoreError> {
-        let (slots, bytes) = (vec![slots::of_query(&query)], bytes_of(&query));
+        let (slots, bytes) = (vec![slots::of_query(&query)], budget::bytes_of_query(&query));
         self.push(slots, bytes, now, RequestBody::Query(query, answer))
     }
 

@@ -6,6 +6,7 @@ mod dispatch;
 mod errors;
 #[cfg(test)]
 mod outages;
+mod queries;
 mod reader;
 mod register;
 mod scan;
@@ -30,8 +31,9 @@ use tokio::sync::oneshot;
 use super::budget::{self, Budget, Permit};
 use super::config::Config;
 use super::pending::AnswerSender;
-use super::{Backend, Batch, BatchId, Pending, StartError, Storage, slots};
+use super::{Backend, Batch, BatchId, Pending, StartError, Storage, query_each, slots};
 use dispatch::ThreadLoads;
+use queries::Queries;
 pub(super) use scan::scan;
 
 /// The embedded store.
@@ -62,8 +64,8 @@ fn record_health<T>(works: &AtomicBool, what: &str, outcome: &Result<T, StoreErr
 
 /// A request to a thread.
 enum Request {
-    /// A query.
-    Query { query: Query, slot: u16, answer: AnswerSender<Reply>, permit: Permit },
+    /// Queries of one slot.
+    Query { queries: Queries, slot: u16, permit: Permit },
     /// A batch and the slots it touches.
     Write {
         batch: Arc<Batch>,
@@ -124,15 +126,15 @@ fn start(name: &str, run: impl FnOnce() + Send + 'static) -> Result<(), StartErr
 #[async_trait]
 impl Storage for Sqlite {
     fn query(&self, query: Query) -> Pending<Reply> {
-        let permit = match self.shared.admit(64 + query.key().owner.len()) {
-            Ok(permit) => permit,
-            Err(error) => return Pending::ready(Err(error)),
-        };
         let (answer, pending) = Pending::channel();
-        let slot = slots::of_query(&query);
-        let worker = if self.shared.loads.query(slot) { &self.reader } else { &self.writer };
-        // If the thread has ended, the request fails as unavailable.
-        let _ = worker.send(Request::Query { query, slot, answer, permit });
+        self.send_queries(slots::of_query(&query), Queries::One(query, answer));
+        pending
+    }
+
+    fn query_all(&self, queries: Vec<Query>) -> Pending<Vec<Reply>> {
+        let Some(slot) = slots::of_queries(&queries) else { return query_each(self, queries) };
+        let (answer, pending) = Pending::channel();
+        self.send_queries(slot, Queries::Several(queries, answer));
         pending
     }
 
@@ -172,6 +174,16 @@ impl Backend for Sqlite {
 }
 
 impl Sqlite {
+    fn send_queries(&self, slot: u16, queries: Queries) {
+        let permit = match self.shared.admit(queries.all().iter().map(budget::bytes_of_query).sum()) {
+            Ok(permit) => permit,
+            Err(error) => return queries.answer(Err(error)),
+        };
+        let worker = if self.shared.loads.query(slot) { &self.reader } else { &self.writer };
+        // If the thread has ended, the request fails as unavailable.
+        let _ = worker.send(Request::Query { queries, slot, permit });
+    }
+
     fn send(&self, batch_id: Option<BatchId>, batch: Arc<Batch>) -> Pending<()> {
         let permit = match self.shared.admit(budget::bytes_of(&batch.writes)) {
             Ok(permit) => permit,

@@ -2,17 +2,15 @@
 
 use std::sync::mpsc::{Receiver, Sender};
 
-use muster_store::{Query, Reply};
 use rusqlite::Connection;
 
 use super::super::budget::Permit;
-use super::super::pending::AnswerSender;
-use super::{Request, Shared, errors, search, statements};
+use super::{Queries, Request, Shared, errors, search};
 
-/// The maximum number of queries that are answered from one snapshot.
+/// The maximum number of requests that are answered from one snapshot.
 const GROUP_MAX: usize = 256;
 
-type ReadRequest = (Query, u16, AnswerSender<Reply>, Permit);
+type ReadRequest = (Queries, u16, Permit);
 
 /// Serves requests until the thread is told to close or its sender is dropped.
 pub(super) fn run(
@@ -27,15 +25,19 @@ pub(super) fn run(
         let mut close = None;
         for request in std::iter::once(first).chain(rest) {
             match request {
-                Request::Query { query, slot, answer, permit } => {
+                Request::Query { queries, slot, permit } => {
                     if shared.loads.follows_a_write(slot) {
-                        forward(Request::Query { query, slot, answer, permit }, &[slot], writer, shared);
-                    } else if search::is_behind(connection, &query).unwrap_or_default() {
+                        forward(Request::Query { queries, slot, permit }, &[slot], writer, shared);
+                    } else if queries
+                        .all()
+                        .iter()
+                        .any(|query| search::is_behind(connection, query).unwrap_or_default())
+                    {
                         // Only the writer can extend the index. Earlier queries are answered first.
                         serve(connection, &mut group, shared);
-                        forward(Request::Query { query, slot, answer, permit }, &[slot], writer, shared);
+                        forward(Request::Query { queries, slot, permit }, &[slot], writer, shared);
                     } else {
-                        group.push((query, slot, answer, permit));
+                        group.push((queries, slot, permit));
                     }
                 }
                 Request::Write { batch, batch_id, slots, answer, permit } => {
@@ -78,12 +80,13 @@ fn serve(connection: &Connection, group: &mut Vec<ReadRequest>, shared: &Shared)
         return;
     }
     // One snapshot for all queries takes the lock once. Otherwise each query is a transaction of its own.
-    let snapshot = group.len() > 1 && connection.execute_batch("BEGIN").is_ok();
-    for (query, slot, answer, permit) in group.drain(..) {
-        let reply = statements::query(connection, &query).map_err(|error| errors::request_error(&error));
-        shared.record_read(&reply);
+    let is_single = matches!(group[..], [(Queries::One(..), ..)]);
+    let snapshot = !is_single && connection.execute_batch("BEGIN").is_ok();
+    for (queries, slot, permit) in group.drain(..) {
+        let replies = queries.execute(connection).map_err(|error| errors::request_error(&error));
+        shared.record_read(&replies);
         drop(permit);
-        answer.send(reply);
+        queries.answer(replies);
         shared.loads.reader_done(&[slot]);
     }
     if snapshot {

@@ -13,7 +13,7 @@ const GROUP_MAX: usize = 2_048;
 
 /// The result of a request, which is reported when the transaction is durable.
 enum RequestResult {
-    Reply(Reply),
+    Replies(Vec<Reply>),
     /// Whether the fencing token was valid.
     Written(bool),
     Loaded(Option<Vec<u8>>),
@@ -27,7 +27,9 @@ pub(super) fn run(connection: &Connection, requests: &Receiver<Request>, shared:
         group.push(first);
         drain(requests, &mut group);
         let writes = group.iter().any(|request| match request {
-            Request::Query { query, .. } => matches!(query, Query::Search(..)),
+            Request::Query { queries, .. } => {
+                queries.all().iter().any(|query| matches!(query, Query::Search(..)))
+            }
             request => !matches!(request, Request::Load { .. } | Request::Close { .. }),
         });
         let begun = begin(connection, writes);
@@ -70,7 +72,7 @@ fn serve(connection: &Connection, group: &mut Vec<Request>, begun: rusqlite::Res
             // Queries are answered even if nothing can be written.
             if !served
                 .iter()
-                .all(|served| matches!(served, RequestResult::Reply(_) | RequestResult::Loaded(_)))
+                .all(|served| matches!(served, RequestResult::Replies(_) | RequestResult::Loaded(_)))
             {
                 shared.record_write(&Ok(()));
             }
@@ -113,9 +115,9 @@ fn attempt(connection: &Connection, group: &[Request]) -> rusqlite::Result<Vec<R
 
 fn execute(connection: &Connection, request: &Request) -> rusqlite::Result<RequestResult> {
     match request {
-        Request::Query { query, .. } => {
-            search::extend(connection, query)?;
-            statements::query(connection, query).map(RequestResult::Reply)
+        Request::Query { queries, .. } => {
+            queries.all().iter().try_for_each(|query| search::extend(connection, query))?;
+            queries.execute(connection).map(RequestResult::Replies)
         }
         Request::Write { batch, batch_id, slots, .. } => {
             let held = batch.fence.map_or(Ok(true), |fence| statements::check_fence(connection, fence))?;
@@ -146,9 +148,9 @@ fn execute(connection: &Connection, request: &Request) -> rusqlite::Result<Reque
 
 fn answer(request: Request, served: Result<RequestResult, StoreError>, shared: &Shared) {
     match request {
-        Request::Query { slot, answer, permit, .. } => {
+        Request::Query { queries, slot, permit } => {
             drop(permit);
-            answer.send(served.map(RequestResult::reply));
+            queries.answer(served.map(RequestResult::replies));
             shared.loads.writer_done(&[slot]);
         }
         Request::Write { slots, answer, permit, .. } => {
@@ -167,9 +169,9 @@ fn answer(request: Request, served: Result<RequestResult, StoreError>, shared: &
 }
 
 impl RequestResult {
-    fn reply(self) -> Reply {
+    fn replies(self) -> Vec<Reply> {
         match self {
-            Self::Reply(reply) => reply,
+            Self::Replies(replies) => replies,
             Self::Written(_) | Self::Loaded(_) | Self::Swapped(_) => {
                 unreachable!("the result of a query is a reply")
             }
@@ -179,7 +181,7 @@ impl RequestResult {
     fn stored(self) -> Option<Vec<u8>> {
         match self {
             Self::Loaded(stored) => stored,
-            Self::Reply(_) | Self::Written(_) | Self::Swapped(_) => {
+            Self::Replies(_) | Self::Written(_) | Self::Swapped(_) => {
                 unreachable!("the result of a load is the stored view")
             }
         }
@@ -188,7 +190,7 @@ impl RequestResult {
     fn succeeded(&self) -> bool {
         match self {
             Self::Written(yes) | Self::Swapped(yes) => *yes,
-            Self::Reply(_) | Self::Loaded(_) => unreachable!("the result of a write is a boolean"),
+            Self::Replies(_) | Self::Loaded(_) => unreachable!("the result of a write is a boolean"),
         }
     }
 }

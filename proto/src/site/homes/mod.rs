@@ -102,6 +102,15 @@ impl Options {
         })
     }
 
+    /// Whether the stored record of an address can name another home, because this node knows no record with this site.
+    pub(crate) fn may_be_elsewhere(&self, address: &BareJid) -> bool {
+        self.sites.is_enabled()
+            && self.sites.table().is_some_and(|table| {
+                let record = self.sites.homes().get(address.as_str());
+                !record.is_some_and(|it| it.is_in_use(&table) && it.home == table.me)
+            })
+    }
+
     /// The prefix of the names that this site grants. Empty without sites.
     pub fn own_prefix(&self) -> String {
         self.sites.table().and_then(|table| Some(table.get(table.me)?.prefix.clone())).unwrap_or_default()

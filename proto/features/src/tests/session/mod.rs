@@ -16,6 +16,7 @@ mod safe;
 mod sites;
 mod strangers;
 mod subscriptions;
+mod unloaded;
 mod waiting;
 
 use muster_proto::stanza::{Condition, Kind, Stanza};
