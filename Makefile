@@ -510,6 +510,11 @@ bench-directory: needs-ldap $(if $(MUSTER),,build) ## Synchronise USERS (100000)
 	$(call need,command -v python3 && command -v openssl,python3 openssl)
 	tests/directory_bench.py $(or $(MUSTER),$(RELEASE)) var/bench-directory $(or $(USERS),100000) $(or $(GROUPS),2000) $(PHOTO_BYTES)
 
+.PHONY: bench-growth
+bench-growth: $(if $(MUSTER),,build) ## Lists, searches and subscriptions with SIZES (20000 200000 1000000) accounts; MUSTER=
+	$(call need,command -v python3,python3)
+	tests/growth_bench.py $(or $(MUSTER),$(RELEASE)) var/bench-growth $(SIZES)
+
 .PHONY: bench-sites
 bench-sites: needs-redis $(if $(MUSTER),,build) ## Latency, throughput and memory of two sites beside their aims; MUSTER= names the binary, OTHER= an older one to compare with
 	cargo build --release --locked -p muster-chaos --bin muster-bench

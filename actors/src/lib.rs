@@ -15,6 +15,7 @@ mod groups;
 mod handover;
 pub mod key_derivation;
 mod kinds;
+mod lists;
 mod metrics;
 mod nodes;
 mod overload;

@@ -19,6 +19,7 @@ pub mod hooks;
 pub mod host;
 pub mod imported;
 pub mod invitations;
+pub mod lists;
 pub mod machine;
 #[cfg(feature = "next-version")]
 pub mod next;

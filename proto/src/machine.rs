@@ -8,13 +8,14 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::accounts::{AccountQuery, Operation, Outcome};
 use crate::hooks::Features;
+use crate::lists::ListQuery;
 use crate::options::Options;
 use crate::push::PushReport;
 use crate::runtime_settings::{NodeBroadcast, OnlineUsers};
 use crate::sasl::Credentials;
 use crate::session::Order;
 use crate::site::Arrival;
-use crate::site::reads::{OnGathered, SiteRead};
+use crate::site::reads::OnGathered;
 use crate::stanza::{Condition, ErrorType, Stanza, StanzaError};
 use crate::store::{Key, Query, Reply, Size, StoreError, Write};
 use crate::stream::StreamError;
@@ -101,6 +102,8 @@ pub enum Read {
     Store(Query),
     /// For the provider of the domain's accounts.
     Accounts(AccountQuery),
+    /// For a list of a domain in the store, and its index.
+    List(ListQuery),
 }
 
 impl From<Query> for Read {
@@ -202,7 +205,7 @@ pub enum Effect<M: Machine> {
     /// Count the accounts of a domain that are online, on all nodes.
     CountOnlineUsers(Box<str>, OnCounted<M>),
     /// Read from the stores of several sites: see [`Out::gather`].
-    Gather(Box<SiteRead>, OnGathered<M>),
+    Gather(Box<Read>, OnGathered<M>),
     /// Connect to another server. The machine of the remote domain gets either the connection or [`Order::Unreachable`].
     Connect(Connect),
 }

@@ -7,8 +7,7 @@ use futures_util::future::join_all;
 use jid::BareJid;
 use muster_cluster::simulation;
 use muster_proto::accounts::{
-    AccountEnvironment, AccountError, AccountQuery, Change, Message, Operation, Outcome, Selection,
-    within_quota,
+    AccountEnvironment, AccountError, Change, Message, Operation, Outcome, Selection, within_quota,
 };
 use muster_proto::machine::{Read, Timestamp};
 use muster_proto::options::Options;
@@ -189,10 +188,12 @@ impl AccountEnvironment for AccountHost {
             let was_site = self.options().sites.is_enabled();
             self.claim_name(address).await?;
             let domain = self.options().domain(address.domain().as_str());
-            let has_quota = domain.is_some_and(|domain| domain.quota.accounts_max.is_some());
-            let _turn = if has_quota { Some(self.providers.creation_turn(address).await) } else { None };
-            let query = AccountQuery::Count(address.domain().to_string(), Selection::All);
-            let count = async { self.providers.read(query.into()).await };
+            let quota = domain.and_then(|domain| domain.quota.accounts_max);
+            let _turn =
+                if quota.is_some() { Some(self.providers.creation_turn(address).await) } else { None };
+            // Only nodes renew a stored count. With a quota of zero the command line always counts.
+            let quota = if matches!(self.process, HostProcess::Node(_)) { quota } else { Some(0) };
+            let count = self.providers.count(address.domain().as_str(), Selection::All, quota);
             within_quota(self, address, count, changed).await?;
             // The cluster has become a site meanwhile, and its list of accounts can lack this one.
             return if !was_site && self.options().sites.is_enabled() {
@@ -234,7 +235,7 @@ impl AccountEnvironment for AccountHost {
     }
 
     async fn query_site(&self, site: SiteId, query: Query) -> Result<Reply, StoreError> {
-        self.node()?.read_at(site, &Read::Store(query).into()).await
+        self.node()?.read_at(site, &Read::Store(query)).await
     }
 
     async fn operate(&self, account: &BareJid, operation: Operation) -> Outcome {

@@ -6,7 +6,8 @@ use std::sync::{Arc, PoisonError, RwLock};
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Either, try_join};
 use jid::BareJid;
-use muster_proto::accounts::{AccountError, AccountQuery, Capabilities, Change, Outcome, Selection};
+use muster_proto::accounts::{AccountError, AccountQuery, Capabilities, Change, Outcome, Selection, stored};
+use muster_proto::lists;
 use muster_proto::machine::Read;
 use muster_proto::sasl::Credentials;
 use muster_proto::store::{FieldRange, Query, Reply, StoreError, Write, collection};
@@ -161,15 +162,35 @@ impl AccountProviders {
         self: &Arc<Self>,
         read: Read,
     ) -> Either<Pending<Reply>, BoxFuture<'static, Result<Reply, StoreError>>> {
-        let (providers, query) = match read {
+        let mut answer = match read {
             Read::Store(query) => return Either::Left(self.storage().query(query)),
-            Read::Accounts(query) => (self.clone(), query),
+            Read::Accounts(query) => {
+                let providers = self.clone();
+                async move { providers.answer(query).await }.boxed()
+            }
+            Read::List(query) => {
+                let providers = self.clone();
+                async move { query.answer(&*providers).await }.boxed()
+            }
         };
-        let mut answer = async move { providers.answer(query).await }.boxed();
         match (&mut answer).now_or_never() {
             Some(reply) => Either::Left(Pending::ready(reply)),
             None => Either::Right(answer),
         }
+    }
+
+    /// The number of accounts as [`Reply::Count`], for a comparison with this quota: see [`lists::stored_count`].
+    pub(super) async fn count(
+        &self,
+        domain: &str,
+        selection: Selection,
+        quota: Option<u64>,
+    ) -> Result<Reply, StoreError> {
+        let provider = self.provider_of(domain);
+        Ok(Reply::Count(match lists::stored_count(self, &stored::list(domain, selection), quota).await? {
+            Some(count) => count,
+            None => provider.count(domain, selection).await?,
+        }))
     }
 
     async fn answer(&self, query: AccountQuery) -> Result<Reply, StoreError> {
@@ -179,9 +200,7 @@ impl AccountProviders {
                 let addresses = self.provider_of(&domain).list(&domain, selection, names).await?;
                 Reply::Map(addresses.into_iter().map(|address| (address, vec![])).collect())
             }
-            AccountQuery::Count(domain, selection) => {
-                Reply::Count(self.provider_of(&domain).count(&domain, selection).await?)
-            }
+            AccountQuery::Count(domain, selection) => self.count(&domain, selection, None).await?,
         })
     }
 

@@ -88,7 +88,7 @@ impl Keeper {
 
 impl CopyEnvironment for Keeper {
     async fn query_primary(&self, queries: Vec<Query>) -> Result<Vec<Reply>, StoreError> {
-        let read = async |query| self.context.read_at(SiteId::PRIMARY, &Read::Store(query).into()).await;
+        let read = async |query| self.context.read_at(SiteId::PRIMARY, &Read::Store(query)).await;
         try_join_all(queries.into_iter().map(&read)).await
     }
 

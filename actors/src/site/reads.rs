@@ -7,7 +7,7 @@ use futures_util::FutureExt;
 use futures_util::future::{LocalBoxFuture, join, join_all};
 use muster_proto::machine::Read;
 use muster_proto::site::SiteId;
-use muster_proto::site::reads::{Gathered, ReplyPart, SiteRead};
+use muster_proto::site::reads::{Gathered, ReplyPart};
 use muster_proto::store::{Reply, StoreError};
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
@@ -25,7 +25,7 @@ const PARTS_MAX: usize = 256;
 /// Asks for the part of a reply that follows a field.
 #[derive(Serialize, Deserialize)]
 pub(super) struct ReadStore {
-    read: SiteRead,
+    read: Read,
     after: Option<String>,
 }
 
@@ -36,9 +36,8 @@ impl SiteRequest for ReadStore {
     async fn answer(self, context: Arc<NodeContext>, _: SiteId) -> Result<ReplyPart, String> {
         let refusal = || "This data is not available to other sites.".to_owned();
         self.read.is_permitted().then_some(()).ok_or_else(refusal)?;
-        let reply =
-            context.providers.read(self.read.read.clone()).await.map_err(|error| error.to_string())?;
-        self.read.part(reply, self.after.as_deref()).ok_or_else(refusal)
+        let reply = context.providers.read(self.read.clone()).await.map_err(|error| error.to_string())?;
+        ReplyPart::of(reply, self.after.as_deref()).ok_or_else(refusal)
     }
 }
 
@@ -53,13 +52,9 @@ impl NodeContext {
     ///
     /// # Errors
     /// The site cannot be reached, or its store failed.
-    pub(crate) async fn read_at(
-        self: &Arc<Self>,
-        site: SiteId,
-        read: &SiteRead,
-    ) -> Result<Reply, StoreError> {
+    pub(crate) async fn read_at(self: &Arc<Self>, site: SiteId, read: &Read) -> Result<Reply, StoreError> {
         if site == self.options.sites.me() {
-            return self.providers.read(read.read.clone()).await;
+            return self.providers.read(read.clone()).await;
         }
         let mut fields = Vec::<(String, Vec<u8>)>::new();
         for _ in 0..PARTS_MAX {
@@ -98,13 +93,13 @@ impl NodeContext {
     }
 
     /// Reads a list of all sites, or the data of an account at its home.
-    pub(crate) async fn gather(self: Arc<Self>, read: SiteRead) -> Result<Gathered, StoreError> {
+    pub(crate) async fn gather(self: Arc<Self>, read: Read) -> Result<Gathered, StoreError> {
         if let Some(account) = read.account() {
             return self.read_at(self.options.home(&account), &read).await.map(Gathered::from);
         }
         let ask = |site| self.read_at(site, &read).map(Result::ok).boxed_local();
         let (own, (others, unanswered)) =
-            join(self.providers.read(read.read.clone()), self.ask_peers(LIST_TIME_MAX, ask)).await;
+            join(self.providers.read(read.clone()), self.ask_peers(LIST_TIME_MAX, ask)).await;
         Ok(Gathered { reply: others.into_iter().fold(own?, |all, other| read.merge(all, other)), unanswered })
     }
 }
@@ -115,6 +110,6 @@ impl System {
     /// # Errors
     /// The own store failed.
     pub fn gather(&self, read: Read) -> LocalBoxFuture<'static, Result<Gathered, StoreError>> {
-        self.context().clone().gather(read.into()).boxed_local()
+        self.context().clone().gather(read).boxed_local()
     }
 }

@@ -26,6 +26,7 @@ mod search;
 mod slots;
 mod split;
 mod sqlite;
+mod watched;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -47,6 +48,7 @@ pub use retrying::RetryingStorage;
 pub use scan::{Position, Record, ScanError, Visitor, scan};
 pub use split::SplitStorage;
 pub use sqlite::Sqlite;
+pub use watched::ListChanges;
 
 /// A store. No call blocks, and every answer comes within a limited time, except with [`Retry::UntilWritten`].
 #[async_trait]
@@ -79,6 +81,11 @@ pub trait Storage: Send + Sync + 'static {
     /// The state of the queue of writes.
     fn queue_state(&self) -> QueueState {
         QueueState::Normal
+    }
+
+    /// The fields of lists that this process has written since the last call. Only a store from [`open`] notes them.
+    fn take_list_changes(&self) -> ListChanges {
+        ListChanges::new()
     }
 
     /// Serves earlier requests, then closes. Later calls are answered with [`muster_store::StoreError::Unavailable`].
@@ -166,7 +173,7 @@ pub async fn open(config: &Config) -> Result<Arc<dyn Storage>, StartError> {
             Arc::new(SplitStorage::new(open_one(&main).await?, open_one(&archive).await?))
         }
     };
-    Ok(Arc::new(CompressedArchives::new(store, config.compresses_archives)))
+    Ok(Arc::new(watched::WatchedLists::new(CompressedArchives::new(store, config.compresses_archives))))
 }
 
 async fn open_one(config: &Config) -> Result<Arc<dyn Storage>, StartError> {

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use async_trait::async_trait;
 use muster_cluster::{MemoryRegister, ViewRegister};
-use muster_store::{Collection, Key, Page, Query, Reply, Size, StoreError, Write};
+use muster_store::{Collection, FieldRange, Key, Page, Query, Reply, Size, StoreError, Write};
 
 use super::scan::{Position, Record};
 use super::{Backend, Batch, BatchId, Pending, Storage, compression, slots};
@@ -118,11 +118,8 @@ impl State {
                     .map(|(k, v)| (k.clone(), v.clone()))
                     .collect(),
             ),
-            Query::Names(key, names) => {
-                let fields = self.maps.get(&record_key(key)).into_iter().flatten().map(|(name, _)| name);
-                let wanted = fields.filter(|name| names.contains(name)).take(names.limit);
-                Reply::Map(wanted.map(|name| (name.clone(), vec![])).collect())
-            }
+            Query::Names(key, names) => self.names(key, &names, false),
+            Query::NamesBackwards(key, names) => self.names(key, &names, true),
             Query::Page(key, page) | Query::Search(key, page, _) => {
                 Reply::Page(self.page(&record_key(key), &page, |_| true))
             }
@@ -141,6 +138,10 @@ impl State {
                 Reply::Count((fields + entries) as u64)
             }
         }
+    }
+
+    fn names(&self, key: Key, names: &FieldRange, is_backwards: bool) -> Reply {
+        self.maps.get(&record_key(key)).map_or(Reply::Map(vec![]), |map| names.select(map, is_backwards))
     }
 
     fn page(&self, place: &RecordKey, page: &Page, is_wanted: impl Fn(&[u8]) -> bool) -> Vec<(u64, Vec<u8>)> {

@@ -87,8 +87,7 @@ async fn move_node(
             host.write(writes).await?;
         }
     }
-    let mut writes =
-        Entries::of(&address, nodes, |_| true, host.options()).writes(&address, Entries::default());
+    let mut writes = Entries::all(&address, nodes, host.options()).writes(&address, Entries::default());
     for (field, json) in entries {
         removals.push(Write::RemoveField(Key::new(collection::FEATURES, service), field.clone()));
         writes.push(Write::SetField(Key::new(collection::FEATURES, address.as_str()), field, json));

@@ -145,7 +145,8 @@ fn key(address: &BareJid) -> Key {
     Key::new(collection::CREDENTIALS, address.as_str())
 }
 
-fn list(domain: &str, selection: Selection) -> Key {
+/// The map that lists these accounts of a domain.
+pub fn list(domain: &str, selection: Selection) -> Key {
     match selection {
         Selection::All => Key::new(collection::ACCOUNTS, domain),
         Selection::Disabled => Key::new(collection::DISABLED, domain),

@@ -5,10 +5,11 @@ use std::borrow::Cow;
 use jid::{BareJid, Jid};
 
 use super::index::Usage;
-use super::nodes::{Change, Node, Nodes};
+use super::nodes::{Change, Node, Nodes, subscription_bytes};
 use super::removal::{named_accounts, reference};
 use crate::hooks::{AccountOrService, FeatureChange};
 use crate::machine::{Env, Machine, Out};
+use crate::options::Options;
 use crate::session::{self, Item, Session};
 use crate::store::{Key, Write};
 
@@ -35,6 +36,13 @@ pub trait NodeContainer: AccountOrService {
 
     /// Charges a user for so many bytes of events. Returns `false` if the user exceeds the rate limit.
     fn charge_events(&mut self, by: &BareJid, bytes: usize, env: &Env<'_>, out: &mut Out<Self>) -> bool;
+
+    /// The bytes of memory that the subscriptions of one origin take in this machine.
+    fn subscribed_bytes(&self, origin: &str, options: &Options) -> usize {
+        let all =
+            self.nodes().into_iter().flat_map(Nodes::iter).flat_map(|(_, node)| node.subscribers.keys());
+        all.filter(|jid| options.quota_key(jid) == origin).map(subscription_bytes).sum()
+    }
 
     /// The storage that the creator's nodes in other machines take.
     fn usage_elsewhere(&self) -> Option<&Usage> {

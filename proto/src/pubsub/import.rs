@@ -100,9 +100,7 @@ impl ImportedNode {
         if self.config.creator.is_some() {
             let mut nodes = Nodes::default();
             nodes.apply(change);
-            writes.extend(
-                Entries::of(owner, Some(&nodes), |_| true, options).writes(owner, Entries::default()),
-            );
+            writes.extend(Entries::all(owner, Some(&nodes), options).writes(owner, Entries::default()));
             return writes;
         }
         let members = self.members.iter().map(|(jid, _)| jid.clone());

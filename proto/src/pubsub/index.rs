@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::config::Access;
 use super::nodes::{Affiliation, Change, Node, Nodes, StorageUsage, Subscription};
+use super::origins::Origins;
 use crate::hooks::State;
 use crate::options::Options;
 use crate::store::{Collection, FieldRange, Key, Query, Reply, Write, collection};
@@ -45,10 +46,12 @@ pub struct Usage {
 }
 
 impl Usage {
-    fn of(node: &Node, used: StorageUsage, options: &Options) -> Self {
-        let mut all = BTreeMap::<&str, (usize, usize)>::new();
-        for (jid, memory, stored) in node.entries_of_others() {
-            let sum = all.entry(options.quota_key(jid)).or_default();
+    fn of(node: &Node, used: StorageUsage, origins: &Origins, options: &Options) -> Self {
+        let largest = origins.largest().take(ORIGINS_MAX);
+        let mut all: BTreeMap<_, _> = largest.map(|origin| (origin, (origins.bytes(origin), 0))).collect();
+        for (jid, memory, stored) in node.items_of_others() {
+            let origin = options.quota_key(jid);
+            let sum = all.entry(origin).or_insert_with(|| (origins.bytes(origin), 0));
             *sum = (sum.0 + memory, sum.1 + stored);
         }
         let mut all = Vec::from_iter(all);
@@ -83,11 +86,19 @@ impl Usage {
 pub(crate) struct Entries(BTreeMap<(Collection, String), Vec<u8>>);
 
 impl Entries {
-    /// The entries of the node in the entity at `address`. `is_wanted` selects the bare JIDs whose memberships are included.
-    pub(crate) fn of(
+    /// All entries of the node in the entity at `address`.
+    pub(crate) fn all(address: &BareJid, nodes: Option<&Nodes>, options: &Options) -> Self {
+        let Some((name, node)) = nodes.and_then(|nodes| nodes.iter().next()) else { return Self::default() };
+        let users = affected_users(Some(node), &Change::deletion(name, node));
+        Self::of(address, nodes, &users, &Origins::of(Some(node), options), options)
+    }
+
+    /// The entries of the node in the entity at `address`, with the memberships of these users.
+    pub(super) fn of(
         address: &BareJid,
         nodes: Option<&Nodes>,
-        is_wanted: impl Fn(&str) -> bool,
+        users: &BTreeSet<BareJid>,
+        origins: &Origins,
         options: &Options,
     ) -> Self {
         let mut entries = Self::default();
@@ -104,25 +115,21 @@ impl Entries {
         };
         entries.add(collection::PUBSUB_NODES, address.domain().as_str(), &listing);
         if let Some(creator) = &config.creator {
-            let usage = Usage::of(node, nodes.used_by(Some(creator)), options);
+            let usage = Usage::of(node, nodes.used_by(Some(creator)), origins, options);
             entries.add(collection::PUBSUB_USAGE, creator.as_str(), &usage);
         }
-        let mut members = BTreeMap::<&str, Membership>::new();
-        let creator = config.creator.iter().map(|creator| (creator, &Affiliation::Owner));
-        for (user, affiliation) in
-            node.members.iter().chain(creator).filter(|(user, _)| is_wanted(user.as_str()))
-        {
-            members.entry(user.as_str()).or_default().affiliation = *affiliation;
-        }
-        for (jid, state) in node.subscribers.iter().filter(|(jid, _)| is_wanted(bare(jid))) {
-            members.entry(bare(jid)).or_default().subscriptions.insert(jid.clone(), *state);
-        }
         let publishers = node.items.iter().filter_map(|item| item.by.as_ref());
-        for user in publishers.filter(|user| user.node().is_some() && is_wanted(user.as_str())) {
-            members.entry(user.as_str()).or_default();
-        }
-        for (user, membership) in &members {
-            entries.add(collection::PUBSUB_MEMBERSHIPS, user, membership);
+        let publishers: BTreeSet<_> =
+            publishers.filter(|by| by.node().is_some() && users.contains(*by)).collect();
+        for user in users {
+            let is_creator = config.creator.as_ref() == Some(user);
+            let affiliation = is_creator.then_some(Affiliation::Owner).or(node.members.get(user).copied());
+            let own = node.subscriptions_of(user).into_iter();
+            let subscriptions: BTreeMap<_, _> = own.map(|(jid, state)| (jid.clone(), state)).collect();
+            if affiliation.is_some() || !subscriptions.is_empty() || publishers.contains(user) {
+                let membership = Membership { affiliation: affiliation.unwrap_or_default(), subscriptions };
+                entries.add(collection::PUBSUB_MEMBERSHIPS, user.as_str(), &membership);
+            }
         }
         entries
     }
@@ -153,20 +160,16 @@ impl Entries {
     }
 }
 
-fn bare(jid: &Jid) -> &str {
-    jid.as_str().split('/').next().unwrap_or_default()
-}
-
 /// The bare JIDs whose memberships a change can affect. `node` is the state before the change.
-pub(super) fn affected_users(node: Option<&Node>, change: &Change) -> BTreeSet<String> {
+pub(super) fn affected_users(node: Option<&Node>, change: &Change) -> BTreeSet<BareJid> {
     let gone: BTreeSet<_> = change.removed.iter().chain(change.added.iter().map(|item| &item.id)).collect();
     let items = node.into_iter().flat_map(|node| &node.items).filter(|item| gone.contains(&item.id));
     let publishers = items.chain(&change.added).filter_map(|item| item.by.as_ref());
     let configs = node.map(|node| &node.config).into_iter().chain(&change.config);
     let creators = configs.filter_map(|config| config.creator.as_ref());
     let users = publishers.chain(creators).chain(change.members.iter().map(|(user, _)| user));
-    let subscribers = change.subscribers.iter().map(|(jid, _)| bare(jid));
-    users.map(|user| user.as_str()).chain(subscribers).map(str::to_owned).collect()
+    let subscribers = change.subscribers.iter().map(|(jid, _)| jid.to_bare());
+    users.cloned().chain(subscribers).collect()
 }
 
 /// Finds one entry of a node that is still stored under the address of the service, as before version 7 of the records.

@@ -1,6 +1,7 @@
 //! One node of a publish-subscribe service as a state machine. The nodes of a service spread over the cluster.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use data_encoding::HEXLOWER;
@@ -9,7 +10,8 @@ use serde::{Deserialize, Serialize};
 
 use super::container::NodeContainer;
 use super::index::{self, Entries, Usage};
-use super::nodes::{Change, Nodes};
+use super::nodes::{Change, Node, Nodes};
+use super::origins::Origins;
 use super::quota::event_rate;
 use super::{approval, ownership, removal, service, watch};
 use crate::accounts::{AccountQuery, records, references};
@@ -27,6 +29,10 @@ use crate::token_bucket::TokenBucket;
 const USAGE_AGE_MAX: u64 = 1_000;
 /// The number of origins that can use their rate limit for events at the same time.
 const ORIGINS_MAX: usize = 10_000;
+/// A node with more subscriptions than this stays in memory after a request, because loading reads them all.
+const RELOADED_SUBSCRIPTIONS_MAX: usize = 100;
+/// How long such a node stays, in milliseconds.
+const RESIDENT_MS: u64 = 3_600_000;
 
 /// One node of a service. Serialised, it is its own snapshot.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -53,6 +59,10 @@ struct Transient {
     events: BTreeMap<String, TokenBucket>,
     /// The error for a transfer of the node to an account that does not exist. The next answer of the store takes it.
     refusal: Option<StanzaError>,
+    /// The sums of the subscriptions, from the first request that needs them.
+    origins: OnceLock<Origins>,
+    /// The node stays in memory until this time.
+    resident_until: Option<Timestamp>,
     has_logged: bool,
     has_changed: bool,
     /// The upgrade has stored this node while the machine was loading.
@@ -103,6 +113,18 @@ impl PubsubNode {
         name.filter(|name| !name.is_empty())
     }
 
+    fn only_node(&self) -> Option<&Node> {
+        Some(self.nodes()?.iter().next()?.1)
+    }
+
+    fn origins(&self, options: &Options) -> &Origins {
+        self.transient.origins.get_or_init(|| Origins::of(self.only_node(), options))
+    }
+
+    fn entries(&self, users: &BTreeSet<BareJid>, options: &Options) -> Entries {
+        Entries::of(&self.entity, self.nodes(), users, self.origins(options), options)
+    }
+
     /// The context for the rules of publish-subscribe.
     pub(super) fn cx<'a, 'e>(&'a mut self, env: &'a Env<'e>, out: &'a mut Out<Self>) -> Cx<'a, 'e, Self> {
         Cx { address_kind: AddressKind::PubSub, session: self, sid: None, env, out }
@@ -114,11 +136,9 @@ impl PubsubNode {
         if stanza.kind != Kind::Iq(IqType::Set) {
             return None;
         }
-        match self.nodes().and_then(|nodes| nodes.iter().next()) {
-            Some((_, node)) if !node.config.persist && is_publication(stanza) => None,
-            Some((_, node)) => {
-                ownership::successor(self, env, stanza).or_else(|| node.config.creator.clone())
-            }
+        match self.only_node() {
+            Some(node) if !node.config.persist && is_publication(stanza) => None,
+            Some(node) => ownership::successor(self, env, stanza).or_else(|| node.config.creator.clone()),
             None => stanza.from.as_ref().map(Jid::to_bare),
         }
     }
@@ -145,7 +165,7 @@ impl PubsubNode {
                 node.transient.is_outdated |= matches!(reply, Ok(Reply::Count(1..)));
             });
         }
-        let creator = self.nodes().and_then(|nodes| nodes.iter().next()?.1.config.creator.as_ref());
+        let creator = self.only_node().and_then(|node| node.config.creator.as_ref());
         let is_transfer = creator.is_some_and(|creator| *creator != payer);
         if is_transfer {
             let unknown = Condition::NotAcceptable.text(format!("{payer} has no account on this server."));
@@ -272,6 +292,9 @@ impl Machine for PubsubNode {
     }
 
     fn handle(&mut self, input: Input, env: &Env<'_>, out: &mut Out<Self>) {
+        let is_large =
+            self.only_node().is_some_and(|node| node.subscribers.len() > RELOADED_SUBSCRIPTIONS_MAX);
+        self.transient.resident_until = is_large.then_some(Timestamp(env.now.0 + RESIDENT_MS));
         match input {
             Input::Stanza(stanza) => self.receive(stanza, env, out),
             Input::Order(Order::Forget(account)) => {
@@ -286,16 +309,20 @@ impl Machine for PubsubNode {
     }
 
     fn next_timer(&self) -> Option<Timestamp> {
-        let full_at = self.transient.events.values().map(TokenBucket::full_at).max()?;
-        Some(Timestamp(u64::try_from(full_at.as_millis()).unwrap_or(u64::MAX).saturating_add(1)))
+        let full_at = self.transient.events.values().map(TokenBucket::full_at).max();
+        let full_at = full_at.map(|at| u64::try_from(at.as_millis()).unwrap_or(u64::MAX).saturating_add(1));
+        full_at.map(Timestamp).into_iter().chain(self.transient.resident_until).min()
     }
 
     fn on_timer(&mut self, env: &Env<'_>, _: &mut Out<Self>) {
         self.transient.events.retain(|_, bucket| !bucket.is_full(Duration::from_millis(env.now.0)));
+        self.transient.resident_until.take_if(|until| *until <= env.now);
     }
 
     fn is_idle(&self) -> bool {
-        self.transient.waiting == 0 && self.transient.events.is_empty()
+        self.transient.waiting == 0
+            && self.transient.events.is_empty()
+            && self.transient.resident_until.is_none()
     }
 }
 
@@ -316,17 +343,30 @@ impl NodeContainer for PubsubNode {
 
     fn change_node(&mut self, change: &Change, env: &Env<'_>, out: &mut Out<Self>) -> Vec<Write> {
         let users = index::affected_users(self.node(&change.node), change);
-        let entries =
-            |node: &Self| Entries::of(&node.entity, node.nodes(), |user| users.contains(user), env.options);
-        let before = entries(self);
+        let (before, named) = (self.entries(&users, env.options), change.named_subscribers());
+        let count = |machine: &mut Self, is_added| {
+            let node = machine.state.get::<Nodes>().and_then(|nodes| nodes.get(&change.node));
+            let (Some(node), Some(origins)) = (node, machine.transient.origins.get_mut()) else { return };
+            let subscribed = named.iter().filter(|jid| node.subscribers.contains_key(*jid));
+            subscribed.for_each(|jid| origins.count(jid, is_added, env.options));
+        };
+        count(self, false);
         self.commit(FeatureChange::new::<Nodes>(change), out);
+        count(self, true);
+        if change.is_deleted {
+            self.transient.origins.take();
+        }
         self.transient.has_changed = true;
-        entries(self).writes(&self.entity, before)
+        self.entries(&users, env.options).writes(&self.entity, before)
     }
 
     fn index_entries(&self, _: &str, keys: &[Key], env: &Env<'_>) -> Vec<Write> {
-        let is_wanted = |user: &str| keys.iter().any(|key| *key.owner == *user);
-        Entries::of(&self.entity, self.nodes(), is_wanted, env.options).writes_at(&self.entity, keys)
+        let users = keys.iter().filter_map(|key| BareJid::stored(&key.owner).ok()).collect();
+        self.entries(&users, env.options).writes_at(&self.entity, keys)
+    }
+
+    fn subscribed_bytes(&self, origin: &str, options: &Options) -> usize {
+        self.origins(options).bytes(origin)
     }
 
     fn charge_events(&mut self, by: &BareJid, bytes: usize, env: &Env<'_>, out: &mut Out<Self>) -> bool {

@@ -20,6 +20,7 @@ mod machine;
 mod nodes;
 pub mod notify;
 mod options;
+mod origins;
 pub mod owner;
 mod ownership;
 mod private;

@@ -169,8 +169,13 @@ impl State for Nodes {
     fn apply(&mut self, change: Change) {
         let name = change.node.clone();
         let node = self.nodes.remove(&name);
+        // The other subscriptions stay in the sum of the same creator, so a change does not read them.
+        let has_same_creator =
+            |node: &Node| change.config.as_ref().is_none_or(|new| new.creator == node.config.creator);
+        let is_partial = !change.is_deleted && node.as_ref().is_some_and(has_same_creator);
+        let named = is_partial.then(|| change.named_subscribers());
         if let Some(node) = &node {
-            self.count(&name, node, false);
+            self.count(&name, node, named.as_ref(), false);
         }
         // A change that comes after its node was deleted has no effect.
         if change.is_deleted || (node.is_none() && change.config.is_none()) {
@@ -178,7 +183,7 @@ impl State for Nodes {
         }
         let mut node = node.unwrap_or_default();
         node.apply(change);
-        self.count(&name, &node, true);
+        self.count(&name, &node, named.as_ref(), true);
         self.nodes.insert(name, node);
     }
 
@@ -194,7 +199,7 @@ impl State for Nodes {
         for (name, mut node) in nodes {
             node.items.sort_by_key(|item| item.at);
             node.config = node.config.for_node(&name);
-            all.count(&name, &node, true);
+            all.count(&name, &node, None, true);
             all.nodes.insert(name, node);
         }
         all
@@ -222,22 +227,29 @@ impl Nodes {
         self.used.values().map(|used| used.memory).sum()
     }
 
-    fn count(&mut self, name: &str, node: &Node, is_new: bool) {
+    /// Adds a node to the sum of its creator, or subtracts it. With `named`, only these of its subscriptions are counted.
+    fn count(&mut self, name: &str, node: &Node, named: Option<&BTreeSet<Jid>>, is_new: bool) {
         let creator = node.config.creator.as_ref().map_or("", |creator| creator.as_str());
-        let mut used = self.used.remove(creator).unwrap_or_default();
-        let (memory, stored) = (node.memory() + name.len(), node.items.iter().map(|item| item.bytes).sum());
+        let used = self.used.entry(creator.to_owned()).or_default();
+        let subscriptions: usize = match named {
+            Some(named) => {
+                named.iter().filter(|it| node.subscribers.contains_key(*it)).map(subscription_bytes).sum()
+            }
+            None => node.subscribers.keys().map(subscription_bytes).sum(),
+        };
         let count = |total: &mut usize, more: usize| {
             *total = if is_new { *total + more } else { total.saturating_sub(more) };
         };
         count(&mut used.nodes, 1);
-        count(&mut used.memory, memory);
-        count(&mut used.stored, stored);
-        for (_, memory, stored) in node.entries_of_others() {
+        count(&mut used.memory, node.memory() + name.len() + subscriptions);
+        count(&mut used.stored, node.items.iter().map(|item| item.bytes).sum());
+        count(&mut used.others_memory, subscriptions);
+        for (_, memory, stored) in node.items_of_others() {
             count(&mut used.others_memory, memory);
             count(&mut used.others_stored, stored);
         }
-        if used.nodes > 0 {
-            self.used.insert(creator.to_owned(), used);
+        if used.nodes == 0 && named.is_none() {
+            self.used.remove(creator);
         }
     }
 
@@ -280,7 +292,17 @@ pub fn content_location(owner: &BareJid, node: &str, id: &str) -> (Key, String) 
     (Key::new(collection::PUBSUB, owner.as_str()), format!("{node}\n{id}"))
 }
 
+/// The approximate size of a subscription in memory, in bytes.
+pub(super) fn subscription_bytes(subscriber: &Jid) -> usize {
+    32 + subscriber.as_str().len()
+}
+
 impl Change {
+    /// The subscribers whose subscriptions it sets or removes.
+    pub(super) fn named_subscribers(&self) -> BTreeSet<Jid> {
+        self.subscribers.iter().map(|(jid, _)| jid.clone()).collect()
+    }
+
     /// Deletes a node with all its entries.
     pub fn deletion(name: &str, node: &Node) -> Self {
         Self {
@@ -353,24 +375,29 @@ impl Change {
 }
 
 impl Node {
-    /// The approximate size in memory, in bytes.
+    /// The approximate size in memory without the subscriptions, in bytes.
     fn memory(&self) -> usize {
         let by = |item: &Item| item.by.as_ref().map_or(0, |by| by.as_str().len());
         let items = self.items.iter().map(|item| 48 + item.id.len() + by(item));
         let members = self.members.keys().map(|jid| 32 + jid.as_str().len());
-        let subscribers = self.subscribers.keys().map(|jid| 32 + jid.as_str().len());
         256 + self.config.bytes()
             + self.last.as_ref().map_or(0, String::len)
-            + items.chain(members).chain(subscribers).sum::<usize>()
+            + items.chain(members).sum::<usize>()
     }
 
-    /// Subscriptions, and items that the creator has not published: the address, bytes in memory, and bytes in the store.
-    pub(super) fn entries_of_others(&self) -> impl Iterator<Item = (&Jid, usize, usize)> {
-        let items = self.items.iter().filter_map(|item| {
+    /// Items that the creator has not published: the publisher, bytes in memory, and bytes in the store.
+    pub(super) fn items_of_others(&self) -> impl Iterator<Item = (&Jid, usize, usize)> {
+        self.items.iter().filter_map(|item| {
             let by: &Jid = self.other_publisher(item.by.as_ref())?;
             Some((by, 48 + item.id.len() + by.as_str().len(), item.bytes))
-        });
-        self.subscribers.keys().map(|jid| (jid, 32 + jid.as_str().len(), 0)).chain(items)
+        })
+    }
+
+    /// The subscriptions of one user, by the bare address and by full addresses.
+    pub(super) fn subscriptions_of(&self, user: &BareJid) -> Vec<(&Jid, Subscription)> {
+        let from_user = self.subscribers.range::<Jid, _>(&**user..);
+        let similar = from_user.take_while(|(jid, _)| jid.as_str().starts_with(user.as_str()));
+        similar.filter(|(jid, _)| jid.to_bare() == *user).map(|(jid, state)| (jid, *state)).collect()
     }
 
     /// The publisher of an item, unless it is the account or the creator of the node.

@@ -1,13 +1,17 @@
 //! Requests of a node's owners: configuration, purging, deletion, affiliations and subscriptions (XEP-0060 §8.2 to
 //! §8.9).
 
+use std::collections::BTreeMap;
+use std::ops::Bound;
+
 use jid::{BareJid, Jid};
 use minidom::Element;
 
 use super::config::{Config, require_leaf};
 use super::container::NodeContainer;
 use super::edit::save;
-use super::nodes::{Affiliation, Change, Node, Subscription};
+use super::items::page_bytes_max;
+use super::nodes::{Affiliation, Change, Node, Subscription, subscription_bytes};
 use super::notify::{self, Notifications};
 use super::quota::{fits, fits_others};
 use super::requests::{name_attribute, not_found, sender};
@@ -18,6 +22,9 @@ use crate::hooks::{Cx, IqAnswer};
 use crate::ns;
 use crate::stanza::{Condition, Stanza, StanzaError};
 use crate::xml::{Build, el};
+
+/// The bytes of a `<subscription/>` without the node and the address.
+const SUBSCRIPTION_TAG_BYTES: usize = 70;
 
 fn request(iq: &Stanza) -> Result<Element, StanzaError> {
     let pubsub = iq.child("pubsub", ns::PUBSUB_OWNER).ok_or(Condition::BadRequest)?;
@@ -51,17 +58,50 @@ pub fn read<C: NodeContainer>(cx: &mut Cx<'_, '_, C>, iq: &Stanza) -> Result<IqA
         match request.name() {
             "configure" => el("configure", ns::PUBSUB_OWNER).child(form(cx, iq, &node.config)?),
             "affiliations" => el("affiliations", ns::PUBSUB_OWNER).children_of(affiliations(cx, node)),
-            "subscriptions" => {
-                let subscribers = node.subscribers.iter();
-                let all = subscribers
-                    .map(|(jid, state)| subscribe::element(ns::PUBSUB_OWNER, &name, jid, Some(*state)));
-                el("subscriptions", ns::PUBSUB_OWNER).children_of(all)
-            }
+            "subscriptions" => return subscription_page(cx, iq, node, &name),
             _ => return Err(Condition::FeatureNotImplemented.into()),
         }
         .with("node", name)
     };
     Ok(IqAnswer::Result(Some(el("pubsub", ns::PUBSUB_OWNER).child(answer))))
+}
+
+/// §8.8.1, in pages if the client wants that or if there are many subscriptions (XEP-0059).
+fn subscription_page<C: NodeContainer>(
+    cx: &Cx<'_, '_, C>,
+    iq: &Stanza,
+    node: &Node,
+    name: &str,
+) -> Result<IqAnswer, StanzaError> {
+    let pubsub = iq.child("pubsub", ns::PUBSUB_OWNER).ok_or(Condition::BadRequest)?;
+    let asked = pubsub.get_child("set", ns::RSM);
+    let text = |name| asked.and_then(|set| set.get_child(name, ns::RSM)).map(Element::text);
+    let max =
+        text("max").map(|max| max.trim().parse().map_err(|_| invalid_value("max", &max))).transpose()?;
+    let cursor = text("before").or_else(|| text("after")).filter(|id| !id.is_empty());
+    let cursor = cursor.map(|id| Jid::stored(&id).map_err(|_| Condition::ItemNotFound)).transpose()?;
+    let (cursor, is_backwards) = (cursor.map_or(Bound::Unbounded, Bound::Excluded), text("before").is_some());
+    let following: Box<dyn Iterator<Item = _>> = match is_backwards {
+        true => Box::new(node.subscribers.range((Bound::Unbounded, cursor)).rev()),
+        false => Box::new(node.subscribers.range((cursor, Bound::Unbounded))),
+    };
+    let (mut bytes, bytes_max) = (0, page_bytes_max(sender(iq)?, cx.env));
+    let fits = |(jid, _): &(&Jid, _)| {
+        bytes += SUBSCRIPTION_TAG_BYTES + name.len() + jid.as_str().len();
+        bytes <= bytes_max
+    };
+    let page: BTreeMap<&Jid, &Subscription> =
+        following.take(max.unwrap_or(usize::MAX)).take_while(fits).collect();
+    let set = (asked.is_some() || page.len() < node.subscribers.len()).then(|| {
+        let end = |tag, jid: Option<&&Jid>| jid.map(|jid| el(tag, ns::RSM).text_of(jid.as_str()));
+        el("set", ns::RSM)
+            .children_of(end("first", page.keys().next()))
+            .children_of(end("last", page.keys().next_back()))
+            .child(el("count", ns::RSM).text_of(node.subscribers.len().to_string()))
+    });
+    let all = page.iter().map(|(jid, state)| subscribe::element(ns::PUBSUB_OWNER, name, jid, Some(**state)));
+    let list = el("subscriptions", ns::PUBSUB_OWNER).children_of(all).with("node", name);
+    Ok(IqAnswer::Result(Some(el("pubsub", ns::PUBSUB_OWNER).child(list).children_of(set))))
 }
 
 /// The configuration form. It offers the roster groups of an account only to its user.
@@ -111,7 +151,7 @@ pub fn write<C: NodeContainer>(cx: &mut Cx<'_, '_, C>, iq: &Stanza) -> Result<Iq
         "subscriptions" => {
             let change = subscriptions(cx, iq, node, &name, &request)?;
             let new = change.subscribers.iter().filter(|(jid, _)| !node.subscribers.contains_key(jid));
-            let more = new.map(|(jid, _)| 32 + jid.as_str().len()).sum();
+            let more = new.map(|(jid, _)| subscription_bytes(jid)).sum();
             if more > 0 {
                 fits_others(cx, node, sender(iq)?, more, 0)?;
             }

@@ -52,8 +52,8 @@ pub(super) fn affiliate<C: NodeContainer>(
             _ => {}
         }
         if affiliation == Affiliation::Outcast {
-            let banned = node.subscribers.keys().filter(|subscriber| subscriber.to_bare() == jid);
-            change.subscribers.extend(banned.map(|subscriber| (subscriber.clone(), None)));
+            let banned = node.subscriptions_of(&jid).into_iter();
+            change.subscribers.extend(banned.map(|(subscriber, _)| (subscriber.clone(), None)));
         }
         change.members.push((jid, Some(affiliation).filter(|affiliation| *affiliation != Affiliation::None)));
     }

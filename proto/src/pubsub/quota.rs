@@ -16,6 +16,8 @@ use crate::token_bucket::Rate;
 pub const NODES_MAX: usize = 256;
 /// Bytes that the nodes of one user may need in memory, so that the snapshot of the account stays small.
 const MEMORY_MAX: usize = 512 * 1024;
+/// Bytes that other users may need in memory at the nodes that an administrator has created at a service: more than 100,000 subscriptions.
+const ADMINISTRATOR_MEMORY_MAX: usize = 8 * 1024 * 1024;
 /// Bytes that the items of one user may need in the store.
 const STORED_MAX: usize = 16 * 1024 * 1024;
 /// Events below this size, for all receivers together, are not charged to the user who causes them.
@@ -78,19 +80,22 @@ pub(super) fn fits_others<C: NodeContainer>(
 ) -> Result<(), StanzaError> {
     let Some(all) = cx.session.nodes() else { return Ok(()) };
     let (options, creator) = (cx.env.options, node.config.creator.as_ref());
+    let is_of_administrator =
+        creator.is_some_and(|creator| options.administers(creator, cx.session.address().domain().as_str()));
+    let memory_max = if is_of_administrator { ADMINISTRATOR_MEMORY_MAX } else { MEMORY_MAX };
     let exceeds = |(memory, stored): (usize, usize), quarters: usize| {
-        memory + more_memory > MEMORY_MAX / 4 * quarters
+        memory + more_memory > memory_max / 4 * quarters
             || (more_stored > 0 && stored + more_stored > STORED_MAX / 4 * quarters)
     };
     let of_origin = || {
         let origin = options.quota_key(user);
         let elsewhere = cx.session.usage_elsewhere().and_then(|usage| usage.origins.get(origin).copied());
-        let entries = all
-            .iter()
-            .flat_map(|(_, node)| node.entries_of_others())
-            .filter(|(jid, ..)| options.quota_key(jid) == origin);
-        entries
-            .fold(elsewhere.unwrap_or_default(), |sum, (_, memory, stored)| (sum.0 + memory, sum.1 + stored))
+        let (memory, stored) = elsewhere.unwrap_or_default();
+        let items = all.iter().flat_map(|(_, node)| node.items_of_others());
+        let start = (memory + cx.session.subscribed_bytes(origin, options), stored);
+        items
+            .filter(|(jid, ..)| options.quota_key(jid) == origin)
+            .fold(start, |sum, (_, memory, stored)| (sum.0 + memory, sum.1 + stored))
     };
     let (used, is_stranger) = (used_by(cx, creator), is_stranger(cx, node, user));
     let used = (used.others_memory, used.others_stored);

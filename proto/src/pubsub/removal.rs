@@ -21,12 +21,12 @@ use crate::store::Write;
 pub(crate) fn forget<C: NodeContainer>(cx: &mut Cx<'_, '_, C>, user: &BareJid) {
     let Some(nodes) = cx.session.nodes() else { return };
     let change = |(name, node): (&str, &Node)| {
-        let subscribers = node.subscribers.keys().filter(|jid| jid.to_bare() == *user);
+        let subscribers = node.subscriptions_of(user).into_iter();
         let published = node.items.iter().filter(|item| item.by.as_ref() == Some(user));
         let mut change = Change {
             node: name.to_owned(),
             members: node.members.get(user).map(|_| (user.clone(), None)).into_iter().collect(),
-            subscribers: subscribers.map(|jid| (jid.clone(), None)).collect(),
+            subscribers: subscribers.map(|(jid, _)| (jid.clone(), None)).collect(),
             added: published.map(|item| Item { by: Some(user.to_domain()), ..item.clone() }).collect(),
             last: node.last.clone(),
             ..Change::default()

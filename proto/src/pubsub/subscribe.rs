@@ -7,7 +7,7 @@ use minidom::Element;
 use super::config::{Access, SendLast};
 use super::container::NodeContainer;
 use super::edit::save;
-use super::nodes::{Affiliation, Change, Node, Nodes, Subscription};
+use super::nodes::{Affiliation, Change, Node, Nodes, Subscription, subscription_bytes};
 use super::quota::fits_others;
 use super::requests::{name_attribute, not_found, sender};
 use super::rights::{affiliation, error, may_read, unsupported};
@@ -91,9 +91,8 @@ pub(super) fn subscribe<C: NodeContainer>(
     if node.config.refuses_subscriptions {
         return Err(unsupported("subscribe", "The owner of this node allows no subscriptions."));
     }
-    let is_same = |subscriber: &&Jid| subscriber.to_bare() == jid.to_bare();
     if !node.subscribers.contains_key(&jid)
-        && node.subscribers.keys().filter(is_same).count() >= SUBSCRIPTIONS_PER_USER_MAX
+        && node.subscriptions_of(&jid.to_bare()).len() >= SUBSCRIPTIONS_PER_USER_MAX
     {
         let text = format!(
             "You have {SUBSCRIPTIONS_PER_USER_MAX} subscriptions to this node. End one of them first."
@@ -101,7 +100,7 @@ pub(super) fn subscribe<C: NodeContainer>(
         return Err(error(Condition::PolicyViolation, "too-many-subscriptions", text));
     }
     if !node.subscribers.contains_key(&jid) {
-        fits_others(cx, node, &jid, 32 + jid.as_str().len(), 0)?;
+        fits_others(cx, node, &jid, subscription_bytes(&jid), 0)?;
     }
     let answer = iq.result(Some(&answer(state)));
     let subscribers = vec![(jid.clone(), Some(state))];
@@ -171,8 +170,8 @@ pub(super) fn own_subscriptions<C: NodeContainer>(
 ) -> Result<IqAnswer, StanzaError> {
     let user = sender(iq)?.to_bare();
     let of_node = |(name, node): (&str, &Node)| -> Vec<Element> {
-        let own = node.subscribers.iter().filter(|(jid, _)| jid.to_bare() == user);
-        own.map(|(jid, state)| element(ns::PUBSUB, name, jid, Some(*state))).collect()
+        let own = node.subscriptions_of(&user).into_iter();
+        own.map(|(jid, state)| element(ns::PUBSUB, name, jid, Some(state))).collect()
     };
     let list = el("subscriptions", ns::PUBSUB).children_of(requested_nodes(cx, request).flat_map(of_node));
     Ok(IqAnswer::Result(Some(el("pubsub", ns::PUBSUB).child(list))))

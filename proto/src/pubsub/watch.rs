@@ -63,12 +63,17 @@ pub(super) fn notice_in(stanza: &Stanza) -> Option<(String, String)> {
     Some((watch.attr("state")?.to_owned(), watch.attr("node")?.to_owned()))
 }
 
-/// The subscribers and publishers whose presence concerns a node.
-fn watched(node: &Node) -> impl Iterator<Item = &Jid> {
-    let config = &node.config;
-    let subscribers = node.subscribers.keys().take_while(|_| config.watches_subscribers());
-    let items = node.items.iter().take_while(|_| config.purges_offline);
-    subscribers.chain(items.filter_map(|item| item.by.as_deref()))
+/// The subscribers and publishers whose presence concerns a node: all, or those of one user.
+fn watched<'a>(node: &'a Node, user: Option<&BareJid>) -> Vec<&'a Jid> {
+    let mut all: Vec<_> = match user {
+        _ if !node.config.watches_subscribers() => vec![],
+        Some(user) => node.subscriptions_of(user).into_iter().map(|(jid, _)| jid).collect(),
+        None => node.subscribers.keys().collect(),
+    };
+    let items = node.items.iter().take_while(|_| node.config.purges_offline);
+    let publishers = items.filter_map(|item| item.by.as_ref());
+    all.extend(publishers.filter(|by| user.is_none_or(|user| user == *by)).map(|by| &**by));
+    all
 }
 
 /// Requests reports from one subscriber or publisher, or from all, if the options of the node need them.
@@ -80,8 +85,9 @@ pub(super) fn start<C: NodeContainer>(
     out: &mut Out<C>,
 ) {
     let Some(node) = session.node(name) else { return };
+    let all = watched(node, only.map(Jid::to_bare).as_ref()).into_iter();
     let users: BTreeSet<_> =
-        watched(node).filter(|who| only.is_none_or(|only| only == *who)).map(Jid::to_bare).collect();
+        all.filter(|who| only.is_none_or(|only| only == *who)).map(Jid::to_bare).collect();
     for user in users.iter().filter(|user| references::is_local(user, env.options) && !session.is_user(user))
     {
         out.route(notice(START, name, session.address(), user));
@@ -181,7 +187,7 @@ pub(crate) fn at_service(presence: &Stanza, out: &mut Out<impl Machine>) {
 pub(super) fn apply_report<C: NodeContainer>(cx: &mut Cx<'_, '_, C>, state: &str, name: &str, from: &Jid) {
     let (user, is_remote) = (from.to_bare(), remote::is_remote(from, cx.env));
     let node = cx.session.node(name);
-    let Some(node) = node.filter(|node| watched(node).any(|who| who.to_bare() == user)) else {
+    let Some(node) = node.filter(|node| !watched(node, Some(&user)).is_empty()) else {
         if !is_remote {
             cx.out.route(notice(STOP, name, cx.session.address(), &user));
         }
@@ -197,7 +203,8 @@ pub(super) fn apply_report<C: NodeContainer>(cx: &mut Cx<'_, '_, C>, state: &str
     // Another server does not tell whether the user has further clients.
     let is_last = from.is_bare() || is_remote;
     let has_left = |jid: &&Jid| *jid == from || (is_last && **jid == user) || jid.to_bare() == *from;
-    let ended = node.subscribers.keys().filter(has_left).filter(|_| node.config.temporary_subscriptions);
+    let own = node.subscriptions_of(&user).into_iter().map(|(jid, _)| jid);
+    let ended = own.filter(has_left).filter(|_| node.config.temporary_subscriptions);
     let ended: Vec<_> = ended.map(|jid| (jid.clone(), None)).collect();
     if is_last && node.config.purges_offline {
         purge(cx, name, &user);

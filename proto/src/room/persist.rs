@@ -13,7 +13,7 @@ use super::invite::Invitations;
 use super::kept_sessions::KeptSessions;
 use super::{Room, Subject};
 use crate::hooks::{State, States};
-use crate::machine::{Env, Out, Timestamp};
+use crate::machine::{Env, Out, Read, Timestamp};
 use crate::stanza::{Condition, Stanza, StanzaError};
 use crate::store::{Key, Page, Query, Reply, StoreError, Write, collection};
 
@@ -81,7 +81,7 @@ pub(super) struct PendingStoreRequests {
 }
 
 impl Listing {
-    /// The directory entry of a room with this configuration. Long texts are shortened, because each search reads all entries.
+    /// The directory entry of a room with this configuration. Long texts are shortened, because a search reads many entries.
     pub(super) fn of(config: &Config) -> Self {
         let short = |text: &str| text.chars().take(LISTED_CHARS_MAX).collect();
         Self {
@@ -199,7 +199,7 @@ impl Room {
     /// Asks the store before a change, and continues with the answer. Later changes wait meanwhile.
     pub(super) fn query_before_change<F>(
         &mut self,
-        query: Query,
+        query: impl Into<Read>,
         request: Stanza,
         out: &mut Out<Self>,
         then: F,

@@ -18,8 +18,6 @@ use crate::xml::{Build, el};
 
 /// A part of a map ends after this number of bytes.
 const PART_BYTES_MAX: usize = 1024 * 1024;
-/// The number of fields that one site returns for a search.
-const MATCHES_MAX: usize = 1_000;
 
 /// The collections that other sites may read. They hold no keys of users and no messages.
 const READABLE: [Collection; 14] = [
@@ -38,17 +36,6 @@ const READABLE: [Collection; 14] = [
     collection::SYNC_USERS,
     collection::ROSTER,
 ];
-
-/// A read that other sites answer.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SiteRead {
-    /// The query.
-    pub read: Read,
-    /// Selects fields whose values are JSON objects. Each pair names a member, and the beginning of one of its words in lower case.
-    /// Only other sites apply it, to send less.
-    #[serde(default)]
-    pub words: Vec<(String, String)>,
-}
 
 /// The merged answer of all sites.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -76,78 +63,33 @@ pub enum ReplyPart {
     Count(u64),
 }
 
-/// Whether a text, or one of its words, begins with `start`, which is in lower case.
-pub fn has_word(text: &str, start: &str) -> bool {
-    let text = text.to_lowercase();
-    text.starts_with(start) || text.split(' ').any(|word| word.starts_with(start))
-}
-
 /// The elements that name the sites whose part of a list is missing.
 pub fn unanswered_elements(sites: &[String]) -> impl Iterator<Item = Element> {
     sites.iter().map(|site| el("unanswered", ns::UNANSWERED).with("site", site))
 }
 
-impl From<Read> for SiteRead {
-    fn from(read: Read) -> Self {
-        Self { read, words: vec![] }
-    }
-}
-
-impl SiteRead {
+impl Read {
     /// The account that has the data. `None`: every site has a part.
     pub fn account(&self) -> Option<BareJid> {
-        match &self.read {
-            Read::Store(query) => BareJid::stored(&query.key().owner).ok().filter(|it| it.node().is_some()),
-            Read::Accounts(AccountQuery::Exists(account)) => Some(account.clone()),
-            Read::Accounts(_) => None,
+        match self {
+            Self::Store(query) => BareJid::stored(&query.key().owner).ok().filter(|it| it.node().is_some()),
+            Self::Accounts(AccountQuery::Exists(account)) => Some(account.clone()),
+            Self::Accounts(_) | Self::List(_) => None,
         }
     }
 
     /// Whether another site may ask for this.
     pub fn is_permitted(&self) -> bool {
-        match &self.read {
-            Read::Store(Query::Count(_)) | Read::Accounts(_) => true,
-            Read::Store(query) => READABLE.contains(&query.key().collection),
+        match self {
+            Self::Store(Query::Count(_)) | Self::Accounts(_) | Self::List(_) => true,
+            Self::Store(query) => READABLE.contains(&query.key().collection),
         }
-    }
-
-    /// The part of this site's reply that follows the field `after`. `None`: such a reply does not cross links.
-    pub fn part(&self, reply: Reply, after: Option<&str>) -> Option<ReplyPart> {
-        Some(match reply {
-            Reply::Document(value) => ReplyPart::Document(value.map(|value| STANDARD.encode(value))),
-            Reply::Page(entries) => {
-                ReplyPart::Page(entries.into_iter().map(|(id, value)| (id, STANDARD.encode(value))).collect())
-            }
-            Reply::Count(count) => ReplyPart::Count(count),
-            Reply::Map(fields) => {
-                let limit = if self.words.is_empty() { usize::MAX } else { MATCHES_MAX };
-                let found = fields.into_iter().filter(|(_, json)| self.selects(json)).take(limit);
-                let (mut part, mut bytes) = (vec![], 0);
-                for (name, value) in found.filter(|(name, _)| Some(name.as_str()) > after) {
-                    if bytes >= PART_BYTES_MAX {
-                        return Some(ReplyPart::Map(part, true));
-                    }
-                    bytes += name.len() + value.len();
-                    part.push((name, STANDARD.encode(value)));
-                }
-                ReplyPart::Map(part, false)
-            }
-            Reply::Done | Reply::Size(_) => return None,
-        })
-    }
-
-    fn selects(&self, json: &[u8]) -> bool {
-        self.words.is_empty()
-            || serde_json::from_slice::<serde_json::Value>(json).is_ok_and(|value| {
-                let text = |name: &str| value[name].as_str().unwrap_or_default();
-                self.words.iter().all(|(name, start)| has_word(text(name), start))
-            })
     }
 
     /// Merges the replies of two sites. A list keeps its order and its limit.
     pub fn merge(&self, own: Reply, other: Reply) -> Reply {
-        let limit = match &self.read {
-            Read::Store(Query::Names(_, range)) | Read::Accounts(AccountQuery::List(_, _, range)) => {
+        let limit = match self {
+            Self::Store(Query::Names(_, range)) | Self::Accounts(AccountQuery::List(_, _, range)) => {
                 range.limit
             }
             _ => usize::MAX,
@@ -166,6 +108,29 @@ impl SiteRead {
 }
 
 impl ReplyPart {
+    /// The part of this site's reply that follows the field `after`. `None`: such a reply does not cross links.
+    pub fn of(reply: Reply, after: Option<&str>) -> Option<Self> {
+        Some(match reply {
+            Reply::Document(value) => Self::Document(value.map(|value| STANDARD.encode(value))),
+            Reply::Page(entries) => {
+                Self::Page(entries.into_iter().map(|(id, value)| (id, STANDARD.encode(value))).collect())
+            }
+            Reply::Count(count) => Self::Count(count),
+            Reply::Map(fields) => {
+                let (mut part, mut bytes) = (vec![], 0);
+                for (name, value) in fields.into_iter().filter(|(name, _)| Some(name.as_str()) > after) {
+                    if bytes >= PART_BYTES_MAX {
+                        return Some(Self::Map(part, true));
+                    }
+                    bytes += name.len() + value.len();
+                    part.push((name, STANDARD.encode(value)));
+                }
+                Self::Map(part, false)
+            }
+            Reply::Done | Reply::Size(_) => return None,
+        })
+    }
+
     /// The reply, and whether more fields follow. `None`: a value is not base64.
     pub fn decode(self) -> Option<(Reply, bool)> {
         fn values<K>(entries: Vec<(K, String)>) -> Option<Vec<(K, Vec<u8>)>> {
@@ -190,15 +155,15 @@ impl From<Reply> for Gathered {
 
 impl<M: Machine> Out<M> {
     /// Reads a list of all sites, or the data of an account at its home. Without sites this is [`Out::query`].
-    pub fn gather<F>(&mut self, read: impl Into<SiteRead>, options: &Options, then: F)
+    pub fn gather<F>(&mut self, read: impl Into<Read>, options: &Options, then: F)
     where
         F: FnOnce(&mut M, Result<Gathered, StoreError>, &Env<'_>, &mut Self) + Send + 'static,
     {
-        let (read, then): (SiteRead, OnGathered<M>) = (read.into(), Box::new(then));
+        let (read, then): (Read, OnGathered<M>) = (read.into(), Box::new(then));
         if options.sites.is_enabled() {
             return self.effects.push(Effect::Gather(Box::new(read), then));
         }
-        self.query(read.read, |machine, reply, env, out| then(machine, reply.map(Gathered::from), env, out));
+        self.query(read, |machine, reply, env, out| then(machine, reply.map(Gathered::from), env, out));
     }
 }
 
@@ -220,36 +185,23 @@ mod tests {
     use super::*;
     use crate::store::{FieldRange, Key};
 
-    fn read(query: Query) -> SiteRead {
-        Read::Store(query).into()
-    }
-
     fn map(fields: &[(&str, &str)]) -> Reply {
         Reply::Map(fields.iter().map(|(name, value)| ((*name).into(), value.as_bytes().into())).collect())
     }
 
     #[test]
     fn a_large_map_crosses_in_parts() {
-        let (read, large) = (read(Query::Map(Key::new(collection::ROOMS, "a"))), "x".repeat(PART_BYTES_MAX));
+        let large = "x".repeat(PART_BYTES_MAX);
         let all = map(&[("a", "1"), ("b", &large), ("c", "3")]);
-        let part = |after| read.part(all.clone(), after).unwrap().decode().unwrap();
+        let part = |after| ReplyPart::of(all.clone(), after).unwrap().decode().unwrap();
         assert!(part(None) == (map(&[("a", "1"), ("b", &large)]), true));
         assert_eq!(part(Some("b")), (map(&[("c", "3")]), false));
     }
 
     #[test]
-    fn a_search_sends_only_its_matches() {
-        let words = vec![("last".to_owned(), "cap".to_owned())];
-        let search = SiteRead { words, ..read(Query::Map(Key::new(collection::DIRECTORY, "a"))) };
-        let juliet = ("juliet", r#"{"last":"of Capulet"}"#);
-        let all = map(&[("broken", "["), ("captain", r#"{"first":"Captain"}"#), juliet]);
-        assert_eq!(search.part(all, None).unwrap().decode().unwrap().0, map(&[juliet]));
-    }
-
-    #[test]
     fn a_merged_list_is_sorted_and_has_each_name_once() {
         let range = FieldRange { limit: 3, ..FieldRange::default() };
-        let list = read(Query::Names(Key::new(collection::ROOMS, "a"), range));
+        let list = Read::Store(Query::Names(Key::new(collection::ROOMS, "a"), range));
         let merged = list.merge(map(&[("b", ""), ("d", "")]), map(&[("a", ""), ("b", ""), ("c", "")]));
         assert_eq!(merged, map(&[("a", ""), ("b", ""), ("c", "")]));
     }
@@ -257,7 +209,7 @@ mod tests {
     #[test]
     fn no_site_reads_the_keys_or_the_messages_of_another() {
         for name in [collection::CREDENTIALS, collection::TOKENS, collection::ARCHIVE, collection::OFFLINE] {
-            assert!(!read(Query::Document(Key::new(name, "juliet@capulet.lit"))).is_permitted());
+            assert!(!Read::Store(Query::Document(Key::new(name, "juliet@capulet.lit"))).is_permitted());
         }
     }
 }

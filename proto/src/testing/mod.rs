@@ -20,7 +20,7 @@ use jid::{BareJid, FullJid, Jid};
 pub use self::fixtures::{enable_sites, options, stanza};
 pub use self::managed::SmCounts;
 use self::replicated::Replicated;
-pub use self::store::MemoryStore;
+pub use self::store::{MemoryStore, QueryCost};
 use crate::hooks::{Feature, Features};
 use crate::host::Host;
 use crate::machine::{

@@ -56,7 +56,7 @@ impl World {
                     self.answer(event(table, address, then, 0));
                 }
                 Effect::Gather(read, then) => {
-                    self.answer(event(table, address, then, self.store.read(read.read).map(Into::into)))
+                    self.answer(event(table, address, then, self.store.read(*read).map(Into::into)))
                 }
                 Effect::CountOnlineUsers(domain, then) => {
                     self.answer(event(table, address, then, self.online_users(&domain)))

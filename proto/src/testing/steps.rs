@@ -94,7 +94,7 @@ impl World {
                     self.continue_with(&address, then, outcome);
                 }
                 Effect::Gather(read, then) => {
-                    let gathered = self.store.read(read.read).map(Into::into);
+                    let gathered = self.store.read(*read).map(Into::into);
                     self.continue_with(&address, then, gathered);
                 }
                 Effect::CountOnlineUsers(domain, then) => {

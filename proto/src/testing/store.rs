@@ -1,9 +1,13 @@
 //! A store in memory, for tests: documents, maps and logs as they are, and failures on demand.
 
 use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
 
+use super::accounts::finish;
 use crate::accounts::stored;
-use crate::machine::Read;
+use crate::lists::ListReader;
+use crate::lists::index::{self, ListWriter};
+use crate::machine::{Read, Timestamp};
 use crate::store::{Collection, Key, Page, Query, Reply, Size, StoreError, Write};
 
 /// A store in memory.
@@ -14,6 +18,60 @@ pub struct MemoryStore {
     pub is_unavailable: bool,
     /// The number of batches that were written.
     pub batches: usize,
+    cost: Arc<Mutex<QueryCost>>,
+}
+
+/// The work of some queries.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct QueryCost {
+    /// The number of queries.
+    pub queries: usize,
+    /// The fields and entries that were returned or counted.
+    pub records: u64,
+    /// The bytes of the returned names and values.
+    pub bytes: usize,
+}
+
+impl QueryCost {
+    fn add(&mut self, reply: &Reply) {
+        let (records, bytes) = match reply {
+            Reply::Done => (0, 0),
+            Reply::Document(value) => (1, value.as_ref().map_or(0, Vec::len)),
+            Reply::Map(all) => (all.len() as u64, all.iter().map(|(name, it)| name.len() + it.len()).sum()),
+            Reply::Page(all) => (all.len() as u64, all.iter().map(|(_, value)| value.len()).sum()),
+            Reply::Count(count) => (*count, 0),
+            Reply::Size(size) => (size.entries, 0),
+        };
+        *self =
+            Self { queries: self.queries + 1, records: self.records + records, bytes: self.bytes + bytes };
+    }
+}
+
+impl ListReader for MemoryStore {
+    async fn query(&self, query: Query) -> Result<Reply, StoreError> {
+        Self::query(self, &query)
+    }
+}
+
+/// A store for the maintenance of indexes, and the time.
+struct IndexedStore<'a>(Mutex<&'a mut MemoryStore>, Timestamp);
+
+impl ListReader for IndexedStore<'_> {
+    async fn query(&self, query: Query) -> Result<Reply, StoreError> {
+        MemoryStore::query(&self.0.lock().unwrap_or_else(PoisonError::into_inner), &query)
+    }
+}
+
+impl ListWriter for IndexedStore<'_> {
+    async fn write(&self, writes: Vec<Write>) -> Result<(), StoreError> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).write(&writes).map(drop)
+    }
+
+    fn now(&self) -> Timestamp {
+        self.1
+    }
+
+    async fn pause(&self) {}
 }
 
 /// A stored document, map or log.
@@ -33,7 +91,21 @@ impl MemoryStore {
         match read {
             Read::Store(query) => self.query(&query),
             Read::Accounts(query) => self.query(&stored::query(query)),
+            Read::List(query) => finish(query.answer(self)),
         }
+    }
+
+    /// The work of the queries since the last call.
+    pub fn take_cost(&self) -> QueryCost {
+        std::mem::take(&mut self.cost.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Runs [`index::check`] for a list, as a node does in the background.
+    ///
+    /// # Errors
+    /// As [`MemoryStore::query`].
+    pub fn check_list(&mut self, list: &Key, now: Timestamp) -> Result<(), StoreError> {
+        finish(index::check(&IndexedStore(Mutex::new(self), now), list))
     }
 
     /// Answers a query.
@@ -44,7 +116,7 @@ impl MemoryStore {
         self.check_available()?;
         let key = query.key();
         let stored = self.values.get(&(key.collection, key.owner.clone()));
-        Ok(match (query, stored) {
+        let reply = match (query, stored) {
             (Query::Document(_), Some(StoredValue::Document(value))) => Reply::Document(Some(value.clone())),
             (Query::Field(_, name), Some(StoredValue::Map(fields))) => {
                 Reply::Document(fields.get(name).cloned())
@@ -53,15 +125,15 @@ impl MemoryStore {
             (Query::Map(_), Some(StoredValue::Map(fields))) => {
                 Reply::Map(fields.iter().map(|(name, value)| (name.clone(), value.clone())).collect())
             }
-            (Query::Names(_, names), Some(StoredValue::Map(fields))) => {
-                let wanted = fields.keys().filter(|name| names.contains(name)).take(names.limit);
-                Reply::Map(wanted.map(|name| (name.clone(), vec![])).collect())
-            }
+            (Query::Names(_, names), Some(StoredValue::Map(fields))) => names.select(fields, false),
+            (Query::NamesBackwards(_, names), Some(StoredValue::Map(fields))) => names.select(fields, true),
             (Query::Fields(_, names), Some(StoredValue::Map(fields))) => {
                 let wanted = names.iter().filter_map(|name| fields.get_key_value(name));
                 Reply::Map(wanted.map(|(name, value)| (name.clone(), value.clone())).collect())
             }
-            (Query::Map(_) | Query::Fields(..) | Query::Names(..), _) => Reply::Map(vec![]),
+            (Query::Map(_) | Query::Fields(..) | Query::Names(..) | Query::NamesBackwards(..), _) => {
+                Reply::Map(vec![])
+            }
             (Query::Page(_, page), Some(StoredValue::Log(entries))) => {
                 Reply::Page(read_page(entries, page, |_| true))
             }
@@ -79,7 +151,9 @@ impl MemoryStore {
             (Query::Count(_), Some(StoredValue::Map(fields))) => Reply::Count(fields.len() as u64),
             (Query::Count(_), Some(StoredValue::Log(entries))) => Reply::Count(entries.len() as u64),
             (Query::Count(_), _) => Reply::Count(0),
-        })
+        };
+        self.cost.lock().unwrap_or_else(PoisonError::into_inner).add(&reply);
+        Ok(reply)
     }
 
     /// Does all the writes, or none.
@@ -122,7 +196,7 @@ impl MemoryStore {
                 self.entries(key).remove(id);
             }
             Write::Swap(swap) => {
-                if self.query(&Query::Document(swap.key.clone()))
+                if Self::query(self, &Query::Document(swap.key.clone()))
                     == Ok(Reply::Document(swap.expected.clone()))
                 {
                     self.values.insert(key, StoredValue::Document(swap.value.clone()));

@@ -110,6 +110,17 @@ pub const GROUP_CHANGES: Collection = "group-changes";
 pub const ROOMS: Collection = "rooms";
 /// Map of a conference domain: the number of occupants of each occupied open room (bare JID), value JSON. Rooms write it.
 pub const ROOM_OCCUPANTS: Collection = "room-occupants";
+/// Map of a domain or a conference domain: the state of its search index, and the sizes of its long [`LISTS`], value JSON.
+pub const LIST_STATE: Collection = "list-state";
+/// Map of the same owner: the search index of [`DIRECTORY`] or [`ROOMS`], field = term and bare JID, value empty.
+pub const LIST_TERMS: Collection = "list-terms";
+/// Map of the same owner: the terms that each bare JID has in [`LIST_TERMS`], value JSON.
+pub const LIST_ENTRIES: Collection = "list-entries";
+/// The maps from which [`LIST_STATE`], [`LIST_TERMS`] and [`LIST_ENTRIES`] are derived.
+pub const LISTS: [Collection; 5] = [ACCOUNTS, DISABLED, DIRECTORY, ROOMS, ROOM_OCCUPANTS];
+/// The maps that grow with a domain and that requests read in pages. A store must find a page without reading all names.
+pub const PAGED: [Collection; 8] =
+    [ACCOUNTS, DISABLED, WAITING, DIRECTORY, ROOMS, PUBSUB_NODES, LIST_TERMS, LIST_ENTRIES];
 /// Document of a room: configuration, subject, JSON.
 pub const ROOM: Collection = "room";
 /// Map of a room: one field per affiliated bare JID, value JSON.
@@ -214,6 +225,9 @@ pub const ALL: &[Collection] = &[
     GROUP_CHANGES,
     ROOMS,
     ROOM_OCCUPANTS,
+    LIST_STATE,
+    LIST_TERMS,
+    LIST_ENTRIES,
     ROOM,
     AFFILIATIONS,
     MEMBERSHIPS,

@@ -5,7 +5,8 @@
 pub mod collection;
 pub mod conversation;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use muster_wire::byte_list;
@@ -71,6 +72,8 @@ pub enum Query {
     Map(Key),
     /// Names of the fields of a map, answered as [`Reply::Map`] with empty values.
     Names(Key, FieldRange),
+    /// As [`Query::Names`], in descending order. [`FieldRange::after`] refers to that order.
+    NamesBackwards(Key, FieldRange),
     /// Entries of a log.
     Page(Key, Page),
     /// Entries of a log with this tag ([`Key::tag`]), and those without one, which older versions have written. A store without an index
@@ -175,6 +178,31 @@ impl FieldRange {
     pub fn contains(&self, name: &str) -> bool {
         name.starts_with(&self.prefix) && (self.after.is_empty() || name > self.after.as_str())
     }
+
+    /// The lower bound of the names, and their upper bound, which is excluded.
+    pub fn bounds(&self, is_backwards: bool) -> (Bound<&str>, String) {
+        // No name contains U+10FFFF, so this bound sorts after all names with the prefix.
+        let (start, end) = (Bound::Included(self.prefix.as_str()), format!("{}\u{10ffff}", self.prefix));
+        match (self.after.is_empty(), is_backwards) {
+            (false, true) => (start, end.min(self.after.clone())),
+            (false, false) if self.after >= self.prefix => (Bound::Excluded(&self.after), end),
+            _ => (start, end),
+        }
+    }
+
+    /// The reply to [`Query::Names`] or [`Query::NamesBackwards`] for a map in memory.
+    pub fn select<V>(&self, map: &BTreeMap<String, V>, is_backwards: bool) -> Reply {
+        let (start, end) = self.bounds(is_backwards);
+        if matches!(start, Bound::Included(name) | Bound::Excluded(name) if name >= end.as_str()) {
+            return Reply::Map(vec![]);
+        }
+        let names = map.range::<str, _>((start, Bound::Excluded(end.as_str())));
+        let names = names.map(|(name, _)| (name.clone(), vec![]));
+        Reply::Map(match is_backwards {
+            true => names.rev().take(self.limit).collect(),
+            false => names.take(self.limit).collect(),
+        })
+    }
 }
 
 /// An answer of the store.
@@ -256,6 +284,7 @@ impl Query {
             | Self::Fields(key, _)
             | Self::Map(key)
             | Self::Names(key, _)
+            | Self::NamesBackwards(key, _)
             | Self::Page(key, _)
             | Self::Tagged(key, ..)
             | Self::Search(key, ..)

@@ -8,6 +8,7 @@ pub(super) async fn play(store: &StoreUnderTest) {
     a_document_is_what_was_put_last(store).await;
     a_swap_needs_the_expected_value(store).await;
     a_map_has_its_fields_in_order(store).await;
+    a_map_gives_pages_of_names_in_both_directions(store).await;
     a_log_gives_pages_from_both_ends(store).await;
     a_log_tells_the_size_of_each_part(store).await;
     an_archive_gives_all_messages_of_one_conversation(store).await;
@@ -79,6 +80,32 @@ async fn a_map_has_its_fields_in_order(store: &StoreUnderTest) {
     store.write([Write::RemoveField(map(owner), "b".to_owned())]).await;
     assert_eq!(store.field(owner, "b").await, None);
     assert_eq!(store.count(map(owner)).await, 3);
+}
+
+async fn a_map_gives_pages_of_names_in_both_directions(store: &StoreUnderTest) {
+    // Redis reads a long map of the second kind in another way.
+    for key in [map("names@capulet.lit"), Key::new(collection::LIST_TERMS, "names.capulet.lit")] {
+        let all = (0..1_200).map(|number| format!("m{number:04}")).chain(["a", "m", "ä"].map(str::to_owned));
+        store.write(Vec::from_iter(all.map(|name| Write::SetField(key.clone(), name, vec![])))).await;
+        for (prefix, after, forwards, backwards) in [
+            ("", "", "a m", "ä m1199"),
+            ("", "m0001", "m0002 m0003", "m0000 m"),
+            ("m", "", "m m0000", "m1199 m1198"),
+            ("m", "m", "m0000 m0001", ""),
+            ("m", "a", "m m0000", ""),
+            ("m", "z", "", "m1199 m1198"),
+            ("x", "", "", ""),
+        ] {
+            let range = FieldRange { prefix: prefix.to_owned(), after: after.to_owned(), limit: 2 };
+            let queries =
+                [Query::Names(key.clone(), range.clone()), Query::NamesBackwards(key.clone(), range)];
+            for (query, expected) in queries.into_iter().zip([forwards, backwards]) {
+                let expected = expected.split_whitespace().map(|name| (name.to_owned(), vec![])).collect();
+                assert_eq!(store.0.query(query.clone()).await, Ok(Reply::Map(expected)), "{query:?}");
+            }
+        }
+        store.write([Write::Remove(key)]).await;
+    }
 }
 
 async fn a_log_gives_pages_from_both_ends(store: &StoreUnderTest) {

@@ -91,6 +91,9 @@ statements! {
     // The value is the prefix. No UTF-8 text contains the byte 255.
     Names = "field, NULL::BIGINT, ''::BYTEA FROM fields WHERE $key AND field > _field[i]
         AND field >= _value[i] AND field < _value[i] || decode('ff', 'hex') ORDER BY field LIMIT _limit[i]";
+    NamesBackwards = "field, NULL::BIGINT, ''::BYTEA FROM fields WHERE $key
+        AND field < coalesce(nullif(_field[i], ''::BYTEA), decode('ff', 'hex'))
+        AND field >= _value[i] AND field < _value[i] || decode('ff', 'hex') ORDER BY field DESC LIMIT _limit[i]";
     NewestTagged = tagged!("DESC");
     OldestTagged = tagged!("ASC");
     SizeOfNewest = size!("DESC");
@@ -130,11 +133,11 @@ fn add_calls<'a>(request: usize, query: &'a Query, calls: &mut Vec<Call<'a>>) {
             return calls.extend(names.iter().map(|field| Call { field, ..call(Sql::Field) }));
         }
         Query::Map(_) => call(Sql::Map),
-        Query::Names(_, names) => Call {
+        Query::Names(_, names) | Query::NamesBackwards(_, names) => Call {
             field: &names.after,
             value: names.prefix.as_bytes(),
             limit: signed(names.limit),
-            ..call(Sql::Names)
+            ..call(if matches!(query, Query::Names(..)) { Sql::Names } else { Sql::NamesBackwards })
         },
         Query::Count(_) => call(Sql::Count),
         Query::Page(_, page) | Query::Search(_, page, _) => paged(page, Sql::Newest, Sql::Oldest),
@@ -164,7 +167,7 @@ pub(super) fn reply(query: &Query, rows: &[Row]) -> Result<Reply, StoreError> {
     let entry = |row: &Row| (number(row), row.get(3));
     Ok(match query {
         Query::Document(_) | Query::Field(..) => Reply::Document(rows.first().map(|row| row.get(3))),
-        Query::Map(_) | Query::Fields(..) | Query::Names(..) => {
+        Query::Map(_) | Query::Fields(..) | Query::Names(..) | Query::NamesBackwards(..) => {
             let field = |row: &Row| String::from_utf8(row.get(1)).map(|name| (name, row.get(3)));
             let fields: Result<_, _> = rows.iter().map(field).collect();
             Reply::Map(fields.map_err(|_| StoreError::Failed("the name of a field is not UTF-8".to_owned()))?)

@@ -2,11 +2,12 @@
 //!
 //! Every key contains its slot as hash tag, for example `m:{1234}:roster:juliet@capulet.lit`. So all keys of a slot lie
 //! on one server of a Redis Cluster. The member of a log is the entry's id in eight bytes and its value; its score is
-//! the id.
+//! the id. A hash has no order, so a map in [`collection::PAGED`] also has its names in a sorted set.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::ops::Bound;
 
-use muster_store::{FieldRange, Key, Page, Query, Reply, Size, StoreError, Write};
+use muster_store::{FieldRange, Key, Page, Query, Reply, Size, StoreError, Write, collection};
 use redis::{Cmd, Value, cmd};
 
 use super::super::remote::{Request, RequestBody};
@@ -18,6 +19,12 @@ use super::script::{self, ScriptKind, ScriptReference};
 /// The key of a record.
 fn redis_key(prefix: &str, key: &Key) -> String {
     format!("{prefix}:{{{}}}:{}:{}", slots::slot(key), key.collection, key.owner)
+}
+
+/// The key of the sorted names of a map, if it has them. The scans of all versions skip keys with `mark`.
+fn names_key(prefix: &str, key: &Key) -> Option<String> {
+    let is_paged = collection::PAGED.contains(&key.collection);
+    is_paged.then(|| format!("{prefix}:{{{}}}:mark:names:{}:{}", slots::slot(key), key.collection, key.owner))
 }
 
 /// The commands of a request, in order.
@@ -65,8 +72,13 @@ fn of_query(query: &Query, prefix: &str, by: ScriptReference) -> Vec<Cmd> {
             vec![fields_of]
         }
         Query::Map(key) => vec![on("HGETALL", key)],
-        // A hash has no order, so all names are read.
-        Query::Names(key, _) => vec![on("HKEYS", key)],
+        Query::Names(key, range) | Query::NamesBackwards(key, range) => {
+            let Some(sorted) = names_key(prefix, key) else { return vec![on("HKEYS", key)] };
+            let mut names = script::call(ScriptKind::Names, by);
+            names.arg(3).arg(redis_key(prefix, key)).arg(&sorted).arg(format!("{sorted}\ncursor"));
+            names.arg(&name_range(range, matches!(query, Query::NamesBackwards(..))));
+            vec![names]
+        }
         // Tags and words have no index, because Redis would have to keep it in memory.
         Query::Page(key, page) | Query::Tagged(key, page, _) | Query::Search(key, page, _) => {
             let (command, first, last, limit) = range(page);
@@ -82,6 +94,18 @@ fn of_query(query: &Query, prefix: &str, by: ScriptReference) -> Vec<Cmd> {
         }
         // The key may be a map or a log. The command for the other type answers WRONGTYPE, which counts as zero.
         Query::Count(key) => vec![on("HLEN", key), on("ZCARD", key)],
+    }
+}
+
+/// The command that reads a page of sorted names, its bounds, and the number of names.
+fn name_range(range: &FieldRange, is_backwards: bool) -> [String; 4] {
+    let (start, end) = range.bounds(is_backwards);
+    let low =
+        if let Bound::Excluded(after) = start { format!("({after}") } else { format!("[{}", range.prefix) };
+    let (high, limit) = (format!("({end}"), i64::try_from(range.limit).unwrap_or(-1).to_string());
+    match is_backwards {
+        true => ["ZREVRANGEBYLEX".to_owned(), high, low, limit],
+        false => ["ZRANGEBYLEX".to_owned(), low, high, limit],
     }
 }
 
@@ -112,13 +136,20 @@ pub(super) fn write(batch: &Batch, batch_id: Option<BatchId>, prefix: &str, by: 
         keys.push(format!("{prefix}:{{{slot}}}:mark:{:016x}", batch_id.writer));
     }
     for write in &batch.writes {
-        let key = redis_key(prefix, write.key());
-        of_write(write, |command, parts| {
-            keys.push(key.clone());
+        let mut add = |key: &str, command: &str, parts: &[&[u8]]| {
+            keys.push(key.to_owned());
             arguments.push(command.as_bytes().to_vec());
             arguments.push(parts.len().to_string().into_bytes());
             arguments.extend(parts.iter().map(|part| part.to_vec()));
-        });
+        };
+        let key = redis_key(prefix, write.key());
+        of_write(write, |command, parts| add(&key, command, parts));
+        match (names_key(prefix, write.key()), write) {
+            (Some(names), Write::SetField(_, name, _)) => add(&names, "ZADD", &[b"0", name.as_bytes()]),
+            (Some(names), Write::RemoveField(_, name)) => add(&names, "ZREM", &[name.as_bytes()]),
+            (Some(names), Write::Remove(_)) => add(&names, "UNLINK", &[]),
+            _ => {}
+        }
     }
     let mut call = script::call(ScriptKind::Batch, by);
     call.arg(keys.len()).arg(keys).arg(arguments);
@@ -158,7 +189,8 @@ pub(super) fn reply(query: &Query, values: Vec<Value>) -> Result<Reply, StoreErr
         Query::Document(_) | Query::Field(..) => optional(next()?).map(Reply::Document),
         Query::Fields(_, names) => values_of(names, next()?).map(Reply::Map),
         Query::Map(_) => fields(next()?).map(Reply::Map),
-        Query::Names(_, names) => self::names(next()?, names).map(Reply::Map),
+        Query::Names(_, names) => self::names(next()?).map(|found| names.select(&found, false)),
+        Query::NamesBackwards(_, names) => self::names(next()?).map(|found| names.select(&found, true)),
         Query::Page(_, page) | Query::Tagged(_, page, _) | Query::Search(_, page, _) => {
             entries(next()?, page.newest).map(Reply::Page)
         }
@@ -204,18 +236,10 @@ fn fields(value: Value) -> Result<Vec<(String, Vec<u8>)>, StoreError> {
     Ok(fields)
 }
 
-fn names(value: Value, wanted: &FieldRange) -> Result<Vec<(String, Vec<u8>)>, StoreError> {
+fn names(value: Value) -> Result<BTreeMap<String, ()>, StoreError> {
     let Value::Array(found) = value else { return Err(errors::store_error(&value)) };
-    let mut names = Vec::new();
-    for name in found {
-        let name = String::from_utf8(bytes(name)?).map_err(|_| errors::unexpected())?;
-        if wanted.contains(&name) {
-            names.push((name, vec![]));
-        }
-    }
-    names.sort_unstable();
-    names.truncate(wanted.limit);
-    Ok(names)
+    let name = |name| Ok((String::from_utf8(bytes(name)?).map_err(|_| errors::unexpected())?, ()));
+    found.into_iter().map(name).collect()
 }
 
 fn entries(value: Value, newest: bool) -> Result<Vec<(u64, Vec<u8>)>, StoreError> {

@@ -81,7 +81,7 @@ pub(crate) async fn scan(config: &Config, visit: Visitor<'_>) -> Result<ControlF
     Ok(ControlFlow::Continue(()))
 }
 
-/// The collection and the owner in a key. `None`: the key has the view, the lease, an epoch or a batch id.
+/// The collection and the owner in a key. `None`: the key has the view, the lease, an epoch, a batch id or sorted names.
 fn names<'a>(key: &'a str, start: &str) -> Option<(&'a str, &'a str)> {
     let (_, rest) = key.strip_prefix(start)?.split_once("}:")?;
     rest.split_once(':').filter(|(collection, _)| *collection != "mark")

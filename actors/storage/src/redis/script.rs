@@ -1,5 +1,5 @@
-//! The scripts that Redis executes atomically: a fenced batch, the compare-and-set of the register, its lease key, and the size of a
-//! part of a log.
+//! The scripts that Redis executes atomically: a fenced batch, the compare-and-set of the register, its lease key, the size of a
+//! part of a log, and a page of the names of a map.
 
 use std::sync::LazyLock;
 
@@ -63,6 +63,29 @@ local first, last = found[2], found[#found]
 if tonumber(first) > tonumber(last) then first, last = last, first end
 return {#found / 2, bytes, string.format('%.0f', first), string.format('%.0f', last)}";
 
+/// A page of the names of the hash `KEYS[1]`, from the sorted set `KEYS[2]`. `ARGV` has the command that reads the page and its
+/// arguments. Returns all names if the hash is small or the set is incomplete.
+///
+/// Older versions write only the hash. So each call copies some names to the set, from the cursor in `KEYS[3]`. A set with a removed
+/// name is built again. Failed writes are ignored, because a server without free memory must still answer.
+const NAMES: &str = "
+local size = redis.call('HLEN', KEYS[1])
+local function is_complete() return redis.call('ZCARD', KEYS[2]) == size end
+if size > 1000 then
+  local cursor = redis.call('GET', KEYS[3]) or '0'
+  local step = redis.call('HSCAN', KEYS[1], cursor, 'COUNT', is_complete() and 100 or 20000)
+  for at = 1, #step[2], 2 do redis.pcall('ZADD', KEYS[2], 0, step[2][at]) end
+  redis.pcall('SET', KEYS[3], step[1], 'EX', 86400)
+end
+local has_removed = redis.call('ZCARD', KEYS[2]) > size
+if size > 1000 and is_complete() then
+  local page = redis.call(ARGV[1], KEYS[2], ARGV[2], ARGV[3], 'LIMIT', 0, ARGV[4])
+  for _, name in ipairs(page) do has_removed = has_removed or redis.call('HEXISTS', KEYS[1], name) == 0 end
+  if not has_removed then return page end
+end
+if has_removed then redis.pcall('UNLINK', KEYS[2], KEYS[3]) end
+return redis.call('HKEYS', KEYS[1])";
+
 /// How a script is referenced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ScriptReference {
@@ -83,6 +106,8 @@ pub(super) enum ScriptKind {
     Claim,
     /// The size of a page.
     Size,
+    /// A page of names.
+    Names,
 }
 
 /// A call of a script, without its keys and arguments.
@@ -91,11 +116,13 @@ pub(super) fn call(which: ScriptKind, by: ScriptReference) -> Cmd {
     static SWAP_SCRIPT: LazyLock<Script> = LazyLock::new(|| Script::new(SWAP));
     static CLAIM_SCRIPT: LazyLock<Script> = LazyLock::new(|| Script::new(CLAIM));
     static SIZE_SCRIPT: LazyLock<Script> = LazyLock::new(|| Script::new(SIZE));
+    static NAMES_SCRIPT: LazyLock<Script> = LazyLock::new(|| Script::new(NAMES));
     let (script, text) = match which {
         ScriptKind::Batch => (&BATCH_SCRIPT, BATCH),
         ScriptKind::Swap => (&SWAP_SCRIPT, SWAP),
         ScriptKind::Claim => (&CLAIM_SCRIPT, CLAIM),
         ScriptKind::Size => (&SIZE_SCRIPT, SIZE),
+        ScriptKind::Names => (&NAMES_SCRIPT, NAMES),
     };
     let mut call = cmd(if by == ScriptReference::Hash { "EVALSHA" } else { "EVAL" });
     call.arg(if by == ScriptReference::Hash { script.get_hash() } else { text });

@@ -1,6 +1,7 @@
 //! The SQL of each query and each write.
 
 use std::collections::BTreeSet;
+use std::ops::Bound;
 use std::time::Duration;
 
 use muster_cluster::clock;
@@ -31,7 +32,8 @@ pub(super) fn query(connection: &Connection, query: &Query) -> rusqlite::Result<
             .query_map(params![key.owner, key.collection], |row| Ok((row.get(0)?, row.get(1)?)))?
             .collect::<rusqlite::Result<_>>()
             .map(Reply::Map),
-        Query::Names(key, names) => self::names(connection, key, names).map(Reply::Map),
+        Query::Names(key, names) => self::names(connection, key, names, false).map(Reply::Map),
+        Query::NamesBackwards(key, names) => self::names(connection, key, names, true).map(Reply::Map),
         Query::Page(key, page) => read_page(connection, key, page).map(Reply::Page),
         Query::Tagged(key, page, tag) => {
             let sql = if page.newest { NEWEST_TAGGED } else { OLDEST_TAGGED };
@@ -66,16 +68,24 @@ fn fields(
     Ok(found)
 }
 
-fn names(connection: &Connection, key: &Key, names: &FieldRange) -> rusqlite::Result<Vec<(String, Vec<u8>)>> {
-    // No name contains U+10FFFF, so this bound sorts after all names with the prefix.
-    let end = format!("{}\u{10ffff}", names.prefix);
+/// SQLite seeks to only one bound on each side. With two lower bounds it would read all names between them.
+const NAMES: &str = "SELECT field FROM fields
+    WHERE owner = ?1 AND collection = ?2 AND field >= ?3 AND field < ?4 AND field <> ?5 ORDER BY field LIMIT ?6";
+const NAMES_BACKWARDS: &str = "SELECT field FROM fields
+    WHERE owner = ?1 AND collection = ?2 AND field >= ?3 AND field < ?4 AND field <> ?5 ORDER BY field DESC LIMIT ?6";
+
+fn names(
+    connection: &Connection,
+    key: &Key,
+    names: &FieldRange,
+    is_backwards: bool,
+) -> rusqlite::Result<Vec<(String, Vec<u8>)>> {
+    let (start, end) = names.bounds(is_backwards);
+    let start = if let Bound::Excluded(after) = start { after } else { &names.prefix };
     let limit = i64::try_from(names.limit).unwrap_or(i64::MAX);
     connection
-        .prepare_cached(
-            "SELECT field FROM fields WHERE owner = ?1 AND collection = ?2 AND field > ?3 AND field >= ?4 AND field < ?5
-             ORDER BY field LIMIT ?6",
-        )?
-        .query_map(params![key.owner, key.collection, names.after, names.prefix, end, limit], |row| {
+        .prepare_cached(if is_backwards { NAMES_BACKWARDS } else { NAMES })?
+        .query_map(params![key.owner, key.collection, start, end, names.after, limit], |row| {
             Ok((row.get(0)?, vec![]))
         })?
         .collect()
@@ -336,4 +346,36 @@ pub(super) fn claim(
     let sql = "INSERT OR REPLACE INTO register (key, epoch, view) VALUES ('lease', ?1, ?2)";
     run(connection, sql, params![until, &holder[..]])?;
     Ok(true)
+}
+
+#[cfg(test)]
+mod tests {
+    use rusqlite::StatementStatus;
+
+    use super::*;
+
+    #[test]
+    fn a_page_of_names_takes_the_same_steps_in_a_larger_map() {
+        let steps = |size: usize| {
+            let directory = tempfile::tempdir().unwrap();
+            let config = crate::Config { path: directory.path().join("muster.db"), ..Default::default() };
+            let (connection, key) = (super::super::schema::open(&config).unwrap(), Key::new("test-map", "x"));
+            connection.execute_batch("BEGIN").unwrap();
+            for name in
+                (0..size).flat_map(|number| ["a", "m", "z"].map(|start| format!("{start}{number:04}")))
+            {
+                apply(&connection, &Write::SetField(key.clone(), name, vec![])).unwrap();
+            }
+            for (prefix, after) in [("m", ""), ("", "m0010"), ("m", "m0010")] {
+                let range = FieldRange { prefix: prefix.into(), after: after.into(), limit: 5 };
+                for is_backwards in [false, true] {
+                    assert_eq!(names(&connection, &key, &range, is_backwards).unwrap().len(), 5);
+                }
+            }
+            [NAMES, NAMES_BACKWARDS]
+                .map(|sql| connection.prepare_cached(sql).unwrap().get_status(StatementStatus::VmStep))
+        };
+        assert!(steps(20).iter().all(|steps| *steps > 0));
+        assert_eq!(steps(20), steps(2_000));
+    }
 }

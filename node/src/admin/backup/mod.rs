@@ -24,9 +24,17 @@ pub(crate) use secret::Outcome as SecretOutcome;
 
 use crate::runtime::acme;
 
-/// The collections that describe running processes. A backup has all others, also those that this version does not know.
-const OF_PROCESSES: [Collection; 4] =
-    [collection::LOCK, collection::CRASHES, collection::JOIN_TOKENS, collection::ROOM_OCCUPANTS];
+/// The collections that describe running processes, or that nodes derive from others. A backup has all others, also those that this
+/// version does not know.
+const OF_PROCESSES: [Collection; 7] = [
+    collection::LOCK,
+    collection::CRASHES,
+    collection::JOIN_TOKENS,
+    collection::ROOM_OCCUPANTS,
+    collection::LIST_STATE,
+    collection::LIST_TERMS,
+    collection::LIST_ENTRIES,
+];
 
 /// The number of collections in one backup.
 const COLLECTIONS_MAX: usize = 256;

@@ -104,7 +104,10 @@ async fn every_collection_is_restored_except_those_of_processes() {
     let (before, after) = (old.records().await, new.records().await);
     let missing: BTreeSet<_> = before.difference(&after).map(|(name, _)| name.as_str()).collect();
     // docs/backup.md tells operators what a backup leaves out.
-    assert_eq!(Vec::from_iter(missing), ["crashes", "join-tokens", "lock", "room-occupants"]);
+    assert_eq!(
+        Vec::from_iter(missing),
+        ["crashes", "join-tokens", "list-entries", "list-state", "list-terms", "lock", "room-occupants"]
+    );
     assert!(after.difference(&before).all(|(_, record)| record.contains("muster restore")));
     assert_eq!(std::fs::read(new.file()).unwrap(), b"rose");
     assert_eq!(setup::auth_secret(&new.config).unwrap(), SECRET);

@@ -7,8 +7,10 @@ use muster_features::server::upload::domain_quota;
 use muster_proto::accounts::{AccountQuery, Selection};
 use muster_proto::authorization::{Scope, Target};
 use muster_proto::domains::DomainState;
+use muster_proto::lists::ListQuery;
+use muster_proto::machine::Read;
 use muster_proto::options::Domain;
-use muster_proto::store::{Key, Query as Ask, Reply, collection};
+use muster_proto::store::{Key, Reply, collection};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use utoipa::{IntoParams, ToSchema};
@@ -167,8 +169,8 @@ async fn details(caller: &Caller, shared: &Shared, name: &str) -> Result<DomainD
     let count = |reply| if let Reply::Count(count) = reply { Some(count) } else { None };
     let accounts =
         system.providers().read(AccountQuery::Count(name.to_owned(), Selection::All).into()).await?;
-    let rooms =
-        system.storage().query(Ask::Count(Key::new(collection::ROOMS, domain.conference.as_str()))).await?;
+    let rooms = ListQuery::Count(Key::new(collection::ROOMS, domain.conference.as_str()), None);
+    let rooms = system.providers().read(Read::List(rooms)).await?;
     let uploads = system.storage().query(domain_quota::query(name)).await?;
     let upload = options.upload.as_ref().filter(|_| domain_quota::is_counted(&domain));
     let upload_bytes = upload.map(|upload| domain_quota::used_bytes(&uploads, upload, muster_actors::now()));

@@ -3,26 +3,24 @@
 
 mod occupants;
 
-use std::collections::BTreeMap;
-
 use minidom::Element;
 use muster_proto::form::{Field, Form, FormKind, invalid_value};
 use muster_proto::handler;
 use muster_proto::hooks::{AddressKind, Cx, Feature, Hooks, IqAnswer, Responder, Spec};
-use muster_proto::machine::{Env, Out, Read, store_error};
+use muster_proto::lists::{Entry, Filter, Matches, RoomFilter, Search};
+use muster_proto::machine::store_error;
 use muster_proto::ns;
 use muster_proto::room::Listing;
 use muster_proto::site::reads::{Gathered, unanswered_elements};
 use muster_proto::stanza::{Condition, ErrorType, IqType, Stanza, StanzaError};
-use muster_proto::store::{Key, Query, Reply, collection};
 use muster_proto::xml::{Build, el};
 
 /// The maximum number of rooms on one page.
 const PAGE_MAX: usize = 1_000;
 /// The approximate maximum size of one page, in bytes.
 const PAGE_BYTES_MAX: usize = 128 * 1024;
-/// Rooms in the directory that are read for one point of `limits.work_per_minute_max`.
-const ROOMS_PER_POINT: usize = 20;
+/// Records of the directory and its index that are read for one point of `limits.work_per_minute_max`.
+const RECORDS_PER_POINT: usize = 20;
 /// The cost of a search before the directory is read, in the same points.
 const SEARCH_POINTS: u64 = 50;
 /// Characters of a name or description in a list.
@@ -67,6 +65,10 @@ impl Feature for ChannelSearch {
 }
 
 impl PublicRoom {
+    fn of((sort_key, Entry { address, json, occupants }): (String, Entry)) -> Self {
+        Self { address, listing: Listing::from_json(&json), occupants, sort_key }
+    }
+
     fn bytes(&self) -> usize {
         let Listing { name, description, .. } = &self.listing;
         2 * self.address.len() + name.len() + description.len() + 100
@@ -105,73 +107,58 @@ impl Page {
     }
 }
 
-/// The `<set/>` element that describes a page (XEP-0059).
-fn result_set((start, page): (usize, &[PublicRoom]), all: usize) -> Element {
+/// The `<set/>` element that describes a page (XEP-0059). `all` is the number of all matches. A long list has none, and no index of the
+/// page, because both would need all its rooms (§2.2).
+fn result_set((start, page): (usize, &[PublicRoom]), all: Option<usize>) -> Element {
     let ends = [("first", page.first()), ("last", page.last())];
     let end = |(name, room): (&'static str, Option<&PublicRoom>)| {
-        let end = el(name, ns::RSM).text_of(&room?.sort_key);
-        Some(if name == "first" { end.with("index", start.to_string()) } else { end })
+        let index = all.filter(|_| name == "first").map(|_| start.to_string());
+        Some(el(name, ns::RSM).text_of(&room?.sort_key).with_some("index", index))
     };
     el("set", ns::RSM)
         .children_of(ends.into_iter().filter_map(end))
-        .child(el("count", ns::RSM).text_of(all.to_string()))
+        .children_of(all.map(|all| el("count", ns::RSM).text_of(all.to_string())))
 }
 
-/// Reads the directory, and the numbers of occupants if `counts`. `write` builds the response from the public rooms.
+/// Searches at all sites, and charges the requester. `write` builds the response from the rooms of the page, its `<set/>`, and whether
+/// the page has all matches.
 fn answer<M: Responder>(
     cx: &mut Cx<'_, '_, M>,
     iq: &Stanza,
-    counts: bool,
-    write: impl FnOnce(Vec<PublicRoom>) -> Element + Send + 'static,
+    filter: Filter,
+    page: Page,
+    write: impl FnOnce(&[PublicRoom], Element, bool) -> Element + Send + 'static,
 ) -> IqAnswer {
-    let service = iq.to.as_ref().map(|to| to.domain().as_str()).unwrap_or_default();
-    let (directory, numbers) = (Key::new(collection::ROOMS, service), occupants::key(service));
-    let with_numbers = move |iq: Stanza, numbers: Fields, env: &Env<'_>, out: &mut Out<M>| {
-        read(directory, iq, env, out, move |iq, rooms, unanswered, env, out| {
-            let room = |(address, json): (String, Vec<u8>)| PublicRoom {
-                listing: Listing::from_json(&json),
-                occupants: numbers.get(&address).map_or(0, |json| occupants::read(json, env.now)),
-                sort_key: address.clone(),
-                address,
-            };
-            let public = rooms.into_iter().map(room).filter(|room| room.listing.public);
-            out.route(iq.result(Some(&write(public.collect()).children_of(unanswered_elements(unanswered)))));
-        });
+    let search = Search {
+        owner: iq.to.as_ref().map(|to| to.domain().to_string()).unwrap_or_default(),
+        filter,
+        after: page.before.clone().or_else(|| page.after.clone()).unwrap_or_default(),
+        is_backwards: page.before.is_some(),
+        // One more room shows that the list continues.
+        limit: page.max + 1,
     };
-    match counts {
-        true => read(numbers, iq.clone(), cx.env, cx.out, |iq, numbers, _, env, out| {
-            with_numbers(iq, numbers, env, out)
-        }),
-        false => with_numbers(iq.clone(), Fields::new(), cx.env, cx.out),
-    }
+    let iq = iq.clone();
+    cx.out.gather(search.clone(), cx.env.options, move |responder, gathered, env, out| {
+        let Gathered { reply, unanswered } = match gathered {
+            Ok(gathered) => gathered,
+            Err(error) => return out.refuse(&iq, store_error(&error)),
+        };
+        let Matches { entries, is_whole, is_cut, records } = search.matches(reply);
+        if let Some((session, _)) = responder.account_mut(out) {
+            session.charge_work((records / RECORDS_PER_POINT) as u64, env);
+        }
+        let rooms = Vec::from_iter(entries.into_iter().map(PublicRoom::of));
+        let (start, found) = page.slice(&rooms);
+        // An empty page would say that the list has ended.
+        if is_cut && found.is_empty() && page.max > 0 {
+            let error = Condition::BadRequest.text("Each of these terms is too frequent. Add a rarer word.");
+            return out.refuse(&iq, error.detail("invalid-search-terms", ns::CHANNEL_SEARCH_ERROR));
+        }
+        let set = result_set((start, found), is_whole.then_some(rooms.len()));
+        let result = write(found, set, found.len() == rooms.len() && !is_cut);
+        out.route(iq.result(Some(&result.children_of(unanswered_elements(&unanswered)))));
+    });
     IqAnswer::Deferred
-}
-
-/// The fields of a stored map, by the address of the room.
-type Fields = BTreeMap<String, Vec<u8>>;
-
-/// Reads a map of all sites for a request, and charges the requester. `then` also gets the sites that have not answered.
-fn read<M: Responder>(
-    key: Key,
-    iq: Stanza,
-    env: &Env<'_>,
-    out: &mut Out<M>,
-    then: impl FnOnce(Stanza, Fields, &[String], &Env<'_>, &mut Out<M>) + Send + 'static,
-) {
-    out.gather(
-        Read::Store(Query::Map(key)),
-        env.options,
-        move |responder, gathered, env, out| match gathered {
-            Ok(Gathered { reply: Reply::Map(rooms), unanswered }) => {
-                if let Some((session, _)) = responder.account_mut(out) {
-                    session.charge_work((rooms.len() / ROOMS_PER_POINT) as u64, env);
-                }
-                then(iq, rooms.into_iter().collect(), &unanswered, env, out);
-            }
-            Ok(_) => out.refuse(&iq, Condition::InternalServerError),
-            Err(error) => out.refuse(&iq, store_error(&error)),
-        },
-    );
 }
 
 /// Lists the rooms for disco#items. A client that requests no page gets the first one.
@@ -179,13 +166,12 @@ pub fn list(cx: &mut Cx<'_, '_, impl Responder>, iq: &Stanza) -> Result<IqAnswer
     let query = iq.child("query", ns::DISCO_ITEMS);
     let asked = query.as_ref().and_then(|query| query.get_child("set", ns::RSM));
     let (page, is_paged) = (Page::parse(asked)?, asked.is_some());
-    Ok(answer(cx, iq, false, move |rooms| {
-        let (start, found) = page.slice(&rooms);
+    Ok(answer(cx, iq, Filter::PublicRooms, page, move |found, set, is_all| {
         let item = |room: &PublicRoom| {
             let name = Some(shortened(&room.listing.name)).filter(|name| !name.is_empty());
             el("item", ns::DISCO_ITEMS).with("jid", &room.address).with_some("name", name)
         };
-        let set = (is_paged || found.len() < rooms.len()).then(|| result_set((start, found), rooms.len()));
+        let set = (is_paged || !is_all).then_some(set);
         el("query", ns::DISCO_ITEMS).children_of(found.iter().map(item)).children_of(set)
     }))
 }
@@ -233,42 +219,23 @@ fn search(cx: &mut Cx<'_, '_, impl Responder>, iq: &Stanza) -> Result<IqAnswer, 
         _ => {}
     }
     let flag = |name| asked.boolean(name).map(|flag| flag.unwrap_or(true));
-    let (name, description) = (flag("sinname")?, flag("sindescription")?);
-    let address = flag("sinaddress")? && flag("sinaddr")?;
+    let places = [flag("sinname")?, flag("sindescription")?, flag("sinaddress")? && flag("sinaddr")?];
     let min_users =
         asked.value("min_users").map(str::trim).filter(|min_users| !min_users.is_empty()).unwrap_or("0");
-    let min_users: usize = min_users.parse().map_err(|_| invalid_value("min_users", min_users))?;
+    let occupants_min = min_users.parse().map_err(|_| invalid_value("min_users", min_users))?;
     let by_occupants = asked.value("key") == Some(ORDERS[1].0);
     let types = asked.values("types");
-    let has_rooms = types.is_empty() || types.iter().any(|kind| kind == "xep-0045");
+    let result = |found: &[PublicRoom], set: Element, _: bool| {
+        el("result", ns::CHANNEL_SEARCH).children_of(found.iter().map(item)).child(set)
+    };
+    if !types.is_empty() && types.iter().all(|kind| kind != "xep-0045") {
+        return Ok(IqAnswer::Result(Some(result(&[], result_set((0, &[]), Some(0)), true))));
+    }
     if let Some((session, _)) = cx.session.account_mut(cx.out) {
         session.charge_work(SEARCH_POINTS, cx.env);
     }
-    Ok(answer(cx, iq, true, move |mut rooms| {
-        rooms.retain(|room| {
-            let texts = [
-                (name, &room.listing.name),
-                (description, &room.listing.description),
-                (address, &room.address),
-            ];
-            let texts = texts
-                .map(|(is_searched, text)| if is_searched { text.to_lowercase() } else { String::new() });
-            has_rooms
-                && room.occupants >= min_users
-                && words.iter().all(|word| texts.iter().any(|text| text.contains(word)))
-        });
-        if by_occupants {
-            // The largest room comes first.
-            for room in &mut rooms {
-                room.sort_key = format!("{:016x} {}", !(room.occupants as u64), room.address);
-            }
-            rooms.sort_unstable_by(|one, other| one.sort_key.cmp(&other.sort_key));
-        }
-        let page = page.slice(&rooms);
-        el("result", ns::CHANNEL_SEARCH)
-            .children_of(page.1.iter().map(item))
-            .child(result_set(page, rooms.len()))
-    }))
+    let filter = RoomFilter { words, places, occupants_min, by_occupants, now: cx.env.now };
+    Ok(answer(cx, iq, Filter::Rooms(filter), page, result))
 }
 
 /// A room as XEP-0433 §7.2 describes it.
@@ -291,6 +258,8 @@ fn item(room: &PublicRoom) -> Element {
 
 #[cfg(test)]
 mod tests {
+    use muster_proto::store::{Key, collection};
+
     use super::*;
     use crate::testing::World;
 

@@ -9,13 +9,14 @@ use minidom::Element;
 use muster_proto::accounts::{AccountQuery, Selection};
 use muster_proto::form::Form;
 use muster_proto::hooks::{AddressKind, Cx, Feature, Hooks, IqAnswer, Responder, Spec};
+use muster_proto::lists::{self, Filter, Matches, has_word};
 use muster_proto::machine::{Env, Out, Read, store_error};
 use muster_proto::ns;
 use muster_proto::options::Options;
 use muster_proto::session::Session;
-use muster_proto::site::reads::{Gathered, SiteRead, has_word, unanswered_elements};
+use muster_proto::site::reads::{Gathered, unanswered_elements};
 use muster_proto::stanza::{Condition, ErrorType, IqType, Kind, Stanza, StanzaError};
-use muster_proto::store::{FieldRange, Key, Query, Reply, Write, collection};
+use muster_proto::store::{FieldRange, Key, Reply, Write, collection};
 use muster_proto::xml::{Build, el};
 use serde::{Deserialize, Serialize};
 
@@ -23,14 +24,18 @@ use crate::is_own;
 
 /// The maximum number of users in one result.
 const RESULTS_MAX: usize = 100;
-/// Entries of the directory that are read for one point of `limits.work_per_minute_max`.
-const ENTRIES_PER_POINT: usize = 20;
+/// Records of the directory and its index that are read for one point of `limits.work_per_minute_max`.
+const RECORDS_PER_POINT: usize = 20;
 /// Points for the check of one candidate.
 const CHECK_POINTS: u64 = 2;
 /// With sites, so many candidates are asked at once, because each answer can take a round trip.
 const CHECKS_AT_ONCE: usize = 25;
 /// Longest entry, in characters.
 const CHARS_MAX: usize = 100;
+
+/// The text for a search that has reached its limit of candidates.
+const TOO_FREQUENT: &str =
+    "Each of these words is too frequent to find all users. Add letters, or fill in another field.";
 
 /// XEP-0055.
 pub struct UserSearch;
@@ -133,19 +138,24 @@ fn handle_search(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaErr
     let prefix = text("nick").filter(|_| wanted.len() == 1);
     let (iq, has_form) = (iq.clone(), form.is_some());
     let words = wanted.iter().map(|(name, text)| ((*name).to_owned(), text.clone())).collect();
-    let read = SiteRead { read: Query::Map(directory(&domain.name)).into(), words };
-    cx.out.gather(read, cx.env.options, move |session, gathered, env, out| match gathered {
-        Ok(Gathered { reply: Reply::Map(all), unanswered }) => {
-            let read = (all.len() / ENTRIES_PER_POINT) as u64;
-            let candidates = candidates(all, &wanted);
-            session.charge_work(read + candidates.len() as u64 * CHECK_POINTS, env);
-            let checks = if env.options.sites.is_enabled() { CHECKS_AT_ONCE } else { 1 };
-            let (candidates, found) = (candidates.into_iter(), vec![]);
-            let search = Search { iq, has_form, wanted, prefix, candidates, found, unanswered, checks };
+    let (owner, filter) = (domain.name.clone(), Filter::Users(words));
+    let read = lists::Search { owner, filter, after: String::new(), is_backwards: false, limit: RESULTS_MAX };
+    cx.out.gather(read.clone(), cx.env.options, move |session, gathered, env, out| match gathered {
+        Ok(Gathered { reply, unanswered }) => {
+            let Matches { entries, is_cut, records, .. } = read.matches(reply);
+            let candidates = entries.iter().filter_map(|(_, entry)| BareJid::new(&entry.address).ok());
+            let candidates = Vec::from_iter(candidates.take(RESULTS_MAX)).into_iter();
+            let points = (records / RECORDS_PER_POINT) as u64 + candidates.len() as u64 * CHECK_POINTS;
+            session.charge_work(points, env);
+            if is_cut && candidates.len() == 0 {
+                return out.refuse(&iq, Condition::NotAcceptable.text(TOO_FREQUENT));
+            }
+            let (checks, found) = (if env.options.sites.is_enabled() { CHECKS_AT_ONCE } else { 1 }, vec![]);
+            let search =
+                Search { iq, has_form, wanted, prefix, candidates, found, unanswered, is_cut, checks };
             let search = Arc::new(Mutex::new(Some(search)));
             (0..checks).for_each(|_| check_next(search.clone(), session, env, out));
         }
-        Ok(_) => out.refuse(&iq, Condition::InternalServerError),
         Err(error) => out.refuse(&iq, store_error(&error)),
     });
     Ok(IqAnswer::Deferred)
@@ -167,6 +177,8 @@ struct Search {
     found: Vec<(String, Entry)>,
     /// The sites whose users can be missing.
     unanswered: Vec<String>,
+    /// The directory has more candidates than a search reads.
+    is_cut: bool,
     /// The number of sequences of [`check_next`] that have not ended.
     checks: usize,
 }
@@ -248,7 +260,10 @@ impl Search {
     fn answer(mut self, out: &mut Out<Session>) {
         self.unanswered.sort();
         self.unanswered.dedup();
-        let result = result(&self.found, self.has_form).children_of(unanswered_elements(&self.unanswered));
+        let note = self.is_cut.then(|| el("instructions", ns::SEARCH).text_of(TOO_FREQUENT));
+        let result = result(&self.found, self.has_form)
+            .children_of(note)
+            .children_of(unanswered_elements(&self.unanswered));
         out.route(self.iq.result(Some(&result)));
     }
 }
@@ -262,14 +277,6 @@ fn with_names(mut found: Vec<(String, Entry)>, named: Reply, disabled: Reply) ->
         }
     }
     found
-}
-
-/// The accounts whose entries in the directory match.
-fn candidates(all: Vec<(String, Vec<u8>)>, wanted: &[(&str, String)]) -> Vec<BareJid> {
-    let matches =
-        |json: &[u8]| serde_json::from_slice::<Entry>(json).is_ok_and(|entry| entry.matches(wanted));
-    let matching = all.into_iter().filter(|(_, json)| matches(json));
-    matching.filter_map(|(account, _)| BareJid::new(&account).ok()).take(RESULTS_MAX).collect()
 }
 
 fn instructions() -> Element {

@@ -4,6 +4,7 @@ mod accounts;
 mod export;
 mod golden;
 mod groups;
+mod growth;
 mod host;
 mod list;
 mod retention;

@@ -2,6 +2,7 @@
 
 mod cluster;
 pub(crate) mod fixture;
+mod names;
 mod outages;
 mod sentinel;
 mod tls;

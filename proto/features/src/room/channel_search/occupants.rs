@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use muster_proto::hooks::{Hooks, RoomCx, RoomEvent, RoomHookPoint, State};
+use muster_proto::lists::Occupants;
 use muster_proto::machine::Timestamp;
 use muster_proto::store::{Key, QueueState, Write, collection};
 use muster_proto::token_bucket::{Rate, TokenBucket};
@@ -14,13 +15,6 @@ const DELAY_MS: u64 = 5_000;
 /// A stored number expires after this time, because a room can be lost with its nodes. A room writes it again after half of the
 /// time.
 const VALID_MS: u64 = 3_600_000;
-
-/// The stored number of one room.
-#[derive(Default, Serialize, Deserialize)]
-struct Count {
-    occupants: usize,
-    until: Timestamp,
-}
 
 /// The rate limit and the time of the next write of a room.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,17 +44,6 @@ pub(super) fn register(hooks: &mut Hooks) {
     }
 }
 
-/// The numbers of all rooms of a conference domain.
-pub(super) fn key(service: &str) -> Key {
-    Key::new(collection::ROOM_OCCUPANTS, service)
-}
-
-/// Reads a stored number.
-pub(super) fn read(json: &[u8], now: Timestamp) -> usize {
-    let count: Count = serde_json::from_slice(json).unwrap_or_default();
-    if count.until > now { count.occupants } else { 0 }
-}
-
 fn write(RoomCx { room, env, out }: &mut RoomCx<'_, '_>, event: &RoomEvent<'_>) {
     let old = room.features.get::<Schedule>().copied().unwrap_or_default();
     let waiting = old.next.filter(|next| *next > env.now);
@@ -69,7 +52,8 @@ fn write(RoomCx { room, env, out }: &mut RoomCx<'_, '_>, event: &RoomEvent<'_>) 
     if matches!(event, RoomEvent::Timer) && waiting == old.next || occupants == 0 && old.next.is_none() {
         return;
     }
-    let (key, field) = (key(room.address.domain().as_str()), room.address.to_string());
+    let key = Key::new(collection::ROOM_OCCUPANTS, room.address.domain().as_str());
+    let field = room.address.to_string();
     if occupants == 0 {
         out.persist(vec![Write::RemoveField(key, field)]);
         // A room that became persistent has stored the schedule with its other state.
@@ -79,8 +63,8 @@ fn write(RoomCx { room, env, out }: &mut RoomCx<'_, '_>, event: &RoomEvent<'_>) 
     let mut new = old;
     // Users must not wait for an unavailable store when they enter.
     if env.queue == QueueState::Normal && new.writes.take(1, &WRITES, Duration::from_millis(env.now.0)) {
-        let json =
-            serde_json::to_vec(&Count { occupants, until: after(VALID_MS) }).expect("numbers are plain data");
+        let json = serde_json::to_vec(&Occupants { occupants, until: after(VALID_MS) })
+            .expect("numbers are plain data");
         out.persist(vec![Write::SetField(key, field, json)]);
         new.next = Some(after(VALID_MS / 2));
     } else {

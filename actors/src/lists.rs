@@ -1,0 +1,149 @@
+//! The task that maintains the indexes and counts of long lists. [`muster_proto::lists`] has the rules.
+
+use std::cell::RefCell;
+use std::collections::{HashMap, HashSet};
+use std::time::Duration;
+
+use futures_util::future::join;
+use muster_proto::lists::ListReader;
+use muster_proto::lists::index::{self, ListWriter};
+use muster_proto::machine::Timestamp;
+use muster_proto::store::{Key, Query, Reply, StoreError, Write};
+use tokio::time::{Instant, sleep};
+
+use crate::accounts::AccountProviders;
+use crate::storage::Batch;
+use crate::system::System;
+
+/// The time in which writes are collected for one update.
+const UPDATE_INTERVAL: Duration = Duration::from_millis(500);
+/// The owner of a domain's name checks its lists after this time, and after each change of the view.
+const CHECK_INTERVAL: Duration = Duration::from_secs(3_600);
+/// The pause after a check that has failed.
+const RETRY_DELAY: Duration = Duration::from_secs(10);
+/// The pause between two pages of a check.
+const PAGE_PAUSE: Duration = Duration::from_millis(10);
+/// A list is counted again after one second for this many fields. So the load on the store is the same for each length.
+const FIELDS_PER_SECOND: u64 = 20_000;
+
+/// The lists that need a check.
+type DueLists = RefCell<HashSet<Key>>;
+
+impl ListReader for AccountProviders {
+    fn query(&self, query: Query) -> impl Future<Output = Result<Reply, StoreError>> + Send {
+        self.storage().query(query)
+    }
+}
+
+impl ListWriter for AccountProviders {
+    async fn write(&self, writes: Vec<Write>) -> Result<(), StoreError> {
+        self.storage().write(Batch::unfenced(writes)).await
+    }
+
+    fn now(&self) -> Timestamp {
+        crate::now()
+    }
+
+    async fn pause(&self) {
+        sleep(PAGE_PAUSE).await;
+    }
+}
+
+impl System {
+    /// Maintains the indexes and counts of long lists. Never ends.
+    pub async fn maintain_lists(self) {
+        let (due, mut schedule) = (DueLists::default(), CountSchedule::default());
+        let follow_writes = async {
+            loop {
+                sleep(UPDATE_INTERVAL).await;
+                apply_writes(self.providers(), &due, &mut schedule).await;
+            }
+        };
+        join(follow_writes, self.check_lists(&due)).await;
+    }
+
+    async fn check_lists(&self, due: &DueLists) {
+        let (mut epoch, mut next) = (0, Instant::now());
+        loop {
+            sleep(UPDATE_INTERVAL).await;
+            if self.is_ready().is_err() {
+                continue;
+            }
+            if std::mem::replace(&mut epoch, self.epoch()) != epoch || next <= Instant::now() {
+                next = Instant::now() + CHECK_INTERVAL;
+                for domain in self.options().domains.iter().filter(|it| self.owns_name(&it.name)) {
+                    due.borrow_mut().extend(index::lists_of(&domain.name, &domain.conference));
+                }
+            }
+            for list in due.take() {
+                if let Err(error) = index::check(&**self.providers(), &list).await {
+                    tracing::debug!(%error, "the check of a list will be repeated");
+                    due.borrow_mut().insert(list);
+                    sleep(RETRY_DELAY).await;
+                }
+            }
+        }
+    }
+}
+
+/// The times at which a node counts the lists that it writes.
+#[derive(Default)]
+struct CountSchedule {
+    /// The lists that have changed since their last count.
+    changed: HashSet<Key>,
+    /// The end of the pause after each recent count.
+    pauses: HashMap<Key, Instant>,
+}
+
+/// Applies the recent writes of this node to the indexes and counts.
+async fn apply_writes(store: &AccountProviders, due: &DueLists, schedule: &mut CountSchedule) {
+    let CountSchedule { changed, pauses } = schedule;
+    for (map, addresses) in store.storage().take_list_changes() {
+        let list = index::list_of(&map);
+        let is_updated = match addresses {
+            Some(addresses) => index::update(store, &list, addresses).await.is_ok(),
+            None => false,
+        };
+        changed.extend((list == map).then_some(map));
+        due.borrow_mut().extend((!is_updated).then_some(list));
+    }
+    pauses.retain(|_, end| *end > Instant::now());
+    let ready: Vec<_> = changed.extract_if(|list| !pauses.contains_key(list)).collect();
+    for list in ready {
+        match index::recount(store, &list).await {
+            Ok(recount) if !recount.lacks_index => {
+                pauses.insert(
+                    list,
+                    Instant::now() + Duration::from_secs(1 + recount.count / FIELDS_PER_SECOND),
+                );
+            }
+            _ => due.borrow_mut().extend([list]),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_proto::store::collection;
+
+    use super::*;
+    use crate::storage::{self, Config, Kind};
+
+    #[tokio::test]
+    async fn a_node_follows_its_own_writes() {
+        let storage = storage::open(&Config { kind: Kind::Memory, ..Config::default() }).await.unwrap();
+        let (store, due) = (AccountProviders::of_store(storage), DueLists::default());
+        let list = Key::new(collection::DIRECTORY, "x");
+        let user = |number| Write::SetField(list.clone(), format!("u{number}@x"), br#"{"nick":"n"}"#.into());
+        let terms = async || store.query(Query::Count(Key::new(collection::LIST_TERMS, "x"))).await;
+        let follow = async || apply_writes(&store, &due, &mut CountSchedule::default()).await;
+
+        store.write((0..1_001).map(user).collect()).await.unwrap();
+        follow().await;
+        assert_eq!(due.take(), [list.clone()].into(), "the list has become long");
+        index::check(&*store, &list).await.unwrap();
+        store.write(vec![user(1_001)]).await.unwrap();
+        follow().await;
+        assert_eq!((terms().await, due.take().len()), (Ok(Reply::Count(1_002)), 0));
+    }
+}

@@ -1,0 +1,118 @@
+//! Notes the writes to the lists of domains ([`collection::LISTS`]), so that a node can update their indexes.
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use async_trait::async_trait;
+use muster_cluster::ViewRegister;
+use muster_store::{Key, Query, QueueState, Reply, Write, collection};
+
+use super::{Batch, Pending, Storage};
+
+/// The number of names that are noted for one list.
+const NAMES_MAX: usize = 50_000;
+
+/// The names of the written fields of each list. `None`: there were too many.
+pub type ListChanges = HashMap<Key, Option<BTreeSet<String>>>;
+
+/// A store that implements [`Storage::take_list_changes`].
+pub(super) struct WatchedLists<S> {
+    store: S,
+    changes: Arc<Mutex<ListChanges>>,
+}
+
+impl<S> WatchedLists<S> {
+    pub(super) fn new(store: S) -> Self {
+        Self { store, changes: Arc::default() }
+    }
+}
+
+fn list_field(write: &Write) -> Option<(Key, String)> {
+    let (Write::SetField(key, name, _) | Write::RemoveField(key, name)) = write else { return None };
+    collection::LISTS.contains(&key.collection).then(|| (key.clone(), name.clone()))
+}
+
+fn note(changes: &mut ListChanges, fields: Vec<(Key, String)>) {
+    for (key, name) in fields {
+        let names = changes.entry(key).or_insert_with(|| Some(BTreeSet::new()));
+        names.take_if(|names| {
+            names.insert(name);
+            names.len() > NAMES_MAX
+        });
+    }
+}
+
+#[async_trait]
+impl<S: Storage> Storage for WatchedLists<S> {
+    fn query(&self, query: Query) -> Pending<Reply> {
+        self.store.query(query)
+    }
+
+    fn query_all(&self, queries: Vec<Query>) -> Pending<Vec<Reply>> {
+        self.store.query_all(queries)
+    }
+
+    fn write(&self, batch: Batch) -> Pending<()> {
+        let fields: Vec<_> = batch.writes.iter().filter_map(list_field).collect();
+        if fields.is_empty() {
+            return self.store.write(batch);
+        }
+        let (changes, (answer, pending)) = (self.changes.clone(), Pending::channel());
+        // A write that has failed can still have taken effect.
+        self.store.write(batch).then(move |written| {
+            note(&mut changes.lock().unwrap_or_else(PoisonError::into_inner), fields);
+            answer.send(written);
+        });
+        pending
+    }
+
+    fn register(&self) -> Arc<dyn ViewRegister> {
+        self.store.register()
+    }
+
+    fn is_reachable(&self) -> bool {
+        self.store.is_reachable()
+    }
+
+    fn waiting(&self) -> usize {
+        self.store.waiting()
+    }
+
+    fn queue_state(&self) -> QueueState {
+        self.store.queue_state()
+    }
+
+    fn take_list_changes(&self) -> ListChanges {
+        std::mem::take(&mut self.changes.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    async fn close(&self) {
+        self.store.close().await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Memory, contract};
+
+    #[test]
+    fn only_fields_of_lists_are_noted_and_their_number_is_limited() {
+        let (store, rooms) = (WatchedLists::new(Memory::default()), Key::new(collection::ROOMS, "x"));
+        let write = |writes| contract::run(async { store.write(Batch::unfenced(writes)).await.unwrap() });
+        write(vec![
+            Write::SetField(rooms.clone(), "a".into(), vec![]),
+            Write::RemoveField(rooms.clone(), "b".into()),
+            Write::SetField(Key::new(collection::ROSTER, "x"), "c".into(), vec![]),
+        ]);
+        assert_eq!(
+            store.take_list_changes(),
+            [(rooms.clone(), Some(["a".into(), "b".into()].into()))].into()
+        );
+        assert!(store.take_list_changes().is_empty());
+        write(
+            (0..NAMES_MAX + 2).map(|number| Write::RemoveField(rooms.clone(), number.to_string())).collect(),
+        );
+        assert_eq!(store.take_list_changes(), [(rooms.clone(), None)].into());
+    }
+}

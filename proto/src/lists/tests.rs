@@ -1,0 +1,206 @@
+//! Indexes against the lists from which they are derived, and searches with and without them.
+
+use std::sync::Mutex;
+
+use super::index::{self, ListWriter};
+use super::*;
+use crate::machine::{Read, Timestamp};
+use crate::room::Listing;
+use crate::store::Write;
+use crate::testing::MemoryStore;
+use crate::testing::accounts::finish;
+
+const NOW: Timestamp = Timestamp(1_000);
+
+fn rooms() -> Key {
+    Key::new(collection::ROOMS, "c")
+}
+
+fn room(address: &str, name: &str, public: bool) -> Write {
+    let listing = Listing { name: name.to_owned(), public, ..Listing::default() };
+    Write::SetField(rooms(), address.to_owned(), listing.to_json())
+}
+
+/// A store with rooms of which every fifth is hidden, every third is occupied, and every hundredth has a rare name.
+fn store_with(numbers: impl Iterator<Item = usize>) -> MemoryStore {
+    let mut store = MemoryStore::default();
+    for number in numbers {
+        let address = format!("r{number:05}@c");
+        let name = if number % 100 == 1 { "Rare-Books 图书馆 hall" } else { "Great hall" };
+        store.persist(&[room(&address, name, number % 5 != 0)]);
+        if number % 3 == 0 {
+            let json = serde_json::to_vec(&Occupants { occupants: 1 + number % 70, until: Timestamp(2_000) });
+            store.persist(&[Write::SetField(
+                Key::new(collection::ROOM_OCCUPANTS, "c"),
+                address,
+                json.unwrap(),
+            )]);
+        }
+    }
+    store
+}
+
+fn indexed(mut store: MemoryStore) -> MemoryStore {
+    store.check_list(&rooms(), NOW).unwrap();
+    store
+}
+
+fn search(words: &str, occupants_min: usize, by_occupants: bool) -> Search {
+    let words = words.split_whitespace().map(str::to_owned).collect();
+    let filter = RoomFilter { words, places: [true; 3], occupants_min, by_occupants, now: NOW };
+    Search {
+        owner: "c".into(),
+        filter: Filter::Rooms(filter),
+        after: String::new(),
+        is_backwards: false,
+        limit: 400,
+    }
+}
+
+fn at_sites(sites: &[&MemoryStore], search: &Search) -> Matches {
+    let read = Read::from(search.clone());
+    let replies = sites.iter().map(|store| store.read(read.clone()).unwrap());
+    search.matches(replies.reduce(|all, one| read.merge(all, one)).unwrap())
+}
+
+/// All matches in ascending order, read page by page.
+fn all_pages(sites: &[&MemoryStore], mut search: Search) -> Vec<(String, Entry)> {
+    let mut all = vec![];
+    loop {
+        let Matches { mut entries, is_whole, .. } = at_sites(sites, &search);
+        assert!(!is_whole);
+        if search.is_backwards {
+            entries.reverse();
+        }
+        entries.truncate(search.limit);
+        let Some((last, _)) = entries.last() else { break };
+        search.after = last.clone();
+        all.extend(entries);
+    }
+    if search.is_backwards {
+        all.reverse();
+    }
+    all
+}
+
+#[test]
+fn the_pages_of_an_index_have_the_matches_of_the_whole_list() {
+    let whole = store_with(0..6_400);
+    let long = indexed(whole.clone());
+    let all = Search { filter: Filter::PublicRooms, ..search("", 0, false) };
+    for search in [
+        all,
+        search("rare boo", 0, false),
+        search("书馆", 0, true),
+        search("r00101@c", 0, false),
+        search("hall", 60, false),
+        search("hall", 1, true),
+        search("", 60, true),
+        search("", 0, true),
+    ] {
+        let expected = at_sites(&[&whole], &search);
+        assert!(expected.is_whole && !expected.entries.is_empty(), "{search:?}");
+        for is_backwards in [false, true] {
+            let search = Search { is_backwards, ..search.clone() };
+            assert!(all_pages(&[&long], search.clone()) == expected.entries, "{search:?}");
+        }
+    }
+}
+
+#[test]
+fn a_page_ends_where_one_site_has_reached_its_limit() {
+    let (mut long, mut short) = (MemoryStore::default(), MemoryStore::default());
+    for number in 0..10_100 {
+        let name = if number % 2 == 0 { "even" } else { "odd" };
+        long.persist(&[room(&format!("r{number:05}@c"), name, true)]);
+    }
+    long.persist(&[room("r04000@c", "even odd", true), room("r06000@c", "even odd", true)]);
+    short.persist(&[room("z@c", "even odd", true)]);
+    let (long, mut search) = (indexed(long), search("even odd", 0, false));
+    let mut page = || {
+        let Matches { entries, is_cut, .. } = at_sites(&[&long, &short], &search);
+        search.after = entries[0].0.clone();
+        (Vec::from_iter(entries.into_iter().map(|(key, _)| key)).join(" "), is_cut)
+    };
+    assert_eq!(page(), ("r04000@c".into(), true));
+    assert_eq!(page(), ("r06000@c".into(), true));
+    assert_eq!(page(), ("z@c".into(), false));
+}
+
+fn index_of(store: &MemoryStore) -> Vec<Write> {
+    let parts = [collection::LIST_TERMS, collection::LIST_ENTRIES];
+    store.writes().into_iter().filter(|write| parts.contains(&write.key().collection)).collect()
+}
+
+#[test]
+fn a_check_finds_the_changes_that_no_node_has_applied() {
+    assert_eq!(indexed(store_with(0..1_000)).writes(), store_with(0..1_000).writes(), "a short list");
+    let changes = [
+        room("a@c", "New", true),
+        room("r00001@c", "Rare", false),
+        room("r00002@c", "Renamed", true),
+        Write::RemoveField(rooms(), "r01099@c".into()),
+    ];
+    let (mut old, mut new) = (indexed(store_with(0..1_100)), store_with(0..1_100));
+    old.persist(&changes);
+    new.persist(&changes);
+    let shown = at_sites(&[&old], &search("rare", 0, false)).entries;
+    assert_eq!(shown[0].0, "r00101@c", "an outdated index shows no hidden room");
+    let mut old = indexed(old);
+    assert!(index_of(&old) == index_of(&indexed(new)));
+    let batches = old.batches;
+    old.check_list(&rooms(), NOW).unwrap();
+    assert_eq!(old.batches, batches, "an unchanged list causes no write");
+}
+
+/// A store in which another node changes and indexes a room just before the first write.
+struct Overtaken(Mutex<(MemoryStore, Option<Write>)>);
+
+impl ListReader for Overtaken {
+    async fn query(&self, query: Query) -> Result<Reply, StoreError> {
+        MemoryStore::query(&self.0.lock().unwrap().0, &query)
+    }
+}
+
+impl ListWriter for Overtaken {
+    async fn write(&self, writes: Vec<Write>) -> Result<(), StoreError> {
+        let (store, change) = &mut *self.0.lock().unwrap();
+        if let Some(change) = change.take() {
+            store.persist(&[change]);
+            store.check_list(&rooms(), NOW)?;
+        }
+        store.write(&writes).map(drop)
+    }
+
+    fn now(&self) -> Timestamp {
+        NOW
+    }
+
+    async fn pause(&self) {}
+}
+
+#[test]
+fn an_update_that_another_node_overtakes_leaves_a_correct_index() {
+    let (mut store, mut expected) = (indexed(store_with(0..1_100)), store_with(0..1_100));
+    store.persist(&[room("r00002@c", "Small hall", true)]);
+    let newer = room("r00002@c", "Great house", true);
+    expected.persist(std::slice::from_ref(&newer));
+    let store = Overtaken(Mutex::new((store, Some(newer))));
+    finish(index::update(&store, &rooms(), ["r00002@c".to_owned()].into())).unwrap();
+    assert!(index_of(&store.0.lock().unwrap().0) == index_of(&indexed(expected)));
+}
+
+#[test]
+fn a_stored_count_is_used_only_far_from_the_quota() {
+    let (mut store, list) = (MemoryStore::default(), Key::new(collection::ACCOUNTS, "x"));
+    let account = |number: u64| Write::SetField(list.clone(), number.to_string(), vec![]);
+    store.persist(&Vec::from_iter((0..10_001).map(account)));
+    store.check_list(&list, NOW).unwrap();
+    store.persist(&[account(10_001)]);
+    for (quota, count) in [(None, 10_001), (Some(30_000), 10_001), (Some(20_001), 10_002)] {
+        assert_eq!(store.read(Read::List(ListQuery::Count(list.clone(), quota))), Ok(Reply::Count(count)));
+    }
+    store.persist(&[Write::Remove(list.clone())]);
+    store.check_list(&list, NOW).unwrap();
+    assert_eq!(store.writes(), []);
+}
