@@ -6,6 +6,7 @@ use jid::BareJid;
 
 use super::{Client, Event, Socket, World};
 use crate::machine::{Machine, Resumption, SocketId, Timestamp, ToSocket};
+use crate::pubsub::PubsubNode;
 use crate::session::{self, SmEvent};
 
 /// The counters of a client.
@@ -143,6 +144,13 @@ impl World {
             self.run_event(if is_room { Event::RoomTimer(address) } else { Event::SessionTimer(address) });
         }
         self.now = until;
+        // The timers of nodes only release memory, so their order does not matter.
+        let nodes = self.pubsub_nodes.iter();
+        let due = nodes.filter(|(_, node)| node.machine().next_timer().is_some_and(|alarm| alarm <= until));
+        for address in Vec::from_iter(due.map(|(address, _)| address.clone())) {
+            self.service_step(|world| &mut world.pubsub_nodes, &address, Box::new(PubsubNode::on_timer));
+            self.run();
+        }
     }
 }
 
