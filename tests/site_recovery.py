@@ -9,9 +9,10 @@ import glob
 import os
 import secrets
 import shutil
+import time
 from pathlib import Path
 
-from site_nodes import DOMAIN, HANG_SECONDS, Client, Node, free_port, linked, refusal, run, run_test, spawn, until
+from site_nodes import DOMAIN, HANG_SECONDS, PASSWORD, Client, Node, free_port, linked, refusal, run, run_test, spawn, until
 
 POSTGRES = Path(max(glob.glob('/usr/lib/postgresql/*/bin')))
 # PostgreSQL does not run as root.
@@ -51,6 +52,7 @@ def expect_stop(node):
         assert node.process.wait(HANG_SECONDS) == 64
         assert 'was recovered elsewhere' in Path(f'{node.name}.log').read_text().splitlines()[-1]
         print(f'{node.name} stops {attempt}')
+    assert 'this store is outdated' in refusal(lambda: node.muster('site', 'recover'))
 
 
 def talk(verona, mantua, word):
@@ -68,6 +70,8 @@ def set_up(database):
         Path(name).touch(0o600)
         Path(name).write_text(secrets.token_hex(32))
     verona, mantua = Node('verona', secret='verona.secret'), Node('mantua', database.storage)
+    # `muster init` names its administrator in this table.
+    mantua.file.write_text(mantua.file.read_text().replace('admins = ', '[admin]\nadmins = '))
     verona.start()
     mantua.start()
     verona.add_user('romeo')
@@ -121,7 +125,13 @@ def recover_from_standby(verona, old, database, standby):
 
 def recover_from_backup(old, mantua):
     old.muster('backup', 'verona.backup')
+    old.add_user('paris')
+    until('mantua knows paris', lambda: mantua.site('verona')['accounts'] == 2)
+    assert 'belongs to the site verona' in refusal(lambda: mantua.muster('user', 'add', f'paris@{DOMAIN}', stdin=PASSWORD + '\n'))
     old.kill()
+    # A generation counts whole seconds.
+    killed_at = int(time.time())
+    until('the next second begins', lambda: int(time.time()) > killed_at)
     new = Node('verona-new')
     assert 'muster site recover' in new.muster('restore', 'verona.backup')
     new.muster('site', 'recover', '--address', new.address)
@@ -130,7 +140,10 @@ def recover_from_backup(old, mantua):
     expect_stop(old)
     talk(new, mantua, 'third')
     mantua.add_user('tybalt')
+    # The backup lacks this account, so its name is released.
+    mantua.add_user('paris')
     print(new.muster('site', 'status'))
+    assert 'recovered: verona' in old.muster('site', 'recover', '--force')
 
 
 def main():

@@ -101,11 +101,18 @@ fn any_site_administers_all_sites() {
     let cookie = pages_work_at_another_site(verona, mantua);
     a_removed_domain_is_erased_at_each_site(verona, mantua);
 
+    add(mantua, "mantua-peter@capulet.lit", None);
     sites.cut(0, 1);
     sites.wait_for_link(0, 1, "down");
     sites.wait_for_link(1, 0, "down");
     let refusal = call(verona, &format!("GET accounts/{ROMEO}"), Value::Null, 503);
     assert!(refusal["error"].as_str().unwrap().contains("mantua"), "{refusal}");
+    let home = get(verona, &format!("sites/moves/{ROMEO}"));
+    assert!(home["home"] == "mantua" && home["problem"].is_string(), "{home}");
+    call(mantua, "DELETE accounts/mantua-peter@capulet.lit", Value::Null, 200);
+    let peter = json!({ "jid": "mantua-peter@capulet.lit", "password": PASSWORD });
+    let refusal = call(mantua, "POST accounts", peter.clone(), 503);
+    assert!(refusal["error"].as_str().unwrap().contains("verona"), "{refusal}");
     call(mantua, "DELETE groups/capulet.lit/house", Value::Null, 503);
     assert_eq!(get(mantua, "groups/capulet.lit/house")["members"], 2);
     let page = get(mantua, "accounts");
@@ -115,6 +122,7 @@ fn any_site_administers_all_sites() {
     call(verona, "POST messages", json!({ "to": "mantua-nobody@capulet.lit", "body": "Wait" }), 503);
     sites.heal(0, 1);
     poll_until("the message arrives", || get(mantua, &format!("accounts/{ROMEO}")), |it| it["waiting"] == 2);
+    poll_until("the name is usable", || mantua.api("POST", "accounts", &peter), |(status, _)| *status == 201);
 }
 
 /// Romeo's home is Mantua, and he uses the pages of Verona. Returns the cookie of his session of the dashboard.

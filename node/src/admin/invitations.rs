@@ -62,7 +62,7 @@ pub(crate) async fn create(
     for (jid, must_exist) in [(name.as_ref(), false), (request.from.is_some().then_some(&owner), true)] {
         let Some(jid) = jid else { continue };
         match (options.foreign_home(jid).is_some() || providers.exists(jid).await?.is_some(), must_exist) {
-            (true, false) => return Err(UserError::Exists(jid.clone())),
+            (true, false) => return Err(UserError::taken(options, jid.clone())),
             (false, true) => return Err(UserError::Unknown(jid.clone())),
             _ => {}
         }
@@ -76,7 +76,7 @@ pub(crate) async fn create(
     }
     if let Some(name) = &name {
         host.claim_name(name).await.map_err(|error| match error {
-            AccountError::Elsewhere(_) => UserError::Exists(name.clone()),
+            AccountError::Elsewhere(_) => UserError::taken(options, name.clone()),
             error => UserError::Unavailable(name.clone(), error),
         })?;
     }

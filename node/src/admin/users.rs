@@ -11,6 +11,7 @@ use jid::BareJid;
 use muster_actors::{AccountHost, System};
 use muster_proto::accounts::records;
 use muster_proto::accounts::{self, AccountEnvironment, AccountError, Operation};
+use muster_proto::options::Options;
 use muster_proto::sasl::{self, Credentials, Hash};
 use muster_proto::store::StoreError;
 use tokio::sync::Semaphore;
@@ -59,6 +60,12 @@ pub enum UserError {
     /// The account exists already.
     #[error("{0} exists already; `muster user password` changes its password")]
     Exists(BareJid),
+    /// The name has its home at the named site. The registry does not tell whether an account uses it.
+    #[error(
+        "the name {0} belongs to the site {1}: the account exists, or that site has not released the name yet. \
+         Until the release, only `muster user add --site {1}` can use it again"
+    )]
+    Elsewhere(BareJid, String),
     /// The account does not exist.
     #[error("{0} does not exist")]
     Unknown(BareJid),
@@ -85,6 +92,16 @@ pub enum UserError {
     /// The store has failed.
     #[error(transparent)]
     Store(#[from] StoreError),
+}
+
+impl UserError {
+    /// The error for a name that an account or another site has.
+    pub(crate) fn taken(options: &Options, jid: BareJid) -> Self {
+        match options.foreign_home(&jid).zip(options.sites.table()) {
+            Some((home, table)) => Self::Elsewhere(jid, table.name(home).to_owned()),
+            None => Self::Exists(jid),
+        }
+    }
 }
 
 /// The accounts of all domains.
@@ -121,7 +138,7 @@ impl Users {
     pub async fn add(&self, jid: &str, password: &str) -> Result<BareJid, UserError> {
         let jid = self.account(jid)?;
         if self.exists(&jid).await? {
-            return Err(UserError::Exists(jid));
+            return Err(UserError::taken(self.host.options(), jid));
         }
         let credentials = self.derive(&jid, password).await?;
         self.run(jid, Operation::Create(credentials)).await
@@ -231,7 +248,9 @@ impl Users {
     async fn run(&self, jid: BareJid, operation: Operation) -> Result<BareJid, UserError> {
         match operation.run(&self.host, &jid).await {
             Ok(()) => Ok(jid),
-            Err(AccountError::Exists | AccountError::Elsewhere(_)) => Err(UserError::Exists(jid)),
+            Err(AccountError::Exists | AccountError::Elsewhere(_)) => {
+                Err(UserError::taken(self.host.options(), jid))
+            }
             Err(AccountError::Unknown) => Err(UserError::Unknown(jid)),
             Err(AccountError::ReadOnly) => Err(UserError::ReadOnly(jid)),
             Err(AccountError::Domain(why)) => Err(UserError::Quota(jid, why)),

@@ -35,7 +35,7 @@ pub use self::lock::with_lock;
 pub use self::provider::{AccountQuery, Capabilities, Change, Selection};
 pub use self::quota::within_quota;
 pub use self::removal::{
-    forget_lost, forget_removed, is_being_forgotten, is_recorded as is_being_removed, removed_at,
+    forget_lost, forget_removed, is_being_forgotten, is_recorded as is_being_removed, remove_lost, removed_at,
 };
 pub use self::retirement::retired_address;
 use crate::groups::{self, GroupId};

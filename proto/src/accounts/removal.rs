@@ -32,6 +32,10 @@ fn removals_key(domain: &str) -> Key {
     Key::new(collection::REMOVALS, domain)
 }
 
+fn record_write(address: &BareJid) -> Write {
+    Write::SetField(removals_key(address.domain().as_str()), address.to_string(), vec![])
+}
+
 fn tombstone(address: &BareJid) -> Key {
     Key::new(collection::TOMBSTONE, URL_SAFE_NO_PAD.encode(Hash::Sha256.digest(address.as_str().as_bytes())))
 }
@@ -77,8 +81,7 @@ pub(super) async fn record_and_close(
         return Err(AccountError::moving());
     }
     // The record comes first, because a batch is atomic only within one slot.
-    let record = Write::SetField(removals_key(address.domain().as_str()), address.to_string(), vec![]);
-    host.write(vec![record]).await?;
+    host.write(vec![record_write(address)]).await?;
     let mut writes = records::closing_writes(address);
     writes.extend(mirror::change_notice(address, found.external.as_ref()));
     host.change(address, Change::Remove, writes).await
@@ -106,7 +109,29 @@ pub(super) async fn purge(host: &impl AccountEnvironment, address: &BareJid) -> 
     }
     lock.release(host).await;
     files::delete_due(host, address.domain().as_str()).await?;
-    purged.or_else(|error| if error == AccountError::NotPurged { Ok(()) } else { Err(error) })
+    match purged {
+        Err(AccountError::NotPurged | AccountError::Site(_)) => Ok(()),
+        outcome => outcome,
+    }
+}
+
+/// Removes the rights of an account that the recovery of this site has lost, and releases its name.
+///
+/// # Errors
+/// The store failed, or another operation is in progress.
+pub async fn remove_lost(host: &impl AccountEnvironment, address: &BareJid) -> Outcome {
+    let lock = Lock::take(host, address.as_str()).await?;
+    let recorded = async {
+        if host.exists(address).await?.is_some() {
+            return Err(AccountError::Exists);
+        }
+        lock.check(host)?;
+        Ok(host.write(vec![record_write(address)]).await?)
+    }
+    .await;
+    lock.release(host).await;
+    recorded?;
+    purge(host, address).await
 }
 
 /// Continues all recorded removals of a domain.
@@ -161,16 +186,22 @@ pub(super) async fn complete(host: &impl AccountEnvironment, address: &BareJid, 
     }
     files::discard(host, address).await?;
     let options = host.options();
-    is_complete &= match options.sites.is_primary() {
-        true => rights::revoke_roles(host, address).await?,
-        false => host.operate(address, Operation::RevokeRights).await.is_ok(),
+    let revoked = match options.sites.is_primary() {
+        true => rights::revoke_roles(host, address).await?.then_some(()).ok_or(AccountError::NotPurged),
+        false => host.operate(address, Operation::RevokeRights).await,
     };
+    is_complete &= revoked.is_ok();
     // Nodes in the earlier layout are in no index.
     is_complete &= pubsub_upgrade::run(host, options.domains.configured()).await.is_ok();
     is_complete &= notify_holders(host, address, lock).await?;
     let removed_at = host.now();
     if is_complete && options.sites.is_enabled() {
         is_complete = host.deliver(vec![Message::Removed(address.clone(), removed_at)]).await;
+    }
+    if let Err(AccountError::Site(why)) = revoked {
+        return Err(AccountError::Site(format!(
+            "The primary site must first remove the groups and roles of the previous account of this name. {why}"
+        )));
     }
     if !is_complete {
         return Err(AccountError::NotPurged);

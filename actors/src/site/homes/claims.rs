@@ -9,7 +9,7 @@ use muster_cluster::simulation;
 use muster_proto::accounts::{AccountError, Outcome};
 use muster_proto::site::homes::decisions::{self, Grant};
 use muster_proto::site::homes::moves::MoveStep;
-use muster_proto::site::homes::stored::{Decision, Progress, StoredHome};
+use muster_proto::site::homes::stored::{self, Decision, Progress, StoredHome};
 use muster_proto::site::homes::{HomeEntry, HomeRecord, HomeState};
 use muster_proto::site::{Location, SiteId, SiteTable};
 use muster_proto::store::{Key, Query, collection};
@@ -71,6 +71,13 @@ impl NodeContext {
     /// # Errors
     /// The name has another home, or its registrar cannot decide now.
     pub(crate) async fn claim_account(self: &Arc<Self>, address: &BareJid) -> Outcome {
+        if Progress::generation(&*self.table_of_sites()?) > 0
+            && self.is_lost_in_recovery(address, &self.read_home(address).await?).await?
+        {
+            // The check removes the rights of the lost account, which a new one must not get.
+            self.write_unfenced(vec![stored::check(address, now())]).await?;
+            return Err(AccountError::NotPurged);
+        }
         match self.claim(address, false, true).await? {
             Some(record) if record.home != self.options.sites.me() => {
                 Err(AccountError::Elsewhere(record.home))

@@ -1,4 +1,4 @@
-//! Accounts that were lost with a removed site. Each site removes their rights, before a registrar grants their names again.
+//! Accounts that were lost with a removed site, or in a recovery. Each site removes their rights, before their names are used again.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
@@ -8,7 +8,8 @@ use futures_util::future::try_join_all;
 use jid::BareJid;
 use muster_proto::accounts;
 use muster_proto::site::SiteId;
-use muster_proto::site::homes::stored::{self, Decision, StoredHome};
+use muster_proto::site::homes::decisions::Usage;
+use muster_proto::site::homes::stored::{self, Decision, Progress, StoredHome};
 use muster_proto::site::homes::{HomeEntry, HomeRecord, HomeState};
 use serde::{Deserialize, Serialize};
 
@@ -71,6 +72,39 @@ pub(super) async fn run(node: Weak<NodeContext>) {
 }
 
 impl NodeContext {
+    /// Whether this site got the name before its recovery, and has neither the account nor a later removal of it.
+    pub(super) async fn is_lost_in_recovery(
+        self: &Arc<Self>,
+        address: &BareJid,
+        found: &StoredHome,
+    ) -> Result<bool, HomeError> {
+        let table = self.table_of_sites()?;
+        // A generation is the time of the recovery in seconds. A version is the time of the grant in milliseconds.
+        let recovered_at = Progress::generation(&table).saturating_mul(1_000);
+        let is_older = |it: HomeRecord| {
+            (it.home, it.state) == (table.me, HomeState::Active) && it.version < recovered_at
+        };
+        let domain = self.options.domain(address.domain().as_str());
+        Ok(!found.is_room()
+            && found.record().is_some_and(is_older)
+            && domain.is_some_and(|domain| !domain.provider.is_read_only)
+            && self.usage_of(address, false).await? == Usage::Unused
+            && accounts::removed_at(&self.accounts(), address).await? < Some(recovered_at))
+    }
+
+    /// Removes an account for which [`NodeContext::is_lost_in_recovery`] holds.
+    pub(super) async fn remove_lost(self: &Arc<Self>, address: &BareJid) -> Result<(), HomeError> {
+        let table = self.table_of_sites()?;
+        // A site that was not read yet can know that the account has moved.
+        if !lock(&self.homes.progress).is_complete(&table) {
+            return Err(HomeError::busy("This site is still preparing its home registry."));
+        }
+        let removed = Box::pin(accounts::remove_lost(&self.accounts(), address)).await;
+        removed.map_err(|error| HomeError::Busy(error.to_string()))?;
+        tracing::warn!(jid = %self.redacted(address), "the recovered store lacks an account, so its rights are removed");
+        Ok(())
+    }
+
     /// Waits until all sites know that a name is free, and have removed the rights of a lost account.
     pub(super) async fn confirm_release(self: &Arc<Self>, entry: &HomeEntry) -> Result<(), HomeError> {
         self.confirm_record(entry).await?;

@@ -95,6 +95,10 @@ impl NodeContext {
         if found.record().is_none() {
             return self.remove_decision(address, &found).await.map(|()| None);
         }
+        if self.is_lost_in_recovery(address, &found).await? {
+            self.remove_lost(address).await?;
+            return Ok(Some(Timestamp(now().0 + RETRY)));
+        }
         let usage = self.usage_of(address, found.is_room()).await?;
         let entry = |record| HomeEntry { address: address.clone(), is_room: found.is_room(), record };
         match decisions::upkeep(&found, usage, me, self.is_cut(), now()) {
@@ -112,7 +116,11 @@ impl NodeContext {
         Ok(None)
     }
 
-    async fn usage_of(self: &Arc<Self>, address: &BareJid, is_room: bool) -> Result<Usage, HomeError> {
+    pub(super) async fn usage_of(
+        self: &Arc<Self>,
+        address: &BareJid,
+        is_room: bool,
+    ) -> Result<Usage, HomeError> {
         let is_stored = match is_room {
             true => self.is_stored_room(address).await?,
             false => self.providers.exists(address).await?.is_some(),

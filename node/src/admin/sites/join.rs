@@ -170,12 +170,12 @@ async fn count(system: &System, key: Key) -> Result<u64, String> {
 /// The accounts of a fresh cluster: `muster init` creates an administrator. Any other address may exist at another site, too.
 async fn unused_administrators(system: &System) -> Result<Vec<String>, String> {
     let names = local_names(system, "", ADMINISTRATORS_MAX + 1).await?;
-    let domains = Vec::from_iter(system.options().domains.configured());
+    let options = system.options();
+    let mut administrators = options.roles.admins.clone();
+    options.domains.configured().for_each(|domain| administrators.extend_from_slice(&domain.admins));
     let mut in_use = Vec::new();
     for name in &names {
-        let is_administrator =
-            domains.iter().any(|domain| domain.admins.iter().any(|admin| admin.as_str() == name));
-        let is_unused = is_administrator
+        let is_unused = administrators.iter().any(|admin| admin.as_str() == name)
             && names.len() <= ADMINISTRATORS_MAX
             && count(system, Key::new(collection::ROSTER, &**name)).await? == 0
             && count(system, Key::new(collection::ARCHIVE, &**name)).await? == 0;

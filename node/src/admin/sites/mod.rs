@@ -286,14 +286,24 @@ pub(crate) async fn remove(system: &System, name: &str, is_forced: bool) -> Resu
 
 /// Makes a copy of a site's store the current one: raises the generation, and removes the old members from the view.
 /// Returns the new entry and these members. No node may serve from this store.
+/// A store that another site has refused as outdated needs `is_forced`.
 pub(crate) async fn recover(
     cluster: &muster_cluster::Config,
     storage: &dyn Storage,
     addresses: &[String],
+    is_forced: bool,
 ) -> Result<(Site, Vec<NodeId>), String> {
     let table = read_site_table(storage).await.map_err(describe)?;
     let mut table = table
         .ok_or("this store belongs to no site. For a cluster without sites, run `muster cluster recover`")?;
+    if let Some(own) = table.own().filter(|own| own.superseded_by > 0 && !own.is_removed && !is_forced) {
+        return Err(format!(
+            "this store is outdated: the site {} was recovered elsewhere with generation {}, and this store has {}. \
+             A recovery here would stop that site, and lose everything that it has stored since. \
+             Use its store, standby or backup. Only if they are all lost or wrong, repeat the command with --force",
+            own.name, own.superseded_by, own.generation
+        ));
+    }
     table.recover(now());
     let own = table.sites.get_mut(usize::from(table.me.0)).ok_or("the table of sites is damaged")?;
     if own.is_removed {

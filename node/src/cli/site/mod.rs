@@ -66,6 +66,9 @@ pub(super) enum Command {
         /// A new address at which other sites reach this one; may be repeated. Default: the old addresses
         #[arg(long = "address", value_name = "HOST:PORT", num_args = 1..)]
         addresses: Vec<String>,
+        /// Use a store that was refused as outdated. The newer site stops, and its changes are lost
+        #[arg(long)]
+        force: bool,
         #[command(flatten)]
         file: ConfigFile,
     },
@@ -130,7 +133,7 @@ pub(super) fn run(command: Command) -> Result<(), Failure> {
         Command::Secret { output, file } => write_secret(&file, &output)?,
         Command::Status { json, file } => status::show(&Remote::must_find(&file)?, json)?,
         Command::Move(arguments) => moves::run(arguments)?,
-        Command::Recover { addresses, file } => recover(&file, &addresses)?,
+        Command::Recover { addresses, force, file } => recover(&file, &addresses, force)?,
         Command::Remove { name, force, file } => {
             let path = format!("/sites/members/{}?force={force}", uri::encode(&name));
             let answer = Remote::must_find(&file)?.delete(&path)?.into_result()?;
@@ -174,10 +177,10 @@ fn write_secret(file: &ConfigFile, output: &Path) -> Result<(), Failure> {
     Ok(())
 }
 
-fn recover(file: &ConfigFile, addresses: &[String]) -> Result<(), Failure> {
+fn recover(file: &ConfigFile, addresses: &[String], is_forced: bool) -> Result<(), Failure> {
     let (config, cluster) = prepare_recovery(file)?;
     let (site, removed) = with_store(&config, async |storage| {
-        sites::recover(&cluster, &*storage, addresses).await.map_err(to_failure)
+        sites::recover(&cluster, &*storage, addresses, is_forced).await.map_err(to_failure)
     })?;
     for node in removed {
         say!("{node} was removed from the cluster");
@@ -188,8 +191,10 @@ fn recover(file: &ConfigFile, addresses: &[String]) -> Result<(), Failure> {
         site.generation,
         site.addresses.join(", ")
     );
+    say!("Warning: these nodes will stop every other copy of {}, even one with newer data.", site.name);
     say!(
-        "Start the nodes now, with the secret of the other sites. The old nodes stop when they reach another site."
+        "If `muster site status` at another site shows its link as up, make sure that you want to replace it."
     );
+    say!("Then start the nodes, with the secret of the other sites.");
     Ok(())
 }

@@ -32,10 +32,19 @@ pub(in crate::cli) struct MoveArguments {
 fn describe(address: &str, status: &Value) -> String {
     let text = |name: &str| status[name].as_str().unwrap_or_default();
     match (text("step"), status["problem"].as_str()) {
-        ("", _) => format!("The home of {address} is {}.", text("home")),
+        ("", None) => format!("The home of {address} is {}.", text("home")),
+        ("", Some(_)) => format!("The home of {address} is {}, which cannot be reached now.", text("home")),
         (step, None) => format!("{step} for {}: {} records copied", text("to"), status["copied"]),
         (step, Some(problem)) => format!("{step} for {}: waiting. {problem}", text("to")),
     }
+}
+
+/// Fails for a status from the local registry. Only the home knows whether a move has ended.
+fn require_home(status: Value) -> Result<Value, Failure> {
+    if let (true, Some(problem)) = (status["to"].is_null(), status["problem"].as_str()) {
+        return Err(to_failure(problem.to_owned()));
+    }
+    Ok(status)
 }
 
 pub(super) fn run(arguments: MoveArguments) -> Result<(), Failure> {
@@ -67,7 +76,7 @@ pub(super) fn run(arguments: MoveArguments) -> Result<(), Failure> {
             };
         }
         std::thread::sleep(INTERVAL);
-        match remote.get(&path).and_then(|response| response.into_result()) {
+        match remote.get(&path).and_then(|response| response.into_result()).and_then(require_home) {
             Ok(new) => (status, answered_at) = (new, Instant::now()),
             Err(_) if answered_at.elapsed() < SILENCE_MAX => {}
             Err(error) => {

@@ -4,6 +4,7 @@ use actix_web::http::StatusCode;
 use actix_web::web::{Data, Json, Path};
 use jid::BareJid;
 use muster_actors::{SiteError, System};
+use muster_proto::site::homes::HomeState;
 use muster_proto::site::homes::moves::MoveStatus;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -29,7 +30,7 @@ pub(super) struct AddressHome {
     step: Option<String>,
     /// The number of messages and other records that the new home has confirmed.
     copied: u64,
-    /// Why the step has failed. It is repeated.
+    /// Why the step has failed. It is repeated. Without a step: the home cannot be reached, so the answer is from the local registry.
     problem: Option<String>,
 }
 
@@ -64,7 +65,20 @@ fn report(system: &System, status: Result<MoveStatus, SiteError>) -> ApiResult<A
 
 pub(super) async fn show(shared: Data<Shared>, address: Path<String>) -> ApiResult<AddressHome> {
     let system = system(&shared)?;
-    report(&system, system.move_status(&parse(&system, &address)?).await)
+    let address = parse(&system, &address)?;
+    let status = system.move_status(&address).await;
+    let at_rest = system.options().home_record(&address).filter(|record| record.state == HomeState::Active);
+    let status = match (status, at_rest) {
+        (Err(error @ SiteError::Unreachable(_)), Some(record)) => Ok(MoveStatus {
+            home: record.home,
+            to: None,
+            step: None,
+            rows: 0,
+            problem: Some(error.to_string()),
+        }),
+        (status, _) => status,
+    };
+    report(&system, status)
 }
 
 pub(super) async fn start(
