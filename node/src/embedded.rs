@@ -70,6 +70,7 @@ const PAGES: &[Page] = pages![
     Reference "performance" "Performance" "docs/performance.md",
     Reference "chaos-sqlite" "Fault report: SQLite" "docs/chaos/sqlite.md",
     Reference "chaos-redis" "Fault report: Redis" "docs/chaos/redis.md",
+    Reference "chaos-sites" "Fault report: three sites" "docs/chaos/sites.md",
     Reference "architecture" "Architecture" "ARCHITECTURE.md",
     Reference "testing" "Tests" "docs/testing.md",
     Reference "contributing" "Contributing" "CONTRIBUTING.md",
