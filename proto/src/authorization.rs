@@ -1,6 +1,8 @@
 //! Administrative rights. [`Options::allows`] decides for the HTTP API, the dashboard, ad-hoc commands, rooms and
 //! publish-subscribe.
 
+use std::collections::BTreeSet;
+
 use jid::{BareJid, Jid};
 
 use crate::domains::DomainRef;
@@ -170,6 +172,15 @@ impl Options {
             domains.extend(self.domain(account.domain().as_str()));
         }
         domains
+    }
+
+    /// All accounts that administer a domain, including the administrators of the cluster.
+    pub fn administrators(&self, domain: &Domain) -> BTreeSet<BareJid> {
+        let settings = self.runtime_settings.for_domain(&domain.name);
+        let by_command = settings.admins.iter().filter_map(|admin| BareJid::stored(admin).ok());
+        let configured = self.roles.admins.iter().chain(&domain.admins).cloned();
+        let named = configured.chain(by_command).chain(self.groups.role_holders());
+        named.filter(|it| self.is_cluster_admin(it) || self.is_domain_admin(it, domain)).collect()
     }
 
     fn is_cluster_admin(&self, account: &BareJid) -> bool {

@@ -153,6 +153,13 @@ impl LiveGroups {
             && self.table().groups_of(account).any(|loaded| loaded.group.role == Some(role))
     }
 
+    /// The members of all groups that give a role.
+    pub(crate) fn role_holders(&self) -> Vec<BareJid> {
+        let table = self.table();
+        let groups = table.domains.values().flat_map(|domain| domain.groups.values());
+        groups.filter(|it| it.group.role.is_some()).flat_map(|it| it.list.addresses()).cloned().collect()
+    }
+
     /// The rooms that groups grant to an account.
     pub fn rooms_of(&self, account: &BareJid) -> BTreeSet<BareJid> {
         self.table().groups_of(account).flat_map(|loaded| &loaded.group.rooms).cloned().collect()

@@ -170,9 +170,10 @@ fn abuse_contact(info: &Element, options: &Options) -> Option<Jid> {
 }
 
 fn to_admins<M: Responder>(sender: &M, message: &Stanza, env: &Env<'_>, out: &mut Out<M>) {
-    let domain = env.options.domain(sender.address().domain().as_str());
-    let admins = domain.iter().flat_map(|domain| &domain.admins);
-    admins.for_each(|admin| out.route(message.clone().with_to(admin.clone())));
+    let Some(domain) = env.options.domain(sender.address().domain().as_str()) else { return };
+    for admin in env.options.administrators(&domain) {
+        out.route(message.clone().with_to(admin));
+    }
 }
 
 fn address(jid: &str) -> Element {
@@ -233,6 +234,24 @@ mod tests {
         (2..REPORTS_MAX + 10).for_each(|number| world.says(juliet, &block(number, report)));
         assert_eq!(world.hears(admin).len(), REPORTS_MAX as usize - 1);
     }
+
+    #[test]
+    fn every_kind_of_administrator_gets_a_report_once() {
+        let mut world = crate::testing::new_world();
+        let jid = |name: &str| jid::BareJid::new(name).unwrap();
+        world.options.roles.admins = vec![jid("romeo@montague.lit"), jid("admin@capulet.lit")];
+        world.options.runtime_settings.set("capulet.lit", "admins", Some("[\"nurse@capulet.lit\"]"));
+        let names = ["romeo@montague.lit", "admin@capulet.lit", "nurse@capulet.lit", "admin@montague.lit"];
+        let clients = names.map(|name| world.enter(&format!("{name}/desk")));
+        let juliet = world.enter("juliet@capulet.lit/balcony");
+        world.says(
+            juliet,
+            "<iq id='b' type='set'><block xmlns='urn:xmpp:blocking'>\
+             <item jid='spam@far.example'><report xmlns='urn:xmpp:reporting:1'/></item></block></iq>",
+        );
+        assert_eq!(clients.map(|client| world.hears(client).len()), [1, 1, 1, 0]);
+    }
+
     const REPORT: &str =
         "<report xmlns='urn:xmpp:reporting:1' reason='urn:xmpp:reporting:spam'><report-origin/></report>";
 
