@@ -121,7 +121,7 @@ impl NodeContext {
     }
 
     /// Lets the keeper of the copy run a pass. Returns whether the pass has succeeded in time.
-    async fn copy_now(self: &Arc<Self>, settings: Box<str>) -> bool {
+    pub(super) async fn copy_now(self: &Arc<Self>, settings: Box<str>) -> bool {
         let owner = self.table().owner(Role::Sessions, SLOT).map(|owner| owner.incarnation.0);
         let Some(owner) = owner else { return false };
         matches!(self.request(owner, Request::CopyChanges(settings), COPY_TIME_MAX).await, Ok(Response::Done))

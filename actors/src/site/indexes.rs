@@ -124,13 +124,24 @@ impl NodeContext {
         join_all(table.peers().map(tell)).await.iter().all(Result::is_ok)
     }
 
-    /// Waits until all other sites have completed the removal of an account. Otherwise a new account of that name could lose its rights.
-    pub(super) async fn await_forgotten(self: &Arc<Self>, account: &BareJid) -> Result<(), SiteError> {
+    /// Waits until all other sites have completed the removal of an account, and their earlier stanzas have arrived.
+    ///
+    /// Otherwise a new account of that name could get the stanzas of the old one, or lose its own rights.
+    pub(super) async fn await_forgotten(self: &Arc<Self>, account: &BareJid) -> Result<(), HomeError> {
         let Some(table) = self.options.sites.table() else { return Ok(()) };
         for (site, _) in table.peers() {
-            let confirmed = timeout(FORGET_TIME_MAX, self.await_confirmed(site, partition_of(account))).await;
-            confirmed.map_err(|_| SiteError::Unreachable(table.name(site).to_owned()))??;
-            self.ask_site(site, ConfirmForgotten { account: account.clone(), lost: None }).await?;
+            let name = table.name(site);
+            let confirmed = async {
+                let logged =
+                    timeout(FORGET_TIME_MAX, self.await_confirmed(site, partition_of(account))).await;
+                logged.map_err(|_| SiteError::Unreachable(name.to_owned()))??;
+                self.ask_site(site, ConfirmForgotten { account: account.clone(), lost: None }).await
+            };
+            confirmed.await.map_err(|error| {
+                HomeError::Busy(format!(
+                    "The site {name} must first confirm the removal of the previous account of this name. {error}"
+                ))
+            })?;
         }
         Ok(())
     }

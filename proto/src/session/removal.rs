@@ -7,7 +7,7 @@ use super::{Change, Session};
 use crate::accounts::records;
 use crate::accounts::{Revocation, references};
 use crate::hooks::{Cx, Event, FeatureChange, State, States};
-use crate::machine::{Effect, Env, Machine, Out, ToSocket};
+use crate::machine::{Effect, Env, Machine, Out, SocketId, ToSocket};
 use crate::pubsub::{self, Nodes};
 use crate::stanza::{PresenceType, Stanza};
 use crate::store::{Key, Query, Reply, collection};
@@ -55,6 +55,17 @@ impl Session {
     pub(super) fn end_streams(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
         self.end_revoked(&Revocation::default(), env, out);
         self.notify_features(None, &Event::Evicted(None), env, out);
+    }
+
+    /// A request for an acknowledgement (XEP-0198) for each connected client that has unacknowledged stanzas.
+    ///
+    /// A move sends them before it ends the sessions, because it delivers unacknowledged messages again.
+    pub fn ack_requests(&self) -> Vec<(SocketId, ToSocket)> {
+        let clients = self.resources.iter().filter_map(|resource| self.managed(resource.sid));
+        clients
+            .filter(|(_, managed)| managed.is_attached() && !managed.queue.is_empty())
+            .map(|(socket, _)| (socket, ToSocket::ReportWritten(super::pacing::REPORT_ID)))
+            .collect()
     }
 
     /// Ends all sessions before a move. Tokens, push registrations and sleeping devices stay.

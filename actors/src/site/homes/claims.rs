@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use jid::BareJid;
 use muster_cluster::simulation;
-use muster_proto::accounts::{AccountError, Outcome};
+use muster_proto::accounts::{self, AccountError, Outcome};
 use muster_proto::site::homes::decisions::{self, Grant};
 use muster_proto::site::homes::moves::MoveStep;
 use muster_proto::site::homes::stored::{self, Decision, Progress, StoredHome};
@@ -69,14 +69,18 @@ impl NodeContext {
     /// Makes this site the home of a new account. The caller holds the lock of the account.
     ///
     /// # Errors
-    /// The name has another home, or its registrar cannot decide now.
+    /// The name has another home, its registrar cannot decide now, or a site has not confirmed the removal of the previous account.
     pub(crate) async fn claim_account(self: &Arc<Self>, address: &BareJid) -> Outcome {
-        if Progress::generation(&*self.table_of_sites()?) > 0
-            && self.is_lost_in_recovery(address, &self.read_home(address).await?).await?
-        {
+        let (table, found) = (self.table_of_sites()?, self.read_home(address).await?);
+        if Progress::generation(&table) > 0 && self.is_lost_in_recovery(address, &found).await? {
             // The check removes the rights of the lost account, which a new one must not get.
             self.write_unfenced(vec![stored::check(address, now())]).await?;
             return Err(AccountError::NotPurged);
+        }
+        // A name that was released has had the same confirmation.
+        let is_kept = found.record().is_some_and(|it| (it.home, it.state) == (table.me, HomeState::Active));
+        if is_kept && accounts::removed_at(&self.accounts(), address).await?.is_some() {
+            self.await_forgotten(address).await?;
         }
         match self.claim(address, false, true).await? {
             Some(record) if record.home != self.options.sites.me() => {

@@ -13,6 +13,7 @@ use muster_proto::site::homes::stored::{self, Decision, Progress, StoredHome};
 use muster_proto::site::homes::{HomeEntry, HomeRecord, HomeState};
 use serde::{Deserialize, Serialize};
 
+use super::records::NodeRequest;
 use super::{HomeError, lock, running};
 use crate::context::NodeContext;
 use crate::site::requests::SiteRequest;
@@ -21,7 +22,7 @@ use crate::site::requests::SiteRequest;
 const INTERVAL: Duration = Duration::from_secs(1);
 const RECORDS_PER_PAGE: usize = 1_000;
 
-/// Fails while a removed account still has rights at the asked site.
+/// Fails while a removed account still has rights at the asked site, or the asking site lacks stanzas that these rights have caused.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct ConfirmForgotten {
     pub(in crate::site) account: BareJid,
@@ -33,15 +34,19 @@ impl SiteRequest for ConfirmForgotten {
     const NAME: &'static str = "confirm-forgotten";
     type Response = ();
 
-    async fn answer(self, context: Arc<NodeContext>, _: SiteId) -> Result<(), String> {
+    async fn answer(self, context: Arc<NodeContext>, from: SiteId) -> Result<(), String> {
         if let Some(record) = self.lost {
             context.forget_lost(&self.account, record).await?;
         }
         let is_open = accounts::is_being_forgotten(&context.accounts(), &self.account).await;
-        match is_open.map_err(HomeError::from)? {
-            true => Err("The rights of the previous account of this name are still being removed.".into()),
-            false => Ok(()),
+        if is_open.map_err(HomeError::from)? {
+            return Err("The rights of the previous account of this name are still being removed.".into());
         }
+        let domain = self.account.domain().as_str();
+        if !context.options.sites.is_primary() && !context.copy_now(domain.into()).await {
+            return Err("The groups and roles of the primary site are not copied yet.".into());
+        }
+        Ok(context.ask_all_nodes(&NodeRequest::FlushTo(from)).await?)
     }
 }
 
@@ -110,8 +115,11 @@ impl NodeContext {
         self.confirm_record(entry).await?;
         if !entry.is_room && entry.record.state != HomeState::Removed {
             let request = || ConfirmForgotten { account: entry.address.clone(), lost: Some(entry.record) };
+            // The other sites copy the groups and roles that the primary site removes.
+            self.ask_site(SiteId::PRIMARY, request()).await?;
             let sites = self.other_sites().into_iter().chain([self.options.sites.me()]);
-            try_join_all(sites.map(|site| self.ask_site(site, request()))).await?;
+            let others = sites.filter(|site| *site != SiteId::PRIMARY);
+            try_join_all(others.map(|site| self.ask_site(site, request()))).await?;
         }
         Ok(())
     }

@@ -36,6 +36,8 @@ pub(crate) enum NodeRequest {
     /// Asks for the rooms in memory: see [`NodeContext::running_rooms`].
     Rooms,
     /// See [`NodeContext::flush_routes`]. This request and the following ones are answered with a Boolean.
+    FlushTo(SiteId),
+    /// The node acts by this record, and then flushes its routes to the home.
     Flush(HomeEntry),
     /// See [`NodeContext::pause_holding`].
     Pause(BareJid),
@@ -283,7 +285,9 @@ impl NodeContext {
         let answers = self.ask_nodes(self.others().into_iter().chain([self.me()]).collect(), request).await;
         match answers.into_iter().all(|answer| answer == Some(true)) {
             true => Ok(()),
-            false => Err(HomeError::busy("A node has not answered, or its log for the home has a backlog.")),
+            false => {
+                Err(HomeError::busy("A node has not answered, or its log for another site has a backlog."))
+            }
         }
     }
 
@@ -299,10 +303,17 @@ impl NodeContext {
                 respond("null".into());
             }
             Ok(NodeRequest::Rooms) => respond(serde_json::json!(self.running_rooms()).to_string()),
+            Ok(NodeRequest::FlushTo(site)) => {
+                let context = self.clone();
+                self.spawn_home_task(
+                    move || async move { respond(context.flush_routes(site).await.to_string()) },
+                );
+            }
             Ok(NodeRequest::Flush(entry)) => {
                 let context = self.clone();
                 self.spawn_home_task(move || async move {
-                    respond(context.flush_routes(&entry).await.to_string())
+                    context.learn_record(&entry);
+                    respond(context.flush_routes(entry.record.home).await.to_string())
                 });
             }
             Ok(NodeRequest::Pause(address)) => {

@@ -101,3 +101,36 @@ fn the_answer_to_a_request_of_the_server_returns_to_the_asking_site() {
         assert!(answer.unwrap().unwrap().is_answer());
     });
 }
+
+#[test]
+fn a_new_account_gets_nothing_that_a_cut_has_delayed_for_the_previous_one() {
+    simulate(Layout::default(), async |world| {
+        let (romeo, juliet, hall) =
+            (world.user(VERONA, "romeo").await, world.user(MANTUA, "juliet").await, room("hall"));
+        juliet.enter(&hall, "J").await;
+        romeo.enter(&hall, "R").await;
+        world.cut_off(MANTUA);
+        sleep(seconds(20)).await;
+        let account = BareJid::new(romeo.bare()).unwrap();
+        let remove = async move |system: muster_actors::System| {
+            Operation::Remove.run(&system.accounts(), &account).await
+        };
+        assert_eq!(world.on_site(VERONA, remove).await, Some(Ok(())));
+        let refusal = world.create_account(VERONA, "romeo").await.unwrap_err();
+        assert!(refusal.contains("The site mantua must first confirm"), "{refusal}");
+        juliet.say(&hall, "secret");
+        juliet.chat(romeo.bare(), "secret");
+
+        world.heal();
+        let mut attempts = 0;
+        while let Err(error) = world.create_account(VERONA, "romeo").await {
+            attempts += 1;
+            assert!(attempts < 600, "{error}");
+            sleep(Duration::from_millis(100)).await;
+        }
+        let resource = romeo.address.rsplit('/').next().unwrap();
+        let successor = world.connect(VERONA, 0, "romeo", resource).await.unwrap();
+        successor.send("<presence/>");
+        assert!(successor.within(seconds(30), &["secret"]).await.is_none());
+    });
+}

@@ -92,6 +92,27 @@ fn an_account_moves_there_and_back_while_all_sites_write_to_it() {
 }
 
 #[test]
+fn a_connected_client_gets_each_message_once_across_a_move() {
+    simulate(Layout::default(), async |world| {
+        let (senders, juliet) = (senders(&world).await, world.user(VERONA, "juliet").await);
+        let address = account("juliet");
+        settle(&world, &address, VERONA).await;
+        let moves = async {
+            sleep(Duration::from_millis(750)).await;
+            begin(&world, VERONA, &address, MANTUA).await.unwrap();
+            settle(&world, &address, MANTUA).await;
+        };
+        tokio::join!(write(&senders, &address, 0..30, Duration::from_millis(100)), moves);
+        let again = world.connect(MANTUA, 0, "juliet", "again").await.unwrap();
+        again.send("<presence/>");
+        sleep(seconds(10)).await;
+        let elements = juliet.take().into_iter().chain(again.take());
+        let heard: Vec<_> = elements.filter_map(|it| Some((0, it.attr("id")?.to_owned()))).collect();
+        (0..3).for_each(|sender| assert_eq!(numbers(&heard, sender), Vec::from_iter(0..30), "s{sender}"));
+    });
+}
+
+#[test]
 fn a_room_keeps_its_occupants_and_the_order_of_its_messages() {
     simulate(Layout::default(), async |world| {
         let (users, kept, brief) = (senders(&world).await, room("kept"), room("brief"));

@@ -13,11 +13,12 @@ use muster_proto::site::homes::{HomeEntry, HomeRecord, HomeState};
 use muster_proto::site::{Partition, SiteId};
 use muster_proto::store::{FieldRange, Key, Query, collection};
 use serde::{Deserialize, Serialize};
-use tokio::sync::oneshot;
+use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::context::NodeContext;
 use crate::entity::Call;
+use crate::entity::call::Inspector;
 use crate::entity::registry::EntityRegistry;
 use crate::replication::completion::DeliveryContext;
 use crate::sabotage;
@@ -29,6 +30,8 @@ use crate::site::requests::SiteRequest;
 const RETRY: Duration = Duration::from_secs(1);
 /// One attempt waits this long for an entity to finish its work.
 const REST_TIME_MAX: Duration = Duration::from_secs(10);
+/// The clients of a moving account have this long to acknowledge their last stanzas.
+const ACK_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// The marker of a move. The asked site holds new stanzas for the address, and answers when the home has all earlier ones.
 #[derive(Serialize, Deserialize)]
@@ -159,6 +162,10 @@ impl NodeContext {
             }
             MoveStep::Stopping => {
                 self.ask_all_nodes(&NodeRequest::Flush(entry.clone())).await?;
+                if !entry.is_room {
+                    // A client that does not answer in time gets its last messages again.
+                    _ = timeout(ACK_TIME_MAX, self.await_client_acks(entry)).await;
+                }
                 self.bring_to_rest(entry).await?;
                 (None, next(MoveStep::Saving))
             }
@@ -233,13 +240,11 @@ impl NodeContext {
         }
     }
 
-    /// Acts by this record, and waits until the home has the stanzas that this node has routed before.
-    pub(in crate::site::homes) async fn flush_routes(self: &Arc<Self>, entry: &HomeEntry) -> bool {
-        self.learn_record(entry);
+    /// Waits until a site has the stanzas that this node has routed before.
+    pub(in crate::site::homes) async fn flush_routes(self: &Arc<Self>, site: SiteId) -> bool {
         join_all(self.executors.iter().map(|executor| executor.barrier())).await;
-        let home = entry.record.home;
-        home == self.options.sites.me()
-            || try_join_all(Partition::all().map(|partition| self.await_confirmed(home, partition)))
+        site == self.options.sites.me()
+            || try_join_all(Partition::all().map(|partition| self.await_confirmed(site, partition)))
                 .await
                 .is_ok()
     }
@@ -247,6 +252,26 @@ impl NodeContext {
     fn registry_of(&self, entry: &HomeEntry) -> (&EntityRegistry, u16) {
         let registry = if entry.is_room { self.kinds.of::<Room>() } else { self.kinds.of::<Session>() };
         (registry, self.slot_of(&entry.address).1.0)
+    }
+
+    /// Asks the connected clients of an account for acknowledgements, until they have acknowledged all stanzas.
+    async fn await_client_acks(self: &Arc<Self>, entry: &HomeEntry) {
+        let (registry, slot) = self.registry_of(entry);
+        loop {
+            let (answer, mut answered) = mpsc::channel(1);
+            let inspect: Inspector = Arc::new(move |machine| {
+                _ = answer.try_send(machine.downcast_ref().map(Session::ack_requests).unwrap_or_default());
+            });
+            registry.call_if_running(slot, &entry.address, Call::Inspect(inspect));
+            let requests = answered.recv().await.unwrap_or_default();
+            if requests.is_empty() {
+                return;
+            }
+            for (socket, request) in requests {
+                self.send_to_socket(socket, request);
+            }
+            sleep(POLL).await;
+        }
     }
 
     /// Ends the streams, and waits until the entity has no unfinished work. Returns the answer to [`Call::ReportRest`], if it runs.
