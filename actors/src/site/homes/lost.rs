@@ -1,4 +1,4 @@
-//! Accounts that were lost with a removed site. Each site removes their rights, before a registrar grants their names again.
+//! Accounts that were lost with a removed site, or in a recovery. Each site removes their rights, before their names are used again.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
@@ -8,10 +8,12 @@ use futures_util::future::try_join_all;
 use jid::BareJid;
 use muster_proto::accounts;
 use muster_proto::site::SiteId;
-use muster_proto::site::homes::stored::{self, Decision, StoredHome};
+use muster_proto::site::homes::decisions::Usage;
+use muster_proto::site::homes::stored::{self, Decision, Progress, StoredHome};
 use muster_proto::site::homes::{HomeEntry, HomeRecord, HomeState};
 use serde::{Deserialize, Serialize};
 
+use super::records::NodeRequest;
 use super::{HomeError, lock, running};
 use crate::context::NodeContext;
 use crate::site::requests::SiteRequest;
@@ -20,7 +22,7 @@ use crate::site::requests::SiteRequest;
 const INTERVAL: Duration = Duration::from_secs(1);
 const RECORDS_PER_PAGE: usize = 1_000;
 
-/// Fails while a removed account still has rights at the asked site.
+/// Fails while a removed account still has rights at the asked site, or the asking site lacks stanzas that these rights have caused.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct ConfirmForgotten {
     pub(in crate::site) account: BareJid,
@@ -32,15 +34,19 @@ impl SiteRequest for ConfirmForgotten {
     const NAME: &'static str = "confirm-forgotten";
     type Response = ();
 
-    async fn answer(self, context: Arc<NodeContext>, _: SiteId) -> Result<(), String> {
+    async fn answer(self, context: Arc<NodeContext>, from: SiteId) -> Result<(), String> {
         if let Some(record) = self.lost {
             context.forget_lost(&self.account, record).await?;
         }
         let is_open = accounts::is_being_forgotten(&context.accounts(), &self.account).await;
-        match is_open.map_err(HomeError::from)? {
-            true => Err("The rights of the previous account of this name are still being removed.".into()),
-            false => Ok(()),
+        if is_open.map_err(HomeError::from)? {
+            return Err("The rights of the previous account of this name are still being removed.".into());
         }
+        let domain = self.account.domain().as_str();
+        if !context.options.sites.is_primary() && !context.copy_now(domain.into()).await {
+            return Err("The groups and roles of the primary site are not copied yet.".into());
+        }
+        Ok(context.ask_all_nodes(&NodeRequest::FlushTo(from)).await?)
     }
 }
 
@@ -71,13 +77,49 @@ pub(super) async fn run(node: Weak<NodeContext>) {
 }
 
 impl NodeContext {
+    /// Whether this site got the name before its recovery, and has neither the account nor a later removal of it.
+    pub(super) async fn is_lost_in_recovery(
+        self: &Arc<Self>,
+        address: &BareJid,
+        found: &StoredHome,
+    ) -> Result<bool, HomeError> {
+        let table = self.table_of_sites()?;
+        // A generation is the time of the recovery in seconds. A version is the time of the grant in milliseconds.
+        let recovered_at = Progress::generation(&table).saturating_mul(1_000);
+        let is_older = |it: HomeRecord| {
+            (it.home, it.state) == (table.me, HomeState::Active) && it.version < recovered_at
+        };
+        let domain = self.options.domain(address.domain().as_str());
+        Ok(!found.is_room()
+            && found.record().is_some_and(is_older)
+            && domain.is_some_and(|domain| !domain.provider.is_read_only)
+            && self.usage_of(address, false).await? == Usage::Unused
+            && accounts::removed_at(&self.accounts(), address).await? < Some(recovered_at))
+    }
+
+    /// Removes an account for which [`NodeContext::is_lost_in_recovery`] holds.
+    pub(super) async fn remove_lost(self: &Arc<Self>, address: &BareJid) -> Result<(), HomeError> {
+        let table = self.table_of_sites()?;
+        // A site that was not read yet can know that the account has moved.
+        if !lock(&self.homes.progress).is_complete(&table) {
+            return Err(HomeError::busy("This site is still preparing its home registry."));
+        }
+        let removed = Box::pin(accounts::remove_lost(&self.accounts(), address)).await;
+        removed.map_err(|error| HomeError::Busy(error.to_string()))?;
+        tracing::warn!(jid = %self.redacted(address), "the recovered store lacks an account, so its rights are removed");
+        Ok(())
+    }
+
     /// Waits until all sites know that a name is free, and have removed the rights of a lost account.
     pub(super) async fn confirm_release(self: &Arc<Self>, entry: &HomeEntry) -> Result<(), HomeError> {
         self.confirm_record(entry).await?;
         if !entry.is_room && entry.record.state != HomeState::Removed {
             let request = || ConfirmForgotten { account: entry.address.clone(), lost: Some(entry.record) };
+            // The other sites copy the groups and roles that the primary site removes.
+            self.ask_site(SiteId::PRIMARY, request()).await?;
             let sites = self.other_sites().into_iter().chain([self.options.sites.me()]);
-            try_join_all(sites.map(|site| self.ask_site(site, request()))).await?;
+            let others = sites.filter(|site| *site != SiteId::PRIMARY);
+            try_join_all(others.map(|site| self.ask_site(site, request()))).await?;
         }
         Ok(())
     }
