@@ -188,12 +188,9 @@ impl AccountEnvironment for AccountHost {
             let was_site = self.options().sites.is_enabled();
             self.claim_name(address).await?;
             let domain = self.options().domain(address.domain().as_str());
-            let quota = domain.and_then(|domain| domain.quota.accounts_max);
-            let _turn =
-                if quota.is_some() { Some(self.providers.creation_turn(address).await) } else { None };
-            // Only nodes renew a stored count. With a quota of zero the command line always counts.
-            let quota = if matches!(self.process, HostProcess::Node(_)) { quota } else { Some(0) };
-            let count = self.providers.count(address.domain().as_str(), Selection::All, quota);
+            let has_quota = domain.is_some_and(|domain| domain.quota.accounts_max.is_some());
+            let _turn = if has_quota { Some(self.providers.creation_turn(address).await) } else { None };
+            let count = self.providers.count(address.domain().as_str(), Selection::All);
             within_quota(self, address, count, changed).await?;
             // The cluster has become a site meanwhile, and its list of accounts can lack this one.
             return if !was_site && self.options().sites.is_enabled() {

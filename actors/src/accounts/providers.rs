@@ -179,18 +179,9 @@ impl AccountProviders {
         }
     }
 
-    /// The number of accounts as [`Reply::Count`], for a comparison with this quota: see [`lists::stored_count`].
-    pub(super) async fn count(
-        &self,
-        domain: &str,
-        selection: Selection,
-        quota: Option<u64>,
-    ) -> Result<Reply, StoreError> {
-        let provider = self.provider_of(domain);
-        Ok(Reply::Count(match lists::stored_count(self, &stored::list(domain, selection), quota).await? {
-            Some(count) => count,
-            None => provider.count(domain, selection).await?,
-        }))
+    /// The exact number of accounts as [`Reply::Count`]. [`AccountQuery::Count`] can be outdated, so a quota must not use it.
+    pub(super) async fn count(&self, domain: &str, selection: Selection) -> Result<Reply, StoreError> {
+        Ok(Reply::Count(self.provider_of(domain).count(domain, selection).await?))
     }
 
     async fn answer(&self, query: AccountQuery) -> Result<Reply, StoreError> {
@@ -200,7 +191,12 @@ impl AccountProviders {
                 let addresses = self.provider_of(&domain).list(&domain, selection, names).await?;
                 Reply::Map(addresses.into_iter().map(|address| (address, vec![])).collect())
             }
-            AccountQuery::Count(domain, selection) => self.count(&domain, selection, None).await?,
+            AccountQuery::Count(domain, selection) => {
+                match lists::stored_count(self, &stored::list(&domain, selection)).await? {
+                    Some(count) => Reply::Count(count),
+                    None => self.count(&domain, selection).await?,
+                }
+            }
         })
     }
 

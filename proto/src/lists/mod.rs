@@ -29,8 +29,8 @@ pub trait ListReader: Sync {
 pub enum ListQuery {
     /// A search. [`Search::matches`] reads the reply.
     Search(Box<Search>),
-    /// The number of fields of a list as [`Reply::Count`], and the quota with which it is compared: see [`stored_count`].
-    Count(Key, Option<u64>),
+    /// The number of fields of a list as [`Reply::Count`]. It can be outdated: see [`stored_count`].
+    Count(Key),
 }
 
 impl ListQuery {
@@ -41,7 +41,7 @@ impl ListQuery {
     pub async fn answer(self, store: &impl ListReader) -> Result<Reply, StoreError> {
         match self {
             Self::Search(search) => search.run(store).await,
-            Self::Count(list, quota) => match stored_count(store, &list, quota).await? {
+            Self::Count(list) => match stored_count(store, &list).await? {
                 Some(count) => Ok(Reply::Count(count)),
                 None => store.query(Query::Count(list)).await,
             },
@@ -50,21 +50,12 @@ impl ListQuery {
 }
 
 /// The number of fields of a long list at its last count: see [`index::recount`].
-/// `None`: the caller must count, because the list is short or the number is close to the quota.
+/// `None`: the list is short, and the caller must count. A quota always counts, because other processes can have added any number.
 ///
 /// # Errors
 /// The store failed.
-pub async fn stored_count(
-    store: &impl ListReader,
-    list: &Key,
-    quota: Option<u64>,
-) -> Result<Option<u64>, StoreError> {
-    // The margin covers the fields that were added since the count.
-    let trusted_below = quota.map_or(u64::MAX, |quota| quota.saturating_sub(COUNTED_MAX.max(quota / 10)));
-    if trusted_below <= COUNTED_MAX {
-        return Ok(None);
-    }
-    Ok(state(store, &list.owner, list.collection).await?.filter(|count| *count < trusted_below))
+pub async fn stored_count(store: &impl ListReader, list: &Key) -> Result<Option<u64>, StoreError> {
+    state(store, &list.owner, list.collection).await
 }
 
 fn state_key(owner: &str) -> Key {

@@ -191,15 +191,13 @@ fn an_update_that_another_node_overtakes_leaves_a_correct_index() {
 }
 
 #[test]
-fn a_stored_count_is_used_only_far_from_the_quota() {
+fn a_long_list_has_the_number_of_its_last_count() {
     let (mut store, list) = (MemoryStore::default(), Key::new(collection::ACCOUNTS, "x"));
     let account = |number: u64| Write::SetField(list.clone(), number.to_string(), vec![]);
     store.persist(&Vec::from_iter((0..10_001).map(account)));
     store.check_list(&list, NOW).unwrap();
     store.persist(&[account(10_001)]);
-    for (quota, count) in [(None, 10_001), (Some(30_000), 10_001), (Some(20_001), 10_002)] {
-        assert_eq!(store.read(Read::List(ListQuery::Count(list.clone(), quota))), Ok(Reply::Count(count)));
-    }
+    assert_eq!(store.read(Read::List(ListQuery::Count(list.clone()))), Ok(Reply::Count(10_001)));
     store.persist(&[Write::Remove(list.clone())]);
     store.check_list(&list, NOW).unwrap();
     assert_eq!(store.writes(), []);

@@ -13,7 +13,7 @@ use super::invite::Invitations;
 use super::kept_sessions::KeptSessions;
 use super::{Room, Subject};
 use crate::hooks::{State, States};
-use crate::machine::{Env, Out, Read, Timestamp};
+use crate::machine::{Env, Out, Timestamp};
 use crate::stanza::{Condition, Stanza, StanzaError};
 use crate::store::{Key, Page, Query, Reply, StoreError, Write, collection};
 
@@ -199,7 +199,7 @@ impl Room {
     /// Asks the store before a change, and continues with the answer. Later changes wait meanwhile.
     pub(super) fn query_before_change<F>(
         &mut self,
-        query: impl Into<Read>,
+        query: Query,
         request: Stanza,
         out: &mut Out<Self>,
         then: F,

@@ -9,8 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::affiliations::Affiliation;
 use super::{Room, persist};
 use crate::hooks::State;
-use crate::lists::ListQuery;
-use crate::machine::{Env, Out, Read};
+use crate::machine::{Env, Out};
 use crate::stanza::{Condition, Stanza, StanzaError};
 use crate::store::{Key, Query, Reply, Write, collection};
 
@@ -48,8 +47,7 @@ impl Room {
         let Some(rooms_max) = self.domain_rooms_max(env).filter(|_| !self.is_listed()) else {
             return then(self, request, env, out);
         };
-        let rooms = Key::new(collection::ROOMS, self.address.domain().as_str());
-        let count = Read::List(ListQuery::Count(rooms, Some(rooms_max)));
+        let count = Query::Count(Key::new(collection::ROOMS, self.address.domain().as_str()));
         self.query_before_change(count, request, out, move |room, reply, request, env, out| match reply {
             Ok(Reply::Count(count)) if count >= rooms_max => {
                 let text = format!(

@@ -169,7 +169,7 @@ async fn details(caller: &Caller, shared: &Shared, name: &str) -> Result<DomainD
     let count = |reply| if let Reply::Count(count) = reply { Some(count) } else { None };
     let accounts =
         system.providers().read(AccountQuery::Count(name.to_owned(), Selection::All).into()).await?;
-    let rooms = ListQuery::Count(Key::new(collection::ROOMS, domain.conference.as_str()), None);
+    let rooms = ListQuery::Count(Key::new(collection::ROOMS, domain.conference.as_str()));
     let rooms = system.providers().read(Read::List(rooms)).await?;
     let uploads = system.storage().query(domain_quota::query(name)).await?;
     let upload = options.upload.as_ref().filter(|_| domain_quota::is_counted(&domain));
