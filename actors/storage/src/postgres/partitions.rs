@@ -32,12 +32,15 @@ pub(super) async fn create(session: &Session, ids: &[i64]) -> Result<(), Error> 
     let days: BTreeSet<_> =
         ids.iter().filter(|id| IDS.contains(id)).map(|id| (id / DAY).to_string()).collect();
     let days = Vec::from_iter(days).join(", ");
+    // The lock is a write, whose commit waits for the standbys. So only a missing partition takes it.
+    let exists = format!("EXISTS (SELECT FROM {PARTITIONS} AND relname = to_char(start, {NAME}))");
     let text = format!(
         "DO $$ DECLARE start TIMESTAMP; BEGIN
-        PERFORM {LOCK};
         FOR start IN SELECT DISTINCT date_trunc('quarter', TIMESTAMP 'epoch' + days * interval '1 day')
             FROM unnest(ARRAY[{days}]::INT[]) AS days LOOP
-            CONTINUE WHEN EXISTS (SELECT FROM {PARTITIONS} AND relname = to_char(start, {NAME}));
+            CONTINUE WHEN {exists};
+            PERFORM {LOCK};
+            CONTINUE WHEN {exists};
             EXECUTE format('CREATE TABLE %I (LIKE archives)', to_char(start, {NAME}));
             EXECUTE format('ALTER TABLE archives ATTACH PARTITION %I FOR VALUES FROM (%s) TO (%s)', to_char(start, {NAME}),
                 extract(epoch FROM start)::BIGINT * 1000000, extract(epoch FROM start + interval '3 months')::BIGINT * 1000000);

@@ -47,6 +47,8 @@ const SCHEMA: &str = "
     CREATE OR REPLACE FUNCTION search_matches(TSQUERY) RETURNS TABLE (owner BYTEA, collection TEXT, id BIGINT)
         LANGUAGE sql STABLE SET enable_seqscan = off SET jit = off SET max_parallel_workers_per_gather = 0
         AS 'SELECT owner, collection, id FROM search_entries WHERE tokens @@ $1';
+    -- All writes wait behind a request for the lock of the table. PostgreSQL needs a second to cancel an autovacuum.
+    SET LOCAL lock_timeout = 1500;
     DROP TRIGGER IF EXISTS search_entry_written ON {archives|entries};
     CREATE TRIGGER search_entry_written AFTER INSERT OR UPDATE OF value ON {archives|entries} FOR EACH ROW
         WHEN (NEW.id < (date_part('epoch', clock_timestamp()) - 60) * 1000000) EXECUTE FUNCTION search_entry_written();

@@ -16,7 +16,7 @@ use super::{plan, queries, register, search, writes};
 /// The result of a request.
 pub(super) enum Outcome {
     Rows(Vec<Row>),
-    Found(Vec<(u64, Vec<u8>)>),
+    Found(Result<Vec<(u64, Vec<u8>)>, StoreError>),
     Written(Result<(), StoreError>),
     View(Option<Vec<u8>>),
     Succeeded(bool),
@@ -65,7 +65,7 @@ impl Worker for StoreWorker {
                     answer.send(queries::reply(&query, &rows));
                 }
                 (RequestBody::Query(_, answer), Outcome::Found(entries)) => {
-                    answer.send(Ok(Reply::Page(entries)));
+                    answer.send(entries.map(Reply::Page));
                 }
                 (RequestBody::Write(_, _, answer), Outcome::Written(written)) => answer.send(written),
                 (RequestBody::Load(answer), Outcome::View(view)) => answer.send(Ok(view)),
@@ -109,7 +109,11 @@ impl StoreWorker {
             // A search has several statements of its own.
             for at in &round.queries {
                 if let RequestBody::Query(Query::Search(archive, page, terms), _) = &group[*at].body {
-                    outcomes[*at] = Some(Outcome::Found(search::find(session, archive, page, terms).await?));
+                    let found = match search::find(session, archive, page, terms).await {
+                        Err(error) if is_invalid(&error) => Err(StoreError::Failed(errors::text(&error))),
+                        found => Ok(found?),
+                    };
+                    outcomes[*at] = Some(Outcome::Found(found));
                 }
             }
             round.queries.retain(|at| outcomes[*at].is_none());
@@ -138,6 +142,11 @@ async fn connected<'a>(server: &Server, session: &'a mut Option<Session>) -> Res
     Ok(session.as_ref().expect("it was connected"))
 }
 
+/// Whether the error concerns only its request, so that a retry cannot help.
+fn is_invalid(error: &Error) -> bool {
+    errors::retry_action(error) == RetryAction::None
+}
+
 /// Writes the batches at these indices in one statement. If one batch is invalid, each gets its own statement.
 async fn write(
     session: &Session,
@@ -151,7 +160,6 @@ async fn write(
             _ => None,
         })
         .collect();
-    let is_invalid = |error: &Error| errors::retry_action(error) == RetryAction::None;
     match writes::write(session, &batches).await {
         Err(error) if is_invalid(&error) => {}
         written => return written,

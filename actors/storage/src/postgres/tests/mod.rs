@@ -7,7 +7,7 @@ mod layouts;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use muster_store::{StoreError, Write};
+use muster_store::{Query, StoreError, Write};
 use tokio_postgres::Client;
 
 use crate::contract::{self, StoreUnderTest, all, document, log};
@@ -62,6 +62,19 @@ fn searches_use_an_index_that_loses_the_words_of_removed_messages() {
             contract::search::uses_an_index(&StoreUnderTest(Arc::new(store)), rows).await;
         });
     }
+}
+
+#[test]
+fn a_search_without_an_index_fails_alone() {
+    let server = Server::start();
+    contract::run(async {
+        let store = open(&Config { indexes_archives: false, ..config(&server) }).await;
+        let (archive, search) = (contract::search::archive("a@x"), contract::search::search("lark"));
+        let found = store.query(Query::Search(archive, all(), search));
+        let written = store.write(put("a@x", "1"));
+        assert!(matches!(found.await, Err(StoreError::Failed(_))));
+        assert_eq!(written.await, Ok(()));
+    });
 }
 
 #[test]
