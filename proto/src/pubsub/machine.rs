@@ -305,6 +305,8 @@ impl Machine for PubsubNode {
     }
 
     fn apply(&mut self, change: FeatureChange) {
+        // After a handover the replica is a clone of the machine, and its sums would miss this change.
+        self.transient.origins.take();
         self.state.apply(change);
     }
 
@@ -344,17 +346,18 @@ impl NodeContainer for PubsubNode {
     fn change_node(&mut self, change: &Change, env: &Env<'_>, out: &mut Out<Self>) -> Vec<Write> {
         let users = index::affected_users(self.node(&change.node), change);
         let (before, named) = (self.entries(&users, env.options), change.named_subscribers());
-        let count = |machine: &mut Self, is_added| {
-            let node = machine.state.get::<Nodes>().and_then(|nodes| nodes.get(&change.node));
-            let (Some(node), Some(origins)) = (node, machine.transient.origins.get_mut()) else { return };
-            let subscribed = named.iter().filter(|jid| node.subscribers.contains_key(*jid));
-            subscribed.for_each(|jid| origins.count(jid, is_added, env.options));
+        let mut origins = self.transient.origins.take().unwrap_or_default();
+        let mut count = |node: Option<&Node>, is_added: bool| {
+            for jid in named.iter().filter(|jid| node.is_some_and(|node| node.subscribers.contains_key(*jid)))
+            {
+                origins.count(jid, is_added, env.options);
+            }
         };
-        count(self, false);
+        count(self.node(&change.node), false);
         self.commit(FeatureChange::new::<Nodes>(change), out);
-        count(self, true);
-        if change.is_deleted {
-            self.transient.origins.take();
+        count(self.node(&change.node), true);
+        if !change.is_deleted {
+            self.transient.origins = OnceLock::from(origins);
         }
         self.transient.has_changed = true;
         self.entries(&users, env.options).writes(&self.entity, before)
