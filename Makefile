@@ -505,6 +505,20 @@ RATE ?= 16000
 bench-parts: needs ## Measure what is hot by itself: parse, splice, write, envelope, ring, decision, slot log
 	cargo bench --locked -p muster-proto -p muster-cluster -p muster-actors
 
+COUNTS_DIR := $(abspath $(TARGET))/counts
+CALLGRIND  := valgrind -q --tool=callgrind --collect-atstart=no --toggle-collect=*::meter::poll_nodes --dump-before=*::meter::dump_profile
+
+.PHONY: bench-counts
+bench-counts: needs web ## Compare instructions, allocations, frames and store requests of single operations with their baseline; COUNTS=write replaces it
+	$(call need,command -v valgrind,valgrind)
+	rm -rf $(COUNTS_DIR) && mkdir -p $(COUNTS_DIR)
+	COUNTS=$(COUNTS) CALLGRIND_OUT=$(COUNTS_DIR)/out $(TEST) --profile dev --test counts \
+	  --config "target.'cfg(all())'.runner = '$(CALLGRIND) --callgrind-out-file=$(COUNTS_DIR)/out'" -- --nocapture
+
+.PHONY: bench-store
+bench-store: needs needs-redis ## Measure writes and queries of SQLite and Redis; STORE_DIR= names the disk (/var/tmp)
+	STORE_DIR=$(or $(STORE_DIR),/var/tmp) cargo bench --locked -p muster-storage --bench requests
+
 .PHONY: bench-directory
 bench-directory: needs-ldap $(if $(MUSTER),,build) ## Synchronise USERS (100000) in GROUPS (2000) from slapd, with photos of PHOTO_BYTES (0); MUSTER=
 	$(call need,command -v python3 && command -v openssl,python3 openssl)

@@ -9,8 +9,6 @@ mod compression;
 mod config;
 #[cfg(test)]
 mod contract;
-#[cfg(test)]
-mod cost;
 mod error;
 pub mod measured;
 mod memory;

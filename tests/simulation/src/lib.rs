@@ -6,6 +6,7 @@ mod client;
 mod commits;
 #[cfg(test)]
 mod conversations;
+pub mod counts;
 mod environment;
 mod external;
 mod fault;

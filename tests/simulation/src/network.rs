@@ -44,6 +44,8 @@ struct Shared {
 
 struct State {
     rng: Rng,
+    /// The largest random part of a delay, in milliseconds.
+    jitter_max: u64,
     cut: BTreeSet<(HostId, HostId)>,
     slow: BTreeMap<(HostId, HostId), Duration>,
     /// Delays that are no faults.
@@ -68,8 +70,8 @@ impl Network {
         let (cut, slow) = (BTreeSet::new(), BTreeMap::new());
         let (listeners, dark, wires) = (BTreeMap::new(), BTreeSet::new(), vec![]);
         let (distances, recordings) = (BTreeMap::new(), None);
-        let state = Mutex::new(State { rng, cut, slow, distances, recordings, listeners, dark, wires });
-        Self(Arc::new(Shared { state, changed: Notify::new() }))
+        let state = State { rng, jitter_max: 2, cut, slow, distances, recordings, listeners, dark, wires };
+        Self(Arc::new(Shared { state: Mutex::new(state), changed: Notify::new() }))
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -85,13 +87,19 @@ impl Network {
     pub fn delay(&self, from: HostId, to: HostId) -> Duration {
         let mut state = self.state();
         let slow = state.slow.get(&(from, to)).copied().unwrap_or_default();
-        let jitter = state.rng.millis(1, 3);
+        let longest = 1 + state.jitter_max;
+        let jitter = state.rng.millis(1, longest);
         let more = if slow.is_zero() {
             slow
         } else {
             slow / 2 + state.rng.millis(0, 1 + slow.as_millis() as u64 / 2)
         };
         jitter + more + state.distances.get(&(from, to)).copied().unwrap_or_default()
+    }
+
+    /// Removes the random part of all delays.
+    pub fn remove_jitter(&self) {
+        self.state().jitter_max = 0;
     }
 
     /// Sets the constant delay of one direction.

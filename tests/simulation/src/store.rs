@@ -2,7 +2,7 @@
 //! Each node has the real queue of writes and the real credential cache in front of its connection.
 
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -44,6 +44,10 @@ struct Shared {
     writers: Commits,
     /// The number of batches that nodes have written.
     batches: AtomicUsize,
+    /// The number of queries that nodes have sent.
+    queries: AtomicUsize,
+    /// The longest time that a request takes, in milliseconds.
+    jitter_max: AtomicU64,
 }
 
 /// The content of a store at one moment, as a standby or a backup has it.
@@ -68,6 +72,8 @@ impl Default for Store {
             views: Mutex::default(),
             writers: Commits::default(),
             batches: AtomicUsize::new(0),
+            queries: AtomicUsize::new(0),
+            jitter_max: AtomicU64::new(2),
         }))
     }
 }
@@ -178,6 +184,16 @@ impl Store {
         self.0.batches.load(Ordering::Relaxed)
     }
 
+    /// The number of queries that nodes have sent.
+    pub fn queries(&self) -> usize {
+        self.0.queries.load(Ordering::Relaxed)
+    }
+
+    /// Lets all requests take the same time.
+    pub fn remove_jitter(&self) {
+        self.0.jitter_max.store(0, Ordering::Relaxed);
+    }
+
     /// Violations by writers.
     pub fn faults(&self) -> Vec<String> {
         self.0.writers.faults()
@@ -213,7 +229,7 @@ impl Store {
         let store = self.clone();
         let serve = async move {
             while let Some((sent, job)) = todo.recv().await {
-                sleep(rng.millis(0, 2)).await;
+                sleep(rng.millis(0, store.0.jitter_max.load(Ordering::Relaxed))).await;
                 if store.is_away(of) {
                     sleep_until(sent + ANSWER_TIME_MAX).await;
                 }
@@ -242,6 +258,7 @@ impl Store {
         // The asking node may have ended.
         match job {
             Job::Query(query, answer) => {
+                self.0.queries.fetch_add(1, Ordering::Relaxed);
                 let reply = if is_away { Err(away()) } else { self.0.memory.query(query).await };
                 answer(reply);
             }

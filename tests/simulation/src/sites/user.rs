@@ -43,7 +43,7 @@ struct Input {
 }
 
 impl User {
-    pub(super) async fn connect(
+    pub(crate) async fn connect(
         site: &FaultTargets,
         place: HostId,
         name: &str,

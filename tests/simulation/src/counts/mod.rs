@@ -1,0 +1,87 @@
+//! Counts the work of the nodes for one login, chat message, room message and presence. See `docs/performance.md`.
+//!
+//! Each operation runs alone in a window of virtual time. Its count is the median of several windows, less the median of idle windows.
+
+mod meter;
+mod users;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use muster_actors::storage;
+use muster_cluster::Limits;
+use tokio::time::sleep;
+
+use self::meter::Meter;
+pub use self::meter::{Counts, Instruments};
+use self::users::Users;
+use crate::fault::FaultTargets;
+use crate::nodes::{NodeConfig, Nodes};
+use crate::runner;
+use crate::store::Store;
+
+/// The number of windows for each operation.
+const WINDOWS: usize = 7;
+/// The time in which the work of the preparation ends. It is longer than an idle entity stays in memory.
+const SETTLE: Duration = Duration::from_secs(30);
+
+/// The counts of one operation.
+pub struct Measurement {
+    /// The work that the operation has caused.
+    pub counts: Counts,
+    /// The work of idle nodes in one window. It was subtracted, and it varies a little between windows.
+    pub idle: Counts,
+}
+
+/// Runs all operations on one node and on three. Returns their counts by the name of the case, such as `3 nodes, login`.
+///
+/// # Panics
+/// A node panics, an operation does not reach its receivers, or a file of callgrind cannot be read.
+pub fn measure(seed: u64, instruments: &Instruments) -> BTreeMap<String, Measurement> {
+    let cases = |(nodes, label)| {
+        let operations = measure_cluster(seed, nodes, instruments.clone()).into_iter();
+        operations.map(move |(operation, counts)| (format!("{label}, {operation}"), counts))
+    };
+    [(1, "1 node"), (3, "3 nodes")].into_iter().flat_map(cases).collect()
+}
+
+fn measure_cluster(seed: u64, count: usize, instruments: Instruments) -> Vec<(&'static str, Measurement)> {
+    let recorder = metrics_exporter_prometheus::PrometheusBuilder::new().build_recorder();
+    let (_installed, metrics) = (metrics::set_default_local_recorder(&recorder), recorder.handle());
+    runner::run(seed, false, |clusters, network, history, mut rng| async move {
+        let config = NodeConfig {
+            options: runner::options(),
+            more_kinds: vec![],
+            limits: Limits::default(),
+            storage: storage::Config::default(),
+            owners: count,
+            two_versions: false,
+            uplink: None,
+            clock_ahead: Duration::ZERO,
+        };
+        let store = Store::default();
+        // Nodes combine frames that are ready at the same time. So random delays would change their number.
+        network.remove_jitter();
+        store.remove_jitter();
+        let nodes = Nodes::new(count, config, network.clone(), store.clone(), history.clone(), rng.fork());
+        let scene = FaultTargets { nodes, network, store, history };
+        clusters.borrow_mut().push(scene.nodes.clone());
+        runner::start(&scene, 0, Duration::ZERO, &mut rng).await;
+        // The meter polls the nodes in place of the runner, which gets them back to stop them.
+        let polled = clusters.take();
+        let meter = Meter::start(&scene, metrics, instruments);
+        let users = Users::start(&scene, WINDOWS).await;
+        sleep(SETTLE).await;
+        let idle = meter.median("idle", WINDOWS, async |_| ()).await;
+        let counts = [
+            ("chat message", meter.median("chat", WINDOWS, async |at| users.chat(at).await).await),
+            ("room message", meter.median("room", WINDOWS, async |at| users.say(at).await).await),
+            ("presence", meter.median("presence", WINDOWS, async |at| users.change_status(at).await).await),
+            ("login", meter.median("login", WINDOWS, async |at| users.log_in(at).await).await),
+        ];
+        clusters.replace(polled);
+        let measurement =
+            |counts: Counts| Measurement { counts: meter::subtract(&counts, &idle), idle: idle.clone() };
+        counts.map(|(operation, counts)| (operation, measurement(counts))).into()
+    })
+}

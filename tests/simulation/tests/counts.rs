@@ -1,0 +1,56 @@
+//! Compares the work of the nodes for single operations with `counts.json`. `make bench-counts` also counts instructions.
+//!
+//! `COUNTS=write` stores the measured counts in that file. `CALLGRIND_OUT` names the output file of callgrind.
+//! `SEED` chooses another history, whose counts must match too.
+
+#![allow(clippy::unwrap_used)] // all of it is a test
+
+use std::alloc::System;
+use std::collections::BTreeMap;
+
+use muster_simulation::counts::{Counts, Instruments, Measurement, measure};
+use stats_alloc::{INSTRUMENTED_SYSTEM, StatsAlloc};
+
+/// It counts for all threads, so this program must have only one test.
+#[global_allocator]
+static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
+
+const BASELINE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/counts.json");
+
+/// The deviation that a count may have in either direction. One percent of the idle work covers one more periodic task in a window.
+fn tolerance(name: &str, baseline: u64, idle: u64) -> u64 {
+    match name {
+        "instructions" => (5 * baseline + idle) / 100,
+        "allocations" | "link bytes" => (10 * baseline + idle) / 100,
+        _ => 0,
+    }
+}
+
+fn allocations() -> usize {
+    let stats = ALLOCATOR.stats();
+    stats.allocations + stats.reallocations
+}
+
+#[test]
+fn the_work_for_each_operation_matches_the_baseline() {
+    let callgrind = std::env::var_os("CALLGRIND_OUT").map(Into::into);
+    let seed = std::env::var("SEED").ok().and_then(|seed| seed.parse().ok()).unwrap_or(0);
+    let measured = measure(seed, &Instruments { allocations, callgrind });
+    let mut baseline: BTreeMap<String, Counts> =
+        serde_json::from_str(&std::fs::read_to_string(BASELINE).unwrap()).unwrap();
+    let mut deviations = 0;
+    println!("{:24}{:14}{:>12}{:>12}", "case", "count", "baseline", "measured");
+    for (case, Measurement { counts, idle }) in measured {
+        for (name, count) in counts {
+            let before = baseline.entry(case.clone()).or_default().insert(name.clone(), count);
+            let is_close = before.is_some_and(|it| it.abs_diff(count) <= tolerance(&name, it, idle[&name]));
+            let (before, mark) = (before.unwrap_or_default(), if is_close { "" } else { "  differs" });
+            println!("{case:24}{name:14}{before:12}{count:12}{mark}");
+            deviations += usize::from(!is_close);
+        }
+    }
+    if std::env::var("COUNTS").is_ok_and(|mode| mode == "write") {
+        return std::fs::write(BASELINE, serde_json::to_string_pretty(&baseline).unwrap() + "\n").unwrap();
+    }
+    assert_eq!(deviations, 0, "if the change is intended, run `make bench-counts COUNTS=write`");
+}
