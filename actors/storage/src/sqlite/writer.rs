@@ -1,6 +1,7 @@
 //! The writer's thread: executes waiting requests in one transaction, and answers them after the commit.
 
 use std::sync::mpsc::Receiver;
+use std::time::{Duration, Instant};
 
 use muster_store::{Query, Reply, StoreError};
 use rusqlite::Connection;
@@ -10,6 +11,8 @@ use super::{Request, Shared, errors, search, statements};
 
 /// The maximum number of requests in one transaction. This bounds the latency of the first one.
 const GROUP_MAX: usize = 2_048;
+/// The shortest and the longest commit delay. A sleep cannot be much shorter, and a fast disk needs no delay.
+const COMMIT_DELAY: (Duration, Duration) = (Duration::from_micros(100), Duration::from_micros(500));
 
 /// The result of a request, which is reported when the transaction is durable.
 enum RequestResult {
@@ -22,8 +25,8 @@ enum RequestResult {
 
 /// Serves requests until the thread is told to close or its sender is dropped.
 pub(super) fn run(connection: &Connection, requests: &Receiver<Request>, shared: &Shared) {
-    let mut group = Vec::new();
-    while let Ok(first) = requests.recv() {
+    let (mut group, mut commit_time) = (Vec::new(), Duration::ZERO);
+    while let Some(first) = next(requests, commit_time) {
         group.push(first);
         drain(requests, &mut group);
         let writes = group.iter().any(|request| match request {
@@ -39,12 +42,30 @@ pub(super) fn run(connection: &Connection, requests: &Receiver<Request>, shared:
             drain(requests, &mut group);
         }
         let close = take_close(&mut group);
+        let began = Instant::now();
         serve(connection, &mut group, begun, shared);
+        if writes {
+            commit_time = began.elapsed();
+        }
         if let Some(done) = close {
             let _ = done.send(());
             return;
         }
     }
+}
+
+/// Waits for the next request. After a write that finds the thread idle, it waits for a quarter of the last commit's time.
+///
+/// One message causes writes to two archives within microseconds. With this commit delay they share one `fsync`.
+fn next(requests: &Receiver<Request>, commit_time: Duration) -> Option<Request> {
+    if let Ok(waiting) = requests.try_recv() {
+        return Some(waiting);
+    }
+    let (request, delay) = (requests.recv().ok()?, commit_time / 4);
+    if matches!(request, Request::Write { .. }) && delay >= COMMIT_DELAY.0 {
+        std::thread::sleep(delay.min(COMMIT_DELAY.1));
+    }
+    Some(request)
 }
 
 fn drain(requests: &Receiver<Request>, group: &mut Vec<Request>) {
