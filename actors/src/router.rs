@@ -104,7 +104,7 @@ impl NodeContext {
         let table = self.table();
         let mut elsewhere: HashMap<u64, Vec<Jid>> = HashMap::default();
         for receiver in to {
-            let slot = Slot::of(receiver.clone().into_bare().as_str().as_bytes());
+            let slot = Slot::of(receiver.as_bare_str().as_bytes());
             match table.owner(Session::ROLE, slot) {
                 Some(owner)
                     if owner.incarnation.0 != self.me()

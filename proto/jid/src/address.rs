@@ -111,10 +111,14 @@ impl Jid {
         self.slash.is_none()
     }
 
+    /// The address without its resource, as text.
+    pub fn as_bare_str(&self) -> &str {
+        &self.text[..self.slash.map_or(self.text.len(), index)]
+    }
+
     /// The address without its resource.
     pub fn to_bare(&self) -> BareJid {
-        let text = self.text[..self.slash.map_or(self.text.len(), index)].to_owned();
-        BareJid(Self { text, at: self.at, slash: None })
+        BareJid(Self { text: self.as_bare_str().to_owned(), at: self.at, slash: None })
     }
 
     /// The address without its resource.

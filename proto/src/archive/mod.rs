@@ -119,11 +119,28 @@ pub(crate) fn oldest_retained(env: &Env<'_>) -> u64 {
 
 /// Removes the ids that a message claims to have in this archive.
 pub(crate) fn remove_forged(message: &mut Stanza, archive: &BareJid) {
+    if !message.facts.contains(Facts::STANZA_ID) || has_only_ids_of_sender(message, archive) {
+        return;
+    }
     // Clients compare addresses, not text: another spelling names the same archive.
     let is_archive = |by: &str| *by == *archive.as_str() || Jid::new(by).is_ok_and(|by| by == *archive);
     message.remove(Facts::STANZA_ID, |child| {
         child.is("stanza-id", ns::SID) && child.attr("by").is_none_or(is_archive)
     });
+}
+
+/// Whether all ids are those of the sender's own archive, in the form of [`stanza_id`], and that archive is not this one.
+///
+/// This holds for the messages of local rooms. So the accounts of the occupants need not parse them.
+fn has_only_ids_of_sender(message: &Stanza, archive: &BareJid) -> bool {
+    let sender = message.from.as_ref().map(Jid::as_bare_str).filter(|sender| *sender != archive.as_str());
+    sender.is_some_and(|sender| {
+        let parts = [" xmlns='", ns::SID, "' by='", sender, "'"];
+        let is_of_sender = |tag: &[u8]| {
+            parts.iter().try_fold(tag, |rest, part| rest.strip_prefix(part.as_bytes())).is_some()
+        };
+        message.tags("stanza-id").all(is_of_sender)
+    })
 }
 
 /// The element with the id of a message in an archive. It needs no escaping: neither a bare JID nor a number contains

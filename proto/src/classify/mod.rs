@@ -212,7 +212,6 @@ impl Class<'_> {
     pub fn urgency(self, account: &Session) -> Urgency {
         let can_wait = match (self.content, self.stanza.kind) {
             (Content::Typing, _) => return Urgency::Never,
-            (Content::Carbon, _) if self.is_carbon_of_typing(account) => return Urgency::Never,
             (Content::Presence, _) => !self.is_self_presence(),
             // The user's own markers and events remove notifications from the phone (XEP-0333, XEP-0490).
             (Content::Event, Kind::Message(MessageType::Headline))
@@ -284,13 +283,6 @@ impl Class<'_> {
         self.stanza.facts.contains(Facts::MUC_USER)
             && self.contains_text("110")
             && self.stanza.child("x", ns::MUC_USER).is_some_and(|x| x.children().any(is_self))
-    }
-
-    fn is_carbon_of_typing(self, account: &Session) -> bool {
-        self.contains_text(ns::CHAT_STATES)
-            && self
-                .carbon_original(account)
-                .is_some_and(|original| classify(&original).content == Content::Typing)
     }
 
     /// Whether the unparsed children contain this text. The search avoids parsing most stanzas.

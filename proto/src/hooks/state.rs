@@ -19,7 +19,7 @@ pub trait State:
     Clone + Debug + Default + PartialEq + Serialize + DeserializeOwned + Send + Sync + 'static
 {
     /// A change of the state.
-    type Change: Serialize + DeserializeOwned;
+    type Change: Serialize + DeserializeOwned + Send + Sync + 'static;
 
     /// The name of the state, on links and in the store. It never changes.
     const NAME: &'static str;
@@ -57,7 +57,29 @@ enum Entry {
 pub struct FeatureChange {
     name: Box<str>,
     what: StateUpdate,
+    #[serde(skip)]
+    decoded: Decoded,
 }
+
+/// The [`State::Change`] that the JSON of a change encodes, if that value is at hand. Then applying the change parses nothing.
+///
+/// It is only a cache: a clone is empty, and all values are equal.
+#[derive(Debug, Default)]
+struct Decoded(Option<Box<dyn Any + Send + Sync>>);
+
+impl Clone for Decoded {
+    fn clone(&self) -> Self {
+        Self(None)
+    }
+}
+
+impl PartialEq for Decoded {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+impl Eq for Decoded {}
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 enum StateUpdate {
@@ -71,12 +93,22 @@ impl FeatureChange {
     /// Encodes a change.
     pub fn new<S: State>(change: &S::Change) -> Self {
         let json = serde_json::to_string(change).expect("a change is plain data");
-        Self { name: S::NAME.into(), what: StateUpdate::Change(json.into()) }
+        Self { name: S::NAME.into(), what: StateUpdate::Change(json.into()), decoded: Decoded::default() }
+    }
+
+    /// As [`FeatureChange::new`], for a frequent change. The owner applies this value and does not parse the JSON.
+    pub fn owned<S: State>(change: S::Change) -> Self {
+        let encoded = Self::new::<S>(&change);
+        Self { decoded: Decoded(Some(Box::new(change))), ..encoded }
     }
 
     /// Replaces the state as a whole.
     pub(crate) fn replace<S: State>(json: Option<String>) -> Self {
-        Self { name: S::NAME.into(), what: StateUpdate::Replace(json.map(Into::into)) }
+        Self {
+            name: S::NAME.into(),
+            what: StateUpdate::Replace(json.map(Into::into)),
+            decoded: Decoded::default(),
+        }
     }
 }
 
@@ -89,13 +121,13 @@ impl<'de> Deserialize<'de> for FeatureChange {
             what: StateUpdate,
         }
         let RawChange { name, what } = RawChange::deserialize(deserializer)?;
+        let mut decoded = Decoded::default();
         if let StateUpdate::Change(change) = &what {
             let kind = kind(&name).ok_or_else(|| D::Error::custom("a change of an unknown feature"))?;
-            if !(kind.default)().apply_json(change) {
-                return Err(D::Error::custom("an unknown change of a feature"));
-            }
+            decoded =
+                (kind.decode)(change).ok_or_else(|| D::Error::custom("an unknown change of a feature"))?;
         }
-        Ok(Self { name, what })
+        Ok(Self { name, what, decoded })
     }
 }
 
@@ -126,11 +158,11 @@ impl States {
     }
 
     /// Applies a change. A state that equals its default is removed.
-    pub(crate) fn apply(&mut self, FeatureChange { name, what }: FeatureChange) {
+    pub(crate) fn apply(&mut self, FeatureChange { name, what, decoded }: FeatureChange) {
         let index = self.0.iter().position(|entry| *entry.name() == *name);
         let old = index.map(|index| self.0.remove(index));
         let new = match what {
-            StateUpdate::Change(change) => Entry::changed(old, &name, &change),
+            StateUpdate::Change(change) => Entry::changed(old, &name, &change, decoded),
             StateUpdate::Replace(json) => json.map(|json| Entry::read(&name, &json)),
         };
         if let Some(new) = new {
@@ -187,11 +219,11 @@ impl Entry {
     }
 
     /// Applies a change, which was validated when it was decoded. `None`: the result is the default state.
-    fn changed(old: Option<Self>, name: &str, change: &str) -> Option<Self> {
+    fn changed(old: Option<Self>, name: &str, json: &str, decoded: Decoded) -> Option<Self> {
         let old = old.or_else(|| Some(Self::Known((kind(name)?.default)())))?;
         match old {
             Self::Known(mut state) => {
-                state.apply_json(change);
+                state.apply_change(json, decoded);
                 (!state.is_default()).then_some(Self::Known(state))
             }
             unknown @ Self::Unknown(..) => Some(unknown),
@@ -231,8 +263,8 @@ trait AnyState: Debug + Send + Sync {
     fn name(&self) -> &'static str;
     fn as_any(&self) -> &dyn Any;
     fn to_json(&self) -> String;
-    /// Applies a change. Returns `false` if it cannot be decoded.
-    fn apply_json(&mut self, change: &str) -> bool;
+    /// Applies the decoded change if there is one, and otherwise its JSON.
+    fn apply_change(&mut self, json: &str, decoded: Decoded);
     fn is_default(&self) -> bool;
     fn boxed(&self) -> Box<dyn AnyState>;
     fn equals(&self, other: &dyn AnyState) -> bool;
@@ -252,8 +284,11 @@ impl<S: State> AnyState for S {
         serde_json::to_string(self).expect("a feature's state is plain data")
     }
 
-    fn apply_json(&mut self, change: &str) -> bool {
-        serde_json::from_str(change).map(|change| self.apply(change)).is_ok()
+    fn apply_change(&mut self, json: &str, decoded: Decoded) {
+        let decoded = decoded.0.and_then(|change| change.downcast::<S::Change>().ok());
+        if let Some(change) = decoded.map(|change| *change).or_else(|| serde_json::from_str(json).ok()) {
+            self.apply(change);
+        }
     }
 
     fn is_default(&self) -> bool {
@@ -294,6 +329,7 @@ pub(crate) struct StateKind {
     name: &'static str,
     default: fn() -> Box<dyn AnyState>,
     read: fn(&str) -> Option<Box<dyn AnyState>>,
+    decode: fn(&str) -> Option<Decoded>,
     from_fields: FromFields,
 }
 
@@ -303,6 +339,7 @@ impl StateKind {
             name: S::NAME,
             default: || Box::new(S::default()),
             read: |json| Some(Box::new(serde_json::from_str::<S>(json).ok()?)),
+            decode: |json| Some(Decoded(Some(Box::new(serde_json::from_str::<S::Change>(json).ok()?)))),
             from_fields: |fields| Box::new(S::from_fields(fields)),
         }
     }

@@ -13,6 +13,7 @@ use muster_proto::session::Resource;
 use muster_proto::stanza::{Condition, Facts, Kind, MessageType, Stanza};
 use serde::{Deserialize, Serialize};
 
+use super::client_state::is_inactive;
 use crate::is_own;
 
 /// XEP-0280.
@@ -127,12 +128,14 @@ fn is_from_occupant(message: &Stanza, options: &Options) -> bool {
     })
 }
 
-/// Sends copies to all clients with carbons, except the receivers of the message and its sender.
+/// Sends copies to all clients with carbons, except the receivers of the message and its sender. Inactive clients get no chat
+/// states (XEP-0352 §3).
 fn copy(cx: &mut Cx<'_, '_>, message: &Stanza, recipients: &[u64], side: Direction, sender: Option<u64>) {
     let is_target = |client: &&Resource| {
         client.features.get::<WantsCopies>().is_some_and(|wants| wants.0)
             && !recipients.contains(&client.sid)
             && sender != Some(client.sid)
+            && !(is_inactive(client) && classify(message).content == Content::Typing)
     };
     let targets: Vec<_> = cx.session.resources.iter().filter(is_target).map(|client| client.sid).collect();
     if targets.is_empty() {

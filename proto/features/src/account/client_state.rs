@@ -115,7 +115,7 @@ fn can_delay(cx: &Cx<'_, '_>, sid: u64, stanza: &Stanza) -> bool {
 
 /// Commits the change directly, because [`Cx::change_client`] would copy all held stanzas.
 fn change_delayed(cx: &mut Cx<'_, '_>, sid: u64, change: Option<Stanza>) {
-    cx.commit(Change::ClientFeature(sid, FeatureChange::new::<Delayed>(&change)));
+    cx.commit(Change::ClientFeature(sid, FeatureChange::owned::<Delayed>(change)));
 }
 
 /// Delivers the stanzas that were held back for a client.

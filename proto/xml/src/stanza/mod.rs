@@ -5,6 +5,7 @@
 
 pub mod error;
 mod facts;
+mod search;
 mod trace;
 
 use std::ops::{Deref, DerefMut};
@@ -340,8 +341,9 @@ impl Stanza {
         self.to_element().take_nodes().into_iter().filter_map(Node::into_element).collect()
     }
 
-    /// The first child of that name and namespace. Parses the children.
+    /// The first child of that name and namespace. Parses the children if the name occurs in them.
     pub fn child(&self, name: &str, ns: &str) -> Option<Element> {
+        self.tags(name).next()?;
         self.to_element().remove_child(name, ns)
     }
 

@@ -143,6 +143,30 @@ fn messages_carry_the_id_of_the_receivers_archive_and_no_forged_one() {
 }
 
 #[test]
+fn a_forged_id_is_removed_beside_the_id_of_a_room() {
+    let (mut world, juliet, _) = talk();
+    let id = |by: &str| format!("<stanza-id xmlns='urn:xmpp:sid:0' by='{by}' id='1'/>");
+    let forgeries = [
+        String::new(),
+        id("juliet@capulet.lit"),
+        id("&#106;uliet@capulet.lit"),
+        "<stanza-id xmlns='urn:xmpp:sid:0' id='1'/>".to_owned(),
+        "<s:stanza-id\nxmlns:s='urn:xmpp:sid:0' by='juliet@capulet.lit' id='1'/>".to_owned(),
+    ];
+    for forged in forgeries {
+        world.hears(juliet);
+        let head = "type='groupchat' from='hall@rooms.example/Romeo' to='juliet@capulet.lit/balcony'";
+        let mut message = crate::testing::stanza(&format!("<message {head}><body>6</body></message>"));
+        message
+            .splice((forged + &id("hall@rooms.example")).as_bytes(), muster_proto::stanza::Facts::STANZA_ID);
+        world.arrives_stanza(message);
+        let children = world.hears(juliet).remove(0).children();
+        let archives: Vec<_> = children.iter().skip(1).map(|id| id.attr("by")).collect();
+        assert_eq!(archives, [Some("hall@rooms.example")]);
+    }
+}
+
+#[test]
 fn stored_messages_are_archived_and_chat_states_are_not() {
     let (mut world, juliet, romeo) = talk();
     world.closes(juliet);

@@ -31,6 +31,19 @@ impl Scene {
 }
 
 #[test]
+fn an_inactive_client_gets_no_copy_of_a_chat_state() {
+    let Scene { mut world, balcony, phone, romeo } = Scene::new();
+    for (is_active, body, copies) in [(true, "", 1), (false, "", 0), (false, "<body>Hist!</body>", 1)] {
+        world.handle_sm_event(phone, muster_proto::session::SmEvent::Active(is_active));
+        for (sender, to) in [(romeo, "juliet@capulet.lit/balcony"), (balcony, "romeo@montague.lit")] {
+            let state = "<composing xmlns='http://jabber.org/protocol/chatstates'/>";
+            world.says(sender, &format!("<message to='{to}' type='chat'>{body}{state}</message>"));
+            assert_eq!(world.hears(phone).len(), copies, "{is_active} {body} {to}");
+        }
+    }
+}
+
+#[test]
 fn received_messages_are_copied_to_other_devices() {
     let Scene { mut world, balcony, phone, romeo } = Scene::new();
     world.says(
