@@ -49,8 +49,9 @@ pub fn set_level(level: &str) {
 
 /// The HTTP server and the gossip library are verbose, so only their warnings and errors are logged.
 /// The LDAP library warns at each probe of a server that hangs. `muster_ldap` reports that fault with the server's name.
+/// The Redis library warns at each attempt to reach a server of a cluster. `muster_storage` reports an outage once.
 fn filter(level: &str) -> EnvFilter {
-    EnvFilter::new(format!("actix_server=warn,chitchat=warn,ldap3=error,{level}"))
+    EnvFilter::new(format!("actix_server=warn,chitchat=warn,ldap3=error,redis=off,{level}"))
 }
 
 /// Puts the node's name into each line.

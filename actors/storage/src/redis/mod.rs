@@ -3,6 +3,7 @@
 //! Each group of requests is one pipeline. A Redis Cluster has several workers, so that an unreachable part of it does not
 //! delay the others.
 
+mod cluster;
 mod cluster_slot;
 mod commands;
 mod errors;

@@ -3,7 +3,7 @@
 //!
 //! Each write has a batch id, so a server that already has the write skips it.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -54,7 +54,13 @@ impl RecentWrites {
         self.batches.push_back(RecentBatch { slot, batch, batch_id, bytes, at });
     }
 
-    /// The server answers, so older writes are safe and can be removed.
+    /// The slots of the batches that are too old at `now`.
+    pub(super) fn expired_slots(&self, now: Instant) -> BTreeSet<u16> {
+        let expired = self.batches.iter().take_while(|kept| now.duration_since(kept.at) > self.time_max);
+        expired.map(|kept| kept.slot).collect()
+    }
+
+    /// The server has answered at `now`, so older writes are safe and can be removed.
     pub(super) fn trim(&mut self, now: Instant) {
         while let Some(kept) = self
             .batches

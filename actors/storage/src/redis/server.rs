@@ -2,10 +2,8 @@
 
 use std::fs;
 use std::path::Path;
-use std::time::Duration;
 
 use redis::aio::MultiplexedConnection;
-use redis::cluster::{ClusterClient, ClusterClientBuilder};
 use redis::cluster_async::ClusterConnection;
 use redis::sentinel::{SentinelClient, SentinelClientBuilder, SentinelServerType};
 use redis::{
@@ -17,6 +15,7 @@ use tokio::time;
 
 use super::super::config::{Config, Topology};
 use super::super::error::StartError;
+use super::cluster::ClusterConnector;
 use super::master_check::MasterGeneration;
 
 /// The client library supports a private certificate authority only for a single server.
@@ -33,14 +32,14 @@ pub(super) struct Server {
 enum Connector {
     Standalone(Client),
     Sentinels(Mutex<SentinelClient>),
-    Cluster(ClusterClient),
+    Cluster(ClusterConnector),
 }
 
 /// A connection.
 pub(super) enum Link {
     /// To one server.
     Single(MultiplexedConnection),
-    /// To all servers of a cluster. The client library reconnects by itself.
+    /// To all servers of a cluster.
     Cluster(ClusterConnection),
 }
 
@@ -79,7 +78,9 @@ impl Server {
         let mut master_generation = MasterGeneration::default();
         let connector = match config.topology {
             Topology::Standalone => Connector::Standalone(client(first, config)?),
-            Topology::Cluster => Connector::Cluster(cluster(servers, config.timeout()).map_err(invalid)?),
+            Topology::Cluster => {
+                Connector::Cluster(ClusterConnector::new(servers, config.timeout()).map_err(invalid)?)
+            }
             Topology::Sentinel => {
                 let secret =
                     read_password("sentinel_password_file", config.sentinel_password_file.as_deref())?;
@@ -118,11 +119,11 @@ impl Server {
                 (&self.connector, info.contains("cluster_enabled:1"))
             {
                 let seeds = vec![client.get_connection_info().clone()];
-                self.connector = Connector::Cluster(cluster(seeds, self.config.timeout())?);
+                self.connector = Connector::Cluster(ClusterConnector::new(seeds, self.config.timeout())?);
             }
         }
-        if let Connector::Cluster(client) = &self.connector {
-            client.get_async_connection().await?;
+        if let Connector::Cluster(cluster) = &self.connector {
+            cluster.connect().await?;
         }
         Ok(())
     }
@@ -157,7 +158,7 @@ impl Server {
                 self.master_generation.accept(&master);
                 master.get_multiplexed_async_connection_with_config(&config).await.map(Link::Single)
             }
-            Connector::Cluster(client) => client.get_async_connection().await.map(Link::Cluster),
+            Connector::Cluster(cluster) => cluster.connect().await.map(Link::Cluster),
         }
     }
 }
@@ -217,10 +218,6 @@ fn read_password(setting: &'static str, path: Option<&Path>) -> Result<Option<St
         reason: error.to_string(),
     })?;
     Ok(Some(text.trim_end_matches(['\r', '\n']).to_owned()))
-}
-
-fn cluster(seeds: Vec<ConnectionInfo>, timeout: Duration) -> RedisResult<ClusterClient> {
-    ClusterClientBuilder::new(seeds).connection_timeout(timeout).response_timeout(timeout).retries(3).build()
 }
 
 /// The addresses are those of the sentinels. User, password and database are for the servers.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use muster_store::StoreError;
@@ -19,6 +20,8 @@ use super::server::{Link, Server};
 
 /// The maximum number of batches that are replayed in one pipeline.
 const REPLAY_BATCHES_MAX: usize = 512;
+/// The interval at which a worker asks the masters of a cluster for the slots whose recent writes have expired.
+const CONFIRM_INTERVAL: Duration = Duration::from_secs(1);
 /// The metric of repeated writes.
 const REWRITTEN: &str = "muster_storage_rewritten_total";
 
@@ -31,6 +34,8 @@ pub(super) struct StoreWorker {
     /// The generation of the master when the connection was opened.
     master_generation: u64,
     recent: RecentWrites,
+    /// In a cluster: the time at which the masters of all expired writes have last answered.
+    confirmed_at: std::time::Instant,
 }
 
 impl Worker for StoreWorker {
@@ -112,7 +117,7 @@ impl Worker for StoreWorker {
                 RequestBody::Close(_) => {}
             }
         }
-        self.recent.trim(now);
+        self.trim();
     }
 
     async fn probe(&mut self) -> Result<(), String> {
@@ -120,8 +125,7 @@ impl Worker for StoreWorker {
         let ready = self.connect().await;
         let ping = async {
             ready?;
-            let mut probe = cmd("EXISTS");
-            probe.arg(format!("{}:{{{}}}:epoch", self.server.config().prefix, self.slot));
+            let probe = self.probe_of(self.slot);
             match &mut self.link {
                 Some(Link::Single(connection)) => probe.exec_async(connection).await,
                 Some(Link::Cluster(connection)) => probe.exec_async(connection).await,
@@ -133,7 +137,7 @@ impl Worker for StoreWorker {
             Err(_) => Err("Redis has not answered in time".to_owned()),
         };
         match outcome {
-            Ok(()) => self.recent.trim(std::time::Instant::now()),
+            Ok(()) => self.trim(),
             Err(_) => self.disconnect(),
         }
         outcome
@@ -143,7 +147,14 @@ impl Worker for StoreWorker {
 impl StoreWorker {
     /// A worker that connects when it is first used.
     pub(super) fn new(server: Arc<Server>, slot: u16) -> Self {
-        Self { recent: RecentWrites::new(server.config()), server, slot, link: None, master_generation: 0 }
+        Self {
+            recent: RecentWrites::new(server.config()),
+            server,
+            slot,
+            link: None,
+            master_generation: 0,
+            confirmed_at: std::time::Instant::now(),
+        }
     }
 
     /// Sends all requests and returns the results of their commands.
@@ -201,7 +212,36 @@ impl StoreWorker {
                 );
             }
         }
+        time::timeout(timeout, self.confirm_expired()).await.map_err(late).flatten()
+    }
+
+    /// Asks the masters of a cluster for the slots whose recent writes have expired. A worker can serve several masters, so the
+    /// answer to another request does not show that these writes are safe.
+    async fn confirm_expired(&mut self) -> RedisResult<()> {
+        let now = std::time::Instant::now();
+        if self.server.is_cluster() && now.duration_since(self.confirmed_at) >= CONFIRM_INTERVAL {
+            let slots = self.recent.expired_slots(now);
+            let probes = slots.into_iter().map(|slot| (slot, vec![self.probe_of(slot)])).collect();
+            self.exchange(probes, 0).await?;
+            self.confirmed_at = now;
+        }
         Ok(())
+    }
+
+    /// Removes the recent writes that are safe, after an answer.
+    fn trim(&mut self) {
+        self.recent.trim(if self.server.is_cluster() {
+            self.confirmed_at
+        } else {
+            std::time::Instant::now()
+        });
+    }
+
+    /// A command that only the master of this slot answers.
+    fn probe_of(&self, slot: u16) -> Cmd {
+        let mut probe = cmd("EXISTS");
+        probe.arg(format!("{}:{{{slot}}}:epoch", self.server.config().prefix));
+        probe
     }
 
     /// Sends the commands of each request, and returns their results.
@@ -247,10 +287,11 @@ impl StoreWorker {
         }
     }
 
-    /// Drops a broken connection, and schedules a replay. Connections to a cluster reconnect by themselves.
+    /// Drops a broken connection, and schedules a replay. The client library's own recovery of a cluster is not used. It stays with
+    /// a silent master, and loops forever after all servers were down.
     fn disconnect(&mut self) {
         self.recent.mark_for_replay();
-        self.link.take_if(|link| matches!(link, Link::Single(_)));
+        self.link = None;
     }
 }
 

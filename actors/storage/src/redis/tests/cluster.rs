@@ -1,5 +1,6 @@
 //! A Redis Cluster of three servers.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
@@ -7,13 +8,20 @@ use muster_store::{StoreError, Write};
 use redis::Value;
 
 use super::super::super::{Batch, Topology, slots};
-use super::fixture::Server as Fixture;
+use super::fixture::{Server as Fixture, is_master, signal};
 use super::{Config, open, put};
 use crate::contract::{self, StoreUnderTest, document};
+use crate::{RetryingStorage, Storage};
+
+const SETTINGS: [&str; 4] = [
+    "cluster-enabled yes",
+    "cluster-node-timeout 1000",
+    "cluster-require-full-coverage no",
+    "repl-diskless-sync-delay 0",
+];
 
 fn start() -> Vec<Fixture> {
-    let settings = ["cluster-enabled yes", "cluster-node-timeout 1000", "cluster-require-full-coverage no"];
-    let servers: Vec<_> = (0..3).map(|_| Fixture::start(&settings)).collect();
+    let servers: Vec<_> = (0..3).map(|_| Fixture::start(&SETTINGS)).collect();
     for (server, (first, last)) in servers.iter().zip([("0", "5460"), ("5461", "10922"), ("10923", "16383")])
     {
         server.command(&["CLUSTER", "ADDSLOTSRANGE", first, last]).unwrap();
@@ -119,6 +127,102 @@ fn a_stale_batch_touches_no_other_server() {
         assert_eq!(store.try_write(Batch::fenced(slot, 5, writes)).await, Ok(()));
         for owner in &owners {
             assert!(store.document(owner).await.is_some());
+        }
+    });
+}
+
+fn wait_until(what: &str, mut is_done: impl FnMut() -> bool) {
+    let until = Instant::now() + Duration::from_secs(60);
+    while !is_done() {
+        assert!(Instant::now() < until, "{what}");
+        std::thread::sleep(Duration::from_millis(50));
+    }
+}
+
+fn text(server: &Fixture, words: &[&str]) -> String {
+    redis::from_redis_value(server.command(words).unwrap()).unwrap()
+}
+
+/// Starts a replica of the first server, which then gets no further writes.
+fn detached_replica(servers: &[Fixture]) -> Fixture {
+    let replica = Fixture::start(&SETTINGS);
+    for server in servers {
+        replica.command(&["CLUSTER", "MEET", "127.0.0.1", &server.port.to_string()]).unwrap();
+    }
+    let master = text(&servers[0], &["CLUSTER", "MYID"]);
+    wait_until("the replica does not know its master", || {
+        replica.command(&["CLUSTER", "REPLICATE", &master]).is_ok()
+    });
+    wait_until("the replica is not linked and known", || {
+        text(&replica, &["INFO", "replication"]).contains("master_link_status:up")
+            && servers.iter().all(|server| text(server, &["CLUSTER", "NODES"]).contains("slave"))
+    });
+    servers[0].command(&["ACL", "SETUSER", "default", "-psync", "-sync"]).unwrap();
+    servers[0].command(&["CLIENT", "KILL", "TYPE", "replica"]).unwrap();
+    replica
+}
+
+/// Writes documents, lets a replica without them take over, and expects the writes and later ones.
+fn writes_survive(fail_over: impl FnOnce(&Fixture, &Fixture)) {
+    let servers = start();
+    let replica = detached_replica(&servers);
+    let config = Config {
+        // The only configured server is the one that fails.
+        addresses: vec![servers[0].address()],
+        topology: Topology::Cluster,
+        timeout_ms: 2_000,
+        recent_writes_seconds_max: 600,
+        ..Config::default()
+    };
+    contract::run(async {
+        let store = RetryingStorage::new(open(&config).await, 1 << 20, Duration::from_secs(60)).unwrap();
+        let store: Arc<dyn Storage> = Arc::new(store);
+        let write = |domain| {
+            join_all((0..100).map(|n| store.write(put(&format!("{n}@{domain}"), "1"))).collect::<Vec<_>>())
+        };
+        assert!(write("early").await.iter().all(Result::is_ok));
+        assert_eq!(replica.command(&["DBSIZE"]), Ok(Value::Int(0)));
+        fail_over(&servers[0], &replica);
+        assert!(write("late").await.iter().all(Result::is_ok));
+        for owner in (0..100).flat_map(|n| [format!("{n}@early"), format!("{n}@late")]) {
+            assert!(StoreUnderTest(store.clone()).document(&owner).await.is_some(), "{owner}");
+        }
+    });
+}
+
+#[test]
+fn writes_are_repeated_after_a_failover_that_breaks_no_connection() {
+    writes_survive(|master, replica| {
+        replica.command(&["CLUSTER", "FAILOVER", "FORCE"]).unwrap();
+        wait_until("the master is not replaced", || !is_master(master));
+    });
+}
+
+#[test]
+fn a_master_that_stays_silent_is_left_for_its_replica() {
+    writes_survive(|master, replica| {
+        signal(master, "-STOP");
+        wait_until("the replica does not take over", || is_master(replica));
+    });
+}
+
+#[test]
+fn a_store_finds_the_cluster_again_after_all_servers_were_down() {
+    let mut servers = start();
+    contract::run(async {
+        let addresses = vec![servers[0].address()];
+        let store =
+            open(&Config { addresses, topology: Topology::Cluster, timeout_ms: 1_000, ..Config::default() })
+                .await;
+        let write =
+            || join_all((0..100).map(|n| store.write(put(&format!("{n}@x"), "1"))).collect::<Vec<_>>());
+        let until = Instant::now() + Duration::from_secs(60);
+        for is_up in [true, false, true] {
+            while write().await.iter().any(|outcome| outcome.is_ok() != is_up) {
+                assert!(Instant::now() < until, "the store does not follow the cluster");
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
+            servers.iter_mut().for_each(if is_up { Fixture::kill } else { Fixture::resume });
         }
     });
 }

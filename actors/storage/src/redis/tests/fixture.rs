@@ -111,6 +111,15 @@ impl Drop for Server {
     }
 }
 
+pub(super) fn is_master(server: &Server) -> bool {
+    let role = server.command(&["ROLE"]);
+    matches!(role, Ok(Value::Array(role)) if role[0] == Value::BulkString(b"master".to_vec()))
+}
+
+pub(super) fn signal(server: &Server, name: &str) {
+    assert!(Command::new("kill").args([name, &server.pid().to_string()]).status().unwrap().success());
+}
+
 pub(crate) fn free_port() -> u16 {
     // A cluster's servers use port + 10000 too, which must be a port.
     loop {

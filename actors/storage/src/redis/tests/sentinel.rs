@@ -4,7 +4,6 @@
 //! connection does. It still accepted writes after it continued, until the sentinel made it a replica some ten seconds
 //! later, and these writes were lost.
 
-use std::process::Command;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -13,7 +12,7 @@ use muster_store::Write;
 use redis::Value;
 
 use super::super::super::Topology;
-use super::fixture::Server as Fixture;
+use super::fixture::{Server as Fixture, is_master, signal};
 use super::{Config, StartError, open, put, refusal};
 use crate::contract::{self, StoreUnderTest, all, document, log};
 use crate::{Batch, RetryingStorage, Storage, slots};
@@ -39,15 +38,6 @@ fn verona() -> (Fixture, Fixture, Fixture) {
         std::thread::sleep(Duration::from_millis(50));
     }
     (master, replica, sentinel)
-}
-
-fn is_master(server: &Fixture) -> bool {
-    let role = server.command(&["ROLE"]);
-    matches!(role, Ok(Value::Array(role)) if role[0] == Value::BulkString(b"master".to_vec()))
-}
-
-fn signal(server: &Fixture, name: &str) {
-    assert!(Command::new("kill").args([name, &server.pid().to_string()]).status().unwrap().success());
 }
 
 #[test]

@@ -1,0 +1,64 @@
+//! Connects to a Redis Cluster, through the configured servers and those that the last connection has found.
+
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use redis::cluster::{ClusterClient, ClusterClientBuilder};
+use redis::cluster_async::ClusterConnection;
+use redis::{ConnectionAddr, ConnectionInfo, RedisResult, Value, cmd};
+
+/// Opens connections to a Redis Cluster.
+pub(super) struct ClusterConnector {
+    configured: Vec<ConnectionInfo>,
+    timeout: Duration,
+    client: Mutex<ClusterClient>,
+}
+
+impl ClusterConnector {
+    /// Checks the settings of the servers, without connecting.
+    pub(super) fn new(configured: Vec<ConnectionInfo>, timeout: Duration) -> RedisResult<Self> {
+        Ok(Self { client: Mutex::new(client(configured.clone(), timeout)?), configured, timeout })
+    }
+
+    /// Connects to all servers, and remembers their addresses. So the next connection does not depend on a configured server.
+    pub(super) async fn connect(&self) -> RedisResult<ClusterConnection> {
+        let known = self.client.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let mut connection = known.get_async_connection().await?;
+        let ranges: Vec<Vec<Value>> = cmd("CLUSTER").arg("SLOTS").query_async(&mut connection).await?;
+        let mut servers = self.configured.clone();
+        // A range has its first and last slot, its master, and its replicas.
+        for server in
+            ranges.iter().flat_map(|range| range.iter().skip(2)).filter_map(|entry| self.server(entry))
+        {
+            if servers.iter().all(|known| known.addr() != server.addr()) {
+                servers.push(server);
+            }
+        }
+        *self.client.lock().unwrap_or_else(PoisonError::into_inner) = client(servers, self.timeout)?;
+        Ok(connection)
+    }
+
+    /// The settings for a server in the reply to `CLUSTER SLOTS`. An unknown host is empty or `?` there.
+    fn server(&self, entry: &Value) -> Option<ConnectionInfo> {
+        let [Value::BulkString(name), Value::Int(number), ..] = entry.as_sequence()? else { return None };
+        let first = self.configured.first()?;
+        let mut address = first.addr().clone();
+        let (ConnectionAddr::Tcp(host, port) | ConnectionAddr::TcpTls { host, port, .. }) = &mut address
+        else {
+            return None;
+        };
+        *host = String::from_utf8(name.clone()).ok().filter(|name| !name.is_empty() && name != "?")?;
+        *port = u16::try_from(*number).ok()?;
+        Some(first.clone().set_addr(address))
+    }
+}
+
+/// The library must not repeat a command: a worker has to see each failover, so that it replays its recent writes first.
+/// A new connection waits twice for a silent server, and must still be open within `timeout`.
+fn client(servers: Vec<ConnectionInfo>, timeout: Duration) -> RedisResult<ClusterClient> {
+    ClusterClientBuilder::new(servers)
+        .connection_timeout(timeout / 4)
+        .response_timeout(timeout)
+        .retries(0)
+        .build()
+}
