@@ -25,6 +25,7 @@ mod store_killed;
 mod store_locked;
 mod store_paused;
 mod store_promoted;
+mod store_resharded;
 mod takeover;
 mod upgrade;
 
@@ -87,6 +88,7 @@ const MIXED: &[Fault] = &[
     store_paused::STORE_PAUSED,
     store_failover::STORE_FAILOVER,
     store_hung::STORE_HUNG,
+    store_resharded::STORE_RESHARDED,
     store_locked::STORE_LOCKED,
     disk_full::DISK_FULL,
     directory::KILLED,

@@ -3,7 +3,7 @@
 use super::{Fault, Injection, crash, crash_all, disk_full, store_killed, store_locked};
 use crate::testbed::Store;
 
-const STORES: &[Store] = &[Store::Sqlite, Store::Redis, Store::Postgres];
+const STORES: &[Store] = &[Store::Sqlite, Store::Redis, Store::RedisCluster, Store::Postgres];
 
 pub(super) const STORE_OUTAGE: Fault = Fault {
     name: "store-outage",

@@ -7,7 +7,7 @@ pub(super) const STORE_KILLED: Fault = Fault {
     name: "store-killed",
     description: "the server of the store is killed (SIGKILL), and started again some seconds later",
     nodes_min: 1,
-    stores: &[Store::Redis, Store::Postgres],
+    stores: &[Store::Redis, Store::RedisCluster, Store::Postgres],
     injection: |injection| during(injection, |injection| injection.wait_fault_duration()),
 };
 

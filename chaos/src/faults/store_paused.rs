@@ -7,7 +7,7 @@ pub(super) const STORE_PAUSED: Fault = Fault {
     name: "store-paused",
     description: "the server of the store is suspended (SIGSTOP), and continues some seconds later",
     nodes_min: 1,
-    stores: &[Store::Redis, Store::Postgres],
+    stores: &[Store::Redis, Store::RedisCluster, Store::Postgres],
     injection,
 };
 

@@ -6,12 +6,12 @@ use anyhow::{Context, bail};
 use rand::Rng;
 
 use super::Injection;
-use crate::testbed::Sentinels;
+use crate::testbed::{Redis, RedisGroup, partner};
 
 /// How long the new master has no replica.
 const ALONE: std::ops::Range<f64> = 1.0..5.0;
 /// Sentinels that cannot agree retry after 10 s. They reconfigure a former master within 20 s.
-const SENTINELS_TIME_MAX: Duration = Duration::from_secs(60);
+const AGREEMENT_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// The two servers, by their numbers and names.
 pub(super) struct Takeover {
@@ -22,19 +22,22 @@ pub(super) struct Takeover {
 }
 
 impl Takeover {
-    /// The present master and its replica.
+    /// A random master and its replica, as soon as the group has recovered from earlier faults.
     pub(super) fn of(injection: &mut Injection<'_>) -> anyhow::Result<Self> {
-        let sentinels = sentinels_of(injection)?;
-        let master = sentinels.master().context("the sentinels do not agree on a master")?;
-        let name = |number: usize| sentinels.server(number).name.clone();
-        Ok(Self { master, replica: 1 - master, old: name(master), new: name(1 - master) })
+        wait_until(injection, "the Redis servers do not recover", |group| group.is_healthy())?;
+        let pairs = group_of(injection)?.servers().len() / 2;
+        let pair = injection.rng.random_range(0..pairs);
+        let group = group_of(injection)?;
+        let master = group.master(pair).context("the Redis servers do not agree on a master")?;
+        let (replica, servers) = (partner(master), group.servers());
+        Ok(Self { master, replica, old: servers[master].name.clone(), new: servers[replica].name.clone() })
     }
 
     /// Waits until the replica has taken over.
     pub(super) fn wait(&self, injection: &mut Injection<'_>) -> anyhow::Result<()> {
         let replica = self.replica;
-        wait_until(injection, "the replica does not take over", |sentinels| {
-            sentinels.master() == Some(replica)
+        wait_until(injection, "the replica does not take over", |group| {
+            group.master(replica / 2) == Some(replica)
         })
     }
 
@@ -42,32 +45,41 @@ impl Takeover {
     pub(super) fn wake(&self, injection: &mut Injection<'_>) -> anyhow::Result<()> {
         let seconds = injection.rng.random_range(ALONE);
         injection.wait(seconds)?;
-        sentinels_of(injection)?.wake(self.master)
+        server_of(injection, self.master)?.heal()
     }
 
     /// Waits until the former master follows the new one.
     pub(super) fn end(&self, injection: &mut Injection<'_>) -> anyhow::Result<()> {
-        wait_until(injection, "the former master does not follow the new one", Sentinels::is_healthy)?;
+        wait_until(injection, "the former master does not follow the new one", |group| group.is_healthy())?;
         injection.step(format!("{} follows {}", self.old, self.new));
         injection.healed();
         Ok(())
     }
 }
 
-/// The servers and their sentinels.
-pub(super) fn sentinels_of<'s>(injection: &'s mut Injection<'_>) -> anyhow::Result<&'s mut Sentinels> {
-    injection.testbed.sentinels.as_mut().context("this cluster's store has no sentinels")
+/// The masters and their replicas.
+pub(super) fn group_of<'s>(injection: &'s mut Injection<'_>) -> anyhow::Result<&'s mut dyn RedisGroup> {
+    let group = injection.testbed.server.as_mut().and_then(|server| server.redis_group());
+    group.context("this cluster's store has no Redis replicas")
+}
+
+/// One of these servers, by its number.
+pub(super) fn server_of<'s>(
+    injection: &'s mut Injection<'_>,
+    number: usize,
+) -> anyhow::Result<&'s mut Redis> {
+    Ok(&mut group_of(injection)?.servers()[number])
 }
 
 fn wait_until(
     injection: &mut Injection<'_>,
     why: &str,
-    is: impl Fn(&Sentinels) -> bool,
+    is: impl Fn(&dyn RedisGroup) -> bool,
 ) -> anyhow::Result<()> {
-    let deadline = Instant::now() + SENTINELS_TIME_MAX;
-    while !is(sentinels_of(injection)?) {
+    let deadline = Instant::now() + AGREEMENT_TIME_MAX;
+    while !is(group_of(injection)?) {
         if Instant::now() > deadline {
-            bail!("{why} within {} s", SENTINELS_TIME_MAX.as_secs());
+            bail!("{why} within {} s", AGREEMENT_TIME_MAX.as_secs());
         }
         injection.wait(0.1)?;
     }

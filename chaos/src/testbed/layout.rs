@@ -28,7 +28,7 @@ const DRAIN_SECONDS_MAX: i64 = 20;
 
 /// The kind of store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum, serde::Serialize, serde::Deserialize)]
-#[serde(rename_all = "lowercase")]
+#[serde(rename_all = "kebab-case")]
 pub enum Store {
     /// A file that all nodes share.
     Sqlite,
@@ -36,6 +36,8 @@ pub enum Store {
     Redis,
     /// A redis-server, its replica, and three sentinels.
     Sentinel,
+    /// A Redis Cluster of three masters, each with one replica.
+    RedisCluster,
     /// A PostgreSQL server.
     Postgres,
 }

@@ -8,6 +8,8 @@ mod node;
 mod postgres;
 mod process;
 mod redis;
+mod redis_cluster;
+mod redis_group;
 mod sentinels;
 mod sites;
 mod status;
@@ -22,14 +24,19 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use anyhow::bail;
+use toml::Table;
 
 pub use balancer::Balancer;
 pub use directory::{Directory, SERVERS as DIRECTORY_SERVERS};
 pub use layout::{Layout, Store};
 use network::{LinkState, Network};
 pub use node::{Node, ProcessState};
+pub use postgres::Postgres;
 pub use redis::Redis;
-pub use sentinels::Sentinels;
+use redis_cluster::RedisCluster;
+use redis_group::WholeGroup;
+pub use redis_group::{RedisGroup, partner};
+use sentinels::Sentinels;
 pub use sites::{
     SITE_NAMES, SiteConfig, join_sites, round_trip, wait_until_linked, why_not_linked, why_registries_differ,
 };
@@ -138,8 +145,38 @@ pub trait StoreServer: Send {
         bail!("this store has no standby")
     }
 
+    /// The masters and replicas, if the store consists of such Redis servers.
+    fn redis_group(&mut self) -> Option<&mut dyn RedisGroup> {
+        None
+    }
+
     /// The directory with the data of the server.
     fn data(&self) -> PathBuf;
+}
+
+/// Starts the servers of a store, and returns them with the `[storage]` section of the nodes. SQLite has neither.
+fn start_store(store: Store, testbed: &Path) -> anyhow::Result<Option<(Table, Box<dyn StoreServer>)>> {
+    let directory = testbed.join("redis");
+    Ok(Some(match store {
+        Store::Sqlite => return Ok(None),
+        Store::Redis => {
+            let redis = Redis::start(testbed, "redis", "")?;
+            (redis.storage(), Box::new(redis))
+        }
+        Store::Sentinel => {
+            let group = Box::new(Sentinels::start(&directory)?);
+            (group.storage(), Box::new(WholeGroup { group, directory }))
+        }
+        Store::RedisCluster => {
+            let group = Box::new(RedisCluster::start(&directory)?);
+            (group.storage(), Box::new(WholeGroup { group, directory }))
+        }
+        Store::Postgres => {
+            let mut postgres = Postgres::start(testbed, "")?;
+            postgres.add_standby()?;
+            (postgres.storage(), Box::new(postgres))
+        }
+    }))
 }
 
 /// A cluster under test.
@@ -152,8 +189,6 @@ pub struct Testbed {
     pub network: Network,
     /// The server of its store, if there is one.
     pub server: Option<Box<dyn StoreServer>>,
-    /// The Redis servers and their sentinels, if the store uses Sentinel.
-    pub sentinels: Option<Sentinels>,
     /// The load balancer for connections from the other cluster, if there is one.
     pub balancer: Option<Balancer>,
     /// The LDAP directory that has the accounts, if there is one.
@@ -170,39 +205,13 @@ impl Testbed {
     /// A program is missing or does not start.
     pub fn start(config: TestbedConfig, accounts: &Accounts, numbers: &[usize]) -> anyhow::Result<Self> {
         let layout = Layout::write(&config)?;
-        let mut server: Option<Box<dyn StoreServer>> = None;
-        let mut sentinels = None;
-        let storage = match config.store {
-            Store::Sqlite => None,
-            Store::Redis => {
-                let redis = Redis::start(&layout.directory, "redis", "")?;
-                let storage = redis.storage();
-                server = Some(Box::new(redis));
-                Some(storage)
-            }
-            Store::Postgres => {
-                let postgres = postgres::Postgres::start(&layout.directory)?;
-                let storage = postgres.storage();
-                server = Some(Box::new(postgres));
-                Some(storage)
-            }
-            Store::Sentinel => Some(sentinels.insert(Sentinels::start(&layout.directory)?).storage()),
-        };
+        let (storage, server) = start_store(config.store, &layout.directory)?.unzip();
         layout.configure(&config, storage.as_ref())?;
         let pids = Arc::new(Mutex::new(vec![None; layout.nodes()]));
         let network = Network::start(&layout.addresses(), pids.clone())?;
         let nodes = (0..layout.nodes()).map(|number| layout.node(number, &config, &pids)).collect();
-        let mut testbed = Self {
-            config,
-            nodes,
-            network,
-            server,
-            sentinels,
-            balancer: None,
-            directory: None,
-            wan: None,
-            layout,
-        };
+        let mut testbed =
+            Self { config, nodes, network, server, balancer: None, directory: None, wan: None, layout };
         if testbed.config.has_directory {
             let directory = Directory::start(testbed.directory(), testbed.config.domain, accounts, numbers)?;
             testbed.nodes.iter().try_for_each(|node| directory.configure(&node.config))?;
@@ -348,9 +357,6 @@ impl Testbed {
             server.heal()?;
         }
         self.directory.iter_mut().try_for_each(Directory::heal)?;
-        if let Some(sentinels) = &mut self.sentinels {
-            sentinels.heal()?;
-        }
         for number in 0..self.nodes.len() {
             self.nodes[number].resume()?;
             if self.nodes[number].state() == ProcessState::Ended && self.nodes[number].should_run {

@@ -17,7 +17,7 @@ const START_TIME_MAX: Duration = Duration::from_secs(30);
 
 /// A primary and its standby, which has each write before it is acknowledged. Their data is in the directory for temporary files, which
 /// their own user can read.
-pub(super) struct Postgres {
+pub struct Postgres {
     primary: Server,
     standby: Server,
     directory: PathBuf,
@@ -33,7 +33,11 @@ struct Server {
 }
 
 impl Postgres {
-    pub(super) fn start(testbed: &Path) -> anyhow::Result<Self> {
+    /// Starts the primary with these additional lines of `postgresql.conf`. It has no standby yet, and its log is in `testbed`.
+    ///
+    /// # Errors
+    /// PostgreSQL is missing or does not start.
+    pub fn start(testbed: &Path, settings: &str) -> anyhow::Result<Self> {
         // Each cluster of a run has its own servers.
         let name = format!("muster-chaos-{}-{:08x}", std::process::id(), rand::random::<u32>());
         let directory = std::env::temp_dir().join(name);
@@ -50,11 +54,37 @@ impl Postgres {
         create.arg("-D").arg(&primary.data);
         create.args(["-U", "muster", "-A", "trust", "--locale=C", "-E", "UTF8"]);
         run(create.current_dir(&directory))?;
+        File::options()
+            .append(true)
+            .open(primary.data.join("postgresql.conf"))?
+            .write_all(settings.as_bytes())?;
         let log = testbed.join("postgres.log");
         let mut server = Self { primary, standby, directory, log, is_paused: false };
         server.primary.run(&server.directory, &server.log)?;
-        server.add_standby()?;
+        // The server listens before it accepts queries.
+        server.primary.wait_until_ready()?;
         Ok(server)
+    }
+
+    /// The address of the primary. Its user is `muster` without a password, and its database is `postgres`.
+    #[must_use]
+    pub fn address(&self) -> SocketAddr {
+        self.primary.address
+    }
+
+    /// The process of the primary, if it runs.
+    #[must_use]
+    pub fn pid(&self) -> Option<u32> {
+        self.primary.process.as_ref().map(Process::pid)
+    }
+
+    /// Executes statements on the primary. Returns a line for each row, with `|` between its columns.
+    ///
+    /// # Errors
+    /// A statement fails.
+    pub fn query(&self, sql: &str) -> anyhow::Result<String> {
+        let url = format!("postgres://muster@{}/postgres", self.address());
+        run(program("psql")?.args(["-XAtq", "-c", sql, &url]).current_dir(&self.directory))
     }
 
     /// The `[storage]` section of the nodes.
@@ -101,6 +131,16 @@ impl Server {
             }
             std::thread::sleep(Duration::from_millis(50));
         }
+    }
+
+    /// Waits until the server accepts queries.
+    fn wait_until_ready(&self) -> anyhow::Result<()> {
+        let (deadline, port) = (Instant::now() + START_TIME_MAX, self.address.port().to_string());
+        while let Err(error) = run(program("pg_isready")?.args(["-h", "127.0.0.1", "-p", &port])) {
+            anyhow::ensure!(Instant::now() < deadline, error);
+            std::thread::sleep(Duration::from_millis(100));
+        }
+        Ok(())
     }
 
     /// Sets whether writes wait for a standby.
@@ -160,16 +200,7 @@ impl StoreServer for Postgres {
         self.kill()?;
         self.standby.run(&self.directory, &self.log)?;
         // The server listens before it has replayed its log.
-        let deadline = Instant::now() + START_TIME_MAX;
-        while let Err(error) = run(program("pg_isready")?.args([
-            "-h",
-            "127.0.0.1",
-            "-p",
-            &self.standby.address.port().to_string(),
-        ])) {
-            anyhow::ensure!(Instant::now() < deadline, error);
-            std::thread::sleep(Duration::from_millis(100));
-        }
+        self.standby.wait_until_ready()?;
         if self.standby.data.join("standby.signal").exists() {
             return self.promote();
         }
@@ -195,12 +226,13 @@ fn is_root() -> bool {
     rustix::process::getuid().is_root()
 }
 
-fn run(command: &mut Command) -> anyhow::Result<()> {
+/// Runs a command, and returns its output.
+fn run(command: &mut Command) -> anyhow::Result<String> {
     let output = command.output().with_context(|| format!("{command:?} cannot be run"))?;
     if !output.status.success() {
         bail!("{command:?}: {}", String::from_utf8_lossy(&output.stderr));
     }
-    Ok(())
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
 /// A program of the newest installed version, run by the user `postgres` if this process belongs to root.

@@ -30,6 +30,15 @@ pub struct Redis {
     paused: bool,
 }
 
+/// The number of writes that a server has received.
+#[derive(Clone, Copy, Debug)]
+pub struct WriteCount {
+    /// The number of script calls. Nodes write only through scripts.
+    pub scripts: u64,
+    /// The replication offset in bytes.
+    pub bytes: u64,
+}
+
 impl Redis {
     /// Starts a data server with these additional settings.
     pub(super) fn start(directory: &Path, name: &str, settings: &str) -> anyhow::Result<Self> {
@@ -135,6 +144,47 @@ impl Redis {
         let facts = self.command(&format!("INFO {section}"))?;
         let fact = facts.lines().find_map(|line| line.strip_prefix(begin));
         fact.map(str::to_owned).with_context(|| format!("{} says nothing of {begin}", self.name))
+    }
+
+    /// Whether the server answers as a master.
+    pub(super) fn is_master(&self) -> bool {
+        self.info("replication", "role:").is_ok_and(|role| role == "master")
+    }
+
+    /// Whether the server is a replica with a link to its master.
+    pub(super) fn follows(&self) -> bool {
+        self.info("replication", "master_link_status:").is_ok_and(|link| link == "up")
+    }
+
+    /// Closes the replication links. Otherwise a suspended replica would later read the data that the kernel has kept for it.
+    ///
+    /// # Errors
+    /// The server does not answer.
+    pub fn disconnect_replicas(&self) -> anyhow::Result<()> {
+        self.command("CLIENT KILL TYPE replica").map(drop)
+    }
+
+    /// The writes that a master has executed so far.
+    ///
+    /// # Errors
+    /// The server does not answer.
+    pub fn write_count(&self) -> anyhow::Result<WriteCount> {
+        let stats = self.command("INFO commandstats")?;
+        let calls = |name: &str| {
+            let line = stats.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(":calls="));
+            line.map_or(Ok(0), |line| line.split(',').next().unwrap_or_default().parse::<u64>())
+        };
+        let scripts = calls("cmdstat_eval")? + calls("cmdstat_evalsha")?;
+        Ok(WriteCount { scripts, bytes: self.info("replication", "master_repl_offset:")?.parse()? })
+    }
+
+    /// The replication offset of the server at the time of its promotion.
+    ///
+    /// # Errors
+    /// The server does not answer.
+    pub fn offset_at_promotion(&self) -> anyhow::Result<u64> {
+        let next: u64 = self.info("replication", "second_repl_offset:")?.parse()?;
+        next.checked_sub(1).context("it has always been the master")
     }
 }
 

@@ -19,9 +19,6 @@ impl Testbed {
     pub fn find_in_store(&self, texts: &[String]) -> Vec<String> {
         let mut paths: Vec<_> = SQLITE_FILES.iter().map(|file| self.directory().join(file)).collect();
         paths.extend(self.server.as_ref().map(|server| server.data()));
-        paths.extend(
-            self.sentinels.iter().flat_map(|all| [0, 1].map(|at| super::StoreServer::data(all.server(at)))),
-        );
         let mut missing = texts.to_vec();
         paths.iter().for_each(|path| remove_found(path, &mut missing));
         texts.iter().filter(|text| !missing.contains(text)).cloned().collect()
