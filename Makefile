@@ -232,7 +232,7 @@ OUTAGE_SECONDS ?= 600
 OUTAGES := store-outage,outage-crash,outage-crash-all,crash-all$(if $(filter sqlite,$(STORE)),$(,)disk-outage)
 
 .PHONY: test-outages
-test-outages: harness $(if $(filter redis postgres,$(STORE)),needs-$(STORE)) ## Outages of STORE for OUTAGE_SECONDS (600) each, with and without deaths of nodes
+test-outages: harness $(if $(filter redis% postgres,$(STORE)),needs-$(STORE:-cluster=)) ## Outages of STORE for OUTAGE_SECONDS (600) each, with and without deaths of nodes
 	$(CHAOS) run --muster $(QUICK) --out var/outages $(EACH_ONCE) --store $(STORE) --fault $(OUTAGES) --outage-seconds $(OUTAGE_SECONDS)
 
 .PHONY: test-store
@@ -452,17 +452,21 @@ test-kubernetes: needs-helm ## Install, scale, upgrade and roll back in the clus
 	$(WITH_HELM) python3 -B tests/containers/cluster.py $(IMAGE) $(HELM_OPTIONS)
 
 PEERS ?=
-RUNS  ?= 5
+RUNS  ?= 3
 TIME  ?= 1.2
 IDLE  ?= 2000
 CASES ?=
 ARCHIVE ?= 100000
+PEOPLE ?= 200
+HOSTED ?= 100
+BENCH_SERVERS := muster-sqlite muster-postgres muster-3-postgres muster muster-2 muster-3 muster-5 muster-mam muster-domains muster-hosted floor \
+  $(if $(filter ejabberd,$(PEERS)),ejabberd-postgres ejabberd-3-postgres ejabberd ejabberd-mam) $(if $(filter prosody,$(PEERS)),prosody-files prosody prosody-mam)
 
 .PHONY: needs-peers
 needs-peers:
 ifneq ($(filter ejabberd,$(PEERS)),)
 	$(call need,command -v ejabberdctl,ejabberd)
-	$(call need,dpkg -s erlang-p1-sqlite3,erlang-p1-sqlite3)
+	$(call need,dpkg -s erlang-p1-sqlite3 erlang-p1-pgsql,erlang-p1-sqlite3 erlang-p1-pgsql)
 endif
 ifneq ($(filter prosody,$(PEERS)),)
 	$(call need,command -v prosody,prosody)
@@ -470,10 +474,10 @@ ifneq ($(filter prosody,$(PEERS)),)
 endif
 
 .PHONY: bench
-bench: build needs-peers ## Measure Muster beside a bare relay and PEERS="ejabberd prosody" (RUNS=5 TIME=1.2 IDLE=2000 ARCHIVE=100000 CASES=chat,login)
+bench: $(if $(MUSTER),,build) needs-postgres needs-peers ## Measure Muster beside a bare relay and PEERS="ejabberd prosody"; CASES=real-use,chat RUNS=3 TIME=1.2 PEOPLE=200 IDLE=2000 ARCHIVE=100000 HOSTED=100 MUSTER=
 	cargo build --release --locked -p muster-chaos
-	@$(TARGET)/release/muster-bench compare --muster $(RELEASE) --runs $(RUNS) --seconds $(TIME) --idle $(IDLE) --archive $(ARCHIVE) $(if $(CASES),--cases $(CASES)) \
-	  --servers muster,muster-2,muster-3,muster-5,muster-mam,muster-domains,muster-hosted,floor $(addprefix --servers ,$(PEERS) $(addsuffix -mam,$(PEERS)))
+	@$(TARGET)/release/muster-bench compare --muster $(or $(MUSTER),$(RELEASE)) --runs $(RUNS) --seconds $(TIME) --people $(PEOPLE) --idle $(IDLE) \
+	  --archive $(ARCHIVE) --domains $(HOSTED) $(if $(CASES),--cases $(CASES)) $(addprefix --servers ,$(BENCH_SERVERS))
 
 .PHONY: abuse
 abuse: harness ## Let hostile clients loose beside ordinary ones for MINUTES, and check that those notice nothing
@@ -486,7 +490,7 @@ LOAD    ?= all
 SEED    ?=
 
 .PHONY: chaos
-chaos: harness needs-redis $(if $(DIRECTORY)$(findstring directory-,$(FAULT)),needs-ldap) $(if $(filter postgres,$(STORE)),needs-postgres) $(if $(UPGRADE_FROM),build-older) ## Break a cluster on purpose for MINUTES (5), FAULT=mix LOAD=all NODES=3 SITES=1 STORE=sqlite|redis|sentinel|postgres DIRECTORY=ldap SEED= UPGRADE_FROM=<git revision>; see its report
+chaos: harness needs-redis $(if $(DIRECTORY)$(findstring directory-,$(FAULT)),needs-ldap) $(if $(filter postgres,$(STORE)),needs-postgres) $(if $(UPGRADE_FROM),build-older) ## Break a cluster on purpose for MINUTES (5), FAULT=mix LOAD=all NODES=3 SITES=1 STORE=sqlite|redis|sentinel|redis-cluster|postgres DIRECTORY=ldap SEED= UPGRADE_FROM=<git revision>; see its report
 	@exec $(CHAOS) run --muster $(if $(UPGRADE_FROM),$(OLDER)/target/quick/muster --other $(QUICK),$(QUICK)) --out var/chaos --minutes $(MINUTES) --nodes $(NODES) --sites $(or $(SITES),1) \
 	  --store $(STORE) --fault $(FAULT) --load $(LOAD) $(if $(SEED),--seed $(SEED)) $(if $(DIRECTORY),--directory)
 

@@ -23,6 +23,8 @@ pub(crate) struct Nodes {
     directory: PathBuf,
     /// Where clients connect in the clear.
     pub(crate) plain: Vec<SocketAddr>,
+    /// Where they connect with STARTTLS.
+    pub(crate) starttls: Vec<SocketAddr>,
     /// Where they connect with TLS.
     pub(crate) direct: Vec<SocketAddr>,
     /// Where they connect over WebSockets.
@@ -82,6 +84,7 @@ impl Nodes {
             program: program.to_owned(),
             directory: directory.to_owned(),
             plain: at(-1),
+            starttls: at(0),
             direct: at(1),
             websockets: at(58),
             component: SocketAddr::from((Ipv4Addr::LOCALHOST, port + COMPONENT)),

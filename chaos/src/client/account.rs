@@ -39,13 +39,19 @@ pub struct Account {
     pub number: usize,
     /// The local part of the address.
     pub name: String,
+    /// The resource that its client binds.
+    pub resource: String,
 }
 
 impl Accounts {
     /// An account by its number.
     #[must_use]
     pub fn account(&self, number: usize) -> Account {
-        Account { number: self.first + number, name: name(self.first + number) }
+        Account {
+            number: self.first + number,
+            name: name(self.first + number),
+            resource: self.resource.clone(),
+        }
     }
 
     /// The bare address of an account.

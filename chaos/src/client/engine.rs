@@ -14,7 +14,9 @@ use super::login::{Login, NextStep};
 use super::sasl::SaltedPasswords;
 use super::tls_resumption::ResumptionConfig;
 use super::transport::{self, ReadResult, Transport};
-use super::{ClientId, ClientSettings, Frame, Framer, LoginResult, Purpose, ResumeState, Security, Targets};
+use super::{
+    Account, ClientId, ClientSettings, Frame, Framer, LoginResult, Purpose, ResumeState, Security, Targets,
+};
 use crate::interrupt;
 
 const READ_BYTES: usize = 256 * 1024;
@@ -230,8 +232,16 @@ impl Clients {
 
     /// Connects a client to a target, and logs it in or resumes a session.
     pub fn open_at(&mut self, id: ClientId, target: usize, ticket: Option<ResumeState>) {
+        self.connect(id, self.settings.accounts.account(id), target, ticket);
+    }
+
+    /// Connects a client to its target, and logs it in with this account and resource.
+    pub fn open_as(&mut self, id: ClientId, account: Account) {
+        self.connect(id, account, self.targets.index(id, 0), None);
+    }
+
+    fn connect(&mut self, id: ClientId, account: Account, target: usize, ticket: Option<ResumeState>) {
         let target = self.targets.addresses[target];
-        let account = self.settings.accounts.account(id);
         let from = self.targets.source(account.number);
         let connected = transport::connect(target, from).and_then(|mut stream| {
             stream.set_nodelay(true)?;

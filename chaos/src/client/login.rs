@@ -206,7 +206,7 @@ impl Login {
             }
             Step::Resumed if starts(stanza, "<failed") => {
                 self.login_result.refused = Some(String::from_utf8_lossy(stanza).into_owned());
-                self.step = bind(settings, out);
+                self.step = bind(settings, &self.account, out);
             }
             // A client that sends requests early assumes that their features are offered. Some servers send more than
             // was requested.
@@ -285,7 +285,9 @@ impl Login {
 
     /// Resumes a session, or binds a new one.
     fn resume_or_bind(&mut self, settings: &ClientSettings, out: &mut Vec<u8>) -> Step {
-        let Some(ResumeState { previd, h }) = self.resume_state.take() else { return bind(settings, out) };
+        let Some(ResumeState { previd, h }) = self.resume_state.take() else {
+            return bind(settings, &self.account, out);
+        };
         write_text(out, &format!("<resume xmlns='urn:xmpp:sm:3' previd='{previd}' h='{h}'/>"));
         Step::Resumed
     }
@@ -302,8 +304,7 @@ fn header(settings: &ClientSettings, account: &Account, out: &mut Vec<u8>) {
     );
 }
 
-fn bind(settings: &ClientSettings, out: &mut Vec<u8>) -> Step {
-    let resource = &settings.accounts.resource;
+fn bind(settings: &ClientSettings, Account { resource, .. }: &Account, out: &mut Vec<u8>) -> Step {
     write_text(
         out,
         &format!(

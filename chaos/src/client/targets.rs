@@ -16,6 +16,8 @@ pub enum SourceAddresses {
     One,
     /// Another address for each 10,000 accounts.
     Many,
+    /// Another address for each account, as in real use. The addresses repeat after 62,500 accounts.
+    PerAccount,
 }
 
 /// Whether the two clients of a pair connect to the same node.
@@ -70,13 +72,15 @@ impl Targets {
 
     /// The source address of an account. None: the system chooses.
     pub(super) fn source(&self, account: usize) -> Option<SocketAddr> {
-        match self.sources {
-            SourceAddresses::One => None,
-            SourceAddresses::Many => {
-                let index = u8::try_from(account / PER_ADDRESS_MAX % ADDRESSES).unwrap_or_default();
-                Some(SocketAddr::from((Ipv4Addr::new(127, 1, 0, index + 1), 0)))
+        let byte = |number: usize| u8::try_from(number % ADDRESSES).unwrap_or_default();
+        let address = match self.sources {
+            SourceAddresses::One => return None,
+            SourceAddresses::Many => Ipv4Addr::new(127, 1, 0, byte(account / PER_ADDRESS_MAX) + 1),
+            SourceAddresses::PerAccount => {
+                Ipv4Addr::new(127, 2, byte(account / ADDRESSES), byte(account) + 1)
             }
-        }
+        };
+        Some(SocketAddr::from((address, 0)))
     }
 }
 

@@ -3,6 +3,7 @@
 use crate::client::{PairPlacement, Security};
 use crate::load::Report;
 
+use super::real_use;
 use super::server::Kind;
 
 /// A row of the comparison.
@@ -33,10 +34,14 @@ enum ServerSet {
     Archives,
     /// Two domains of Muster.
     Domains,
+    /// Servers with all features for real use.
+    RealUse,
 }
 
 #[derive(Clone, Copy)]
 pub(super) enum Workload {
+    /// People with two devices, contacts and rooms. The option `--people` sets their number.
+    RealUse,
     Chat {
         clients: usize,
     },
@@ -89,7 +94,7 @@ pub(super) struct Metric {
     pub(super) value: fn(&Report) -> f64,
 }
 
-const fn metric(name: &'static str, value: fn(&Report) -> f64) -> Metric {
+pub(super) const fn metric(name: &'static str, value: fn(&Report) -> f64) -> Metric {
     Metric { name, value }
 }
 
@@ -143,12 +148,16 @@ const CATCH_UP: &[Metric] = &[metric("CPU ms for 2,000 messages", |report| repor
 
 /// All cases, in the order in which they run.
 pub(super) fn all() -> Vec<Case> {
-    use Security::{Direct, Plain, Tickets, WebSocket};
+    use Security::{Direct, Plain, Starttls, Tickets, WebSocket};
     use Workload::{
-        Archived, CatchUp, Chat, Conversation, Failover, Idle, Login, Offline, Presence, Rate, Relay, Room,
+        Archived, CatchUp, Chat, Conversation, Failover, Idle, Login, Offline, Presence, Rate, RealUse,
+        Relay, Room,
     };
     vec![
-        // This case comes first, so that clusters of all sizes have the same history.
+        Case::of(real_use::CASE, RealUse, Starttls, real_use::METRICS)
+            .on_servers(ServerSet::RealUse)
+            .at_most(1),
+        // This case is the first on its servers, so that clusters of all sizes have the same history.
         Case::of("scale-same-node", Chat { clients: 200 }, Plain, MESSAGE)
             .on_servers(ServerSet::Nodes)
             .together(),
@@ -216,9 +225,9 @@ impl Case {
         matches!(self.work, Workload::Idle | Workload::Failover { .. })
     }
 
-    /// Whether the case kills a node, so that the server must be restarted.
-    pub(super) fn kills_node(&self) -> bool {
-        matches!(self.work, Workload::Failover { .. })
+    /// Whether the server is stopped after a run: it has lost a node, or it has no other run.
+    pub(super) fn ends_server(&self) -> bool {
+        matches!(self.work, Workload::Failover { .. } | Workload::RealUse)
     }
 
     /// How many accounts it uses.
@@ -234,7 +243,7 @@ impl Case {
             Workload::Presence { groups, members } => groups * members,
             Workload::Offline { pairs, .. } => 2 * pairs,
             // They have accounts of their own.
-            Workload::Conversation { .. } | Workload::CatchUp { .. } => 0,
+            Workload::Conversation { .. } | Workload::CatchUp { .. } | Workload::RealUse => 0,
             Workload::Idle => idle,
         }
     }
@@ -247,17 +256,17 @@ impl Case {
             (ServerSet::All, Kind::Floor) => clear,
             (ServerSet::All, Kind::MusterHosted) => clear,
             (ServerSet::All, Kind::Muster | Kind::Muster3 | Kind::Ejabberd | Kind::Prosody) => true,
-            (ServerSet::All, Kind::Muster2 | Kind::Muster5 | Kind::MusterDomains) => false,
             (ServerSet::Nodes, _) => {
                 matches!(kind, Kind::Muster | Kind::Muster2 | Kind::Muster3 | Kind::Muster5)
             }
             (ServerSet::Muster, _) => matches!(kind, Kind::Muster | Kind::Muster3),
-            (ServerSet::All, Kind::MusterMam | Kind::EjabberdMam | Kind::ProsodyMam) => false,
+            (ServerSet::All, _) => false,
             (ServerSet::Three, _) => kind == Kind::Muster3,
             (ServerSet::Archives, _) => {
                 matches!(kind, Kind::MusterMam | Kind::EjabberdMam | Kind::ProsodyMam)
             }
             (ServerSet::Domains, _) => kind == Kind::MusterDomains,
+            (ServerSet::RealUse, _) => kind.is_for_real_use(),
         }
     }
 }
@@ -271,7 +280,7 @@ mod tests {
         let cases = all();
         let names: std::collections::BTreeSet<_> = cases.iter().map(|case| case.name).collect();
         assert_eq!(names.len(), cases.len());
-        let kinds = [Kind::Muster3, Kind::MusterMam, Kind::MusterDomains];
+        let kinds = [Kind::Muster3, Kind::MusterMam, Kind::MusterDomains, Kind::MusterSqlite];
         assert!(cases.iter().all(|case| kinds.iter().any(|kind| case.is_for(*kind))));
     }
 }

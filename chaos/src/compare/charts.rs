@@ -2,12 +2,13 @@
 
 use super::Results;
 use super::case::{Case, Metric};
+use super::real_use;
 use super::table::{Figures, figures};
 use crate::chart::{Anchor, Axis, Canvas, Mark, Plot, Scale, stacked};
 use crate::measure::Percentiles;
 
 const WIDTH: f64 = 760.0;
-const LABELS: f64 = 96.0;
+const LABELS: f64 = 136.0;
 const VALUES: f64 = 150.0;
 const BAR: f64 = 17.0;
 const GAP: f64 = 12.0;
@@ -18,9 +19,13 @@ pub(super) fn all(cases: &[Case], results: &Results) -> Vec<(&'static str, Strin
     let cpu =
         |metric: &Metric| metric.name.starts_with("CPU µs") || metric.name.starts_with("CPU ms per log");
     let memory = |metric: &Metric| metric.name.starts_with("KiB");
+    let cost =
+        |metric: &Metric| ["CPU", "SQL", "KiB", "bytes"].iter().any(|unit| metric.name.starts_with(unit));
+    let is_real_use = |case: &Case| case.name == real_use::CASE;
     let mut found = vec![
-        ("cpu", bars(cases, results, |case| !case.name.starts_with("scale"), cpu)),
-        ("memory", bars(cases, results, |_| true, memory)),
+        (real_use::CASE, bars(cases, results, is_real_use, cost)),
+        ("cpu", bars(cases, results, |case| !case.name.starts_with("scale") && !is_real_use(case), cpu)),
+        ("memory", bars(cases, results, |case| !is_real_use(case), memory)),
     ];
     found.extend(latency(results).map(|picture| ("latency", picture)));
     found.extend(scale(cases, results).map(|picture| ("scale", picture)));
@@ -56,7 +61,7 @@ fn group(title: &str, found: &[Figures]) -> Option<Canvas> {
         let length = (WIDTH - LABELS - VALUES) * figures.median / most;
         canvas.text(LABELS - 8.0, y + BAR - 4.0, Anchor::End, "", figures.server);
         let value = match figures.ratio {
-            Some(ratio) if figures.server != "muster" => {
+            Some(ratio) if !matches!(figures.server, "muster" | "muster-sqlite") => {
                 format!("{}  (× {ratio:.2})", ShortNumber(figures.median))
             }
             _ => format!("{}", ShortNumber(figures.median)),
@@ -150,12 +155,13 @@ fn scale(cases: &[Case], results: &Results) -> Option<String> {
 
 fn colour(server: &str) -> &'static str {
     match server {
-        "muster" => "#1b6ca8",
-        "muster-2" => "#4a8fc4",
-        "muster-3" => "#6aaed6",
+        "muster" | "muster-sqlite" => "#1b6ca8",
+        "muster-2" | "muster-postgres" => "#4a8fc4",
+        "muster-3" | "muster-3-postgres" => "#6aaed6",
         "muster-5" => "#a6cfe8",
         "floor" => "#999999",
-        "ejabberd" => "#c0504d",
+        "ejabberd" | "ejabberd-postgres" => "#c0504d",
+        "ejabberd-3-postgres" => "#d99694",
         _ => "#8064a2",
     }
 }

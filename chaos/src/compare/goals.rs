@@ -4,12 +4,14 @@ use std::fmt::Write as _;
 
 use super::Results;
 use super::case::Case;
+use super::real_use;
 use super::table::figures;
 
 /// Identifies a result: the name of the case, the number of the metric, and the server.
 type MetricRef = (&'static str, usize, &'static str);
 
 /// A goal.
+#[derive(Clone, Copy)]
 struct Goal {
     label: &'static str,
     figure: MetricRef,
@@ -23,6 +25,8 @@ type Peer = (&'static str, &'static str);
 
 const EJABBERD: Peer = ("ejabberd", "of ejabberd's");
 const PROSODY: Peer = ("prosody", "of Prosody's");
+/// The ratios that Muster had before most features existed. A higher one is a regression.
+const EARLIER_BUILDS: Peer = ("ejabberd", "of ejabberd's, as in earlier builds");
 
 const fn peer(case: &'static str, (peer, label): Peer, times: f64) -> Goal {
     Goal { label, figure: (case, 0, "muster"), divisor: Some((case, 0, peer)), at_most: 1.0 / times }
@@ -53,12 +57,14 @@ const GOALS: &[Goal] = &[
     peer("chat-tls-1000", PROSODY, 6.0),
     peer("room-plain-10x50", EJABBERD, 10.0),
     peer("room-plain-10x50", PROSODY, 10.0),
+    peer("room-plain-10x50", EARLIER_BUILDS, 4.5),
     peer("room-plain-1x500", EJABBERD, 10.0),
     peer("room-plain-1x500", PROSODY, 10.0),
     peer("room-tls-10x50", EJABBERD, 8.0),
     peer("room-tls-10x50", PROSODY, 8.0),
     peer("presence-plain-1x50", EJABBERD, 8.0),
     peer("presence-plain-1x50", PROSODY, 8.0),
+    peer("presence-plain-1x50", EARLIER_BUILDS, 5.8),
     peer("login-tls", EJABBERD, 6.0),
     peer("login-tls", PROSODY, 6.0),
     peer("login-plain", EJABBERD, 8.0),
@@ -132,6 +138,35 @@ const GOALS: &[Goal] = &[
     absolute("ms to resume, p99", ("failover-1000", 1, "muster-3"), 3000.0),
 ];
 
+/// All goals, those for real use first.
+fn all() -> Vec<Goal> {
+    let figure = |name: &str, server| {
+        let metric = real_use::METRICS.iter().position(|metric| metric.name == name);
+        (real_use::CASE, metric.expect("a test checks the names"), server)
+    };
+    let (chat, room) = ("CPU ms per chat message, saturated", "CPU ms per room message, saturated");
+    let (one, three) = ("muster-sqlite", "muster-3-postgres");
+    let (ejabberd, prosody) = ("ejabberd-postgres", "prosody-files");
+    // A fifth of the better peer is a fifth of each.
+    let ratios = [
+        ("chat, saturated: one node, of ejabberd's", chat, one, ejabberd, 5.0),
+        ("chat, saturated: one node, of Prosody's", chat, one, prosody, 5.0),
+        ("chat, saturated: three nodes, of one ejabberd's", chat, three, ejabberd, 3.0),
+        ("room, saturated: one node, of ejabberd's", room, one, ejabberd, 5.0),
+        ("room, saturated: one node, of Prosody's", room, one, prosody, 5.0),
+        ("room, saturated: three nodes, of one ejabberd's", room, three, ejabberd, 3.0),
+    ]
+    .map(|(label, name, server, peer, times)| {
+        ratio(label, figure(name, server), figure(name, peer), 1.0 / times)
+    });
+    let statements = [
+        ("SQL statements per chat message, saturated", 3.0),
+        ("SQL statements per chat message, low rate", 6.0),
+    ]
+    .map(|(name, at_most)| absolute(name, figure(name, three), at_most));
+    [&ratios, &statements[..], GOALS].concat()
+}
+
 /// A table of the goals for which this run has results.
 pub(super) fn write(cases: &[Case], results: &Results) -> String {
     let find = |(name, metric, server): MetricRef| {
@@ -140,7 +175,7 @@ pub(super) fn write(cases: &[Case], results: &Results) -> String {
         figures.into_iter().find(|figures| figures.server == server).map(|figures| figures.median)
     };
     let mut rows = String::new();
-    for Goal { label, figure, divisor, at_most } in GOALS {
+    for Goal { label, figure, divisor, at_most } in &all() {
         let Some(value) = find(*figure) else { continue };
         let value = match divisor.map(find) {
             None => value,
@@ -169,7 +204,7 @@ mod tests {
     #[test]
     fn every_aim_names_a_figure_that_there_is() {
         let cases = case::all();
-        for goal in GOALS {
+        for goal in all() {
             for (name, metric, _) in [Some(goal.figure), goal.divisor].into_iter().flatten() {
                 let case = cases.iter().find(|case| case.name == name);
                 assert!(case.is_some_and(|case| metric < case.metrics.len()), "{name}");

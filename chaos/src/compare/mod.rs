@@ -6,6 +6,7 @@ mod certificate;
 mod charts;
 mod goals;
 mod machine;
+mod real_use;
 mod server;
 mod table;
 mod workload;
@@ -20,13 +21,13 @@ use serde::Serialize;
 
 use crate::client::{Accounts, RemoteAccounts};
 use crate::interrupt;
-use crate::load::Report;
+use crate::load::{Population, Report};
 use crate::measure::Cores;
 use case::Case;
 use machine::Machine;
 pub use server::Kind;
 use server::archives::{READERS, SeededArchives};
-use server::{Server, ServerEnvironment};
+use server::{Server, ServerEnvironment, conference};
 
 /// The domain of every server that is started here.
 const DOMAIN: &str = "localhost";
@@ -41,7 +42,7 @@ pub struct Options {
         long,
         value_enum,
         value_delimiter = ',',
-        default_value = "muster,muster-2,muster-3,muster-5,muster-mam,floor"
+        default_value = "muster-sqlite,muster,muster-2,muster-3,muster-5,muster-mam,floor"
     )]
     servers: Vec<Kind>,
     /// Only cases whose names have one of these prefixes
@@ -53,14 +54,17 @@ pub struct Options {
     /// Seconds that are measured in each run, after a third of that to warm up
     #[arg(long, default_value_t = 2.0)]
     seconds: f64,
+    /// People of the case real-use: a multiple of 20, or 4 to 19. The numbers of messages grow with it
+    #[arg(long, default_value_t = 200)]
+    people: usize,
     /// Sessions that are held where memory is measured
     #[arg(long, default_value_t = 2_000)]
     idle: usize,
     /// Messages in the archives that are read, all together
     #[arg(long, default_value_t = 100_000)]
     archive: u64,
-    /// Domains of the server muster-hosted
-    #[arg(long, default_value_t = 10_000)]
+    /// Domains of the server muster-hosted, which are added one at a time
+    #[arg(long, default_value_t = 100)]
     domains: usize,
     /// The program of Muster
     #[arg(long, default_value = "target/release/muster")]
@@ -89,6 +93,7 @@ struct Results {
     versions: BTreeMap<&'static str, String>,
     runs: usize,
     seconds: f64,
+    people: usize,
     idle_sessions: usize,
     rows: Vec<Row>,
 }
@@ -126,6 +131,7 @@ pub fn run(options: &Options) -> anyhow::Result<()> {
         directory: dir,
         muster,
         domains: options.domains,
+        population: Population::new(accounts.clone(), conference(), options.people)?,
         accounts,
         accounts_count: accounts_count + READERS,
         history,
@@ -134,7 +140,7 @@ pub fn run(options: &Options) -> anyhow::Result<()> {
     interrupt::catch()?;
     let mut stage = RunningServers { testbed, servers: Vec::new(), all_cores: Cores::now()? };
     let ran = stage.run(options, &cases);
-    stage.servers.drain(..).for_each(Server::stop);
+    stage.servers.clear();
     let results = ran?;
     results.save(options, &cases)?;
     print!("{}{}", table::write(&cases, &results), goals::write(&cases, &results));
@@ -196,6 +202,7 @@ impl RunningServers {
             versions: BTreeMap::new(),
             runs: options.runs,
             seconds: options.seconds,
+            people: options.people,
             idle_sessions: options.idle,
             rows: Vec::new(),
         };
@@ -243,7 +250,7 @@ impl RunningServers {
         self.pin(GENERATOR_CORE)?;
         let report = case.run(server, &self.testbed, options.idle, options.seconds);
         self.all_cores.bind()?;
-        if case.kills_node() {
+        if case.ends_server() {
             self.stop(kind);
         }
         report
@@ -260,9 +267,7 @@ impl RunningServers {
     }
 
     fn stop(&mut self, kind: Kind) {
-        if let Some(at) = self.servers.iter().position(|server| server.kind == kind) {
-            self.servers.swap_remove(at).stop();
-        }
+        self.servers.retain(|server| server.kind != kind);
     }
 
     /// Pins this thread to a core, if the machine has several.

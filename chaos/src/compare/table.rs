@@ -20,9 +20,11 @@ pub(super) struct Figures {
 pub(super) fn figures(results: &Results, case: &Case, metric: &Metric) -> Vec<Figures> {
     let of = |server: &str| -> Vec<(usize, f64)> {
         let rows = results.rows.iter().filter(|row| row.case == case.name && row.server == server);
-        rows.filter(|row| row.report.units > 0).map(|row| (row.run, (metric.value)(&row.report))).collect()
+        let values =
+            rows.filter(|row| row.report.units > 0).map(|row| (row.run, (metric.value)(&row.report)));
+        values.filter(|(_, value)| !value.is_nan()).collect()
     };
-    let muster = [of("muster"), of("muster-mam")].concat();
+    let muster = ["muster", "muster-mam", "muster-sqlite"].map(of).concat();
     let mut found = Vec::new();
     for server in results.versions.keys() {
         let mut values: Vec<f64> = of(server).into_iter().map(|(_, value)| value).collect();
@@ -95,9 +97,13 @@ pub(super) fn write(cases: &[Case], results: &Results) -> String {
 
 /// A run in one line.
 pub(super) fn line(case: &Case, report: &Report) -> String {
+    let warning = if is_clean(report) { "" } else { "  NOT CLEAN" };
+    if !report.phases.is_empty() {
+        let cost = |phase: &Report| format!("{} {:.2}", phase.load, phase.server_cpu_us / 1000.0);
+        return format!("CPU ms: {}{warning}", report.phases.iter().map(cost).collect::<Vec<_>>().join(", "));
+    }
     let figures: Vec<String> =
         case.metrics.iter().map(|metric| format!("{} {:.2}", metric.name, (metric.value)(report))).collect();
-    let warning = if is_clean(report) { "" } else { "  NOT CLEAN" };
     format!(
         "{}  ({:.0}/s, server {:.2} cores, generator {:.1} µs){warning}",
         figures.join(", "),

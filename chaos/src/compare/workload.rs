@@ -4,8 +4,8 @@ use anyhow::Context;
 
 use crate::client::{ClientSettings, Engine, Mechanism, Purpose, Targets};
 use crate::load::{
-    Archive, ArchiveQuery, Chat, Failover, Groups, Idle, LoadParameters, LoginStorm, Offline, Pace, Relay,
-    Report, Rooms,
+    Archive, ArchiveQuery, Chat, Failover, Groups, Idle, LoadParameters, LoginStorm, Meters, Offline, Pace,
+    RealUse, Relay, Report, Rooms,
 };
 
 use super::case::{Case, Workload};
@@ -32,6 +32,15 @@ impl Case {
         idle: usize,
         seconds: f64,
     ) -> anyhow::Result<Report> {
+        let store = || server.store_usage(testbed);
+        if matches!(self.work, Workload::RealUse) {
+            let meters = Meters {
+                server: server.processes.clone(),
+                database: server.database_processes(),
+                store: &store,
+            };
+            return RealUse::new(&testbed.population, server.targets(self.security))?.run(&meters);
+        }
         let settings = ClientSettings {
             accounts: server.accounts(testbed),
             security: self.security,
@@ -64,9 +73,8 @@ impl Case {
             return Ok(load.report());
         }
         let mut engine = Engine::new(&targets, settings, self.accounts(idle))?;
-        let directory = testbed.directory.join(server.kind.name());
         let report =
-            self.load(&mut engine, server, parameters, idle, &|| archives::stored(server.kind, &directory));
+            self.load(&mut engine, server, parameters, idle, &|| store().ok().map(|usage| usage.bytes));
         engine.close();
         report
     }
@@ -137,6 +145,7 @@ impl Case {
                 load.report()
             }
             Workload::Idle
+            | Workload::RealUse
             | Workload::Failover { .. }
             | Workload::Conversation { .. }
             | Workload::CatchUp { .. } => {

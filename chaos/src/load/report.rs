@@ -43,7 +43,17 @@ pub struct Report {
     /// Stored messages that are handed over in a second.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub fetched_per_second: Option<f64>,
-    /// Bytes that the server stored for each archived message. A message between two accounts is archived twice.
+    /// The part of `server_cpu_us` that a database server used.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub database_cpu_us: Option<f64>,
+    /// SQL statements for one unit.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub statements: Option<f64>,
+    /// Stanzas that all clients received for one unit.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stanzas: Option<f64>,
+    /// Bytes that the server stored for one unit of a phase, and otherwise for each archived message. A message between two accounts
+    /// is archived twice.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stored_bytes: Option<f64>,
     /// CPU time of the generator for one unit, in microseconds.
@@ -82,6 +92,9 @@ pub struct Report {
     /// The share of TLS handshakes that resumed a session.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tls_resumed: Option<f64>,
+    /// The reports of the phases, if the load has several.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub phases: Vec<Report>,
     /// Clients that failed.
     pub failed: u64,
     /// The message of the first error.

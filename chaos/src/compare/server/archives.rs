@@ -111,19 +111,11 @@ fn message(from: &str, to: &str, number: u64, body: &str) -> String {
     )
 }
 
-/// The file with the archives.
-fn database(kind: Kind, directory: &Path) -> Option<PathBuf> {
+/// The SQLite file with the archives.
+pub(super) fn database(kind: Kind, directory: &Path) -> Option<PathBuf> {
     match kind {
-        Kind::MusterMam => Some(directory.join("muster.db")),
+        Kind::MusterMam | Kind::MusterSqlite => Some(directory.join("muster.db")),
         Kind::EjabberdMam | Kind::ProsodyMam => Some(directory.join("archive.db")),
         _ => None,
     }
-}
-
-/// The bytes in use in that file.
-pub(in super::super) fn stored(kind: Kind, directory: &Path) -> Option<u64> {
-    let connection = Connection::open(database(kind, directory)?).ok()?;
-    let number = |name| connection.pragma_query_value(None, name, |row| row.get::<_, i64>(0));
-    let pages = number("page_count").ok()? - number("freelist_count").ok()?;
-    Some((pages * number("page_size").ok()?).unsigned_abs())
 }

@@ -16,9 +16,11 @@ pub(super) fn start(directory: &Path) -> anyhow::Result<Server> {
         version: format!("floor {}", env!("CARGO_PKG_VERSION")),
         component: None,
         plain: vec![plain],
+        starttls: vec![],
         direct: vec![],
         websockets: vec![],
-        processes: Processes::new(vec![child.id()]),
-        stop: ServerHandle::Child(child),
+        processes: Processes::new(vec![child.0.id()]),
+        stop: ServerHandle::Children(vec![child]),
+        database: None,
     })
 }

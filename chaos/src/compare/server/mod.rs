@@ -2,6 +2,7 @@
 
 pub(super) mod archives;
 mod baseline;
+mod database;
 mod ejabberd;
 mod muster;
 mod prosody;
@@ -18,9 +19,11 @@ use super::DOMAIN;
 use crate::client::{
     Accounts, ClientSettings, Engine, Mechanism, Purpose, RemoteAccounts, Security, Targets,
 };
-use crate::load::{LoadParameters, Register};
+use crate::interrupt;
+use crate::load::{LoadParameters, Population, RealUse, Register, StoreUsage};
 use crate::measure::Processes;
 use crate::nodes::Nodes;
+use crate::testbed::Postgres;
 use archives::SeededArchives;
 
 /// The domain of the component that relays messages.
@@ -33,6 +36,20 @@ const STOP_TIME_MAX: Duration = Duration::from_secs(20);
 /// A server that can be measured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
 pub enum Kind {
+    /// Muster with default settings, one node on SQLite
+    MusterSqlite,
+    /// Muster with default settings, one node on PostgreSQL
+    MusterPostgres,
+    /// Muster with default settings, three nodes on PostgreSQL
+    #[value(name = "muster-3-postgres")]
+    Muster3Postgres,
+    /// ejabberd with the modules for real use, one node on PostgreSQL
+    EjabberdPostgres,
+    /// ejabberd with the modules for real use, three nodes on PostgreSQL
+    #[value(name = "ejabberd-3-postgres")]
+    Ejabberd3Postgres,
+    /// Prosody with the modules for real use, and its default store of files
+    ProsodyFiles,
     /// Muster, one node
     Muster,
     /// Muster, two nodes
@@ -56,7 +73,7 @@ pub enum Kind {
     Ejabberd,
     /// Prosody as Debian has it
     Prosody,
-    /// Muster, one node, with message archives in SQLite. The others archive nothing
+    /// Muster, one node, with message archives in SQLite
     #[value(name = "muster-mam")]
     MusterMam,
     /// ejabberd with message archives in SQLite
@@ -69,22 +86,28 @@ pub enum Kind {
 
 impl Kind {
     fn is_muster(self) -> bool {
-        matches!(
-            self,
-            Self::Muster
-                | Self::Muster2
-                | Self::Muster3
-                | Self::Muster5
-                | Self::MusterMam
-                | Self::MusterDomains
-                | Self::MusterHosted
-        )
+        self.name().starts_with("muster")
+    }
+
+    fn uses_postgres(self) -> bool {
+        self.name().ends_with("-postgres")
+    }
+
+    /// Whether the server has all features that people with phones use.
+    pub(super) fn is_for_real_use(self) -> bool {
+        self.uses_postgres() || matches!(self, Self::MusterSqlite | Self::ProsodyFiles)
     }
 
     /// Its name in tables.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
+            Self::MusterSqlite => "muster-sqlite",
+            Self::MusterPostgres => "muster-postgres",
+            Self::Muster3Postgres => "muster-3-postgres",
+            Self::EjabberdPostgres => "ejabberd-postgres",
+            Self::Ejabberd3Postgres => "ejabberd-3-postgres",
+            Self::ProsodyFiles => "prosody-files",
             Self::Muster => "muster",
             Self::Muster2 => "muster-2",
             Self::Muster3 => "muster-3",
@@ -107,28 +130,47 @@ pub(super) struct ServerEnvironment {
     pub(super) muster: PathBuf,
     /// The number of domains of `muster-hosted`.
     pub(super) domains: usize,
+    pub(super) population: Population,
     pub(super) accounts: Accounts,
     pub(super) accounts_count: usize,
     pub(super) history: SeededArchives,
 }
 
-/// A server that runs.
+impl ServerEnvironment {
+    /// The number of accounts that a server needs.
+    fn accounts_of(&self, kind: Kind) -> usize {
+        if kind.is_for_real_use() { self.population.people() } else { self.accounts_count }
+    }
+}
+
+/// A server that runs. Dropping it stops it.
 pub(super) struct Server {
     pub(super) kind: Kind,
     pub(super) version: String,
     plain: Vec<SocketAddr>,
+    starttls: Vec<SocketAddr>,
     direct: Vec<SocketAddr>,
     websockets: Vec<SocketAddr>,
     /// Where the component [`RELAY`] connects, and its secret.
     pub(super) component: Option<(SocketAddr, String)>,
     pub(super) processes: Processes,
     stop: ServerHandle,
+    /// This field is the last, so that the database ends after the server.
+    database: Option<Postgres>,
 }
 
 enum ServerHandle {
-    Child(Child),
-    /// Stopped when it is dropped.
+    Children(Vec<ChildProcess>),
     Muster(Vec<Nodes>),
+}
+
+/// A process that is asked to end when it is dropped.
+struct ChildProcess(Child);
+
+impl Drop for ChildProcess {
+    fn drop(&mut self) {
+        end(&mut self.0);
+    }
 }
 
 impl Server {
@@ -137,39 +179,75 @@ impl Server {
         let directory = testbed.directory.join(kind.name());
         let fresh = !directory.exists();
         std::fs::create_dir_all(&directory)?;
-        let started = match kind {
-            Kind::Muster | Kind::MusterMam => muster::start(kind, 1, &directory, testbed, fresh),
-            Kind::Muster2 => muster::start(kind, 2, &directory, testbed, fresh),
-            Kind::Muster3 => muster::start(kind, 3, &directory, testbed, fresh),
-            Kind::Muster5 => muster::start(kind, 5, &directory, testbed, fresh),
-            Kind::MusterDomains => muster::start_domains(&directory, testbed, fresh),
-            Kind::MusterHosted => muster::start_hosted(&directory, testbed, fresh),
-            Kind::Floor => baseline::start(&directory),
-            Kind::Ejabberd | Kind::EjabberdMam => ejabberd::start(kind, &directory),
-            Kind::Prosody | Kind::ProsodyMam => prosody::start(kind, &directory),
+        let database = kind.uses_postgres().then(|| database::start(&directory)).transpose()?;
+        let launch = |fresh| {
+            let server = Self::launch(kind, &directory, testbed, database.as_ref(), fresh);
+            let server = server.with_context(|| format!("{} could not be started", kind.name()))?;
+            server.wait_until_ready(&directory).map(|()| server)
         };
-        let server = started.with_context(|| format!("{} could not be started", kind.name()))?;
-        let registers = fresh && !matches!(kind, Kind::Floor) && !kind.is_muster();
-        let prepared = server
-            .wait_until_ready(&directory)
-            .and_then(|()| if registers { server.register(testbed) } else { Ok(()) });
-        if let Err(error) = prepared {
-            server.stop();
-            return Err(error);
-        }
         if fresh && kind != Kind::Floor {
-            // A server that has created all accounts uses more memory than one that only serves them.
-            server.stop();
-            testbed.history.fill(kind, &directory)?;
-            return Self::start(kind, testbed);
+            // A server that has created all accounts uses more memory than one that only serves them. So it is started twice.
+            launch(true)?.fill_accounts(testbed)?;
+            if !kind.is_for_real_use() {
+                testbed.history.fill(kind, &directory)?;
+            }
         }
-        Ok(server)
+        let server = launch(false)?;
+        server.wait_until_idle()?;
+        Ok(Self { database, ..server })
+    }
+
+    fn launch(
+        kind: Kind,
+        directory: &Path,
+        testbed: &ServerEnvironment,
+        database: Option<&Postgres>,
+        fresh: bool,
+    ) -> anyhow::Result<Self> {
+        let muster = |count| muster::start(kind, count, directory, testbed, database, fresh);
+        match kind {
+            Kind::Muster | Kind::MusterMam | Kind::MusterSqlite | Kind::MusterPostgres => muster(1),
+            Kind::Muster2 => muster(2),
+            Kind::Muster3 | Kind::Muster3Postgres => muster(3),
+            Kind::Muster5 => muster(5),
+            Kind::MusterDomains => muster::start_domains(directory, testbed, fresh),
+            Kind::MusterHosted => muster::start_hosted(directory, testbed, fresh),
+            Kind::Floor => baseline::start(directory),
+            Kind::Ejabberd | Kind::EjabberdMam | Kind::EjabberdPostgres => {
+                ejabberd::start(kind, 1, directory, database, fresh)
+            }
+            Kind::Ejabberd3Postgres => ejabberd::start(kind, 3, directory, database, fresh),
+            Kind::Prosody | Kind::ProsodyMam | Kind::ProsodyFiles => prosody::start(kind, directory),
+        }
+    }
+
+    /// Creates the accounts that were not imported, and the data of real use. Then stops the server.
+    fn fill_accounts(self, testbed: &ServerEnvironment) -> anyhow::Result<()> {
+        if !self.kind.is_muster() {
+            self.register(testbed)?;
+        }
+        if self.kind.is_for_real_use() {
+            eprintln!("{}: adding keys, rooms and contacts", self.kind.name());
+            RealUse::new(&testbed.population, &self.starttls)?.prepare()?;
+        }
+        Ok(())
+    }
+
+    /// The counters of its store.
+    pub(super) fn store_usage(&self, testbed: &ServerEnvironment) -> anyhow::Result<StoreUsage> {
+        database::usage(self.kind, &testbed.directory.join(self.kind.name()), self.database.as_ref())
+    }
+
+    /// The processes of its PostgreSQL, if it has one.
+    pub(super) fn database_processes(&self) -> Processes {
+        Processes::new(self.database.iter().filter_map(Postgres::pid).collect())
     }
 
     /// The addresses for clients with this transport. Empty if the server has no such listener.
     pub(super) fn targets(&self, security: Security) -> &[SocketAddr] {
         match security {
-            Security::Plain | Security::Starttls => &self.plain,
+            Security::Plain => &self.plain,
+            Security::Starttls => &self.starttls,
             Security::Direct | Security::Tickets => &self.direct,
             Security::WebSocket => &self.websockets,
         }
@@ -188,16 +266,8 @@ impl Server {
     /// The processes that were started.
     pub(super) fn pids(&self) -> Vec<u32> {
         match &self.stop {
-            ServerHandle::Child(child) => vec![child.id()],
+            ServerHandle::Children(children) => children.iter().map(|child| child.0.id()).collect(),
             ServerHandle::Muster(clusters) => clusters.iter().flat_map(|nodes| nodes.pids.clone()).collect(),
-        }
-    }
-
-    /// Stops the server.
-    pub(super) fn stop(self) {
-        match self.stop {
-            ServerHandle::Child(mut child) => end(&mut child),
-            ServerHandle::Muster(clusters) => drop(clusters),
         }
     }
 
@@ -214,9 +284,23 @@ impl Server {
         Ok(())
     }
 
+    /// Waits until the server uses less than a tenth of a core, or [`READY_TIME_MAX`] has passed. ejabberd checks its installation for
+    /// some seconds after it has opened its ports.
+    fn wait_until_idle(&self) -> anyhow::Result<()> {
+        for _ in 0..READY_TIME_MAX.as_secs() {
+            let before = self.processes.cpu();
+            interrupt::sleep(Duration::from_secs(1))?;
+            if self.processes.cpu().saturating_sub(before) < Duration::from_millis(100) {
+                break;
+            }
+        }
+        Ok(())
+    }
+
     /// Creates the accounts by in-band registration.
     fn register(&self, testbed: &ServerEnvironment) -> anyhow::Result<()> {
-        eprintln!("{}: making {} accounts", self.kind.name(), testbed.accounts_count);
+        let count = testbed.accounts_of(self.kind);
+        eprintln!("{}: making {count} accounts", self.kind.name());
         let settings = ClientSettings {
             accounts: testbed.accounts.clone(),
             security: Security::Plain,
@@ -235,8 +319,8 @@ impl Server {
             seconds: 0.0,
             concurrency: 8,
         };
-        let mut register = Register::new(&parameters, testbed.accounts_count);
-        Engine::new(&Targets::of(&self.plain), settings, testbed.accounts_count)?.run(&mut register)?;
+        let mut register = Register::new(&parameters, count);
+        Engine::new(&Targets::of(&self.plain), settings, count)?.run(&mut register)?;
         let report = register.report();
         if report.failed > 0 {
             bail!("{} accounts could not be created: {}", report.failed, report.why.unwrap_or_default());
@@ -264,11 +348,11 @@ fn end(child: &mut Child) {
 }
 
 /// Starts a program whose output goes to a file.
-fn spawn(mut command: Command, directory: &Path) -> anyhow::Result<Child> {
+fn spawn(mut command: Command, directory: &Path) -> anyhow::Result<ChildProcess> {
     let log = File::options().create(true).append(true).open(directory.join("log"))?;
     let name = command.get_program().to_string_lossy().into_owned();
     command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
-    command.spawn().with_context(|| format!("{name} cannot be run: is it installed?"))
+    command.spawn().map(ChildProcess).with_context(|| format!("{name} cannot be run: is it installed?"))
 }
 
 /// Free ports of this machine.

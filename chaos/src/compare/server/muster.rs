@@ -10,37 +10,50 @@ use super::{Kind, RELAY, Server, ServerEnvironment, ServerHandle, version};
 use crate::client::Accounts;
 use crate::measure::Processes;
 use crate::nodes::Nodes;
+use crate::testbed::Postgres;
 
 /// The clients that read archives read much more than people do.
 const WORK: (&str, &str) = ("MUSTER_LIMITS__WORK_PER_MINUTE_MAX", "1000000000");
 /// The load between two domains is above the limits for remote domains.
 const STANZAS: (&str, &str) = ("MUSTER_FEDERATION__STANZAS_PER_MINUTE_MAX", "1000000000");
 const BYTES: (&str, &str) = ("MUSTER_FEDERATION__BYTES_PER_MINUTE_MAX", "1000000000000");
+/// `muster up --plaintext` turns off the limits for IP addresses. This setting restores the default for the STARTTLS listener.
+const ADDRESS_LIMITS: (&str, &str) = ("MUSTER_LISTENER__0__RATE_LIMITED", "true");
 
 pub(super) fn start(
     kind: Kind,
     count: u16,
     directory: &Path,
     testbed: &ServerEnvironment,
+    database: Option<&Postgres>,
     fresh: bool,
 ) -> anyhow::Result<Server> {
-    let archive = if kind == Kind::MusterMam { "always" } else { "never" };
-    let settings = [WORK, ("MUSTER_ARCHIVE__DEFAULT", archive)];
+    let url = database.map(|database| format!("postgres://muster@{}/postgres", database.address()));
+    let mut settings = match kind {
+        _ if kind.is_for_real_use() => vec![ADDRESS_LIMITS],
+        Kind::MusterMam => vec![WORK],
+        _ => vec![WORK, ("MUSTER_ARCHIVE__DEFAULT", "never")],
+    };
+    if let Some(url) = &url {
+        settings.extend([("MUSTER_STORAGE__KIND", "postgres"), ("MUSTER_STORAGE__URL", url)]);
+    }
     let nodes =
         Nodes::start_with(&testbed.muster, directory, count, DOMAIN, &settings, &["--components", "relay"])?;
     if fresh {
-        eprintln!("{}: making {} accounts", kind.name(), testbed.accounts_count);
-        Nodes::import(&testbed.muster, directory, &testbed.accounts, testbed.accounts_count)?;
+        eprintln!("{}: making {} accounts", kind.name(), testbed.accounts_of(kind));
+        Nodes::import(&testbed.muster, directory, &testbed.accounts, testbed.accounts_of(kind))?;
     }
     Ok(Server {
         kind,
         version: version(&testbed.muster.to_string_lossy(), &["--version"]),
         component: Some((nodes.component, secret(directory)?)),
         plain: nodes.plain.clone(),
+        starttls: nodes.starttls.clone(),
         direct: nodes.direct.clone(),
         websockets: nodes.websockets.clone(),
         processes: Processes::new(nodes.pids.clone()),
         stop: ServerHandle::Muster(vec![nodes]),
+        database: None,
     })
 }
 
@@ -53,7 +66,7 @@ pub(super) fn start_hosted(
     testbed: &ServerEnvironment,
     fresh: bool,
 ) -> anyhow::Result<Server> {
-    let server = start(Kind::MusterHosted, 1, directory, testbed, false)?;
+    let server = start(Kind::MusterHosted, 1, directory, testbed, None, false)?;
     if fresh {
         eprintln!("muster-hosted: adding {} domains", testbed.domains);
         let names = (2..testbed.domains).map(|number| format!("d{number}.localhost"));
@@ -96,10 +109,12 @@ pub(super) fn start_domains(
         version: version(&testbed.muster.to_string_lossy(), &["--version"]),
         component: None,
         plain: all(|nodes| &nodes.plain),
+        starttls: all(|nodes| &nodes.starttls),
         direct: all(|nodes| &nodes.direct),
         websockets: all(|nodes| &nodes.websockets),
         processes: Processes::new(clusters.iter().flat_map(|nodes| nodes.pids.clone()).collect()),
         stop: ServerHandle::Muster(clusters),
+        database: None,
     })
 }
 

@@ -8,6 +8,12 @@ use super::super::{DOMAIN, certificate};
 use super::{Kind, RELAY, RELAY_SECRET, Server, ServerHandle, conference, free_ports, spawn, version, write};
 use crate::measure::Processes;
 
+/// The further modules for real use. Archives are on by default.
+const REAL_USE_MODULES: &str =
+    r#""blocklist", "bookmarks", "csi_simple", "mam", "pep", "vcard4", "vcard_legacy""#;
+/// The generational garbage collector of Lua 5.4, which is meant for a large heap.
+const REAL_USE_SETTINGS: &str = r#"gc = { mode = "generational" }"#;
+
 pub(super) fn start(kind: Kind, directory: &Path) -> anyhow::Result<Server> {
     let [plain, direct, component] = free_ports()?;
     let (public, key) = certificate::make(DOMAIN)?;
@@ -15,9 +21,10 @@ pub(super) fn start(kind: Kind, directory: &Path) -> anyhow::Result<Server> {
     write(&directory.join("server.key"), &key)?;
     let data = directory.join("data");
     std::fs::create_dir_all(&data)?;
-    let (module, archive) = match kind {
-        Kind::ProsodyMam => (" \"mam\",", archive(directory)),
-        _ => ("", String::new()),
+    let (modules, settings, room_modules) = match kind {
+        Kind::ProsodyMam => (r#""vcard", "mam""#, archive(directory), ""),
+        Kind::ProsodyFiles => (REAL_USE_MODULES, REAL_USE_SETTINGS.into(), r#""muc_mam""#),
+        _ => (r#""vcard""#, String::new(), ""),
     };
     let text = format!(
         r#"run_as_root = true
@@ -36,13 +43,14 @@ allow_registration = true
 network_settings = {{ nagle = false }}
 ssl = {{ certificate = "{directory}/server.crt", key = "{directory}/server.key" }}
 modules_enabled = {{
-  "roster", "saslauth", "tls", "disco", "carbons", "private", "smacks", "vcard", "time", "version", "ping",
-  "register", "posix",{module}
+  "roster", "saslauth", "tls", "disco", "carbons", "private", "smacks", "time", "version", "ping",
+  "register", "posix", {modules}
 }}
-{archive}
+{settings}
 modules_disabled = {{ "s2s" }}
 VirtualHost "{DOMAIN}"
 Component "{conference}" "muc"
+  modules_enabled = {{ {room_modules} }}
 Component "{RELAY}"
   component_secret = "{RELAY_SECRET}"
 "#,
@@ -63,10 +71,12 @@ Component "{RELAY}"
         version: format!("Prosody {}", version("dpkg-query", &["-W", "-f", "${Version}", "prosody"])),
         component: Some((component, RELAY_SECRET.into())),
         plain: vec![plain],
+        starttls: vec![plain],
         direct: vec![direct],
         websockets: vec![],
-        processes: Processes::new(vec![child.id()]),
-        stop: ServerHandle::Child(child),
+        processes: Processes::new(vec![child.0.id()]),
+        stop: ServerHandle::Children(vec![child]),
+        database: None,
     })
 }
 
