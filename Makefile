@@ -457,7 +457,6 @@ TIME  ?= 1.2
 IDLE  ?= 2000
 CASES ?=
 ARCHIVE ?= 100000
-PEOPLE ?= 200
 HOSTED ?= 100
 BENCH_SERVERS := muster-sqlite muster-postgres muster-3-postgres muster muster-2 muster-3 muster-5 muster-mam muster-domains muster-hosted floor \
   $(if $(filter ejabberd,$(PEERS)),ejabberd-postgres ejabberd-3-postgres ejabberd ejabberd-mam) $(if $(filter prosody,$(PEERS)),prosody-files prosody prosody-mam)
@@ -474,9 +473,9 @@ ifneq ($(filter prosody,$(PEERS)),)
 endif
 
 .PHONY: bench
-bench: $(if $(MUSTER),,build) needs-postgres needs-peers ## Measure Muster beside a bare relay and PEERS="ejabberd prosody"; CASES=real-use,chat RUNS=3 TIME=1.2 PEOPLE=200 IDLE=2000 ARCHIVE=100000 HOSTED=100 MUSTER=
+bench: $(if $(MUSTER),,build) needs-postgres needs-peers ## Measure Muster beside a bare relay and PEERS="ejabberd prosody"; CASES=real-use,chat RUNS=3 TIME=1.2 USERS=200 IDLE=2000 ARCHIVE=100000 HOSTED=100 MUSTER=
 	cargo build --release --locked -p muster-chaos
-	@$(TARGET)/release/muster-bench compare --muster $(or $(MUSTER),$(RELEASE)) --runs $(RUNS) --seconds $(TIME) --people $(PEOPLE) --idle $(IDLE) \
+	@$(TARGET)/release/muster-bench compare --muster $(or $(MUSTER),$(RELEASE)) --runs $(RUNS) --seconds $(TIME) --users $(or $(USERS),200) --idle $(IDLE) \
 	  --archive $(ARCHIVE) --domains $(HOSTED) $(if $(CASES),--cases $(CASES)) $(addprefix --servers ,$(BENCH_SERVERS))
 
 .PHONY: abuse

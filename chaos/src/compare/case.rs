@@ -40,7 +40,7 @@ enum ServerSet {
 
 #[derive(Clone, Copy)]
 pub(super) enum Workload {
-    /// People with two devices, contacts and rooms. The option `--people` sets their number.
+    /// Users with two devices, contacts and rooms. The option `--users` sets their number.
     RealUse,
     Chat {
         clients: usize,

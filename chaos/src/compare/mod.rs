@@ -54,9 +54,9 @@ pub struct Options {
     /// Seconds that are measured in each run, after a third of that to warm up
     #[arg(long, default_value_t = 2.0)]
     seconds: f64,
-    /// People of the case real-use: a multiple of 20, or 4 to 19. The numbers of messages grow with it
+    /// Users of the case real-use: a multiple of 20, or 4 to 19. The numbers of messages grow with it
     #[arg(long, default_value_t = 200)]
-    people: usize,
+    users: usize,
     /// Sessions that are held where memory is measured
     #[arg(long, default_value_t = 2_000)]
     idle: usize,
@@ -93,7 +93,7 @@ struct Results {
     versions: BTreeMap<&'static str, String>,
     runs: usize,
     seconds: f64,
-    people: usize,
+    users: usize,
     idle_sessions: usize,
     rows: Vec<Row>,
 }
@@ -131,7 +131,7 @@ pub fn run(options: &Options) -> anyhow::Result<()> {
         directory: dir,
         muster,
         domains: options.domains,
-        population: Population::new(accounts.clone(), conference(), options.people)?,
+        population: Population::new(accounts.clone(), conference(), options.users)?,
         accounts,
         accounts_count: accounts_count + READERS,
         history,
@@ -202,7 +202,7 @@ impl RunningServers {
             versions: BTreeMap::new(),
             runs: options.runs,
             seconds: options.seconds,
-            people: options.people,
+            users: options.users,
             idle_sessions: options.idle,
             rows: Vec::new(),
         };

@@ -18,8 +18,8 @@ pub(super) const METRICS: &[Metric] = &[
     metric("SQL statements per chat message, saturated", statements::<CHAT_HIGH>),
     metric("SQL statements per room message, low rate", statements::<ROOM_LOW>),
     metric("SQL statements per room message, saturated", statements::<ROOM_HIGH>),
-    metric("KiB per person after the logins", kib_per_person::<LOGIN>),
-    metric("KiB per person after the messages", kib_per_person::<ROOM_HIGH>),
+    metric("KiB per user after the logins", kib_per_user::<LOGIN>),
+    metric("KiB per user after the messages", kib_per_user::<ROOM_HIGH>),
     metric("bytes stored per chat message", stored_bytes::<CHAT_HIGH>),
     metric("bytes stored per room message", stored_bytes::<ROOM_HIGH>),
     metric("chat messages per second, saturated", per_second::<CHAT_HIGH>),
@@ -64,7 +64,7 @@ fn p99_ms<const PHASE: usize>(report: &Report) -> f64 {
 }
 
 /// The growth of the resident memory since the start of the server, for two clients.
-fn kib_per_person<const PHASE: usize>(report: &Report) -> f64 {
+fn kib_per_user<const PHASE: usize>(report: &Report) -> f64 {
     let growth = |phase: &Report| Some(phase.memory.rss_kib.saturating_sub(report.before?.rss_kib) as f64);
     of(report, PHASE, growth) * 2.0 / report.clients as f64
 }

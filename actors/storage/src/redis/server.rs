@@ -32,7 +32,7 @@ pub(super) struct Server {
 enum Connector {
     Standalone(Client),
     Sentinels(Mutex<SentinelClient>),
-    Cluster(ClusterConnector),
+    Cluster(Box<ClusterConnector>),
 }
 
 /// A connection.
@@ -78,9 +78,9 @@ impl Server {
         let mut master_generation = MasterGeneration::default();
         let connector = match config.topology {
             Topology::Standalone => Connector::Standalone(client(first, config)?),
-            Topology::Cluster => {
-                Connector::Cluster(ClusterConnector::new(servers, config.timeout()).map_err(invalid)?)
-            }
+            Topology::Cluster => Connector::Cluster(Box::new(
+                ClusterConnector::new(servers, config.timeout()).map_err(invalid)?,
+            )),
             Topology::Sentinel => {
                 let secret =
                     read_password("sentinel_password_file", config.sentinel_password_file.as_deref())?;
@@ -119,7 +119,8 @@ impl Server {
                 (&self.connector, info.contains("cluster_enabled:1"))
             {
                 let seeds = vec![client.get_connection_info().clone()];
-                self.connector = Connector::Cluster(ClusterConnector::new(seeds, self.config.timeout())?);
+                self.connector =
+                    Connector::Cluster(Box::new(ClusterConnector::new(seeds, self.config.timeout())?));
             }
         }
         if let Connector::Cluster(cluster) = &self.connector {

@@ -288,7 +288,7 @@ impl StoreWorker {
     }
 
     /// Drops a broken connection, and schedules a replay. The client library's own recovery of a cluster is not used. It stays with
-    /// a silent master, and loops forever after all servers were down.
+    /// a silent master, and can loop forever after all servers were down.
     fn disconnect(&mut self) {
         self.recent.mark_for_replay();
         self.link = None;

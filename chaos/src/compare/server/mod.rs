@@ -93,7 +93,7 @@ impl Kind {
         self.name().ends_with("-postgres")
     }
 
-    /// Whether the server has all features that people with phones use.
+    /// Whether the server has all features that users with phones use.
     pub(super) fn is_for_real_use(self) -> bool {
         self.uses_postgres() || matches!(self, Self::MusterSqlite | Self::ProsodyFiles)
     }
@@ -139,7 +139,7 @@ pub(super) struct ServerEnvironment {
 impl ServerEnvironment {
     /// The number of accounts that a server needs.
     fn accounts_of(&self, kind: Kind) -> usize {
-        if kind.is_for_real_use() { self.population.people() } else { self.accounts_count }
+        if kind.is_for_real_use() { self.population.users() } else { self.accounts_count }
     }
 }
 

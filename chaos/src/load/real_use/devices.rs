@@ -44,7 +44,7 @@ impl<'a> Devices<'a> {
     pub(super) fn new(population: &'a Population) -> Self {
         Self {
             population,
-            devices: (0..2 * population.people).map(|_| Device::default()).collect(),
+            devices: (0..2 * population.users).map(|_| Device::default()).collect(),
             requests: 0,
             ledger: Ledger::default(),
             running: 0,

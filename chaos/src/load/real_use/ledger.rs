@@ -39,7 +39,7 @@ impl Part {
 /// The address of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Destination {
-    Person(usize),
+    User(usize),
     Room(usize),
 }
 
@@ -74,7 +74,7 @@ impl Ledger {
             [desktop(sender), phone(sender), desktop(receiver)].map(|device| (part, device))
         });
         let deliveries = answers.chain(bodies).chain([(Part::Typing, desktop(receiver))]);
-        let message = Message { sender, destination: Destination::Person(receiver), due_at, missing: 0 };
+        let message = Message { sender, destination: Destination::User(receiver), due_at, missing: 0 };
         self.expect(number, message, deliveries);
     }
 
@@ -133,7 +133,7 @@ impl Ledger {
         if !is_phone(device) {
             self.latency.add(now.saturating_sub(message.due_at));
         }
-        (is_phone(device) && message.destination == Destination::Person(device / 2)).then_some(message.sender)
+        (is_phone(device) && message.destination == Destination::User(device / 2)).then_some(message.sender)
     }
 
     /// The deliveries that are missing, repeated or out of order.
@@ -174,8 +174,8 @@ mod tests {
         assert_eq!(ledger.faults(), SequenceErrors { lost: 17, doubled: 1, reordered: 1 });
         for part in Part::ALL {
             assert_eq!(ledger.in_flight, 2);
-            for person in [5, 6] {
-                ledger.record(1, part, desktop(person), now);
+            for user in [5, 6] {
+                ledger.record(1, part, desktop(user), now);
             }
         }
         assert_eq!(ledger.in_flight, 1);

@@ -1,4 +1,4 @@
-//! Real use: people with a phone and a desktop, contacts, rooms, OMEMO keys and archives. All devices log in. Then the people send
+//! Real use: users with a phone and a desktop, contacts, rooms, OMEMO keys and archives. All devices log in. Then the users send
 //! chat messages and room messages, each at a low rate and near saturation.
 
 mod devices;
@@ -37,7 +37,7 @@ pub mod phase {
     pub const LOGIN: usize = 0;
     /// 40 chat messages a second.
     pub const CHAT_LOW: usize = 1;
-    /// As many chat messages in flight as there are people.
+    /// As many chat messages in flight as there are users.
     pub const CHAT_HIGH: usize = 2;
     /// 20 room messages a second.
     pub const ROOM_LOW: usize = 3;
@@ -101,7 +101,7 @@ impl<'a> RealUse<'a> {
             pipelines: false,
         };
         let targets = Targets { sources: SourceAddresses::PerAccount, ..Targets::of(targets) };
-        let engine = Engine::new(&targets, settings, 2 * population.people)?;
+        let engine = Engine::new(&targets, settings, 2 * population.users)?;
         Ok(Self { engine, devices: Devices::new(population), rng: StdRng::seed_from_u64(1), sent: 0 })
     }
 
@@ -129,20 +129,20 @@ impl<'a> RealUse<'a> {
     /// # Errors
     /// The store cannot be read, or the run was interrupted. Failures of the server are in the report.
     pub fn run(mut self, meters: &Meters<'_>) -> anyhow::Result<Report> {
-        let (people, rooms) = (self.devices.population.people, self.devices.population.rooms.len());
+        let (users, rooms) = (self.devices.population.users, self.devices.population.rooms.len());
         let before = meters.server.memory();
         let mut latency_ms = None;
-        let login = self.measure("login", 2 * people, meters, |load| {
-            load.play((0..people).map(phone).chain((0..people).map(desktop)), stanzas::login)?;
+        let login = self.measure("login", 2 * users, meters, |load| {
+            load.play((0..users).map(phone).chain((0..users).map(desktop)), stanzas::login)?;
             latency_ms = Some(load.devices.script_times.percentiles());
             Ok(())
         })?;
         let mut phases = vec![Report { latency_ms, ..login }];
         let plans: [(_, _, _, SendMessage); 4] = [
-            ("chat-low", 3 * people, Schedule::PerSecond(40.0), send_chat),
-            ("chat-high", 10 * people, Schedule::InFlight(people), send_chat),
-            ("room-low", people, Schedule::PerSecond(20.0), send_to_room),
-            ("room-high", 5 * people, Schedule::InFlight(rooms), send_to_room),
+            ("chat-low", 3 * users, Schedule::PerSecond(40.0), send_chat),
+            ("chat-high", 10 * users, Schedule::InFlight(users), send_chat),
+            ("room-low", users, Schedule::PerSecond(20.0), send_to_room),
+            ("room-high", 5 * users, Schedule::InFlight(rooms), send_to_room),
         ];
         let mut faults = SequenceErrors::default();
         for (name, count, schedule, send) in plans {
@@ -156,7 +156,7 @@ impl<'a> RealUse<'a> {
         self.engine.close();
         Ok(Report {
             load: "real-use".into(),
-            clients: 2 * people,
+            clients: 2 * users,
             units: phases.iter().map(|phase| phase.units).sum(),
             faults: Some(faults),
             before: Some(before),
@@ -191,7 +191,7 @@ impl<'a> RealUse<'a> {
         let statements = store.statements.zip(store_before.statements);
         Ok(Report {
             load: name.into(),
-            clients: 2 * self.devices.population.people,
+            clients: 2 * self.devices.population.users,
             seconds,
             units: units as u64,
             per_second: units as f64 / seconds,
@@ -250,7 +250,7 @@ impl<'a> RealUse<'a> {
     }
 
     fn play_on_phones(&mut self, script: impl Fn(&Population, ClientId) -> Script) -> anyhow::Result<()> {
-        self.play((0..self.devices.population.people).map(phone), script)
+        self.play((0..self.devices.population.users).map(phone), script)
     }
 
     fn wait_until_quiet(&mut self) -> anyhow::Result<()> {
@@ -258,7 +258,7 @@ impl<'a> RealUse<'a> {
     }
 }
 
-/// A random person types, and sends a message to a random contact.
+/// A random user types, and sends a message to a random contact.
 fn send_chat(
     devices: &mut Devices<'_>,
     rng: &mut StdRng,
@@ -267,7 +267,7 @@ fn send_chat(
     clients: &mut Clients,
 ) {
     let population = devices.population;
-    let sender = rng.random_range(0..population.people);
+    let sender = rng.random_range(0..population.users);
     let contacts = population.contacts(sender);
     let receiver = contacts[rng.random_range(0..contacts.len())];
     let to = population.accounts.bare(receiver);

@@ -1,4 +1,4 @@
-//! The people of the load: their devices, their contacts and their rooms.
+//! The users of the load: their devices, their contacts and their rooms.
 
 use anyhow::ensure;
 use rand::SeedableRng;
@@ -8,12 +8,12 @@ use rand::seq::SliceRandom;
 use crate::client::{Account, Accounts, ClientId};
 
 const CONTACTS: usize = 50;
-/// The rooms of each person.
+/// The rooms of each user.
 pub(super) const ROOMS: usize = 5;
-/// The people in each room.
+/// The users in each room.
 const MEMBERS: usize = 20;
 
-/// People with a phone and a desktop each. Person p has the account p, the phone 2p and the desktop 2p + 1.
+/// Users with a phone and a desktop each. User p has the account p, the phone 2p and the desktop 2p + 1.
 #[derive(Clone, Debug)]
 pub struct Population {
     pub(super) accounts: Accounts,
@@ -21,45 +21,45 @@ pub struct Population {
     conference: String,
     /// The members of each room. The first one is its owner.
     pub(super) rooms: Vec<Vec<usize>>,
-    pub(super) people: usize,
+    pub(super) users: usize,
 }
 
 impl Population {
-    /// People with 50 contacts and five rooms of 20. Fewer people have as many contacts and members as is possible.
+    /// Users with 50 contacts and five rooms of 20. Fewer users have as many contacts and members as is possible.
     ///
     /// # Errors
-    /// The number is below four, or the people do not fill their rooms.
-    pub fn new(accounts: Accounts, conference: String, people: usize) -> anyhow::Result<Self> {
-        let fills_rooms = (4..MEMBERS).contains(&people) || people > 0 && people.is_multiple_of(MEMBERS);
+    /// The number is below four, or the users do not fill their rooms.
+    pub fn new(accounts: Accounts, conference: String, users: usize) -> anyhow::Result<Self> {
+        let fills_rooms = (4..MEMBERS).contains(&users) || users > 0 && users.is_multiple_of(MEMBERS);
         ensure!(
             fills_rooms,
-            "the number of people must be at least 4, and from {MEMBERS} on a multiple of {MEMBERS}"
+            "the number of users must be at least 4, and from {MEMBERS} on a multiple of {MEMBERS}"
         );
-        let (mut order, mut rng): (Vec<_>, _) = ((0..people).collect(), StdRng::seed_from_u64(1));
+        let (mut order, mut rng): (Vec<_>, _) = ((0..users).collect(), StdRng::seed_from_u64(1));
         let mut rooms = Vec::new();
         for _ in 0..ROOMS {
             order.shuffle(&mut rng);
             rooms.extend(order.chunks(MEMBERS).map(<[usize]>::to_vec));
         }
-        Ok(Self { accounts, conference, rooms, people })
+        Ok(Self { accounts, conference, rooms, users })
     }
 
-    /// The number of people, and so of accounts.
+    /// The number of users, and so of accounts.
     #[must_use]
-    pub fn people(&self) -> usize {
-        self.people
+    pub fn users(&self) -> usize {
+        self.users
     }
 
-    /// The contacts of a person: the neighbours in a ring of all people, in turn a later and an earlier one.
-    pub(super) fn contacts(&self, person: usize) -> Vec<usize> {
+    /// The contacts of a user: the neighbours in a ring of all users, in turn a later and an earlier one.
+    pub(super) fn contacts(&self, user: usize) -> Vec<usize> {
         let both_sides =
-            |distance| [(person + distance) % self.people, (person + self.people - distance) % self.people];
-        (1..=CONTACTS.min(self.people - 1) / 2).flat_map(both_sides).collect()
+            |distance| [(user + distance) % self.users, (user + self.users - distance) % self.users];
+        (1..=CONTACTS.min(self.users - 1) / 2).flat_map(both_sides).collect()
     }
 
-    /// The numbers of a person's rooms.
-    pub(super) fn rooms_of(&self, person: usize) -> Vec<usize> {
-        (0..self.rooms.len()).filter(|room| self.rooms[*room].contains(&person)).collect()
+    /// The numbers of a user's rooms.
+    pub(super) fn rooms_of(&self, user: usize) -> Vec<usize> {
+        (0..self.rooms.len()).filter(|room| self.rooms[*room].contains(&user)).collect()
     }
 
     /// The address of a room.
@@ -73,12 +73,12 @@ impl Population {
     }
 }
 
-pub(super) fn phone(person: usize) -> ClientId {
-    2 * person
+pub(super) fn phone(user: usize) -> ClientId {
+    2 * user
 }
 
-pub(super) fn desktop(person: usize) -> ClientId {
-    2 * person + 1
+pub(super) fn desktop(user: usize) -> ClientId {
+    2 * user + 1
 }
 
 pub(super) fn is_phone(device: ClientId) -> bool {
@@ -95,24 +95,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn contacts_are_mutual_and_every_person_has_five_full_rooms() {
-        for (people, contacts, members) in [(4, 2, 4), (20, 18, 20), (200, 50, 20)] {
-            let population = Population::new(Accounts::default(), String::new(), people).unwrap();
+    fn contacts_are_mutual_and_every_user_has_five_full_rooms() {
+        for (users, contacts, members) in [(4, 2, 4), (20, 18, 20), (200, 50, 20)] {
+            let population = Population::new(Accounts::default(), String::new(), users).unwrap();
             assert!(population.rooms.iter().all(|room| room.len() == members));
-            for person in 0..people {
-                let known: std::collections::BTreeSet<_> = population.contacts(person).into_iter().collect();
-                assert_eq!((known.len(), population.rooms_of(person).len()), (contacts, ROOMS));
+            for user in 0..users {
+                let known: std::collections::BTreeSet<_> = population.contacts(user).into_iter().collect();
+                assert_eq!((known.len(), population.rooms_of(user).len()), (contacts, ROOMS));
                 assert!(
-                    known
-                        .iter()
-                        .all(|other| *other != person && population.contacts(*other).contains(&person))
+                    known.iter().all(|other| *other != user && population.contacts(*other).contains(&user))
                 );
             }
         }
         assert!(
             [0, 3, 30]
                 .iter()
-                .all(|people| Population::new(Accounts::default(), String::new(), *people).is_err())
+                .all(|users| Population::new(Accounts::default(), String::new(), *users).is_err())
         );
     }
 }

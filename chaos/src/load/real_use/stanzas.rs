@@ -108,9 +108,9 @@ fn catch_up(archive: &str) -> Action {
     request("set", archive, format!("<query xmlns='urn:xmpp:mam:2'>{page}</query>"))
 }
 
-/// Publishes OMEMO keys, an avatar, a nickname and bookmarks, and creates the person's own rooms.
+/// Publishes OMEMO keys, an avatar, a nickname and bookmarks, and creates the user's own rooms.
 pub(super) fn first_use(population: &Population, device: ClientId) -> Script {
-    let (person, name) = (device / 2, population.account(device).name);
+    let (user, name) = (device / 2, population.account(device).name);
     let public = form(&format!("{PUBSUB}#publish-options"), &[("pubsub#access_model", "open")]);
     let public = format!("<publish-options>{public}</publish-options>");
     let mut actions = Vec::new();
@@ -151,9 +151,9 @@ pub(super) fn first_use(population: &Population, device: ClientId) -> Script {
     let settings = [("muc#roomconfig_persistentroom", "1"), ("muc#roomconfig_whois", "anyone")];
     let settings =
         format!("<query xmlns='{MUC}#owner'>{}</query>", form(&format!("{MUC}#roomconfig"), &settings));
-    for room in population.rooms_of(person) {
+    for room in population.rooms_of(user) {
         actions.push(publish(BOOKMARKS, &population.room(room), &bookmark, ""));
-        if population.rooms[room][0] == person {
+        if population.rooms[room][0] == user {
             actions.push(join(population, device, room, ""));
             actions.push(request("set", &population.room(room), settings.clone()));
         }
@@ -161,8 +161,8 @@ pub(super) fn first_use(population: &Population, device: ClientId) -> Script {
     actions.into_iter().map(|action| vec![action]).collect()
 }
 
-/// One of the three rounds in which people become contacts: a request, its approval with a request in return, and the second
-/// approval. Only one of two people acts in a round, because ejabberd can lose one of two concurrent changes of a roster item.
+/// One of the three rounds in which users become contacts: a request, its approval with a request in return, and the second
+/// approval. Only one of two users acts in a round, because ejabberd can lose one of two concurrent changes of a roster item.
 pub(super) fn subscriptions(population: &Population, device: ClientId, round: usize) -> Script {
     let kinds: &[&str] = [&["subscribe"][..], &["subscribed", "subscribe"], &["subscribed"]][round];
     let mut actions = Vec::new();
@@ -177,17 +177,17 @@ pub(super) fn subscriptions(population: &Population, device: ClientId, round: us
 
 /// The requests of a client after it has bound its resource.
 pub(super) fn login(population: &Population, device: ClientId) -> Script {
-    let (person, domain) = (device / 2, &population.accounts.domain);
-    let (rooms, capabilities) = (population.rooms_of(person), capabilities(device));
+    let (user, domain) = (device / 2, &population.accounts.domain);
+    let (rooms, capabilities) = (population.rooms_of(user), capabilities(device));
     let checked = |payload, expected| Action::Request { kind: "get", to: String::new(), payload, expected };
     let session = vec![
         checked(
             "<query xmlns='jabber:iq:roster' ver=''/>".into(),
-            Some(("both", population.contacts(person).len())),
+            Some(("both", population.contacts(user).len())),
         ),
         checked(pubsub(&format!("<items node='{BOOKMARKS}'/>")), Some(("<conference", ROOMS))),
         query(domain, INFO),
-        query(&population.accounts.bare(person), INFO),
+        query(&population.accounts.bare(user), INFO),
         query(domain, "http://jabber.org/protocol/disco#items"),
         request("get", "", "<blocklist xmlns='urn:xmpp:blocking'/>".into()),
         request("set", "", "<enable xmlns='urn:xmpp:carbons:2'/>".into()),
