@@ -41,6 +41,23 @@ pub fn record(account: &BareJid, id: u64, location: &FileLocation, first_day: u6
     ]
 }
 
+/// Removes the expired slots from the index of an account, as [`record`] does with a new slot.
+pub(crate) async fn forget_expired(
+    host: &impl AccountEnvironment,
+    account: &BareJid,
+) -> Result<(), StoreError> {
+    let Some(upload) = &host.options().upload else { return Ok(()) };
+    let first_day = (host.now().0 / (MICROSECONDS_PER_DAY / 1_000)).saturating_sub(upload.days_max);
+    let expired =
+        Page { before: Some(first_day * MICROSECONDS_PER_DAY), limit: 1, newest: true, after: None };
+    match host.query(Query::Size(index(account), expired)).await? {
+        Reply::Size(size) if size.entries > 0 => {
+            host.write(vec![Write::Trim(index(account), size.last)]).await
+        }
+        _ => Ok(()),
+    }
+}
+
 /// Queues all files of an account for deletion.
 pub(super) async fn discard(host: &impl AccountEnvironment, account: &BareJid) -> Result<(), StoreError> {
     let oldest = Query::Page(index(account), Page { limit: PAGE_SIZE, ..Page::default() });

@@ -9,6 +9,7 @@ mod metadata;
 mod owners;
 mod retention;
 mod search;
+pub mod sweep;
 mod with;
 
 use jid::{BareJid, Jid};
@@ -24,6 +25,7 @@ use crate::store::{Query, Reply, StoreError};
 pub use metadata::{metadata, metadata_element};
 pub use owners::reading_points;
 pub use retention::{CHECKED_EVERY, StoredSize, enforce_limits};
+pub(crate) use retention::{Limits, check_limits};
 pub(crate) use search::result;
 pub use search::{ArchiveQuery, LongSearch, form};
 
@@ -111,10 +113,7 @@ pub(crate) fn id_in(message: &Stanza, archive: &BareJid) -> Option<u64> {
 
 /// The lowest id that the limit for the age of entries leaves in an archive during the next hour.
 pub(crate) fn oldest_retained(env: &Env<'_>) -> u64 {
-    match env.options.archive_days_max {
-        0 => 0,
-        days => (next_id(0, env.now) + DAY / 24).saturating_sub(days.saturating_mul(DAY)),
-    }
+    Limits::of(env.options).oldest(next_id(0, env.now) + DAY / 24)
 }
 
 /// Removes the ids that a message claims to have in this archive.

@@ -1,11 +1,11 @@
 //! Keeps an archive within its limits: the age, the number and the bytes of its entries.
 //!
 //! The store keeps the size of each archive in a document. A check counts only the entries that are newer than the document, so each
-//! entry is counted once. About one of 64 messages causes a check, and the first one of a day.
+//! entry is counted once. About one of 64 messages causes a check, and the first one of a day. [`super::sweep`] reaches the other archives.
 
 use serde::{Deserialize, Serialize};
 
-use super::{Archiving, DAY};
+use super::{Archiving, DAY, next_id};
 use crate::machine::{Env, ExpiredEntries, Out};
 use crate::options::Options;
 use crate::store::{Key, Page, Query, Reply, Size, Write, collection};
@@ -18,6 +18,41 @@ const COUNTED_MAX: usize = 4_096;
 const REMOVED_MAX: u64 = 500;
 /// Steps of one check. A machine cannot move to another node during a check. The next check continues.
 const STEPS_MAX: u32 = 100;
+
+/// The limits of each archive. `u64::MAX` means no limit.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Limits {
+    days_max: u64,
+    entries_max: u64,
+    bytes_max: u64,
+}
+
+impl Limits {
+    /// The configured limits.
+    pub(crate) fn of(options: &Options) -> Self {
+        let limit = |max: u64| if max == 0 { u64::MAX } else { max };
+        Self {
+            days_max: limit(options.archive_days_max),
+            entries_max: limit(options.archive_messages_max),
+            bytes_max: limit(options.archive_bytes_max),
+        }
+    }
+
+    /// Whether any limit is set.
+    pub(super) fn is_any(self) -> bool {
+        self.days_max < u64::MAX || self.has_size()
+    }
+
+    /// Whether the number or the bytes of the entries have a limit.
+    pub(super) fn has_size(self) -> bool {
+        self.entries_max.min(self.bytes_max) < u64::MAX
+    }
+
+    /// The lowest id that is not too old at the time of the id `now`.
+    pub(crate) fn oldest(self, now: u64) -> u64 {
+        now.saturating_sub(self.days_max.saturating_mul(DAY))
+    }
+}
 
 /// The size of an archive, as the store keeps it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -46,6 +81,16 @@ impl StoredSize {
     /// Parses the stored document. A missing or damaged document gives the default.
     pub fn read(document: Option<&[u8]>) -> Self {
         document.and_then(|json| serde_json::from_slice(json).ok()).unwrap_or_default()
+    }
+
+    /// Whether the entry with this id was counted.
+    pub(super) fn includes(&self, id: u64) -> bool {
+        id <= self.last
+    }
+
+    /// Whether the counted entries are too many or too large. The newest entry alone never is.
+    pub(super) fn exceeds(&self, limits: Limits) -> bool {
+        self.entries > 1 && (self.entries > limits.entries_max || self.bytes > limits.bytes_max)
     }
 
     fn write(&self, archive: &Key) -> Write {
@@ -83,8 +128,7 @@ struct Check {
     archive: Key,
     /// The id of the oldest entry that is not too old.
     oldest: u64,
-    entries_max: u64,
-    bytes_max: u64,
+    limits: Limits,
     size: StoredSize,
     steps_left: u32,
 }
@@ -109,23 +153,21 @@ pub fn enforce_limits<M: Archiving>(
     env: &Env<'_>,
     out: &mut Out<M>,
 ) {
-    let Options { archive_days_max, archive_messages_max, archive_bytes_max, .. } = *env.options;
-    let is_limited = archive_days_max > 0 || archive_messages_max > 0 || archive_bytes_max > 0;
     // Ids follow the clock, so their last digits are not evenly distributed. The upper bits of this product are.
     let is_chosen = id.wrapping_mul(0x9e37_79b9_7f4a_7c15) < u64::MAX / CHECKED_EVERY;
-    if !is_limited || !(is_chosen || id / DAY != last / DAY) || *machine.retention_check_running() {
+    if is_chosen || id / DAY != last / DAY {
+        check_limits(machine, archive, env, out);
+    }
+}
+
+/// Begins a check of the archive, unless one is in progress.
+pub(crate) fn check_limits<M: Archiving>(machine: &mut M, archive: Key, env: &Env<'_>, out: &mut Out<M>) {
+    let limits = Limits::of(env.options);
+    if !limits.is_any() || std::mem::replace(machine.retention_check_running(), true) {
         return;
     }
-    *machine.retention_check_running() = true;
-    let limit = |max: u64| if max == 0 { u64::MAX } else { max };
-    let check = Check {
-        oldest: id.saturating_sub(limit(archive_days_max).saturating_mul(DAY)),
-        entries_max: limit(archive_messages_max),
-        bytes_max: limit(archive_bytes_max),
-        size: StoredSize::default(),
-        steps_left: STEPS_MAX,
-        archive,
-    };
+    let oldest = limits.oldest(next_id(0, env.now));
+    let check = Check { archive, oldest, limits, size: StoredSize::default(), steps_left: STEPS_MAX };
     out.query(Query::Document(StoredSize::key(&check.archive)), move |machine, reply, _, out| match reply {
         Ok(Reply::Document(document)) => {
             Check { size: StoredSize::read(document.as_deref()), ..check }.count(machine, out);
@@ -164,17 +206,17 @@ impl Check {
         }
     }
 
-    /// The newest entry stays in any case.
+    /// Only its age removes the newest entry.
     fn excess(&self) -> Option<Excess> {
         let StoredSize { first, last, entries, bytes, .. } = self.size;
-        let surplus = entries.saturating_sub(self.entries_max).min(REMOVED_MAX);
-        let excess = bytes.saturating_sub(self.bytes_max);
+        let surplus = entries.saturating_sub(self.limits.entries_max).min(REMOVED_MAX);
+        let excess = bytes.saturating_sub(self.limits.bytes_max);
         let about = (excess / (bytes / entries.max(1)).max(1)).clamp(1, REMOVED_MAX);
-        match entries > 1 {
-            true if surplus > 0 => Some(Excess { entries: surplus, bytes: u64::MAX, before: last }),
-            true if excess > 0 => Some(Excess { entries: about, bytes: excess, before: last }),
-            true if first < self.oldest => {
-                Some(Excess { entries: REMOVED_MAX, bytes: u64::MAX, before: self.oldest.min(last) })
+        match entries {
+            2.. if surplus > 0 => Some(Excess { entries: surplus, bytes: u64::MAX, before: last }),
+            2.. if excess > 0 => Some(Excess { entries: about, bytes: excess, before: last }),
+            1.. if first < self.oldest => {
+                Some(Excess { entries: REMOVED_MAX, bytes: u64::MAX, before: self.oldest.min(last + 1) })
             }
             _ => None,
         }

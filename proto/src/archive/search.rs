@@ -6,14 +6,13 @@ use std::sync::{Arc, Weak};
 use jid::Jid;
 use minidom::Element;
 
-use super::full_text::SearchTerms;
 use super::with::{is_author, is_with};
-use super::{Archiving, conversation, imported, is_possible_id, time_of};
+use super::{Archiving, conversation, full_text, imported, is_possible_id, time_of};
 use crate::form::{Field, FieldKind, Form, FormKind, invalid_value};
 use crate::hooks::AddressKind;
 use crate::machine::{Env, Out, Timestamp, store_error};
 use crate::stanza::{Condition, ErrorType, Facts, Kind, MessageType, Stanza, StanzaError};
-use crate::store::{Key, Page, Query, Reply, collection};
+use crate::store::{Key, Page, Query, Reply, Search, collection};
 use crate::xml::{Build, el};
 use crate::{datetime, ns};
 
@@ -44,7 +43,7 @@ pub struct ArchiveQuery {
     iq: Stanza,
     queryid: Option<String>,
     with: Option<Jid>,
-    words: Option<SearchTerms>,
+    words: Option<Arc<Search>>,
     /// Only entries with higher ids.
     after: Option<u64>,
     /// Only entries with lower ids.
@@ -168,7 +167,7 @@ impl ArchiveQuery {
                 "FORM_TYPE" => {}
                 "with" => self.with = form.jids("with")?.pop(),
                 FULL_TEXT if env.options.archive_search => {
-                    self.words = Some(SearchTerms::new(&field.values[0]))
+                    self.words = Some(full_text::search(&field.values[0]).into())
                 }
                 "start" => self.after(time(field)?.0.saturating_mul(1_000).saturating_sub(1)),
                 // Some clients drop the fraction of a second. Without it the whole second is meant, so that they miss nothing.
@@ -350,7 +349,7 @@ impl ArchiveQuery {
             true => self.visible(xml, machine, env).is_some_and(|message| is_author(&message, with)),
             false => is_with(xml, with, &self.key),
         };
-        self.with.as_ref().is_none_or(is_with) && self.words.as_ref().is_none_or(|words| words.are_in(xml))
+        self.with.as_ref().is_none_or(is_with) && self.words.as_ref().is_none_or(|words| words.matches(xml))
     }
 
     /// A query with a maximum of 0 asks only for the number of messages (XEP-0059 §2.7).
@@ -373,8 +372,9 @@ impl ArchiveQuery {
         let limit = if reads_many { self.chunk } else { self.max + 1 - self.found.len() };
         let page = Page { after: self.after, before: self.before, limit, newest: self.backwards };
         let key = self.key.clone();
-        let query = match &self.with {
-            Some(with) if !self.is_of_room() => {
+        let query = match (&self.words, &self.with) {
+            (Some(words), _) => Query::Search(key, page, words.clone()),
+            (_, Some(with)) if !self.is_of_room() => {
                 Query::Tagged(key, page, conversation::with(with.to_bare().as_str()))
             }
             _ => Query::Page(key, page),

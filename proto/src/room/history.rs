@@ -187,7 +187,7 @@ impl Room {
     /// The answer to a query of the archive if the room is temporary: it has its recent messages, and nothing in the store.
     pub(crate) fn query_in_memory(&self, query: &Query) -> Option<Reply> {
         (!self.config.persistent).then(|| match query {
-            Query::Page(_, page) => Reply::Page(self.history.page(page)),
+            Query::Page(_, page) | Query::Search(_, page, _) => Reply::Page(self.history.page(page)),
             _ => Reply::Count(self.history.messages.len() as u64),
         })
     }
@@ -208,6 +208,14 @@ impl Room {
         self.trim(env, out);
     }
 
+    /// Removes the oldest messages of an archive that exceeds a limit.
+    pub(super) fn check_archive(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
+        if self.exists && self.config.persistent {
+            let archive = self.history_key();
+            archive::check_limits(self, archive, env, out);
+        }
+    }
+
     /// Whether the message is remembered and archived. Changes of the subject are (XEP-0313 §5.1.2).
     pub(super) fn is_archivable(&self, message: &Stanza) -> bool {
         classify(message).is_for_room_archive()
@@ -226,8 +234,16 @@ impl Room {
         self.commit(Change::Trimmed, out);
     }
 
-    /// Sends a new occupant the recent messages.
-    pub(super) fn send_history(&self, session: &FullJid, wanted: HistoryRequest, out: &mut Out<Self>) {
+    /// Sends a new occupant the recent messages, except those that are too old for the archive.
+    pub(super) fn send_history(
+        &self,
+        session: &FullJid,
+        mut wanted: HistoryRequest,
+        env: &Env<'_>,
+        out: &mut Out<Self>,
+    ) {
+        let oldest = archive::Limits::of(env.options).oldest(archive::next_id(0, env.now));
+        wanted.since = wanted.since.max(Some(archive::time_of(oldest)));
         let is_anonymous = !self.sees_jids(Role::None);
         for entry in self.history.select(&self.address, wanted, self.config.history_max, is_anonymous) {
             out.route(entry.delayed(&self.address, is_anonymous).with_to(session.clone()));

@@ -165,7 +165,7 @@ impl Room {
             env,
             out,
         );
-        self.send_history(session, wanted, out);
+        self.send_history(session, wanted, env, out);
         out.route(self.subject_message().with_to(session.clone()));
     }
 

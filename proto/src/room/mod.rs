@@ -127,6 +127,8 @@ pub enum Input {
     GroupsChanged,
     /// A step of the repair after a cut from another site.
     Repair(crate::site::repair::Repair),
+    /// The archive can exceed a limit.
+    CheckArchive,
 }
 
 /// Changes of the room's state. New variants are only appended.
@@ -232,6 +234,7 @@ impl Machine for Room {
             Input::Stanza(stanza) => self.handle_stanza(stanza, env, out),
             Input::AddressesLost(lost) => self.remove_lost_users(&lost, env, out),
             Input::Repair(repair) => self.repair(repair, env, out),
+            Input::CheckArchive => self.check_archive(env, out),
             Input::Shutdown => self.remove_external_users(env, out),
         }
         #[cfg(feature = "next-version")]

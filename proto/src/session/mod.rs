@@ -211,6 +211,8 @@ pub enum Order {
     Log(#[serde(with = "crate::wire::VariantSince::<10>")] Box<crate::site::outbox::Input>),
     /// The account moves to another site: end all sessions, so that the clients log in there.
     Relocate(#[serde(with = "crate::wire::VariantSince::<10>")] ()),
+    /// The archive of the account or room can exceed a limit: remove its oldest messages.
+    CheckArchive(#[serde(with = "crate::wire::VariantSince::<10>")] ()),
     /// See [`crate::next`].
     #[cfg(feature = "next-version")]
     Steps(#[serde(with = "crate::wire::VariantSince::<{ crate::wire::NEXT }>")] u64),
@@ -388,7 +390,11 @@ impl Machine for Session {
             Input::Order(Order::EndStreams) => self.end_streams(env, out),
             Input::Order(Order::EndResource(name)) => self.end_resource(&name, env, out),
             Input::Shutdown => self.end_if_inactive(env, out),
-            Input::Order(Order::Unreachable(_) | Order::Log(_)) => {}
+            Input::Order(Order::CheckArchive(())) if self.exists => {
+                let archive = Key::new(collection::ARCHIVE, self.address.as_str());
+                crate::archive::check_limits(self, archive, env, out);
+            }
+            Input::Order(Order::Unreachable(_) | Order::Log(_) | Order::CheckArchive(())) => {}
             #[cfg(feature = "next-version")]
             Input::Order(Order::Steps(_)) => {}
         }

@@ -1,10 +1,12 @@
 //! The limits of archives.
 
+use muster_proto::accounts::{AccountEnvironment, stored};
 use muster_proto::archive::*;
-use muster_proto::machine::Timestamp;
-use muster_proto::options::Options;
+use muster_proto::machine::{Read, Timestamp};
+use muster_proto::options::{HostKind, Options};
 use muster_proto::store::*;
 
+use crate::testing::accounts::finish;
 use crate::testing::{Client, World, options};
 
 const ROMEO: &str = "romeo@montague.lit";
@@ -140,18 +142,25 @@ fn the_size_is_corrected_after_messages_were_replaced_by_smaller_ones() {
     assert!(kept > 15_000, "{kept}");
 }
 
-#[test]
-fn rooms_have_the_same_limits() {
-    let mut world = World::with_features(Options { archive_bytes_max: 10_000, ..options() }, crate::all());
+const OWNER: &str = "http://jabber.org/protocol/muc#owner";
+
+/// Romeo creates a persistent room.
+fn create_room(world: &mut World) -> Client {
     world.options.rooms.persistent = true;
     let romeo = world.enter("romeo@montague.lit/orchard");
     let enter = format!("<presence to='{ROOM}/R'><x xmlns='http://jabber.org/protocol/muc'/></presence>");
     world.says(romeo, &enter);
-    let owner = "http://jabber.org/protocol/muc#owner";
     let submit = format!(
-        "<iq id='c' type='set' to='{ROOM}'><query xmlns='{owner}'><x xmlns='jabber:x:data' type='submit'/></query></iq>"
+        "<iq id='c' type='set' to='{ROOM}'><query xmlns='{OWNER}'><x xmlns='jabber:x:data' type='submit'/></query></iq>"
     );
     world.says(romeo, &submit);
+    romeo
+}
+
+#[test]
+fn rooms_have_the_same_limits() {
+    let mut world = World::with_features(Options { archive_bytes_max: 10_000, ..options() }, crate::all());
+    let romeo = create_room(&mut world);
     for number in 0..101 {
         if number == 100 {
             // The first message of a day causes a check.
@@ -166,7 +175,110 @@ fn rooms_have_the_same_limits() {
     assert_eq!(measured(&world, &archive).removed, 101 - kept.len() as u64);
     world.says(
         romeo,
-        &format!("<iq id='d' type='set' to='{ROOM}'><query xmlns='{owner}'><destroy/></query></iq>"),
+        &format!("<iq id='d' type='set' to='{ROOM}'><query xmlns='{OWNER}'><destroy/></query></iq>"),
     );
     assert!(!world.store.has(collection::ARCHIVE_SIZE, ROOM));
+}
+
+/// Runs one step of the pass over the accounts or rooms of `montague.lit`, as a node does that knows nothing of earlier steps.
+fn sweep_step(world: &mut World, kind: HostKind) -> Result<bool, StoreError> {
+    let name = if kind == HostKind::Users { "montague.lit" } else { "conference.montague.lit" };
+    let host = world.host();
+    let read = async |read| match read {
+        Read::Store(query) => host.query(query).await,
+        Read::Accounts(query) => host.query(stored::query(query)).await,
+    };
+    finish(sweep::step(&host, (name, kind), read))
+}
+
+/// Adds an account that is not in memory. Its archive has entries with these ids.
+fn add_idle_account(world: &mut World, address: &str, ids: impl IntoIterator<Item = u64>) -> Key {
+    let credentials = world.store.query(&Query::Document(Key::new(collection::CREDENTIALS, ROMEO)));
+    let Ok(Reply::Document(Some(credentials))) = credentials else { panic!("Romeo has no account") };
+    world.store.put(collection::CREDENTIALS, address, &credentials);
+    let archive = Key::new(collection::ARCHIVE, address);
+    let entry = |id| Write::Append(archive.clone(), id, b"<message xmlns='jabber:client'/>".to_vec());
+    let listed = Write::SetField(Key::new(collection::ACCOUNTS, "montague.lit"), address.into(), vec![]);
+    world.store.write(&ids.into_iter().map(entry).chain([listed]).collect::<Vec<_>>()).unwrap();
+    archive
+}
+
+#[test]
+fn a_daily_pass_removes_the_old_messages_of_idle_accounts_and_continues_after_a_failure() {
+    let mut world = World::with_features(Options { archive_days_max: 30, ..options() }, crate::all());
+    world.enter("romeo@montague.lit/orchard");
+    world.now = Timestamp(40 * DAY / 1_000);
+    let add =
+        |number| add_idle_account(&mut world, &format!("a{number:03}@montague.lit"), [DAY, 10 * DAY + 1]);
+    let archives: Vec<_> = (0..=sweep::STEP).map(add).collect();
+    let large = add_idle_account(&mut world, "large@montague.lit", 1..60_000);
+    let kept = |world: &World| archives.iter().map(|it| entries(world, it.clone()).len()).sum::<usize>();
+    assert_eq!(sweep_step(&mut world, HostKind::Users), Ok(true));
+    assert_eq!(kept(&world), archives.len() + 1);
+    world.store.is_unavailable = true;
+    assert!(sweep_step(&mut world, HostKind::Users).is_err());
+    world.store.is_unavailable = false;
+    assert_eq!(sweep_step(&mut world, HostKind::Users), Ok(false));
+    assert_eq!((kept(&world), measured(&world, &large).removed), (archives.len(), 59_999));
+    world.now.0 += DAY / 2_000;
+    assert_eq!((sweep_step(&mut world, HostKind::Users), kept(&world)), (Ok(false), archives.len()));
+    world.now.0 += DAY / 2_000;
+    while sweep_step(&mut world, HostKind::Users).unwrap() {}
+    assert_eq!(kept(&world), 0, "the last message goes, too");
+}
+
+#[test]
+fn a_lower_limit_reaches_an_idle_archive_at_once() {
+    let mut world = World::with_features(options(), crate::all());
+    world.enter("romeo@montague.lit/orchard");
+    world.now = Timestamp(40 * DAY / 1_000);
+    let archive = add_idle_account(&mut world, "idle@montague.lit", 1..=50);
+    for (limit, kept) in [(60, 50), (20, 20), (5, 5)] {
+        world.options.archive_messages_max = limit;
+        assert_eq!(sweep_step(&mut world, HostKind::Users), Ok(false));
+        assert_eq!(entries(&world, archive.clone()).len(), kept);
+    }
+}
+
+#[test]
+fn a_silent_room_loses_its_old_messages() {
+    let mut world = World::with_features(Options { archive_days_max: 30, ..options() }, crate::all());
+    let romeo = create_room(&mut world);
+    for body in ["lark", "nightingale"] {
+        world.says(romeo, &format!("<message to='{ROOM}' type='groupchat'><body>{body}</body></message>"));
+        world.now.0 += 20 * DAY / 1_000;
+    }
+    assert_eq!(sweep_step(&mut world, HostKind::Rooms), Ok(false));
+    assert_eq!(entries(&world, Key::new(collection::HISTORY, ROOM)).len(), 1);
+    let juliet = world.enter("juliet@capulet.lit/balcony");
+    world.says(
+        juliet,
+        &format!("<presence to='{ROOM}/J'><x xmlns='http://jabber.org/protocol/muc'/></presence>"),
+    );
+    let history = world.hears_xml(juliet).concat();
+    assert!(history.contains("nightingale") && !history.contains("lark"), "{history}");
+}
+
+#[test]
+fn a_pass_removes_expired_files_from_the_index_of_uploads() {
+    let upload = muster_proto::upload::Upload {
+        url: "https://montague.lit".into(),
+        secret: [0; 32],
+        file_bytes_max: 1,
+        account_bytes_max: 1,
+        component_bytes_max: 1,
+        days_max: 30,
+        bucket: None,
+    };
+    let mut world = World::with_features(Options { upload: Some(upload.into()), ..options() }, crate::all());
+    world.enter("romeo@montague.lit/orchard");
+    world.now = Timestamp(40 * DAY / 1_000);
+    let archive = add_idle_account(&mut world, "idle@montague.lit", [1]);
+    let index = Key::new(collection::UPLOADS, "idle@montague.lit");
+    world
+        .store
+        .write(&[1, 10 * DAY - 1, 10 * DAY].map(|id| Write::Append(index.clone(), id, vec![])))
+        .unwrap();
+    assert_eq!(sweep_step(&mut world, HostKind::Users), Ok(false));
+    assert_eq!((entries(&world, index), entries(&world, archive).len()), (vec![(10 * DAY, vec![])], 1));
 }

@@ -1,0 +1,149 @@
+//! The daily pass over the accounts and rooms of a domain. It applies the limits to archives that get no new message, and removes
+//! expired files from the index of uploads.
+//!
+//! A pass only reads the archives. If one can exceed a limit, its owner gets an order and checks it as after a message.
+//! The store has the position of the pass, so another node continues it. Every step can be repeated.
+
+use std::time::Duration;
+
+use jid::BareJid;
+use serde::{Deserialize, Serialize};
+
+use super::retention::Limits;
+use super::{DAY, StoredSize, next_id};
+use crate::accounts::{AccountEnvironment, AccountQuery, Message, Selection, files};
+use crate::machine::Read;
+use crate::options::{HostKind, Options};
+use crate::session::Order;
+use crate::site::Location;
+use crate::store::{FieldRange, Key, Page, Query, Reply, Size, StoreError, Write, collection};
+
+/// The number of addresses in one step.
+pub const STEP: usize = 256;
+/// The number of archives that are checked at once.
+const AT_ONCE: usize = 16;
+/// The pause for each address. It limits the load of the store, and the number of entities that a pass has in memory.
+const PAUSE: Duration = Duration::from_millis(4);
+/// The maximum number of checks of one archive in a pass. A check removes up to 49,000 entries.
+const CHECKS_MAX: usize = 100;
+
+/// The state of the last pass, as the store keeps it.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+struct Progress {
+    /// The limits of the pass. A change begins a new pass.
+    limits: Limits,
+    /// The start of the pass, in microseconds since 1970.
+    started: u64,
+    /// The last address that was examined. `None`: the pass has ended.
+    after: Option<String>,
+}
+
+/// Whether anything expires with these settings.
+pub fn is_needed(options: &Options) -> bool {
+    Limits::of(options).is_any() || options.upload.is_some()
+}
+
+/// Examines the next addresses of a host, if a pass is in progress or due. Returns whether more addresses follow.
+///
+/// `read` answers queries for the store and for the provider of accounts.
+///
+/// # Errors
+/// The store or the provider has failed. The next call repeats the step.
+pub async fn step(
+    host: &impl AccountEnvironment,
+    (name, kind): (&str, HostKind),
+    read: impl AsyncFnOnce(Read) -> Result<Reply, StoreError>,
+) -> Result<bool, StoreError> {
+    let (limits, now) = (Limits::of(host.options()), next_id(0, host.now()));
+    if kind != HostKind::Users && (kind != HostKind::Rooms || !limits.is_any()) {
+        return Ok(false);
+    }
+    let key = Key::new(collection::ARCHIVE_SWEEP, name);
+    let stored = document(host, key.clone()).await?;
+    let stored: Option<Progress> = stored.and_then(|json| serde_json::from_slice(&json).ok());
+    let is_current =
+        |last: &Progress| last.limits == limits && (last.after.is_some() || now.abs_diff(last.started) < DAY);
+    let mut progress =
+        stored.filter(is_current).unwrap_or(Progress { limits, started: now, after: Some(String::new()) });
+    let Some(after) = progress.after.take() else { return Ok(false) };
+    let range = FieldRange { after, limit: STEP, ..FieldRange::default() };
+    let list = match kind {
+        HostKind::Users => AccountQuery::List(name.to_owned(), Selection::All, range).into(),
+        _ => Query::Names(Key::new(collection::ROOMS, name), range).into(),
+    };
+    let Reply::Map(mut page) = read(list).await? else { return Ok(false) };
+    for some in page.chunks(AT_ONCE) {
+        let addresses = some.iter().filter_map(|(address, _)| BareJid::stored(address).ok());
+        examine(host, addresses, kind).await?;
+        host.sleep(some.iter().map(|_| PAUSE).sum()).await;
+    }
+    progress.after = (page.len() >= STEP).then(|| page.pop()).flatten().map(|(last, _)| last);
+    host.write(vec![Write::Put(key, serde_json::to_vec(&progress).expect("it is plain data"))]).await?;
+    Ok(progress.after.is_some())
+}
+
+/// Orders checks of the archives of these addresses, as long as the checks are needed and make progress.
+async fn examine(
+    host: &impl AccountEnvironment,
+    addresses: impl Iterator<Item = BareJid>,
+    kind: HostKind,
+) -> Result<(), StoreError> {
+    let (options, is_account) = (host.options(), kind == HostKind::Users);
+    let is_here = |address: &BareJid| {
+        matches!(options.location(address), Location::Here) && !options.is_moving(address)
+    };
+    let mut open = Vec::from_iter(addresses.filter(is_here).map(|address| (address, None)));
+    for (account, _) in open.iter().filter(|_| is_account) {
+        files::forget_expired(host, account).await?;
+    }
+    let log = if is_account { collection::ARCHIVE } else { collection::HISTORY };
+    for _ in 0..CHECKS_MAX {
+        for (address, previous) in std::mem::take(&mut open) {
+            let state = state_if_due(host, &Key::new(log, address.as_str())).await?;
+            // An owner that is overloaded or has an older version makes no progress. The next pass tries again.
+            if state.is_some() && state != previous {
+                open.push((address, state));
+            }
+        }
+        if open.is_empty() {
+            break;
+        }
+        host.deliver(
+            open.iter()
+                .map(|(address, _)| Message::Order(address.clone(), Order::CheckArchive(())))
+                .collect(),
+        )
+        .await;
+    }
+    Ok(())
+}
+
+/// The oldest id and the stored size of an archive that needs a check.
+async fn state_if_due(
+    host: &impl AccountEnvironment,
+    archive: &Key,
+) -> Result<Option<(u64, StoredSize)>, StoreError> {
+    let (limits, now) = (Limits::of(host.options()), next_id(0, host.now()));
+    let end = async |newest| {
+        let reply =
+            host.query(Query::Size(archive.clone(), Page { limit: 1, newest, ..Page::default() })).await?;
+        let Reply::Size(Size { entries: 1.., first, .. }) = reply else { return Ok(None) };
+        Ok::<_, StoreError>(Some(first))
+    };
+    let Some(first) = (if limits.is_any() { end(false).await? } else { None }) else { return Ok(None) };
+    let is_old = first < limits.oldest(now);
+    if !is_old && !limits.has_size() {
+        return Ok(None);
+    }
+    let size = StoredSize::read(document(host, StoredSize::key(archive)).await?.as_deref());
+    // The messages of an archive in use cause their own checks.
+    let is_uncounted = |last: u64| last < now.saturating_sub(DAY) && !size.includes(last);
+    let is_due = is_old || size.exceeds(limits) || end(true).await?.is_some_and(is_uncounted);
+    Ok(is_due.then_some((first, size)))
+}
+
+async fn document(host: &impl AccountEnvironment, key: Key) -> Result<Option<Vec<u8>>, StoreError> {
+    let Reply::Document(document) = host.query(Query::Document(key)).await? else { return Ok(None) };
+    Ok(document)
+}
