@@ -124,7 +124,12 @@ pub(super) fn orders() -> Vec<Order> {
 
 /// The orders that version 7 does not have.
 pub(super) fn newer_orders() -> Vec<Order> {
-    vec![Order::LogOut("phone".into()), Order::Log(Box::new(super::site_logs::append())), Order::Relocate(())]
+    vec![
+        Order::LogOut("phone".into()),
+        Order::Log(Box::new(super::site_logs::append())),
+        Order::Relocate(()),
+        Order::CheckArchive(()),
+    ]
 }
 
 pub(super) fn items() -> Vec<Item> {

@@ -7,7 +7,7 @@ use muster_cluster::Role;
 use muster_proto::machine::Env;
 use muster_proto::options::Options;
 use muster_proto::room::{self, Room};
-use muster_proto::session::Input;
+use muster_proto::session::{Input, Order};
 use muster_proto::stanza::Stanza;
 
 use super::{EntityInput, EntityKind, KindId};
@@ -49,6 +49,7 @@ impl EntityInput for room::Input {
             Input::Shutdown => Some(Self::Shutdown),
             Input::GroupsChanged => Some(Self::GroupsChanged),
             Input::Repair(repair) => Some(Self::Repair(repair)),
+            Input::Order(Order::CheckArchive(())) => Some(Self::CheckArchive),
             _ => None,
         }
     }

@@ -210,7 +210,11 @@ impl Config {
             account_sources: sections.domain.iter().filter_map(domain::Domain::account_sources).collect(),
             acme: sections.acme,
             auth: sections.auth,
-            storage: Storage { compresses_archives: sections.archive.compressed, ..sections.storage },
+            storage: Storage {
+                compresses_archives: sections.archive.compressed,
+                indexes_archives: sections.archive.search,
+                ..sections.storage
+            },
             cluster: sections.cluster,
             sites: sections.sites,
             log: sections.log,

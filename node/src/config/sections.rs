@@ -83,7 +83,7 @@ pub enum Role {
 }
 
 /// Which messages are archived, and for how long.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Archive {
     /// The archiving preference of accounts that have not set their own.
@@ -98,6 +98,19 @@ pub struct Archive {
     pub search: bool,
     /// Whether messages are stored compressed.
     pub compressed: bool,
+}
+
+impl Default for Archive {
+    fn default() -> Self {
+        Self {
+            default: Preference::default(),
+            days_max: 0,
+            messages_max: 0,
+            bytes_max: 0,
+            search: false,
+            compressed: true,
+        }
+    }
 }
 
 /// An address on which the node listens.

@@ -18,6 +18,7 @@ pub(crate) mod log;
 pub(crate) mod members_file;
 pub(crate) mod metrics;
 pub(crate) mod proxy_protocol;
+pub(crate) mod retention;
 pub(crate) mod sealing;
 pub(crate) mod setup;
 pub(crate) mod sites;

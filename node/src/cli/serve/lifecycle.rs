@@ -129,6 +129,7 @@ async fn start_tasks(system: &System, config: &Config, shared: &Shared) -> Resul
     }
     logins::start(system, config);
     actix_rt::spawn(users::resume_operations(system.clone()));
+    actix_rt::spawn(crate::runtime::retention::run(system.clone()));
     actix_rt::spawn(system.clone().maintain_lists());
     actix_rt::spawn(system.clone().load_sleeping_accounts());
     if let Some(file) = &config.cluster.members_file {
