@@ -187,6 +187,7 @@ fn sweep_step(world: &mut World, kind: HostKind) -> Result<bool, StoreError> {
     let read = async |read| match read {
         Read::Store(query) => host.query(query).await,
         Read::Accounts(query) => host.query(stored::query(query)).await,
+        Read::List(_) => panic!("the pass reads no index of a list"),
     };
     finish(sweep::step(&host, (name, kind), read))
 }
