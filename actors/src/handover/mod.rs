@@ -57,6 +57,8 @@ pub struct Handovers {
     leaving: Departures,
     /// The slots whose backup this node has become, each with the node that has its replicas and the time of the change.
     replica_sources: Mutex<HashMap<SlotKey, (u64, Instant)>>,
+    /// The time of the last view in which an owner of slots died.
+    last_death: Mutex<Option<Instant>>,
     /// Messages whose senders had a newer view than this node, in order.
     early: Mutex<EarlyMessages>,
     /// The views that other nodes have applied.
@@ -195,6 +197,12 @@ impl Handovers {
         }
         // If the slot moves on, it could not do so before it had arrived.
         while self.leaving.arrived(slot_key, context) {}
+    }
+
+    /// Records that an owner has died. Returns whether the replicas may still be incomplete after an earlier death.
+    fn note_death(&self) -> bool {
+        let earlier = lock(&self.last_death).replace(Instant::now());
+        earlier.is_some_and(|at| at.elapsed() <= SLOT_MOVE_MAX)
     }
 
     /// Forgets all moves, because this node is no longer a member.
@@ -388,7 +396,10 @@ impl NodeContext {
         if let Some(lost) = slots_of_sessions(&diff.owner_died) {
             self.sockets.broadcast(|| SocketCall::SlotsLost(lost.clone()));
         }
-        if diff.starts_empty || !diff.state_lost.is_empty() {
+        // An owner and its backup can leave in separate views. The table then names a new backup, which may have no replicas.
+        // A repair with other sites does no harm if nothing was lost.
+        let may_be_lost = !diff.owner_died.is_empty() && self.handovers.note_death();
+        if diff.starts_empty || may_be_lost || !diff.state_lost.is_empty() {
             self.report_lost_state();
         }
         if !diff.state_lost.is_empty() {
