@@ -212,7 +212,7 @@ pub enum Order {
     /// The account moves to another site: end all sessions, so that the clients log in there.
     Relocate(#[serde(with = "crate::wire::VariantSince::<10>")] ()),
     /// The archive of the account or room can exceed a limit: remove its oldest messages.
-    CheckArchive(#[serde(with = "crate::wire::VariantSince::<10>")] ()),
+    CheckArchive(#[serde(with = "crate::wire::VariantSince::<11>")] ()),
     /// See [`crate::next`].
     #[cfg(feature = "next-version")]
     Steps(#[serde(with = "crate::wire::VariantSince::<{ crate::wire::NEXT }>")] u64),

@@ -33,7 +33,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, ser::Error};
 
 /// The next version. The build feature `next-version` uses it and adds a field and a variant to each kind of record. So tests can
 /// run clusters of two versions.
-pub const NEXT: u8 = 11;
+pub const NEXT: u8 = 12;
 
 /// The oldest version that any node of this code supports. The records of version 5 and earlier have another layout.
 /// No version 6 exists, so nodes of version 5 are two versions away and both sides refuse the link.
