@@ -3,12 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::FutureExt;
 use futures_util::future::{LocalBoxFuture, join, join_all};
+use futures_util::{FutureExt, TryFutureExt};
+use muster_proto::lists::older_sites;
 use muster_proto::machine::Read;
 use muster_proto::site::SiteId;
-use muster_proto::site::reads::{Gathered, ReplyPart};
-use muster_proto::store::{Reply, StoreError};
+use muster_proto::site::reads::{Gathered, ReplyPart, SiteRead};
+use muster_proto::store::{Query, Reply, StoreError};
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
@@ -25,7 +26,7 @@ const PARTS_MAX: usize = 256;
 /// Asks for the part of a reply that follows a field.
 #[derive(Serialize, Deserialize)]
 pub(super) struct ReadStore {
-    read: Read,
+    read: SiteRead,
     after: Option<String>,
 }
 
@@ -35,9 +36,28 @@ impl SiteRequest for ReadStore {
 
     async fn answer(self, context: Arc<NodeContext>, _: SiteId) -> Result<ReplyPart, String> {
         let refusal = || "This data is not available to other sites.".to_owned();
-        self.read.is_permitted().then_some(()).ok_or_else(refusal)?;
-        let reply = context.providers.read(self.read.clone()).await.map_err(|error| error.to_string())?;
-        ReplyPart::of(reply, self.after.as_deref()).ok_or_else(refusal)
+        let Self { read: SiteRead { read, words }, after } = self;
+        read.is_permitted().then_some(()).ok_or_else(refusal)?;
+        let reply = match read {
+            Read::Store(Query::Map(directory)) if !words.is_empty() => {
+                older_sites::find_users(&*context.providers, &directory.owner, words).await
+            }
+            other => context.providers.read(other).await,
+        };
+        ReplyPart::of(reply.map_err(|error| error.to_string())?, after.as_deref()).ok_or_else(refusal)
+    }
+}
+
+/// The same for [`Read::List`]. It has its own name, so that a site of record version 10 reports it as unknown.
+#[derive(Serialize, Deserialize)]
+pub(super) struct ReadList(ReadStore);
+
+impl SiteRequest for ReadList {
+    const NAME: &'static str = "read-list";
+    type Response = ReplyPart;
+
+    async fn answer(self, context: Arc<NodeContext>, from: SiteId) -> Result<ReplyPart, String> {
+        self.0.answer(context, from).await
     }
 }
 
@@ -56,11 +76,27 @@ impl NodeContext {
         if site == self.options.sites.me() {
             return self.providers.read(read.clone()).await;
         }
+        match (self.read_parts(site, SiteRead { read: read.clone(), words: vec![] }).await, read) {
+            (Err(SiteError::Unsupported(_)), Read::List(question)) => {
+                let read_whole = |list: SiteRead| self.read_parts(site, list).map_err(StoreError::from);
+                Box::pin(older_sites::ask(question.clone(), read_whole)).await
+            }
+            (reply, _) => reply.map_err(StoreError::from),
+        }
+    }
+
+    /// Asks another site for all parts of a reply.
+    async fn read_parts(self: &Arc<Self>, site: SiteId, read: SiteRead) -> Result<Reply, SiteError> {
         let mut fields = Vec::<(String, Vec<u8>)>::new();
         for _ in 0..PARTS_MAX {
             let request =
                 ReadStore { read: read.clone(), after: fields.last().map(|(name, _)| name.clone()) };
-            match self.ask_site(site, request).await?.decode() {
+            let answer = if matches!(read.read, Read::List(_)) {
+                self.ask_site(site, ReadList(request)).await?
+            } else {
+                self.ask_site(site, request).await?
+            };
+            match answer.decode() {
                 Some((Reply::Map(part), has_more)) => {
                     fields.extend(part);
                     if !has_more {
@@ -71,7 +107,7 @@ impl NodeContext {
                 None => break,
             }
         }
-        Err(StoreError::Failed("the reply of another site is unreadable or too large".into()))
+        Err(SiteError::Failed("the reply of another site is unreadable or too large".into()))
     }
 
     /// Asks all other sites at once. Returns the answers, and the names of the sites that have given none in time.
@@ -111,5 +147,27 @@ impl System {
     /// The own store failed.
     pub fn gather(&self, read: Read) -> LocalBoxFuture<'static, Result<Gathered, StoreError>> {
         self.context().clone().gather(read).boxed_local()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_read_has_the_json_of_version_10() {
+        let key = json!({ "collection": "rooms", "owner": "conference.capulet.lit" });
+        let reads = [
+            json!({ "Store": { "Map": key } }),
+            json!({ "Store": { "Count": key } }),
+            json!({ "Accounts": { "Exists": "juliet@capulet.lit" } }),
+        ];
+        for read in reads {
+            let sent = json!({ "read": { "read": read, "words": [["last", "cap"]] }, "after": "a" });
+            let request: ReadStore = serde_json::from_value(sent.clone()).unwrap();
+            assert_eq!(serde_json::to_value(request).unwrap(), sent);
+        }
     }
 }

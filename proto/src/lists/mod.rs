@@ -5,6 +5,7 @@
 
 mod entries;
 pub mod index;
+pub mod older_sites;
 mod search;
 #[cfg(test)]
 mod tests;

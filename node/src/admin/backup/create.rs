@@ -40,7 +40,8 @@ pub(crate) async fn create(
     let header = Header {
         created: datetime::stamp(muster_actors::now()),
         program: env!("CARGO_PKG_VERSION").to_owned(),
-        records: wire::VERSION,
+        // The version before reads all stored data of this one, so it can restore the backup after a rollback.
+        records: wire::VERSION - 1,
         store: consistency(&config.storage),
         domains: config.options.domains.configured().map(|domain| domain.name.clone()).collect(),
         upload_url: config.options.upload.as_ref().map(|upload| upload.url.clone()),

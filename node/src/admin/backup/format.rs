@@ -47,7 +47,7 @@ pub(crate) struct Header {
     pub(crate) created: String,
     /// The version of the program.
     pub(crate) program: String,
-    /// The version of its records.
+    /// The oldest record version that may restore it.
     pub(crate) records: u8,
     /// A sentence that names the store, and says how consistent its records are.
     pub(crate) store: String,
