@@ -105,6 +105,19 @@ fn a_full_room_is_closed_but_to_its_administrators() {
     );
 }
 
+/// Clients find the answer to a request by its sender and its id (XEP-0045 §7.2.9).
+#[test]
+fn a_full_room_answers_from_the_requested_address_and_tells_no_occupant() {
+    let mut scene = Scene::open(&[("muc#roomconfig_maxusers", "2")]);
+    scene.enter(WITCH, "second");
+    scene.says(HAG, &join("third").replace("<presence", "<presence id='j1'"));
+    let error = scene.hears_one(HAG);
+    assert_eq!(error.attr("from"), Some(format!("{ROOM}/third").as_str()));
+    assert_eq!((error.attr("type"), error.attr("id")), (Some("error"), Some("j1")));
+    assert!(error.has_child("x", ns::MUC));
+    assert!(scene.hears(CRONE).is_empty() && scene.hears(WITCH).is_empty());
+}
+
 #[test]
 fn a_user_may_share_a_nickname_among_connections() {
     let mut scene = Scene::open(&[]);
