@@ -3,39 +3,38 @@
 //! A stanza for a room without a record waits in an entity of this site, which asks the registrar. When the record arrives, later
 //! stanzas would go directly to the home. So the node of their sender keeps them until its earlier ones are safe.
 
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use jid::{BareJid, Jid};
 use muster_proto::room::Room;
 use muster_proto::site::Location;
 use muster_proto::stanza::Stanza;
-use tokio::time::{Instant, sleep};
+use tokio::sync::watch;
+use tokio::time::timeout;
 
 use super::{HomeError, lock};
 use crate::context::NodeContext;
+use crate::entity::input::must_be_delivered;
 use crate::kinds::EntityKind;
 use crate::replication::completion::{Completion, DeliveryContext};
 
 /// The number of later stanzas that a node keeps for one room. Further ones get an error.
 const LATER_MAX: usize = 4_096;
-/// Later stanzas wait at most this long. The time exceeds the time limit of a registrar.
+/// Later requests and private messages wait at most this long, and then get an error. The time exceeds the time limit of a registrar.
 const WAIT_MAX: Duration = Duration::from_secs(20);
-/// The interval at which a node checks whether the earlier stanzas are safe.
-const CHECK_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The stanzas of one node for one room.
-#[derive(Default)]
 pub(super) struct UnlocatedRoom {
-    /// Each stanza that was routed without a record has a strong reference, until it is safe.
-    earlier: Weak<()>,
+    /// Each stanza that was routed without a record has a receiver, until it is safe. The channel carries no values.
+    earlier: watch::Sender<()>,
     /// `Some`: a task sends these stanzas after the earlier ones.
     later: Option<Vec<(Stanza, DeliveryContext)>>,
 }
 
 impl UnlocatedRoom {
     fn has_stanzas(&self) -> bool {
-        self.earlier.strong_count() > 0 || self.later.is_some()
+        !self.earlier.is_closed() || self.later.is_some()
     }
 }
 
@@ -72,8 +71,7 @@ impl NodeContext {
             return later.push((stanza, delivery));
         }
         drop(rooms);
-        self.route_error(&stanza, HomeError::busy("Too many stanzas wait for this room."), &delivery);
-        delivery.completion.settle();
+        self.refuse_later(&stanza, "Too many stanzas wait for this room.", delivery);
     }
 
     /// Whether a stanza for this receiver must pass [`NodeContext::route_in_order`].
@@ -84,21 +82,21 @@ impl NodeContext {
     }
 
     /// Returns the reference for one more stanza that is routed without a record.
-    fn note_unlocated(&self, room: BareJid) -> Arc<()> {
+    fn note_unlocated(&self, room: BareJid) -> watch::Receiver<()> {
         let mut rooms = lock(&self.homes.unlocated);
         if rooms.len() == rooms.capacity() {
             rooms.retain(|_, it| it.has_stanzas());
         }
-        let unlocated = rooms.entry(room).or_default();
-        let reference = unlocated.earlier.upgrade().unwrap_or_default();
-        unlocated.earlier = Arc::downgrade(&reference);
-        reference
+        let new = || UnlocatedRoom { earlier: watch::Sender::new(()), later: None };
+        rooms.entry(room).or_insert_with(new).earlier.subscribe()
     }
 
-    async fn send_later(self: Arc<Self>, room: BareJid, earlier: Weak<()>) {
-        let until = Instant::now() + WAIT_MAX;
-        while earlier.strong_count() > 0 && Instant::now() < until {
-            sleep(CHECK_INTERVAL).await;
+    /// Sends the later stanzas when the earlier ones are safe.
+    async fn send_later(self: Arc<Self>, room: BareJid, earlier: watch::Sender<()>) {
+        while timeout(WAIT_MAX, earlier.closed()).await.is_err() {
+            for (stanza, delivery) in self.take_refusable(&room) {
+                self.refuse_later(&stanza, "An earlier stanza still waits for this room.", delivery);
+            }
         }
         loop {
             let mut rooms = lock(&self.homes.unlocated);
@@ -112,6 +110,18 @@ impl NodeContext {
                 self.route_again(stanza, delivery);
             }
         }
+    }
+
+    /// Takes the later stanzas whose senders can repeat them. Presence, room messages and answers continue to wait.
+    fn take_refusable(&self, room: &BareJid) -> Vec<(Stanza, DeliveryContext)> {
+        let mut rooms = lock(&self.homes.unlocated);
+        let Some(later) = rooms.get_mut(room).and_then(|it| it.later.as_mut()) else { return vec![] };
+        later.extract_if(.., |(stanza, _)| !must_be_delivered(stanza)).collect()
+    }
+
+    fn refuse_later(self: &Arc<Self>, stanza: &Stanza, text: &str, delivery: DeliveryContext) {
+        self.route_error(stanza, HomeError::busy(text), &delivery);
+        delivery.completion.settle();
     }
 }
 
