@@ -74,7 +74,7 @@ const LABELS: &[(&str, &str, &[&str])] = &[
     ("muster_poison_refused_total", "reason", &["repetitions", "quarantine"]),
     ("muster_dropped_total", "what", &[
         "acting", "admin_request", "answer", "awaited", "backed", "confirmed", "crash_log", "delivery", "diagnostics", "fanout", "forget",
-        "keys_changed", "lacking", "parked", "queue_state", "said", "slots_moved", "to_socket", "unreadable",
+        "keys_changed", "lacking", "lost_state", "parked", "queue_state", "said", "slots_moved", "to_socket", "unreadable",
     ]),
     (OVER_BUDGET, "limit", &[
         "sent_bytes_per_minute_max", "sent_bytes_per_day_max", "work_per_minute_max", "resume_queue_max",

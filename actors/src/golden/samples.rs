@@ -29,6 +29,7 @@ use serde_json::{Value, json};
 
 use super::Record;
 use super::admin::{requests, responses};
+use crate::handover::LostState;
 use crate::kinds::EntityKind;
 use crate::replication::completion::IdempotencyKey;
 use crate::replication::journal::{DeliveryJournal, Item, JournalDelta, PendingEffects};
@@ -479,6 +480,7 @@ fn without_body() -> Vec<NodeMessage> {
         NodeMessage::KeysChanged { account: "juliet@capulet.lit".into() },
         NodeMessage::RequestSlots { epoch, role, slots: vec![2] },
         NodeMessage::Unreadable { number: 251 },
+        NodeMessage::LostState(LostState { epoch, slots: vec![(role, 2)], survivors: vec![251] }),
     ]);
     all.extend(requests().into_iter().map(|request| NodeMessage::Request { id: 251, request }));
     all.extend(responses().into_iter().map(|response| NodeMessage::Response { id: 251, response }));

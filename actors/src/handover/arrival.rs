@@ -26,6 +26,8 @@ pub(super) struct Arrival {
     pub(super) orphaned: Option<OrphanedSlot>,
     /// Everything has arrived. The slot waits only for earlier messages of other nodes.
     pub(super) is_complete: bool,
+    /// Some entities may have died with all their replicas. The other nodes get a report when the rest has arrived.
+    pub(super) may_lack_state: bool,
     /// Messages from earlier periods in which this node owned the slot.
     earlier: ParkedCalls,
     /// The periods in which this node owns the slot. A slot may leave and return before it has arrived completely; earlier
@@ -83,6 +85,7 @@ impl Arrival {
             since,
             orphaned: None,
             is_complete: false,
+            may_lack_state: false,
             earlier: VecDeque::new(),
             periods,
         }
@@ -119,11 +122,16 @@ impl Arrival {
         is_over
     }
 
+    /// Whether the slot is complete when that node has handed over its part.
+    pub(super) fn waits_only_for(&self, source_node: u64) -> bool {
+        self.periods.len() == 1 && self.from() == source_node
+    }
+
     /// The node has handed over its part of the slot.
     pub(super) fn is_handed_over_by(&mut self, source_node: u64) -> ReceivedPart {
         match self.ends_earlier_period(source_node) {
             true => ReceivedPart::Earlier,
-            false if self.periods.len() == 1 && self.from() == source_node => ReceivedPart::Current,
+            false if self.waits_only_for(source_node) => ReceivedPart::Current,
             false => ReceivedPart::OtherSource,
         }
     }

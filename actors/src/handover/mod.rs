@@ -6,12 +6,14 @@
 
 mod arrival;
 mod departure;
+mod lost_state;
 mod recovery;
 mod table_diff;
 mod view_acks;
 
 use arrival::{Arrival, ReceivedPart};
 use departure::{Departures, EntityId};
+pub use lost_state::LostState;
 use table_diff::{SlotSource, TableDiff};
 pub use view_acks::MessageOrigin;
 
@@ -23,7 +25,7 @@ use std::time::Duration;
 use jid::BareJid;
 use muster_cluster::map::{HashMap, HashSet};
 use muster_cluster::{Incarnation, Role, Slot, Table, View};
-use muster_proto::session::{Input, LostAddresses};
+use muster_proto::session::Input;
 use tokio::time::Instant;
 
 use crate::connection::registry::SocketCall;
@@ -57,8 +59,6 @@ pub struct Handovers {
     leaving: Departures,
     /// The slots whose backup this node has become, each with the node that has its replicas and the time of the change.
     replica_sources: Mutex<HashMap<SlotKey, (u64, Instant)>>,
-    /// The time of the last view in which an owner of slots died.
-    last_death: Mutex<Option<Instant>>,
     /// Messages whose senders had a newer view than this node, in order.
     early: Mutex<EarlyMessages>,
     /// The views that other nodes have applied.
@@ -154,6 +154,10 @@ impl Handovers {
     /// A previous owner reports that these slots have moved here.
     pub fn moved(&self, context: &Arc<NodeContext>, role: Role, report: HandoverReport, slots: &[u16]) {
         let HandoverReport { from, is_requested } = report;
+        let is_last_part = |slot_key: &SlotKey| {
+            lock(&self.arriving).get(slot_key).is_some_and(|arrival| arrival.waits_only_for(from))
+        };
+        context.report_arrived_slots(slots.iter().map(|slot| (role, *slot)).filter(is_last_part));
         for slot in slots {
             let slot_key = (role, *slot);
             let comes =
@@ -197,12 +201,6 @@ impl Handovers {
         }
         // If the slot moves on, it could not do so before it had arrived.
         while self.leaving.arrived(slot_key, context) {}
-    }
-
-    /// Records that an owner has died. Returns whether the replicas may still be incomplete after an earlier death.
-    fn note_death(&self) -> bool {
-        let earlier = lock(&self.last_death).replace(Instant::now());
-        earlier.is_some_and(|at| at.elapsed() <= SLOT_MOVE_MAX)
     }
 
     /// Forgets all moves, because this node is no longer a member.
@@ -253,6 +251,7 @@ impl Handovers {
                 "slots did not arrive in time; their sessions and rooms are lost"
             );
         }
+        context.report_arrived_slots(late.iter().copied());
         late.into_iter().for_each(|slot_key| self.arrived(context, slot_key));
         context.start_arrived_slots();
         context.request_late_slots();
@@ -283,11 +282,20 @@ impl NodeContext {
         self.quarantine.note_table(&old, &new);
         self.expect_slots(&diff, new.epoch());
         let promoted = self.fail_over(&diff);
+        let may_be_lost = self.may_lack_replicas(old.view(), &diff);
+        let lost = if may_be_lost { self.inspect_inherited_slots(&diff, new.epoch()) } else { None };
         self.change_table(&new, &diff.dead);
         self.resume_pending(&promoted);
+        if let Some(lost) = lost {
+            self.announce_lost_state(lost);
+        }
         self.release_slots(&diff.leaving);
         self.redirect_departures(&diff.dead);
         self.handle_deaths(&diff);
+        // A repair with other sites does no harm if nothing was lost.
+        if diff.starts_empty || may_be_lost || !diff.state_lost.is_empty() {
+            self.report_lost_state();
+        }
         self.update_replicas(&old, &new);
         self.handovers.applied_epoch.store(new.epoch(), Ordering::Release);
         self.request_orphans();
@@ -396,25 +404,9 @@ impl NodeContext {
         if let Some(lost) = slots_of_sessions(&diff.owner_died) {
             self.sockets.broadcast(|| SocketCall::SlotsLost(lost.clone()));
         }
-        // An owner and its backup can leave in separate views. The table then names a new backup, which may have no replicas.
-        // A repair with other sites does no harm if nothing was lost.
-        let may_be_lost = !diff.owner_died.is_empty() && self.handovers.note_death();
-        if diff.starts_empty || may_be_lost || !diff.state_lost.is_empty() {
-            self.report_lost_state();
-        }
         if !diff.state_lost.is_empty() {
-            let (context, gone) = (self.clone(), diff.state_lost.clone());
-            let gone: LostAddresses = Arc::new(move |address| {
-                // Addresses of a remote domain or of another site are not affected.
-                if context.options.host(address.domain().as_str()).is_none()
-                    || !context.options.is_here(address)
-                {
-                    return false;
-                }
-                let (role, slot) = context.slot_of(address);
-                gone.contains(&(role, slot.0))
-            });
-            self.send_to_all_entities(&Input::AddressesLost(gone));
+            let slots = diff.state_lost.iter().copied().collect();
+            self.handle_lost_state(LostState { epoch: self.epoch(), slots, survivors: vec![] });
         }
     }
 
@@ -434,6 +426,7 @@ impl NodeContext {
         self.discard_messages_of_dead_nodes(dead);
         self.note_orphans(&orphans);
         self.expect_from_backups(&mut orphans);
+        self.report_arrived_slots(orphans.iter().copied());
         orphans.into_iter().for_each(|slot_key| self.handovers.arrived(self, slot_key));
     }
 

@@ -104,6 +104,7 @@ impl NodeContext {
             #[cfg(feature = "next-version")]
             NodeMessage::Steps(_) => {}
             NodeMessage::ViewAck { epoch } => self.handle_view_ack(from, epoch),
+            NodeMessage::LostState(lost) => self.handle_lost_state(lost),
             NodeMessage::WriteQueue(state) => drop(self.store_outage.report(from, state)),
             NodeMessage::Diagnostics(json) => self.handle_diagnostics(&json),
             NodeMessage::KeysChanged { account } => self.providers.cache.evict(&account),

@@ -10,6 +10,7 @@ use muster_proto::write_queue::QueueState;
 use serde::{Deserialize, Serialize};
 
 use crate::admin_rpc::{Request, Response};
+use crate::handover::LostState;
 use crate::kinds::KindId;
 use crate::replication::completion::IdempotencyKey;
 use crate::transport::body::DecodedBody;
@@ -179,6 +180,8 @@ pub enum NodeMessage {
     WriteQueue(QueueState),
     /// News about traces or the login history, as JSON: see [`crate::diagnostics`].
     Diagnostics(#[serde(with = "wire::VariantSince::<8>")] Box<str>),
+    /// The sender has taken over slots whose replicas may have been incomplete.
+    LostState(#[serde(with = "wire::VariantSince::<11>")] LostState),
     /// For tests of upgrades. The next version has one more kind of message.
     #[cfg(feature = "next-version")]
     Steps(#[serde(with = "wire::VariantSince::<{ wire::NEXT }>")] u64),
@@ -244,6 +247,7 @@ impl NodeMessage {
             | Self::Snapshot { epoch, .. }
             | Self::Changes { epoch, .. }
             | Self::RequestSlots { epoch, .. }
+            | Self::LostState(LostState { epoch, .. })
             | Self::ViewAck { epoch } => Some(*epoch),
             // The sender's view may show that a node is dead. The receiver must apply that view first, to discard the dead
             // node's messages.

@@ -169,6 +169,52 @@ fn lost_nodes_of_one_site_do_not_affect_the_users_of_another() {
     });
 }
 
+/// One node refuses connections and is removed at once. The other is silent, and a later view removes it.
+#[test]
+fn contacts_and_rooms_are_told_when_an_owner_and_its_backup_leave_in_separate_views() {
+    const USERS: usize = 60;
+    simulate(Layout { nodes: [5, 1, 1], table: |_| None, ..Layout::default() }, async |world| {
+        let mut users = vec![];
+        for number in 0..USERS {
+            users.push(world.user(VERONA, &format!("guest{number}")).await);
+        }
+        // Each user shares a subscription and a room with the next one.
+        let pairs = || (1..USERS).map(|number| (number - 1, number, room(&format!("hall{number}"))));
+        for (one, other, hall) in pairs() {
+            users[one].befriend(&users[other]).await;
+            for number in [one, other] {
+                users[number].enter(&hall, &format!("G{number}")).await;
+            }
+        }
+        settle(&users.iter().collect::<Vec<_>>()).await;
+        let nodes = world.site(VERONA).nodes;
+        let epoch = || nodes.ask(0, muster_actors::System::epoch).unwrap();
+        let before = epoch();
+        nodes.kill(3, false);
+        nodes.kill(4, true);
+        sleep(seconds(30)).await;
+        assert_eq!(epoch(), before + 2, "each node leaves in its own view");
+        let seen: Vec<_> = users.iter().map(User::take).collect();
+        let (mut lost_occupants, mut lost_rooms) = (0, 0);
+        let both_ways =
+            pairs().flat_map(|(one, other, hall)| [(one, other, hall.clone()), (other, one, hall)]);
+        for (me, other, hall) in both_ways.filter(|(me, ..)| users[*me].end().is_none()) {
+            let is_gone =
+                |address: &str| seen[me].iter().any(|it| it.has(UNAVAILABLE) && it.has(&from(address)));
+            let is_lost = users[other].end().is_some();
+            assert_eq!(is_gone(users[other].bare()), is_lost, "guest{other} at guest{me}");
+            let body = format!("from-{me}-to-{other}.");
+            users[me].say(&hall, &body);
+            let is_inside = users[me].within(seconds(5), &["type='groupchat'", &body]).await.is_some();
+            assert_eq!(is_gone(&format!("{hall}/G{me}")), !is_inside, "{hall} at guest{me}");
+            assert_eq!(is_gone(&format!("{hall}/G{other}")), is_lost && is_inside, "G{other} at guest{me}");
+            lost_occupants += usize::from(is_lost && is_inside);
+            lost_rooms += usize::from(!is_inside);
+        }
+        assert!(lost_occupants > 0 && lost_rooms > 0, "too few entities had both copies on these nodes");
+    });
+}
+
 #[test]
 fn occupants_enter_again_after_stanzas_of_their_room_have_expired() {
     let layout =
