@@ -8,8 +8,8 @@ use std::time::Duration;
 use bytes::{Buf, Bytes, BytesMut};
 use tokio::sync::Notify;
 
-use crate::Limits;
 use crate::wire::frame;
+use crate::{Limits, simulation};
 
 /// A bounded queue of frames to one incarnation of one node.
 #[derive(Debug)]
@@ -116,12 +116,19 @@ impl Outbox {
     }
 
     /// Returns the next frames to write, and waits for them if there are none.
+    ///
+    /// After such a wait, the other ready tasks of the thread run first. Their frames then leave in the same write.
     pub(crate) async fn take(&self) -> NextFrames {
         loop {
             if let Some(writing) = self.try_take() {
                 return writing;
             }
             self.wake.notified().await;
+            // Control frames alone do not wait, and a simulation has no system calls to save.
+            if self.bytes() > 0 && !simulation::is_active() {
+                // A yield in this task would end too early, because the reader of the same task may have woken it already.
+                drop(tokio::spawn(tokio::task::yield_now()).await);
+            }
         }
     }
 
@@ -319,6 +326,25 @@ mod tests {
         assert!(!stuck(120, false) && !stuck(124, true), "a link that does not stand is nobody's fault");
         outbox.confirm(3);
         assert!(!stuck(200, true));
+    }
+
+    #[tokio::test]
+    async fn the_frames_of_tasks_that_a_message_wakes_leave_with_its_answer() {
+        let actor = std::sync::Arc::new(outbox(10_000, 10));
+        let lane = actor.clone();
+        let (deliver, delivered) = tokio::sync::oneshot::channel();
+        let lane = tokio::spawn(async move {
+            let read = async {
+                // The writer waits by now.
+                tokio::task::yield_now().await;
+                assert!(lane.push(&message(1), 1));
+                deliver.send(()).unwrap();
+            };
+            tokio::join!(biased; read, lane.take()).1
+        });
+        delivered.await.unwrap();
+        assert!(actor.push(&message(2), 1));
+        assert_eq!(lane.await.unwrap().new_messages, 2);
     }
 
     #[test]
