@@ -9,8 +9,14 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use actix::{Actor, Addr, AsyncContext, Context, Handler, Message};
+use muster_cluster::simulation;
 
 use crate::executor::Executor;
+
+/// Long delays end at multiples of this time, which divides a second.
+const TIMER_GRID: Duration = Duration::from_millis(100);
+/// The shortest delay that ends on the grid.
+const ALIGNED_WAIT_MIN: Duration = Duration::from_secs(1);
 
 /// The address of an actor and the number of waiting messages.
 pub struct Mailbox<A: Actor> {
@@ -66,11 +72,14 @@ impl<A: Actor> Message for DeferredCall<A> {
 
 /// Runs a function in an actor after a delay. actix polls functions of `run_later` whenever the actor wakes up. This function
 /// is not polled, so it suits busy actors.
+///
+/// A delay of a second or more ends up to 100 ms early, together with others. So many timers wake a thread once, and their frames
+/// leave in one write.
 pub fn later<A>(ctx: &Context<A>, wait: Duration, then: impl FnOnce(&mut A, &mut Context<A>) + Send + 'static)
 where
     A: Actor<Context = Context<A>> + Handler<DeferredCall<A>>,
 {
-    let actor = ctx.address().downgrade();
+    let (actor, wait) = (ctx.address().downgrade(), aligned(wait, simulation::wall_clock()));
     actix_rt::spawn(async move {
         tokio::time::sleep(wait).await;
         if let Some(actor) = actor.upgrade() {
@@ -78,6 +87,14 @@ where
             actor.do_send(DeferredCall(Box::new(then)));
         }
     });
+}
+
+/// Shortens a long delay that begins at `now`, so that it ends on the grid.
+fn aligned(wait: Duration, now: Duration) -> Duration {
+    if wait < ALIGNED_WAIT_MIN {
+        return wait;
+    }
+    wait.saturating_sub(Duration::new(0, (now + wait).subsec_nanos() % TIMER_GRID.subsec_nanos()))
 }
 
 impl<B: Send> Message for Envelope<B> {
@@ -155,5 +172,20 @@ impl<B: Send> Recipient<B> {
     /// Whether the actor is running.
     pub fn connected(&self) -> bool {
         self.to.connected()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_delays_end_together_and_never_late() {
+        let end = |wait, now| {
+            let now = Duration::from_millis(now);
+            (now + aligned(Duration::from_millis(wait), now)).as_millis()
+        };
+        assert_eq!([end(1_000, 5_300), end(1_000, 5_399), end(2_000, 4_350)], [6_300; 3]);
+        assert_eq!([end(1_000, 5_400), end(250, 5_399)], [6_400, 5_649]);
     }
 }
