@@ -42,7 +42,7 @@ pub use ring::{Share, Table};
 pub use shared::Addresses;
 pub use slot::{CommitIndex, Lsn, Slot, hash64};
 pub use status::{GossipReport, LinkStatus, Liveness, Load, MemberStatus, Phase, Status};
-pub use tls::link_context_builder;
+pub use tls::{TlsReader, link_context_builder};
 pub use view::{Member, Role, Roles, State, View};
 pub use view_history::ViewChange;
 pub use wire::{Body, BodyError, Unreadable};

@@ -1,5 +1,9 @@
 //! TLS of the links: version 1.3 only, with certificates of the cluster's own certificate authority on both sides.
 
+use std::io;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
 use openssl::error::ErrorStack;
 use openssl::pkey::PKey;
 use openssl::ssl::{
@@ -8,6 +12,9 @@ use openssl::ssl::{
 };
 use openssl::x509::store::X509StoreBuilder;
 use openssl::x509::{X509, X509Ref};
+use tokio::io::{AsyncRead, ReadBuf};
+use tokio::net::TcpStream;
+use tokio_openssl::SslStream;
 
 use crate::{NodeId, StartError, TlsMaterial};
 
@@ -78,6 +85,38 @@ pub fn link_context_builder() -> Result<SslContextBuilder, ErrorStack> {
     builder.set_session_cache_mode(SslSessionCacheMode::OFF);
     builder.set_num_tickets(0)?;
     Ok(builder)
+}
+
+/// Reads a TLS stream, and calls OpenSSL only if it can have data.
+///
+/// A task polls its reader after each write. OpenSSL would allocate and release a buffer each time.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct TlsReader {
+    /// OpenSSL has no complete record, so only new bytes from TCP can complete a read.
+    is_drained: bool,
+}
+
+impl TlsReader {
+    /// As [`AsyncRead::poll_read`]. All reads of the stream must pass this reader.
+    ///
+    /// # Errors
+    /// The connection has failed, or the peer has violated TLS.
+    pub fn poll_read(
+        &mut self,
+        stream: &mut SslStream<TcpStream>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        if self.is_drained {
+            ready!(stream.get_ref().poll_read_ready(cx))?;
+        }
+        let read = Pin::new(&mut *stream).poll_read(cx, buffer);
+        // During a handshake a write can read records, too. Before version 1.3 a write can also begin a renegotiation.
+        let ssl = stream.ssl();
+        self.is_drained =
+            read.is_pending() && ssl.is_init_finished() && ssl.version2() == Some(SslVersion::TLS1_3);
+        read
+    }
 }
 
 /// Whether the verified certificate of the peer is valid for the node.

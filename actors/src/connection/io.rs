@@ -6,6 +6,7 @@ use std::os::fd::AsFd;
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll, Waker, ready};
 
+use muster_cluster::TlsReader;
 use muster_cluster::simulation::Pipe;
 use muster_proto::stream::Stream;
 use muster_proto::stream::relay::RelayFrame;
@@ -59,7 +60,7 @@ pub enum Io {
     /// TCP.
     Tcp(TcpStream),
     /// TLS over TCP, during or after its handshake.
-    Tls(Box<SslStream<TcpStream>>),
+    Tls(Box<SslStream<TcpStream>>, TlsReader),
     /// A connection within this process: of a simulation, or to a BOSH session.
     Pipe(Box<dyn Pipe>),
     /// A link to the site to which the client is connected. It is read in frames, not by [`Io::poll_read`].
@@ -88,7 +89,7 @@ impl Io {
                 // The runtime of this thread must wake the actor.
                 let tcp = stream.get_ref().as_fd().try_clone_to_owned()?;
                 *stream.get_mut() = TcpStream::from_std(tcp.into())?;
-                Self::Tls(stream)
+                Self::Tls(stream, TlsReader::default())
             }
             AcceptedStream::Simulated(pipe) | AcceptedStream::Bosh(pipe) => Self::Pipe(pipe),
             AcceptedStream::Relay(link, _) => Self::Relay(link),
@@ -128,7 +129,7 @@ impl Io {
             return Err(io::ErrorKind::InvalidInput.into());
         };
         let stream = SslStream::new(ssl, tcp)?;
-        *self = Self::Tls(Box::new(stream));
+        *self = Self::Tls(Box::new(stream), TlsReader::default());
         Ok(())
     }
 
@@ -136,7 +137,7 @@ impl Io {
     pub fn is_readable(&self, cx: &mut Context<'_>) -> bool {
         match self {
             Self::Tcp(tcp) => tcp.poll_read_ready(cx).is_ready(),
-            Self::Tls(stream) => stream.get_ref().poll_read_ready(cx).is_ready(),
+            Self::Tls(stream, _) => stream.get_ref().poll_read_ready(cx).is_ready(),
             Self::New(_) | Self::Pipe(_) | Self::Relay(_) | Self::Taken => false,
         }
     }
@@ -153,7 +154,7 @@ impl Io {
     /// Continues the handshake.
     pub fn poll_handshake(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), openssl::ssl::Error>> {
         match self {
-            Self::Tls(stream) => Pin::new(stream.as_mut()).poll_do_handshake(cx),
+            Self::Tls(stream, _) => Pin::new(stream.as_mut()).poll_do_handshake(cx),
             Self::New(_) | Self::Tcp(_) | Self::Pipe(_) | Self::Relay(_) | Self::Taken => Poll::Ready(Ok(())),
         }
     }
@@ -161,7 +162,7 @@ impl Io {
     /// The TLS session, if there is one.
     pub fn ssl(&self) -> Option<&SslRef> {
         match self {
-            Self::Tls(stream) => Some(stream.ssl()),
+            Self::Tls(stream, _) => Some(stream.ssl()),
             Self::New(_) | Self::Tcp(_) | Self::Pipe(_) | Self::Relay(_) | Self::Taken => None,
         }
     }
@@ -171,7 +172,7 @@ impl Io {
         with_read_buffer(|buffer| {
             ready!(match self {
                 Self::Tcp(tcp) => Pin::new(tcp).poll_read(cx, buffer),
-                Self::Tls(stream) => Pin::new(stream.as_mut()).poll_read(cx, buffer),
+                Self::Tls(stream, reader) => reader.poll_read(stream, cx, buffer),
                 Self::Pipe(pipe) => Pin::new(pipe).poll_read(cx, buffer),
                 Self::New(_) | Self::Relay(_) | Self::Taken => Poll::Ready(Ok(())),
             })?;
@@ -185,7 +186,7 @@ impl Io {
     fn poll_write(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         match self {
             Self::Tcp(tcp) => Pin::new(tcp).poll_write(cx, bytes),
-            Self::Tls(stream) => Pin::new(stream.as_mut()).poll_write(cx, bytes),
+            Self::Tls(stream, _) => Pin::new(stream.as_mut()).poll_write(cx, bytes),
             Self::Pipe(pipe) => Pin::new(pipe).poll_write(cx, bytes),
             Self::Relay(link) => link.poll_write(cx, bytes),
             Self::New(_) | Self::Taken => Poll::Ready(Err(io::ErrorKind::NotConnected.into())),
@@ -195,7 +196,7 @@ impl Io {
     fn tcp(&self) -> Option<&TcpStream> {
         match self {
             Self::Tcp(tcp) => Some(tcp),
-            Self::Tls(stream) => Some(stream.get_ref()),
+            Self::Tls(stream, _) => Some(stream.get_ref()),
             Self::New(_) | Self::Pipe(_) | Self::Relay(_) | Self::Taken => None,
         }
     }
@@ -216,7 +217,7 @@ impl Io {
         let _ = self.tcp().map(|tcp| tcp.set_linger(None));
         match self {
             Self::Tcp(tcp) => Pin::new(tcp).poll_shutdown(cx),
-            Self::Tls(stream) => Pin::new(stream.as_mut()).poll_shutdown(cx),
+            Self::Tls(stream, _) => Pin::new(stream.as_mut()).poll_shutdown(cx),
             Self::Pipe(pipe) => Pin::new(pipe).poll_shutdown(cx),
             Self::Relay(link) => link.poll_shutdown(cx),
             Self::New(_) | Self::Taken => Poll::Ready(Ok(())),
