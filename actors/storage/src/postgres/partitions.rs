@@ -1,4 +1,5 @@
-//! The partitions of the table `archives`: one for each quarter of a year in UTC, with names such as `archives_2026_q4`.
+//! The partitions of the table `archives`: one for each year in UTC, with names such as `archives_2026`.
+//! A query of a quiet archive reads all partitions, so shorter periods would make each login more expensive.
 //!
 //! The ids of messages are microseconds since 1970. Two permanent partitions have the ids outside of [`IDS`].
 
@@ -15,14 +16,14 @@ use super::session::{self, Session, run};
 pub(super) const DAY: i64 = 86_400_000_000;
 /// The ids of the years 2010 to 2099.
 pub(super) const IDS: Range<i64> = 14_610 * DAY..47_482 * DAY;
-/// The partition of a quarter is created so many days before its first day.
+/// The partition of a year is created so many days before its first day.
 const DAYS_AHEAD: i64 = 31;
 
 /// The tables of all partitions.
 const PARTITIONS: &str =
     "pg_inherits JOIN pg_class ON pg_class.oid = inhrelid WHERE inhparent = 'archives'::regclass";
 /// The format of names, for `to_char`.
-const NAME: &str = r#"'"archives"_YYYY"_q"Q'"#;
+const NAME: &str = r#"'"archives"_YYYY'"#;
 
 /// Creates the missing partitions for these ids. Unlike `PARTITION OF`, `ATTACH` blocks no query, write or backup.
 pub(super) async fn create(session: &Session, ids: &[i64]) -> Result<(), Error> {
@@ -36,14 +37,14 @@ pub(super) async fn create(session: &Session, ids: &[i64]) -> Result<(), Error> 
     let exists = format!("EXISTS (SELECT FROM {PARTITIONS} AND relname = to_char(start, {NAME}))");
     let text = format!(
         "DO $$ DECLARE start TIMESTAMP; BEGIN
-        FOR start IN SELECT DISTINCT date_trunc('quarter', TIMESTAMP 'epoch' + days * interval '1 day')
+        FOR start IN SELECT DISTINCT date_trunc('year', TIMESTAMP 'epoch' + days * interval '1 day')
             FROM unnest(ARRAY[{days}]::INT[]) AS days LOOP
             CONTINUE WHEN {exists};
             PERFORM {LOCK};
             CONTINUE WHEN {exists};
             EXECUTE format('CREATE TABLE %I (LIKE archives)', to_char(start, {NAME}));
             EXECUTE format('ALTER TABLE archives ATTACH PARTITION %I FOR VALUES FROM (%s) TO (%s)', to_char(start, {NAME}),
-                extract(epoch FROM start)::BIGINT * 1000000, extract(epoch FROM start + interval '3 months')::BIGINT * 1000000);
+                extract(epoch FROM start)::BIGINT * 1000000, extract(epoch FROM start + interval '1 year')::BIGINT * 1000000);
         END LOOP; END $$"
     );
     session.client.batch_execute(&text).await
@@ -55,7 +56,7 @@ pub(super) async fn create_ahead(session: &Session) -> Result<(), Error> {
     create(session, &[now, now + DAYS_AHEAD * DAY]).await
 }
 
-/// Drops the empty partitions of past quarters. This locks the archives for a moment, so it gives up soon.
+/// Drops the empty partitions of past years. This locks the archives for a moment, so it gives up soon.
 ///
 /// # Errors
 /// Also if a long transaction, such as a backup, uses the archives.
@@ -64,7 +65,7 @@ pub(super) async fn drop_empty(session: &Session) -> Result<(), Error> {
         return Ok(());
     }
     let past = format!(
-        "SELECT relname::TEXT FROM {PARTITIONS} AND relname ~ '^archives_[0-9]+_q[1-4]$'
+        "SELECT relname::TEXT FROM {PARTITIONS} AND relname ~ '^archives_[0-9]+$'
         AND relname < to_char(now() - interval '2 days', {NAME})"
     );
     for row in run(&session.client, &past, &[]).await? {

@@ -31,8 +31,8 @@ const VERSION: &str = "SELECT epoch FROM register WHERE key = 'schema'";
 
 /// The first microsecond of the year 2020.
 const YEAR_2020: u64 = 18_262 * DAY.unsigned_abs();
-/// The length of the first quarter of that year.
-const QUARTER: u64 = 91 * DAY.unsigned_abs();
+/// The length of that year.
+const YEAR: u64 = 366 * DAY.unsigned_abs();
 
 fn archive() -> Key {
     Key::new(collection::ARCHIVE, "a@x")
@@ -77,7 +77,7 @@ fn a_scan_of_version_1_fills_tables_of_version_2() {
         client.batch_execute(VERSION_1).await.unwrap();
         client.batch_execute("CREATE DATABASE converted").await.unwrap();
         contract::scan::holds(&old).await;
-        let messages = (0..8).map(|n| Write::Append(archive(), YEAR_2020 + n * QUARTER, vec![b'<']));
+        let messages = (0..8).map(|n| Write::Append(archive(), YEAR_2020 + n * YEAR, vec![b'<']));
         open(&old).await.write(Batch::unfenced(messages.collect())).await.unwrap();
 
         let mut writes = Vec::new();
@@ -107,24 +107,21 @@ fn partitions_are_created_for_any_id_and_dropped_when_they_are_empty() {
     let server = Server::start();
     contract::run(async {
         let (store, client) = (StoreUnderTest(open(&config(&server)).await), connect(&server).await);
-        let ahead = "SELECT count(to_regclass('archives_' || to_char(day AT TIME ZONE 'UTC', 'YYYY\"_q\"Q')))
+        let ahead = "SELECT count(to_regclass('archives_' || to_char(day AT TIME ZONE 'UTC', 'YYYY')))
             FROM unnest(ARRAY[now(), now() + interval '30 days']) AS day";
         assert_eq!(number(&client, ahead).await, 2);
-        let ids = [0, YEAR_2020 - 1, YEAR_2020, YEAR_2020 + QUARTER - 1, YEAR_2020 + QUARTER, (1 << 53) - 1];
+        let ids = [0, YEAR_2020 - 1, YEAR_2020, YEAR_2020 + YEAR - 1, YEAR_2020 + YEAR, (1 << 53) - 1];
         let append = |id| Write::Append(archive(), id, b"<message/>".to_vec());
         store.write(ids.map(append)).await;
-        assert_eq!(
-            old_partitions(&client).await,
-            ["archives_2019_q4", "archives_2020_q1", "archives_2020_q2"]
-        );
+        assert_eq!(old_partitions(&client).await, ["archives_2019", "archives_2020", "archives_2021"]);
         let read = async |page| match store.0.query(Query::Page(archive(), page)).await {
             Ok(Reply::Page(entries)) => entries.into_iter().map(|(id, _)| id).collect::<Vec<_>>(),
             other => panic!("{other:?}"),
         };
         assert_eq!(read(all()).await, ids);
         // These bounds put the beginning of the recent time before, on and after an entry.
-        let day = DAY.unsigned_abs();
-        for before in [ids[4] + day - 2, ids[4] + day - 1, ids[4] + day, ids[4] + 2 * day, ids[5]] {
+        let end = ids[4] + 92 * DAY.unsigned_abs();
+        for before in [end - 2, end - 1, end, end + 1, ids[5]] {
             for limit in 0..7 {
                 let page = Page { before: Some(before), limit, newest: true, after: None };
                 assert_eq!(read(page).await, ids[5_usize.saturating_sub(limit)..5]);
@@ -136,12 +133,12 @@ fn partitions_are_created_for_any_id_and_dropped_when_they_are_empty() {
         client.batch_execute("BEGIN; LOCK TABLE archives IN ACCESS SHARE MODE").await.unwrap();
         assert!(maintain(&server).await.is_err());
         store
-            .write([append(YEAR_2020 - 2 * QUARTER), Write::RemoveEntry(archive(), YEAR_2020 - 2 * QUARTER)])
+            .write([append(YEAR_2020 - 2 * YEAR), Write::RemoveEntry(archive(), YEAR_2020 - 2 * YEAR)])
             .await;
         client.batch_execute("COMMIT").await.unwrap();
         assert_eq!(old_partitions(&client).await.len(), 4);
         maintain(&server).await.unwrap();
-        assert_eq!(old_partitions(&client).await, ["archives_2020_q1", "archives_2020_q2"]);
+        assert_eq!(old_partitions(&client).await, ["archives_2020", "archives_2021"]);
         assert_eq!((read(all()).await, number(&client, ahead).await), (ids[3..].to_vec(), 2));
 
         store.write([append(YEAR_2020 - 1)]).await;
