@@ -24,6 +24,8 @@ pub struct Config {
     pub url: String,
     /// PostgreSQL: the connections of each node, from 1 to 64. Fewer connections make larger groups of writes. Default 4.
     pub connections: usize,
+    /// PostgreSQL: milliseconds in which a node collects messages for one transaction, from 0 to 200. Default 20.
+    pub commit_delay_ms: u64,
     /// Redis: `host:port` of the server, of the sentinels, or of some nodes of the cluster. Default `127.0.0.1:6379`.
     pub addresses: Vec<String>,
     /// Redis: the kind of servers at these addresses. Default `standalone`, which detects a Redis Cluster.
@@ -75,6 +77,7 @@ impl Default for Config {
             synchronous: Synchronous::Full,
             url: "postgres://muster@127.0.0.1:5432/muster".to_owned(),
             connections: 4,
+            commit_delay_ms: 20,
             addresses: vec!["127.0.0.1:6379".to_owned()],
             topology: Topology::Standalone,
             sentinel_master: "mymaster".to_owned(),

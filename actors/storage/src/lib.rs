@@ -99,7 +99,23 @@ fn query_each(store: &(impl Storage + ?Sized), queries: Vec<Query>) -> Pending<V
 pub trait Backend: Storage {
     /// Writes a batch like [`Storage::write`], but idempotently. The store remembers the highest number of each writer in each
     /// slot for an hour. A batch whose number is not higher has no effect and succeeds.
+    ///
+    /// Later requests can pass a batch with [`Retry::UntilWritten`], so the caller holds them until its answer.
     fn write_once(&self, batch_id: BatchId, batch: Arc<Batch>) -> Pending<()>;
+
+    /// The time in which the caller should collect messages for archives. `None`: each write is sent at once.
+    fn commit_delay(&self) -> Option<&CommitDelay> {
+        None
+    }
+}
+
+/// The time in which messages for archives are collected, so that they share one transaction.
+#[derive(Clone, Debug)]
+pub struct CommitDelay {
+    /// The longest wait of a message.
+    pub time: Duration,
+    /// The runtime of the store's thread. Writes that one of its tasks sends without a pause form one group.
+    pub runtime: tokio::runtime::Handle,
 }
 
 /// Identifies a batch that may be repeated. The numbers of a writer rise within each slot.
@@ -144,6 +160,12 @@ impl Batch {
     /// Writes of an administrator.
     pub fn unfenced(writes: Vec<Write>) -> Self {
         Self { fence: None, writes, retry: Retry::UntilTimeout }
+    }
+
+    /// Whether the batch only archives accepted messages. Their delivery does not wait for it.
+    fn only_archives_messages(&self) -> bool {
+        let is_message = |write: &Write| matches!(write, Write::Append(log, ..) if compression::ARCHIVES.contains(&log.collection));
+        self.fence.is_some() && self.retry != Retry::UntilTimeout && self.writes.iter().all(is_message)
     }
 }
 

@@ -285,6 +285,9 @@ fn store(section: &str, storage: &Storage, errors: &mut ConfigErrors) {
             if !(1..=64).contains(&storage.connections) {
                 errors.at(&key("connections"), "must be from 1 to 64", "4 is the default");
             }
+            if storage.commit_delay_ms > 200 {
+                errors.at(&key("commit_delay_ms"), "must be from 0 to 200", "20 is the default");
+            }
             storage.ca.iter().for_each(|ca| drop(certificates(&key("ca"), ca, errors)));
         }
         StoreKind::Redis => {

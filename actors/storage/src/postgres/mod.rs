@@ -1,7 +1,7 @@
 //! The shared store in PostgreSQL 12 or later.
 //!
 //! A group of writes is one statement, and so is a group of queries. A few connections serve the slots in parallel; each slot
-//! always uses the same one.
+//! always uses the same one. Only messages for archives share one connection, after they were collected for a short time.
 
 mod errors;
 mod function;
@@ -23,6 +23,7 @@ mod worker;
 mod writes;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::config::Config;
 use super::remote::{self, RemoteStore};
@@ -46,7 +47,9 @@ pub async fn open(config: &Config) -> Result<RemoteStore, StartError> {
         let workers: Vec<_> = (0..connections).map(|_| StoreWorker::new(Arc::clone(&server))).collect();
         Ok::<_, StartError>((workers, true))
     };
-    remote::worker::open(config, "store-postgres", |slot, workers| usize::from(slot) % workers, connect).await
+    let of_slot = |slot: u16, workers: usize| usize::from(slot) % workers;
+    let store = remote::worker::open(config, "store-postgres", of_slot, connect).await?;
+    Ok(store.with_commit_delay(Duration::from_millis(config.commit_delay_ms)))
 }
 
 /// Reads the clock of the primary.

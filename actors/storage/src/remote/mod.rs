@@ -1,14 +1,14 @@
 //! The shared part of the Redis and PostgreSQL stores: it passes requests to workers.
 //!
 //! One dedicated thread runs all workers, so no arbiter blocks. A worker serves its requests in order. Requests that arrive
-//! during a round trip form the next group. All requests of a slot use the same worker.
+//! during a round trip form the next group. All requests of a slot use the same worker, except collected messages.
 
 mod multi_slot;
 mod register;
 pub(crate) mod worker;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
@@ -19,11 +19,13 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::budget::{self, Budget, Permit};
 use super::pending::AnswerSender;
-use super::{Backend, Batch, BatchId, Pending, Storage, query_each, slots};
+use super::{Backend, Batch, BatchId, CommitDelay, Pending, Storage, query_each, slots};
 pub(super) use register::SLOT as REGISTER_SLOT;
 
 /// The longest time for which a node can hold the lease key of the view register.
 pub(super) const LEASE_KEY_TIME_MAX: Duration = Duration::from_secs(10);
+/// The worker for collected messages takes them until so many of its requests are unanswered. Then all workers take them.
+const SHARED_REQUESTS_MAX: usize = 256;
 
 /// A store on a server.
 pub struct RemoteStore {
@@ -31,6 +33,7 @@ pub struct RemoteStore {
     closed: AtomicBool,
     workers: WorkerPool,
     runtime: Handle,
+    commit_delay: Option<CommitDelay>,
 }
 
 /// The workers of a store.
@@ -48,7 +51,14 @@ struct WorkerPool {
 #[derive(Clone)]
 struct WorkerHandle {
     requests: mpsc::UnboundedSender<Request>,
-    reachable: Arc<AtomicBool>,
+    state: Arc<WorkerState>,
+}
+
+/// The state that a worker shares with its senders.
+struct WorkerState {
+    is_reachable: AtomicBool,
+    /// The number of requests that were sent to the worker and that it has not executed yet.
+    unanswered: AtomicUsize,
 }
 
 /// A request to a worker.
@@ -82,6 +92,12 @@ pub(super) enum RequestBody {
 }
 
 impl RemoteStore {
+    /// Sets the time for [`Backend::commit_delay`]. Zero means no delay.
+    pub(super) fn with_commit_delay(mut self, time: Duration) -> Self {
+        self.commit_delay = (!time.is_zero()).then(|| CommitDelay { time, runtime: self.runtime.clone() });
+        self
+    }
+
     fn send(&self, batch_id: Option<BatchId>, batch: Arc<Batch>) -> Pending<()> {
         let touched = slots::of_batch(&batch);
         let Some(slot) = touched.first().copied() else {
@@ -93,7 +109,10 @@ impl RemoteStore {
         };
         let (answer, pending) = Pending::channel();
         if self.workers.allows_multi_slot || touched.len() == 1 {
-            self.workers.of(slot).send(RequestBody::Write(batch, batch_id, answer), slot, Some(permit));
+            let is_collected =
+                self.commit_delay.is_some() && batch_id.is_some() && batch.only_archives_messages();
+            let worker = if is_collected { self.workers.for_messages(slot) } else { self.workers.of(slot) };
+            worker.send(RequestBody::Write(batch, batch_id, answer), slot, Some(permit));
         } else {
             multi_slot::write(&self.runtime, &self.workers, (&batch, batch_id), &touched, answer, permit);
         }
@@ -137,8 +156,7 @@ impl Storage for RemoteStore {
         };
         let (mut following, replies): (Vec<_>, Vec<_>) = queries.into_iter().map(request).unzip();
         let first = following.remove(0);
-        // If the worker has ended, the queries fail as unavailable.
-        let _ = self.workers.of(slot).requests.send(Request { following, ..first });
+        self.workers.of(slot).submit(Request { following, ..first });
         Pending::all(replies)
     }
 
@@ -172,22 +190,43 @@ impl Backend for RemoteStore {
     fn write_once(&self, batch_id: BatchId, batch: Arc<Batch>) -> Pending<()> {
         self.send(Some(batch_id), batch)
     }
+
+    fn commit_delay(&self) -> Option<&CommitDelay> {
+        self.commit_delay.as_ref()
+    }
 }
 
 impl WorkerPool {
     fn of(&self, slot: u16) -> &WorkerHandle {
         &self.all[(self.of_slot)(slot, self.all.len())]
     }
+
+    /// The worker for collected messages of this slot. They share the last one, unless they could pass an earlier request there.
+    fn for_messages(&self, slot: u16) -> &WorkerHandle {
+        let own = self.of(slot);
+        let shared = self.all.last().unwrap_or(own);
+        let has_room = shared.is_reachable() && shared.unanswered() < SHARED_REQUESTS_MAX;
+        if has_room && own.unanswered() == 0 { shared } else { own }
+    }
 }
 
 impl WorkerHandle {
     fn is_reachable(&self) -> bool {
-        self.reachable.load(Ordering::Relaxed)
+        self.state.is_reachable.load(Ordering::Relaxed)
+    }
+
+    fn unanswered(&self) -> usize {
+        self.state.unanswered.load(Ordering::SeqCst)
+    }
+
+    fn send(&self, body: RequestBody, slot: u16, permit: Option<Permit>) {
+        self.submit(Request::new(body, slot, permit));
     }
 
     /// Sends a request. If the worker has ended, the request fails as unavailable.
-    fn send(&self, body: RequestBody, slot: u16, permit: Option<Permit>) {
-        let _ = self.requests.send(Request::new(body, slot, permit));
+    fn submit(&self, request: Request) {
+        self.state.unanswered.fetch_add(1 + request.following.len(), Ordering::SeqCst);
+        let _ = self.requests.send(request);
     }
 }
 

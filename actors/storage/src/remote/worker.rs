@@ -1,7 +1,7 @@
 //! The thread of a store on a database server, and the request loop of its workers.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread;
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use tokio::runtime::{Builder, Handle};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{self, Instant};
 
-use super::{RemoteStore, Request, RequestBody, WorkerHandle, WorkerPool};
+use super::{RemoteStore, Request, RequestBody, WorkerHandle, WorkerPool, WorkerState};
 use crate::budget::Budget;
 use crate::{Config, StartError};
 
@@ -64,13 +64,16 @@ pub(crate) async fn open<W: Worker, F: Future<Output = Result<(Vec<W>, bool), St
             let (mut all, mut running) = (Vec::new(), Vec::new());
             for worker in workers {
                 let (requests, queue) = mpsc::unbounded_channel();
-                let reachable = Arc::new(AtomicBool::new(true));
-                all.push(WorkerHandle { requests, reachable: Arc::clone(&reachable) });
-                running.push(tokio::spawn(run(worker, queue, reachable, timeout)));
+                let state = Arc::new(WorkerState {
+                    is_reachable: AtomicBool::new(true),
+                    unanswered: AtomicUsize::new(0),
+                });
+                all.push(WorkerHandle { requests, state: Arc::clone(&state) });
+                running.push(tokio::spawn(run(worker, queue, state, timeout)));
             }
             let (workers, runtime) = (WorkerPool { all, of_slot, allows_multi_slot }, Handle::current());
-            let _ =
-                started.send(Ok(RemoteStore { budget, closed: AtomicBool::new(false), workers, runtime }));
+            let closed = AtomicBool::new(false);
+            let _ = started.send(Ok(RemoteStore { budget, closed, workers, runtime, commit_delay: None }));
             for worker in running {
                 let _ = worker.await;
             }
@@ -84,11 +87,11 @@ pub(crate) async fn open<W: Worker, F: Future<Output = Result<(Vec<W>, bool), St
 async fn run<W: Worker>(
     mut worker: W,
     mut queue: mpsc::UnboundedReceiver<Request>,
-    reachable: Arc<AtomicBool>,
+    state: Arc<WorkerState>,
     timeout: Duration,
 ) {
     let record = |failure: Option<&String>| {
-        if reachable.swap(failure.is_none(), Ordering::Relaxed) != failure.is_none() {
+        if state.is_reachable.swap(failure.is_none(), Ordering::Relaxed) != failure.is_none() {
             match failure {
                 None => tracing::info!("{} is reachable again", W::SERVER),
                 Some(reason) => tracing::warn!(%reason, "{} cannot be reached", W::SERVER),
@@ -106,6 +109,7 @@ async fn run<W: Worker>(
         if !group.is_empty() {
             let outcomes = worker.execute(&group, deadline).await;
             record(outcomes.as_ref().err());
+            state.unanswered.fetch_sub(group.len(), Ordering::SeqCst);
             match outcomes {
                 Ok(outcomes) => worker.answer(group, outcomes),
                 Err(reason) => group.into_iter().for_each(|request| fail(request, &reason)),

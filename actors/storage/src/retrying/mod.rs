@@ -2,8 +2,9 @@
 //! confirmed it.
 //!
 //! Each slot has one batch in progress at a time, so a failed batch is repeated before later ones. Batches that wait
-//! behind it are sent together.
+//! behind it are sent together. Messages for archives also wait for the store's [`Backend::commit_delay`].
 
+mod delay;
 mod queue;
 mod report;
 #[cfg(test)]
@@ -61,9 +62,10 @@ impl RetryingStorage {
 
     /// As [`RetryingStorage::new`], for a virtual clock. The caller calls [`RetryingStorage::tick`].
     pub fn without_thread(store: Arc<dyn Backend>, bytes_max: usize, time_max: Duration) -> Self {
+        let queue = Queue::new(bytes_max, time_max, store.commit_delay().is_some());
         Self(Arc::new(Shared {
             store,
-            queue: Mutex::new(Queue::new(bytes_max, time_max)),
+            queue: Mutex::new(queue),
             state: AtomicU8::default(),
             has_waiting: AtomicBool::new(false),
             timer_thread: Mutex::new(None),
@@ -123,6 +125,7 @@ impl Storage for RetryingStorage {
 
     async fn close(&self) {
         let idle = self.0.queue().close();
+        self.0.end_delay();
         if tokio::time::timeout(CLOSE_TIME_MAX, idle).await.is_err() {
             self.0.queue().abandon();
         }
@@ -168,8 +171,30 @@ impl Shared {
                     });
                 }
                 SentRequest::Query(pending, answer) => pending.then(move |reply| answer.send(reply)),
+                SentRequest::Delayed => self.start_delay(),
             }
         }
+    }
+
+    fn start_delay(self: &Arc<Self>) {
+        let Some(delay) = self.store.commit_delay() else { return };
+        let (shared, time) = (Arc::downgrade(self), delay.time);
+        delay.runtime.spawn(async move {
+            tokio::time::sleep(time).await;
+            if let Some(shared) = shared.upgrade() {
+                shared.end_delay();
+            }
+        });
+    }
+
+    /// Sends the messages that wait for the commit delay.
+    fn end_delay(self: &Arc<Self>) {
+        let sent = {
+            let mut queue = self.queue();
+            queue.end_delay();
+            self.start(&mut queue)
+        };
+        self.await_results(sent);
     }
 
     fn on_write_result(self: &Arc<Self>, id: u64, outcome: Result<(), StoreError>) {

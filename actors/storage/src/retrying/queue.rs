@@ -11,6 +11,7 @@ use tokio::time::Instant;
 use super::super::pending::AnswerSender;
 use super::super::{Backend, Batch, BatchId, Pending, Retry, budget, slots};
 use super::bytes_of_batch;
+use super::delay::Delay;
 use super::report::OutageReporter;
 
 /// How long a query may wait behind a write of its slot.
@@ -36,6 +37,8 @@ pub(super) struct Queue {
     ready: Vec<u64>,
     /// Requests that have a timeout or were sent. Only these need a periodic check.
     timed: BTreeSet<u64>,
+    /// `None`: the store has no commit delay.
+    delay: Option<Delay>,
     is_stalled: bool,
     backing_off: usize,
     closed: Option<Vec<AnswerSender<()>>>,
@@ -91,6 +94,8 @@ struct SentBatch {
 pub(super) enum SentRequest {
     Write(u64, Pending<()>),
     Query(Pending<Reply>, AnswerSender<Reply>),
+    /// A write has begun the commit delay. The caller calls [`Queue::end_delay`] after that time.
+    Delayed,
 }
 
 /// Requests that have timed out.
@@ -110,7 +115,7 @@ impl ExpiredRequests {
 
 impl Queue {
     /// An empty queue.
-    pub(super) fn new(bytes_max: usize, time_max: Duration) -> Self {
+    pub(super) fn new(bytes_max: usize, time_max: Duration, has_delay: bool) -> Self {
         Self {
             bytes_max,
             time_max,
@@ -122,6 +127,7 @@ impl Queue {
             slots: HashMap::new(),
             ready: Vec::new(),
             timed: BTreeSet::new(),
+            delay: has_delay.then(Delay::default),
             is_stalled: false,
             backing_off: 0,
             closed: None,
@@ -201,6 +207,8 @@ impl Queue {
         self.last_id += 1;
         for slot in &slots {
             self.slots.entry(*slot).or_default().push_back(self.last_id);
+            // The new request can end the delay of its slot.
+            self.ready.extend(self.delay.as_mut().and_then(|delay| delay.take(*slot)));
         }
         self.bytes += bytes;
         self.timed.extend(body.has_timeout().then_some(self.last_id));
@@ -221,6 +229,10 @@ impl Queue {
             }
             match &entry.body {
                 RequestBody::Query(..) => sent.extend(self.send_query(id, store)),
+                RequestBody::Write { .. } if self.can_wait(id, entry.slots[0]) => {
+                    let is_first = self.delay.as_mut().is_some_and(|delay| delay.add(entry.slots[0], id));
+                    sent.extend(is_first.then_some(SentRequest::Delayed));
+                }
                 RequestBody::Write { .. } => {
                     self.combine(id);
                     sent.extend(self.send(id, store));
@@ -230,6 +242,25 @@ impl Queue {
             }
         }
         sent
+    }
+
+    /// Whether the first write of this slot can wait for the commit delay. It cannot if any request of the slot is not a message.
+    fn can_wait(&self, id: u64, slot: u16) -> bool {
+        let is_message = |entry: &Entry| match &entry.body {
+            RequestBody::Write { batch, alone: false, .. } => batch.only_archives_messages(),
+            _ => false,
+        };
+        self.delay.as_ref().is_some_and(|delay| !delay.is_due(id))
+            && self.bytes < self.bytes_max / 2
+            && self.slots[&slot].len() < COMBINE_MAX.0
+            && self.slots[&slot].iter().all(|id| self.entries.get(id).is_some_and(is_message))
+    }
+
+    /// Ends the commit delay for all writes so far.
+    pub(super) fn end_delay(&mut self) {
+        if let Some(delay) = &mut self.delay {
+            self.ready.extend(delay.end(self.last_id));
+        }
     }
 
     fn send_query(&mut self, id: u64, store: &dyn Backend) -> Option<SentRequest> {

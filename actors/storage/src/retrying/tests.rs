@@ -4,10 +4,10 @@ use std::sync::atomic::{AtomicU32, AtomicU64};
 
 use futures_util::FutureExt;
 use futures_util::future::join_all;
-use muster_store::Write;
+use muster_store::{Key, Write, collection};
 
 use super::super::contract::{self, StoreUnderTest, all, document, log};
-use super::super::{BatchId, Memory};
+use super::super::{BatchId, CommitDelay, Memory, slots};
 use super::*;
 
 /// A store that can be told to fail.
@@ -19,6 +19,7 @@ struct FaultyStore {
     /// The highest number that came; every new batch must be above it.
     number: AtomicU64,
     held: Mutex<Vec<super::super::pending::AnswerSender<()>>>,
+    commit_delay: Option<CommitDelay>,
 }
 
 #[derive(Clone, Copy, Default, PartialEq)]
@@ -98,6 +99,10 @@ impl Backend for FaultyStore {
                 pending
             }
         }
+    }
+
+    fn commit_delay(&self) -> Option<&CommitDelay> {
+        self.commit_delay.as_ref()
     }
 }
 
@@ -201,7 +206,7 @@ fn a_failed_request_does_not_affect_others_of_its_group() {
     let (store, subject) = retrying(LONG);
     contract::run(async {
         store.be(FaultMode::Silent);
-        let slot = super::super::slots::slot(&document("bad@x"));
+        let slot = slots::slot(&document("bad@x"));
         let batch =
             |owner: &str, epoch| Batch::fenced(slot, epoch, vec![Write::Put(document(owner), vec![1])]);
         // Batches of one slot: only the fence's slot and the owner's own can be the same here.
@@ -277,5 +282,62 @@ fn accepted_writes_outlast_the_timeout_and_the_limit_of_the_queue() {
         assert_eq!(join_all(written).await, [Ok(()), Ok(()), Ok(())]);
         assert_eq!(subject.page("a@x", all()).await.len(), 3);
         assert_eq!(subject.0.queue_state(), QueueState::Normal);
+    });
+}
+
+/// A store with this commit delay. It needs a running runtime.
+fn delaying(time: Duration) -> (Arc<FaultyStore>, RetryingStorage) {
+    let commit_delay = Some(CommitDelay { time, runtime: tokio::runtime::Handle::current() });
+    let store = Arc::new(FaultyStore { commit_delay, ..FaultyStore::default() });
+    (store.clone(), RetryingStorage::without_thread(store, 100_000, LONG))
+}
+
+fn archive(owner: &str) -> Key {
+    Key::new(collection::ARCHIVE, owner)
+}
+
+fn message(owner: &str, id: u64) -> Batch {
+    let writes = vec![Write::Append(archive(owner), id, b"<message/>".to_vec())];
+    let retry = Retry::UntilWritten { held_bytes: 0 };
+    Batch { retry, ..Batch::fenced(slots::slot(&archive(owner)), 1, writes) }
+}
+
+#[test]
+fn messages_are_sent_together_after_the_commit_delay() {
+    contract::run(async {
+        let (store, subject) = delaying(Duration::from_millis(1));
+        for round in 0..2_u32 {
+            let write =
+                |n: u32| subject.write(message(if n < 5 { "a@x" } else { "b@x" }, u64::from(10 * round + n)));
+            let written: Vec<_> = (0..10).map(write).collect();
+            assert_eq!(store.calls.load(Ordering::SeqCst), 2 * round);
+            assert_eq!(join_all(written).await, vec![Ok(()); 10]);
+            assert_eq!(store.calls.load(Ordering::SeqCst), 2 * round + 2, "one batch for each slot");
+        }
+        assert_eq!(subject.query(Query::Count(archive("a@x"))).await, Ok(Reply::Count(10)));
+    });
+}
+
+#[test]
+fn other_requests_and_limits_end_the_commit_delay_of_their_slot() {
+    contract::run(async {
+        let (_store, subject) = delaying(LONG);
+        let other_slot = subject.write(message("b@x", 1));
+        let ends_delay = |end: &dyn Fn()| {
+            let written = subject.write(message("a@x", 1));
+            assert_eq!(subject.waiting(), 2);
+            end();
+            assert_eq!((written.now_or_never(), subject.waiting()), (Some(Ok(())), 1));
+        };
+        ends_delay(&|| {
+            let counted = subject.query(Query::Count(archive("a@x")));
+            assert_eq!(counted.now_or_never(), Some(Ok(Reply::Count(1))));
+        });
+        ends_delay(&|| drop(subject.write(append("a@x", 1))));
+        ends_delay(&|| (2..=64).for_each(|id| drop(subject.write(message("a@x", id)))));
+        let retry = Retry::UntilWritten { held_bytes: 50_000 };
+        ends_delay(&|| drop(subject.write(Batch { retry, ..message("a@x", 65) })));
+        assert_eq!(subject.close().now_or_never(), Some(()));
+        assert_eq!(other_slot.now_or_never(), Some(Ok(())));
     });
 }

@@ -10,7 +10,7 @@ use tokio_postgres::Client;
 use super::fixture::Server;
 use super::{config, connect, number, open, put};
 use crate::contract::{self, StoreUnderTest, document, map};
-use crate::{Batch, BatchId, Config, slots};
+use crate::{Batch, BatchId, Config, Retry, RetryingStorage, Storage, slots};
 
 /// Waits until so many connections wait for a lock.
 async fn until_blocked(client: &Client, connections: i64) {
@@ -64,6 +64,42 @@ fn a_group_of_writes_is_one_statement_and_so_is_a_group_of_queries() {
             3,
             "the first write, all other writes, and all queries"
         );
+    });
+}
+
+fn message(archive: &Key) -> Batch {
+    let writes = vec![Write::Append(archive.clone(), 1, b"<message/>".to_vec())];
+    Batch { retry: Retry::UntilWritten { held_bytes: 0 }, ..Batch::fenced(slots::slot(archive), 1, writes) }
+}
+
+#[test]
+fn collected_messages_share_a_transaction_and_pass_no_earlier_query() {
+    let server = Server::start();
+    contract::run(async {
+        let backend = open(&Config { timeout_ms: 60_000, ..config(&server) }).await;
+        let store =
+            Arc::new(RetryingStorage::without_thread(backend.clone(), 1 << 20, Duration::from_secs(60)));
+        let (client, keys) = (connect(&server).await, archives(40));
+        // The query waits for the lock on the first connection. The last connection is the shared one.
+        let (blocked, free): (Vec<_>, Vec<_>) =
+            keys.iter().partition(|key| slots::slot(key).is_multiple_of(4));
+        client.batch_execute("BEGIN; LOCK TABLE fields").await.unwrap();
+        let counted = store.query(Query::Count(blocked[0].clone()));
+        until_blocked(&client, 1).await;
+        // On the thread of the store, the delay cannot end between two writes.
+        let batches: Vec<_> = blocked[..1].iter().chain(&free).map(|key| message(key)).collect();
+        let writer = store.clone();
+        let write = async move { batches.into_iter().map(|batch| writer.write(batch)).collect::<Vec<_>>() };
+        let mut written = backend.commit_delay().unwrap().runtime.spawn(write).await.unwrap();
+        let behind_query = written.remove(0);
+        assert_eq!(join_all(written).await, vec![Ok(()); free.len()]);
+        assert_eq!(number(&client, "SELECT count(DISTINCT xmin::TEXT) FROM archives").await, 1);
+        assert_eq!(
+            number(&client, "SELECT count(*) FROM archives").await,
+            i64::try_from(free.len()).unwrap()
+        );
+        client.batch_execute("COMMIT").await.unwrap();
+        assert_eq!((counted.await, behind_query.await), (Ok(Reply::Count(0)), Ok(())));
     });
 }
 
