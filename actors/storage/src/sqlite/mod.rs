@@ -15,32 +15,41 @@ mod search;
 mod statements;
 #[cfg(test)]
 mod tests;
+mod worker;
 mod writer;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, mpsc};
-use std::thread;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use muster_cluster::{ViewRegister, priority};
-use muster_store::{Query, Reply, StoreError};
+use muster_store::{Query, Reply, StoreError, Write};
 use rusqlite::Connection;
 use tokio::sync::oneshot;
 
 use super::budget::{self, Budget, Permit};
-use super::config::Config;
+use super::compression::ARCHIVES;
+use super::config::{Config, Synchronous};
 use super::pending::AnswerSender;
-use super::{Backend, Batch, BatchId, Pending, StartError, Storage, query_each, slots};
+use super::{Backend, Batch, BatchId, Pending, Retry, StartError, Storage, query_each, slots};
 use dispatch::ThreadLoads;
 use queries::Queries;
 pub(super) use scan::scan;
+use worker::Worker;
+
+/// The shortest time from the start of a commit to the start of the next, if only archived messages wait.
+///
+/// A commit with `fsync` costs as much CPU time as about ten entries. So a busy node must not commit as often as its disk allows.
+const COMMIT_INTERVAL: Duration = Duration::from_millis(10);
+/// A batch with this many archived messages does not wait, because a slot has only one batch in progress.
+const BACKLOG_WRITES: usize = 16;
 
 /// The embedded store.
 pub struct Sqlite {
     shared: Arc<Shared>,
-    writer: mpsc::Sender<Request>,
-    reader: mpsc::Sender<Request>,
+    writer: Worker,
+    reader: Worker,
 }
 
 /// State that callers and both threads share.
@@ -84,19 +93,37 @@ enum Request {
     Close { done: oneshot::Sender<()> },
 }
 
+impl Request {
+    /// Whether the request only adds a few accepted messages to archives. Their delivery does not wait for the commit.
+    fn can_wait(&self) -> bool {
+        let Self::Write { batch, .. } = self else { return false };
+        let is_message =
+            |write: &Write| matches!(write, Write::Append(log, ..) if ARCHIVES.contains(&log.collection));
+        batch.fence.is_some()
+            && batch.retry != Retry::UntilTimeout
+            && (1..BACKLOG_WRITES).contains(&batch.writes.len())
+            && batch.writes.iter().all(is_message)
+    }
+}
+
 impl Sqlite {
     /// Opens the file, brings it to this version's schema, and starts both threads.
     ///
     /// # Errors
     /// The file cannot be used; the error names the fix.
     pub fn open(config: &Config) -> Result<Self, StartError> {
-        Self::with_connections(schema::open(config)?, schema::open_to_read(config)?, config)
+        let interval = match config.synchronous {
+            Synchronous::Normal => Duration::ZERO,
+            Synchronous::Full => COMMIT_INTERVAL,
+        };
+        Self::with_connections(schema::open(config)?, schema::open_to_read(config)?, config, interval)
     }
 
     fn with_connections(
         writing: Connection,
         reading: Connection,
         config: &Config,
+        commit_interval: Duration,
     ) -> Result<Self, StartError> {
         let shared = Arc::new(Shared {
             budget: Budget::new(config.queue_bytes_max),
@@ -105,22 +132,18 @@ impl Sqlite {
             can_write: AtomicBool::new(true),
             closed: AtomicBool::new(false),
         });
-        let (writer, requests) = mpsc::channel();
         let known = Arc::clone(&shared);
-        start("store-write", move || writer::run(&writing, &requests, &known))?;
-        let (reader, requests) = mpsc::channel();
+        let writer = Worker::start("store-write", move |requests| {
+            writer::run(&writing, requests, &known, commit_interval)
+        })?;
         let (known, forward) = (Arc::clone(&shared), writer.clone());
-        start("store-read", move || {
+        let reader = Worker::start("store-read", move |requests| {
             // The reader answers all waiting queries from one snapshot, so it need not run at once.
             priority::lower_priority();
-            reader::run(&reading, &requests, &forward, &known);
+            reader::run(&reading, requests, &forward, &known);
         })?;
         Ok(Self { shared, writer, reader })
     }
-}
-
-fn start(name: &str, run: impl FnOnce() + Send + 'static) -> Result<(), StartError> {
-    thread::Builder::new().name(name.to_owned()).spawn(run).map(drop).map_err(StartError::Thread)
 }
 
 #[async_trait]
@@ -159,9 +182,8 @@ impl Storage for Sqlite {
         // The reader ends first, because the requests that it passes on need the writer.
         for worker in [&self.reader, &self.writer] {
             let (done, ended) = oneshot::channel();
-            if worker.send(Request::Close { done }).is_ok() {
-                let _ = ended.await;
-            }
+            worker.send(Request::Close { done });
+            let _ = ended.await;
         }
         self.shared.can_write.store(false, Ordering::Relaxed);
     }
@@ -180,8 +202,7 @@ impl Sqlite {
             Err(error) => return queries.answer(Err(error)),
         };
         let worker = if self.shared.loads.query(slot) { &self.reader } else { &self.writer };
-        // If the thread has ended, the request fails as unavailable.
-        let _ = worker.send(Request::Query { queries, slot, permit });
+        worker.send(Request::Query { queries, slot, permit });
     }
 
     fn send(&self, batch_id: Option<BatchId>, batch: Arc<Batch>) -> Pending<()> {
@@ -192,7 +213,7 @@ impl Sqlite {
         let (answer, pending) = Pending::channel();
         let slots = slots::of_batch(&batch);
         let worker = if self.shared.loads.write(&slots) { &self.reader } else { &self.writer };
-        let _ = worker.send(Request::Write { batch, batch_id, slots, answer, permit });
+        worker.send(Request::Write { batch, batch_id, slots, answer, permit });
         pending
     }
 }

@@ -29,7 +29,9 @@ fn a_full_disk_is_waited_out_and_reads_go_on() {
             [],
         )
         .unwrap();
-    let store = Sqlite::with_connections(writing, schema::open_to_read(&config).unwrap(), &config).unwrap();
+    let store =
+        Sqlite::with_connections(writing, schema::open_to_read(&config).unwrap(), &config, COMMIT_INTERVAL)
+            .unwrap();
     let store: Arc<dyn Storage> = Arc::new(RetryingStorage::new(Arc::new(store), 64 << 20, LONG).unwrap());
     contract::run(async {
         let written: Vec<_> = (0..700).map(|n| store.write(append(&format!("{}@x", n % 7), n))).collect();

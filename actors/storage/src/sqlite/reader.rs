@@ -1,11 +1,11 @@
 //! The reader's thread: answers queries from a snapshot, without waiting for the writer.
 
-use std::sync::mpsc::{Receiver, Sender};
+use std::sync::mpsc::Receiver;
 
 use rusqlite::Connection;
 
 use super::super::budget::Permit;
-use super::{Queries, Request, Shared, errors, search};
+use super::{Queries, Request, Shared, Worker, errors, search};
 
 /// The maximum number of requests that are answered from one snapshot.
 const GROUP_MAX: usize = 256;
@@ -13,12 +13,7 @@ const GROUP_MAX: usize = 256;
 type ReadRequest = (Queries, u16, Permit);
 
 /// Serves requests until the thread is told to close or its sender is dropped.
-pub(super) fn run(
-    connection: &Connection,
-    requests: &Receiver<Request>,
-    writer: &Sender<Request>,
-    shared: &Shared,
-) {
+pub(super) fn run(connection: &Connection, requests: &Receiver<Request>, writer: &Worker, shared: &Shared) {
     let mut group: Vec<ReadRequest> = Vec::new();
     while let Ok(first) = requests.recv() {
         let rest = requests.try_iter().take(GROUP_MAX - 1);
@@ -56,7 +51,7 @@ pub(super) fn run(
                     break;
                 }
                 request @ (Request::Load { .. } | Request::Swap { .. } | Request::Claim { .. }) => {
-                    drop(writer.send(request))
+                    writer.send(request);
                 }
             }
         }
@@ -68,10 +63,9 @@ pub(super) fn run(
     }
 }
 
-fn forward(request: Request, slots: &[u16], writer: &Sender<Request>, shared: &Shared) {
+fn forward(request: Request, slots: &[u16], writer: &Worker, shared: &Shared) {
     shared.loads.forwarded(slots);
-    // If the writer has ended, the request fails as unavailable.
-    let _ = writer.send(request);
+    writer.send(request);
     shared.loads.reader_done(slots);
 }
 

@@ -213,6 +213,51 @@ fn one_request_that_fails_does_not_take_the_others_with_it() {
 }
 
 #[test]
+fn archived_messages_wait_for_the_next_commit_and_other_requests_start_it() {
+    let directory = tempfile::tempdir().unwrap();
+    let config = config(&directory.path().join("db"));
+    let (writing, reading) = (schema::open(&config).unwrap(), schema::open_to_read(&config).unwrap());
+    // The interval does not end during the test.
+    let store = Sqlite::with_connections(writing, reading, &config, Duration::from_secs(3_600)).unwrap();
+    let archive = || Key::new(collection::ARCHIVE, "romeo@x");
+    let slot = slots::of_query(&Query::Count(archive()));
+    let messages = |count: usize| {
+        let writes = vec![Write::Append(archive(), 1, b"<message/>".to_vec()); count];
+        Batch { retry: Retry::UntilWritten { held_bytes: 0 }, ..Batch::fenced(slot, 1, writes) }
+    };
+    let offline = vec![Write::Append(Key::new(collection::OFFLINE, "romeo@x"), 1, vec![7])];
+    let urgent = [
+        messages(BACKLOG_WRITES),
+        Batch { writes: offline, ..messages(1) },
+        Batch { fence: None, ..messages(1) },
+        Batch { retry: Retry::UntilTimeout, ..messages(1) },
+    ];
+    let steps = async {
+        store.write(put("a@x", "1")).await.unwrap();
+        for batch in urgent {
+            let mut waiting = store.write(messages(BACKLOG_WRITES - 1));
+            // The reader answers these queries of another slot, so a writer that did not wait would have time to commit.
+            for _ in 0..100 {
+                store.query(Query::Document(document("b@x"))).await.unwrap();
+            }
+            assert!((&mut waiting).now_or_never().is_none());
+            assert_eq!(store.write(batch).await, Ok(()));
+            assert_eq!(waiting.await, Ok(()));
+        }
+        let waiting = store.write(messages(1));
+        assert_eq!(store.query(Query::Count(archive())).await, Ok(Reply::Count(1)));
+        assert_eq!(waiting.await, Ok(()));
+        let waiting = store.write(messages(1));
+        assert_eq!(store.register().load().await.unwrap(), None);
+        assert_eq!(waiting.await, Ok(()));
+        let waiting = store.write(messages(1));
+        store.close().await;
+        assert_eq!(waiting.await, Ok(()));
+    };
+    contract::run(async { tokio::time::timeout(Duration::from_secs(60), steps).await }).unwrap();
+}
+
+#[test]
 fn a_full_disk_is_reported_and_the_store_recovers() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("db");

@@ -24,11 +24,16 @@ enum RequestResult {
 }
 
 /// Serves requests until the thread is told to close or its sender is dropped.
-pub(super) fn run(connection: &Connection, requests: &Receiver<Request>, shared: &Shared) {
-    let (mut group, mut commit_time) = (Vec::new(), Duration::ZERO);
+pub(super) fn run(
+    connection: &Connection,
+    requests: &Receiver<Request>,
+    shared: &Shared,
+    commit_interval: Duration,
+) {
+    let (mut group, mut commit_time, mut commit_at) = (Vec::new(), Duration::ZERO, Instant::now());
     while let Some(first) = next(requests, commit_time) {
         group.push(first);
-        drain(requests, &mut group);
+        gather(requests, &mut group, commit_at);
         let writes = group.iter().any(|request| match request {
             Request::Query { queries, .. } => {
                 queries.all().iter().any(|query| matches!(query, Query::Search(..)))
@@ -45,7 +50,7 @@ pub(super) fn run(connection: &Connection, requests: &Receiver<Request>, shared:
         let began = Instant::now();
         serve(connection, &mut group, begun, shared);
         if writes {
-            commit_time = began.elapsed();
+            (commit_time, commit_at) = (began.elapsed(), began + commit_interval);
         }
         if let Some(done) = close {
             let _ = done.send(());
@@ -66,6 +71,18 @@ fn next(requests: &Receiver<Request>, commit_time: Duration) -> Option<Request> 
         std::thread::sleep(delay.min(COMMIT_DELAY.1));
     }
     Some(request)
+}
+
+/// Adds requests to the group until `commit_at`, or until it has a request that cannot wait.
+fn gather(requests: &Receiver<Request>, group: &mut Vec<Request>, commit_at: Instant) {
+    loop {
+        drain(requests, group);
+        let rest = commit_at.saturating_duration_since(Instant::now());
+        if rest.is_zero() || group.len() >= GROUP_MAX || !group.iter().all(Request::can_wait) {
+            return;
+        }
+        std::thread::park_timeout(rest);
+    }
 }
 
 fn drain(requests: &Receiver<Request>, group: &mut Vec<Request>) {
