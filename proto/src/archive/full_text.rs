@@ -1,12 +1,29 @@
 //! Full-text search in archives (XEP-0431): an entry matches if its body contains all words of the query.
 
 use crate::ns;
-use crate::stanza::{Facts, Stanza};
+use crate::stanza::{Condition, Facts, Stanza, StanzaError};
 use crate::store::Search;
 
-/// The search for the words of a query. White space separates them, and their case is ignored.
-pub(super) fn search(query: &str) -> Search {
-    Search { terms: query.split_whitespace().map(str::to_lowercase).collect(), text_of }
+/// The most words in a search. Each word is compared with the whole text of each candidate.
+const WORDS_MAX: usize = 16;
+/// The most characters in a search.
+const CHARS_MAX: usize = 500;
+
+/// The words of a search in lower case. White space separates them.
+///
+/// # Errors
+/// `not-acceptable`: the search has more than 16 words or 500 characters.
+pub fn search_words(query: &str) -> Result<Vec<String>, StanzaError> {
+    if query.chars().nth(CHARS_MAX).is_some() || query.split_whitespace().nth(WORDS_MAX).is_some() {
+        let text = format!("A search can have {WORDS_MAX} words and {CHARS_MAX} characters.");
+        return Err(Condition::NotAcceptable.text(text));
+    }
+    Ok(query.split_whitespace().map(str::to_lowercase).collect())
+}
+
+/// The search for the words of a query.
+pub(super) fn search(query: &str) -> Result<Search, StanzaError> {
+    Ok(Search { terms: search_words(query)?, text_of })
 }
 
 /// The bodies of an archived message in lower case. An encrypted message has no text: its body is only a note for other clients.
@@ -36,7 +53,15 @@ mod tests {
             ("romeo garden", false),
             ("body", false),
         ] {
-            assert_eq!(search(query).matches(message.as_bytes()), matches, "{query}");
+            assert_eq!(search(query).unwrap().matches(message.as_bytes()), matches, "{query}");
+        }
+    }
+
+    #[test]
+    fn the_size_of_a_search_is_limited() {
+        for (text, most) in [("b ", WORDS_MAX), ("ä", CHARS_MAX)] {
+            assert!(search(&text.repeat(most)).is_ok());
+            assert!(search(&text.repeat(most + 1)).is_err());
         }
     }
 

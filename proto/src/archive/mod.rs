@@ -22,6 +22,7 @@ use crate::ns;
 use crate::stanza::{Facts, Stanza, StanzaError};
 use crate::store::{Query, Reply, StoreError};
 
+pub use full_text::search_words;
 pub use metadata::{metadata, metadata_element};
 pub use owners::reading_points;
 pub use retention::{CHECKED_EVERY, StoredSize, enforce_limits};

@@ -167,7 +167,7 @@ impl ArchiveQuery {
                 "FORM_TYPE" => {}
                 "with" => self.with = form.jids("with")?.pop(),
                 FULL_TEXT if env.options.archive_search => {
-                    self.words = Some(full_text::search(&field.values[0]).into())
+                    self.words = Some(full_text::search(&field.values[0])?.into())
                 }
                 "start" => self.after(time(field)?.0.saturating_mul(1_000).saturating_sub(1)),
                 // Some clients drop the fraction of a second. Without it the whole second is meant, so that they miss nothing.

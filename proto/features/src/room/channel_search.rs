@@ -4,6 +4,7 @@
 mod occupants;
 
 use minidom::Element;
+use muster_proto::archive::search_words;
 use muster_proto::form::{Field, Form, FormKind, invalid_value};
 use muster_proto::handler;
 use muster_proto::hooks::{AddressKind, Cx, Feature, Hooks, IqAnswer, Responder, Spec};
@@ -206,8 +207,8 @@ fn search(cx: &mut Cx<'_, '_, impl Responder>, iq: &Stanza) -> Result<IqAnswer, 
             .of_type(ErrorType::Modify);
         return Err(fault(error, "invalid-sort-key"));
     }
-    let words: Vec<_> =
-        asked.value("q").unwrap_or_default().split_whitespace().map(str::to_lowercase).collect();
+    let words = search_words(asked.value("q").unwrap_or_default())
+        .map_err(|error| fault(error, "invalid-search-terms"))?;
     match (asked.boolean("all")?.unwrap_or(false), words.is_empty()) {
         (true, false) => {
             let error = Condition::BadRequest.text("Search for words, or for all rooms, not for both.");
@@ -328,6 +329,7 @@ mod tests {
             );
         }
         assert!(asks(&mut world, &search(&[])).contains("<no-search-conditions"));
+        assert!(asks(&mut world, &search(&[("q", &"hall ".repeat(17))])).contains("<invalid-search-terms"));
         assert!(asks(&mut world, &search(&[("all", "1"), ("q", "x")])).contains("<conflicting-fields"));
         let heard = asks(&mut world, &search(&[("all", "1"), ("key", "x")]));
         assert!(heard.contains("<invalid-sort-key") && heard.contains("<error type='modify'"), "{heard}");

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use jid::BareJid;
 use minidom::Element;
 use muster_proto::accounts::{AccountQuery, Selection};
+use muster_proto::archive::search_words;
 use muster_proto::form::Form;
 use muster_proto::hooks::{AddressKind, Cx, Feature, Hooks, IqAnswer, Responder, Spec};
 use muster_proto::lists::{self, Filter, Matches, has_word};
@@ -134,6 +135,7 @@ fn handle_search(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaErr
     if wanted.is_empty() {
         return Err(Condition::NotAcceptable.text("Fill in at least one field."));
     }
+    wanted.iter().try_for_each(|(_, text)| search_words(text).map(drop))?;
     // Users without a vCard are found by their user names.
     let prefix = text("nick").filter(|_| wanted.len() == 1);
     let (iq, has_form) = (iq.clone(), form.is_some());
