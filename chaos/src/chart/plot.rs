@@ -168,11 +168,16 @@ impl Plot {
     }
 
     fn draw_legend(&self, canvas: &mut Canvas) {
+        let labelled = || self.series.iter().rev().filter(|series| !series.label.is_empty());
+        let width = |series: &Series| 6.6 * series.label.chars().count() as f64 + 14.0;
         let mut x = self.size.0 - RIGHT;
-        for series in self.series.iter().rev().filter(|series| !series.label.is_empty()) {
-            canvas.text(x, 20.0, Anchor::End, "", &series.label);
-            x -= 6.6 * series.label.chars().count() as f64 + 14.0;
-            canvas.rectangle((x, 11.0), (10.0, 10.0), &series.colour, &series.label);
+        let left = x - labelled().map(|series| width(series) + 14.0).sum::<f64>();
+        // A legend that would overlap the title goes one line lower.
+        let y = if left < LEFT + 8.5 * self.title.chars().count() as f64 { 38.0 } else { 20.0 };
+        for series in labelled() {
+            canvas.text(x, y, Anchor::End, "", &series.label);
+            x -= width(series);
+            canvas.rectangle((x, y - 9.0), (10.0, 10.0), &series.colour, &series.label);
             x -= 14.0;
         }
     }

@@ -101,12 +101,12 @@ pub(super) const fn metric(name: &'static str, value: fn(&Report) -> f64) -> Met
 const MESSAGE: &[Metric] = &[metric("CPU µs per message", |report| report.server_cpu_us)];
 const DELIVERY: &[Metric] = &[metric("CPU µs per delivery", |report| report.server_cpu_us)];
 const LOGIN: &[Metric] = &[
-    metric("CPU ms per log-in", |report| report.server_cpu_us / 1000.0),
-    metric("log-ins per second", |report| report.per_second),
+    metric("CPU ms per login", |report| report.server_cpu_us / 1000.0),
+    metric("logins per second", |report| report.per_second),
 ];
 const TICKETS: &[Metric] = &[
-    metric("CPU ms per log-in", |report| report.server_cpu_us / 1000.0),
-    metric("log-ins per second", |report| report.per_second),
+    metric("CPU ms per login", |report| report.server_cpu_us / 1000.0),
+    metric("logins per second", |report| report.per_second),
     metric("% TLS resumed", |report| report.tls_resumed.unwrap_or_default() * 100.0),
 ];
 const LATENCY: &[Metric] = &[

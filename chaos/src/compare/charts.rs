@@ -8,7 +8,7 @@ use crate::chart::{Anchor, Axis, Canvas, Mark, Plot, Scale, stacked};
 use crate::measure::Percentiles;
 
 const WIDTH: f64 = 760.0;
-const LABELS: f64 = 136.0;
+const LABELS: f64 = 150.0;
 const VALUES: f64 = 150.0;
 const BAR: f64 = 17.0;
 const GAP: f64 = 12.0;
@@ -22,14 +22,14 @@ pub(super) fn all(cases: &[Case], results: &Results) -> Vec<(&'static str, Strin
     let cost =
         |metric: &Metric| ["CPU", "SQL", "KiB", "bytes"].iter().any(|unit| metric.name.starts_with(unit));
     let is_real_use = |case: &Case| case.name == real_use::CASE;
-    let mut found = vec![
+    let pictures = [
         (real_use::CASE, bars(cases, results, is_real_use, cost)),
         ("cpu", bars(cases, results, |case| !case.name.starts_with("scale") && !is_real_use(case), cpu)),
         ("memory", bars(cases, results, |case| !is_real_use(case), memory)),
+        ("latency", latency(results)),
+        ("scale", scale(cases, results)),
     ];
-    found.extend(latency(results).map(|picture| ("latency", picture)));
-    found.extend(scale(cases, results).map(|picture| ("scale", picture)));
-    found
+    pictures.into_iter().filter_map(|(name, picture)| Some((name, picture?))).collect()
 }
 
 /// A group of bars for each case, each group to its own scale.
@@ -38,7 +38,7 @@ fn bars(
     results: &Results,
     wanted: impl Fn(&Case) -> bool,
     metrics: impl Fn(&Metric) -> bool,
-) -> String {
+) -> Option<String> {
     let mut canvases = Vec::new();
     for case in cases.iter().filter(|case| wanted(case)) {
         for metric in case.metrics.iter().filter(|metric| metrics(metric)) {
@@ -46,7 +46,7 @@ fn bars(
                 .extend(group(&format!("{}: {}", case.name, metric.name), &figures(results, case, metric)));
         }
     }
-    stacked(&canvases)
+    (!canvases.is_empty()).then(|| stacked(&canvases))
 }
 
 fn group(title: &str, found: &[Figures]) -> Option<Canvas> {
@@ -155,12 +155,14 @@ fn scale(cases: &[Case], results: &Results) -> Option<String> {
 
 fn colour(server: &str) -> &'static str {
     match server {
-        "muster" | "muster-sqlite" => "#1b6ca8",
+        "muster" | "muster-sqlite" | "muster-mam" => "#1b6ca8",
         "muster-2" | "muster-postgres" => "#4a8fc4",
         "muster-3" | "muster-3-postgres" => "#6aaed6",
         "muster-5" => "#a6cfe8",
+        "muster-hosted" => "#2a9d9d",
+        "muster-domains" => "#3a8f4d",
         "floor" => "#999999",
-        "ejabberd" | "ejabberd-postgres" => "#c0504d",
+        "ejabberd" | "ejabberd-postgres" | "ejabberd-mam" => "#c0504d",
         "ejabberd-3-postgres" => "#d99694",
         _ => "#8064a2",
     }

@@ -111,7 +111,7 @@ const GOALS: &[Goal] = &[
         1.1,
     ),
     ratio(
-        "KiB per session with its second copy, of without",
+        "KiB per session with its replica, of without",
         ("idle-managed", 0, "muster-3"),
         ("idle-managed", 0, "muster"),
         2.0,
@@ -183,7 +183,8 @@ pub(super) fn write(cases: &[Case], results: &Results) -> String {
             Some(_) => continue,
         };
         let met = if value <= *at_most { "yes" } else { "**no**" };
-        let _ = writeln!(rows, "| {} | {label} | {} | {} | {met} |", figure.0, show(value), show(*at_most));
+        let [value, at_most] = [value, *at_most].map(|number| show(number, divisor.is_some()));
+        let _ = writeln!(rows, "| {} | {label} | {value} | {at_most} | {met} |", figure.0);
     }
     match rows.is_empty() {
         true => rows,
@@ -192,8 +193,12 @@ pub(super) fn write(cases: &[Case], results: &Results) -> String {
 }
 
 /// Formats a value. A small ratio is written as 1/n.
-fn show(value: f64) -> String {
-    if value > 0.0 && value < 0.5 { format!("1/{:.1}", 1.0 / value) } else { format!("{value:.2}") }
+fn show(value: f64, is_ratio: bool) -> String {
+    if is_ratio && value > 0.0 && value < 0.5 {
+        format!("1/{:.1}", 1.0 / value)
+    } else {
+        format!("{value:.2}")
+    }
 }
 
 #[cfg(test)]
@@ -214,7 +219,8 @@ mod tests {
 
     #[test]
     fn a_part_is_shown_as_one() {
-        assert_eq!(show(1.0 / 14.0), "1/14.0");
-        assert_eq!(show(1.15), "1.15");
+        assert_eq!(show(1.0 / 14.0, true), "1/14.0");
+        assert_eq!(show(1.15, true), "1.15");
+        assert_eq!(show(0.48, false), "0.48");
     }
 }

@@ -23,10 +23,10 @@ use crate::client::{Accounts, RemoteAccounts};
 use crate::interrupt;
 use crate::load::{Population, Report};
 use crate::measure::Cores;
-use case::Case;
+use case::{Case, Workload};
 use machine::Machine;
 pub use server::Kind;
-use server::archives::{READERS, SeededArchives};
+use server::archives::{MESSAGES_MIN, READERS, SeededArchives};
 use server::{Server, ServerEnvironment, conference};
 
 /// The domain of every server that is started here.
@@ -60,7 +60,7 @@ pub struct Options {
     /// Sessions that are held where memory is measured
     #[arg(long, default_value_t = 2_000)]
     idle: usize,
-    /// Messages in the archives that are read, all together
+    /// Messages in the archives that are read, all together: at least 60000
     #[arg(long, default_value_t = 100_000)]
     archive: u64,
     /// Domains of the server muster-hosted, which are added one at a time
@@ -108,6 +108,13 @@ pub fn run(options: &Options) -> anyhow::Result<()> {
         cases.iter().map(|case| case.accounts(options.idle)).max().context("there is no such case")?;
     if options.runs == 0 {
         bail!("at least one run");
+    }
+    let reads_archives = |case: &Case| {
+        matches!(case.work, Workload::Conversation { .. } | Workload::CatchUp { .. })
+            && options.servers.iter().any(|kind| case.is_for(*kind))
+    };
+    if options.archive < MESSAGES_MIN && cases.iter().any(reads_archives) {
+        bail!("--archive must be at least {MESSAGES_MIN} for archive-conversation and archive-catch-up");
     }
     let dir = std::path::absolute(&options.dir)?;
     if dir.join("muster-bench").exists() {

@@ -81,14 +81,16 @@ pub(super) fn write(cases: &[Case], results: &Results) -> String {
     }
     let faulty = results.rows.iter().filter(|row| !is_clean(&row.report));
     for row in faulty {
+        let outcome =
+            if row.report.units == 0 { "nothing was completed, so there is no figure; " } else { "" };
         let _ = writeln!(
             text,
-            "{} run {} on {}: {} clients failed ({}), {:?}",
+            "{} run {} on {}: {outcome}{} clients failed ({}), {:?}",
             row.case,
             row.run,
             row.server,
             row.report.failed,
-            row.report.why.as_deref().unwrap_or("nothing said"),
+            row.report.why.as_deref().unwrap_or("no error was reported"),
             row.report.faults.unwrap_or_default()
         );
     }

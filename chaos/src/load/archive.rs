@@ -9,6 +9,10 @@ use crate::client::{ClientId, Clients, Load};
 use crate::measure::Latency;
 
 const TICK: Duration = Duration::from_millis(10);
+/// The measurement continues until this many units are complete.
+const UNITS_MIN: u64 = 4;
+/// The longest time by which a slow server extends the warm-up or the measurement.
+const OVERTIME_MAX: Duration = Duration::from_secs(60);
 
 /// The query that a client repeats.
 #[derive(Clone, Debug)]
@@ -32,11 +36,17 @@ pub enum ArchiveQuery {
 }
 
 /// Clients that read their archives. Each has one request in progress.
+///
+/// The measurement begins and ends while no client reads, so it contains only whole units.
 pub struct Archive {
     parameters: LoadParameters,
     query: ArchiveQuery,
     ramp_up: RampUp,
+    /// The planned end of the warm-up, and later of the measurement. `None` during the logins.
+    until: Option<Duration>,
     window: Option<Window>,
+    /// The number of clients that have a request in progress.
+    reading: usize,
     readers: Vec<Reader>,
     latency: Latency,
     done: u64,
@@ -60,7 +70,9 @@ impl Archive {
             ramp_up: RampUp::new(count, parameters.concurrency),
             parameters,
             query,
+            until: None,
             window: None,
+            reading: 0,
             readers: vec![Reader::default(); count],
             latency: Latency::default(),
             done: 0,
@@ -80,6 +92,13 @@ impl Archive {
         report.failed = self.ramp_up.failed + self.faults;
         report.why = self.ramp_up.why.clone().or_else(|| self.why.clone());
         report
+    }
+
+    /// Lets all clients read for this many seconds.
+    fn read_for(&mut self, seconds: f64, clients: &mut Clients) {
+        self.until = Some(clients.now() + Duration::from_secs_f64(seconds));
+        self.reading = self.readers.len();
+        (0..self.readers.len()).for_each(|id| self.begin(id, clients));
     }
 
     fn begin(&mut self, id: ClientId, clients: &mut Clients) {
@@ -119,11 +138,16 @@ impl Archive {
                 format!("{} messages came, not {expected}: {answer}", reader.received)
             });
         }
-        if self.window.as_ref().is_some_and(Window::is_open) {
+        let is_measured = self.window.is_some();
+        if is_measured {
             self.done += 1;
             self.latency.add(clients.now().saturating_sub(reader.began));
         }
-        self.begin(id, clients);
+        if self.until.is_some_and(|until| clients.now() < until) || (is_measured && self.done < UNITS_MIN) {
+            self.begin(id, clients);
+        } else {
+            self.reading = self.reading.saturating_sub(1);
+        }
     }
 }
 
@@ -156,18 +180,29 @@ impl Load for Archive {
 
     fn tick(&mut self, clients: &mut Clients) -> Option<Duration> {
         let now = clients.now();
-        let Some(window) = &mut self.window else {
+        let Some(until) = self.until else {
             self.ramp_up.tick(clients);
             if self.ramp_up.has_failed(now) {
                 return None;
             }
             if self.ramp_up.is_done() {
-                self.window = Some(Window::after(now, &self.parameters));
-                (0..self.readers.len()).for_each(|id| self.begin(id, clients));
+                self.read_for(self.parameters.warm_up_seconds, clients);
             }
             return Some(TICK);
         };
-        window.tick(now);
-        (!window.is_over()).then_some(TICK)
+        if self.reading > 0 {
+            if now < until + OVERTIME_MAX {
+                return Some(TICK);
+            }
+            self.faults += self.reading as u64;
+            self.why.get_or_insert_with(|| format!("queries were unfinished {OVERTIME_MAX:?} after the end"));
+        } else if self.window.is_none() {
+            self.parameters.warm_up_seconds = 0.0;
+            self.window.insert(Window::after(now, &self.parameters)).tick(now);
+            self.read_for(self.parameters.seconds, clients);
+            return Some(TICK);
+        }
+        self.window.as_mut()?.close(now);
+        None
     }
 }

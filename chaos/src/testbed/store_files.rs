@@ -15,7 +15,7 @@ use super::Testbed;
 const SQLITE_FILES: [&str; 3] = ["muster.db", "muster.db-wal", "muster.db-shm"];
 const READ_BYTES: u64 = 1024 * 1024;
 /// The dictionary with which the server compresses archived messages.
-const DICTIONARY: &[u8] = include_bytes!("../../../actors/storage/src/dictionary.txt");
+pub(crate) const DICTIONARY: &[u8] = include_bytes!("../../../actors/storage/src/dictionary.txt");
 /// Larger compressed messages span several pages of a database, so a search cannot read them.
 const MESSAGE_BYTES_MAX: usize = 16 * 1024;
 

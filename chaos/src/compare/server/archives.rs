@@ -5,14 +5,18 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use muster_store::{Key, collection};
 use rusqlite::{Connection, ToSql, params};
+use zstd::bulk::Compressor;
 
 use super::Kind;
 use crate::client::Accounts;
+use crate::testbed::DICTIONARY;
 
 /// Accounts with a filled archive. They receive no messages during the run.
 pub(in super::super) const READERS: usize = 20;
 /// Contacts of each reader. A hash selects the contact of each message.
 pub(in super::super) const CONTACTS: u64 = 50;
+/// With this many messages in all, each conversation has a full page of 50, and each archive a full catch-up.
+pub(in super::super) const MESSAGES_MIN: u64 = 60_000;
 /// Seconds between two messages in an archive.
 const STEP: u64 = 3;
 
@@ -56,7 +60,7 @@ impl SeededArchives {
     }
 
     /// Writes the archives.
-    pub(super) fn fill(&self, kind: Kind, directory: &Path) -> rusqlite::Result<()> {
+    pub(super) fn fill(&self, kind: Kind, directory: &Path) -> anyhow::Result<()> {
         let Some(path) = database(kind, directory).filter(|_| self.each > 0) else { return Ok(()) };
         eprintln!("{}: writing {} messages to archives", kind.name(), self.each * READERS as u64);
         let mut connection = Connection::open(path)?;
@@ -76,6 +80,7 @@ impl SeededArchives {
             }
             _ => "INSERT INTO entries (owner, collection, id, value, tag) VALUES (?1, 'archive', ?2, ?3, ?4)",
         })?;
+        let mut compressor = Compressor::with_dictionary(1, DICTIONARY)?;
         for reader in 0..READERS {
             let address = self.readers.bare(reader);
             let name = address.split('@').next().unwrap_or_default();
@@ -87,20 +92,29 @@ impl SeededArchives {
                 let contact = self.contact((number.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32) % CONTACTS);
                 let body = format!("{number:0>200}");
                 let message = message(&contact, &address, number, &body);
-                let tag = archive.tag(message.as_bytes()).map(u32::cast_signed);
+                let tag = archive.tag(message.as_bytes());
+                let entry = compressed(&mut compressor, tag, &message)?;
                 let values: &[&dyn ToSql] = match kind {
                     Kind::EjabberdMam => params![name, micros, contact, message, body],
                     Kind::ProsodyMam => {
                         params![self.readers.domain, name, format!("{micros:x}"), seconds, contact, message]
                     }
-                    _ => params![address, micros, message.as_bytes(), tag],
+                    _ => params![address, micros, entry, tag.map(u32::cast_signed)],
                 };
                 insert.execute(values)?;
             }
         }
         drop(insert);
-        transaction.commit()
+        Ok(transaction.commit()?)
     }
+}
+
+/// A message as Muster stores it by default. `actors/storage/src/compression.rs` defines the format.
+fn compressed(compressor: &mut Compressor<'_>, tag: Option<u32>, xml: &str) -> std::io::Result<Vec<u8>> {
+    let mut entry = vec![1];
+    entry.extend(tag.unwrap_or_default().to_be_bytes());
+    entry.extend(compressor.compress(xml.as_bytes())?);
+    Ok(entry)
 }
 
 /// A message of about 450 bytes, as servers archive it.
