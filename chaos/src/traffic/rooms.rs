@@ -22,6 +22,8 @@ const EVERY: Duration = Duration::from_millis(350);
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// The interval at which visitors enter or leave.
 const VISIT: Duration = Duration::from_secs(4);
+/// The id of a visitor's request to leave. The room repeats it in the confirmation.
+const LEAVE_ID: &str = "leave";
 const MESSAGE_BYTES: usize = 240;
 
 struct Room {
@@ -120,6 +122,13 @@ impl Rooms {
             (Some("error"), true) if !occupant.is_inside => {
                 occupant.retry_at = Some(context.now + RETRY_AFTER)
             }
+            // After a recovery, a visitor can get the answers to earlier requests. The answer to its last request must follow.
+            // The visitor does not enter again, so a missing answer remains as a discrepancy.
+            (Some("unavailable"), true)
+                if occupant.is_inside && attribute(stanza, "id").as_deref() == Some(LEAVE_ID) =>
+            {
+                *occupant = Occupant { room: number, ..Occupant::default() };
+            }
             (Some("unavailable"), true) => {
                 if occupant.is_inside && !context.history().may_lose_occupants(number) {
                     let what = format!("client {id} was put out of its room: {text}");
@@ -189,10 +198,9 @@ impl Rooms {
             if *has_left {
                 self.enter(index, context);
             } else if *is_inside {
-                context.send(
-                    id,
-                    format!("<presence to='{}/n{id}' type='unavailable'/>", self.rooms[*room].address),
-                );
+                let address = &self.rooms[*room].address;
+                context
+                    .send(id, format!("<presence to='{address}/n{id}' id='{LEAVE_ID}' type='unavailable'/>"));
                 self.occupants[index] = Occupant { room: *room, has_left: true, ..Occupant::default() };
             }
         }
