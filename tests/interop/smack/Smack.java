@@ -67,7 +67,8 @@ class Smack {
     }
 
     private static boolean isSurprising(String name, Map<String, String> results, Map<String, String> expected) {
-        return results.get(name).equals(PASSED) == expected.containsKey(name);
+        var mayFail = expected.getOrDefault(name, "").startsWith("may fail");
+        return !mayFail && results.get(name).equals(PASSED) == expected.containsKey(name);
     }
 
     /** Runs these tests, or all that the system properties select if none is named. Returns why each failed, or PASSED. */
