@@ -218,6 +218,14 @@ impl NodeContext {
         self.notify_site(site, partition, &resync, DeliveryContext::default());
     }
 
+    /// Lets a room of this node check its occupants of all sites. No repair visits a room while a move copies it.
+    pub(super) fn check_occupants(&self, room: &BareJid) {
+        let Some(table) = self.options.sites.table() else { return };
+        for (site, _) in table.iter() {
+            call(self, site, &mut Visits::from([(Room::ID, room.clone())]), 1, RepairStep::Refresh);
+        }
+    }
+
     async fn request_repair_everywhere(
         self: &Arc<Self>,
         site: SiteId,

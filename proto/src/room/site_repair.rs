@@ -35,7 +35,7 @@ impl Room {
         let sessions = accounts.flat_map(|occupant| &occupant.sessions).map(|session| &session.jid);
         match step {
             RepairStep::Refresh => {
-                let there = sessions.filter(|jid| env.options.is_at(jid, site));
+                let there = sessions.filter(|jid| env.options.may_have_been_at(jid, site));
                 let to: Vec<Jid> = there.map(|jid| jid.clone().into()).collect();
                 if !to.is_empty() {
                     deliver(check(self.address.clone(), CHECK_ID), to, out);

@@ -5,6 +5,7 @@
 //! - Sessions *doubt* the clients of the other site that they show as available. That site broadcasts its presence again.
 //!   A client that is still doubted after [`DOUBT_MILLIS`] becomes unavailable.
 //! - Sessions and rooms *check* each other with probes. Only a side that disagrees answers, and the occupant leaves with status 333.
+//!   Each repair also checks the addresses that have moved. A room checks all its occupants at the end of its move.
 
 use jid::Jid;
 
@@ -72,10 +73,16 @@ impl Options {
         self.location(address) == Location::Here
     }
 
+    /// Whether that site may have run the address when it lost its state. A move can begin or end before the repair.
+    pub fn may_have_been_at(&self, address: &Jid, site: SiteId) -> bool {
+        self.home(address) == site || self.sites.homes().has_moved(address.to_bare().as_str())
+    }
+
     /// Whether a room must be checked in a repair with that site. The record of a lost temporary room may be gone already.
     pub fn may_be_room_of(&self, occupant: &Jid, site: SiteId) -> bool {
         self.conference(occupant.domain().as_str()).is_some()
-            && (self.is_at(occupant, site) || self.is_here(occupant) && !self.has_home_here(occupant))
+            && (self.may_have_been_at(occupant, site)
+                || self.is_here(occupant) && !self.has_home_here(occupant))
     }
 
     /// Whether the registry knows the address as one of this site.

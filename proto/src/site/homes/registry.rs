@@ -54,6 +54,8 @@ struct Packed {
     home: SiteId,
     state: HomeState,
     is_room: bool,
+    /// See [`HomeRegistry::has_moved`].
+    has_moved: bool,
     pass: u8,
 }
 
@@ -135,6 +137,12 @@ impl HomeRegistry {
         tables.buckets[usize::from(key[0])].read().records.get(&key).map(|packed| packed.record())
     }
 
+    /// Whether a bare address is moving, or has begun a move since this node has started.
+    pub fn has_moved(&self, address: &str) -> bool {
+        let (Some(tables), key) = (self.tables.get(), key_of(address)) else { return false };
+        tables.buckets[usize::from(key[0])].read().records.get(&key).is_some_and(|packed| packed.has_moved)
+    }
+
     /// Keeps the record of an account if it is newer than the known one. Returns whether it was.
     pub fn merge(&self, address: &str, record: HomeRecord) -> bool {
         self.insert(address, false, record)
@@ -149,15 +157,17 @@ impl HomeRegistry {
         let (tables, key) = (self.tables.get_or_init(Tables::new), key_of(address));
         let bucket = &mut *tables.buckets[usize::from(key[0])].write();
         let pass = self.pass.load(Ordering::Relaxed);
+        let mut has_moved = !matches!(record.state, HomeState::Active | HomeState::Removed);
         if let Some(known) = bucket.records.get_mut(&key) {
             known.pass = pass;
             if known.record() >= record {
                 return false;
             }
+            has_moved |= known.has_moved;
             tables.count(&mut bucket.digest, &key, *known, false);
         }
         let HomeRecord { version, home, state } = record;
-        let packed = Packed { version, home, state, is_room, pass };
+        let packed = Packed { version, home, state, is_room, has_moved, pass };
         bucket.records.insert(key, packed);
         tables.count(&mut bucket.digest, &key, packed, true);
         bucket.limit_memory();

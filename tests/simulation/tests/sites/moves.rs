@@ -149,6 +149,60 @@ fn a_room_keeps_its_occupants_and_the_order_of_its_messages() {
     });
 }
 
+/// Begins to move a room from Verona to Mantua. It has one occupant of each site, and no repair is running.
+async fn begin_with_occupants(world: &World, hall: &str) -> [User; 3] {
+    let users = senders(world).await;
+    for (at, user) in users.iter().enumerate() {
+        user.enter(hall, &format!("s{at}")).await;
+    }
+    sleep(seconds(30)).await;
+    begin(world, VERONA, hall, MANTUA).await.unwrap();
+    users
+}
+
+/// Waits until all nodes of a site know this state of an address.
+async fn await_state(world: &World, site: SiteId, address: &str, state: HomeState) {
+    while !world.records(site, address).into_iter().all(|it| it.is_some_and(|it| it.state == state)) {
+        sleep(Duration::from_millis(1)).await;
+    }
+}
+
+async fn expect_removal(user: &User, hall: &str, nick: &str) {
+    user.expect_all(&["type='unavailable'", &format!("from='{hall}/{nick}'"), "code='333'"]).await;
+}
+
+#[test]
+fn occupants_learn_that_a_moving_room_has_lost_them() {
+    simulate(Layout::default(), async |world| {
+        let hall = room("hall");
+        let users = begin_with_occupants(&world, &hall).await;
+        // Verona still waits for the answers to its markers, so it has not stored the occupants.
+        await_state(&world, PADUA, &hall, HomeState::Moving).await;
+        world.restart(VERONA).await;
+        settle(&world, &hall, MANTUA).await;
+        expect_removal(&users[1], &hall, "s1").await;
+        expect_removal(&users[2], &hall, "s2").await;
+    });
+}
+
+#[test]
+fn a_moved_room_removes_the_occupants_that_were_lost_during_its_copy() {
+    simulate(Layout::default(), async |world| {
+        let hall = room("hall");
+        let users = begin_with_occupants(&world, &hall).await;
+        await_state(&world, VERONA, &hall, HomeState::Copying).await;
+        world.cut(VERONA, MANTUA);
+        sleep(seconds(5)).await;
+        world.restart(PADUA).await;
+        sleep(seconds(30)).await;
+        world.heal();
+        settle(&world, &hall, MANTUA).await;
+        expect_removal(&users[0], &hall, "s2").await;
+        users[0].say(&hall, "still here");
+        users[1].expect("still here").await;
+    });
+}
+
 /// Kills one node or a whole site at several moments of a move. The senders at the other sites must lose nothing.
 fn crash_during_moves(site: SiteId, is_whole: bool) {
     simulate(Layout::default(), async move |world| {

@@ -276,6 +276,7 @@ impl NodeContext {
             if !is_running && self.moved_room::<Room>(address).await?.is_some() {
                 return Err(HomeError::busy("The room could not be loaded."));
             }
+            self.check_occupants(address);
             self.remove_moved_room(address).await?;
         }
         while self.release_page(address, &entry).await? >= ENTRIES_PER_PAGE {}
