@@ -206,6 +206,8 @@ def requests(accounts):
 
 def measure(node, request):
     """The mean CPU and the median latency after the first request, in milliseconds. None: the request is refused."""
+    # The API allows 200 requests a second.
+    time.sleep(1)
     try:
         request()
         latencies, before = [], node.cpu()
