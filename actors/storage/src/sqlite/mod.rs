@@ -24,15 +24,14 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use muster_cluster::{ViewRegister, priority};
-use muster_store::{Query, Reply, StoreError, Write};
+use muster_store::{Query, Reply, StoreError};
 use rusqlite::Connection;
 use tokio::sync::oneshot;
 
 use super::budget::{self, Budget, Permit};
-use super::compression::ARCHIVES;
 use super::config::{Config, Synchronous};
 use super::pending::AnswerSender;
-use super::{Backend, Batch, BatchId, Pending, Retry, StartError, Storage, query_each, slots};
+use super::{Backend, Batch, BatchId, Pending, StartError, Storage, query_each, slots};
 use dispatch::ThreadLoads;
 use queries::Queries;
 pub(super) use scan::scan;
@@ -97,12 +96,7 @@ impl Request {
     /// Whether the request only adds a few accepted messages to archives. Their delivery does not wait for the commit.
     fn can_wait(&self) -> bool {
         let Self::Write { batch, .. } = self else { return false };
-        let is_message =
-            |write: &Write| matches!(write, Write::Append(log, ..) if ARCHIVES.contains(&log.collection));
-        batch.fence.is_some()
-            && batch.retry != Retry::UntilTimeout
-            && (1..BACKLOG_WRITES).contains(&batch.writes.len())
-            && batch.writes.iter().all(is_message)
+        (1..BACKLOG_WRITES).contains(&batch.writes.len()) && batch.only_archives_messages()
     }
 }
 

@@ -11,6 +11,7 @@ use futures_util::future::join_all;
 use muster_store::{Key, Page, Query, Write, collection};
 
 use super::*;
+use crate::Retry;
 use crate::config::Synchronous;
 use crate::contract::{self, StoreUnderTest, all, document, log};
 
