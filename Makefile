@@ -18,7 +18,7 @@ PEERS     ?=
 , := ,
 
 TARGET  := $(or $(CARGO_TARGET_DIR),target)
-# Two builds of the server: one that is soon ready, and one that is optimised as a whole, for releases and measurements.
+# The latest development build of the server: from `make up` without optimisation, or from the tests with optimisation.
 QUICK   := $(TARGET)/quick/muster
 CHAOS   := $(TARGET)/debug/muster-chaos
 RELEASE := $(TARGET)/release/muster
@@ -31,13 +31,12 @@ OMEMO   := $(TARGET)/share/muster/omemo
 # All builds select the whole workspace and one test. So cargo chooses the same features each time, and compiles dependencies once.
 BUILD   := cargo build --workspace --locked --test tidy
 TEST    := cargo test --workspace --locked
+# The two development builds. They share all dependencies.
+PLAIN     := --no-default-features
+OPTIMISED := --config .cargo/optimised.toml
 SUDO    := $(if $(filter 0,$(shell id -u)),,sudo)
-# Installs the Debian packages $(2) if the command $(1) fails. Then disables the service $(3), which the installation has started.
-define need
-	@{ $(1); } >/dev/null 2>&1 || { echo "installing $(2)"; $(SUDO) apt-get update -qq && \
-	  $(SUDO) env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends $(2) >/dev/null$(if $(3), && { $(SUDO) systemctl disable --now $(3) >/dev/null 2>&1 || true; }); } || \
-	  { echo "please install: $(2)" >&2; exit 1; }
-endef
+# Installs the Debian packages $(2) if the command $(1) fails, and disables their services $(3).
+need = @$(if $(3),SERVICES="$(3)") tests/need "$(1)" $(2)
 
 .PHONY: help
 help: ## Show this
@@ -47,8 +46,8 @@ help: ## Show this
 
 .PHONY: needs
 needs:
-	$(call need,command -v cc && command -v pkg-config && pkg-config --exists openssl,build-essential pkg-config libssl-dev)
-	@command -v cargo >/dev/null || { echo "Rust is missing: see https://rustup.rs" >&2; exit 1; }
+	@command -v cargo >/dev/null || { echo "Rust is missing. Install it from https://rustup.rs, and open a new shell." >&2; exit 1; }
+	$(call need,command -v cc && command -v pkg-config && pkg-config --exists openssl,gcc libc6-dev pkgconf libssl-dev)
 
 .PHONY: needs-redis
 needs-redis:
@@ -68,7 +67,7 @@ needs-postgres:
 	$(call need,ls /usr/lib/postgresql/*/bin/initdb,postgresql)
 
 .PHONY: build
-build: needs web ## Build the server for a release or a package: target/release/muster
+build: needs web ## Build the server for production: target/release/muster
 	cargo build --release --locked -p muster
 
 # The files of a release. MUSTER= names a program that is already built, in place of the release build.
@@ -110,9 +109,10 @@ deb: release-program $(CARGO_DEB) ## Build the Debian package in target/dist; DE
 	$(CARGO_DEB) -p muster --no-build --no-strip --compress-system --output $(DEB) $(DEB_OPTIONS)
 
 .PHONY: release
-release: ## Build archive, Debian package, image, chart and SHA256SUMS in target/dist; MUSTER= names another binary
+release: needs web ## Build archive, Debian package, image, chart and SHA256SUMS in target/dist; MUSTER= names another binary
+	$(if $(MUSTER),,cargo build --profile lto --locked -p muster)
 	rm -rf $(DIST)
-	$(MAKE) --no-print-directory archive deb image chart
+	$(MAKE) --no-print-directory archive deb image chart MUSTER=$(or $(MUSTER),$(TARGET)/lto/muster)
 	cd $(DIST) && sha256sum muster* >SHA256SUMS
 
 .PHONY: test-package
@@ -121,34 +121,40 @@ test-package: deb ## Follow docs/install.md in a clean Debian under systemd-nspa
 	  && command -v chromium && dpkg -s lua-unbound,debootstrap systemd-container pebble dnsmasq-base iproute2 curl chromium lua-unbound)
 	$(call need,command -v prosody,prosody,prosody)
 	[ -d $(TARGET)/browser/node_modules/playwright-core ] || \
-	  npm --prefix $(TARGET)/browser install --silent --no-audit --no-fund --ignore-scripts playwright-core@1.66.0
+	  npm --prefix $(TARGET)/browser install --loglevel=error --no-audit --no-fund --ignore-scripts playwright-core@1.66.0
 	$(SUDO) env DEBIAN_MIRROR=$(DEBIAN_MIRROR) tests/package/run $(DEB) $(TARGET)/package $(TARGET)/browser/node_modules
 
 .PHONY: web
 web: $(WEB)/chat/chat.html.gz ## Gather the files of the chat for browsers
 
 $(WEB)/chat/chat.html.gz: $(wildcard node/web/*.* node/web/chat/*)
-	$(call need,command -v npm,nodejs npm)
+	$(call need,command -v node && command -v npm,nodejs npm ca-certificates)
 	@mkdir -p $(WEB) && cp node/web/package.json node/web/package-lock.json $(WEB)/
-	npm ci --prefix $(WEB) --omit=dev --ignore-scripts --no-audit --no-fund --silent
+	@npm ci --prefix $(WEB) --install-links=false --omit=dev --ignore-scripts --no-audit --no-fund --loglevel=error || \
+	  { echo "npm could not fetch Converse.js for the web chat. Check the network and the error above, and run make again." >&2; exit 1; }
 	node node/web/pack.mjs $(WEB) $(WEB)/chat $(OMEMO)
 
-# A plain `cargo test` replaces the program in debug/ by an unoptimised one.
+# Each call of cargo can replace the program in debug/ by another build.
 LINK_QUICK := @mkdir -p $(dir $(QUICK)) && { [ $(QUICK) -ef $(TARGET)/debug/muster ] || ln -f $(TARGET)/debug/muster $(QUICK); }
 
 .PHONY: quick
 quick: needs web
 ifndef BUILT
-	$(BUILD) --bin muster
+	$(BUILD) $(OPTIMISED) --bin muster
 	$(LINK_QUICK)
 endif
 
+.PHONY: demo
+demo: needs web
+	$(BUILD) $(PLAIN) --bin muster
+	$(LINK_QUICK)
+
 .PHONY: harness
 harness: quick
-	$(BUILD) --bin muster-chaos
+	$(BUILD) $(OPTIMISED) --bin muster-chaos
 
 .PHONY: up
-up: quick $(if $(filter redis postgres,$(STORE)),needs-$(STORE)) $(if $(filter ldap,$(DIRECTORY)),needs-ldap) ## Start a cluster with accounts romeo, juliet and admin; Ctrl-C stops it
+up: demo $(if $(filter redis postgres,$(STORE)),needs-$(STORE)) $(if $(filter ldap,$(DIRECTORY)),needs-ldap) ## Start a cluster with accounts romeo, juliet and admin; Ctrl-C stops it
 	@exec $(QUICK) up --sites $(SITES) --nodes $(NODES) --store $(STORE) --domain $(DOMAIN) --dir $(DIR) --port $(PORT) $(if $(DIRECTORY),--directory $(DIRECTORY)) \
 	  $(if $(filter-out 0,$(PLAINTEXT)),--plaintext) $(if $(filter-out 0,$(DETACH)),--detach) \
 	  $(if $(COMPONENTS),--components "$(COMPONENTS)") $(if $(PEERS),--peers "$(PEERS)")
@@ -169,12 +175,12 @@ test-fast: ## The same without long simulations, chaos, and the clients of other
 
 .PHONY: t
 t: needs needs-ldap web ## Run the unit tests and in-memory scenes whose names contain T, without lints: make t T=blocking
-	$(TEST) -q --lib -- $(T)
-	$(TEST) -q --test scenes -- $(T) --skip ::node --skip ::cluster
+	$(TEST) $(PLAIN) -q --lib -- $(T)
+	$(TEST) $(PLAIN) -q --test scenes -- $(T) --skip ::node --skip ::cluster
 
 # The parts of `make test`. Each can be run by itself.
 # Nodes that can be broken on purpose, and the records of the version to come.
-FOR_TESTS := --features muster/sabotage$(,)muster/next-version$(,)muster-simulation/sabotage$(,)muster-simulation/next-version
+FOR_TESTS := $(PLAIN) --features muster/sabotage$(,)muster/next-version$(,)muster-simulation/sabotage$(,)muster-simulation/next-version
 
 .PHONY: needs-all
 needs-all: needs web manifests
@@ -186,30 +192,30 @@ needs-clients: needs-ldap needs-redis needs-postgres needs-pebble
 
 .PHONY: test-programs
 test-programs: needs web
-	$(BUILD) --bin muster --bin muster-chaos --test '*'
+	$(BUILD) $(OPTIMISED) --bin muster --bin muster-chaos --test '*'
 	$(LINK_QUICK)
 	cargo build --workspace --locked $(FOR_TESTS) --bin muster-sabotaged --bin muster-next --test broken --test upgrades
 
 .PHONY: test-when-idle
 test-when-idle:
 	nice -n 19 $(MAKE) --no-print-directory check test-simulation
-	nice -n 19 $(TEST) --lib --no-run
+	nice -n 19 $(TEST) $(PLAIN) --lib --no-run
 
 .PHONY: test-units
 test-units: needs web needs-ldap needs-redis needs-postgres
-	$(TEST) --lib
-	$(TEST) --doc
+	$(TEST) $(PLAIN) --lib
+	$(TEST) $(PLAIN) --doc
 
 .PHONY: test-integration
 test-integration: quick needs-ldap needs-redis needs-postgres needs-pebble
-	SEEDS=100 $(TEST) --profile dev --test '*'
+	SEEDS=100 $(TEST) $(OPTIMISED) --test '*'
 	tests/certificates.py $(QUICK) first
 
 .PHONY: test-simulation
 test-simulation: needs web
-	FIRST=100 SEEDS=400 nice -n 19 $(TEST) --profile dev --test seeds every_history
-	SITES=3 SEEDS=10 nice -n 19 $(TEST) --profile dev --test seeds every_history
-	nice -n 19 $(TEST) --profile dev $(FOR_TESTS) --test broken --test upgrades
+	FIRST=100 SEEDS=400 nice -n 19 $(TEST) $(OPTIMISED) --test seeds every_history
+	SITES=3 SEEDS=10 nice -n 19 $(TEST) $(OPTIMISED) --test seeds every_history
+	nice -n 19 $(TEST) $(FOR_TESTS) --test broken --test upgrades
 
 EACH_ONCE := --seed 1 --minutes 0.01 --factor 0.4
 # Time limits only detect hangs here. `make chaos` and `make abuse` check the real ones.
@@ -265,8 +271,13 @@ DEPLOYMENT_PACKAGES := haproxy keepalived nginx libnginx-mod-stream etcd-server 
 .PHONY: test-deployment
 test-deployment: $(if $(MUSTER),,quick) needs-postgres $(WEED) ## Break each part of the reference deployment under load, as root; FAULTS= UPGRADE_TO= MUSTER=
 	$(call need,dpkg -s $(DEPLOYMENT_PACKAGES),$(DEPLOYMENT_PACKAGES))
-	$(BUILD) --bin muster-chaos
+	$(BUILD) $(OPTIMISED) --bin muster-chaos
 	$(SUDO) env FAULTS=$(FAULTS) UPGRADE_TO=$(UPGRADE_TO) python3 -B tests/deployment/run.py $(or $(MUSTER),$(QUICK)) $(CHAOS) $(WEED) var/deployment
+
+.PHONY: test-bare
+test-bare: ## Follow the README in minimal roots of DEBIAN="bookworm trixie", as root and with sudo; needs root
+	$(call need,command -v debootstrap && command -v unshare,debootstrap debian-archive-keyring util-linux)
+	$(SUDO) env DEBIAN_MIRROR=$(DEBIAN_MIRROR) tests/bare "$$(rustc --print sysroot)" $(TARGET)/bare $(or $(DEBIAN),bookworm trixie)
 
 .PHONY: test-limits
 test-limits: quick ## 5,000 contacts, 500 rooms and 2,000 occupants with default limits, on one node and on three; CASES="contacts rooms occupants"
@@ -276,7 +287,7 @@ test-limits: quick ## 5,000 contacts, 500 rooms and 2,000 occupants with default
 .PHONY: test-import-mariadb
 test-import-mariadb: needs web ## Read the data of Prosody and ejabberd from a real MariaDB, with TLS
 	$(call need,ls /usr/sbin/mariadbd && command -v mariadb-install-db && command -v openssl,mariadb-server openssl,mariadb)
-	$(TEST) --lib -- --ignored mariadb_by_url
+	$(TEST) $(PLAIN) --lib -- --ignored mariadb_by_url
 
 .PHONY: test-acme
 test-acme: $(if $(MUSTER),,quick) needs-redis needs-pebble ## Certificates against pebble on one node and three, and `muster doctor` with coturn; MUSTER= names another binary
@@ -351,15 +362,15 @@ test-gajim-directory: needs-ldap $(if $(MUSTER),,quick) ## Gajim shows a new col
 .PHONY: simulate
 simulate: needs web ## Play SEEDS (2000) histories of a whole cluster from FIRST (0), or replay one: SEED=n. SITES=3: histories of three sites
 	$(if $(SEED),SEED=$(SEED)) $(if $(SEEDS),SEEDS=$(SEEDS)) $(if $(FIRST),FIRST=$(FIRST)) \
-	  SITES=$(SITES) $(TEST) --profile dev --test seeds every_history -- --nocapture
+	  SITES=$(SITES) $(TEST) $(if $(SEED),$(PLAIN),$(OPTIMISED)) --test seeds every_history -- --nocapture
 
 .PHONY: test-site-steps
 test-site-steps: needs web ## Kill each simulated node and site at every step of a delivery, a grant and a move
-	STEPS=all $(TEST) --profile dev --test seeds -- sites::steps sites::moves
+	STEPS=all $(TEST) $(OPTIMISED) --test seeds -- sites::steps sites::moves
 
 .PHONY: fuzz
 fuzz: needs web ## Try random words for SECONDS (60) for each kind
-	FUZZ_SECONDS=$(or $(SECONDS),60) $(TEST) --profile dev --test scenes fuzz
+	FUZZ_SECONDS=$(or $(SECONDS),60) $(TEST) $(OPTIMISED) --test scenes fuzz
 	FUZZ_SECONDS=$(or $(SECONDS),60) cargo test --locked -p muster-cluster -p muster-actors --lib fuzz
 
 # libFuzzer needs only this instrumentation, which stable Rust has. With --target, build scripts do not get the flags.
@@ -376,12 +387,15 @@ fuzz-xml: needs ## Fuzz parse, tree and write by coverage, with an allocation li
 # A macro declares these modules, so `cargo fmt` does not find them.
 FEATURE_FILES := $(wildcard proto/features/src/*/*.rs proto/features/src/*/*/mod.rs)
 
+# With this environment, the lints and the documentation share one check of each crate. `--examples` gives both the same features.
+CLIPPY := RUSTC_WORKSPACE_WRAPPER=clippy-driver CLIPPY_ARGS=-Dwarnings
+
 .PHONY: check
 check: needs web manifests ## Check format, lints, house rules, documentation, manifests, dependencies and workflows; STRICT=1 skips nothing
 	cargo fmt --all --check && rustfmt --check $(FEATURE_FILES)
-	cargo clippy --workspace --all-targets --locked -- -D warnings
-	$(TEST) -q --test tidy
-	RUSTDOCFLAGS="-D warnings" cargo doc -q --workspace --no-deps --document-private-items --locked
+	$(CLIPPY) cargo check --workspace --all-targets --locked
+	$(TEST) $(PLAIN) -q --test tidy
+	$(CLIPPY) RUSTDOCFLAGS="-D warnings" cargo doc -q --workspace --lib --examples --no-deps --document-private-items --locked
 	@if timeout 60 cargo deny fetch db >/dev/null 2>&1; then $(MAKE) --no-print-directory audit; \
 	  else echo "dependencies were not audited: cargo-deny or its list of advisories is not available"; [ -z "$(STRICT)" ]; fi
 	@if command -v actionlint >/dev/null; then actionlint; \
@@ -515,7 +529,7 @@ CALLGRIND  := valgrind -q --tool=callgrind --collect-atstart=no --toggle-collect
 bench-counts: needs web ## Compare instructions, allocations, frames and store requests of single operations with their baseline; COUNTS=write replaces it
 	$(call need,command -v valgrind,valgrind)
 	rm -rf $(COUNTS_DIR) && mkdir -p $(COUNTS_DIR)
-	COUNTS=$(COUNTS) CALLGRIND_OUT=$(COUNTS_DIR)/out $(TEST) --profile dev --test counts \
+	COUNTS=$(COUNTS) CALLGRIND_OUT=$(COUNTS_DIR)/out $(TEST) $(OPTIMISED) --test counts \
 	  --config "target.'cfg(all())'.runner = '$(CALLGRIND) --callgrind-out-file=$(COUNTS_DIR)/out'" -- --nocapture
 
 .PHONY: bench-store
