@@ -1,4 +1,4 @@
-//! HTTP listeners: WebSockets and their access rules, BOSH, request bodies, and HTTP/2 with its limits.
+//! HTTP listeners: WebSockets and their access rules, BOSH, and request bodies.
 
 #![allow(clippy::unwrap_used)] // all of it is a test
 
@@ -142,76 +142,14 @@ fn browsers_log_in_by_websocket_if_their_page_may() {
     running.stop().unwrap();
 }
 
-/// Types of HTTP/2 frames (RFC 9113 §6).
-const HEADERS: u8 = 1;
-const RST_STREAM: u8 = 3;
-const SETTINGS: u8 = 4;
-const GOAWAY: u8 = 7;
-const CONTINUATION: u8 = 9;
-/// Flags of HEADERS and CONTINUATION.
-const END_STREAM: u8 = 1;
-const END_HEADERS: u8 = 4;
-/// `:status: 200` (RFC 7541, appendix A).
-const STATUS_OK: u8 = 0x88;
-
-fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
-    let length = u32::try_from(payload.len()).unwrap().to_be_bytes();
-    [&length[1..], &[kind, flags][..], &stream.to_be_bytes()[..], payload].concat()
-}
-
-/// A field that is not remembered (RFC 7541 §6.2.2). `name` is a place in the static table.
-fn field(name: u8, value: &str) -> Vec<u8> {
-    [&[name, u8::try_from(value.len()).unwrap()][..], value.as_bytes()].concat()
-}
-
-/// The fields of a GET request over HTTPS.
-fn request(path: &str, host: &str) -> Vec<u8> {
-    [vec![0x82, 0x87], field(4, path), field(1, host)].concat()
-}
-
-/// Opens a connection with these frames, and yields the frames of that type: their payloads.
-fn exchange(address: SocketAddr, frames: &[u8], awaited: u8) -> Vec<u8> {
-    let mut stream = encrypt(address, b"\x02h2\x08http/1.1");
-    assert_eq!(stream.ssl().selected_alpn_protocol(), Some(&b"h2"[..]));
-    let preface =
-        [&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"[..], &frame(SETTINGS, 0, 0, &[])[..], frames].concat();
-    stream.write_all(&preface).unwrap();
-    loop {
-        let mut head = [0; 9];
-        stream.read_exact(&mut head).unwrap();
-        let mut payload = vec![0; u32::from_be_bytes([0, head[0], head[1], head[2]]) as usize];
-        stream.read_exact(&mut payload).unwrap();
-        if head[3] == awaited {
-            return payload;
-        }
-    }
-}
-
 #[test]
-fn http_2_has_limits() {
+fn http_2_is_not_served() {
     let folder = tempfile::tempdir().unwrap();
     let (running, _, encrypted) = node(folder.path());
-    let whole = END_STREAM | END_HEADERS;
-    let get = |path, host| exchange(encrypted, &frame(HEADERS, whole, 1, &request(path, host)), HEADERS);
-    assert_eq!(get("/.well-known/host-meta", "capulet.lit")[0], STATUS_OK);
-    assert_ne!(get("/.well-known/host-meta", "tybalt.example")[0], STATUS_OK);
-    assert_ne!(get("/nothing", "capulet.lit")[0], STATUS_OK);
-
-    // 40 KiB of headers.
-    let large = [&[0, 1, b'x'][..], &field(120, &"a".repeat(120))[1..]].concat().repeat(80);
-    let mut frames = frame(HEADERS, END_STREAM, 1, &request("/.well-known/host-meta", "capulet.lit"));
-    (0..3).for_each(|_| frames.extend(frame(CONTINUATION, 0, 1, &large)));
-    frames.extend(frame(CONTINUATION, END_HEADERS, 1, &large));
-    assert_ne!(exchange(encrypted, &frames, HEADERS)[0], STATUS_OK);
-
-    // Streams that are reset at once (CVE-2023-44487).
-    let reset = |stream: u32| {
-        let request = request("/.well-known/host-meta", "capulet.lit");
-        [frame(HEADERS, whole, stream, &request), frame(RST_STREAM, 0, stream, &[0, 0, 0, 8])].concat()
-    };
-    let frames: Vec<u8> = (0..200).flat_map(|index| reset(2 * index + 1)).collect();
-    let enhance_your_calm = 11;
-    assert_eq!(exchange(encrypted, &frames, GOAWAY)[7], enhance_your_calm);
+    let mut stream = encrypt(encrypted, b"\x02h2\x08http/1.1");
+    assert_eq!(stream.ssl().selected_alpn_protocol(), Some(&b"http/1.1"[..]));
+    stream.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").unwrap();
+    assert!(until(&mut stream, "\r\n").starts_with("HTTP/1.1 400 "));
     running.stop().unwrap();
 }
 

@@ -32,14 +32,6 @@ impl Connection {
         Ok(Self::Tls(stream))
     }
 
-    /// The protocol that the client has chosen in the handshake (ALPN).
-    pub(super) fn protocol(&self) -> Option<&[u8]> {
-        match self {
-            Self::Clear(_) => None,
-            Self::Tls(stream) => stream.ssl().selected_alpn_protocol(),
-        }
-    }
-
     /// Converts the connection into a stream for the actors.
     pub(super) fn into_stream(self) -> io::Result<AcceptedStream> {
         Ok(match self {

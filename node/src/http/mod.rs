@@ -16,7 +16,6 @@ mod demo;
 mod discovery;
 pub(crate) mod forwarding;
 mod health;
-mod http2;
 mod invite;
 mod manual;
 mod page;

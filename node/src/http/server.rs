@@ -15,7 +15,7 @@ use tokio::net::TcpStream;
 
 use super::connection::Connection;
 use super::site::Site;
-use super::{app, http2, websocket};
+use super::{app, websocket};
 use crate::config::ListenerTls;
 use crate::http::state::Shared;
 
@@ -43,23 +43,17 @@ pub(super) fn tcp(listener: TcpListener, site: Arc<Site>, shared: Arc<Shared>) -
                 async { Ok::<_, Error>(websocket::upgrade(request, framed, site, shared).await?) }
             }))
             .finish(map_config(pages, |()| AppConfig::default()));
-        let (http, site, shared) = (Rc::new(http), site.clone(), shared.clone());
+        let (http, site) = (Rc::new(http), site.clone());
         fn_factory(move || {
-            let (http, pages, site) = (http.clone(), app(site.clone(), shared.clone()), site.clone());
+            let (http, site) = (http.clone(), site.clone());
             async move {
                 let http = Rc::new(http.new_service(()).await?);
-                let pages = map_config(pages, |()| AppConfig::default()).new_service(()).await?;
-                let pages = Rc::new(pages);
                 Ok::<_, ()>(into_service(move |mut tcp: TcpStream| {
-                    let (http, pages, site) = (http.clone(), pages.clone(), site.clone());
+                    let (http, site) = (http.clone(), site.clone());
                     async move {
                         let Some((peer, _permit)) = site.clients.admit(&mut tcp).await else { return Ok(()) };
                         let tls = if is_encrypted { site.listener.context() } else { None };
-                        let connection = Connection::open(tcp, tls).await?;
-                        if http2::is_chosen(connection.protocol()) {
-                            return Ok(http2::serve(connection, Some(peer), &*pages).await?);
-                        }
-                        http.call((connection, Protocol::Http1, Some(peer))).await
+                        http.call((Connection::open(tcp, tls).await?, Protocol::Http1, Some(peer))).await
                     }
                 }))
             }

@@ -21,10 +21,8 @@ use crate::config::{Config, SecretError, Tls, TlsVersion};
 const ALPN_CLIENT: &[u8] = b"\x0bxmpp-client";
 /// The ALPN protocol of other servers.
 const ALPN_SERVER: &[u8] = b"\x0bxmpp-server";
-/// The ALPN protocol of web clients.
+/// The ALPN protocol of web clients. HTTP/2 is not offered, because its frames are hard to bound (RFC 9113 §10.5).
 const ALPN_HTTP1: &[u8] = b"\x08http/1.1";
-/// The ALPN protocols of browsers, the best first (RFC 9113 §3.2).
-const ALPN_WEB: &[u8] = b"\x02h2\x08http/1.1";
 
 /// Why the certificate of clients cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -55,13 +53,6 @@ pub enum TlsError {
 /// # Errors OpenSSL refuses a setting.
 pub fn context(tls: &Tls, certificates: &Arc<Certificates>) -> Result<SslContext, TlsError> {
     finish(acceptor(tls, ALPN_CLIENT, certificates))
-}
-
-/// The TLS context for web pages. Clients choose HTTP/2 or HTTP/1.1.
-///
-/// # Errors As for [`context`].
-pub fn web_context(tls: &Tls, certificates: &Arc<Certificates>) -> Result<SslContext, TlsError> {
-    finish(acceptor(tls, ALPN_WEB, certificates))
 }
 
 /// The TLS context for HTTPS.

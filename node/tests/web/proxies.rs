@@ -31,10 +31,9 @@ fn proxied(address: SocketAddr, client: &str) -> TcpStream {
     tcp
 }
 
-fn with_tls(tcp: TcpStream, protocols: &[u8]) -> Option<SslStream<TcpStream>> {
+fn with_tls(tcp: TcpStream) -> Option<SslStream<TcpStream>> {
     let mut connector = SslConnector::builder(SslMethod::tls_client()).unwrap();
     connector.set_verify(SslVerifyMode::NONE);
-    connector.set_alpn_protos(protocols).unwrap();
     connector.build().connect("capulet.lit", tcp).ok()
 }
 
@@ -76,7 +75,7 @@ fn the_proxy_protocol_names_the_clients_of_all_listeners() {
         assert!(!opens(&mut proxied(address, ROMEO), namespace), "{kind:?}: the client is at its limit");
         assert!(!opens(&mut dial(address), namespace), "{kind:?}: a proxy must send a header");
     }
-    let tls = |address, client| with_tls(proxied(address, client), b"");
+    let tls = |address, client| with_tls(proxied(address, client));
     assert!(opens(&mut tls(clients[1], "192.0.2.6").unwrap(), "jabber:client"));
     assert!(tls(clients[1], TYBALT).is_none());
 
@@ -91,8 +90,6 @@ fn the_proxy_protocol_names_the_clients_of_all_listeners() {
     let _held = [tls(upload, ROMEO).unwrap(), tls(upload, ROMEO).unwrap()];
     assert!(tls(upload, ROMEO).is_none(), "a client gets half of the connections");
     assert_eq!(status(&mut tls(upload, TYBALT).unwrap(), "/nothing", ""), "404");
-    let http2 = with_tls(proxied(web, TYBALT), b"\x02h2").unwrap();
-    assert_eq!(http2.ssl().selected_alpn_protocol(), Some(&b"h2"[..]));
     assert_eq!(status(&mut tls(web, "127.0.0.1").unwrap(), "/metrics", ""), "404", "no client is local");
     running.stop().unwrap();
 }

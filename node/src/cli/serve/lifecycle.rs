@@ -210,7 +210,7 @@ fn reload_certificates(
         let contexts = tls::context(&config.tls, certificates).and_then(|xmpp| {
             Ok((
                 xmpp,
-                tls::web_context(&config.tls, certificates)?,
+                tls::http_context(&config.tls, certificates)?,
                 tls::server_context(config, certificates)?,
             ))
         });
@@ -280,7 +280,7 @@ fn bind_http(
     config: &Config,
     certificates: &Arc<Certificates>,
 ) -> Result<Vec<(Arc<Site>, StdListener)>, StartError> {
-    let context = context(config, &[Kind::Http], || tls::web_context(&config.tls, certificates))?;
+    let context = context(config, &[Kind::Http], || tls::http_context(&config.tls, certificates))?;
     let files = upload::Files::open(config)?;
     let sites = config.listeners(Kind::Http).map(|listener| {
         let tls = muster_actors::ListenerTls::WebSocket;
