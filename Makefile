@@ -109,7 +109,7 @@ deb: release-program $(CARGO_DEB) ## Build the Debian package in target/dist; DE
 	$(CARGO_DEB) -p muster --no-build --no-strip --compress-system --output $(DEB) $(DEB_OPTIONS)
 
 .PHONY: release
-release: needs web ## Build archive, Debian package, image, chart and SHA256SUMS in target/dist; MUSTER= names another binary
+release: audit web ## Build archive, Debian package, image, chart and SHA256SUMS in target/dist; MUSTER= names another binary
 	$(if $(MUSTER),,cargo build --profile lto --locked -p muster)
 	rm -rf $(DIST)
 	$(MAKE) --no-print-directory archive deb image chart MUSTER=$(or $(MUSTER),$(TARGET)/lto/muster)
@@ -391,13 +391,12 @@ FEATURE_FILES := $(wildcard proto/features/src/*/*.rs proto/features/src/*/*/mod
 CLIPPY := RUSTC_WORKSPACE_WRAPPER=clippy-driver CLIPPY_ARGS=-Dwarnings
 
 .PHONY: check
-check: needs web manifests ## Check format, lints, house rules, documentation, manifests, dependencies and workflows; STRICT=1 skips nothing
+check: needs web manifests ## Check format, lints, house rules, documentation, manifests and workflows; STRICT=1 also audits, and skips nothing
 	cargo fmt --all --check && rustfmt --check $(FEATURE_FILES)
 	$(CLIPPY) cargo check --workspace --all-targets --locked
 	$(TEST) $(PLAIN) -q --test tidy
 	$(CLIPPY) RUSTDOCFLAGS="-D warnings" cargo doc -q --workspace --lib --examples --no-deps --document-private-items --locked
-	@if timeout 60 cargo deny fetch db >/dev/null 2>&1; then $(MAKE) --no-print-directory audit; \
-	  else echo "dependencies were not audited: cargo-deny or its list of advisories is not available"; [ -z "$(STRICT)" ]; fi
+	$(if $(STRICT),$(MAKE) --no-print-directory audit)
 	@if command -v actionlint >/dev/null; then actionlint; \
 	  else echo "workflows were not checked: actionlint is not installed"; [ -z "$(STRICT)" ]; fi
 
@@ -556,8 +555,13 @@ bench-million: build ## Hold N=1020000 sessions in one domain, messages flowing 
 	cargo build --release --locked -p muster-chaos
 	@$(TARGET)/release/muster-bench million --muster $(RELEASE) --sessions $(N) --minutes $(MINUTES) --rate $(RATE)
 
-.PHONY: audit
-audit: ## Look for advisories, licences and bans (fetches the list of advisories)
-	@command -v cargo-deny >/dev/null || { echo "cargo-deny is missing: cargo install --locked cargo-deny" >&2; exit 1; }
-	cargo deny check
+CARGO_DENY := $(or $(shell command -v cargo-deny),$(TOOLS)/bin/cargo-deny)
+$(TOOLS)/bin/cargo-deny:
+	cargo install --locked --debug --root $(TOOLS) cargo-deny@0.19.0
 
+# cargo-deny fetches the advisories with git, which can take them from a local clone.
+LOCAL_ADVISORIES = GIT_CONFIG_COUNT=1 GIT_CONFIG_KEY_0=url.$(abspath $(ADVISORIES)).insteadOf GIT_CONFIG_VALUE_0=https://github.com/RustSec/advisory-db
+
+.PHONY: audit
+audit: needs $(CARGO_DENY) ## Check the dependencies for advisories, licences and bans; ADVISORIES= names a local clone of RustSec's advisory-db
+	$(if $(ADVISORIES),$(LOCAL_ADVISORIES)) $(CARGO_DENY) check

@@ -1,4 +1,4 @@
-# One job for each part of `make test`, one for the image and the chart, and one for the oldest supported Rust.
+# One job for each part of `make test`, one for the README on each bare Debian, one for the image and the chart, and one for the oldest supported Rust.
 name: CI
 
 on:
@@ -25,7 +25,6 @@ jobs:
           cache: false
       - run: rustup update stable
       - run: go install github.com/rhysd/actionlint/cmd/actionlint@v1.7.12
-      - run: cargo install --locked cargo-deny
       # With STRICT=1 the job fails if the audit or actionlint cannot run.
       - run: make check STRICT=1
 
@@ -49,6 +48,19 @@ jobs:
           node-version: 20
       - run: rustup toolchain install stable --profile minimal --component rustfmt,clippy
       - run: make ${{ matrix.part }}
+
+  bare:
+    name: bare ${{ matrix.debian }}
+    runs-on: ubuntu-latest
+    timeout-minutes: 120
+    strategy:
+      fail-fast: false
+      matrix:
+        debian: [bookworm, trixie]
+    steps:
+      - uses: actions/checkout@v4
+      - run: rustup update stable
+      - run: make test-bare DEBIAN=${{ matrix.debian }}
 
   containers:
     runs-on: ubuntu-latest
