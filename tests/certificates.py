@@ -18,6 +18,7 @@ import sys
 import tempfile
 import threading
 import time
+import traceback
 import urllib.request
 from pathlib import Path
 
@@ -66,13 +67,15 @@ def publish(domain, address='127.0.0.1', services=SERVICES):
 
 def until(what, probe):
     """Waits until the probe returns a true value, and returns it."""
-    deadline = time.monotonic() + HANG_SECONDS
+    deadline, last = time.monotonic() + HANG_SECONDS, None
     while time.monotonic() < deadline:
-        with contextlib.suppress(OSError):
+        try:
             if value := probe():
                 return value
+        except OSError as error:
+            last = error
         time.sleep(0.2)
-    raise AssertionError(f'this did not happen: {what}')
+    raise AssertionError(f'this did not happen: {what}' + (f'; the last error: {last!r}' if last else ''))
 
 
 def spawn(name, *command, **environment):
@@ -89,7 +92,7 @@ def kill(process):
 def issue(file, *names, key='ec'):
     """Creates FILE.crt and FILE.key. The file `ca` signs all others."""
     signed = ['-CA', 'ca.crt', '-CAkey', 'ca.key', '-addext', 'basicConstraints=CA:FALSE', '-addext',
-              'subjectAltName=' + ','.join(f'DNS:{name}' for name in names)] if names else []
+              'subjectAltName=' + ','.join(f'DNS:{name}' for name in names)] if names else ['-addext', 'keyUsage=critical,keyCertSign']
     kind = ['ec', '-pkeyopt', 'ec_paramgen_curve:P-256'] if key == 'ec' else ['rsa:2048']
     subprocess.run(['openssl', 'req', '-x509', '-newkey', *kind, '-nodes', '-days', '90', '-subj', f'/CN={file}',
                     '-keyout', f'{file}.key', '-out', f'{file}.crt', *signed], check=True, capture_output=True)
@@ -384,7 +387,8 @@ def main():
             except BaseException:
                 for log in sorted(Path().glob('*.log')):
                     print(f'--- {log}', *log.read_text().splitlines()[-25:], sep='\n')
-                raise
+                traceback.print_exc()
+                sys.exit(f'certificates.py: failed: {case.__name__}')
             finally:
                 while PROCESSES:
                     kill(PROCESSES.pop())

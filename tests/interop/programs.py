@@ -11,6 +11,7 @@ import hmac
 import json
 import os
 import signal
+import subprocess
 import sys
 from pathlib import Path
 
@@ -93,7 +94,8 @@ async def restart(muster, folder, node, port, how):
         await asyncio.sleep(0.05)
     with open(folder / f"node-{node}" / "log", "ab") as log:
         command = (muster, "serve", "--config", folder / f"node-{node}" / "muster.toml")
-        process = await asyncio.create_subprocess_exec(*command, stdout=log, stderr=log, start_new_session=True)
+        # The node must outlive this program. asyncio kills its own children at exit.
+        process = subprocess.Popen(command, stdout=log, stderr=log, start_new_session=True)
     pid_file.write_text(f"{process.pid}\n")
     for _ in range(40 * WAIT):
         try:
