@@ -120,11 +120,13 @@ def answering(files):
 async def certificates(port, folder, to):
     """Only the certificate that is valid is accepted without dialback."""
     wrong = {
-        "expired": certify(folder, "expired", ca=folder, days=-1),
+        "expired": certify(folder, "expired", ca=folder, days=0),
         "for another name": certify(folder, "other", ca=folder, domain="good.example"),
         "for clients only": certify(folder, "client", ca=folder, purpose="clientAuth"),
         "self-signed": certify(folder, "self"),
     }
+    # OpenSSL 3.5 refuses a negative number of days. With 0 days a certificate expires after this second.
+    await asyncio.sleep(1.1)
     right = certify(folder, "right", ca=folder)
     for name, files in {"valid": right, **wrong}.items():
         link = await Link.open(port, files, to)

@@ -1,3 +1,8 @@
+import { webcrypto } from "node:crypto";
+
+// @xmpp/client needs this global, which Node.js 18 does not have.
+globalThis.crypto ??= webcrypto;
+
 // Makes a client of @xmpp/client reliable on a busy machine.
 export function patient(xmpp) {
   xmpp.timeout = 15_000;
