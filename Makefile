@@ -120,8 +120,7 @@ test-package: deb ## Follow docs/install.md in a clean Debian under systemd-nspa
 	$(call need,command -v debootstrap && command -v systemd-nspawn && command -v pebble && command -v dnsmasq && command -v ip && command -v curl \
 	  && command -v chromium && dpkg -s lua-unbound,debootstrap systemd-container pebble dnsmasq-base iproute2 curl chromium lua-unbound)
 	$(call need,command -v prosody,prosody,prosody)
-	[ -d $(TARGET)/browser/node_modules/playwright-core ] || \
-	  npm --prefix $(TARGET)/browser install --loglevel=error --no-audit --no-fund --ignore-scripts playwright-core@1.66.0
+	tests/interop/install browser
 	$(SUDO) env DEBIAN_MIRROR=$(DEBIAN_MIRROR) tests/package/run $(DEB) $(TARGET)/package $(TARGET)/browser/node_modules
 
 .PHONY: web
@@ -187,7 +186,6 @@ needs-all: needs web manifests
 
 .PHONY: needs-clients
 needs-clients: needs-ldap needs-redis needs-postgres needs-pebble
-	$(call need,command -v chromium,chromium)
 	tests/interop/run /dev/null none
 
 .PHONY: test-programs
@@ -318,7 +316,6 @@ bench-import: $(if $(MUSTER),,build) ## Import ACCOUNTS=100000 with MESSAGES=100
 
 .PHONY: test-browser
 test-browser: quick ## The dashboard and the web chat in Chromium, while nodes are killed
-	$(call need,command -v chromium,chromium)
 	tests/interop/browser $(QUICK)
 
 .PHONY: test-sites
