@@ -201,6 +201,7 @@ test-when-idle:
 
 .PHONY: test-units
 test-units: needs web needs-ldap needs-redis needs-postgres
+	$(call need,type -P kill && command -v python3,procps python3)
 	$(TEST) $(PLAIN) --lib
 	$(TEST) $(PLAIN) --doc
 
