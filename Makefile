@@ -109,10 +109,9 @@ deb: release-program $(CARGO_DEB) ## Build the Debian package in target/dist; DE
 	$(CARGO_DEB) -p muster --no-build --no-strip --compress-system --output $(DEB) $(DEB_OPTIONS)
 
 .PHONY: release
-release: audit web ## Build archive, Debian package, image, chart and SHA256SUMS in target/dist; MUSTER= names another binary
-	$(if $(MUSTER),,cargo build --profile lto --locked -p muster)
+release: audit ## Build archive, Debian package, image, chart and SHA256SUMS in target/dist; MUSTER= names another binary
 	rm -rf $(DIST)
-	$(MAKE) --no-print-directory archive deb image chart MUSTER=$(or $(MUSTER),$(TARGET)/lto/muster)
+	$(MAKE) --no-print-directory archive deb image chart
 	cd $(DIST) && sha256sum muster* >SHA256SUMS
 
 .PHONY: test-package
