@@ -368,7 +368,7 @@ test-site-steps: needs web ## Kill each simulated node and site at every step of
 .PHONY: fuzz
 fuzz: needs web ## Try random words for SECONDS (60) for each kind
 	FUZZ_SECONDS=$(or $(SECONDS),60) $(TEST) $(OPTIMISED) --test scenes fuzz
-	FUZZ_SECONDS=$(or $(SECONDS),60) cargo test --locked -p muster-cluster -p muster-actors --lib fuzz
+	FUZZ_SECONDS=$(or $(SECONDS),60) cargo test --locked --no-default-features $(addprefix -p muster-,cluster storage actors ldap) -p muster --lib fuzz
 
 # libFuzzer needs only this instrumentation, which stable Rust has. With --target, build scripts do not get the flags.
 SANCOV := -Cpasses=sancov-module $(addprefix -Cllvm-args=-sanitizer-coverage-,level=3 inline-8bit-counters pc-table trace-compares)

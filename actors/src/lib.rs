@@ -13,6 +13,7 @@ mod federation;
 mod golden;
 mod groups;
 mod handover;
+pub mod json;
 pub mod key_derivation;
 mod kinds;
 mod lists;

@@ -198,6 +198,7 @@ const ARROWS: &[(&str, &[&str], &[&str])] = &[
         &["muster-proto", "muster-features", "muster-cluster", "muster-actors"],
         &["actix", "chitchat", "bincode"],
     ),
+    ("tests/mutation", &[], &[]),
     ("tests/tidy", &[], &[]),
     ("chaos", &["muster-xml", "muster-store", "muster-ldap"], &[]),
 ];
@@ -223,7 +224,12 @@ fn crates_import_only_what_the_arrows_allow() {
 }
 
 /// Code that is permitted in certain files only, with the reason.
-const PLACES: [(&str, &[&str], &str); 3] = [
+const PLACES: [(&str, &[&str], &str); 4] = [
+    (
+        "ureq::",
+        &["node/src/runtime/http_client", "node/tests/", "tests/", "chaos/"],
+        "every answer needs limits",
+    ),
     ("chitchat::", &["cluster/src/gossip"], "its messages must not leak: it is pinned and may be replaced"),
     ("bincode::", &["cluster/src/wire/codec.rs"], "it has no maintainer and needs its decode limit"),
     (".do_send(", &["actors/src/entity/mailbox.rs"], "it ignores the bound of a mailbox"),

@@ -214,4 +214,16 @@ mod tests {
         assert_eq!(counts("nameserver 192.0.2.1\nnameserver 127.0.0.1"), [2, 1, 2]);
         assert_eq!(counts("nameserver 127.0.0.1\nnameserver 192.0.2.1\noptions trust-ad"), [2, 2, 2]);
     }
+
+    #[test]
+    fn fuzz_answers_of_a_name_server() {
+        // A question, an SRV record and a TLSA record. Their names point to the question.
+        let sample = b"\0\x01\x81\x80\0\x01\0\x02\0\0\0\0\x01a\0\0\x21\0\x01\
+            \xc0\x0c\0\x21\0\x01\0\0\0\x3c\0\x0a\0\0\0\0\x14\x95\x01b\xc0\x0c\
+            \xc0\x0c\0\x34\0\x01\0\0\0\x3c\0\x04\x03\x01\x01\xff";
+        // The library reserves memory for as many records as the header announces.
+        muster_mutation::fuzz(&[sample], 32 << 20, |_, bytes| {
+            Message::from_vec(&bytes[..bytes.len().min(u16::MAX.into())]).is_ok()
+        });
+    }
 }

@@ -120,8 +120,10 @@ impl NodeContext {
         let entry = entry.ok_or_else(|| io::Error::other("one of the sites no longer exists"))?;
         let replaced = self.site_links.addresses.get().and_then(|all| all.get(&entry.name));
         let names = replaced.unwrap_or(&entry.addresses);
-        let found =
-            join_all(names.iter().map(|name| timeout(LOOKUP_TIME_MAX, lookup_host(name.clone())))).await;
+        let found = join_all(
+            names.iter().take(ADDRESSES_MAX).map(|name| timeout(LOOKUP_TIME_MAX, lookup_host(name.clone()))),
+        )
+        .await;
         let mut addresses: Vec<_> =
             found.into_iter().flatten().flatten().flatten().take(ADDRESSES_MAX).collect();
         if addresses.is_empty() {

@@ -8,6 +8,10 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 /// The memory that a frame gets before its bytes have arrived.
 const RESERVED_BYTES_MAX: usize = 64 * 1024;
+/// The memory for the parsed JSON of a request, a response or an entry of a log.
+pub(super) const TREE_BYTES_MAX: usize = 64 << 20;
+/// The parsed JSON of another frame may need this multiple of the frame's limit.
+const EXPANSION_MAX: usize = 32;
 
 /// Appends a frame of less than 4 GiB to a buffer.
 pub fn put_frame(buffer: &mut Vec<u8>, frame: &[u8]) {
@@ -57,5 +61,7 @@ pub async fn read_json<T: DeserializeOwned>(
     reader: &mut (impl AsyncRead + Unpin),
     bytes_max: usize,
 ) -> io::Result<T> {
-    Ok(serde_json::from_slice(&read_frame(reader, bytes_max).await?)?)
+    let frame = read_frame(reader, bytes_max).await?;
+    crate::json::check(&frame, EXPANSION_MAX * bytes_max)?;
+    Ok(serde_json::from_slice(&frame)?)
 }

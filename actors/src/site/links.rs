@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep};
 
 use super::connections::Purpose;
 use super::handshake::{ConnectError, HandshakeLimits};
-use super::multiplexer::{ANSWERS_MAX, RequestQueue};
+use super::multiplexer::RequestQueue;
 use super::tls::{SiteJoinRequest, SiteTls};
 use crate::context::NodeContext;
 use crate::lock;
@@ -50,8 +50,8 @@ pub struct SiteLinks {
     pub(crate) listener_error: Mutex<Option<String>>,
     pub(super) profile: OnceLock<SiteProfile>,
     pub(super) handshakes: HandshakeLimits,
-    /// One permit for each request of another site that this node is answering.
-    pub(super) answers: Arc<Semaphore>,
+    /// The permits for the requests of each other site that this node is answering.
+    pub(super) answers: Mutex<BTreeMap<SiteId, Arc<Semaphore>>>,
     pub(super) failed_addresses: Mutex<BTreeMap<SocketAddr, Instant>>,
     logged_refusals: Mutex<BTreeMap<(String, &'static str), Instant>>,
     links: Mutex<BTreeMap<SiteId, Arc<SiteLink>>>,
@@ -69,7 +69,7 @@ impl Default for SiteLinks {
             listener_error: Mutex::default(),
             profile: OnceLock::new(),
             handshakes: HandshakeLimits::default(),
-            answers: Arc::new(Semaphore::new(ANSWERS_MAX)),
+            answers: Mutex::default(),
             failed_addresses: Mutex::default(),
             logged_refusals: Mutex::default(),
             links: Mutex::default(),

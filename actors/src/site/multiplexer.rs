@@ -20,16 +20,17 @@ use muster_proto::site::{SiteId, SiteTable};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::io::{AsyncRead, AsyncWrite, BufReader};
-use tokio::sync::{Mutex, Semaphore, mpsc, oneshot, watch};
+use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::SiteError;
 use super::connections::SiteConnection;
-use super::frames::{read_frame, write_frame};
+use super::frames::{TREE_BYTES_MAX, read_frame, write_frame};
 use super::handlers::REQUESTS;
 use super::links::{DOWN_AFTER, SiteLink};
 use crate::context::NodeContext;
+use crate::{json, lock};
 
 /// The maximum size of a request or a response.
 const MESSAGE_BYTES_MAX: usize = 16 * 1024 * 1024;
@@ -37,8 +38,11 @@ const MESSAGE_BYTES_MAX: usize = 16 * 1024 * 1024;
 const PART_BYTES: usize = 32 * 1024;
 /// The open requests of this node to one site, counted in parts: 1,024 small ones, or 32 MiB. Further requests wait.
 const OPEN_PARTS_MAX: usize = 1024;
-/// The number of requests of other sites that this node answers at once. Further ones get an error.
-pub(super) const ANSWERS_MAX: usize = 4096;
+/// The permits for the requests of one other site at this node: 4,096 small ones, or 256 MiB. Further ones get an error.
+const ANSWERS_MAX: usize = 4096;
+/// The memory for which an unfinished message, a request or an unsent response needs another permit.
+const PERMIT_BYTES: usize = 64 * 1024;
+const BUSY: &str = "The other site has too many requests. Please try again later.";
 /// The time after which the work for a request is given up.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(600);
 /// The pause between an answered heartbeat and the next one.
@@ -86,7 +90,9 @@ impl Message {
     fn encode(&self) -> Result<Vec<u8>, String> {
         let bytes = serde_json::to_vec(self).map_err(|error| error.to_string())?;
         match bytes.len() {
-            ..=MESSAGE_BYTES_MAX => Ok(bytes),
+            ..=MESSAGE_BYTES_MAX => {
+                json::check(&bytes, TREE_BYTES_MAX).map(|_| bytes).map_err(|it| it.to_string())
+            }
             length => Err(format!(
                 "A message between sites has {length} bytes, and the limit is {MESSAGE_BYTES_MAX}."
             )),
@@ -154,27 +160,36 @@ impl MessageWriter {
 struct MessageReader {
     stream: BufReader<Box<dyn AsyncRead + Unpin>>,
     parts: Vec<u8>,
+    /// The permits for `parts`.
+    held: Vec<OwnedSemaphorePermit>,
+    permits: Arc<Semaphore>,
 }
 
 impl MessageReader {
-    async fn next(&mut self) -> io::Result<Message> {
+    /// The next known message, and its bytes in memory.
+    async fn next(&mut self) -> io::Result<(Message, usize)> {
         loop {
             let frame = timeout(DOWN_AFTER, read_frame(&mut self.stream, PART_BYTES + 1)).await??;
-            let decoded = match frame.split_first() {
-                Some((&WHOLE, bytes)) => serde_json::from_slice(bytes),
+            let text = match frame.split_first() {
+                Some((&WHOLE, bytes)) => bytes,
                 Some((&kind @ (PART | LAST_PART), bytes))
                     if self.parts.len() + bytes.len() <= MESSAGE_BYTES_MAX =>
                 {
                     self.parts.extend_from_slice(bytes);
+                    if self.held.len() < self.parts.len() / PERMIT_BYTES {
+                        self.held.extend(timeout(DOWN_AFTER, self.permits.clone().acquire_owned()).await?);
+                    }
                     if kind == PART {
                         continue;
                     }
-                    serde_json::from_slice(&std::mem::take(&mut self.parts))
+                    self.held.clear();
+                    &std::mem::take(&mut self.parts)
                 }
                 _ => return Err(io::Error::other("a frame is invalid, or a message is too large")),
             };
-            match decoded {
-                Ok(message) => return Ok(message),
+            let bytes = json::check(text, TREE_BYTES_MAX)?;
+            match serde_json::from_slice(text) {
+                Ok(message) => return Ok((message, bytes)),
                 Err(error) => tracing::debug!(%error, "an unknown message of another site was skipped"),
             }
         }
@@ -183,7 +198,13 @@ impl MessageReader {
 
 fn split(connection: SiteConnection) -> (MessageReader, Rc<MessageWriter>) {
     let (reader, writer) = tokio::io::split(connection.stream);
-    let reader = MessageReader { stream: BufReader::new(Box::new(reader)), parts: Vec::new() };
+    let permits = Arc::new(Semaphore::new(ANSWERS_MAX));
+    let reader = MessageReader {
+        stream: BufReader::new(Box::new(reader)),
+        parts: Vec::new(),
+        held: Vec::new(),
+        permits,
+    };
     (reader, Rc::new(MessageWriter { stream: Mutex::new(Box::new(writer)), large_turn: Mutex::new(()) }))
 }
 
@@ -204,7 +225,7 @@ struct AskingSide<'a> {
 impl AskingSide<'_> {
     async fn receive(&self, mut reader: MessageReader) -> io::Result<()> {
         loop {
-            match reader.next().await? {
+            match reader.next().await?.0 {
                 Message::Pong { table } => drop(self.pong.take().map(|pong| pong.send(table))),
                 Message::Response { id, outcome } => {
                     drop(self.open.borrow_mut().remove(&id).map(|respond| respond.send(outcome)));
@@ -324,10 +345,13 @@ impl NodeContext {
     async fn answer_until_failure(self: &Arc<Self>, connection: SiteConnection) -> io::Result<()> {
         let peer = connection.peer;
         let (mut reader, writer) = split(connection);
+        // All connections of a site share the permits of its first one.
+        reader.permits = lock(&self.site_links.answers).entry(peer).or_insert(reader.permits).clone();
         // Responses that wait for the connection end when this value is dropped.
         let is_open = watch::Sender::new(());
         loop {
-            let response = match reader.next().await? {
+            let (message, bytes) = reader.next().await?;
+            let response = match message {
                 Message::Ping { .. } if !self.serves_sites() => return Ok(()),
                 Message::Ping { digest: theirs } => {
                     let table = self.options.sites.table().filter(|table| digest(table) != theirs);
@@ -335,19 +359,20 @@ impl NodeContext {
                 }
                 Message::Request { id, name, body } => {
                     let handler = REQUESTS.iter().find(|(known, _)| *known == name);
-                    let outcome = match (handler, self.site_links.answers.clone().try_acquire_owned()) {
+                    let permit =
+                        reader.permits.clone().try_acquire_many_owned(bytes.div_ceil(PERMIT_BYTES) as u32);
+                    let outcome = match (handler, permit) {
                         (None, _) => Outcome::Unsupported,
-                        (_, Err(_)) => Outcome::Failed(
-                            "The other site has too many requests. Please try again later.".into(),
-                        ),
+                        (_, Err(_)) => Outcome::Failed(BUSY.into()),
                         (Some((_, handler)), Ok(permit)) => {
                             let answer = respond(
                                 id,
                                 handler(self.clone(), peer, body),
                                 writer.clone(),
                                 is_open.subscribe(),
+                                permit,
                             );
-                            actix_rt::spawn(answer.map(|()| drop(permit)));
+                            actix_rt::spawn(answer);
                             continue;
                         }
                     };
@@ -366,16 +391,25 @@ async fn respond(
     work: LocalBoxFuture<'static, Result<Value, String>>,
     writer: Rc<MessageWriter>,
     mut is_open: watch::Receiver<()>,
+    permit: OwnedSemaphorePermit,
 ) {
     let Ok(result) = timeout(ANSWER_TIME_MAX, work).await else { return };
     let encode = |outcome| Message::Response { id, outcome }.encode();
     let bytes = encode(result.map_or_else(Outcome::Failed, Outcome::Done))
         .or_else(|why| encode(Outcome::Failed(why)));
+    // A site that reads no responses must not fill the memory with them.
+    let more =
+        permit.semaphore().try_acquire_many((bytes.as_ref().map_or(0, Vec::len) / PERMIT_BYTES) as u32);
+    let bytes =
+        bytes.and_then(|bytes| if more.is_ok() { Ok(bytes) } else { encode(Outcome::Failed(BUSY.into())) });
     if let Ok(bytes) = bytes {
         // The reading side notices a failed connection.
         select(pin!(is_open.changed()), pin!(writer.write(&bytes))).await;
     }
 }
+
+#[cfg(test)]
+mod limit_tests;
 
 #[cfg(test)]
 mod tests {
@@ -417,8 +451,9 @@ mod tests {
                 writer.write(b"{\"weather\":{}}").await?;
                 writer.send(&Message::Ping { digest: 7 }).await
             };
-            let read =
-                async { [reader.next().await, reader.next().await, reader.next().await].map(Result::unwrap) };
+            let read = async {
+                [reader.next().await, reader.next().await, reader.next().await].map(|it| it.unwrap().0)
+            };
             let (.., read) = tokio::join!(writer.send(&first), writer.send(&second), small, read);
             assert!(matches!(
                 read,

@@ -22,6 +22,8 @@ use crate::system::System;
 pub const LIST_TIME_MAX: Duration = Duration::from_secs(3);
 /// The number of parts of one reply. Each has about one MiB.
 const PARTS_MAX: usize = 256;
+/// The memory for all parts of one reply.
+const REPLY_BYTES_MAX: usize = 256 << 20;
 
 /// Asks for the part of a reply that follows a field.
 #[derive(Serialize, Deserialize)]
@@ -88,6 +90,7 @@ impl NodeContext {
     /// Asks another site for all parts of a reply.
     async fn read_parts(self: &Arc<Self>, site: SiteId, read: SiteRead) -> Result<Reply, SiteError> {
         let mut fields = Vec::<(String, Vec<u8>)>::new();
+        let mut bytes = 0;
         for _ in 0..PARTS_MAX {
             let request =
                 ReadStore { read: read.clone(), after: fields.last().map(|(name, _)| name.clone()) };
@@ -98,6 +101,13 @@ impl NodeContext {
             };
             match answer.decode() {
                 Some((Reply::Map(part), has_more)) => {
+                    bytes += part
+                        .iter()
+                        .map(|field| size_of_val(field) + field.0.len() + field.1.len())
+                        .sum::<usize>();
+                    if bytes > REPLY_BYTES_MAX {
+                        break;
+                    }
                     fields.extend(part);
                     if !has_more {
                         return Ok(Reply::Map(fields));

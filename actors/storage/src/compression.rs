@@ -118,8 +118,10 @@ impl Storage for CompressedArchives {
     }
 
     fn write(&self, mut batch: Batch) -> Pending<()> {
-        for write in batch.writes.iter_mut().filter(|_| self.compresses) {
+        for write in &mut batch.writes {
             if let Write::Append(log, _, entry) = write
+                // An entry of another site can look compressed. A read must return its bytes, and not expand them.
+                && (self.compresses || entry.first() == Some(&MAGIC))
                 && ARCHIVES.contains(&log.collection)
                 && let Ok(compressed) = compress(log, entry)
             {
@@ -188,6 +190,18 @@ mod tests {
             for query in [Query::Page(log(), all()), Query::Tagged(log(), all(), tag)] {
                 assert_eq!(store.query(query).await.as_ref(), Ok(&expected));
             }
+        });
+    }
+
+    #[test]
+    fn an_entry_that_arrives_compressed_is_not_expanded() {
+        let log = Key::new(collection::ARCHIVE, "romeo@x");
+        let entry = compress(&log, &XML.repeat(100)).unwrap();
+        let store = CompressedArchives::new(Arc::new(Memory::default()), false);
+        contract::run(async {
+            store.write(Batch::unfenced(vec![Write::Append(log.clone(), 1, entry.clone())])).await.unwrap();
+            let read = store.query(Query::Page(log, Page { limit: 1, ..Page::default() })).await;
+            assert_eq!(read, Ok(Reply::Page(vec![(1, entry)])));
         });
     }
 

@@ -1,19 +1,36 @@
 //! Adds entries to streams of Redis, for programs that read them there.
 
+use std::io;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use redis::aio::MultiplexedConnection;
-use redis::{AsyncConnectionConfig, Client, IntoConnectionInfo, RedisError};
+use redis::{AsyncConnectionConfig, ConnectionAddr, ConnectionInfo, IntoConnectionInfo, RedisError};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
+use tokio::net::{TcpStream, UnixStream};
 use tokio::time;
+use tokio_native_tls::{TlsConnector, native_tls};
+
+/// The bytes that are read from one connection. The parser of `redis` limits the depth of an answer, but not its size.
+const READ_BYTES_MAX: u64 = 256 * 1024;
+/// A connection is replaced after this number of entries. Their answers have at most 70 bytes each.
+const ENTRIES_PER_CONNECTION_MAX: usize = 3_000;
+
+struct Connection {
+    commands: MultiplexedConnection,
+    /// Reads and writes the socket. It runs only during a request.
+    driver: BoxFuture<'static, ()>,
+    entries: usize,
+}
 
 /// One stream.
 pub struct RedisStream {
     key: String,
     length_max: u64,
-    client: Client,
+    info: ConnectionInfo,
     /// Connections that are not in use.
-    idle: Mutex<Vec<MultiplexedConnection>>,
+    idle: Mutex<Vec<Connection>>,
 }
 
 /// The fields of an entry: names and values.
@@ -31,8 +48,7 @@ impl RedisStream {
             let redis = info.redis_settings().clone().set_password(password);
             info = info.set_redis_settings(redis);
         }
-        let client = Client::open(info).map_err(|error| error.to_string())?;
-        Ok(Self { key: key.to_owned(), length_max, client, idle: Mutex::default() })
+        Ok(Self { key: key.to_owned(), length_max, info, idle: Mutex::default() })
     }
 
     /// Adds all entries, in this order, or none.
@@ -51,10 +67,7 @@ impl RedisStream {
         let known = idle().pop();
         let mut connection = match known {
             Some(connection) => connection,
-            None => {
-                let config = AsyncConnectionConfig::new().set_response_timeout(None);
-                self.client.get_multiplexed_async_connection_with_config(&config).await?
-            }
+            None => self.connect().await?,
         };
         let mut commands = redis::pipe();
         commands.atomic();
@@ -68,8 +81,89 @@ impl RedisStream {
             add.ignore();
         }
         // After an error the connection is dropped, and the next attempt makes another one.
-        commands.query_async::<()>(&mut connection).await?;
-        idle().push(connection);
+        tokio::select! {
+            biased;
+            added = commands.query_async::<()>(&mut connection.commands) => added?,
+            () = &mut connection.driver => Err(io::Error::other("the connection ended, or the answer is invalid"))?,
+        }
+        connection.entries += entries.len();
+        if connection.entries < ENTRIES_PER_CONNECTION_MAX {
+            idle().push(connection);
+        }
         Ok(())
+    }
+
+    async fn connect(&self) -> Result<Connection, RedisError> {
+        let tcp = async |host: String, port: u16| {
+            let tcp = TcpStream::connect((host, port)).await?;
+            tcp.set_nodelay(true).map(|()| tcp)
+        };
+        match self.info.addr().clone() {
+            ConnectionAddr::Tcp(host, port) => self.log_in(tcp(host, port).await?).await,
+            ConnectionAddr::TcpTls { host, port, insecure, .. } => {
+                let tls =
+                    native_tls::TlsConnector::builder().danger_accept_invalid_certs(insecure).build()?;
+                self.log_in(TlsConnector::from(tls).connect(&host, tcp(host.clone(), port).await?).await?)
+                    .await
+            }
+            ConnectionAddr::Unix(path) => self.log_in(UnixStream::connect(path).await?).await,
+            _ => Err(io::Error::from(io::ErrorKind::Unsupported).into()),
+        }
+    }
+
+    async fn log_in(
+        &self,
+        stream: impl AsyncRead + AsyncWrite + Send + 'static,
+    ) -> Result<Connection, RedisError> {
+        let (reader, writer) = tokio::io::split(stream);
+        let stream = tokio::io::join(reader.take(READ_BYTES_MAX), writer);
+        let config = AsyncConnectionConfig::new().set_response_timeout(None);
+        let (commands, driver) =
+            MultiplexedConnection::new_with_config(self.info.redis_settings(), stream, config).await?;
+        Ok(Connection { commands, driver: Box::pin(driver), entries: 0 })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+    use muster_mutation::{fuzz, within};
+    use tokio::io::AsyncWriteExt;
+
+    use super::*;
+
+    const ACCEPTED: &str = "+OK\r\n+QUEUED\r\n*1\r\n$3\r\n1-0\r\n";
+
+    /// Adds an entry at a server that gives this answer.
+    fn add(answer: &[u8]) -> Result<(), RedisError> {
+        let (near, mut far) = tokio::io::duplex(4096);
+        let server = async move {
+            for answer in [b"+OK\r\n+OK\r\n", answer] {
+                let _ = far.read(&mut [0; 4096]).await;
+                let _ = far.write_all(answer).await;
+            }
+            tokio::task::yield_now().await;
+        };
+        let client = async {
+            let stream = RedisStream::new("redis://a", None, "events", 1).unwrap();
+            let connection = stream.log_in(near).await?;
+            stream.idle.lock().unwrap().push(connection);
+            stream.try_add(&[vec![("id", b"1")]]).await
+        };
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
+        runtime.block_on(futures_util::future::join(client, server).map(|(added, ())| added))
+    }
+
+    #[test]
+    fn a_large_or_deep_answer_fails() {
+        add(ACCEPTED.as_bytes()).unwrap();
+        for answer in [format!("$999999999\r\n{}", "a".repeat(8 << 20)), "*1\r\n".repeat(20_000)] {
+            assert!(within(2 << 20, || add(answer.as_bytes())).is_err());
+        }
+    }
+
+    #[test]
+    fn fuzz_answers_of_redis() {
+        fuzz(&[ACCEPTED, "-ERR a\r\n%1\r\n:1\r\n_\r\n*-1\r\n"], 64 << 20, |_, answer| add(answer).is_ok());
     }
 }

@@ -1,18 +1,16 @@
 //! One connection to one server, and the operations on it.
 
-use std::panic::AssertUnwindSafe;
 use std::path::Path;
 
-use futures_util::FutureExt;
-use ldap3::asn1::{StructureTag, parse_tag};
-use ldap3::controls::{Control, ControlType, PagedResults};
-use ldap3::{Ldap, LdapConnAsync, LdapConnSettings, LdapResult, Scope, StdStream};
+use ldap3::{LdapResult, Scope};
 use native_tls::{Certificate, Protocol, TlsConnector};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
-use tokio::task::AbortHandle;
 use url::Url;
 
+use crate::ber::{SEQUENCE, constructed, integer};
 use crate::entry::Entry;
+use crate::message::{LOGIN_BYTES_MAX, Paging, Request};
 use crate::{Error, Settings};
 
 /// The maximum number of referrals that a result keeps for its report.
@@ -46,12 +44,21 @@ pub(crate) struct Search<'a> {
     pub(crate) attributes: Vec<&'a str>,
     /// The search fails when the server sends more entries in one answer.
     pub(crate) entries_max: usize,
+    /// The search fails when one answer needs more memory.
+    pub(crate) bytes_max: usize,
 }
 
 impl<'a> Search<'a> {
     /// A request for the attributes of one entry.
     pub(crate) fn entry(dn: &'a str, attributes: Vec<&'a str>) -> Self {
-        Self { base: dn, scope: Scope::Base, filter: "(objectClass=*)".into(), attributes, entries_max: 1 }
+        Self {
+            base: dn,
+            scope: Scope::Base,
+            filter: "(objectClass=*)".into(),
+            attributes,
+            entries_max: 1,
+            bytes_max: LOGIN_BYTES_MAX,
+        }
     }
 }
 
@@ -65,38 +72,49 @@ pub(crate) struct Page {
     pub(crate) cookie: Vec<u8>,
 }
 
-/// An open connection. Dropping it closes the socket.
-pub(crate) struct Connection {
-    ldap: Ldap,
-    driver: AbortHandle,
-}
+/// A socket, with or without TLS.
+trait Stream: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
+impl<T: AsyncRead + AsyncWrite + Send + Sync + Unpin> Stream for T {}
 
-impl Drop for Connection {
-    fn drop(&mut self) {
-        self.driver.abort();
-    }
+/// An open connection. It reads only during an operation.
+pub(crate) struct Connection {
+    /// `None`: an operation has failed or was cancelled before the end of its answer.
+    stream: Option<BufReader<Box<dyn Stream>>>,
+    last_id: u16,
 }
 
 impl Connection {
-    /// Connects and establishes TLS. A failed StartTLS is an error: the connection never continues unencrypted.
-    pub(crate) async fn open(url: &Url, settings: &Settings, tls: &TlsConnector) -> Result<Self, Error> {
-        let port = url.port().unwrap_or(if url.scheme() == "ldaps" { 636 } else { 389 });
-        let connect = async {
-            let stream = TcpStream::connect(format!("{}:{port}", url.host_str().unwrap_or_default())).await?;
-            stream.set_nodelay(true)?;
-            stream.into_std()
-        };
-        let stream = connect.await.map_err(|error| Error::Connect(error.to_string()))?;
-        let options = LdapConnSettings::new()
-            .set_std_stream(StdStream::Tcp(stream))
-            .set_connector(tls.clone())
-            .set_starttls(!settings.plaintext);
-        let handshake = async {
-            let opened = LdapConnAsync::from_url_with_settings(options, url).await;
-            opened.map_err(|error| Error::Tls(error.to_string()))
-        };
-        let (driver, ldap) = guarded(handshake).await?;
-        Ok(Self { ldap, driver: tokio::spawn(driver.drive()).abort_handle() })
+    /// Establishes TLS. A failed StartTLS is an error: the connection never continues unencrypted.
+    pub(crate) async fn open(
+        mut tcp: TcpStream,
+        url: &Url,
+        settings: &Settings,
+        tls: &TlsConnector,
+    ) -> Result<Self, Error> {
+        let over = |stream: Box<dyn Stream>| Self { stream: Some(BufReader::new(stream)), last_id: 1 };
+        if url.scheme() == "ldap" {
+            if settings.plaintext {
+                return Ok(over(Box::new(tcp)));
+            }
+            // Without a buffer, no unencrypted byte can count as part of a later answer.
+            let answer = exchange(&mut tcp, 1, &Request::start_tls()).await;
+            let (result, _) = answer.map_err(|error| Error::Tls(error.to_string()))?;
+            if result.rc != 0 {
+                return Err(Error::Tls(describe(&result)));
+            }
+        }
+        let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
+        let stream = tokio_native_tls::TlsConnector::from(tls.clone()).connect(host, tcp).await;
+        Ok(over(Box::new(stream.map_err(|error| Error::Tls(error.to_string()))?)))
+    }
+
+    async fn run(&mut self, request: &Request) -> Result<(LdapResult, Page), Error> {
+        let mut stream =
+            self.stream.take().ok_or_else(|| Error::Connection("an earlier answer was incomplete".into()))?;
+        self.last_id = self.last_id.checked_add(1).unwrap_or(1);
+        let answer = exchange(&mut stream, self.last_id, request).await?;
+        self.stream = Some(stream);
+        Ok(answer)
     }
 
     /// Binds as the service account, if there is one.
@@ -112,7 +130,7 @@ impl Connection {
         if !is_usable(password) {
             return Ok(Err(Refusal::Unusable));
         }
-        let result = guarded(async { Ok(self.ldap.simple_bind(dn, password).await?) }).await?;
+        let (result, _) = self.run(&Request::bind(dn, password)).await?;
         match result.rc {
             0 => Ok(Ok(())),
             49 => Ok(Err(refusal(&result.text))),
@@ -126,36 +144,17 @@ impl Connection {
     pub(crate) async fn search(
         &mut self,
         search: &Search<'_>,
-        paging: Option<PagedResults>,
+        paging: Option<Paging<'_>>,
     ) -> Result<Page, Error> {
-        guarded(async {
-            if let Some(paging) = paging {
-                self.ldap.with_controls(paging);
-            }
-            let attributes = search.attributes.clone();
-            let mut stream =
-                self.ldap.streaming_search(search.base, search.scope, &search.filter, attributes).await?;
-            let mut page = Page::default();
-            while let Some(item) = stream.next().await? {
-                if item.is_ref() {
-                    page.referrals.extend(referral(item.0));
-                    page.referrals.truncate(REFERRALS_MAX);
-                } else if page.entries.len() == search.entries_max {
-                    return Err(Error::TooManyEntries(search.entries_max));
-                } else if !item.is_intermediate() {
-                    page.entries.push(Entry::parse(item.0));
-                }
-            }
-            // `finish` also releases the message id, which a long-lived connection would otherwise keep.
-            let result = stream.finish().await;
-            if result.rc != 0 {
-                return Err(failure(&result, search.base));
-            }
-            page.cookie = cookie(&result.ctrls).ok_or_else(not_ldap)?;
-            Ok(page)
-        })
-        .await
+        let (result, page) = self.run(&Request::search(search, paging)?).await?;
+        if result.rc == 0 { Ok(page) } else { Err(failure(&result, search.base)) }
     }
+}
+
+async fn exchange(stream: &mut impl Stream, id: u16, request: &Request) -> Result<(LdapResult, Page), Error> {
+    stream.write_all(&constructed(SEQUENCE, &[integer(id), request.encoded.clone()])).await?;
+    stream.flush().await?;
+    request.read_answer(id, stream).await
 }
 
 /// Whether a password may be sent. A bind with an empty one can succeed as anonymous (RFC 4513 §5.1.2).
@@ -183,29 +182,6 @@ pub(crate) fn connector(settings: &Settings) -> Result<TlsConnector, Error> {
 fn read(file: &Path) -> Result<Vec<u8>, Error> {
     std::fs::read(file)
         .map_err(|error| Error::Settings(format!("{} cannot be read: {error}", file.display())))
-}
-
-/// `ldap3` panics on some malformed answers.
-async fn guarded<T>(operation: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
-    AssertUnwindSafe(operation).catch_unwind().await.unwrap_or_else(|_| Err(not_ldap()))
-}
-
-fn not_ldap() -> Error {
-    Error::Connection("the answer is not valid LDAP".into())
-}
-
-fn referral(tag: StructureTag) -> Option<String> {
-    String::from_utf8(tag.expect_constructed()?.into_iter().next()?.expect_primitive()?).ok()
-}
-
-/// The cookie of a paged result. `None`: the control is malformed.
-fn cookie(controls: &[Control]) -> Option<Vec<u8>> {
-    match controls.iter().find(|control| matches!(control.0, Some(ControlType::PagedResults))) {
-        Some(Control(_, raw)) => {
-            parse_tag(raw.val.as_ref()?).ok()?.1.expect_constructed()?.pop()?.expect_primitive()
-        }
-        None => Some(Vec::new()),
-    }
 }
 
 /// Active Directory names the reason of `invalidCredentials` by a Windows error code.

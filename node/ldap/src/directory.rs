@@ -11,6 +11,7 @@ use ldap3::{Scope, ldap_escape};
 use tokio::sync::Semaphore;
 
 use crate::connection::{self, Page, Search};
+use crate::message::LOGIN_BYTES_MAX;
 use crate::server::{Bind, Operation, Server};
 use crate::settings::server_url;
 use crate::{Error, Malformed, Reader, Refusal, Settings, User};
@@ -145,6 +146,7 @@ impl Directory {
             filter: format!("(&{}({}={value}))", settings.user_filter, settings.name_attribute),
             attributes,
             entries_max: MATCHES_MAX,
+            bytes_max: LOGIN_BYTES_MAX,
         }
     }
 

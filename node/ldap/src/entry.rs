@@ -1,12 +1,17 @@
-//! Entries of a search result (RFC 4511 §4.5.2). The parser of `ldap3` panics on malformed entries, so this module has its own.
+//! Entries of a search result (RFC 4511 §4.5.2).
 
 use std::fmt::Write;
 
-use ldap3::asn1::StructureTag;
 use time::{Date, Month};
 
-use crate::Settings;
+use crate::ber::{Content, SEQUENCE, SET, STRING};
+use crate::message::Budget;
+use crate::{Error, Settings};
 
+/// The memory of a value in addition to its bytes. An attribute counts as two values.
+pub(crate) const VALUE_OVERHEAD_BYTES: usize = 32;
+/// The length of a text. A longer value is cut, and a longer distinguished name is malformed.
+const TEXT_BYTES_MAX: usize = 4096;
 /// The seconds from 1601, where Active Directory begins to count, to 1970.
 const WINDOWS_EPOCH_SECONDS: u64 = 11_644_473_600;
 
@@ -31,19 +36,29 @@ pub(crate) struct Entry {
 
 impl Entry {
     /// Reads a `SearchResultEntry`. A malformed one becomes an entry without a name and attributes.
-    pub(crate) fn parse(tag: StructureTag) -> Self {
-        let text = |tag: StructureTag| String::from_utf8(tag.expect_primitive()?).ok();
-        let pair = |tag: StructureTag| <[StructureTag; 2]>::try_from(tag.expect_constructed()?).ok();
-        let attribute = |tag| {
-            let [name, values] = pair(tag)?;
-            let values = values.expect_constructed()?.into_iter().map(StructureTag::expect_primitive);
-            Some((text(name)?, values.collect::<Option<_>>()?))
+    pub(crate) fn parse(mut fields: Content<'_>, budget: &mut Budget) -> Result<Self, Error> {
+        let text = |Content(bytes): Content<'_>| {
+            str::from_utf8(bytes).ok().filter(|text| text.len() <= TEXT_BYTES_MAX).map(str::to_owned)
         };
-        let entry = pair(tag).and_then(|[dn, attributes]| {
-            let attributes = attributes.expect_constructed()?.into_iter().map(attribute);
-            Some(Self { dn: text(dn)?, attributes: attributes.collect::<Option<_>>()? })
-        });
-        entry.unwrap_or_default()
+        let mut read = || {
+            let (dn, mut list, mut attributes) =
+                (text(fields.take(STRING)?)?, fields.take(SEQUENCE)?, Vec::new());
+            while !list.0.is_empty() {
+                let mut attribute = list.take(SEQUENCE)?;
+                let (name, mut set, mut values) =
+                    (text(attribute.take(STRING)?)?, attribute.take(SET)?, Vec::new());
+                budget.spend(2 * VALUE_OVERHEAD_BYTES).ok()?;
+                while !set.0.is_empty() {
+                    budget.spend(VALUE_OVERHEAD_BYTES).ok()?;
+                    values.push(set.take(STRING)?.0.to_vec());
+                }
+                attributes.push((name, values));
+            }
+            Some(Self { dn, attributes })
+        };
+        let entry = read().unwrap_or_default();
+        // An entry over the limit must not count as malformed, because its user would count as removed.
+        budget.spend(0).map(|()| entry)
     }
 
     pub(crate) fn values(&self, name: &str) -> &[Vec<u8>] {
@@ -57,6 +72,7 @@ impl Entry {
             .iter()
             .filter_map(|value| str::from_utf8(value).ok())
             .filter(|text| !text.is_empty())
+            .map(|text| &text[..text.floor_char_boundary(TEXT_BYTES_MAX)])
     }
 
     pub(crate) fn text(&self, name: &str) -> Option<&str> {
@@ -157,7 +173,7 @@ mod tests {
         for bytes in
             [&b"\x64\x05\x04\x01\xff\x30\x00"[..], b"\x64\x03\x04\x01a", b"\x64\x07\x04\x01a\x30\x02\x30\x00"]
         {
-            let entry = Entry::parse(ldap3::asn1::parse_tag(bytes).unwrap().1);
+            let entry = Entry::parse(Content(&bytes[2..]), &mut Budget::new(1024)).unwrap();
             assert_eq!(entry.id(&settings).unwrap_err().problem, "cannot be decoded");
         }
     }

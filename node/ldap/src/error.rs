@@ -37,6 +37,11 @@ pub enum Error {
     /// One answer has more than this number of entries.
     #[error("the server sent more than {0} entries in one answer; it must support paged results (RFC 2696)")]
     TooManyEntries(usize),
+    /// An answer or a listing exceeds a limit of this client: its number and its unit.
+    #[error(
+        "the answer exceeds the limit of {0} {1}; check the server, or narrow user_filter and group_filter"
+    )]
+    Limit(usize, &'static str),
     /// The server refused an operation for another reason.
     #[error("the server answered with an error: {0}")]
     Refused(String),
@@ -45,12 +50,11 @@ pub enum Error {
     Busy,
 }
 
-impl From<ldap3::LdapError> for Error {
-    fn from(error: ldap3::LdapError) -> Self {
-        use ldap3::LdapError::{EndOfStream, OpSend, ResultRecv};
-        Self::Connection(match error {
-            EndOfStream | OpSend { .. } | ResultRecv { .. } => "the server closed it".into(),
-            error => error.to_string(),
+impl From<std::io::Error> for Error {
+    fn from(error: std::io::Error) -> Self {
+        Self::Connection(match error.kind() {
+            std::io::ErrorKind::UnexpectedEof => "the server closed it".into(),
+            _ => error.to_string(),
         })
     }
 }

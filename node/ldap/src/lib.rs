@@ -3,6 +3,7 @@
 //! A [`Directory`] has several equivalent servers. It pools connections, and continues with the next server when one is
 //! slow or fails. An [`Error`] always means "unknown": it never stands for a wrong password or an absent user.
 
+mod ber;
 mod connection;
 mod diagnosis;
 mod directory;
@@ -10,6 +11,9 @@ mod dn;
 mod entry;
 mod error;
 mod group;
+#[cfg(test)]
+mod hostile_tests;
+mod message;
 mod reader;
 mod server;
 mod settings;

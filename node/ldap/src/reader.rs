@@ -4,21 +4,33 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use ldap3::Scope;
-use ldap3::controls::PagedResults;
 use time::OffsetDateTime;
 
 use crate::connection::{Connection, Page, REFERRALS_MAX, Search};
-use crate::entry::Entry;
+use crate::entry::{Entry, VALUE_OVERHEAD_BYTES};
 use crate::group::{Range, primary_number};
+use crate::message::{Budget, Paging};
 use crate::{Dn, Error, Group, Malformed, Member, Preset, Settings, User};
 
 /// The entries of a page without photos and members. OpenLDAP allows 500 by default, and Active Directory 1,000.
-const SMALL_ENTRIES_PER_PAGE: i32 = 500;
-/// The entries of a page with photos or members.
-const LARGE_ENTRIES_PER_PAGE: i32 = 100;
+const SMALL_ENTRIES_PER_PAGE: u16 = 500;
+/// The entries of a page with photos.
+const PROFILES_PER_PAGE: u16 = 100;
+/// The entries of a page with members.
+const GROUPS_PER_PAGE: u16 = 25;
+/// The size of one answer.
+const PAGE_BYTES_MAX: usize = 64 << 20;
+/// The memory for the users or the groups of one listing. Profiles do not count, because no caller keeps them.
+const LISTING_BYTES_MAX: usize = 256 << 20;
+/// The memory of a user or a group in addition to its texts.
+const ENTRY_OVERHEAD_BYTES: usize = 160;
+/// The number of pages and ranges of one listing.
+pub(crate) const PAGES_MAX: usize = 20_000;
+/// The seconds for which one listing waits for the server in total.
+const LISTING_SECONDS_MAX: usize = 900;
 /// The maximum number of entries in one answer. A server without paging sends all entries at once.
 const ENTRIES_MAX: usize = 100_000;
 /// The maximum number of members of one group.
@@ -47,12 +59,40 @@ struct Link {
     connection: Connection,
     timeout: Duration,
     referrals: Vec<String>,
+    usage: Usage,
+}
+
+/// The resources that the current listing has used.
+struct Usage {
+    memory: Budget,
+    pages: usize,
+    waited: Duration,
+}
+
+impl Usage {
+    fn new() -> Self {
+        Self { memory: Budget::new(LISTING_BYTES_MAX), pages: 0, waited: Duration::ZERO }
+    }
+
+    /// Counts an entry. `bytes` returns the length of its texts.
+    fn add_entry<T>(&mut self, entry: &Result<T, Malformed>, bytes: fn(&T) -> usize) -> Result<(), Error> {
+        let of_malformed = |it: &Malformed| it.dn.len() + it.id.as_ref().map_or(0, String::len);
+        self.memory.spend(ENTRY_OVERHEAD_BYTES + entry.as_ref().map_or_else(of_malformed, bytes))
+    }
+
+    fn add_members(&mut self, members: &[Member]) -> Result<(), Error> {
+        let bytes = |member: &Member| match member {
+            Member::Dn(dn) => dn.as_str().len(),
+            Member::Name(name) => name.len(),
+        };
+        self.memory.spend(members.iter().map(|member| VALUE_OVERHEAD_BYTES + bytes(member)).sum())
+    }
 }
 
 /// The position in a paged search.
 struct Cursor<'a> {
     search: Search<'a>,
-    size: i32,
+    size: u16,
     /// The cookie of the next page. `None`: the search is complete.
     next: Result<Option<Vec<u8>>, Error>,
 }
@@ -76,7 +116,12 @@ pub struct Groups<'a> {
 
 impl Reader {
     pub(crate) fn new(connection: Connection, settings: Arc<Settings>, url: String) -> Self {
-        let link = Link { connection, timeout: settings.timeout() * PAGE_TIMEOUTS, referrals: Vec::new() };
+        let link = Link {
+            connection,
+            timeout: settings.timeout() * PAGE_TIMEOUTS,
+            referrals: Vec::new(),
+            usage: Usage::new(),
+        };
         Self { link, settings, url }
     }
 
@@ -101,9 +146,10 @@ impl Reader {
             Some(time) => format!("(&{}({attribute}>={}))", settings.user_filter, generalized_time(time)),
             None => settings.user_filter.clone(),
         };
-        let size = if query.profiles { LARGE_ENTRIES_PER_PAGE } else { SMALL_ENTRIES_PER_PAGE };
+        let size = if query.profiles { PROFILES_PER_PAGE } else { SMALL_ENTRIES_PER_PAGE };
         let cursor =
             Cursor::new(&settings.user_base, filter, User::attributes(settings, query.profiles), size);
+        self.link.usage = Usage::new();
         Users { link: &mut self.link, settings, cursor, profiles: query.profiles }
     }
 
@@ -114,7 +160,12 @@ impl Reader {
     pub async fn user(&mut self, dn: &str) -> Result<Option<Result<User, Malformed>>, Error> {
         let settings = &*self.settings;
         let filter = settings.user_filter.clone();
-        let search = Search { filter, ..Search::entry(dn, User::attributes(settings, true)) };
+        let search = Search {
+            filter,
+            bytes_max: PAGE_BYTES_MAX,
+            ..Search::entry(dn, User::attributes(settings, true))
+        };
+        self.link.usage = Usage::new();
         match self.link.search(&search, None).await {
             Err(Error::NoBase(_)) => Ok(None),
             page => Ok(page?.entries.first().map(|entry| User::read(entry, settings, true))),
@@ -125,7 +176,8 @@ impl Reader {
     pub fn groups(&mut self) -> Groups<'_> {
         let settings = &*self.settings;
         let (filter, attributes) = (settings.group_filter.clone(), Group::attributes(settings));
-        let cursor = Cursor::new(&settings.group_base, filter, attributes, LARGE_ENTRIES_PER_PAGE);
+        let cursor = Cursor::new(&settings.group_base, filter, attributes, GROUPS_PER_PAGE);
+        self.link.usage = Usage::new();
         Groups { link: &mut self.link, settings, cursor, primary: None }
     }
 }
@@ -137,7 +189,13 @@ impl Users<'_> {
     /// The listing is incomplete: the server failed, or ended the search at a limit.
     pub async fn next_page(&mut self) -> Result<Option<Vec<Result<User, Malformed>>>, Error> {
         let Some(entries) = self.cursor.next_page(self.link).await? else { return Ok(None) };
-        Ok(Some(entries.iter().map(|entry| User::read(entry, self.settings, self.profiles)).collect()))
+        let bytes =
+            |it: &User| it.dn.len() + it.id.len() + it.name.len() + it.site.as_ref().map_or(0, String::len);
+        let users: Vec<_> =
+            entries.into_iter().map(|entry| User::read(&entry, self.settings, self.profiles)).collect();
+        let counted = users.iter().try_for_each(|user| self.link.usage.add_entry(user, bytes));
+        counted.inspect_err(|error| self.cursor.next = Err(error.clone()))?;
+        Ok(Some(users))
     }
 }
 
@@ -160,9 +218,15 @@ impl Groups<'_> {
         let mut groups = Vec::new();
         for entry in entries {
             let mut group = Group::read(&entry, self.settings);
+            let bytes = |it: &Group| {
+                it.dn.len() + it.id.len() + it.name.len() + it.description.as_ref().map_or(0, String::len)
+            };
+            self.link.usage.add_entry(&group, bytes)?;
             if let Ok(group) = &mut group {
+                self.link.usage.add_members(&group.members)?;
                 group.members.extend(self.ranges(&entry).await?);
                 let users = primary_number(&entry).and_then(|number| self.primary.as_ref()?.get(&number));
+                self.link.usage.add_members(users.map_or(&[], Vec::as_slice))?;
                 group.members.extend(users.into_iter().flatten().cloned());
             }
             groups.push(group);
@@ -183,7 +247,14 @@ impl Groups<'_> {
         while let Some(users) = cursor.next_page(self.link).await? {
             for user in users {
                 if let Some(number) = user.number(attribute) {
-                    groups.entry(number).or_default().push(Member::Dn(Dn::new(&user.dn)));
+                    let overhead = if groups.contains_key(&number) {
+                        VALUE_OVERHEAD_BYTES
+                    } else {
+                        ENTRY_OVERHEAD_BYTES
+                    };
+                    let dn = Dn::new(&user.dn);
+                    self.link.usage.memory.spend(overhead + dn.as_str().len())?;
+                    groups.entry(number).or_default().push(Member::Dn(dn));
                 }
             }
         }
@@ -193,13 +264,16 @@ impl Groups<'_> {
     /// The members that the server sends in ranges.
     async fn ranges(&mut self, entry: &Entry) -> Result<Vec<Member>, Error> {
         let Some(mut all) = Range::read(entry, 0) else { return Ok(Vec::new()) };
+        self.link.usage.add_members(&all.members)?;
         while let Some(start) = all.next {
             let attribute = format!("member;range={start}-*");
-            let page = self.link.search(&Search::entry(&entry.dn, vec![&attribute]), None).await?;
+            let search = Search { bytes_max: PAGE_BYTES_MAX, ..Search::entry(&entry.dn, vec![&attribute]) };
+            let page = self.link.search(&search, None).await?;
             let part = page.entries.first().and_then(|entry| Range::read(entry, start));
             let missing =
                 || Error::Truncated(format!("{:?} has no members from number {start} on", entry.dn));
             let part = part.filter(|_| start < MEMBERS_MAX).ok_or_else(missing)?;
+            self.link.usage.add_members(&part.members)?;
             all.members.extend(part.members);
             all.next = part.next;
         }
@@ -208,8 +282,16 @@ impl Groups<'_> {
 }
 
 impl Link {
-    async fn search(&mut self, search: &Search<'_>, paging: Option<PagedResults>) -> Result<Page, Error> {
+    async fn search(&mut self, search: &Search<'_>, paging: Option<Paging<'_>>) -> Result<Page, Error> {
+        if self.usage.pages == PAGES_MAX {
+            return Err(Error::Limit(PAGES_MAX, "pages"));
+        } else if self.usage.waited.as_secs() >= LISTING_SECONDS_MAX as u64 {
+            return Err(Error::Limit(LISTING_SECONDS_MAX, "seconds"));
+        }
+        let started = Instant::now();
         let answer = tokio::time::timeout(self.timeout, self.connection.search(search, paging)).await;
+        self.usage.pages += 1;
+        self.usage.waited += started.elapsed();
         let mut page = answer.map_err(|_| Error::Timeout(self.timeout.as_secs()))??;
         for url in page.referrals.drain(..) {
             if self.referrals.len() < REFERRALS_MAX && !self.referrals.contains(&url) {
@@ -221,14 +303,21 @@ impl Link {
 }
 
 impl<'a> Cursor<'a> {
-    fn new(base: &'a str, filter: String, attributes: Vec<&'a str>, size: i32) -> Self {
-        let search = Search { base, scope: Scope::Subtree, filter, attributes, entries_max: ENTRIES_MAX };
+    fn new(base: &'a str, filter: String, attributes: Vec<&'a str>, size: u16) -> Self {
+        let search = Search {
+            base,
+            scope: Scope::Subtree,
+            filter,
+            attributes,
+            entries_max: ENTRIES_MAX,
+            bytes_max: PAGE_BYTES_MAX,
+        };
         Self { search, size, next: Ok(Some(Vec::new())) }
     }
 
     async fn next_page(&mut self, link: &mut Link) -> Result<Option<Vec<Entry>>, Error> {
         let Some(cookie) = self.next.clone()? else { return Ok(None) };
-        let page = link.search(&self.search, Some(PagedResults { size: self.size, cookie })).await;
+        let page = link.search(&self.search, Some((self.size, &cookie))).await;
         let page = page.inspect_err(|error| self.next = Err(error.clone()))?;
         self.next = Ok(Some(page.cookie).filter(|cookie| !cookie.is_empty()));
         Ok(Some(page.entries))

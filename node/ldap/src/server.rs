@@ -1,10 +1,12 @@
 //! One server of a directory: its pools of connections, and whether it answers.
 
+use std::net::ToSocketAddrs;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 use native_tls::TlsConnector;
+use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 use url::Url;
 
@@ -79,13 +81,24 @@ pub(crate) struct Server {
     searches: Pool,
     binds: Pool,
     is_up: AtomicBool,
+    /// Held during a DNS lookup. A timeout cannot end a lookup, so a slow name server could otherwise take all blocking threads.
+    lookup: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Server {
     pub(crate) fn new(domain: &str, url: Url, settings: Arc<Settings>, tls: TlsConnector) -> Self {
         let labels = [("domain", domain.to_owned()), ("server", url.to_string())];
         let [searches, binds] = [(); 2].map(|()| Pool::new(settings.connections_max));
-        Self { url, labels, settings, tls, searches, binds, is_up: AtomicBool::new(true) }
+        Self {
+            url,
+            labels,
+            settings,
+            tls,
+            searches,
+            binds,
+            is_up: AtomicBool::new(true),
+            lookup: Arc::default(),
+        }
     }
 
     /// Whether the last operation succeeded.
@@ -95,7 +108,19 @@ impl Server {
 
     /// Opens a connection outside the pools. It is not bound.
     pub(crate) async fn open(&self) -> Result<Connection, Error> {
-        Connection::open(&self.url, &self.settings, &self.tls).await
+        let tcp = self.connect().await.map_err(|error| Error::Connect(error.to_string()))?;
+        Connection::open(tcp, &self.url, &self.settings, &self.tls).await
+    }
+
+    async fn connect(&self) -> std::io::Result<TcpStream> {
+        let port = self.url.port().unwrap_or(if self.url.scheme() == "ldaps" { 636 } else { 389 });
+        let name = format!("{}:{port}", self.url.host_str().unwrap_or_default());
+        let turn = self.lookup.clone().lock_owned().await;
+        let (addresses, turn) = tokio::task::spawn_blocking(move || (name.to_socket_addrs(), turn)).await?;
+        drop(turn);
+        let tcp = TcpStream::connect(addresses?.as_slice()).await?;
+        tcp.set_nodelay(true)?;
+        Ok(tcp)
     }
 
     /// Opens a connection of the service account outside the pools.

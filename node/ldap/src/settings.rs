@@ -219,7 +219,8 @@ impl Settings {
         check(all.removals_percent_max <= 100, "removals_percent_max", "must be 0 to 100", fix);
         check(all.photo_bytes_max <= 180_000, "photo_bytes_max", "must be 0 to 180000", fix);
         for (key, filter) in [("user_filter", &all.user_filter), ("group_filter", &all.group_filter)] {
-            let is_filter = filter.starts_with('(') && ldap3::parse_filter(filter).is_ok();
+            let is_filter =
+                filter.starts_with('(') && is_shallow(filter) && ldap3::parse_filter(filter).is_ok();
             check(is_filter, key, "is not an LDAP filter", "for example \"(objectClass=inetOrgPerson)\"");
         }
         for (key, name) in [
@@ -243,6 +244,16 @@ impl Settings {
     }
 }
 
+/// Whether a filter has at most 32 levels. The parser of filters recurses.
+fn is_shallow(filter: &str) -> bool {
+    const DEPTH_MAX: i32 = 32;
+    let mut depth = 0;
+    filter.bytes().all(|byte| {
+        depth += i32::from(byte == b'(') - i32::from(byte == b')');
+        depth <= DEPTH_MAX
+    })
+}
+
 /// Parses the URL of a server. `None`: it has another scheme, no host, or more than a host and a port.
 pub(crate) fn server_url(text: &str) -> Option<Url> {
     Url::parse(text).ok().filter(|url| {
@@ -262,6 +273,8 @@ mod tests {
         let least = Settings { urls: vec!["ldaps://a".into()], base: "dc=a".into(), ..Settings::default() };
         assert_eq!(least.problems(), []);
         assert_eq!(Settings { preset: Preset::ActiveDirectory, ..least.clone() }.problems(), []);
+        let user_filter = format!("{}(a=b){}", "(!".repeat(5_000), ")".repeat(5_000));
+        assert_eq!(Settings { user_filter, ..least.clone() }.problems().len(), 1);
         let invalid = Settings {
             urls: vec!["ldaps://me:secret@a".into(), "https://a".into()],
             bind_dn: "cn=muster".into(),

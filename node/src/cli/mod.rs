@@ -29,7 +29,6 @@ mod remote;
 pub(crate) mod serve;
 mod shell;
 mod site;
-mod unix;
 mod up;
 mod user;
 

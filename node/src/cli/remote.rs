@@ -10,24 +10,25 @@ use muster_proto::uri;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use ureq::unversioned::resolver::DefaultResolver;
 
-use super::unix::UnixConnector;
 use super::{ConfigFile, Failure, shell, to_failure};
 use crate::config::Config;
 use crate::http::api::{PATH, Refusal};
+use crate::runtime::http_client::{HttpClient, Limits};
 
 /// The timeout of a request. A drain or a large import takes longest.
 const RESPONSE_TIME_MAX: Duration = Duration::from_secs(600);
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(2);
+const RESPONSE_BYTES_MAX: usize = 256 * 1024 * 1024;
+const JSON: &str = "application/json";
 
 /// A running node.
 pub(super) struct Remote {
-    agent: ureq::Agent,
+    socket: Option<PathBuf>,
     base: String,
     /// The file with the token. A node writes a new token at each start, so each request reads the file.
     token_file: PathBuf,
-    /// The timeout of GET and POST requests.
+    /// The timeout of a request.
     time_max: Duration,
 }
 
@@ -76,18 +77,16 @@ impl Remote {
     }
 
     pub(super) fn over_tcp(address: SocketAddr, token_file: PathBuf) -> Result<Self, Failure> {
-        Self::new(settings().into(), format!("http://{address}{PATH}"), token_file)
+        Self::new(None, format!("http://{address}{PATH}"), token_file)
     }
 
     fn over_unix_socket(socket: &Path, token_file: PathBuf) -> Result<Self, Failure> {
-        let connector = UnixConnector(socket.to_path_buf());
-        let agent = ureq::Agent::with_parts(settings(), connector, DefaultResolver::default());
         // The address only fills the `Host` header.
-        Self::new(agent, format!("http://127.0.0.1{PATH}"), token_file)
+        Self::new(Some(socket.into()), format!("http://127.0.0.1{PATH}"), token_file)
     }
 
-    fn new(agent: ureq::Agent, base: String, token_file: PathBuf) -> Result<Self, Failure> {
-        let remote = Self { agent, base, token_file, time_max: RESPONSE_TIME_MAX };
+    fn new(socket: Option<PathBuf>, base: String, token_file: PathBuf) -> Result<Self, Failure> {
+        let remote = Self { socket, base, token_file, time_max: RESPONSE_TIME_MAX };
         remote.authorization()?;
         Ok(remote)
     }
@@ -107,13 +106,7 @@ impl Remote {
     }
 
     pub(super) fn get(&self, path: &str) -> Result<Response, Failure> {
-        let request = self
-            .agent
-            .get(format!("{}{path}", self.base))
-            .config()
-            .timeout_global(Some(self.time_max))
-            .build();
-        read_response(request.header("authorization", self.authorization()?).call())
+        self.send("GET", path, None)
     }
 
     /// Reads all pages of a list. `field` names the list in each page.
@@ -136,54 +129,42 @@ impl Remote {
     }
 
     pub(super) fn delete(&self, path: &str) -> Result<Response, Failure> {
-        let request = self.agent.delete(format!("{}{path}", self.base));
-        read_response(request.header("authorization", self.authorization()?).call())
+        self.send("DELETE", path, None)
     }
 
     pub(super) fn post(&self, path: &str, body: &impl Serialize) -> Result<Response, Failure> {
-        let request = self
-            .agent
-            .post(format!("{}{path}", self.base))
-            .config()
-            .timeout_global(Some(self.time_max))
-            .build();
-        read_response(request.header("authorization", self.authorization()?).send_json(body))
+        self.send("POST", path, Some((JSON, &serde_json::to_string(body).map_err(to_failure)?)))
     }
 
     pub(super) fn patch(&self, path: &str, body: &impl Serialize) -> Result<Response, Failure> {
-        let request = self.agent.patch(format!("{}{path}", self.base));
-        read_response(request.header("authorization", self.authorization()?).send_json(body))
+        self.send("PATCH", path, Some((JSON, &serde_json::to_string(body).map_err(to_failure)?)))
     }
 
     pub(super) fn post_text(&self, path: &str, body: &str) -> Result<Response, Failure> {
-        let request = self.agent.post(format!("{}{path}", self.base));
-        read_response(request.header("authorization", self.authorization()?).send(body))
+        self.send("POST", path, Some(("text/plain", body)))
     }
-}
 
-fn settings() -> ureq::config::Config {
-    ureq::Agent::config_builder()
-        .timeout_global(Some(RESPONSE_TIME_MAX))
-        .http_status_as_error(false)
-        .proxy(None)
-        .build()
-}
-
-fn read_response(
-    response: Result<ureq::http::Response<ureq::Body>, ureq::Error>,
-) -> Result<Response, Failure> {
-    let mut response = response.map_err(|error| to_failure(format!("the node did not answer: {error}")))?;
-    let status = response.status();
-    let body = response.body_mut().with_config().limit(256 * 1024 * 1024);
-    if status.is_success() {
-        return body
-            .read_json()
-            .map(Response::Success)
-            .map_err(|error| to_failure(format!("the response of the node is invalid: {error}")));
+    /// Sends a request. `content` has the media type and the body.
+    fn send(&self, method: &str, path: &str, content: Option<(&str, &str)>) -> Result<Response, Failure> {
+        let request = http1::Request::builder().method(method).uri(format!("{}{path}", self.base));
+        let request = request.header("authorization", self.authorization()?);
+        let (request, body) = match content {
+            Some((media_type, body)) => (request.header("content-type", media_type), body),
+            None => (request, ""),
+        };
+        let limits = Limits { time_max: self.time_max, body_bytes_max: RESPONSE_BYTES_MAX, requests_max: 1 };
+        let response =
+            HttpClient::local(&self.base, self.socket.as_deref(), limits).fetch(request, body.as_bytes());
+        let response = response.map_err(|error| to_failure(format!("the node did not answer: {error}")))?;
+        let (status, body) = (response.status(), response.body());
+        if status.is_success() {
+            let invalid = |error| to_failure(format!("the response of the node is invalid: {error}"));
+            return serde_json::from_slice(body).map(Response::Success).map_err(invalid);
+        }
+        let why = serde_json::from_slice::<Refusal>(body)
+            .map_or_else(|_| format!("HTTP status {status}"), |it| it.error);
+        Ok(Response::Error(status.as_u16(), why))
     }
-    let why =
-        body.read_json::<Refusal>().map_or_else(|_| format!("HTTP status {status}"), |refusal| refusal.error);
-    Ok(Response::Error(status.as_u16(), why))
 }
 
 impl Response {

@@ -13,6 +13,7 @@ pub(crate) mod duplicate_id;
 pub(crate) mod error;
 pub(crate) mod events;
 pub(crate) mod file_store;
+pub(crate) mod http_client;
 pub(crate) mod listen;
 pub(crate) mod log;
 pub(crate) mod members_file;

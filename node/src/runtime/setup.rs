@@ -57,8 +57,9 @@ pub fn setup(config: &Config) -> Result<Setup, SetupError> {
     if !receivers.is_empty() {
         features.push(Box::new(Events(receivers)));
     }
-    let sources =
-        |(domain, settings): (&String, _)| Ok((domain.clone(), accounts::sources(domain, settings)?));
+    let sources = |(domain, settings): (&String, _)| {
+        Ok((domain.clone(), accounts::sources(domain, settings, &config.options.federation)?))
+    };
     Ok(Setup {
         options,
         arbiters: if config.node.threads == 0 { cores } else { config.node.threads },

@@ -142,15 +142,6 @@ pub(crate) fn chain_of(path: &Path) -> Result<Vec<X509>, ErrorStack> {
     X509::stack_from_pem(&std::fs::read(path).unwrap_or_default())
 }
 
-/// The certificate authorities that an HTTP client trusts: those in a PEM file, or else those of the system.
-pub(crate) fn trusted_roots(file: Option<&Path>) -> ureq::tls::RootCerts {
-    file.map_or(ureq::tls::RootCerts::PlatformVerifier, |file| {
-        let encoded = chain_of(file).into_iter().flatten().filter_map(|root| root.to_der().ok());
-        let roots: Vec<_> = encoded.map(|der| ureq::tls::Certificate::from_der(&der).to_owned()).collect();
-        ureq::tls::RootCerts::new_with_certs(&roots)
-    })
-}
-
 /// The modification times of all certificate and key files.
 pub fn changed_at(config: &Config) -> Vec<Option<SystemTime>> {
     let (tls, cluster) = (&config.tls, &config.cluster);

@@ -9,6 +9,11 @@ use muster_proto::groups::{DESCRIPTION_BYTES_MAX, clean_name};
 use crate::listing::Listing;
 use crate::{Reader, Report};
 
+/// The direct and indirect members of all groups together. A cycle of groups makes this number quadratic.
+const MEMBERSHIPS_MAX: usize = 20_000_000;
+/// A nested group costs as much work as this number of users.
+const NESTED_GROUP_WEIGHT: usize = 16;
+
 /// A group with its direct members.
 pub(crate) struct Vertex {
     pub(crate) dn: Dn,
@@ -96,18 +101,35 @@ impl Graph {
             group.groups = others.iter().filter_map(|dn| positions.get(dn).copied()).collect();
             group.has_malformed = others.iter().any(|dn| unread.contains(dn));
         }
-        Ok(graph)
+        graph.check_size().map(|()| graph)
+    }
+
+    /// Refuses a graph whose expansion would block the thread.
+    fn check_size(&self) -> Result<(), muster_ldap::Error> {
+        let mut all = (0..self.groups.len()).flat_map(|position| self.reachable(position));
+        let rest = all.try_fold(MEMBERSHIPS_MAX, |rest, group| {
+            rest.checked_sub(group.users.len() + NESTED_GROUP_WEIGHT * group.groups.len())
+        });
+        rest.map(drop).ok_or(muster_ldap::Error::Limit(MEMBERSHIPS_MAX, "direct and indirect memberships"))
+    }
+
+    /// The group at this position, and each group that it contains at any depth.
+    fn reachable(&self, position: usize) -> impl Iterator<Item = &Vertex> {
+        let (mut seen, mut open) = (HashSet::from([position]), vec![position]);
+        std::iter::from_fn(move || {
+            let group = &self.groups[open.pop()?];
+            open.extend(group.groups.iter().filter(|nested| seen.insert(**nested)));
+            Some(group)
+        })
     }
 
     /// Follows the nested groups of the group at this position.
     pub(crate) fn expand(&self, position: usize) -> Expansion {
-        let (mut seen, mut open) = (HashSet::from([position]), vec![position]);
         let mut all = Expansion { users: vec![], modified: 0, is_partial: false };
-        while let Some(group) = open.pop().map(|position| &self.groups[position]) {
+        for group in self.reachable(position) {
             all.users.extend(&group.users);
             all.is_partial |= group.has_malformed;
             all.modified = all.modified.max(group.modified);
-            open.extend(group.groups.iter().filter(|nested| seen.insert(**nested)));
         }
         all.users.sort_unstable();
         all.users.dedup();
@@ -121,5 +143,28 @@ impl Graph {
             dn.as_ref().map_or_else(|| group.name.to_lowercase() == lower, |dn| group.dn == *dn)
         };
         (0..self.groups.len()).filter(|position| is_named(&self.groups[*position])).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_cycle_of_groups_is_refused() {
+        let is_accepted = |length: usize| {
+            let vertex = |position| Vertex {
+                dn: Dn::new(""),
+                id: String::new(),
+                name: String::new(),
+                description: String::new(),
+                modified: 0,
+                users: vec![0; 200],
+                groups: vec![(position + 1) % length],
+                has_malformed: false,
+            };
+            Graph { groups: (0..length).map(vertex).collect(), ..Graph::default() }.check_size().is_ok()
+        };
+        assert!(is_accepted(100) && !is_accepted(1_000));
     }
 }

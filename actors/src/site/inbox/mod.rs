@@ -2,6 +2,7 @@
 //!
 //! An inbox runs on the node that has accepted the connection. It first ends older inboxes of its partition on all nodes.
 
+mod decode;
 mod notices;
 
 use std::io;
@@ -14,9 +15,9 @@ use jid::Jid;
 use muster_cluster::map::HashMap;
 use muster_cluster::{Role, Slot};
 use muster_proto::machine::Timestamp;
-use muster_proto::site::entry::{self, BACKLOG_AGE_MIN, Content, Header, REQUEST_AGE_MAX, Refusal};
+use muster_proto::site::entry::{self, BACKLOG_AGE_MIN, Content, REQUEST_AGE_MAX, Refusal};
 use muster_proto::site::inbox::{self, Inbox, OVERTAKE_AFTER, Received};
-use muster_proto::site::link::{Batch as EntryBatch, Confirmation, Cursor, FRAME_BYTES_MAX, TransitTime};
+use muster_proto::site::link::{Confirmation, Cursor, FRAME_BYTES_MAX, TransitTime};
 use muster_proto::site::{Arrival, PARTITIONS, Partition, SiteId, receipts};
 use muster_proto::stanza::{Kind, MessageType};
 use muster_proto::store::{Query, Write};
@@ -178,24 +179,29 @@ impl InboxTask {
         }
     }
 
+    async fn wait_for_room(&self) {
+        while lock(&self.handle.inbox).is_full() {
+            self.handle.routable.notify_one();
+            sleep(PAUSE_INTERVAL).await;
+        }
+    }
+
     async fn read_entries(&self, mut reader: impl AsyncRead + Unpin) -> io::Result<()> {
         let mut transit = TransitTime::default();
         loop {
-            while lock(&self.handle.inbox).is_full() {
-                sleep(PAUSE_INTERVAL).await;
-            }
+            self.wait_for_room().await;
             let frame = timeout(SILENCE_MAX, read_frame(&mut reader, FRAME_BYTES_MAX)).await??;
-            let (batch, entries) =
-                EntryBatch::decode(&frame).ok_or_else(|| io::Error::other("a malformed batch"))?;
+            let (batch, entries) = decode::batch(&frame)?;
             let at = self.began.elapsed();
             let late = transit.excess(batch.elapsed, at);
             for (&(number, bytes), entry) in batch.entries.iter().zip(entries) {
-                let decoded =
-                    Header::split(entry).and_then(|(header, json)| Some((header.at, Content::decode(json)?)));
+                self.wait_for_room().await;
+                let decoded = decode::entry(entry);
                 if decoded.is_none() {
                     self.set_aside(number, entry).await?;
                 }
-                let (written_at, content) = decoded.unwrap_or((batch.now, Content::Empty));
+                let (written_at, content, bytes) =
+                    decoded.unwrap_or((batch.now, Content::Empty, bytes.max(size_of::<Received>())));
                 let age =
                     late.saturating_add(Duration::from_millis(batch.now.0.saturating_sub(written_at.0)));
                 let (cursor, may_be_repeated) =

@@ -4,14 +4,14 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::time::Duration;
 
+use http1::Request;
 use muster_actors::now;
 use muster_proto::upload::{Bucket, FileLocation, UploadRequest};
-use ureq::http::Response;
-use ureq::{Agent, Body, SendBody};
 
 use super::{BackupError, refused};
 use crate::config::Config;
 use crate::runtime::file_store::{self, FileDirectory};
+use crate::runtime::http_client::{HttpClient, Streamed};
 use crate::runtime::setup;
 
 /// How long the transfer of one file may take.
@@ -22,7 +22,7 @@ const ERROR_BYTES_MAX: u64 = 4_096;
 /// The configured store of uploaded files.
 pub(crate) enum FileStore {
     Directory(FileDirectory),
-    Bucket(Box<Bucket>, Agent),
+    Bucket(Box<Bucket>, HttpClient),
 }
 
 /// The answer to a request for a file.
@@ -42,7 +42,9 @@ impl FileStore {
     pub(crate) fn of(config: &Config) -> Result<Option<Self>, BackupError> {
         let Some(upload) = &config.options.upload else { return Ok(None) };
         Ok(Some(match setup::bucket(config).map_err(refused)? {
-            Some(bucket) => Self::Bucket(Box::new(bucket), file_store::agent(TRANSFER_TIME_MAX)),
+            Some(bucket) => {
+                Self::Bucket(Box::new(bucket.clone()), file_store::client(&bucket, TRANSFER_TIME_MAX))
+            }
             None => Self::Directory(FileDirectory::at(&config.upload.directory, upload.days_max)),
         }))
     }
@@ -55,10 +57,9 @@ impl FileStore {
                     Ok(Download::Found { bytes: it.metadata()?.len(), content: Box::new(it) })
                 }),
             },
-            Self::Bucket(bucket, agent) => {
-                let answer = agent.get(bucket.download_url("GET", location, now())).call();
-                answer.map_err(io::Error::other).and_then(of_answer)
-            }
+            Self::Bucket(bucket, client) => client
+                .open(Request::get(bucket.download_url("GET", location, now())), &[])
+                .and_then(of_answer),
         };
         download.map_err(|error| BackupError::Files(format!("{} cannot be read: {error}", location.path())))
     }
@@ -77,12 +78,11 @@ impl FileStore {
                     false => Err(io::ErrorKind::UnexpectedEof.into()),
                 }
             }),
-            Self::Bucket(bucket, agent) => {
+            Self::Bucket(bucket, client) => {
                 let request = UploadRequest { bytes, media_type: None };
                 let url = bucket.upload_url(location, &request, TRANSFER_TIME_MAX.as_secs(), now());
-                let answer =
-                    agent.put(url).header("content-length", bytes).send(SendBody::from_reader(content));
-                answer.map_err(io::Error::other).and_then(|answer| match answer.status().is_success() {
+                let answer = client.upload(Request::put(url).header("content-length", bytes), content);
+                answer.and_then(|answer| match answer.status().is_success() {
                     true => Ok(()),
                     false => Err(unexpected(answer.status().as_u16(), &error_code(answer))),
                 })
@@ -92,12 +92,11 @@ impl FileStore {
     }
 }
 
-fn of_answer(answer: Response<Body>) -> io::Result<Download> {
+fn of_answer(answer: Streamed) -> io::Result<Download> {
     let status = answer.status().as_u16();
-    // `Body::content_length` has no value for an empty file.
     let length = answer.headers().get("content-length").and_then(|value| value.to_str().ok()?.parse().ok());
     if let (200, Some(bytes)) = (status, length) {
-        return Ok(Download::Found { content: Box::new(answer.into_body().into_reader()), bytes });
+        return Ok(Download::Found { content: Box::new(answer.into_body().take(bytes)), bytes });
     }
     match (status, error_code(answer).as_str()) {
         (404, "NoSuchKey") => Ok(Download::Missing),
@@ -107,9 +106,8 @@ fn of_answer(answer: Response<Body>) -> io::Result<Download> {
 }
 
 /// The code in an error document ("Error responses" in the API reference of Amazon S3).
-fn error_code(answer: Response<Body>) -> String {
-    let document =
-        io::read_to_string(answer.into_body().into_reader().take(ERROR_BYTES_MAX)).unwrap_or_default();
+fn error_code(answer: Streamed) -> String {
+    let document = io::read_to_string(answer.into_body().take(ERROR_BYTES_MAX)).unwrap_or_default();
     let code = document.split_once("<Code>").map_or("", |(_, rest)| rest);
     code.chars().take_while(char::is_ascii_alphanumeric).collect()
 }

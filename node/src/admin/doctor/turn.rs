@@ -256,3 +256,20 @@ impl Response {
         Some(u16::from(class & 7) * 100 + u16::from(number))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    #[test]
+    fn fuzz_answers_of_a_stun_server() {
+        let sample = request(ALLOCATE, &[(REALM, b"realm"), (ERROR_CODE, &[0, 0, 4, 1])], Some(b"key"));
+        muster_mutation::fuzz(&[&sample], 2 << 20, |_, answer| {
+            let stream = tokio::io::join(io::Cursor::new(answer.to_vec()), tokio::io::sink());
+            let response = Transport::Stream(Box::new(stream)).send(&sample).now_or_never().unwrap();
+            response.is_ok_and(|it| it.error().is_some() && it.attribute(NONCE).is_none())
+        });
+    }
+}

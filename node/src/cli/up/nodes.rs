@@ -9,6 +9,7 @@ use super::plan::Plan;
 use super::{Failure, to_failure};
 use crate::admin::dev_cluster::{any_running, launch, spawn};
 use crate::cli::shell;
+use crate::runtime::http_client::{HttpClient, Limits};
 
 /// The timeout for the cluster to become ready. It grows with each node, because each join changes the view.
 const READY_TIME_MAX: Duration = Duration::from_secs(90);
@@ -122,16 +123,12 @@ impl Nodes {
 }
 
 fn is_ready(address: std::net::SocketAddr, why: &mut String) -> bool {
-    let agent = ureq::Agent::config_builder()
-        .timeout_global(Some(Duration::from_secs(2)))
-        .http_status_as_error(false)
-        .proxy(None)
-        .build();
-    let agent: ureq::Agent = agent.into();
-    match agent.get(format!("http://{address}/ready")).call() {
+    let url = format!("http://{address}/ready");
+    let limits = Limits { time_max: Duration::from_secs(2), body_bytes_max: 64 * 1024, requests_max: 1 };
+    match HttpClient::local(&url, None, limits).fetch(http1::Request::get(&url), &[]) {
         Ok(response) if response.status().is_success() => true,
-        Ok(mut response) => {
-            *why = response.body_mut().read_to_string().unwrap_or_default().trim().to_owned();
+        Ok(response) => {
+            *why = String::from_utf8_lossy(response.body()).trim().to_owned();
             false
         }
         Err(error) => {

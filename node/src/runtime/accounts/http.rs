@@ -21,7 +21,13 @@ pub(super) struct HttpSource {
 impl HttpSource {
     pub(super) fn new(settings: &Http) -> Self {
         let time_max = Duration::from_secs(settings.timeout_seconds);
-        let client = WebClient::new("http", settings.ca_file.as_deref(), time_max, settings.requests_max);
+        let client = WebClient::new(
+            "http",
+            &settings.url,
+            settings.ca_file.as_deref(),
+            time_max,
+            settings.requests_max,
+        );
         Self { settings: settings.clone(), client }
     }
 

@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use muster_actors::storage::Storage;
 use muster_actors::{AccountSource, Accounts, StoredAccounts};
+use muster_proto::federation::Federation;
 
 use crate::config::AccountSources;
 
@@ -32,19 +33,21 @@ pub struct SourceError {
 pub(crate) fn provider(
     domain: &str,
     settings: &AccountSources,
+    rules: &Federation,
     storage: Arc<dyn Storage>,
 ) -> Result<Option<Arc<dyn Accounts>>, SourceError> {
-    let sources = sources(domain, settings)?;
+    let sources = sources(domain, settings, rules)?;
     Ok((!sources.is_empty()).then(|| StoredAccounts::with_sources(storage, sources)))
 }
 
-/// The sources of a domain, in the order in which a login asks them.
+/// The sources of a domain, in the order in which a login asks them. `rules` limit the addresses that a source can name.
 ///
 /// # Errors
 /// A setting is invalid, or a file is unusable.
 pub(crate) fn sources(
     domain: &str,
     settings: &AccountSources,
+    rules: &Federation,
 ) -> Result<Vec<Arc<dyn AccountSource>>, SourceError> {
     let failed = |table, problem: String| SourceError { domain: domain.to_owned(), table, problem };
     let mut sources = Vec::<Arc<dyn AccountSource>>::new();
@@ -58,7 +61,7 @@ pub(crate) fn sources(
         sources.push(Arc::new(http::HttpSource::new(settings)));
     }
     if let Some(tokens) =
-        tokens::TokenSource::new(domain, settings).map_err(|problem| failed("jwt", problem))?
+        tokens::TokenSource::new(domain, settings, rules).map_err(|problem| failed("jwt", problem))?
     {
         sources.push(Arc::new(tokens));
     }

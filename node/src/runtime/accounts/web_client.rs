@@ -1,22 +1,20 @@
-//! The HTTP client for services that identify users. It limits the time, the size and the number of requests.
+//! Requests to services that identify users: their forms, their errors and their metric.
 
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
 use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use http1::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE};
+use muster_proto::federation::Federation;
 use serde::de::DeserializeOwned;
-use tokio::sync::{Semaphore, oneshot};
-use ureq::tls::{TlsConfig, TlsProvider};
 use url::form_urlencoded;
 
 use crate::config::{read_secret, trimmed};
-use crate::runtime::tls::trusted_roots;
+use crate::runtime::http_client::{HttpClient, Limits};
 
 /// The size of the largest response, in bytes.
-const RESPONSE_BYTES_MAX: u64 = 256 * 1024;
+const RESPONSE_BYTES_MAX: usize = 256 * 1024;
 /// The counter of requests, by `source` and `result`.
 const REQUESTS: &str = "muster_login_service_requests_total";
 
@@ -59,35 +57,27 @@ impl Response {
 
 /// The client of one service.
 pub(super) struct WebClient {
-    agent: ureq::Agent,
-    permits: Arc<Semaphore>,
-    time_max: Duration,
+    client: HttpClient,
     /// The label of the metric.
     source: &'static str,
 }
 
 impl WebClient {
-    /// A client that trusts the certificate authorities in `ca`, or else those of the system.
+    /// A client for the host of `url`. It trusts the certificate authorities in `ca`, or else those of the system.
     pub(super) fn new(
         source: &'static str,
+        url: &str,
         ca: Option<&Path>,
         time_max: Duration,
         requests_max: usize,
     ) -> Self {
-        let tls = TlsConfig::builder().provider(TlsProvider::NativeTls).root_certs(trusted_roots(ca));
-        let config = ureq::Agent::config_builder()
-            .timeout_global(Some(time_max))
-            .tls_config(tls.build())
-            .max_redirects(0)
-            .max_idle_connections(requests_max)
-            .max_idle_connections_per_host(requests_max)
-            .http_status_as_error(false);
-        Self {
-            agent: config.build().into(),
-            permits: Arc::new(Semaphore::new(requests_max)),
-            time_max,
-            source,
-        }
+        let limits = Limits { time_max, body_bytes_max: RESPONSE_BYTES_MAX, requests_max };
+        Self { client: HttpClient::new(url, ca, limits), source }
+    }
+
+    /// See [`HttpClient::with_other_hosts`].
+    pub(super) fn with_other_hosts(self, rules: &Federation) -> Self {
+        Self { client: self.client.with_other_hosts(rules), ..self }
     }
 
     /// Sends a request when fewer than `requests_max` are open. The wait counts against the time limit.
@@ -95,10 +85,9 @@ impl WebClient {
     /// # Errors
     /// The service cannot be reached, is too slow, or reports a fault or an overload.
     pub(super) async fn send(&self, request: Request<'_>) -> Result<Response, String> {
-        let response = match tokio::time::timeout(self.time_max, self.exchange(request)).await {
-            Ok(Ok(Response { status: status @ (429 | 500..), .. })) => Err(format!("HTTP status {status}")),
-            Ok(response) => response,
-            Err(_) => Err(format!("no answer within {} s", self.time_max.as_secs())),
+        let response = match self.exchange(request).await {
+            Ok(Response { status: status @ (429 | 500..), .. }) => Err(format!("HTTP status {status}")),
+            response => response.map_err(|error| error.to_string()),
         };
         let result = if response.is_ok() { "answered" } else { "failed" };
         metrics::counter!(REQUESTS, "source" => self.source, "result" => result).increment(1);
@@ -111,42 +100,29 @@ impl WebClient {
         metrics::counter!(REQUESTS, "source" => self.source, "result" => "unusable").increment(1);
     }
 
-    async fn exchange(&self, request: Request<'_>) -> Result<Response, String> {
-        let mut head = http1::Request::builder().uri(request.url).header(ACCEPT, "application/json, */*");
-        if let Some(value) = request.authorization {
-            head = head.header(AUTHORIZATION, value);
-        }
-        if request.form.is_some() {
-            head = head.method("POST").header(CONTENT_TYPE, "application/x-www-form-urlencoded");
-        }
-        let request = head.body(request.form.map(form)).map_err(|error| error.to_string())?;
-        let permit = self.permits.clone().acquire_owned().await.map_err(|error| error.to_string())?;
-        let (agent, (sender, response)) = (self.agent.clone(), oneshot::channel());
-        let work = move || {
-            let response = match run(&agent, &request) {
-                // The service has closed an idle connection at the same time.
-                Err(ureq::Error::Io(error)) if is_closed(error.kind()) => run(&agent, &request),
-                response => response,
-            };
-            drop((permit, sender.send(response)));
-        };
-        // A thread of its own neither delays the end of the node, nor takes a thread from key derivations.
-        std::thread::Builder::new()
-            .name("login-service".into())
-            .spawn(work)
-            .map_err(|error| error.to_string())?;
-        response.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
+    async fn exchange(&self, request: Request<'_>) -> io::Result<Response> {
+        let [first, second] = [(); 2].map(|()| {
+            let mut head = http1::Request::get(request.url).header(ACCEPT, "application/json, */*");
+            if let Some(value) = request.authorization {
+                head = head.header(AUTHORIZATION, value);
+            }
+            if request.form.is_some() {
+                head = head.method("POST").header(CONTENT_TYPE, "application/x-www-form-urlencoded");
+            }
+            head
+        });
+        let body = request.form.map(form).unwrap_or_default();
+        let response = self.client.spawn(move |client| match client.fetch(first, body.as_bytes()) {
+            // The service has closed an idle connection at the same time.
+            Err(error) if is_closed(error.kind()) => client.fetch(second, body.as_bytes()),
+            response => response,
+        });
+        let (head, body) = response.await?.into_parts();
+        Ok(Response {
+            status: head.status.as_u16(),
+            body: String::from_utf8(body).map_err(io::Error::other)?,
+        })
     }
-}
-
-fn run(agent: &ureq::Agent, request: &http1::Request<Option<String>>) -> Result<Response, ureq::Error> {
-    let (head, body) = request.clone().into_parts();
-    let mut response = match body {
-        Some(body) => agent.run(http1::Request::from_parts(head, body))?,
-        None => agent.run(http1::Request::from_parts(head, ()))?,
-    };
-    let body = response.body_mut().with_config().limit(RESPONSE_BYTES_MAX).read_to_string()?;
-    Ok(Response { status: response.status().as_u16(), body })
 }
 
 fn is_closed(kind: ErrorKind) -> bool {

@@ -122,8 +122,8 @@ impl Renewal<'_> {
             directory = settings.directory_url,
             "ordering a certificate"
         );
-        let mut attempt =
-            Attempt { settings, store, client: Client::new(settings), refused: Default::default() };
+        let client = Client::new(settings, &self.renewer.system.options().federation);
+        let mut attempt = Attempt { settings, store, client, refused: Default::default() };
         let ordered = attempt.run(self.names.keys().cloned().collect(), |names| self.is_sufficient(names));
         let result = tokio::time::timeout(ATTEMPT_TIME_MAX, ordered).await;
         let result =

@@ -328,7 +328,8 @@ impl StoredDomains {
             let _ = std::fs::remove_dir_all(self.directory(name));
         }
         let sources = self.sources_in(name, record, &self.directory(name))?;
-        let provider = super::accounts::provider(name, &sources, storage.clone());
+        let provider =
+            super::accounts::provider(name, &sources, &self.config.options.federation, storage.clone());
         providers.replace(name, provider.map_err(|error| error.to_string())?);
         if sources != AccountSources::default() {
             self.known().sources.insert(name.to_owned(), sources);

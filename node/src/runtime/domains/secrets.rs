@@ -94,7 +94,9 @@ impl StoredDomains {
         // No domain has this name, because it has no dot.
         let directory = self.directory("checked");
         let checked = self.sources_in(name, record, &directory).and_then(|settings| {
-            crate::runtime::accounts::sources(name, &settings).map(drop).map_err(|error| error.to_string())
+            crate::runtime::accounts::sources(name, &settings, &self.config.options.federation)
+                .map(drop)
+                .map_err(|error| error.to_string())
         });
         let _ = std::fs::remove_dir_all(directory);
         checked

@@ -55,7 +55,7 @@ pub(crate) fn describe() {
 
 /// A destination of events.
 enum Receiver {
-    Webhook(Arc<Webhook>),
+    Webhook(Box<Webhook>),
     RedisStream(Box<RedisStream>),
 }
 
@@ -96,13 +96,14 @@ impl Receiver {
     }
 
     /// Sends events and waits until they are accepted.
-    async fn send(&self, events: &Arc<Vec<Event>>) -> Result<(), String> {
+    async fn send(&self, events: &[Event]) -> Result<(), String> {
         match self {
             Self::RedisStream(stream) => stream.send(events).await,
             Self::Webhook(webhook) => {
-                let (webhook, events) = (webhook.clone(), events.clone());
-                let send = move || events.iter().try_for_each(|event| webhook.send(event));
-                tokio::task::spawn_blocking(send).await.unwrap_or_else(|panic| Err(panic.to_string()))
+                for event in events {
+                    webhook.send(event).await?;
+                }
+                Ok(())
             }
         }
     }
@@ -110,7 +111,7 @@ impl Receiver {
 
 /// Sends events as long as the node runs.
 pub(crate) fn start(system: &System, config: &Config) {
-    let webhooks = config.webhooks.iter().filter_map(Webhook::new).map(Arc::new).map(Receiver::Webhook);
+    let webhooks = config.webhooks.iter().filter_map(Webhook::new).map(Box::new).map(Receiver::Webhook);
     let streams =
         config.redis_streams.iter().filter_map(RedisStream::new).map(Box::new).map(Receiver::RedisStream);
     let receivers: Vec<_> = webhooks.chain(streams).map(Arc::new).collect();
@@ -218,7 +219,6 @@ async fn send(
     events: Vec<Event>,
     retries: &mut RetrySchedule,
 ) -> Result<(), StoreError> {
-    let events = Arc::new(events);
     let name = receiver.name();
     let count = |metric: &'static str, number: usize| {
         metrics::counter!(metric, "receiver" => name.to_owned()).increment(number as u64);
@@ -226,7 +226,7 @@ async fn send(
     let is_done: &dyn Fn(&Event) -> bool = match receiver.send(&events).await {
         Ok(()) => {
             count("muster_events_sent_total", events.len());
-            for event in &*events {
+            for event in &events {
                 retries.0.remove(&event.address);
             }
             &|_| true

@@ -3,19 +3,24 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use muster_actors::now;
+use muster_proto::events::QUEUES;
 use openssl::hash::MessageDigest;
 use openssl::pkey::PKey;
 use openssl::sign::Signer;
-use ureq::tls::{RootCerts, TlsConfig, TlsProvider};
 
 use super::{Event, RESPONSE_TIME_MAX};
 use crate::config;
+use crate::runtime::http_client::{HttpClient, Limits};
+
+/// Only the status of an answer is read.
+const LIMITS: Limits =
+    Limits { time_max: RESPONSE_TIME_MAX, body_bytes_max: 0, requests_max: QUEUES as usize };
 
 pub(super) struct Webhook {
     pub(super) name: String,
     url: String,
     key: Vec<u8>,
-    agent: ureq::Agent,
+    client: HttpClient,
 }
 
 impl Webhook {
@@ -24,30 +29,23 @@ impl Webhook {
             .key()
             .map_err(|error| tracing::error!(error, "a webhook cannot be used and gets no events"))
             .ok()?;
-        let tls =
-            TlsConfig::builder().provider(TlsProvider::NativeTls).root_certs(RootCerts::PlatformVerifier);
-        let agent = ureq::Agent::config_builder()
-            .timeout_global(Some(RESPONSE_TIME_MAX))
-            .tls_config(tls.build())
-            .max_redirects(0)
-            .build();
-        Some(Self { name: webhook.name.clone(), url: webhook.url.clone(), key, agent: agent.into() })
+        let client = HttpClient::new(&webhook.url, None, LIMITS);
+        Some(Self { name: webhook.name.clone(), url: webhook.url.clone(), key, client })
     }
 
     /// Sends one event and waits until it is accepted.
-    pub(super) fn send(&self, event: &Event) -> Result<(), String> {
+    pub(super) async fn send(&self, event: &Event) -> Result<(), String> {
         let id = event.id(&self.name);
         let seconds = (now().0 / 1_000).to_string();
         let signature = self.sign(&id, &seconds, &event.json).map_err(|error| error.to_string())?;
-        let request = self
-            .agent
-            .post(&self.url)
+        let request = http1::Request::post(&self.url)
             .header("content-type", "application/json")
             .header("webhook-id", &id)
             .header("webhook-timestamp", &seconds)
             .header("webhook-signature", format!("v1,{signature}"));
-        let status = request.send(&event.json[..]).map_err(|error| error.to_string())?.status();
-        // ureq does not report a redirect as an error.
+        let json = event.json.clone();
+        let status = self.client.spawn(move |client| Ok(client.open(request, &json)?.status())).await;
+        let status = status.map_err(|error| error.to_string())?;
         if status.is_success() { Ok(()) } else { Err(format!("http status: {}", status.as_u16())) }
     }
 
@@ -66,8 +64,8 @@ mod tests {
 
     use super::*;
 
-    #[test]
-    fn a_redirect_does_not_accept_an_event() {
+    #[tokio::test]
+    async fn a_redirect_does_not_accept_an_event() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         let server = std::thread::spawn(move || {
@@ -83,7 +81,10 @@ mod tests {
         let config = config::Webhook { url, secret_file: Some(secret.path().into()), ..Default::default() };
         let webhook = Webhook::new(&config).unwrap();
         let event = Event { field: "1".into(), address: "a".into(), is_expired: false, json: b"{}\n".into() };
-        assert_eq!([webhook.send(&event), webhook.send(&event)], [Ok(()), Err("http status: 301".into())]);
+        assert_eq!(
+            [webhook.send(&event).await, webhook.send(&event).await],
+            [Ok(()), Err("http status: 301".into())]
+        );
         server.join().unwrap();
     }
 }

@@ -8,13 +8,15 @@ use std::time::Duration;
 
 use muster_actors::{FileDeleter, now};
 use muster_proto::upload::{Bucket, Upload};
-use ureq::tls::{RootCerts, TlsConfig, TlsProvider};
 
 use crate::config::Config;
+use crate::runtime::http_client::{HttpClient, Limits};
 pub(crate) use directory::FileDirectory;
 
 /// The timeout of a request to the bucket.
 const REQUEST_TIME_MAX: Duration = Duration::from_secs(5);
+/// The number of open deletions. Further ones fail, and are repeated later.
+const REQUESTS_MAX: usize = 64;
 
 /// The function that deletes a file from the configured file store.
 pub(crate) fn deleter(config: &Config, upload: &Upload) -> FileDeleter {
@@ -26,16 +28,19 @@ pub(crate) fn deleter(config: &Config, upload: &Upload) -> FileDeleter {
 }
 
 /// A client for requests to a bucket, each of which may take this long.
-pub(crate) fn agent(time_max: Duration) -> ureq::Agent {
-    let tls = TlsConfig::builder().provider(TlsProvider::NativeTls).root_certs(RootCerts::PlatformVerifier);
-    let config = ureq::Agent::config_builder().timeout_global(Some(time_max)).tls_config(tls.build());
-    config.max_redirects(0).http_status_as_error(false).build().into()
+pub(crate) fn client(bucket: &Bucket, time_max: Duration) -> HttpClient {
+    HttpClient::new(
+        bucket.url.as_str(),
+        None,
+        Limits { time_max, body_bytes_max: 0, requests_max: REQUESTS_MAX },
+    )
 }
 
 fn of_bucket(bucket: Bucket) -> FileDeleter {
-    let agent = agent(REQUEST_TIME_MAX);
+    let client = client(&bucket, REQUEST_TIME_MAX);
     Arc::new(move |location| {
-        let answer = agent.delete(bucket.deletion_url(location, now())).call().map_err(io::Error::other)?;
+        let request = http1::Request::delete(bucket.deletion_url(location, now()));
+        let answer = client.try_run(|client| client.open(request, &[]))?;
         match answer.status().as_u16() {
             200..300 | 404 => Ok(()),
             status => Err(io::Error::other(format!("the bucket answered DELETE with status {status}"))),

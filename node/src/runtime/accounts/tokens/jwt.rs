@@ -19,7 +19,8 @@ impl JwtIssuer {
     /// # Errors
     /// The file of the keys cannot be used.
     pub(super) fn new(settings: &Jwt) -> Result<Self, String> {
-        let client = web_client("jwt", settings.ca_file.as_deref());
+        let client =
+            web_client("jwt", settings.jwks_url.as_deref().unwrap_or_default(), settings.ca_file.as_deref());
         let issuer = Self { settings: settings.clone(), published: PublishedKeys::default(), client };
         issuer.local_keys().transpose()?;
         Ok(issuer)

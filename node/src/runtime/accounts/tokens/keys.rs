@@ -20,6 +20,11 @@ use crate::config::accounts::SECRET_BYTES_MIN;
 
 /// The size of the smallest RSA key (RFC 7518 §3.3).
 const RSA_BITS_MIN: u32 = 2_048;
+/// The sizes of the largest modulus and exponent. They decide the cost of a verification, which any client can cause.
+const RSA_BITS_MAX: u32 = 8_192;
+const RSA_EXPONENT_BITS_MAX: i32 = 32;
+/// The number of entries of a JWK set that are examined, including unusable ones.
+const ENTRIES_MAX: usize = 64;
 /// The number of keys of one issuer. Further keys are not used.
 const KEYS_MAX: usize = 32;
 /// How far the clock of an issuer may be ahead, in seconds.
@@ -60,7 +65,7 @@ impl Keys {
     pub(super) fn of_public(text: &str) -> Result<Self, String> {
         if let Ok(json) = serde_json::from_str::<Value>(text) {
             let keys = json["keys"].as_array().map_or(std::slice::from_ref(&json), Vec::as_slice);
-            return Self::of(keys.iter().filter_map(Key::of_jwk));
+            return Self::of(keys.iter().take(ENTRIES_MAX).filter_map(Key::of_jwk));
         }
         let read = |block: &str| {
             let block = format!("-----BEGIN{block}").into_bytes();
@@ -72,7 +77,7 @@ impl Keys {
 
     fn of(keys: impl Iterator<Item = Key>) -> Result<Self, String> {
         let keys: Vec<_> = keys.take(KEYS_MAX).collect();
-        let why = "it has no usable key for signatures (RSA with 2048 bits or more, P-256, P-384, Ed25519 or a long secret)";
+        let why = "it has no usable key for signatures (RSA with 2048 to 8192 bits, P-256, P-384, Ed25519 or a long secret)";
         if keys.is_empty() { Err(why.to_owned()) } else { Ok(Self(keys)) }
     }
 
@@ -141,7 +146,10 @@ impl Key {
         let der = key.public_key_to_der().ok()?;
         let curve = key.ec_key().ok().and_then(|key| key.group().curve_name());
         let (key, algorithms) = match (key.id(), curve) {
-            (Id::RSA, _) if key.bits() >= RSA_BITS_MIN => {
+            (Id::RSA, _)
+                if (RSA_BITS_MIN..=RSA_BITS_MAX).contains(&key.bits())
+                    && key.rsa().ok()?.e().num_bits() <= RSA_EXPONENT_BITS_MAX =>
+            {
                 (DecodingKey::from_rsa_der(&der), AlgorithmFamily::Rsa.algorithms().to_vec())
             }
             (_, Some(Nid::X9_62_PRIME256V1)) => (DecodingKey::from_ec_der(&der), vec![Algorithm::ES256]),
@@ -174,5 +182,41 @@ impl Key {
         let mut key = Self { id: text("kid").map(str::to_owned), ..Self::of_public(&key)? };
         key.algorithms.retain(|own| text("alg").is_none_or(|name| name.parse().ok() == Some(*own)));
         (!key.algorithms.is_empty()).then_some(key)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn rsa(bits: usize, exponent_bits: usize) -> Value {
+        let [n, e] = [bits, exponent_bits].map(|bits| URL_SAFE_NO_PAD.encode(vec![0xff; bits / 8]));
+        json!({"kty": "RSA", "n": n, "e": e})
+    }
+
+    #[test]
+    fn the_number_and_the_size_of_keys_are_limited() {
+        let count =
+            |keys: Vec<Value>| Keys::of_public(&json!({"keys": keys}).to_string()).map_or(0, |it| it.0.len());
+        assert_eq!(count(vec![rsa(8_192, 24), rsa(8_200, 24), rsa(3_072, 3_000)]), 1);
+        assert_eq!(count(vec![rsa(2_048, 24); 100]), KEYS_MAX);
+        assert_eq!(count([vec![json!({}); ENTRIES_MAX], vec![rsa(2_048, 24)]].concat()), 0);
+    }
+
+    #[test]
+    fn fuzz_key_sets() {
+        let x = "A".repeat(43);
+        let keys = [
+            rsa(2_048, 24),
+            json!({"kty": "OKP", "crv": "Ed25519", "x": x, "alg": "EdDSA", "key_ops": ["verify"]}),
+            json!({"kty": "EC", "crv": "P-256", "x": x, "y": x}),
+        ];
+        let samples = keys.map(|key| json!({"keys": [key]}).to_string());
+        muster_mutation::fuzz(&samples, 8 << 20, |_, set| {
+            muster_actors::json::check(set, 2 << 20).is_ok()
+                && Keys::of_public(&String::from_utf8_lossy(set)).is_ok()
+        });
     }
 }

@@ -17,6 +17,7 @@ use jid::BareJid;
 use jsonwebtoken::Header;
 use muster_actors::{AccountSource, CodeFlow, TokenVerifier};
 use muster_proto::accounts::single_sign_on::Identity;
+use muster_proto::federation::Federation;
 use muster_proto::sasl::bearer::{BearerError, BearerSupport};
 use muster_proto::sasl::{External, Failure, Hash, Refusal, Source};
 
@@ -49,10 +50,14 @@ impl TokenSource {
     ///
     /// # Errors
     /// The file of the keys cannot be used.
-    pub(super) fn new(domain: &str, settings: &AccountSources) -> Result<Option<Self>, String> {
+    pub(super) fn new(
+        domain: &str,
+        settings: &AccountSources,
+        rules: &Federation,
+    ) -> Result<Option<Self>, String> {
         let source = Self {
             domain: domain.to_owned(),
-            oidc: settings.oidc.as_ref().map(OpenIdProvider::new),
+            oidc: settings.oidc.as_ref().map(|oidc| OpenIdProvider::new(oidc, rules)),
             jwt: settings.jwt.as_ref().map(JwtIssuer::new).transpose()?,
             directory: settings
                 .ldap
@@ -164,8 +169,8 @@ impl PublishedKeys {
     }
 }
 
-fn web_client(source: &'static str, ca_file: Option<&Path>) -> WebClient {
-    WebClient::new(source, ca_file, REQUEST_TIME_MAX, REQUESTS_MAX)
+fn web_client(source: &'static str, url: &str, ca_file: Option<&Path>) -> WebClient {
+    WebClient::new(source, url, ca_file, REQUEST_TIME_MAX, REQUESTS_MAX)
 }
 
 fn invalid(why: impl Into<String>) -> BearerError {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use jid::BareJid;
 use muster_actors::{CodeFlow, now};
+use muster_proto::federation::Federation;
 use muster_proto::sasl::bearer::BearerError::{self, Unavailable};
 use muster_proto::sasl::bearer::is_jwt;
 use serde::Deserialize;
@@ -48,8 +49,9 @@ struct Tokens {
 type User = (BareJid, String);
 
 impl OpenIdProvider {
-    pub(super) fn new(settings: &Oidc) -> Self {
-        let client = web_client("oidc", settings.ca_file.as_deref());
+    pub(super) fn new(settings: &Oidc, rules: &Federation) -> Self {
+        let client =
+            web_client("oidc", &settings.issuer, settings.ca_file.as_deref()).with_other_hosts(rules);
         Self {
             settings: settings.clone(),
             metadata: Fetched::default(),

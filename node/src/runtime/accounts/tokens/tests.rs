@@ -115,9 +115,13 @@ impl Provider {
             name_claim: name_claim.into(),
             ..Oidc::default()
         };
-        TokenSource::new("capulet.lit", &AccountSources { oidc: Some(oidc), ..Default::default() })
-            .unwrap()
-            .unwrap()
+        TokenSource::new(
+            "capulet.lit",
+            &AccountSources { oidc: Some(oidc), ..Default::default() },
+            &Federation::default(),
+        )
+        .unwrap()
+        .unwrap()
     }
 
     fn claims(&self, changes: Value) -> Value {
@@ -129,6 +133,18 @@ impl Provider {
 /// The account, or the error.
 fn text(result: Result<Identity, BearerError>) -> String {
     result.map_or_else(|error| format!("{error:?}"), |user| user.account.to_string())
+}
+
+#[tokio::test]
+async fn a_discovery_document_cannot_name_another_private_host() {
+    let (provider, (key, jwk)) = (Provider::start(), ed25519("a"));
+    let keys = format!("{}/keys", provider.url.replace("127.0.0.1", "localhost"));
+    provider.publish("/.well-known/openid-configuration", json!({"issuer": provider.url, "jwks_uri": keys}));
+    provider.publish("/keys", json!({"keys": [jwk]}));
+    let token = sign(&json!({"alg": "EdDSA", "kid": "a"}), &provider.claims(json!({})), &key);
+    let result =
+        provider.source("preferred_username").provider().unwrap().verify(&token, "capulet.lit").await;
+    assert!(matches!(result, Err(BearerError::Unavailable(why)) if why.contains("private_networks")));
 }
 
 #[tokio::test]
@@ -247,7 +263,7 @@ async fn the_keys_of_an_own_service_rotate_in_their_file() {
     ] {
         std::fs::write(&file, &old.0).unwrap();
         let settings = AccountSources { jwt: Some(jwt), ..Default::default() };
-        let source = TokenSource::new("capulet.lit", &settings).unwrap().unwrap();
+        let source = TokenSource::new("capulet.lit", &settings, &Federation::default()).unwrap().unwrap();
         let claims = json!({"jid": "juliet@capulet.lit", "exp": seconds(600)});
         let accepts = async |key| source.verify(&sign(&json!({ "alg": alg }), &claims, key)).await.is_ok();
         for (content, expected) in [
