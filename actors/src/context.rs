@@ -152,7 +152,7 @@ impl NodeContext {
         let sockets = SocketRegistry::new(&parts.executors, idle_time_max);
         let rate_limits = RateLimits::new(parts.options.limits.clone(), parts.executors.len());
         let login_admission = LoginAdmission::new(parts.options.limits.logins_at_once_max, WAITING_MAX);
-        let panic_guard = PanicGuard::new((!parts.log_jids).then_some(parts.options.sasl_secret));
+        let panic_guard = PanicGuard::new((!parts.log_jids).then(|| parts.options.sasl_secret.clone()));
         Self {
             options: parts.options,
             features: parts.features,

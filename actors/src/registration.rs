@@ -81,7 +81,7 @@ impl NodeContext {
             return self.register_here(&account, credentials, invitation).await;
         };
         let (site, _) = self.find_invitation(token).await?;
-        self.ask_site(site, RegisterInvited { account, credentials, token: token.path() })
+        self.ask_site(site, RegisterInvited { account, credentials, token: token.to_string() })
             .await?
             .map_or(Ok(()), Err)
     }

@@ -126,7 +126,8 @@ impl System {
     ) -> Result<Self, StartError> {
         metrics::describe();
         let storage = storage::open_when_reachable(&setup.storage).await?;
-        storage::restore_marker::RestoreMarker::admit(&*storage, &setup.options.sasl_secret).await?;
+        storage::restore_marker::RestoreMarker::admit(&*storage, &setup.options.server_secret.current())
+            .await?;
         let mirrors = setup.sources.into_iter().filter(|(_, sources)| !sources.is_empty());
         let mirrors =
             mirrors.map(|(domain, sources)| (domain, StoredAccounts::with_sources(storage.clone(), sources)));

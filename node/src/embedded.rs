@@ -55,6 +55,7 @@ const PAGES: &[Page] = pages![
     Operate "invitations" "Invitations" "docs/invitations.md",
     Operate "archive" "Archives" "docs/archive.md",
     Operate "backup" "Backup, restore and export" "docs/backup.md",
+    Operate "secrets" "Secrets" "docs/secrets.md",
     Operate "security" "Security" "docs/security.md",
     Operate "faults" "Fault tolerance" "docs/faults.md",
 

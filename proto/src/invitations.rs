@@ -1,10 +1,10 @@
 //! Invitations (XEP-0401, XEP-0445, XEP-0379): their stored form, and their links.
 //!
 //! An invitation belongs to the account that made it, or to a domain. Its token names the owner, so every node finds
-//! it.
+//! it. The store has only a digest of the token, so its readers cannot use an invitation.
 
 use std::collections::BTreeSet;
-use std::fmt::{self, Display, Formatter};
+use std::fmt::{self, Debug, Display, Formatter};
 
 use data_encoding::HEXLOWER;
 use jid::BareJid;
@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::machine::Timestamp;
 use crate::options::Domain;
+use crate::sasl::Hash;
 use crate::store::{Key, Write, collection};
 use crate::uri;
 
@@ -26,15 +27,19 @@ pub const OPEN_MAX: usize = 20;
 pub const OPEN_OF_ADMIN_MAX: usize = 1_000;
 
 /// Hexadecimal digits of the random part of a token: 96 bits.
-const ID_DIGITS: usize = 24;
+const SECRET_DIGITS: usize = 24;
+/// Bytes of the digest of that part.
+const ID_BYTES: usize = 16;
 
 /// The token of an invitation: random digits, then the user name of its owner in hexadecimal digits.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct Token {
     /// The account that made the invitation, or a domain.
     pub owner: BareJid,
-    /// The name under which it is stored.
+    /// The name under which it is stored: a digest of the random digits.
     pub id: String,
+    /// The random part. `None`: the token was read from the store.
+    secret: Option<[u8; SECRET_DIGITS / 2]>,
 }
 
 /// A stored invitation.
@@ -70,18 +75,35 @@ pub struct Reservation {
 
 impl Token {
     /// A new token. `random` must come from a cryptographic generator.
-    pub fn new(owner: BareJid, random: [u8; ID_DIGITS / 2]) -> Self {
-        Self { owner, id: HEXLOWER.encode(&random) }
+    pub fn new(owner: BareJid, random: [u8; SECRET_DIGITS / 2]) -> Self {
+        Self { owner, id: HEXLOWER.encode(&Hash::Sha256.digest(&random)[..ID_BYTES]), secret: Some(random) }
+    }
+
+    /// The token of a stored invitation. Its text names the invitation for administrators, and gives no working link.
+    pub fn stored(owner: BareJid, id: String) -> Self {
+        Self { owner, id, secret: None }
     }
 
     /// Reads the token of an invitation to this domain. `None` if it cannot be one.
     pub fn parse(text: &str, domain: &str) -> Option<Self> {
         let text = text.trim().to_ascii_lowercase();
-        let (id, name) = text.split_at_checked(ID_DIGITS)?;
+        let (secret, name) = text.split_at_checked(SECRET_DIGITS)?;
+        Some(Self::new(
+            Self::parse_owner(name, domain)?,
+            HEXLOWER.decode(secret.as_bytes()).ok()?.try_into().ok()?,
+        ))
+    }
+
+    /// Reads the text of a [`Token::stored`]. That text does not prove that its sender was invited.
+    pub fn parse_stored(text: &str, domain: &str) -> Option<Self> {
+        let (id, name) = text.split_once('-')?;
         HEXLOWER.decode(id.as_bytes()).ok()?;
-        let name = String::from_utf8(HEXLOWER.decode(name.as_bytes()).ok()?).ok()?;
-        let owner = if name.is_empty() { BareJid::new(domain) } else { BareJid::of(&name, domain) };
-        Some(Self { owner: owner.ok()?, id: id.to_owned() })
+        Some(Self::stored(Self::parse_owner(name, domain)?, id.to_owned()))
+    }
+
+    fn parse_owner(digits: &str, domain: &str) -> Option<BareJid> {
+        let name = String::from_utf8(HEXLOWER.decode(digits.as_bytes()).ok()?).ok()?;
+        if name.is_empty() { BareJid::new(domain) } else { BareJid::of(&name, domain) }.ok()
     }
 
     /// The owner and the id, which are unique in all domains together.
@@ -92,7 +114,7 @@ impl Token {
     /// Reads the result of [`Token::path`].
     pub fn from_path(path: &str) -> Option<Self> {
         let (owner, id) = path.split_once('/')?;
-        Some(Self { owner: BareJid::stored(owner).ok()?, id: id.to_owned() })
+        Some(Self::stored(BareJid::stored(owner).ok()?, id.to_owned()))
     }
 
     /// Where the invitations of its owner are stored.
@@ -113,7 +135,17 @@ impl Token {
 impl Display for Token {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         let name = self.owner.node().map(|name| name.as_str()).unwrap_or_default();
-        write!(f, "{}{}", self.id, HEXLOWER.encode(name.as_bytes()))
+        let name = HEXLOWER.encode(name.as_bytes());
+        match &self.secret {
+            Some(secret) => write!(f, "{}{name}", HEXLOWER.encode(secret)),
+            None => write!(f, "{}-{name}", self.id),
+        }
+    }
+}
+
+impl Debug for Token {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.path())
     }
 }
 
@@ -205,6 +237,17 @@ mod tests {
         {
             assert_eq!(Token::parse(text, "capulet.lit"), None, "{text}");
         }
+    }
+
+    #[test]
+    fn the_stored_form_of_a_token_is_no_token() {
+        let token = Token::new(BareJid::new("capulet.lit").unwrap(), [7; 12]);
+        let stored = Token::from_path(&token.path()).unwrap();
+        assert!(!token.path().contains(&token.to_string()));
+        for text in [&stored.to_string(), &stored.id, &stored.id[..SECRET_DIGITS]] {
+            assert!(Token::parse(text, "capulet.lit").is_none_or(|parsed| parsed.id != token.id), "{text}");
+        }
+        assert_eq!(Token::parse_stored(&stored.to_string(), "capulet.lit"), Some(stored));
     }
 
     #[test]

@@ -30,6 +30,7 @@ pub mod remote_domain;
 pub mod room;
 pub mod runtime_settings;
 pub mod sasl;
+pub mod secret;
 pub mod session;
 pub mod site;
 pub mod sm_queue;

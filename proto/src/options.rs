@@ -16,6 +16,7 @@ use crate::groups::LiveGroups;
 use crate::machine::Timestamp;
 use crate::room::config::Defaults;
 use crate::runtime_settings::LiveSettings;
+use crate::secret::LiveSecret;
 use crate::site::{LinkLimits, Sites};
 use crate::stanza::{Condition, StanzaError};
 use crate::stun_turn::CallServers;
@@ -32,8 +33,10 @@ pub struct Options {
     pub groups: LiveGroups,
     /// Resource limits and rate limits.
     pub limits: Limits,
-    /// A secret that all nodes share. The fake salts for unknown users are derived from it.
-    pub sasl_secret: [u8; 32],
+    /// The secret that all nodes and sites share. Keys that seal or sign are derived from it: see [`crate::secret::derive`].
+    pub server_secret: LiveSecret<Vec<u8>>,
+    /// The login key: the source of login tokens, device ids and the salts of unknown users. It can outlast a server secret.
+    pub sasl_secret: LiveSecret<[u8; 32]>,
     /// PBKDF2 iterations for new passwords and for the fake keys of unknown users. At least [`crate::sasl::ITERATIONS_MIN`].
     pub sasl_iterations: u32,
     /// The lifetime of a login token in days (XEP-0484); 0: no tokens are issued.
@@ -75,7 +78,8 @@ impl Default for Options {
             roles: ClusterRoles::default(),
             groups: LiveGroups::default(),
             limits: Limits::default(),
-            sasl_secret: [0; 32],
+            server_secret: Vec::new().into(),
+            sasl_secret: LiveSecret::default(),
             sasl_iterations: crate::sasl::ITERATIONS,
             token_days_max: 30,
             archive: Preference::Always,
@@ -186,7 +190,7 @@ pub struct Component {
     /// Its name.
     pub name: String,
     /// The secret that the component must know.
-    pub secret: Vec<u8>,
+    pub secret: LiveSecret<Vec<u8>>,
     /// Further permissions.
     pub rights: Rights,
     /// The policy for stanzas that a lost connection has not confirmed.

@@ -1,12 +1,14 @@
 //! STUN and TURN servers, which connect the clients of a call.
 
+use crate::secret::LiveSecret;
+
 /// The servers that clients can use.
 #[derive(Clone, PartialEq, Eq)]
 pub struct CallServers {
     /// In the order in which clients should try them.
     pub servers: Vec<CallServer>,
     /// The secret that this server shares with the TURN servers. `None`: clients get no credentials.
-    pub secret: Option<Vec<u8>>,
+    pub secret: Option<LiveSecret<Vec<u8>>>,
 }
 
 impl std::fmt::Debug for CallServers {

@@ -10,6 +10,7 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use jid::Jid;
+use muster_proto::secret::LiveSecret;
 
 use crate::redacted::Redacted;
 
@@ -25,7 +26,7 @@ const ADDRESSES_MAX: usize = 10_000;
 pub struct PanicGuard {
     panics: Mutex<HashMap<Box<str>, Vec<Instant>>>,
     /// The key that hides addresses in logs.
-    secret: Option<[u8; 32]>,
+    secret: Option<LiveSecret<[u8; 32]>>,
 }
 
 /// A step panicked.
@@ -34,7 +35,7 @@ pub struct Panicked;
 
 impl PanicGuard {
     /// With a secret, log lines do not contain addresses.
-    pub fn new(secret: Option<[u8; 32]>) -> Self {
+    pub fn new(secret: Option<LiveSecret<[u8; 32]>>) -> Self {
         Self { secret, ..Self::default() }
     }
 

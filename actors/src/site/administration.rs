@@ -120,8 +120,8 @@ impl SiteRequest for IsNamedHome {
 #[derive(Serialize, Deserialize)]
 pub(super) struct CallApi(Value);
 
-/// A call of another site, and the sender of its result.
-pub type SiteCall = (Value, oneshot::Sender<Result<Value, String>>);
+/// The calling site, its call, and the sender of its result.
+pub type SiteCall = (SiteId, Value, oneshot::Sender<Result<Value, String>>);
 
 /// The queue of the calls for this node's administration API.
 #[derive(Default)]
@@ -132,10 +132,10 @@ impl SiteRequest for CallApi {
     const TIME_MAX: Duration = Duration::from_secs(120);
     type Response = Value;
 
-    async fn answer(self, context: Arc<NodeContext>, _: SiteId) -> Result<Value, String> {
+    async fn answer(self, context: Arc<NodeContext>, from: SiteId) -> Result<Value, String> {
         let (sender, result) = oneshot::channel();
         // A call that is not queued drops its sender.
-        drop(context.site_calls.0.get().map(|queue| queue.try_send((self.0, sender))));
+        drop(context.site_calls.0.get().map(|queue| queue.try_send((from, self.0, sender))));
         result.await.map_err(|_| "The other site is starting or busy. Please try again.")?
     }
 }

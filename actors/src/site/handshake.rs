@@ -115,13 +115,13 @@ pub(super) async fn in_time<T>(step: impl Future<Output = io::Result<T>>) -> io:
 
 impl NodeContext {
     /// The facts about this node that must fit those of other sites.
-    pub(crate) fn site_profile(&self) -> &SiteProfile {
-        self.site_links.profile.get_or_init(|| SiteProfile::new(&self.options, own_version()))
+    pub(crate) fn site_profile(&self) -> SiteProfile {
+        SiteProfile::new(&self.options, own_version())
     }
 
     fn greeting(&self) -> io::Result<Greeting> {
         let table = self.options.sites.table().ok_or_else(|| io::Error::other("this cluster is no site"))?;
-        Ok(Greeting { profile: self.site_profile().clone(), table: (*table).clone() })
+        Ok(Greeting { profile: self.site_profile(), table: (*table).clone() })
     }
 
     /// Whether this node takes connections of other sites. Otherwise these sites use another node.

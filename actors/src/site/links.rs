@@ -12,7 +12,7 @@ use arc_swap::ArcSwapOption;
 use futures_util::future::{Either, select};
 use metrics::{Unit, counter, describe_counter, describe_gauge, gauge};
 use muster_cluster::simulation::{self, Environment};
-use muster_proto::site::greeting::{RefusalReason, SiteProfile, SiteRefusal, SiteVersion};
+use muster_proto::site::greeting::{RefusalReason, SiteRefusal, SiteVersion};
 use muster_proto::site::{SiteId, SiteTable};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Semaphore, mpsc, watch};
@@ -48,7 +48,6 @@ pub struct SiteLinks {
     pub(crate) join_requests: OnceLock<mpsc::Sender<SiteJoinRequest>>,
     /// The reason why other sites cannot connect to this node.
     pub(crate) listener_error: Mutex<Option<String>>,
-    pub(super) profile: OnceLock<SiteProfile>,
     pub(super) handshakes: HandshakeLimits,
     /// One permit for each request of another site that this node is answering.
     pub(super) answers: Arc<Semaphore>,
@@ -67,7 +66,6 @@ impl Default for SiteLinks {
             addresses: OnceLock::new(),
             join_requests: OnceLock::new(),
             listener_error: Mutex::default(),
-            profile: OnceLock::new(),
             handshakes: HandshakeLimits::default(),
             answers: Arc::new(Semaphore::new(ANSWERS_MAX)),
             failed_addresses: Mutex::default(),

@@ -90,7 +90,7 @@ impl System {
     }
 
     /// The facts about this node that must fit those of other sites.
-    pub fn site_profile(&self) -> &SiteProfile {
+    pub fn site_profile(&self) -> SiteProfile {
         self.context.site_profile()
     }
 

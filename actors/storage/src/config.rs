@@ -1,9 +1,11 @@
 //! The `[storage]` section: the store, and how nodes reach it. `muster.toml` in the root directory explains each key.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+
+use crate::error::StartError;
 
 /// The store, and how nodes reach it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -153,4 +155,18 @@ pub enum Topology {
     Sentinel,
     /// A Redis Cluster.
     Cluster,
+}
+
+/// Reads a password. Each new connection calls this, so a new password needs no restart.
+pub(crate) fn read_password(
+    setting: &'static str,
+    path: Option<&Path>,
+) -> Result<Option<String>, StartError> {
+    let Some(path) = path else { return Ok(None) };
+    let text = std::fs::read_to_string(path).map_err(|error| StartError::Password {
+        setting,
+        path: path.to_path_buf(),
+        reason: error.to_string(),
+    })?;
+    Ok(Some(text.trim_end_matches(['\r', '\n']).to_owned()))
 }

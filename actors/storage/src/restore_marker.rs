@@ -21,9 +21,9 @@ pub struct RestoreMarker {
     pub replaced_secret: Option<[u8; 32]>,
 }
 
-/// Identifies a node's secret for logins without revealing it.
-pub fn fingerprint(sasl_secret: &[u8; 32]) -> [u8; 32] {
-    openssl::sha::sha256(&[b"muster restore ", &sasl_secret[..]].concat())
+/// Identifies a server secret without revealing it.
+pub fn fingerprint(server_secret: &[u8]) -> [u8; 32] {
+    openssl::sha::sha256(&[b"muster restore ", server_secret].concat())
 }
 
 impl RestoreMarker {
@@ -54,7 +54,7 @@ impl RestoreMarker {
     ///
     /// # Errors
     /// A restore is incomplete, or has replaced this secret.
-    pub async fn admit(storage: &dyn Storage, sasl_secret: &[u8; 32]) -> Result<(), StartError> {
+    pub async fn admit(storage: &dyn Storage, server_secret: &[u8]) -> Result<(), StartError> {
         let marker = loop {
             match Self::load(storage).await {
                 Ok(marker) => break marker,
@@ -64,7 +64,9 @@ impl RestoreMarker {
         };
         match marker {
             Self { incomplete: Some(_), .. } => Err(StartError::IncompleteRestore),
-            _ if marker.replaced_secret == Some(fingerprint(sasl_secret)) => Err(StartError::ReplacedSecret),
+            _ if marker.replaced_secret == Some(fingerprint(server_secret)) => {
+                Err(StartError::ReplacedSecret)
+            }
             _ => Ok(()),
         }
     }

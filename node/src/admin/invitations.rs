@@ -133,18 +133,19 @@ pub(crate) async fn list(
     let now = muster_actors::now();
     let read = |(id, json): (String, Vec<u8>)| {
         let invitation = Invitation::read(&json).filter(|invitation| invitation.expires > now)?;
-        Some((Token { owner: owner.clone(), id }, invitation))
+        Some((Token::stored(owner.clone(), id), invitation))
     };
     Ok(fields.into_iter().filter_map(read).collect())
 }
 
-/// Finds the invitation of a token in one of these domains.
+/// Finds the invitation of a token, or of its digest, in one of these domains.
 pub(crate) async fn find(
     storage: &dyn Storage,
     domains: &[String],
     token: &str,
 ) -> Result<Option<(Token, Invitation)>, StoreError> {
-    for token in domains.iter().filter_map(|domain| Token::parse(token, domain)) {
+    let parse = |domain: &String| Token::parse(token, domain).or_else(|| Token::parse_stored(token, domain));
+    for token in domains.iter().filter_map(parse) {
         let found = storage.query(Query::Field(token.key(), token.id.clone())).await?;
         let Reply::Document(Some(json)) = found else { continue };
         return Ok(Some((token, Invitation::read(&json).unwrap_or_default())));

@@ -8,6 +8,7 @@ pub(crate) mod directories;
 pub(crate) mod doctor;
 pub(crate) mod domains;
 pub(crate) mod export;
+pub(crate) mod exposure;
 pub(crate) mod health;
 pub(crate) mod import;
 pub(crate) mod invitations;
@@ -40,6 +41,8 @@ pub(crate) struct AdminState {
     events: member_events::Events,
     /// The keys and certificates of links. A stand-alone node has none.
     pub(crate) credentials: OnceLock<Arc<Credentials>>,
+    /// The highest number of a rotation of the server secret that the node has seen.
+    secret_rotation: std::sync::atomic::AtomicU64,
     /// The domains that this node synchronises with their directories.
     pub(crate) directories: Arc<Directories>,
     /// The listener for sites, and the lag of the standby.

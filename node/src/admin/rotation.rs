@@ -1,25 +1,33 @@
-//! Rotates the cluster key, and optionally all certificates, while the nodes run. The node that gets the command coordinates.
+//! Rotates the cluster key, and optionally all certificates or the server secret, while the nodes run. The node that gets the command coordinates.
 //!
 //! New secrets travel only over links. They never pass the store, so a removed node cannot learn them.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use muster_actors::System;
 use muster_cluster::{Identity, Keyring, Member, Secret, State, View};
+use muster_proto::accounts::AccountError;
+use muster_proto::site::SiteId;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use super::AdminState;
 use super::rpc::Topic;
-use crate::runtime::credentials::{Authority, Credentials, Rotation, Step};
+use super::site_calls::Call;
+use crate::config::{Config, ServerSecret};
+use crate::runtime::credentials::{Authority, Rotation, Step, Subject};
 use crate::runtime::data_dir::random_secret;
-use crate::runtime::setup;
+use crate::runtime::domains::StoredDomains;
+use crate::runtime::sites::credentials::SiteCredentials;
+use crate::runtime::{acme, secrets, setup};
 
 /// The timeout for the fingerprint of the new key to reach the store.
 const STORE_TIME_MAX: Duration = Duration::from_secs(20);
 /// The interval at which the store is read meanwhile.
 const READ_EVERY: Duration = Duration::from_millis(100);
+/// The number of passes over the sealed records. The last pass must find none with an old key.
+const RESEAL_PASSES_MAX: usize = 8;
 
 /// The extent of a rotation.
 #[derive(Serialize, Deserialize, ToSchema)]
@@ -31,6 +39,20 @@ pub(crate) struct RotationOptions {
     /// Whether to continue although nodes are down. Those nodes need `muster join --rejoin` afterwards.
     #[serde(default)]
     pub(crate) force: bool,
+    /// The change of the server secret at all sites. Default: none.
+    pub(crate) secret: Option<SecretChange>,
+}
+
+/// A change of the server secret.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum SecretChange {
+    /// Replaces the secret, and keeps the login key.
+    Replace,
+    /// Replaces the login key too, which revokes all login tokens.
+    RevokeTokens,
+    /// Replaces nothing, and seals the stored records with the secret in use.
+    Reseal,
 }
 
 /// A completed rotation.
@@ -44,16 +66,16 @@ pub(crate) struct RotationResult {
     pub(crate) skipped: Vec<String>,
 }
 
-/// Runs all steps on all nodes. After an error the cluster keeps working, and a new rotation completes the change.
+/// Replaces the cluster key on all nodes. After an error the cluster keeps working, and a new rotation completes the change.
 pub(crate) async fn rotate(system: &System, options: &RotationOptions) -> Result<RotationResult, String> {
     let authority = options.certificates.then(|| Authority::generate()?.to_pem()).transpose();
     let mut rotation = Rotation {
         number: muster_cluster::Incarnation::now().0,
         step: Step::Check,
-        key: random_secret(),
-        authority: authority.map_err(|error| error.to_string())?,
+        key: random_secret().into(),
+        subject: Subject::ClusterKey(authority.map_err(|error| error.to_string())?),
     };
-    let key = Keyring::fingerprint(&Secret(rotation.key.clone().into()));
+    let key = Keyring::fingerprint(&Secret(rotation.key.clone()));
     let (first, down) = members(system);
     if !options.force && !down.is_empty() {
         return Err(format!(
@@ -79,14 +101,107 @@ pub(crate) async fn rotate(system: &System, options: &RotationOptions) -> Result
         }
         Ok(())
     };
-    steps.await.map_err(|error: String| {
-        format!("the rotation has stopped: {error}. The cluster keeps working. Run the command again")
-    })?;
+    steps.await.map_err(stopped)?;
     Ok(RotationResult {
         key,
         nodes: first.iter().map(|member| member.node.to_string()).collect(),
         skipped: down,
     })
+}
+
+fn stopped(error: String) -> String {
+    format!("the rotation has stopped: {error}. The cluster keeps working. Run the command again")
+}
+
+/// Changes the server secret at all sites. Each step begins at the primary site, whose domains the others copy.
+pub(crate) async fn rotate_secret(
+    system: &System,
+    state: &AdminState,
+    domains: &StoredDomains,
+    options: &RotationOptions,
+) -> Result<RotationResult, String> {
+    if !system.options().sites.is_primary() {
+        return Err("only the primary site changes the server secret. Run the command there".into());
+    }
+    let old = secrets::reload_server_secret(&domains.config).map_err(|error| error.to_string())?;
+    let is_new = options.secret != Some(SecretChange::Reseal);
+    let key = if is_new { Secret(random_secret().into()) } else { old.keys[0].clone() };
+    let login_key = match options.secret {
+        Some(SecretChange::RevokeTokens) => ServerSecret::login_key_of(&key.0),
+        _ => old.login_key,
+    };
+    let number = muster_cluster::Incarnation::now().0;
+    // Only nodes that the new cluster key locks out may miss a step. Resealing alone changes no node.
+    let (running, skipped) = members(system);
+    let run = async |step| {
+        let rotation =
+            Rotation { number, step, key: key.0.clone(), subject: Subject::ServerSecret(login_key) };
+        run_step(system, domains, &rotation, &skipped).await?;
+        let (table, call) = (system.options().sites.table(), Call::Rotation(rotation));
+        for (id, site) in table.iter().flat_map(|table| table.peers()) {
+            call.send::<()>(&system.accounts(), id)
+                .await
+                .map_err(|error| format!("{}: {error}", site.name))?;
+        }
+        Ok::<_, String>(())
+    };
+    if is_new {
+        run(Step::Check).await.map_err(|error| format!("nothing was changed: {error}"))?;
+        if state.credentials.get().is_some() {
+            rotate(system, options).await?;
+        }
+        for step in [Step::Install, Step::Switch, Step::Reseal, Step::Retire] {
+            run(step).await.map_err(stopped)?;
+        }
+    } else {
+        run(Step::Reseal).await.map_err(stopped)?;
+    }
+    let nodes = running.iter().map(|member| member.node.to_string()).collect();
+    Ok(RotationResult { key: Keyring::fingerprint(&key), nodes, skipped })
+}
+
+/// Executes the step that another site has sent.
+pub(crate) async fn answer_site(
+    system: &System,
+    domains: &StoredDomains,
+    from: SiteId,
+    rotation: &Rotation,
+) -> Result<(), String> {
+    match rotation.subject {
+        Subject::ServerSecret(_) if from == SiteId::PRIMARY => run_step(system, domains, rotation, &[]).await,
+        _ => Err("Only the primary site changes the server secret.".into()),
+    }
+}
+
+/// Runs a step for the server secret on all nodes of this cluster. Only the `skipped` nodes may be down.
+async fn run_step(
+    system: &System,
+    domains: &StoredDomains,
+    rotation: &Rotation,
+    skipped: &[String],
+) -> Result<(), String> {
+    let (running, down) = members(system);
+    if let Some(node) = down.iter().find(|node| !skipped.contains(node)) {
+        return Err(format!("{node} is down. Start it, or remove it with `muster node remove`"));
+    }
+    send(system, &running, rotation).await?;
+    if rotation.step != Step::Reseal {
+        return Ok(());
+    }
+    for _ in 0..RESEAL_PASSES_MAX {
+        if reseal(system, domains).await.map_err(|error| error.to_string())? == 0 {
+            return Ok(());
+        }
+    }
+    Err("some records are still sealed with an old secret".into())
+}
+
+/// Seals each kind of sealed record with the secret in use. Returns the number of records that had another one.
+async fn reseal(system: &System, domains: &StoredDomains) -> Result<usize, AccountError> {
+    let mut outdated = domains.reseal(system).await?;
+    outdated += acme::reseal(system).await?;
+    outdated += SiteCredentials::reseal(system).await?;
+    Ok(outdated)
 }
 
 /// The running members, and the names of those that are down.
@@ -131,14 +246,22 @@ async fn wait_for_store(system: &System, key: &str) -> Result<(), String> {
 /// Executes the step that a coordinator has sent.
 pub(super) fn execute(
     system: &System,
-    credentials: Option<&Arc<Credentials>>,
+    state: &AdminState,
+    config: &Config,
     request: &str,
 ) -> Result<(), String> {
-    let credentials = credentials.ok_or("the node belongs to no cluster")?;
     let rotation: Rotation =
         serde_json::from_str(request).map_err(|_| "the request is unknown to this version")?;
+    if let Subject::ServerSecret(login_key) = rotation.subject {
+        rotation
+            .rotate_server_secret(config, login_key, &state.secret_rotation)
+            .map_err(|error| error.to_string())?;
+        tracing::info!(target: "muster::audit", step = ?rotation.step, "rotation of the server secret");
+        return Ok(());
+    }
+    let credentials = state.credentials.get().ok_or("the node belongs to no cluster")?;
     credentials.rotate(&rotation).map_err(|error| error.to_string())?;
-    let certificates = rotation.authority.is_some();
+    let certificates = matches!(rotation.subject, Subject::ClusterKey(Some(_)));
     if certificates
         && let Some(links) = setup::link_certificates(&credentials.config).map_err(|e| e.to_string())?
     {

@@ -148,7 +148,7 @@ pub(crate) async fn serve_requests(
                 actix_rt::spawn(set_draining(system.clone(), config.node.clone(), topic == Topic::Drain));
                 Value::Null
             }
-            Some(Topic::Rotation) => json!(rotation::execute(&system, state.credentials.get(), argument)),
+            Some(Topic::Rotation) => json!(rotation::execute(&system, &state, &config, argument)),
             Some(Topic::Logout) => {
                 state.sessions.clear_cache();
                 Value::Null

@@ -29,6 +29,8 @@ pub(crate) enum Call {
     Fingerprint(BareJid, String),
     /// The called site copies the changes of the primary site, and its nodes apply them.
     CopyChanges,
+    /// A step of a rotation of the server secret. Only the primary site may send it.
+    Rotation(crate::runtime::credentials::Rotation),
 }
 
 /// The client of the calling site.

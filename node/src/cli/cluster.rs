@@ -13,7 +13,7 @@ use super::serve::is_store_missing;
 use super::user::with_store;
 use super::{ConfigFile, Failure, shell, to_failure};
 use crate::admin::join::MINUTES_DEFAULT;
-use crate::admin::rotation::{RotationOptions, RotationResult};
+use crate::admin::rotation::{RotationOptions, RotationResult, SecretChange};
 use crate::config::Config;
 use crate::runtime::{data_dir, setup};
 
@@ -53,6 +53,19 @@ pub(super) enum Command {
     RotateKey(Rotate),
     /// Replace the certificate authority, the certificates of all nodes and the cluster key while the nodes run
     RotateCertificates(Rotate),
+    /// Replace the server secret, which seals keys in the store, on all running nodes and sites. A cluster also gets a new key
+    RotateSecret {
+        /// Also replace the login key. Clients then log in with their passwords again
+        #[arg(long)]
+        revoke_tokens: bool,
+        #[command(flatten)]
+        options: Rotate,
+    },
+    /// Seal the keys in the store with the server secret in use. It is a step of a rotation by files
+    Reseal {
+        #[command(flatten)]
+        file: ConfigFile,
+    },
     /// Remove all old members from the store, and assign it to this configuration's cluster name and key. Use it after a
     /// restore onto other or fewer nodes. Refuses while old members are alive
     Recover {
@@ -111,8 +124,15 @@ pub(super) fn run(command: Command) -> Result<(), Failure> {
         }
         Command::Invite { minutes, file } => invite(&file, minutes)?,
         Command::Create { options, file } => first_node::create(&file, &options)?,
-        Command::RotateKey(options) => rotate(&options, false)?,
-        Command::RotateCertificates(options) => rotate(&options, true)?,
+        Command::RotateKey(options) => rotate(&options, false, None)?,
+        Command::RotateCertificates(options) => rotate(&options, true, None)?,
+        Command::RotateSecret { revoke_tokens, options } => {
+            let change = if revoke_tokens { SecretChange::RevokeTokens } else { SecretChange::Replace };
+            rotate(&options, false, Some(change))?;
+        }
+        Command::Reseal { file } => {
+            rotate(&Rotate { force: false, file }, false, Some(SecretChange::Reseal))?
+        }
         Command::Recover { copy, file } => recover(&file, copy)?,
         Command::Ring { jid, file } => {
             let path = format!("/ring?jid={}", uri::encode(&jid));
@@ -134,12 +154,21 @@ pub(super) fn run_node(command: NodeCommand) -> Result<(), Failure> {
             say!("drained: the node is empty and can be stopped");
         }
         NodeCommand::Remove { node, file } => {
-            Remote::must_find(&file)?.delete(&format!("/nodes/{}", uri::encode(&node)))?.into_result()?;
+            let answer =
+                Remote::must_find(&file)?.delete(&format!("/nodes/{}", uri::encode(&node)))?.into_result()?;
             say!("{node} was removed from the cluster");
-            say!("Its credentials still work. To revoke them, run: muster cluster rotate-certificates");
+            print_exposure(answer["rotate"].as_array().into_iter().flatten().map(text));
         }
     }
     Ok(())
+}
+
+/// Prints the secrets that a removed node or site still knows.
+pub(super) fn print_exposure(steps: impl IntoIterator<Item = String>) {
+    say!(
+        "It still knows secrets. Unless its disks are erased, rotate these in this order (docs/secrets.md):"
+    );
+    steps.into_iter().for_each(|step| say!("  - {step}"));
 }
 
 /// Prints the token alone on standard output, so that a script can take it.
@@ -153,11 +182,19 @@ fn invite(file: &ConfigFile, minutes: u64) -> Result<(), Failure> {
     Ok(())
 }
 
-fn rotate(options: &Rotate, certificates: bool) -> Result<(), Failure> {
-    let request = RotationOptions { certificates, force: options.force };
+fn rotate(options: &Rotate, certificates: bool, secret: Option<SecretChange>) -> Result<(), Failure> {
+    let request = RotationOptions { certificates, force: options.force, secret };
     let answer = Remote::must_find(&options.file)?.post("/cluster/rotation", &request)?.into_result()?;
     let RotationResult { key, nodes, skipped } = serde_json::from_value(answer).map_err(to_failure)?;
-    let what = if certificates { "new certificates and the new key" } else { "the new key" };
+    let what = match secret {
+        Some(SecretChange::Reseal) => {
+            say!("resealed: the store needs only the server secret in use (fingerprint {key})");
+            return Ok(());
+        }
+        Some(_) => "the new server secret",
+        None if certificates => "new certificates and the new key",
+        None => "the new key",
+    };
     say!("rotated: {what} (fingerprint {key}) on {}", nodes.join(", "));
     for node in skipped {
         say!(

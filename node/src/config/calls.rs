@@ -20,8 +20,9 @@ pub struct Calls {
 
 impl Calls {
     /// The servers that clients are offered, if there are any.
-    pub(crate) fn servers(&self, secret: Option<Vec<u8>>) -> Option<CallServers> {
+    pub(crate) fn servers(&self) -> Option<CallServers> {
         let servers: Vec<_> = self.servers.iter().filter_map(|uri| CallServer::parse(uri)).collect();
+        let secret = self.secret_file.as_ref().map(|_| Default::default());
         (!servers.is_empty()).then_some(CallServers { servers, secret })
     }
 }

@@ -81,7 +81,12 @@ fn components(sections: &Sections, domains: &[options::Domain], errors: &mut Con
             );
         }
         match &component.secret_file {
-            Some(_) => secret_file(&format!("{path}.secret_file"), &component.secret_file, 8, errors),
+            Some(_) => secret_file(
+                &format!("{path}.secret_file"),
+                &component.secret_file,
+                super::Component::SECRET_BYTES_MIN,
+                errors,
+            ),
             None => {
                 let fix = "name a file that holds the secret";
                 errors.at(&format!("{path}.secret_file"), "is missing", fix);

@@ -5,14 +5,15 @@ use std::path::Path;
 use data_encoding::BASE64;
 use muster_cluster::{Keyring, Secret};
 
+use super::ServerSecret;
 use super::error::ConfigErrors;
 use super::secret::{self, read_secret, trimmed};
 use super::sections::Sections;
 
 /// The maximum number of accepted keys. A datagram that cannot be decrypted costs one attempt for each.
-const ACCEPTED_MAX: usize = 15;
+pub(super) const ACCEPTED_MAX: usize = 15;
 /// The minimum length of the secret of `[auth]`, in bytes.
-const AUTH_BYTES_MIN: usize = 16;
+pub(super) const AUTH_BYTES_MIN: usize = 16;
 /// The prefix of a value that is not printable.
 const ENCODED: &str = "base64:";
 
@@ -23,7 +24,7 @@ pub(crate) struct KeyFile {
     pub(crate) primary: Secret,
     /// Further keys that decrypt gossip.
     pub(crate) accepted: Vec<Secret>,
-    /// The default of `auth.secret_file`. In a file with one key, it is that key. A rotation keeps it.
+    /// The default of `auth.secret_file`. In a file with one key, it is that key. Each line `auth` has one line of it.
     pub(crate) auth: Option<Secret>,
 }
 
@@ -44,30 +45,38 @@ impl KeyFile {
             let key = Secret(trimmed(bytes));
             Self { primary: key.clone(), accepted: Vec::new(), auth: Some(key) }
         };
-        let lengths = file.keys().map(|key| (key.0.len(), Keyring::KEY_BYTES_MIN));
-        let auth = file.auth.iter().map(|secret| (secret.0.len(), AUTH_BYTES_MIN));
-        if let Some((bytes, bytes_min)) = lengths.chain(auth).find(|(bytes, bytes_min)| bytes < bytes_min) {
-            return Err(format!("has a key of {bytes} bytes, fewer than {bytes_min}"));
+        if let Some(short) = file.keys().find(|key| key.0.len() < Keyring::KEY_BYTES_MIN) {
+            return Err(format!(
+                "has a key of {} bytes, fewer than {}",
+                short.0.len(),
+                Keyring::KEY_BYTES_MIN
+            ));
         }
         if file.accepted.len() > ACCEPTED_MAX {
             return Err(format!(
                 "has more than {ACCEPTED_MAX} lines \"accept\"; remove keys that no node uses"
             ));
         }
+        file.auth.as_ref().map(|secret| ServerSecret::parse(&secret.0)).transpose()?;
         Ok(file)
     }
 
     fn parse_lines(text: &str) -> Result<Self, String> {
-        let (mut primary, mut accepted, mut auth) = (None, Vec::new(), None);
+        let (mut primary, mut accepted, mut auth) = (None, Vec::new(), Vec::new());
         for (index, line) in text.lines().map(str::trim).enumerate() {
             match line.split_once(' ').map(|(word, value)| (word, decode(value.trim()))) {
                 _ if line.is_empty() || line.starts_with('#') => {}
                 Some(("use", Some(key))) if primary.is_none() => primary = Some(key),
                 Some(("accept", Some(key))) => accepted.push(key),
-                Some(("auth", Some(secret))) if auth.is_none() => auth = Some(secret),
+                Some(("auth", Some(line))) => auth.push(line.0),
                 _ => return Err(format!("has an invalid or repeated entry in line {}", index + 1)),
             }
         }
+        let joined = auth.join(&b'\n');
+        if auth.len() > 1 && ServerSecret::entries(&joined).is_none() {
+            return Err("has a repeated entry \"auth\"".into());
+        }
+        let auth = (!auth.is_empty()).then_some(Secret(joined));
         Ok(Self { primary: primary.ok_or("has no line \"use KEY\"")?, accepted, auth })
     }
 
@@ -84,14 +93,27 @@ impl KeyFile {
     pub(crate) fn text(&self) -> String {
         let accepted = self.accepted.iter().map(|key| ("accept", key));
         let entries = [("use", &self.primary)].into_iter().chain(accepted);
-        let entries = entries.chain(self.auth.iter().map(|secret| ("auth", secret)));
-        entries.map(|(word, value)| format!("{word} {}\n", encode(value))).collect()
+        let auth = self
+            .auth
+            .as_ref()
+            .map(|secret| ServerSecret::entries(&secret.0).map_or_else(|| encode(secret), str::to_owned));
+        let auth = auth.iter().flat_map(|text| text.lines()).filter(|line| !line.trim().is_empty());
+        let keys = entries.map(|(word, value)| format!("{word} {}\n", encode(value)));
+        keys.chain(auth.map(|line| format!("auth {line}\n"))).collect()
     }
 }
 
-/// Checks `cluster.key_file`.
+/// Checks the entries of `auth.secret_file` and `cluster.key_file`.
 pub(super) fn check(sections: &Sections, errors: &mut ConfigErrors) {
     const KEY: &str = "cluster.key_file";
+    let own_file =
+        sections.auth.secret_file.as_ref().filter(|file| Some(*file) != sections.cluster.key_file.as_ref());
+    if let Some(Ok(bytes)) = own_file.map(|file| read_secret(file))
+        && bytes.len() >= AUTH_BYTES_MIN
+        && let Err(problem) = ServerSecret::parse(&trimmed(bytes))
+    {
+        errors.at("auth.secret_file", problem, "docs/secrets.md describes its format");
+    }
     let Some(path) = &sections.cluster.key_file else { return };
     let needs_auth = sections.auth.secret_file.as_ref().is_none_or(|file| file == path);
     match read_secret(path).map(KeyFile::parse) {
@@ -108,7 +130,7 @@ pub(super) fn check(sections: &Sections, errors: &mut ConfigErrors) {
     }
 }
 
-fn encode(value: &Secret) -> String {
+pub(super) fn encode(value: &Secret) -> String {
     let is_printable = value.0.iter().all(u8::is_ascii_graphic) && !value.0.starts_with(ENCODED.as_bytes());
     match is_printable {
         true => String::from_utf8_lossy(&value.0).into_owned(),
@@ -116,7 +138,7 @@ fn encode(value: &Secret) -> String {
     }
 }
 
-fn decode(value: &str) -> Option<Secret> {
+pub(super) fn decode(value: &str) -> Option<Secret> {
     match value.strip_prefix(ENCODED) {
         Some(encoded) => BASE64.decode(encoded.as_bytes()).ok().map(Secret),
         None => Some(Secret(value.into())),

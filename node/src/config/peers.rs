@@ -150,6 +150,11 @@ pub struct Component {
     pub site: String,
 }
 
+impl Component {
+    /// The minimum size of the file of the secret.
+    pub(crate) const SECRET_BYTES_MIN: usize = 8;
+}
+
 /// Checks the names, the addresses and the limits.
 pub(super) fn check(federation: &Federation, peers: &[Peer], errors: &mut ConfigErrors) {
     let example = "for example \"other.example\"";

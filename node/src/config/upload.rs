@@ -83,12 +83,11 @@ impl Upload {
         let bucket = self.bucket_url.as_deref().and_then(|url| url.parse().ok()).map(|url| Bucket {
             url,
             region: self.region.clone(),
-            access_key: self.access_key.clone().unwrap_or_default(),
-            secret_key: String::new(),
+            access_key: Default::default(),
         });
         (self.store != Store::Off).then(|| upload::Upload {
             url: self.url.as_deref().unwrap_or_default().trim_end_matches('/').to_owned(),
-            secret: [0; 32],
+            secret: Default::default(),
             file_bytes_max: self.file_bytes_max,
             account_bytes_max: self.account_bytes_max,
             component_bytes_max: self

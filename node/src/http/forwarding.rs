@@ -162,17 +162,17 @@ struct Responder {
 pub(crate) async fn serve(mut calls: mpsc::Receiver<SiteCall>, system: System, shared: Arc<Shared>) {
     let responder =
         Rc::new(Responder { shared, system, limits: CallLimits::new(), routes: Default::default() });
-    while let Some((call, result)) = calls.recv().await {
+    while let Some((from, call, result)) = calls.recv().await {
         let responder = responder.clone();
         actix_rt::spawn(async move {
             // The calling site may have given up.
-            let _ = result.send(responder.answer(call).await);
+            let _ = result.send(responder.answer(from, call).await);
         });
     }
 }
 
 impl Responder {
-    async fn answer(&self, call: Value) -> Result<Value, String> {
+    async fn answer(&self, from: SiteId, call: Value) -> Result<Value, String> {
         let Self { shared, system, .. } = self;
         let unknown = |_| "The other site runs a version that cannot do this. Please upgrade it first.";
         let parse = |token: &str| SessionToken::parse(token).ok_or("The token is invalid.");
@@ -204,6 +204,10 @@ impl Responder {
             Call::Fingerprint(account, token) => {
                 let (token, found) = (parse(&token)?, system.providers().exists(&account).await);
                 json!(found.map_err(|error| error.to_string())?.map(|found| token.fingerprint(&found)))
+            }
+            Call::Rotation(step) => {
+                crate::admin::rotation::answer_site(system, &shared.stored_domains, from, &step).await?;
+                Value::Null
             }
             Call::CopyChanges => {
                 system.copy_shared().await;

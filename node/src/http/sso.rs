@@ -194,7 +194,7 @@ pub(super) async fn begin(
         expires: now().0 + u64::from(FLOW_SECONDS) * 1_000,
         random: URL_SAFE_NO_PAD.encode(rand::random::<[u8; 32]>()),
     };
-    let parameters = flow.parameters(&system.options().sasl_secret);
+    let parameters = flow.parameters(&system.options().sasl_secret.current());
     match verifier.authorization_url(&parameters).await {
         Ok(url) => {
             let value = URL_SAFE_NO_PAD.encode(serde_json::to_vec(&flow).expect("a flow is plain data"));
@@ -221,7 +221,7 @@ pub(super) async fn callback(
     query: Query<CallbackQuery>,
 ) -> HttpResponse {
     let Some(system) = shared.system() else { return starting() };
-    let flow = Flow::find(&request, &site, &query.state, &system.options().sasl_secret);
+    let flow = Flow::find(&request, &site, &query.state, &system.options().sasl_secret.current());
     let Some(flow) = flow.filter(|flow| site.serves(flow.page.path_and_service().1)) else {
         let text = "This login has expired, or it began in another browser. Please log in again.";
         return problem(StatusCode::BAD_REQUEST, text, "/");
@@ -262,8 +262,9 @@ async fn finish(
         refuse(StatusCode::TOO_MANY_REQUESTS, "Too many logins have failed. Please wait a minute.")
     })?;
     tokio::time::sleep(wait).await;
-    let user =
-        verifier.redeem(&flow.parameters(&system.options().sasl_secret), code, query.iss.as_deref()).await;
+    let user = verifier
+        .redeem(&flow.parameters(&system.options().sasl_secret.current()), code, query.iss.as_deref())
+        .await;
     if !matches!(user, Err(BearerError::Invalid(_))) {
         system.login_undecided(peer, None);
     }

@@ -22,8 +22,8 @@ pub(crate) struct Shared {
     system: OnceLock<System>,
     started: Instant,
     heartbeat_ms: AtomicU64,
-    /// The node's token for the admin API.
-    pub(crate) token: String,
+    /// The file with the node's token for the admin API.
+    pub(crate) token_file: std::path::PathBuf,
     /// Authorisation of API requests.
     pub(crate) access: Access,
     /// The idempotency keys of messages that the API has sent.
@@ -43,13 +43,13 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
-    pub(crate) fn new(config: &Config, token: String, certificates: Arc<Certificates>) -> Self {
+    pub(crate) fn new(config: &Config, certificates: Arc<Certificates>) -> Self {
         let stored_domains = Arc::new(StoredDomains::new(config, certificates.clone()));
         Self {
             system: OnceLock::new(),
             started: Instant::now(),
             heartbeat_ms: AtomicU64::new(0),
-            token,
+            token_file: config.admin_token_file(),
             access: Access::new(config),
             sent: SentMessages::default(),
             admin: Arc::default(),

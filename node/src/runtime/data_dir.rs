@@ -16,8 +16,6 @@ pub(crate) struct DataDir {
     directory: File,
     /// The lock on the directory. None: the file system has no locks.
     pub(crate) lock: Option<ProcessLock>,
-    /// The token of the admin API.
-    pub(crate) token: String,
 }
 
 impl DataDir {
@@ -34,18 +32,17 @@ impl DataDir {
             Err(TryLockError::WouldBlock) => Some(false),
             Err(TryLockError::Error(_)) => None,
         };
-        let token = match std::fs::read_to_string(config.admin_token_file()) {
-            // Another process uses the directory. A new token would lock the command line out of that process.
-            Ok(token) if is_held == Some(false) && !token.is_empty() => token,
-            _ => write_random(&config.admin_token_file())?,
-        };
+        // A second process must not replace the token that programs use for the first.
+        if is_held != Some(false) || !config.admin_token_file().try_exists()? {
+            write_random(&config.admin_token_file())?;
+        }
         let secret = config.generated_secret_file();
         if config.secret_file() == secret && !secret.try_exists()? {
             write_random(&secret)?;
             directory.sync_all()?;
         }
         let lock = lock_id(config).zip(is_held).map(|(id, is_held)| ProcessLock { id, is_held });
-        Ok(Self { directory, lock, token })
+        Ok(Self { directory, lock })
     }
 }
 
@@ -74,11 +71,9 @@ pub(crate) fn random_secret() -> String {
     HEXLOWER.encode(&rand::random::<[u8; 32]>())
 }
 
-/// Writes a random secret to a file that only this user can read, and returns the text.
-fn write_random(path: &Path) -> io::Result<String> {
-    let text = random_secret();
-    write_private(path, text.as_bytes())?;
-    Ok(text)
+/// Writes a random secret to a file that only this user can read.
+fn write_random(path: &Path) -> io::Result<()> {
+    write_private(path, random_secret().as_bytes())
 }
 
 /// Creates or replaces a file that only this user can read.

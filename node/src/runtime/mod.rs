@@ -20,6 +20,7 @@ pub(crate) mod metrics;
 pub(crate) mod proxy_protocol;
 pub(crate) mod retention;
 pub(crate) mod sealing;
+pub(crate) mod secrets;
 pub(crate) mod setup;
 pub(crate) mod sites;
 pub(crate) mod tls;

@@ -1,28 +1,94 @@
 //! Encrypts private keys and other secrets before they are written to the store.
+//!
+//! Each kind of sealed record needs a line in `reseal` of `admin/rotation.rs`. Otherwise a rotation makes it unreadable.
 
-use muster_proto::store::StoreError;
+use muster_actors::storage::{Batch, Storage};
+use muster_proto::options::Options;
+use muster_proto::secret::{LiveSecret, derive};
+use muster_proto::store::{Key, Query, Reply, StoreError, Write};
 use openssl::symm::{Cipher, decrypt_aead, encrypt_aead};
 
 const NONCE_BYTES: usize = 12;
 const TAG_BYTES: usize = 16;
 
-/// A key that is derived from the secret of the server.
-pub(crate) struct SealingKey(pub(crate) [u8; 32]);
+/// Derives a key from a server secret.
+type Derivation = Box<dyn Fn(&[u8]) -> [u8; 32] + Send + Sync>;
+
+/// The key ring for one purpose. It follows the rotations of the server secret.
+pub(crate) struct SealingKey {
+    secret: LiveSecret<Vec<u8>>,
+    derive: Derivation,
+}
 
 impl SealingKey {
+    pub(crate) fn new(options: &Options, purpose: &'static str) -> Self {
+        Self::with_derivation(options, Box::new(move |secret| derive(secret, purpose)))
+    }
+
+    pub(crate) fn with_derivation(options: &Options, derive: Derivation) -> Self {
+        Self { secret: options.server_secret.clone(), derive }
+    }
+
     /// AES-256-GCM: the nonce, the tag, and the ciphertext. Only the same `label` decrypts the result.
     pub(crate) fn encrypt(&self, label: &str, clear: &[u8]) -> Result<Vec<u8>, StoreError> {
+        let secret = self.secret.current();
+        if secret.is_empty() {
+            return Err(StoreError::Failed("the server secret is not loaded".into()));
+        }
         let (nonce, mut tag) = (rand::random::<[u8; NONCE_BYTES]>(), [0; TAG_BYTES]);
-        encrypt_aead(Cipher::aes_256_gcm(), &self.0, Some(&nonce), label.as_bytes(), clear, &mut tag)
-            .map(|ciphertext| [&nonce[..], &tag, &ciphertext].concat())
-            .map_err(|error| StoreError::Failed(error.to_string()))
+        encrypt_aead(
+            Cipher::aes_256_gcm(),
+            &(self.derive)(&secret),
+            Some(&nonce),
+            label.as_bytes(),
+            clear,
+            &mut tag,
+        )
+        .map(|ciphertext| [&nonce[..], &tag, &ciphertext].concat())
+        .map_err(|error| StoreError::Failed(error.to_string()))
     }
 
     /// Reads the result of [`SealingKey::encrypt`]. `None`: the key or the label differs, or the data is damaged.
     pub(crate) fn decrypt(&self, label: &str, encrypted: &[u8]) -> Option<Vec<u8>> {
+        self.open(label, encrypted).map(|(_, clear)| clear)
+    }
+
+    /// The position of the fitting key in the ring, and the clear text.
+    fn open(&self, label: &str, encrypted: &[u8]) -> Option<(usize, Vec<u8>)> {
         let (nonce, rest) = encrypted.split_at_checked(NONCE_BYTES)?;
         let (tag, ciphertext) = rest.split_at_checked(TAG_BYTES)?;
-        decrypt_aead(Cipher::aes_256_gcm(), &self.0, Some(nonce), label.as_bytes(), ciphertext, tag).ok()
+        self.secret.accepted().iter().enumerate().find_map(|(position, secret)| {
+            let key = (self.derive)(secret);
+            let clear =
+                decrypt_aead(Cipher::aes_256_gcm(), &key, Some(nonce), label.as_bytes(), ciphertext, tag);
+            Some((position, clear.ok()?))
+        })
+    }
+
+    /// Encrypts a record with the key in use. `None`: the record has that key already, or no key decrypts it.
+    pub(crate) fn reseal(&self, label: &str, encrypted: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
+        let outdated = self.open(label, encrypted).filter(|(position, _)| *position > 0);
+        outdated.map(|(_, clear)| self.encrypt(label, &clear)).transpose()
+    }
+
+    /// Reseals a document, or one field of a map. Returns the number of outdated records: 0 or 1.
+    /// Only a document is safe from a concurrent write.
+    pub(crate) async fn reseal_stored(
+        &self,
+        storage: &dyn Storage,
+        key: Key,
+        field: Option<&str>,
+        label: &str,
+    ) -> Result<usize, StoreError> {
+        let query = field
+            .map_or_else(|| Query::Document(key.clone()), |field| Query::Field(key.clone(), field.into()));
+        let Reply::Document(Some(old)) = storage.query(query).await? else { return Ok(0) };
+        let write = match (self.reseal(label, &old)?, field) {
+            (None, _) => return Ok(0),
+            (Some(new), None) => Write::swap(key, Some(old), new),
+            (Some(new), Some(field)) => Write::SetField(key, field.into(), new),
+        };
+        storage.write(Batch::unfenced(vec![write])).await.map(|()| 1)
     }
 }
 
@@ -32,7 +98,9 @@ mod tests {
 
     #[test]
     fn only_the_same_secret_and_label_decrypt_a_record() {
-        let key = |byte| SealingKey([byte; 32]);
+        let key = |byte: u8| {
+            SealingKey::new(&Options { server_secret: vec![byte].into(), ..Options::default() }, "test")
+        };
         let encrypted = key(1).encrypt("a.example", b"private").unwrap();
         assert!(!encrypted.windows(7).any(|part| part == b"private"));
         assert_eq!(key(1).decrypt("a.example", &encrypted).unwrap(), b"private");

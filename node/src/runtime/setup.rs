@@ -10,11 +10,10 @@ use muster_cluster::{Endpoint, Network, NodeId, NodeIdError, Roles, Secret, TlsM
 use muster_proto::events::Events;
 use muster_proto::options::Component;
 use muster_proto::upload::{Bucket, Upload};
-use openssl::sha::sha256;
 
 use crate::config::{Config, KeyFile, Kind, Role, SecretError, read_secret, receivers, trimmed};
 use crate::runtime::accounts::{self, SourceError};
-use crate::runtime::duplicate_id;
+use crate::runtime::{duplicate_id, secrets};
 
 /// An error in the configuration, or in a file that has changed since the configuration was checked.
 #[derive(Debug, thiserror::Error)]
@@ -28,7 +27,7 @@ pub enum SetupError {
     /// A source of accounts cannot be used.
     #[error(transparent)]
     Source(#[from] SourceError),
-    /// `cluster.key_file` cannot be used.
+    /// The content of a file with secrets cannot be used.
     #[error("{0}")]
     KeyFile(String),
     /// Another file cannot be read.
@@ -46,11 +45,9 @@ pub enum SetupError {
 /// # Errors A file cannot be read.
 pub fn setup(config: &Config) -> Result<Setup, SetupError> {
     let mut options = config.options.clone();
-    options.components = components(config)?;
-    options.sasl_secret = derive_secret(config, "sasl")?;
-    options.upload = upload(config)?;
-    let secret = config.calls.secret_file.as_ref().map(|file| read_secret(file)).transpose()?;
-    options.calls = config.calls.servers(secret.map(trimmed)).map(Arc::new);
+    options.components = config.components.iter().map(component).collect();
+    options.calls = config.calls.servers().map(Arc::new);
+    secrets::load(config, &options)?;
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let mut features = muster_features::all();
     let receivers = receivers(&config.webhooks, &config.redis_streams);
@@ -140,50 +137,31 @@ pub fn link_certificates(config: &Config) -> Result<Option<TlsMaterial>, SetupEr
     Ok(Some(TlsMaterial { ca: read(ca)?, chain: read(certificate)?, key: Secret(read_secret(key)?) }))
 }
 
-fn components(config: &Config) -> Result<Vec<Component>, SetupError> {
-    let component = |component: &crate::config::Component| {
-        let file = component.secret_file.as_deref().unwrap_or(std::path::Path::new(""));
-        let name =
-            BareJid::new(&component.name).map_or_else(|_| component.name.clone(), |jid| jid.to_string());
-        let rights = component.rights.clone();
-        let secret = trimmed(read_secret(file)?);
-        Ok(Component {
-            name,
-            secret,
-            rights,
-            unconfirmed: component.unconfirmed,
-            site: component.site.clone(),
-        })
-    };
-    config.components.iter().map(component).collect()
+/// The options of a component, without its secret.
+fn component(component: &crate::config::Component) -> Component {
+    Component {
+        name: BareJid::new(&component.name).map_or_else(|_| component.name.clone(), |jid| jid.to_string()),
+        secret: Default::default(),
+        rights: component.rights.clone(),
+        unconfirmed: component.unconfirmed,
+        site: component.site.clone(),
+    }
 }
 
 /// The options of uploads with their secrets: the key that signs slots, and the secret key of the bucket.
 pub(crate) fn upload(config: &Config) -> Result<Option<Arc<Upload>>, SetupError> {
-    let Some(mut upload) = config.options.upload.as_deref().cloned() else { return Ok(None) };
-    upload.secret = derive_secret(config, "upload")?;
-    upload.bucket = bucket(config)?;
-    Ok(Some(Arc::new(upload)))
+    secrets::load(config, &config.options)?;
+    Ok(config.options.upload.clone())
 }
 
 /// The bucket for uploads with its secret key, if one is configured.
 pub(crate) fn bucket(config: &Config) -> Result<Option<Bucket>, SetupError> {
-    let mut bucket = config.options.upload.as_ref().and_then(|upload| upload.bucket.clone());
-    if let (Some(bucket), Some(file)) = (&mut bucket, &config.upload.secret_key_file) {
-        bucket.secret_key = String::from_utf8_lossy(&trimmed(read_secret(file)?)).into_owned();
-    }
+    let bucket = config.options.upload.as_ref().and_then(|upload| upload.bucket.clone());
+    bucket.iter().try_for_each(|bucket| secrets::load_access_key(config, bucket))?;
     Ok(bucket)
 }
 
-/// A secret for one purpose, the same on every node and after every restart. Login tokens, the salts of unknown accounts
-/// and upload slots depend on that.
-pub(crate) fn derive_secret(config: &Config, purpose: &str) -> Result<[u8; 32], SetupError> {
-    let mut text = format!("muster {purpose} ").into_bytes();
-    text.extend(auth_secret(config)?);
-    Ok(sha256(&text))
-}
-
-/// The secret from which all others are derived. A rotation of the cluster key does not change it.
+/// The server secret as `auth.secret_file` would have it. A rotation of the cluster key does not change it.
 pub(crate) fn auth_secret(config: &Config) -> Result<Vec<u8>, SetupError> {
     let file = config.secret_file();
     if config.cluster.key_file.as_ref() != Some(&file) {

@@ -291,9 +291,11 @@ fn the_administrator_of_a_domain_sees_nothing_of_another() {
 #[test]
 fn an_invited_stranger_cannot_take_a_name_with_rights() {
     let api = Api::with(ROLES);
-    api.does("POST", "/invitations", "/invitations", json!({ "domain": "capulet.lit", "days": 1 }));
-    let token = &api.does("GET", "/invitations", "/invitations", Value::Null)["invitations"][0]["token"];
-    let page = format!("http://{}/invite/{}", api.address, token.as_str().unwrap());
+    let links =
+        api.does("POST", "/invitations", "/invitations", json!({ "domain": "capulet.lit", "days": 1 }));
+    let token = links["uri"].as_str().unwrap().rsplit('=').next().unwrap();
+    assert!(!api.does("GET", "/invitations", "/invitations", Value::Null).to_string().contains(token));
+    let page = format!("http://{}/invite/{token}", api.address);
     for name in ["root2", "Viewer2", "capulet2", "montague2", "abuse", "juliet"] {
         let answer = api.agent.post(&page).send_form([("username", name), ("password", PASSWORD)]).unwrap();
         assert_eq!(answer.status() == 200, name == "juliet", "{name}");

@@ -28,7 +28,7 @@ fn a_running_server_moves_to_a_machine_on_which_init_has_run() {
     old.says(&["backup", text(&file)], "");
     assert!(old.refuses(&["backup", text(&old.config)], "").1.contains("is not a backup"));
     assert!(new.says(&["restore", "--verify", text(&file)], "").contains("1 credentials"));
-    let secret = running.system().unwrap().options().sasl_secret;
+    let secret = running.system().unwrap().options().sasl_secret.current();
     running.stop().unwrap();
 
     init_with_files(&new);
@@ -43,7 +43,7 @@ fn a_running_server_moves_to_a_machine_on_which_init_has_run() {
     new.says(&["restore", text(&file)], "");
     assert_eq!(new.says(&["user", "list"], ""), "juliet@capulet.lit\n");
     assert!(new.refuses(&["restore", text(&file)], "").1.contains("not empty"));
-    assert_eq!(start(&new).system().unwrap().options().sasl_secret, secret);
+    assert_eq!(start(&new).system().unwrap().options().sasl_secret.current(), secret);
 }
 
 #[test]

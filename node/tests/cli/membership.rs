@@ -76,7 +76,7 @@ fn a_second_stand_alone_node_is_refused_and_the_first_is_undisturbed() {
 #[test]
 fn a_single_server_keeps_its_secret_over_a_kill_and_a_new_name() {
     let scene = Scene::new("");
-    let secret = |scene: &Scene| scene.run().system().unwrap().options().sasl_secret;
+    let secret = |scene: &Scene| scene.run().system().unwrap().options().sasl_secret.current();
     let before = secret(&scene);
     scene.edit("[node]", "[node]\nid = \"renamed\"");
     assert_eq!(secret(&scene), before);

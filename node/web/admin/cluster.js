@@ -53,7 +53,7 @@ export function cluster(main) {
     });
     const remove = () => ask({
       title: `Remove ${node.name}?`,
-      text: "The cluster no longer lists or expects this node. No data is lost. If you start it again, it joins as a new node.",
+      text: "The cluster no longer lists or expects this node. No data is lost. If you start it again, it joins as a new node. The machine still has the secrets of the cluster: the page Secrets of the manual says how to replace them.",
       button: "Remove",
       kind: "danger",
       work: () => call("DELETE", `/nodes/${node.name}`).then(look),

@@ -3,10 +3,10 @@
 import { call, session } from "./api.js";
 import { h } from "./dom.js";
 import { list } from "./list.js";
-import { action, ask, attempt, confirm, copy, say, showLink } from "./parts.js";
+import { action, ask, confirm, copy, say, showLink } from "./parts.js";
 import { date, items } from "./words.js";
 
-const share = (link) => copy(link).then(() => say("The link is in the clipboard."), () => void showLink("The link of the invitation", null, link));
+const share = (link) => copy(link).then(() => say("The link is in the clipboard. It cannot be shown again."), () => void showLink("The link of the invitation", null, link));
 
 /** Shows the form for an invitation, and creates it. */
 export async function invite() {
@@ -42,7 +42,6 @@ export function invitations(owner) {
       return h("div", { class: "entry" },
         h("span", null, what, " ", h("small", null, `${one.groups.length ? `joins ${one.groups.join(", ")}; ` : ""}until ${date(Date.parse(one.expires) / 1000)}`)),
         !one.used_by && h("span", { class: "buttons" },
-          action("accounts", "Copy the link", () => attempt(() => share(one.page ?? one.uri)), "", `for ${what}`),
           action("accounts", "Revoke", revoke, "danger", what)));
     },
   });

@@ -86,7 +86,7 @@ impl Revocation {
             self.covers(invitation.resource.as_deref()).then(|| invitation.removal_writes(&token))
         };
         let stored = fields(host, Query::Map(Key::new(collection::INVITATIONS, account.as_str()))).await?;
-        let own = stored.into_iter().map(|(id, json)| (Token { owner: account.clone(), id }, json));
+        let own = stored.into_iter().map(|(id, json)| (Token::stored(account.clone(), id), json));
         let mut writes: Vec<_> = own.filter_map(removal).flatten().collect();
         if self.device.is_some() {
             return Ok(writes);

@@ -37,7 +37,7 @@ impl Room {
     pub(super) fn create_key(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
         if self.features.get::<RoomKey>().is_none() {
             let what = format!("key of a room {} {} {}", self.address, env.now.0, env.random);
-            let key = Hash::Sha256.hmac(&env.options.sasl_secret, what.as_bytes());
+            let key = Hash::Sha256.hmac(&env.options.sasl_secret.current(), what.as_bytes());
             self.persist_state::<RoomKey>(&RoomKey(URL_SAFE_NO_PAD.encode(key)), out);
         }
     }

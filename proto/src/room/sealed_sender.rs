@@ -82,5 +82,6 @@ fn may_have(stanza: &Stanza) -> bool {
 
 fn digest(context: &str, address: &Jid, options: &Options) -> String {
     let text = format!("sealed sender {context}\n{address}");
-    URL_SAFE_NO_PAD.encode(&Hash::Sha256.hmac(&options.sasl_secret, text.as_bytes())[..DIGEST_BYTES])
+    URL_SAFE_NO_PAD
+        .encode(&Hash::Sha256.hmac(&options.sasl_secret.current(), text.as_bytes())[..DIGEST_BYTES])
 }

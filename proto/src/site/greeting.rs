@@ -41,8 +41,8 @@ pub struct SiteProfile {
     domains: Vec<String>,
     /// A digest of all of them.
     domains_digest: String,
-    /// A digest of the secret of `[auth]`.
-    secret_digest: String,
+    /// The digests of the accepted server secrets. Two sites need one in common.
+    secret_digests: Vec<String>,
 }
 
 /// The greeting of one side.
@@ -124,11 +124,12 @@ impl SiteProfile {
         let digest = |parts: &[&[u8]]| HEXLOWER.encode(&Sha256::digest(parts.concat()));
         let domains_digest = digest(&[domains.join("\n").as_bytes()]);
         domains.truncate(NAMED_DOMAINS_MAX);
+        let secrets = options.server_secret.accepted();
         Self {
             version,
             domains,
             domains_digest,
-            secret_digest: digest(&[b"site greeting ", &options.sasl_secret]),
+            secret_digests: secrets.iter().map(|secret| digest(&[b"site greeting ", secret])).collect(),
         }
     }
 
@@ -151,7 +152,10 @@ impl SiteProfile {
                 other.domains.join(", ")
             )));
         }
-        if !bool::from(self.secret_digest.as_bytes().ct_eq(other.secret_digest.as_bytes())) {
+        let is_ours = |theirs: &String| {
+            self.secret_digests.iter().any(|ours| ours.as_bytes().ct_eq(theirs.as_bytes()).into())
+        };
+        if !other.secret_digests.iter().any(is_ours) {
             return Err(RefusalReason::Secret.because(format!(
                 "{own_name} and {name} have different secrets. At the primary site, run `muster site secret FILE`. \
                  Copy the file to each node of the other site, name it in auth.secret_file, and restart these nodes"
@@ -275,9 +279,12 @@ mod tests {
         assert_eq!(reason(profile(&options, 4, 4)), Some(Version));
         assert_eq!(reason(profile(&Options::default(), 2, 2)), Some(Domain));
         assert_eq!(
-            reason(profile(&Options { sasl_secret: [99; 32], ..options.clone() }, 2, 2)),
+            reason(profile(&Options { server_secret: vec![99].into(), ..options.clone() }, 2, 2)),
             Some(Secret)
         );
+        let rotating = Options { server_secret: Default::default(), ..options.clone() };
+        rotating.server_secret.replace(vec![vec![99], options.server_secret.current()]);
+        assert_eq!(reason(profile(&rotating, 2, 2)), None);
         assert_eq!(serde_json::from_str::<RefusalReason>("\"weather\"").unwrap(), Other);
     }
 }

@@ -48,8 +48,8 @@ impl Stream {
         env: &Env<'_>,
         out: &mut Output<'_>,
     ) -> Result<State, StreamError> {
-        let secret = env.options.component(domain.as_str()).map(|component| component.secret.as_slice());
-        let expected = handshake(&self.id(), secret.unwrap_or_default());
+        let secret = env.options.component(domain.as_str()).map(|component| component.secret.current());
+        let expected = handshake(&self.id(), secret.as_deref().unwrap_or_default());
         let is_right = expected.as_bytes().ct_eq(received.trim().to_ascii_lowercase().as_bytes());
         if secret.is_none() || !bool::from(is_right) {
             let refusal = Failure::NotAuthorized.because("the secret of the component is wrong");

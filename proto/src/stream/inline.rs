@@ -104,7 +104,7 @@ impl Stream {
         let has_token = request.request.is_some() || matches!(exchange.mechanism(), Mechanism::Token(_));
         if let (Peer::LoggedIn(user), Some(client), true) = (&self.peer, requests.client(), has_token) {
             self.presented_tokens.get_or_insert_default().device =
-                Some(device_id(user.account.as_str(), &client, &env.options.sasl_secret));
+                Some(device_id(user.account.as_str(), &client, &env.options.sasl_secret.current()));
         }
         let (stored, given) = exchange.renew_tokens(request, nonce, env.now, env.options.token_days_max);
         if let (Some(tokens), Some(client), Some(account)) = (stored, requests.client(), self.account()) {
@@ -241,7 +241,7 @@ impl Stream {
     /// The name of a resource (XEP-0386 §3.2.1). A client with a stable id always gets the same name.
     fn resource(&mut self, account: &BareJid, bind: &Element, agent: Option<&str>, env: &Env<'_>) -> String {
         let client = agent.map_or_else(|| self.nonces.generate(env), client_name);
-        let id = device_id(account.as_str(), &client, &env.options.sasl_secret);
+        let id = device_id(account.as_str(), &client, &env.options.sasl_secret.current());
         let tag = bind.get_child("tag", ns::BIND2).map(Element::text).unwrap_or_default();
         let with_tag = |tag| device_passwords::resource(tag, self.device_password(), Some(&id));
         let named = with_tag(tag.trim());

@@ -202,7 +202,7 @@ impl Stream {
             client: requests.as_ref().and_then(|requests| requests.client()),
             nonce: self.nonces.generate(env),
             guest_prefix: env.options.own_prefix(),
-            secret: env.options.sasl_secret,
+            secret: env.options.sasl_secret.current(),
             iterations: env.options.sasl_iterations,
             provider: domain.provider,
             now: env.now,

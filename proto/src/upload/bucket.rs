@@ -12,6 +12,7 @@ use super::{FileLocation, UploadRequest};
 use crate::datetime;
 use crate::machine::Timestamp;
 use crate::sasl::Hash;
+use crate::secret::LiveSecret;
 use crate::uri::encode;
 
 /// Seconds that a signed URL for a download is valid.
@@ -24,11 +25,12 @@ pub struct Bucket {
     pub url: Url,
     /// Its region.
     pub region: String,
-    /// The id of the access key.
-    pub access_key: String,
-    /// The secret of the access key.
-    pub secret_key: String,
+    /// The key that signs URLs.
+    pub access_key: LiveSecret<AccessKey>,
 }
+
+/// The id and the secret of an access key.
+pub type AccessKey = (String, String);
 
 impl std::fmt::Debug for Bucket {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -103,7 +105,8 @@ impl Bucket {
         let mut names: Vec<_> = permit.headers.iter().map(|(name, _)| *name).collect();
         names.push("host");
         let names = names.join(";");
-        let (credential, seconds) = (format!("{}/{scope}", self.access_key), permit.seconds.to_string());
+        let (key_id, secret) = self.access_key.current();
+        let (credential, seconds) = (format!("{key_id}/{scope}"), permit.seconds.to_string());
         let mut query = vec![
             ("X-Amz-Algorithm", "AWS4-HMAC-SHA256"),
             ("X-Amz-Credential", &credential),
@@ -123,7 +126,7 @@ impl Bucket {
             "AWS4-HMAC-SHA256\n{time}\n{scope}\n{}",
             HEXLOWER.encode(&Hash::Sha256.digest(request.as_bytes()))
         );
-        let mut key = format!("AWS4{}", self.secret_key).into_bytes();
+        let mut key = format!("AWS4{secret}").into_bytes();
         for part in [date, &self.region, "s3", "aws4_request"] {
             key = Hash::Sha256.hmac(&key, part.as_bytes());
         }
@@ -145,8 +148,11 @@ mod tests {
         let bucket = Bucket {
             url: "https://examplebucket.s3.amazonaws.com".parse().unwrap(),
             region: "us-east-1".into(),
-            access_key: "AKIAIOSFODNN7EXAMPLE".into(),
-            secret_key: "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY".into(),
+            access_key: (
+                "AKIAIOSFODNN7EXAMPLE".to_owned(),
+                "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY".to_owned(),
+            )
+                .into(),
         };
         let permit =
             SignedRequest { method: "GET", path: "test.txt", seconds: 86_400, headers: &[], query: &[] };

@@ -12,9 +12,10 @@ use subtle::ConstantTimeEq;
 
 use crate::machine::Timestamp;
 use crate::sasl::Hash;
+use crate::secret::LiveSecret;
 use crate::uri::{decode, encode};
 
-pub use bucket::Bucket;
+pub use bucket::{AccessKey, Bucket};
 
 /// Seconds from the request for a slot to the start of the upload. XEP-0363 §9 recommends about 300.
 const SLOT_SECONDS: u64 = 300;
@@ -57,7 +58,7 @@ pub struct Upload {
     /// The start of each file's address, without a slash at the end.
     pub url: String,
     /// Signs slots. All nodes have the same secret.
-    pub secret: [u8; 32],
+    pub secret: LiveSecret<[u8; 32]>,
     /// Bytes of the largest file.
     pub file_bytes_max: u64,
     /// Bytes that one account may upload in `days_max` days.
@@ -102,7 +103,7 @@ pub struct Slot {
 impl Upload {
     /// Makes a slot. `unique` differs between any two slots.
     pub fn slot(&self, name: &str, request: &UploadRequest, unique: &str, now: Timestamp) -> Slot {
-        let mut id = Hash::Sha256.hmac(&self.secret, format!("id\n{unique}").as_bytes());
+        let mut id = Hash::Sha256.hmac(&self.secret.current(), format!("id\n{unique}").as_bytes());
         id.truncate(ID_BYTES);
         let name = file_name(name, request.media_type.as_deref());
         let location = FileLocation { day: day(now), id: URL_SAFE_NO_PAD.encode(id), name };
@@ -124,22 +125,24 @@ impl Upload {
         let until: u64 = field("until")?.parse().ok()?;
         let media_type = field("type").filter(|media_type| !media_type.is_empty());
         let request = UploadRequest { bytes: field("bytes")?.parse().ok()?, media_type };
-        let signature = self.signature(location, &request, until);
-        let is_signed: bool = signature.as_bytes().ct_eq(field("signature")?.as_bytes()).into();
+        let presented = field("signature")?;
+        let is_signed = self.secret.accepted().iter().any(|key| {
+            Self::signature(key, location, &request, until).as_bytes().ct_eq(presented.as_bytes()).into()
+        });
         (is_signed && now.0 / 1_000 <= until).then_some(request)
     }
 
     /// The query of an address for an upload.
     fn signed_query(&self, location: &FileLocation, request: &UploadRequest, until: u64) -> String {
         let media_type = request.media_type.as_deref().map(encode).unwrap_or_default();
-        let signature = self.signature(location, request, until);
+        let signature = Self::signature(&self.secret.current(), location, request, until);
         format!("bytes={}&type={media_type}&until={until}&signature={signature}", request.bytes)
     }
 
-    fn signature(&self, location: &FileLocation, request: &UploadRequest, until: u64) -> String {
+    fn signature(key: &[u8], location: &FileLocation, request: &UploadRequest, until: u64) -> String {
         let media_type = request.media_type.as_deref().unwrap_or_default();
         let terms = format!("put\n{}\n{}\n{until}\n{media_type}", location.path(), request.bytes);
-        URL_SAFE_NO_PAD.encode(Hash::Sha256.hmac(&self.secret, terms.as_bytes()))
+        URL_SAFE_NO_PAD.encode(Hash::Sha256.hmac(key, terms.as_bytes()))
     }
 
     /// Whether the server does not keep files of that day any more.

@@ -5,7 +5,7 @@ const NOW: Timestamp = Timestamp(1_700_000_000_000);
 fn upload() -> Upload {
     Upload {
         url: "https://files.capulet.lit/upload".into(),
-        secret: [7; 32],
+        secret: [7; 32].into(),
         file_bytes_max: 1_000,
         account_bytes_max: 2_000,
         component_bytes_max: 3_000,
@@ -101,8 +101,7 @@ fn an_upload_to_a_bucket_is_bound_to_its_length_and_type() {
     let bucket = Bucket {
         url: "https://s3.capulet.lit/files".parse().unwrap(),
         region: "garage".into(),
-        access_key: "id".into(),
-        secret_key: "secret".into(),
+        access_key: ("id".to_owned(), "secret".to_owned()).into(),
     };
     let upload = Upload { bucket: Some(bucket.clone()), ..upload() };
     let slot = upload.slot("a è.html", &wanted("text/html"), "1", NOW);

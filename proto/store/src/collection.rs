@@ -49,7 +49,7 @@ pub const TOKENS: Collection = "tokens";
 /// Map of an account: its sessions of the dashboard, field = a hash of the cookie, value JSON. Every change of the
 /// password or of the account's state removes the map.
 pub const DASHBOARD_SESSIONS: Collection = "dashboard-sessions";
-/// Map of an account or a domain: its invitations (XEP-0401), field = the first part of the token, value JSON.
+/// Map of an account or a domain: its invitations (XEP-0401), field = a digest of the token, value JSON.
 pub const INVITATIONS: Collection = "invitations";
 /// Map of a domain: addresses that are reserved by invitations, field = bare JID, value JSON.
 pub const RESERVATIONS: Collection = "reservations";

@@ -52,7 +52,7 @@ pub fn domain_of(user: usize) -> &'static str {
 /// Adds the component and the other server to the options of the nodes.
 pub fn configure(options: &mut Options) {
     let name = domain_of(COMPONENT).into();
-    options.components.push(Component { name, secret: SECRET.into(), ..Component::default() });
+    options.components.push(Component { name, secret: Vec::from(SECRET).into(), ..Component::default() });
     let route = Route { address: format!("192.0.2.1:{SERVER_PORT}"), direct_tls: false };
     let peer = Peer { name: domain_of(SERVER).into(), route: Some(route), ..Peer::default() };
     options.federation = Federation::new(Rules { peers: vec![peer], ..Rules::default() });

@@ -43,7 +43,7 @@ impl SiteRequest for ReadInvitation {
 pub(crate) struct RegisterInvited {
     pub(crate) account: BareJid,
     pub(crate) credentials: Credentials,
-    /// See [`Token::path`].
+    /// The token as the new user has presented it.
     pub(crate) token: String,
 }
 
@@ -52,7 +52,8 @@ impl SiteRequest for RegisterInvited {
     type Response = Option<StanzaError>;
 
     async fn answer(self, context: Arc<NodeContext>, _: SiteId) -> Result<Self::Response, String> {
-        let token = Token::from_path(&self.token).ok_or("The invitation cannot be read.")?;
+        let token = Token::parse(&self.token, self.account.domain().as_str())
+            .ok_or("The invitation cannot be read.")?;
         if let Err(error) = context.check_reservation(&self.account, Some(&token)).await {
             return Ok(Some(error));
         }
@@ -74,7 +75,8 @@ impl SiteRequest for RegisterReserved {
 
     async fn answer(self, context: Arc<NodeContext>, _: SiteId) -> Result<Self::Response, String> {
         let RegisterInvited { account, credentials, token } = self.registration;
-        let token = Token::from_path(&token).ok_or("The invitation cannot be read.")?;
+        let token =
+            Token::parse(&token, account.domain().as_str()).ok_or("The invitation cannot be read.")?;
         if let Err(error) = context.check_reservation(&account, Some(&token)).await {
             return Ok(Err(error));
         }
@@ -101,7 +103,7 @@ impl NodeContext {
                 accounts::invitation(&host, token, Timestamp(now().0.saturating_sub(GRACE))).await?;
             if invitation.name.as_deref() == Some(account.as_str()) {
                 let registration =
-                    RegisterInvited { account: account.clone(), credentials, token: token.path() };
+                    RegisterInvited { account: account.clone(), credentials, token: token.to_string() };
                 let is_contact =
                     self.ask_site(record.home, RegisterReserved { registration, invitation }).await??;
                 // The invitation can create no second account, because its only name is taken.

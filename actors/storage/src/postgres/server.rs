@@ -1,6 +1,6 @@
 //! Connects to PostgreSQL: the settings, TLS, and the search for the primary.
 
-use std::fs;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use openssl::ssl::{SslConnector, SslMethod};
@@ -8,13 +8,14 @@ use postgres_openssl::MakeTlsConnector;
 use tokio_postgres::Client;
 use tokio_postgres::config::{LoadBalanceHosts, SslMode, TargetSessionAttrs};
 
-use super::super::config::Config;
+use super::super::config::{Config, read_password};
 use super::super::error::StartError;
 use super::errors;
 
 /// A server, or several of which one is the primary.
 pub(super) struct Server {
     settings: tokio_postgres::Config,
+    password_file: Option<PathBuf>,
     tls: MakeTlsConnector,
     timeout: Duration,
 }
@@ -25,13 +26,8 @@ impl Server {
     pub(super) fn new(config: &Config) -> Result<Self, StartError> {
         let invalid = |error: tokio_postgres::Error| StartError::Url(errors::text(&error));
         let mut settings: tokio_postgres::Config = config.url.parse().map_err(invalid)?;
-        if let Some(path) = &config.password_file {
-            let password = fs::read_to_string(path).map_err(|error| StartError::Password {
-                setting: "password_file",
-                path: path.clone(),
-                reason: error.to_string(),
-            })?;
-            settings.password(password.trim_end_matches(['\r', '\n']));
+        if let Some(password) = read_password("password_file", config.password_file.as_deref())? {
+            settings.password(password);
         }
         if config.tls {
             settings.ssl_mode(SslMode::Require);
@@ -48,7 +44,7 @@ impl Server {
             .connect_timeout(timeout / hosts)
             .tcp_user_timeout(timeout)
             .target_session_attrs(TargetSessionAttrs::ReadWrite);
-        Ok(Self { settings, tls: connector(config)?, timeout })
+        Ok(Self { settings, password_file: config.password_file.clone(), tls: connector(config)?, timeout })
     }
 
     /// How long a request may take.
@@ -58,9 +54,13 @@ impl Server {
 
     /// Connects to the primary. The connection ends when the client is dropped.
     pub(super) async fn connect(&self) -> Result<Client, tokio_postgres::Error> {
+        let mut settings = self.settings.clone();
+        if let Ok(Some(password)) = read_password("password_file", self.password_file.as_deref()) {
+            settings.password(password);
+        }
         let (client, connection) = loop {
             // `connect_timeout` covers only TCP. After a server that accepts and then hangs, the next attempt has a new order.
-            let attempt = self.settings.connect(self.tls.clone());
+            let attempt = settings.connect(self.tls.clone());
             if let Ok(connected) = tokio::time::timeout(self.timeout * 2, attempt).await {
                 break connected?;
             }

@@ -7,23 +7,28 @@ use redis::cluster::{ClusterClient, ClusterClientBuilder};
 use redis::cluster_async::ClusterConnection;
 use redis::{ConnectionAddr, ConnectionInfo, RedisResult, Value, cmd};
 
+use super::server::with_password;
+
 /// Opens connections to a Redis Cluster.
 pub(super) struct ClusterConnector {
     configured: Vec<ConnectionInfo>,
     timeout: Duration,
-    client: Mutex<ClusterClient>,
+    /// The configured servers, and those that the last connection has found.
+    known: Mutex<Vec<ConnectionInfo>>,
 }
 
 impl ClusterConnector {
     /// Checks the settings of the servers, without connecting.
     pub(super) fn new(configured: Vec<ConnectionInfo>, timeout: Duration) -> RedisResult<Self> {
-        Ok(Self { client: Mutex::new(client(configured.clone(), timeout)?), configured, timeout })
+        client(configured.clone(), timeout)?;
+        Ok(Self { known: Mutex::new(configured.clone()), configured, timeout })
     }
 
     /// Connects to all servers, and remembers their addresses. So the next connection does not depend on a configured server.
-    pub(super) async fn connect(&self) -> RedisResult<ClusterConnection> {
-        let known = self.client.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let mut connection = known.get_async_connection().await?;
+    pub(super) async fn connect(&self, password: Option<&str>) -> RedisResult<ClusterConnection> {
+        let known = self.known.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let known = known.iter().map(|server| with_password(server, password)).collect();
+        let mut connection = client(known, self.timeout)?.get_async_connection().await?;
         let ranges: Vec<Vec<Value>> = cmd("CLUSTER").arg("SLOTS").query_async(&mut connection).await?;
         let mut servers = self.configured.clone();
         // A range has its first and last slot, its master, and its replicas.
@@ -34,7 +39,7 @@ impl ClusterConnector {
                 servers.push(server);
             }
         }
-        *self.client.lock().unwrap_or_else(PoisonError::into_inner) = client(servers, self.timeout)?;
+        *self.known.lock().unwrap_or_else(PoisonError::into_inner) = servers;
         Ok(connection)
     }
 

@@ -6,8 +6,9 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use redis::Client;
-use redis::sentinel::SentinelClient;
 use tokio::time;
+
+use super::server::Sentinels;
 
 /// Interval between two queries. Recent writes are kept much longer.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -20,12 +21,12 @@ pub(super) struct MasterGeneration {
     /// The address of the current master.
     master: Mutex<String>,
     /// These connections are separate, so a hanging sentinel does not delay other connections.
-    sentinels: Option<tokio::sync::Mutex<SentinelClient>>,
+    sentinels: Option<tokio::sync::Mutex<Sentinels>>,
 }
 
 impl MasterGeneration {
     /// A master that these sentinels watch.
-    pub(super) fn watched_by(sentinels: SentinelClient) -> Self {
+    pub(super) fn watched_by(sentinels: Sentinels) -> Self {
         Self { sentinels: Some(tokio::sync::Mutex::new(sentinels)), ..Self::default() }
     }
 
@@ -45,7 +46,7 @@ impl MasterGeneration {
         let mut sentinels = sentinels.lock().await;
         loop {
             time::sleep(POLL_INTERVAL).await;
-            let Ok(master) = sentinels.async_get_client().await else { continue };
+            let Ok(master) = sentinels.master().await else { continue };
             if self.replace(&master) {
                 tracing::info!("Sentinel reports another master; this node switches to it");
                 self.generation.fetch_add(1, Ordering::AcqRel);

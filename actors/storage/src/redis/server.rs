@@ -1,7 +1,6 @@
 //! Connects to Redis: to one server, through sentinels, or to a cluster.
 
 use std::fs;
-use std::path::Path;
 
 use redis::aio::MultiplexedConnection;
 use redis::cluster_async::ClusterConnection;
@@ -13,7 +12,7 @@ use redis::{
 use tokio::sync::Mutex;
 use tokio::time;
 
-use super::super::config::{Config, Topology};
+use super::super::config::{Config, Topology, read_password};
 use super::super::error::StartError;
 use super::cluster::ClusterConnector;
 use super::master_check::MasterGeneration;
@@ -31,7 +30,7 @@ pub(super) struct Server {
 
 enum Connector {
     Standalone(Client),
-    Sentinels(Mutex<SentinelClient>),
+    Sentinels(Box<Mutex<Sentinels>>),
     Cluster(Box<ClusterConnector>),
 }
 
@@ -61,12 +60,7 @@ impl Server {
         if config.ca.is_some() && (!config.tls || config.topology != Topology::Standalone) {
             return Err(StartError::Setting { setting: "ca", reason: CA_NEEDS_SINGLE_SERVER });
         }
-        let password = read_password("password_file", config.password_file.as_deref())?;
-        let servers = config
-            .addresses
-            .iter()
-            .map(|address| server(address, config, password.as_deref()))
-            .collect::<Result<Vec<_>, _>>()?;
+        let servers = servers(config)?;
         let first = match &servers[..] {
             [] => return Err(StartError::Setting { setting: "addresses", reason: "must name a server" }),
             [_, _, ..] if config.topology == Topology::Standalone => {
@@ -82,11 +76,8 @@ impl Server {
                 ClusterConnector::new(servers, config.timeout()).map_err(invalid)?,
             )),
             Topology::Sentinel => {
-                let secret =
-                    read_password("sentinel_password_file", config.sentinel_password_file.as_deref())?;
-                let client = || sentinels(&servers, config, secret.as_deref()).map_err(invalid);
-                master_generation = MasterGeneration::watched_by(client()?);
-                Connector::Sentinels(Mutex::new(client()?))
+                master_generation = MasterGeneration::watched_by(Sentinels::new(config)?);
+                Connector::Sentinels(Box::new(Mutex::new(Sentinels::new(config)?)))
             }
         };
         Ok(Self { config: config.clone(), connector, master_generation })
@@ -124,7 +115,7 @@ impl Server {
             }
         }
         if let Connector::Cluster(cluster) = &self.connector {
-            cluster.connect().await?;
+            cluster.connect(None).await?;
         }
         Ok(())
     }
@@ -150,17 +141,63 @@ impl Server {
         let config = AsyncConnectionConfig::new()
             .set_connection_timeout(Some(self.config.timeout()))
             .set_response_timeout(None);
+        let [password, _] = passwords(&self.config).unwrap_or_default();
         match &self.connector {
             Connector::Standalone(client) => {
+                let client = Client::open(with_password(client.get_connection_info(), password.as_deref()))?;
                 client.get_multiplexed_async_connection_with_config(&config).await.map(Link::Single)
             }
             Connector::Sentinels(client) => {
-                let master = client.lock().await.async_get_client().await?;
+                let master = client.lock().await.master().await?;
                 self.master_generation.accept(&master);
                 master.get_multiplexed_async_connection_with_config(&config).await.map(Link::Single)
             }
-            Connector::Cluster(cluster) => cluster.connect().await.map(Link::Cluster),
+            Connector::Cluster(cluster) => cluster.connect(password.as_deref()).await.map(Link::Cluster),
         }
+    }
+}
+
+/// The passwords of the servers and of the sentinels, as their files have them now.
+fn passwords(config: &Config) -> Result<[Option<String>; 2], StartError> {
+    Ok([
+        read_password("password_file", config.password_file.as_deref())?,
+        read_password("sentinel_password_file", config.sentinel_password_file.as_deref())?,
+    ])
+}
+
+/// The settings of a server with another password. `None` keeps the password.
+pub(super) fn with_password(server: &ConnectionInfo, password: Option<&str>) -> ConnectionInfo {
+    let Some(password) = password else { return server.clone() };
+    server.clone().set_redis_settings(server.redis_settings().clone().set_password(password))
+}
+
+fn servers(config: &Config) -> Result<Vec<ConnectionInfo>, StartError> {
+    let [password, _] = passwords(config)?;
+    config.addresses.iter().map(|address| server(address, config, password.as_deref())).collect()
+}
+
+/// A client of the sentinels that follows the password files.
+pub(super) struct Sentinels {
+    config: Config,
+    passwords: [Option<String>; 2],
+    client: SentinelClient,
+}
+
+impl Sentinels {
+    fn new(config: &Config) -> Result<Self, StartError> {
+        let passwords = passwords(config)?;
+        let client = sentinels(&servers(config)?, config, passwords[1].as_deref()).map_err(invalid)?;
+        Ok(Self { config: config.clone(), passwords, client })
+    }
+
+    /// Asks for the current master.
+    pub(super) async fn master(&mut self) -> RedisResult<Client> {
+        if passwords(&self.config).is_ok_and(|now| now != self.passwords)
+            && let Ok(new) = Self::new(&self.config)
+        {
+            *self = new;
+        }
+        self.client.async_get_client().await
     }
 }
 
@@ -209,16 +246,6 @@ fn server(address: &str, config: &Config, password: Option<&str>) -> Result<Conn
         settings = settings.set_password(password);
     }
     place.into_connection_info().map(|info| info.set_redis_settings(settings)).map_err(invalid)
-}
-
-fn read_password(setting: &'static str, path: Option<&Path>) -> Result<Option<String>, StartError> {
-    let Some(path) = path else { return Ok(None) };
-    let text = fs::read_to_string(path).map_err(|error| StartError::Password {
-        setting,
-        path: path.to_path_buf(),
-        reason: error.to_string(),
-    })?;
-    Ok(Some(text.trim_end_matches(['\r', '\n']).to_owned()))
 }
 
 /// The addresses are those of the sentinels. User, password and database are for the servers.

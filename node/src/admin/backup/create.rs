@@ -64,6 +64,9 @@ pub(crate) async fn create(
             backup.add(&Item::LeftOut(&format!("Uploaded files, because {reason}.")))?;
         }
     }
+    if secret.is_some() && secret::current(config)? != secret {
+        return Err(refused("the server secret was rotated meanwhile. Run the command again"));
+    }
     backup.add(&Item::LeftOut(CONFIGURATION))?;
     backup.add(&Item::LeftOut(PROCESSES))?;
     Ok(Summary { checksum: backup.writer.finish()?, ..backup.summary })

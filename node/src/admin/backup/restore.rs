@@ -5,6 +5,7 @@ use std::io::Read;
 
 use muster_actors::storage::restore_marker::{self, RestoreMarker};
 use muster_actors::storage::{Batch, Pending, Position, Record, Storage};
+use muster_proto::invitations::{Reservation, Token};
 use muster_proto::store::{Collection, Key, Query, Reply, StoreError, Write, collection};
 
 use super::files::FileStore;
@@ -160,6 +161,26 @@ impl Plan {
     }
 }
 
+/// Older backups have the tokens of invitations. Returns such a field with the digest in place of the token.
+fn with_digest(name: Collection, field: &str, value: &[u8]) -> Option<(String, Vec<u8>)> {
+    // The digest does not depend on the owner. A longer text than the random digits names a user, or is invalid.
+    let digest = |id: &str| {
+        Token::parse(id, "invalid").filter(|token| token.owner.node().is_none()).map(|token| token.id)
+    };
+    match name {
+        collection::INVITATIONS => Some((digest(field)?, value.to_vec())),
+        collection::ISSUED_INVITATIONS => {
+            let old = Token::from_path(field)?;
+            Some((Token::stored(old.owner, digest(&old.id)?).path(), value.to_vec()))
+        }
+        collection::RESERVATIONS => {
+            let old: Reservation = serde_json::from_slice(value).ok()?;
+            Some((field.to_owned(), serde_json::to_vec(&Reservation { id: digest(&old.id)?, ..old }).ok()?))
+        }
+        _ => None,
+    }
+}
+
 /// Collects records into batches, and limits those that wait for the store.
 struct Batches<'a> {
     storage: &'a dyn Storage,
@@ -184,7 +205,11 @@ impl Batches<'_> {
         self.bytes += owner.len() + value.len();
         self.writes.push(match position {
             Position::Document => Write::Put(key, value.to_vec()),
-            Position::Field(field) => Write::SetField(key, field.to_owned(), value.to_vec()),
+            Position::Field(field) => {
+                let (field, value) =
+                    with_digest(name, field, value).unwrap_or_else(|| (field.to_owned(), value.to_vec()));
+                Write::SetField(key, field, value)
+            }
             Position::Entry(id) => Write::Append(key, id, value.to_vec()),
         });
         if self.writes.len() >= BATCH_WRITES_MAX || self.bytes >= BATCH_BYTES_MAX {

@@ -8,9 +8,9 @@ use muster_actors::storage::restore_marker::fingerprint;
 use muster_cluster::Secret;
 
 use super::{BackupError, refused};
-use crate::config::{Config, KeyFile};
+use crate::config::{Config, ServerSecret};
 use crate::runtime::data_dir::write_private;
-use crate::runtime::setup;
+use crate::runtime::{secrets, setup};
 
 /// The outcome of a restore for the secret of the backup.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -47,12 +47,7 @@ impl Replacement {
     pub(super) fn prepare(config: &Config, secret: &Secret) -> Result<Self, BackupError> {
         let (path, current) = (config.secret_file(), current(config)?);
         // The keys of gossip stay, so the old cluster and the new one remain apart.
-        let content = match config.cluster.key_file.as_ref() == Some(&path) {
-            true => {
-                KeyFile { auth: Some(secret.clone()), ..KeyFile::read(&path).map_err(refused)? }.text().into()
-            }
-            false => secret.0.clone(),
-        };
+        let content = secrets::file_content(config, &secret.0).map_err(refused)?;
         let file = current.map(|_| OpenOptions::new().write(true).open(&path)).transpose().map_err(|error| {
             refused(format!(
                 "{} must get the secret of the backup, and cannot be written: {error}. Make it writable, or install \
@@ -60,9 +55,11 @@ impl Replacement {
                 path.display()
             ))
         })?;
+        let old = file.as_ref().map(|_| secrets::server_secret(config)).transpose().map_err(refused)?;
+        let new = ServerSecret::parse(&secret.0).map_err(refused)?;
         let replaced =
-            file.as_ref().map(|_| setup::derive_secret(config, "sasl")).transpose().map_err(refused)?;
-        Ok(Self { path, file, content, replaced: replaced.as_ref().map(fingerprint) })
+            old.filter(|old| !new.keys.contains(&old.keys[0])).map(|old| fingerprint(&old.keys[0].0));
+        Ok(Self { path, file, content, replaced })
     }
 
     pub(super) fn write(self) -> Result<Outcome, BackupError> {

@@ -81,8 +81,7 @@ impl Server {
     }
 
     async fn start(&self) -> Result<(), StartError> {
-        RestoreMarker::admit(&*self.storage, &setup::derive_secret(&self.config, "sasl").unwrap_or_default())
-            .await
+        RestoreMarker::admit(&*self.storage, &setup::auth_secret(&self.config).unwrap_or_default()).await
     }
 }
 
@@ -112,6 +111,31 @@ async fn every_collection_is_restored_except_those_of_processes() {
     assert_eq!(std::fs::read(new.file()).unwrap(), b"rose");
     assert_eq!(setup::auth_secret(&new.config).unwrap(), SECRET);
     new.start().await.unwrap();
+}
+
+#[tokio::test]
+async fn the_tokens_of_an_older_backup_are_restored_as_digests() {
+    use muster_proto::invitations::Token;
+    let token = Token::new("capulet.lit".parse().unwrap(), [7; 12]);
+    let (mut backup, new) = (Vec::new(), Server::new(IN_DIRECTORY).await);
+    let mut writer = Writer::begin(&mut backup, &Header::default()).unwrap();
+    for (collection, field, value) in [
+        (collection::INVITATIONS, token.to_string(), "{}".to_owned()),
+        (collection::ISSUED_INVITATIONS, format!("capulet.lit/{token}"), "{}".to_owned()),
+        (collection::RESERVATIONS, "a@capulet.lit".to_owned(), format!(r#"{{"id":"{token}","expires":1}}"#)),
+    ] {
+        let (position, value) = (Position::Field(&field), value.as_bytes());
+        writer.item(&Item::Record(Record { collection, owner: "capulet.lit", position, value })).unwrap();
+    }
+    writer.finish().unwrap();
+    new.restore(&backup).await.unwrap();
+    let mut stored = String::new();
+    let mut visit = |record: Record<'_>| {
+        stored += &format!("{:?} {}", record.position, String::from_utf8_lossy(record.value));
+        ControlFlow::Continue(())
+    };
+    storage::scan(&new.config.storage, &mut visit).await.unwrap();
+    assert_eq!([token.to_string(), token.id].map(|text| stored.matches(&text).count()), [0, 3]);
 }
 
 #[tokio::test]

@@ -18,7 +18,7 @@ use crate::admin::users::run_blocking;
 use crate::config::Config;
 use crate::runtime::auth_password::ITERATIONS_MAX;
 use crate::runtime::data_dir::DataDir;
-use crate::runtime::setup::derive_secret;
+use crate::runtime::secrets::server_secret;
 
 /// The field of the ledger with a [`Login`]. An account that has it came from an import.
 pub(super) const LOGIN: &str = "login";
@@ -77,7 +77,8 @@ pub(super) fn digest_secret(config: &Config, is_dry_run: bool) -> Result<[u8; 32
         }
         DataDir::open(config).map_err(|error| failure(&error))?;
     }
-    derive_secret(config, "import").map_err(|error| failure(&error))
+    let secret = server_secret(config).map_err(|error| failure(&error))?;
+    Ok(muster_proto::secret::derive(&secret.login_key, "import"))
 }
 
 /// The keys as the source has them.

@@ -65,6 +65,8 @@ pub(crate) struct Grant {
     /// The content of each file that the settings name, by its path on the answering node.
     pub(crate) files: BTreeMap<String, Vec<u8>>,
     pub(crate) key_file: String,
+    /// For a node that keeps its settings, and has missed a rotation.
+    pub(crate) server_secret: Vec<u8>,
     pub(crate) ca: String,
     pub(crate) ca_key: String,
     pub(crate) certificate: String,

@@ -201,6 +201,7 @@ impl Attempt {
         let read = paths.map(|path| Ok((path.clone(), files::read(path.as_ref())?)));
         let grant = Grant {
             files: read.collect::<Fallible<_>>()?,
+            server_secret: crate::runtime::setup::auth_secret(&config)?,
             settings: config.written,
             key_file: self.credentials.key_file()?.text(),
             ca: authority::text(files::read(files::required(&self.credentials.config.cluster.ca)?)?),

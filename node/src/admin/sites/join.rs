@@ -131,8 +131,7 @@ pub(crate) async fn join(
     let administrators = if table.is_none() { unused_administrators(system).await? } else { Vec::new() };
     let addresses = config.addresses.get(&token.primary).unwrap_or(&token.addresses);
     let apply = async |public_key| {
-        let (name, secret, profile) =
-            (token.name.clone(), token.secret.to_vec(), system.site_profile().clone());
+        let (name, secret, profile) = (token.name.clone(), token.secret.to_vec(), system.site_profile());
         let application = Application { name, secret, profile, table: table.clone(), public_key };
         SiteJoinRequest::send(
             addresses,

@@ -23,6 +23,7 @@ use utoipa::ToSchema;
 
 use crate::config::Config;
 use crate::runtime::certificates::now;
+use crate::runtime::domains::StoredDomains;
 use crate::runtime::sites::SiteRuntime;
 use crate::runtime::sites::credentials::SiteCredentials;
 use token::{SiteToken, TokenRecord};
@@ -250,10 +251,17 @@ pub(crate) struct RemovedSite {
     pub(crate) rooms: u64,
     /// Entries that waited for the site at the primary site.
     pub(crate) backlog_entries: u64,
+    /// The secrets that the site still knows, each with the way to replace it.
+    pub(crate) rotate: Vec<String>,
 }
 
 /// Removes a site permanently, and revokes its token.
-pub(crate) async fn remove(system: &System, name: &str, is_forced: bool) -> Result<RemovedSite, String> {
+pub(crate) async fn remove(
+    system: &System,
+    domains: &StoredDomains,
+    name: &str,
+    is_forced: bool,
+) -> Result<RemovedSite, String> {
     let table = of_primary(stored_table(system).await?)?;
     let id =
         table.find(name).ok_or_else(|| format!("there is no site {name:?}: see `muster site status`"))?;
@@ -281,7 +289,7 @@ pub(crate) async fn remove(system: &System, name: &str, is_forced: bool) -> Resu
     };
     system.change_site_table(&mut change).await.map_err(describe)?;
     tracing::warn!(site = name, accounts, rooms, "a site was removed");
-    Ok(RemovedSite { accounts, rooms, backlog_entries })
+    Ok(RemovedSite { accounts, rooms, backlog_entries, rotate: super::exposure::of_site(domains) })
 }
 
 /// Makes a copy of a site's store the current one: raises the generation, and removes the old members from the view.

@@ -197,7 +197,7 @@ fn start_command(file: &Path, action: &str) -> String {
     }
 }
 
-/// Replaces the files of `[cluster]`, and keeps the settings.
+/// Replaces the files of `[cluster]` and the server secret, and keeps the settings.
 fn rejoin(token: &JoinToken, config: &Config) -> Result<(), Failure> {
     let cluster = &config.cluster;
     let (Some(key_file), Some(ca), Some(certificate), Some(key)) =
@@ -214,10 +214,6 @@ fn rejoin(token: &JoinToken, config: &Config) -> Result<(), Failure> {
     }
     let mut paths = [key_file, ca, certificate, key].into_iter().chain(&cluster.ca_key);
     paths.try_for_each(|path| files::check_writable(path)).map_err(to_failure)?;
-    let auth = (config.secret_file() == *key_file)
-        .then(|| setup::auth_secret(config))
-        .transpose()
-        .map_err(to_failure)?;
     let (mut connection, offer) = connect(token)?;
     if ["cluster.name", "domain.0.name"]
         .iter()
@@ -228,7 +224,11 @@ fn rejoin(token: &JoinToken, config: &Config) -> Result<(), Failure> {
             offer.node
         )));
     }
-    let (_, new) = claim(&mut connection, &config.node.id, None)?;
+    let (grant, new) = claim(&mut connection, &config.node.id, None)?;
+    if setup::auth_secret(config).map_err(to_failure)? != grant.server_secret {
+        crate::runtime::secrets::write_server_secret(config, &grant.server_secret).map_err(to_failure)?;
+    }
+    let auth = (config.secret_file() == *key_file).then_some(grant.server_secret);
     let keys =
         KeyFile { auth: auth.map(Secret), ..KeyFile::parse(new.key_file.into()).map_err(to_failure)? }.text();
     let mut replaced =

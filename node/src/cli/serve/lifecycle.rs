@@ -23,8 +23,8 @@ use crate::runtime::data_dir::DataDir;
 use crate::runtime::error::StartError;
 use crate::runtime::tls::TlsError;
 use crate::runtime::{
-    acme, credentials, drain, duplicate_id, events, file_store, listen, log, members_file, metrics, setup,
-    tls,
+    acme, credentials, drain, duplicate_id, events, file_store, listen, log, members_file, metrics, secrets,
+    setup, tls,
 };
 
 type CommandReceiver = mpsc::UnboundedReceiver<Command>;
@@ -144,7 +144,7 @@ async fn start_tasks(system: &System, config: &Config, shared: &Shared) -> Resul
     actix_rt::spawn(
         shared.admin.directories.clone().supervise(system.clone(), shared.stored_domains.clone()),
     );
-    acme::start(system, config, shared.certificates.clone(), shared.stored_domains.clone())?;
+    acme::start(system, config, shared.certificates.clone(), shared.stored_domains.clone());
     actix_rt::spawn(rpc::serve_requests(
         system.clone(),
         shared.admin.clone(),
@@ -159,7 +159,7 @@ async fn start_tasks(system: &System, config: &Config, shared: &Shared) -> Resul
     Ok(())
 }
 
-/// Executes commands and reloads changed certificates, until the node is stopped.
+/// Executes commands and reloads changed certificates and secrets, until the node is stopped.
 async fn handle_commands(
     config: &Config,
     listeners: &[Arc<ClientListener>],
@@ -168,7 +168,10 @@ async fn handle_commands(
     admin: &AdminState,
     command_receiver: &mut CommandReceiver,
 ) {
-    let maintain_credentials = || admin.credentials.get().map_or((), |credentials| credentials.maintain());
+    let maintain_credentials = || {
+        admin.credentials.get().inspect(|credentials| credentials.maintain());
+        secrets::reload(config, system.options());
+    };
     let mut modified = tls::changed_at(config);
     let mut reload_timer = tokio::time::interval(Duration::from_secs(config.tls.reload_seconds));
     loop {

@@ -18,7 +18,7 @@ use crate::runtime::error::StartError;
 /// A command for a running node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Command {
-    /// Read certificates and the log level again.
+    /// Read certificates, secrets and the log level again.
     Reload,
     /// Drain the node, then stop it.
     Stop,
@@ -49,7 +49,7 @@ impl Node {
         let (commands, command_receiver) = mpsc::unbounded_channel();
         let (bound, is_bound) = oneshot::channel();
         let data_dir = DataDir::open(&config)?;
-        let shared = Arc::new(Shared::new(&config, data_dir.token.clone(), Certificates::load(&config)?));
+        let shared = Arc::new(Shared::new(&config, Certificates::load(&config)?));
         let thread = std::thread::Builder::new().name(format!("node {}", config.node.id));
         let inside = shared.clone();
         let thread = thread

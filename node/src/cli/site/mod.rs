@@ -12,7 +12,7 @@ use clap::{Args, Subcommand};
 use muster_proto::uri;
 use serde_json::json;
 
-use super::cluster::prepare_recovery;
+use super::cluster::{prepare_recovery, print_exposure};
 use super::remote::Remote;
 use super::user::with_store;
 use super::{ConfigFile, Failure, to_failure};
@@ -137,7 +137,7 @@ pub(super) fn run(command: Command) -> Result<(), Failure> {
         Command::Remove { name, force, file } => {
             let path = format!("/sites/members/{}?force={force}", uri::encode(&name));
             let answer = Remote::must_find(&file)?.delete(&path)?.into_result()?;
-            let RemovedSite { accounts, rooms, backlog_entries } =
+            let RemovedSite { accounts, rooms, backlog_entries, rotate } =
                 serde_json::from_value(answer).map_err(to_failure)?;
             say!("{name} was removed. Its nodes stop when they reach another site.");
             if accounts + rooms + backlog_entries > 0 {
@@ -145,6 +145,8 @@ pub(super) fn run(command: Command) -> Result<(), Failure> {
                     "Lost: {accounts} accounts and {rooms} rooms. {backlog_entries} waiting entries are not delivered."
                 );
             }
+            say!("Its certificate is revoked.");
+            print_exposure(rotate);
         }
     }
     Ok(())

@@ -168,9 +168,7 @@ async fn identify(shared: &Shared, scope: Scope, request: &HttpRequest) -> Resul
 }
 
 fn identify_token(shared: &Shared, presented: &str) -> Result<Credential, ApiError> {
-    let is_node = presented.len() == shared.token.len()
-        && openssl::memcmp::eq(presented.as_bytes(), shared.token.as_bytes());
-    if is_node {
+    if tokens::is_node_token(&shared.token_file, presented) {
         return Ok(Credential::Token { name: "node token".to_owned(), scopes: Scope::ALL.to_vec() });
     }
     let found = shared.access.tokens.as_deref().and_then(|file| tokens::find(file, presented));

@@ -249,10 +249,16 @@ pub(super) async fn waiting(caller: ReqData<Caller>, shared: Data<Shared>) -> Ap
     Ok(Json(WaitingSessions { sessions: sessions.into_iter().map(described).collect() }))
 }
 
-pub(super) async fn remove(shared: Data<Shared>, node: Path<String>) -> ApiResult {
+#[derive(Serialize, ToSchema)]
+pub(super) struct RemovedNode {
+    /// The secrets that the node still knows, each with the way to replace it.
+    rotate: Vec<String>,
+}
+
+pub(super) async fn remove(shared: Data<Shared>, node: Path<String>) -> ApiResult<RemovedNode> {
     let node = NodeId::new(&node).map_err(|error| ApiError::bad_request(error.to_string()))?;
     match system(&shared)?.remove_node(&node).await {
-        Ok(()) => Ok(Json(Done {})),
+        Ok(()) => Ok(Json(RemovedNode { rotate: crate::admin::exposure::of_node(&shared.stored_domains) })),
         Err(error @ TransitionError::NoMember(_)) => Err(ApiError::not_found(error.to_string())),
         Err(error @ TransitionError::NotDown(_)) => {
             Err(ApiError::new(StatusCode::CONFLICT, error.to_string()))

@@ -60,6 +60,10 @@ pub(super) async fn rotate(
     options: Json<RotationOptions>,
 ) -> ApiResult<RotationResult> {
     let system = system(&shared)?;
+    if options.secret.is_some() {
+        let rotated = rotation::rotate_secret(&system, &shared.admin, &shared.stored_domains, &options).await;
+        return rotated.map(Json).map_err(conflict);
+    }
     credentials(&shared)?;
     rotation::rotate(&system, &options).await.map(Json).map_err(conflict)
 }

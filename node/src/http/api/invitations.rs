@@ -8,7 +8,6 @@ use muster_actors::storage::Batch;
 use muster_proto::datetime;
 use muster_proto::groups::{self, GroupId};
 use muster_proto::invitations::{Invitation, Token};
-use muster_proto::options::Options;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
@@ -41,11 +40,10 @@ pub(super) struct InvitationPage {
 
 #[derive(Serialize, ToSchema)]
 struct ListedInvitation {
+    /// A digest of the token. It can revoke the invitation, but not use it.
     token: String,
     /// The account that invites, or a domain.
     owner: String,
-    uri: String,
-    page: Option<String>,
     expires: String,
     /// Whether the invitation permits a registration.
     account: bool,
@@ -86,13 +84,10 @@ fn cursor(text: &str) -> Option<(Reverse<u64>, String)> {
     Some((Reverse(expires.parse().ok()?), token.to_owned()))
 }
 
-fn to_listed((token, invitation): &(Token, Invitation), options: &Options) -> ListedInvitation {
-    let domain = options.domain(token.owner.domain().as_str());
+fn to_listed((token, invitation): &(Token, Invitation)) -> ListedInvitation {
     ListedInvitation {
         token: token.to_string(),
         owner: token.owner.to_string(),
-        uri: invitation.uri(token),
-        page: domain.and_then(|domain| token.web_page(&domain)),
         expires: datetime::stamp(invitation.expires),
         account: invitation.account,
         contact: invitation.contact,
@@ -108,7 +103,7 @@ pub(super) async fn list(
     page_query: Query<InvitationQuery>,
 ) -> ApiResult<InvitationPage> {
     let system = shared.system().ok_or_else(ApiError::starting)?;
-    let (options, storage) = (system.options(), system.storage());
+    let storage = system.storage();
     let owners = match &page_query.owner {
         Some(owner) => vec![owner.clone()],
         None => caller.domains(),
@@ -134,7 +129,7 @@ pub(super) async fn list(
         let (Reverse(expires), token) = sort_key(entry);
         format!("{expires}-{token}")
     });
-    let page: Vec<_> = found.iter().take(limit).map(|entry| to_listed(entry, options)).collect();
+    let page: Vec<_> = found.iter().take(limit).map(to_listed).collect();
     Ok(Json(InvitationPage { invitations: page, next }))
 }
 

@@ -163,7 +163,7 @@ static OPERATIONS: &[Operation] = operations! {
     post "/certificates/renew" NODES => certificates::renew;
     /// Creates a single-use token for `muster join`. It needs an API token with all scopes.
     post "/cluster/join-tokens" NODES => credentials::invite;
-    /// Replaces the cluster key, and optionally all link certificates, on all nodes. 409: the rotation is not complete.
+    /// Replaces the cluster key, and optionally all link certificates or the server secret, on all nodes. 409: the rotation is not complete.
     post "/cluster/rotation" NODES => credentials::rotate;
     /// Removes a node that is down from the cluster permanently. 409: the node is not down.
     delete "/nodes/{node}" NODES => cluster::remove;
@@ -259,7 +259,7 @@ static OPERATIONS: &[Operation] = operations! {
     get "/groups/{domain}/{id}/members" by_handler(Scope::Read) => groups::members;
     /// Adds and removes members. 409: the group comes from the directory.
     post "/groups/{domain}/{id}/members" by_handler(Scope::Accounts) => groups::change_members;
-    /// Invitations that have not expired, the latest expiry first. Their links create accounts, so the scope is `accounts`.
+    /// Invitations that have not expired, the latest expiry first. Only the answer to their creation has their links.
     get "/invitations" by_handler(Scope::Accounts) => invitations::list;
     /// Creates an invitation to register an account.
     post "/invitations" by_handler(Scope::Accounts) => invitations::invite;

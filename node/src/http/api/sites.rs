@@ -94,5 +94,8 @@ pub(super) async fn remove(
     options: Query<SiteRemoval>,
 ) -> ApiResult<RemovedSite> {
     let system = authorised(&caller, &shared)?;
-    sites::remove(&system, &name, options.force == Some(true)).await.map(Json).map_err(conflict)
+    sites::remove(&system, &shared.stored_domains, &name, options.force == Some(true))
+        .await
+        .map(Json)
+        .map_err(conflict)
 }

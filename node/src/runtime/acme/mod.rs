@@ -20,11 +20,9 @@ use muster_proto::store::StoreError;
 
 use super::certificates::{Certificate, Certificates, DomainCertificate, Names};
 use super::domains::StoredDomains;
-use super::sealing::SealingKey;
-use super::setup::{SetupError, derive_secret};
 use crate::config::{Acme, Config, is_public_name};
 use store::{CERTIFICATE, NODE, NodeNames, Store, to_json};
-pub(crate) use store::{RenewalRequest, is_of_processes, key_authorization, request_renewal};
+pub(crate) use store::{RenewalRequest, is_of_processes, key_authorization, request_renewal, reseal};
 
 /// The path below which an authority requests the answers to its challenges.
 pub(crate) const CHALLENGE_PATH: &str = "/.well-known/acme-challenge/";
@@ -57,21 +55,17 @@ struct DomainState {
 }
 
 /// Keeps the certificates of this node up to date as long as it runs.
-///
-/// # Errors
-/// The secret of the server cannot be read.
 pub(crate) fn start(
     system: &System,
     config: &Config,
     certificates: Arc<Certificates>,
     stored: Arc<StoredDomains>,
-) -> Result<(), SetupError> {
+) {
     if config.acme.enabled {
-        let store = Store { storage: system.storage(), key: SealingKey(derive_secret(config, "acme")?) };
+        let store = Store::new(system);
         let (node, settings) = (config.node.id.clone(), config.acme.clone());
         actix_rt::spawn(Renewer { system: system.clone(), node, settings, store, stored }.run(certificates));
     }
-    Ok(())
 }
 
 impl Renewer {

@@ -38,6 +38,8 @@ pub(super) struct Attempt<'a> {
     pub(super) settings: &'a Acme,
     pub(super) store: &'a Store,
     pub(super) client: Client,
+    /// Whether a stored account gets a new key (RFC 8555 §7.3.5).
+    pub(super) replaces_account_key: bool,
     /// The names that the authority has refused so far, with its reasons.
     pub(super) refused: BTreeMap<String, String>,
 }
@@ -80,9 +82,16 @@ impl Attempt<'_> {
         let stored: Option<StoredAccount<serde_json::Value>> =
             self.store.account(directory_url).await.map_err(other)?;
         let (account, credentials) = match stored {
-            Some(stored) => {
+            Some(mut stored) => {
                 let credentials: AccountCredentials = serde_json::from_str(&stored.credentials.to_string())?;
-                let account = builder.from_credentials(credentials).await?;
+                let mut account = builder.from_credentials(credentials).await?;
+                if self.replaces_account_key {
+                    // After a failure it is unknown which key the authority has, so the next attempt creates another account.
+                    self.store.remove_account(directory_url).await.map_err(other)?;
+                    stored.credentials = serde_json::to_value(account.update_key().await?)?;
+                    self.store.save_account(directory_url, &stored).await.map_err(other)?;
+                    tracing::info!("the key of the ACME account was replaced");
+                }
                 if stored.email == *email {
                     return Ok(account);
                 }

@@ -122,8 +122,13 @@ impl Renewal<'_> {
             directory = settings.directory_url,
             "ordering a certificate"
         );
-        let mut attempt =
-            Attempt { settings, store, client: Client::new(settings), refused: Default::default() };
+        let mut attempt = Attempt {
+            settings,
+            store,
+            client: Client::new(settings),
+            replaces_account_key: self.status.is_forced && self.status.failures == 0,
+            refused: Default::default(),
+        };
         let ordered = attempt.run(self.names.keys().cloned().collect(), |names| self.is_sufficient(names));
         let result = tokio::time::timeout(ATTEMPT_TIME_MAX, ordered).await;
         let result =

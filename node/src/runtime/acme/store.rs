@@ -110,7 +110,26 @@ pub(crate) async fn request_renewal(
         .await
 }
 
+/// Reseals the accounts, and the certificates of the configured domains. Returns the number of outdated records.
+pub(crate) async fn reseal(system: &System) -> Result<usize, StoreError> {
+    let (Store { storage, key: sealing }, mut outdated) = (Store::new(system), 0);
+    if let Reply::Map(accounts) = storage.query(Query::Map(key(ACCOUNTS))).await? {
+        for (url, _) in &accounts {
+            outdated += sealing.reseal_stored(&*storage, key(ACCOUNTS), Some(url), url).await?;
+        }
+    }
+    for domain in system.options().domains.configured() {
+        let name = jid::dns_name(&domain.name);
+        outdated += sealing.reseal_stored(&*storage, key(&name), Some(CERTIFICATE), &name).await?;
+    }
+    Ok(outdated)
+}
+
 impl Store {
+    pub(super) fn new(system: &System) -> Self {
+        Self { storage: system.storage(), key: SealingKey::new(system.options(), "acme") }
+    }
+
     pub(super) async fn read(&self, domain: &str) -> Result<DomainRecords, StoreError> {
         let mut records = DomainRecords::default();
         let Reply::Map(fields) = self.storage.query(Query::Map(key(domain))).await? else {

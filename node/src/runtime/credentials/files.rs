@@ -60,6 +60,26 @@ pub(crate) fn replace(files: &[(&Path, &[u8], u32)]) -> Result<(), CredentialErr
     written.iter().try_for_each(|file| file.commit().map_err(unwritable(&file.target)))
 }
 
+/// Replaces a secret file whose readers ignore final line ends. In a read-only directory, one write changes the file in place.
+pub(crate) fn overwrite(path: &Path, mut content: Vec<u8>) -> Result<(), CredentialError> {
+    if check_writable(path).is_ok() {
+        return replace(&[(path, &content, SECRET)]);
+    }
+    let mut file = open_in_place(path)?;
+    // The padding replaces a truncation, which would be a second step.
+    content.resize(content.len().max(read(path)?.len()), b'\n');
+    file.write_all(&content).and_then(|()| file.sync_all()).map_err(unwritable(path))
+}
+
+/// Checks that [`overwrite`] can write a file.
+pub(crate) fn check_overwritable(path: &Path) -> Result<(), CredentialError> {
+    check_writable(path).or_else(|_| open_in_place(path).map(drop))
+}
+
+fn open_in_place(path: &Path) -> Result<File, CredentialError> {
+    OpenOptions::new().write(true).open(path).map_err(unwritable(path))
+}
+
 /// Replaces the certificate and the private key of a node. Both may be in one file.
 pub(crate) fn replace_certificate(cluster: &Cluster, new: &PemPair) -> Result<(), CredentialError> {
     let (certificate, key) = (required(&cluster.certificate)?, required(&cluster.key)?);

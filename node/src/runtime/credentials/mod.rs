@@ -17,7 +17,7 @@ use openssl::x509::X509;
 
 use crate::config::{Config, KeyFile};
 pub(crate) use authority::{Authority, PemPair};
-pub(crate) use rotation::{Rotation, Step};
+pub(crate) use rotation::{Rotation, Step, Subject};
 
 /// A node renews its certificate so many days before the expiry.
 const RENEWAL_DAYS: u32 = 30;
@@ -28,8 +28,7 @@ pub(crate) enum CredentialError {
     #[error("{0} cannot be read: {1}")]
     Unreadable(PathBuf, std::io::Error),
     #[error(
-        "{0} cannot be replaced: {1}. Move the files of [cluster] into node.data, or change them yourself: see \
-         \"Rotation by files\" in docs/cluster.md"
+        "{0} cannot be replaced: {1}. Move it into node.data, or change it yourself: see \"Rotation by files\" in docs/secrets.md"
     )]
     Unwritable(PathBuf, std::io::Error),
     #[error("{0}")]
@@ -43,6 +42,10 @@ pub(crate) enum CredentialError {
     ForeignKey,
     #[error("another rotation has begun, or the clocks of the nodes differ")]
     Superseded,
+    #[error("it does not use the same server secret yet")]
+    OtherSecret,
+    #[error(transparent)]
+    Setup(#[from] super::setup::SetupError),
     #[error("a certificate or a key cannot be used: {0}")]
     OpenSsl(#[from] openssl::error::ErrorStack),
 }
@@ -87,7 +90,7 @@ impl Credentials {
         }
         if !file.keys().any(|key| running.contains(key)) {
             let why = "cluster.key_file has none of the keys in use, so this node would lose contact with the others. \
-                       See \"Rotation by files\" in docs/cluster.md";
+                       See \"Rotation by files\" in docs/secrets.md";
             return Err(CredentialError::KeyFile(why.to_owned()));
         }
         self.keyring.replace(&file.keyring());

@@ -1,14 +1,15 @@
 //! The steps of a rotation on one node. All nodes finish a step before any begins the next, so each pair of nodes always has
 //! a common key and a common certificate authority. A rotation can stop after any step, and another can start from there.
 
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use muster_cluster::Secret;
 use serde::{Deserialize, Serialize};
 
 use super::files::{self, PUBLIC, SECRET};
 use super::{Authority, CredentialError, Credentials, PemPair};
-use crate::config::KeyFile;
+use crate::config::{Config, KeyFile};
+use crate::runtime::secrets;
 
 /// A step of a rotation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -20,6 +21,8 @@ pub(crate) enum Step {
     Install,
     /// The node encrypts with the new key, and gets a certificate of the new certificate authority.
     Switch,
+    /// The node confirms that it uses the new server secret. The coordinator then seals the stored records again.
+    Reseal,
     /// The node accepts only the new key and the new certificate authority.
     Retire,
 }
@@ -30,36 +33,70 @@ pub(crate) struct Rotation {
     /// The fencing token. A node refuses the steps of a rotation after it has seen a higher number.
     pub(crate) number: u64,
     pub(crate) step: Step,
-    /// The new cluster key.
-    pub(crate) key: String,
-    /// The new certificate authority. `None`: the certificates stay.
-    pub(crate) authority: Option<PemPair>,
+    /// The new cluster key, or the new server secret.
+    pub(crate) key: Vec<u8>,
+    pub(crate) subject: Subject,
+}
+
+/// The secrets that a rotation replaces.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) enum Subject {
+    /// The cluster key. With a new certificate authority, also all certificates.
+    ClusterKey(Option<PemPair>),
+    /// The server secret. The nodes have this login key afterwards.
+    ServerSecret([u8; 32]),
+}
+
+impl Rotation {
+    /// A key ring after this step. The key in use comes first. `latest` is the highest number that the node has seen.
+    fn advance(&self, mut keys: Vec<Secret>, latest: &AtomicU64) -> Result<Vec<Secret>, CredentialError> {
+        let key = Secret(self.key.clone());
+        let position = keys.iter().position(|known| *known == key);
+        match (self.step, position) {
+            _ if latest.fetch_max(self.number, Ordering::Relaxed) > self.number => {
+                return Err(CredentialError::Superseded);
+            }
+            (Step::Install, None) => keys.push(key),
+            (Step::Install, Some(_)) => {}
+            (Step::Switch, Some(position)) => keys[..=position].rotate_right(1),
+            (Step::Retire, Some(0)) => keys.truncate(1),
+            _ => return Err(CredentialError::Superseded),
+        }
+        Ok(keys)
+    }
+
+    /// Executes a step for the server secret: writes its file, and uses the keys.
+    pub(crate) fn rotate_server_secret(
+        &self,
+        config: &Config,
+        login_key: [u8; 32],
+        latest: &AtomicU64,
+    ) -> Result<(), CredentialError> {
+        let mut secret = secrets::reload_server_secret(config)?;
+        match self.step {
+            Step::Check => return files::check_overwritable(&config.secret_file()),
+            Step::Reseal => {
+                return (secret.keys[0].0 == self.key).then_some(()).ok_or(CredentialError::OtherSecret);
+            }
+            Step::Install | Step::Switch => {}
+            Step::Retire => secret.login_key = login_key,
+        }
+        secret.keys = self.advance(secret.keys, latest)?;
+        secrets::write_server_secret(config, secret.text().as_bytes())?;
+        Ok(secrets::reload_server_secret(config).map(drop)?)
+    }
 }
 
 impl Credentials {
-    /// Executes a step: writes the files, and uses the keys. The caller reloads the certificates.
+    /// Executes a step for the cluster key: writes the files, and uses the keys. The caller reloads the certificates.
     pub(crate) fn rotate(&self, rotation: &Rotation) -> Result<(), CredentialError> {
         let mut file = self.key_file()?;
-        let key = Secret(rotation.key.clone().into());
         if rotation.step == Step::Check {
-            return self.check_writable(rotation.authority.is_some());
+            return self.check_writable(matches!(rotation.subject, Subject::ClusterKey(Some(_))));
         }
-        let is_prepared = match rotation.step {
-            Step::Check | Step::Install => true,
-            Step::Switch => file.keys().any(|known| *known == key),
-            Step::Retire => file.primary == key,
-        };
-        if self.rotation.fetch_max(rotation.number, Ordering::Relaxed) > rotation.number || !is_prepared {
-            return Err(CredentialError::Superseded);
-        }
-        if let Some(authority) = &rotation.authority {
+        let mut keys = rotation.advance(file.keys().cloned().collect(), &self.rotation)?;
+        if let Subject::ClusterKey(Some(authority)) = &rotation.subject {
             self.rotate_authority(rotation.step, authority)?;
-        }
-        let mut keys: Vec<_> = file.keys().filter(|known| **known != key).cloned().collect();
-        match rotation.step {
-            Step::Check | Step::Install => keys.push(key),
-            Step::Switch => keys.insert(0, key),
-            Step::Retire => keys = vec![key],
         }
         (file.primary, file.accepted) = (keys.remove(0), keys);
         let text = file.text();
@@ -85,7 +122,7 @@ impl Credentials {
         let cluster = &self.config.cluster;
         let (ca, ca_key) = (files::required(&cluster.ca)?, files::required(&cluster.ca_key)?);
         match step {
-            Step::Check => Ok(()),
+            Step::Check | Step::Reseal => Ok(()),
             Step::Install => {
                 // Nodes of one machine may share the file.
                 let trusted = String::from_utf8_lossy(&files::read(ca)?).replace(&new.certificate, "");

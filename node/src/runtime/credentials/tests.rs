@@ -5,7 +5,7 @@ use openssl::pkey::PKey;
 
 use super::files::SECRET;
 use super::*;
-use crate::runtime::setup::derive_secret;
+use crate::runtime::{secrets, setup::auth_secret};
 
 fn write(directory: &Path, name: &str, text: &str) {
     files::replace(&[(&directory.join(name), text.as_bytes(), SECRET)]).unwrap();
@@ -28,7 +28,12 @@ fn node(directory: &Path) -> Credentials {
 }
 
 fn step(node: &Credentials, number: u64, step: Step) -> Result<(), CredentialError> {
-    node.rotate(&Rotation { number, step, key: number.to_string().repeat(32), authority: None })
+    node.rotate(&Rotation {
+        number,
+        step,
+        key: number.to_string().repeat(32).into(),
+        subject: Subject::ClusterKey(None),
+    })
 }
 
 /// The first byte of each key in use.
@@ -40,7 +45,7 @@ fn keys(node: &Credentials) -> String {
 fn a_later_rotation_completes_an_interrupted_one_and_keeps_the_secret_of_logins() {
     let directory = tempfile::tempdir().unwrap();
     let node = node(directory.path());
-    let secret = derive_secret(&node.config, "sasl").unwrap();
+    let secret = auth_secret(&node.config).unwrap();
     assert!(matches!(step(&node, 1, Step::Switch), Err(CredentialError::Superseded)));
     for (number, next, expected) in
         [(1, Step::Install, "k1"), (1, Step::Switch, "1k"), (2, Step::Install, "1k2")]
@@ -51,7 +56,31 @@ fn a_later_rotation_completes_an_interrupted_one_and_keeps_the_secret_of_logins(
     assert!(matches!(step(&node, 1, Step::Retire), Err(CredentialError::Superseded)));
     assert!(matches!(step(&node, 2, Step::Retire), Err(CredentialError::Superseded)));
     [Step::Switch, Step::Retire].into_iter().for_each(|next| step(&node, 2, next).unwrap());
-    assert_eq!((keys(&node).as_str(), derive_secret(&node.config, "sasl").unwrap()), ("2", secret));
+    assert_eq!((keys(&node).as_str(), auth_secret(&node.config).unwrap()), ("2", secret));
+}
+
+#[test]
+fn a_later_rotation_of_the_server_secret_accepts_all_earlier_secrets_until_its_last_step() {
+    let (directory, latest) = (tempfile::tempdir().unwrap(), AtomicU64::new(0));
+    let node = node(directory.path());
+    secrets::load_server_secret(&node.config).unwrap();
+    let options = &node.config.options;
+    let login_key = options.sasl_secret.current();
+    for (number, step, expected) in [
+        (1_u64, Step::Install, Some("k1")),
+        (1, Step::Switch, Some("1k")),
+        (2, Step::Install, Some("1k2")),
+        (1, Step::Retire, None),
+        (2, Step::Reseal, None),
+        (2, Step::Switch, Some("21k")),
+        (2, Step::Retire, Some("2")),
+    ] {
+        let key = number.to_string().repeat(32).into();
+        let rotation = Rotation { number, step, key, subject: Subject::ServerSecret(login_key) };
+        let done = rotation.rotate_server_secret(&node.config, login_key, &latest);
+        let ring: String = options.server_secret.accepted().iter().map(|key| char::from(key[0])).collect();
+        assert_eq!((done.is_ok().then_some(&*ring), options.sasl_secret.current()), (expected, login_key));
+    }
 }
 
 #[test]

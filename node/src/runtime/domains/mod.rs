@@ -37,7 +37,7 @@ const RETRY_POLLS: u64 = 30;
 pub(crate) struct StoredDomains {
     pub(crate) config: Config,
     certificates: Arc<Certificates>,
-    key: OnceLock<SealingKey>,
+    key: SealingKey,
     /// Set when the store is open.
     store: OnceLock<(Arc<dyn Storage>, Arc<AccountProviders>)>,
     /// `None`: nothing was read yet. The lock keeps an older read from overwriting a newer one.
@@ -122,7 +122,7 @@ impl StoredDomains {
         Self {
             config: config.clone(),
             certificates,
-            key: OnceLock::new(),
+            key: SealingKey::new(&config.options, "domains"),
             store: OnceLock::new(),
             position: Default::default(),
             turn: Default::default(),

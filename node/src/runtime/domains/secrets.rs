@@ -2,11 +2,15 @@
 //!
 //! Sources read their secrets from files. So each node writes them to `domains/NAME/` in its data directory.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use muster_actors::System;
 use muster_actors::storage::Storage;
+use muster_proto::accounts::AccountError;
 use muster_proto::store::StoreError;
 use serde_json::Value;
 
@@ -14,8 +18,7 @@ use super::{DomainRecord, StoredDomains};
 use crate::config::{AccountSources, Config, FILE_SUFFIX};
 use crate::runtime::certificates::Certificates;
 use crate::runtime::data_dir::write_private;
-use crate::runtime::sealing::SealingKey;
-use crate::runtime::setup::derive_secret;
+use crate::runtime::secrets::load_server_secret;
 
 /// The purpose of an uploaded certificate, and of one from ACME.
 pub(crate) const CERTIFICATE: &str = "certificate";
@@ -31,29 +34,64 @@ pub(crate) async fn read_sources(
 ) -> Result<AccountSources, String> {
     let records = super::record::read_records(storage, [name.to_owned()].into()).await;
     let record = records.map_err(|error| error.to_string())?.into_values().flatten().next();
+    if record.as_ref().is_some_and(|record| !record.secrets.is_empty()) {
+        load_server_secret(config).map_err(|error| error.to_string())?;
+    }
     let domains = StoredDomains::new(config, Certificates::load(config).map_err(|error| error.to_string())?);
     domains.sources_in(name, &record.unwrap_or_default(), &domains.directory(name))
 }
 
 impl StoredDomains {
-    fn key(&self) -> Result<&SealingKey, StoreError> {
-        if let Some(key) = self.key.get() {
-            return Ok(key);
+    /// The domains that have sealed secrets, with their records.
+    pub(crate) fn with_secrets(&self) -> BTreeMap<String, Arc<DomainRecord>> {
+        let has_secrets =
+            |it: &DomainRecord| !it.secrets.is_empty() || it.uploaded.is_some() || it.issued.is_some();
+        self.known().records.clone().into_iter().filter(|(_, record)| has_secrets(record)).collect()
+    }
+
+    /// Reseals all domains, and returns the number of outdated ones. Other sites copy the records of the primary site.
+    pub(crate) async fn reseal(&self, system: &System) -> Result<usize, AccountError> {
+        let (is_primary, mut outdated) = (system.options().sites.is_primary(), 0);
+        match is_primary {
+            // The lock waits for a change that still has the old key.
+            true => self.change(system, "", Ok::<_, AccountError>).await?,
+            false => {
+                system.copy_shared().await;
+                self.refresh().await?;
+            }
         }
-        let key =
-            derive_secret(&self.config, "domains").map_err(|error| StoreError::Failed(error.to_string()))?;
-        Ok(self.key.get_or_init(|| SealingKey(key)))
+        for (name, record) in self.with_secrets() {
+            let is_outdated = self.resealed(&name, (*record).clone())? != *record;
+            outdated += usize::from(is_outdated);
+            if is_outdated && is_primary {
+                self.change(system, &name, |record| record.map(|it| self.resealed(&name, it)).transpose())
+                    .await?;
+            }
+        }
+        Ok(outdated)
+    }
+
+    fn resealed(&self, domain: &str, mut record: DomainRecord) -> Result<DomainRecord, AccountError> {
+        let certificates =
+            record.uploaded.iter_mut().chain(record.issued.iter_mut().map(|(sealed, _)| sealed));
+        let secrets = record.secrets.iter_mut().map(|(purpose, sealed)| (purpose.as_str(), sealed));
+        for (purpose, sealed) in secrets.chain(certificates.map(|sealed| (CERTIFICATE, sealed))) {
+            let old = STANDARD.decode(&*sealed).unwrap_or_default();
+            if let Some(new) = self.key.reseal(&format!("{domain} {purpose}"), &old)? {
+                *sealed = STANDARD.encode(new);
+            }
+        }
+        Ok(record)
     }
 
     /// Encrypts a secret for one domain and one purpose.
     pub(crate) fn seal(&self, domain: &str, purpose: &str, clear: &[u8]) -> Result<String, StoreError> {
-        Ok(STANDARD.encode(self.key()?.encrypt(&format!("{domain} {purpose}"), clear)?))
+        Ok(STANDARD.encode(self.key.encrypt(&format!("{domain} {purpose}"), clear)?))
     }
 
     pub(super) fn unseal(&self, domain: &str, purpose: &str, sealed: &str) -> Result<Vec<u8>, String> {
-        let key = self.key().map_err(|error| error.to_string())?;
         let clear =
-            STANDARD.decode(sealed).ok().and_then(|it| key.decrypt(&format!("{domain} {purpose}"), &it));
+            STANDARD.decode(sealed).ok().and_then(|it| self.key.decrypt(&format!("{domain} {purpose}"), &it));
         clear.ok_or_else(|| format!("its {purpose} cannot be decrypted with the secret of this server"))
     }
 

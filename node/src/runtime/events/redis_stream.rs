@@ -1,5 +1,6 @@
 //! Streams of Redis. Each event is an entry with the fields `id`, `address` and `event`.
 
+use arc_swap::ArcSwap;
 use muster_actors::redis_stream;
 
 use super::{Event, RESPONSE_TIME_MAX};
@@ -7,7 +8,8 @@ use crate::config;
 
 pub(super) struct RedisStream {
     pub(super) name: String,
-    stream: redis_stream::RedisStream,
+    settings: config::RedisStream,
+    stream: ArcSwap<redis_stream::RedisStream>,
 }
 
 impl RedisStream {
@@ -16,7 +18,11 @@ impl RedisStream {
             .client()
             .map_err(|error| tracing::error!(error, "a redis_stream cannot be used and gets no events"))
             .ok()?;
-        Some(Self { name: stream.name.clone(), stream: opened })
+        Some(Self {
+            name: stream.name.clone(),
+            settings: stream.clone(),
+            stream: ArcSwap::from_pointee(opened),
+        })
     }
 
     /// Adds all events or none.
@@ -26,6 +32,11 @@ impl RedisStream {
             vec![("id", id.as_bytes()), ("address", event.address.as_bytes()), ("event", &event.json[..])]
         });
         let entries: Vec<_> = entries.collect();
-        self.stream.add(&entries, RESPONSE_TIME_MAX).await
+        let added = self.stream.load_full().add(&entries, RESPONSE_TIME_MAX).await;
+        if added.is_err() {
+            // The password may have changed.
+            self.stream.store(self.settings.client()?.into());
+        }
+        added
     }
 }

@@ -14,13 +14,13 @@ use crate::config;
 pub(super) struct Webhook {
     pub(super) name: String,
     url: String,
-    key: Vec<u8>,
+    settings: config::Webhook,
     agent: ureq::Agent,
 }
 
 impl Webhook {
     pub(super) fn new(webhook: &config::Webhook) -> Option<Self> {
-        let key = webhook
+        webhook
             .key()
             .map_err(|error| tracing::error!(error, "a webhook cannot be used and gets no events"))
             .ok()?;
@@ -31,14 +31,20 @@ impl Webhook {
             .tls_config(tls.build())
             .max_redirects(0)
             .build();
-        Some(Self { name: webhook.name.clone(), url: webhook.url.clone(), key, agent: agent.into() })
+        Some(Self {
+            name: webhook.name.clone(),
+            url: webhook.url.clone(),
+            settings: webhook.clone(),
+            agent: agent.into(),
+        })
     }
 
     /// Sends one event and waits until it is accepted.
     pub(super) fn send(&self, event: &Event) -> Result<(), String> {
         let id = event.id(&self.name);
         let seconds = (now().0 / 1_000).to_string();
-        let signature = self.sign(&id, &seconds, &event.json).map_err(|error| error.to_string())?;
+        let signature = Self::sign(&self.settings.key()?, &id, &seconds, &event.json)
+            .map_err(|error| error.to_string())?;
         let request = self
             .agent
             .post(&self.url)
@@ -51,8 +57,8 @@ impl Webhook {
         if status.is_success() { Ok(()) } else { Err(format!("http status: {}", status.as_u16())) }
     }
 
-    fn sign(&self, id: &str, seconds: &str, event: &[u8]) -> Result<String, openssl::error::ErrorStack> {
-        let key = PKey::hmac(&self.key)?;
+    fn sign(key: &[u8], id: &str, seconds: &str, event: &[u8]) -> Result<String, openssl::error::ErrorStack> {
+        let key = PKey::hmac(key)?;
         let mut signer = Signer::new(MessageDigest::sha256(), &key)?;
         signer.update(format!("{id}.{seconds}.").as_bytes())?;
         signer.update(event)?;

@@ -65,8 +65,11 @@ mod tests {
                 head
             })
         });
-        let delete =
-            of_bucket(Bucket { url, region: "r".into(), access_key: "a".into(), secret_key: "s".into() });
+        let delete = of_bucket(Bucket {
+            url,
+            region: "r".into(),
+            access_key: ("a".to_owned(), "s".to_owned()).into(),
+        });
         let location = muster_proto::upload::FileLocation::new("100", &"A".repeat(24), "a.jpg").unwrap();
         assert!(delete(&location).is_ok() && delete(&location).is_err());
         let [head, _] = server.join().unwrap();

@@ -2,7 +2,8 @@
 
 use muster_actors::storage::Batch;
 use muster_actors::{SiteTls, System};
-use muster_proto::store::{Key, Query, Reply, Write, collection};
+use muster_proto::secret::derive;
+use muster_proto::store::{Key, Query, Reply, StoreError, Write, collection};
 use openssl::error::ErrorStack;
 use openssl::sha::sha256;
 use serde::{Deserialize, Serialize};
@@ -27,7 +28,8 @@ pub(crate) struct SiteCredentials {
 }
 
 fn sealing_key(system: &System) -> SealingKey {
-    SealingKey(sha256(&[b"site credentials ", &system.options().sasl_secret[..]].concat()))
+    let derivation = |secret: &[u8]| sha256(&[b"site credentials ", &derive(secret, "sasl")[..]].concat());
+    SealingKey::with_derivation(system.options(), Box::new(derivation))
 }
 
 impl SiteCredentials {
@@ -62,6 +64,13 @@ impl SiteCredentials {
              \"Certificates\" in docs/sites.md",
         )?;
         serde_json::from_slice(&clear).map_err(|error| error.to_string())
+    }
+
+    /// See [`SealingKey::reseal_stored`].
+    pub(crate) async fn reseal(system: &System) -> Result<usize, StoreError> {
+        sealing_key(system)
+            .reseal_stored(&*system.storage(), Key::new(collection::SITES, OWNER), None, OWNER)
+            .await
     }
 
     pub(crate) async fn store(&self, system: &System) -> Result<(), String> {

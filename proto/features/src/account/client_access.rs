@@ -42,7 +42,7 @@ fn read(reply: Reply) -> Vec<(String, ClientTokens)> {
 
 /// Whether a session belongs to the client of these tokens.
 fn is_of(client: &Resource, name: &str, session: &Session, env: &Env<'_>) -> bool {
-    let id = device_id(session.address.as_str(), name, &env.options.sasl_secret);
+    let id = device_id(session.address.as_str(), name, &env.options.sasl_secret.current());
     tokens::is_device(client.jid.resource().as_str(), &id)
 }
 
@@ -116,7 +116,7 @@ fn revoke(cx: &mut Cx<'_, '_>, iq: &Stanza) -> IqAnswer {
     let address = cx.session.address.clone();
     let device = match id.strip_prefix(SESSION_ID_PREFIX) {
         Some(name) if cx.session.resource_named(name).is_some() => name.to_owned(),
-        None if id.len() <= ID_BYTES_MAX => device_id(address.as_str(), id, &cx.env.options.sasl_secret),
+        None if id.len() <= ID_BYTES_MAX => device_id(address.as_str(), id, &cx.env.options.sasl_secret.current()),
         _ => return IqAnswer::Error(Condition::ItemNotFound.text("This client is not connected any more.")),
     };
     // A client that revokes itself gets the answer before its stream ends.

@@ -110,6 +110,7 @@ fn service(server: &CallServer, calls: &CallServers, session: &Session, env: &En
         .with("port", server.port.to_string())
         .with("transport", &*server.transport);
     let Some(secret) = calls.secret.as_ref().filter(|_| server.is_relay()) else { return service };
+    let secret = &secret.current();
     let until = env.now.0 / 1_000 + CREDENTIAL_SECONDS;
     // The relay can distinguish its users, but does not learn their addresses.
     let user = Hash::Sha256.hmac(secret, session.address.as_str().as_bytes());

@@ -188,7 +188,7 @@ fn world_with_rights() -> World {
     let mut world = crate::testing::new_world();
     let upload = Upload {
         url: String::new(),
-        secret: [7; 32],
+        secret: [7; 32].into(),
         file_bytes_max: 9,
         account_bytes_max: 9,
         component_bytes_max: 9,

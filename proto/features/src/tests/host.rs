@@ -27,7 +27,7 @@ fn world() -> (World, Client, Client) {
     world.options.domains.update("capulet.lit", |domain| domain.search = true);
     world.options.upload = Some(Arc::new(Upload {
         url: String::new(),
-        secret: [7; 32],
+        secret: [7; 32].into(),
         file_bytes_max: 9,
         account_bytes_max: 9,
         component_bytes_max: 9,

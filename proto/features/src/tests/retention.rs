@@ -264,7 +264,7 @@ fn a_silent_room_loses_its_old_messages() {
 fn a_pass_removes_expired_files_from_the_index_of_uploads() {
     let upload = muster_proto::upload::Upload {
         url: "https://montague.lit".into(),
-        secret: [0; 32],
+        secret: [0; 32].into(),
         file_bytes_max: 1,
         account_bytes_max: 1,
         component_bytes_max: 1,

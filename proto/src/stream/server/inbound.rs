@@ -221,8 +221,10 @@ impl Stream {
         let (Some(from), Some(to), Some(id)) = (from, to, element.attr("id")) else {
             return Err(StreamCondition::ImproperAddressing.into());
         };
-        let expected = dialback_key(env.options, from.as_str(), to.as_str(), id);
-        let is_valid = bool::from(expected.as_bytes().ct_eq(element.text().trim().as_bytes()));
+        let is_valid = env.options.server_secret.accepted().iter().any(|secret| {
+            let expected = dialback_key(secret, from.as_str(), to.as_str(), id);
+            expected.as_bytes().ct_eq(element.text().trim().as_bytes()).into()
+        });
         let verdict = if is_valid && is_served(env.options, to.as_str()) { "valid" } else { "invalid" };
         write(
             "verify",

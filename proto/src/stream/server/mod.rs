@@ -267,8 +267,8 @@ fn matches_wildcard(pattern: &str, name: &str) -> bool {
 }
 
 /// The dialback key for the stream `id` from `from` to `to` (XEP-0185). All nodes compute the same key.
-pub(super) fn dialback_key(options: &Options, to: &str, from: &str, id: &str) -> String {
-    let secret = HEXLOWER.encode(&Hash::Sha256.hmac(&options.sasl_secret, b"dialback"));
+pub(super) fn dialback_key(server_secret: &[u8], to: &str, from: &str, id: &str) -> String {
+    let secret = HEXLOWER.encode(&crate::secret::derive(server_secret, "dialback"));
     HEXLOWER.encode(&Hash::Sha256.hmac(secret.as_bytes(), format!("{to} {from} {id}").as_bytes()))
 }
 

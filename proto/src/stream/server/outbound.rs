@@ -119,7 +119,8 @@ impl Stream {
 
     /// Sends the dialback key of the local domain (XEP-0220 §2.1).
     fn send_dialback_key(&mut self, outgoing: &Outgoing, env: &Env<'_>, out: &mut Output<'_>) -> State {
-        let key = dialback_key(env.options, outgoing.to.as_str(), &outgoing.from, &self.server().peer_id);
+        let secret = env.options.server_secret.current();
+        let key = dialback_key(&secret, outgoing.to.as_str(), &outgoing.from, &self.server().peer_id);
         inbound::write("result", &[("from", &outgoing.from), ("to", outgoing.to.as_str())], &key, out);
         State::Server(Step::Dialback)
     }

@@ -12,7 +12,7 @@ fn scene() -> Scene {
     scene.stream = Stream::with(Profile::Component, Channel::Plain, [7; 16]);
     scene.options.components.push(Component {
         name: "gateway.capulet.lit".into(),
-        secret: b"hush".to_vec(),
+        secret: b"hush".to_vec().into(),
         ..Component::default()
     });
     scene

@@ -22,7 +22,7 @@ impl Side {
         let mut scene = Scene::on(Channel::Clear);
         scene.stream = stream;
         scene.options.domains = vec![domain(domain_name, false)].into();
-        scene.options.sasl_secret = [domain_name.len() as u8; 32];
+        scene.options.server_secret = vec![domain_name.len() as u8; 32].into();
         scene.options.federation =
             Federation::new(Rules { dns: true, deny: vec!["evil.lit".into()], ..Rules::default() });
         Self { scene, sees: &[], happened: vec![] }

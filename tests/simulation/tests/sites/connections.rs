@@ -109,7 +109,7 @@ fn peers_keep_a_new_generation_through_a_restart_and_the_old_site_stops() {
 #[test]
 fn both_sites_report_a_refusal_with_its_reason() {
     let configure = |site, options: &mut muster_proto::options::Options| {
-        options.sasl_secret = [u8::from(site == PADUA); 32];
+        options.server_secret = vec![u8::from(site == PADUA); 32].into();
     };
     simulate(Layout { configure, ..Layout::default() }, async |world| {
         sleep(seconds(5)).await;

@@ -8,7 +8,7 @@ fn stage(rights: Rights) -> (World, Client, Client) {
     let mut world = crate::testing::new_world();
     world.options.components.push(Component {
         name: BRIDGE.into(),
-        secret: b"secret".to_vec(),
+        secret: b"secret".to_vec().into(),
         rights,
         ..Component::default()
     });

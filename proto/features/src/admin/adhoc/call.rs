@@ -202,7 +202,7 @@ fn note(kind: &str, text: &str) -> Element {
 fn session_id(env: &Env<'_>, iq: &Stanza) -> String {
     let from = iq.from.as_ref().map(Jid::as_str).unwrap_or_default();
     let input = format!("ad-hoc session {} {} {from}", env.random, env.now.0);
-    let digest = Hash::Sha256.hmac(&env.options.sasl_secret, input.as_bytes());
+    let digest = Hash::Sha256.hmac(&env.options.sasl_secret.current(), input.as_bytes());
     HEXLOWER.encode(&digest[..16])
 }
 

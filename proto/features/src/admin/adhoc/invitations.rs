@@ -133,7 +133,7 @@ impl<M: Responder> Command<M> for CreateAccount {
 /// 96 unpredictable bits.
 fn random(env: &Env<'_>, account: &BareJid) -> [u8; 12] {
     let input = format!("invitation {} {} {account}", env.random, env.now.0);
-    let digest = Hash::Sha256.hmac(&env.options.sasl_secret, input.as_bytes());
+    let digest = Hash::Sha256.hmac(&env.options.server_secret.current(), input.as_bytes());
     std::array::from_fn(|at| digest[at])
 }
 

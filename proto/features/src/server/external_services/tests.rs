@@ -9,7 +9,7 @@ fn world() -> World {
     let servers = ["stun:stun.capulet.lit", "turn:turn.capulet.lit:3479?transport=tcp"];
     world.options.calls = Some(Arc::new(CallServers {
         servers: servers.map(|uri| CallServer::parse(uri).unwrap()).to_vec(),
-        secret: Some(b"north".to_vec()),
+        secret: Some(b"north".to_vec().into()),
     }));
     world
 }

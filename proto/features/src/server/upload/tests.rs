@@ -11,7 +11,7 @@ fn world() -> World {
     let mut world = crate::testing::new_world();
     world.options.upload = Some(Arc::new(Upload {
         url: "https://capulet.lit/upload".into(),
-        secret: [7; 32],
+        secret: [7; 32].into(),
         file_bytes_max: 1_000,
         account_bytes_max: 2_000,
         component_bytes_max: 3_000,

@@ -170,7 +170,7 @@ fn relayed_stanzas_do_not_name_an_anonymous_occupant() {
 fn hashes_of_addresses_need_the_secret_of_the_room() {
     let hashes = |secret: u8| {
         let mut scene = Scene::default();
-        scene.world.options.sasl_secret = [secret; 32];
+        scene.world.options.sasl_secret = [secret; 32].into();
         scene.says(
             CRONE,
             &format!(

@@ -10,7 +10,7 @@ fn world() -> World {
     let mut world = crate::testing::new_world();
     world.options.components.push(Component {
         name: GATEWAY.into(),
-        secret: b"secret".to_vec(),
+        secret: b"secret".to_vec().into(),
         ..Component::default()
     });
     world

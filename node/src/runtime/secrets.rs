@@ -1,0 +1,119 @@
+//! Loads and reloads the secrets that state machines use. All other code reads the file of a secret when it needs the secret.
+
+use std::path::Path;
+
+use muster_cluster::{Keyring, Secret};
+use muster_proto::options::Options;
+use muster_proto::secret::derive;
+use muster_proto::upload::Bucket;
+
+use super::credentials::{CredentialError, files};
+use super::setup::{SetupError, auth_secret};
+use crate::config::{Config, KeyFile, ServerSecret, read_secret, trimmed};
+
+/// Reads all secrets of these options, at the start of a node.
+pub(crate) fn load(config: &Config, options: &Options) -> Result<(), SetupError> {
+    load_server_secret(config)?;
+    super::setup::bucket(config)?;
+    load_shared(config, options).into_iter().collect()
+}
+
+/// Reads all secrets again. A secret whose file is unusable keeps its value, and the error is logged.
+pub(crate) fn reload(config: &Config, options: &Options) {
+    let mut results = load_shared(config, options);
+    results.push(reload_server_secret(config).map(drop));
+    if let Some(bucket) = options.upload.as_ref().and_then(|upload| upload.bucket.as_ref()) {
+        // The id of the key changes with its secret, and is in the configuration.
+        let changed = Config::load(&config.file).map_err(|error| SetupError::KeyFile(error.to_string()));
+        results.push(changed.and_then(|changed| load_access_key(&changed, bucket)));
+    }
+    for error in results.into_iter().filter_map(Result::err) {
+        tracing::error!(%error, "a secret was not reloaded; the old one stays");
+    }
+}
+
+/// Reads a secret. A file that another program is writing can be empty.
+fn read(path: &Path, bytes_min: usize) -> Result<Vec<u8>, SetupError> {
+    let secret = Some(read_secret(path)?).filter(|bytes| bytes.len() >= bytes_min).map(trimmed);
+    secret
+        .filter(|secret| !secret.is_empty())
+        .ok_or_else(|| SetupError::KeyFile(format!("{} has fewer than {bytes_min} bytes", path.display())))
+}
+
+/// Reads the secrets that the node shares with components and TURN servers.
+fn load_shared(config: &Config, options: &Options) -> Vec<Result<(), SetupError>> {
+    let components = config.components.iter().zip(&options.components);
+    let components = components.map(|(settings, live)| {
+        (&settings.secret_file, &live.secret, crate::config::Component::SECRET_BYTES_MIN)
+    });
+    let turn =
+        options.calls.iter().flat_map(|calls| &calls.secret).map(|live| (&config.calls.secret_file, live, 1));
+    let all = components.chain(turn);
+    all.filter_map(|(file, live, bytes_min)| {
+        Some(read(file.as_ref()?, bytes_min).map(|secret| live.replace(vec![secret])))
+    })
+    .collect()
+}
+
+pub(super) fn load_access_key(config: &Config, bucket: &Bucket) -> Result<(), SetupError> {
+    if let (Some(id), Some(file)) = (&config.upload.access_key, &config.upload.secret_key_file) {
+        bucket.access_key.replace(vec![(id.clone(), String::from_utf8_lossy(&read(file, 1)?).into_owned())]);
+    }
+    Ok(())
+}
+
+fn invalid(config: &Config, problem: &str) -> SetupError {
+    SetupError::KeyFile(format!("{} {problem}", config.secret_file().display()))
+}
+
+/// The server secret as its file has it now.
+pub(crate) fn server_secret(config: &Config) -> Result<ServerSecret, SetupError> {
+    ServerSecret::parse(&auth_secret(config)?).map_err(|problem| invalid(config, &problem))
+}
+
+/// Gives the server secret to `config.options` and all its clones.
+pub(crate) fn load_server_secret(config: &Config) -> Result<(), SetupError> {
+    server_secret(config).map(|secret| apply(&config.options, &secret))
+}
+
+/// The same for a running node, which must keep the secret that has sealed its records.
+pub(crate) fn reload_server_secret(config: &Config) -> Result<ServerSecret, SetupError> {
+    let (secret, options) = (server_secret(config)?, &config.options);
+    if !secret.keys.contains(&Secret(options.server_secret.current())) {
+        return Err(invalid(
+            config,
+            "lacks the server secret in use, so a restart would lose the sealed records: see docs/secrets.md",
+        ));
+    }
+    let is_same = secret.keys.iter().map(|key| &key.0).eq(options.server_secret.accepted().iter());
+    if !is_same || secret.login_key != options.sasl_secret.current() {
+        apply(options, &secret);
+        let fingerprints: Vec<_> = secret.keys.iter().map(Keyring::fingerprint).collect();
+        tracing::info!(?fingerprints, "the server secret was reloaded");
+    }
+    Ok(secret)
+}
+
+fn apply(options: &Options, secret: &ServerSecret) {
+    options.server_secret.replace(secret.keys.iter().map(|key| key.0.clone()).collect());
+    options.sasl_secret.replace(vec![secret.login_key]);
+    if let Some(upload) = &options.upload {
+        upload.secret.replace(secret.keys.iter().map(|key| derive(&key.0, "upload")).collect());
+    }
+}
+
+/// The content that the file of the server secret needs for this result of [`auth_secret`]. Cluster keys in that file stay.
+pub(crate) fn file_content(config: &Config, secret: &[u8]) -> Result<Vec<u8>, CredentialError> {
+    let path = config.secret_file();
+    ServerSecret::parse(secret).map_err(|problem| invalid(config, &problem))?;
+    if config.cluster.key_file.as_ref() != Some(&path) {
+        return Ok(secret.to_vec());
+    }
+    let keys = KeyFile::read(&path).map_err(CredentialError::KeyFile)?;
+    Ok(KeyFile { auth: Some(Secret(secret.to_vec())), ..keys }.text().into())
+}
+
+/// Writes the server secret to its file.
+pub(crate) fn write_server_secret(config: &Config, secret: &[u8]) -> Result<(), CredentialError> {
+    files::overwrite(&config.secret_file(), file_content(config, secret)?)
+}
