@@ -267,6 +267,20 @@ def failures():
     assert node.certificate() != complete and node.warnings() == ''
 
 
+def rotation():
+    """The certificate and the account outlast the server secret, and a forced renewal replaces the key of the account."""
+    publish(DOMAIN)
+    start_pebble()
+    node = Node().start().ready()
+    until('the node has its certificate', lambda: node.run('certificate', 'renew')[0] == 0)
+    first = node.certificate()
+    assert node.run('cluster', 'rotate-secret')[0] == 0
+    kill(node.process)
+    assert node.start().ready().run('certificate', 'renew')[0] == 0 and node.certificate() == first
+    assert node.run('certificate', 'renew', '--force')[0] == 0 and node.certificate() != first
+    until('the log shows it', lambda: 'the key of the ACME account was replaced' in Path('node-1.log').read_text())
+
+
 def cluster():
     """One of three nodes orders, another answers the challenges, and a third renews after the death of the first."""
     redis, _ = start_redis(), start_pebble(seconds=60)
@@ -373,7 +387,7 @@ def doctor():
 def main():
     os.umask(0o077)
     threading.Thread(target=socketserver.UDPServer(('127.0.0.1', PORT['dns']), NameServer).serve_forever, daemon=True).start()
-    for case in [first, failures, cluster, hosted, federation, doctor]:
+    for case in [first, failures, rotation, cluster, hosted, federation, doctor]:
         if sys.argv[2:] and case.__name__ not in sys.argv[2:]:
             continue
         with tempfile.TemporaryDirectory() as directory:

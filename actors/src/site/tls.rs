@@ -59,13 +59,15 @@ pub(super) struct SecuredStream {
 }
 
 impl SiteTls {
-    /// Reads the certificate authority, the certificate and the private key, all as PEM.
+    /// Reads the certificate authorities, the certificate and the private key, all as PEM.
     ///
     /// # Errors
     /// A part cannot be read, or the key does not belong to the certificate.
     pub fn new(authority: &str, certificate: &str, key: &str) -> Result<Self, ErrorStack> {
         let mut builder = context_builder()?;
-        builder.cert_store_mut().add_cert(X509::from_pem(authority.as_bytes())?)?;
+        for trusted in X509::stack_from_pem(authority.as_bytes())? {
+            builder.cert_store_mut().add_cert(trusted)?;
+        }
         builder.set_certificate(&*X509::from_pem(certificate.as_bytes())?)?;
         builder.set_private_key(&*PKey::private_key_from_pem(key.as_bytes())?)?;
         builder.check_private_key()?;

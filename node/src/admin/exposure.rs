@@ -1,7 +1,5 @@
 //! Lists the secrets that a removed node or site still knows, as instructions for the operator.
 
-use muster_proto::site::SiteId;
-
 use crate::runtime::domains::StoredDomains;
 
 /// The endings of the settings that name a file with a secret.
@@ -20,12 +18,8 @@ pub(crate) fn of_node(domains: &StoredDomains) -> Vec<String> {
     steps.extend(secret_files(domains).map(|(key, path)| format!("{key}: {path}")));
     steps.push("passwords and tokens in the URLs of the configuration, if there are any".to_owned());
     // The key of the site comes first, because the new server secret crosses the links of sites.
-    if let Some(table) = config.options.sites.table() {
-        let name = table.name(table.me);
-        steps.push(match table.me {
-            SiteId::PRIMARY => format!("the certificate authority of the sites: muster site init {name} --new-authority, then `site add` and `site join` for each other site"),
-            _ => format!("the key of this site: `muster site add {name}` at the primary site, and `muster site join` here"),
-        });
+    if config.options.sites.is_enabled() {
+        steps.push("the keys of the sites, at the primary site: muster site rotate-certificates".to_owned());
     }
     steps.extend(of_all_sites(domains));
     steps
@@ -56,6 +50,9 @@ fn of_all_sites(domains: &StoredDomains) -> Vec<String> {
         let secrets =
             record.secrets.keys().map(String::as_str).chain(record.uploaded.as_ref().map(|_| "the TLS key"));
         steps.extend(secrets.map(|secret| format!("{secret} of {name}: muster domain set {name}")));
+        if record.issued.is_some() {
+            steps.push(format!("the key from ACME of {name}: muster certificate renew --force {name}"));
+        }
     }
     steps
 }

@@ -5,10 +5,9 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use muster_actors::System;
+use muster_actors::{SiteTls, System};
 use muster_cluster::{Identity, Keyring, Member, Secret, State, View};
 use muster_proto::accounts::AccountError;
-use muster_proto::site::SiteId;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -109,7 +108,7 @@ pub(crate) async fn rotate(system: &System, options: &RotationOptions) -> Result
     })
 }
 
-fn stopped(error: String) -> String {
+pub(super) fn stopped(error: String) -> String {
     format!("the rotation has stopped: {error}. The cluster keeps working. Run the command again")
 }
 
@@ -160,16 +159,15 @@ pub(crate) async fn rotate_secret(
     Ok(RotationResult { key: Keyring::fingerprint(&key), nodes, skipped })
 }
 
-/// Executes the step that another site has sent.
+/// Executes the step that the primary site has sent.
 pub(crate) async fn answer_site(
     system: &System,
     domains: &StoredDomains,
-    from: SiteId,
     rotation: &Rotation,
 ) -> Result<(), String> {
     match rotation.subject {
-        Subject::ServerSecret(_) if from == SiteId::PRIMARY => run_step(system, domains, rotation, &[]).await,
-        _ => Err("Only the primary site changes the server secret.".into()),
+        Subject::ServerSecret(_) => run_step(system, domains, rotation, &[]).await,
+        _ => Err("Each site rotates its own cluster key.".into()),
     }
 }
 
@@ -205,14 +203,14 @@ async fn reseal(system: &System, domains: &StoredDomains) -> Result<usize, Accou
 }
 
 /// The running members, and the names of those that are down.
-fn members(system: &System) -> (Vec<Member>, Vec<String>) {
+pub(super) fn members(system: &System) -> (Vec<Member>, Vec<String>) {
     let all = system.members().into_iter().map(|seen| seen.member);
     let (down, running): (Vec<_>, Vec<_>) = all.partition(|member| member.state == State::Down);
     (running, down.iter().map(|member| member.node.to_string()).collect())
 }
 
 /// Sends a step to the members, and waits for all answers.
-async fn send(system: &System, members: &[Member], rotation: &Rotation) -> Result<(), String> {
+pub(super) async fn send(system: &System, members: &[Member], rotation: &Rotation) -> Result<(), String> {
     let text = &format!("{} {}", Topic::Rotation.name(), serde_json::json!(rotation));
     let requests = members.iter().map(|member| async move {
         let answer = system.request_node(member.incarnation.0, text).await.map_err(|error| error.to_string());
@@ -252,6 +250,13 @@ pub(super) fn execute(
 ) -> Result<(), String> {
     let rotation: Rotation =
         serde_json::from_str(request).map_err(|_| "the request is unknown to this version")?;
+    if let Subject::Site { authorities, own } = &rotation.subject {
+        system.set_site_tls(
+            SiteTls::new(authorities, &own.certificate, &own.key).map_err(|error| error.to_string())?,
+        );
+        tracing::info!(target: "muster::audit", step = ?rotation.step, "rotation of the certificates of the sites");
+        return Ok(());
+    }
     if let Subject::ServerSecret(login_key) = rotation.subject {
         rotation
             .rotate_server_secret(config, login_key, &state.secret_rotation)

@@ -31,6 +31,8 @@ pub(crate) enum Call {
     CopyChanges,
     /// A step of a rotation of the server secret. Only the primary site may send it.
     Rotation(crate::runtime::credentials::Rotation),
+    /// The same for the certificates of the sites. Gives a public key, or an empty text.
+    SiteRotation(super::sites::rotation::SiteRotation),
 }
 
 /// The client of the calling site.

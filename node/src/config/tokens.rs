@@ -57,7 +57,7 @@ pub(super) fn check(file: &Path) -> Result<(), String> {
 /// Whether a token is the one in the file `admin-token`. The file is read for each request, too.
 pub(crate) fn is_node_token(file: &Path, given: &str) -> bool {
     let is_given = |own: Vec<u8>| memcmp::eq(&sha256(own.trim_ascii()), &sha256(given.as_bytes()));
-    given.len() >= SECRET_BYTES_MIN && read_secret(file).is_ok_and(is_given)
+    given.len() >= TOKEN_BYTES_MIN && read_secret(file).is_ok_and(is_given)
 }
 
 /// The name and the permissions of a token. The file is read for each request, so changes take effect at once.

@@ -46,7 +46,7 @@ impl CallLimits {
                 &self.api
             }
             Call::Http(..) | Call::LogIn(..) | Call::SignOn(..) | Call::Fingerprint(..) => &self.logins,
-            Call::Rotation(_) => &self.api,
+            Call::Rotation(_) | Call::SiteRotation(_) => &self.api,
             Call::CheckSession(_) => &self.session_checks,
         };
         Some([limit.accepted.try_acquire().ok()?, limit.running.acquire().await.ok()?])

@@ -31,6 +31,7 @@ use super::state::Shared;
 use crate::admin::rpc::{Topic, query_all};
 use crate::admin::sessions::SessionToken;
 use crate::admin::site_calls::{Call, HttpCall, HttpReply, KnownCaller, Origin, other_home};
+use crate::admin::{rotation, sites};
 
 /// The maximum size of the body of a forwarded request, in bytes.
 const BODY_BYTES_MAX: usize = 64 * 1024;
@@ -205,10 +206,13 @@ impl Responder {
                 let (token, found) = (parse(&token)?, system.providers().exists(&account).await);
                 json!(found.map_err(|error| error.to_string())?.map(|found| token.fingerprint(&found)))
             }
-            Call::Rotation(step) => {
-                crate::admin::rotation::answer_site(system, &shared.stored_domains, from, &step).await?;
-                Value::Null
+            Call::Rotation(_) | Call::SiteRotation(_) if from != SiteId::PRIMARY => {
+                return Err("Only the primary site rotates secrets.".into());
             }
+            Call::Rotation(step) => {
+                json!(rotation::answer_site(system, &shared.stored_domains, &step).await?)
+            }
+            Call::SiteRotation(step) => json!(sites::rotation::execute(system, step, None).await?),
             Call::CopyChanges => {
                 system.copy_shared().await;
                 query_all::<bool>(system, Topic::Domains).await;

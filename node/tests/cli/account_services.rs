@@ -128,6 +128,19 @@ fn a_jwt_logs_in_as_a_password_and_as_a_bearer_token() {
 }
 
 #[test]
+fn a_login_token_outlasts_the_server_secret_unless_the_rotation_revokes_it() {
+    let scene = scene();
+    scene.edit("[admin]", "[admin]\nsocket = \"admin\"");
+    let server = Server::start(scene, "");
+    let (_, answer) = server.plain("nurse", "well a day", &request_token(), "success");
+    server.scene.says(&["cluster", "rotate-secret"], "");
+    assert!(server.accepts_token("nurse", &answer));
+    server.scene.says(&["cluster", "rotate-secret", "--revoke-tokens"], "");
+    assert!(!server.accepts_token("nurse", &answer));
+    server.plain("nurse", "well a day", "", "success");
+}
+
+#[test]
 fn a_device_password_has_fewer_rights_and_ends_alone() {
     let server = Server::start(scene(), "");
     let (cookie, csrf) = server.open_account_page("nurse", "well a day");

@@ -11,7 +11,7 @@ use openssl::x509::X509;
 use super::membership::eventually;
 use super::*;
 
-fn free_port() -> u16 {
+pub(super) fn free_port() -> u16 {
     let ports = std::iter::repeat_with(|| TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap());
     ports.into_iter().find(|address| UdpSocket::bind(address).is_ok()).unwrap().port()
 }
@@ -77,7 +77,11 @@ impl Scene {
 /// The secrets of logins, uploads and the component.
 fn secrets(running: &Running) -> ([u8; 32], [u8; 32], Vec<u8>) {
     let options = running.system().unwrap().options().clone();
-    (options.sasl_secret, options.upload.unwrap().secret, options.components[0].secret.clone())
+    (
+        options.sasl_secret.current(),
+        options.upload.unwrap().secret.current(),
+        options.components[0].secret.current(),
+    )
 }
 
 fn assert_refused(result: Result<String, String>, reason: &str) {
@@ -173,9 +177,17 @@ fn any_node_invites_and_rotates_and_a_node_that_was_down_rejoins() {
     let key = |scene: &Scene| std::fs::read_to_string(scene.credential("cluster.key")).unwrap();
     assert!(key(&b) == key(&c) && key(&b) != key(&a) && !key(&b).contains("accept"));
 
+    assert_eq!(secrets(&second), before);
+    b.add_sealed_domain();
+    assert!(c.refuses(&["cluster", "rotate-secret"], "").1.contains("would be locked out: a"));
+    c.says(&["cluster", "rotate-secret", "--force"], "");
+    let after = secrets(&second);
+    assert!(after.0 == before.0 && after.1 != before.1 && epoch() == epoch_before);
+
     a.join(&c.invite(), &["--rejoin"]).unwrap();
     let first = a.run();
-    assert_eq!([&first, &second, &third].map(secrets), [0; 3].map(|_| before.clone()));
+    assert_eq!([&first, &second, &third].map(secrets), [0; 3].map(|_| after.clone()));
+    assert!(a.has_unsealed_domain());
     let hears_all = |running: &Running| {
         running
             .system()

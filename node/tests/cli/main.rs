@@ -13,6 +13,7 @@ mod init;
 mod join;
 mod manual;
 mod membership;
+mod secrets;
 
 use std::io::Write;
 use std::net::TcpListener;

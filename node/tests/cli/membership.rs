@@ -110,6 +110,7 @@ fn a_cluster_refuses_a_stand_alone_node_and_removes_a_stopped_member() {
     assert!(a.refuses(&["node", "remove", "node-b"], "").1.contains("is not down"));
     leaves.stop().unwrap();
     eventually(|| a.says(&["cluster", "status"], "").contains("muster node remove node-b"));
-    a.says(&["node", "remove", "node-b"], "");
+    let advice = a.says(&["node", "remove", "node-b"], "");
+    assert!(advice.contains("cluster.ca") && advice.contains("rotate-secret --revoke-tokens"), "{advice}");
     assert!(!a.says(&["cluster", "status"], "").contains("node-b"));
 }

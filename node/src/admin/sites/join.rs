@@ -151,7 +151,10 @@ pub(crate) async fn join(
     let again = |error: String| {
         format!("{error}. Run `muster site add {}` at the primary site, and join again", token.name)
     };
-    SiteCredentials { authority, authority_key: None, own, serial }.store(system).await.map_err(again)?;
+    SiteCredentials { authority, authority_key: None, own, serial, next: None }
+        .store(system)
+        .await
+        .map_err(again)?;
     let mut change = |table: Option<SiteTable>| {
         let mut table = table.unwrap_or_else(|| granted.clone());
         table.merge(&granted);

@@ -1,6 +1,7 @@
 //! The membership of sites: the first site, tokens for further ones, removal and recovery. Errors are texts for the operator.
 
 pub(crate) mod join;
+pub(crate) mod rotation;
 pub(crate) mod status;
 mod token;
 

@@ -51,6 +51,11 @@ pub(super) enum Command {
         #[command(flatten)]
         file: ConfigFile,
     },
+    /// At the primary site: replace the certificate authority and the keys of all sites while they run
+    RotateCertificates {
+        #[command(flatten)]
+        file: ConfigFile,
+    },
     /// Show the sites with their links, backlogs and numbers of addresses
     Status {
         /// Print the full status as JSON
@@ -131,6 +136,10 @@ pub(super) fn run(command: Command) -> Result<(), Failure> {
         }
         Command::Join { token, file } => join(&file, token)?,
         Command::Secret { output, file } => write_secret(&file, &output)?,
+        Command::RotateCertificates { file } => {
+            Remote::must_find(&file)?.post("/sites/rotation", &json!({}))?.into_result()?;
+            say!("rotated: all sites have new keys and a new certificate authority");
+        }
         Command::Status { json, file } => status::show(&Remote::must_find(&file)?, json)?,
         Command::Move(arguments) => moves::run(arguments)?,
         Command::Recover { addresses, force, file } => recover(&file, &addresses, force)?,

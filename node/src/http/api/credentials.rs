@@ -10,9 +10,9 @@ use utoipa::ToSchema;
 
 use super::caller::Caller;
 use super::error::ApiError;
-use super::{ApiResult, Created, WithStatus, system};
-use crate::admin::join;
+use super::{ApiResult, Created, Done, WithStatus, system};
 use crate::admin::rotation::{self, RotationOptions, RotationResult};
+use crate::admin::{join, sites};
 use crate::http::state::Shared;
 use crate::runtime::credentials::Credentials;
 
@@ -66,4 +66,8 @@ pub(super) async fn rotate(
     }
     credentials(&shared)?;
     rotation::rotate(&system, &options).await.map(Json).map_err(conflict)
+}
+
+pub(super) async fn rotate_sites(shared: Data<Shared>) -> ApiResult {
+    sites::rotation::rotate(&system(&shared)?).await.map(|()| Json(Done {})).map_err(conflict)
 }

@@ -165,6 +165,8 @@ static OPERATIONS: &[Operation] = operations! {
     post "/cluster/join-tokens" NODES => credentials::invite;
     /// Replaces the cluster key, and optionally all link certificates or the server secret, on all nodes. 409: the rotation is not complete.
     post "/cluster/rotation" NODES => credentials::rotate;
+    /// Replaces the certificate authority of the sites and all their keys. 409: the rotation is not complete.
+    post "/sites/rotation" NODES => credentials::rotate_sites;
     /// Removes a node that is down from the cluster permanently. 409: the node is not down.
     delete "/nodes/{node}" NODES => cluster::remove;
     /// `drain` hands everything over; `return` ends a drain; `kill` and `start` need a cluster of `muster up`.

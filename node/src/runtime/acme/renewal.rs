@@ -126,7 +126,7 @@ impl Renewal<'_> {
             settings,
             store,
             client: Client::new(settings),
-            replaces_account_key: self.status.is_forced && self.status.failures == 0,
+            replaces_account_key: self.status.is_forced,
             refused: Default::default(),
         };
         let ordered = attempt.run(self.names.keys().cloned().collect(), |names| self.is_sufficient(names));

@@ -45,6 +45,8 @@ pub(crate) enum Subject {
     ClusterKey(Option<PemPair>),
     /// The server secret. The nodes have this login key afterwards.
     ServerSecret([u8; 32]),
+    /// The credentials of the site after the step. The store has them already, and the rotation has no key.
+    Site { authorities: String, own: PemPair },
 }
 
 impl Rotation {

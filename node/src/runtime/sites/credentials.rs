@@ -18,13 +18,15 @@ const OWNER: &str = "credentials";
 /// The credentials of this site. Certificates and keys are PEM.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct SiteCredentials {
-    /// The certificate authority of all sites.
+    /// The certificate authority of all sites. During a rotation there are several.
     pub(crate) authority: String,
     /// Its key. Only the primary site has it.
     pub(crate) authority_key: Option<String>,
     pub(crate) own: PemPair,
     /// The serial number of the own certificate.
     pub(crate) serial: u64,
+    /// During a rotation: the serial number and the private key of the next certificate.
+    pub(crate) next: Option<(u64, String)>,
 }
 
 fn sealing_key(system: &System) -> SealingKey {
@@ -38,7 +40,7 @@ impl SiteCredentials {
         let (authority, key) = (Authority::generate()?, new_key()?);
         let own = PemPair::new(&authority.sign_site(name, &key, serial)?, &key)?;
         let authority_key = Some(authority.to_pem()?.key);
-        Ok(Self { authority: text(authority.certificate.to_pem()?), authority_key, own, serial })
+        Ok(Self { authority: text(authority.certificate.to_pem()?), authority_key, own, serial, next: None })
     }
 
     /// The certificate authority with its key.

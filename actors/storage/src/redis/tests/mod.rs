@@ -177,6 +177,21 @@ fn closing_serves_earlier_requests() {
 }
 
 #[test]
+fn a_new_connection_uses_a_replaced_password() {
+    let server = Fixture::start(&[]);
+    server.command(&["CONFIG", "SET", "requirepass", "new"]).unwrap();
+    let file = server.folder().join("password");
+    fs::write(&file, "old").unwrap();
+    contract::run(async {
+        let client =
+            super::Server::new(&Config { password_file: Some(file.clone()), ..config(&server) }).unwrap();
+        assert!(client.connect().await.is_err());
+        fs::write(&file, "new").unwrap();
+        assert!(client.connect().await.is_ok());
+    });
+}
+
+#[test]
 fn a_password_comes_from_a_file() {
     let server = Fixture::start(&[]);
     server.command(&["CONFIG", "SET", "requirepass", "wherefore"]).unwrap();
