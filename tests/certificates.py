@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Certificates and `muster doctor`, with real processes: pebble as the certificate authority, coturn and Redis.
 
-Usage: certificates.py MUSTER [first] [failures] [cluster] [hosted] [federation] [doctor]
+Usage: certificates.py MUSTER [first] [failures] [rotation] [cluster] [hosted] [federation] [doctor]
 
 Everything runs on loopback addresses. A name server in this program answers for the domains.
 """

@@ -2,10 +2,13 @@
 //!
 //! Each kind of sealed record needs a line in `reseal` of `admin/rotation.rs`. Otherwise a rotation makes it unreadable.
 
+use futures_util::future::try_join_all;
+use muster_actors::System;
 use muster_actors::storage::{Batch, Storage};
+use muster_proto::accounts::{AccountQuery, Selection};
 use muster_proto::options::Options;
 use muster_proto::secret::{LiveSecret, derive};
-use muster_proto::store::{Key, Query, Reply, StoreError, Write};
+use muster_proto::store::{Collection, FieldRange, Key, Query, Reply, StoreError, Write};
 use openssl::symm::{Cipher, decrypt_aead, encrypt_aead};
 
 const NONCE_BYTES: usize = 12;
@@ -89,6 +92,32 @@ impl SealingKey {
             (Some(new), Some(field)) => Write::SetField(key, field.into(), new),
         };
         storage.write(Batch::unfenced(vec![write])).await.map(|()| 1)
+    }
+
+    /// Reseals one document of each account. The label of a document is the address of its account.
+    #[expect(dead_code, reason = "no collection of accounts is sealed yet")]
+    pub(crate) async fn reseal_accounts(
+        &self,
+        system: &System,
+        collection: Collection,
+    ) -> Result<usize, StoreError> {
+        /// The number of concurrent queries.
+        const PAGE_SIZE: usize = 128;
+        let (storage, mut outdated) = (system.storage(), 0);
+        for domain in system.options().domains.iter() {
+            let mut range = FieldRange { limit: PAGE_SIZE, ..FieldRange::default() };
+            loop {
+                let list = AccountQuery::List(domain.name.clone(), Selection::All, range.clone());
+                let Reply::Map(page) = system.providers().read(list.into()).await? else { break };
+                let Some((last, _)) = page.last() else { break };
+                range.after.clone_from(last);
+                let all = page.iter().map(|(account, _)| {
+                    self.reseal_stored(&*storage, Key::new(collection, &**account), None, account)
+                });
+                outdated += try_join_all(all).await?.into_iter().sum::<usize>();
+            }
+        }
+        Ok(outdated)
     }
 }
 
