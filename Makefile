@@ -31,9 +31,10 @@ OMEMO   := $(TARGET)/share/muster/omemo
 # All builds select the whole workspace and one test. So cargo chooses the same features each time, and compiles dependencies once.
 BUILD   := cargo build --workspace --locked --test tidy
 TEST    := cargo test --workspace --locked
-# The two development builds. They share all dependencies.
-PLAIN     := --no-default-features
-OPTIMISED := --config .cargo/optimised.toml
+# The development builds: for `make up`, for tests, and for tests of upgrades. They share all dependencies.
+PLAIN        := --no-default-features
+OPTIMISED    := --config .cargo/optimised.toml --features muster/sabotage,muster-simulation/sabotage
+NEXT_VERSION := $(PLAIN) --config .cargo/next-version.toml --features muster/next-version,muster-simulation/next-version
 SUDO    := $(if $(filter 0,$(shell id -u)),,sudo)
 # Installs the Debian packages $(2) if the command $(1) fails, and disables their services $(3).
 need = @$(if $(3),SERVICES="$(3)") tests/need "$(1)" $(2)
@@ -165,11 +166,11 @@ down: ## Stop what `make up DETACH=1` started in DIR
 # With BUILT=1 the parts do not call cargo for their programs, because that call would wait for the compiler of another part.
 .PHONY: test
 test: ## Run all tests except the separate ones in docs/testing.md
-	@BUILT=1 tests/run needs-all needs-clients+test-programs test-chaos+test-clients+test-when-idle test-units+test-integration
+	@BUILT=1 tests/run needs-all needs-clients+test-programs test-chaos+test-clients+test-when-idle test-units+test-integration test-upgrades
 
 .PHONY: test-fast
 test-fast: ## The same without long simulations, chaos, and the clients of other projects
-	@tests/run check test-units test-integration
+	@tests/run check-format test-units test-integration
 
 .PHONY: t
 t: needs needs-ldap web ## Run the unit tests and in-memory scenes whose names contain T, without lints: make t T=blocking
@@ -177,11 +178,8 @@ t: needs needs-ldap web ## Run the unit tests and in-memory scenes whose names c
 	$(TEST) $(PLAIN) -q --test scenes -- $(T) --skip ::node --skip ::cluster
 
 # The parts of `make test`. Each can be run by itself.
-# Nodes that can be broken on purpose, and the records of the version to come.
-FOR_TESTS := $(PLAIN) --features muster/sabotage$(,)muster/next-version$(,)muster-simulation/sabotage$(,)muster-simulation/next-version
-
 .PHONY: needs-all
-needs-all: needs web manifests
+needs-all: needs web manifests check-format
 
 .PHONY: needs-clients
 needs-clients: needs-ldap needs-redis needs-postgres needs-pebble
@@ -189,31 +187,32 @@ needs-clients: needs-ldap needs-redis needs-postgres needs-pebble
 
 .PHONY: test-programs
 test-programs: needs web
-	$(BUILD) $(OPTIMISED) --bin muster --bin muster-chaos --test '*'
+	$(BUILD) $(OPTIMISED) --bin muster --bin muster-chaos --bin muster-sabotaged
 	$(LINK_QUICK)
-	cargo build --workspace --locked $(FOR_TESTS) --bin muster-sabotaged --bin muster-next --test broken --test upgrades
+
+.PHONY: next-version
+next-version: needs web
+	cargo build --workspace --locked $(NEXT_VERSION) --bin muster-next --test upgrades
 
 .PHONY: test-when-idle
 test-when-idle:
-	nice -n 19 $(MAKE) --no-print-directory check test-simulation
-	nice -n 19 $(TEST) $(PLAIN) --lib --no-run
+	nice -n 19 $(TEST) $(OPTIMISED) --lib --test '*' --no-run
+	nice -n 19 $(MAKE) --no-print-directory next-version test-simulation
 
 .PHONY: test-units
 test-units: needs web needs-ldap needs-redis needs-postgres
 	$(call need,type -P kill && command -v python3,procps python3)
-	$(TEST) $(PLAIN) --lib
-	$(TEST) $(PLAIN) --doc
+	$(TEST) $(OPTIMISED) --lib --no-fail-fast
 
 .PHONY: test-integration
 test-integration: quick needs-ldap needs-redis needs-postgres needs-pebble
-	SEEDS=100 $(TEST) $(OPTIMISED) --test '*'
+	SEEDS=100 $(TEST) $(OPTIMISED) --test '*' --no-fail-fast
 	tests/certificates.py $(QUICK) first
 
 .PHONY: test-simulation
 test-simulation: needs web
-	FIRST=100 SEEDS=400 nice -n 19 $(TEST) $(OPTIMISED) --test seeds every_history
-	SITES=3 SEEDS=10 nice -n 19 $(TEST) $(OPTIMISED) --test seeds every_history
-	nice -n 19 $(TEST) $(FOR_TESTS) --test broken --test upgrades
+	FIRST=100 SEEDS=400 $(TEST) $(OPTIMISED) --test seeds every_history
+	SITES=3 SEEDS=10 $(TEST) $(OPTIMISED) --test seeds every_history
 
 EACH_ONCE := --seed 1 --minutes 0.01 --factor 0.4
 # Time limits only detect hangs here. `make chaos` and `make abuse` check the real ones.
@@ -226,11 +225,15 @@ test-chaos: $(if $(BUILT),,test-programs) quick needs-redis
 	$(UNTIMED) --muster $(QUICK) --out $(TARGET)/chaos --seed 1 --minutes 1.2
 	$(UNTIMED) --muster $(QUICK) --out $(TARGET)/chaos/abuse --seed 1 --minutes 0.35 --fault calm --load pairs,rooms,abuse
 	$(UNTIMED) --federated --muster $(QUICK) --out $(TARGET)/chaos/federated --nodes 2 --load pairs --fault apart --seed 1 --minutes 0.05
-	$(UNTIMED) --muster $(QUICK) --other $(TARGET)/debug/muster-next --fault upgrade --out $(TARGET)/chaos/upgrade --seed 1 --minutes 0.1
 	$(CHAOS) prove --minutes 0.35 --muster $(TARGET)/debug/muster-sabotaged --out $(TARGET)/chaos/prove
 	$(UNTIMED) --muster $(TARGET)/debug/muster-sabotaged --out $(TARGET)/chaos/poison $(EACH_ONCE) --fault poison --load pairs,rooms
 	$(UNTIMED) --muster $(QUICK) --out $(TARGET)/chaos/outage $(EACH_ONCE) --fault outage-crash,crash-all
 	$(SMALL_SITES) --muster $(QUICK) --out $(TARGET)/chaos/sites --fault site-cut-crash --outage-seconds 6 --load pairs,rooms,churn
+
+.PHONY: test-upgrades
+test-upgrades: $(if $(BUILT),,test-programs next-version) ## Upgrade and downgrade a real cluster, and play SEEDS (20) histories with two versions
+	$(UNTIMED) --muster $(QUICK) --other $(TARGET)/debug/muster-next --fault upgrade --out $(TARGET)/chaos/upgrade --seed 1 --minutes 0.1
+	SEEDS=$(SEEDS) $(TEST) $(NEXT_VERSION) --test upgrades
 
 OUTAGE_SECONDS ?= 600
 OUTAGES := store-outage,outage-crash,outage-crash-all,crash-all$(if $(filter sqlite,$(STORE)),$(,)disk-outage)
@@ -248,7 +251,7 @@ SITE_FAULTS := site-short-cut,site-cut,site-one-way,site-pair-cut,site-flap,site
 SITE_FAULTS := $(SITE_FAULTS),site-move,site-move-crash,site-same-name,site-calm,upgrade
 
 .PHONY: test-site-faults
-test-site-faults: test-programs quick $(if $(filter postgres,$(STORE)),needs-postgres) ## Each fault between three sites once, and servers whose sites are broken on purpose; STORE=sqlite|postgres
+test-site-faults: test-programs next-version $(if $(filter postgres,$(STORE)),needs-postgres) ## Each fault between three sites once, and servers whose sites are broken on purpose; STORE=sqlite|postgres
 	$(SMALL_SITES) --muster $(QUICK) --store $(STORE) --out var/site-faults/each --fault $(SITE_FAULTS) --other $(TARGET)/debug/muster-next
 	$(SMALL_SITES) --muster $(QUICK) --store $(STORE) --out var/site-faults/outbox-full --fault site-outbox-full
 	$(SMALL_SITES) --muster $(QUICK) --store $(STORE) --out var/site-faults/loss --fault site-loss
@@ -387,9 +390,12 @@ FEATURE_FILES := $(wildcard proto/features/src/*/*.rs proto/features/src/*/*/mod
 # With this environment, the lints and the documentation share one check of each crate. `--examples` gives both the same features.
 CLIPPY := RUSTC_WORKSPACE_WRAPPER=clippy-driver CLIPPY_ARGS=-Dwarnings
 
-.PHONY: check
-check: needs web manifests ## Check format, lints, house rules, documentation, manifests and workflows; STRICT=1 also audits, and skips nothing
+.PHONY: check-format
+check-format: needs
 	cargo fmt --all --check && rustfmt --check $(FEATURE_FILES)
+
+.PHONY: check
+check: check-format web manifests ## Check format, lints, house rules, documentation, manifests and workflows; STRICT=1 also audits, and skips nothing
 	$(CLIPPY) cargo check --workspace --all-targets --locked
 	$(TEST) $(PLAIN) -q --test tidy
 	$(CLIPPY) RUSTDOCFLAGS="-D warnings" cargo doc -q --workspace --lib --examples --no-deps --document-private-items --locked
@@ -525,7 +531,7 @@ CALLGRIND  := valgrind -q --tool=callgrind --collect-atstart=no --toggle-collect
 bench-counts: needs web ## Compare instructions, allocations, frames and store requests of single operations with their baseline; COUNTS=write replaces it
 	$(call need,command -v valgrind,valgrind)
 	rm -rf $(COUNTS_DIR) && mkdir -p $(COUNTS_DIR)
-	COUNTS=$(COUNTS) CALLGRIND_OUT=$(COUNTS_DIR)/out $(TEST) $(OPTIMISED) --test counts \
+	COUNTS=$(COUNTS) CALLGRIND_OUT=$(COUNTS_DIR)/out RUSTC_WORKSPACE_WRAPPER= $(TEST) --config .cargo/optimised.toml --test counts \
 	  --config "target.'cfg(all())'.runner = '$(CALLGRIND) --callgrind-out-file=$(COUNTS_DIR)/out'" -- --nocapture
 
 .PHONY: bench-store

@@ -35,7 +35,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [test-programs, test-units, test-integration, test-simulation, test-chaos, test-interop, test-browser]
+        part: [test-programs, test-units, test-integration, test-simulation, test-chaos, test-upgrades SEEDS=100, test-interop, test-browser]
     # The tests install Chromium, Prosody and other programs from Debian 12.
     container:
       image: rust:1-bookworm

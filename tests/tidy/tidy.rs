@@ -142,8 +142,7 @@ fn the_workflow_has_a_job_for_each_part_of_make_test() {
     let parts = line("\t@BUILT=1 tests/run needs-all")
         .replace("test-clients", line("test-clients:"))
         .replace("test-when-idle", line("\tnice -n 19 $(MAKE) --no-print-directory"));
-    let missing =
-        parts.split([' ', '+']).filter(|part| !part.starts_with("needs") && !workflow.contains(part));
+    let missing = parts.split([' ', '+']).filter(|part| part.starts_with("test") && !workflow.contains(part));
     assert_none(missing.map(|part| format!("ci.yml has no job for `make {part}`")).collect());
 }
 

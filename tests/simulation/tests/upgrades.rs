@@ -7,8 +7,10 @@ use std::time::Duration;
 
 use muster_simulation::{Fault, ScheduledFault, Script, play_script, sites};
 
-/// The number of random histories.
-const SEEDS: u64 = 100;
+/// The number of random histories, from the variable `SEEDS`. The scripted tests play a fraction of it.
+fn seeds() -> u64 {
+    std::env::var("SEEDS").ok().and_then(|seeds| seeds.parse().ok()).unwrap_or(20)
+}
 
 fn holds(seed: u64, script: Script) {
     let outcome = play_script(seed, Script { two_versions: true, ..script }, false);
@@ -18,7 +20,7 @@ fn holds(seed: u64, script: Script) {
 /// All nodes are replaced by the other version one by one, and then back.
 #[test]
 fn a_cluster_is_upgraded_and_downgraded_under_load() {
-    for seed in 0..24 {
+    for seed in 0..seeds().div_ceil(4) {
         let roll = |seconds| ScheduledFault {
             at: Duration::from_secs(seconds),
             lasts: Duration::from_secs(1),
@@ -38,13 +40,13 @@ fn a_cluster_is_upgraded_and_downgraded_under_load() {
 
 #[test]
 fn invariants_hold_with_two_versions_and_faults() {
-    (0..SEEDS).for_each(|seed| holds(seed, Script { paired: seed % 2 == 0, ..Script::default() }));
+    (0..seeds()).for_each(|seed| holds(seed, Script { paired: seed % 2 == 0, ..Script::default() }));
 }
 
 /// One site after the other replaces its nodes by the other version. The single node of the last site stays.
 #[test]
 fn sites_are_upgraded_one_at_a_time() {
-    for seed in 0..3 {
+    for seed in 0..seeds().div_ceil(40) {
         let roll = |site, seconds| sites::SiteAct {
             at: Duration::from_secs(seconds),
             lasts: Duration::from_secs(1),
