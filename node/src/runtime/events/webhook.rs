@@ -19,25 +19,26 @@ const LIMITS: Limits =
 pub(super) struct Webhook {
     pub(super) name: String,
     url: String,
-    key: Vec<u8>,
+    settings: config::Webhook,
     client: HttpClient,
 }
 
 impl Webhook {
     pub(super) fn new(webhook: &config::Webhook) -> Option<Self> {
-        let key = webhook
+        webhook
             .key()
             .map_err(|error| tracing::error!(error, "a webhook cannot be used and gets no events"))
             .ok()?;
         let client = HttpClient::new(&webhook.url, None, LIMITS);
-        Some(Self { name: webhook.name.clone(), url: webhook.url.clone(), key, client })
+        Some(Self { name: webhook.name.clone(), url: webhook.url.clone(), settings: webhook.clone(), client })
     }
 
     /// Sends one event and waits until it is accepted.
     pub(super) async fn send(&self, event: &Event) -> Result<(), String> {
         let id = event.id(&self.name);
         let seconds = (now().0 / 1_000).to_string();
-        let signature = self.sign(&id, &seconds, &event.json).map_err(|error| error.to_string())?;
+        let signature = Self::sign(&self.settings.key()?, &id, &seconds, &event.json)
+            .map_err(|error| error.to_string())?;
         let request = http1::Request::post(&self.url)
             .header("content-type", "application/json")
             .header("webhook-id", &id)
@@ -49,8 +50,8 @@ impl Webhook {
         if status.is_success() { Ok(()) } else { Err(format!("http status: {}", status.as_u16())) }
     }
 
-    fn sign(&self, id: &str, seconds: &str, event: &[u8]) -> Result<String, openssl::error::ErrorStack> {
-        let key = PKey::hmac(&self.key)?;
+    fn sign(key: &[u8], id: &str, seconds: &str, event: &[u8]) -> Result<String, openssl::error::ErrorStack> {
+        let key = PKey::hmac(key)?;
         let mut signer = Signer::new(MessageDigest::sha256(), &key)?;
         signer.update(format!("{id}.{seconds}.").as_bytes())?;
         signer.update(event)?;
