@@ -10,6 +10,7 @@ use crate::admin::health::{Check, Finding, Severity};
 use crate::config::{Config, ConfigError};
 use crate::runtime::certificates::Certificates;
 use crate::runtime::error::StartError;
+use crate::runtime::escape;
 
 /// The timeout of a request to the node. The node can have to finish another run first.
 const RESPONSE_TIME_MAX: std::time::Duration = std::time::Duration::from_secs(30);
@@ -111,7 +112,7 @@ fn show(report: &Report) {
         for Finding { check, what, fix, .. } in
             report.findings.iter().filter(|finding| finding.level == level)
         {
-            say!("{label:7}  {:12}  {what}", format!("{check:?}").to_lowercase());
+            say!("{label:7}  {:12}  {}", format!("{check:?}").to_lowercase(), escape::line(what));
             if !fix.is_empty() {
                 say!("{:23}{fix}", "");
             }

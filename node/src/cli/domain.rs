@@ -12,6 +12,7 @@ use super::remote::{Remote, Response};
 use super::{ConfigFile, Failure, to_failure};
 use crate::config::FILE_SUFFIX;
 use crate::http::api::domains::{DomainDetails, DomainPage, Usage};
+use crate::runtime::escape;
 
 #[derive(Subcommand)]
 pub(super) enum Command {
@@ -206,7 +207,9 @@ fn show(response: Response) -> Result<(), Failure> {
         ("problem", domain.problem.unwrap_or_default()),
     ];
     say!("{}", domain.name);
-    rows.iter().filter(|(_, text)| !text.is_empty()).for_each(|(label, text)| say!("  {label:14}{text}"));
+    rows.iter()
+        .filter(|(_, text)| !text.is_empty())
+        .for_each(|(label, text)| say!("  {label:14}{}", escape::line(text)));
     Ok(())
 }
 

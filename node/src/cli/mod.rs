@@ -1,10 +1,11 @@
 //! The command line: its commands, help texts and exit codes.
 
 /// Prints a line and ignores errors. A closed pipe or terminal must not interrupt the command.
+/// Control characters are escaped, because the line can contain text of users and of other programs.
 macro_rules! say {
     ($($words:tt)*) => {{
         use std::io::Write as _;
-        let _ = writeln!(std::io::stdout(), $($words)*);
+        let _ = writeln!(std::io::stdout(), "{}", $crate::runtime::escape::lines(&format!($($words)*)));
     }};
 }
 
@@ -40,6 +41,7 @@ use clap::{Args, Parser, Subcommand};
 
 use crate::config::Config;
 use crate::runtime::error::StartError;
+use crate::runtime::escape;
 
 /// The configuration is wrong (EX_USAGE of sysexits.h).
 pub const EXIT_CONFIG: u8 = 64;
@@ -185,7 +187,7 @@ pub fn run(cli: Cli) -> ExitCode {
     match done {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
-            eprintln!("muster: {failure}");
+            eprintln!("muster: {}", escape::lines(&failure.to_string()));
             match failure {
                 Failure::Config(_) | Failure::Start(StartError::Conflict(_) | StartError::Site(_)) => {
                     ExitCode::from(EXIT_CONFIG)

@@ -11,6 +11,7 @@ pub(crate) mod domains;
 pub(crate) mod drain;
 pub(crate) mod duplicate_id;
 pub(crate) mod error;
+pub(crate) mod escape;
 pub(crate) mod events;
 pub(crate) mod file_store;
 pub(crate) mod listen;

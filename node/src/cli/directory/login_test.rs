@@ -10,6 +10,7 @@ use crate::cli::remote::{Remote, Response};
 use crate::cli::{ConfigFile, Failure, to_failure};
 use crate::config::Config;
 use crate::runtime::accounts::ldap;
+use crate::runtime::escape;
 
 #[derive(Args)]
 pub(crate) struct LoginTest {
@@ -58,7 +59,7 @@ fn show(title: &str, steps: impl IntoIterator<Item = Step>) -> usize {
     for Step { name, result } in steps {
         failures += usize::from(result.is_err());
         let (label, text) = result.map_or_else(|why| ("FAILED", why), |found| ("ok", found));
-        say!("  {label:6}  {name:15}  {text}");
+        say!("  {label:6}  {name:15}  {}", escape::line(&text));
     }
     failures
 }

@@ -12,6 +12,7 @@ use crate::admin::directories::DirectoryStatus;
 use crate::cli::remote::{Remote, Response};
 use crate::cli::{ConfigFile, Failure, to_failure};
 use crate::http::api::directories::{AcceptedPass, DirectoryList};
+use crate::runtime::escape;
 
 /// The interval at which a command asks for the result of a pass.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -133,7 +134,7 @@ fn show(DirectoryStatus { domain, node, report, .. }: &DirectoryStatus) {
         if report.is_behind { ", more work follows" } else { "" }
     );
     if let Some(error) = &report.error {
-        say!("  error      {error}\n  last good  {}", time(report.last_success));
+        say!("  error      {}\n  last good  {}", escape::line(error), time(report.last_success));
     }
     say!(
         "  users      {} with access, {} disabled, {} removed",
@@ -148,7 +149,7 @@ fn show(DirectoryStatus { domain, node, report, .. }: &DirectoryStatus) {
     }
     report.referrals.iter().for_each(|url| say!("  referral   {url:?} was not followed"));
     for skipped in &report.skipped {
-        say!("  skipped    {:?}: {}", skipped.entry, skipped.reason);
+        say!("  skipped    {:?}: {}", skipped.entry, escape::line(&skipped.reason));
     }
     match (report.skipped_count - report.skipped.len(), report.skipped.is_empty()) {
         (0, _) => {}

@@ -255,7 +255,7 @@ fn reload_settings(config: &Config) {
                 false => tracing::warn!("communication with other servers begins after a restart"),
             }
         }
-        Err(error) => tracing::error!("the configuration was not reloaded:\n{error}"),
+        Err(error) => tracing::error!(%error, "the configuration was not reloaded"),
     }
 }
 
