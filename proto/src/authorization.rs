@@ -8,7 +8,6 @@ use jid::{BareJid, Jid};
 use crate::domains::DomainRef;
 use crate::groups::Role;
 use crate::options::{Access, Domain, Options, Rights};
-use crate::sasl::Source;
 use crate::stanza::{IqType, Kind};
 
 /// A kind of administrative operation.
@@ -130,37 +129,29 @@ impl Options {
         self.allows(Principal::Account(account), Scope::Accounts, Target::Domain(name))
     }
 
-    /// Whether users cannot register this address, not even with an invitation. It has a role, or is a contact address
-    /// (XEP-0157) of its own domain or of a configured one, and so receives reports of abuse.
+    /// Whether only an administrator can create this account. Registrations, invitations and sources of accounts cannot.
     pub fn is_reserved(&self, account: &BareJid) -> bool {
+        self.has_role(account) || self.is_named_in_settings(account)
+    }
+
+    /// Whether a setting gives this address a role, or names it as a contact (XEP-0157), which receives reports of abuse.
+    /// Only the contacts of its own domain and of configured domains count.
+    pub fn is_named_in_settings(&self, account: &BareJid) -> bool {
         let names_account = |uri: &String| {
             let address = uri.strip_prefix("xmpp:").and_then(|rest| rest.split('?').next());
             address.and_then(|address| Jid::new(address).ok()).is_some_and(|jid| jid.to_bare() == *account)
         };
         let mut domains = self.domains.configured().chain(self.domain(account.domain().as_str()));
-        self.has_role(account)
+        self.roles.admins.contains(account)
+            || self.roles.viewers.contains(account)
+            || !self.domains.administered_by(account).is_empty()
+            || !self.runtime_settings.administered_by(account.as_str()).is_empty()
             || domains.any(|domain| domain.contacts.iter().flat_map(|(_, uris)| uris).any(names_account))
     }
 
     /// Whether an address is that of an administrator or a viewer. The account need not exist.
     pub fn has_role(&self, account: &BareJid) -> bool {
         self.is_cluster_admin(account) || self.is_viewer(account) || !self.administered_by(account).is_empty()
-    }
-
-    /// Whether a source may create this account, and so give the roles of its address to a user of its choice.
-    ///
-    /// The directory and the OpenID provider of the configuration file may. Those of a domain that was added at run time may give
-    /// only the roles of that domain. Customers choose the names in the other sources, which therefore give no role.
-    pub fn source_may_create(&self, source: Source, account: &BareJid) -> bool {
-        let (own, administered) = (account.domain().as_str(), self.administered_by(account));
-        let has_cluster_role = self.roles.admins.contains(account) || self.roles.viewers.contains(account);
-        match source {
-            Source::Jwt | Source::Http => !self.has_role(account),
-            Source::Ldap | Source::Oidc if self.domain(own).is_some_and(|domain| domain.is_stored) => {
-                !has_cluster_role && administered.iter().all(|domain| domain.name == own)
-            }
-            Source::Ldap | Source::Oidc => true,
-        }
     }
 
     /// The domains that name this account as an administrator. A domain can appear twice.

@@ -1,6 +1,7 @@
 // Single sign-on in Chromium with a real OpenID provider (oidc-provider): chat, account page, dashboard, and tokens in SASL.
-// Usage: node sso.mjs DIR PORT [SCREENSHOTS]   (the directory of `make up`; the HTTP port of node-0. The provider takes PORT + 30.)
+// Usage: PROGRAM=path/to/muster node sso.mjs DIR PORT [SCREENSHOTS]   (the directory of `make up`; the HTTP port of node-0. The provider takes PORT + 30.)
 import assert from "node:assert/strict";
+import { execFileSync } from "node:child_process";
 import { generateKeyPairSync } from "node:crypto";
 import { readFileSync } from "node:fs";
 import { connect } from "node:net";
@@ -10,7 +11,7 @@ import { WAIT_MS, kill, say, sees, start } from "./chat.mjs";
 const [dir, port, screenshots] = process.argv.slice(2);
 const [site, otherNode, issuer] = [0, 10, 30].map((offset) => `http://localhost:${Number(port) + offset}`);
 const provider = new Provider(issuer, {
-  clients: [{ client_id: "muster", client_secret: readFileSync("oidc.secret", "utf8").trim(), redirect_uris: [`${site}/sso/callback`] }],
+  clients: [{ client_id: "muster", client_secret: readFileSync("oidc.secret", "utf8").trim(), redirect_uris: [`${site}/sso/callback/localhost`] }],
   claims: { profile: ["preferred_username"], email: ["email"] },
   features: { devInteractions: { enabled: false }, introspection: { enabled: true, allowedPolicy: () => true } },
   findAccount: (_, sub) => ({ accountId: sub, claims: () => ({ sub, preferred_username: sub.split("-")[0] }) }),
@@ -68,6 +69,10 @@ await chat.waitForSelector('#address:has-text("nurse@localhost")');
 assert.equal(chat.url(), `${site}/chat?domain=localhost`);
 console.log("the first login creates the account and opens the chat, which survives a reload");
 
+for (const words of [["add", "helpdesk", "--role", "viewer"], ["add-member", "helpdesk", "nurse"]]) {
+  execFileSync(process.env.PROGRAM, ["group", ...words, "--config", `${dir}/node-0/muster.toml`]);
+}
+
 assert.match(await bearer(tokens.access_token), /nurse@localhost/);
 for (const token of ["", "unknown", tokens.id_token]) {
   assert.deepEqual(JSON.parse(await bearer(token)), { status: "invalid_token", "openid-configuration": `${issuer}/.well-known/openid-configuration` });
@@ -90,7 +95,7 @@ console.log("a device password works at another node until it is revoked");
 // The requests share the cookies of the browser. This function follows the redirects up to the callback.
 async function callbackUrl() {
   let url = `${site}/sso/login?page=admin`;
-  while (!url.includes("/sso/callback?")) url = new URL((await context.request.get(url, { maxRedirects: 0 })).headers().location, url).href;
+  while (!url.includes("/sso/callback/")) url = new URL((await context.request.get(url, { maxRedirects: 0 })).headers().location, url).href;
   return url;
 }
 const callback = (await callbackUrl()).replace(site, otherNode);

@@ -27,7 +27,7 @@ impl AccountHost {
         // The password needs the salts of the source's keys. During an outage it gets others, and then works only with PLAIN.
         let complete = match self.providers.capabilities(address.domain().as_str()).scram {
             [] => None,
-            _ => self.with_source_keys(address).await.ok().flatten(),
+            _ => self.with_source_keys(address).await.ok().and_then(|(found, _)| found),
         };
         let (options, now) = (self.options(), self.now());
         let found = complete.as_ref().unwrap_or(seen);

@@ -133,17 +133,47 @@ impl AccountHost {
     }
 
     /// The account with the SCRAM keys that its source holds. The keys are neither stored nor cached.
-    pub(crate) async fn with_source_keys(&self, address: &BareJid) -> Result<Option<Credentials>, Refusal> {
+    ///
+    /// Anybody can cause this call, so it creates nothing. For a user without an account, it returns unclaimed credentials and
+    /// that user. [`Self::claim`] then follows the proof.
+    pub(crate) async fn with_source_keys(
+        &self,
+        address: &BareJid,
+    ) -> Result<(Option<Credentials>, Option<External>), Refusal> {
         let found = self.providers.scram_keys(address).await?;
         for source in self.providers.sources_of(address, found.as_ref()) {
             if let Some((external, Credentials { sha1, sha256, sha512, .. })) =
                 source.scram_keys(address).await?
             {
-                let account = self.mirrored(address, &external, found).await?;
-                return Ok(account.map(|account| Credentials { sha1, sha256, sha512, ..account }));
+                let known = found.as_ref().and_then(|found| found.external.as_ref());
+                let (account, new_user) = if known.is_some_and(|known| known.id == external.id) {
+                    (self.mirrored(address, &external, found).await?, None)
+                } else {
+                    (
+                        Some(Credentials::default().mirroring(&External::new(source.kind(), ""))),
+                        Some(external),
+                    )
+                };
+                return Ok((
+                    account.map(|account| Credentials { sha1, sha256, sha512, ..account }),
+                    new_user,
+                ));
             }
         }
-        Ok(found)
+        Ok((found, None))
+    }
+
+    /// Creates the account of a user who has proved the keys of [`Self::with_source_keys`].
+    /// The source is asked again, because a client can delay its proof until the user has lost the name or the password.
+    pub(crate) async fn claim(&self, address: &BareJid, user: &External) -> Result<Credentials, Refusal> {
+        let sources = self.providers.sources_of(address, None);
+        let source = sources.iter().find(|source| source.kind() == user.source).ok_or_else(name_is_taken)?;
+        match source.scram_keys(address).await? {
+            Some((now, _)) if (&now.id, now.password_changed) == (&user.id, user.password_changed) => {
+                self.mirrored(address, &now, None).await?.ok_or_else(name_is_taken)
+            }
+            _ => Err(Failure::NotAuthorized.because("the user or the password has changed during the login")),
+        }
     }
 
     /// Makes the account agree with the user who has its name in a source now. An outage of that source leaves a mirror as it is.

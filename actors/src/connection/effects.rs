@@ -45,6 +45,7 @@ impl Socket {
             Effect::StartTls => self.state = State::Upgrading,
             Effect::Lookup(account) => self.look_up(account, ctx),
             Effect::FetchKeys(account) => self.fetch_source_keys(account, ctx),
+            Effect::Claim(account) => self.claim_account(account, ctx),
             Effect::FindTokens { account, client } => self.find_tokens(&account, client, ctx),
             Effect::SaveTokens { account, client, tokens } => self.save_tokens(account, client, tokens, ctx),
             Effect::Order(account, order) => self.context.order(&account, order, Default::default()),

@@ -5,7 +5,7 @@
 
 use actix::{ActorFutureExt, AsyncContext, Context, SpawnHandle, WrapFuture};
 use jid::BareJid;
-use muster_proto::sasl::{Credentials, Failure, PasswordCheck, Refusal, tokens};
+use muster_proto::sasl::{Credentials, External, Failure, PasswordCheck, Refusal, tokens};
 use muster_proto::session::SessionRequest;
 use muster_proto::store::{Query, Reply, StoreError};
 use muster_proto::stream::{Input, Profile, StreamCondition, StreamError};
@@ -24,6 +24,8 @@ pub(super) struct LoginState {
     revision: Option<u64>,
     /// The fingerprint of the password of the last account that was found.
     keys: Option<Vec<u8>>,
+    /// The user whose SCRAM keys were fetched last, if that user has no account yet.
+    new_user: Option<Box<External>>,
     /// The account for which the current attempt was counted against the limits.
     charged: Option<BareJid>,
     /// The current attempt tests a password against a verifier, so any failure counts against the limits.
@@ -85,10 +87,28 @@ impl Socket {
 
     /// Lets the provider of the account check a password. The login holds no permit meanwhile, because a source can be slow.
     pub(super) fn verify_password(&self, check: PasswordCheck, ctx: &mut Context<Self>) {
-        let (host, revision) = (self.context.accounts(), self.context.providers.cache.revision());
+        let host = self.context.accounts();
         let (account, iterations) = (check.account.clone(), self.context.options.sasl_iterations);
-        let verdict = detached(async move { host.log_in(&check.account, &check.password, iterations).await });
-        ctx.spawn(verdict.into_actor(self).map(move |verdict, socket, ctx| {
+        let verdict = async move { host.log_in(&check.account, &check.password, iterations).await };
+        self.await_verdict(account, verdict, ctx);
+    }
+
+    /// Creates the account of a new user whose SCRAM proof was correct.
+    pub(super) fn claim_account(&mut self, account: BareJid, ctx: &mut Context<Self>) {
+        let (host, address) = (self.context.accounts(), account.clone());
+        let user = self.login.as_mut().and_then(|login| login.new_user.take());
+        let verdict = async move { host.claim(&address, &*user.ok_or(Failure::NotAuthorized)?).await };
+        self.await_verdict(account, verdict, ctx);
+    }
+
+    fn await_verdict(
+        &self,
+        account: BareJid,
+        verdict: impl Future<Output = Result<Credentials, Refusal>> + 'static,
+        ctx: &mut Context<Self>,
+    ) {
+        let revision = self.context.providers.cache.revision();
+        ctx.spawn(detached(verdict).into_actor(self).map(move |verdict, socket, ctx| {
             if let Ok(found) = &verdict {
                 socket.note_credentials(revision, account, found);
             }
@@ -103,16 +123,17 @@ impl Socket {
         let address = account.clone();
         let found = detached(async move { host.with_source_keys(&address).await });
         ctx.spawn(found.into_actor(self).map(move |found, socket, ctx| {
-            if let Ok(Some(found)) = &found {
+            if let Ok((Some(found), None)) = &found {
                 socket.note_credentials(revision, account, found);
             }
-            socket.feed(
-                found.map_or_else(
-                    |refusal| Input::PasswordVerified(Err(refusal)),
-                    |found| Input::Credentials(Ok(found)),
-                ),
-                ctx,
-            );
+            let (input, new_user) = match found {
+                Ok((found, new_user)) => (Input::Credentials(Ok(found)), new_user),
+                Err(refusal) => (Input::PasswordVerified(Err(refusal)), None),
+            };
+            if let Some(login) = &mut socket.login {
+                login.new_user = new_user.map(Box::new);
+            }
+            socket.feed(input, ctx);
             socket.wake();
         }));
     }

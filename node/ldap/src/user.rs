@@ -46,10 +46,16 @@ pub struct Profile {
 }
 
 impl User {
-    /// The address of the user in a domain. `None`: the name cannot be a local part (RFC 7622 §3.3).
+    /// The address of the user in a domain: see [`Self::address_of`].
     pub fn address(&self, domain: &str) -> Option<BareJid> {
-        let is_local_part = !self.name.contains(['@', '/']);
-        BareJid::new(&format!("{}@{domain}", self.name)).ok().filter(|_| is_local_part)
+        Self::address_of(&self.name, domain)
+    }
+
+    /// The address of a login name. `None`: [`BareJid::of_exact`] refuses the name.
+    ///
+    /// The letters A to Z are lowered first. A directory ignores their case too, so `JSmith` and `jsmith` are one name there.
+    pub fn address_of(name: &str, domain: &str) -> Option<BareJid> {
+        BareJid::of_exact(&name.to_ascii_lowercase(), domain)
     }
 
     /// The attributes that [`Self::read`] needs.

@@ -6,7 +6,7 @@
 use actix_web::cookie::{Cookie, SameSite, time};
 use actix_web::http::StatusCode;
 use actix_web::http::header::LOCATION;
-use actix_web::web::{Data, Query};
+use actix_web::web::{Data, Path, Query};
 use actix_web::{HttpRequest, HttpResponse, ResponseError};
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use muster_actors::diagnostics::{LoginAttempt, LoginResult};
@@ -14,6 +14,7 @@ use muster_actors::{CodeFlow, System, now};
 use muster_proto::accounts::single_sign_on::Identity;
 use muster_proto::sasl::bearer::BearerError;
 use muster_proto::sasl::{Credentials, Hash};
+use muster_proto::uri;
 use serde::{Deserialize, Serialize};
 
 use super::account::{self, confidential_peer};
@@ -25,8 +26,8 @@ use super::{api, chat_login, forwarding};
 use crate::admin::site_calls::{Call, HttpReply, Origin, other_home};
 use crate::config::Service;
 
-/// The path to which the provider sends the browser back.
-pub(super) const CALLBACK_PATH: &str = "/sso/callback";
+/// The path to which a provider sends the browser back. Each domain, and so each provider, has its own (RFC 9700 §4.4.2.2).
+pub(super) const CALLBACK_PATH: &str = "/sso/callback/{domain}";
 /// The time that a user has for the login at the provider, in seconds.
 const FLOW_SECONDS: u32 = 600;
 /// The number of characters of the state that name its cookie. Logins in several tabs have separate cookies.
@@ -187,10 +188,11 @@ pub(super) async fn begin(
             page.path_and_service().0,
         );
     };
+    let path = CALLBACK_PATH.replace("{domain}", &uri::encode(&domain));
     let flow = Flow {
         domain,
         page,
-        redirect_uri: format!("{}://{host}{CALLBACK_PATH}", if site.is_secure { "https" } else { "http" }),
+        redirect_uri: format!("{}://{host}{path}", if site.is_secure { "https" } else { "http" }),
         expires: now().0 + u64::from(FLOW_SECONDS) * 1_000,
         random: URL_SAFE_NO_PAD.encode(rand::random::<[u8; 32]>()),
     };
@@ -213,15 +215,18 @@ pub(super) struct CallbackQuery {
     iss: Option<String>,
 }
 
-/// `/sso/callback`: logs the user in, and opens the page.
+/// `/sso/callback/DOMAIN`: logs the user in, and opens the page.
 pub(super) async fn callback(
     request: HttpRequest,
     shared: Data<Shared>,
     site: Data<Site>,
+    domain: Path<String>,
     query: Query<CallbackQuery>,
 ) -> HttpResponse {
     let Some(system) = shared.system() else { return starting() };
     let flow = Flow::find(&request, &site, &query.state, &system.options().sasl_secret);
+    // A code that arrives at the path of one provider must not be sent to another provider.
+    let flow = flow.filter(|flow| flow.domain == *domain);
     let Some(flow) = flow.filter(|flow| site.serves(flow.page.path_and_service().1)) else {
         let text = "This login has expired, or it began in another browser. Please log in again.";
         return problem(StatusCode::BAD_REQUEST, text, "/");

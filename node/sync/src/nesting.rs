@@ -2,8 +2,7 @@
 
 use std::collections::{HashMap, HashSet};
 
-use jid::BareJid;
-use muster_ldap::{Dn, Group, Malformed, Member};
+use muster_ldap::{Dn, Group, Malformed, Member, User};
 use muster_proto::groups::{DESCRIPTION_BYTES_MAX, clean_name};
 
 use crate::listing::Listing;
@@ -52,9 +51,7 @@ impl Graph {
     ) -> Result<Self, muster_ldap::Error> {
         let users: HashMap<_, u32> =
             listing.users.iter().map(|listed| Dn::new(&listed.dn)).zip(0..).collect();
-        let by_name = |name: &str| {
-            u32::try_from(listing.position(&BareJid::new(&format!("{name}@{domain}")).ok()?)?).ok()
-        };
+        let by_name = |name: &str| u32::try_from(listing.position(&User::address_of(name, domain)?)?).ok();
         let (mut graph, mut others, mut unread) = (Self::default(), vec![], HashSet::new());
         let add = |entry: Result<Group, Malformed>| match entry {
             Ok(Group { dn, id, name, description, members, modified }) => {

@@ -94,6 +94,13 @@ impl<N: Node> Pass<'_, N> {
                 try_join_all(batch.iter().map(|listed| mirror::is_unused(host, &listed.address))).await?;
             for (listed, is_unused) in batch.iter().zip(are_unused) {
                 let exists = existing.iter().any(|(name, _)| name == listed.address.as_str());
+                if is_unused
+                    && !exists
+                    && let Err(error) = mirror::check_unreserved(host, &listed.address)
+                {
+                    self.skip_account(&listed.dn, error)?;
+                    continue;
+                }
                 if !exists && free == 0 {
                     self.report.skip(&listed.dn, "The domain has reached its quota of accounts.");
                     continue;

@@ -15,7 +15,7 @@ use muster_proto::sasl::Hash;
 use super::Scene;
 use super::directory::{Client, between, request_token};
 
-const SECRET: &str = "a secret of more than thirty-two bytes";
+pub(super) const SECRET: &str = "a secret of more than thirty-two bytes";
 const BIND: &str = "<bind xmlns='urn:xmpp:bind:0'/>";
 
 /// A node with the local administrator `nurse`.
@@ -95,7 +95,11 @@ impl Server {
 }
 
 fn jwt(user: &str, secret: &str) -> String {
-    let claims = format!(r#"{{"jid":"{user}@capulet.lit","exp":9999999999}}"#);
+    sign(&format!(r#""jid":"{user}@capulet.lit""#), secret)
+}
+
+pub(super) fn sign(claims: &str, secret: &str) -> String {
+    let claims = format!(r#"{{{claims},"exp":9999999999}}"#);
     let message = [r#"{"alg":"HS256"}"#, &claims].map(|part| URL_SAFE_NO_PAD.encode(part)).join(".");
     format!("{message}.{}", URL_SAFE_NO_PAD.encode(Hash::Sha256.hmac(secret.as_bytes(), message.as_bytes())))
 }
@@ -175,7 +179,7 @@ fn a_device_password_has_fewer_rights_and_ends_alone() {
 }
 
 /// Ends its process.
-struct Service(Child);
+pub(super) struct Service(pub(super) Child);
 
 impl Drop for Service {
     fn drop(&mut self) {

@@ -36,16 +36,21 @@ fn scram_keys() -> [Vec<u8>; 2] {
     [b"Client Key", b"Server Key"].map(|name| Hash::Sha256.hmac(&salted, name))
 }
 
+/// The keys of juliet's password, as a source holds them (RFC 5803).
+pub(super) fn stored_keys() -> String {
+    let [client_key, server_key] = scram_keys();
+    let [salt, stored, server] =
+        [SALT, &openssl::sha::sha256(&client_key), &server_key].map(|key| STANDARD.encode(key));
+    format!("SCRAM-SHA-256$4096:{salt}${stored}:{server}")
+}
+
 impl Company {
     fn start(more: &str) -> Self {
         let scene = Scene::new("");
-        let [client_key, server_key] = scram_keys();
-        let [salt, stored, server] =
-            [SALT, &openssl::sha::sha256(&client_key), &server_key].map(|key| STANDARD.encode(key));
         let ldif = [
             slapd::user("romeo", "Romeo Montague", "rosaline"),
             slapd::user("juliet", "Juliet Capulet", "balcony"),
-            format!("authPassword: SCRAM-SHA-256$4096:{salt}${stored}:{server}\n"),
+            format!("authPassword: {}\n", stored_keys()),
             slapd::user("nurse", "An Impostor", "impostor"),
             slapd::user("tybalt", "Tybalt Capulet", "cats"),
             "shadowExpire: 1\n".to_owned(),
@@ -98,23 +103,8 @@ impl Company {
         (client, answer)
     }
 
-    /// Tries SCRAM with juliet's keys, and returns the answer.
     fn scram(&self, user: &str, inline: &str) -> String {
-        let (mut client, first) = (self.connect(user).0, format!("n={user},r=nonce"));
-        let answer = client.authenticate("SCRAM-SHA-256", format!("n,,{first}").as_bytes(), inline);
-        if !answer.contains("<challenge") {
-            return answer;
-        }
-        let challenge = String::from_utf8(STANDARD.decode(between(&answer, "'>", "<")).unwrap()).unwrap();
-        let (last, [key, _]) = (format!("c=biws,r={}", between(&challenge, "r=", ",")), scram_keys());
-        let signature =
-            Hash::Sha256.hmac(&openssl::sha::sha256(&key), format!("{first},{challenge},{last}").as_bytes());
-        let proof: Vec<u8> = key.iter().zip(signature).map(|(key, signature)| key ^ signature).collect();
-        let response = STANDARD.encode(format!("{last},p={}", STANDARD.encode(proof)));
-        client.ask(
-            &format!("<response xmlns='urn:xmpp:sasl:2'>{response}</response>"),
-            &["</success>", "</failure>"],
-        )
+        self.connect(user).0.scram(user, inline)
     }
 
     fn test(&self, arguments: &[&str], input: &str) -> (bool, String) {
@@ -145,6 +135,25 @@ impl Client {
             STANDARD.encode(initial)
         );
         self.ask(&request, &["</success>", "</failure>", "</challenge>"])
+    }
+
+    /// Tries SCRAM with juliet's keys, and returns the answer.
+    pub(super) fn scram(&mut self, user: &str, inline: &str) -> String {
+        let first = format!("n={user},r=nonce");
+        let answer = self.authenticate("SCRAM-SHA-256", format!("n,,{first}").as_bytes(), inline);
+        if !answer.contains("<challenge") {
+            return answer;
+        }
+        let challenge = String::from_utf8(STANDARD.decode(between(&answer, "'>", "<")).unwrap()).unwrap();
+        let (last, [key, _]) = (format!("c=biws,r={}", between(&challenge, "r=", ",")), scram_keys());
+        let signature =
+            Hash::Sha256.hmac(&openssl::sha::sha256(&key), format!("{first},{challenge},{last}").as_bytes());
+        let proof: Vec<u8> = key.iter().zip(signature).map(|(key, signature)| key ^ signature).collect();
+        let response = STANDARD.encode(format!("{last},p={}", STANDARD.encode(proof)));
+        self.ask(
+            &format!("<response xmlns='urn:xmpp:sasl:2'>{response}</response>"),
+            &["</success>", "</failure>"],
+        )
     }
 
     pub(super) fn register(&mut self, content: &str) -> String {

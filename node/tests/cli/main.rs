@@ -11,6 +11,7 @@ mod domains;
 mod embedded;
 mod init;
 mod join;
+mod login_attacks;
 mod manual;
 mod membership;
 

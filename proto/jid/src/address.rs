@@ -224,6 +224,13 @@ impl BareJid {
         Jid::join(Some(&name), &domain, None).map(Self)
     }
 
+    /// The address of a user whom another system names. `None`: the name is not valid, or normalisation would change it.
+    ///
+    /// That system can have two users whose names have the same normal form. They must not share an account.
+    pub fn of_exact(name: &str, domain: &str) -> Option<Self> {
+        Self::of(name, domain).ok().filter(|address| address.node().map(Part::as_str) == Some(name))
+    }
+
     /// The full address with this resource, which is prepared.
     ///
     /// # Errors

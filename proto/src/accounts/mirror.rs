@@ -65,7 +65,7 @@ pub async fn mirror(
 ///
 /// # Errors
 /// [`AccountError::Exists`]: the account is local or belongs to another source.
-/// [`AccountError::HasRole`]: the source may not create this account. After other errors, repeat the call later.
+/// [`AccountError::HasRole`]: the name is reserved, and not yet bound to this user. After other errors, repeat the call later.
 pub async fn apply(
     host: &impl AccountEnvironment,
     address: &BareJid,
@@ -79,13 +79,17 @@ pub async fn apply(
         let known =
             found.external.as_ref().filter(|known| known.source == external.source || known.is_unclaimed());
         let known = known.ok_or(AccountError::Exists)?;
+        if known.is_unclaimed() {
+            check_unreserved(host, address)?;
+        }
         let is_recent = host.now().0 / 1_000 < known.modified.saturating_add(LAG_SECONDS_MAX);
         let is_outdated = (1..known.modified).contains(&external.modified) && is_recent;
         let is_same = (&known.id, known.state) == (&external.id, external.state)
             && external.password_changed <= known.password_changed;
-        // Only a user with access takes a name over.
+        // Only a user with access takes a name over, and only in a directory.
+        let takes_over = external.is_active() && external.source == Source::Ldap;
         let is_other_user = known.id != external.id && !known.is_unclaimed();
-        if is_same || is_outdated || (is_other_user && !external.is_active()) {
+        if is_same || is_outdated || (is_other_user && !takes_over) {
             return Ok(found);
         }
         if is_other_user {
@@ -120,6 +124,14 @@ pub async fn is_unused(host: &impl AccountEnvironment, address: &BareJid) -> Res
     Ok(!removal::is_recorded(host, address).await? && removal::removed_at(host, address).await?.is_none())
 }
 
+/// Checks that a source may give this name to a user. Otherwise a user could choose the name, and so get its rights.
+///
+/// # Errors
+/// [`AccountError::HasRole`].
+pub fn check_unreserved(host: &impl AccountEnvironment, address: &BareJid) -> Outcome {
+    if host.options().is_reserved(address) { Err(AccountError::HasRole) } else { Ok(()) }
+}
+
 /// Creates the account, unless it exists by now.
 async fn create(host: &impl AccountEnvironment, address: &BareJid, external: &External) -> Outcome {
     let lock = Lock::take(host, address.as_str()).await?;
@@ -129,11 +141,7 @@ async fn create(host: &impl AccountEnvironment, address: &BareJid, external: &Ex
         }
         removal::complete(host, address, &lock).await?;
         let generation = removal::removed_at(host, address).await?;
-        // A removal cannot take a role of the configuration file, and the next user of the name must not inherit it.
-        let inherits_role = generation.is_some() && host.options().has_role(address);
-        if inherits_role || !host.options().source_may_create(external.source, address) {
-            return Err(AccountError::HasRole);
-        }
+        check_unreserved(host, address)?;
         let new = Credentials { generation, ..Credentials::default() }.mirroring(external);
         lock.check(host)?;
         let mut writes = records::creation_writes(address);

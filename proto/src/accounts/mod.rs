@@ -191,7 +191,7 @@ pub enum AccountError {
     DisabledBySource,
     /// The name has a role, and its source may not create such an account.
     #[error(
-        "This name has an administrative role, so this source of accounts cannot create it. Create a local account, or remove the role until the account exists."
+        "This name is in admins, viewers or contacts, so no directory or login service can give it to a user. Remove it there until the user has logged in once."
     )]
     HasRole,
     /// The account has as many device passwords as it can have.

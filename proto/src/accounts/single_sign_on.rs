@@ -52,11 +52,22 @@ pub async fn admit(host: &impl AccountEnvironment, user: &Identity) -> Result<Cr
         let Some(external) = found.external.as_ref().filter(|external| external.source == user.source) else {
             return refuse("an account of this name exists, and it has another kind of login");
         };
-        let is_other_subject = found.subject.as_ref().zip(user.subject.as_ref()).is_some_and(|(a, b)| a != b);
+        if found.subject.is_some() && user.subject.is_none() {
+            return refuse("the account is bound to a subject, and the token lacks the claim sub");
+        }
+        let is_other_subject = found.subject.is_some() && found.subject != user.subject;
         if is_other_subject || user.id.as_ref().is_some_and(|id| *id != external.id) {
             return refuse("the account belongs to another user who had this name before");
         }
-        if found.disabled || found.subject.is_some() || user.subject.is_none() {
+        // The id of an OpenID user is the subject.
+        if found.disabled || found.subject.is_some() || user.source == Source::Oidc {
+            return Ok(found);
+        }
+        // Only the name connects this token with the account.
+        if host.options().is_named_in_settings(&user.account) {
+            return Err(AccountError::HasRole.into());
+        }
+        if user.subject.is_none() {
             return Ok(found);
         }
         let bound = Credentials { subject: user.subject.clone(), ..found.clone() };

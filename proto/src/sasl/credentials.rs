@@ -117,7 +117,7 @@ pub struct Credentials {
     /// The device passwords, oldest first. A new main password and a disabled account remove them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub devices: Vec<DevicePassword>,
-    /// The issuer and the subject of the first single sign-on, for an account of another source. Disabling removes them.
+    /// The subject of the first token, unless it is the id in `external`. Disabling removes them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub subject: Option<String>,
     /// The system that manages the account. `None`: the account is local.

@@ -60,6 +60,8 @@ pub enum Step {
     Lookup(BareJid),
     /// Read the credentials of this account together with the keys that its source holds.
     FetchKeys(BareJid),
+    /// The client has proved the fetched keys of an unclaimed account: give the account to their user.
+    Claim(BareJid),
     /// Read the tokens of this client of the account.
     Tokens(BareJid, String),
     /// Compare a password with stored keys.
@@ -103,6 +105,8 @@ pub struct Exchange {
     is_disabled: bool,
     /// A source manages the account.
     is_external: bool,
+    /// The account is not yet stored for the user who has its name in the source.
+    is_unclaimed: bool,
     /// The verifier for the session, if the source confirms the login.
     verifier: Option<Verifier>,
     /// Set if the source is unavailable, and the client has shown no device password.
@@ -126,6 +130,8 @@ enum State {
     SourceKeys { first: ClientFirst, hash: Hash, binding: Vec<u8>, devices: Vec<DevicePassword> },
     /// SCRAM waits for the proof of the client. `no_keys`: why only a device password can succeed.
     Proof { challenged: AwaitingProof, no_keys: Option<Refusal> },
+    /// SCRAM waits for the account of a new user. The bytes are the proof of the server.
+    Claim(Vec<u8>),
     /// PLAIN waits for the stored keys.
     Password { sent: String, prepared: String },
     /// PLAIN waits for the comparison. `known`: the account exists.
@@ -156,6 +162,7 @@ impl Exchange {
             exists: false,
             is_disabled: false,
             is_external: false,
+            is_unclaimed: false,
             verifier: None,
             outage: None,
             upgrade: None,
@@ -241,6 +248,7 @@ impl Exchange {
 
     fn note_account(&mut self, found: &Credentials) {
         (self.exists, self.is_disabled, self.is_external) = (true, found.disabled, found.external.is_some());
+        self.is_unclaimed = found.external.as_ref().is_some_and(|external| external.is_unclaimed());
         if let (Some(account), Some(client)) = (&self.account, &self.context.client) {
             self.owner = Some(TokenOwner::new(account.as_str(), client, found, &self.context.secret));
         }
@@ -312,6 +320,10 @@ impl Exchange {
     /// Handles the provider's verdict on a password. The account can be new, or differ from the one of the lookup.
     pub fn handle_verified(&mut self, verdict: Result<Box<Credentials>, Refusal>) -> Step {
         let step = match (std::mem::replace(&mut self.state, State::Finished), verdict) {
+            (State::Claim(proof), verdict) => verdict.and_then(|found| {
+                self.note_account(&found);
+                self.success(Some(proof))
+            }),
             (state, Err(refusal)) => self.source_refused(state, refusal),
             (State::Comparison { .. }, Ok(found)) => {
                 self.note_account(&found);

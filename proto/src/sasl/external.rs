@@ -59,7 +59,7 @@ impl External {
         Self { source, id: id.into(), state, password_changed: 0, modified: 0, stays_disabled: false }
     }
 
-    /// Whether an import has made the account without an id. The first user whom a source names so gets it.
+    /// Whether the account has no user yet, as after an import. The first user whom a source names so gets it.
     pub fn is_unclaimed(&self) -> bool {
         self.id.is_empty() && self.is_active()
     }

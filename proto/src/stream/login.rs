@@ -276,6 +276,7 @@ impl Stream {
                 None => Ok(wait_for(Effect::Lookup(account), login, out)),
             },
             Step::FetchKeys(account) => Ok(wait_for(Effect::FetchKeys(account), login, out)),
+            Step::Claim(account) => Ok(wait_for(Effect::Claim(account), login, out)),
             Step::Tokens(account, client) => Ok(wait_for(Effect::FindTokens { account, client }, login, out)),
             Step::Derive(derivation) => Ok(wait_for(Effect::Derive(derivation), login, out)),
             Step::Verify(check) => Ok(wait_for(Effect::VerifyPassword(check), login, out)),

@@ -137,6 +137,8 @@ pub enum Effect {
     Lookup(BareJid),
     /// Look up the credentials with the SCRAM keys that the account's source holds, and answer with [`Input::Credentials`].
     FetchKeys(BareJid),
+    /// Give this unclaimed account to the user whose keys were fetched, and answer with [`Input::PasswordVerified`].
+    Claim(BareJid),
     /// Look up the tokens of this client, and answer with [`Input::Tokens`].
     FindTokens {
         /// Its account.

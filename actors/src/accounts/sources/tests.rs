@@ -2,8 +2,8 @@
 
 use std::sync::Mutex;
 
-use muster_proto::accounts::AccountEnvironment;
 use muster_proto::accounts::single_sign_on::Identity;
+use muster_proto::accounts::{AccountEnvironment, Change};
 use muster_proto::options::{Domain, Options};
 use muster_proto::sasl::bearer::BearerError;
 use muster_proto::store::Write;
@@ -85,30 +85,64 @@ async fn a_new_password_in_the_source_invalidates_only_earlier_logins() {
 }
 
 #[tokio::test]
-async fn only_a_trusted_source_creates_an_account_that_has_a_role() {
-    const ALL: [&str; 5] = ["root", "viewer", "neighbour", "lord", "juliet"];
-    for (kind, is_stored, created) in [
-        (Source::Ldap, false, &ALL[..]),
-        (Source::Oidc, false, &ALL[..]),
-        (Source::Ldap, true, &ALL[3..]),
-        (Source::Oidc, true, &ALL[3..]),
-        (Source::Jwt, false, &ALL[4..]),
-        (Source::Http, false, &ALL[4..]),
-    ] {
+async fn a_new_user_gets_an_account_only_after_a_proof_that_is_still_valid() {
+    let ((host, source), juliet) = (host(Source::Ldap, Options::default()), jid("juliet"));
+    let owner = async || mirror::read(&host, &juliet).await.unwrap().and_then(|found| found.external);
+    let first = host.with_source_keys(&juliet).await.unwrap().1.unwrap();
+    assert_eq!(owner().await, None);
+    host.claim(&juliet, &first).await.unwrap();
+
+    source.answer(Ok(Some(External::new(Source::Ldap, "second"))));
+    let second = host.with_source_keys(&juliet).await.unwrap().1.unwrap();
+    assert!(host.claim(&juliet, &first).await.is_err());
+    source.answer(Ok(Some(External { password_changed: 1, ..second.clone() })));
+    assert!(host.claim(&juliet, &second).await.is_err());
+    assert_eq!(owner().await, Some(first));
+}
+
+#[tokio::test]
+async fn no_source_creates_or_claims_an_account_that_the_settings_name() {
+    for kind in [Source::Ldap, Source::Oidc, Source::Jwt, Source::Http] {
         let domain = |name: &str, admin| Domain {
             name: name.into(),
             admins: vec![jid(admin)],
-            is_stored,
+            contacts: [("abuse".into(), vec!["xmpp:abuse@capulet.lit".into()])].into(),
             ..Domain::default()
         };
         let domains = vec![domain(DOMAIN, "lord"), domain("montague.lit", "neighbour")].into();
         let mut options = Options { domains, ..Options::default() };
-        (options.roles.admins, options.roles.viewers) = (vec![jid("root")], vec![jid("viewer")]);
+        (options.roles.admins, options.roles.viewers) =
+            (vec![jid("root"), jid("imported")], vec![jid("viewer")]);
         let (host, _) = host(kind, options);
-        for name in ALL {
+        let unclaimed = Credentials::default().mirroring(&External::new(Source::Ldap, ""));
+        host.change(&jid("imported"), Change::Mirror(&unclaimed, None), vec![]).await.unwrap();
+        host.log_in(&jid("juliet"), "secret", 2).await.unwrap();
+        for name in ["root", "viewer", "neighbour", "lord", "abuse", "imported"] {
             let refusal = Failure::NotAuthorized.because(AccountError::HasRole.to_string());
-            let expected = (!created.contains(&name)).then_some(refusal);
-            assert_eq!(host.log_in(&jid(name), "secret", 2).await.err(), expected, "{kind:?} {name}");
+            assert_eq!(host.log_in(&jid(name), "secret", 2).await, Err(refusal), "{kind:?} {name}");
         }
+    }
+}
+
+#[tokio::test]
+async fn an_administrator_needs_a_subject_that_was_bound_before_the_role() {
+    let domains = vec![Domain { name: DOMAIN.into(), ..Domain::default() }].into();
+    let (host, _) = host(Source::Http, Options { domains, ..Options::default() });
+    let admits = async |name, subject: Option<&str>| {
+        let user =
+            Identity { account: jid(name), source: Source::Http, id: None, subject: subject.map(Into::into) };
+        host.admit(&user).await.is_ok()
+    };
+    assert!(admits("lord", Some("1")).await && admits("lady", None).await);
+    let domain = Domain {
+        name: "verona.lit".into(),
+        admins: vec![jid("lord"), jid("lady")],
+        is_stored: true,
+        ..Domain::default()
+    };
+    host.options().domains.apply([(domain.name.clone(), Some(domain))]);
+    assert!(admits("lord", Some("1")).await);
+    for (name, subject) in [("lord", Some("2")), ("lord", None), ("lady", Some("3")), ("lady", None)] {
+        assert!(!admits(name, subject).await, "{name} {subject:?}");
     }
 }

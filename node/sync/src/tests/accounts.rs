@@ -187,6 +187,23 @@ fn the_next_user_of_a_name_gets_no_login_and_no_role_of_the_previous_one() {
 }
 
 #[test]
+fn neither_a_new_entry_nor_a_rename_gets_a_reserved_name_or_another_spelling() {
+    let mut company = Company::of(1);
+    company.world.options.roles.viewers = vec![address("lord"), address("lady")];
+    for name in ["Lord", "\u{ff50}aris", "\u{212a}ate", "JSmith"] {
+        company.hire(name, name);
+    }
+    company.change("user0", |user| user.name = "lady".into());
+    company.set_group("Verona", &["romeo", "\u{ff4a}uliet"]);
+    company.pass();
+    for name in ["lord", "lady", "paris", "kate"] {
+        assert_eq!(company.account(name), None, "{name}");
+    }
+    assert!(company.has_access("jsmith"));
+    assert_eq!(company.members("Verona"), "romeo");
+}
+
+#[test]
 fn a_renamed_user_gets_a_new_account_and_an_erased_one_is_created_again() {
     let mut company = Company::of(0);
     company.change("juliet", |user| user.name = "jules".into());

@@ -294,12 +294,12 @@ fn an_interrupted_removal_is_completed() {
 }
 
 #[test]
-fn the_next_user_of_a_name_in_a_directory_inherits_no_role_of_the_configuration() {
+fn no_user_of_a_name_in_a_directory_gets_a_role_of_the_configuration() {
     for (name, expected) in [(JULIET, Ok(())), ("admin@capulet.lit", Err(AccountError::HasRole))] {
         let mut world = crate::testing::new_world();
         let host = world.host();
         let log_in =
             |id| finish(mirror::mirror(&host, &jid(name), &External::new(Source::Ldap, id))).map(drop);
-        assert_eq!([log_in("first"), log_in("second")], [Ok(()), expected], "{name}");
+        assert_eq!([log_in("first"), log_in("second")], [expected.clone(), expected], "{name}");
     }
 }

@@ -71,6 +71,10 @@ impl Exchange {
     ) -> Result<Step, Refusal> {
         match (challenged.finish(message), no_keys) {
             (Err(Failure::MalformedRequest), _) => Err(Failure::MalformedRequest.into()),
+            (Ok((proof, None)), None) if self.is_unclaimed => {
+                self.state = State::Claim(proof.into_bytes());
+                self.account.clone().map(Step::Claim).ok_or(Failure::NotAuthorized.into())
+            }
             (Ok((proof, id @ Some(_))), _) | (Ok((proof, id)), None) => {
                 self.note_device_password(id);
                 self.success(Some(proof.into_bytes()))

@@ -10,6 +10,8 @@ use super::invalid;
 
 /// The scope that permits a chat session (XEP-0493 §4).
 const CLIENT_SCOPE: &str = "xmpp:client:normal";
+/// The length of the claim `sub` (OpenID Connect Core §2).
+const SUBJECT_BYTES_MAX: usize = 255;
 
 /// The claims of a token, of an introspection response (RFC 7662) or of a UserInfo response.
 #[derive(Deserialize)]
@@ -81,9 +83,23 @@ impl Claims {
         if claim == "email" && !(is_verified && name.contains('@')) {
             return Err(invalid("the issuer has not verified the e-mail address (email_verified)"));
         }
-        let account = if name.contains('@') { BareJid::new(name) } else { BareJid::of(name, domain) };
-        let account = account.ok().filter(|it| it.node().is_some() && it.domain().as_str() == domain);
-        account
-            .ok_or_else(|| invalid(format!("the claim {claim} is not a user name or an address of {domain}")))
+        let user = name.strip_suffix(domain).and_then(|rest| rest.strip_suffix('@')).unwrap_or(name);
+        BareJid::of_exact(user, domain).ok_or_else(|| {
+            invalid(format!(
+                "the claim {claim} is not a user name or an address of {domain} in normal form (lower case)"
+            ))
+        })
+    }
+
+    /// The claim `sub`, if the token has one. Some services write it as a number.
+    pub(super) fn subject(&self) -> Result<Option<String>, BearerError> {
+        match self.0.get("sub") {
+            None => Ok(None),
+            Some(Value::String(text)) if (1..=SUBJECT_BYTES_MAX).contains(&text.len()) => {
+                Ok(Some(text.clone()))
+            }
+            Some(Value::Number(number)) if !number.is_f64() => Ok(Some(number.to_string())),
+            Some(_) => Err(invalid(format!("the claim sub is not a text of 1 to {SUBJECT_BYTES_MAX} bytes"))),
+        }
     }
 }

@@ -57,6 +57,6 @@ impl JwtIssuer {
         if claims.is_marked_for_access(Some(&header)) == Some(false) {
             return Err(invalid("the token is not an access token"));
         }
-        Ok((claims.account(name_claim, domain)?, claims.text("sub").map(str::to_owned)))
+        Ok((claims.account(name_claim, domain)?, claims.subject()?))
     }
 }

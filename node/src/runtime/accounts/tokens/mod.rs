@@ -120,7 +120,7 @@ impl TokenVerifier for TokenSource {
         };
         let (account, subject) = jwt.verify(token, &self.domain).await?;
         Ok(match self.directory {
-            Some(source) => Identity { account, source, id: None, subject: None },
+            Some(source) => Identity { account, source, id: None, subject },
             // The claim `sub` is optional here, so it cannot be the id.
             None => Identity { account, source: Source::Jwt, id: Some(NO_ID.into()), subject },
         })

@@ -169,7 +169,7 @@ impl OpenIdProvider {
         domain: &str,
     ) -> Result<User, BearerError> {
         let Oidc { issuer, name_claim, .. } = &self.settings;
-        let subject = claims.text("sub").ok_or_else(|| invalid("the token lacks the claim sub"))?;
+        let subject = claims.subject()?.ok_or_else(|| invalid("the token lacks the claim sub"))?;
         let account = match metadata.userinfo_endpoint.as_ref().filter(|_| claims.text(name_claim).is_none())
         {
             None => claims.account(name_claim, domain)?,
@@ -178,7 +178,7 @@ impl OpenIdProvider {
                 let request = Request { url, form: None, authorization: Some(&authorization) };
                 let response = self.client.send(request).await.map_err(Unavailable)?;
                 let info =
-                    response.json::<Claims>("UserInfo").ok().filter(|it| it.text("sub") == Some(subject));
+                    response.json::<Claims>("UserInfo").ok().filter(|it| it.text("sub") == Some(&subject));
                 info.as_ref().unwrap_or(claims).account(name_claim, domain)?
             }
         };

@@ -121,7 +121,7 @@ impl Provider {
     }
 
     fn claims(&self, changes: Value) -> Value {
-        let base = json!({"iss": self.url, "aud": "muster", "sub": "1", "exp": seconds(600), "preferred_username": "Juliet", "typ": "Bearer"});
+        let base = json!({"iss": self.url, "aud": "muster", "sub": "1", "exp": seconds(600), "preferred_username": "juliet", "typ": "Bearer"});
         with(base, changes)
     }
 }

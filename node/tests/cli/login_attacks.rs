@@ -1,0 +1,209 @@
+//! Attacks through the sources of accounts, and the log that they leave at the level `trace`.
+
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::os::unix::fs::PermissionsExt;
+use std::process::Command;
+use std::time::Duration;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+
+use super::Scene;
+use super::account_services::{SECRET, Service, sign};
+use super::directory::{Client, between, request_token, stored_keys};
+
+/// Starts an account service that knows every name, and an OpenID provider with a forged line in a URL.
+fn start_service() -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    let metadata = serde_json::json!({
+        "issuer": url, "authorization_endpoint": url, "jwks_uri": url, "token_endpoint": format!("{url}/token"),
+    });
+    std::thread::spawn(move || {
+        for mut tcp in listener.incoming().flatten() {
+            let mut reader = BufReader::new(&tcp);
+            let head: Vec<_> =
+                (&mut reader).lines().map_while(Result::ok).take_while(|line| !line.is_empty()).collect();
+            let length = head.iter().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
+            reader.read_exact(&mut vec![0; length.unwrap_or(0)]).unwrap();
+            let body = match head[0].split(['/', '?']).nth(1).unwrap() {
+                "user_exists" => "true".to_owned(),
+                "get_password" => stored_keys(),
+                "hostile" => {
+                    let mut metadata = metadata.clone();
+                    metadata["issuer"] = format!("{}/hostile", metadata["issuer"].as_str().unwrap()).into();
+                    metadata["token_endpoint"] = "https://127.0.0.1:1/\nforged\n".into();
+                    metadata.to_string()
+                }
+                _ => metadata.to_string(),
+            };
+            _ = write!(
+                tcp,
+                "HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: {}\r\n\r\n{body}",
+                body.len()
+            );
+        }
+    });
+    url
+}
+
+/// A node in a process of its own. The domain `vérone.lit` has the hostile provider.
+struct Server {
+    _process: Service,
+    scene: Scene,
+    http: SocketAddr,
+    xmpp: SocketAddr,
+}
+
+impl Server {
+    fn start() -> Self {
+        let (url, port) = (start_service(), TcpListener::bind("127.0.0.1:0").unwrap());
+        let xmpp = port.local_addr().unwrap();
+        let scene = Scene::new(&format!(
+            r#"serves = ["chat", "health"]
+            [[listener]]
+            kind = "client"
+            address = "{xmpp}"
+            tls = "none"
+            rate_limited = false
+            [admin]
+            socket = "socket"
+            [log]
+            level = "trace,ureq=trace,ureq_proto=trace"
+            [domain.accounts]
+            http = {{ url = "{url}", secret_file = "secret", scram = ["SCRAM-SHA-256"], check_seconds = 0 }}
+            jwt = {{ secret_file = "secret", scram = true }}
+            oidc = {{ issuer = "{url}", client_id = "muster", client_secret_file = "secret" }}
+            [[domain]]
+            name = "vérone.lit"
+            accounts.oidc = {{ issuer = "{url}/hostile", client_id = "muster" }}
+            "#
+        ));
+        drop(port);
+        std::fs::set_permissions(scene.file("secret", SECRET), std::fs::Permissions::from_mode(0o600))
+            .unwrap();
+        let log = std::fs::File::create(scene.file("log", "")).unwrap();
+        let mut command = Command::new(env!("CARGO_BIN_EXE_muster"));
+        let _process =
+            Service(command.args(["serve", "--config"]).arg(&scene.config).stderr(log).spawn().unwrap());
+        let server = Self { _process, http: scene.config().listeners[0].address, xmpp, scene };
+        let is_ready = (0..1_200).any(|_| {
+            std::thread::sleep(Duration::from_millis(50));
+            server.get("/ready", "").is_ok_and(|response| response.status() == 200)
+        });
+        assert!(is_ready, "{}", server.log());
+        server
+    }
+
+    fn log(&self) -> String {
+        std::fs::read_to_string(self.scene.folder.path().join("log")).unwrap()
+    }
+
+    fn get(&self, path: &str, cookie: &str) -> Result<ureq::http::Response<ureq::Body>, ureq::Error> {
+        let config = ureq::Agent::config_builder().proxy(None).max_redirects(0).http_status_as_error(false);
+        ureq::Agent::from(config.build())
+            .get(format!("http://{}{path}", self.http))
+            .header("cookie", cookie)
+            .call()
+    }
+
+    /// Begins a single sign-on for one domain, and returns at the redirect URI of another or the same one.
+    fn sign_on(&self, domain: &str, responder: &str) -> u16 {
+        let [own, other] =
+            [domain, responder].map(|it| self.get(&format!("/sso/login?page=chat&domain={it}"), "").unwrap());
+        let [state, uri] = [(&own, "state="), (&other, "redirect_uri=")].map(|(response, name)| {
+            muster_proto::uri::decode(between(response.headers()["location"].to_str().unwrap(), name, "&"))
+                .unwrap()
+        });
+        let path = format!("{}?code=apothecary&state={state}", url::Url::parse(&uri).unwrap().path());
+        self.get(&path, between(own.headers()["set-cookie"].to_str().unwrap(), "", ";"))
+            .unwrap()
+            .status()
+            .as_u16()
+    }
+
+    fn connect(&self) -> Client {
+        let mut client = Client(TcpStream::connect(self.xmpp).unwrap());
+        client.0.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
+        let header = "<stream:stream to='capulet.lit' version='1.0' xmlns='jabber:client' \
+                      xmlns:stream='http://etherx.jabber.org/streams'>";
+        client.ask(header, &["</stream:features>"]);
+        client
+    }
+
+    fn accepts(&self, user: &str, password: &str) -> bool {
+        self.connect()
+            .authenticate("PLAIN", format!("\0{user}\0{password}").as_bytes(), "")
+            .contains("<success")
+    }
+}
+
+#[test]
+fn a_provider_gets_no_code_of_another_provider_and_writes_no_line_of_the_log() {
+    let server = Server::start();
+    assert_eq!(server.sign_on("v%C3%A9rone.lit", "capulet.lit"), 400);
+    assert_eq!(server.sign_on("v%C3%A9rone.lit", "v%C3%A9rone.lit"), 503);
+    let log = server.log();
+    assert!(log.contains("single sign-on failed") && !log.contains("\nforged"), "{log}");
+}
+
+#[test]
+fn a_token_needs_the_exact_name_and_the_subject_of_its_account() {
+    let server = Server::start();
+    for (claims, expected) in [
+        (r#""jid":"\uff4auliet""#, false),
+        (r#""jid":"Juliet""#, false),
+        (r#""jid":"juliet@capulet.lit.""#, false),
+        (r#""jid":"juliet","sub":"""#, false),
+        (r#""jid":"juliet""#, true),
+        (r#""jid":"juliet","sub":1"#, true),
+        (r#""jid":"juliet","sub":"2""#, false),
+        (r#""jid":"juliet""#, false),
+        (r#""jid":"juliet@capulet.lit","sub":"1""#, true),
+    ] {
+        assert_eq!(server.accepts("juliet", &sign(claims, SECRET)), expected, "{claims}");
+    }
+}
+
+#[test]
+fn scram_creates_an_account_only_after_the_proof() {
+    let server = Server::start();
+    assert!(server.connect().authenticate("SCRAM-SHA-256", b"n,,n=romeo,r=r", "").contains("<challenge"));
+    assert!(server.connect().scram("juliet", "<bind xmlns='urn:xmpp:bind:0'/>").contains("<bound"));
+    let accounts = server.scene.says(&["user", "list"], "");
+    assert!(accounts.contains("juliet@") && !accounts.contains("romeo@"), "{accounts}");
+}
+
+#[test]
+fn the_most_verbose_log_has_no_secret() {
+    let server = Server::start();
+    let jwt = sign(r#""jid":"romeo""#, SECRET);
+    server.scene.says(&["user", "add", "nurse@capulet.lit"], "wormwood\n");
+    assert!(
+        server.accepts("nurse", "wormwood")
+            && server.accepts("paris", "balcony")
+            && server.accepts("romeo", &jwt)
+    );
+    assert!(!server.accepts("paris", "mandrake") && !server.accepts("paris", &jwt));
+    assert_eq!(server.sign_on("capulet.lit", "capulet.lit"), 403);
+    let answer = server.connect().scram("juliet", &request_token());
+    let api_token = std::fs::read_to_string(server.scene.folder.path().join("data/admin-token")).unwrap();
+    let (log, keys, plain) = (server.log(), stored_keys(), STANDARD.encode("\0nurse\0wormwood"));
+    let generated =
+        [&jwt, between(&answer, " token='", "'"), api_token.trim(), keys.rsplit(':').next().unwrap(), &plain];
+    for secret in [SECRET, "wormwood", "balcony", "mandrake", "apothecary"].into_iter().chain(generated) {
+        assert!(!log.contains(secret), "{secret}");
+    }
+    // The HTTP client would write its requests in rows of 16 bytes, in which no search finds a whole secret.
+    let mut verbose =
+        log.lines().filter(|line| line.contains("Z TRACE ") || line.contains("Z DEBUG ")).peekable();
+    assert!(verbose.peek().is_some());
+    assert_eq!(verbose.find(|line| !line.contains(" muster")), None);
+}
+
+#[test]
+fn the_command_line_prints_no_control_character() {
+    let (_, error) = Scene::new("[\"\\u001b[2J\"]\n").refuses(&["check"], "");
+    assert!(error.contains("\\u001b[2J") && !error.contains('\u{1b}'), "{error}");
+}
