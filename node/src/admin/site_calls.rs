@@ -29,6 +29,10 @@ pub(crate) enum Call {
     Fingerprint(BareJid, String),
     /// The called site copies the changes of the primary site, and its nodes apply them.
     CopyChanges,
+    /// A step of a rotation of the server secret. Only the primary site may send it.
+    Rotation(crate::runtime::credentials::Rotation),
+    /// The same for the certificates of the sites. Gives a public key, or an empty text.
+    SiteRotation(super::sites::rotation::SiteRotation),
 }
 
 /// The client of the calling site.

@@ -31,6 +31,7 @@ use super::state::Shared;
 use crate::admin::rpc::{Topic, query_all};
 use crate::admin::sessions::SessionToken;
 use crate::admin::site_calls::{Call, HttpCall, HttpReply, KnownCaller, Origin, other_home};
+use crate::admin::{rotation, sites};
 
 /// The maximum size of the body of a forwarded request, in bytes.
 const BODY_BYTES_MAX: usize = 64 * 1024;
@@ -162,17 +163,17 @@ struct Responder {
 pub(crate) async fn serve(mut calls: mpsc::Receiver<SiteCall>, system: System, shared: Arc<Shared>) {
     let responder =
         Rc::new(Responder { shared, system, limits: CallLimits::new(), routes: Default::default() });
-    while let Some((call, result)) = calls.recv().await {
+    while let Some((from, call, result)) = calls.recv().await {
         let responder = responder.clone();
         actix_rt::spawn(async move {
             // The calling site may have given up.
-            let _ = result.send(responder.answer(call).await);
+            let _ = result.send(responder.answer(from, call).await);
         });
     }
 }
 
 impl Responder {
-    async fn answer(&self, call: Value) -> Result<Value, String> {
+    async fn answer(&self, from: SiteId, call: Value) -> Result<Value, String> {
         let Self { shared, system, .. } = self;
         let unknown = |_| "The other site runs a version that cannot do this. Please upgrade it first.";
         let parse = |token: &str| SessionToken::parse(token).ok_or("The token is invalid.");
@@ -205,6 +206,13 @@ impl Responder {
                 let (token, found) = (parse(&token)?, system.providers().exists(&account).await);
                 json!(found.map_err(|error| error.to_string())?.map(|found| token.fingerprint(&found)))
             }
+            Call::Rotation(_) | Call::SiteRotation(_) if from != SiteId::PRIMARY => {
+                return Err("Only the primary site rotates secrets.".into());
+            }
+            Call::Rotation(step) => {
+                json!(rotation::answer_site(system, &shared.stored_domains, &step).await?)
+            }
+            Call::SiteRotation(step) => json!(sites::rotation::execute(system, step, None).await?),
             Call::CopyChanges => {
                 system.copy_shared().await;
                 query_all::<bool>(system, Topic::Domains).await;

@@ -14,6 +14,7 @@ mod join;
 mod login_attacks;
 mod manual;
 mod membership;
+mod secrets;
 
 use std::io::Write;
 use std::net::TcpListener;
