@@ -1,9 +1,11 @@
 //! Adds entries to streams of Redis, for programs that read them there.
 
 use std::io;
+use std::panic::AssertUnwindSafe;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use redis::aio::MultiplexedConnection;
 use redis::{AsyncConnectionConfig, ConnectionAddr, ConnectionInfo, IntoConnectionInfo, RedisError};
@@ -56,8 +58,10 @@ impl RedisStream {
     /// # Errors
     /// Redis refuses the entries or does not answer in time. After a timeout the entries may have been added.
     pub async fn add(&self, entries: &[Entry<'_>], time_max: Duration) -> Result<(), String> {
-        match time::timeout(time_max, self.try_add(entries)).await {
-            Ok(added) => added.map_err(|error| error.to_string()),
+        // `redis` can panic on an unexpected answer, such as an error for MULTI.
+        match time::timeout(time_max, AssertUnwindSafe(self.try_add(entries)).catch_unwind()).await {
+            Ok(Ok(added)) => added.map_err(|error| error.to_string()),
+            Ok(Err(_)) => Err("the answer is invalid".to_owned()),
             Err(_) => Err("the server does not answer".to_owned()),
         }
     }
@@ -126,7 +130,6 @@ impl RedisStream {
 
 #[cfg(test)]
 mod tests {
-    use futures_util::FutureExt;
     use muster_mutation::{fuzz, within};
     use tokio::io::AsyncWriteExt;
 
@@ -135,7 +138,7 @@ mod tests {
     const ACCEPTED: &str = "+OK\r\n+QUEUED\r\n*1\r\n$3\r\n1-0\r\n";
 
     /// Adds an entry at a server that gives this answer.
-    fn add(answer: &[u8]) -> Result<(), RedisError> {
+    fn add(answer: &[u8]) -> Result<(), String> {
         let (near, mut far) = tokio::io::duplex(4096);
         let server = async move {
             for answer in [b"+OK\r\n+OK\r\n", answer] {
@@ -146,17 +149,18 @@ mod tests {
         };
         let client = async {
             let stream = RedisStream::new("redis://a", None, "events", 1).unwrap();
-            let connection = stream.log_in(near).await?;
+            let connection = stream.log_in(near).await.unwrap();
             stream.idle.lock().unwrap().push(connection);
-            stream.try_add(&[vec![("id", b"1")]]).await
+            stream.add(&[vec![("id", b"1")]], Duration::from_secs(60)).await
         };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
         runtime.block_on(futures_util::future::join(client, server).map(|(added, ())| added))
     }
 
     #[test]
-    fn a_large_or_deep_answer_fails() {
+    fn an_unexpected_large_or_deep_answer_fails() {
         add(ACCEPTED.as_bytes()).unwrap();
+        assert!(add(b"-ERR a\r\n").is_err());
         for answer in [format!("$999999999\r\n{}", "a".repeat(8 << 20)), "*1\r\n".repeat(20_000)] {
             assert!(within(2 << 20, || add(answer.as_bytes())).is_err());
         }
@@ -164,6 +168,9 @@ mod tests {
 
     #[test]
     fn fuzz_answers_of_redis() {
-        fuzz(&[ACCEPTED, "-ERR a\r\n%1\r\n:1\r\n_\r\n*-1\r\n"], 64 << 20, |_, answer| add(answer).is_ok());
+        // The limit includes the backtrace of a caught panic.
+        fuzz(&[ACCEPTED, "+OK\r\n-ERR a\r\n%1\r\n:1\r\n_\r\n*-1\r\n"], 128 << 20, |_, answer| {
+            add(answer).is_ok()
+        });
     }
 }
