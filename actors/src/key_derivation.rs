@@ -3,15 +3,19 @@
 use std::sync::LazyLock;
 use std::thread::available_parallelism;
 
+use jid::BareJid;
 use muster_cluster::simulation;
 use muster_proto::sasl::{self, Credentials, PasswordError};
 use muster_proto::store::StoreError;
-use tokio::sync::Semaphore;
 use tokio::task::{JoinError, spawn_blocking};
 
-/// Derivations that run at once: half of the cores, at least one. Others wait.
-static PERMITS: LazyLock<Semaphore> =
-    LazyLock::new(|| Semaphore::new(available_parallelism().map_or(1, usize::from).div_ceil(2)));
+use crate::overload::FairSemaphore;
+
+/// Derivations that run at once. One domain can use half of the cores, and one more permit is left for the others.
+static PERMITS: LazyLock<FairSemaphore> = LazyLock::new(|| {
+    let half = available_parallelism().map_or(1, usize::from).div_ceil(2);
+    FairSemaphore::new(half + 1, half)
+});
 
 /// Derives credentials for both hashes, with new salts.
 ///
@@ -26,12 +30,15 @@ pub fn derive(password: &str, iterations: u32) -> Result<Credentials, PasswordEr
 /// # Errors
 /// The runtime ends.
 pub async fn is_password(
+    account: &BareJid,
     password: &str,
     found: Option<Credentials>,
     iterations: u32,
 ) -> Result<bool, StoreError> {
     let password = password.to_owned();
-    let compared = offload(move || sasl::is_password(&password, found.as_ref(), iterations)).await;
+    let compared =
+        offload(account.domain().as_str(), move || sasl::is_password(&password, found.as_ref(), iterations))
+            .await;
     compared.map_err(|error| StoreError::Failed(error.to_string()))
 }
 
@@ -43,27 +50,36 @@ pub fn seed<const N: usize>() -> [u8; N] {
     std::array::from_fn(|_| simulation::random().to_le_bytes()[0])
 }
 
-/// Runs a key derivation on a blocking thread when a permit is free.
+/// Runs a key derivation on a blocking thread when the domain has its turn.
 ///
 /// # Errors
 /// As [`offload_with`].
-pub async fn offload<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, JoinError> {
-    offload_with(&PERMITS, work).await
+pub fn offload<T: Send + 'static, F: FnOnce() -> T + Send + 'static>(
+    domain: &str,
+    work: F,
+) -> impl Future<Output = Result<T, JoinError>> + use<T, F> {
+    let permit = (!simulation::is_active()).then(|| PERMITS.acquire(domain));
+    offload_with(async { Some(permit?.await) }, work)
 }
 
-/// Runs slow work on a blocking thread when the semaphore has a permit. A simulation, which has one thread, runs it at once.
+/// Runs slow work on a blocking thread when it has its permit. A simulation, which has one thread, runs it at once.
 ///
 /// # Errors
 /// The work panicked, or the runtime ends.
 pub async fn offload_with<T: Send + 'static>(
-    permits: &Semaphore,
+    permit: impl Future<Output: Send + 'static>,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, JoinError> {
     if simulation::is_active() {
         return Ok(work());
     }
-    let _permit = permits.acquire().await;
-    spawn_blocking(work).await
+    // The thread holds the permit, because the work continues after its client has disconnected.
+    let permit = permit.await;
+    spawn_blocking(move || {
+        let _permit = permit;
+        work()
+    })
+    .await
 }
 
 /// Prints the figure of `docs/storage.md`.

@@ -55,7 +55,7 @@ pub use federation::name_servers::NameServers;
 pub use kinds::{EntityInput, EntityKind, KindId, KindSpec};
 pub use muster_storage::{self as storage, redis_stream};
 pub use overload::rate_limits::{Admission, network};
-pub use overload::{KeyedSemaphore, Permit};
+pub use overload::{FairPermit, FairSemaphore, KeyedSemaphore, Permit};
 pub use push_failures::FailingAppServer;
 pub use queued_messages::keep_longest;
 pub use site::SiteError;

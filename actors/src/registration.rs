@@ -74,7 +74,10 @@ impl NodeContext {
             return Err(AccountError::Exists.into());
         }
         let rounds = self.options.sasl_iterations;
-        let derived = key_derivation::offload(move || key_derivation::derive(&password, rounds)).await;
+        let derived = key_derivation::offload(account.domain().as_str(), move || {
+            key_derivation::derive(&password, rounds)
+        })
+        .await;
         let credentials =
             derived.map_err(|_| Condition::InternalServerError)?.map_err(|_| Condition::NotAcceptable)?;
         let Some(token) = invitation.as_ref().filter(|_| self.options.sites.is_enabled()) else {

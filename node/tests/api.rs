@@ -16,6 +16,8 @@ mod password_links;
 mod push;
 #[path = "api/roles.rs"]
 mod roles;
+#[path = "api/tenants.rs"]
+mod tenants;
 
 use std::net::{SocketAddr, TcpListener};
 use std::os::unix::fs::PermissionsExt;

@@ -115,6 +115,8 @@ impl Options {
             Target::Cluster => has_scope,
             Target::Domain(name) => has_scope_in(name),
             Target::Address(address) if scope == Scope::Read => has_scope_in(address.domain().as_str()),
+            // The groups of an inactive domain are not in memory, so the roles of the address are unknown.
+            Target::Address(address) if self.unavailability(address.domain().as_str()).is_some() => false,
             Target::Address(address) => {
                 let views_too = matches!(principal, Principal::Account(account) if self.is_viewer(account));
                 has_scope_in(address.domain().as_str())

@@ -37,6 +37,20 @@ pub struct Quota {
     pub rooms_max: Option<u64>,
     /// Bytes of uploaded files that have not expired.
     pub upload_bytes_max: Option<u64>,
+    /// Bytes that the shared groups and their members take in the memory of each node.
+    pub group_bytes_max: Option<u64>,
+}
+
+impl Quota {
+    /// The quota of a domain that was added at run time. Each missing key gets a finite default.
+    pub fn with_hosted_defaults(self) -> Self {
+        Self {
+            accounts_max: self.accounts_max.or(Some(10_000)),
+            rooms_max: self.rooms_max.or(Some(10_000)),
+            upload_bytes_max: self.upload_bytes_max.or(Some(100_000_000_000)),
+            group_bytes_max: self.group_bytes_max.or(Some(16_000_000)),
+        }
+    }
 }
 
 impl Domain {

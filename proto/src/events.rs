@@ -88,8 +88,8 @@ fn write<M: Machine>(
     if let (Value::Object(event), Value::Object(details)) = (&mut event, details()) {
         event.extend(details);
     }
-    // The names of fields sort the events of an address by time.
-    let field = format!("{address} {id:016}");
+    // The names of fields sort the events by domain, address and time.
+    let field = format!("{} {address} {id:016}", address.domain());
     let put = |receiver: &&Receiver| {
         Write::SetField(
             queue(&receiver.name, queue_of(address)),
@@ -189,7 +189,8 @@ impl Feature for Events {
 
 /// The address and the time of an event, from the name of its field.
 pub fn parse_field(field: &str) -> Option<(&str, Timestamp)> {
-    let (address, id) = field.rsplit_once(' ')?;
+    let mut words = field.rsplit(' ');
+    let (id, address) = (words.next()?, words.next()?);
     Some((address, Timestamp(id.parse::<u64>().ok()? / 1_000)))
 }
 

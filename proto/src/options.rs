@@ -137,6 +137,8 @@ pub struct Domain {
     pub quota: Quota,
     /// Whether it serves its users.
     pub state: DomainState,
+    /// Whether this node reads its groups, in order to end its suspension.
+    pub is_resuming: bool,
     /// Whether it was added at run time. Otherwise it is in the configuration file.
     pub is_stored: bool,
 }

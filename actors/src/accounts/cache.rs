@@ -4,11 +4,13 @@
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use muster_proto::sasl::Credentials;
 use muster_proto::store::StoreError;
+
+use crate::overload::eviction::EvictionOrder;
 
 /// Called with the account whose credentials have changed.
 type ChangeListener = Box<dyn Fn(&str) + Send + Sync>;
@@ -26,16 +28,17 @@ pub struct CacheLimits {
 #[derive(Default)]
 pub(crate) struct CredentialCache {
     limits: CacheLimits,
-    generations: Mutex<CacheGenerations>,
+    entries: Mutex<CacheEntries>,
     listener: OnceLock<ChangeListener>,
     revision: AtomicU64,
 }
 
-/// An entry that is used moves to the young generation. When that is full, it replaces the old generation.
+/// The entries, each with the time and the number of its last confirmation.
 #[derive(Default)]
-struct CacheGenerations {
-    young: HashMap<Box<str>, (Credentials, Instant)>,
-    old: HashMap<Box<str>, (Credentials, Instant)>,
+struct CacheEntries {
+    accounts: HashMap<Arc<str>, (Credentials, Instant, u64)>,
+    order: EvictionOrder,
+    confirmations: u64,
 }
 
 /// A change of an account in progress. Dropping it removes the account from the caches of all nodes.
@@ -66,8 +69,8 @@ impl CredentialCache {
 
     /// A node has changed or removed these credentials.
     pub(crate) fn evict(&self, account: &str) {
-        let mut generations = self.generations();
-        generations.remove(account);
+        let mut entries = self.entries();
+        entries.remove(account);
         self.revision.fetch_add(1, Ordering::AcqRel);
     }
 
@@ -89,9 +92,9 @@ impl CredentialCache {
         match &answer {
             Ok(found) => self.record(account, found.as_ref(), revision, is_complete),
             Err(StoreError::Unavailable(_)) => {
-                let generations = self.generations();
-                let cached = generations.young.get(account).or_else(|| generations.old.get(account));
-                if let Some((found, _)) = cached.filter(|(_, at)| at.elapsed() < self.limits.time_max) {
+                let entries = self.entries();
+                let cached = entries.accounts.get(account);
+                if let Some((found, ..)) = cached.filter(|(_, at, _)| at.elapsed() < self.limits.time_max) {
                     metrics::counter!("muster_keys_recalled_total").increment(1);
                     return Ok(Some(found.clone()));
                 }
@@ -109,35 +112,42 @@ impl CredentialCache {
         revision: u64,
         is_complete: fn(&Credentials) -> bool,
     ) {
-        let mut generations = self.generations();
+        let mut entries = self.entries();
         match found {
             Some(found) if !is_complete(found) => {}
             // After a change in the meantime, the answer can be out of date.
             Some(found) if revision == self.revision() => {
-                generations.insert(account, found, self.limits.accounts_max);
+                entries.insert(account, found, self.limits.accounts_max);
             }
-            _ => generations.remove(account),
+            _ => entries.remove(account),
         }
     }
 
-    fn generations(&self) -> MutexGuard<'_, CacheGenerations> {
-        self.generations.lock().unwrap_or_else(PoisonError::into_inner)
+    fn entries(&self) -> MutexGuard<'_, CacheEntries> {
+        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl CacheGenerations {
+impl CacheEntries {
     fn insert(&mut self, account: &str, found: &Credentials, accounts_max: usize) {
-        self.remove(account);
-        if self.young.len() >= accounts_max.div_ceil(2) {
-            self.old = std::mem::take(&mut self.young);
+        if accounts_max == 0 {
+            return;
         }
-        if accounts_max > 0 {
-            self.young.insert(account.into(), (found.clone(), Instant::now()));
+        self.remove(account);
+        self.confirmations += 1;
+        let name = Arc::<str>::from(account);
+        self.order.insert(name.clone(), self.confirmations, 1);
+        self.accounts.insert(name, (found.clone(), Instant::now(), self.confirmations));
+        if self.accounts.len() > accounts_max
+            && let Some(oldest) = self.order.first()
+        {
+            self.remove(&oldest);
         }
     }
 
     fn remove(&mut self, account: &str) {
-        self.young.remove(account);
-        self.old.remove(account);
+        if let Some((name, (.., number))) = self.accounts.remove_entry(account) {
+            self.order.remove(name, number, 1);
+        }
     }
 }

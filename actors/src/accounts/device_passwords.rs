@@ -32,7 +32,7 @@ impl AccountHost {
         let (options, now) = (self.options(), self.now());
         let found = complete.as_ref().unwrap_or(seen);
         let salts = Salts::of(address.as_str(), found, &options.sasl_secret, options.sasl_iterations);
-        let generated = key_derivation::offload(move || {
+        let generated = key_derivation::offload(address.domain().as_str(), move || {
             DevicePassword::generate(&name, &salts, key_derivation::seed(), now)
         });
         let (password, mut device) =

@@ -16,17 +16,15 @@ use super::Accounts;
 use super::cache::{CacheLimits, CredentialCache};
 use super::stored::StoredAccounts;
 use crate::key_derivation;
+use crate::overload::{FairPermit, FairSemaphore};
 use crate::storage::{Batch, Pending, Storage};
-
-/// The number of queues for new accounts. Domains with the same hash share one.
-const CREATION_QUEUES: usize = 32;
 
 /// The providers of all domains, behind one credential cache. The methods fail with the error of the provider.
 pub struct AccountProviders {
     stored: Arc<StoredAccounts>,
     by_domain: RwLock<HashMap<String, Arc<dyn Accounts>>>,
     /// See [`AccountProviders::creation_turn`].
-    creations: [tokio::sync::Mutex<()>; CREATION_QUEUES],
+    creations: FairSemaphore,
     pub(crate) cache: CredentialCache,
 }
 
@@ -40,7 +38,7 @@ impl AccountProviders {
         Arc::new(Self {
             stored: Arc::new(StoredAccounts::new(storage)),
             by_domain: RwLock::new(by_domain),
-            creations: Default::default(),
+            creations: FairSemaphore::new(usize::MAX, 1),
             cache: CredentialCache::new(limits),
         })
     }
@@ -70,9 +68,8 @@ impl AccountProviders {
     }
 
     /// Waits until this process creates no other account in the domain. So it competes only once for the lock of the quota.
-    pub(super) async fn creation_turn(&self, address: &BareJid) -> tokio::sync::MutexGuard<'_, ()> {
-        let hash = muster_cluster::hash64(address.domain().as_str().as_bytes());
-        self.creations[usize::from(hash.to_le_bytes()[0]) % CREATION_QUEUES].lock().await
+    pub(super) async fn creation_turn(&self, address: &BareJid) -> FairPermit {
+        self.creations.acquire(address.domain().as_str()).await
     }
 
     /// The abilities of the provider of a domain.
@@ -145,7 +142,7 @@ impl AccountProviders {
         let found = self.scram_keys(address).await?;
         let is_right = match self.capabilities(address.domain().as_str()).verifies(found.as_ref()) {
             true => self.verify_password(address, password).await?,
-            false => key_derivation::is_password(password, found.clone(), iterations).await?,
+            false => key_derivation::is_password(address, password, found.clone(), iterations).await?,
         };
         Ok((found, is_right))
     }

@@ -75,7 +75,8 @@ impl Accounts for StoredAccounts {
     }
 
     async fn verify_password(&self, address: &BareJid, password: &str) -> Result<bool, StoreError> {
-        key_derivation::is_password(password, self.scram_keys(address).await?, sasl::ITERATIONS).await
+        key_derivation::is_password(address, password, self.scram_keys(address).await?, sasl::ITERATIONS)
+            .await
     }
 
     async fn list(

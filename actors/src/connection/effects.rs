@@ -50,7 +50,9 @@ impl Socket {
             Effect::Order(account, order) => self.context.order(&account, order, Default::default()),
             Effect::SaveKeys { account, keys } => self.save_keys(account, keys, ctx),
             Effect::Derive(derivation) => {
-                let derived = key_derivation::offload(move || derivation.run());
+                let derived = key_derivation::offload(self.stream.domain().unwrap_or_default(), move || {
+                    derivation.run()
+                });
                 ctx.spawn(derived.into_actor(self).map(|derived, socket, ctx| {
                     if let Ok(derived) = derived {
                         socket.feed(Input::Derived(derived), ctx);
@@ -267,7 +269,7 @@ impl Socket {
         ctx: &mut Context<Self>,
         then: impl FnOnce(&mut Self, &mut Context<Self>) + 'static,
     ) -> bool {
-        match self.context.login_admission.acquire(priority) {
+        match self.context.login_admission.acquire(self.stream.domain().unwrap_or_default(), priority) {
             AdmissionResult::Now(permit) => {
                 self.set_login_permit(Some(permit));
                 then(self, ctx);

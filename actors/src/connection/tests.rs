@@ -228,7 +228,7 @@ fn clients_are_not_silent_while_their_data_is_unread() {
 fn logins_that_wait_for_the_server_have_more_time() {
     actix::System::new().block_on(async {
         let context = context(Limits { login_seconds_max: 1, ..Limits::default() }).await;
-        let inside = || match context.login_admission.acquire(LoginPriority::Authenticate) {
+        let inside = || match context.login_admission.acquire("", LoginPriority::Authenticate) {
             AdmissionResult::Now(permit) => Some(permit),
             AdmissionResult::Later(_) | AdmissionResult::Full => None,
         };

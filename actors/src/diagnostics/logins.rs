@@ -3,7 +3,7 @@
 //! A node records the attempts at its own listeners, and copies them to one other node. Three tables have separate limits.
 //! So failures never displace successful logins, and guessed names never displace the failures of real accounts.
 
-use std::collections::{BTreeSet, HashMap, VecDeque};
+use std::collections::{HashMap, VecDeque};
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, OnceLock};
 
@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::printable;
+use crate::overload::eviction::EvictionOrder;
 use crate::{lock, network};
 
 /// The reason for an attempt over a limit for failed logins.
@@ -41,7 +42,7 @@ enum Category {
 impl Category {
     const ALL: [Self; 3] = [Self::Successes, Self::Failures, Self::UnknownNames];
 
-    /// The number of records in the table. Above it, the account with the oldest last attempt loses its records.
+    /// The number of records in the table. Above it, the domain with the most records loses its oldest ones.
     fn records_max(self) -> usize {
         match self {
             Self::Successes => 50_000,
@@ -170,7 +171,7 @@ impl AccountRecords {
 struct LoginTable {
     accounts: HashMap<Arc<str>, AccountRecords>,
     /// The accounts by the time of their last attempt.
-    by_age: BTreeSet<(u64, Arc<str>)>,
+    by_age: EvictionOrder,
     /// The number of records.
     len: usize,
     /// The accounts with records that must be copied, the most urgent first.
@@ -180,7 +181,7 @@ struct LoginTable {
 impl LoginTable {
     fn remove(&mut self, account: &str) -> Option<(Arc<str>, AccountRecords)> {
         let (name, entry) = self.accounts.remove_entry(account)?;
-        self.by_age.remove(&(entry.newest(), name.clone()));
+        self.by_age.remove(name.clone(), entry.newest(), entry.records.len());
         self.len -= entry.records.len();
         Some((name, entry))
     }
@@ -192,11 +193,11 @@ impl LoginTable {
         entry.trim();
         if !entry.records.is_empty() {
             self.len += entry.records.len();
-            self.by_age.insert((entry.newest(), name.clone()));
+            self.by_age.insert(name.clone(), entry.newest(), entry.records.len());
             self.accounts.insert(name.clone(), entry);
         }
         while self.len > max
-            && let Some((_, oldest)) = self.by_age.pop_first()
+            && let Some(oldest) = self.by_age.first()
         {
             self.remove(&oldest);
         }
@@ -339,7 +340,10 @@ impl LoginHistory {
     pub(super) fn copy_again(&self) {
         for table in lock(&self.tables).iter_mut() {
             table.accounts.values_mut().for_each(|entry| entry.uncopied_since = Some(0));
-            table.uncopied = table.by_age.iter().rev().map(|(_, account)| account.clone()).collect();
+            let mut accounts =
+                Vec::from_iter(table.accounts.iter().map(|(name, it)| (it.newest(), name.clone())));
+            accounts.sort_unstable();
+            table.uncopied = accounts.into_iter().rev().map(|(_, account)| account).collect();
         }
     }
 
@@ -416,7 +420,7 @@ mod tests {
         (0..100).for_each(|address| attempt(&history, JULIET, address, "PLAIN", WRONG));
         assert_eq!(history.of(JULIET).len(), 1 + PER_ACCOUNT_MAX);
         history.expire(Timestamp(crate::now().0 + DAY_MILLIS + 1));
-        assert!(lock(&history.tables).iter().all(|table| table.len == 0 && table.by_age.is_empty()));
+        assert!(lock(&history.tables).iter().all(|table| table.len == 0 && table.by_age.first().is_none()));
     }
 
     #[test]
@@ -431,5 +435,14 @@ mod tests {
         assert!(one.take_uncopied().is_empty() && other.take_uncopied().is_empty());
         other.copy_again();
         assert_eq!(other.take_uncopied()[0].records, copies);
+    }
+
+    #[test]
+    fn a_domain_displaces_only_its_own_records() {
+        let (history, unknown) = (history("a"), LoginResult::Failed { reason: "unknown", exists: false });
+        attempt(&history, JULIET, 1, "PLAIN", unknown);
+        (0..2_500)
+            .for_each(|number| attempt(&history, &format!("u{number}@montague.lit"), 2, "PLAIN", unknown));
+        assert_eq!([JULIET, "u0@montague.lit"].map(|account| history.of(account).len()), [1, 0]);
     }
 }

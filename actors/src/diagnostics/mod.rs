@@ -83,6 +83,15 @@ impl NodeContext {
         }
     }
 
+    /// Ends the traces that have expired, and those of inactive domains.
+    fn end_traces(&self) {
+        let is_inactive = |trace: &Trace| {
+            trace.jid.rsplit('@').next().is_some_and(|domain| self.options.unavailability(domain).is_some())
+        };
+        let (ended, now) = (self.tracer.all().into_iter().filter(is_inactive), now());
+        self.tracer.merge(ended.map(|trace| Trace { until: now.0, stopped: true, ..trace }).collect(), now);
+    }
+
     /// Adds an attempt to the login history, if it names an account of a hosted domain.
     pub fn record_login(&self, attempt: &LoginAttempt<'_>, result: LoginResult<'_>) {
         if self.is_account(attempt.account) {
@@ -131,7 +140,7 @@ async fn run(context: Weak<NodeContext>) {
     for tick in (0..EXPIRY_TICKS).cycle() {
         tokio::time::sleep(TICK).await;
         let Some(context) = context.upgrade() else { return };
-        context.tracer.merge(Vec::new(), now());
+        context.end_traces();
         context.share_traces(&context.table());
         let successors = context.successors();
         if successors != known {
@@ -168,14 +177,14 @@ impl System {
         self.context().tracer.all()
     }
 
-    /// Starts a trace, and waits until the other nodes have it.
+    /// Starts a trace, and waits until the other nodes have it. `who` has [`Trace::who`] and [`Trace::tenant`].
     ///
     /// # Errors
     /// Too many traces run.
     pub async fn start_trace(
         &self,
         jid: &BareJid,
-        who: &str,
+        who: (&str, Option<&str>),
         time: Duration,
     ) -> Result<Trace, TooManyTraces> {
         let trace = self.context().tracer.start(jid, who, time, now())?;

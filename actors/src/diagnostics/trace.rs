@@ -13,12 +13,14 @@ use utoipa::ToSchema;
 
 use crate::lock;
 
-/// The number of traces that can run in the cluster.
+/// The number of traces that callers with rights in the cluster can run. All tenants together can run as many.
 const RUNNING_MAX: usize = 16;
-/// The number of those that one administrator or token can have started.
+/// The number of those that one administrator, token or tenant can have started.
 const RUNNING_PER_CALLER_MAX: usize = 4;
 /// The number of traces that a node keeps, including those that have ended.
-const KEPT_MAX: usize = 32;
+const KEPT_MAX: usize = 64;
+/// The number of those that one tenant can have started.
+const KEPT_PER_TENANT_MAX: usize = 8;
 /// The time for which the events of a trace stay readable after its end, in milliseconds.
 const KEPT_MILLIS: u64 = 300_000;
 /// The number of events that a node keeps for a trace. A further one replaces the oldest.
@@ -35,6 +37,8 @@ pub struct Trace {
     pub jid: String,
     /// The administrator or token that has started it.
     pub who: String,
+    /// The domain for whose limit it counts. Null: its caller has rights in the whole cluster.
+    pub tenant: Option<String>,
     /// Its start, in milliseconds since 1970.
     pub since: u64,
     /// Its end, in milliseconds since 1970.
@@ -53,7 +57,7 @@ impl Trace {
 /// A trace cannot start.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
 #[error(
-    "too many traces run: the limits are {RUNNING_PER_CALLER_MAX} for each administrator and {RUNNING_MAX} in the \
+    "too many traces run: the limits are {RUNNING_PER_CALLER_MAX} for each administrator or domain and {RUNNING_MAX} in the \
      cluster. Stop one on the dashboard's page Troubleshooting, or wait until one expires"
 )]
 pub struct TooManyTraces;
@@ -188,21 +192,25 @@ impl Tracer {
     pub(super) fn start(
         &self,
         jid: &BareJid,
-        who: &str,
+        (who, tenant): (&str, Option<&str>),
         time: Duration,
         now: Timestamp,
     ) -> Result<Trace, TooManyTraces> {
         let mut all = lock(&self.all);
-        let running = || all.iter().map(|(trace, _)| trace).filter(|trace| trace.is_running(now));
-        if running().count() >= RUNNING_MAX
-            || running().filter(|trace| trace.who == who).count() >= RUNNING_PER_CALLER_MAX
-        {
+        let competes = |trace: &&Trace| trace.is_running(now) && trace.tenant.is_some() == tenant.is_some();
+        let running = || all.iter().map(|(trace, _)| trace).filter(competes);
+        let is_own = |trace: &&Trace| trace.tenant.as_deref().unwrap_or(&trace.who) == tenant.unwrap_or(who);
+        let free = RUNNING_MAX.saturating_sub(running().count());
+        // A tenant leaves the last traces to the other tenants.
+        let own_max = RUNNING_PER_CALLER_MAX.min(tenant.map_or(usize::MAX, |_| free));
+        if free == 0 || running().filter(is_own).count() >= own_max {
             return Err(TooManyTraces);
         }
         let trace = Trace {
             id: format!("{:016x}", rand::random::<u64>()),
             jid: jid.to_string(),
             who: who.to_owned(),
+            tenant: tenant.map(str::to_owned),
             since: now.0,
             until: now.0.saturating_add(time.as_secs().saturating_mul(1_000)),
             stopped: false,
@@ -231,6 +239,12 @@ impl Tracer {
         }
         all.retain(|(trace, _)| now.0 < trace.until.saturating_add(KEPT_MILLIS));
         all.sort_by_key(|(trace, _)| std::cmp::Reverse(trace.until));
+        let mut kept = HashMap::<_, usize>::new();
+        all.retain(|(trace, _)| {
+            let count = kept.entry(trace.tenant.clone()).or_default();
+            *count += 1;
+            trace.tenant.is_none() || *count <= KEPT_PER_TENANT_MAX
+        });
         all.truncate(KEPT_MAX);
         let running: Vec<_> =
             all.iter().filter(|(it, _)| it.is_running(now)).map(|(_, it)| it.clone()).collect();
@@ -261,7 +275,8 @@ mod tests {
     #[test]
     fn traces_are_limited_and_expire_and_an_old_message_does_not_restart_one() {
         let (tracer, jid) = (Tracer::default(), BareJid::new("juliet@capulet.lit").unwrap());
-        let start = |who: usize| tracer.start(&jid, &who.to_string(), Duration::from_secs(1), Timestamp(0));
+        let start =
+            |who: usize| tracer.start(&jid, (&who.to_string(), None), Duration::from_secs(1), Timestamp(0));
         let first = start(0).unwrap();
         tracer.merge(vec![Trace { stopped: true, ..first.clone() }, first], Timestamp(0));
         assert!(!tracer.is_on());
@@ -272,5 +287,17 @@ mod tests {
         assert!(!tracer.is_on() && !tracer.all().is_empty());
         tracer.merge(vec![], Timestamp(1_000 + KEPT_MILLIS));
         assert!(tracer.all().is_empty());
+    }
+
+    #[test]
+    fn the_administrators_of_a_domain_share_a_limit_and_leave_the_traces_of_the_operator() {
+        let (tracer, jid) = (Tracer::default(), BareJid::new("juliet@capulet.lit").unwrap());
+        let start_all = |tenant| {
+            let start =
+                |who: &u8| tracer.start(&jid, (&who.to_string(), tenant), Duration::MAX, Timestamp(0));
+            (0..99).filter(|who| start(who).is_ok()).count()
+        };
+        assert_eq!(["a", "b", "c", "d", "e", "f"].map(Some).map(start_all), [4, 4, 4, 2, 1, 1]);
+        assert_eq!(start_all(None), RUNNING_MAX);
     }
 }

@@ -181,7 +181,9 @@ impl<M: EntityKind> EntityActor<M> {
                 self.open_requests += 1;
                 let delivery = delivery.for_reply();
                 let rounds = self.context.options.sasl_iterations;
-                let derived = key_derivation::offload(move || key_derivation::derive(&password, rounds));
+                let derived = key_derivation::offload(self.address.domain().as_str(), move || {
+                    key_derivation::derive(&password, rounds)
+                });
                 ctx.spawn(derived.into_actor(self).map(move |credentials, owner, ctx| {
                     owner.open_requests -= 1;
                     match credentials {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 /// The queue. A sender is identified by a hash.
-pub(super) struct FairQueue<T> {
+pub(crate) struct FairQueue<T> {
     /// The items with their senders, by round and number.
     items: BTreeMap<(u64, u64), (Option<u64>, T)>,
     /// The round of the last waiting item of each sender.
@@ -20,12 +20,12 @@ impl<T> Default for FairQueue<T> {
 }
 
 impl<T> FairQueue<T> {
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.items.is_empty()
     }
 
     /// Adds an item. An item without a sender neither overtakes nor is overtaken.
-    pub(super) fn push(&mut self, sender: Option<u64>, item: T) {
+    pub(crate) fn push(&mut self, sender: Option<u64>, item: T) {
         let round = match sender {
             Some(sender) => {
                 let round = self.last.get(&sender).map_or(0, |last| last + 1).max(self.round);
@@ -42,7 +42,7 @@ impl<T> FairQueue<T> {
     }
 
     /// Removes the next item.
-    pub(super) fn pop(&mut self) -> Option<T> {
+    pub(crate) fn pop(&mut self) -> Option<T> {
         let ((round, _), (sender, item)) = self.items.pop_first()?;
         self.round = self.round.max(round + 1);
         if let Some(sender) = sender.filter(|sender| self.last.get(sender) == Some(&round)) {

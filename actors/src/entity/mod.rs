@@ -8,7 +8,7 @@ mod backpressure;
 pub(crate) mod call;
 mod client_inputs;
 mod effects;
-mod fair_queue;
+pub(crate) mod fair_queue;
 mod handover;
 mod home;
 mod idle;

@@ -2,19 +2,24 @@
 //! logins of clients that have not authenticated yet; each group in the order of arrival. So a large number of logins
 //! proceeds at the speed of the store and the owners, and does not delay clients that are logged in.
 //!
+//! Domains take turns, and that order applies within each domain.
 //! A login holds a permit only while the server works on it, not while it waits for the client.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use muster_cluster::hash64;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use super::{KeyedSemaphore, Permit};
+use crate::entity::fair_queue::FairQueue;
+
 /// The maximum time for which a login holds a permit, because a dead owner does not answer.
 const HOLD_MAX: Duration = Duration::from_secs(2);
-/// The maximum number of logins that wait. Further clients are told to try again later.
+/// The maximum number of waiting logins of one domain, and half of that for all domains. Further clients are told to try again later.
 pub const WAITING_MAX: usize = 10_000;
 
 /// The kind of a client's request, the most urgent first.
@@ -31,7 +36,8 @@ pub enum LoginPriority {
 /// The permits for logins, and the queue of waiting clients.
 pub struct LoginAdmission {
     at_once_max: usize,
-    waiting_max: usize,
+    /// The places in the queue, by the hash of the domain.
+    places: KeyedSemaphore<u64>,
     state: Mutex<State>,
     waiting: AtomicUsize,
 }
@@ -40,8 +46,14 @@ pub struct LoginAdmission {
 struct State {
     last: u64,
     holders: HashMap<u64, Instant>,
-    waiting: [VecDeque<oneshot::Sender<LoginPermit>>; 3],
+    /// The waiting logins by domain, priority and arrival.
+    waiting: BTreeMap<(u64, u8, u64), WaitingLogin>,
+    /// Has the domain of each waiting login.
+    turns: FairQueue<u64>,
 }
+
+/// The channel for the permit of a login, and its place in the queue.
+type WaitingLogin = (oneshot::Sender<LoginPermit>, Permit<u64>);
 
 /// The permit for one login. Dropping it releases it.
 pub struct LoginPermit(Arc<LoginAdmission>, u64);
@@ -57,23 +69,26 @@ pub enum AdmissionResult {
 }
 
 impl LoginAdmission {
-    /// Creates a number of permits, and a queue with a maximum length.
+    /// Creates a number of permits, and a queue with a maximum length for one domain.
     pub fn new(at_once_max: usize, waiting_max: usize) -> Arc<Self> {
         let (state, waiting) = (Mutex::default(), AtomicUsize::new(0));
-        Arc::new(Self { at_once_max: at_once_max.max(1), waiting_max, state, waiting })
+        let places = KeyedSemaphore::fair(2 * waiting_max);
+        Arc::new(Self { at_once_max: at_once_max.max(1), places, state, waiting })
     }
 
     /// Requests a permit.
-    pub fn acquire(self: &Arc<Self>, want: LoginPriority) -> AdmissionResult {
+    pub fn acquire(self: &Arc<Self>, domain: &str, want: LoginPriority) -> AdmissionResult {
         let mut state = self.state();
         if state.holders.len() < self.at_once_max {
             return AdmissionResult::Now(LoginPermit(self.clone(), state.grant()));
         }
-        if self.waiting() >= self.waiting_max {
-            return AdmissionResult::Full;
-        }
+        let domain = hash64(domain.as_bytes());
+        let Some(place) = self.places.try_acquire(domain) else { return AdmissionResult::Full };
         let (sender, receiver) = oneshot::channel();
-        state.waiting[want as usize].push_back(sender);
+        state.last += 1;
+        let position = (domain, want as u8, state.last);
+        state.waiting.insert(position, (sender, place));
+        state.turns.push(Some(domain), domain);
         self.count(&state);
         AdmissionResult::Later(receiver)
     }
@@ -88,7 +103,7 @@ impl LoginAdmission {
     }
 
     fn count(&self, state: &State) {
-        self.waiting.store(state.waiting.iter().map(VecDeque::len).sum(), Ordering::Relaxed);
+        self.waiting.store(state.waiting.len(), Ordering::Relaxed);
     }
 
     /// Releases permits that were held for too long.
@@ -106,9 +121,7 @@ impl LoginAdmission {
             if state.holders.remove(&id).is_none() {
                 return;
             }
-            let next = state.waiting.iter_mut().find_map(|queue| {
-                std::iter::from_fn(|| queue.pop_front()).find(|sender| !sender.is_closed())
-            });
+            let next = std::iter::from_fn(|| state.pop()).find(|sender| !sender.is_closed());
             self.count(&state);
             next.map(|sender| (sender, state.grant()))
         };
@@ -120,6 +133,12 @@ impl LoginAdmission {
 }
 
 impl State {
+    /// Removes the most urgent login of the domain that has its turn.
+    fn pop(&mut self) -> Option<oneshot::Sender<LoginPermit>> {
+        let position = *self.waiting.range((self.turns.pop()?, 0, 0)..).next()?.0;
+        self.waiting.remove(&position).map(|(sender, _)| sender)
+    }
+
     fn grant(&mut self) -> u64 {
         self.last += 1;
         self.holders.insert(self.last, Instant::now());
@@ -138,14 +157,14 @@ mod tests {
     use super::*;
 
     fn wait(login_admission: &Arc<LoginAdmission>, want: LoginPriority) -> oneshot::Receiver<LoginPermit> {
-        match login_admission.acquire(want) {
+        match login_admission.acquire("a", want) {
             AdmissionResult::Later(receiver) => receiver,
             AdmissionResult::Now(_) | AdmissionResult::Full => panic!("it should wait"),
         }
     }
 
     fn now(login_admission: &Arc<LoginAdmission>, want: LoginPriority) -> LoginPermit {
-        match login_admission.acquire(want) {
+        match login_admission.acquire("a", want) {
             AdmissionResult::Now(pass) => pass,
             AdmissionResult::Later(_) | AdmissionResult::Full => panic!("there should be a place"),
         }
@@ -221,9 +240,23 @@ mod tests {
             wait(&login_admission, LoginPriority::Authenticate),
             wait(&login_admission, LoginPriority::Authenticate),
         ];
-        assert!(matches!(login_admission.acquire(LoginPriority::Resume), AdmissionResult::Full));
+        assert!(matches!(login_admission.acquire("a", LoginPriority::Resume), AdmissionResult::Full));
         drop(waiting);
         drop(inside);
         drop(now(&login_admission, LoginPriority::Resume));
+    }
+
+    #[test]
+    fn a_domain_with_a_full_queue_delays_another_by_one_login() {
+        let login_admission = LoginAdmission::new(1, 10);
+        let inside = now(&login_admission, LoginPriority::Resume);
+        let mut flood = [(); 10].map(|()| wait(&login_admission, LoginPriority::Resume));
+        let AdmissionResult::Later(mut other) = login_admission.acquire("b", LoginPriority::Authenticate)
+        else {
+            panic!("it should wait")
+        };
+        drop(inside);
+        drop(flood[0].try_recv().unwrap());
+        assert!(other.try_recv().is_ok());
     }
 }

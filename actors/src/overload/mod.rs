@@ -4,11 +4,14 @@
 //! |---|---|
 //! | [`TokenBucket`](muster_proto::token_bucket::TokenBucket) | a fixed rate |
 //! | [`KeyedSemaphore`] | concurrent use, in total and for each key |
+//! | [`FairSemaphore`] | the same with a queue, in which domains take turns |
+//! | [`EvictionOrder`](eviction::EvictionOrder) | the share of a domain in a full table |
 //! | [`Pacer`](pacer::Pacer) | work to the rate at which queues stay short |
 //! | [`ReadGate`](read_gate::ReadGate) | the reads of one socket |
 //!
 //! [`rate_limits`] applies the first two to IP addresses. [`login_admission`] and [`handshakes`] order the work of logins.
 
+pub mod eviction;
 pub mod handshakes;
 pub mod login_admission;
 pub mod pacer;
@@ -18,4 +21,4 @@ mod semaphore;
 
 use crate::lock;
 
-pub use semaphore::{KeyedSemaphore, Permit};
+pub use semaphore::{FairPermit, FairSemaphore, KeyedSemaphore, Permit};

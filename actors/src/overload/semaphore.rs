@@ -1,8 +1,11 @@
-//! A semaphore with a second limit for each key, so that one address or domain cannot take all permits.
+//! Semaphores with a second limit for each key, so that one address or domain cannot take all permits.
 
 use std::collections::HashMap;
 use std::hash::Hash;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
+
+use muster_cluster::hash64;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::lock;
 
@@ -63,8 +66,47 @@ impl<K: Eq + Hash> Drop for Permit<K> {
     }
 }
 
+/// Limits the permits in total and for each domain. Waiting domains take turns.
+///
+/// A request waits for a permit of its domain first. So the shared queue has only a few requests of each domain.
+pub struct FairSemaphore {
+    total: Arc<Semaphore>,
+    per_domain_max: usize,
+    /// By the hash of the name. Unused entries are removed before the table grows.
+    domains: Mutex<HashMap<u64, Weak<Semaphore>>>,
+}
+
+/// One permit of a [`FairSemaphore`]. Dropping it releases it.
+pub type FairPermit = [OwnedSemaphorePermit; 2];
+
+impl FairSemaphore {
+    /// A semaphore with these limits.
+    pub fn new(total_max: usize, per_domain_max: usize) -> Self {
+        let total = Arc::new(Semaphore::new(total_max.min(Semaphore::MAX_PERMITS)));
+        Self { total, per_domain_max, domains: Mutex::default() }
+    }
+
+    /// Waits for a permit. The caller must limit the number of requests that wait.
+    pub fn acquire(&self, domain: &str) -> impl Future<Output = FairPermit> + Send + use<> {
+        let mut domains = lock(&self.domains);
+        if domains.len() == domains.capacity() {
+            domains.retain(|_, own| own.strong_count() > 0);
+        }
+        let entry = domains.entry(hash64(domain.as_bytes())).or_default();
+        let own = entry.upgrade().unwrap_or_else(|| Arc::new(Semaphore::new(self.per_domain_max)));
+        *entry = Arc::downgrade(&own);
+        let total = self.total.clone();
+        async move {
+            [own.acquire_owned().await, total.acquire_owned().await]
+                .map(|it| it.expect("no semaphore is closed"))
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
+    use futures_util::FutureExt;
+
     use super::*;
 
     fn acquire_all(semaphore: &KeyedSemaphore<u8>, key: u8) -> Vec<Permit<u8>> {
@@ -88,5 +130,19 @@ mod tests {
         assert_eq!(permits.each_ref().map(Vec::len), [50, 25, 13]);
         drop(permits);
         assert_eq!(acquire_all(&semaphore, 4).len(), 50);
+    }
+
+    #[test]
+    fn a_domain_with_a_backlog_takes_neither_all_permits_nor_all_turns() {
+        let semaphore = FairSemaphore::new(2, 1);
+        let first = semaphore.acquire("a").now_or_never().unwrap();
+        let mut backlog = [(); 9].map(|()| semaphore.acquire("a").boxed());
+        assert!(backlog.iter_mut().all(|turn| turn.now_or_never().is_none()));
+        let _second = semaphore.acquire("b").now_or_never().unwrap();
+        let mut late = semaphore.acquire("c").boxed();
+        assert!((&mut late).now_or_never().is_none());
+        drop(first);
+        assert!(backlog.iter_mut().all(|turn| turn.now_or_never().is_none()));
+        assert!(late.now_or_never().is_some() && (&mut backlog[0]).now_or_never().is_some());
     }
 }

@@ -65,7 +65,8 @@ impl Encoding {
             }
             let encoder = context.clone();
             let work = move || encoder.encode(to, message, &body);
-            let encoded = offload_with(&PERMITS, work).await.unwrap_or(Err(Condition::InternalServerError));
+            let encoded =
+                offload_with(PERMITS.acquire(), work).await.unwrap_or(Err(Condition::InternalServerError));
             context.call_if_running(M::ID, &address, Call::Encoded(number, encoded));
         });
         Self { number, epoch, began: Instant::now(), queued: vec![] }

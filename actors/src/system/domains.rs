@@ -25,6 +25,13 @@ impl System {
         self.context.kinds.of::<Room>().call_each(close);
     }
 
+    /// Waits until this node has compared its groups with the store, or has failed to.
+    pub async fn reload_groups(&self) {
+        let (done, finished) = tokio::sync::oneshot::channel::<()>();
+        self.context.group_reloads.request(None, move || drop(done));
+        let _ = finished.await;
+    }
+
     /// Whether this node is ready and owns the slot of a name. The owner of a domain's name does its background work.
     pub fn owns_name(&self, name: &str) -> bool {
         let Ok(jid) = Jid::stored(name) else { return false };

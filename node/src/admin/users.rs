@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use jid::BareJid;
-use muster_actors::{AccountHost, System};
+use muster_actors::{AccountHost, System, key_derivation};
 use muster_proto::accounts::records;
 use muster_proto::accounts::{self, AccountEnvironment, AccountError, Operation};
 use muster_proto::options::Options;
@@ -181,8 +181,16 @@ impl Users {
         let parsed = parsed.collect::<Result<BTreeMap<_, _>, UserError>>()?;
         // After an error no further account begins. Those in progress finish, so that they release their locks.
         let has_failed = AtomicBool::new(false);
+        // A suspension ends an import that has begun before it.
+        let suspension = |jid: &BareJid| self.host.options().unavailability(jid.domain().as_str());
+        let was_active = parsed.keys().all(|jid| suspension(jid).is_none());
         let wanted = parsed.into_iter().take_while(|_| !has_failed.load(Ordering::Relaxed));
-        let imports = stream::iter(wanted).map(|(jid, secret)| self.import_patiently(jid, secret));
+        let imports = stream::iter(wanted).map(|(jid, secret)| async move {
+            match suspension(&jid).filter(|_| was_active) {
+                Some(why) => Err(UserError::Quota(jid, why)),
+                None => self.import_patiently(jid, secret).await,
+            }
+        });
         let (mut imports, mut outcome) = (imports.buffer_unordered(CONCURRENT_IMPORTS_MAX), Ok(count));
         while let Some(imported) = imports.next().await {
             has_failed.fetch_or(imported.is_err(), Ordering::Relaxed);
@@ -218,7 +226,7 @@ impl Users {
             }
             (Some(old), None) => {
                 let (password, iterations) = (secret.clone(), self.iterations);
-                run_blocking(move || sasl::is_password(&password, Some(&old), iterations)).await
+                self.offload(&jid, move || sasl::is_password(&password, Some(&old), iterations)).await?
             }
         };
         let credentials = match keys {
@@ -265,8 +273,22 @@ impl Users {
             return Err(refused(format!("it is longer than {} bytes", records::PASSWORD_BYTES_MAX)));
         }
         let (password, iterations) = (password.to_owned(), self.iterations);
-        let derived = run_blocking(move || Credentials::derive(&password, rand::random(), iterations)).await;
+        let derived =
+            self.offload(jid, move || Credentials::derive(&password, rand::random(), iterations)).await?;
         derived.map(Box::new).map_err(|error| refused(error.to_string()))
+    }
+
+    /// Runs a key derivation. A domain that was added at run time stays within its share, and the others can use all cores.
+    async fn offload<T: Send + 'static>(
+        &self,
+        jid: &BareJid,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, StoreError> {
+        let domain = jid.domain().as_str();
+        if self.host.options().domain(domain).is_none_or(|domain| !domain.is_stored) {
+            return Ok(run_blocking(work).await);
+        }
+        key_derivation::offload(domain, work).await.map_err(|error| StoreError::Failed(error.to_string()))
     }
 
     fn account(&self, text: &str) -> Result<BareJid, UserError> {

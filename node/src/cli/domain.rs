@@ -5,13 +5,17 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use muster_proto::domains::DomainState;
 use muster_proto::uri::encode;
 use serde_json::{Map, Value, json};
 
 use super::remote::{Remote, Response};
+use super::user::with_users;
 use super::{ConfigFile, Failure, to_failure};
+use crate::admin::domains::normal_name;
 use crate::config::FILE_SUFFIX;
 use crate::http::api::domains::{DomainDetails, DomainPage, Usage};
+use crate::runtime::domains::set_state_in_store;
 
 #[derive(Subcommand)]
 pub(super) enum Command {
@@ -34,7 +38,7 @@ pub(super) enum Command {
         #[command(flatten)]
         settings: Settings,
     },
-    /// End all sessions of a domain, and refuse its logins and messages. Its data stays
+    /// End all sessions of a domain, and refuse its logins and messages. Its data stays. This also works while no node runs
     Suspend(Named),
     /// End a suspension
     Resume(Named),
@@ -97,10 +101,17 @@ pub(super) struct Settings {
 
 pub(super) fn run(command: Command) -> Result<(), Failure> {
     let path = |name: &str| format!("/domains/{}", encode(name));
-    let act = |domain: &Named, action: &str| {
-        Remote::must_find(&domain.file)?
-            .post(&format!("{}/{action}", path(&domain.name)), &json!({}))?
-            .into_result()
+    let act = |domain: &Named, action: &str, state| {
+        let (config, name) = (domain.file.load()?, normal_name(&domain.name).map_err(to_failure)?);
+        match Remote::find(&config)? {
+            Some(node) => {
+                node.post(&format!("{}/{action}", path(&name)), &json!({}))?.into_result().map(drop)
+            }
+            None => {
+                with_users(&config, async |users| Ok(set_state_in_store(&users.host, &name, state).await))?
+                    .map_err(to_failure)
+            }
+        }
     };
     match command {
         Command::Add { names, settings } => add(&names, &settings)?,
@@ -111,11 +122,11 @@ pub(super) fn run(command: Command) -> Result<(), Failure> {
             show(Remote::must_find(&settings.file)?.patch(&path(&name), &patch)?)?;
         }
         Command::Suspend(domain) => {
-            act(&domain, "suspend")?;
+            act(&domain, "suspend", DomainState::Suspended)?;
             say!("{} is suspended. Its data stays; `muster domain resume` ends the suspension.", domain.name);
         }
         Command::Resume(domain) => {
-            act(&domain, "resume")?;
+            act(&domain, "resume", DomainState::Active)?;
             say!("{} is active.", domain.name);
         }
         Command::Remove { domain: Named { name, file }, yes } => {
@@ -201,6 +212,7 @@ fn show(response: Response) -> Result<(), Failure> {
         ("accounts", usage(&domain.accounts)),
         ("rooms", usage(&domain.rooms)),
         ("upload bytes", usage(&domain.upload_bytes)),
+        ("group bytes", usage(&domain.group_bytes)),
         ("certificate", certificate.unwrap_or_default()),
         ("settings", Some(domain.settings.to_string()).filter(|json| json != "{}").unwrap_or_default()),
         ("problem", domain.problem.unwrap_or_default()),

@@ -38,7 +38,7 @@ impl Config {
         // Many domains can name one host of the operator in `web_url`.
         let own = jid::dns_name(name).into_owned();
         domain.web_hosts.retain(|host| *host == own || !self.is_own_web_host(host));
-        Ok(options::Domain { is_stored: true, ..domain })
+        Ok(options::Domain { is_stored: true, quota: domain.quota.with_hosted_defaults(), ..domain })
     }
 
     fn is_own_web_host(&self, host: &str) -> bool {

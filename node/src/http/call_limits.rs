@@ -1,6 +1,6 @@
 //! Limits for the calls of other sites. Each class has its own, so a flood of logins cannot delay an administrator.
 
-use tokio::sync::{Semaphore, SemaphorePermit};
+use muster_actors::{FairPermit, FairSemaphore, KeyedSemaphore, Permit};
 
 use crate::admin::site_calls::{Call, HttpCall};
 
@@ -10,6 +10,8 @@ const API_CALLS_MAX: usize = 256;
 const LOGINS_MAX: usize = 128;
 /// The same for checks of the dashboard's cookies. Anybody can cause them, but they are not delayed like logins.
 const SESSION_CHECKS_MAX: usize = 128;
+/// The share of one domain in the logins. Its directory can be slow. All pages count as one domain.
+const LOGINS_PER_DOMAIN_MAX: usize = LOGINS_MAX / 2;
 
 /// The limits of one node.
 pub(super) struct CallLimits {
@@ -20,27 +22,30 @@ pub(super) struct CallLimits {
 
 /// A number of running calls, and as many waiting ones.
 struct Limit {
-    accepted: Semaphore,
-    running: Semaphore,
+    accepted: KeyedSemaphore<String>,
+    running: FairSemaphore,
 }
 
 impl Limit {
-    fn new(running_max: usize) -> Self {
-        Self { accepted: Semaphore::new(2 * running_max), running: Semaphore::new(running_max) }
+    fn new(running_max: usize, per_domain_max: usize) -> Self {
+        Self {
+            accepted: KeyedSemaphore::new(2 * running_max, 2 * per_domain_max),
+            running: FairSemaphore::new(running_max, per_domain_max),
+        }
     }
 }
 
 impl CallLimits {
     pub(super) fn new() -> Self {
         Self {
-            api: Limit::new(API_CALLS_MAX),
-            logins: Limit::new(LOGINS_MAX),
-            session_checks: Limit::new(SESSION_CHECKS_MAX),
+            api: Limit::new(API_CALLS_MAX, API_CALLS_MAX),
+            logins: Limit::new(LOGINS_MAX, LOGINS_PER_DOMAIN_MAX),
+            session_checks: Limit::new(SESSION_CHECKS_MAX, SESSION_CHECKS_MAX),
         }
     }
 
     /// Waits until the call may run. `None`: too many calls of its class wait.
-    pub(super) async fn admit(&self, call: &Call) -> Option<[SemaphorePermit<'_>; 2]> {
+    pub(super) async fn admit(&self, call: &Call) -> Option<(Permit<String>, FairPermit)> {
         let limit = match call {
             Call::Http(_, HttpCall { caller: Some(_), .. }) | Call::EndSession(_) | Call::CopyChanges => {
                 &self.api
@@ -48,7 +53,8 @@ impl CallLimits {
             Call::Http(..) | Call::LogIn(..) | Call::SignOn(..) | Call::Fingerprint(..) => &self.logins,
             Call::CheckSession(_) => &self.session_checks,
         };
-        Some([limit.accepted.try_acquire().ok()?, limit.running.acquire().await.ok()?])
+        let domain = if let Call::LogIn(_, account, ..) = call { account.domain().as_str() } else { "" };
+        Some((limit.accepted.try_acquire(domain.to_owned())?, limit.running.acquire(domain).await))
     }
 }
 
@@ -69,11 +75,11 @@ mod tests {
         let login = Call::LogIn(origin(), "romeo@montague.lit".parse().unwrap(), "guess".into());
         let limits = CallLimits::new();
         let try_admit = |call: &Call| limits.admit(call).now_or_never().unwrap();
-        let mut running = Vec::from_iter((0..LOGINS_MAX).map(|_| try_admit(&login).unwrap()));
-        let mut waiting = Vec::from_iter((0..LOGINS_MAX).map(|_| Box::pin(limits.admit(&login))));
+        let mut running = Vec::from_iter((0..LOGINS_PER_DOMAIN_MAX).map(|_| try_admit(&login).unwrap()));
+        let mut waiting = Vec::from_iter((0..LOGINS_PER_DOMAIN_MAX).map(|_| Box::pin(limits.admit(&login))));
         assert!(waiting.iter_mut().all(|admitted| admitted.now_or_never().is_none()));
 
-        assert!(try_admit(&login).is_none() && try_admit(&http(None)).is_none());
+        assert!(try_admit(&login).is_none() && try_admit(&http(None)).is_some());
         assert!(try_admit(&http(Some(KnownCaller::Token("ci".into(), vec![])))).is_some());
         assert!(try_admit(&Call::CheckSession(String::new())).is_some());
         running.pop();

@@ -5,6 +5,8 @@ use muster_proto::sasl::{Credentials, Keys};
 
 /// The maximum number of PBKDF2 iterations of imported keys. Each login with PLAIN runs them on the server.
 pub(crate) const ITERATIONS_MAX: u32 = 1_000_000;
+/// The maximum size of their salt, in bytes. Each node keeps salts in its cache of credentials.
+const SALT_BYTES_MAX: usize = 256;
 
 /// Whether a text looks like SCRAM keys or another common password hash. Such a text must never become a password.
 pub(crate) fn looks_like_keys(text: &str) -> bool {
@@ -70,7 +72,7 @@ fn keys(text: &str, bytes: usize) -> Option<Keys> {
     let (stored, server) = value.split_once(':')?;
     let key = |text: &str| STANDARD.decode(text).ok().filter(|key| key.len() == bytes);
     Some(Keys {
-        salt: STANDARD.decode(salt).ok().filter(|salt| !salt.is_empty())?,
+        salt: STANDARD.decode(salt).ok().filter(|salt| (1..=SALT_BYTES_MAX).contains(&salt.len()))?,
         iterations: iterations.parse().ok().filter(|rounds| (1..=ITERATIONS_MAX).contains(rounds))?,
         stored_key: key(stored)?,
         server_key: key(server)?,

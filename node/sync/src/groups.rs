@@ -44,7 +44,7 @@ impl<N: Node> Pass<'_, N> {
         listing: &Listing,
         reader: &mut impl Reader,
     ) -> Result<(), Error> {
-        let graph = Graph::read(reader, listing, self.domain, &mut self.report).await?;
+        let graph = Graph::read(reader, listing, self.domain, self.quota(), &mut self.report).await?;
         let mut changed = self.changed_groups(&graph, listing);
         for group in &mut changed {
             group.leaving = self.leaving(group, &graph, listing).await?;

@@ -4,6 +4,7 @@ use std::collections::HashSet;
 
 use jid::BareJid;
 use muster_ldap::{Malformed, User};
+use muster_proto::domains::Quota;
 use muster_proto::sasl::External;
 
 use crate::records::{Records, UserRecord};
@@ -11,6 +12,8 @@ use crate::{Reader, Report, external, hash};
 
 /// The users that a pass reads. The listing of a larger directory counts as incomplete.
 const USERS_MAX: usize = 2_000_000;
+/// The users that a pass reads beyond the quota of accounts.
+const SURPLUS_MAX: usize = 10_000;
 
 /// A user without the profile.
 pub(crate) struct Listed {
@@ -44,18 +47,22 @@ impl Listing {
     pub(crate) async fn read(
         reader: &mut impl Reader,
         domain: &str,
+        quota: Quota,
         records: &Records,
         report: &mut Report,
     ) -> Self {
         let mut listing = Self::default();
+        let users_max = quota
+            .accounts_max
+            .map_or(USERS_MAX, |max| USERS_MAX.min(SURPLUS_MAX.saturating_add(max as usize)));
         let add = async |page: Vec<_>| {
             page.into_iter().for_each(|entry| listing.add(entry, domain, report));
-            listing.users.len() + listing.malformed.len() <= USERS_MAX
+            listing.users.len() + listing.malformed.len() <= users_max
         };
         let result = reader.users(false, add).await;
-        let is_too_large = listing.users.len() + listing.malformed.len() > USERS_MAX;
+        let is_too_large = listing.users.len() + listing.malformed.len() > users_max;
         let too_large =
-            || muster_ldap::Error::Settings(format!("more than {USERS_MAX} users match; narrow user_filter"));
+            || muster_ldap::Error::Settings(format!("more than {users_max} users match; narrow user_filter"));
         listing.error = result.err().or_else(|| is_too_large.then(too_large));
         listing.remove_ambiguous(records, report);
         listing

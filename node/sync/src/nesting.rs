@@ -4,7 +4,8 @@ use std::collections::{HashMap, HashSet};
 
 use jid::BareJid;
 use muster_ldap::{Dn, Group, Malformed, Member};
-use muster_proto::groups::{DESCRIPTION_BYTES_MAX, clean_name};
+use muster_proto::domains::Quota;
+use muster_proto::groups::{DESCRIPTION_BYTES_MAX, GROUP_BYTES, clean_name};
 
 use crate::listing::Listing;
 use crate::{Reader, Report};
@@ -40,6 +41,23 @@ pub(crate) struct Expansion {
     pub(crate) modified: u64,
     /// One of the nested groups cannot be read, so users can be missing.
     pub(crate) is_partial: bool,
+    /// The number of direct members of all these groups.
+    steps: usize,
+}
+
+/// The memory of a listed group, in bytes.
+fn entry_bytes(entry: &Result<Group, Malformed>) -> usize {
+    let of_member = |member: &Member| match member {
+        Member::Name(name) => size_of::<Member>() + name.len(),
+        Member::Dn(dn) => size_of::<Member>() + dn.as_str().len(),
+    };
+    match entry {
+        Ok(Group { dn, id, description, members, .. }) => {
+            let texts = dn.len() + id.len() + description.as_ref().map_or(0, String::len);
+            GROUP_BYTES + texts + members.iter().map(of_member).sum::<usize>()
+        }
+        Err(Malformed { dn, id, .. }) => GROUP_BYTES + dn.len() + id.as_ref().map_or(0, String::len),
+    }
 }
 
 impl Graph {
@@ -48,6 +66,7 @@ impl Graph {
         reader: &mut impl Reader,
         listing: &Listing,
         domain: &str,
+        quota: Quota,
         report: &mut Report,
     ) -> Result<Self, muster_ldap::Error> {
         let users: HashMap<_, u32> =
@@ -56,7 +75,13 @@ impl Graph {
             u32::try_from(listing.position(&BareJid::new(&format!("{name}@{domain}")).ok()?)?).ok()
         };
         let (mut graph, mut others, mut unread) = (Self::default(), vec![], HashSet::new());
+        let mut bytes_left = Some(quota.group_bytes_max.unwrap_or(u64::MAX));
+        let mut fits = |bytes: usize| {
+            bytes_left = bytes_left.and_then(|left| left.checked_sub(bytes as u64));
+            bytes_left.is_some()
+        };
         let add = |entry: Result<Group, Malformed>| match entry {
+            _ if !fits(entry_bytes(&entry)) => {}
             Ok(Group { dn, id, name, description, members, modified }) => {
                 let (mut direct, mut unknown) = (vec![], vec![]);
                 for member in members {
@@ -96,15 +121,21 @@ impl Graph {
             group.groups = others.iter().filter_map(|dn| positions.get(dn).copied()).collect();
             group.has_malformed = others.iter().any(|dn| unread.contains(dn));
         }
-        Ok(graph)
+        // Nesting multiplies the members, and all domains share the thread that expands them.
+        let mut nested =
+            (0..graph.groups.len()).map(|position| graph.expand(position).steps * size_of::<u32>());
+        let is_within = quota.group_bytes_max.is_none() || fits(0) && nested.all(fits);
+        let why = "the groups exceed quota.group_bytes_max; narrow group_filter, or raise the quota";
+        is_within.then_some(graph).ok_or_else(|| muster_ldap::Error::Settings(why.into()))
     }
 
     /// Follows the nested groups of the group at this position.
     pub(crate) fn expand(&self, position: usize) -> Expansion {
         let (mut seen, mut open) = (HashSet::from([position]), vec![position]);
-        let mut all = Expansion { users: vec![], modified: 0, is_partial: false };
+        let mut all = Expansion { users: vec![], modified: 0, is_partial: false, steps: 0 };
         while let Some(group) = open.pop().map(|position| &self.groups[position]) {
             all.users.extend(&group.users);
+            all.steps += group.users.len() + group.groups.len();
             all.is_partial |= group.has_malformed;
             all.modified = all.modified.max(group.modified);
             open.extend(group.groups.iter().filter(|nested| seen.insert(**nested)));

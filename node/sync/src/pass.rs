@@ -3,6 +3,7 @@
 use jid::BareJid;
 use muster_ldap::Settings;
 use muster_proto::accounts::{AccountEnvironment, AccountError};
+use muster_proto::domains::Quota;
 use muster_proto::sasl::ExternalState;
 use muster_proto::site::SiteId;
 use muster_proto::stanza::Stanza;
@@ -121,7 +122,7 @@ impl<N: Node> Pass<'_, N> {
     async fn steps(&mut self, reader: &mut impl Reader) -> Result<(), Error> {
         // This comes first. A user who logs in for the first time during the listing must not count as missing.
         self.read_changed_accounts().await?;
-        let listing = Listing::read(reader, self.domain, self.records, &mut self.report).await;
+        let listing = Listing::read(reader, self.domain, self.quota(), self.records, &mut self.report).await;
         self.follow_homes(&listing).await?;
         let mut plan = Plan::new(&listing, self.records, self.reading);
         // The home retires an account whose name has another user, and removes it from the groups.
@@ -137,6 +138,11 @@ impl<N: Node> Pass<'_, N> {
         }
         self.move_accounts(&listing).await;
         Ok(())
+    }
+
+    /// The quota of the domain.
+    pub(crate) fn quota(&self) -> Quota {
+        self.host.options().domain(self.domain).map(|domain| domain.quota).unwrap_or_default()
     }
 
     /// The time at which a step that begins now must stop.

@@ -112,8 +112,7 @@ impl<N: Node> Pass<'_, N> {
 
     /// The number of further accounts that the quota of the domain allows.
     async fn free_accounts(&self, accounts: &Key) -> Result<u64, Error> {
-        let quota = self.host.options().domain(self.domain).and_then(|domain| domain.quota.accounts_max);
-        let Some(max) = quota else { return Ok(u64::MAX) };
+        let Some(max) = self.quota().accounts_max else { return Ok(u64::MAX) };
         let reply = self.host.query(Query::Count(accounts.clone())).await?;
         Ok(if let Reply::Count(count) = reply { max.saturating_sub(count) } else { max })
     }

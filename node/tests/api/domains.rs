@@ -236,6 +236,10 @@ fn a_domain_has_its_own_certificate_chat_provider_and_administrators() {
         stream.ssl().peer_certificate().unwrap().subject_alt_names().unwrap()[0].dnsname().unwrap().to_owned()
     };
     assert_eq!([presented(VERONA), presented("capulet.lit")], [VERONA, "capulet.lit"]);
+    for (action, name) in [("suspend", "capulet.lit"), ("resume", VERONA)] {
+        assert_eq!(api.outcome(&format!("POST /domains/{VERONA}/{action}")).0, 200);
+        assert_eq!(presented(VERONA), name);
+    }
     let chat = |host: &str| {
         let request =
             api.agent.get(format!("http://{}/chat/settings.json", api.address)).header("host", host);

@@ -30,4 +30,12 @@ fn domains_are_managed_through_a_node_and_known_without_one() {
     assert!(scene.refuses(&["user", "add", "paris@verona.example"], "county\n").1.contains("quota of 1"));
     assert!(scene.refuses(&["user", "add", "a@mantua.example"], "apothecary\n").1.contains("not a domain"));
     assert_eq!(scene.says(&["user", "list"], ""), "prince@verona.example\n");
+
+    assert!(scene.refuses(&["domain", "suspend", "mantua.example"], "").1.contains("was not added"));
+    for (action, state) in [("resume", "active"), ("suspend", "suspended")] {
+        scene.says(&["domain", action, "Verona.example"], "");
+        let running = scene.run();
+        assert!(scene.says(&["domain", "show", "verona.example"], "").contains(state));
+        running.stop().unwrap();
+    }
 }

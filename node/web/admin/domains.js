@@ -11,7 +11,7 @@ const MEGABYTE = 1_000_000;
 
 const at = (name) => `/domains/${encodeURIComponent(name)}`;
 const addresses = (text) => text.split(/[\s,]+/).filter(Boolean);
-/** An empty field removes a quota. */
+/** An empty field restores the default of a quota. */
 const limit = (text, unit = 1) => (text === "" ? null : Math.round(Number(text) * unit));
 const quota = ({ accounts, rooms, megabytes }) =>
   ({ accounts_max: limit(accounts), rooms_max: limit(rooms), upload_bytes_max: limit(megabytes, MEGABYTE) });
@@ -20,7 +20,7 @@ const quotaFields = (domain) => [
   { label: "Accounts at most", name: "accounts", value: domain?.accounts.max },
   { label: "Rooms at most", name: "rooms", value: domain?.rooms.max },
   { label: "Megabytes of files at most", name: "megabytes", step: "any", value: domain?.upload_bytes.max && domain.upload_bytes.max / MEGABYTE },
-].map((field) => ({ ...field, type: "number", min: 0, placeholder: "No quota" }));
+].map((field) => ({ ...field, type: "number", min: 0, placeholder: "Default" }));
 
 export function domains(main, name) {
   return name ? domain(main, name) : all(main);
@@ -133,6 +133,7 @@ function domain(main, name) {
         ["Accounts", usage(one.accounts)],
         ["Rooms", usage(one.rooms)],
         ["Files", usage(one.upload_bytes, (bytes) => `${count(bytes / MEGABYTE)} MB`)],
+        ["Memory of groups", usage(one.group_bytes, (bytes) => `${count(bytes / MEGABYTE)} MB`)],
         ["Certificate", certificate(one.certificate)]),
       h("p", { class: "soft" }, `Services: ${one.services.join(", ")}`));
   }

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use jid::BareJid;
 
 use super::stored::{self, account_key, domains_key, groups_key, members_key, revisions_key};
-use super::{GROUPS_MAX, Group, GroupError, GroupId, Member, clean_name, invited};
+use super::{GROUPS_MAX, Group, GroupError, GroupId, Member, clean_name, invited, quota};
 use crate::accounts::{AccountEnvironment, Lock, Message, fields};
 use crate::store::{FieldRange, Key, Query, Reply, StoreError, Write, collection};
 
@@ -36,6 +36,8 @@ struct Operation<'a, H> {
     id: &'a GroupId,
     /// The field of the record. `None`: nothing was written yet.
     record: Option<String>,
+    /// The bytes of the changed members before and after the operation. The copy of the node does not count them yet.
+    bytes: (usize, usize),
 }
 
 fn records_key(domain: &str) -> Key {
@@ -44,7 +46,7 @@ fn records_key(domain: &str) -> Key {
 
 impl<'a, H: AccountEnvironment> Operation<'a, H> {
     fn new(host: &'a H, id: &'a GroupId) -> Self {
-        Self { host, id, record: None }
+        Self { host, id, record: None, bytes: (0, 0) }
     }
 
     /// Writes the record together with writes that no node reads.
@@ -68,7 +70,7 @@ impl<'a, H: AccountEnvironment> Operation<'a, H> {
     }
 
     /// Adds or renames at most [`BATCH_SIZE`] members.
-    async fn add(&mut self, members: &[&Member], changes: &mut MemberChanges) -> Result<(), StoreError> {
+    async fn add(&mut self, members: &[&Member], changes: &mut MemberChanges) -> Result<(), GroupError> {
         let (host, key) = (self.host, members_key(self.id));
         let addresses = members.iter().map(|member| member.address.to_string()).collect();
         let known = BTreeMap::from_iter(stored::some_fields(host, key.clone(), addresses).await?);
@@ -83,13 +85,17 @@ impl<'a, H: AccountEnvironment> Operation<'a, H> {
         for Member { address, name } in members.iter().copied().filter(|it| !unknown.contains(&it.address)) {
             let name = name.as_ref().or(public.get(address.as_str())).map(|it| clean_name(it).into_bytes());
             if known.get(address.as_str()).is_none_or(|old| name.as_ref().is_some_and(|name| name != old)) {
-                writes.push(Write::SetField(key.clone(), address.to_string(), name.unwrap_or_default()));
+                let (address, name) = (address.to_string(), name.unwrap_or_default());
+                self.bytes.0 += known.get(&address).map_or(0, |old| quota::member_bytes(&address, old));
+                self.bytes.1 += quota::member_bytes(&address, &name);
+                writes.push(Write::SetField(key.clone(), address, name));
             }
         }
         changes.unknown.extend(unknown);
         if writes.is_empty() {
             return Ok(());
         }
+        quota::check(host, &self.id.domain, self.bytes.0, self.bytes.1)?;
         changes.added += new.len();
         changes.renamed += writes.len() - new.len();
         // The index comes first, so the removal of an account finds every membership.
@@ -98,7 +104,7 @@ impl<'a, H: AccountEnvironment> Operation<'a, H> {
         host.write(writes).await?;
         // An account that was removed meanwhile may have left its groups already.
         let gone = missing_accounts(host, &self.id.domain, &new).await?;
-        self.remove(&gone).await.map(drop)
+        Ok(self.remove(&gone).await.map(drop)?)
     }
 
     /// Removes at most [`BATCH_SIZE`] members. Returns the number of addresses that were members.
@@ -108,6 +114,7 @@ impl<'a, H: AccountEnvironment> Operation<'a, H> {
         if known.is_empty() {
             return Ok(0);
         }
+        self.bytes.0 += known.iter().map(|(address, name)| quota::member_bytes(address, name)).sum::<usize>();
         self.record(vec![]).await?;
         let member = |(address, _): &(String, _)| Write::RemoveField(members_key(self.id), address.clone());
         self.host.write(known.iter().map(member).collect()).await?;
@@ -255,10 +262,13 @@ async fn replace(
 ) -> Result<bool, GroupError> {
     require_primary(host)?;
     let mut operation = Operation::new(host, id);
-    if stored::get(host, id).await?.as_ref() == new {
+    let old = stored::get(host, id).await?;
+    if old.as_ref() == new {
         operation.finish().await?;
         return Ok(false);
     }
+    let bytes = |group: Option<&Group>| group.map_or(0, |group| quota::settings_bytes(&id.id, group));
+    quota::check(host, &id.domain, bytes(old.as_ref()), bytes(new))?;
     let lock = Lock::take(host, &lock_name(id)).await?;
     let written = async {
         let key = groups_key(&id.domain);
@@ -291,7 +301,7 @@ async fn replace(
 /// name, and a new one gets its name from the user search. An empty name removes the name.
 ///
 /// # Errors
-/// [`GroupError::Unknown`], or the store failed.
+/// [`GroupError::Unknown`], [`GroupError::Invalid`] at the quota, or the store failed. A part can have taken effect.
 pub async fn change_members(
     host: &impl AccountEnvironment,
     id: &GroupId,
@@ -308,7 +318,12 @@ pub async fn change_members(
     }
     let add: Vec<_> = add.into_values().collect();
     for batch in add.chunks(BATCH_SIZE) {
-        operation.add(batch, &mut changes).await?;
+        let added = operation.add(batch, &mut changes).await;
+        if let Err(refusal @ GroupError::Invalid(_)) = added {
+            operation.finish().await?;
+            return Err(refusal);
+        }
+        added?;
     }
     operation.finish().await?;
     Ok(changes)

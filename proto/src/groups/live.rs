@@ -7,11 +7,13 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
 use jid::BareJid;
 
-use super::{Group, GroupId, Member, MemberList, Role};
+use super::{Group, GroupId, Member, MemberList, Role, quota};
 use crate::options::Options;
 
 /// The number of groups whose members one account has as contacts.
 const VISIBLE_GROUPS_MAX: usize = 100;
+/// The number of granted rooms for which one account gets bookmarks.
+const BOOKMARKED_ROOMS_MAX: usize = 1_000;
 
 /// The groups of all domains as this node knows them. Clones share them.
 #[derive(Clone, Debug, Default)]
@@ -38,6 +40,8 @@ struct DomainGroups {
     /// The revision of the domain at the last complete read.
     revision: Vec<u8>,
     groups: BTreeMap<String, Loaded>,
+    /// See [`LiveGroups::bytes`].
+    bytes: usize,
     /// For each id, the groups that have it in [`Group::sees`].
     seen_by: BTreeMap<String, BTreeSet<String>>,
 }
@@ -85,6 +89,16 @@ impl Affected {
 
     fn add(&mut self, list: &MemberList) {
         self.lists.insert(list.digest(), list.clone());
+    }
+}
+
+impl Loaded {
+    fn bytes(&self) -> usize {
+        let of_member = |it: &Arc<Member>| {
+            quota::member_bytes(it.address.as_str(), it.name.as_deref().unwrap_or_default().as_bytes())
+        };
+        quota::settings_bytes(self.list.id(), &self.group)
+            + self.list.members().iter().map(of_member).sum::<usize>()
     }
 }
 
@@ -147,6 +161,11 @@ impl LiveGroups {
         self.0.generation.load(Ordering::Acquire)
     }
 
+    /// The estimated memory of the groups of a domain, in bytes.
+    pub fn bytes(&self, domain: &str) -> usize {
+        self.table().domains.get(domain).map_or(0, |domain| domain.bytes)
+    }
+
     /// Whether a group gives the account this role.
     pub fn has_role(&self, account: &BareJid, role: Role) -> bool {
         self.0.has_roles.load(Ordering::Acquire)
@@ -160,9 +179,16 @@ impl LiveGroups {
         groups.filter(|it| it.group.role.is_some()).flat_map(|it| it.list.addresses()).cloned().collect()
     }
 
-    /// The rooms that groups grant to an account.
+    /// The rooms that groups grant to an account, as far as the account gets bookmarks for them.
     pub fn rooms_of(&self, account: &BareJid) -> BTreeSet<BareJid> {
-        self.table().groups_of(account).flat_map(|loaded| &loaded.group.rooms).cloned().collect()
+        let (table, mut rooms) = (self.table(), BTreeSet::new());
+        for room in table.groups_of(account).flat_map(|loaded| &loaded.group.rooms) {
+            rooms.insert(room);
+            if rooms.len() > BOOKMARKED_ROOMS_MAX {
+                rooms.pop_last();
+            }
+        }
+        rooms.into_iter().cloned().collect()
     }
 
     /// The members of the groups that grant a room, in a fixed order.
@@ -278,6 +304,7 @@ impl LiveGroups {
             (address, index.ok().map(|index| new_list.members()[index].clone()))
         };
         let entries: Vec<_> = new_list.differences(old_list).into_iter().map(entry).collect();
+        let [old_bytes, new_bytes] = [&old, &new].map(|loaded| loaded.as_ref().map_or(0, Loaded::bytes));
         let mut table = self.0.table.write().unwrap_or_else(PoisonError::into_inner);
         entries.into_iter().for_each(|(address, member)| table.index_member(&id, address, member));
         for (loaded, is_new) in [(&old, false), (&new, true)] {
@@ -289,7 +316,8 @@ impl LiveGroups {
             let linked = table.domains.get(&id.domain).into_iter().flat_map(|it| it.linked(&id.id, group));
             linked.for_each(|other| affected.add(&other.list));
         }
-        let groups = &mut table.domains.entry(id.domain.clone()).or_default().groups;
+        let DomainGroups { groups, bytes, .. } = table.domains.entry(id.domain.clone()).or_default();
+        *bytes = *bytes + new_bytes - old_bytes;
         match new {
             Some(new) => groups.insert(id.id.clone(), new),
             None => groups.remove(&id.id),

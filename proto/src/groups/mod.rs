@@ -7,6 +7,7 @@ mod changes;
 pub(crate) mod invited;
 mod live;
 mod member_list;
+mod quota;
 mod reload;
 mod stored;
 
@@ -20,6 +21,7 @@ pub use self::changes::{MemberChanges, change_members, put, remove, remove_all, 
 pub(crate) use self::changes::{leave_all, resume};
 pub use self::live::{Affected, LiveGroups, Totals};
 pub use self::member_list::{MemberList, Patch};
+pub use self::quota::GROUP_BYTES;
 pub use self::reload::{reload, reload_all};
 pub use self::stored::{count_members, get, list, members, of_account};
 use crate::accounts::AccountError;

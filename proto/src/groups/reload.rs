@@ -8,6 +8,7 @@ use super::live::Loaded;
 use super::stored::{self, domains_key, members_key, read_member, revisions_key};
 use super::{Affected, GroupId, MemberList};
 use crate::accounts::{AccountEnvironment, fields, value};
+use crate::domains::DomainState;
 use crate::store::{Query, StoreError};
 
 /// Reads one group. Adds the accounts and rooms that must hear of its changes to `affected`.
@@ -15,6 +16,21 @@ use crate::store::{Query, StoreError};
 /// # Errors
 /// The store failed. The copy keeps the previous state of the group.
 pub async fn reload(
+    host: &impl AccountEnvironment,
+    id: &GroupId,
+    affected: &mut Affected,
+) -> Result<(), StoreError> {
+    if is_kept(host, &id.domain) { read(host, id, affected).await } else { Ok(()) }
+}
+
+/// Whether the copy has the groups of a domain. An inactive domain takes no memory.
+fn is_kept(host: &impl AccountEnvironment, domain: &str) -> bool {
+    host.options()
+        .domain(domain)
+        .is_none_or(|domain| domain.state == DomainState::Active || domain.is_resuming)
+}
+
+async fn read(
     host: &impl AccountEnvironment,
     id: &GroupId,
     affected: &mut Affected,
@@ -42,13 +58,14 @@ pub async fn reload(
 pub async fn reload_all(host: &impl AccountEnvironment, affected: &mut Affected) -> Result<(), StoreError> {
     let live = &host.options().groups;
     let mut domains = BTreeMap::from_iter(fields(host, Query::Map(domains_key())).await?);
+    domains.retain(|domain, _| is_kept(host, domain));
     for domain in differing(&live.domain_revisions(), &domains) {
         let revision = domains.remove(&domain);
         let stored = BTreeMap::from_iter(fields(host, Query::Map(revisions_key(&domain))).await?);
         let stored = if revision.is_some() { stored } else { BTreeMap::new() };
         for id in differing(&live.revisions(&domain), &stored) {
             match stored.contains_key(&id) {
-                true => reload(host, &GroupId::new(&domain, id), affected).await?,
+                true => read(host, &GroupId::new(&domain, id), affected).await?,
                 false => live.set(&GroupId::new(&domain, id), None, affected),
             }
         }

@@ -354,6 +354,6 @@ fn max_users(limits: &Limits) -> Field {
     Field::choice("muc#roomconfig_maxusers", &options).label("Most occupants")
 }
 
-fn too_long(field: &str) -> StanzaError {
+pub(super) fn too_long(field: &str) -> StanzaError {
     Condition::NotAcceptable.text(format!("This text is longer than {TEXT_BYTES_MAX} bytes: {field}."))
 }

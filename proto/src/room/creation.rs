@@ -28,6 +28,9 @@ impl Room {
             members_only: is("members-only", initial.members_only),
             ..initial.clone()
         };
+        if config.name.len() > TEXT_BYTES_MAX {
+            return out.refuse(&iq, too_long("name"));
+        }
         self.commit(Change::Created { config: initial, locked: true }, out);
         if let Some(Ok(owner)) = requested.attr("owner").map(jid::BareJid::new) {
             let entry = Entry { affiliation: Affiliation::Owner, ..Entry::default() };

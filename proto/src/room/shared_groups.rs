@@ -139,7 +139,13 @@ impl Room {
         if !self.config.is_restricted() || self.writing.is_busy() {
             return;
         }
-        let ended: Vec<_> = self.self_registered().filter(|user| !self.is_granted(user)).cloned().collect();
+        // The groups of a suspended domain return.
+        let is_active = |user: &&BareJid| env.options.unavailability(user.domain().as_str()).is_none();
+        let ended: Vec<_> = self
+            .self_registered()
+            .filter(|user| !self.is_granted(user) && is_active(user))
+            .cloned()
+            .collect();
         if self.config.persistent && !ended.is_empty() {
             out.persist(ended.iter().flat_map(|user| self.entry_writes(user, None)).collect());
         }

@@ -72,6 +72,7 @@ pub(super) fn start_hosted(
         let names = (2..testbed.domains).map(|number| format!("d{number}.localhost"));
         let mut add = Command::new(&testbed.muster);
         add.args(["domain", "add"]).args(names).arg(OTHER_DOMAIN).stdout(Stdio::null());
+        add.args(["--accounts-max", "100000000"]);
         let status = add.arg("--config").arg(directory.join("node-0/muster.toml")).status()?;
         anyhow::ensure!(status.success(), "`muster domain add` failed");
         Nodes::import(&testbed.muster, directory, &server.accounts(testbed), testbed.accounts_count)?;

@@ -4,7 +4,7 @@
 //! Each site erases its own part. The primary site removes the record after all others have finished.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_util::future::{join_all, try_join_all};
 use jid::{BareJid, Jid};
@@ -25,6 +25,8 @@ use crate::runtime::domains::StoredDomains;
 
 /// The pause between two rounds.
 const INTERVAL: Duration = Duration::from_secs(1);
+/// After this time, the erasure of a domain gives way to those of the other domains.
+const TURN_TIME_MAX: Duration = Duration::from_secs(10);
 /// The number of accounts, rooms or nodes that are erased at once.
 const AT_ONCE: usize = 32;
 /// The number of groups that one query reads.
@@ -42,7 +44,8 @@ pub(crate) async fn run(system: System, stored: Arc<StoredDomains>) {
         let removed = domains.iter().filter(|domain| domain.state == DomainState::Removing);
         for domain in Vec::from_iter(removed.map(|domain| Domain::clone(&domain))) {
             let Some(record) = stored.record(&domain.name) else { continue };
-            let erasure = Erasure { admin: &admin, domain: &domain, created: record.created };
+            let erasure =
+                Erasure { admin: &admin, domain: &domain, created: record.created, began: Instant::now() };
             if erasure.check().is_ok()
                 && let Err(error) = erasure.run().await
             {
@@ -57,6 +60,8 @@ struct Erasure<'a> {
     domain: &'a Domain,
     /// See [`crate::runtime::domains::DomainRecord::created`].
     created: u64,
+    /// The start of this turn.
+    began: Instant,
 }
 
 fn unfinished(why: impl ToString) -> DomainError {
@@ -76,6 +81,11 @@ impl Erasure<'_> {
             record.is_some_and(|it| it.state == DomainState::Removing && it.created == self.created);
         let is_own = is_removing && self.admin.system.owns_name(&self.domain.name);
         is_own.then_some(()).ok_or_else(|| unfinished("another node has the task"))
+    }
+
+    /// Fails when the turn is over. Only a step that has erased something asks, so each turn makes progress.
+    fn check_turn(&self) -> Result<(), DomainError> {
+        (self.began.elapsed() < TURN_TIME_MAX).then_some(()).ok_or_else(|| unfinished("its turn is over"))
     }
 
     async fn run(&self) -> Result<(), DomainError> {
@@ -180,6 +190,7 @@ impl Erasure<'_> {
             try_join_all(page.iter().map(|(name, _)| self.write(removals(name)))).await?;
             self.write(page.into_iter().map(|(name, _)| Write::RemoveField(key.clone(), name)).collect())
                 .await?;
+            self.check_turn()?;
         }
     }
 
@@ -199,6 +210,7 @@ impl Erasure<'_> {
             // Each removal runs to its end, because a cancelled one keeps its lock for a minute.
             let removals = page.iter().filter_map(|(name, _)| BareJid::stored(name).ok()).map(&remove);
             join_all(removals).await.into_iter().collect::<Result<(), _>>()?;
+            self.check_turn()?;
         }
     }
 

@@ -4,7 +4,7 @@ use serde_json::{Map, Value};
 
 use super::DomainError::{self, Conflict, Invalid};
 use crate::config::{AccountSources, FILE_SUFFIX};
-use crate::runtime::certificates::{Certificate, Source, now};
+use crate::runtime::certificates::{Certificate, now};
 use crate::runtime::domains::{CERTIFICATE, DomainRecord, StoredDomains};
 
 /// The size of the settings of a domain as JSON, in bytes, without secrets and certificates.
@@ -103,13 +103,7 @@ fn merge(target: &mut Map<String, Value>, patch: Map<String, Value>) {
 }
 
 fn check_certificate(name: &str, chain: &str, key: &str) -> Result<(), String> {
-    let pem = format!("{chain}\n{key}");
-    let read = Certificate::from_pem(Source::Uploaded, pem.as_bytes(), pem.as_bytes());
-    // The next TLS connection of this thread would take errors in OpenSSL's queue for its own.
-    drop(openssl::error::ErrorStack::get());
-    let certificate = read.map_err(|_| {
-        "the certificate and the key cannot be used together; give the PEM chain and its unencrypted private key"
-    })?;
+    let certificate = Certificate::from_upload(format!("{chain}\n{key}").as_bytes())?;
     if !certificate.covers(&jid::dns_name(name)) {
         return Err(format!(
             "the certificate does not name {name}; its names are: {}",

@@ -14,6 +14,7 @@ use actix_web::http::{Method, StatusCode};
 use actix_web::middleware::Next;
 use actix_web::web::{Data, Path};
 use actix_web::{Error, FromRequest, HttpMessage, HttpRequest, ResponseError};
+use muster_actors::{KeyedSemaphore, Permit};
 use muster_proto::authorization::Target;
 use muster_proto::options::Options;
 use muster_proto::token_bucket::{Rate, TokenBucket};
@@ -26,10 +27,12 @@ use crate::config::{Config, tokens};
 use crate::http::forwarding::Forwarded;
 use crate::http::state::Shared;
 
-/// The rate limit of each caller: 200 requests per second, with a burst of the same size.
+/// The rate limit of each caller or tenant: 200 requests per second, with a burst of the same size.
 const RATE: Rate = Rate { tokens: 200, period: Duration::from_secs(1) };
 /// The number of token buckets above which those of idle callers are removed.
 const CALLERS_MAX: usize = 10_000;
+/// The number of requests that the administrators of one domain can have in progress.
+const TENANT_REQUESTS_MAX: usize = 16;
 
 /// The configuration of access.
 pub(crate) struct Access {
@@ -40,6 +43,7 @@ pub(crate) struct Access {
     /// The directory of a development cluster.
     pub(crate) cluster_directory: Option<PathBuf>,
     buckets: Mutex<HashMap<String, TokenBucket>>,
+    tenant_requests: KeyedSemaphore<String>,
     since: Instant,
 }
 
@@ -50,6 +54,7 @@ impl Access {
             options: Arc::new(config.options.clone()),
             cluster_directory: config.admin.cluster_directory.clone(),
             buckets: Mutex::default(),
+            tenant_requests: KeyedSemaphore::new(usize::MAX, TENANT_REQUESTS_MAX),
             since: Instant::now(),
         }
     }
@@ -93,8 +98,8 @@ pub(super) async fn check(
     request.extensions_mut().insert(caller.clone());
     let sender = caller.clone();
     let answer = async move {
-        match authorization {
-            Ok(()) => placement::dispatch(operation, &sender, request, next).await,
+        match authorization.and_then(|()| tenant_permit(&sender, request.request())) {
+            Ok(_permit) => placement::dispatch(operation, &sender, request, next).await,
             Err(refused) => Ok(request.into_response(refused.error_response())),
         }
     };
@@ -109,6 +114,17 @@ pub(super) async fn check(
         answer
     });
     change.await.map_err(ErrorInternalServerError)?
+}
+
+/// The permit for one request of a tenant. So a tenant has only a few entries in each queue behind the API.
+fn tenant_permit(caller: &Caller, request: &HttpRequest) -> Result<Option<Permit<String>>, ApiError> {
+    let Some((tenant, shared)) = caller.tenant().zip(request.app_data::<Data<Shared>>()) else {
+        return Ok(None);
+    };
+    shared.access.tenant_requests.try_acquire(tenant.to_owned()).map(Some).ok_or_else(|| {
+        let why = format!("the administrators of {tenant} have {TENANT_REQUESTS_MAX} requests in progress");
+        ApiError::new(StatusCode::TOO_MANY_REQUESTS, why)
+    })
 }
 
 async fn authorize(
@@ -133,7 +149,7 @@ async fn authorize(
 async fn admit(scope: Scope, request: &HttpRequest) -> Result<Caller, ApiError> {
     let Some(shared) = request.app_data::<Data<Shared>>() else { return Err(ApiError::starting()) };
     let caller = Caller::new(identify(shared, scope, request).await?, scope, shared.access.options.clone());
-    if shared.access.is_rate_limited(caller.name()) {
+    if shared.access.is_rate_limited(caller.tenant().unwrap_or(caller.name())) {
         let why = format!("rate limit exceeded: more than {} requests in a second", RATE.tokens);
         return Err(ApiError::new(StatusCode::TOO_MANY_REQUESTS, why));
     }

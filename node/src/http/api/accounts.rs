@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use actix_web::HttpRequest;
-use actix_web::web::{Bytes, Data, Json, Path, Query, ReqData};
+use actix_web::http::StatusCode;
+use actix_web::web::{Data, Json, Path, Payload, Query, ReqData};
+use futures_util::TryStreamExt;
 use futures_util::future::try_join_all;
 use jid::BareJid;
 use muster_actors::{PageRange, System};
@@ -23,9 +25,9 @@ use utoipa::{IntoParams, ToSchema};
 
 use super::caller::Caller;
 use super::connections::{Cursor, DomainFilter};
-use super::error::{ApiError, check_stanza};
+use super::error::{ApiError, check_stanza, malformed};
 use super::placement::{find_site, named_site};
-use super::{ApiResult, Created, Done, WithStatus};
+use super::{ApiResult, Created, Done, IMPORT_BYTES_MAX, WithStatus};
 use crate::admin::password_links::{self, PasswordLink};
 use crate::admin::site_calls::{Call, own_name};
 use crate::admin::users::{self, UserError, Users};
@@ -37,6 +39,9 @@ pub(super) const PAGE: usize = 50;
 pub(super) const PAGE_MAX: usize = 1_000;
 /// The number of lines of an import that one call passes to another site.
 const LINES_PER_CALL: usize = 500;
+/// The size of a file of accounts from a domain's administrator, in bytes and in lines.
+const TENANT_IMPORT_BYTES_MAX: usize = 1024 * 1024;
+const TENANT_IMPORT_LINES_MAX: usize = 10_000;
 
 /// A new account.
 #[derive(Serialize, Deserialize, ToSchema)]
@@ -240,14 +245,38 @@ pub(super) async fn create(
     Ok(WithStatus(Address { jid: jid.to_string() }))
 }
 
+/// Reads a file of accounts. It discards the excess of a tenant's file, so that a client that still sends gets the refusal.
+async fn read_import(mut body: Payload, is_tenant: bool) -> Result<String, ApiError> {
+    let bytes_max = if is_tenant { TENANT_IMPORT_BYTES_MAX } else { IMPORT_BYTES_MAX };
+    let too_large = |max: usize, unit: &str| {
+        ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, format!("the file may have {max} {unit}; divide it"))
+    };
+    let (mut kept, mut bytes) = (Vec::new(), 0);
+    while bytes <= IMPORT_BYTES_MAX
+        && let Some(part) = body.try_next().await.map_err(|error| malformed(&error))?
+    {
+        bytes += part.len();
+        if bytes <= bytes_max {
+            kept.extend_from_slice(&part);
+        }
+    }
+    if bytes > bytes_max {
+        return Err(too_large(bytes_max, "bytes"));
+    }
+    let text = String::from_utf8(kept).map_err(|_| ApiError::bad_request("the file is not UTF-8"))?;
+    if is_tenant && text.lines().count() > TENANT_IMPORT_LINES_MAX {
+        return Err(too_large(TENANT_IMPORT_LINES_MAX, "lines"));
+    }
+    Ok(text)
+}
+
 pub(super) async fn import(
     request: HttpRequest,
     caller: ReqData<Caller>,
     shared: Data<Shared>,
-    text: Bytes,
+    body: Payload,
 ) -> ApiResult<ImportResult> {
-    let text = std::str::from_utf8(&text).map_err(|_| ApiError::bad_request("the file is not UTF-8"))?;
-    let accounts = users::parse_accounts(text)?;
+    let accounts = users::parse_accounts(&read_import(body, caller.tenant().is_some()).await?)?;
     accounts.iter().try_for_each(|(jid, _)| caller.authorize(jid))?;
     let ((system, users), options, added) = (users(&shared)?, shared.options(), accounts.len());
     let (me, mut by_site) = (options.sites.me(), BTreeMap::<_, Vec<_>>::new());

@@ -102,6 +102,11 @@ impl Caller {
         self.options.allows(self.principal(), self.scope, target)
     }
 
+    /// The domain for whose limits the request counts. `None`: the caller has the needed rights in the whole cluster.
+    pub(super) fn tenant(&self) -> Option<&str> {
+        self.session().filter(|_| !self.may(Target::Cluster)).map(|session| session.account.domain().as_str())
+    }
+
     /// Whether a list for the caller may contain this account.
     pub(super) fn may_list(&self, account: &str) -> bool {
         account.split_once('@').is_some_and(|(_, domain)| self.may(Target::Domain(domain)))

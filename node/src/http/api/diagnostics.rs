@@ -78,7 +78,9 @@ pub(super) async fn start(
     if !(1..=SECONDS_MAX).contains(&seconds) {
         return Err(ApiError::bad_request(format!("a trace can run for 1 to {SECONDS_MAX} seconds")));
     }
-    let started = system.start_trace(&jid, caller.name(), Duration::from_secs(seconds)).await;
+    super::domains::require_active(&shared, jid.domain().as_str())?;
+    let started =
+        system.start_trace(&jid, (caller.name(), caller.tenant()), Duration::from_secs(seconds)).await;
     let trace = started.map_err(|error| ApiError::new(StatusCode::CONFLICT, error.to_string()))?;
     let (who, subject) = (caller.name(), jid.as_str());
     tracing::info!(target: "muster::audit", who, subject, seconds, id = trace.id, "a trace has started");

@@ -84,6 +84,8 @@ pub(crate) struct DomainDetails {
     pub(crate) rooms: Usage,
     /// The bytes of the files that were uploaded and have not expired.
     pub(crate) upload_bytes: Usage,
+    /// The bytes that its shared groups take in the memory of each node.
+    pub(crate) group_bytes: Usage,
     /// The certificate that this node presents.
     pub(crate) certificate: Option<DomainCertificate>,
     /// The settings that were given, without secrets. `accounts` needs rights in the whole cluster.
@@ -132,6 +134,11 @@ fn require_all_scopes(caller: &Caller, shared: &Shared) -> Result<(), ApiError> 
     let has = |scope: &Scope| shared.options().allows(caller.principal(), *scope, Target::Cluster);
     let why = "it is for administrators of the cluster, and for tokens with the scope \"all\"";
     Scope::ALL.iter().all(has).then_some(()).ok_or_else(|| caller.forbidden(why))
+}
+
+/// Refuses a request that needs the memory or the work of the nodes for a domain that is suspended.
+pub(super) fn require_active(shared: &Shared, name: &str) -> Result<(), ApiError> {
+    shared.options().unavailability(name).map_or(Ok(()), |why| Err(ApiError::new(StatusCode::CONFLICT, why)))
 }
 
 fn listed(domain: &Domain) -> ListedDomain {
@@ -192,6 +199,10 @@ async fn details(caller: &Caller, shared: &Shared, name: &str) -> Result<DomainD
         accounts: Usage { used: count(accounts), max: domain.quota.accounts_max },
         rooms: Usage { used: count(rooms), max: domain.quota.rooms_max },
         upload_bytes: Usage { used: upload_bytes, max: domain.quota.upload_bytes_max },
+        group_bytes: Usage {
+            used: Some(options.groups.bytes(&name) as u64),
+            max: domain.quota.group_bytes_max,
+        },
         certificate: DomainCertificate::of_domain(&shared.certificates, &name),
         settings: without_secrets(&settings.into(), false),
         secrets: record.secrets.keys().cloned().collect(),

@@ -20,6 +20,9 @@ use super::{ApiResult, Created, Done, WithStatus};
 use crate::admin::invitations::{self, Links, NewInvitation};
 use crate::http::state::Shared;
 
+/// The number of groups of one invitation. Each new invitation reads all others of its owner.
+const GROUPS_MAX: usize = 20;
+
 /// The parameters of a page of invitations.
 #[derive(Deserialize, IntoParams)]
 pub(super) struct InvitationQuery {
@@ -66,6 +69,9 @@ pub(super) async fn invite(
     let system = shared.system().ok_or_else(ApiError::starting)?;
     let (domain, owner, name) = invitations::addresses(system.options(), &request)?;
     [owner].iter().chain(&name).try_for_each(|address| caller.authorize(address.as_str()))?;
+    if request.groups.len() > GROUPS_MAX {
+        return Err(ApiError::bad_request(format!("an invitation can name {GROUPS_MAX} groups")));
+    }
     let host = system.accounts();
     for id in request.groups.iter().map(|id| GroupId::new(&domain.name, id)) {
         let group = groups::get(&host, &id).await?;

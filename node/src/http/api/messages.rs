@@ -77,7 +77,7 @@ impl Argument for IdempotencyKey {
     }
 }
 
-/// The idempotency keys of recently sent messages.
+/// The ids of recently sent messages with an idempotency key. Unlike a key, an id has a fixed size.
 #[derive(Default)]
 pub(crate) struct SentMessages(Mutex<HashMap<String, Instant>>);
 
@@ -148,7 +148,7 @@ pub(super) async fn send(
         check_queueing(system.options(), &to.to_bare(), key.is_some())?;
     }
     let answer = |repeated| Json(SendResult { id: id.clone(), repeated, queued });
-    if key.as_ref().is_some_and(|key| shared.sent.contains(key)) {
+    if key.is_some() && shared.sent.contains(&id) {
         return Ok(answer(true));
     }
     let is_room = shared.options().conference(to.domain().as_str()).is_some();
@@ -175,6 +175,6 @@ pub(super) async fn send(
     let nick = message.from.as_deref().filter(|_| is_room).map(|name| el("nick", ns::NICK).text_of(name));
     let stanza = nick.iter().fold(stanza, Stanza::with).with_from(from);
     system.send(stanza, key.as_deref()).await?.map(check_stanza).transpose()?;
-    key.into_iter().for_each(|key| shared.sent.insert(key));
+    key.into_iter().for_each(|_| shared.sent.insert(id.clone()));
     Ok(answer(false))
 }

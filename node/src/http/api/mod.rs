@@ -36,7 +36,7 @@ use actix_web::body::BoxBody;
 use actix_web::http::StatusCode;
 use actix_web::http::header::CACHE_CONTROL;
 use actix_web::middleware::{DefaultHeaders, from_fn};
-use actix_web::web::{self, Json, JsonConfig, PathConfig, PayloadConfig, QueryConfig, ServiceConfig};
+use actix_web::web::{self, Json, JsonConfig, PathConfig, QueryConfig, ServiceConfig};
 use actix_web::{HttpRequest, HttpResponse, Resource, Responder, Route};
 use muster_actors::System;
 use muster_proto::authorization::Scope;
@@ -312,7 +312,6 @@ pub(crate) fn routes(app: &mut ServiceConfig) {
         .app_data(json)
         .app_data(query)
         .app_data(path)
-        .app_data(PayloadConfig::new(IMPORT_BYTES_MAX))
         .wrap(DefaultHeaders::new().add((CACHE_CONTROL, "no-store")));
     for operations in OPERATIONS.chunk_by(|one, next| one.path == next.path) {
         scope = scope.service(resource(operations));

@@ -1,6 +1,6 @@
 //! The OpenAPI 3.1 document. It is generated from `OPERATIONS` and from the signature of each handler.
 
-use actix_web::web::{Bytes, Data, Json, Path, Query, ReqData};
+use actix_web::web::{Data, Json, Path, Payload, Query, ReqData};
 use actix_web::{CustomizeResponder, Handler, HttpRequest};
 use serde_json::Value;
 use utoipa::openapi::path::{self, Parameter, ParameterBuilder, ParameterIn};
@@ -88,7 +88,7 @@ impl<T: ToSchema> Argument for Json<T> {
     }
 }
 
-impl Argument for Bytes {
+impl Argument for Payload {
     fn describe(description: &mut Description<'_>) {
         description.request_body("text/plain", Content::new(Some(String::schema())));
     }

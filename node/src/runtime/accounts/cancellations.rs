@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use jid::{BareJid, Jid};
 use muster_actors::{AccountHost, AccountSource, System};
-use muster_proto::accounts::{AccountError, AccountQuery, Operation, Selection, mirror};
+use muster_proto::accounts::{AccountEnvironment, AccountError, AccountQuery, Operation, Selection, mirror};
 use muster_proto::machine::Read;
 use muster_proto::sasl::Refusal;
 use muster_proto::store::{FieldRange, Reply};
@@ -71,6 +71,9 @@ async fn check(host: &AccountHost, domain: &str, source: &dyn AccountSource) -> 
         let Some((last, _)) = page.last() else { break };
         after = last.clone();
         for address in page.iter().filter_map(|(name, _)| BareJid::stored(name).ok()) {
+            if host.options().unavailability(domain).is_some() {
+                return Ok(());
+            }
             let found = mirror::read(host, &address).await?.filter(|found| !found.disabled);
             if found.and_then(|found| found.external).is_some_and(|known| known.source == source.kind()) {
                 enabled += 1;

@@ -93,7 +93,9 @@ impl AccountSource for HttpSource {
             self.ask("check_password", address, Some(password)).await?
         } else {
             let Some((user, keys)) = self.scram_keys(address).await? else { return Ok(None) };
-            key_derivation::is_password(password, Some(keys), sasl::ITERATIONS).await?.then_some(user)
+            key_derivation::is_password(address, password, Some(keys), sasl::ITERATIONS)
+                .await?
+                .then_some(user)
         };
         user.map(Some).ok_or_else(|| {
             Failure::NotAuthorized.because("the account service refuses the name or the password")

@@ -64,7 +64,7 @@ impl Renewer {
         let (start, after) = (Instant::now(), std::mem::take(&mut round.after));
         for domain in domains.iter().filter(|domain| domain.name > after) {
             let Some(record) = self.stored.record(&address(&domain.name)) else { continue };
-            if record.state == Stage::Removing || is_ordering_elsewhere(&record.renewal, &members, me) {
+            if record.state != Stage::Active || is_ordering_elsewhere(&record.renewal, &members, me) {
                 continue;
             }
             // The store lacks the certificate after a failed write.

@@ -50,7 +50,16 @@ impl Certificate {
     pub(crate) fn from_pem(source: Source, chain: &[u8], key: &[u8]) -> Result<Self, ErrorStack> {
         let leaf = X509::from_pem(chain)?;
         let intermediates: Vec<_> = X509::stack_from_pem(chain)?.into_iter().skip(1).collect();
-        let key = PKey::private_key_from_pem_passphrase(key, b"")?;
+        Self::new(source, leaf, intermediates, PKey::private_key_from_pem_passphrase(key, b"")?)
+    }
+
+    /// Fails unless OpenSSL can use the parts together.
+    pub(super) fn new(
+        source: Source,
+        leaf: X509,
+        intermediates: Vec<X509>,
+        key: PKey<Private>,
+    ) -> Result<Self, ErrorStack> {
         let mut trial = SslContext::builder(SslMethod::tls())?;
         trial.set_certificate(&leaf)?;
         trial.set_private_key(&key)?;

@@ -8,6 +8,7 @@ mod names;
 mod problems;
 mod status;
 mod stored;
+mod upload;
 
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock, RwLock};

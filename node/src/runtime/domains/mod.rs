@@ -12,14 +12,14 @@ use std::time::Duration;
 
 use metrics::{Unit, describe_gauge, gauge};
 use muster_actors::storage::{Batch, Storage};
-use muster_actors::{AccountProviders, System};
+use muster_actors::{AccountHost, AccountProviders, FairSemaphore, System, read_site_table};
 use muster_proto::accounts::{AccountError, with_lock};
 use muster_proto::domains::DomainState;
 use muster_proto::options::Domain;
 use muster_proto::site::SiteId;
 use muster_proto::store::StoreError;
 
-use super::certificates::{Certificate, Certificates, Source};
+use super::certificates::{Certificate, Certificates};
 use super::sealing::SealingKey;
 use crate::config::{AccountSources, Config};
 pub(crate) use record::DomainRecord;
@@ -32,6 +32,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 const CLOSING_POLLS: u8 = 5;
 /// The number of polls between two attempts to load the domains that have a problem.
 const RETRY_POLLS: u64 = 30;
+/// The name of the lock in the store.
+const LOCK: &str = "cluster/domains";
 
 /// The copy of this node.
 pub(crate) struct StoredDomains {
@@ -43,7 +45,9 @@ pub(crate) struct StoredDomains {
     /// `None`: nothing was read yet. The lock keeps an older read from overwriting a newer one.
     position: tokio::sync::Mutex<Option<Position>>,
     /// Held during a change, so that this node competes only once for the lock in the store.
-    turn: tokio::sync::Mutex<()>,
+    turn: FairSemaphore,
+    /// Set when the actors run.
+    system: OnceLock<System>,
     known: Mutex<Known>,
 }
 
@@ -94,6 +98,29 @@ pub(crate) async fn load_into(config: &Config, storage: &dyn Storage) -> Result<
     Ok(())
 }
 
+/// Suspends or resumes a domain directly in the store. Nodes that run on other machines read the change by themselves.
+///
+/// # Errors
+/// The domain cannot be changed here, or the store failed.
+pub(crate) async fn set_state_in_store(
+    host: &AccountHost,
+    name: &str,
+    state: DomainState,
+) -> Result<(), AccountError> {
+    let storage = host.providers.storage();
+    if read_site_table(storage).await?.is_some_and(|table| table.me != SiteId::PRIMARY) {
+        return Err(AccountError::Site("only the primary site changes domains".into()));
+    }
+    let write = async {
+        let mut all = record::read(storage, None).await?;
+        let old = all.records.remove(name).flatten().filter(|old| old.state != DomainState::Removing);
+        let unknown = || format!("{name} was not added with `muster domain add`, or is being removed");
+        let new = DomainRecord { state, ..old.ok_or_else(|| AccountError::Domain(unknown()))? };
+        Ok(storage.write(Batch::unfenced(all.position.writes(name, Some(&new)))).await?)
+    };
+    with_lock(host, LOCK, write).await?
+}
+
 /// Whether the configuration file has this name. The file wins over the store.
 fn is_configured(config: &Config, name: &str) -> bool {
     config.options.domains.find(name).is_some_and(|(domain, _)| !domain.is_stored)
@@ -125,7 +152,8 @@ impl StoredDomains {
             key: OnceLock::new(),
             store: OnceLock::new(),
             position: Default::default(),
-            turn: Default::default(),
+            turn: FairSemaphore::new(1, 1),
+            system: OnceLock::new(),
             known: Mutex::default(),
         }
     }
@@ -171,6 +199,7 @@ impl StoredDomains {
 
     /// Follows the changes as long as the node runs.
     pub(crate) async fn follow(self: Arc<Self>, system: System) {
+        self.system.get_or_init(|| system.clone());
         let mut epoch = system.epoch();
         for poll in 1.. {
             if let Err(error) = self.refresh().await {
@@ -222,8 +251,22 @@ impl StoredDomains {
             }
         }
         records.retain(|name, record| record.is_none() || *record != self.record(name));
+        for (name, record) in &records {
+            if record.as_ref().is_some_and(|record| record.state == DomainState::Active) {
+                self.restore_groups(name).await;
+            }
+        }
         self.apply(records);
         Ok(position.insert(changes.position).clone())
+    }
+
+    /// Reads the groups of a suspended domain. So no session or room finds them missing when the suspension ends.
+    async fn restore_groups(&self, name: &str) {
+        let options = &self.config.options;
+        if let Some(system) = self.system.get().filter(|_| options.unavailability(name).is_some()) {
+            options.domains.update(name, |domain| domain.is_resuming = true);
+            system.reload_groups().await;
+        }
     }
 
     /// Stores the result of `edit`, and applies it on this node. `edit` gets the newest record; `None` means no domain.
@@ -240,7 +283,7 @@ impl StoredDomains {
             let why = format!("only the primary site changes domains; ask {}", table.name(SiteId::PRIMARY));
             return Err(AccountError::Site(why).into());
         }
-        let _turn = self.turn.lock().await;
+        let _turn = self.turn.acquire(name).await;
         let write = async {
             let position = self.read_changes().await.map_err(AccountError::from)?;
             let old = self.record(name);
@@ -251,7 +294,7 @@ impl StoredDomains {
             }
             Ok::<_, E>(())
         };
-        with_lock(&system.accounts(), "cluster/domains", write).await??;
+        with_lock(&system.accounts(), LOCK, write).await??;
         Ok(self.refresh().await.map_err(AccountError::from)?)
     }
 
@@ -305,13 +348,18 @@ impl StoredDomains {
         let is_same = old.as_ref().is_some_and(|old| {
             old.secrets == record.secrets && old.settings.get("accounts") == record.settings.get("accounts")
         });
-        if !(is_same && self.known().sources.contains_key(name))
+        if !(is_same && record.state == DomainState::Active && self.known().sources.contains_key(name))
             && self.load_provider(name, &record).map_err(note).is_err()
         {
             domain.state = inactive(record.state);
         }
         domain.provider =
             self.store.get().map(|(_, providers)| providers.capabilities(name)).unwrap_or_default();
+        // A key from ACME was made by a node. It stays in use, so that clients can show the reason of a suspension.
+        if record.state != DomainState::Active && (record.uploaded.is_some() || record.issued.is_none()) {
+            self.certificates.remove_stored(name);
+            return domain;
+        }
         let entry = self.certificates.set_stored(&self.config, &domain, record.uploaded.is_some());
         entry.status.store(Arc::new(record.renewal.clone()));
         let is_same =
@@ -327,6 +375,10 @@ impl StoredDomains {
         if self.known().sources.remove(name).is_some() {
             let _ = std::fs::remove_dir_all(self.directory(name));
         }
+        if record.state != DomainState::Active {
+            providers.replace(name, None);
+            return Ok(());
+        }
         let sources = self.sources_in(name, record, &self.directory(name))?;
         let provider = super::accounts::provider(name, &sources, storage.clone());
         providers.replace(name, provider.map_err(|error| error.to_string())?);
@@ -339,12 +391,7 @@ impl StoredDomains {
     fn certificate(&self, name: &str, record: &DomainRecord) -> Result<Option<Certificate>, String> {
         let unseal = |sealed| self.unseal(name, CERTIFICATE, sealed);
         match (&record.uploaded, &record.issued) {
-            (Some(sealed), _) => {
-                let pem = unseal(sealed)?;
-                Certificate::from_pem(Source::Uploaded, &pem, &pem)
-                    .map(Some)
-                    .map_err(|error| error.to_string())
-            }
+            (Some(sealed), _) => Certificate::from_upload(&unseal(sealed)?).map(Some),
             (None, Some((sealed, _))) => Ok(Certificate::from_record(&unseal(sealed)?)),
             (None, None) => Ok(None),
         }

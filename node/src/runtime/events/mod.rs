@@ -2,6 +2,7 @@
 //!
 //! Each queue has one sender in the cluster: the owner of the queue's name on the ring. After its death the next owner
 //! continues. An event is removed after the receiver has accepted it, so it can be sent twice, with the same id.
+//! The domains in a queue take turns, and the events of a suspended domain wait.
 
 mod redis_stream;
 mod webhook;
@@ -15,6 +16,7 @@ use jid::Jid;
 use metrics::{Unit, describe_counter};
 use muster_actors::storage::Batch;
 use muster_actors::{System, now};
+use muster_proto::domains::DomainState;
 use muster_proto::events::{self, QUEUES, parse_field};
 use muster_proto::store::{FieldRange, Key, Query, Reply, StoreError, Write};
 use openssl::sha::sha256;
@@ -130,21 +132,28 @@ pub(crate) fn start(system: &System, config: &Config) {
 }
 
 async fn send_all(system: System, me: String, receiver: Arc<Receiver>, number: u8) {
-    let mut retries = RetrySchedule::default();
+    let (mut retries, mut positions) = (RetrySchedule::default(), Positions::new());
     let name = Jid::new(&format!("{}.{number}", receiver.name())).ok();
     loop {
-        tokio::time::sleep(POLL_INTERVAL).await;
+        let previous = std::mem::take(&mut positions);
+        if previous.is_empty() {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
         let owner = name.as_ref().and_then(|name| system.ring(name).owner);
         if owner.as_deref() != Some(me.as_str()) || system.is_ready().is_err() {
             retries = RetrySchedule::default();
             continue;
         }
         let queue = events::queue(receiver.name(), number);
-        if let Err(error) = send_queue(&system, &receiver, &queue, &mut retries).await {
-            tracing::debug!(receiver = receiver.name(), %error, "events cannot be read now");
+        match send_round(&system, &receiver, &queue, previous, &mut retries).await {
+            Ok(next) => positions = next,
+            Err(error) => tracing::debug!(receiver = receiver.name(), %error, "events cannot be read now"),
         }
     }
 }
+
+/// For each domain with further events, the field after which its next turn begins.
+type Positions = HashMap<String, String>;
 
 /// The backoff of each address with a refused event: the number of attempts, and the time of the next attempt.
 #[derive(Default)]
@@ -163,29 +172,61 @@ impl RetrySchedule {
     }
 }
 
-/// Sends the events of a queue, in order for each address.
-async fn send_queue(
+async fn names(system: &System, queue: &Key, range: FieldRange) -> Result<Vec<String>, StoreError> {
+    let Reply::Map(fields) = system.storage().query(Query::Names(queue.clone(), range)).await? else {
+        return Ok(vec![]);
+    };
+    Ok(fields.into_iter().map(|(field, _)| field).collect())
+}
+
+/// Gives each domain in a queue one turn.
+async fn send_round(
     system: &System,
     receiver: &Receiver,
     queue: &Key,
+    mut previous: Positions,
     retries: &mut RetrySchedule,
-) -> Result<(), StoreError> {
-    let mut after = String::new();
-    loop {
-        let names = FieldRange { after: after.clone(), limit: PAGE, ..FieldRange::default() };
-        let Reply::Map(fields) = system.storage().query(Query::Names(queue.clone(), names)).await? else {
-            return Ok(());
-        };
-        let Some((last, _)) = fields.last() else { return Ok(()) };
-        after.clone_from(last);
-        let fields: Vec<_> = fields.into_iter().map(|(field, _)| field).collect();
+) -> Result<Positions, StoreError> {
+    let (mut following, mut next) = (FieldRange { limit: 1, ..FieldRange::default() }, Positions::new());
+    while let Some(first) = names(system, queue, following.clone()).await?.pop() {
+        let domain = first.split(' ').next().unwrap_or_default();
+        // A space ends the name of the domain, and this character follows the space.
+        following.after = format!("{domain}!");
+        if system.options().domains.find(domain).is_none_or(|(it, _)| it.state != DomainState::Suspended) {
+            let after = previous.remove(domain).unwrap_or_default();
+            let range = FieldRange { prefix: format!("{domain} "), after, limit: PAGE };
+            let position = send_turn(system, receiver, queue, range, retries).await?;
+            next.extend(position.map(|position| (domain.to_owned(), position)));
+        }
+    }
+    Ok(next)
+}
+
+/// Sends one page of a domain's events, in order for each address. Returns the position of its next turn, if it needs one.
+async fn send_turn(
+    system: &System,
+    receiver: &Receiver,
+    queue: &Key,
+    mut range: FieldRange,
+    retries: &mut RetrySchedule,
+) -> Result<Option<String>, StoreError> {
+    let mut has_sent = false;
+    while !has_sent {
+        let fields = names(system, queue, range.clone()).await?;
         for fields in fields.chunks(receiver.batch_size()) {
             let events = read(system, queue, fields, retries).await?;
             if !events.is_empty() {
                 send(system, receiver, queue, events, retries).await?;
+                has_sent = true;
             }
         }
+        let Some(last) = fields.get(PAGE - 1) else { return Ok(None) };
+        // The later events of an address must not pass its refused ones.
+        let is_refused = parse_field(last).is_some_and(|(address, _)| retries.0.contains_key(address));
+        let skipped = last.rsplit_once(' ').filter(|_| is_refused);
+        range.after = skipped.map_or_else(|| last.clone(), |(address, _)| format!("{address}!"));
     }
+    Ok(Some(range.after))
 }
 
 /// Reads events, except those of addresses in backoff.

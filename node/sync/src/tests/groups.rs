@@ -146,3 +146,16 @@ fn an_empty_result_removes_no_group() {
     company.confirm(hold.id);
     assert_eq!((company.pass().hold, company.group("verona")), (None, None));
 }
+
+#[test]
+fn groups_beyond_the_quota_change_nothing() {
+    let mut company = Company::of(10);
+    let names = Vec::from_iter((0..40).map(|number| format!("G{number}")));
+    names.iter().for_each(|name| company.set_group(name, &Vec::from_iter(names.iter().map(String::as_str))));
+    // The entries exceed the first quota, and their nesting exceeds the second.
+    for (max, fits) in [(10_000, false), (200_000, false), (1_000_000, true)] {
+        company.world.options.domains.update(DOMAIN, |domain| domain.quota.group_bytes_max = Some(max));
+        assert_eq!(company.pass().error.is_some_and(|error| error.contains("quota")), !fits);
+        assert_eq!((company.group("g0").is_some(), company.group("verona").is_some()), (fits, true));
+    }
+}

@@ -189,6 +189,9 @@ pub(super) fn retry(cx: &mut Cx<'_, '_>) {
 
 /// §7. A notification contains neither the text nor the sender of a stanza.
 fn publish(cx: &mut Cx<'_, '_>, target: &Registration, notification: Notification) {
+    if cx.env.options.unavailability(cx.session.address.domain().as_str()).is_some() {
+        return cancel(cx, target.number);
+    }
     let count = Field::text("message-count").value(notification.messages.to_string());
     let mut summary = Form::new(FormKind::Submit, ns::PUSH_SUMMARY).field(count);
     if notification.messages > 0 {

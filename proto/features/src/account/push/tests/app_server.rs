@@ -72,6 +72,16 @@ fn a_notification_is_not_repeated_after_a_login() {
 }
 
 #[test]
+fn a_notification_is_not_repeated_while_the_domain_is_suspended() {
+    let mut verona = asleep();
+    verona.sends(CHAT);
+    fails(&mut verona, Some(&error(Condition::ResourceConstraint, ErrorType::Wait)));
+    let suspended = muster_proto::domains::DomainState::Suspended;
+    verona.world.options.domains.update("capulet.lit", |domain| domain.state = suspended);
+    assert_eq!(verona.pushes_within(600), 0);
+}
+
+#[test]
 fn a_permanent_refusal_ends_the_registration() {
     for condition in [Condition::ItemNotFound, Condition::Forbidden, Condition::PolicyViolation] {
         let mut verona = asleep();
