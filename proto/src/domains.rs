@@ -42,6 +42,11 @@ pub struct Quota {
 }
 
 impl Quota {
+    /// The limit for groups. It is finite also without a key, because no limit for each account bounds them.
+    pub fn group_bytes_limit(self) -> u64 {
+        self.group_bytes_max.unwrap_or(500_000_000)
+    }
+
     /// The quota of a domain that was added at run time. Each missing key gets a finite default.
     pub fn with_hosted_defaults(self) -> Self {
         Self {

@@ -74,7 +74,7 @@ const NUMBERS: &[Limit] = &[
     (IMPORT, 0, "quota of 4", |_, _| json!("new@a.test secret")),
     ("add-user", 0, "quota of 4", |_, _| json!({ "accountjid": ["new@a.test"], "password": [text(9)] })),
     ("POST /rooms", 2, "quota of 4", |_, n| json!({ "jid": format!("{n}{ROOM}") })),
-    (AFFILIATION, 4, "", |_, n| json!({ "jid": format!("{n}@b.test"), "affiliation": "member" })),
+    (AFFILIATION, 4, "are full", |_, n| json!({ "jid": format!("{n}@b.test"), "affiliation": "member" })),
     ("POST /traces", 3, "too many traces", |_, _| json!({ "jid": USER })),
     ("invite", 0, "invitations", |_, _| json!({})),
     ("create-account", 0, "invitations", |_, _| json!({})),

@@ -34,10 +34,7 @@ pub(super) fn check(
     new: usize,
 ) -> Result<(), GroupError> {
     let options = host.options();
-    match options
-        .domain(domain)
-        .filter(|_| host.has_cluster())
-        .and_then(|domain| domain.quota.group_bytes_max)
+    match options.domain(domain).filter(|_| host.has_cluster()).map(|domain| domain.quota.group_bytes_limit())
     {
         Some(max) if new > old && (options.groups.bytes(domain) + new - old) as u64 > max => {
             Err(GroupError::Invalid(format!(

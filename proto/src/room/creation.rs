@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::affiliations::{Affiliation, Entry};
-use super::config::{Config, Whois};
+use super::config::{Config, TEXT_BYTES_MAX, Whois, too_long};
 use super::{Change, Room};
 use crate::machine::{Env, Machine, Out};
 use crate::ns;

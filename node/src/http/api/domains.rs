@@ -201,7 +201,7 @@ async fn details(caller: &Caller, shared: &Shared, name: &str) -> Result<DomainD
         upload_bytes: Usage { used: upload_bytes, max: domain.quota.upload_bytes_max },
         group_bytes: Usage {
             used: Some(options.groups.bytes(&name) as u64),
-            max: domain.quota.group_bytes_max,
+            max: Some(domain.quota.group_bytes_limit()),
         },
         certificate: DomainCertificate::of_domain(&shared.certificates, &name),
         settings: without_secrets(&settings.into(), false),

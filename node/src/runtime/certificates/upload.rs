@@ -95,11 +95,11 @@ fn cheap_key(label: &str, der: &[u8]) -> Option<PKey<Private>> {
 
 /// RFC 5958 §2: a key is a sequence that begins with its version and its algorithm.
 fn has_known_algorithm(der: &[u8]) -> bool {
-    let ([0x30, 0..0x80, body @ ..] | [0x30, 0x81, _, body @ ..] | [0x30, 0x82, _, _, body @ ..]) = der
+    let ([0x30, 0..=0x7f, body @ ..] | [0x30, 0x81, _, body @ ..] | [0x30, 0x82, _, _, body @ ..]) = der
     else {
         return false;
     };
-    matches!(body, [2, 1, _, 0x30, 0..0x80, rest @ ..] if ALGORITHMS.iter().any(|id| rest.starts_with(id)))
+    matches!(body, [2, 1, _, 0x30, 0..=0x7f, rest @ ..] if ALGORITHMS.iter().any(|id| rest.starts_with(id)))
 }
 
 /// Whether an RSA key costs what its size suggests. Each of its numbers can make a signature slow.
