@@ -282,7 +282,7 @@ def directory(verona, mantua):
     until('the message waits at Mantua', lambda: mantua.api('GET', f'/accounts/gregory@{DOMAIN}')[1]['waiting'] == 1)
     for name, place in [('gregory', 'verona'), ('peter', 'Lombardy')]:
         change_directory(f'dn: uid={name},{BASE}\nchangetype: modify\nreplace: l\nl: {place}\n')
-    until('both accounts follow the attribute', lambda: (mantua.home_of('gregory'), verona.home_of('peter')) == ('verona', 'mantua'))
+    until('both accounts follow the attribute', lambda: (verona.home_of('gregory'), verona.home_of('peter')) == ('verona', 'mantua'))
     Client(verona, 'gregory').expect('before the move')
     peter = Client(mantua, 'peter')
     change_directory(f'dn: uid=peter,{BASE}\nchangetype: delete\n')

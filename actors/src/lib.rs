@@ -62,7 +62,7 @@ pub use site::SiteError;
 pub use site::administration::{SiteCall, is_moving};
 pub use site::links::{LinkReport, LinkState};
 pub use site::reads::LIST_TIME_MAX;
-pub use site::table::{SiteTableError, read_site_table};
+pub use site::table::{SiteTableError, read_site_table, recovery_proof};
 pub use site::tls::{SiteJoinRequest, SiteTls};
 pub use status::{NodeStatus, RingSample, RingStatus, Status};
 pub use system::{Setup, StartError, System};

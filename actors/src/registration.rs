@@ -6,9 +6,11 @@ use std::sync::Arc;
 use jid::BareJid;
 use muster_proto::Element;
 use muster_proto::accounts::{self, AccountError, Operation};
+use muster_proto::audit;
 use muster_proto::invitations::{self, Invitation, Reservation, Token};
 use muster_proto::machine::store_error;
 use muster_proto::sasl::Credentials;
+use muster_proto::site::SiteId;
 use muster_proto::stanza::{Condition, PresenceType, Stanza, StanzaError};
 use muster_proto::store::{Query, Reply};
 use muster_proto::stream::Registrant;
@@ -63,7 +65,8 @@ impl NodeContext {
 
     /// Whether the server itself or an administrator has made the invitation.
     fn is_official(&self, token: &Token) -> bool {
-        token.owner.node().is_none() || self.options.administers(&token.owner, token.owner.domain().as_str())
+        token.owner.node().is_none()
+            || self.options.is_administrator(&token.owner, token.owner.domain().as_str())
     }
 
     async fn create_account(self: &Arc<Self>, registrant: Registrant) -> Result<(), StanzaError> {
@@ -78,7 +81,7 @@ impl NodeContext {
         let credentials =
             derived.map_err(|_| Condition::InternalServerError)?.map_err(|_| Condition::NotAcceptable)?;
         let Some(token) = invitation.as_ref().filter(|_| self.options.sites.is_enabled()) else {
-            return self.register_here(&account, credentials, invitation).await;
+            return self.register_here(self.options.sites.me(), &account, credentials, invitation).await;
         };
         let (site, _) = self.find_invitation(token).await?;
         self.ask_site(site, RegisterInvited { account, credentials, token: token.path() })
@@ -89,10 +92,12 @@ impl NodeContext {
     /// Creates the account of a registration at this site, which has its invitation.
     pub(crate) async fn register_here(
         self: &Arc<Self>,
+        from: SiteId,
         account: &BareJid,
         credentials: Credentials,
         invitation: Option<Token>,
     ) -> Result<(), StanzaError> {
+        let credential = if invitation.is_some() { "invitation" } else { "none" };
         match invitation {
             None => Operation::Create(Box::new(credentials)).run(&self.accounts(), account).await?,
             Some(token) => {
@@ -103,7 +108,8 @@ impl NodeContext {
                 }
             }
         }
-        self.audit(account, account, "register", &Ok(()));
+        let account = self.redacted(account);
+        audit!(self.options, from, credential, %account, change = "register", confirmed = true, "change of an account");
         metrics::counter!("muster_registrations_total").increment(1);
         Ok(())
     }

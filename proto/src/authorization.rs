@@ -8,7 +8,8 @@ use jid::{BareJid, Jid};
 use crate::domains::DomainRef;
 use crate::groups::Role;
 use crate::options::{Access, Domain, Options, Rights};
-use crate::sasl::Source;
+use crate::sasl::{Source, device_passwords};
+use crate::site::SiteId;
 use crate::stanza::{IqType, Kind};
 
 /// A kind of administrative operation.
@@ -45,10 +46,56 @@ impl Scope {
 /// The authenticated sender of a request.
 #[derive(Clone, Copy, Debug)]
 pub enum Principal<'a> {
-    /// A program whose token has these scopes, in all domains.
-    Token(&'a [Scope]),
-    /// A user.
-    Account(&'a BareJid),
+    /// A program whose token has these scopes, and the site that has checked the token.
+    Token(&'a [Scope], SiteId),
+    /// A user of the dashboard of this site.
+    Account(&'a BareJid, SiteId),
+    /// The sender of a stanza.
+    Client(&'a Requester),
+}
+
+/// The account that has sent a stanza, and whether its credential carries the roles of that account.
+#[derive(Clone, Debug)]
+pub struct Requester {
+    /// The account.
+    pub account: BareJid,
+    has_main_login: bool,
+}
+
+impl Requester {
+    /// The requester with this address. A bare address has no roles, because any client of the account can cause its stanzas.
+    pub fn of(from: &Jid) -> Self {
+        Self {
+            account: from.to_bare(),
+            has_main_login: from.is_full() && !device_passwords::is_session(Some(from)),
+        }
+    }
+}
+
+impl std::ops::Deref for Requester {
+    type Target = BareJid;
+
+    fn deref(&self) -> &BareJid {
+        &self.account
+    }
+}
+
+impl<'a> Principal<'a> {
+    /// The site that has taken an HTTP request.
+    pub fn site(self) -> Option<SiteId> {
+        match self {
+            Self::Token(_, site) | Self::Account(_, site) => Some(site),
+            Self::Client(_) => None,
+        }
+    }
+
+    fn account(self) -> Option<&'a BareJid> {
+        match self {
+            Self::Token(..) => None,
+            Self::Account(account, _) => Some(account),
+            Self::Client(requester) => Some(requester),
+        }
+    }
 }
 
 /// The object of an operation.
@@ -90,33 +137,65 @@ impl Options {
     }
 
     /// Whether a principal may perform an operation of this scope on a target.
+    pub fn allows(&self, principal: Principal<'_>, scope: Scope, target: Target<'_>) -> bool {
+        self.role_allows(principal, scope, target) && self.site_limit(principal, scope, target).is_none()
+    }
+
+    /// Why the site of a principal may not perform an operation, and where to run it. `None`: the site may.
+    ///
+    /// A request has only the rights of the sites that could forge it: the one that has taken it, and the home of its account.
+    pub fn site_limit(&self, principal: Principal<'_>, scope: Scope, target: Target<'_>) -> Option<String> {
+        let sites =
+            principal.site().into_iter().chain(principal.account().map(|it| self.authenticating_site(it)));
+        let (me, name) = (self.sites.me(), |site: SiteId| self.site_name(site));
+        let limit = |site: SiteId| match target {
+            Target::Address(address) if address.node().is_some() => {
+                let home = self.home_record(address).map_or(me, |record| record.home);
+                if home != site {
+                    return Some(format!("{address} belongs to the site {}", name(home)));
+                }
+                (scope != Scope::Read && principal.account() != Some(address) && self.has_role(address))
+                    .then(|| format!("{address} has an administrative role"))
+            }
+            // All sites see the lists and the state of the others, and write to their users.
+            _ if site == me || scope == Scope::Read => None,
+            Target::Domain(domain) if scope == Scope::Messages && self.domain(domain).is_some() => None,
+            _ => Some(format!("the site {} does not administer the site {}", name(site), name(me))),
+        };
+        let why = sites.filter(|site| *site != SiteId::PRIMARY).find_map(limit)?;
+        let primary = name(SiteId::PRIMARY);
+        Some(format!(
+            "{why}. Run this at the primary site {primary}, with a token or an administrator of that site"
+        ))
+    }
+
+    /// The part of [`Options::allows`] that ignores sites. It only selects pages and the texts of errors.
     ///
     /// A principal can change an account only if it has every role of that account. Otherwise it could gain a role by
     /// setting the password.
-    pub fn allows(&self, principal: Principal<'_>, scope: Scope, target: Target<'_>) -> bool {
+    pub fn role_allows(&self, principal: Principal<'_>, scope: Scope, target: Target<'_>) -> bool {
         let (is_cluster_admin, has_scope) = match principal {
-            Principal::Token(scopes) => {
+            Principal::Token(scopes, _) => {
                 (Scope::ALL.iter().all(|scope| scopes.contains(scope)), scopes.contains(&scope))
             }
-            Principal::Account(account) => {
+            Principal::Client(Requester { has_main_login: false, .. }) => return false,
+            Principal::Account(account, _) | Principal::Client(Requester { account, .. }) => {
                 (self.is_cluster_admin(account), scope == Scope::Read && self.is_viewer(account))
             }
         };
-        let is_admin_of = |domain: &Domain| match principal {
-            Principal::Token(_) => false,
-            Principal::Account(account) => self.is_domain_admin(account, domain),
-        };
+        let account = principal.account();
+        let is_admin_of = |domain: &Domain| account.is_some_and(|it| self.is_domain_admin(it, domain));
         let is_admin_at = |name| self.domains.find(name).is_some_and(|(domain, _)| is_admin_of(&domain));
         let has_scope_in = |name| has_scope || (scope != Scope::Nodes && is_admin_at(name));
         let is_inactive = |account: &BareJid| self.unavailability(account.domain().as_str()).is_some();
         match target {
-            _ if matches!(principal, Principal::Account(account) if is_inactive(account)) => false,
+            _ if account.is_some_and(is_inactive) => false,
             _ if is_cluster_admin => true,
             Target::Cluster => has_scope,
             Target::Domain(name) => has_scope_in(name),
             Target::Address(address) if scope == Scope::Read => has_scope_in(address.domain().as_str()),
             Target::Address(address) => {
-                let views_too = matches!(principal, Principal::Account(account) if self.is_viewer(account));
+                let views_too = account.is_some_and(|it| self.is_viewer(it));
                 has_scope_in(address.domain().as_str())
                     && !self.is_cluster_admin(address)
                     && (views_too || !self.is_viewer(address))
@@ -125,9 +204,14 @@ impl Options {
         }
     }
 
-    /// Whether an account administers a domain. `name` is the name of the domain or of one of its services.
-    pub fn administers(&self, account: &BareJid, name: &str) -> bool {
-        self.allows(Principal::Account(account), Scope::Accounts, Target::Domain(name))
+    /// Whether the sender of a stanza administers a domain at this site. `name` is that of the domain or of one of its services.
+    pub fn administers(&self, requester: &Requester, name: &str) -> bool {
+        self.allows(Principal::Client(requester), Scope::Accounts, Target::Domain(name))
+    }
+
+    /// Whether an account would administer a domain with its main login. A request needs [`Options::administers`].
+    pub fn is_administrator(&self, account: &BareJid, name: &str) -> bool {
+        self.allows(Principal::Account(account, SiteId::PRIMARY), Scope::Accounts, Target::Domain(name))
     }
 
     /// Whether users cannot register this address, not even with an invitation. It has a role, or is a contact address

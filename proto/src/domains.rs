@@ -267,10 +267,10 @@ mod tests {
         assert!(options.domain("conference.b.lit").is_none() && options.host("").is_none());
 
         let (before, admin) = (options.domain("a.lit").unwrap(), BareJid::new("admin@capulet.lit").unwrap());
-        assert!(options.administers(&admin, "conference.a.lit"));
+        assert!(options.is_administrator(&admin, "conference.a.lit"));
         domains.apply([("a.lit".to_owned(), None)]);
         assert_eq!((before.name.as_str(), options.host("conference.a.lit")), ("a.lit", None));
-        assert!(!options.administers(&admin, "a.lit") && options.administers(&admin, "b.lit"));
+        assert!(!options.is_administrator(&admin, "a.lit") && options.is_administrator(&admin, "b.lit"));
 
         assert!(!domains.has_inactive());
         domains.update("b.lit", |domain| domain.state = DomainState::Suspended);

@@ -4,6 +4,7 @@
 
 pub mod accounts;
 pub mod archive;
+pub mod audit;
 pub mod authorization;
 pub mod classify;
 pub mod component;

@@ -49,6 +49,21 @@ fn add(site: &Nodes, jid: &str, home: Option<&str>) {
     call(site, "POST accounts", json!({ "jid": jid, "password": PASSWORD, "site": home }), 201);
 }
 
+fn add_administrator_of_mantua(verona: &Nodes) {
+    add(verona, ROMEO, None);
+    let path = format!("sites/moves/{ROMEO}");
+    poll_until(
+        "the move begins",
+        || verona.api("POST", &path, &json!({ "site": "mantua" })),
+        |it| it.0 == 200,
+    );
+    poll_until(
+        "the move ends",
+        || verona.api("GET", &format!("accounts/{ROMEO}"), &Value::Null).1,
+        |it| it["site"] == "mantua",
+    );
+}
+
 fn entries(page: &Value, member: &str) -> Vec<String> {
     let text =
         |entry: &Value| format!("{} {}", entry["jid"].as_str().unwrap(), entry["site"].as_str().unwrap());
@@ -56,12 +71,12 @@ fn entries(page: &Value, member: &str) -> Vec<String> {
 }
 
 #[test]
-fn any_site_administers_all_sites() {
+fn the_primary_site_administers_all_sites() {
     let sites = Nodes::sites(&[1, 1], &format!("{PAGES}[admin]\nadmins = [\"{ROMEO}\"]\n"));
     let (verona, mantua) = (&**sites.site(0), &**sites.site(1));
-    add(verona, ROMEO, Some("mantua"));
+    add_administrator_of_mantua(verona);
     add(verona, "juliet@capulet.lit", None);
-    add(mantua, "tybalt@capulet.lit", Some("verona"));
+    add(verona, "tybalt@capulet.lit", Some("verona"));
     call(verona, "POST accounts", json!({ "jid": ROMEO, "password": PASSWORD }), 409);
     call(
         verona,
@@ -90,9 +105,9 @@ fn any_site_administers_all_sites() {
     let trace = call(verona, "POST traces", json!({ "jid": ROMEO }), 201);
     get(verona, &format!("traces/{}", trace["id"].as_str().unwrap()));
 
-    call(mantua, "POST groups/capulet.lit", json!({ "id": "house" }), 201);
+    call(verona, "POST groups/capulet.lit", json!({ "id": "house" }), 201);
     let members = json!({ "add": [{ "jid": ROMEO }, { "jid": "juliet@capulet.lit" }] });
-    call(mantua, "POST groups/capulet.lit/house/members", members, 200);
+    call(verona, "POST groups/capulet.lit/house/members", members, 200);
     assert_eq!(
         [verona, mantua].map(|site| get(site, "groups/capulet.lit")["groups"][0]["members"].clone()),
         [2, 2]
@@ -134,7 +149,9 @@ fn pages_work_at_another_site(verona: &Nodes, mantua: &Nodes) -> String {
     let (_, old, _) = log_in(PASSWORD);
     assert_eq!(browse(verona, &format!("GET /api/v1/accounts/{ROMEO}"), &old, "").0, 200);
 
-    let link = call(mantua, &format!("POST accounts/{ROMEO}/password-link"), json!({}), 201);
+    assert_eq!(browse(verona, "GET /api/v1/accounts/juliet@capulet.lit", &old, "").0, 403);
+
+    let link = call(verona, &format!("POST accounts/{ROMEO}/password-link"), json!({}), 201);
     let token = link["url"].as_str().unwrap().rsplit('/').next().unwrap();
     assert_eq!(browse(verona, &format!("POST /password/{token}"), "", "password=another-password").0, 200);
     assert_eq!(browse(verona, "GET /api/v1/session", &old, "").0, 401);
@@ -147,11 +164,45 @@ fn pages_work_at_another_site(verona: &Nodes, mantua: &Nodes) -> String {
 }
 
 fn a_removed_domain_is_erased_at_each_site(verona: &Nodes, mantua: &Nodes) {
-    call(mantua, "POST domains", json!({ "name": "friars.example" }), 201);
-    add(mantua, "john@friars.example", None);
-    call(mantua, "DELETE domains/friars.example?confirm=friars.example", Value::Null, 202);
+    call(verona, "POST domains", json!({ "name": "friars.example" }), 201);
+    add(verona, "john@friars.example", Some("mantua"));
+    call(verona, "DELETE domains/friars.example?confirm=friars.example", Value::Null, 202);
     let domain = || verona.api("GET", "domains/friars.example", &Value::Null);
     poll_until("the domain is erased", domain, |(status, _)| *status == 404);
     call(verona, "POST domains", json!({ "name": "friars.example" }), 201);
     assert_eq!(get(mantua, "domains/friars.example")["accounts"]["used"], 0);
+}
+
+#[test]
+fn a_branch_administers_only_its_own_accounts_rooms_and_nodes() {
+    let sites = Nodes::sites(&[1, 1], &format!("[admin]\nadmins = [\"{ROMEO}\", \"prince@capulet.lit\"]\n"));
+    let (verona, mantua) = (&**sites.site(0), &**sites.site(1));
+    let (juliet, hall) = ("juliet@capulet.lit", "hall@conference.capulet.lit");
+    add(verona, juliet, None);
+    call(verona, "POST rooms", json!({ "jid": hall }), 201);
+    add_administrator_of_mantua(verona);
+    add(mantua, "peter@capulet.lit", None);
+    let password = || json!({ "password": "taken over" });
+    for (request, body) in [
+        ("PATCH accounts/juliet@capulet.lit", password()),
+        ("PATCH accounts/romeo@capulet.lit", password()),
+        ("GET accounts/juliet@capulet.lit/roster", Value::Null),
+        ("POST accounts", json!({ "jid": "prince@capulet.lit", "password": PASSWORD })),
+        ("POST accounts", json!({ "jid": "spy@capulet.lit", "password": PASSWORD, "site": "verona" })),
+        ("DELETE rooms/hall@conference.capulet.lit", Value::Null),
+        ("POST drain?site=verona", json!({})),
+        ("POST groups/capulet.lit", json!({ "id": "house" })),
+        ("POST domains", json!({ "name": "friars.example" })),
+        ("POST traces", json!({ "jid": juliet })),
+        ("POST invitations?site=verona", json!({ "domain": "capulet.lit", "days": 1 })),
+        ("POST messages", json!({ "to": hall, "body": "Flee" })),
+        ("POST messages", json!({ "to": ROMEO, "from": juliet, "body": "Flee" })),
+    ] {
+        let refusal = call(mantua, request, body, 403);
+        assert!(refusal["error"].as_str().unwrap().contains("primary site verona"), "{request}: {refusal}");
+    }
+    call(mantua, "POST accounts", json!({ "jid": juliet, "password": PASSWORD }), 409);
+    call(mantua, "PATCH accounts/peter@capulet.lit", password(), 200);
+    call(mantua, "POST messages", json!({ "to": juliet, "from": "peter@capulet.lit", "body": "Anon" }), 200);
+    get(mantua, "sites?site=verona");
 }

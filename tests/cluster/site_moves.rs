@@ -37,7 +37,7 @@ fn a_room_moves_with_its_occupants_and_an_account_with_its_messages() {
 
     at_verona.scene("The room moves while its occupants talk");
     couple.talk();
-    begin_move(mantua, &room, "mantua");
+    begin_move(verona, &room, "mantua");
     couple.talk();
     wait_for_home(mantua, &room, "mantua");
     couple.talk();

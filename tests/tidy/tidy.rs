@@ -223,7 +223,8 @@ fn crates_import_only_what_the_arrows_allow() {
 }
 
 /// Code that is permitted in certain files only, with the reason.
-const PLACES: [(&str, &[&str], &str); 3] = [
+const PLACES: [(&str, &[&str], &str); 4] = [
+    ("target: \"muster::audit", &["proto/src/audit.rs"], "`audit!` adds the credential and the site"),
     ("chitchat::", &["cluster/src/gossip"], "its messages must not leak: it is pinned and may be replaced"),
     ("bincode::", &["cluster/src/wire/codec.rs"], "it has no maintainer and needs its decode limit"),
     (".do_send(", &["actors/src/entity/mailbox.rs"], "it ignores the bound of a mailbox"),

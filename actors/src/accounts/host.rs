@@ -9,6 +9,7 @@ use muster_cluster::simulation;
 use muster_proto::accounts::{
     AccountEnvironment, AccountError, Change, Message, Operation, Outcome, Selection, within_quota,
 };
+use muster_proto::audit;
 use muster_proto::machine::{Read, Timestamp};
 use muster_proto::options::Options;
 use muster_proto::sasl::Credentials;
@@ -95,32 +96,20 @@ impl NodeContext {
         account: BareJid,
         operation: Operation,
     ) -> Outcome {
-        let change = match &operation {
-            Operation::Create(_) => Some("create"),
-            Operation::SetPassword(..) => Some("set password"),
-            Operation::SetEnabled(true) => Some("enable"),
-            Operation::SetEnabled(false) => Some("disable"),
-            Operation::RevokeDevice { .. } => Some("revoke device"),
-            Operation::Close | Operation::Remove => Some("remove"),
-            Operation::Purge
-            | Operation::ClaimName
-            | Operation::Redeem(_)
-            | Operation::Configure(..)
-            | Operation::RevokeRights
-            | Operation::JoinGroups(_) => None,
+        let change = operation.audited_change();
+        // A device password can request no other change.
+        let credential = match &operation {
+            Operation::RevokeDevice { credential, .. } => credential.clone(),
+            _ => audit::MAIN_LOGIN.into(),
         };
         let outcome = self.operate(account.clone(), operation).await;
         if let Some(change) = change {
-            self.audit(&requester, &account, change, &outcome);
+            // An operation that has failed may still have taken effect.
+            let (requester, account, confirmed) =
+                (self.redacted(&requester), self.redacted(&account), outcome.is_ok());
+            audit!(self.options, None, credential, %requester, %account, change, confirmed, "change of an account");
         }
         outcome
-    }
-
-    /// Writes a change of an account to the audit log. An operation that has failed may still have taken effect.
-    pub(crate) fn audit(&self, requester: &BareJid, account: &BareJid, change: &str, outcome: &Outcome) {
-        let (requester, account) = (self.redacted(requester), self.redacted(account));
-        let confirmed = outcome.is_ok();
-        tracing::info!(target: "muster::audit", %requester, %account, change, confirmed, "change of an account");
     }
 }
 

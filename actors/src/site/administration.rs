@@ -7,7 +7,9 @@ use futures_util::FutureExt;
 use futures_util::future::{LocalBoxFuture, join};
 use jid::BareJid;
 use muster_proto::accounts::{AccountError, Operation, Outcome};
+use muster_proto::audit;
 use muster_proto::runtime_settings::{NodeBroadcast, OnlineUsers};
+use muster_proto::site::trust::Senders;
 use muster_proto::site::{Location, SiteId};
 use muster_proto::stanza::Stanza;
 use serde::{Deserialize, Serialize};
@@ -46,11 +48,22 @@ impl SiteRequest for Operate {
     const TIME_MAX: Duration = Duration::from_secs(25);
     type Response = OperationResult;
 
-    async fn answer(self, context: Arc<NodeContext>, _: SiteId) -> Result<OperationResult, String> {
+    fn senders(&self) -> Senders<'_> {
+        match self.operation {
+            Operation::RevokeRights => Senders::HomeOf(&self.account),
+            _ => Senders::Primary,
+        }
+    }
+
+    async fn answer(self, context: Arc<NodeContext>, from: SiteId) -> Result<OperationResult, String> {
         if self.operation.location(&self.account, &context.options) != Location::Here {
             return Err(is_moving(&self.account));
         }
-        match context.operate_here(self.account, self.operation).await {
+        let change = self.operation.audited_change().unwrap_or("roles and groups");
+        let outcome = context.clone().operate_here(self.account.clone(), self.operation).await;
+        let (account, confirmed) = (context.redacted(&self.account), outcome.is_ok());
+        audit!(context.options, from, audit::SITE_CERTIFICATE, %account, change, confirmed, "change of an account");
+        match outcome {
             Ok(()) => Ok(OperationResult::Done),
             Err(AccountError::Unknown) => Ok(OperationResult::Unknown),
             Err(AccountError::Unconfirmed) => Ok(OperationResult::Unconfirmed),
@@ -75,6 +88,10 @@ impl SiteRequest for Announce {
     const NAME: &'static str = "announce";
     type Response = usize;
 
+    fn senders(&self) -> Senders<'_> {
+        Senders::Primary
+    }
+
     async fn answer(self, context: Arc<NodeContext>, _: SiteId) -> Result<usize, String> {
         let message = Stanza::parse(self.xml.as_bytes()).map_err(|_| "The announcement is not a stanza.")?;
         Ok(context.broadcast(NodeBroadcast::Announce(self.domain, message)).await)
@@ -91,6 +108,10 @@ impl SiteRequest for CountOnlineUsers {
     const NAME: &'static str = "online-users";
     type Response = OnlineUsers;
 
+    fn senders(&self) -> Senders<'_> {
+        Senders::All
+    }
+
     async fn answer(self, context: Arc<NodeContext>, _: SiteId) -> Result<OnlineUsers, String> {
         Ok(context.online_users(&self.domain).await)
     }
@@ -106,6 +127,10 @@ impl SiteRequest for IsNamedHome {
     const NAME: &'static str = "is-named-home";
     type Response = bool;
 
+    fn senders(&self) -> Senders<'_> {
+        Senders::All
+    }
+
     async fn answer(self, context: Arc<NodeContext>, _: SiteId) -> Result<bool, String> {
         for source in context.providers.sources(self.account.domain().as_str()) {
             if let Some(name) = source.site_of(&self.account).await.map_err(|it| it.reason.to_string())? {
@@ -120,8 +145,8 @@ impl SiteRequest for IsNamedHome {
 #[derive(Serialize, Deserialize)]
 pub(super) struct CallApi(Value);
 
-/// A call of another site, and the sender of its result.
-pub type SiteCall = (Value, oneshot::Sender<Result<Value, String>>);
+/// The calling site by its certificate, its call, and the sender of its result.
+pub type SiteCall = (SiteId, Value, oneshot::Sender<Result<Value, String>>);
 
 /// The queue of the calls for this node's administration API.
 #[derive(Default)]
@@ -132,10 +157,14 @@ impl SiteRequest for CallApi {
     const TIME_MAX: Duration = Duration::from_secs(120);
     type Response = Value;
 
-    async fn answer(self, context: Arc<NodeContext>, _: SiteId) -> Result<Value, String> {
+    fn senders(&self) -> Senders<'_> {
+        Senders::Checked
+    }
+
+    async fn answer(self, context: Arc<NodeContext>, from: SiteId) -> Result<Value, String> {
         let (sender, result) = oneshot::channel();
         // A call that is not queued drops its sender.
-        drop(context.site_calls.0.get().map(|queue| queue.try_send((self.0, sender))));
+        drop(context.site_calls.0.get().map(|queue| queue.try_send((from, self.0, sender))));
         result.await.map_err(|_| "The other site is starting or busy. Please try again.")?
     }
 }

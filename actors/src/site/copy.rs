@@ -14,6 +14,7 @@ use muster_proto::machine::Read;
 use muster_proto::runtime_settings::NodeBroadcast;
 use muster_proto::site::SiteId;
 use muster_proto::site::copy::{self, CopyEnvironment};
+use muster_proto::site::trust::Senders;
 use muster_proto::store::{Query, Reply, StoreError, Write};
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
@@ -60,6 +61,10 @@ pub(super) struct CopyChanges {
 impl SiteRequest for CopyChanges {
     const NAME: &'static str = "copy-changes";
     type Response = bool;
+
+    fn senders(&self) -> Senders<'_> {
+        Senders::Primary
+    }
 
     async fn answer(self, context: Arc<NodeContext>, _: SiteId) -> Result<bool, String> {
         Ok(context.copy_now(self.settings).await)
@@ -159,6 +164,10 @@ pub(super) struct GroupsChanged {}
 impl SiteRequest for GroupsChanged {
     const NAME: &'static str = "groups-changed";
     type Response = ();
+
+    fn senders(&self) -> Senders<'_> {
+        Senders::Primary
+    }
 
     async fn answer(self, context: Arc<NodeContext>, _: SiteId) -> Result<(), String> {
         if let Some(owner) = context.table().owner(Role::Sessions, SLOT) {

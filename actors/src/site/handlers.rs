@@ -111,6 +111,7 @@ const fn request<R: SiteRequest>() -> (&'static str, RequestHandler) {
     (R::NAME, |context, from, request| {
         async move {
             let request: R = serde_json::from_value(request).map_err(|error| error.to_string())?;
+            context.check_sender(from, R::NAME, request.senders()).await?;
             serde_json::to_value(request.answer(context, from).await?).map_err(|error| error.to_string())
         }
         .boxed_local()
@@ -120,7 +121,14 @@ const fn request<R: SiteRequest>() -> (&'static str, RequestHandler) {
 const fn notice<N: SiteNotice>() -> (&'static str, NoticeHandler) {
     let handler = NoticeHandler {
         apply: |context, from, partition, notice| {
-            Ok(serde_json::from_value::<N>(notice)?.apply(context, from, partition).boxed_local())
+            let notice = serde_json::from_value::<N>(notice)?;
+            Ok(Box::pin(async move {
+                match context.check_sender(from, N::NAME, notice.senders()).await {
+                    Ok(()) => notice.apply(context, from, partition).await,
+                    // The audit log has the refusal, and later entries must not wait.
+                    Err(_) => Ok(()),
+                }
+            }))
         },
         refuse: |context, notice, delivery| {
             serde_json::from_value::<N>(notice).into_iter().for_each(|it| it.refuse(context, delivery));

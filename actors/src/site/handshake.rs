@@ -146,11 +146,14 @@ impl NodeContext {
     ) -> Result<(), ConnectError> {
         let certificate = if let PeerCertificate::Valid(valid) = certificate { Some(valid) } else { None };
         if sabotage::is_on(sabotage::SITE_ANY_GENERATION) {
-            return Ok(self.merge_site_table(&theirs.table).await.map_err(io::Error::other)?);
+            return Ok(self
+                .merge_site_table(theirs.table.me, &theirs.table)
+                .await
+                .map_err(io::Error::other)?);
         }
         let ours = self.greeting()?;
         ours.table.authenticate(&theirs.table, certificate, dialled)?;
-        self.merge_site_table(&theirs.table).await.map_err(io::Error::other)?;
+        self.merge_site_table(theirs.table.me, &theirs.table).await.map_err(io::Error::other)?;
         // The peer can also be the first to know that this site is outdated.
         theirs.table.authenticate(&self.greeting()?.table, None, None)?;
         let (own_name, name) = (ours.table.name(ours.table.me), theirs.table.name(theirs.table.me));

@@ -11,6 +11,7 @@ use futures_util::future::{Either, join_all};
 use jid::BareJid;
 use muster_proto::accounts::{self, AccountQuery, references};
 use muster_proto::machine::{Read, Timestamp};
+use muster_proto::site::trust::Senders;
 use muster_proto::site::{Partition, SiteId};
 use muster_proto::store::{Key, Reply, StoreError, Write, collection};
 use serde::{Deserialize, Serialize};
@@ -38,6 +39,10 @@ pub(super) struct Memberships {
 impl SiteNotice for Memberships {
     const NAME: &'static str = "memberships";
 
+    fn senders(&self) -> Senders<'_> {
+        Senders::HomeOf(&self.room)
+    }
+
     async fn apply(self, context: Arc<NodeContext>, _: SiteId, _: Partition) -> Result<(), HomeError> {
         let write = |(account, is_member): (BareJid, bool)| {
             let (key, room) = (Key::new(collection::MEMBERSHIPS, account.as_str()), self.room.to_string());
@@ -59,6 +64,10 @@ pub(super) struct ForgetAccount {
 
 impl SiteNotice for ForgetAccount {
     const NAME: &'static str = "forget-account";
+
+    fn senders(&self) -> Senders<'_> {
+        Senders::HomeOf(&self.account)
+    }
 
     async fn apply(self, context: Arc<NodeContext>, _: SiteId, _: Partition) -> Result<(), HomeError> {
         let forgotten =

@@ -10,6 +10,7 @@ use muster_cluster::Slot;
 use muster_proto::machine::Machine;
 use muster_proto::site::entry::{CONTENT_BYTES_MAX, Class, Content, Refusal};
 use muster_proto::site::outbox::{self, Append, Backlog, Outbox, Status};
+use muster_proto::site::trust::Senders;
 use muster_proto::site::{Partition, SiteId};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
@@ -35,6 +36,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub trait SiteNotice: Serialize + DeserializeOwned + 'static {
     /// Its name in the protocol between sites.
     const NAME: &'static str;
+
+    /// The sites that may send this notice.
+    fn senders(&self) -> Senders<'_>;
 
     /// Applies the notice at the receiving site, after all earlier entries of its partition are safe. Later entries wait.
     /// The inbox repeats the notice after an error and after a failover, so it must be idempotent.

@@ -22,6 +22,7 @@ mod retries;
 mod routing;
 pub mod table;
 pub mod tls;
+mod trust;
 
 pub use handshake::own_version;
 use muster_proto::stanza::{Condition, ErrorType, StanzaError};

@@ -252,8 +252,9 @@ impl AskingSide<'_> {
             }
             // The store must not delay heartbeats. After a failure, the next answer has the table again.
             if let Some(table) = table.filter(|_| merge.as_ref().is_none_or(JoinHandle::is_finished)) {
-                let context = self.context.clone();
-                merge = Some(actix_rt::spawn(async move { drop(context.merge_site_table(&table).await) }));
+                let (context, site) = (self.context.clone(), self.link.site);
+                merge =
+                    Some(actix_rt::spawn(async move { drop(context.merge_site_table(site, &table).await) }));
             }
             self.open.borrow_mut().retain(|_, respond| !respond.is_closed());
             sleep(HEARTBEAT_INTERVAL).await;

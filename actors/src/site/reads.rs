@@ -9,6 +9,7 @@ use muster_proto::lists::older_sites;
 use muster_proto::machine::Read;
 use muster_proto::site::SiteId;
 use muster_proto::site::reads::{Gathered, ReplyPart, SiteRead};
+use muster_proto::site::trust::Senders;
 use muster_proto::store::{Query, Reply, StoreError};
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
@@ -34,6 +35,10 @@ impl SiteRequest for ReadStore {
     const NAME: &'static str = "read";
     type Response = ReplyPart;
 
+    fn senders(&self) -> Senders<'_> {
+        self.read.read.senders()
+    }
+
     async fn answer(self, context: Arc<NodeContext>, _: SiteId) -> Result<ReplyPart, String> {
         let refusal = || "This data is not available to other sites.".to_owned();
         let Self { read: SiteRead { read, words }, after } = self;
@@ -55,6 +60,10 @@ pub(super) struct ReadList(ReadStore);
 impl SiteRequest for ReadList {
     const NAME: &'static str = "read-list";
     type Response = ReplyPart;
+
+    fn senders(&self) -> Senders<'_> {
+        self.0.senders()
+    }
 
     async fn answer(self, context: Arc<NodeContext>, from: SiteId) -> Result<ReplyPart, String> {
         self.0.answer(context, from).await

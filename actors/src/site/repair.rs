@@ -14,6 +14,7 @@ use muster_proto::machine::Timestamp;
 use muster_proto::room::Room;
 use muster_proto::session::{Input, LostAddresses, Session};
 use muster_proto::site::repair::{Repair, RepairStep};
+use muster_proto::site::trust::Senders;
 use muster_proto::site::{Partition, Site, SiteId};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
@@ -141,6 +142,10 @@ pub(super) struct Refresh {
 impl SiteNotice for Resync {
     const NAME: &'static str = "resync";
 
+    fn senders(&self) -> Senders<'_> {
+        Senders::All
+    }
+
     async fn apply(
         self,
         context: Arc<NodeContext>,
@@ -158,6 +163,10 @@ impl SiteNotice for Resync {
 
 impl SiteNotice for Refresh {
     const NAME: &'static str = "refresh";
+
+    fn senders(&self) -> Senders<'_> {
+        Senders::All
+    }
 
     async fn apply(self, context: Arc<NodeContext>, from: SiteId, _: Partition) -> Result<(), HomeError> {
         context

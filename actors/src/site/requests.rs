@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use muster_proto::site::SiteId;
+use muster_proto::site::trust::Senders;
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::SiteError;
@@ -17,6 +18,9 @@ pub trait SiteRequest: Serialize + DeserializeOwned + 'static {
     const TIME_MAX: Duration = Duration::from_secs(10);
     /// The response.
     type Response: Serialize + DeserializeOwned;
+
+    /// The sites that may send this request.
+    fn senders(&self) -> Senders<'_>;
 
     /// Answers the request at the asked site. The asking site gets an error as [`SiteError::Failed`].
     fn answer(

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use muster_proto::site::SiteTable;
+use muster_proto::site::{Site, SiteId, SiteTable};
 use muster_proto::store::{Query, Reply, StoreError, Write};
 use serde::{Deserialize, Serialize};
 
@@ -48,6 +48,15 @@ pub type TableChange<'a> = &'a mut dyn FnMut(Option<SiteTable>) -> Result<SiteTa
 /// The store has failed, or the table is damaged.
 pub async fn read_site_table(storage: &dyn Storage) -> Result<Option<SiteTable>, StoreError> {
     decode(read_bytes(storage).await?.as_deref())
+}
+
+/// The value of [`Site::proof`] for a recovery from this store. A store without a key gives 0.
+///
+/// # Errors
+/// The store has failed.
+pub async fn recovery_proof(storage: &dyn Storage, generation: u64) -> Result<u64, StoreError> {
+    let stored = storage.query(Query::Document(SiteTable::recovery_key())).await?;
+    Ok(if let Reply::Document(Some(key)) = stored { Site::proof_of(generation, &key) } else { 0 })
 }
 
 async fn read_bytes(storage: &dyn Storage) -> Result<Option<Vec<u8>>, StoreError> {
@@ -126,12 +135,28 @@ impl NodeContext {
         }
     }
 
-    /// Stores the newer facts in the table of an authenticated site.
+    /// Stores the newer facts in the table of an authenticated site. For a branch, see [`SiteTable::credible`].
     ///
     /// # Errors
     /// The store has failed.
-    pub(super) async fn merge_site_table(self: &Arc<Self>, theirs: &SiteTable) -> Result<(), SiteTableError> {
+    pub(super) async fn merge_site_table(
+        self: &Arc<Self>,
+        from: SiteId,
+        theirs: &SiteTable,
+    ) -> Result<(), SiteTableError> {
         let Some(ours) = self.options.sites.table() else { return Ok(()) };
+        let is_primary = ours.me == SiteId::PRIMARY;
+        let newer = theirs
+            .get(ours.me)
+            .filter(|it| is_primary && ours.own().is_some_and(|own| own.generation < it.generation));
+        let is_proven = match newer {
+            Some(site) => recovery_proof(&*self.storage, site.generation).await? == site.proof,
+            None => false,
+        };
+        let theirs = &match from {
+            SiteId::PRIMARY => theirs.clone(),
+            _ => ours.credible(theirs, from, is_primary && self.is_replaying(), is_proven),
+        };
         let merged = |mut table: SiteTable| {
             table.merge(theirs);
             table

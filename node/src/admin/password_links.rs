@@ -6,9 +6,10 @@
 use jid::BareJid;
 use muster_actors::AccountHost;
 use muster_proto::accounts::{AccountEnvironment, records};
-use muster_proto::authorization::{Principal, Scope, Target};
+use muster_proto::authorization::{Principal, Requester, Scope, Target};
 use muster_proto::datetime;
 use muster_proto::machine::Timestamp;
+use muster_proto::site::SiteId;
 use muster_proto::store::{Key, Query, Reply, StoreError, Write, collection};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -22,7 +23,7 @@ pub(super) const FIELD: &str = "password-link";
 /// The lifetime of a link, in milliseconds.
 const LIFETIME_MILLIS: u64 = 24 * 60 * 60 * 1_000;
 /// The user of the command line, who has access to the store.
-pub(crate) const OPERATOR: Principal<'static> = Principal::Token(&Scope::ALL);
+pub(crate) const OPERATOR: Principal<'static> = Principal::Token(&Scope::ALL, SiteId::PRIMARY);
 
 /// A link at which a user chooses a password.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
@@ -39,6 +40,8 @@ struct Record {
     hash: String,
     expires: Timestamp,
     issuer: Issuer,
+    /// The site at which the issuer has made the request.
+    site: Option<SiteId>,
 }
 
 /// The creator of a link. The link works only while its creator could set the password directly.
@@ -69,18 +72,19 @@ pub(crate) async fn create(
         return Err(UserError::Disabled(account));
     }
     let token = SessionToken::new(account);
+    let site = issuer.site();
     let issuer = match issuer {
-        Principal::Token(scopes) => {
+        Principal::Token(scopes, _) => {
             Issuer::Token(scopes.iter().map(|scope| scope.name().to_owned()).collect())
         }
-        Principal::Account(admin) => {
+        Principal::Account(admin, _) | Principal::Client(Requester { account: admin, .. }) => {
             let found = fingerprint(host, admin, &token).await?;
             Issuer::Account(admin.to_string(), found.ok_or_else(|| UserError::Unknown(admin.clone()))?)
         }
     };
     let expires = Timestamp(host.now().0 + LIFETIME_MILLIS);
-    let json =
-        serde_json::to_vec(&Record { hash: hash(&token), expires, issuer }).expect("a link is plain data");
+    let json = serde_json::to_vec(&Record { hash: hash(&token), expires, issuer, site })
+        .expect("a link is plain data");
     host.write(vec![Write::SetField(records::dashboard_sessions(&token.account), FIELD.into(), json)])
         .await?;
     let base = domain.as_ref().map_or("", |domain| domain.web_url.trim_end_matches('/'));
@@ -102,6 +106,7 @@ pub(crate) async fn is_valid(
     if !is_known || record.expires <= now {
         return Ok(false);
     }
+    let site = record.site.unwrap_or(SiteId::PRIMARY);
     let allows = |issuer: Principal<'_>| {
         host.options().allows(issuer, Scope::Accounts, Target::Address(&token.account))
     };
@@ -109,11 +114,12 @@ pub(crate) async fn is_valid(
         Issuer::Token(names) => {
             let mut scopes = Scope::ALL.to_vec();
             scopes.retain(|scope| names.iter().any(|name| name == scope.name()));
-            allows(Principal::Token(&scopes))
+            allows(Principal::Token(&scopes, site))
         }
         Issuer::Account(admin, at_creation) => {
             let Ok(admin) = BareJid::stored(&admin) else { return Ok(false) };
-            fingerprint(host, &admin, token).await? == Some(at_creation) && allows(Principal::Account(&admin))
+            fingerprint(host, &admin, token).await? == Some(at_creation)
+                && allows(Principal::Account(&admin, site))
         }
     })
 }
@@ -147,7 +153,7 @@ async fn fingerprint(
     token: &SessionToken,
 ) -> Result<Option<String>, StoreError> {
     match host.options().foreign_home(admin) {
-        None => Ok(host.exists(admin).await?.map(|found| token.fingerprint(&found))),
+        None => Ok(host.exists(admin).await?.map(|found| token.public_fingerprint(&found))),
         Some(home) => {
             let call = Call::Fingerprint(admin.clone(), token.to_string());
             call.send(host, home).await.map_err(StoreError::Unavailable)

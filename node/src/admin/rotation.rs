@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use muster_actors::System;
 use muster_cluster::{Identity, Keyring, Member, Secret, State, View};
+use muster_proto::audit;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -144,6 +145,6 @@ pub(super) fn execute(
     {
         system.reload_links(&links).map_err(|error| error.to_string())?;
     }
-    tracing::info!(target: "muster::audit", step = ?rotation.step, certificates, "rotation of the cluster's credentials");
+    audit!(system.options(), None, "cluster key", step = ?rotation.step, certificates, "rotation of the cluster's credentials");
     Ok(())
 }

@@ -15,7 +15,7 @@ use muster_actors::AccountProviders;
 use muster_actors::storage::{Batch, Storage};
 use muster_proto::accounts::records;
 use muster_proto::machine::Timestamp;
-use muster_proto::sasl::Credentials;
+use muster_proto::sasl::{Credentials, Hash};
 use muster_proto::store::{Query, Reply, StoreError, Write};
 use openssl::sha::sha256;
 use serde::{Deserialize, Serialize};
@@ -71,6 +71,13 @@ impl SessionToken {
         // Device passwords come and go during a session.
         let credentials = Credentials { devices: vec![], subject: None, ..credentials.clone() };
         self.hash(&serde_json::to_vec(&credentials).expect("keys are plain data"))
+    }
+
+    /// As [`SessionToken::fingerprint`], but from the salts. Another site could test guesses of the password against the keys.
+    pub(crate) fn public_fingerprint(&self, found: &Credentials) -> String {
+        let salts = Hash::ALL.map(|hash| found.keys(hash).map(|keys| &keys.salt));
+        let state = (salts, found.disabled, found.generation, &found.external);
+        self.hash(&serde_json::to_vec(&state).expect("salts are plain data"))
     }
 
     /// A hash of the token together with these bytes.

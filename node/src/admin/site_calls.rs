@@ -1,4 +1,4 @@
-//! Calls of the HTTP server of one site to that of another. They cross the link as JSON, and the called site trusts them.
+//! Calls of the HTTP server of one site to that of another. They cross the link as JSON, and the called site limits their rights.
 
 use std::net::IpAddr;
 
@@ -6,6 +6,7 @@ use jid::BareJid;
 use muster_actors::{AccountHost, is_moving};
 use muster_proto::accounts::single_sign_on::Identity;
 use muster_proto::options::Options;
+use muster_proto::site::trust::Senders;
 use muster_proto::site::{Location, SiteId};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -40,6 +41,9 @@ pub(crate) struct Origin {
     pub(crate) is_secure: bool,
     /// The header `User-Agent`.
     pub(crate) software: Option<String>,
+    /// The calling site, which the called site takes from the certificate. `None`: this site.
+    #[serde(skip)]
+    pub(crate) site: Option<SiteId>,
 }
 
 /// An HTTP request.
@@ -73,6 +77,19 @@ pub(crate) struct HttpReply {
 }
 
 impl Call {
+    /// The sites that may send this call.
+    pub(crate) fn senders(&self, options: &Options) -> Senders<'static> {
+        match self {
+            // The home cannot verify that the provider has identified the user.
+            Self::SignOn(_, user, ..) if options.has_role(&user.account) => Senders::Primary,
+            Self::CopyChanges => Senders::Primary,
+            Self::Http(..) | Self::LogIn(..) | Self::CheckSession(_) | Self::EndSession(_) => {
+                Senders::Checked
+            }
+            Self::SignOn(..) | Self::Fingerprint(..) => Senders::All,
+        }
+    }
+
     /// Sends the call. The error is a text for users, which names a site that cannot be reached.
     pub(crate) async fn send<T: DeserializeOwned>(
         &self,

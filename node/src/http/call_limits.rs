@@ -61,7 +61,7 @@ mod tests {
 
     #[test]
     fn a_flood_of_logins_leaves_the_permits_of_administrators() {
-        let origin = || Origin { address: None, is_secure: true, software: None };
+        let origin = || Origin { address: None, is_secure: true, software: None, site: None };
         let http = |caller| {
             let (method, uri) = ("POST".into(), "/".into());
             Call::Http(origin(), HttpCall { method, uri, headers: vec![], body: String::new(), caller })

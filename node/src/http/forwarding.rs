@@ -18,6 +18,7 @@ use actix_web::{App, Error, HttpMessage, HttpRequest, HttpResponse, Route};
 use futures_util::stream;
 use jid::BareJid;
 use muster_actors::{SiteCall, System, now};
+use muster_proto::audit;
 use muster_proto::site::SiteId;
 use serde_json::{Value, json};
 use tokio::sync::{OnceCell, mpsc};
@@ -41,7 +42,12 @@ const PAGE_HEADERS: [&str; 4] = ["content-type", "cookie", "origin", "user-agent
 
 /// Marks a request that another site has passed on.
 #[derive(Clone)]
-pub(super) struct Forwarded(pub(super) Option<KnownCaller>);
+pub(super) struct Forwarded(pub(super) Option<KnownCaller>, SiteId);
+
+/// The site that has passed this request on.
+pub(super) fn calling_site(request: &HttpRequest) -> Option<SiteId> {
+    request.extensions().get::<Forwarded>().map(|forwarded| forwarded.1)
+}
 
 /// Whether another site has passed this request on.
 pub(super) fn is_forwarded(request: &HttpRequest) -> bool {
@@ -54,6 +60,7 @@ pub(super) fn origin(request: &HttpRequest) -> Origin {
         address: request.peer_addr().map(|peer| peer.ip()),
         is_secure: request.app_data::<Data<Site>>().is_some_and(|site| site.is_secure),
         software: site::header_text(request.headers(), USER_AGENT).map(str::to_owned),
+        site: calling_site(request),
     }
 }
 
@@ -107,7 +114,8 @@ impl HttpReply {
         for header in self.headers {
             response.append_header(header);
         }
-        response.body(self.body)
+        // Another site must run no script in the origin of this one. A browser applies all policies of a response.
+        response.append_header(("content-security-policy", "script-src 'none'")).body(self.body)
     }
 }
 
@@ -162,27 +170,41 @@ struct Responder {
 pub(crate) async fn serve(mut calls: mpsc::Receiver<SiteCall>, system: System, shared: Arc<Shared>) {
     let responder =
         Rc::new(Responder { shared, system, limits: CallLimits::new(), routes: Default::default() });
-    while let Some((call, result)) = calls.recv().await {
+    while let Some((from, call, result)) = calls.recv().await {
         let responder = responder.clone();
         actix_rt::spawn(async move {
             // The calling site may have given up.
-            let _ = result.send(responder.answer(call).await);
+            let _ = result.send(responder.answer(from, call).await);
         });
     }
 }
 
 impl Responder {
-    async fn answer(&self, call: Value) -> Result<Value, String> {
+    async fn answer(&self, from: SiteId, call: Value) -> Result<Value, String> {
         let Self { shared, system, .. } = self;
         let unknown = |_| "The other site runs a version that cannot do this. Please upgrade it first.";
         let parse = |token: &str| SessionToken::parse(token).ok_or("The token is invalid.");
-        let call = serde_json::from_value(call).map_err(unknown)?;
+        let mut call: Call = serde_json::from_value(call).map_err(unknown)?;
         if shared.system().is_none() {
             return Err("The other site is starting. Please try again.".into());
         }
+        let options = system.options();
+        if !options.is_among(from, call.senders(options)) {
+            audit!(
+                options,
+                from,
+                audit::SITE_CERTIFICATE,
+                request = "api",
+                "a request of another site was refused"
+            );
+            return Err(options.site_refusal(from));
+        }
+        if let Call::LogIn(origin, ..) | Call::SignOn(origin, ..) = &mut call {
+            origin.site = Some(from);
+        }
         let _permits = self.limits.admit(&call).await.ok_or("The other site is busy. Please try again.")?;
         Ok(match call {
-            Call::Http(origin, call) => json!(HttpReply::of(self.run(origin, call).await?).await),
+            Call::Http(origin, call) => json!(HttpReply::of(self.run(from, origin, call).await?).await),
             Call::LogIn(origin, account, password) => {
                 let token = api::log_in_here(shared, &origin, &account, &password).await;
                 let response = token.map(|token| HttpResponse::Ok().body(token.to_string()));
@@ -203,7 +225,7 @@ impl Responder {
             }
             Call::Fingerprint(account, token) => {
                 let (token, found) = (parse(&token)?, system.providers().exists(&account).await);
-                json!(found.map_err(|error| error.to_string())?.map(|found| token.fingerprint(&found)))
+                json!(found.map_err(|error| error.to_string())?.map(|found| token.public_fingerprint(&found)))
             }
             Call::CopyChanges => {
                 system.copy_shared().await;
@@ -213,10 +235,10 @@ impl Responder {
         })
     }
 
-    async fn run(&self, origin: Origin, call: HttpCall) -> Result<HttpResponse, String> {
+    async fn run(&self, from: SiteId, origin: Origin, call: HttpCall) -> Result<HttpResponse, String> {
         let invalid = || "The forwarded request is invalid.".to_owned();
         let mut request = Request::with_payload(payload(call.body.into()));
-        request.extensions_mut().insert(Forwarded(call.caller));
+        request.extensions_mut().insert(Forwarded(call.caller, from));
         let head = request.head_mut();
         head.method = call.method.parse().map_err(|_| invalid())?;
         head.uri = call.uri.parse().map_err(|_| invalid())?;

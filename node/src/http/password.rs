@@ -7,8 +7,10 @@ use actix_web::{HttpRequest, HttpResponse};
 use jid::BareJid;
 use muster_actors::System;
 use muster_proto::accounts::registration;
+use muster_proto::audit;
 use serde::Deserialize;
 
+use super::forwarding::calling_site;
 use super::invite::{APPS, starting};
 use super::page::{escaped, html};
 use super::site::Site;
@@ -39,6 +41,7 @@ pub(super) async fn page(shared: Data<Shared>, text: Path<String>) -> HttpRespon
 
 /// Sets the password.
 pub(super) async fn set(
+    request: HttpRequest,
     shared: Data<Shared>,
     site: Data<Site>,
     text: Path<String>,
@@ -52,12 +55,12 @@ pub(super) async fn set(
     if let Err(error) = registration::check(&filled.password, chars_min(&system, &account)) {
         return form(&system, &account, StatusCode::BAD_REQUEST, error.text.as_deref().unwrap_or_default());
     }
-    let users = Users::of_node(&system);
+    let (users, from) = (Users::of_node(&system), calling_site(&request));
     // The change has its own task. Otherwise a client that disconnects could stop it halfway, before the audit log.
     let change = actix_rt::spawn(async move {
         let outcome = password_links::redeem(&users, &token, &filled.password).await;
         let (account, confirmed) = (&token.account, matches!(outcome, Ok(true)));
-        tracing::info!(target: "muster::audit", %account, confirmed, "use of a password link");
+        audit!(users.host.options(), from, "password link", %account, confirmed, "use of a password link");
         outcome
     });
     match change.await {
@@ -107,7 +110,7 @@ fn form(system: &System, account: &BareJid, status: StatusCode, problem: &str) -
 }
 
 fn done(system: &System, site: &Site, account: &BareJid) -> HttpResponse {
-    let is_admin = system.options().administers(account, account.domain().as_str());
+    let is_admin = system.options().is_administrator(account, account.domain().as_str());
     let dashboard = match is_admin && site.serves(Service::Dashboard) {
         true => " <a class=\"button\" href=\"/admin\">Open the dashboard</a>",
         false => "",

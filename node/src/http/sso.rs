@@ -12,6 +12,7 @@ use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use muster_actors::diagnostics::{LoginAttempt, LoginResult};
 use muster_actors::{CodeFlow, System, now};
 use muster_proto::accounts::single_sign_on::Identity;
+use muster_proto::audit;
 use muster_proto::sasl::bearer::BearerError;
 use muster_proto::sasl::{Credentials, Hash};
 use serde::{Deserialize, Serialize};
@@ -305,7 +306,7 @@ pub(super) async fn open(
         false => Ok(found),
     };
     let found = system.accounts().admit(user).await.and_then(is_enabled);
-    tracing::info!(target: "muster::audit", who = %user.account, %peer, right = found.is_ok(), "single sign-on");
+    audit!(system.options(), origin.site, "OpenID Connect", who = %user.account, %peer, right = found.is_ok(), "single sign-on");
     let found = match found {
         Ok(found) => found,
         Err(error) => {

@@ -43,7 +43,9 @@ impl<N: Node> Pass<'_, N> {
     /// Whether this site gives a user without a record an account.
     pub(crate) fn is_home_of(&self, listed: &Listed) -> bool {
         let Some(table) = self.host.options().sites.table() else { return true };
-        let named = || listed.site.as_deref().and_then(|name| table.find(name)).unwrap_or(SiteId::PRIMARY);
+        // Only the primary site creates an account with a role.
+        let site = listed.site.as_deref().filter(|_| !self.host.options().has_role(&listed.address));
+        let named = || site.and_then(|name| table.find(name)).unwrap_or(SiteId::PRIMARY);
         self.registered(&listed.address).map_or_else(named, |record| record.home) == table.me
     }
 

@@ -336,7 +336,10 @@ fn the_audit_log_names_every_account() {
     for (index, request) in CHANGES.iter().enumerate().filter(|(_, request)| !request.starts_with("GET")) {
         let jid = format!("audited{index}@capulet.lit");
         api.send(&vec![("authorization", api.token.clone())], &request.replace("{jid}", &jid));
-        assert!(is_logged("node token", &jid), "{request}");
+        assert!(
+            is_logged("node token", &jid) && is_logged("credential", &jid) && is_logged("local", &jid),
+            "{request}"
+        );
     }
     api.send(&vec![("authorization", api.token.clone())], &BAN.replace("{jid}", HALL));
     assert!(is_logged("affiliation outcast", &format!("{HALL} tybalt@mantua.lit")));
@@ -364,5 +367,37 @@ fn invitations_from_the_dashboard_end_with_the_access_of_their_administrator() {
         assert_eq!((api.send(&api.log_in(jid), invite).0, open()), (201, 1));
         api.does(method, "/accounts/{jid}", &format!("/accounts/{jid}"), change);
         assert_eq!(open(), 0, "{method}");
+    }
+}
+
+#[test]
+fn a_device_password_has_no_administrative_rights() {
+    let mut world = World::with_features(Api::with(ROLES).options(), muster_features::all());
+    let [creator, root] = ["creator@capulet.lit/room", "root@montague.lit/room"].map(|jid| world.enter(jid));
+    let owner = |inner: &str| format!("<query xmlns='{}'>{inner}</query>", ns::MUC_OWNER);
+    let pubsub = |ns, request: &str| format!("<pubsub xmlns='{ns}'><{request} node='news'/></pubsub>");
+    let closed = "<x xmlns='jabber:x:data' type='submit'><field var='muc#roomconfig_membersonly'><value>1</value></field></x>";
+    world.says(creator, &format!("<presence to='{HALL}/creator'><x xmlns='{}'/></presence>", ns::MUC));
+    assert!(succeeds(&mut world, "creator@capulet.lit", "set", HALL, &owner(closed)));
+    assert!(succeeds(
+        &mut world,
+        "creator@capulet.lit",
+        "set",
+        "pubsub.capulet.lit",
+        &pubsub(ns::PUBSUB, "create")
+    ));
+    world.says(root, &format!("<presence to='{HALL}/root'><x xmlns='{}'/></presence>", ns::MUC));
+    for (to, payload) in [
+        (HALL, "<query xmlns='urn:xmpp:mam:2'/>".to_owned()),
+        (HALL, owner("<destroy/>")),
+        ("pubsub.capulet.lit", pubsub(ns::PUBSUB_OWNER, "delete")),
+        ("capulet.lit", command("disable-user", &["creator@capulet.lit"])),
+    ] {
+        let senders = ["root@montague.lit/~abcdefgh", "root@montague.lit"];
+        assert_eq!(
+            senders.map(|it| succeeds(&mut world, it, "set", to, &payload)),
+            [false, true],
+            "{payload}"
+        );
     }
 }

@@ -22,7 +22,6 @@ mod rights;
 pub mod single_sign_on;
 pub mod stored;
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use jid::BareJid;
@@ -137,6 +136,8 @@ pub enum Operation {
         client: String,
         /// The device: see [`crate::sasl::tokens::is_device`].
         device: String,
+        /// The credential of the requester, for the audit log.
+        credential: String,
     },
     /// Marks an invitation to become a contact as used by this address (XEP-0379).
     #[serde(skip)]
@@ -151,8 +152,6 @@ pub enum Operation {
     Configure(String, Option<String>),
     /// Removes a closed account of another site from its groups and from the administrators.
     RevokeRights,
-    /// Adds a new account of another site to the groups of its invitation.
-    JoinGroups(BTreeSet<String>),
 }
 
 /// The reason why an operation failed. The texts are for users and administrators.
@@ -256,11 +255,26 @@ impl Operation {
     pub fn location(&self, account: &BareJid, options: &Options) -> Location {
         match self {
             Self::SetPassword(..) | Self::SetEnabled(_) | Self::Remove => options.location(account),
-            Self::Configure(..) | Self::RevokeRights | Self::JoinGroups(_) if !options.sites.is_primary() => {
+            Self::Configure(..) | Self::RevokeRights if !options.sites.is_primary() => {
                 Location::At(SiteId::PRIMARY)
             }
             // A new account lives where it is created. The session that has the data requests the other operations.
             _ => Location::Here,
+        }
+    }
+
+    /// The name of the change in the audit log. `None`: the operation is a part of another change.
+    pub fn audited_change(&self) -> Option<&'static str> {
+        match self {
+            Self::Create(_) => Some("create"),
+            Self::SetPassword(..) => Some("set password"),
+            Self::SetEnabled(true) => Some("enable"),
+            Self::SetEnabled(false) => Some("disable"),
+            Self::RevokeDevice { .. } => Some("revoke device"),
+            Self::Close | Self::Remove => Some("remove"),
+            Self::Purge | Self::ClaimName | Self::Redeem(_) | Self::Configure(..) | Self::RevokeRights => {
+                None
+            }
         }
     }
 
@@ -274,7 +288,7 @@ impl Operation {
             Self::ClaimName => host.claim_name(account).await,
             Self::SetPassword(credentials, by) => access::set_password(host, account, &credentials, by).await,
             Self::SetEnabled(enabled) => access::set_enabled(host, account, enabled).await,
-            Self::RevokeDevice { client, device } => {
+            Self::RevokeDevice { client, device, .. } => {
                 access::revoke_device(host, account, client, device).await
             }
             Self::Redeem(token) => creation::redeem(host, account, &token).await,
@@ -288,14 +302,6 @@ impl Operation {
                 rights::configure(host, account.domain().as_str(), &field, json).await
             }
             Self::RevokeRights => rights::revoke_all(host, account).await,
-            // The record of the account can still be on its way.
-            Self::JoinGroups(_)
-                if host.options().foreign_home(account).is_none()
-                    && host.exists(account).await?.is_none() =>
-            {
-                Err(AccountError::Unknown)
-            }
-            Self::JoinGroups(ids) => Ok(groups::invited::add(host, account, &ids).await?),
             Self::Remove => {
                 removal::close(host, account).await?;
                 removal::purge(host, account).await

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use jid::BareJid;
 
 use super::{Group, GroupError, GroupId, change_members, get};
-use crate::accounts::{AccountEnvironment, Operation};
+use crate::accounts::AccountEnvironment;
 use crate::store::{Key, StoreError, Write, collection};
 
 impl Group {
@@ -37,7 +37,7 @@ pub(super) fn read(field: &str, json: &[u8]) -> Option<(BareJid, BTreeSet<String
     Some((BareJid::stored(field.strip_prefix('\n')?).ok()?, serde_json::from_slice(json).ok()?))
 }
 
-/// Lets the account join the groups, and removes the record. The record stays while the primary site cannot be reached.
+/// Lets the account join the groups, and removes the record. Only the primary site changes groups.
 pub(crate) async fn join(
     host: &impl AccountEnvironment,
     account: &BareJid,
@@ -48,16 +48,14 @@ pub(crate) async fn join(
     }
     if host.options().sites.is_primary() {
         add(host, account, groups).await?;
-    } else if (host.exists(account).await?.is_some() || host.options().foreign_home(account).is_some())
-        && host.operate(account, Operation::JoinGroups(groups.clone())).await.is_err()
-    {
-        return Ok(());
+    } else {
+        tracing::warn!("an invitation has moved away from the primary site, so its user joins no groups");
     }
     host.write(vec![Write::RemoveField(key(account), field(account))]).await
 }
 
 /// Adds the account to those of the groups that still take invited users.
-pub(crate) async fn add(
+async fn add(
     host: &impl AccountEnvironment,
     account: &BareJid,
     groups: &BTreeSet<String>,

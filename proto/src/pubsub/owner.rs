@@ -17,6 +17,7 @@ use super::quota::{fits, fits_others};
 use super::requests::{name_attribute, not_found, sender};
 use super::rights::require_owner;
 use super::{approval, ownership, subscribe, watch};
+use crate::authorization::Requester;
 use crate::form::{Form, FormKind, invalid_value};
 use crate::hooks::{Cx, IqAnswer};
 use crate::ns;
@@ -209,7 +210,7 @@ fn subscriptions<C: NodeContainer>(
     name: &str,
     request: &Element,
 ) -> Result<Change, StanzaError> {
-    let owner = sender(iq)?.to_bare();
+    let owner = Requester::of(sender(iq)?);
     let is_admin = cx.env.options.administers(&owner, cx.session.address().domain().as_str());
     let mut change = Change { node: name.to_owned(), ..Change::default() };
     for item in request.children() {
@@ -220,7 +221,7 @@ fn subscriptions<C: NodeContainer>(
             Some("none") => None,
             other => return Err(invalid_value("subscription", other.unwrap_or_default())),
         };
-        let is_known = node.subscribers.contains_key(&jid) || jid.to_bare() == owner;
+        let is_known = node.subscribers.contains_key(&jid) || jid.to_bare() == owner.account;
         if state.is_some() && !is_known && !is_admin {
             return Err(Condition::NotAllowed.text(format!("{jid} has not asked for a subscription.")));
         }

@@ -12,7 +12,7 @@ use super::config::Config;
 use super::container::NodeContainer;
 use super::nodes::{Affiliation, Change, Node};
 use super::quota::fits;
-use super::rights::{affiliation, is_implicit_owner};
+use super::rights::affiliation;
 use crate::accounts::references;
 use crate::form::invalid_value;
 use crate::hooks::{Cx, State};
@@ -46,7 +46,10 @@ pub(super) fn affiliate<C: NodeContainer>(
             _ if is_creator => creator_leaves = true,
             // An administrator can be listed as an owner, and keeps the rights of an owner without that.
             Affiliation::Owner | Affiliation::None if session.is_service() => {}
-            _ if is_implicit_owner(session, env, node, &jid) => {
+            _ if session.is_user(&jid)
+                || (session.is_service()
+                    && env.options.is_administrator(&jid, session.address().domain().as_str())) =>
+            {
                 return Err(Condition::NotAcceptable.text(format!("{jid} stays an owner of this node.")));
             }
             _ => {}

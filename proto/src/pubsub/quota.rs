@@ -80,8 +80,8 @@ pub(super) fn fits_others<C: NodeContainer>(
 ) -> Result<(), StanzaError> {
     let Some(all) = cx.session.nodes() else { return Ok(()) };
     let (options, creator) = (cx.env.options, node.config.creator.as_ref());
-    let is_of_administrator =
-        creator.is_some_and(|creator| options.administers(creator, cx.session.address().domain().as_str()));
+    let is_of_administrator = creator
+        .is_some_and(|creator| options.is_administrator(creator, cx.session.address().domain().as_str()));
     let memory_max = if is_of_administrator { ADMINISTRATOR_MEMORY_MAX } else { MEMORY_MAX };
     let exceeds = |(memory, stored): (usize, usize), quarters: usize| {
         memory + more_memory > memory_max / 4 * quarters

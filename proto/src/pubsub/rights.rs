@@ -5,6 +5,7 @@ use jid::{BareJid, Jid};
 use super::config::{Access, Publishers};
 use super::container::NodeContainer;
 use super::nodes::{Affiliation, Node, Subscription};
+use crate::authorization::Requester;
 use crate::hooks::Cx;
 use crate::machine::Env;
 use crate::ns;
@@ -26,21 +27,16 @@ pub(super) fn unsupported(feature: &'static str, text: &str) -> StanzaError {
 
 /// Whether an address always owns a node: users own the nodes of their accounts; creators and administrators own those
 /// of a service.
-pub(super) fn is_implicit_owner<C: NodeContainer>(
-    session: &C,
-    env: &Env<'_>,
-    node: &Node,
-    user: &BareJid,
-) -> bool {
+fn is_implicit_owner<C: NodeContainer>(session: &C, env: &Env<'_>, node: &Node, user: &Requester) -> bool {
     match session.is_service() {
         true => {
             let (options, service) = (env.options, session.address().domain().as_str());
-            node.config.creator.as_ref() == Some(user)
+            node.config.creator.as_ref() == Some(&user.account)
                 || options.administers(user, service)
                 // The server deletes the nodes of a removed domain.
                 || (options.unavailability(service).is_some() && options.is_host_address(user))
         }
-        false => *user == *session.address(),
+        false => user.account == *session.address(),
     }
 }
 
@@ -51,11 +47,11 @@ pub(super) fn affiliation<C: NodeContainer>(
     node: &Node,
     user: &Jid,
 ) -> Affiliation {
-    let user = user.to_bare();
+    let user = Requester::of(user);
     match is_implicit_owner(session, env, node, &user) {
         true => Affiliation::Owner,
         false if node.config.is_private => Affiliation::None,
-        false => node.members.get(&user).copied().unwrap_or_default(),
+        false => node.members.get(&user.account).copied().unwrap_or_default(),
     }
 }
 

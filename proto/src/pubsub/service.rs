@@ -15,6 +15,7 @@ use super::machine::PubsubNode;
 use super::nodes::{Affiliation, Change, Nodes};
 use super::requests::{self, sender};
 use super::{discovery, owner};
+use crate::authorization::Requester;
 use crate::disco;
 use crate::form::invalid_value;
 use crate::hooks::{Cx, FeatureChange, IqAnswer, UNANSWERED};
@@ -50,7 +51,9 @@ pub fn answer(cx: &mut Cx<'_, '_, impl Machine>, iq: &Stanza) -> Result<IqAnswer
             return Ok(IqAnswer::Deferred);
         }
         (false, None) if payload.is("query", ns::DISCO_ITEMS) => true,
-        (false, Some("affiliations")) => cx.env.options.administers(&user, service.as_str()),
+        (false, Some("affiliations")) => {
+            cx.env.options.administers(&Requester::of(sender(iq)?), service.as_str())
+        }
         (false, Some("subscriptions")) => false,
         _ => return apply_rules(&mut PubsubNode::new(service, vec![]).cx(cx.env, &mut Out::default()), iq),
     };

@@ -77,6 +77,11 @@ pub(super) fn subscribe<C: NodeContainer>(
     }
     let nodes = cx.session.nodes().ok_or_else(|| not_found(&name))?;
     let node = nodes.get(&name).ok_or_else(|| not_found(&name))?;
+    if affiliation(cx.session, cx.env, node, &jid) > affiliation(cx.session, cx.env, node, sender(iq)?) {
+        return Err(
+            Condition::Forbidden.text("You cannot subscribe a client that has more rights than yours.")
+        );
+    }
     let state = match (node.subscribers.get(&jid), may_read(cx.session, cx.env, node, &jid)) {
         (Some(Subscription::Pending), _) => {
             let text = "The owner has not answered your request yet.";

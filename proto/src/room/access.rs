@@ -1,42 +1,51 @@
 //! Decides who can read the content of a room: subject, archive, occupants and lists (XEP-0045 §14, "Information Leaks").
 
-use jid::BareJid;
-
 use super::Room;
 use super::affiliations::Affiliation;
 use super::occupants::Occupant;
+use crate::authorization::Requester;
 use crate::machine::Env;
 use crate::stanza::{Condition, Stanza, StanzaError};
 
 impl Room {
+    /// The occupants of a user, except those that have entered with a stronger credential.
+    fn occupants_of(&self, user: &Requester, env: &Env<'_>) -> impl Iterator<Item = &Occupant> {
+        let own = self.affiliation(user, env);
+        self.occupants.of_user(user).filter(move |occupant| occupant.affiliation <= own)
+    }
+
+    fn is_inside(&self, user: &Requester, env: &Env<'_>) -> bool {
+        self.occupants_of(user, env).next().is_some()
+    }
+
     /// Whether a user is in the room, administers it, or could enter it without a password.
-    pub fn shows_content(&self, user: &BareJid, env: &Env<'_>) -> bool {
+    pub fn shows_content(&self, user: &Requester, env: &Env<'_>) -> bool {
         let least = match (&self.config.password, self.config.members_only) {
             (Some(_), _) => Affiliation::Admin,
             (None, true) => Affiliation::Member,
             (None, false) => Affiliation::None,
         };
-        self.affiliation(user, env) >= least || self.has_user(user)
+        self.affiliation(user, env) >= least || self.is_inside(user, env)
     }
 
     /// Whether a user can read the name, the description and the picture. A public room shows them to everybody.
-    pub fn shows_description(&self, user: &BareJid, env: &Env<'_>) -> bool {
+    pub fn shows_description(&self, user: &Requester, env: &Env<'_>) -> bool {
         self.config.public
             || self.affiliation(user, env) >= Affiliation::Member
             || self.shows_content(user, env)
     }
 
     /// Whether a user sees the real addresses of occupants: now, or after entering if the user is absent.
-    pub fn shows_addresses(&self, user: &BareJid, env: &Env<'_>) -> bool {
-        match self.has_user(user) {
-            true => self.occupants.of_user(user).any(|occupant| self.sees_jids(occupant.role)),
+    pub fn shows_addresses(&self, user: &Requester, env: &Env<'_>) -> bool {
+        match self.is_inside(user, env) {
+            true => self.occupants_of(user, env).any(|occupant| self.sees_jids(occupant.role)),
             false => self.sees_jids(self.affiliation(user, env).default_role(&self.config)),
         }
     }
 
     /// The occupants whose presence shows a user in the room their real addresses.
-    pub fn identified_occupants(&self, user: &BareJid, env: &Env<'_>) -> impl Iterator<Item = &Occupant> {
-        let is_shown = self.has_user(user) && self.shows_addresses(user, env);
+    pub fn identified_occupants(&self, user: &Requester, env: &Env<'_>) -> impl Iterator<Item = &Occupant> {
+        let is_shown = self.is_inside(user, env) && self.shows_addresses(user, env);
         self.occupants.iter().filter(move |occupant| is_shown && self.config.broadcasts(occupant.role))
     }
 
@@ -50,7 +59,7 @@ impl Room {
     /// # Errors
     /// `forbidden`, with a text for the user.
     pub fn may_read(&self, iq: &Stanza, env: &Env<'_>) -> Result<(), StanzaError> {
-        match iq.from.as_ref().is_some_and(|from| self.shows_content(&from.to_bare(), env)) {
+        match iq.from.as_ref().is_some_and(|from| self.shows_content(&Requester::of(from), env)) {
             true => Ok(()),
             false => Err(Condition::Forbidden.text("You may not read the history of this room.")),
         }

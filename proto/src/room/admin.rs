@@ -14,6 +14,7 @@ use super::occupants::Occupant;
 use super::pending_broadcasts::OccupantUpdate;
 use super::versions::CHANGES_MAX;
 use super::{Change, Room};
+use crate::authorization::Requester;
 use crate::machine::{Env, Machine, Out};
 use crate::ns;
 use crate::stanza::{Condition, Stanza, StanzaError};
@@ -67,7 +68,7 @@ impl Item {
 
 impl Room {
     /// Answers with a list, by affiliation or by role.
-    pub(super) fn list(&self, iq: &Stanza, user: &BareJid, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn list(&self, iq: &Stanza, user: &Requester, env: &Env<'_>, out: &mut Out<Self>) {
         let query = iq.child("query", ns::MUC_ADMIN);
         let item = query.as_ref().and_then(|query| query.get_child("item", ns::MUC_ADMIN));
         let affiliation = item.and_then(|item| item.attr("affiliation")).and_then(Affiliation::parse);
@@ -111,7 +112,7 @@ impl Room {
 
     /// Administrators can read all lists except those of higher affiliations. In a non-anonymous room members can read
     /// the member lists (§9.5, §10.5, §10.8).
-    pub(super) fn may_list(&self, list: Affiliation, user: &BareJid, env: &Env<'_>) -> bool {
+    pub(super) fn may_list(&self, list: Affiliation, user: &Requester, env: &Env<'_>) -> bool {
         self.shows_content(user, env)
             && self.is_list_visible(list, self.affiliation(user, env), || self.has_user(user))
     }
@@ -129,13 +130,13 @@ impl Room {
     }
 
     /// Whether the sender of a request may act as a moderator.
-    pub fn is_moderator(&self, iq: &Stanza, user: &BareJid, env: &Env<'_>) -> bool {
+    pub fn is_moderator(&self, iq: &Stanza, user: &Requester, env: &Env<'_>) -> bool {
         let role = self.sender(iq).map_or(Role::None, |sender| sender.role);
         role == Role::Moderator || self.affiliation(user, env) >= Affiliation::Admin
     }
 
     /// Handles a request that changes affiliations or roles.
-    pub(super) fn administer(&mut self, iq: Stanza, user: &BareJid, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn administer(&mut self, iq: Stanza, user: &Requester, env: &Env<'_>, out: &mut Out<Self>) {
         // Errors about the items would reveal which nicknames are in use.
         if !self.is_moderator(&iq, user, env) {
             return out.refuse(
@@ -233,7 +234,7 @@ impl Room {
         for item in items {
             let version = if are_few { self.version_if_wanted() } else { None };
             // A larger request invites nobody, because one request must not cause thousands of messages.
-            if let Some(user) = self.new_member(&item, env).filter(|_| are_few) {
+            if let Some(user) = self.new_member(&item).filter(|_| are_few) {
                 self.invite_new_member(user, iq, env, out);
             }
             let absent = self.apply_item(item, (actor.as_ref(), version.clone()), env, &mut updates, out);
@@ -293,13 +294,13 @@ impl Room {
                 None
             }
             Item::Affiliation { user, reason, .. } => {
-                let old = self.affiliation(&user, env);
+                let old = self.own_affiliation(&user);
                 self.set_affiliation(&user, entry, env, out);
                 let versions = self.versions_since(version);
                 let here: Vec<_> = self.occupants.of_user(&user).cloned().collect();
                 let is_absent = here.is_empty();
                 for occupant in here {
-                    let now = self.affiliation(&occupant.user, env);
+                    let now = self.occupant_affiliation(&occupant, env);
                     let (reason, versions) = (reason.clone(), versions.clone());
                     let notice = Notice { reason, actor: actor.cloned(), versions, ..Notice::default() };
                     updates.push(self.reaffiliate(occupant, now, notice, env, out));
@@ -317,7 +318,8 @@ impl Room {
         updates: &mut Vec<OccupantUpdate>,
         out: &mut Out<Self>,
     ) {
-        let is_banned = |occupant: &&Occupant| self.affiliation(&occupant.user, env) == Affiliation::Outcast;
+        let is_banned =
+            |occupant: &&Occupant| self.occupant_affiliation(occupant, env) == Affiliation::Outcast;
         for occupant in self.occupants.iter().filter(is_banned).cloned().collect::<Vec<_>>() {
             let reason =
                 self.affiliations.get(&occupant.user.to_domain()).and_then(|entry| entry.reason.clone());
@@ -327,9 +329,9 @@ impl Room {
     }
 
     /// The user who becomes a member by an item, and is not in the room.
-    fn new_member<'a>(&self, item: &'a Item, env: &Env<'_>) -> Option<&'a BareJid> {
+    fn new_member<'a>(&self, item: &'a Item) -> Option<&'a BareJid> {
         let Item::Affiliation { user, affiliation: Affiliation::Member, .. } = item else { return None };
-        (self.affiliation(user, env) == Affiliation::None && !self.has_user(user)).then_some(user)
+        (self.own_affiliation(user) == Affiliation::None && !self.has_user(user)).then_some(user)
     }
 
     /// Invites a new member of a members-only room (§9.5).

@@ -8,6 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use super::Room;
 use super::config::Config;
+use super::occupants::Occupant;
+use crate::authorization::Requester;
 use crate::machine::Env;
 
 /// The lasting relation of a user to a room, in rising order (XEP-0045 §5.2).
@@ -117,11 +119,19 @@ impl Role {
 }
 
 impl Room {
-    /// The affiliation of a user. Administrators of the domain own all its rooms.
-    pub fn affiliation(&self, user: &BareJid, env: &Env<'_>) -> Affiliation {
-        if self.is_service_admin(user, env) {
-            return Affiliation::Owner;
-        }
+    /// The affiliation of the sender of a stanza. Administrators of the domain own all its rooms.
+    pub fn affiliation(&self, user: &Requester, env: &Env<'_>) -> Affiliation {
+        if self.is_service_admin(user, env) { Affiliation::Owner } else { self.own_affiliation(user) }
+    }
+
+    /// The affiliation that an occupant must have. Its clients share it, so the weakest credential decides.
+    pub(super) fn occupant_affiliation(&self, occupant: &Occupant, env: &Env<'_>) -> Affiliation {
+        let all = occupant.sessions.iter().map(|session| self.affiliation(&Requester::of(&session.jid), env));
+        all.min().unwrap_or_default()
+    }
+
+    /// The affiliation of an account without its administrative roles.
+    pub(super) fn own_affiliation(&self, user: &BareJid) -> Affiliation {
         let own = self.affiliations.get(user);
         if let Some(entry) = own.filter(|entry| !entry.self_registered) {
             return entry.affiliation;
@@ -149,7 +159,7 @@ impl Room {
     }
 
     /// Whether a user administers the domain that this room belongs to, or is the server itself.
-    pub(super) fn is_service_admin(&self, user: &BareJid, env: &Env<'_>) -> bool {
+    pub(super) fn is_service_admin(&self, user: &Requester, env: &Env<'_>) -> bool {
         env.options.administers(user, self.address.domain().as_str()) || env.options.is_host_address(user)
     }
 

@@ -10,6 +10,7 @@ use super::anonymity::hide_stamps_in;
 use super::broadcast::deliver;
 use super::history::HistoryEntry;
 use super::{Change, Room, Subject};
+use crate::authorization::Requester;
 use crate::machine::{Env, Machine, Out, store_error};
 use crate::stanza::{Condition, Facts, Stanza, StanzaError};
 use crate::store::{Page, Query, Reply, Write};
@@ -78,7 +79,8 @@ impl Room {
     pub(crate) fn hide_author(&self, iq: &Stanza, message: &mut Element, env: &Env<'_>) {
         let mark =
             message.get_child_mut("x", ns::MUC_USER).and_then(|x| x.remove_child("status", ns::MUC_USER));
-        let is_moderator = iq.from.as_ref().is_some_and(|from| self.is_moderator(iq, &from.to_bare(), env));
+        let is_moderator =
+            iq.from.as_ref().is_some_and(|from| self.is_moderator(iq, &Requester::of(from), env));
         if is_moderator || mark.is_none() && self.sees_jids(Role::None) {
             return;
         }

@@ -141,7 +141,8 @@ impl Budget {
 impl Room {
     /// The common budgets of the user's group. Moderators count as members.
     fn group_budget(&mut self, user: &BareJid, env: &Env<'_>) -> &mut GroupBudget {
-        match self.is_stranger(user, env)
+        match self.is_unlisted(user)
+            && !env.options.is_host_address(user)
             && self.occupants.of_user(user).all(|occupant| occupant.role != Role::Moderator)
         {
             true => &mut self.budget.strangers,

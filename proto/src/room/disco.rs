@@ -5,6 +5,7 @@ use minidom::Element;
 
 use super::Room;
 use super::config::Whois;
+use crate::authorization::Requester;
 use crate::form::{Field, Form, FormKind};
 use crate::hooks::AddressKind;
 use crate::machine::{Env, Out};
@@ -18,7 +19,7 @@ const RESERVED_NICK: &str = "x-roomuser-item";
 const TRAFFIC: &str = "http://jabber.org/protocol/muc#traffic";
 
 impl Room {
-    pub(super) fn disco_info(&self, iq: &Stanza, user: &BareJid, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn disco_info(&self, iq: &Stanza, user: &Requester, env: &Env<'_>, out: &mut Out<Self>) {
         let query = iq.child("query", ns::DISCO_INFO);
         match query.as_ref().and_then(|query| query.attr("node")) {
             None | Some("") => out.route(iq.result(Some(&self.info(user, env)))),
@@ -31,7 +32,7 @@ impl Room {
         }
     }
 
-    fn info(&self, user: &BareJid, env: &Env<'_>) -> Element {
+    fn info(&self, user: &Requester, env: &Env<'_>) -> Element {
         let is_described = self.shows_description(user, env);
         let name = Some(&self.config.name).filter(|name| is_described && !name.is_empty()).cloned();
         let name = name.or_else(|| self.address.node().map(|node| node.to_string())).unwrap_or_default();
@@ -106,7 +107,7 @@ impl Room {
     }
 
     /// Lists the occupants. Only occupants can read the list, unless the room is public (§6.5).
-    pub(super) fn disco_items(&self, iq: &Stanza, user: &BareJid, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn disco_items(&self, iq: &Stanza, user: &Requester, env: &Env<'_>, out: &mut Out<Self>) {
         let query = iq.child("query", ns::DISCO_ITEMS);
         match query.as_ref().and_then(|query| query.attr("node")).filter(|node| !node.is_empty()) {
             None => {}

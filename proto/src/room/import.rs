@@ -71,7 +71,7 @@ impl ImportedRoom {
 
     /// The writes that count the room for an owner. Rooms of administrators do not count.
     pub fn quota_writes(&mut self, owner: &BareJid, options: &Options) -> Vec<Write> {
-        if options.administers(owner, self.0.address.domain().as_str()) {
+        if options.is_administrator(owner, self.0.address.domain().as_str()) {
             return vec![];
         }
         self.0.features.apply(FeatureChange::new::<QuotaOwner>(&Some(owner.clone())));

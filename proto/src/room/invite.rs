@@ -12,6 +12,7 @@ use super::anonymity::replace;
 use super::errors::{lists_full, malformed, not_inside};
 use super::occupants::Occupant;
 use super::{Change, Room, SealedSender};
+use crate::authorization::Requester;
 use crate::machine::{Env, Machine, Out};
 use crate::ns;
 use crate::stanza::{Condition, MessageType, Stanza, StanzaError};
@@ -108,7 +109,7 @@ impl Room {
         let to = |invite: &Element| {
             let to = Jid::new(invite.attr("to").ok_or_else(|| malformed("it names no invitee"))?)?;
             let user = to.to_bare();
-            if self.config.members_only && self.affiliation(&user, env) == Affiliation::Outcast {
+            if self.config.members_only && self.own_affiliation(&user) == Affiliation::Outcast {
                 return Err(Condition::NotAllowed.text("This user is banned from the room."));
             }
             Ok((to, invite.clone()))
@@ -124,7 +125,7 @@ impl Room {
     fn invite(&mut self, stanza: Stanza, invitees: Vec<(Jid, Element)>, env: &Env<'_>, out: &mut Out<Self>) {
         // An invitation to a members-only room makes the invited user a member (§9.5). Other invitations do not.
         let strangers = invitees.iter().map(|(to, _)| to.to_bare());
-        let strangers = strangers.filter(|user| self.affiliation(user, env) == Affiliation::None);
+        let strangers = strangers.filter(|user| self.own_affiliation(user) == Affiliation::None);
         let strangers: Vec<_> = strangers.filter(|_| self.config.members_only).collect();
         if !strangers.is_empty() && self.writing.is_busy() {
             return self.defer_request(stanza, env, out);
@@ -218,7 +219,7 @@ impl Room {
     /// The receiver of a refusal by `invitee`: the user who sent the invitation. If the room has removed the
     /// invitation, `to` gets the refusal if it is an occupant and `invitee` could enter the room.
     fn inviter(&self, invitee: &BareJid, to: &Jid, env: &Env<'_>) -> Option<BareJid> {
-        let affiliation = self.affiliation(invitee, env);
+        let affiliation = self.own_affiliation(invitee);
         if affiliation == Affiliation::Outcast {
             return None;
         }
@@ -240,7 +241,9 @@ impl Room {
             return Some(latest.clone());
         }
         named.filter(|inviter| {
-            self.has_user(inviter) && self.shows_content(invitee, env) && !self.has_user(invitee)
+            self.has_user(inviter)
+                && self.shows_content(&Requester::of(invitee), env)
+                && !self.has_user(invitee)
         })
     }
 

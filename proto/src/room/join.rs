@@ -12,6 +12,7 @@ use super::errors::no_room;
 use super::history::{HistoryRequest, delay};
 use super::occupants::{Occupant, OccupantSession};
 use super::{Change, Room};
+use crate::authorization::Requester;
 use crate::hooks::RoomEvent;
 use crate::machine::{Env, Machine, Out};
 use crate::ns;
@@ -109,7 +110,7 @@ impl Room {
             return out.refuse(stanza, error);
         }
         self.cancel_delayed_presence(from, out);
-        let user = from.to_bare();
+        let user = Requester::of(from);
         let mut notice = Notice { id: stanza.id.clone(), own_codes: self.room_codes(), ..Notice::default() };
         if !self.exists {
             let config = Config::initial(env.options);
@@ -124,11 +125,13 @@ impl Room {
         self.notify_features(&RoomEvent::Joining(&user, stanza), env, out);
         let presence = self.shown_to_others(from, stanza, env);
         let affiliation = self.affiliation(&user, env);
+        // A weaker credential lowers the affiliation of a shared nickname, which all occupants must learn.
         let before =
-            self.occupants.by_nickname(jid.resource().as_str()).map(|other| other.shown().presence.clone());
+            self.occupants.by_nickname(jid.resource().as_str()).filter(|it| it.affiliation <= affiliation);
+        let before = before.map(|other| other.shown().presence.clone());
         let role = affiliation.default_role(&self.config);
         let sessions = vec![OccupantSession { jid: from.clone(), presence: presence.clone() }];
-        self.commit(Change::Entered(Occupant { jid, user, affiliation, role, sessions }), out);
+        self.commit(Change::Entered(Occupant { jid, user: user.account, affiliation, role, sessions }), out);
         let Some(occupant) = self.occupants.by_session(from).cloned() else { return };
         if before.as_ref().is_none_or(|before| differs(before, &presence)) {
             self.send_presence(&occupant, &presence, &Notice::default(), Audience::Others, env, out);
@@ -197,7 +200,7 @@ impl Room {
         out: &mut Out<Self>,
     ) -> Result<(), StanzaError> {
         let nick = nickname(jid)?;
-        let user = from.to_bare();
+        let user = Requester::of(from);
         if !self.exists {
             return self.may_create(&user, x, env);
         }

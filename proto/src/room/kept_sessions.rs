@@ -14,6 +14,7 @@ use super::join::nickname;
 use super::occupants::{Occupant, OccupantSession};
 use super::{Change, Room};
 use crate::accounts::references::is_local;
+use crate::authorization::Requester;
 use crate::hooks::{RoomEvent, State};
 use crate::machine::{Env, Machine, Out};
 use crate::ns;
@@ -105,7 +106,7 @@ impl Room {
         let Some(KeptSessions(all)) = self.features.get().cloned() else { return };
         let least = if self.config.members_only { Affiliation::Member } else { Affiliation::None };
         for (jid, KeptSession { occupant, join }) in all {
-            let user = jid.to_bare();
+            let user = Requester::of(&jid);
             let affiliation = self.affiliation(&user, env);
             // The room may have ended between the write of a ban and the write of the departure.
             let may_enter = affiliation >= least
@@ -118,7 +119,10 @@ impl Room {
             self.set_restored(&jid, !env.options.is_here(&jid), out);
             let role = affiliation.default_role(&self.config);
             let sessions = vec![OccupantSession { jid, presence: Stanza::presence(PresenceType::Available) }];
-            self.commit(Change::Entered(Occupant { jid: occupant, user, affiliation, role, sessions }), out);
+            self.commit(
+                Change::Entered(Occupant { jid: occupant, user: user.account, affiliation, role, sessions }),
+                out,
+            );
         }
     }
 }

@@ -52,6 +52,7 @@ pub(crate) use leave::room_lost_presence;
 pub use persist::Listing;
 pub use sealed_sender::SealedSender;
 
+use crate::authorization::Requester;
 use crate::hooks::state::StateKind;
 use crate::hooks::{
     FeatureChange, IqAnswer, RoomCx, RoomEvent, RoomFilter, States, Transient, UNANSWERED, Verdict,
@@ -363,7 +364,7 @@ impl Room {
     /// An IQ to the room itself (§17.4).
     fn iq(&mut self, kind: IqType, iq: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
         let Some(from) = iq.from.as_ref().filter(|_| iq.is_request()) else { return };
-        let user = from.to_bare();
+        let user = Requester::of(from);
         let payload = iq.payload.as_ref().map(|payload| (&*payload.ns, &*payload.name));
         if (kind, payload) == (IqType::Set, Some((ns::INSPECTION, "room")))
             && env.options.is_host_address(from)

@@ -119,6 +119,9 @@ impl Occupants {
             Some(occupant) => {
                 occupant.sessions.retain(|session| new.sessions.iter().all(|other| other.jid != session.jid));
                 occupant.sessions.extend(new.sessions);
+                if new.affiliation < occupant.affiliation {
+                    (occupant.affiliation, occupant.role) = (new.affiliation, new.role);
+                }
             }
             None => {
                 self.names.add(&nick, &new.user);

@@ -15,6 +15,7 @@ use super::pending_broadcasts::OccupantUpdate;
 use super::persist::Listing;
 use super::settings::Settings;
 use super::{Change, Room};
+use crate::authorization::Requester;
 use crate::form::{Field, FieldKind, Form, FormKind};
 use crate::hooks::{FeatureChange, RoomEvent, State};
 use crate::machine::{Env, Machine, Out};
@@ -28,7 +29,7 @@ const OWNERS: &str = "muc#roomconfig_roomowners";
 
 impl Room {
     /// Sends an owner the configuration form.
-    pub(super) fn show_config(&mut self, iq: &Stanza, user: &BareJid, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn show_config(&mut self, iq: &Stanza, user: &Requester, env: &Env<'_>, out: &mut Out<Self>) {
         if self.affiliation(user, env) < Affiliation::Owner {
             return out.refuse(iq, owners_only());
         }
@@ -60,7 +61,7 @@ impl Room {
     pub(super) fn handle_owner_request(
         &mut self,
         iq: Stanza,
-        user: &BareJid,
+        user: &Requester,
         env: &Env<'_>,
         out: &mut Out<Self>,
     ) {
@@ -88,7 +89,7 @@ impl Room {
         }
     }
 
-    fn configure(&mut self, iq: Stanza, form: &Form, user: &BareJid, env: &Env<'_>, out: &mut Out<Self>) {
+    fn configure(&mut self, iq: Stanza, form: &Form, user: &Requester, env: &Env<'_>, out: &mut Out<Self>) {
         self.form_requested(out);
         let charged = self.offered_config(env).changed(form, &env.options.limits).and_then(|mut config| {
             let (settings, items) =

@@ -9,6 +9,7 @@ use super::Room;
 use super::admin::Item;
 use super::affiliations::{Affiliation, Role};
 use super::errors::{lists_full, no_occupant, owners_only};
+use crate::authorization::Requester;
 use crate::machine::Env;
 use crate::stanza::{Condition, Stanza, StanzaError};
 
@@ -18,7 +19,7 @@ impl Room {
         &self,
         item: &Item,
         iq: &Stanza,
-        user: &BareJid,
+        user: &Requester,
         env: &Env<'_>,
     ) -> Result<(), StanzaError> {
         match item {
@@ -39,16 +40,16 @@ impl Room {
         nick: &str,
         role: Role,
         iq: &Stanza,
-        user: &BareJid,
+        user: &Requester,
         env: &Env<'_>,
     ) -> Result<(), StanzaError> {
         if !self.is_moderator(iq, user, env) {
             return Err(Condition::Forbidden.text("Only moderators may do that."));
         }
         let target = self.occupants.by_nickname(nick).ok_or_else(no_occupant)?;
-        let (own, theirs) = (self.affiliation(user, env), self.affiliation(&target.user, env));
+        let (own, theirs) = (self.affiliation(user, env), self.occupant_affiliation(target, env));
         let is_admin = own >= Affiliation::Admin;
-        let itself = target.user == *user;
+        let itself = target.user == user.account;
         let allowed = match (target.role, role) {
             (old, new) if old == new => true,
             // Only administrators can remove moderators (§8.2, §5.1.3).
@@ -72,16 +73,16 @@ impl Room {
         &self,
         target: &BareJid,
         new: Affiliation,
-        user: &BareJid,
+        user: &Requester,
         env: &Env<'_>,
     ) -> Result<(), StanzaError> {
         let own = self.affiliation(user, env);
-        let old = self.affiliation(target, env);
+        let old = self.own_affiliation(target);
         if own < Affiliation::Admin {
             return Err(admins_only());
         }
         // Users cannot ban themselves (§9.1).
-        if new == Affiliation::Outcast && (target == user || is_domain_of(target, user)) {
+        if new == Affiliation::Outcast && (*target == user.account || is_domain_of(target, user)) {
             return Err(Condition::Conflict.text("You cannot ban yourself."));
         }
         if own < Affiliation::Owner {
@@ -97,7 +98,9 @@ impl Room {
             return Err(Condition::NotAllowed.text(text));
         }
         // Administrators of the service own the room, also if no list names them.
-        if self.is_service_admin(target, env) && new < Affiliation::Owner && target != user {
+        let owns_all = env.options.is_administrator(target, self.address.domain().as_str())
+            || env.options.is_host_address(target);
+        if owns_all && new < Affiliation::Owner && *target != user.account {
             return Err(Condition::NotAllowed.text("This user administers the server and owns every room."));
         }
         Ok(())

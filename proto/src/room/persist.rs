@@ -12,6 +12,7 @@ use super::history::History;
 use super::invite::Invitations;
 use super::kept_sessions::KeptSessions;
 use super::{Room, Subject};
+use crate::authorization::Requester;
 use crate::hooks::{State, States};
 use crate::machine::{Env, Out, Timestamp};
 use crate::stanza::{Condition, Stanza, StanzaError};
@@ -244,7 +245,8 @@ impl Room {
 
     /// Holds a request until the current change is stored.
     pub(super) fn defer_request(&mut self, request: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
-        let is_stranger = request.from.as_ref().is_none_or(|from| self.is_stranger(&from.to_bare(), env));
+        let is_stranger =
+            request.from.as_ref().is_none_or(|from| self.is_stranger(&Requester::of(from), env));
         if self.writing.waiting.len() >= if is_stranger { WAITING_MAX / 2 } else { WAITING_MAX } {
             return out.refuse(&request, Condition::ResourceConstraint);
         }

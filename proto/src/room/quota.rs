@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::affiliations::Affiliation;
 use super::{Room, persist};
+use crate::authorization::Requester;
 use crate::hooks::State;
 use crate::machine::{Env, Out};
 use crate::stanza::{Condition, Stanza, StanzaError};
@@ -66,7 +67,7 @@ impl Room {
     /// Continues when it is known that the account can have another persistent room. Otherwise the request is refused.
     pub(super) fn with_quota(
         &mut self,
-        user: &BareJid,
+        user: &Requester,
         request: Stanza,
         env: &Env<'_>,
         out: &mut Out<Self>,
@@ -93,7 +94,7 @@ impl Room {
     }
 
     /// Finds out whether a new room can become persistent when it opens with the defaults of the service.
-    pub(super) fn look_up_quota(&mut self, creator: &BareJid, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn look_up_quota(&mut self, creator: &Requester, env: &Env<'_>, out: &mut Out<Self>) {
         if !env.options.rooms.persistent || self.is_service_admin(creator, env) {
             return;
         }
@@ -106,7 +107,10 @@ impl Room {
     pub(super) fn count_for_creator(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
         let is_owner = |user: &&BareJid| self.affiliations[*user].affiliation == Affiliation::Owner;
         let creator = self.affiliations.keys().find(is_owner).cloned();
-        let creator = creator.filter(|creator| !self.is_service_admin(creator, env));
+        let creator = creator.filter(|creator| {
+            let mut clients = self.occupants.of_user(creator).flat_map(|occupant| &occupant.sessions);
+            !clients.any(|client| self.is_service_admin(&Requester::of(&client.jid), env))
+        });
         self.change_state::<QuotaOwner>(&creator.map(|creator| payer(&creator, env)), out);
     }
 

@@ -11,6 +11,7 @@ use super::affiliations::Affiliation;
 use super::config::Config;
 use super::errors::{lists_full, malformed};
 use super::join::nickname_taken;
+use crate::authorization::Requester;
 use crate::form::{Field, Form, FormKind};
 use crate::machine::{Env, Out};
 use crate::ns;
@@ -22,9 +23,15 @@ const NICK: &str = "muc#register_roomnick";
 
 impl Room {
     /// Answers with the registered nickname, or with the registration form.
-    pub(super) fn show_registration(&self, iq: &Stanza, user: &BareJid, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn show_registration(
+        &self,
+        iq: &Stanza,
+        user: &Requester,
+        env: &Env<'_>,
+        out: &mut Out<Self>,
+    ) {
         let query = el("query", ns::REGISTER);
-        let nick = self.affiliations.get(user).and_then(|entry| entry.nick.as_ref());
+        let nick = self.affiliations.get(&user.account).and_then(|entry| entry.nick.as_ref());
         if let Some(nick) = nick {
             let username = el("username", ns::REGISTER).text_of(nick);
             let query = query.child(el("registered", ns::REGISTER)).child(username);
@@ -44,7 +51,7 @@ impl Room {
     }
 
     /// Registers the sender, or removes the registration.
-    pub(super) fn register(&mut self, iq: Stanza, user: &BareJid, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn register(&mut self, iq: Stanza, user: &Requester, env: &Env<'_>, out: &mut Out<Self>) {
         let charged = self.registration(&iq, user, env).map(|item| vec![item]).and_then(|items| {
             self.charge_changes(self.changed_by(&items), user, env, out)?;
             Ok(items)
@@ -55,13 +62,13 @@ impl Room {
         }
     }
 
-    fn registration(&self, iq: &Stanza, user: &BareJid, env: &Env<'_>) -> Result<Item, StanzaError> {
+    fn registration(&self, iq: &Stanza, user: &Requester, env: &Env<'_>) -> Result<Item, StanzaError> {
         let query = iq.child("query", ns::REGISTER).ok_or_else(|| malformed("it is empty"))?;
-        let listed = self.affiliations.get(user).map(|entry| entry.affiliation).unwrap_or_default();
-        let self_registered = self.affiliations.get(user).is_none_or(|entry| entry.self_registered)
+        let listed = self.affiliations.get(&user.account).map(|entry| entry.affiliation).unwrap_or_default();
+        let self_registered = self.affiliations.get(&user.account).is_none_or(|entry| entry.self_registered)
             && !self.is_service_admin(user, env);
         let change = |affiliation, nick| Item::Affiliation {
-            user: user.clone(),
+            user: user.account.clone(),
             affiliation,
             nick: Some(nick),
             reason: None,
@@ -112,7 +119,7 @@ impl Room {
 
     /// Members can register. Others can only register if they could enter and speak anyway, so that membership
     /// gives them nothing else. They cannot fill the lists of the room, which administrators need.
-    fn may_register(&self, user: &BareJid, env: &Env<'_>) -> Result<(), StanzaError> {
+    fn may_register(&self, user: &Requester, env: &Env<'_>) -> Result<(), StanzaError> {
         match self.affiliation(user, env) {
             Affiliation::Outcast => Err(banned()),
             Affiliation::Member if !self.shows_content(user, env) => {

@@ -94,7 +94,8 @@ impl Room {
             self.broadcast_absent_affiliation(user, *before, since.clone(), out);
             since = since.map(|_| self.version());
         }
-        let changed = self.occupants.iter().map(|occupant| (occupant, self.affiliation(&occupant.user, env)));
+        let changed =
+            self.occupants.iter().map(|occupant| (occupant, self.occupant_affiliation(occupant, env)));
         let changed: Vec<_> =
             changed.filter(|(it, now)| it.affiliation != *now).map(|(it, now)| (it.clone(), now)).collect();
         if changed.is_empty() {

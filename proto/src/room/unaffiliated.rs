@@ -6,6 +6,7 @@ use minidom::Element;
 
 use super::Room;
 use super::affiliations::Affiliation;
+use crate::authorization::Requester;
 use crate::machine::Env;
 use crate::ns;
 use crate::options::RoomCreators;
@@ -21,7 +22,7 @@ impl Room {
     /// `not-allowed` (XEP-0045 §10.1.1).
     pub(super) fn may_create(
         &self,
-        user: &BareJid,
+        user: &Requester,
         x: Option<&Element>,
         env: &Env<'_>,
     ) -> Result<(), StanzaError> {
@@ -47,15 +48,19 @@ impl Room {
     }
 
     /// Whether no administrator and no shared group has made this user a member.
-    pub(super) fn is_stranger(&self, user: &BareJid, env: &Env<'_>) -> bool {
+    pub(super) fn is_unlisted(&self, user: &BareJid) -> bool {
         let entry = self.affiliations.get(user);
         entry.is_none_or(|entry| entry.self_registered || entry.affiliation < Affiliation::Member)
             && !(self.is_granted(user) && self.listed_affiliation(user) == Affiliation::Member)
-            && !self.is_service_admin(user, env)
+    }
+
+    /// Whether the sender of a stanza is unlisted, and does not administer the service.
+    pub(super) fn is_stranger(&self, user: &Requester, env: &Env<'_>) -> bool {
+        self.is_unlisted(user) && !self.is_service_admin(user, env)
     }
 
     /// Whether the limit of the service allows one more connection of this user. Another server may fill half of the room.
-    pub(super) fn has_capacity_for(&self, user: &BareJid, env: &Env<'_>) -> bool {
+    pub(super) fn has_capacity_for(&self, user: &Requester, env: &Env<'_>) -> bool {
         let (taken, max) = (self.occupants.session_count(), env.options.limits.room_occupants_max);
         if !self.is_stranger(user, env) {
             return taken < max.saturating_add(max / RESERVE_DIVISOR);

@@ -12,6 +12,7 @@ use super::Room;
 use super::affiliations::Affiliation;
 use super::broadcast::deliver;
 use super::occupants::Occupant;
+use crate::authorization::Requester;
 use crate::hooks::State;
 use crate::machine::{Env, Out};
 use crate::ns;
@@ -84,8 +85,10 @@ impl Room {
     ) -> Option<Versions> {
         let known = x?.get_child("mav", ns::MUC_AFFILIATIONS)?.attr("since").map(ToOwned::to_owned);
         let lists = [Affiliation::Outcast, Affiliation::Member, Affiliation::Admin, Affiliation::Owner];
-        let visible: Vec<_> =
-            lists.into_iter().filter(|list| self.may_list(*list, &occupant.user, env)).collect();
+        let visible: Vec<_> = lists
+            .into_iter()
+            .filter(|list| self.may_list(*list, &Requester::of(&occupant.shown().jid), env))
+            .collect();
         let message = |kind| Stanza::message(kind).with_from(self.address.clone()).with_to(session.clone());
         if visible.is_empty() {
             let error = Condition::Forbidden.text("You may not see the lists of this room.");

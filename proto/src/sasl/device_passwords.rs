@@ -25,8 +25,10 @@ const ALPHABET: &[u8; 32] = b"abcdefghijkmnpqrstuvwxyz23456789";
 const PASSWORD_CHARS: usize = 20;
 const GROUP_CHARS: usize = 5;
 /// An id is this character and [`ID_CHARS`] random characters.
-const ID_START: char = '~';
+pub(crate) const ID_START: char = '~';
 const ID_CHARS: usize = 8;
+/// Takes the place of an id for an administrator whose stream a branch relays. The branch can write to that stream.
+pub const VISITING: &str = "~visiting";
 
 /// The stored form of a device password.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -128,9 +130,23 @@ fn is_random_text(text: &str, chars: usize) -> bool {
     text.len() == chars && text.bytes().all(|byte| ALPHABET.contains(&byte))
 }
 
-/// Whether this address belongs to a session that has logged in with a device password.
+/// The id in the address of a session.
+pub(crate) fn id_of(address: &Jid) -> Option<&str> {
+    address.resource()?.as_str().split('/').find(|part| is_id(part))
+}
+
+/// Whether this address belongs to a session that has logged in with a device password, or is [`VISITING`].
 pub fn is_session(address: Option<&Jid>) -> bool {
-    address.and_then(|address| address.resource()).is_some_and(|name| name.as_str().split('/').any(is_id))
+    address.and_then(id_of).is_some()
+}
+
+/// The credential of a session, for the audit log.
+pub fn credential(address: Option<&Jid>) -> String {
+    match address.and_then(id_of) {
+        None => crate::audit::MAIN_LOGIN.into(),
+        Some(VISITING) => "login through a branch".into(),
+        Some(id) => format!("device password {id}"),
+    }
 }
 
 /// The resource of a client that has requested `name`: `name`, the id of its device password, and the id of its FAST device.

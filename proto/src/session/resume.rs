@@ -4,6 +4,7 @@ use super::stream_management::{self, ExpiredResource, SmEvent};
 use super::{Change, Session, pacing};
 use crate::hooks::{Event, Responder};
 use crate::machine::{Env, Machine, Out, SocketId, Timestamp, ToSocket};
+use crate::sasl::device_passwords::{ID_START, id_of};
 use crate::sm_queue::{self, AckTooHigh, Detached, SmQueue, UnackedStanza};
 use crate::stanza::{Facts, Kind, Stanza};
 use crate::stream::error::{StreamCondition, StreamError};
@@ -136,7 +137,10 @@ impl Session {
         let found = stream_management::parse_resumption_id(id).and_then(|(sid, nonce)| {
             let resource = self.resource(sid)?;
             let managed = resource.managed.as_ref()?;
-            (managed.nonce == nonce && managed.is_resumable()).then_some((resource, managed))
+            // A restricted login must not gain the rights of another credential.
+            let has_credential = id.rfind(ID_START).is_none_or(|at| id_of(&resource.jid) == Some(&id[at..]));
+            (managed.nonce == nonce && managed.is_resumable() && has_credential)
+                .then_some((resource, managed))
         });
         let Some((resource, managed)) = found else {
             let known =

@@ -4,6 +4,7 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use serde::{Deserialize, Serialize};
 
 use crate::machine::Timestamp;
+use crate::sasl::device_passwords::ID_START;
 use crate::stanza::Stanza;
 
 /// An event of a managed client, in the order of its stream.
@@ -49,9 +50,9 @@ pub fn resumption_id(sid: u64, nonce: u64) -> String {
     STANDARD.encode([sid.to_be_bytes(), nonce.to_be_bytes()].concat())
 }
 
-/// The number of the session and the nonce in an id.
+/// The number of the session and the nonce in an id. The id of a device password can follow.
 pub fn parse_resumption_id(id: &str) -> Option<(u64, u64)> {
-    let bytes: [u8; 16] = STANDARD.decode(id).ok()?.try_into().ok()?;
+    let bytes: [u8; 16] = STANDARD.decode(id.split(ID_START).next()?).ok()?.try_into().ok()?;
     let both = u128::from_be_bytes(bytes);
     Some((u64::try_from(both >> 64).ok()?, u64::try_from(both & u128::from(u64::MAX)).ok()?))
 }

@@ -218,7 +218,7 @@ fn is_room(address: &Jid, options: &Options) -> bool {
     address.node().is_some() && options.conference(address.domain().as_str()).is_some()
 }
 
-fn is_account(address: &Jid, options: &Options) -> bool {
+pub(super) fn is_account(address: &Jid, options: &Options) -> bool {
     address.node().is_some() && options.domain(address.domain().as_str()).is_some()
 }
 

@@ -1,6 +1,7 @@
 //! Changes of the table of sites: by the primary site, by a recovery, and by merging the copies of two sites.
 
 use super::{SITES_MAX, Site, SiteId, SiteTable};
+use crate::sasl::Hash;
 
 /// The maximum length of a name or a prefix, in bytes.
 const NAME_BYTES_MAX: usize = 32;
@@ -56,12 +57,18 @@ impl Site {
         Ok(Self { name: name.to_owned(), prefix, addresses, ..Self::default() })
     }
 
+    /// The proof of a generation, by the bytes at [`SiteTable::recovery_key`].
+    pub fn proof_of(generation: u64, key: &[u8]) -> u64 {
+        let digest = Hash::Sha256.hmac(key, &generation.to_be_bytes());
+        u64::from_be_bytes(std::array::from_fn(|at| digest[at]))
+    }
+
     /// Takes the newer facts of another copy of this entry. The result does not depend on the order of merges.
     fn merge(&mut self, other: &Self) {
         if (other.generation, other.revision, &other.addresses)
             > (self.generation, self.revision, &self.addresses)
         {
-            (self.generation, self.revision) = (other.generation, other.revision);
+            (self.generation, self.proof, self.revision) = (other.generation, other.proof, other.revision);
             self.addresses.clone_from(&other.addresses);
         }
         self.certificate = self.certificate.max(other.certificate);
@@ -137,6 +144,30 @@ impl SiteTable {
     pub fn conflict<'a>(&'a self, other: &'a Self) -> Option<(&'a Site, &'a Site)> {
         let mut pairs = self.sites.iter().zip(&other.sites);
         pairs.find(|(one, other)| one.name != other.name || one.prefix != other.prefix)
+    }
+
+    /// The part of a branch's copy that this site believes: the entry of that branch, and the sites up to it if they are new.
+    ///
+    /// A recovered primary site (`is_recovered`) has lost changes, so it takes the entries of all branches.
+    /// `is_proven`: the copy has the proof for its generation of this site.
+    pub fn credible(&self, theirs: &Self, from: SiteId, is_recovered: bool, is_proven: bool) -> Self {
+        let mut credible = self.clone();
+        if is_recovered || self.get(from).is_none() {
+            credible.version = theirs.version;
+        }
+        for (id, site) in (0..=u8::MAX).map(SiteId).zip(&theirs.sites) {
+            // Long addresses would make the greetings of this site too large for the others.
+            if !site.addresses.is_empty() && check_addresses(&site.addresses).is_err() {
+                break;
+            }
+            match credible.sites.get_mut(usize::from(id.0)) {
+                Some(own) if id == self.me && is_proven => own.generation = site.generation,
+                Some(known) if id != self.me && (id == from || is_recovered) => known.clone_from(site),
+                None if id <= from || is_recovered => credible.sites.push(site.clone()),
+                _ => {}
+            }
+        }
+        credible
     }
 
     /// Takes the newer facts of another site's copy. A copy with a [`SiteTable::conflict`] is ignored.

@@ -17,6 +17,7 @@ pub mod reads;
 pub mod receipts;
 pub mod repair;
 pub mod table;
+pub mod trust;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

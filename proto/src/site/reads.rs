@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::SiteId;
 use super::homes::HomeRecord;
+use super::trust::Senders;
 use crate::accounts::AccountQuery;
 use crate::machine::{Effect, Env, Machine, Out, Read};
 use crate::ns;
@@ -93,6 +94,15 @@ impl Read {
         match self {
             Self::Store(Query::Count(_)) | Self::Accounts(_) | Self::List(_) => true,
             Self::Store(query) => READABLE.contains(&query.key().collection),
+        }
+    }
+
+    /// The sites that may ask for this. A branch reads shared data and lists, but not the data of one account.
+    pub fn senders(&self) -> Senders<'static> {
+        let is_shared = |name| name != collection::ROSTER && READABLE.contains(&name);
+        match self {
+            Self::Store(query) if !is_shared(query.key().collection) => Senders::Primary,
+            _ => Senders::All,
         }
     }
 

@@ -28,6 +28,8 @@ pub struct Site {
     pub addresses: Vec<String>,
     /// Rises with each recovery. Peers refuse a lower one.
     pub generation: u64,
+    /// Shows the old nodes of the primary site that a copy of their store has this generation: see [`Site::proof_of`].
+    pub proof: u64,
     /// The site was removed. Its position stays in use.
     pub is_removed: bool,
     /// The version of the table in which the primary site has set `addresses`.
@@ -42,6 +44,11 @@ impl SiteTable {
     /// The key of the stored table.
     pub fn key() -> Key {
         Key::new(collection::SITES, "cluster")
+    }
+
+    /// The key of the random bytes with which the primary site proves a recovery. No other site can read them.
+    pub fn recovery_key() -> Key {
+        Key::new(collection::SITES, "recovery")
     }
 
     /// The write that stores the table.

@@ -46,10 +46,10 @@ impl Stream {
     fn resource_for(&mut self, requested: Option<String>, env: &Env<'_>) -> Option<String> {
         let device = self.presented_tokens.as_ref().and_then(|shown| shown.device.clone());
         // Several clients can have the same device password.
-        let needs_name = self.device_password().is_some() && device.is_none();
+        let needs_name = self.restriction().is_some() && device.is_none();
         let name = requested.or_else(|| needs_name.then(|| self.nonces.generate(env)[..8].to_owned()));
         let name =
-            device_passwords::resource(&name.unwrap_or_default(), self.device_password(), device.as_deref());
+            device_passwords::resource(&name.unwrap_or_default(), self.restriction(), device.as_deref());
         Some(name).filter(|name| !name.is_empty())
     }
 

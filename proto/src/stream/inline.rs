@@ -99,12 +99,19 @@ impl Stream {
         self.raise_size_limit(env);
         let data = data.map(|data| el("additional-data", ns::SASL2).text_of(data));
         requests.answers.splice(0..0, data);
-        let (request, nonce) = (std::mem::take(&mut requests.token), self.nonces.generate(env));
+        let (mut request, nonce) = (std::mem::take(&mut requests.token), self.nonces.generate(env));
         requests.invalidates = request.invalidate;
         let has_token = request.request.is_some() || matches!(exchange.mechanism(), Mechanism::Token(_));
         if let (Peer::LoggedIn(user), Some(client), true) = (&self.peer, requests.client(), has_token) {
             self.presented_tokens.get_or_insert_default().device =
                 Some(device_id(user.account.as_str(), &client, &env.options.sasl_secret));
+        }
+        // A branch could use a new token at the home, with all roles.
+        if self.restriction() == Some(device_passwords::VISITING) {
+            request.request = None;
+            if !request.invalidate {
+                return self.next_inline_request(requests, env, out);
+            }
         }
         let (stored, given) = exchange.renew_tokens(request, nonce, env.now, env.options.token_days_max);
         if let (Some(tokens), Some(client), Some(account)) = (stored, requests.client(), self.account()) {
@@ -152,7 +159,7 @@ impl Stream {
     ) -> State {
         let Peer::LoggedIn(user) = self.peer.clone() else { return State::Closed };
         if let Some((id, h)) = &requests.resume {
-            out.push(Effect::RequestSession(SessionRequest::Resume { id: id.clone(), h: *h }));
+            out.push(self.resumption_request(id, *h));
             return State::AwaitingSession(requests);
         }
         let (Some(bind), false) = (&requests.bind, self.is_resumption_only()) else {
@@ -243,7 +250,7 @@ impl Stream {
         let client = agent.map_or_else(|| self.nonces.generate(env), client_name);
         let id = device_id(account.as_str(), &client, &env.options.sasl_secret);
         let tag = bind.get_child("tag", ns::BIND2).map(Element::text).unwrap_or_default();
-        let with_tag = |tag| device_passwords::resource(tag, self.device_password(), Some(&id));
+        let with_tag = |tag| device_passwords::resource(tag, self.restriction(), Some(&id));
         let named = with_tag(tag.trim());
         if account.with_resource_str(&named).is_ok() { named } else { with_tag("") }
     }

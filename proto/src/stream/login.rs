@@ -14,9 +14,11 @@ use crate::machine::Env;
 use crate::ns;
 use crate::options::Domain;
 use crate::sasl::bearer::BearerError;
+use crate::sasl::device_passwords::VISITING;
 use crate::sasl::upgrade::Upgrade;
 use crate::sasl::verifier::{Verifier, VerifierQuery, WantedVerifier};
 use crate::sasl::{Credentials, Exchange, Failure, Mechanism, Refusal, SaslContext, Step, account_named};
+use crate::session::SessionRequest;
 use crate::xml::{Build, el};
 
 /// How a client has tried to log in.
@@ -47,6 +49,8 @@ pub(super) struct PresentedTokens {
     pub(super) device: Option<String>,
     /// The id of the client's device password. It becomes a part of the resource, too.
     pub(super) device_password: Option<String>,
+    /// See [`VISITING`].
+    pub(super) is_visiting: bool,
     /// The verifier for the session.
     verifier: Option<Verifier>,
     /// See [`Exchange::is_resumption_only`].
@@ -76,6 +80,17 @@ impl Stream {
     /// The id of the device password of a client that has logged in and has no session yet.
     pub fn device_password(&self) -> Option<&str> {
         self.presented_tokens.as_ref()?.device_password.as_deref()
+    }
+
+    /// The id that the resource must contain, if the login does not carry the roles of its account.
+    pub(super) fn restriction(&self) -> Option<&str> {
+        self.device_password().or(self.presented_tokens.as_ref()?.is_visiting.then_some(VISITING))
+    }
+
+    /// The request to resume a session. The restriction follows the id, and the session must have the same one.
+    pub(super) fn resumption_request(&self, id: &str, h: u32) -> Effect {
+        let id = [id, self.restriction().unwrap_or_default()].concat();
+        Effect::RequestSession(SessionRequest::Resume { id, h })
     }
 
     /// The verifier for the session that the client has just got, if a source has confirmed its password.
@@ -283,7 +298,12 @@ impl Stream {
             Step::FindVerifier(account, wanted) => self.find_verifier(login, account, wanted, env, out),
             Step::Success { account, anonymous, data } => {
                 let data = data.map(|data| STANDARD.encode(data));
-                if let Some(upgrade) = login.take_upgrade() {
+                if matches!(&self.peer, Peer::Relayed(it) if it.is_of_branch)
+                    && env.options.has_role(&account)
+                {
+                    // With an upgrade, the branch could replace the keys.
+                    self.presented_tokens.get_or_insert_default().is_visiting = true;
+                } else if let Some(upgrade) = login.take_upgrade() {
                     return Ok(Self::start_task(login, upgrade, data, out));
                 }
                 out.push(Effect::LoggedIn(account.clone(), login.method()));

@@ -156,7 +156,7 @@ impl Stream {
                 let why = "stream management is enabled already";
                 Err(StreamError::with_text(StreamCondition::PolicyViolation, why))
             }
-            (State::Unbound, "resume", _) => Ok(Self::resume(element, out)),
+            (State::Unbound, "resume", _) => Ok(self.resume(element, out)),
             (state @ State::Open(..), "r", Some(counters)) => {
                 counters.handle_ack_element(AckElement::Request, out);
                 Ok(state)
@@ -226,11 +226,11 @@ impl Stream {
     }
 
     /// Handles `<resume/>` (§5).
-    fn resume(element: &Element, out: &mut Output<'_>) -> State {
+    fn resume(&self, element: &Element, out: &mut Output<'_>) -> State {
         let Some((id, h)) = parse_resume(element) else {
             return refuse(State::Unbound, Condition::BadRequest, out);
         };
-        out.push(Effect::RequestSession(SessionRequest::Resume { id: id.clone(), h }));
+        out.push(self.resumption_request(&id, h));
         State::Resuming(id)
     }
 

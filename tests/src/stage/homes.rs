@@ -50,7 +50,8 @@ impl StageBackend for SitesBackend {
     }
 
     fn account(&mut self, jid: &str) {
-        let next = (self.first + self.homes.len()) % NODES.len();
+        // Only an administrator of the primary site has rights at both sites.
+        let next = if jid.starts_with("admin") { 0 } else { (self.first + self.homes.len()) % NODES.len() };
         self.current = *self.homes.entry(jid.to_owned()).or_insert(next);
         self.sites[self.current].account(jid);
     }

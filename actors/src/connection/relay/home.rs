@@ -10,6 +10,7 @@ use actix::{AsyncContext, Context};
 use jid::BareJid;
 use muster_proto::sasl::Hash;
 use muster_proto::site::SiteId;
+use muster_proto::site::trust::Senders;
 use muster_proto::stream::relay::RelayFrame;
 use muster_proto::stream::{Input, Stream, offered_hashes};
 use serde::{Deserialize, Serialize};
@@ -36,6 +37,10 @@ impl SiteRequest for ScramHashes {
     const NAME: &'static str = "scram-hashes";
     type Response = Vec<Hash>;
 
+    fn senders(&self) -> Senders<'_> {
+        Senders::All
+    }
+
     async fn answer(self, context: Arc<NodeContext>, _from: SiteId) -> Result<Vec<Hash>, String> {
         let found = context.providers.scram_keys(&self.account).await.map_err(|error| error.to_string())?;
         Ok(offered_hashes(found.as_ref()))
@@ -45,7 +50,7 @@ impl SiteRequest for ScramHashes {
 impl NodeContext {
     /// Starts the socket for a stream that another site relays. A refusal closes the connection.
     pub(crate) fn accept_relay(self: &Arc<Self>, connection: SiteConnection) {
-        let (context, mut link) = (self.clone(), RelayLink::new(connection));
+        let (context, visited, mut link) = (self.clone(), connection.peer, RelayLink::new(connection));
         actix_rt::spawn(async move {
             let first = tokio::time::timeout(OPEN_TIME_MAX, poll_fn(|cx| link.poll_frame(cx))).await;
             let Ok(Some(RelayFrame::Open(client))) = first else { return };
@@ -59,7 +64,9 @@ impl NodeContext {
             };
             let tls = if client.is_direct_tls { ListenerTls::Direct } else { ListenerTls::StartTls };
             let listener = Arc::new(ClientListener::new(tls, client.is_rate_limited, None));
-            if let Some(stream) = Stream::relayed(client.stream, key_derivation::seed(), &context.env()) {
+            if let Some(stream) =
+                Stream::relayed(client.stream, visited, key_derivation::seed(), &context.env())
+            {
                 let transport = AcceptedStream::Relay(Box::new(link), Box::new(stream.in_batches()));
                 context.sockets.open(&context, Connection { transport, listener, admission, attempt: None });
             }

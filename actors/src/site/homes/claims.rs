@@ -11,6 +11,7 @@ use muster_proto::site::homes::decisions::{self, Grant};
 use muster_proto::site::homes::moves::MoveStep;
 use muster_proto::site::homes::stored::{self, Decision, Progress, StoredHome};
 use muster_proto::site::homes::{HomeEntry, HomeRecord, HomeState};
+use muster_proto::site::trust::Senders;
 use muster_proto::site::{Location, SiteId, SiteTable};
 use muster_proto::store::{Key, Query, collection};
 use muster_proto::token_bucket::Rate;
@@ -45,7 +46,23 @@ impl SiteRequest for Claim {
     const NAME: &'static str = "claim-name";
     type Response = Option<HomeRecord>;
 
+    fn senders(&self) -> Senders<'_> {
+        Senders::Checked
+    }
+
     async fn answer(self, context: Arc<NodeContext>, from: SiteId) -> Result<Self::Response, String> {
+        context.homes_loaded().await;
+        let (options, address) = (&context.options, &self.address);
+        if self.creates
+            && !options.trusts(from)
+            && options.has_role(address)
+            && options.home_record(address).is_none()
+        {
+            return Err(format!(
+                "{address} has an administrative role. {}",
+                context.refuse_site(from, Self::NAME)
+            ));
+        }
         Ok(context.answer_claim(self, from).await?)
     }
 }
@@ -188,7 +205,8 @@ impl NodeContext {
         let Some(record) = answer.map_err(|error| unanswered(&table, registrar, creates, error))? else {
             return Ok(None);
         };
-        self.keep_records(vec![HomeEntry { address: address.clone(), is_room, record }]).await?;
+        // This site has asked about a free name, so the registrar decides.
+        self.keep_records(table.me, vec![HomeEntry { address: address.clone(), is_room, record }]).await?;
         match self.renew_name(address, is_room).await?.record().filter(|it| it.is_in_use(&table)) {
             None => Err(HomeError::busy("This name has just been released.")),
             record => Ok(record),
@@ -218,7 +236,7 @@ impl NodeContext {
         let Claim { address, is_room, creates, known } = claim;
         let entry = |record| HomeEntry { address: address.clone(), is_room, record };
         if let Some(known) = known.filter(|_| from != self.options.sites.me()) {
-            self.keep_records(vec![entry(known)]).await?;
+            self.keep_records(from, vec![entry(known)]).await?;
         }
         let table = self.table_as_registrar(&address, from).await?;
         let mut confirmed = None;

@@ -11,6 +11,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use muster_cluster::{Role, Slot};
 use muster_proto::site::homes::stored::{self, HomeChanges, Progress};
 use muster_proto::site::homes::{HomeEntry, HomeState};
+use muster_proto::site::trust::Senders;
 use muster_proto::site::{SiteId, SiteTable};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout};
@@ -37,6 +38,10 @@ impl SiteRequest for ReadDigests {
     const NAME: &'static str = "home-digests";
     type Response = Vec<u64>;
 
+    fn senders(&self) -> Senders<'_> {
+        Senders::All
+    }
+
     async fn answer(self, context: Arc<NodeContext>, _: SiteId) -> Result<Vec<u64>, String> {
         let homes = context.options.sites.homes();
         match context.homes.is_loaded.load(Ordering::Acquire) && !homes.is_adopting() {
@@ -56,6 +61,10 @@ pub(crate) struct ReadRecords {
 impl SiteRequest for ReadRecords {
     const NAME: &'static str = "home-records";
     type Response = (Vec<HomeEntry>, Option<String>);
+
+    fn senders(&self) -> Senders<'_> {
+        Senders::All
+    }
 
     async fn answer(self, context: Arc<NodeContext>, _: SiteId) -> Result<Self::Response, String> {
         let query = stored::page(self.bucket, self.after, RECORDS_PER_PAGE);
@@ -171,7 +180,7 @@ impl NodeContext {
                 None => entry.record.state != HomeState::Removed,
             });
             if !entries.is_empty() {
-                self.keep_records(entries).await?;
+                self.keep_records(site, entries).await?;
             }
         }
         Ok(())

@@ -11,7 +11,8 @@ use muster_proto::invitations::{self, GRACE, Invitation, Token};
 use muster_proto::machine::Timestamp;
 use muster_proto::sasl::Credentials;
 use muster_proto::site::SiteId;
-use muster_proto::stanza::StanzaError;
+use muster_proto::site::trust::Senders;
+use muster_proto::stanza::{Condition, StanzaError};
 use muster_proto::store::Write;
 use serde::{Deserialize, Serialize};
 
@@ -25,6 +26,10 @@ pub(crate) struct ReadInvitation(String);
 impl SiteRequest for ReadInvitation {
     const NAME: &'static str = "read-invitation";
     type Response = Option<Invitation>;
+
+    fn senders(&self) -> Senders<'_> {
+        Senders::All
+    }
 
     async fn answer(self, context: Arc<NodeContext>, _: SiteId) -> Result<Self::Response, String> {
         let Some(token) = Token::from_path(&self.0) else { return Ok(None) };
@@ -51,12 +56,20 @@ impl SiteRequest for RegisterInvited {
     const NAME: &'static str = "register-invited";
     type Response = Option<StanzaError>;
 
-    async fn answer(self, context: Arc<NodeContext>, _: SiteId) -> Result<Self::Response, String> {
+    fn senders(&self) -> Senders<'_> {
+        Senders::Checked
+    }
+
+    async fn answer(self, context: Arc<NodeContext>, from: SiteId) -> Result<Self::Response, String> {
         let token = Token::from_path(&self.token).ok_or("The invitation cannot be read.")?;
+        let is_other_domain = self.account.domain() != token.owner.domain();
+        if !context.options.trusts(from) && (is_other_domain || context.options.is_reserved(&self.account)) {
+            return Err(context.refuse_site(from, Self::NAME));
+        }
         if let Err(error) = context.check_reservation(&self.account, Some(&token)).await {
             return Ok(Some(error));
         }
-        Ok(context.register_here(&self.account, self.credentials, Some(token)).await.err())
+        Ok(context.register_here(from, &self.account, self.credentials, Some(token)).await.err())
     }
 }
 
@@ -72,11 +85,25 @@ impl SiteRequest for RegisterReserved {
     const NAME: &'static str = "register-reserved";
     type Response = Result<bool, StanzaError>;
 
-    async fn answer(self, context: Arc<NodeContext>, _: SiteId) -> Result<Self::Response, String> {
+    fn senders(&self) -> Senders<'_> {
+        Senders::Checked
+    }
+
+    async fn answer(mut self, context: Arc<NodeContext>, from: SiteId) -> Result<Self::Response, String> {
         let RegisterInvited { account, credentials, token } = self.registration;
         let token = Token::from_path(&token).ok_or("The invitation cannot be read.")?;
         if let Err(error) = context.check_reservation(&account, Some(&token)).await {
             return Ok(Err(error));
+        }
+        // Only the reservation shows that the invitation exists. It names no groups.
+        let reserved = context.check_reservation(&account, None).await;
+        if !context.options.trusts(from) {
+            if !reserved.is_err_and(|error| error.condition == Condition::Conflict)
+                || context.options.is_reserved(&account)
+            {
+                return Err(context.refuse_site(from, Self::NAME));
+            }
+            self.invitation.groups.clear();
         }
         let end =
             Write::RemoveField(invitations::reservations(account.domain().as_str()), account.to_string());

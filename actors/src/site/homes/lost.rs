@@ -11,6 +11,7 @@ use muster_proto::site::SiteId;
 use muster_proto::site::homes::decisions::Usage;
 use muster_proto::site::homes::stored::{self, Decision, Progress, StoredHome};
 use muster_proto::site::homes::{HomeEntry, HomeRecord, HomeState};
+use muster_proto::site::trust::Senders;
 use serde::{Deserialize, Serialize};
 
 use super::records::NodeRequest;
@@ -34,8 +35,17 @@ impl SiteRequest for ConfirmForgotten {
     const NAME: &'static str = "confirm-forgotten";
     type Response = ();
 
+    fn senders(&self) -> Senders<'_> {
+        Senders::Checked
+    }
+
     async fn answer(self, context: Arc<NodeContext>, from: SiteId) -> Result<(), String> {
         if let Some(record) = self.lost {
+            let is_known = context.options.sites.homes().get(self.account.as_str()).is_some();
+            let is_lost = is_known && context.record_in_use(&self.account).is_none();
+            if !is_lost && !context.options.trusts(from) {
+                return Err(context.refuse_site(from, Self::NAME));
+            }
             context.forget_lost(&self.account, record).await?;
         }
         let is_open = accounts::is_being_forgotten(&context.accounts(), &self.account).await;

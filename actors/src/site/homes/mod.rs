@@ -147,6 +147,14 @@ impl NodeContext {
             || self.options.sites.table().is_none_or(|table| lock(&self.homes.progress).is_serving(&table))
     }
 
+    /// Whether this site was recovered, and has not read the records of all other sites yet.
+    pub(super) fn is_recovering(&self) -> bool {
+        let is_incomplete = |table: Arc<SiteTable>| {
+            Progress::generation(&table) > 0 && !lock(&self.homes.progress).is_complete(&table)
+        };
+        self.homes.is_loaded.load(Ordering::Acquire) && self.options.sites.table().is_some_and(is_incomplete)
+    }
+
     /// Starts a task from any thread.
     fn spawn_home_task<F: Future<Output = ()> + 'static>(&self, task: impl FnOnce() -> F + Send + 'static) {
         self.executors[0].run(move || drop(actix_rt::spawn(task())));

@@ -11,6 +11,7 @@ use muster_proto::site::homes::decisions::RETRY;
 use muster_proto::site::homes::moves::{Move, MoveStep};
 use muster_proto::site::homes::stored::{self, Decision, HomeChanges, StoredHome};
 use muster_proto::site::homes::{HomeEntry, HomeRecord, HomeState};
+use muster_proto::site::trust::Senders;
 use muster_proto::site::{Partition, SiteId};
 use muster_proto::store::{Query, Reply, StoreError, Write};
 use serde::{Deserialize, Serialize};
@@ -52,8 +53,12 @@ pub(crate) struct NewRecord(pub(super) HomeEntry);
 impl SiteNotice for NewRecord {
     const NAME: &'static str = "home";
 
-    async fn apply(self, context: Arc<NodeContext>, _: SiteId, _: Partition) -> Result<(), HomeError> {
-        context.keep_records(vec![self.0]).await
+    fn senders(&self) -> Senders<'_> {
+        Senders::Checked
+    }
+
+    async fn apply(self, context: Arc<NodeContext>, from: SiteId, _: Partition) -> Result<(), HomeError> {
+        context.keep_records(from, vec![self.0]).await.map(drop)
     }
 }
 
@@ -61,8 +66,13 @@ impl SiteRequest for NewRecord {
     const NAME: &'static str = "confirm-home";
     type Response = ();
 
-    async fn answer(self, context: Arc<NodeContext>, _: SiteId) -> Result<(), String> {
-        Ok(context.keep_records(vec![self.0]).await?)
+    fn senders(&self) -> Senders<'_> {
+        Senders::Checked
+    }
+
+    async fn answer(self, context: Arc<NodeContext>, from: SiteId) -> Result<(), String> {
+        let is_kept = context.keep_records(from, vec![self.0]).await?;
+        is_kept.then_some(()).ok_or_else(|| context.refuse_site(from, <Self as SiteRequest>::NAME))
     }
 }
 
@@ -159,9 +169,18 @@ impl NodeContext {
         Ok(())
     }
 
-    /// As [`NodeContext::store_records`], for records from other sites.
-    pub(super) async fn keep_records(self: &Arc<Self>, mut kept: Vec<HomeEntry>) -> Result<(), HomeError> {
-        let me = self.options.sites.me();
+    /// As [`NodeContext::store_records`], for the records that a site may send. Returns whether it may send all.
+    ///
+    /// A true record that is left out comes again from its home or its registrar.
+    pub(super) async fn keep_records(
+        self: &Arc<Self>,
+        from: SiteId,
+        mut kept: Vec<HomeEntry>,
+    ) -> Result<bool, HomeError> {
+        self.homes_loaded().await;
+        let (me, count) = (self.options.sites.me(), kept.len());
+        kept.retain(|entry| self.options.accepts_record(from, entry) || self.is_recovering());
+        let are_all = kept.len() == count;
         for HomeEntry { address, record, .. } in &mut kept {
             let known = self.options.sites.homes().get(address.as_str());
             let Some(known) = known.filter(|known| *known < *record && known.state != HomeState::Removed)
@@ -200,7 +219,7 @@ impl NodeContext {
                 self.decide(address, clean).await?;
             }
         }
-        self.store_records(kept).await
+        self.store_records(kept).await.map(|()| are_all)
     }
 
     /// Notes that the data of an address that has moved here is missing, if it is. Only a recovered site can lack it.

@@ -17,6 +17,7 @@ use muster_proto::site::SiteId;
 use muster_proto::site::homes::decisions::{self, RETRY, Upkeep, Usage};
 use muster_proto::site::homes::stored::{self, Decision, HomeChanges, StoredHome};
 use muster_proto::site::homes::{HomeEntry, HomeRecord, HomeState};
+use muster_proto::site::trust::Senders;
 use muster_proto::store::{FieldRange, Query, Write};
 use serde::{Deserialize, Serialize};
 
@@ -38,7 +39,17 @@ impl SiteRequest for ForgetRecord {
     const NAME: &'static str = "forget-home";
     type Response = ();
 
-    async fn answer(self, context: Arc<NodeContext>, _: SiteId) -> Result<(), String> {
+    fn senders(&self) -> Senders<'_> {
+        Senders::Checked
+    }
+
+    async fn answer(self, context: Arc<NodeContext>, from: SiteId) -> Result<(), String> {
+        context.homes_loaded().await;
+        let (options, address) = (&context.options, &self.0.address);
+        // Without its record, an administrator of a branch would count as one of the primary site.
+        if !options.trusts(from) && (options.home_record(address).is_some() || options.has_role(address)) {
+            return Ok(());
+        }
         Ok(context.forget_record(self.0).await?)
     }
 }

@@ -381,6 +381,9 @@ impl InboxTask {
         let key = Some(key).filter(|_| !sabotage::is_on(sabotage::SITE_DEDUP_OFF));
         let mut delivery = DeliveryContext::new(self.handle.completion(cursor.number), key);
         let arrival = Arrival { site: self.site, partition: self.partition, cursor, written_at, is_backlog };
+        if !context.admit_content(self.site, &content, &delivery).await.map_err(io::Error::other)? {
+            content = Content::Empty;
+        }
         delivery.arrival = Some(Box::new(arrival));
         match content {
             Content::Stanza(stanza)

@@ -11,6 +11,7 @@ use jid::{BareJid, Jid};
 use muster_actors::System;
 use muster_actors::storage::Batch;
 use muster_proto::accounts::{self, AccountEnvironment, AccountError, AccountQuery, Operation, Selection};
+use muster_proto::audit;
 use muster_proto::domains::DomainState;
 use muster_proto::options::Domain;
 use muster_proto::site::copy;
@@ -139,7 +140,7 @@ impl Erasure<'_> {
             }
         }
         self.admin.change(name, |record| Ok(record.filter(|record| record.created != self.created))).await?;
-        tracing::info!(target: "muster::audit", domain = name, "the data of a removed domain is erased");
+        audit!(host.options(), None, audit::SERVER, domain = name, "the data of a removed domain is erased");
         Ok(())
     }
 

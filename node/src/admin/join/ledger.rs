@@ -10,6 +10,7 @@ use data_encoding::HEXLOWER;
 use muster_actors::System;
 use muster_actors::storage::{Batch, Storage};
 use muster_cluster::{Keyring, State};
+use muster_proto::audit;
 use muster_proto::store::{Key, Query, Reply, Write, collection};
 use openssl::error::ErrorStack;
 use openssl::hash::MessageDigest;
@@ -98,7 +99,7 @@ pub(crate) async fn create_token(
         Ok(())
     };
     update(&*system.storage(), add).await?;
-    tracing::info!(target: "muster::audit", token = short(&id), minutes, "a join token was created");
+    audit!(system.options(), None, "API token", token = short(&id), minutes, "a join token was created");
     Ok(JoinToken { expires: hello.expires, authority, secret: hello.secret, addresses })
 }
 

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use muster_actors::System;
 use muster_cluster::{JOIN_PREAMBLE, NodeId, State};
+use muster_proto::audit;
 use muster_proto::token_bucket::{Rate, TokenBucket};
 use openssl::pkey::PKey;
 use openssl::ssl::{Ssl, SslAcceptor, SslMethod};
@@ -75,9 +76,10 @@ pub(crate) async fn serve(system: System, state: Arc<AdminState>, mut requests: 
             continue;
         };
         let attempt = Attempt { system: system.clone(), credentials: credentials.clone(), peer };
+        let system = system.clone();
         actix_rt::spawn(async move {
             if let Err(error) = attempt.run(tcp).await {
-                tracing::warn!(target: "muster::audit", %peer, %error, "a machine has not joined");
+                audit!(system.options(), None, "join token", %peer, %error, "a machine has not joined");
             }
             drop(permit);
         });
@@ -144,7 +146,7 @@ impl Attempt {
                 );
             }
             ledger::spend(&*storage, &id, hello.expires, &claim).await?;
-            tracing::info!(target: "muster::audit", %peer, token, member = claim.node, "a machine got the credentials of the cluster");
+            audit!(self.system.options(), None, "join token", %peer, token, member = claim.node, "a machine got the credentials of the cluster");
             Ok(grant)
         };
         answer(stream, grant.await).await

@@ -9,13 +9,13 @@ use std::sync::Arc;
 
 use futures_util::future::try_join_all;
 use muster_actors::storage::{Batch, Storage};
-use muster_actors::{System, read_site_table};
+use muster_actors::{System, read_site_table, recovery_proof};
 use muster_cluster::{NodeId, RegisterError, admission};
 use muster_proto::accounts::{AccountQuery, Selection};
 use muster_proto::site::homes::{HomeCounts, stored};
 use muster_proto::site::membership::check_addresses;
 use muster_proto::site::{Site, SiteId, SiteTable};
-use muster_proto::store::{FieldRange, Key, Query, Reply, collection};
+use muster_proto::store::{FieldRange, Key, Query, Reply, Write, collection};
 use openssl::hash::MessageDigest;
 use openssl::x509::X509;
 use serde::{Deserialize, Serialize};
@@ -131,6 +131,8 @@ pub(crate) async fn init(system: &System, description: &SiteDescription) -> Resu
         entry.certificate = next_serial(&entry);
         SiteCredentials::generate(&entry.name, entry.certificate).map_err(describe)?.store(system).await?;
     }
+    let key = Write::swap(SiteTable::recovery_key(), None, rand::random::<[u8; 32]>().to_vec());
+    system.storage().write(Batch::unfenced(vec![key])).await.map_err(describe)?;
     let mut change = |table: Option<SiteTable>| {
         let mut table = of_primary(table.or_else(|| Some(SiteTable::first(entry.clone()))))?;
         table.change(SiteId::PRIMARY, |site| {
@@ -313,6 +315,7 @@ pub(crate) async fn recover(
         check_addresses(addresses)?;
         own.addresses = addresses.to_vec();
     }
+    own.proof = recovery_proof(storage, own.generation).await.map_err(describe)?;
     let own = own.clone();
     let store = async {
         storage

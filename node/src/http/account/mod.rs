@@ -14,13 +14,14 @@ use jid::BareJid;
 use muster_actors::diagnostics::{LoginAttempt, LoginResult};
 use muster_actors::{System, now};
 use muster_proto::accounts::{AccountError, device_passwords};
+use muster_proto::audit;
 use muster_proto::sasl::Credentials;
 use muster_proto::sasl::device_passwords::{NAME_CHARS_MAX, has_form};
 use serde::Deserialize;
 
 use self::view::Notice;
 use super::api::{self, ApiError};
-use super::forwarding::at_home;
+use super::forwarding::{at_home, calling_site};
 use super::site::{self, Site};
 use super::sso::{self, DomainQuery, host_cookie, is_same_secret, redirect};
 use super::state::Shared;
@@ -230,13 +231,14 @@ impl Visit {
         let account = account.ok_or_else(|| ApiError::bad_request("this is not a chat address"))?;
         self.require_active(&account)?;
         let attempt = attempt(&self.request, &account, peer);
-        let found = api::authenticate(&self.system, &attempt, password).await?;
+        let found = api::authenticate(&self.system, &attempt, password, calling_site(&self.request)).await?;
         begin_session(&self.shared, &self.site, &attempt, &found).await
     }
 
     fn audit(&self, account: &BareJid, change: &str, confirmed: bool) {
         let peer = self.request.peer_addr().map(|peer| tracing::field::display(peer.ip()));
-        tracing::info!(target: "muster::audit", %account, change, confirmed, peer, "change of an account");
+        let site = calling_site(&self.request);
+        audit!(self.system.options(), site, "account page session", %account, change, confirmed, peer, "change of an account");
     }
 }
 

@@ -23,7 +23,7 @@ use super::caller::{Caller, Credential};
 use super::error::ApiError;
 use super::{Operation, Scope, ScopeLevel, placement, sessions};
 use crate::config::{Config, tokens};
-use crate::http::forwarding::Forwarded;
+use crate::http::forwarding::{Forwarded, calling_site};
 use crate::http::state::Shared;
 
 /// The rate limit of each caller: 200 requests per second, with a burst of the same size.
@@ -132,8 +132,14 @@ async fn authorize(
 
 async fn admit(scope: Scope, request: &HttpRequest) -> Result<Caller, ApiError> {
     let Some(shared) = request.app_data::<Data<Shared>>() else { return Err(ApiError::starting()) };
-    let caller = Caller::new(identify(shared, scope, request).await?, scope, shared.access.options.clone());
-    if shared.access.is_rate_limited(caller.name()) {
+    let caller = Caller::new(
+        identify(shared, scope, request).await?,
+        calling_site(request),
+        scope,
+        shared.access.options.clone(),
+    );
+    // Another site chooses the names of its callers, and must not use up the requests of local ones.
+    if shared.access.is_rate_limited(&format!("{} {}", caller.site.0, caller.name())) {
         let why = format!("rate limit exceeded: more than {} requests in a second", RATE.tokens);
         return Err(ApiError::new(StatusCode::TOO_MANY_REQUESTS, why));
     }

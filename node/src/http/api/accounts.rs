@@ -234,7 +234,7 @@ pub(super) async fn create(
     shared: Data<Shared>,
     account: Json<NewAccount>,
 ) -> Created<Address> {
-    caller.authorize(&account.jid)?;
+    caller.authorize_new(&account.jid)?;
     account.site.as_deref().map(|name| find_site(shared.options(), name)).transpose()?;
     let jid = users(&shared)?.1.add(&account.jid, &account.password).await?;
     Ok(WithStatus(Address { jid: jid.to_string() }))

@@ -7,9 +7,11 @@ use std::sync::Arc;
 
 use actix_web::http::{Method, StatusCode};
 use jid::BareJid;
+use muster_proto::audit;
 use muster_proto::authorization::{Principal, Scope, Target};
 use muster_proto::domains::DomainRef;
 use muster_proto::options::Options;
+use muster_proto::site::SiteId;
 
 use super::error::ApiError;
 use crate::admin::sessions::SessionToken;
@@ -43,6 +45,8 @@ impl From<KnownCaller> for Credential {
 #[derive(Clone)]
 pub(super) struct Caller {
     pub(super) credential: Credential,
+    /// The site that has verified the credential.
+    pub(super) site: SiteId,
     /// The scope of the requested operation.
     scope: Scope,
     options: Arc<Options>,
@@ -53,8 +57,15 @@ pub(super) struct Caller {
 }
 
 impl Caller {
-    pub(super) fn new(credential: Credential, scope: Scope, options: Arc<Options>) -> Self {
-        Self { credential, scope, options, subjects: Rc::default(), change: Rc::default() }
+    /// `site` has passed the request on. `None`: this site has taken it.
+    pub(super) fn new(
+        credential: Credential,
+        site: Option<SiteId>,
+        scope: Scope,
+        options: Arc<Options>,
+    ) -> Self {
+        let site = site.unwrap_or(options.sites.me());
+        Self { credential, site, scope, options, subjects: Rc::default(), change: Rc::default() }
     }
 
     pub(super) fn name(&self) -> &str {
@@ -62,6 +73,11 @@ impl Caller {
             Credential::Token { name, .. } => name,
             Credential::Session(session) => session.account.as_str(),
         }
+    }
+
+    /// The credential, for the audit log.
+    pub(super) fn credential_name(&self) -> &str {
+        if self.session().is_some() { "dashboard session" } else { self.name() }
     }
 
     /// The session of the dashboard. `None`: the caller is a program.
@@ -84,17 +100,17 @@ impl Caller {
 
     pub(super) fn principal(&self) -> Principal<'_> {
         match &self.credential {
-            Credential::Token { scopes, .. } => Principal::Token(scopes),
-            Credential::Session(session) => Principal::Account(&session.account),
+            Credential::Token { scopes, .. } => Principal::Token(scopes, self.site),
+            Credential::Session(session) => Principal::Account(&session.account, self.site),
         }
     }
 
-    /// Whether the caller has a scope in at least one domain.
+    /// Whether the caller has a scope in at least one domain, at any site.
     pub(super) fn has_scope(&self, scope: Scope) -> bool {
         let (options, principal) = (&self.options, self.principal());
         let own = self.session().map(|session| options.administered_by(&session.account)).unwrap_or_default();
-        options.allows(principal, scope, Target::Cluster)
-            || own.iter().any(|domain| options.allows(principal, scope, Target::Domain(&domain.name)))
+        options.role_allows(principal, scope, Target::Cluster)
+            || own.iter().any(|domain| options.role_allows(principal, scope, Target::Domain(&domain.name)))
     }
 
     /// Whether the caller may perform the requested operation on a target.
@@ -126,6 +142,9 @@ impl Caller {
     pub(super) fn require(&self, target: Target<'_>) -> Result<(), ApiError> {
         let why = match target {
             _ if self.may(target) => return Ok(()),
+            _ if self.options.role_allows(self.principal(), self.scope, target) => {
+                self.options.site_limit(self.principal(), self.scope, target).unwrap_or_default()
+            }
             Target::Cluster => "it is for administrators of the cluster ([admin] admins)".to_owned(),
             Target::Domain(name) => format!("it is for administrators of {name}"),
             Target::Address(address) => {
@@ -150,6 +169,17 @@ impl Caller {
         authorization
     }
 
+    /// As [`Caller::authorize`], for an address that the request creates. A name of another site is a conflict.
+    pub(super) fn authorize_new(&self, address: &str) -> Result<(), ApiError> {
+        self.authorize(address).map_err(|refusal| {
+            let listed = BareJid::new(address).ok().filter(|it| self.may_list(it.as_str()));
+            let Some(home) = listed.and_then(|it| self.options.foreign_home(&it)) else { return refusal };
+            let why =
+                format!("{address} exists already, and belongs to the site {}", self.options.site_name(home));
+            ApiError::new(StatusCode::CONFLICT, why)
+        })
+    }
+
     /// Names an address in the audit log.
     pub(super) fn record(&self, address: BareJid) {
         self.subjects.borrow_mut().push(address);
@@ -166,7 +196,7 @@ impl Caller {
         let change = self.change.take();
         let log = |subject: Option<String>| {
             let (who, status) = (self.name(), status.as_u16());
-            tracing::info!(target: "muster::audit", who, %method, path, subject, change, status, peer, "administration");
+            audit!(self.options, self.site, self.credential_name(), who, %method, path, subject, change, status, peer, "administration");
         };
         let subjects = self.subjects.take();
         if subjects.is_empty() {

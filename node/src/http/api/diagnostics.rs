@@ -7,6 +7,7 @@ use actix_web::web::{Data, Json, Path, Query, ReqData};
 use jid::BareJid;
 use muster_actors::diagnostics::Trace;
 use muster_actors::{System, now};
+use muster_proto::audit;
 use muster_proto::authorization::Target;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
@@ -81,7 +82,16 @@ pub(super) async fn start(
     let started = system.start_trace(&jid, caller.name(), Duration::from_secs(seconds)).await;
     let trace = started.map_err(|error| ApiError::new(StatusCode::CONFLICT, error.to_string()))?;
     let (who, subject) = (caller.name(), jid.as_str());
-    tracing::info!(target: "muster::audit", who, subject, seconds, id = trace.id, "a trace has started");
+    audit!(
+        system.options(),
+        caller.site,
+        caller.credential_name(),
+        who,
+        subject,
+        seconds,
+        id = trace.id,
+        "a trace has started"
+    );
     Ok(WithStatus(trace))
 }
 

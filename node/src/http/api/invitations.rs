@@ -66,6 +66,11 @@ pub(super) async fn invite(
     let system = shared.system().ok_or_else(ApiError::starting)?;
     let (domain, owner, name) = invitations::addresses(system.options(), &request)?;
     [owner].iter().chain(&name).try_for_each(|address| caller.authorize(address.as_str()))?;
+    if !request.groups.is_empty() && !system.options().sites.is_primary() {
+        return Err(
+            caller.forbidden("only the primary site changes groups, so this invitation must be stored there")
+        );
+    }
     let host = system.accounts();
     for id in request.groups.iter().map(|id| GroupId::new(&domain.name, id)) {
         let group = groups::get(&host, &id).await?;

@@ -136,7 +136,7 @@ pub(super) async fn create(
     new: Json<NewRoom>,
 ) -> Created<Address> {
     let room = room(&shared, &new.jid)?;
-    caller.authorize(room.as_str())?;
+    caller.authorize_new(room.as_str())?;
     new.site.as_deref().map(|name| find_site(shared.options(), name)).transpose()?;
     let owner = new.owner.as_deref().map(BareJid::new).transpose();
     let owner =

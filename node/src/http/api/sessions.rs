@@ -7,8 +7,10 @@ use actix_web::{CustomizeResponder, HttpRequest, Responder};
 use jid::BareJid;
 use muster_actors::diagnostics::{LoginAttempt, LoginResult, RATE_LIMITED};
 use muster_actors::{System, now};
+use muster_proto::audit;
 use muster_proto::authorization::Target;
 use muster_proto::sasl::{Credentials, Failure, NO_ACCOUNT, Refusal};
+use muster_proto::site::SiteId;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -111,7 +113,7 @@ pub(super) async fn log_in(
         }
     };
     let cookie = session_cookie(&token, &site);
-    let caller = Caller::new(Credential::Session(token), Scope::Read, shared.access.options.clone());
+    let caller = Caller::new(Credential::Session(token), None, Scope::Read, shared.access.options.clone());
     Ok(Json(describe_session(&caller, &shared, &site)).customize().add_cookie(&cookie))
 }
 
@@ -124,7 +126,7 @@ pub(crate) async fn log_in_here(
 ) -> Result<SessionToken, ApiError> {
     let (address, client) = (origin.address.ok_or_else(wrong_credentials)?, origin.software.as_deref());
     let attempt = LoginAttempt { account, address, transport: "dashboard", mechanism: "password", client };
-    let credentials = authenticate(&super::system(shared)?, &attempt, password).await?;
+    let credentials = authenticate(&super::system(shared)?, &attempt, password, origin.site).await?;
     begin_session(shared, &attempt, &credentials).await
 }
 
@@ -139,7 +141,8 @@ pub(crate) async fn begin_session(
         return Err(ApiError::new(StatusCode::FORBIDDEN, why));
     }
     let token = SessionToken::new(account.clone());
-    let caller = Caller::new(Credential::Session(token.clone()), Scope::Read, shared.access.options.clone());
+    let caller =
+        Caller::new(Credential::Session(token.clone()), None, Scope::Read, shared.access.options.clone());
     if !caller.has_scope(Scope::Read) {
         system.record_login(
             attempt,
@@ -173,6 +176,7 @@ pub(crate) async fn authenticate(
     system: &System,
     attempt: &LoginAttempt<'_>,
     password: &str,
+    site: Option<SiteId>,
 ) -> Result<Credentials, ApiError> {
     let (account, peer) = (attempt.account, attempt.address);
     let record = |reason: &str, exists| system.record_login(attempt, LoginResult::Failed { reason, exists });
@@ -190,7 +194,7 @@ pub(crate) async fn authenticate(
     }
     let result = checked
         .and_then(|found| if found.disabled { Err(Failure::AccountDisabled.into()) } else { Ok(found) });
-    tracing::info!(target: "muster::audit", who = %account, %peer, right = result.is_ok(), "login to the {}", attempt.transport);
+    audit!(system.options(), site, "password", who = %account, %peer, right = result.is_ok(), "login to the {}", attempt.transport);
     let credentials = result.map_err(|refusal| {
         record(&refusal.reason, refusal.reason != NO_ACCOUNT);
         wrong_credentials()

@@ -47,7 +47,9 @@ fn conflict(why: String) -> ApiError {
 /// The actors, for a caller that may change the membership.
 fn authorised(caller: &Caller, shared: &Shared) -> Result<System, ApiError> {
     if caller.session().is_some() || !Scope::ALL.into_iter().all(|scope| caller.has_scope(scope)) {
-        return Err(caller.forbidden("sites trust each other, so this needs an API token with all scopes"));
+        return Err(
+            caller.forbidden("a site gets the shared secret, so this needs an API token with all scopes")
+        );
     }
     system(shared)
 }

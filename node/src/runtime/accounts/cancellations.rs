@@ -10,6 +10,7 @@ use std::time::Duration;
 use jid::{BareJid, Jid};
 use muster_actors::{AccountHost, AccountSource, System};
 use muster_proto::accounts::{AccountError, AccountQuery, Operation, Selection, mirror};
+use muster_proto::audit;
 use muster_proto::machine::Read;
 use muster_proto::sasl::Refusal;
 use muster_proto::store::{FieldRange, Reply};
@@ -98,7 +99,7 @@ async fn check(host: &AccountHost, domain: &str, source: &dyn AccountSource) -> 
         }
         let outcome = Operation::SetEnabled(false).run(host, &address).await;
         let confirmed = outcome.is_ok();
-        tracing::info!(target: "muster::audit", account = %address, confirmed, "disabling of a cancelled customer");
+        audit!(host.options(), None, audit::SERVER, account = %address, confirmed, "disabling of a cancelled customer");
         if let Err(AccountError::Store(error)) = outcome {
             return Err(error.into());
         }

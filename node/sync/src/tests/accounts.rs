@@ -183,7 +183,9 @@ fn the_next_user_of_a_name_gets_no_login_and_no_role_of_the_previous_one() {
         let account = company.account(name).unwrap();
         assert_eq!((account.devices, account.subject), (vec![], None), "{name}");
     }
-    assert!(company.has_access("juliet") && !company.world.options.administers(&juliet, "verona.example"));
+    assert!(
+        company.has_access("juliet") && !company.world.options.is_administrator(&juliet, "verona.example")
+    );
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Client Access Management (XEP-0494): users see which clients can use their account, and revoke access.
 
+use muster_proto::sasl::device_passwords;
 use minidom::Element;
 use muster_proto::accounts::Operation;
 use muster_proto::hooks::{AddressKind, Cx, Feature, Hooks, IqAnswer, Spec};
@@ -125,7 +126,8 @@ fn revoke(cx: &mut Cx<'_, '_>, iq: &Stanza) -> IqAnswer {
     if is_requester {
         cx.out.refuse(iq, password_reset_required());
     }
-    let (iq, operation) = (iq.clone(), Operation::RevokeDevice { client: id.to_owned(), device });
+    let credential = device_passwords::credential(iq.from.as_ref());
+ let (iq, operation) = (iq.clone(), Operation::RevokeDevice { client: id.to_owned(), device, credential });
     cx.out.operate(address, operation, move |_, outcome, _, out| match outcome {
         Ok(()) if is_requester => {}
         Ok(()) => out.refuse(&iq, password_reset_required()),

@@ -48,7 +48,7 @@ fn answer(cx: &mut Cx<'_, '_>, iq: &Stanza) -> IqAnswer {
     let query = iq.child("query", ns::REGISTER);
     let done = match query {
         _ if device_passwords::is_session(iq.from.as_ref()) => Err(Condition::NotAllowed
-            .text("This app uses a device password. Log in with your main password to change the account.")),
+            .text("A device password, or a login through a branch, cannot change the account.")),
         Some(query) if query.has_child("remove", ns::REGISTER) => remove(cx, iq, &query),
         Some(query) => change_password(cx, iq, &query),
         None => Err(Condition::BadRequest.into()),

@@ -1,6 +1,7 @@
 //! Delivers notices of administrators to users (XEP-0133 §4.24, §4.27), and applies the service's lists of addresses
 //! (§4.11, §4.12).
 
+use muster_proto::authorization::Requester;
 use jid::Jid;
 use muster_proto::domains::DomainRef;
 use muster_proto::hooks::{AddressKind, Cx, Event, Filter, HookPoint, Hooks, RoomFilter, State, Verdict};
@@ -94,8 +95,11 @@ fn domain_and_exemption(cx: &Cx<'_, '_>) -> (Option<DomainRef>, bool) {
         return (None, true);
     }
     let domain = cx.env.options.domain(cx.session.address.domain().as_str());
-    let is_exempt =
-        domain.as_ref().is_none_or(|domain| cx.env.options.administers(&cx.session.address, &domain.name));
+    let client = cx.sid.and_then(|sid| cx.session.resource(sid));
+    let is_exempt = domain.as_ref().is_none_or(|domain| match client {
+        Some(client) => cx.env.options.administers(&Requester::of(&client.jid), &domain.name),
+        None => cx.env.options.is_administrator(&cx.session.address, &domain.name),
+    });
     (domain, is_exempt)
 }
 
@@ -110,7 +114,7 @@ fn check_lists(env: &Env<'_>, domain: Option<&Domain>, other: Option<&Jid>) -> V
         true => settings.blocked.contains(other.to_bare().as_str()),
         false => settings.forbids(other),
     };
-    let is_admin = || env.options.administers(&other.to_bare(), &domain.name);
+    let is_admin = || env.options.is_administrator(&other.to_bare(), &domain.name);
     match is_blocked && !is_admin() {
         true => Verdict::Refuse(refusal(other)),
         false => Verdict::Pass,

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use muster_proto::authorization::Requester;
 use data_encoding::HEXLOWER;
 use jid::BareJid;
 use minidom::Element;
@@ -192,7 +193,7 @@ fn command(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError
     let command = iq.child("command", ns::COMMANDS).ok_or(Condition::BadRequest)?;
     let node = command.attr("node").unwrap_or_default();
     let (node, _) = COMMANDS.into_iter().find(|(known, _)| *known == node).ok_or_else(no_command)?;
-    let user = iq.from.as_ref().ok_or(Condition::BadRequest)?.to_bare();
+    let user = Requester::of(iq.from.as_ref().ok_or(Condition::BadRequest)?);
     if cx.room.affiliation(&user, cx.env) < Affiliation::Admin {
         return Err(Condition::Forbidden.text("Only administrators and owners of this room may do that."));
     }

@@ -1,6 +1,7 @@
 //! MUC Mention Notifications (XEP-0452): members who are mentioned in a room without being there get the message, if
 //! the owner of the room has enabled this.
 
+use muster_proto::authorization::Requester;
 use jid::BareJid;
 use minidom::Element;
 use muster_proto::form::Field;
@@ -52,7 +53,7 @@ fn forward(room: &Room, original: &Stanza, env: &Env<'_>, out: &mut Out<Room>) {
         uris.take(MENTIONS_MAX).filter_map(|uri| room.absent_member(uri.strip_prefix("xmpp:")?)).collect();
     absent.sort_unstable();
     absent.dedup();
-    absent.retain(|user| room.shows_content(user, env));
+    absent.retain(|user| room.shows_content(&Requester::of(user), env));
     let Some(message) = (!absent.is_empty()).then(|| parse(&original.to_xml())).flatten() else { return };
     let notice = |message: Element| {
         let delay = el("delay", ns::DELAY).with("stamp", datetime::stamp(env.now));
@@ -70,7 +71,7 @@ fn forward(room: &Room, original: &Stanza, env: &Env<'_>, out: &mut Out<Room>) {
     let anonymous = notice(message);
     let told = (BYTES_MAX / signed.bytes()).clamp(1, NOTIFIED_MAX);
     for user in absent.into_iter().take(told) {
-        let notice = if room.shows_addresses(&user, env) { &signed } else { &anonymous };
+        let notice = if room.shows_addresses(&Requester::of(&user), env) { &signed } else { &anonymous };
         out.route(notice.clone().with_to(user));
     }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use muster_proto::authorization::Requester;
 use memchr::memmem;
 use minidom::Element;
 use muster_proto::hooks::{AddressKind, Feature, Hooks, IqAnswer, RoomCx, RoomFilter, Spec, Verdict};
@@ -59,7 +60,7 @@ fn is_forged(element: &Element) -> bool {
 }
 
 fn moderate(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
-    let user = iq.from.as_ref().ok_or(Condition::BadRequest)?.to_bare();
+    let user = Requester::of(iq.from.as_ref().ok_or(Condition::BadRequest)?);
     if !cx.room.is_moderator(iq, &user, cx.env) {
         return Err(Condition::Forbidden.text("Only moderators may retract messages of others."));
     }

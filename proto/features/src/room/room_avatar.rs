@@ -1,6 +1,7 @@
 //! MUC Avatars (XEP-0486): an owner gives a room a vCard with a picture, and disco#info has the hash of the picture. In an
 //! anonymous room, occupants get only the picture from the vCards of other occupants.
 
+use muster_proto::authorization::Requester;
 use base64::{Engine, engine::general_purpose::STANDARD};
 use data_encoding::HEXLOWER;
 use minidom::Element;
@@ -131,7 +132,7 @@ fn key(room: &Room) -> Key {
 }
 
 fn read(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> IqAnswer {
-    if !iq.from.as_ref().is_some_and(|from| cx.room.shows_description(&from.to_bare(), cx.env)) {
+    if !iq.from.as_ref().is_some_and(|from| cx.room.shows_description(&Requester::of(from), cx.env)) {
         return IqAnswer::Error(Condition::Forbidden.text("You may not see the picture of this room."));
     }
     let none = || Condition::ItemNotFound.text("This room has no picture.");
@@ -149,7 +150,7 @@ fn read(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> IqAnswer {
 }
 
 fn write(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
-    let user = iq.from.as_ref().ok_or(Condition::BadRequest)?.to_bare();
+    let user = Requester::of(iq.from.as_ref().ok_or(Condition::BadRequest)?);
     if cx.room.affiliation(&user, cx.env) < Affiliation::Owner {
         return Err(Condition::Forbidden.text("Only owners can give this room a picture."));
     }

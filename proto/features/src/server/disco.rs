@@ -132,7 +132,7 @@ fn account_info(cx: &Cx<'_, '_>, iq: &Stanza, node: Option<&str>) -> Result<Elem
     }
     let kind = match () {
         () if cx.session.anonymous => "anonymous",
-        () if cx.env.options.administers(&cx.session.address, cx.session.address.domain().as_str()) => {
+        () if cx.env.options.is_administrator(&cx.session.address, cx.session.address.domain().as_str()) => {
             "admin"
         }
         () => "registered",

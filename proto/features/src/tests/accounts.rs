@@ -157,7 +157,8 @@ fn device(world: &mut World, name: &str) -> Client {
 
 #[test]
 fn a_revocation_ends_sessions_push_and_invitations_also_after_a_refused_order() {
-    let one = Operation::RevokeDevice { client: "c".into(), device: "phone".into() };
+    let one =
+        Operation::RevokeDevice { client: "c".into(), device: "phone".into(), credential: String::new() };
     let cases = [(Operation::SetPassword(keys("new"), None), 0), (Operation::SetEnabled(false), 0), (one, 2)];
     for ((operation, kept), is_overloaded) in cases.iter().flat_map(|case| [(case, false), (case, true)]) {
         let mut world = crate::testing::new_world();

@@ -2,6 +2,7 @@
 
 use super::{RelayEffect, RelayFrame, RelayedStream};
 use crate::machine::Env;
+use crate::site::SiteId;
 use crate::stream::framing::Output;
 use crate::stream::{Channel, Effect, Peer, State, Stream, StreamCondition, StreamError};
 use crate::xml;
@@ -12,6 +13,8 @@ use crate::xml::reader::Event;
 pub(in crate::stream) struct RelayedLogin {
     /// The names of the mechanisms that the visited site has offered.
     pub(in crate::stream) mechanisms: Vec<String>,
+    /// The visited site is not the primary one.
+    pub(in crate::stream) is_of_branch: bool,
     /// The visited site waits for the answer to an element.
     is_answer_due: bool,
 }
@@ -19,14 +22,17 @@ pub(in crate::stream) struct RelayedLogin {
 impl Stream {
     /// Continues the stream of a client that is connected to another site. `seed` is as in [`Stream::new`].
     /// `None`: the start tag cannot be read.
-    pub fn relayed(relayed: RelayedStream, seed: [u8; 16], env: &Env<'_>) -> Option<Self> {
-        let RelayedStream { id, framing, tls, start_tag, domain, lang, mechanisms } = relayed;
+    pub fn relayed(relayed: RelayedStream, visited: SiteId, seed: [u8; 16], env: &Env<'_>) -> Option<Self> {
+        let RelayedStream { id, framing, mut tls, start_tag, domain, lang, mechanisms } = relayed;
+        let is_of_branch = visited != SiteId::PRIMARY;
+        // The home cannot verify that a branch has seen a client certificate.
+        tls.iter_mut().filter(|_| is_of_branch).for_each(|tls| tls.client_identities.clear());
         let mut stream = Self {
             id,
             state: State::Unauthenticated,
             is_header_sent: true,
             domain: Some(domain),
-            peer: Peer::Relayed(Box::new(RelayedLogin { mechanisms, is_answer_due: false })),
+            peer: Peer::Relayed(Box::new(RelayedLogin { mechanisms, is_of_branch, is_answer_due: false })),
             lang,
             ..Self::new(tls.map_or(Channel::Plain, Channel::tls), seed).framed(framing)
         };

@@ -89,7 +89,7 @@ impl Journey {
                     queue: Default::default(),
                     arrival: None,
                 };
-                home.stream = Stream::relayed(client.stream, [8; 16], &env).unwrap();
+                home.stream = Stream::relayed(client.stream, VISITED, [8; 16], &env).unwrap();
                 home.answers(Input::Relay(over_the_wire(&login)));
                 self.home = Some(home);
             }
@@ -298,4 +298,12 @@ fn frames_are_bounded_and_unknown_control_frames_are_skipped() {
     assert_eq!(RelayFrame::read(&[0, 0, 1, 0, 0]), Err(BadFrame));
     assert_eq!(RelayFrame::read(&[2, 0, 0, 0, 0]), Err(BadFrame));
     assert_eq!(RelayFrame::read(b"\x01\0\0\0\x05\"new\""), Ok(Some((RelayFrame::Heartbeat, 10))));
+}
+
+#[test]
+fn the_home_accepts_no_client_certificate_from_a_branch() {
+    let tls = TlsInfo { client_identities: vec![JULIET.parse().unwrap()], ..TlsInfo::default() };
+    let mut journey = Journey::on(Channel::tls(tls));
+    assert!(journey.says(HEADER).contains("EXTERNAL"));
+    assert!(journey.says(&auth("EXTERNAL", JULIET)).contains("<failure"));
 }

@@ -94,10 +94,12 @@ impl World {
         let (end, mut is_accepted, mut last) = (Instant::now() + MOVE_TIME_MAX, false, None);
         while Instant::now() < end {
             let jid = jid.clone();
-            last = self
-                .on_site(to, async move |system| match is_accepted {
-                    true => system.move_status(&jid).await,
-                    false => system.move_address(&jid, to).await,
+            last =
+                self.on_site(if is_accepted { to } else { SiteId::PRIMARY }, async move |system| {
+                    match is_accepted {
+                        true => system.move_status(&jid).await,
+                        false => system.move_address(&jid, to).await,
+                    }
                 })
                 .await;
             match &last {

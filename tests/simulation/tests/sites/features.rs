@@ -97,7 +97,7 @@ fn the_answer_to_a_request_of_the_server_returns_to_the_asking_site() {
             juliet.bare()
         );
         let request = Stanza::parse(ping.as_bytes()).unwrap();
-        let answer = world.on_site(MANTUA, async move |system| system.request(request).await).await;
+        let answer = world.on_site(VERONA, async move |system| system.request(request).await).await;
         assert!(answer.unwrap().unwrap().is_answer());
     });
 }

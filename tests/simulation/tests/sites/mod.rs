@@ -11,6 +11,7 @@ mod logs;
 mod moves;
 mod shared;
 mod steps;
+mod trust;
 
 use std::time::Duration;
 

@@ -65,7 +65,7 @@ fn an_account_moves_there_and_back_while_all_sites_write_to_it() {
         let before = archive(&world, VERONA, &address).await;
         let moves = async {
             sleep(Duration::from_millis(200)).await;
-            for (asked, to) in [(PADUA, MANTUA), (MANTUA, VERONA), (PADUA, PADUA)] {
+            for (asked, to) in [(VERONA, MANTUA), (MANTUA, VERONA), (VERONA, PADUA)] {
                 begin(&world, asked, &address, to).await.unwrap();
                 settle(&world, &address, to).await;
             }
@@ -131,7 +131,7 @@ fn a_room_keeps_its_occupants_and_the_order_of_its_messages() {
         };
         let moves = async {
             for address in [&kept, &brief] {
-                begin(&world, PADUA, address, MANTUA).await.unwrap();
+                begin(&world, VERONA, address, MANTUA).await.unwrap();
                 settle(&world, address, MANTUA).await;
             }
         };
@@ -259,7 +259,7 @@ fn a_move_needs_all_sites_waits_during_a_cut_and_can_be_cancelled() {
     simulate(Layout::default(), async |world| {
         let (senders, address) = (senders(&world).await, account("juliet"));
         world.create_account(VERONA, "juliet").await.unwrap();
-        assert!(begin(&world, MANTUA, &account("nobody"), PADUA).await.unwrap_err().contains("no account"));
+        assert!(begin(&world, VERONA, &account("nobody"), PADUA).await.unwrap_err().contains("no account"));
         begin(&world, VERONA, &address, MANTUA).await.unwrap();
         let is_copying = || world.records(VERONA, &address)[0].unwrap().state == HomeState::Copying;
         while !is_copying() {
@@ -280,7 +280,7 @@ fn a_move_needs_all_sites_waits_during_a_cut_and_can_be_cancelled() {
             system.cancel_move(&jid).await.unwrap();
             status
         };
-        let status = world.on_site(PADUA, control).await.unwrap();
+        let status = world.on_site(VERONA, control).await.unwrap();
         assert_eq!(status.step, Some(MoveStep::Copying));
         assert!(status.problem.unwrap().contains("mantua"));
         sleep(seconds(5)).await;

@@ -105,7 +105,7 @@ fn an_account_that_is_removed_during_a_cut_leaves_its_groups_afterwards() {
 #[test]
 fn settings_change_at_the_primary_site_and_reach_all_sites() {
     simulate(Layout::default(), async |world| {
-        let (admin, nurse) = (world.user(MANTUA, "u0").await, world.user(PADUA, "nurse").await);
+        let (admin, nurse) = (world.user(VERONA, "u0").await, world.user(PADUA, "nurse").await);
         assert!(command(&admin, "announce", &[("announcement", "Feast")]).await.contains("was sent"));
         nurse.expect("Feast").await;
         assert!(command(&admin, "set-motd", &[("motd", "Peace")]).await.contains("Done."));
@@ -122,9 +122,9 @@ fn settings_change_at_the_primary_site_and_reach_all_sites() {
         world.heal();
         assert!(world.until(seconds(30), || motd(PADUA) == "War").await);
 
-        world.cut_off(MANTUA);
-        sleep(seconds(20)).await;
-        assert!(command(&admin, "set-motd", &[("motd", "Exile")]).await.contains("verona cannot be reached"));
+        world.move_address(admin.bare(), MANTUA).await.unwrap();
+        let admin = world.connect(MANTUA, 0, "u0", "desk").await.unwrap();
+        assert!(command(&admin, "set-motd", &[("motd", "Exile")]).await.contains("primary site verona"));
         assert_eq!(SITES.map(motd), ["War"; 3]);
     });
 }

@@ -12,6 +12,7 @@ use muster_proto::site::entry::CONTENT_BYTES_MAX;
 use muster_proto::site::homes::moves::{IncomingCopy, Part, Position, ROWS_PER_PAGE, Row};
 use muster_proto::site::homes::stored::{Decision, StoredHome};
 use muster_proto::site::homes::{HomeEntry, HomeState};
+use muster_proto::site::trust::Senders;
 use muster_proto::site::{Partition, SiteId};
 use muster_proto::store::{Key, Page, Query, Reply, Write, collection};
 use serde::{Deserialize, Serialize};
@@ -43,8 +44,12 @@ pub(crate) struct CopiedRows {
 impl SiteNotice for CopiedRows {
     const NAME: &'static str = "move-rows";
 
-    async fn apply(self, context: Arc<NodeContext>, _: SiteId, _: Partition) -> Result<(), HomeError> {
-        context.receive_rows(self).await
+    fn senders(&self) -> Senders<'_> {
+        Senders::Checked
+    }
+
+    async fn apply(self, context: Arc<NodeContext>, from: SiteId, _: Partition) -> Result<(), HomeError> {
+        context.receive_rows(from, self).await
     }
 }
 
@@ -55,6 +60,10 @@ pub(crate) struct ReadCopySizes(HomeEntry);
 impl SiteRequest for ReadCopySizes {
     const NAME: &'static str = "move-sizes";
     type Response = Option<Vec<u64>>;
+
+    fn senders(&self) -> Senders<'_> {
+        Senders::HomeOf(&self.0.address)
+    }
 
     async fn answer(self, context: Arc<NodeContext>, _: SiteId) -> Result<Self::Response, String> {
         let found = context.read_home(&self.0.address).await.map_err(HomeError::from)?;
@@ -141,7 +150,7 @@ impl NodeContext {
         self.notify_sites(&sites, partition_of(&entry.address), &notice).await
     }
 
-    async fn receive_rows(self: &Arc<Self>, notice: CopiedRows) -> Result<(), HomeError> {
+    async fn receive_rows(self: &Arc<Self>, from: SiteId, notice: CopiedRows) -> Result<(), HomeError> {
         let CopiedRows { entry, rows, is_last } = notice;
         let (address, version) = (&entry.address, entry.record.version);
         let (found, begun) = (self.read_home(address).await?, IncomingCopy { version, is_complete: false });
@@ -154,6 +163,17 @@ impl NodeContext {
         let is_needless =
             if is_discard { is_home || found.decision.incoming.version == 0 } else { is_outdated };
         if found.decision.incoming > begun || is_needless {
+            return Ok(());
+        }
+        let is_permitted = found.record().is_some_and(|record| match is_home {
+            true => {
+                version < record.version && (self.is_replaying() || found.awaits_copy(record.home, now()))
+            }
+            false => record.home == from || (is_discard && rows.is_empty() && version <= record.version),
+        });
+        // A branch knows the keys that it sends, so it must not send those of an administrator.
+        if !self.options.trusts(from) && (!is_permitted || self.options.has_role(address)) {
+            self.refuse_site(from, CopiedRows::NAME);
             return Ok(());
         }
         if found.decision.incoming < begun {

@@ -17,6 +17,7 @@ use muster_proto::site::entry::{BACKLOG_AGE_MIN, Content, REQUEST_AGE_MAX, Refus
 use muster_proto::site::homes::held::{self, HeldEntry, HeldStanzas};
 use muster_proto::site::homes::{HomeEntry, HomeRecord, HomeState};
 use muster_proto::site::link::Cursor;
+use muster_proto::site::trust::Senders;
 use muster_proto::site::{Arrival, Location, PARTITIONS, Partition, SiteId, receipts};
 use muster_proto::stanza::{IqType, Stanza};
 use muster_proto::store::{Page, Query, Reply, Write};
@@ -70,8 +71,12 @@ pub(crate) struct HeldEntries {
 impl SiteNotice for HeldEntries {
     const NAME: &'static str = "move-held";
 
+    fn senders(&self) -> Senders<'_> {
+        Senders::Checked
+    }
+
     async fn apply(
-        self,
+        mut self,
         context: Arc<NodeContext>,
         from: SiteId,
         partition: Partition,
@@ -79,7 +84,16 @@ impl SiteNotice for HeldEntries {
         if let Some(entry) =
             self.entry.clone().filter(|it| context.record_in_use(&it.address) < Some(it.record))
         {
-            context.keep_records(vec![entry]).await?;
+            context.keep_records(from, vec![entry]).await?;
+        }
+        for held in std::mem::take(&mut self.entries) {
+            let is_for_address =
+                matches!(held.content.receivers(), [to] if to.as_bare_str() == self.address.as_str());
+            if is_for_address
+                && context.admit_content(from, &held.content, &DeliveryContext::default()).await?
+            {
+                self.entries.push(held);
+            }
         }
         context.deliver_held(self, from, partition).await
     }

@@ -11,10 +11,12 @@ use std::time::Duration;
 
 use jid::BareJid;
 use muster_proto::accounts;
+use muster_proto::audit;
 use muster_proto::site::SiteId;
 use muster_proto::site::homes::moves::{Move, MoveStatus, MoveStep, Position};
 use muster_proto::site::homes::stored::{Decision, StoredHome};
 use muster_proto::site::homes::{HomeRecord, HomeState};
+use muster_proto::site::trust::Senders;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
@@ -47,14 +49,23 @@ impl SiteRequest for ControlMove {
     const TIME_MAX: Duration = Duration::from_secs(20);
     type Response = MoveStatus;
 
-    async fn answer(self, context: Arc<NodeContext>, _: SiteId) -> Result<MoveStatus, String> {
+    fn senders(&self) -> Senders<'_> {
+        match self.command {
+            MoveCommand::Status => Senders::All,
+            MoveCommand::Start(_) | MoveCommand::Cancel => Senders::Primary,
+        }
+    }
+
+    async fn answer(self, context: Arc<NodeContext>, from: SiteId) -> Result<MoveStatus, String> {
         let (address, me) = (&self.address, context.options.sites.me());
         let table = context.table_of_sites()?;
         let mut found = context.decide(address, |_| None).await?;
         let record = found.record().filter(|record| record.is_in_use(&table));
         let record = record.ok_or_else(|| format!("{address} is no account and no room."))?;
         match self.command {
-            MoveCommand::Start(to) if record.home == me => found = context.start_move(address, to).await?,
+            MoveCommand::Start(to) if record.home == me => {
+                found = context.start_move(from, address, to).await?
+            }
             MoveCommand::Cancel if record.home == me => found = context.stop_move(address).await?,
             _ => {}
         }
@@ -107,7 +118,12 @@ impl NodeContext {
         }
     }
 
-    async fn start_move(self: &Arc<Self>, address: &BareJid, to: SiteId) -> Result<StoredHome, String> {
+    async fn start_move(
+        self: &Arc<Self>,
+        from: SiteId,
+        address: &BareJid,
+        to: SiteId,
+    ) -> Result<StoredHome, String> {
         let (me, until) = (self.options.sites.me(), Instant::now() + PREVIOUS_TIME_MAX);
         let is_at_rest = |found: &StoredHome| {
             let is_active = found.record().is_some_and(|it| (it.home, it.state) == (me, HomeState::Active));
@@ -129,6 +145,11 @@ impl NodeContext {
             }
         };
         self.check_sites_for_move(to)?;
+        if me != SiteId::PRIMARY && self.options.has_role(address) {
+            return Err(format!(
+                "{address} has an administrative role, so it cannot leave a branch. Remove the role first."
+            ));
+        }
         let begin = |found: &StoredHome| {
             is_at_rest(found).then(|| Decision {
                 record: found.record().map(|record| record.with_state(HomeState::Moving)),
@@ -151,8 +172,8 @@ impl NodeContext {
         })
         .await;
         let found = begun.map_err(|error| error.to_string())??;
-        let site = self.table_of_sites()?.name(to).to_owned();
-        tracing::info!(target: "muster::audit", address = %self.redacted(address), site, "a move has begun");
+        let (moved, home) = (self.redacted(address), self.options.site_name(to));
+        audit!(self.options, from, audit::SITE_CERTIFICATE, address = %moved, to = home, "a move has begun");
         if is_begun(&found) || found.record().is_some_and(|it| it.home == to) {
             Ok(found)
         } else {
@@ -204,7 +225,7 @@ impl NodeContext {
 }
 
 impl System {
-    /// Begins to move an account or a room to another site, from any site. The move is stored when this returns.
+    /// Begins to move an account or a room to another site, from its home or the primary site. The move is stored when this returns.
     ///
     /// A repeated call changes nothing. [`System::move_status`] shows the progress.
     ///

@@ -10,6 +10,7 @@ use muster_proto::session::{Order, Session};
 use muster_proto::site::homes::moves::{Move, MoveStep};
 use muster_proto::site::homes::stored::{Decision, StoredHome};
 use muster_proto::site::homes::{HomeEntry, HomeRecord, HomeState};
+use muster_proto::site::trust::Senders;
 use muster_proto::site::{Partition, SiteId};
 use muster_proto::store::{FieldRange, Key, Query, collection};
 use serde::{Deserialize, Serialize};
@@ -42,11 +43,17 @@ impl SiteRequest for DrainLogs {
     const TIME_MAX: Duration = Duration::from_secs(20);
     type Response = ();
 
-    async fn answer(self, context: Arc<NodeContext>, _: SiteId) -> Result<(), String> {
+    fn senders(&self) -> Senders<'_> {
+        Senders::Checked
+    }
+
+    async fn answer(self, context: Arc<NodeContext>, from: SiteId) -> Result<(), String> {
         if context.read_home(&self.0.address).await.map_err(HomeError::from)?.decision.moving.is_some() {
             return Err("The previous home has not finished the previous move.".into());
         }
-        context.keep_records(vec![self.0.clone()]).await?;
+        if !context.keep_records(from, vec![self.0.clone()]).await? {
+            return Err(context.refuse_site(from, Self::NAME));
+        }
         Ok(context.ask_all_nodes(&NodeRequest::Flush(self.0)).await?)
     }
 }

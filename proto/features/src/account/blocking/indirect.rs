@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use muster_proto::authorization::Requester;
 use jid::Jid;
 use minidom::Element;
 use muster_proto::accounts::references::is_local;
@@ -103,7 +104,8 @@ pub(super) fn find_in_room(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> IqAnswer {
         return IqAnswer::Error(Condition::Forbidden.into());
     };
     let list = Blocked(addresses(&find, "jid").collect());
-    let found = cx.room.identified_occupants(&user, cx.env).filter(|it| list.blocks(&it.shown().jid));
+    let requester = Requester::of(&user);
+ let found = cx.room.identified_occupants(&requester, cx.env).filter(|it| list.blocks(&it.shown().jid));
     let items = found.take(OCCUPANTS_MAX).map(|occupant| {
         el("item", ns::OCCUPANTS).with("nick", occupant.nick()).with("jid", occupant.shown().jid.as_str())
     });

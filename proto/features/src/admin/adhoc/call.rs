@@ -1,5 +1,6 @@
 //! An execution of a command: its requester, its session id, and the possible answers.
 
+use muster_proto::authorization::Requester;
 use data_encoding::HEXLOWER;
 use jid::{BareJid, Jid};
 use minidom::Element;
@@ -179,9 +180,9 @@ impl Call {
         Some(self.iq.from.as_ref()?.resource()?.as_str())
     }
 
-    /// Whether the requester has logged in with a device password, which has no administrative rights.
-    pub(super) fn has_device_password(&self) -> bool {
-        muster_proto::sasl::device_passwords::is_session(self.iq.from.as_ref())
+    /// The requester with its credential.
+    pub(super) fn requester(&self) -> Option<Requester> {
+        self.iq.from.as_ref().map(Requester::of)
     }
 
     fn answer(&self, status: &str, payload: impl IntoIterator<Item = Element>, out: &mut Out<impl Machine>) {

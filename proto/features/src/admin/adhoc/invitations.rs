@@ -1,5 +1,6 @@
 //! Commands that make invitations (XEP-0401 §4).
 
+use muster_proto::authorization::Requester;
 use jid::BareJid;
 use muster_proto::accounts::{AccountQuery, Operation};
 use muster_proto::datetime;
@@ -18,7 +19,7 @@ use super::call::Call;
 use super::{Command, bad_request};
 
 /// The node of [`CreateAccount`].
-pub(super) const CREATE_ACCOUNT: &str = "urn:xmpp:invite#create-account";
+const CREATE_ACCOUNT: &str = "urn:xmpp:invite#create-account";
 /// The form type of invitations.
 const INVITATION: &str = "urn:xmpp:invite#invitation";
 
@@ -29,7 +30,7 @@ pub(super) struct Invite;
 pub(super) struct CreateAccount;
 
 /// Whether an account may invite people to register.
-fn may_invite_to_register(domain: &Domain, account: &BareJid, env: &Env<'_>) -> bool {
+fn may_invite_to_register(domain: &Domain, account: &Requester, env: &Env<'_>) -> bool {
     match domain.invitations {
         Inviters::Nobody => false,
         Inviters::Admins => env.options.administers(account, &domain.name),
@@ -46,7 +47,7 @@ impl<M: Responder> Command<M> for Invite {
         "Invite a User"
     }
 
-    fn is_allowed_for(&self, account: &BareJid, domain: &Domain, _: &Env<'_>) -> bool {
+    fn is_allowed_for(&self, account: &Requester, domain: &Domain, _: &Env<'_>) -> bool {
         account.domain().as_str() == domain.name
     }
 
@@ -56,9 +57,7 @@ impl<M: Responder> Command<M> for Invite {
 
     fn run(&self, cx: &mut Cx<'_, '_, M>, call: Call, _: &Form) -> Result<(), StanzaError> {
         let domain = cx.env.options.domain(call.domain());
-        let domain = domain.filter(|it| it.invitations == Inviters::Users || !call.has_device_password());
-        let account =
-            domain.is_some_and(|domain| may_invite_to_register(&domain, cx.session.address(), cx.env));
+let account = domain.zip(call.requester()).is_some_and(|(domain, requester)| may_invite_to_register(&domain, &requester, cx.env));
         create(
             cx.session.address(),
             cx.env,
@@ -79,7 +78,7 @@ impl<M: Responder> Command<M> for CreateAccount {
         "Invite a User to Create an Account"
     }
 
-    fn is_allowed_for(&self, account: &BareJid, domain: &Domain, env: &Env<'_>) -> bool {
+    fn is_allowed_for(&self, account: &Requester, domain: &Domain, env: &Env<'_>) -> bool {
         account.domain().as_str() == domain.name && may_invite_to_register(domain, account, env)
     }
 
@@ -155,9 +154,8 @@ fn create(owner: &BareJid, env: &Env<'_>, out: &mut Out<impl Responder>, call: C
         let has_ended =
             |json: &[u8]| Invitation::read(json).is_none_or(|invitation| invitation.expires <= env.now);
         let (old, open): (Vec<_>, Vec<_>) = fields.into_iter().partition(|(_, json)| has_ended(json));
-        let domain = env.options.domain(call.domain());
-        let is_admin = domain.is_some_and(|domain| env.options.administers(session.address(), &domain.name));
-        let max = if is_admin && !call.has_device_password() { OPEN_OF_ADMIN_MAX } else { OPEN_MAX };
+        let is_admin = call.requester().is_some_and(|it| env.options.administers(&it, call.domain()));
+        let max = if is_admin { OPEN_OF_ADMIN_MAX } else { OPEN_MAX };
         if open.len() >= max {
             let text =
                 format!("You have created {max} invitations in the last days. Please try again later.");

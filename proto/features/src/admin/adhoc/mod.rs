@@ -16,15 +16,15 @@ mod user_info;
 
 use std::collections::BTreeSet;
 
-use jid::BareJid;
-use muster_proto::authorization::{Principal, Scope, Target};
+use muster_proto::audit;
+use muster_proto::authorization::{Principal, Requester, Scope, Target};
 use muster_proto::domains::DomainRef;
 use muster_proto::form::{Field, FieldKind, Form, FormKind};
 use muster_proto::handler;
 use muster_proto::hooks::{AddressKind, Cx, Feature, Hooks, IqAnswer, Responder, Spec};
 use muster_proto::machine::Env;
 use muster_proto::ns;
-use muster_proto::options::{Domain, Inviters};
+use muster_proto::options::Domain;
 use muster_proto::sasl::device_passwords;
 use muster_proto::stanza::{Condition, IqType, Stanza, StanzaError};
 
@@ -40,7 +40,7 @@ pub trait Command<M: Responder> {
     fn name(&self) -> &'static str;
 
     /// Whether this account may run the command at that domain. By default, only administrators may.
-    fn is_allowed_for(&self, account: &BareJid, domain: &Domain, env: &Env<'_>) -> bool {
+    fn is_allowed_for(&self, account: &Requester, domain: &Domain, env: &Env<'_>) -> bool {
         env.options.administers(account, &domain.name)
     }
 
@@ -143,9 +143,9 @@ impl Feature for Administration {
 }
 
 /// The domain that the stanza is sent to, and the account that sends it.
-fn domain_and_requester(cx: &Cx<'_, '_, impl Responder>, iq: &Stanza) -> Option<(DomainRef, BareJid)> {
+fn domain_and_requester(cx: &Cx<'_, '_, impl Responder>, iq: &Stanza) -> Option<(DomainRef, Requester)> {
     let domain = cx.env.options.domain(iq.to.as_ref()?.domain().as_str())?;
-    let account = iq.from.as_ref()?.to_bare();
+    let account = Requester::of(iq.from.as_ref()?);
     cx.session.account().is_none_or(|session| !session.anonymous).then_some((domain, account))
 }
 
@@ -179,7 +179,10 @@ pub fn find<M: Responder>(
     let (domain, account) = domain_and_requester(cx, iq).ok_or(Condition::Forbidden)?;
     match command.is_allowed_for(&account, &domain, cx.env) {
         true => Ok(command),
-        false => Err(Condition::Forbidden.into()),
+        false if device_passwords::is_session(iq.from.as_ref()) => Err(Condition::Forbidden.text(
+ "A device password, or a login through a branch, has no administrative rights.",
+ )),
+ false => Err(Condition::Forbidden.into()),
     }
 }
 
@@ -201,7 +204,7 @@ fn bad_request(detail: &str) -> StanzaError {
 /// Refuses a form that names an account with more rights than the requester has. The command itself refuses malformed
 /// addresses and those of other domains.
 fn authorize(
-    requester: &BareJid,
+    requester: &Requester,
     scope: Scope,
     call: &Call,
     form: &Form,
@@ -209,9 +212,9 @@ fn authorize(
 ) -> Result<(), StanzaError> {
     let named = ACCOUNT_FIELDS.into_iter().flat_map(|var| form.jids(var).unwrap_or_default());
     for account in named.filter_map(|jid| call.account(&jid).ok()) {
-        if !env.options.allows(Principal::Account(requester), scope, Target::Address(&account)) {
-            let text =
-                format!("{account} has more rights than you. Please ask an administrator of the cluster.");
+        let (principal, target) = (Principal::Client(requester), Target::Address(&account));
+        if !env.options.allows(principal, scope, target) {
+ let text = env.options.site_limit(principal, scope, target).unwrap_or_else(|| format!("{account} has more rights than you. Please ask an administrator of the cluster."));
             return Err(Condition::Forbidden.text(text));
         }
     }
@@ -220,13 +223,14 @@ fn authorize(
 
 /// Writes the audit log of a command. `forms` are the offered and the submitted form, so the log also names the entries
 /// that a list loses.
-fn audit(requester: &BareJid, command: &str, domain: &str, forms: &[&Form], refused: bool) {
+fn write_audit(requester: &Requester, command: &str, domain: &str, forms: &[&Form], refused: bool, env: &Env<'_>) {
+ let requester = &requester.account;
     let vars = ACCOUNT_FIELDS.into_iter().chain(AUDITED_FIELDS);
     let fields = vars.flat_map(|var| forms.iter().filter_map(move |form| form.get(var)));
     let named: BTreeSet<_> = fields.flat_map(|field| &field.values).map(String::as_str).collect();
     let named = if named.is_empty() { vec![""] } else { Vec::from_iter(named) };
     for accounts in named.chunks(SUBJECTS_PER_LINE).map(|line| line.join(" ")) {
-        tracing::info!(target: "muster::audit", %requester, command, domain, accounts, refused, "administration");
+        audit!(env.options, None, audit::MAIN_LOGIN, %requester, command, domain, accounts, refused, "administration");
     }
 }
 
@@ -235,13 +239,6 @@ fn execute<M: Responder>(cx: &mut Cx<'_, '_, M>, iq: &Stanza) -> Result<(), Stan
     let node = command_element.attr("node").ok_or(Condition::BadRequest)?;
     let command = find(cx, iq, node)?;
     let (domain, requester) = domain_and_requester(cx, iq).ok_or(Condition::Forbidden)?;
-    // These commands could set the main password, or create another account.
-    let needs_role = command.node().starts_with(ns::ADMIN)
-        || (command.node() == invitations::CREATE_ACCOUNT && domain.invitations != Inviters::Users);
-    if needs_role && device_passwords::is_session(iq.from.as_ref()) {
-        let text = "This app uses a device password, which has no administrative rights. Use the dashboard.";
-        return Err(Condition::Forbidden.text(text));
-    }
     let session = command_element.attr("sessionid").filter(|id| !id.is_empty());
     let call = match session {
         None => Call::begin(cx.env, iq, command.node(), &domain.name),
@@ -266,7 +263,7 @@ fn execute<M: Responder>(cx: &mut Cx<'_, '_, M>, iq: &Stanza) -> Result<(), Stan
         let done = authorize(&requester, command.scope(), &call, form, cx.env)
             .and_then(|()| command.run(cx, call, form));
         if is_admin {
-            audit(&requester, command.name(), &domain.name, &[offered, form], done.is_err());
+            write_audit(&requester, command.name(), &domain.name, &[offered, form], done.is_err(), cx.env);
         }
         done
     };

@@ -6,6 +6,7 @@ use std::task::{Context, Waker};
 use muster_proto::accounts::{self, Operation};
 use muster_proto::authorization::{Principal, Scope, Target};
 use muster_proto::groups::{GroupError, Role};
+use muster_proto::site::SiteId;
 use muster_proto::store::collection;
 
 use super::*;
@@ -113,13 +114,14 @@ fn a_role_lasts_as_long_as_the_membership() {
         let mut world = house(&["juliet"]);
         put(&mut world, &Group { role: Some(role), ..Group::named("House") });
         let options = world.options.clone();
-        let allows = |scope, target| options.allows(Principal::Account(&juliet), scope, target);
+        let allows =
+            |scope, target| options.allows(Principal::Account(&juliet, SiteId::PRIMARY), scope, target);
         assert_eq!(targets.map(|target| allows(Scope::Accounts, target)), may_change);
         assert_eq!(allows(Scope::Read, Target::Cluster), reads_all);
         let may_set_password =
             |principal| options.allows(principal, Scope::Accounts, Target::Address(&juliet));
-        assert!(!may_set_password(Principal::Token(&[Scope::Accounts])));
-        assert_eq!(may_set_password(Principal::Account(&admin)), role == Role::DomainAdmin);
+        assert!(!may_set_password(Principal::Token(&[Scope::Accounts], SiteId::PRIMARY)));
+        assert_eq!(may_set_password(Principal::Account(&admin, SiteId::PRIMARY)), role == Role::DomainAdmin);
         remove(&mut world, "House", "juliet");
         assert!(!targets.into_iter().any(|target| allows(Scope::Read, target)));
     }
@@ -128,8 +130,11 @@ fn a_role_lasts_as_long_as_the_membership() {
 #[test]
 fn nobody_gains_a_right_by_changing_a_group() {
     let (options, admin) = (muster_proto::testing::options(), bare("admin"));
-    let principals =
-        [Principal::Token(&[Scope::Accounts]), Principal::Account(&admin), Principal::Token(&Scope::ALL)];
+    let principals = [
+        Principal::Token(&[Scope::Accounts], SiteId::PRIMARY),
+        Principal::Account(&admin, SiteId::PRIMARY),
+        Principal::Token(&Scope::ALL, SiteId::PRIMARY),
+    ];
     let may = |group: Group| principals.map(|it| options.may_change_group(it, &id("x"), &group));
     let with_role = |role| Group { role: Some(role), ..Group::default() };
     let with_room = |room| Group { rooms: [BareJid::new(room).unwrap()].into(), ..Group::default() };

@@ -279,3 +279,14 @@ fn administrators_of_the_service_own_every_room() {
     );
     assert_eq!(scene.configures(HECATE, &[("muc#roomconfig_roomname", "Mine")]), "result q");
 }
+
+#[test]
+fn a_device_password_gains_nothing_from_another_client_of_the_administrator() {
+    const APP: &str = "hecate@shakespeare.lit/app/~abcdefgh";
+    let mut scene = Scene::open(&[]);
+    scene.world.options.roles.admins = vec!["hecate@shakespeare.lit".parse().unwrap()];
+    scene.says(HECATE, &join("queen"));
+    scene.says(APP, &join("queen"));
+    assert!(scene.hears(APP).iter().any(|heard| heard.starts_with("+queen none/participant")));
+    assert_eq!(scene.sets(APP, "<item nick='queen' role='visitor'/>"), "iq error forbidden");
+}

@@ -115,6 +115,8 @@ fn an_id_is_of_no_use_to_others_nor_with_another_nonce() {
     for guess in [
         "",
         "x",
+        // A login with a device password.
+        &format!("{id}~abcdefgh"),
         &muster_proto::session::stream_management::resumption_id(sid, nonce ^ 1),
         &muster_proto::session::stream_management::resumption_id(sid + 1, nonce),
     ] {

@@ -1,0 +1,149 @@
+//! What a site accepts from a *branch*: a site other than the primary one. A branch can run a modified program.
+//!
+//! The receiving site decides. `from` is always the site that the certificate of the connection names.
+
+use jid::{BareJid, Jid};
+
+use super::SiteId;
+use super::entry::{Content, is_account};
+use super::homes::{HomeEntry, HomeState};
+use crate::options::{HostKind, Options};
+use crate::session::Order;
+use crate::stanza::{IqType, Kind, MessageType, PresenceType, Stanza};
+
+/// The sites that may send a request or a notice. The primary site may send everything.
+#[derive(Clone, Copy, Debug)]
+pub enum Senders<'a> {
+    /// All sites.
+    All,
+    /// Only the primary site.
+    Primary,
+    /// The home of this address.
+    HomeOf(&'a BareJid),
+    /// The handler decides, because it needs the store or accepts only a part.
+    Checked,
+}
+
+impl Content {
+    /// The account whose rights this entry ends. Every site sends such entries after the removal of an account.
+    pub fn forgotten_account(&self) -> Option<BareJid> {
+        match self {
+            Self::Order { order: Order::Forget(account), .. } => Some(account.clone()),
+            Self::Stanza(stanza) if stanza.kind == Kind::Presence(PresenceType::Unsubscribed) => {
+                stanza.from.as_ref().filter(|from| from.is_bare()).map(Jid::to_bare)
+            }
+            _ => None,
+        }
+    }
+}
+
+impl Options {
+    /// Whether a site has all rights here: the primary site, or this site itself.
+    pub fn trusts(&self, site: SiteId) -> bool {
+        site == SiteId::PRIMARY || site == self.sites.me()
+    }
+
+    /// Whether a site is one of these senders.
+    pub fn is_among(&self, from: SiteId, senders: Senders<'_>) -> bool {
+        self.trusts(from)
+            || match senders {
+                Senders::All | Senders::Checked => true,
+                Senders::Primary => false,
+                Senders::HomeOf(address) => self.may_be_home(from, address),
+            }
+    }
+
+    /// The text for a site whose request this site refuses.
+    pub fn site_refusal(&self, from: SiteId) -> String {
+        let [from, own, primary] = [from, self.sites.me(), SiteId::PRIMARY].map(|site| self.site_name(site));
+        format!("The site {from} may not do this at the site {own}. Run it at the primary site {primary}.")
+    }
+
+    /// The site that checks the logins of an account. A branch cannot name another site by releasing the name.
+    pub(crate) fn authenticating_site(&self, account: &BareJid) -> SiteId {
+        self.sites.homes().get(account.as_str()).map_or_else(|| self.home(account), |record| record.home)
+    }
+
+    /// Whether a site is the home of an address. The record of a new home can arrive late, but a role needs the record.
+    fn may_be_home(&self, site: SiteId, address: &BareJid) -> bool {
+        let is_open = || match self.home_record(address) {
+            Some(record) => record.home != self.sites.me() && self.is_moving(address),
+            None => self.can_have_record(address),
+        };
+        self.authenticating_site(address) == site || (is_open() && !self.has_role(address))
+    }
+
+    /// Whether an address can be an account or a room. Its domain can be so new that this site lacks it.
+    fn can_have_record(&self, address: &BareJid) -> bool {
+        let domain = address.domain().as_str();
+        address.node().is_some()
+            && matches!(self.host(domain), None | Some(HostKind::Users | HostKind::Rooms))
+            && self.component(domain).is_none()
+            && !self.sites.homes().is_adopting()
+    }
+
+    /// Whether a site may send this record. A branch neither takes a name from another home, nor passes on one with a role.
+    pub fn accepts_record(&self, from: SiteId, HomeEntry { address, record, .. }: &HomeEntry) -> bool {
+        // Each site ends the state `Releasing` by itself.
+        let is_known = self.sites.homes().get(address.as_str()).is_some_and(|known| {
+            let is_same = (known.version, known.home) == (record.version, record.home);
+            known >= *record || (is_same && record.state == HomeState::Active)
+        });
+        self.trusts(from)
+            || is_known
+            || (self.may_be_home(from, address) && (record.home == from || !self.has_role(address)))
+    }
+
+    /// Whether a site may send this stanza or order. A notice declares its own [`Senders`].
+    ///
+    /// `is_replay`: this site was recovered, so it gets entries from earlier homes again.
+    pub fn accepts_content(&self, from: SiteId, content: &Content, is_replay: bool) -> bool {
+        // A move leaves entries at sites that are the home of neither address.
+        let has_moved = |address: &Jid| is_replay || self.sites.homes().has_moved(address.as_bare_str());
+        match content {
+            _ if self.trusts(from) => true,
+            Content::Notice { .. } | Content::Empty => true,
+            Content::Order { order: Order::Remove | Order::Log(_), .. } => false,
+            Content::Order { to, .. } => has_moved(to) && !self.has_role(to),
+            Content::Stanza(stanza) | Content::Fanout { stanza, .. } => {
+                stanza.from.as_ref().is_some_and(|sender| self.home(sender) == from)
+                    || content
+                        .receivers()
+                        .iter()
+                        .all(|to| self.accepts_for_other(from, stanza, to, has_moved))
+            }
+        }
+    }
+
+    /// Whether a branch may send a stanza in the name of an address that it does not run.
+    fn accepts_for_other(
+        &self,
+        from: SiteId,
+        stanza: &Stanza,
+        to: &Jid,
+        has_moved: impl Fn(&Jid) -> bool,
+    ) -> bool {
+        // A site that cannot deliver a stanza answers in the name of its receiver.
+        if let Kind::Iq(IqType::Error)
+        | Kind::Message(MessageType::Error)
+        | Kind::Presence(PresenceType::Error) = stanza.kind
+        {
+            return true;
+        }
+        let Some(sender) = stanza.from.as_ref().map(Jid::to_bare) else { return false };
+        let domain = sender.domain().as_str();
+        let needs_no_rights = stanza.is_answer()
+            || self.host(to.domain().as_str()).is_none()
+            || (is_account(to, self) && !stanza.is_request());
+        // Every site serves the hosted domains, and accepts connections of other servers.
+        if self.is_host_address(&sender) {
+            return needs_no_rights;
+        }
+        if self.host(domain).is_none() && self.component(domain).is_none() {
+            return needs_no_rights || !self.has_role(&sender);
+        }
+        let has_rights = self.has_role(&sender) || sender.node().is_none();
+        self.may_be_home(from, &sender)
+            || (!has_rights && !stanza.is_request() && (has_moved(&sender) || has_moved(to)))
+    }
+}

@@ -1,0 +1,97 @@
+//! A branch sends what an unmodified program would not send.
+
+use muster_actors::System;
+use muster_proto::BareJid;
+use muster_proto::accounts::{AccountEnvironment, Operation};
+use muster_proto::session::Order;
+use muster_proto::site::{Site, SiteTable};
+use muster_proto::stanza::Stanza;
+use muster_proto::store::{Key, Query, Write, collection};
+
+use super::homes::open_room;
+use super::*;
+
+/// The administrator of the domain.
+const ADMIN: &str = "u0";
+const HALL: &str = "hall@conference.verona.lit";
+const FORM: &str = "<query xmlns='http://jabber.org/protocol/muc#owner'/>";
+
+async fn owns_hall(user: &User) -> bool {
+    user.ask("get", HALL, FORM).await.xml.contains("muc#roomconfig")
+}
+
+#[test]
+fn a_branch_neither_changes_nor_impersonates_the_addresses_of_other_sites() {
+    simulate(Layout::default(), async |world| {
+        assert!(world.create_account(MANTUA, ADMIN).await.unwrap_err().contains("primary site verona"));
+        let (admin, nurse) = (world.user(VERONA, ADMIN).await, world.user(PADUA, "nurse").await);
+        open_room(&nurse, HALL, true).await;
+        let attack = async |system: System| {
+            let host = system.accounts();
+            for victim in [ADMIN, "nurse"].map(|name| BareJid::new(&account(name)).unwrap()) {
+                for operation in [
+                    Operation::SetPassword(Box::default(), None),
+                    Operation::Remove,
+                    Operation::RevokeRights,
+                    Operation::Configure("admins".into(), None),
+                ] {
+                    let refusal = host.operate(&victim, operation).await.unwrap_err();
+                    assert!(refusal.to_string().contains("may not"), "{refusal}");
+                }
+                system.move_address(&victim, MANTUA).await.unwrap_err();
+                let roster = Query::Map(Key::new(collection::ROSTER, victim.as_str()));
+                host.query_site(system.options().home(&victim), roster).await.unwrap_err();
+                system.order(&victim, Order::EndStreams).await.unwrap();
+            }
+            for from in ["u0@verona.lit/desk", "nurse@verona.lit/desk", "verona.lit"] {
+                let destroy = FORM.replace("/>", "><destroy/></query>");
+                let iq = format!(
+                    "<iq xmlns='jabber:client' type='set' id='x' from='{from}' to='{HALL}'>{destroy}</iq>"
+                );
+                system.send(Stanza::parse(iq.as_bytes()).unwrap(), None).await.unwrap();
+            }
+        };
+        world.on_site(MANTUA, attack).await.unwrap();
+        assert!(world.wait_for_empty_backlogs(seconds(30)).await);
+        assert!(owns_hall(&admin).await && owns_hall(&nurse).await);
+    });
+}
+
+#[test]
+fn an_administrator_at_a_branch_has_no_rights_at_other_sites() {
+    simulate(Layout::default(), async |world| {
+        let (admin, juliet) = (world.user(VERONA, ADMIN).await, world.user(VERONA, "juliet").await);
+        open_room(&juliet, HALL, true).await;
+        let traveller = world.connect(MANTUA, 0, ADMIN, "inn").await.unwrap();
+        assert!(owns_hall(&admin).await && !owns_hall(&traveller).await);
+        world.move_address(&account(ADMIN), MANTUA).await.unwrap();
+        let admin = world.connect(MANTUA, 0, ADMIN, "desk").await.unwrap();
+        assert!(!owns_hall(&admin).await);
+        world.move_address(HALL, MANTUA).await.unwrap();
+        assert!(owns_hall(&admin).await);
+        assert!(world.move_address(&account(ADMIN), VERONA).await.unwrap_err().contains("role"));
+    });
+}
+
+#[test]
+fn a_branch_stops_the_primary_site_only_with_the_proof_of_a_recovery() {
+    simulate(Layout::default(), async |world| {
+        let key = Write::Put(SiteTable::recovery_key(), b"key".into());
+        world.site(VERONA).store.put(muster_actors::storage::Batch::unfenced(vec![key])).await;
+        let has_stopped = |site| !world.site(site).nodes.is_ready(0);
+        for (proof, stops) in [(0, false), (Site::proof_of(9, b"key"), true)] {
+            let forge = async move |system: System| {
+                let mut change = |table: Option<SiteTable>| {
+                    let mut table = table.unwrap();
+                    table.change(VERONA, |site| (site.generation, site.proof) = (9, proof));
+                    table.change(PADUA, |site| site.is_removed = true);
+                    Ok(table)
+                };
+                system.change_site_table(&mut change).await.unwrap();
+            };
+            world.on_site(MANTUA, forge).await.unwrap();
+            assert_eq!(world.until(seconds(60), || has_stopped(VERONA)).await, stops);
+            assert!(!has_stopped(PADUA));
+        }
+    });
+}
