@@ -111,11 +111,14 @@ impl HttpReply {
     pub(super) fn into_response(self) -> HttpResponse {
         let mut response =
             HttpResponse::build(StatusCode::from_u16(self.status).unwrap_or(StatusCode::BAD_GATEWAY));
-        for header in self.headers {
-            response.append_header(header);
+        // Another site must run no script in this origin. A browser applies all policies of a response.
+        response.append_header(("content-security-policy", "script-src 'self'"));
+        for (name, value) in self.headers {
+            if !(name.eq_ignore_ascii_case("content-type") && value.to_ascii_lowercase().contains("script")) {
+                response.append_header((name, value));
+            }
         }
-        // Another site must run no script in the origin of this one. A browser applies all policies of a response.
-        response.append_header(("content-security-policy", "script-src 'none'")).body(self.body)
+        response.insert_header(("x-content-type-options", "nosniff")).body(self.body)
     }
 }
 

@@ -1,6 +1,5 @@
 //! Service discovery of a room (XEP-0045 §6.4, §6.5, §7.12; XEP-0128).
 
-use jid::BareJid;
 use minidom::Element;
 
 use super::Room;

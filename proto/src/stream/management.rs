@@ -12,7 +12,7 @@ use super::pings::Pings;
 use super::{Effect, Framing, Input, Profile, State, Stream, StreamCondition, StreamError};
 use crate::machine::{Env, Resumption};
 use crate::ns;
-use crate::session::{SessionRequest, SmEvent};
+use crate::session::SmEvent;
 use crate::sm_queue::is_ahead;
 use crate::stanza::{Condition, Stanza};
 use crate::xml::reader::Reader;

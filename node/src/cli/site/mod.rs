@@ -59,7 +59,7 @@ pub(super) enum Command {
         #[command(flatten)]
         file: ConfigFile,
     },
-    /// Move an account or a room to another site, with its history. Run it at any site
+    /// Move an account or a room to another site, with its history. Run it at its home or at the primary site
     Move(moves::MoveArguments),
     /// Continue a lost site on a promoted standby or a restored backup. Run it before the nodes start. The old site stops
     Recover {

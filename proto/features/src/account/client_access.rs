@@ -1,10 +1,10 @@
 //! Client Access Management (XEP-0494): users see which clients can use their account, and revoke access.
 
-use muster_proto::sasl::device_passwords;
 use minidom::Element;
 use muster_proto::accounts::Operation;
 use muster_proto::hooks::{AddressKind, Cx, Feature, Hooks, IqAnswer, Spec};
 use muster_proto::machine::{Env, Timestamp, store_error};
+use muster_proto::sasl::device_passwords;
 use muster_proto::sasl::tokens::{self, ClientTokens, device_id};
 use muster_proto::session::{Resource, Session};
 use muster_proto::stanza::{Condition, Stanza, StanzaError};
@@ -127,7 +127,7 @@ fn revoke(cx: &mut Cx<'_, '_>, iq: &Stanza) -> IqAnswer {
         cx.out.refuse(iq, password_reset_required());
     }
     let credential = device_passwords::credential(iq.from.as_ref());
- let (iq, operation) = (iq.clone(), Operation::RevokeDevice { client: id.to_owned(), device, credential });
+    let (iq, operation) = (iq.clone(), Operation::RevokeDevice { client: id.to_owned(), device, credential });
     cx.out.operate(address, operation, move |_, outcome, _, out| match outcome {
         Ok(()) if is_requester => {}
         Ok(()) => out.refuse(&iq, password_reset_required()),

@@ -1,8 +1,8 @@
 //! Delivers notices of administrators to users (XEP-0133 §4.24, §4.27), and applies the service's lists of addresses
 //! (§4.11, §4.12).
 
-use muster_proto::authorization::Requester;
 use jid::Jid;
+use muster_proto::authorization::Requester;
 use muster_proto::domains::DomainRef;
 use muster_proto::hooks::{AddressKind, Cx, Event, Filter, HookPoint, Hooks, RoomFilter, State, Verdict};
 use muster_proto::machine::{Env, Timestamp};

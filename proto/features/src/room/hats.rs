@@ -3,11 +3,11 @@
 
 use std::collections::BTreeMap;
 
-use muster_proto::authorization::Requester;
 use data_encoding::HEXLOWER;
 use jid::BareJid;
 use minidom::Element;
 use muster_proto::accounts::references;
+use muster_proto::authorization::Requester;
 use muster_proto::form::{Field, FieldKind, Form, FormKind};
 use muster_proto::hooks::{
     AddressKind, Feature, Hooks, IqAnswer, RoomCx, RoomEvent, RoomHookPoint, Spec, State,

@@ -1,9 +1,9 @@
 //! MUC Mention Notifications (XEP-0452): members who are mentioned in a room without being there get the message, if
 //! the owner of the room has enabled this.
 
-use muster_proto::authorization::Requester;
 use jid::BareJid;
 use minidom::Element;
+use muster_proto::authorization::Requester;
 use muster_proto::form::Field;
 use muster_proto::hooks::{Feature, Hooks, RoomEvent, RoomHookPoint, Spec};
 use muster_proto::machine::{Env, Out};

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use muster_proto::authorization::Requester;
 use memchr::memmem;
 use minidom::Element;
+use muster_proto::authorization::Requester;
 use muster_proto::hooks::{AddressKind, Feature, Hooks, IqAnswer, RoomCx, RoomFilter, Spec, Verdict};
 use muster_proto::ns;
 use muster_proto::room::admin::REASON_BYTES_MAX;
@@ -76,7 +76,7 @@ fn moderate(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaErro
     };
     cx.room.may_search(iq, cx.env, cx.out)?;
     let iq = iq.clone();
-    versions::find(cx, Target { id, author: None, requester: user.into() }, move |cx, found| {
+    versions::find(cx, Target { id, author: None, requester: user.account.into() }, move |cx, found| {
         match found.and_then(|(named, versions)| retract(cx, named, versions, &details)) {
             Ok(()) => cx.out.route(iq.result(None)),
             Err(error) => cx.out.refuse(&iq, error),

@@ -6,8 +6,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use muster_proto::authorization::Requester;
 use jid::{BareJid, Jid};
+use muster_proto::authorization::Requester;
 use muster_proto::hooks::{
     AddressKind, Cx, Feature, Filter, HookPoint, Hooks, IqAnswer, RoomCx, RoomEvent, RoomHookPoint, Spec,
     State, Verdict,
@@ -268,7 +268,7 @@ fn set(room: &mut Room, user: BareJid, watcher: Option<Watcher>, out: &mut Out<R
 
 fn may_read(room: &Room, user: &BareJid, env: &Env<'_>) -> bool {
     let user = &Requester::of(user);
- room.affiliation(user, env) >= Affiliation::Member && room.shows_content(user, env)
+    room.affiliation(user, env) >= Affiliation::Member && room.shows_content(user, env)
 }
 
 /// The message for clients. It comes from the service.

@@ -1,10 +1,10 @@
 //! MUC Avatars (XEP-0486): an owner gives a room a vCard with a picture, and disco#info has the hash of the picture. In an
 //! anonymous room, occupants get only the picture from the vCards of other occupants.
 
-use muster_proto::authorization::Requester;
 use base64::{Engine, engine::general_purpose::STANDARD};
 use data_encoding::HEXLOWER;
 use minidom::Element;
+use muster_proto::authorization::Requester;
 use muster_proto::form::{Field, FieldKind};
 use muster_proto::hooks::{
     AddressKind, Feature, Hooks, IqAnswer, RelayRule, RoomCx, RoomEvent, RoomHookPoint, Spec, State,

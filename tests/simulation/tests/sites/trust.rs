@@ -25,7 +25,7 @@ fn a_branch_neither_changes_nor_impersonates_the_addresses_of_other_sites() {
     simulate(Layout::default(), async |world| {
         assert!(world.create_account(MANTUA, ADMIN).await.unwrap_err().contains("primary site verona"));
         let (admin, nurse) = (world.user(VERONA, ADMIN).await, world.user(PADUA, "nurse").await);
-        open_room(&nurse, HALL, true).await;
+        open_room(&nurse, HALL, "owner").await;
         let attack = async |system: System| {
             let host = system.accounts();
             for victim in [ADMIN, "nurse"].map(|name| BareJid::new(&account(name)).unwrap()) {
@@ -61,7 +61,7 @@ fn a_branch_neither_changes_nor_impersonates_the_addresses_of_other_sites() {
 fn an_administrator_at_a_branch_has_no_rights_at_other_sites() {
     simulate(Layout::default(), async |world| {
         let (admin, juliet) = (world.user(VERONA, ADMIN).await, world.user(VERONA, "juliet").await);
-        open_room(&juliet, HALL, true).await;
+        open_room(&juliet, HALL, "owner").await;
         let traveller = world.connect(MANTUA, 0, ADMIN, "inn").await.unwrap();
         assert!(owns_hall(&admin).await && !owns_hall(&traveller).await);
         world.move_address(&account(ADMIN), MANTUA).await.unwrap();

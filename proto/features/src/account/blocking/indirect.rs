@@ -3,10 +3,10 @@
 
 use std::collections::BTreeSet;
 
-use muster_proto::authorization::Requester;
 use jid::Jid;
 use minidom::Element;
 use muster_proto::accounts::references::is_local;
+use muster_proto::authorization::Requester;
 use muster_proto::form::Form;
 use muster_proto::hooks::{Cx, IqAnswer, RoomCx, State};
 use muster_proto::ns;
@@ -105,7 +105,7 @@ pub(super) fn find_in_room(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> IqAnswer {
     };
     let list = Blocked(addresses(&find, "jid").collect());
     let requester = Requester::of(&user);
- let found = cx.room.identified_occupants(&requester, cx.env).filter(|it| list.blocks(&it.shown().jid));
+    let found = cx.room.identified_occupants(&requester, cx.env).filter(|it| list.blocks(&it.shown().jid));
     let items = found.take(OCCUPANTS_MAX).map(|occupant| {
         el("item", ns::OCCUPANTS).with("nick", occupant.nick()).with("jid", occupant.shown().jid.as_str())
     });

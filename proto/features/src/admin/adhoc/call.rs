@@ -1,9 +1,9 @@
 //! An execution of a command: its requester, its session id, and the possible answers.
 
-use muster_proto::authorization::Requester;
 use data_encoding::HEXLOWER;
 use jid::{BareJid, Jid};
 use minidom::Element;
+use muster_proto::authorization::Requester;
 use muster_proto::form::Form;
 use muster_proto::hooks::{Cx, Responder, State};
 use muster_proto::machine::{Env, Machine, Out, Timestamp, store_error};

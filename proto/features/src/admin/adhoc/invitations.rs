@@ -1,8 +1,8 @@
 //! Commands that make invitations (XEP-0401 §4).
 
-use muster_proto::authorization::Requester;
 use jid::BareJid;
 use muster_proto::accounts::{AccountQuery, Operation};
+use muster_proto::authorization::Requester;
 use muster_proto::datetime;
 use muster_proto::form::{Field, Form, FormKind};
 use muster_proto::hooks::{Cx, Responder};
@@ -57,7 +57,9 @@ impl<M: Responder> Command<M> for Invite {
 
     fn run(&self, cx: &mut Cx<'_, '_, M>, call: Call, _: &Form) -> Result<(), StanzaError> {
         let domain = cx.env.options.domain(call.domain());
-let account = domain.zip(call.requester()).is_some_and(|(domain, requester)| may_invite_to_register(&domain, &requester, cx.env));
+        let account = domain
+            .zip(call.requester())
+            .is_some_and(|(domain, requester)| may_invite_to_register(&domain, &requester, cx.env));
         create(
             cx.session.address(),
             cx.env,

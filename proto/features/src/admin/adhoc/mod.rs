@@ -179,10 +179,9 @@ pub fn find<M: Responder>(
     let (domain, account) = domain_and_requester(cx, iq).ok_or(Condition::Forbidden)?;
     match command.is_allowed_for(&account, &domain, cx.env) {
         true => Ok(command),
-        false if device_passwords::is_session(iq.from.as_ref()) => Err(Condition::Forbidden.text(
- "A device password, or a login through a branch, has no administrative rights.",
- )),
- false => Err(Condition::Forbidden.into()),
+        false if device_passwords::is_session(iq.from.as_ref()) => Err(Condition::Forbidden
+            .text("A device password, or a login through a branch, has no administrative rights.")),
+        false => Err(Condition::Forbidden.into()),
     }
 }
 
@@ -214,7 +213,9 @@ fn authorize(
     for account in named.filter_map(|jid| call.account(&jid).ok()) {
         let (principal, target) = (Principal::Client(requester), Target::Address(&account));
         if !env.options.allows(principal, scope, target) {
- let text = env.options.site_limit(principal, scope, target).unwrap_or_else(|| format!("{account} has more rights than you. Please ask an administrator of the cluster."));
+            let text = env.options.site_limit(principal, scope, target).unwrap_or_else(|| {
+                format!("{account} has more rights than you. Please ask an administrator of the cluster.")
+            });
             return Err(Condition::Forbidden.text(text));
         }
     }
@@ -223,8 +224,15 @@ fn authorize(
 
 /// Writes the audit log of a command. `forms` are the offered and the submitted form, so the log also names the entries
 /// that a list loses.
-fn write_audit(requester: &Requester, command: &str, domain: &str, forms: &[&Form], refused: bool, env: &Env<'_>) {
- let requester = &requester.account;
+fn write_audit(
+    requester: &Requester,
+    command: &str,
+    domain: &str,
+    forms: &[&Form],
+    refused: bool,
+    env: &Env<'_>,
+) {
+    let requester = &requester.account;
     let vars = ACCOUNT_FIELDS.into_iter().chain(AUDITED_FIELDS);
     let fields = vars.flat_map(|var| forms.iter().filter_map(move |form| form.get(var)));
     let named: BTreeSet<_> = fields.flat_map(|field| &field.values).map(String::as_str).collect();

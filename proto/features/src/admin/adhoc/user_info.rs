@@ -32,8 +32,9 @@ pub(super) struct Statistics;
 /// administrator, or from the host on behalf of an administrator at another server.
 pub(super) fn answer(cx: &mut Cx<'_, '_>, iq: &Stanza) -> IqAnswer {
     let (options, domain) = (cx.env.options, cx.session.address.domain().as_str());
-    let may_ask =
-        |from: &jid::Jid| options.is_host_address(from) || (from.is_bare() && options.is_administrator(&from.to_bare(), domain));
+    let may_ask = |from: &jid::Jid| {
+        options.is_host_address(from) || (from.is_bare() && options.is_administrator(&from.to_bare(), domain))
+    };
     if !iq.from.as_ref().is_some_and(may_ask) {
         return IqAnswer::Error(Condition::ServiceUnavailable.into());
     }
