@@ -60,7 +60,7 @@ pub(super) async fn set(
     let change = actix_rt::spawn(async move {
         let outcome = password_links::redeem(&users, &token, &filled.password).await;
         let (account, confirmed) = (&token.account, matches!(outcome, Ok(true)));
-        audit!(users.host.options(), from, "password link", %account, confirmed, "use of a password link");
+        audit!(shared.options(), from, "password link", %account, confirmed, "use of a password link");
         outcome
     });
     match change.await {

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use jid::{BareJid, Jid};
 use muster_actors::{AccountHost, AccountSource, System};
-use muster_proto::accounts::{AccountError, AccountQuery, Operation, Selection, mirror};
+use muster_proto::accounts::{AccountEnvironment, AccountError, AccountQuery, Operation, Selection, mirror};
 use muster_proto::audit;
 use muster_proto::machine::Read;
 use muster_proto::sasl::Refusal;
