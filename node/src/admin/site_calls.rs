@@ -30,6 +30,10 @@ pub(crate) enum Call {
     Fingerprint(BareJid, String),
     /// The called site copies the changes of the primary site, and its nodes apply them.
     CopyChanges,
+    /// A step of a rotation of the server secret. Only the primary site may send it.
+    Rotation(crate::runtime::credentials::Rotation),
+    /// The same for the certificates of the sites. Gives a public key, or an empty text.
+    SiteRotation(super::sites::rotation::SiteRotation),
 }
 
 /// The client of the calling site.
@@ -82,7 +86,7 @@ impl Call {
         match self {
             // The home cannot verify that the provider has identified the user.
             Self::SignOn(_, user, ..) if options.has_role(&user.account) => Senders::Primary,
-            Self::CopyChanges => Senders::Primary,
+            Self::CopyChanges | Self::Rotation(_) | Self::SiteRotation(_) => Senders::Primary,
             Self::Http(..) | Self::LogIn(..) | Self::CheckSession(_) | Self::EndSession(_) => {
                 Senders::Checked
             }

@@ -15,7 +15,7 @@ use muster_proto::sasl::Hash;
 use super::Scene;
 use super::directory::{Client, between, request_token};
 
-const SECRET: &str = "a secret of more than thirty-two bytes";
+pub(super) const SECRET: &str = "a secret of more than thirty-two bytes";
 const BIND: &str = "<bind xmlns='urn:xmpp:bind:0'/>";
 
 /// A node with the local administrator `nurse`.
@@ -95,7 +95,11 @@ impl Server {
 }
 
 fn jwt(user: &str, secret: &str) -> String {
-    let claims = format!(r#"{{"jid":"{user}@capulet.lit","exp":9999999999}}"#);
+    sign(&format!(r#""jid":"{user}@capulet.lit""#), secret)
+}
+
+pub(super) fn sign(claims: &str, secret: &str) -> String {
+    let claims = format!(r#"{{{claims},"exp":9999999999}}"#);
     let message = [r#"{"alg":"HS256"}"#, &claims].map(|part| URL_SAFE_NO_PAD.encode(part)).join(".");
     format!("{message}.{}", URL_SAFE_NO_PAD.encode(Hash::Sha256.hmac(secret.as_bytes(), message.as_bytes())))
 }
@@ -125,6 +129,19 @@ fn a_jwt_logs_in_as_a_password_and_as_a_bearer_token() {
     let (mut client, answer) = bearer("");
     assert!(answer.contains("<challenge"), "{answer}");
     client.ask("<response xmlns='urn:xmpp:sasl:2'>AQ==</response>", &["<not-authorized"]);
+}
+
+#[test]
+fn a_login_token_outlasts_the_server_secret_unless_the_rotation_revokes_it() {
+    let scene = scene();
+    scene.edit("[admin]", "[admin]\nsocket = \"admin\"");
+    let server = Server::start(scene, "");
+    let (_, answer) = server.plain("nurse", "well a day", &request_token(), "success");
+    server.scene.says(&["cluster", "rotate-secret"], "");
+    assert!(server.accepts_token("nurse", &answer));
+    server.scene.says(&["cluster", "rotate-secret", "--revoke-tokens"], "");
+    assert!(!server.accepts_token("nurse", &answer));
+    server.plain("nurse", "well a day", "", "success");
 }
 
 #[test]
@@ -175,7 +192,7 @@ fn a_device_password_has_fewer_rights_and_ends_alone() {
 }
 
 /// Ends its process.
-struct Service(Child);
+pub(super) struct Service(pub(super) Child);
 
 impl Drop for Service {
     fn drop(&mut self) {

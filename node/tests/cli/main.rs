@@ -11,8 +11,10 @@ mod domains;
 mod embedded;
 mod init;
 mod join;
+mod login_attacks;
 mod manual;
 mod membership;
+mod secrets;
 
 use std::io::Write;
 use std::net::TcpListener;

@@ -48,7 +48,7 @@ impl SiteRequest for ReadInvitation {
 pub(crate) struct RegisterInvited {
     pub(crate) account: BareJid,
     pub(crate) credentials: Credentials,
-    /// See [`Token::path`].
+    /// The token as the new user has presented it.
     pub(crate) token: String,
 }
 
@@ -61,9 +61,9 @@ impl SiteRequest for RegisterInvited {
     }
 
     async fn answer(self, context: Arc<NodeContext>, from: SiteId) -> Result<Self::Response, String> {
-        let token = Token::from_path(&self.token).ok_or("The invitation cannot be read.")?;
-        let is_other_domain = self.account.domain() != token.owner.domain();
-        if !context.options.trusts(from) && (is_other_domain || context.options.is_reserved(&self.account)) {
+        let token = Token::parse(&self.token, self.account.domain().as_str())
+            .ok_or("The invitation cannot be read.")?;
+        if !context.options.trusts(from) && context.options.is_reserved(&self.account) {
             return Err(context.refuse_site(from, Self::NAME));
         }
         if let Err(error) = context.check_reservation(&self.account, Some(&token)).await {
@@ -91,7 +91,8 @@ impl SiteRequest for RegisterReserved {
 
     async fn answer(mut self, context: Arc<NodeContext>, from: SiteId) -> Result<Self::Response, String> {
         let RegisterInvited { account, credentials, token } = self.registration;
-        let token = Token::from_path(&token).ok_or("The invitation cannot be read.")?;
+        let token =
+            Token::parse(&token, account.domain().as_str()).ok_or("The invitation cannot be read.")?;
         if let Err(error) = context.check_reservation(&account, Some(&token)).await {
             return Ok(Err(error));
         }
@@ -128,7 +129,7 @@ impl NodeContext {
                 accounts::invitation(&host, token, Timestamp(now().0.saturating_sub(GRACE))).await?;
             if invitation.name.as_deref() == Some(account.as_str()) {
                 let registration =
-                    RegisterInvited { account: account.clone(), credentials, token: token.path() };
+                    RegisterInvited { account: account.clone(), credentials, token: token.to_string() };
                 let is_contact =
                     self.ask_site(record.home, RegisterReserved { registration, invitation }).await??;
                 // The invitation can create no second account, because its only name is taken.
