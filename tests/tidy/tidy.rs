@@ -197,6 +197,7 @@ const ARROWS: &[(&str, &[&str], &[&str])] = &[
         &["muster-proto", "muster-features", "muster-cluster", "muster-actors"],
         &["actix", "chitchat", "bincode"],
     ),
+    ("tests/mutation", &[], &[]),
     ("tests/tidy", &[], &[]),
     ("chaos", &["muster-xml", "muster-store", "muster-ldap"], &[]),
 ];
@@ -222,11 +223,16 @@ fn crates_import_only_what_the_arrows_allow() {
 }
 
 /// Code that is permitted in certain files only, with the reason.
-const PLACES: [(&str, &[&str], &str); 4] = [
+const PLACES: [(&str, &[&str], &str); 5] = [
     (
         "target: \"muster::audit",
         &["proto/src/audit.rs", "node/src/runtime/log.rs"],
         "`audit!` adds the credential and the site",
+    ),
+    (
+        "ureq::",
+        &["node/src/runtime/http_client", "node/tests/", "tests/", "chaos/"],
+        "every answer needs limits",
     ),
     ("chitchat::", &["cluster/src/gossip"], "its messages must not leak: it is pinned and may be replaced"),
     ("bincode::", &["cluster/src/wire/codec.rs"], "it has no maintainer and needs its decode limit"),

@@ -125,7 +125,7 @@ impl Renewal<'_> {
         let mut attempt = Attempt {
             settings,
             store,
-            client: Client::new(settings),
+            client: Client::new(settings, &self.renewer.system.options().federation),
             replaces_account_key: self.status.is_forced,
             refused: Default::default(),
         };
