@@ -142,8 +142,7 @@ fn the_workflow_has_a_job_for_each_part_of_make_test() {
     let parts = line("\t@BUILT=1 tests/run needs-all")
         .replace("test-clients", line("test-clients:"))
         .replace("test-when-idle", line("\tnice -n 19 $(MAKE) --no-print-directory"));
-    let missing =
-        parts.split([' ', '+']).filter(|part| !part.starts_with("needs") && !workflow.contains(part));
+    let missing = parts.split([' ', '+']).filter(|part| part.starts_with("test") && !workflow.contains(part));
     assert_none(missing.map(|part| format!("ci.yml has no job for `make {part}`")).collect());
 }
 
@@ -198,6 +197,7 @@ const ARROWS: &[(&str, &[&str], &[&str])] = &[
         &["muster-proto", "muster-features", "muster-cluster", "muster-actors"],
         &["actix", "chitchat", "bincode"],
     ),
+    ("tests/mutation", &[], &[]),
     ("tests/tidy", &[], &[]),
     ("chaos", &["muster-xml", "muster-store", "muster-ldap"], &[]),
 ];
@@ -223,7 +223,17 @@ fn crates_import_only_what_the_arrows_allow() {
 }
 
 /// Code that is permitted in certain files only, with the reason.
-const PLACES: [(&str, &[&str], &str); 3] = [
+const PLACES: [(&str, &[&str], &str); 5] = [
+    (
+        "target: \"muster::audit",
+        &["proto/src/audit.rs", "node/src/runtime/log.rs"],
+        "`audit!` adds the credential and the site",
+    ),
+    (
+        "ureq::",
+        &["node/src/runtime/http_client", "node/tests/", "tests/", "chaos/"],
+        "every answer needs limits",
+    ),
     ("chitchat::", &["cluster/src/gossip"], "its messages must not leak: it is pinned and may be replaced"),
     ("bincode::", &["cluster/src/wire/codec.rs"], "it has no maintainer and needs its decode limit"),
     (".do_send(", &["actors/src/entity/mailbox.rs"], "it ignores the bound of a mailbox"),

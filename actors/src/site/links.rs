@@ -12,7 +12,7 @@ use arc_swap::ArcSwapOption;
 use futures_util::future::{Either, select};
 use metrics::{Unit, counter, describe_counter, describe_gauge, gauge};
 use muster_cluster::simulation::{self, Environment};
-use muster_proto::site::greeting::{RefusalReason, SiteProfile, SiteRefusal, SiteVersion};
+use muster_proto::site::greeting::{RefusalReason, SiteRefusal, SiteVersion};
 use muster_proto::site::{SiteId, SiteTable};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Semaphore, mpsc, watch};
@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep};
 
 use super::connections::Purpose;
 use super::handshake::{ConnectError, HandshakeLimits};
-use super::multiplexer::{ANSWERS_MAX, RequestQueue};
+use super::multiplexer::RequestQueue;
 use super::tls::{SiteJoinRequest, SiteTls};
 use crate::context::NodeContext;
 use crate::lock;
@@ -48,10 +48,9 @@ pub struct SiteLinks {
     pub(crate) join_requests: OnceLock<mpsc::Sender<SiteJoinRequest>>,
     /// The reason why other sites cannot connect to this node.
     pub(crate) listener_error: Mutex<Option<String>>,
-    pub(super) profile: OnceLock<SiteProfile>,
     pub(super) handshakes: HandshakeLimits,
-    /// One permit for each request of another site that this node is answering.
-    pub(super) answers: Arc<Semaphore>,
+    /// The permits for the requests of each other site that this node is answering.
+    pub(super) answers: Mutex<BTreeMap<SiteId, Arc<Semaphore>>>,
     pub(super) failed_addresses: Mutex<BTreeMap<SocketAddr, Instant>>,
     logged_refusals: Mutex<BTreeMap<(String, &'static str), Instant>>,
     links: Mutex<BTreeMap<SiteId, Arc<SiteLink>>>,
@@ -67,9 +66,8 @@ impl Default for SiteLinks {
             addresses: OnceLock::new(),
             join_requests: OnceLock::new(),
             listener_error: Mutex::default(),
-            profile: OnceLock::new(),
             handshakes: HandshakeLimits::default(),
-            answers: Arc::new(Semaphore::new(ANSWERS_MAX)),
+            answers: Mutex::default(),
             failed_addresses: Mutex::default(),
             logged_refusals: Mutex::default(),
             links: Mutex::default(),

@@ -16,6 +16,7 @@ use crate::admin::domains::normal_name;
 use crate::config::FILE_SUFFIX;
 use crate::http::api::domains::{DomainDetails, DomainPage, Usage};
 use crate::runtime::domains::set_state_in_store;
+use crate::runtime::escape;
 
 #[derive(Subcommand)]
 pub(super) enum Command {
@@ -218,7 +219,9 @@ fn show(response: Response) -> Result<(), Failure> {
         ("problem", domain.problem.unwrap_or_default()),
     ];
     say!("{}", domain.name);
-    rows.iter().filter(|(_, text)| !text.is_empty()).for_each(|(label, text)| say!("  {label:14}{text}"));
+    rows.iter()
+        .filter(|(_, text)| !text.is_empty())
+        .for_each(|(label, text)| say!("  {label:14}{}", escape::line(text)));
     Ok(())
 }
 

@@ -51,6 +51,7 @@ impl CallLimits {
                 &self.api
             }
             Call::Http(..) | Call::LogIn(..) | Call::SignOn(..) | Call::Fingerprint(..) => &self.logins,
+            Call::Rotation(_) | Call::SiteRotation(_) => &self.api,
             Call::CheckSession(_) => &self.session_checks,
         };
         let domain = if let Call::LogIn(_, account, ..) = call { account.domain().as_str() } else { "" };
@@ -67,7 +68,7 @@ mod tests {
 
     #[test]
     fn a_flood_of_logins_leaves_the_permits_of_administrators() {
-        let origin = || Origin { address: None, is_secure: true, software: None };
+        let origin = || Origin { address: None, is_secure: true, software: None, site: None };
         let http = |caller| {
             let (method, uri) = ("POST".into(), "/".into());
             Call::Http(origin(), HttpCall { method, uri, headers: vec![], body: String::new(), caller })

@@ -24,7 +24,7 @@ use super::caller::{Caller, Credential};
 use super::error::ApiError;
 use super::{Operation, Scope, ScopeLevel, placement, sessions};
 use crate::config::{Config, tokens};
-use crate::http::forwarding::Forwarded;
+use crate::http::forwarding::{Forwarded, calling_site};
 use crate::http::state::Shared;
 
 /// The rate limit of each caller or tenant: 200 requests per second, with a burst of the same size.
@@ -121,10 +121,13 @@ fn tenant_permit(caller: &Caller, request: &HttpRequest) -> Result<Option<Permit
     let Some((tenant, shared)) = caller.tenant().zip(request.app_data::<Data<Shared>>()) else {
         return Ok(None);
     };
-    shared.access.tenant_requests.try_acquire(tenant.to_owned()).map(Some).ok_or_else(|| {
-        let why = format!("the administrators of {tenant} have {TENANT_REQUESTS_MAX} requests in progress");
-        ApiError::new(StatusCode::TOO_MANY_REQUESTS, why)
-    })
+    shared.access.tenant_requests.try_acquire(format!("{} {tenant}", caller.site.0)).map(Some).ok_or_else(
+        || {
+            let why =
+                format!("the administrators of {tenant} have {TENANT_REQUESTS_MAX} requests in progress");
+            ApiError::new(StatusCode::TOO_MANY_REQUESTS, why)
+        },
+    )
 }
 
 async fn authorize(
@@ -148,8 +151,18 @@ async fn authorize(
 
 async fn admit(scope: Scope, request: &HttpRequest) -> Result<Caller, ApiError> {
     let Some(shared) = request.app_data::<Data<Shared>>() else { return Err(ApiError::starting()) };
-    let caller = Caller::new(identify(shared, scope, request).await?, scope, shared.access.options.clone());
-    if shared.access.is_rate_limited(caller.tenant().unwrap_or(caller.name())) {
+    let caller = Caller::new(
+        identify(shared, scope, request).await?,
+        calling_site(request),
+        scope,
+        shared.access.options.clone(),
+    );
+    // Another site chooses the names of its callers, and must not use up the requests of local ones.
+    if shared.access.is_rate_limited(&format!(
+        "{} {}",
+        caller.site.0,
+        caller.tenant().unwrap_or(caller.name())
+    )) {
         let why = format!("rate limit exceeded: more than {} requests in a second", RATE.tokens);
         return Err(ApiError::new(StatusCode::TOO_MANY_REQUESTS, why));
     }
@@ -184,9 +197,7 @@ async fn identify(shared: &Shared, scope: Scope, request: &HttpRequest) -> Resul
 }
 
 fn identify_token(shared: &Shared, presented: &str) -> Result<Credential, ApiError> {
-    let is_node = presented.len() == shared.token.len()
-        && openssl::memcmp::eq(presented.as_bytes(), shared.token.as_bytes());
-    if is_node {
+    if tokens::is_node_token(&shared.token_file, presented) {
         return Ok(Credential::Token { name: "node token".to_owned(), scopes: Scope::ALL.to_vec() });
     }
     let found = shared.access.tokens.as_deref().and_then(|file| tokens::find(file, presented));

@@ -183,7 +183,26 @@ fn the_next_user_of_a_name_gets_no_login_and_no_role_of_the_previous_one() {
         let account = company.account(name).unwrap();
         assert_eq!((account.devices, account.subject), (vec![], None), "{name}");
     }
-    assert!(company.has_access("juliet") && !company.world.options.administers(&juliet, "verona.example"));
+    assert!(
+        company.has_access("juliet") && !company.world.options.is_administrator(&juliet, "verona.example")
+    );
+}
+
+#[test]
+fn neither_a_new_entry_nor_a_rename_gets_a_reserved_name_or_another_spelling() {
+    let mut company = Company::of(1);
+    company.world.options.roles.viewers = vec![address("lord"), address("lady")];
+    for name in ["Lord", "\u{ff50}aris", "\u{212a}ate", "JSmith"] {
+        company.hire(name, name);
+    }
+    company.change("user0", |user| user.name = "lady".into());
+    company.set_group("Verona", &["romeo", "\u{ff4a}uliet"]);
+    company.pass();
+    for name in ["lord", "lady", "paris", "kate"] {
+        assert_eq!(company.account(name), None, "{name}");
+    }
+    assert!(company.has_access("jsmith"));
+    assert_eq!(company.members("Verona"), "romeo");
 }
 
 #[test]

@@ -19,7 +19,8 @@ impl JwtIssuer {
     /// # Errors
     /// The file of the keys cannot be used.
     pub(super) fn new(settings: &Jwt) -> Result<Self, String> {
-        let client = web_client("jwt", settings.ca_file.as_deref());
+        let client =
+            web_client("jwt", settings.jwks_url.as_deref().unwrap_or_default(), settings.ca_file.as_deref());
         let issuer = Self { settings: settings.clone(), published: PublishedKeys::default(), client };
         issuer.local_keys().transpose()?;
         Ok(issuer)
@@ -57,6 +58,6 @@ impl JwtIssuer {
         if claims.is_marked_for_access(Some(&header)) == Some(false) {
             return Err(invalid("the token is not an access token"));
         }
-        Ok((claims.account(name_claim, domain)?, claims.text("sub").map(str::to_owned)))
+        Ok((claims.account(name_claim, domain)?, claims.subject()?))
     }
 }

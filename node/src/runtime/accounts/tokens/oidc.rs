@@ -5,6 +5,7 @@ use std::sync::Arc;
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use jid::BareJid;
 use muster_actors::{CodeFlow, now};
+use muster_proto::federation::Federation;
 use muster_proto::sasl::bearer::BearerError::{self, Unavailable};
 use muster_proto::sasl::bearer::is_jwt;
 use serde::Deserialize;
@@ -48,8 +49,9 @@ struct Tokens {
 type User = (BareJid, String);
 
 impl OpenIdProvider {
-    pub(super) fn new(settings: &Oidc) -> Self {
-        let client = web_client("oidc", settings.ca_file.as_deref());
+    pub(super) fn new(settings: &Oidc, rules: &Federation) -> Self {
+        let client =
+            web_client("oidc", &settings.issuer, settings.ca_file.as_deref()).with_other_hosts(rules);
         Self {
             settings: settings.clone(),
             metadata: Fetched::default(),
@@ -169,7 +171,7 @@ impl OpenIdProvider {
         domain: &str,
     ) -> Result<User, BearerError> {
         let Oidc { issuer, name_claim, .. } = &self.settings;
-        let subject = claims.text("sub").ok_or_else(|| invalid("the token lacks the claim sub"))?;
+        let subject = claims.subject()?.ok_or_else(|| invalid("the token lacks the claim sub"))?;
         let account = match metadata.userinfo_endpoint.as_ref().filter(|_| claims.text(name_claim).is_none())
         {
             None => claims.account(name_claim, domain)?,
@@ -178,7 +180,7 @@ impl OpenIdProvider {
                 let request = Request { url, form: None, authorization: Some(&authorization) };
                 let response = self.client.send(request).await.map_err(Unavailable)?;
                 let info =
-                    response.json::<Claims>("UserInfo").ok().filter(|it| it.text("sub") == Some(subject));
+                    response.json::<Claims>("UserInfo").ok().filter(|it| it.text("sub") == Some(&subject));
                 info.as_ref().unwrap_or(claims).account(name_claim, domain)?
             }
         };

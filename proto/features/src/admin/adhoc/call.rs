@@ -3,6 +3,7 @@
 use data_encoding::HEXLOWER;
 use jid::{BareJid, Jid};
 use minidom::Element;
+use muster_proto::authorization::Requester;
 use muster_proto::form::Form;
 use muster_proto::hooks::{Cx, Responder, State};
 use muster_proto::machine::{Env, Machine, Out, Timestamp, store_error};
@@ -179,9 +180,9 @@ impl Call {
         Some(self.iq.from.as_ref()?.resource()?.as_str())
     }
 
-    /// Whether the requester has logged in with a device password, which has no administrative rights.
-    pub(super) fn has_device_password(&self) -> bool {
-        muster_proto::sasl::device_passwords::is_session(self.iq.from.as_ref())
+    /// The requester with its credential.
+    pub(super) fn requester(&self) -> Option<Requester> {
+        self.iq.from.as_ref().map(Requester::of)
     }
 
     fn answer(&self, status: &str, payload: impl IntoIterator<Item = Element>, out: &mut Out<impl Machine>) {
@@ -202,7 +203,7 @@ fn note(kind: &str, text: &str) -> Element {
 fn session_id(env: &Env<'_>, iq: &Stanza) -> String {
     let from = iq.from.as_ref().map(Jid::as_str).unwrap_or_default();
     let input = format!("ad-hoc session {} {} {from}", env.random, env.now.0);
-    let digest = Hash::Sha256.hmac(&env.options.sasl_secret, input.as_bytes());
+    let digest = Hash::Sha256.hmac(&env.options.sasl_secret.current(), input.as_bytes());
     HEXLOWER.encode(&digest[..16])
 }
 
