@@ -17,6 +17,6 @@ LABEL org.opencontainers.image.title="Muster" \
   org.opencontainers.image.description="An XMPP server in which many nodes act as one domain"
 ENV PATH=/usr/local/bin
 USER 10001:10001
-EXPOSE 5222 5223 5269 5443
+EXPOSE 5222 5223 5269 5443 8443
 ENTRYPOINT ["/usr/local/bin/muster"]
 CMD ["serve"]

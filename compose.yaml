@@ -31,6 +31,9 @@ x-environment: &environment
   MUSTER_LISTENER__0__WEBSOCKETS: >-
     ["wss://${DOMAIN:-localhost}:5443/xmpp-websocket", "wss://${DOMAIN:-localhost}:5453/xmpp-websocket",
     "wss://${DOMAIN:-localhost}:5463/xmpp-websocket"]
+  # The dashboard fails over to the origins of these URLs.
+  MUSTER_LISTENER__1__WEBSOCKETS: >-
+    ["wss://${DOMAIN:-localhost}:8443/", "wss://${DOMAIN:-localhost}:8453/", "wss://${DOMAIN:-localhost}:8463/"]
 
 services:
   node-0:
@@ -39,19 +42,19 @@ services:
     pull_policy: missing
     environment: {<<: *environment, MUSTER_NODE__ID: node-0, MUSTER_CLUSTER__ADVERTISE: "${SUBNET:-172.29.52}.200"}
     networks: {default: {ipv4_address: "${SUBNET:-172.29.52}.200"}}
-    ports: ["${LISTEN:-127.0.0.1}:5222-5223:5222-5223", "${LISTEN:-127.0.0.1}:5443:5443"]
+    ports: ["${LISTEN:-127.0.0.1}:5222-5223:5222-5223", "${LISTEN:-127.0.0.1}:5443:5443", "${LISTEN:-127.0.0.1}:8443:8443"]
 
   node-1:
     <<: *node
     environment: {<<: *environment, MUSTER_NODE__ID: node-1, MUSTER_CLUSTER__ADVERTISE: "${SUBNET:-172.29.52}.201"}
     networks: {default: {ipv4_address: "${SUBNET:-172.29.52}.201"}}
-    ports: ["${LISTEN:-127.0.0.1}:5232-5233:5222-5223", "${LISTEN:-127.0.0.1}:5453:5443"]
+    ports: ["${LISTEN:-127.0.0.1}:5232-5233:5222-5223", "${LISTEN:-127.0.0.1}:5453:5443", "${LISTEN:-127.0.0.1}:8453:8443"]
 
   node-2:
     <<: *node
     environment: {<<: *environment, MUSTER_NODE__ID: node-2, MUSTER_CLUSTER__ADVERTISE: "${SUBNET:-172.29.52}.202"}
     networks: {default: {ipv4_address: "${SUBNET:-172.29.52}.202"}}
-    ports: ["${LISTEN:-127.0.0.1}:5242-5243:5222-5223", "${LISTEN:-127.0.0.1}:5463:5443"]
+    ports: ["${LISTEN:-127.0.0.1}:5242-5243:5222-5223", "${LISTEN:-127.0.0.1}:5463:5443", "${LISTEN:-127.0.0.1}:8463:8443"]
 
   postgres:
     image: &postgres ${POSTGRES_IMAGE:-docker.io/library/postgres:17-bookworm}

@@ -1,4 +1,4 @@
-# k8s/generate has written this file and muster.toml. Checksum: b42a6fabba32deb5222942bf3eee3574
+# k8s/generate has written this file and muster.toml. Checksum: 4a77bc036ec9291c6fafe7e7e14150e3
 ---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
@@ -18,6 +18,7 @@ spec:
     - ports:
         - port: client
         - port: client-tls
+        - port: dashboard
         - port: server
     - ports:
         - port: web
@@ -99,6 +100,7 @@ spec:
     - {name: client-tls, port: 5223, targetPort: client-tls}
     - {name: server, port: 5269, targetPort: server}
     - {name: https, port: 443, targetPort: web}
+    - {name: dashboard, port: 8443, targetPort: dashboard}
 ---
 # Nodes find each other by this name. It includes pods that are not ready, or no pod could become the first member.
 apiVersion: v1
@@ -213,6 +215,7 @@ spec:
             - {name: client-tls, containerPort: 5223}
             - {name: server, containerPort: 5269}
             - {name: web, containerPort: 5443}
+            - {name: dashboard, containerPort: 8443}
             - {name: metrics, containerPort: 5280}
             - {name: health, containerPort: 5282}
             - {name: link, containerPort: 5270}

@@ -141,7 +141,7 @@ bundledPostgres:
   nodeSelector: {}
   tolerations: []
 
-# The Service for clients (5222, 5223), other servers (5269) and, without an Ingress, browsers (443).
+# The Service for clients (5222, 5223), other servers (5269), the dashboard (8443) and, without an Ingress, browsers (443).
 service:
   type: LoadBalancer
   annotations: {}
@@ -157,7 +157,7 @@ service:
 web:
   # The host name of the web chat, the dashboard and invitations. Empty: the domain.
   host: ""
-  # The public services. "dashboard" includes the HTTP API, and "admin" is that API alone.
+  # The public services. "dashboard" and "admin" (the HTTP API for tokens) use port 8443 of the Service, also with an Ingress.
   serves: [chat, websocket, bosh, manual, dashboard]
 
 # An Ingress for web.host and upload.host, in place of port 443 of the Service.

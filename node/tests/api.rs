@@ -2,6 +2,8 @@
 
 #![allow(clippy::unwrap_used)] // all of it is a test
 
+#[path = "api/dashboard.rs"]
+mod dashboard;
 #[path = "api/diagnostics.rs"]
 mod diagnostics;
 #[path = "api/domains.rs"]

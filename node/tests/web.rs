@@ -2,6 +2,8 @@
 
 #![allow(clippy::unwrap_used)] // all of it is a test
 
+#[path = "web/budget.rs"]
+mod budget;
 #[path = "../src/embedded.rs"]
 mod embedded;
 #[path = "web/proxies.rs"]

@@ -69,6 +69,8 @@ pub struct ClusterRoles {
     pub admins: Vec<BareJid>,
     /// Accounts that have only [`Scope::Read`].
     pub viewers: Vec<BareJid>,
+    /// Whether a password alone gives no administrative rights, in any domain.
+    pub totp_required: bool,
 }
 
 impl Access {
@@ -127,7 +129,9 @@ impl Options {
 
     /// Whether an account administers a domain. `name` is the name of the domain or of one of its services.
     pub fn administers(&self, account: &BareJid, name: &str) -> bool {
-        self.allows(Principal::Account(account), Scope::Accounts, Target::Domain(name))
+        // A login by XMPP has no second factor.
+        !self.roles.totp_required
+            && self.allows(Principal::Account(account), Scope::Accounts, Target::Domain(name))
     }
 
     /// Whether users cannot register this address, not even with an invitation. It has a role, or is a contact address

@@ -73,7 +73,7 @@ class Site:
 
     def init(self, name, client_port):
         """Runs `muster init`, and returns the configuration file."""
-        names = ["https", "client-tls", "server", "server-tls", "admin"]
+        names = ["https", "dashboard", "client-tls", "server", "server-tls", "admin"]
         ports = [f"--{name}-port={port}" for name, port in zip(names, free_ports(len(names)))]
         run(self.binary, "init", "--domain", DOMAIN, "--dir", self.dir / name, "--listen", "127.0.0.1",
             "--certificate", self.certificate, "--key", self.key, f"--client-port={client_port}", *ports)

@@ -68,7 +68,7 @@ try {
     await seesPicture(page, 101);
     await juliet.hears("https://upload.chat.example.org/");
     assert.equal((await page.goto(argument)).status(), 404);
-    await page.goto(`${site}/admin`);
+    await page.goto(`${site}:8443/admin`);
     await page.fill('input[autocomplete="username"]', admin);
     await page.fill('input[type="password"]', password);
     await page.press('input[type="password"]', "Enter");

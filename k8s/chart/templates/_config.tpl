@@ -62,6 +62,11 @@ archive: {days_max: 30, messages_max: 1000, bytes_max: 1000000}
 {{- end }}
 {{- end }}
 
+{{/* The services of port 8443 as a JSON list, or nothing. Argument: the root context. */}}
+{{- define "muster.adminServices" -}}
+{{- with without .Values.web.serves "chat" "websocket" "bosh" "manual" }}{{ toJson . }}{{ end -}}
+{{- end }}
+
 {{/* The listeners. Argument: the root context. */}}
 {{- define "muster.listeners" -}}
 {{- $values := .Values }}{{ $balancer := "" -}}
@@ -71,7 +76,8 @@ archive: {days_max: 30, messages_max: 1000, bytes_max: 1000000}
 {{- if $values.federation.enabled }}
 - {kind: server, address: "[::]:5269"{{ $balancer }}}
 {{- end }}
-{{- $serves := eq $values.upload.store "off" | ternary $values.web.serves (append $values.web.serves "upload") }}
+{{- $serves := without $values.web.serves "dashboard" "admin" }}
+{{- if ne $values.upload.store "off" }}{{ $serves = append $serves "upload" }}{{ end }}
 {{- $web := printf `kind: http, address: "[::]:5443", serves: %s, hosts: [%q]` (toJson $serves) (include "muster.webHost" .) }}
 {{- if not $values.ingress.enabled }}
 - { {{- $web }}, tls: direct{{ $balancer }}}
@@ -79,6 +85,9 @@ archive: {days_max: 30, messages_max: 1000, bytes_max: 1000000}
 - { {{- $web }}, tls: {{ ternary "direct" "none" $values.ingress.backendTls }}, proxies: {{ toJson $values.ingress.proxies }}}
 {{- else }}
   {{- fail "ingress.backendTls is false, so only known proxies may connect. Set ingress.proxies to the network of the Ingress controller." }}
+{{- end }}
+{{- with include "muster.adminServices" . }}
+- {kind: http, address: "[::]:8443", tls: direct, serves: {{ . }}, hosts: [{{ include "muster.webHost" $ | quote }}]{{ $balancer }}}
 {{- end }}
 {{- if $values.tls.acme.enabled }}
 - {kind: http, address: "[::]:5080", serves: [acme]{{ $balancer }}}

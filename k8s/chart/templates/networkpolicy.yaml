@@ -13,6 +13,9 @@ spec:
     - ports:
         - port: client
         - port: client-tls
+        {{- if include "muster.adminServices" $ }}
+        - port: dashboard
+        {{- end }}
         {{- if $.Values.federation.enabled }}
         - port: server
         {{- end }}

@@ -105,6 +105,9 @@ spec:
             - {name: server, containerPort: 5269}
             {{- end }}
             - {name: web, containerPort: 5443}
+            {{- if include "muster.adminServices" $ }}
+            - {name: dashboard, containerPort: 8443}
+            {{- end }}
             {{- if $.Values.tls.acme.enabled }}
             - {name: acme, containerPort: 5080}
             {{- end }}

@@ -27,6 +27,9 @@ spec:
     {{- if not .Values.ingress.enabled }}
     - {name: https, port: 443, targetPort: web}
     {{- end }}
+    {{- if include "muster.adminServices" $ }}
+    - {name: dashboard, port: 8443, targetPort: dashboard}
+    {{- end }}
     {{- if .Values.tls.acme.enabled }}
     - {name: http, port: 80, targetPort: acme}
     {{- end }}

@@ -141,6 +141,7 @@ impl Archives {
             let key = Key::new(name, account.as_str());
             match name {
                 collection::CREDENTIALS
+                | collection::TOTP
                 | collection::ARCHIVE_SIZE
                 | collection::ARCHIVE_IDS
                 | collection::SITE_RECEIVED

@@ -22,6 +22,7 @@ pub(crate) mod sessions;
 pub(crate) mod settings;
 pub(crate) mod site_calls;
 pub(crate) mod sites;
+pub(crate) mod totp;
 pub(crate) mod traces;
 pub(crate) mod traffic;
 pub(crate) mod users;

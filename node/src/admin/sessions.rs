@@ -92,6 +92,9 @@ struct Session {
     expires: Timestamp,
     /// The fingerprint of the credentials at login. Any later change of password ends the session, even one during the login.
     credentials: Option<String>,
+    /// Whether the node required TOTP at the login.
+    #[serde(default)]
+    totp_required: bool,
 }
 
 /// The state of a session.
@@ -108,6 +111,8 @@ pub(crate) enum Validity {
 /// Begins, checks and ends sessions.
 #[derive(Default)]
 pub(crate) struct SessionStore {
+    /// `admin.totp_required`. It ends the sessions that began without this setting.
+    pub(crate) totp_required: bool,
     /// Sessions by id, each with the time of its last request.
     cache: Mutex<HashMap<String, (Session, Timestamp)>>,
 }
@@ -123,7 +128,11 @@ impl SessionStore {
         now: Timestamp,
     ) -> Result<(), StoreError> {
         let expires = Timestamp(now.0 + u64::from(SESSION_SECONDS) * 1_000);
-        let session = Session { expires, credentials: Some(token.fingerprint(credentials)) };
+        let session = Session {
+            expires,
+            credentials: Some(token.fingerprint(credentials)),
+            totp_required: self.totp_required,
+        };
         let key = || records::dashboard_sessions(&token.account);
         match storage.query(Query::Map(key())).await {
             Err(StoreError::Unavailable(_)) => {}
@@ -163,7 +172,8 @@ impl SessionStore {
         };
         let is_valid =
             |it: &Session| it.expires > now && credentials.is_some() && it.credentials == credentials;
-        let Some(session) = session.filter(is_valid) else {
+        let Some(session) = session.filter(is_valid).filter(|it| it.totp_required || !self.totp_required)
+        else {
             self.cache().remove(&id);
             return Ok(Validity::Ended);
         };

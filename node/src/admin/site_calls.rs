@@ -17,8 +17,8 @@ use serde_json::{Value, json};
 pub(crate) enum Call {
     /// A request to the API or for a page. Gives an [`HttpReply`].
     Http(Origin, HttpCall),
-    /// A login to the dashboard with an address and a password. Gives an [`HttpReply`] whose body is the token of the session.
-    LogIn(Origin, BareJid, String),
+    /// A login to the dashboard with an address, a password and a code. Gives an [`HttpReply`] whose body is the token of the session.
+    LogIn(Origin, BareJid, String, Option<String>),
     /// Ends a single sign-on, and opens this page at this URL. Gives an [`HttpReply`].
     SignOn(Origin, Identity, Value, String),
     /// Gives the validity of the session with this token.

@@ -57,6 +57,13 @@ pub(super) enum Command {
         #[command(flatten)]
         file: ConfigFile,
     },
+    /// Remove the TOTP secret of an administrator, who then enrols again at the next login to the dashboard
+    ResetTotp {
+        /// The address of the account
+        jid: String,
+        #[command(flatten)]
+        file: ConfigFile,
+    },
     /// Create an invitation link for one new user
     Invite {
         /// The user name of the new account; by default the invited user chooses it
@@ -106,6 +113,7 @@ pub(super) fn run(command: Command) -> Result<(), Failure> {
         Command::Remove { jid, file } => remove(&file.load()?, &jid),
         Command::Password { jid, password, file } => set_password(&file.load()?, &jid, password.read()?),
         Command::ResetLink { jid, file } => reset_link(&file.load()?, &jid),
+        Command::ResetTotp { jid, file } => reset_totp(&file.load()?, &jid),
         Command::Invite { name, from, domain, groups, days, file } => {
             invite(&file.load()?, &NewInvitation { name, from, domain, groups, days })
         }
@@ -167,6 +175,15 @@ fn reset_link(config: &Config, jid: &str) -> Result<(), Failure> {
     if link.url.starts_with('/') {
         say!("the domain has no web_url: put the address of the web chat before this path");
     }
+    Ok(())
+}
+
+fn reset_totp(config: &Config, jid: &str) -> Result<(), Failure> {
+    match Remote::find(config)? {
+        Some(node) => drop(node.delete(&format!("/accounts/{}/totp", uri::encode(jid)))?.into_result()?),
+        None => with_users(config, async |users| crate::admin::totp::reset(&users, jid).await)?,
+    }
+    say!("{jid}: enrols again at the next login to the dashboard");
     Ok(())
 }
 

@@ -21,6 +21,8 @@ pub struct Admin {
     pub admins: Vec<String>,
     /// Accounts that may log in to the dashboard and change nothing.
     pub viewers: Vec<String>,
+    /// Whether a login to the dashboard with a password also needs a one-time code.
+    pub totp_required: bool,
     /// The days for which the logins of accounts are listed. 0: no login is recorded.
     pub login_history_days: u16,
     /// The directory of a development cluster, whose nodes the dashboard may kill and start.
@@ -34,6 +36,7 @@ impl Default for Admin {
             tokens_file: None,
             admins: vec![],
             viewers: vec![],
+            totp_required: false,
             login_history_days: 7,
             cluster_directory: None,
         }
@@ -47,7 +50,11 @@ impl Admin {
 
     pub(super) fn roles(&self) -> ClusterRoles {
         let accounts = |list: &[String]| list.iter().filter_map(|jid| BareJid::new(jid).ok()).collect();
-        ClusterRoles { admins: accounts(&self.admins), viewers: accounts(&self.viewers) }
+        ClusterRoles {
+            admins: accounts(&self.admins),
+            viewers: accounts(&self.viewers),
+            totp_required: self.totp_required,
+        }
     }
 
     pub(super) fn check(&self, errors: &mut ConfigErrors) {

@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::Config;
+
 /// A service of an HTTP listener.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -45,5 +47,21 @@ impl Service {
     /// Whether users log in through this service, so that it needs encryption.
     pub fn is_for_users(self) -> bool {
         matches!(self, Self::Chat | Self::Websocket | Self::Bosh)
+    }
+}
+
+impl Config {
+    /// A warning for each listener on which the dashboard has the origin of the web chat. A development cluster gets none.
+    pub(crate) fn origin_warnings(&self) -> impl Iterator<Item = String> {
+        let listeners = self.listeners.iter().filter(|_| self.admin.cluster_directory.is_none());
+        let shared = listeners
+            .filter(|it| [Service::Chat, Service::Dashboard].iter().all(|one| it.services().contains(one)));
+        shared.map(|listener| {
+            format!(
+                "the listener {} serves \"chat\" and \"dashboard\", so a script in the web chat could act as an administrator; \
+                 move \"dashboard\" to a listener on another port",
+                listener.address
+            )
+        })
     }
 }

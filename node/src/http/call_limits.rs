@@ -66,7 +66,7 @@ mod tests {
             let (method, uri) = ("POST".into(), "/".into());
             Call::Http(origin(), HttpCall { method, uri, headers: vec![], body: String::new(), caller })
         };
-        let login = Call::LogIn(origin(), "romeo@montague.lit".parse().unwrap(), "guess".into());
+        let login = Call::LogIn(origin(), "romeo@montague.lit".parse().unwrap(), "guess".into(), None);
         let limits = CallLimits::new();
         let try_admit = |call: &Call| limits.admit(call).now_or_never().unwrap();
         let mut running = Vec::from_iter((0..LOGINS_MAX).map(|_| try_admit(&login).unwrap()));

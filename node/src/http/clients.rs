@@ -2,16 +2,13 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use actix_web::body::{BoxBody, MessageBody};
-use actix_web::dev::{RequestHead, ServiceRequest, ServiceResponse};
+use actix_web::dev::RequestHead;
 use actix_web::http::StatusCode;
 use actix_web::http::header::{X_FORWARDED_FOR, X_FORWARDED_PROTO};
-use actix_web::middleware::Next;
-use actix_web::web::Data;
-use actix_web::{Error, HttpResponse};
 use muster_actors::{KeyedSemaphore, Permit, network};
 use tokio::net::TcpStream;
 
+use super::budget::{Budget, CONNECTION_BYTES};
 use crate::config::Listener;
 use crate::runtime::proxy_protocol;
 
@@ -32,7 +29,8 @@ pub(super) const TOO_MANY: Refusal =
 
 /// Admits the connections and requests of one listener. Its threads share the limit.
 pub(crate) struct Clients {
-    settings: Listener,
+    pub(super) settings: Listener,
+    pub(super) budget: Budget,
     needs_proxy_tls: bool,
     permits: KeyedSemaphore<IpAddr>,
 }
@@ -40,7 +38,8 @@ pub(crate) struct Clients {
 impl Clients {
     pub(crate) fn new(settings: &Listener) -> Self {
         let permits = KeyedSemaphore::fair(settings.connection_limit());
-        Self { settings: settings.clone(), needs_proxy_tls: settings.needs_proxy_tls(), permits }
+        let budget = Budget::new(settings.rate_limited);
+        Self { settings: settings.clone(), budget, needs_proxy_tls: settings.needs_proxy_tls(), permits }
     }
 
     /// The peer of a new connection, and its permit. `None`: the caller must close the connection. An HTTP proxy needs no
@@ -53,7 +52,9 @@ impl Clients {
         if self.settings.is_proxy(peer.ip()) {
             peer = proxy_protocol::client(tcp, peer).await?;
         }
-        Some((peer, Some(self.permits.try_acquire(network(peer.ip()))?)))
+        let permit = self.permits.try_acquire(network(peer.ip()))?;
+        self.budget.charge(peer.ip(), CONNECTION_BYTES).await.ok()?;
+        Some((peer, Some(permit)))
     }
 
     /// Replaces the peer of a request from an HTTP proxy with its client. Returns the permit of that client.
@@ -107,18 +108,6 @@ fn is_forwarded_from_https(head: &RequestHead) -> bool {
 /// Whether a path is for probes, Prometheus or a certificate authority, which send no secrets.
 fn has_no_secrets(path: &str) -> bool {
     matches!(path, "/live" | "/ready" | "/metrics") || path.starts_with("/.well-known/acme-challenge/")
-}
-
-/// The middleware that gives all handlers the address of the client. It must run before any other that keeps the request.
-pub(crate) async fn identify(
-    mut request: ServiceRequest,
-    next: Next<impl MessageBody + 'static>,
-) -> Result<ServiceResponse<BoxBody>, Error> {
-    let clients = request.app_data::<Data<Clients>>().filter(|clients| clients.settings.has_http_proxies());
-    match clients.cloned().map(|clients| clients.identify(request.head_mut())).transpose() {
-        Ok(_permit) => Ok(next.call(request).await?.map_into_boxed_body()),
-        Err((status, why)) => Ok(request.into_response(HttpResponse::build(status).body(format!("{why}\n")))),
-    }
 }
 
 #[cfg(test)]

@@ -23,7 +23,7 @@ fn answer(request: &HttpRequest, site: &Site, name: &str) -> HttpResponse {
     };
     // The page requests other nodes only to find one that answers after this one has died.
     let policy = format!(
-        "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self' {}; form-action 'self'; \
+        "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; connect-src 'self' {}; form-action 'self'; \
          frame-ancestors 'none'; base-uri 'none'",
         site.peer_origins.join(" ")
     );

@@ -183,8 +183,8 @@ impl Responder {
         let _permits = self.limits.admit(&call).await.ok_or("The other site is busy. Please try again.")?;
         Ok(match call {
             Call::Http(origin, call) => json!(HttpReply::of(self.run(origin, call).await?).await),
-            Call::LogIn(origin, account, password) => {
-                let token = api::log_in_here(shared, &origin, &account, &password).await;
+            Call::LogIn(origin, account, password, code) => {
+                let token = api::log_in_here(shared, &origin, &account, &password, code.as_deref()).await;
                 let response = token.map(|token| HttpResponse::Ok().body(token.to_string()));
                 json!(HttpReply::of(response.unwrap_or_else(HttpResponse::from_error)).await)
             }

@@ -72,7 +72,7 @@ fn show(system: &System, token: &Token, invitation: &Invitation, problem: Option
     let mut body = format!("<h1>{title}</h1>\n");
     let domain_options = system.options().domain(token.owner.domain().as_str());
     let link = domain_options.and_then(|domain| token.web_page(&domain));
-    if let Some(code) = qr_code(&link.unwrap_or_else(|| invitation.uri(token))) {
+    if let Some(code) = qr_code(&link.unwrap_or_else(|| invitation.uri(token)), "this invitation") {
         body.push_str(&format!(
             "<figure>{code}<figcaption>Scan to continue on a phone</figcaption></figure>\n"
         ));
@@ -104,15 +104,15 @@ fn show(system: &System, token: &Token, invitation: &Invitation, problem: Option
 }
 
 /// A QR code as SVG. `None`: the text is too long.
-fn qr_code(text: &str) -> Option<String> {
+pub(super) fn qr_code(text: &str, subject: &str) -> Option<String> {
     let code = QrCode::encode_text(text, QrCodeEcc::Medium).ok()?;
     let modules = (0..code.size()).flat_map(|y| (0..code.size()).map(move |x| (x, y)));
     let dark = modules.filter(|(x, y)| code.get_module(*x, *y));
     let path: String = dark.map(|(x, y)| format!("M{} {}h1v1h-1z", x + QR_BORDER, y + QR_BORDER)).collect();
     let size = code.size() + 2 * QR_BORDER;
     Some(format!(
-        "<svg class=\"qr\" role=\"img\" aria-label=\"QR code of this invitation\" viewBox=\"0 0 {size} {size}\" \
-         shape-rendering=\"crispEdges\"><rect width=\"{size}\" height=\"{size}\" fill=\"#fff\"/><path d=\"{path}\"/></svg>"
+        "<svg class=\"qr\" role=\"img\" aria-label=\"QR code of {subject}\" viewBox=\"0 0 {size} {size}\" \
+         xmlns=\"http://www.w3.org/2000/svg\" shape-rendering=\"crispEdges\"><rect width=\"{size}\" height=\"{size}\" fill=\"#fff\"/><path d=\"{path}\"/></svg>"
     ))
 }
 

@@ -4,8 +4,8 @@ mod account;
 mod acme;
 pub(crate) mod api;
 pub mod assets;
-mod bodies;
 mod bosh;
+pub(crate) mod budget;
 mod call_limits;
 mod chat;
 mod chat_login;
@@ -14,7 +14,9 @@ mod connection;
 mod dashboard;
 mod demo;
 mod discovery;
+mod exchange;
 pub(crate) mod forwarding;
+mod headers;
 mod health;
 mod invite;
 mod manual;
@@ -37,20 +39,15 @@ use std::sync::Arc;
 use actix_web::body::{BoxBody, MessageBody};
 use actix_web::dev::{ServerHandle, ServiceFactory, ServiceRequest, ServiceResponse};
 use actix_web::http::Method;
-use actix_web::http::header::{CONTENT_SECURITY_POLICY, X_CONTENT_TYPE_OPTIONS};
-use actix_web::middleware::{DefaultHeaders, Next, from_fn};
+use actix_web::middleware::{Next, from_fn};
 use actix_web::web::{self, Data, ServiceConfig};
 use actix_web::{App, Error, HttpResponse};
 
 use crate::config::Service;
 use crate::runtime::acme::CHALLENGE_PATH;
-pub(crate) use connection::Connection;
 use forwarding::at_home;
 pub(crate) use site::Site;
 use state::Shared;
-
-/// The bytes that a BOSH request may have in addition to one stanza of maximum size.
-const BOSH_OVERHEAD_BYTES: usize = 64 * 1024;
 
 /// Starts a server for each TCP listener, and the admin API on the Unix socket.
 pub(crate) fn serve(
@@ -60,7 +57,11 @@ pub(crate) fn serve(
 ) -> io::Result<Vec<ServerHandle>> {
     let mut servers = Vec::new();
     for (site, listener) in listeners {
-        servers.push(server::tcp(listener, site, shared.clone())?);
+        servers.push(server::tcp(
+            listener,
+            site.clients.clone(),
+            server::Content::Pages(site, shared.clone()),
+        )?);
     }
     if let Some(socket) = socket {
         servers.push(server::unix(socket, Arc::new(Site::administration()), shared.clone())?);
@@ -83,22 +84,10 @@ fn app(
     App::new()
         .app_data(Data::from(shared))
         .app_data(Data::from(site.clone()))
-        .app_data(site.clients.clone())
         .configure(|app| acme::routes(app, &site))
         .configure(|app| upload::routes(app, &site))
         .configure(|app| routes(app, &site))
         .wrap(from_fn(refuse_unknown_hosts))
-        .wrap(from_fn(bodies::limit))
-        .wrap(from_fn(clients::identify))
-        .wrap(security_headers())
-}
-
-/// Headers that forbid browsers to run scripts in a response, or to guess its type. Only the built-in pages set another
-/// policy.
-pub(crate) fn security_headers() -> DefaultHeaders {
-    DefaultHeaders::new()
-        .add((X_CONTENT_TYPE_OPTIONS, "nosniff"))
-        .add((CONTENT_SECURITY_POLICY, "default-src 'none'; frame-ancestors 'none'; sandbox"))
 }
 
 fn routes(app: &mut ServiceConfig, site: &Site) {
@@ -148,8 +137,7 @@ fn routes(app: &mut ServiceConfig, site: &Site) {
             .route("/admin/{file}", page::route().to(dashboard::file));
     }
     if site.serves(Service::Bosh) {
-        let limit = web::PayloadConfig::new(site.limits.stanza_bytes_max + BOSH_OVERHEAD_BYTES);
-        let resource = web::resource(bosh::PATH).app_data(limit).route(web::post().to(bosh::request));
+        let resource = web::resource(bosh::PATH).route(web::post().to(bosh::request));
         app.service(resource.route(web::method(Method::OPTIONS).to(bosh::options)));
     }
     if site.serves(Service::Websocket) || site.serves(Service::Bosh) {

@@ -11,7 +11,7 @@ use serde::Deserialize;
 
 use super::invite::{APPS, starting};
 use super::page::{escaped, html};
-use super::site::Site;
+use super::site::{self, Site};
 use super::state::Shared;
 use crate::admin::password_links;
 use crate::admin::sessions::SessionToken;
@@ -39,6 +39,7 @@ pub(super) async fn page(shared: Data<Shared>, text: Path<String>) -> HttpRespon
 
 /// Sets the password.
 pub(super) async fn set(
+    request: HttpRequest,
     shared: Data<Shared>,
     site: Data<Site>,
     text: Path<String>,
@@ -61,7 +62,7 @@ pub(super) async fn set(
         outcome
     });
     match change.await {
-        Ok(Ok(true)) => done(&system, &site, &account),
+        Ok(Ok(true)) => done(&request, &system, &site, &account),
         Ok(Ok(false)) => invalid(),
         Ok(Err(_)) | Err(_) => {
             let problem = "The server could not confirm the change. Please try again. \
@@ -106,12 +107,18 @@ fn form(system: &System, account: &BareJid, status: StatusCode, problem: &str) -
     respond(status, &body)
 }
 
-fn done(system: &System, site: &Site, account: &BareJid) -> HttpResponse {
-    let is_admin = system.options().administers(account, account.domain().as_str());
-    let dashboard = match is_admin && site.serves(Service::Dashboard) {
-        true => " <a class=\"button\" href=\"/admin\">Open the dashboard</a>",
-        false => "",
+fn done(request: &HttpRequest, system: &System, site: &Site, account: &BareJid) -> HttpResponse {
+    let origin = match site.serves(Service::Dashboard) {
+        true => Some(String::new()),
+        false => {
+            let host = site::host_name(site::host(request.head())).filter(|host| !host.contains(':'));
+            host.zip(site.dashboard_port).map(|(host, port)| format!("https://{host}:{port}"))
+        }
     };
+    // A site that answers for another one does not know the listeners there.
+    let has_link = system.options().has_role(account) && !super::forwarding::is_forwarded(request);
+    let link = |origin| format!(" <a class=\"button\" href=\"{origin}/admin\">Open the dashboard</a>");
+    let dashboard = origin.filter(|_| has_link).map(link).unwrap_or_default();
     let body = format!(
         "<h1>Your password is set</h1>\n<p class=\"lead\">Log in as <b>{}</b>.</p>\n\
          <p><a class=\"button\" href=\"/chat\">Chat in this browser</a>{dashboard}</p>\n{APPS}",

@@ -1,4 +1,4 @@
-//! The servers of HTTP listeners: TLS, requests, and upgrades to WebSockets.
+//! The servers of listeners for pages and for files: TLS, requests, and upgrades to WebSockets.
 
 use std::io;
 use std::net::TcpListener;
@@ -7,62 +7,142 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use actix_http::{HttpService, Protocol};
-use actix_service::{Service, ServiceFactory, fn_factory, fn_service, into_service, map_config};
-use actix_web::dev::{AppConfig, Server};
-use actix_web::{Error, HttpServer};
+use actix_http::{HttpService, Protocol, Request};
+use actix_service::{Service, ServiceFactory, boxed, fn_factory, fn_service, into_service, map_config};
+use actix_web::dev::{AppConfig, Server, ServiceResponse};
+use actix_web::web::Data;
+use actix_web::{App, Error, HttpResponse, HttpServer};
+use openssl::ssl::SslContext;
 use tokio::net::TcpStream;
 
+use super::budget::BodyKind;
+use super::clients::Clients;
 use super::connection::Connection;
+use super::exchange::{self, ResponseBody};
 use super::site::Site;
-use super::{app, websocket};
+use super::upload::{self, Files};
+use super::{api, app, headers, websocket};
 use crate::config::ListenerTls;
 use crate::http::state::Shared;
 
 /// The timeout for the head of a request.
 const HEAD_TIME_MAX: Duration = Duration::from_secs(2);
+/// The same on a listener for files.
+const FILE_HEAD_TIME_MAX: Duration = Duration::from_secs(5);
 /// The timeout for closing a connection.
 const CLOSING_TIME_MAX: Duration = Duration::from_secs(1);
+/// The first byte of a TLS handshake (RFC 8446 §5.1).
+const TLS_HANDSHAKE: u8 = 22;
 
-/// Serves a TCP listener. Its threads share one limit of connections.
-pub(super) fn tcp(listener: TcpListener, site: Arc<Site>, shared: Arc<Shared>) -> io::Result<Server> {
-    let (threads, connections_max) = (site.settings.threads, site.settings.connection_limit());
-    let is_encrypted = site.settings.encryption() != ListenerTls::None;
+type Routes = boxed::RcService<Request, ServiceResponse, Error>;
+
+/// The content of a listener.
+#[derive(Clone)]
+pub(super) enum Content {
+    /// The services of a listener of the kind `http`.
+    Pages(Arc<Site>, Arc<Shared>),
+    /// The files of a listener of the kind `upload`, and its TLS context.
+    Files(Data<Files>, Option<Arc<SslContext>>),
+}
+
+/// Serves a TCP listener. Its threads share the limits.
+pub(super) fn tcp(listener: TcpListener, clients: Arc<Clients>, content: Content) -> io::Result<Server> {
+    let (threads, connections_max) = (clients.settings.threads, clients.settings.connection_limit());
     let server =
         Server::build().workers(threads).max_concurrent_connections(connections_max.div_ceil(threads));
     let server = server.disable_signals().shutdown_timeout(1).listen("http", listener, move || {
-        let for_upgrades = (site.clone(), shared.clone());
-        let pages = app(site.clone(), shared.clone());
-        let http = HttpService::build()
-            .client_request_timeout(HEAD_TIME_MAX)
-            .client_disconnect_timeout(CLOSING_TIME_MAX)
-            // A request ends with its connection, so BOSH notices that a held request can take no answer.
-            .h1_allow_half_closed(false)
-            .upgrade(fn_service(move |(request, framed)| {
-                let (site, shared) = for_upgrades.clone();
-                async { Ok::<_, Error>(websocket::upgrade(request, framed, site, shared).await?) }
-            }))
-            .finish(map_config(pages, |()| AppConfig::default()));
-        let (http, site) = (Rc::new(http), site.clone());
-        fn_factory(move || {
-            let (http, site) = (http.clone(), site.clone());
-            async move {
-                let http = Rc::new(http.new_service(()).await?);
-                Ok::<_, ()>(into_service(move |mut tcp: TcpStream| {
-                    let (http, site) = (http.clone(), site.clone());
-                    async move {
-                        let Some((peer, _permit)) = site.clients.admit(&mut tcp).await else { return Ok(()) };
-                        let tls = if is_encrypted { site.listener.context() } else { None };
-                        http.call((Connection::open(tcp, tls).await?, Protocol::Http1, Some(peer))).await
-                    }
-                }))
-            }
-        })
+        let (clients, content) = (clients.clone(), content.clone());
+        fn_factory(move || Worker::start(clients.clone(), content.clone()))
     })?;
     Ok(server.run())
 }
 
-/// Serves a Unix socket.
+/// One thread of a listener.
+struct Worker {
+    clients: Arc<Clients>,
+    content: Content,
+    routes: Routes,
+}
+
+impl Worker {
+    /// Builds the service that takes the connections of this thread.
+    async fn start(
+        clients: Arc<Clients>,
+        content: Content,
+    ) -> Result<boxed::BoxService<TcpStream, (), actix_http::error::DispatchError>, ()> {
+        let config = |()| AppConfig::default();
+        let routes = match content.clone() {
+            Content::Pages(site, shared) => {
+                boxed::rc_service(map_config(app(site, shared), config).new_service(()).await?)
+            }
+            Content::Files(files, _) => {
+                let app = App::new().app_data(files).configure(upload::requests::routes);
+                boxed::rc_service(map_config(app, config).new_service(()).await?)
+            }
+        };
+        let is_for_files = matches!(content, Content::Files(..));
+        let worker = Rc::new(Self { clients, content: content.clone(), routes });
+        let for_requests = worker.clone();
+        let http = HttpService::build()
+            .client_request_timeout(if is_for_files { FILE_HEAD_TIME_MAX } else { HEAD_TIME_MAX })
+            .client_disconnect_timeout(CLOSING_TIME_MAX)
+            // A request for a page ends with its connection, so BOSH notices that a held request can take no answer.
+            .h1_allow_half_closed(is_for_files)
+            .on_connect_ext(|connection: &Connection, data| drop(data.insert(connection.demand.clone())))
+            .upgrade(fn_service(move |(request, framed)| {
+                let content = content.clone();
+                async { Ok::<_, Error>(websocket::upgrade(request, framed, content).await?) }
+            }))
+            .finish(fn_service(move |request| for_requests.clone().answer(request)));
+        let http = Rc::new(http.new_service(()).await?);
+        Ok(boxed::service(into_service(move |mut tcp: TcpStream| {
+            let (http, worker) = (http.clone(), worker.clone());
+            async move {
+                let Some((peer, _permit)) = worker.clients.admit(&mut tcp).await else { return Ok(()) };
+                let tls = worker.tls(&tcp).await?;
+                http.call((Connection::open(tcp, tls).await?, Protocol::Http1, Some(peer))).await
+            }
+        })))
+    }
+
+    /// The TLS context for a new connection.
+    async fn tls(&self, tcp: &TcpStream) -> io::Result<Option<Arc<SslContext>>> {
+        Ok(match &self.content {
+            _ if self.clients.settings.encryption() == ListenerTls::None => None,
+            Content::Pages(site, _) => site.listener.context(),
+            Content::Files(..) if self.clients.settings.is_local() && !begins_with_tls(tcp).await? => None,
+            Content::Files(_, tls) => tls.clone(),
+        })
+    }
+
+    async fn answer(self: Rc<Self>, request: Request) -> Result<HttpResponse<ResponseBody>, Error> {
+        let (is_file, is_https) = match &self.content {
+            Content::Pages(site, _) => (site.is_for_files(request.head()), site.is_secure),
+            Content::Files(..) => (true, !self.clients.settings.is_local()),
+        };
+        let kind = match request.path().strip_prefix(api::PATH) {
+            _ if is_file => BodyKind::File,
+            Some("/accounts/import") => BodyKind::Import,
+            _ => BodyKind::Buffered,
+        };
+        let handler = async |request| {
+            self.routes.call(request).await.map_or_else(HttpResponse::from_error, |it| it.into_parts().1)
+        };
+        let mut response = exchange::run(request, kind, self.clients.clone(), handler).await;
+        headers::protect(response.headers_mut(), is_https);
+        Ok(response)
+    }
+}
+
+/// A listener for files on a loopback address also takes requests without TLS, because they do not leave the machine. So the web
+/// chat of `muster up` needs no trusted certificate, and apps get the `https` URLs that XEP-0363 §4 requires.
+async fn begins_with_tls(tcp: &TcpStream) -> io::Result<bool> {
+    let mut first = [0];
+    tokio::time::timeout(FILE_HEAD_TIME_MAX, tcp.peek(&mut first)).await??;
+    Ok(first == [TLS_HANDSHAKE])
+}
+
+/// Serves a Unix socket. It has no budget, because only the user of the node can connect.
 pub(super) fn unix(listener: UnixListener, site: Arc<Site>, shared: Arc<Shared>) -> io::Result<Server> {
     let connections_max = site.settings.connection_limit();
     let server = HttpServer::new(move || app(site.clone(), shared.clone()));

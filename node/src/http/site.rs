@@ -31,12 +31,14 @@ pub(crate) struct Site {
     pub(crate) is_secure: bool,
     /// The public port of HTTPS, for redirects.
     pub(super) https_port: u16,
+    /// The port of the HTTPS listener that serves the dashboard.
+    pub(super) dashboard_port: Option<u16>,
     /// The limits of a stanza.
     pub(super) limits: Limits,
     /// The settings of the listener.
     pub(super) settings: Listener,
     /// The addresses of its clients, and their limits.
-    pub(super) clients: Data<Clients>,
+    pub(super) clients: Arc<Clients>,
     /// The BOSH sessions of this listener.
     pub(super) sessions: bosh::Sessions,
     /// The origins of other nodes, to which the dashboard fails over.
@@ -64,6 +66,9 @@ impl Site {
         // A customer controls the DNS records of an added domain. So its name must not reach a listener for operators.
         let for_users = [Service::Chat, Service::Websocket, Service::Bosh, Service::Dashboard];
         let serves_users = listener.services().iter().any(|service| for_users.contains(service));
+        let has_dashboard = |it: &&Listener| {
+            it.encryption() != ListenerTls::None && it.services().contains(&Service::Dashboard)
+        };
         Self {
             services: listener.services(),
             hosts: names.collect(),
@@ -72,9 +77,10 @@ impl Site {
             origins: origins.collect(),
             is_secure: listener.encryption() != ListenerTls::None || listener.needs_proxy_tls(),
             https_port: super::acme::https_port(config),
+            dashboard_port: config.listeners.iter().find(has_dashboard).map(|it| it.address.port()),
             limits: config.options.limits.clone(),
             settings: listener.clone(),
-            clients: Data::new(Clients::new(listener)),
+            clients: Arc::new(Clients::new(listener)),
             sessions: bosh::Sessions::default(),
             peer_origins,
             chat: chat::Settings::new(config, listener),
@@ -92,9 +98,10 @@ impl Site {
             origins: vec![],
             is_secure: false,
             https_port: 0,
+            dashboard_port: None,
             limits: Limits::default(),
             settings: Listener::default(),
-            clients: Data::new(Clients::new(&Listener::default())),
+            clients: Arc::new(Clients::new(&Listener::default())),
             sessions: bosh::Sessions::default(),
             peer_origins: vec![],
             chat: chat::Settings::default(),
@@ -159,6 +166,15 @@ impl Site {
                 page.is_some() && page == host_name(host(head))
                     || page.is_some_and(|page| self.has_host(&page))
             })
+    }
+}
+
+/// Whether a page of another origin has caused the request. Browsers also send cookies for pages on other ports of this host.
+pub(super) fn is_cross_origin(head: &RequestHead) -> bool {
+    let is_own = |origin: &str| origin.split_once("://").is_some_and(|(_, name)| Some(name) == host(head));
+    match head.headers().get("sec-fetch-site") {
+        Some(relation) => relation != "same-origin" && relation != "none",
+        None => head.headers().get(ORIGIN).is_some_and(|origin| !origin.to_str().is_ok_and(is_own)),
     }
 }
 

@@ -45,6 +45,8 @@ pub(crate) struct Shared {
 impl Shared {
     pub(crate) fn new(config: &Config, token: String, certificates: Arc<Certificates>) -> Self {
         let stored_domains = Arc::new(StoredDomains::new(config, certificates.clone()));
+        let mut admin = AdminState::default();
+        admin.sessions.totp_required = config.options.roles.totp_required;
         Self {
             system: OnceLock::new(),
             started: Instant::now(),
@@ -52,7 +54,7 @@ impl Shared {
             token,
             access: Access::new(config),
             sent: SentMessages::default(),
-            admin: Arc::default(),
+            admin: Arc::new(admin),
             doctor: Doctor::new(config.clone(), certificates.clone(), stored_domains.clone()),
             stored_domains,
             certificates,

@@ -1,7 +1,6 @@
 //! `/xmpp-websocket`: the handshake of a WebSocket (RFC 6455 §4.2). Afterwards the actors handle it as a client connection.
 
 use std::io;
-use std::sync::Arc;
 use std::time::Duration;
 
 use actix_codec::Framed;
@@ -18,6 +17,7 @@ use tokio::time::timeout;
 
 use super::clients::{Refusal, TOO_MANY};
 use super::connection::Connection;
+use super::server::Content;
 use super::site::{Site, header_text};
 use crate::config::Service;
 use crate::http::state::Shared;
@@ -31,20 +31,20 @@ const XMPP: &str = "xmpp";
 const GUID: &str = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 /// How long a client may take to read the answer.
 const WRITE_TIME_MAX: Duration = Duration::from_secs(5);
+const NOT_HERE: Refusal = (StatusCode::NOT_FOUND, "there is no WebSocket here");
 
 /// Answers a request for a WebSocket and gives the connection to the thread of an arbiter.
 pub(super) async fn upgrade(
     mut request: Request,
     framed: Framed<Connection, Codec>,
-    site: Arc<Site>,
-    shared: Arc<Shared>,
+    content: Content,
 ) -> io::Result<()> {
-    let parts = framed.into_parts();
-    let mut connection = parts.io;
+    let mut connection = framed.into_parts().io;
+    let Content::Pages(site, shared) = content else { return refuse(connection, NOT_HERE).await };
     let accepted = site.clients.identify(request.head_mut()).and_then(|_permit| {
         let answer = accept(request.head(), &site)?;
         // Nothing may follow the request before it is answered (RFC 6455 §4.1).
-        if !parts.read_buf.is_empty() {
+        if connection.has_input() {
             return Err((StatusCode::BAD_REQUEST, "the client did not wait for the answer"));
         }
         let place = system_with_capacity(&shared).zip(request.peer_addr());
@@ -60,16 +60,18 @@ pub(super) async fn upgrade(
             system.accept(connection.into_stream()?, admission, &site.listener);
             Ok(())
         }
-        Err((status, why)) => {
-            let answer = format!(
-                "HTTP/1.1 {status}\r\nsec-websocket-version: 13\r\ncontent-type: text/plain\r\n\
-                 content-length: {}\r\nconnection: close\r\n\r\n{why}\n",
-                why.len() + 1
-            );
-            timeout(WRITE_TIME_MAX, connection.write_all(answer.as_bytes())).await??;
-            connection.shutdown().await
-        }
+        Err(refusal) => refuse(connection, refusal).await,
     }
+}
+
+async fn refuse(mut connection: Connection, (status, why): Refusal) -> io::Result<()> {
+    let answer = format!(
+        "HTTP/1.1 {status}\r\nsec-websocket-version: 13\r\ncontent-type: text/plain\r\n\
+         content-length: {}\r\nconnection: close\r\n\r\n{why}\n",
+        why.len() + 1
+    );
+    timeout(WRITE_TIME_MAX, connection.write_all(answer.as_bytes())).await??;
+    connection.shutdown().await
 }
 
 /// The actors, if they run and the connection limit allows one more client.
@@ -81,7 +83,7 @@ pub(super) fn system_with_capacity(shared: &Shared) -> Option<System> {
 fn accept(head: &RequestHead, site: &Site) -> Result<String, Refusal> {
     let headers = head.headers();
     if head.uri.path() != PATH || !site.serves(Service::Websocket) {
-        return Err((StatusCode::NOT_FOUND, "there is no WebSocket here"));
+        return Err(NOT_HERE);
     }
     if !site.allows_host(head) {
         return Err((StatusCode::MISDIRECTED_REQUEST, "this server does not have this name"));

@@ -44,13 +44,14 @@ const TARGETS: [(&str, &str); 6] = [
 ];
 
 /// The requests that change an account: method, route, and body.
-const CHANGES: [&str; 13] = [
+const CHANGES: [&str; 14] = [
     r#"POST /accounts {"jid":"{jid}","password":""}"#,
     "POST /accounts/import {jid} \u{7}",
     r#"PATCH /accounts/{jid} {"password":"taken over"}"#,
     "DELETE /accounts/{jid}",
     "POST /accounts/{jid}/password-link",
     "DELETE /accounts/{jid}/archive",
+    "DELETE /accounts/{jid}/totp",
     "DELETE /accounts/{jid}/sessions",
     "DELETE /accounts/{jid}/sessions/{resource}",
     "PUT /accounts/{jid}/roster/{contact} {}",

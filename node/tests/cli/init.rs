@@ -8,7 +8,7 @@ use openssl::ssl::{SslConnector, SslMethod, SslVerifyMode};
 
 use super::*;
 
-const PORTS: [&str; 6] = ["https", "client", "client-tls", "server", "server-tls", "admin"];
+const PORTS: [&str; 7] = ["https", "dashboard", "client", "client-tls", "server", "server-tls", "admin"];
 
 fn init(directory: &Path, more: &[&str]) -> (bool, String) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_muster"));
@@ -76,10 +76,19 @@ fn the_new_server_serves_its_link_and_keeps_files_apart_from_pages() {
     assert_eq!([set_password(&output), set_password(&output)], ["200", "404"]);
     assert_eq!(set_password(&scene.says(&["user", "reset-link", "admin@capulet.lit"], "")), "200");
     let login = r#"{"jid":"admin@capulet.lit","password":"wherefore"}"#;
-    assert_eq!(status(pages, "POST /api/v1/session", "application/json", login), "200");
-    for request in
-        ["GET /", "GET /admin", "GET /chat", "GET /.well-known/host-meta", "GET /api/v1/openapi.json"]
+    let dashboard = output.split_once("Dashboard:  https://capulet.lit:").unwrap().1;
+    let dashboard: u16 = dashboard.split_once("/admin").unwrap().0.parse().unwrap();
+    let token = std::fs::read_to_string(scene.config().admin_token_file()).unwrap();
+    let headers = format!("application/json\r\nAuthorization: Bearer {token}");
+    for (request, expected) in
+        [("POST /api/v1/session", "200"), ("GET /admin", "200"), ("GET /api/v1/status", "401")]
     {
+        let statuses =
+            [port, dashboard].map(|port| https(port, pages, request, &headers, login)[9..12].to_owned());
+        assert_eq!(statuses, ["404", expected], "{request}");
+    }
+    assert!(scene.says(&["user", "reset-totp", "admin@capulet.lit"], "").contains("enrols again"));
+    for request in ["GET /", "GET /chat", "GET /.well-known/host-meta"] {
         assert_eq!([pages, files].map(|host| status(host, request, "", "")), ["200", "404"], "{request}");
     }
 
@@ -97,6 +106,8 @@ fn the_new_server_serves_its_link_and_keeps_files_apart_from_pages() {
     assert_eq!(status(files, &format!("PUT {path}"), "", ""), "403");
     running.stop().unwrap();
 
+    scene.file("muster.toml", &read("muster.toml").replace("[\"dashboard\"", "[\"chat\", \"dashboard\""));
+    assert!(scene.says(&["check"], "").contains("a listener on another port"));
     scene.file("muster.toml", &read("muster.toml").replace("https://upload.", "https://"));
     assert!(scene.refuses(&["check"], "").1.contains("needs a host name of its own"));
 }

@@ -7,9 +7,10 @@ export const may = (scope) => session.scopes.includes(scope);
 
 /** A request that was not done: `status` 0 means that no node answered. */
 export class Refused extends Error {
-  constructor(status, message) {
+  constructor(status, message, totp) {
     super(message);
     this.status = status;
+    this.totp = totp;
   }
 }
 
@@ -24,7 +25,7 @@ export async function call(method, path, body) {
     throw new Refused(0, "The node is unavailable.");
   }
   const content = await answer.json().catch(() => ({}));
-  if (!answer.ok) throw new Refused(answer.status, sentence(content.error ?? `The node answered with status ${answer.status}`));
+  if (!answer.ok) throw new Refused(answer.status, sentence(content.error ?? `The node answered with status ${answer.status}`), content.totp);
   return content;
 }
 
@@ -36,8 +37,8 @@ export async function whoAmI() {
   Object.assign(session, await get("/session"));
 }
 
-export async function logIn(jid, password) {
-  Object.assign(session, await call("POST", "/session", { jid, password }));
+export async function logIn(jid, password, code) {
+  Object.assign(session, await call("POST", "/session", { jid, password, code }));
 }
 
 export async function logOut() {

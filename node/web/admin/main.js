@@ -82,23 +82,33 @@ function show() {
   again();
 }
 
+/** The field for a one-time code. An enrolment also shows the new secret. */
+const codeFields = (text, { secret, qr }) => h("div", null,
+  h("p", { role: "status" }, text),
+  qr && h("img", { src: `data:image/svg+xml,${encodeURIComponent(qr)}`, alt: "QR code of the secret", width: 220, height: 220 }),
+  secret && h("p", null, h("code", null, secret)),
+  h("label", null, "Code", h("input", { name: "code", inputmode: "numeric", autocomplete: "one-time-code", required: true })));
+
 function enter() {
   shown += 1;
   document.title = "Log in · Muster";
   top.replaceChildren();
   const error = h("p", { class: "error", role: "alert" });
+  const secondFactor = h("div");
   const submit = h("button", { class: "main" }, "Log in");
   const form = h("form", {
     class: "enter",
     onsubmit: async (event) => {
       event.preventDefault();
       submit.disabled = true;
-      const { jid, password } = Object.fromEntries(new FormData(form));
+      const { jid, password, code } = Object.fromEntries(new FormData(form));
       try {
-        await logIn(jid.trim(), password);
+        await logIn(jid.trim(), password, code);
         show();
       } catch (refused) {
-        error.textContent = refused.message;
+        error.textContent = refused.totp ? "" : refused.message;
+        if (refused.totp) secondFactor.replaceChildren(codeFields(refused.message, refused.totp));
+        form.elements.code?.select();
       }
       submit.disabled = false;
     },
@@ -107,7 +117,7 @@ function enter() {
   h("p", { class: "soft" }, "Log in with the account of an administrator."),
   h("label", null, "Address", h("input", { name: "jid", autocomplete: "username", autocapitalize: "none", spellcheck: "false", required: true })),
   h("label", null, "Password", h("input", { name: "password", type: "password", autocomplete: "current-password", required: true })),
-  error, submit);
+  secondFactor, error, submit);
   main.replaceChildren(form);
   const link = (domain) => h("a", { class: "sso", href: `/sso/login?${new URLSearchParams({ page: "admin", domain })}` }, `Single sign-on for ${domain}`);
   fetch(`/sso/domains${location.search}`).then((answer) => answer.json()).then((domains) => form.append(...domains.map(link)), () => {});

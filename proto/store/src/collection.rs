@@ -49,6 +49,8 @@ pub const TOKENS: Collection = "tokens";
 /// Map of an account: its sessions of the dashboard, field = a hash of the cookie, value JSON. Every change of the
 /// password or of the account's state removes the map.
 pub const DASHBOARD_SESSIONS: Collection = "dashboard-sessions";
+/// Document of an account: its secret for one-time codes (TOTP) with the last used code, sealed.
+pub const TOTP: Collection = "totp";
 /// Map of an account or a domain: its invitations (XEP-0401), field = the first part of the token, value JSON.
 pub const INVITATIONS: Collection = "invitations";
 /// Map of a domain: addresses that are reserved by invitations, field = bare JID, value JSON.
@@ -74,7 +76,7 @@ pub const SYNC_GROUPS: Collection = "sync-groups";
 /// Map of a domain: accounts from the directory that the synchronisation must read again (bare JID), value empty.
 pub const SYNC_CHANGES: Collection = "sync-changes";
 /// The collections that are deleted with an account.
-pub const OF_ACCOUNT: [Collection; 18] = [
+pub const OF_ACCOUNT: [Collection; 19] = [
     CREDENTIALS,
     ROSTER,
     REQUESTS,
@@ -88,6 +90,7 @@ pub const OF_ACCOUNT: [Collection; 18] = [
     IMPORTED,
     PUBSUB,
     TOKENS,
+    TOTP,
     INVITATIONS,
     PERSISTENT_ROOMS,
     PUBSUB_USAGE,
@@ -209,6 +212,7 @@ pub const ALL: &[Collection] = &[
     PUBSUB,
     TOKENS,
     DASHBOARD_SESSIONS,
+    TOTP,
     INVITATIONS,
     RESERVATIONS,
     DIRECTORY,

@@ -87,9 +87,12 @@ struct NetworkOptions {
     /// The public address for the DNS records and coturn, if the machine is behind NAT; once for IPv4 and once for IPv6
     #[arg(long, value_name = "IP")]
     public_address: Vec<IpAddr>,
-    /// The port of all web traffic
+    /// The port of the web chat, invitations and files
     #[arg(long, value_name = "PORT", default_value_t = 443)]
     https_port: u16,
+    /// The HTTPS port of the dashboard [default: the HTTPS port plus 8000, so 8443]
+    #[arg(long, value_name = "PORT")]
+    dashboard_port: Option<u16>,
     /// The port of ACME challenges and of redirects to HTTPS
     #[arg(long, value_name = "PORT", default_value_t = 80)]
     http_port: u16,

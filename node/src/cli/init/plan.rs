@@ -8,6 +8,9 @@ use jid::BareJid;
 use super::{Init, SYSTEM_DIRECTORY};
 use crate::cli::{Failure, to_failure};
 
+/// The default distance between the ports of the web chat and the dashboard.
+const DASHBOARD_PORT_OFFSET: u16 = 8000;
+
 /// The checked options.
 pub(super) struct Plan<'a> {
     pub(super) options: &'a Init,
@@ -68,6 +71,11 @@ impl<'a> Plan<'a> {
 
     pub(super) fn uses_acme(&self) -> bool {
         self.options.certificates.certificate.is_none()
+    }
+
+    pub(super) fn dashboard_port(&self) -> u16 {
+        let (chosen, https) = (self.options.network.dashboard_port, self.options.network.https_port);
+        chosen.or(https.checked_add(DASHBOARD_PORT_OFFSET)).unwrap_or_else(|| https - DASHBOARD_PORT_OFFSET)
     }
 
     /// The URL of the HTTPS listener under a host name.

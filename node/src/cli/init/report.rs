@@ -19,6 +19,7 @@ pub(super) fn text(
     link: &PasswordLink,
 ) -> String {
     let (admin, web_url) = (&plan.admin, plan.url(&plan.host));
+    let dashboard_url = format!("https://{}:{}", plan.host, plan.dashboard_port());
     let (sudo, option) = match plan.is_system() {
         true => ("sudo ", String::new()),
         false => ("", format!(" --config {}", shell::quote(&config.file))),
@@ -35,7 +36,7 @@ pub(super) fn text(
          3. Start the server:\n{}\n\
          4. Choose the password of {admin}. The link works once, until {}:\n   {}\n\n\
          Web chat:   {web_url}/chat\n\
-         Dashboard:  {web_url}/admin\n\
+         Dashboard:  {dashboard_url}/admin\n\
          Check all:  {sudo}muster doctor{option}\n\
          A new link: {sudo}muster user reset-link {admin}{option}{invite}{}",
         indent(written.iter().map(|path| path.display().to_string())),
@@ -95,7 +96,8 @@ fn dns_records(plan: &Plan<'_>) -> Vec<String> {
 fn ports(plan: &Plan<'_>) -> Vec<String> {
     let ports = &plan.options.network;
     let mut all = vec![
-        (format!("{}/tcp", ports.https_port), "web chat, dashboard, invitations and files"),
+        (format!("{}/tcp", ports.https_port), "web chat, invitations and files"),
+        (format!("{}/tcp", plan.dashboard_port()), "dashboard; only administrators need it"),
         (format!("{}/tcp {}/tcp", ports.client_port, ports.client_tls_port), "clients"),
         (
             format!("{}/tcp {}/tcp", ports.server_port, ports.server_tls_port),

@@ -69,7 +69,7 @@ fn calls(plan: &Plan<'_>) -> Option<String> {
 
 fn listeners(plan: &Plan<'_>) -> Vec<String> {
     const DIRECT: &str = "tls = \"direct\"\n";
-    const WEB: &str = "serves = [\"chat\", \"websocket\", \"bosh\", \"upload\", \"dashboard\", \"manual\"]\n";
+    const WEB: &str = "serves = [\"chat\", \"websocket\", \"bosh\", \"upload\", \"manual\"]\n";
     let ports = &plan.options.network;
     let listener = |kind, address, port, more: &str| {
         format!("[[listener]]\nkind = \"{kind}\"\naddress = \"{}\"\n{more}", SocketAddr::new(address, port))
@@ -84,6 +84,10 @@ fn listeners(plan: &Plan<'_>) -> Vec<String> {
     if plan.uses_acme() {
         all.push(listener("http", plan.listen, ports.http_port, "serves = [\"acme\"]\n"));
     }
+    let dashboard = listener("http", plan.listen, plan.dashboard_port(), DIRECT);
+    all.push(format!(
+"# The dashboard has its own port, so browsers keep it apart from the chat.\n{dashboard}serves = [\"dashboard\", \"manual\"]\n"
+));
     let loopback = if plan.listen.is_loopback() { plan.listen } else { Ipv4Addr::LOCALHOST.into() };
     let local =
         listener("http", loopback, ports.admin_port, "serves = [\"admin\", \"metrics\", \"health\"]\n");

@@ -42,9 +42,11 @@ pub(crate) async fn run(
     listen::raise_descriptor_limit();
     metrics::start();
     upload::describe();
+    http::budget::describe();
     let certificates = &shared.certificates;
     actix_rt::spawn(certificates.clone().report());
     let clients = ClientListeners::bind(&config, certificates)?;
+    config.origin_warnings().for_each(|warning| tracing::warn!("{warning}"));
     let sites = bind_http(&config, certificates)?;
     let mut addresses = clients.addresses();
     addresses.extend(sites.iter().filter_map(|(_, socket)| Some((Kind::Http, socket.local_addr().ok()?))));

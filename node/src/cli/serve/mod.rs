@@ -59,7 +59,7 @@ pub(super) fn serve(file: &ConfigFile) -> Result<(), Failure> {
 /// Prints everything that is wrong with the configuration.
 pub(super) fn check(file: &ConfigFile) -> Result<(), Failure> {
     let config = file.load()?;
-    for warning in certificates::file_warnings(&config) {
+    for warning in certificates::file_warnings(&config).into_iter().chain(config.origin_warnings()) {
         say!("warning: {warning}");
     }
     super::owner::drop_privileges(&config)?;

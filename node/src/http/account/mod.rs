@@ -7,7 +7,7 @@ mod view;
 use std::net::IpAddr;
 
 use actix_web::http::StatusCode;
-use actix_web::http::header::{ORIGIN, USER_AGENT};
+use actix_web::http::header::USER_AGENT;
 use actix_web::web::{self, Data, Form, Query, ServiceConfig};
 use actix_web::{HttpRequest, HttpResponse, ResponseError};
 use jid::BareJid;
@@ -176,10 +176,7 @@ impl Visit {
 
     async fn perform(&self, action: Action) -> Result<HttpResponse, ApiError> {
         // Another web site must not submit a form, also not the login to an account of its choice.
-        let origin = site::header_text(self.request.headers(), ORIGIN);
-        if origin.is_some_and(|origin| {
-            origin.split_once("://").map(|(_, host)| host) != site::host(self.request.head())
-        }) {
+        if site::is_cross_origin(self.request.head()) {
             return Err(foreign_request());
         }
         let (host, sessions) = (self.system.accounts(), &self.shared.admin.sessions);

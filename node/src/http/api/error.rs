@@ -11,6 +11,7 @@ use muster_proto::store::StoreError;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use super::totp::TotpChallenge;
 use crate::admin::site_calls::HttpReply;
 use crate::admin::users::UserError;
 
@@ -19,6 +20,9 @@ use crate::admin::users::UserError;
 pub struct Refusal {
     /// The problem and its solution.
     pub error: String,
+    /// Only for a login that needs a one-time code.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub totp: Option<TotpChallenge>,
 }
 
 /// A refused request.
@@ -26,11 +30,16 @@ pub struct Refusal {
 pub(crate) struct ApiError {
     status: StatusCode,
     error: String,
+    totp: Option<TotpChallenge>,
 }
 
 impl ApiError {
     pub(crate) fn new(status: StatusCode, error: impl Into<String>) -> Self {
-        Self { status, error: error.into() }
+        Self { status, error: error.into(), totp: None }
+    }
+
+    pub(super) fn with_totp(self, challenge: TotpChallenge) -> Self {
+        Self { totp: Some(challenge), ..self }
     }
 
     pub(crate) fn bad_request(error: impl Into<String>) -> Self {
@@ -57,10 +66,9 @@ impl HttpReply {
         if status.is_success() {
             return Ok(self.body);
         }
-        Err(ApiError::new(
-            status,
-            serde_json::from_str::<Refusal>(&self.body).map_or(self.body.clone(), |it| it.error),
-        ))
+        let Refusal { error, totp } =
+            serde_json::from_str(&self.body).unwrap_or(Refusal { error: self.body, totp: None });
+        Err(ApiError { status, error, totp })
     }
 }
 
@@ -81,7 +89,7 @@ impl ResponseError for ApiError {
     }
 
     fn error_response(&self) -> HttpResponse {
-        HttpResponse::build(self.status).json(Refusal { error: self.error.clone() })
+        HttpResponse::build(self.status).json(Refusal { error: self.error.clone(), totp: self.totp.clone() })
     }
 }
 

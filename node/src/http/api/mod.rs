@@ -31,6 +31,7 @@ mod sessions;
 mod sites;
 #[cfg(test)]
 mod tests;
+mod totp;
 
 use actix_web::body::BoxBody;
 use actix_web::http::StatusCode;
@@ -229,6 +230,8 @@ static OPERATIONS: &[Operation] = operations! {
     delete "/accounts/{jid}" by_path(Scope::Accounts) => accounts::remove;
     /// Creates a link at which the user chooses a new password. It works once, for 24 hours, and replaces an earlier link.
     post "/accounts/{jid}/password-link" by_path(Scope::Accounts) => accounts::password_link;
+    /// Removes the TOTP secret of an administrator, and ends its sessions of the dashboard. Its next login enrols again.
+    delete "/accounts/{jid}/totp" by_path(Scope::Accounts) => totp::reset;
     /// Removes all archived messages of an account.
     delete "/accounts/{jid}/archive" by_path(Scope::Accounts) => archives::erase_of_account;
     /// The recent logins and failures that named an account, from all nodes. Works while the store is unavailable.

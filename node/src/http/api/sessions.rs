@@ -20,12 +20,23 @@ use crate::admin::sessions::{SESSION_SECONDS, SessionToken, Validity};
 use crate::admin::site_calls::{Call, Origin, other_home};
 use crate::config::Service;
 use crate::http::state::Shared;
-use crate::http::{Site, forwarding};
+use crate::http::{Site, forwarding, site};
 
 pub(super) const COOKIE: &str = "muster-admin";
 
 /// The result of a handler that sets the cookie.
 type WithCookie<T> = Result<CustomizeResponder<Json<T>>, ApiError>;
+
+/// Refuses requests that do not come from the dashboard. Browsers send the cookie to all ports of a host, and for all its pages.
+fn require_dashboard(request: &HttpRequest) -> Result<(), ApiError> {
+    if !request.app_data::<Data<Site>>().is_some_and(|site| site.serves(Service::Dashboard)) {
+        return Err(ApiError::new(StatusCode::UNAUTHORIZED, "this listener needs an API token"));
+    }
+    if site::is_cross_origin(request.head()) {
+        return Err(ApiError::new(StatusCode::FORBIDDEN, "pages of other origins cannot use the dashboard"));
+    }
+    Ok(())
+}
 
 /// The session of this browser, for an operation of this scope.
 pub(super) async fn current(
@@ -33,6 +44,7 @@ pub(super) async fn current(
     scope: Scope,
     request: &HttpRequest,
 ) -> Result<SessionToken, ApiError> {
+    require_dashboard(request)?;
     let unauthorized = || ApiError::new(StatusCode::UNAUTHORIZED, "please log in");
     let token = request
         .cookie(COOKIE)
@@ -62,6 +74,8 @@ pub(super) struct LoginRequest {
     /// The address, or its part before the @.
     jid: String,
     password: String,
+    /// The one-time code (TOTP), if the server requires one.
+    code: Option<String>,
 }
 
 #[derive(Serialize, ToSchema)]
@@ -95,7 +109,8 @@ pub(super) async fn log_in(
         let why = "passwords are not accepted here: the listener needs TLS and \"dashboard\" in serves";
         return Err(ApiError::new(StatusCode::FORBIDDEN, why));
     }
-    let LoginRequest { jid, password } = login.into_inner();
+    require_dashboard(&request)?;
+    let LoginRequest { jid, password, code } = login.into_inner();
     let jid = match site.domain_of(request.head()).or_else(|| shared.options().domains.first()) {
         Some(domain) if !jid.contains('@') => format!("{jid}@{}", domain.name),
         _ => jid,
@@ -104,9 +119,10 @@ pub(super) async fn log_in(
     let system = shared.system().ok_or_else(ApiError::starting)?;
     let origin = forwarding::origin(&request);
     let token = match other_home(system.options(), &account).map_err(ApiError::unavailable)? {
-        None => log_in_here(&shared, &origin, &account, &password).await?,
+        None => log_in_here(&shared, &origin, &account, &password, code.as_deref()).await?,
         Some(home) => {
-            let reply = forwarding::send(&system, home, &Call::LogIn(origin, account, password)).await?;
+            let reply =
+                forwarding::send(&system, home, &Call::LogIn(origin, account, password, code)).await?;
             SessionToken::parse(&reply.into_result()?).ok_or_else(wrong_credentials)?
         }
     };
@@ -121,10 +137,15 @@ pub(crate) async fn log_in_here(
     origin: &Origin,
     account: &BareJid,
     password: &str,
+    code: Option<&str>,
 ) -> Result<SessionToken, ApiError> {
     let (address, client) = (origin.address.ok_or_else(wrong_credentials)?, origin.software.as_deref());
     let attempt = LoginAttempt { account, address, transport: "dashboard", mechanism: "password", client };
-    let credentials = authenticate(&super::system(shared)?, &attempt, password).await?;
+    let system = super::system(shared)?;
+    let credentials = authenticate(&system, &attempt, password).await?;
+    if shared.options().roles.totp_required && shared.options().has_role(account) {
+        super::totp::require(&system, &attempt, code).await?;
+    }
     begin_session(shared, &attempt, &credentials).await
 }
 

@@ -8,13 +8,22 @@ use muster_proto::{Element, ns, xml};
 /// The `<body/>` of a request.
 pub(super) struct Body {
     tag: Element,
-    /// The child elements, each as a separate XML document.
-    pub(super) payloads: Vec<Vec<u8>>,
+    /// The child elements, without the white space between them.
+    pub(super) payloads: Vec<u8>,
 }
 
 impl Body {
     /// Reads a request. Returns `None` if it is invalid. The limits of streams apply to each element.
     pub(super) fn parse(bytes: &[u8], limits: &Limits) -> Option<Self> {
+        Self::read(bytes, limits, false)
+    }
+
+    /// Reads only the start tag, from the first bytes of a request.
+    pub(super) fn parse_tag(bytes: &[u8], limits: &Limits) -> Option<Self> {
+        Self::read(bytes, limits, true)
+    }
+
+    fn read(bytes: &[u8], limits: &Limits, only_tag: bool) -> Option<Self> {
         let (mut reader, mut rest) = (Reader::new(&limits.xml()), bytes);
         // The stream reads each element again, and answers a stanza that exceeds a limit.
         reader.skip_oversized(Profile::Client);
@@ -27,12 +36,12 @@ impl Body {
             tag.extend_from_slice(b"/>");
         }
         let tag = xml::parse(&tag).filter(|tag| tag.is("body", ns::HTTP_BIND))?;
-        let (mut payloads, mut is_over) = (Vec::new(), header.is_empty);
+        let (mut payloads, mut is_over) = (Vec::new(), header.is_empty || only_tag);
         while !is_over {
             let before = rest;
             match reader.read(&mut rest).ok()?? {
                 Event::End => is_over = true,
-                _ => payloads.push(before[..before.len() - rest.len()].trim_ascii().to_vec()),
+                _ => payloads.extend_from_slice(before[..before.len() - rest.len()].trim_ascii()),
             }
         }
         Some(Self { tag, payloads })
@@ -73,7 +82,7 @@ mod tests {
         let body = parse(text).unwrap();
         assert_eq!((body.number("rid"), body.attribute("sid"), body.restarts()), (Some(7), None, true));
         let message = b"<message xmlns='jabber:client'><body>&lt;</body></message>";
-        assert_eq!(body.payloads, [&b"<presence xmlns='jabber:client'/>"[..], message]);
+        assert_eq!(body.payloads, [&b"<presence xmlns='jabber:client'/>"[..], message].concat());
         let empty = parse("<body rid='8' sid='a' xmlns='http://jabber.org/protocol/httpbind'/>").unwrap();
         assert!(empty.attribute("sid") == Some("a") && empty.payloads.is_empty() && !empty.restarts());
     }
@@ -83,7 +92,7 @@ mod tests {
         let deep =
             format!("<message xmlns='jabber:client'>{}{}</message>", "<a>".repeat(99), "</a>".repeat(99));
         let body = parse(&format!("<body xmlns='{}'>{deep}</body>", ns::HTTP_BIND)).unwrap();
-        assert_eq!(body.payloads, [deep.as_bytes()]);
+        assert_eq!(body.payloads, deep.as_bytes());
     }
 
     #[test]

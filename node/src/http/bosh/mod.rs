@@ -9,23 +9,26 @@ mod session;
 use std::collections::HashMap;
 use std::io;
 use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 
+use actix_web::http::StatusCode;
 use actix_web::http::header::{
-    ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN, CONTENT_TYPE,
-    ORIGIN, VARY,
+    ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN, CONTENT_LENGTH,
+    CONTENT_TYPE, ORIGIN, VARY,
 };
-use actix_web::web::{Bytes, Data};
+use actix_web::web::{Data, Payload};
 use actix_web::{HttpRequest, HttpResponse, HttpResponseBuilder};
 use data_encoding::HEXLOWER;
+use futures_util::StreamExt;
 use muster_actors::AcceptedStream;
 use muster_cluster::simulation::Pipe;
 use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf};
 use tokio::sync::{mpsc, oneshot};
 
 use super::site::{Site, header_text};
-use super::websocket;
+use super::{exchange, websocket};
 use crate::http::state::Shared;
 use body::Body;
 use session::{Request, Session};
@@ -36,13 +39,18 @@ pub(super) const PATH: &str = "/http-bind";
 const PIPE_BYTES: usize = 16 * 1024;
 /// The capacity of a session's request queue.
 const QUEUED_REQUESTS_MAX: usize = 8;
+/// The maximum size of a request before login, in bytes. Afterwards a request can have one stanza of maximum size in addition.
+const SMALL_BYTES_MAX: usize = 64 * 1024;
+
+/// The queue of a session, and whether its client has authenticated.
+type Entry = (mpsc::Sender<Request>, Arc<AtomicBool>);
 
 /// The sessions of a listener, by id.
 #[derive(Default)]
-pub(super) struct Sessions(Mutex<HashMap<String, mpsc::Sender<Request>>>);
+pub(super) struct Sessions(Mutex<HashMap<String, Entry>>);
 
 impl Sessions {
-    fn all(&self) -> MutexGuard<'_, HashMap<String, mpsc::Sender<Request>>> {
+    fn all(&self) -> MutexGuard<'_, HashMap<String, Entry>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -50,15 +58,19 @@ impl Sessions {
 /// Handles a request. The response can be delayed up to the client's `wait` time.
 pub(super) async fn request(
     request: HttpRequest,
-    bytes: Bytes,
+    payload: Payload,
     site: Data<Site>,
     shared: Data<Shared>,
 ) -> HttpResponse {
     let Some(mut response) = response(&request, &site) else { return HttpResponse::Forbidden().finish() };
     let refuse = |condition| body::terminate(Some(condition));
-    let Some(body) = Body::parse(&bytes, &site.limits) else { return response.body(refuse("bad-request")) };
+    let body = match read(&request, payload, &site).await {
+        Ok(body) => body,
+        Err(Some(condition)) => return response.body(refuse(condition)),
+        Err(None) => return response.status(StatusCode::PAYLOAD_TOO_LARGE).body(refuse("policy-violation")),
+    };
     let session = match body.attribute("sid") {
-        Some(sid) => site.sessions.all().get(sid).cloned().ok_or("item-not-found"),
+        Some(sid) => site.sessions.all().get(sid).map(|(queue, _)| queue.clone()).ok_or("item-not-found"),
         None => open(&request, &body, &site, &shared),
     };
     let session = match session {
@@ -66,10 +78,36 @@ pub(super) async fn request(
         Err(condition) => return response.body(refuse(condition)),
     };
     let (reply, answered) = oneshot::channel();
-    if session.send(Request { body, reply }).await.is_err() {
+    if session.send(Request { body, memory: exchange::take_memory(&request), reply }).await.is_err() {
         return response.body(refuse("item-not-found"));
     }
     response.body(answered.await.unwrap_or_else(|_| refuse("item-not-found")))
+}
+
+/// Reads the body of a request. The error is a terminal condition (XEP-0124 §17.2), or `None` if the body is too large.
+async fn read(
+    request: &HttpRequest,
+    mut payload: Payload,
+    site: &Site,
+) -> Result<Body, Option<&'static str>> {
+    let (mut bytes, bytes_max) = (Vec::new(), site.limits.stanza_bytes_max + SMALL_BYTES_MAX);
+    let announced = header_text(request.headers(), CONTENT_LENGTH).and_then(|text| text.parse().ok());
+    while bytes.len().max(announced.unwrap_or(0)) <= bytes_max {
+        let Some(part) = payload.next().await else {
+            return Body::parse(&bytes, &site.limits).ok_or(Some("bad-request"));
+        };
+        let part = part.map_err(|_| Some("bad-request"))?;
+        if bytes.len() <= SMALL_BYTES_MAX && bytes.len() + part.len() > SMALL_BYTES_MAX {
+            let tag = Body::parse_tag(&bytes, &site.limits).ok_or(None)?;
+            let session = site.sessions.all().get(tag.attribute("sid").ok_or(None)?).cloned();
+            let (_, is_authenticated) = session.ok_or(Some("item-not-found"))?;
+            if !is_authenticated.load(Ordering::Relaxed) {
+                break;
+            }
+        }
+        bytes.extend_from_slice(&part);
+    }
+    Err(None)
 }
 
 /// Answers the preflight request of a browser, which precedes a request from a page of another site.
@@ -116,7 +154,7 @@ fn open(
     let stream_end = StreamEnd { pipe: theirs, session: Arc::downgrade(&alive) };
     system.accept(AcceptedStream::Bosh(Box::new(stream_end)), admission, &site.listener);
     let (request_sender, requests) = mpsc::channel(QUEUED_REQUESTS_MAX);
-    site.sessions.all().insert(id.clone(), request_sender.clone());
+    site.sessions.all().insert(id.clone(), (request_sender.clone(), session.is_authenticated.clone()));
     let site = site.clone();
     actix_rt::spawn(async move {
         session.run(requests, ours).await;

@@ -4,6 +4,8 @@
 //! or sends the next one.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use actix_web::web::BytesMut;
@@ -15,6 +17,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until};
 
 use super::body::{Body, terminate};
+use crate::http::budget::{Memory, PERMIT_BYTES};
 
 /// The maximum time for which a request is held, in seconds.
 const WAIT_SECONDS_MAX: u64 = 60;
@@ -29,6 +32,8 @@ const TO_STREAM_BYTES_MAX: usize = 256 * 1024;
 /// The number of responses cached for repeated requests, as far as they fit into [`OUTBOX_BYTES_MAX`]. The cache always holds one
 /// response for each concurrent request that the client may make (§14.3).
 const CACHED_RESPONSES_MAX: usize = 16;
+/// The maximum length of a domain, in bytes (RFC 7622 §3.2).
+const DOMAIN_BYTES_MAX: usize = 1023;
 /// The highest id of a request (XEP-0124 §14.1).
 const RID_MAX: u64 = (1 << 53) - 1;
 /// The attribute of the answer to a request that the client has repeated meanwhile (§17.3).
@@ -37,6 +42,8 @@ const RECOVERABLE: &str = " type='error'";
 /// A request, with the channel for its response.
 pub(super) struct Request {
     pub(super) body: Body,
+    /// The body counts for its sender until the stream has read it, also after its connection has ended.
+    pub(super) memory: Memory,
     pub(super) reply: oneshot::Sender<String>,
 }
 
@@ -64,6 +71,10 @@ pub(super) struct Session {
     outbox: String,
     /// Bytes for the stream.
     to_stream: BytesMut,
+    /// The permits for these bytes.
+    memory: Memory,
+    /// Whether the stream has reported a successful authentication.
+    pub(super) is_authenticated: Arc<AtomicBool>,
     /// Bytes from the stream.
     from_stream: BytesMut,
     /// The time of the last response.
@@ -79,7 +90,7 @@ impl Session {
     /// Creates a session from the client's first request.
     pub(super) fn new(id: String, body: &Body) -> Option<Self> {
         let next_rid = body.number("rid").filter(|rid| *rid <= RID_MAX)?;
-        let domain = body.attribute("to")?.to_owned();
+        let domain = body.attribute("to").filter(|to| to.len() <= DOMAIN_BYTES_MAX)?.to_owned();
         let wait = body.number("wait").unwrap_or(WAIT_SECONDS_MAX).min(WAIT_SECONDS_MAX);
         let hold = body.number("hold").unwrap_or(1).min(HOLD_MAX);
         let creation_attributes = format!(
@@ -99,6 +110,8 @@ impl Session {
             cached_responses: VecDeque::new(),
             outbox: String::new(),
             to_stream: BytesMut::new(),
+            memory: Memory::new(),
+            is_authenticated: Arc::default(),
             from_stream: BytesMut::new(),
             idle_since: Instant::now(),
             is_closed: false,
@@ -125,6 +138,10 @@ impl Session {
                 },
                 written = writer.write_buf(&mut self.to_stream), if !self.to_stream.is_empty() && !self.is_closed => {
                     self.is_closed |= written.is_err();
+                    self.memory.truncate(self.to_stream.len().div_ceil(PERMIT_BYTES));
+                    if self.to_stream.is_empty() {
+                        self.to_stream = BytesMut::new();
+                    }
                 }
                 () = sleep_until(deadline) => self.is_terminated = self.held.is_empty(),
             }
@@ -168,13 +185,13 @@ impl Session {
         if let Some(former) = self.out_of_order.insert(rid, call) {
             send(former.reply, empty(RECOVERABLE));
         }
-        while let Some(Request { body, reply }) = self.out_of_order.remove(&self.next_rid) {
+        while let Some(Request { body, memory, reply }) = self.out_of_order.remove(&self.next_rid) {
             if body.restarts() {
                 self.open();
             }
-            for payload in &body.payloads {
-                self.to_stream.extend_from_slice(payload);
-            }
+            self.to_stream.extend_from_slice(&body.payloads);
+            self.memory.extend(memory);
+            self.memory.truncate(self.to_stream.len().div_ceil(PERMIT_BYTES));
             if body.attribute("type") == Some("terminate") {
                 self.send_to_stream(&el("close", ns::FRAMING));
             }
@@ -212,6 +229,7 @@ impl Session {
                 self.is_closed = true;
             } else if !text.starts_with("<open ") {
                 self.has_failed |= text.starts_with("<stream:error");
+                self.is_authenticated.fetch_or(text.starts_with("<success"), Ordering::Relaxed);
                 self.outbox.push_str(&text);
             }
         }
@@ -287,7 +305,7 @@ mod tests {
 
     fn request(session: &mut Session, rid: u64) -> oneshot::Receiver<String> {
         let (reply, answered) = oneshot::channel();
-        session.handle_request(Request { body: body(rid), reply });
+        session.handle_request(Request { body: body(rid), memory: vec![], reply });
         session.respond_to_held();
         answered
     }
@@ -355,7 +373,7 @@ mod tests {
             let text = format!("<body xmlns='{}' rid='{rid}'{kind}>{message}</body>", ns::HTTP_BIND);
             let body = Body::parse(text.as_bytes(), &Limits::default()).unwrap();
             let (reply, _answered) = oneshot::channel();
-            session.handle_request(Request { body, reply });
+            session.handle_request(Request { body, memory: vec![], reply });
             session.respond_to_held();
             assert!(!session.is_terminated, "{text}");
         }

@@ -1,7 +1,6 @@
 //! The listeners for uploads and downloads of files (XEP-0363).
 
-mod requests;
-mod server;
+pub(super) mod requests;
 
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
@@ -14,6 +13,8 @@ use muster_proto::upload::Upload;
 use tokio::net::TcpSocket;
 
 use super::Site;
+use super::clients::Clients;
+use super::server::{self, Content};
 use crate::config::{Config, Kind, Listener, ListenerTls};
 use crate::runtime::certificates::Certificates;
 use crate::runtime::error::StartError;
@@ -122,9 +123,9 @@ impl BoundListeners {
         for (socket, listener) in self.0 {
             let is_encrypted = listener.encryption() != ListenerTls::None;
             let context = is_encrypted.then(|| tls::http_context(&config.tls, certificates).map(Arc::new));
-            let context = context.transpose()?;
-            let server =
-                server::start(socket, &listener, files.clone(), context).map_err(StartError::Thread)?;
+            let content = Content::Files(files.clone(), context.transpose()?);
+            let server = server::tcp(socket, Arc::new(Clients::new(&listener)), content)
+                .map_err(StartError::Thread)?;
             serving.servers.push(server.handle());
             actix_rt::spawn(server);
         }

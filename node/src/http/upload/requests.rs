@@ -28,7 +28,7 @@ type Address = Path<(String, String, String)>;
 struct Refusal(StatusCode, &'static str);
 
 /// The routes.
-pub(super) fn routes(app: &mut ServiceConfig) {
+pub(crate) fn routes(app: &mut ServiceConfig) {
     let headers = || {
         DefaultHeaders::new()
             // For clients in a browser (§11).

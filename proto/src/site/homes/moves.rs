@@ -13,8 +13,13 @@ use crate::store::{Collection, FieldRange, Key, Page, Query, Reply, Write, colle
 /// The number of fields or entries that one query reads.
 pub const ROWS_PER_PAGE: usize = 128;
 
-const DOCUMENTS: [Collection; 4] =
-    [collection::ARCHIVE_SIZE, collection::VCARD, collection::ROOM, collection::CREDENTIALS];
+const DOCUMENTS: [Collection; 5] = [
+    collection::ARCHIVE_SIZE,
+    collection::VCARD,
+    collection::ROOM,
+    collection::TOTP,
+    collection::CREDENTIALS,
+];
 const LOGS: [Collection; 4] =
     [collection::ARCHIVE, collection::HISTORY, collection::OFFLINE, collection::MOVED_ROOM];
 const MAPS: [Collection; 11] = [

@@ -1,0 +1,146 @@
+//! The budget of each client address on an HTTP listener: a rate of input, and a share of the memory for bodies.
+
+use std::collections::HashMap;
+use std::net::IpAddr;
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use actix_web::http::StatusCode;
+use metrics::{Unit, counter, describe_counter};
+use muster_actors::{KeyedSemaphore, Permit, network};
+use muster_proto::token_bucket::{Rate, TokenBucket};
+use tokio::time::{Instant, sleep};
+
+use super::clients::Refusal;
+
+const MIB: usize = 1024 * 1024;
+/// The input of one address: 4 MiB in a second, and 16 MiB at once.
+const RATE: Rate = Rate { tokens: 16 * MIB as u64, period: Duration::from_secs(4) };
+/// The longest delay by [`RATE`]. Input that would wait longer is refused.
+const WAIT_MAX: Duration = Duration::from_secs(10);
+/// The cost of a new connection, in bytes.
+pub(super) const CONNECTION_BYTES: usize = 16 * 1024;
+/// The cost of a request in addition to its size, in bytes.
+pub(super) const REQUEST_BYTES: usize = 8 * 1024;
+/// The memory for which one permit pays, in bytes. A smaller body needs none, so small requests work during an attack.
+pub(super) const PERMIT_BYTES: usize = 16 * 1024;
+/// The memory for the bodies of requests and responses, in bytes.
+const BODY_BYTES_MAX: usize = 32 * MIB;
+/// The memory for imports of accounts, in bytes.
+const IMPORT_BYTES_MAX: usize = 192 * MIB;
+const METRIC: &str = "muster_http_over_budget_total";
+
+/// The permits for the memory of one body.
+pub(super) type Memory = Vec<Permit<IpAddr>>;
+
+/// The use of a body.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum BodyKind {
+    /// A handler holds the body in memory.
+    Buffered,
+    /// The same for a file of accounts, which is read only after the authentication.
+    Import,
+    /// An upload, which is written to the disk as it arrives.
+    File,
+}
+
+/// The budgets of all addresses on one listener.
+pub(super) struct Budget {
+    /// `None`: the listener has no rate limits.
+    rates: Option<Mutex<HashMap<IpAddr, TokenBucket>>>,
+    since: Instant,
+    bodies: KeyedSemaphore<IpAddr>,
+    imports: KeyedSemaphore<IpAddr>,
+}
+
+impl Budget {
+    pub(super) fn new(is_rate_limited: bool) -> Self {
+        Self {
+            rates: is_rate_limited.then(Mutex::default),
+            since: Instant::now(),
+            bodies: KeyedSemaphore::fair(BODY_BYTES_MAX / PERMIT_BYTES),
+            imports: KeyedSemaphore::fair(IMPORT_BYTES_MAX / PERMIT_BYTES),
+        }
+    }
+
+    /// Charges input to an address, and waits until its rate allows that input. Returns the delay.
+    pub(super) async fn charge(&self, address: IpAddr, bytes: usize) -> Result<Duration, Refusal> {
+        let wait = self.reserve(address, bytes as u64);
+        if !wait.is_zero() {
+            count_excess("rate");
+            if wait > WAIT_MAX {
+                return Err((StatusCode::TOO_MANY_REQUESTS, "this address sends too much: try again later"));
+            }
+            sleep(wait).await;
+        }
+        Ok(wait)
+    }
+
+    fn reserve(&self, address: IpAddr, bytes: u64) -> Duration {
+        let Some(rates) = &self.rates else { return Duration::ZERO };
+        let (mut rates, now) = (rates.lock().unwrap_or_else(PoisonError::into_inner), self.since.elapsed());
+        // The map grows only if its entries are still needed.
+        if rates.len() == rates.capacity() {
+            rates.retain(|_, bucket| !bucket.is_full(now));
+            let needed = rates.len();
+            rates.reserve(needed);
+        }
+        let bucket = rates.entry(network(address)).or_default();
+        let wait = bucket.wait_time(bytes, &RATE, now);
+        if wait <= WAIT_MAX {
+            bucket.charge(bytes, &RATE, now);
+        }
+        wait
+    }
+
+    /// Adds permits to `memory` until they pay for a body of this size.
+    pub(super) fn hold(
+        &self,
+        address: IpAddr,
+        kind: BodyKind,
+        bytes: usize,
+        memory: &mut Memory,
+    ) -> Result<(), Refusal> {
+        let pool = match kind {
+            BodyKind::Buffered => &self.bodies,
+            BodyKind::Import => &self.imports,
+            BodyKind::File => return Ok(()),
+        };
+        while memory.len() < bytes / PERMIT_BYTES {
+            memory.push(pool.try_acquire(network(address)).ok_or_else(|| {
+                count_excess("memory");
+                (StatusCode::TOO_MANY_REQUESTS, "too many large requests are in progress: try again later")
+            })?);
+        }
+        Ok(())
+    }
+}
+
+/// Counts a delay or a refusal by a limit.
+pub(super) fn count_excess(limit: &'static str) {
+    counter!(METRIC, "limit" => limit).increment(1);
+}
+
+/// Describes the metric to the recorder.
+pub(crate) fn describe() {
+    describe_counter!(METRIC, Unit::Count, "Delays and refusals on HTTP listeners, by the exceeded limit.");
+    counter!(METRIC, "limit" => "rate").increment(0);
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn an_address_over_its_rate_waits_and_is_then_refused() {
+        let budget = Budget::new(true);
+        let charge = |address: &str, bytes| budget.charge(address.parse().unwrap(), bytes);
+        assert_eq!(charge("2001:db8::1", 16 * MIB).await, Ok(Duration::ZERO));
+        assert_eq!(charge("2001:db8::2", 4 * MIB).await, Ok(Duration::from_secs(1)));
+        assert!((0..10).all(|_| charge("2001:db8::1", 4 * MIB).now_or_never().is_none()));
+        assert!(charge("2001:db8::1", 4 * MIB).await.is_err());
+        assert_eq!(charge("192.0.2.1", MIB).await, Ok(Duration::ZERO));
+    }
+}

@@ -1,0 +1,220 @@
+//! One request and its response, within the budget of the client. The handlers limit the size of each body.
+
+use std::cell::{Cell, RefCell};
+use std::future::poll_fn;
+use std::net::{IpAddr, Ipv4Addr};
+use std::pin::Pin;
+use std::rc::{Rc, Weak};
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use actix_http::error::PayloadError;
+use actix_http::{BoxedPayloadStream, ConnectionType, Payload, Request};
+use actix_web::body::{BodySize, BoxBody, MessageBody};
+use actix_web::http::header::{CONTENT_LENGTH, TRANSFER_ENCODING};
+use actix_web::http::{Method, StatusCode};
+use actix_web::web::Bytes;
+use actix_web::{HttpMessage, HttpRequest, HttpResponse};
+use futures_util::{StreamExt, stream};
+use muster_actors::Permit;
+use tokio::time::{Instant, timeout, timeout_at};
+
+use super::budget::{BodyKind, Memory, PERMIT_BYTES, REQUEST_BYTES, count_excess};
+use super::clients::{Clients, Refusal};
+use super::connection::{Demand, Phase};
+use super::site::header_text;
+
+/// The time limit for a small body.
+const TIME_MAX: Duration = Duration::from_secs(20);
+/// The minimum transfer rate. Each such number of received bytes extends the timeout by one second.
+const BYTES_PER_SECOND: u32 = 16 * 1024;
+/// Files can be slower by this factor, because phones send them over slow networks. Their bytes are as much cheaper.
+const FILE_FACTOR: u32 = 16;
+/// The minimum cost of one read of a body, in bytes.
+const READ_BYTES_MIN: usize = 512;
+/// The cost of a chunk in addition to its size, in bytes.
+const CHUNK_BYTES: usize = 64;
+/// The time for which a response waits for a small body that its handler has ignored. The connection then stays usable.
+const SKIP_TIME_MAX: Duration = Duration::from_millis(100);
+
+/// The permits for the body of a request. The request owns them, because a handler can outlive its connection.
+type RequestMemory = Rc<RefCell<Memory>>;
+
+/// Takes the permits of a request, for a handler that keeps the body after its response.
+pub(super) fn take_memory(request: &HttpRequest) -> Memory {
+    request.extensions().get::<RequestMemory>().map(|memory| memory.take()).unwrap_or_default()
+}
+
+/// Answers a request by `handler`, unless the client has exceeded a limit.
+pub(super) async fn run(
+    mut request: Request,
+    kind: BodyKind,
+    clients: Arc<Clients>,
+    handler: impl AsyncFnOnce(Request) -> HttpResponse,
+) -> HttpResponse<ResponseBody> {
+    let (identified, is_get) = (clients.identify(request.head_mut()), request.method() == Method::GET);
+    let body = RequestBody::attach(&mut request, kind, clients);
+    let (budget, head_bytes) = (&body.clients.budget, body.demand.take_bytes());
+    let (mut permit, mut memory) = (None, Memory::new());
+    let answer = async {
+        permit = identified?;
+        if [CONTENT_LENGTH, TRANSFER_ENCODING].iter().all(|name| request.headers().contains_key(name)) {
+            body.left.set(None);
+            return Err((StatusCode::BAD_REQUEST, "the request has Content-Length and Transfer-Encoding"));
+        }
+        budget.charge(body.address, REQUEST_BYTES + head_bytes).await?;
+        let (head, content) = handler(request).await.into_parts();
+        body.finish().await?;
+        let content = content.try_into_bytes();
+        // Built-in files take no memory. The response to a change is never refused, because the change has happened.
+        if let Some(bytes) = content.as_ref().ok().filter(|bytes| is_get && bytes.is_unique()) {
+            budget.hold(body.address, BodyKind::Buffered, bytes.len(), &mut memory)?;
+        }
+        Ok(head.set_body(content.map_or_else(|stream| stream, BoxBody::new)))
+    };
+    let refuse = |(status, why): Refusal| HttpResponse::build(status).body(format!("{why}\n"));
+    answer.await.unwrap_or_else(refuse).map_body(|head, content| {
+        let is_complete = body.left.get() == Some(0);
+        if !is_complete {
+            head.set_connection_type(ConnectionType::Close);
+        }
+        body.demand.set(Phase::Handler);
+        let next = if is_complete { Phase::Response } else { Phase::Closing };
+        ResponseBody { content, unsent: Bytes::new(), request: body, next, _permits: (permit, memory) }
+    })
+}
+
+/// The body of a request. The connection reads it only while the handler waits for it.
+struct RequestBody {
+    payload: RefCell<Payload>,
+    kind: BodyKind,
+    demand: Rc<Demand>,
+    clients: Arc<Clients>,
+    address: IpAddr,
+    memory: Weak<RefCell<Memory>>,
+    received: Cell<usize>,
+    /// The bytes that have not arrived. `None`: the body is chunked and has not ended.
+    left: Cell<Option<usize>>,
+    /// The first read sets it.
+    deadline: Cell<Option<Instant>>,
+    refusal: Cell<Option<Refusal>>,
+}
+
+impl RequestBody {
+    /// Replaces the payload of a request with a limited one.
+    fn attach(request: &mut Request, kind: BodyKind, clients: Arc<Clients>) -> Rc<Self> {
+        let (payload, memory) = (request.take_payload(), RequestMemory::default());
+        let length = match payload {
+            Payload::None => Some(0),
+            _ => header_text(request.headers(), CONTENT_LENGTH).and_then(|text| text.trim().parse().ok()),
+        };
+        let body = Rc::new(Self {
+            payload: RefCell::new(payload),
+            kind,
+            demand: request.conn_data::<Rc<Demand>>().cloned().unwrap_or_default(),
+            clients,
+            address: request.peer_addr().map_or(Ipv4Addr::UNSPECIFIED.into(), |peer| peer.ip()),
+            memory: Rc::downgrade(&memory),
+            received: Cell::new(0),
+            left: Cell::new(length),
+            deadline: Cell::new(None),
+            refusal: Cell::new(None),
+        });
+        request.extensions_mut().insert(memory);
+        let parts = stream::try_unfold(body.clone(), |body| async move {
+            let part = body.next_part().await.inspect_err(|refusal| body.refusal.set(Some(*refusal)));
+            part.map(|part| part.map(|part| (part, body))).map_err(|_| PayloadError::Incomplete(None))
+        });
+        let payload: BoxedPayloadStream = Box::pin(parts);
+        *request.payload() = Payload::Stream { payload };
+        body
+    }
+
+    /// The next part, which can be empty. `None`: the body has ended.
+    async fn next_part(&self) -> Result<Option<Bytes>, Refusal> {
+        if self.left.get() == Some(0) {
+            return Ok(None);
+        }
+        let deadline = self.deadline.get().unwrap_or_else(|| Instant::now() + TIME_MAX);
+        let polled = timeout_at(deadline, poll_fn(|cx| self.poll_part(cx))).await.ok();
+        let Some((part, read_bytes)) = polled.filter(|_| Instant::now() < deadline) else {
+            count_excess("body_time");
+            return Err((StatusCode::REQUEST_TIMEOUT, "the body arrives too slowly"));
+        };
+        let part = part.map_err(|_| (StatusCode::BAD_REQUEST, "the body is incomplete or malformed"))?;
+        let length = part.as_ref().map_or(0, Bytes::len);
+        self.received.set(self.received.get() + length);
+        self.left.set(part.as_ref().map_or(Some(0), |_| Some(self.left.get()?.saturating_sub(length))));
+        let budget = &self.clients.budget;
+        if let Some(memory) = self.memory.upgrade() {
+            budget.hold(self.address, self.kind, self.received.get(), &mut memory.borrow_mut())?;
+        }
+        let factor = if self.kind == BodyKind::File { FILE_FACTOR } else { 1 };
+        let cost =
+            if read_bytes == 0 { CHUNK_BYTES } else { READ_BYTES_MIN.max(read_bytes / factor as usize) };
+        let delay = budget.charge(self.address, cost).await?;
+        let earned = Duration::from_secs(length as u64) * factor / BYTES_PER_SECOND;
+        self.deadline.set(Some(deadline + earned + delay.min(earned)));
+        Ok(part)
+    }
+
+    /// Takes a part from the parser, or lets the connection read once. Also returns the number of bytes that were read.
+    fn poll_part(&self, cx: &mut Context<'_>) -> Poll<(Result<Option<Bytes>, PayloadError>, usize)> {
+        match (self.payload.borrow_mut().poll_next_unpin(cx), self.demand.take_bytes()) {
+            (Poll::Ready(part), bytes) => Poll::Ready((part.transpose(), bytes)),
+            (Poll::Pending, 0) => {
+                self.demand.body.register(cx.waker());
+                self.demand.set(Phase::Body(self.left.get()));
+                Poll::Pending
+            }
+            // The read contained only sizes or extensions of chunks.
+            (Poll::Pending, bytes) => Poll::Ready((Ok(Some(Bytes::new())), bytes)),
+        }
+    }
+
+    /// Skips a small rest of the body. Fails if the handler could not read the body.
+    async fn finish(&self) -> Result<(), Refusal> {
+        self.refusal.get().map_or(Ok(()), Err)?;
+        if self.left.get().is_some_and(|left| (1..PERMIT_BYTES).contains(&left)) {
+            // After a failure the connection is closed.
+            let _ = timeout(SKIP_TIME_MAX, async { while let Ok(Some(_)) = self.next_part().await {} }).await;
+        }
+        Ok(())
+    }
+}
+
+/// The body of a response. It yields small parts, because actix-http copies each part into the buffer of the connection.
+pub(super) struct ResponseBody {
+    content: BoxBody,
+    unsent: Bytes,
+    /// actix-http would wait for the rest of a chunked body that was dropped.
+    request: Rc<RequestBody>,
+    next: Phase,
+    _permits: (Option<Permit<IpAddr>>, Memory),
+}
+
+impl MessageBody for ResponseBody {
+    type Error = <BoxBody as MessageBody>::Error;
+
+    fn size(&self) -> BodySize {
+        self.content.size()
+    }
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, Self::Error>>> {
+        if self.unsent.is_empty() {
+            match ready!(Pin::new(&mut self.content).poll_next(cx)) {
+                Some(Ok(part)) => self.unsent = part,
+                end => return Poll::Ready(end),
+            }
+        }
+        let count = self.unsent.len().min(PERMIT_BYTES);
+        Poll::Ready(Some(Ok(self.unsent.split_to(count))))
+    }
+}
+
+impl Drop for ResponseBody {
+    fn drop(&mut self) {
+        self.request.demand.set(self.next);
+    }
+}
