@@ -4,6 +4,7 @@
 
 pub mod accounts;
 pub mod archive;
+pub mod audit;
 pub mod authorization;
 pub mod classify;
 pub mod component;
@@ -30,6 +31,7 @@ pub mod remote_domain;
 pub mod room;
 pub mod runtime_settings;
 pub mod sasl;
+pub mod secret;
 pub mod session;
 pub mod site;
 pub mod sm_queue;

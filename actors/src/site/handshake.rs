@@ -115,13 +115,13 @@ pub(super) async fn in_time<T>(step: impl Future<Output = io::Result<T>>) -> io:
 
 impl NodeContext {
     /// The facts about this node that must fit those of other sites.
-    pub(crate) fn site_profile(&self) -> &SiteProfile {
-        self.site_links.profile.get_or_init(|| SiteProfile::new(&self.options, own_version()))
+    pub(crate) fn site_profile(&self) -> SiteProfile {
+        SiteProfile::new(&self.options, own_version())
     }
 
     fn greeting(&self) -> io::Result<Greeting> {
         let table = self.options.sites.table().ok_or_else(|| io::Error::other("this cluster is no site"))?;
-        Ok(Greeting { profile: self.site_profile().clone(), table: (*table).clone() })
+        Ok(Greeting { profile: self.site_profile(), table: (*table).clone() })
     }
 
     /// Whether this node takes connections of other sites. Otherwise these sites use another node.
@@ -146,11 +146,14 @@ impl NodeContext {
     ) -> Result<(), ConnectError> {
         let certificate = if let PeerCertificate::Valid(valid) = certificate { Some(valid) } else { None };
         if sabotage::is_on(sabotage::SITE_ANY_GENERATION) {
-            return Ok(self.merge_site_table(&theirs.table).await.map_err(io::Error::other)?);
+            return Ok(self
+                .merge_site_table(theirs.table.me, &theirs.table)
+                .await
+                .map_err(io::Error::other)?);
         }
         let ours = self.greeting()?;
         ours.table.authenticate(&theirs.table, certificate, dialled)?;
-        self.merge_site_table(&theirs.table).await.map_err(io::Error::other)?;
+        self.merge_site_table(theirs.table.me, &theirs.table).await.map_err(io::Error::other)?;
         // The peer can also be the first to know that this site is outdated.
         theirs.table.authenticate(&self.greeting()?.table, None, None)?;
         let (own_name, name) = (ours.table.name(ours.table.me), theirs.table.name(theirs.table.me));

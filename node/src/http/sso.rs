@@ -6,14 +6,16 @@
 use actix_web::cookie::{Cookie, SameSite, time};
 use actix_web::http::StatusCode;
 use actix_web::http::header::LOCATION;
-use actix_web::web::{Data, Query};
+use actix_web::web::{Data, Path, Query};
 use actix_web::{HttpRequest, HttpResponse, ResponseError};
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use muster_actors::diagnostics::{LoginAttempt, LoginResult};
 use muster_actors::{CodeFlow, System, now};
 use muster_proto::accounts::single_sign_on::Identity;
+use muster_proto::audit;
 use muster_proto::sasl::bearer::BearerError;
 use muster_proto::sasl::{Credentials, Hash};
+use muster_proto::uri;
 use serde::{Deserialize, Serialize};
 
 use super::account::{self, confidential_peer};
@@ -25,8 +27,8 @@ use super::{api, chat_login, forwarding};
 use crate::admin::site_calls::{Call, HttpReply, Origin, other_home};
 use crate::config::Service;
 
-/// The path to which the provider sends the browser back.
-pub(super) const CALLBACK_PATH: &str = "/sso/callback";
+/// The path to which a provider sends the browser back. Each domain, and so each provider, has its own (RFC 9700 §4.4.2.2).
+pub(super) const CALLBACK_PATH: &str = "/sso/callback/{domain}";
 /// The time that a user has for the login at the provider, in seconds.
 const FLOW_SECONDS: u32 = 600;
 /// The number of characters of the state that name its cookie. Logins in several tabs have separate cookies.
@@ -187,14 +189,15 @@ pub(super) async fn begin(
             page.path_and_service().0,
         );
     };
+    let path = CALLBACK_PATH.replace("{domain}", &uri::encode(&domain));
     let flow = Flow {
         domain,
         page,
-        redirect_uri: format!("{}://{host}{CALLBACK_PATH}", if site.is_secure { "https" } else { "http" }),
+        redirect_uri: format!("{}://{host}{path}", if site.is_secure { "https" } else { "http" }),
         expires: now().0 + u64::from(FLOW_SECONDS) * 1_000,
         random: URL_SAFE_NO_PAD.encode(rand::random::<[u8; 32]>()),
     };
-    let parameters = flow.parameters(&system.options().sasl_secret);
+    let parameters = flow.parameters(&system.options().sasl_secret.current());
     match verifier.authorization_url(&parameters).await {
         Ok(url) => {
             let value = URL_SAFE_NO_PAD.encode(serde_json::to_vec(&flow).expect("a flow is plain data"));
@@ -213,15 +216,18 @@ pub(super) struct CallbackQuery {
     iss: Option<String>,
 }
 
-/// `/sso/callback`: logs the user in, and opens the page.
+/// `/sso/callback/DOMAIN`: logs the user in, and opens the page.
 pub(super) async fn callback(
     request: HttpRequest,
     shared: Data<Shared>,
     site: Data<Site>,
+    domain: Path<String>,
     query: Query<CallbackQuery>,
 ) -> HttpResponse {
     let Some(system) = shared.system() else { return starting() };
-    let flow = Flow::find(&request, &site, &query.state, &system.options().sasl_secret);
+    let flow = Flow::find(&request, &site, &query.state, &system.options().sasl_secret.current());
+    // A code that arrives at the path of one provider must not be sent to another provider.
+    let flow = flow.filter(|flow| flow.domain == *domain);
     let Some(flow) = flow.filter(|flow| site.serves(flow.page.path_and_service().1)) else {
         let text = "This login has expired, or it began in another browser. Please log in again.";
         return problem(StatusCode::BAD_REQUEST, text, "/");
@@ -262,8 +268,9 @@ async fn finish(
         refuse(StatusCode::TOO_MANY_REQUESTS, "Too many logins have failed. Please wait a minute.")
     })?;
     tokio::time::sleep(wait).await;
-    let user =
-        verifier.redeem(&flow.parameters(&system.options().sasl_secret), code, query.iss.as_deref()).await;
+    let user = verifier
+        .redeem(&flow.parameters(&system.options().sasl_secret.current()), code, query.iss.as_deref())
+        .await;
     if !matches!(user, Err(BearerError::Invalid(_))) {
         system.login_undecided(peer, None);
     }
@@ -305,7 +312,7 @@ pub(super) async fn open(
         false => Ok(found),
     };
     let found = system.accounts().admit(user).await.and_then(is_enabled);
-    tracing::info!(target: "muster::audit", who = %user.account, %peer, right = found.is_ok(), "single sign-on");
+    audit!(system.options(), origin.site, "OpenID Connect", who = %user.account, %peer, right = found.is_ok(), "single sign-on");
     let found = match found {
         Ok(found) => found,
         Err(error) => {

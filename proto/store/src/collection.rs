@@ -51,7 +51,7 @@ pub const TOKENS: Collection = "tokens";
 pub const DASHBOARD_SESSIONS: Collection = "dashboard-sessions";
 /// Document of an account: its secret for one-time codes (TOTP) with the last used code, sealed.
 pub const TOTP: Collection = "totp";
-/// Map of an account or a domain: its invitations (XEP-0401), field = the first part of the token, value JSON.
+/// Map of an account or a domain: its invitations (XEP-0401), field = a digest of the token, value JSON.
 pub const INVITATIONS: Collection = "invitations";
 /// Map of a domain: addresses that are reserved by invitations, field = bare JID, value JSON.
 pub const RESERVATIONS: Collection = "reservations";

@@ -131,8 +131,7 @@ pub(crate) async fn join(
     let administrators = if table.is_none() { unused_administrators(system).await? } else { Vec::new() };
     let addresses = config.addresses.get(&token.primary).unwrap_or(&token.addresses);
     let apply = async |public_key| {
-        let (name, secret, profile) =
-            (token.name.clone(), token.secret.to_vec(), system.site_profile().clone());
+        let (name, secret, profile) = (token.name.clone(), token.secret.to_vec(), system.site_profile());
         let application = Application { name, secret, profile, table: table.clone(), public_key };
         SiteJoinRequest::send(
             addresses,
@@ -152,7 +151,10 @@ pub(crate) async fn join(
     let again = |error: String| {
         format!("{error}. Run `muster site add {}` at the primary site, and join again", token.name)
     };
-    SiteCredentials { authority, authority_key: None, own, serial }.store(system).await.map_err(again)?;
+    SiteCredentials { authority, authority_key: None, own, serial, next: None }
+        .store(system)
+        .await
+        .map_err(again)?;
     let mut change = |table: Option<SiteTable>| {
         let mut table = table.unwrap_or_else(|| granted.clone());
         table.merge(&granted);

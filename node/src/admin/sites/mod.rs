@@ -1,6 +1,7 @@
 //! The membership of sites: the first site, tokens for further ones, removal and recovery. Errors are texts for the operator.
 
 pub(crate) mod join;
+pub(crate) mod rotation;
 pub(crate) mod status;
 mod token;
 
@@ -9,13 +10,13 @@ use std::sync::Arc;
 
 use futures_util::future::try_join_all;
 use muster_actors::storage::{Batch, Storage};
-use muster_actors::{System, read_site_table};
+use muster_actors::{System, read_site_table, recovery_proof};
 use muster_cluster::{NodeId, RegisterError, admission};
 use muster_proto::accounts::{AccountQuery, Selection};
 use muster_proto::site::homes::{HomeCounts, stored};
 use muster_proto::site::membership::check_addresses;
 use muster_proto::site::{Site, SiteId, SiteTable};
-use muster_proto::store::{FieldRange, Key, Query, Reply, collection};
+use muster_proto::store::{FieldRange, Key, Query, Reply, Write, collection};
 use openssl::hash::MessageDigest;
 use openssl::x509::X509;
 use serde::{Deserialize, Serialize};
@@ -23,6 +24,7 @@ use utoipa::ToSchema;
 
 use crate::config::Config;
 use crate::runtime::certificates::now;
+use crate::runtime::domains::StoredDomains;
 use crate::runtime::sites::SiteRuntime;
 use crate::runtime::sites::credentials::SiteCredentials;
 use token::{SiteToken, TokenRecord};
@@ -131,6 +133,8 @@ pub(crate) async fn init(system: &System, description: &SiteDescription) -> Resu
         entry.certificate = next_serial(&entry);
         SiteCredentials::generate(&entry.name, entry.certificate).map_err(describe)?.store(system).await?;
     }
+    let key = Write::swap(SiteTable::recovery_key(), None, rand::random::<[u8; 32]>().to_vec());
+    system.storage().write(Batch::unfenced(vec![key])).await.map_err(describe)?;
     let mut change = |table: Option<SiteTable>| {
         let mut table = of_primary(table.or_else(|| Some(SiteTable::first(entry.clone()))))?;
         table.change(SiteId::PRIMARY, |site| {
@@ -250,10 +254,17 @@ pub(crate) struct RemovedSite {
     pub(crate) rooms: u64,
     /// Entries that waited for the site at the primary site.
     pub(crate) backlog_entries: u64,
+    /// The secrets that the site still knows, each with the way to replace it.
+    pub(crate) rotate: Vec<String>,
 }
 
 /// Removes a site permanently, and revokes its token.
-pub(crate) async fn remove(system: &System, name: &str, is_forced: bool) -> Result<RemovedSite, String> {
+pub(crate) async fn remove(
+    system: &System,
+    domains: &StoredDomains,
+    name: &str,
+    is_forced: bool,
+) -> Result<RemovedSite, String> {
     let table = of_primary(stored_table(system).await?)?;
     let id =
         table.find(name).ok_or_else(|| format!("there is no site {name:?}: see `muster site status`"))?;
@@ -281,7 +292,7 @@ pub(crate) async fn remove(system: &System, name: &str, is_forced: bool) -> Resu
     };
     system.change_site_table(&mut change).await.map_err(describe)?;
     tracing::warn!(site = name, accounts, rooms, "a site was removed");
-    Ok(RemovedSite { accounts, rooms, backlog_entries })
+    Ok(RemovedSite { accounts, rooms, backlog_entries, rotate: super::exposure::of_site(domains) })
 }
 
 /// Makes a copy of a site's store the current one: raises the generation, and removes the old members from the view.
@@ -313,6 +324,7 @@ pub(crate) async fn recover(
         check_addresses(addresses)?;
         own.addresses = addresses.to_vec();
     }
+    own.proof = recovery_proof(storage, own.generation).await.map_err(describe)?;
     let own = own.clone();
     let store = async {
         storage

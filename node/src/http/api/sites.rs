@@ -47,7 +47,9 @@ fn conflict(why: String) -> ApiError {
 /// The actors, for a caller that may change the membership.
 fn authorised(caller: &Caller, shared: &Shared) -> Result<System, ApiError> {
     if caller.session().is_some() || !Scope::ALL.into_iter().all(|scope| caller.has_scope(scope)) {
-        return Err(caller.forbidden("sites trust each other, so this needs an API token with all scopes"));
+        return Err(
+            caller.forbidden("a site gets the shared secret, so this needs an API token with all scopes")
+        );
     }
     system(shared)
 }
@@ -94,5 +96,8 @@ pub(super) async fn remove(
     options: Query<SiteRemoval>,
 ) -> ApiResult<RemovedSite> {
     let system = authorised(&caller, &shared)?;
-    sites::remove(&system, &name, options.force == Some(true)).await.map(Json).map_err(conflict)
+    sites::remove(&system, &shared.stored_domains, &name, options.force == Some(true))
+        .await
+        .map(Json)
+        .map_err(conflict)
 }

@@ -6,7 +6,8 @@ use actix_web::http::StatusCode;
 use actix_web::web::{Data, Json, Path};
 use muster_actors::diagnostics::{LoginAttempt, LoginResult};
 use muster_actors::{System, now};
-use muster_proto::uri;
+use muster_proto::site::SiteId;
+use muster_proto::{audit, uri};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -31,13 +32,14 @@ pub(super) async fn require(
     system: &System,
     attempt: &LoginAttempt<'_>,
     code: Option<&str>,
+    site: Option<SiteId>,
 ) -> Result<(), ApiError> {
     let (account, key) = (attempt.account, totp::sealing_key(system.options()));
     let outcome =
         totp::check(&*system.storage(), &key, account, code, Duration::from_millis(now().0)).await?;
     if code.is_some() {
         let (peer, right) = (attempt.address, outcome == Outcome::Accepted);
-        tracing::info!(target: "muster::audit", who = %account, %peer, right, "one-time code for the dashboard");
+        audit!(system.options(), site, "one-time code", who = %account, %peer, right, "second factor for the dashboard");
     }
     let ask = |text, challenge| Err(ApiError::new(StatusCode::UNAUTHORIZED, text).with_totp(challenge));
     let (status, reason) = match outcome {

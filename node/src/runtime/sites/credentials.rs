@@ -2,7 +2,8 @@
 
 use muster_actors::storage::Batch;
 use muster_actors::{SiteTls, System};
-use muster_proto::store::{Key, Query, Reply, Write, collection};
+use muster_proto::secret::derive;
+use muster_proto::store::{Key, Query, Reply, StoreError, Write, collection};
 use openssl::error::ErrorStack;
 use openssl::sha::sha256;
 use serde::{Deserialize, Serialize};
@@ -17,17 +18,20 @@ const OWNER: &str = "credentials";
 /// The credentials of this site. Certificates and keys are PEM.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct SiteCredentials {
-    /// The certificate authority of all sites.
+    /// The certificate authority of all sites. During a rotation there are several.
     pub(crate) authority: String,
     /// Its key. Only the primary site has it.
     pub(crate) authority_key: Option<String>,
     pub(crate) own: PemPair,
     /// The serial number of the own certificate.
     pub(crate) serial: u64,
+    /// During a rotation: the serial number and the private key of the next certificate.
+    pub(crate) next: Option<(u64, String)>,
 }
 
 fn sealing_key(system: &System) -> SealingKey {
-    SealingKey(sha256(&[b"site credentials ", &system.options().sasl_secret[..]].concat()))
+    let derivation = |secret: &[u8]| sha256(&[b"site credentials ", &derive(secret, "sasl")[..]].concat());
+    SealingKey::with_derivation(system.options(), Box::new(derivation))
 }
 
 impl SiteCredentials {
@@ -36,7 +40,7 @@ impl SiteCredentials {
         let (authority, key) = (Authority::generate()?, new_key()?);
         let own = PemPair::new(&authority.sign_site(name, &key, serial)?, &key)?;
         let authority_key = Some(authority.to_pem()?.key);
-        Ok(Self { authority: text(authority.certificate.to_pem()?), authority_key, own, serial })
+        Ok(Self { authority: text(authority.certificate.to_pem()?), authority_key, own, serial, next: None })
     }
 
     /// The certificate authority with its key.
@@ -62,6 +66,13 @@ impl SiteCredentials {
              \"Certificates\" in docs/sites.md",
         )?;
         serde_json::from_slice(&clear).map_err(|error| error.to_string())
+    }
+
+    /// See [`SealingKey::reseal_stored`].
+    pub(crate) async fn reseal(system: &System) -> Result<usize, StoreError> {
+        sealing_key(system)
+            .reseal_stored(&*system.storage(), Key::new(collection::SITES, OWNER), None, OWNER)
+            .await
     }
 
     pub(crate) async fn store(&self, system: &System) -> Result<(), String> {

@@ -4,6 +4,7 @@ use minidom::Element;
 use muster_proto::accounts::Operation;
 use muster_proto::hooks::{AddressKind, Cx, Feature, Hooks, IqAnswer, Spec};
 use muster_proto::machine::{Env, Timestamp, store_error};
+use muster_proto::sasl::device_passwords;
 use muster_proto::sasl::tokens::{self, ClientTokens, device_id};
 use muster_proto::session::{Resource, Session};
 use muster_proto::stanza::{Condition, Stanza, StanzaError};
@@ -42,7 +43,7 @@ fn read(reply: Reply) -> Vec<(String, ClientTokens)> {
 
 /// Whether a session belongs to the client of these tokens.
 fn is_of(client: &Resource, name: &str, session: &Session, env: &Env<'_>) -> bool {
-    let id = device_id(session.address.as_str(), name, &env.options.sasl_secret);
+    let id = device_id(session.address.as_str(), name, &env.options.sasl_secret.current());
     tokens::is_device(client.jid.resource().as_str(), &id)
 }
 
@@ -116,7 +117,7 @@ fn revoke(cx: &mut Cx<'_, '_>, iq: &Stanza) -> IqAnswer {
     let address = cx.session.address.clone();
     let device = match id.strip_prefix(SESSION_ID_PREFIX) {
         Some(name) if cx.session.resource_named(name).is_some() => name.to_owned(),
-        None if id.len() <= ID_BYTES_MAX => device_id(address.as_str(), id, &cx.env.options.sasl_secret),
+        None if id.len() <= ID_BYTES_MAX => device_id(address.as_str(), id, &cx.env.options.sasl_secret.current()),
         _ => return IqAnswer::Error(Condition::ItemNotFound.text("This client is not connected any more.")),
     };
     // A client that revokes itself gets the answer before its stream ends.
@@ -125,7 +126,8 @@ fn revoke(cx: &mut Cx<'_, '_>, iq: &Stanza) -> IqAnswer {
     if is_requester {
         cx.out.refuse(iq, password_reset_required());
     }
-    let (iq, operation) = (iq.clone(), Operation::RevokeDevice { client: id.to_owned(), device });
+    let credential = device_passwords::credential(iq.from.as_ref());
+    let (iq, operation) = (iq.clone(), Operation::RevokeDevice { client: id.to_owned(), device, credential });
     cx.out.operate(address, operation, move |_, outcome, _, out| match outcome {
         Ok(()) if is_requester => {}
         Ok(()) => out.refuse(&iq, password_reset_required()),

@@ -157,7 +157,8 @@ fn device(world: &mut World, name: &str) -> Client {
 
 #[test]
 fn a_revocation_ends_sessions_push_and_invitations_also_after_a_refused_order() {
-    let one = Operation::RevokeDevice { client: "c".into(), device: "phone".into() };
+    let one =
+        Operation::RevokeDevice { client: "c".into(), device: "phone".into(), credential: String::new() };
     let cases = [(Operation::SetPassword(keys("new"), None), 0), (Operation::SetEnabled(false), 0), (one, 2)];
     for ((operation, kept), is_overloaded) in cases.iter().flat_map(|case| [(case, false), (case, true)]) {
         let mut world = crate::testing::new_world();
@@ -188,7 +189,7 @@ fn world_with_rights() -> World {
     let mut world = crate::testing::new_world();
     let upload = Upload {
         url: String::new(),
-        secret: [7; 32],
+        secret: [7; 32].into(),
         file_bytes_max: 9,
         account_bytes_max: 9,
         component_bytes_max: 9,
@@ -294,12 +295,12 @@ fn an_interrupted_removal_is_completed() {
 }
 
 #[test]
-fn the_next_user_of_a_name_in_a_directory_inherits_no_role_of_the_configuration() {
+fn no_user_of_a_name_in_a_directory_gets_a_role_of_the_configuration() {
     for (name, expected) in [(JULIET, Ok(())), ("admin@capulet.lit", Err(AccountError::HasRole))] {
         let mut world = crate::testing::new_world();
         let host = world.host();
         let log_in =
             |id| finish(mirror::mirror(&host, &jid(name), &External::new(Source::Ldap, id))).map(drop);
-        assert_eq!([log_in("first"), log_in("second")], [Ok(()), expected], "{name}");
+        assert_eq!([log_in("first"), log_in("second")], [expected.clone(), expected], "{name}");
     }
 }
