@@ -3,7 +3,9 @@
 //! Each site generates its own key. Only public keys and certificates cross the links between sites.
 
 use muster_actors::System;
-use muster_proto::site::SiteId;
+use muster_actors::storage::Batch;
+use muster_proto::site::{SiteId, SiteTable};
+use muster_proto::store::Write;
 use openssl::pkey::PKey;
 use serde::{Deserialize, Serialize};
 
@@ -56,6 +58,8 @@ pub(crate) async fn rotate(system: &System) -> Result<(), String> {
     for (id, _) in table.iter() {
         run(id, Step::Retire, &pair.certificate).await?;
     }
+    let recovery_key = Write::Put(SiteTable::recovery_key(), rand::random::<[u8; 32]>().to_vec());
+    system.storage().write(Batch::unfenced(vec![recovery_key])).await.map_err(describe).map_err(stopped)?;
     // The table ends the connections that have begun with old certificates.
     let mut change = |stored| {
         let mut stored = of_primary(stored)?;
