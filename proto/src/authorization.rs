@@ -116,6 +116,8 @@ pub struct ClusterRoles {
     pub admins: Vec<BareJid>,
     /// Accounts that have only [`Scope::Read`].
     pub viewers: Vec<BareJid>,
+    /// Whether a password alone gives no administrative rights, in any domain.
+    pub totp_required: bool,
 }
 
 impl Access {
@@ -182,6 +184,8 @@ impl Options {
                 (Scope::ALL.iter().all(|scope| scopes.contains(scope)), scopes.contains(&scope))
             }
             Principal::Client(Requester { has_main_login: false, .. }) => return false,
+            // A login by XMPP has no second factor.
+            Principal::Client(_) if self.roles.totp_required => return false,
             Principal::Account(account, _) | Principal::Client(Requester { account, .. }) => {
                 (self.is_cluster_admin(account), scope == Scope::Read && self.is_viewer(account))
             }

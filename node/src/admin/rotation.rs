@@ -199,6 +199,7 @@ async fn run_step(
 async fn reseal(system: &System, domains: &StoredDomains) -> Result<usize, AccountError> {
     let mut outdated = domains.reseal(system).await?;
     outdated += acme::reseal(system).await?;
+    outdated += super::totp::reseal(&*system.storage(), system.options()).await?;
     outdated += SiteCredentials::reseal(system).await?;
     Ok(outdated)
 }

@@ -173,7 +173,7 @@ impl LiveGroups {
     }
 
     /// The members of all groups that give a role.
-    pub(crate) fn role_holders(&self) -> Vec<BareJid> {
+    pub fn role_holders(&self) -> Vec<BareJid> {
         let table = self.table();
         let groups = table.domains.values().flat_map(|domain| domain.groups.values());
         groups.filter(|it| it.group.role.is_some()).flat_map(|it| it.list.addresses()).cloned().collect()
