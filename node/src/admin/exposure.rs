@@ -43,6 +43,11 @@ fn of_all_sites(domains: &StoredDomains) -> Vec<String> {
     let mut steps = vec![format!(
         "the server secret and all login tokens{place}: muster cluster rotate-secret --revoke-tokens"
     )];
+    if domains.config.options.roles.totp_required {
+        steps.push(
+            "the TOTP secret of each administrator whose account it had: muster user reset-totp".to_owned(),
+        );
+    }
     if domains.config.acme.enabled {
         steps.push("the keys from ACME: muster certificate renew --force".to_owned());
     }

@@ -2,7 +2,6 @@
 //!
 //! An account has one sealed document, which changes by compare-and-set. So all nodes share the used codes and the rate limit.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use data_encoding::BASE32_NOPAD;
@@ -101,18 +100,6 @@ pub(crate) async fn reset(users: &Users, jid: &str) -> Result<(), UserError> {
     let account = users.existing(jid).await?;
     let removals = [key(&account), records::dashboard_sessions(&account)].map(Write::Remove);
     Ok(users.host.write(removals.into()).await?)
-}
-
-/// Seals the records of all accounts that have a role with the secret in use. Returns the number of outdated records.
-pub(super) async fn reseal(storage: &dyn Storage, options: &Options) -> Result<usize, StoreError> {
-    let mut accounts: BTreeSet<_> =
-        options.domains.iter().flat_map(|domain| options.administrators(&domain)).collect();
-    accounts.extend(options.roles.viewers.iter().cloned().chain(options.groups.role_holders()));
-    let (sealing, mut outdated) = (sealing_key(options), 0);
-    for account in accounts {
-        outdated += sealing.reseal_stored(storage, key(&account), None, account.as_str()).await?;
-    }
-    Ok(outdated)
 }
 
 impl Record {

@@ -95,7 +95,6 @@ impl SealingKey {
     }
 
     /// Reseals one document of each account. The label of a document is the address of its account.
-    #[expect(dead_code, reason = "no collection of accounts is sealed yet")]
     pub(crate) async fn reseal_accounts(
         &self,
         system: &System,

@@ -57,6 +57,17 @@ fn a_session_needs_its_own_origin_and_ends_when_totp_becomes_required() {
 }
 
 #[test]
+fn a_totp_secret_outlasts_the_server_secret() {
+    let mut api = Api::new();
+    require_totp(&mut api);
+    add_admin(&api);
+    let [_, code] = enrol(&api);
+    api.does("POST", "/cluster/rotation", "/cluster/rotation", json!({ "secret": "revoke-tokens" }));
+    assert_eq!(log_in(&api, Some(&code)).0, 200);
+    api.running.unwrap().stop().unwrap();
+}
+
+#[test]
 fn all_nodes_share_used_codes_and_the_limit_of_guesses() {
     let cluster = Cluster::new();
     let mut one = cluster.start(0);
