@@ -2,6 +2,8 @@
 
 #![allow(clippy::unwrap_used)] // all of it is a test
 
+#[path = "api/dashboard.rs"]
+mod dashboard;
 #[path = "api/diagnostics.rs"]
 mod diagnostics;
 #[path = "api/domains.rs"]
@@ -16,6 +18,8 @@ mod password_links;
 mod push;
 #[path = "api/roles.rs"]
 mod roles;
+#[path = "api/tenants.rs"]
+mod tenants;
 
 use std::net::{SocketAddr, TcpListener};
 use std::os::unix::fs::PermissionsExt;

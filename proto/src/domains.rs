@@ -37,6 +37,25 @@ pub struct Quota {
     pub rooms_max: Option<u64>,
     /// Bytes of uploaded files that have not expired.
     pub upload_bytes_max: Option<u64>,
+    /// Bytes that the shared groups and their members take in the memory of each node.
+    pub group_bytes_max: Option<u64>,
+}
+
+impl Quota {
+    /// The limit for groups. It is finite also without a key, because no limit for each account bounds them.
+    pub fn group_bytes_limit(self) -> u64 {
+        self.group_bytes_max.unwrap_or(500_000_000)
+    }
+
+    /// The quota of a domain that was added at run time. Each missing key gets a finite default.
+    pub fn with_hosted_defaults(self) -> Self {
+        Self {
+            accounts_max: self.accounts_max.or(Some(10_000)),
+            rooms_max: self.rooms_max.or(Some(10_000)),
+            upload_bytes_max: self.upload_bytes_max.or(Some(100_000_000_000)),
+            group_bytes_max: self.group_bytes_max.or(Some(16_000_000)),
+        }
+    }
 }
 
 impl Domain {
@@ -267,10 +286,10 @@ mod tests {
         assert!(options.domain("conference.b.lit").is_none() && options.host("").is_none());
 
         let (before, admin) = (options.domain("a.lit").unwrap(), BareJid::new("admin@capulet.lit").unwrap());
-        assert!(options.administers(&admin, "conference.a.lit"));
+        assert!(options.is_administrator(&admin, "conference.a.lit"));
         domains.apply([("a.lit".to_owned(), None)]);
         assert_eq!((before.name.as_str(), options.host("conference.a.lit")), ("a.lit", None));
-        assert!(!options.administers(&admin, "a.lit") && options.administers(&admin, "b.lit"));
+        assert!(!options.is_administrator(&admin, "a.lit") && options.is_administrator(&admin, "b.lit"));
 
         assert!(!domains.has_inactive());
         domains.update("b.lit", |domain| domain.state = DomainState::Suspended);

@@ -223,7 +223,12 @@ fn crates_import_only_what_the_arrows_allow() {
 }
 
 /// Code that is permitted in certain files only, with the reason.
-const PLACES: [(&str, &[&str], &str); 4] = [
+const PLACES: [(&str, &[&str], &str); 5] = [
+    (
+        "target: \"muster::audit",
+        &["proto/src/audit.rs", "node/src/runtime/log.rs"],
+        "`audit!` adds the credential and the site",
+    ),
     (
         "ureq::",
         &["node/src/runtime/http_client", "node/tests/", "tests/", "chaos/"],

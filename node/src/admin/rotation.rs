@@ -8,6 +8,8 @@ use futures_util::future::join_all;
 use muster_actors::{SiteTls, System};
 use muster_cluster::{Identity, Keyring, Member, Secret, State, View};
 use muster_proto::accounts::AccountError;
+use muster_proto::audit;
+use muster_proto::store::collection;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -198,6 +200,7 @@ async fn run_step(
 async fn reseal(system: &System, domains: &StoredDomains) -> Result<usize, AccountError> {
     let mut outdated = domains.reseal(system).await?;
     outdated += acme::reseal(system).await?;
+    outdated += super::totp::sealing_key(system.options()).reseal_accounts(system, collection::TOTP).await?;
     outdated += SiteCredentials::reseal(system).await?;
     Ok(outdated)
 }
@@ -254,14 +257,14 @@ pub(super) fn execute(
         system.set_site_tls(
             SiteTls::new(authorities, &own.certificate, &own.key).map_err(|error| error.to_string())?,
         );
-        tracing::info!(target: "muster::audit", step = ?rotation.step, "rotation of the certificates of the sites");
+        audit!(system.options(), None, "cluster key", step = ?rotation.step, "rotation of the certificates of the sites");
         return Ok(());
     }
     if let Subject::ServerSecret(login_key) = rotation.subject {
         rotation
             .rotate_server_secret(config, login_key, &state.secret_rotation)
             .map_err(|error| error.to_string())?;
-        tracing::info!(target: "muster::audit", step = ?rotation.step, "rotation of the server secret");
+        audit!(system.options(), None, "cluster key", step = ?rotation.step, "rotation of the server secret");
         return Ok(());
     }
     let credentials = state.credentials.get().ok_or("the node belongs to no cluster")?;
@@ -272,6 +275,6 @@ pub(super) fn execute(
     {
         system.reload_links(&links).map_err(|error| error.to_string())?;
     }
-    tracing::info!(target: "muster::audit", step = ?rotation.step, certificates, "rotation of the cluster's credentials");
+    audit!(system.options(), None, "cluster key", step = ?rotation.step, certificates, "rotation of the cluster's credentials");
     Ok(())
 }

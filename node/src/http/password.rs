@@ -7,11 +7,13 @@ use actix_web::{HttpRequest, HttpResponse};
 use jid::BareJid;
 use muster_actors::System;
 use muster_proto::accounts::registration;
+use muster_proto::audit;
 use serde::Deserialize;
 
+use super::forwarding::calling_site;
 use super::invite::{APPS, starting};
 use super::page::{escaped, html};
-use super::site::Site;
+use super::site::{self, Site};
 use super::state::Shared;
 use crate::admin::password_links;
 use crate::admin::sessions::SessionToken;
@@ -39,6 +41,7 @@ pub(super) async fn page(shared: Data<Shared>, text: Path<String>) -> HttpRespon
 
 /// Sets the password.
 pub(super) async fn set(
+    request: HttpRequest,
     shared: Data<Shared>,
     site: Data<Site>,
     text: Path<String>,
@@ -52,16 +55,16 @@ pub(super) async fn set(
     if let Err(error) = registration::check(&filled.password, chars_min(&system, &account)) {
         return form(&system, &account, StatusCode::BAD_REQUEST, error.text.as_deref().unwrap_or_default());
     }
-    let users = Users::of_node(&system);
+    let (users, from) = (Users::of_node(&system), calling_site(&request));
     // The change has its own task. Otherwise a client that disconnects could stop it halfway, before the audit log.
     let change = actix_rt::spawn(async move {
         let outcome = password_links::redeem(&users, &token, &filled.password).await;
         let (account, confirmed) = (&token.account, matches!(outcome, Ok(true)));
-        tracing::info!(target: "muster::audit", %account, confirmed, "use of a password link");
+        audit!(shared.options(), from, "password link", %account, confirmed, "use of a password link");
         outcome
     });
     match change.await {
-        Ok(Ok(true)) => done(&system, &site, &account),
+        Ok(Ok(true)) => done(&request, &system, &site, &account),
         Ok(Ok(false)) => invalid(),
         Ok(Err(_)) | Err(_) => {
             let problem = "The server could not confirm the change. Please try again. \
@@ -106,12 +109,18 @@ fn form(system: &System, account: &BareJid, status: StatusCode, problem: &str) -
     respond(status, &body)
 }
 
-fn done(system: &System, site: &Site, account: &BareJid) -> HttpResponse {
-    let is_admin = system.options().administers(account, account.domain().as_str());
-    let dashboard = match is_admin && site.serves(Service::Dashboard) {
-        true => " <a class=\"button\" href=\"/admin\">Open the dashboard</a>",
-        false => "",
+fn done(request: &HttpRequest, system: &System, site: &Site, account: &BareJid) -> HttpResponse {
+    let origin = match site.serves(Service::Dashboard) {
+        true => Some(String::new()),
+        false => {
+            let host = site::host_name(site::host(request.head())).filter(|host| !host.contains(':'));
+            host.zip(site.dashboard_port).map(|(host, port)| format!("https://{host}:{port}"))
+        }
     };
+    // A site that answers for another one does not know the listeners there.
+    let has_link = system.options().has_role(account) && !super::forwarding::is_forwarded(request);
+    let link = |origin| format!(" <a class=\"button\" href=\"{origin}/admin\">Open the dashboard</a>");
+    let dashboard = origin.filter(|_| has_link).map(link).unwrap_or_default();
     let body = format!(
         "<h1>Your password is set</h1>\n<p class=\"lead\">Log in as <b>{}</b>.</p>\n\
          <p><a class=\"button\" href=\"/chat\">Chat in this browser</a>{dashboard}</p>\n{APPS}",

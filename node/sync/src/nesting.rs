@@ -3,7 +3,8 @@
 use std::collections::{HashMap, HashSet};
 
 use muster_ldap::{Dn, Group, Malformed, Member, User};
-use muster_proto::groups::{DESCRIPTION_BYTES_MAX, clean_name};
+use muster_proto::domains::Quota;
+use muster_proto::groups::{DESCRIPTION_BYTES_MAX, GROUP_BYTES, clean_name};
 
 use crate::listing::Listing;
 use crate::{Reader, Report};
@@ -46,19 +47,41 @@ pub(crate) struct Expansion {
     pub(crate) is_partial: bool,
 }
 
+/// The memory of a listed group, in bytes.
+fn entry_bytes(entry: &Result<Group, Malformed>) -> usize {
+    let of_member = |member: &Member| match member {
+        Member::Name(name) => size_of::<Member>() + name.len(),
+        Member::Dn(dn) => size_of::<Member>() + dn.as_str().len(),
+    };
+    match entry {
+        Ok(Group { dn, id, description, members, .. }) => {
+            let texts = dn.len() + id.len() + description.as_ref().map_or(0, String::len);
+            GROUP_BYTES + texts + members.iter().map(of_member).sum::<usize>()
+        }
+        Err(Malformed { dn, id, .. }) => GROUP_BYTES + dn.len() + id.as_ref().map_or(0, String::len),
+    }
+}
+
 impl Graph {
     /// Lists the groups. Members that are neither listed users nor listed groups are left out.
     pub(crate) async fn read(
         reader: &mut impl Reader,
         listing: &Listing,
         domain: &str,
+        quota: Quota,
         report: &mut Report,
     ) -> Result<Self, muster_ldap::Error> {
         let users: HashMap<_, u32> =
             listing.users.iter().map(|listed| Dn::new(&listed.dn)).zip(0..).collect();
         let by_name = |name: &str| u32::try_from(listing.position(&User::address_of(name, domain)?)?).ok();
         let (mut graph, mut others, mut unread) = (Self::default(), vec![], HashSet::new());
+        let mut bytes_left = Some(quota.group_bytes_max.unwrap_or(u64::MAX));
+        let mut fits = |bytes: usize| {
+            bytes_left = bytes_left.and_then(|left| left.checked_sub(bytes as u64));
+            bytes_left.is_some()
+        };
         let add = |entry: Result<Group, Malformed>| match entry {
+            _ if !fits(entry_bytes(&entry)) => {}
             Ok(Group { dn, id, name, description, members, modified }) => {
                 let (mut direct, mut unknown) = (vec![], vec![]);
                 for member in members {
@@ -92,6 +115,8 @@ impl Graph {
             }
         };
         reader.groups(add).await?;
+        let why = "the groups exceed quota.group_bytes_max; narrow group_filter, or raise the quota";
+        bytes_left.ok_or_else(|| muster_ldap::Error::Settings(why.into()))?;
         let positions: HashMap<_, usize> =
             graph.groups.iter().map(|group| group.dn.clone()).zip(0..).collect();
         for (group, others) in graph.groups.iter_mut().zip(others) {

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::affiliations::{Affiliation, Entry};
-use super::config::{Config, Whois};
+use super::config::{Config, TEXT_BYTES_MAX, Whois, too_long};
 use super::{Change, Room};
 use crate::machine::{Env, Machine, Out};
 use crate::ns;
@@ -28,6 +28,9 @@ impl Room {
             members_only: is("members-only", initial.members_only),
             ..initial.clone()
         };
+        if config.name.len() > TEXT_BYTES_MAX {
+            return out.refuse(&iq, too_long("name"));
+        }
         self.commit(Change::Created { config: initial, locked: true }, out);
         if let Some(Ok(owner)) = requested.attr("owner").map(jid::BareJid::new) {
             let entry = Entry { affiliation: Affiliation::Owner, ..Entry::default() };

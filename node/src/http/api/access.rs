@@ -14,6 +14,7 @@ use actix_web::http::{Method, StatusCode};
 use actix_web::middleware::Next;
 use actix_web::web::{Data, Path};
 use actix_web::{Error, FromRequest, HttpMessage, HttpRequest, ResponseError};
+use muster_actors::{KeyedSemaphore, Permit};
 use muster_proto::authorization::Target;
 use muster_proto::options::Options;
 use muster_proto::token_bucket::{Rate, TokenBucket};
@@ -22,14 +23,17 @@ use serde::Deserialize;
 use super::caller::{Caller, Credential};
 use super::error::ApiError;
 use super::{Operation, Scope, ScopeLevel, placement, sessions};
-use crate::config::{Config, tokens};
-use crate::http::forwarding::Forwarded;
+use crate::config::{Config, Service, tokens};
+use crate::http::Site;
+use crate::http::forwarding::{Forwarded, calling_site};
 use crate::http::state::Shared;
 
-/// The rate limit of each caller: 200 requests per second, with a burst of the same size.
+/// The rate limit of each caller or tenant: 200 requests per second, with a burst of the same size.
 const RATE: Rate = Rate { tokens: 200, period: Duration::from_secs(1) };
 /// The number of token buckets above which those of idle callers are removed.
 const CALLERS_MAX: usize = 10_000;
+/// The number of requests that the administrators of one domain can have in progress.
+const TENANT_REQUESTS_MAX: usize = 16;
 
 /// The configuration of access.
 pub(crate) struct Access {
@@ -40,6 +44,7 @@ pub(crate) struct Access {
     /// The directory of a development cluster.
     pub(crate) cluster_directory: Option<PathBuf>,
     buckets: Mutex<HashMap<String, TokenBucket>>,
+    tenant_requests: KeyedSemaphore<String>,
     since: Instant,
 }
 
@@ -50,6 +55,7 @@ impl Access {
             options: Arc::new(config.options.clone()),
             cluster_directory: config.admin.cluster_directory.clone(),
             buckets: Mutex::default(),
+            tenant_requests: KeyedSemaphore::new(usize::MAX, TENANT_REQUESTS_MAX),
             since: Instant::now(),
         }
     }
@@ -93,8 +99,8 @@ pub(super) async fn check(
     request.extensions_mut().insert(caller.clone());
     let sender = caller.clone();
     let answer = async move {
-        match authorization {
-            Ok(()) => placement::dispatch(operation, &sender, request, next).await,
+        match authorization.and_then(|()| tenant_permit(&sender, request.request())) {
+            Ok(_permit) => placement::dispatch(operation, &sender, request, next).await,
             Err(refused) => Ok(request.into_response(refused.error_response())),
         }
     };
@@ -109,6 +115,20 @@ pub(super) async fn check(
         answer
     });
     change.await.map_err(ErrorInternalServerError)?
+}
+
+/// The permit for one request of a tenant. So a tenant has only a few entries in each queue behind the API.
+fn tenant_permit(caller: &Caller, request: &HttpRequest) -> Result<Option<Permit<String>>, ApiError> {
+    let Some((tenant, shared)) = caller.tenant().zip(request.app_data::<Data<Shared>>()) else {
+        return Ok(None);
+    };
+    shared.access.tenant_requests.try_acquire(format!("{} {tenant}", caller.site.0)).map(Some).ok_or_else(
+        || {
+            let why =
+                format!("the administrators of {tenant} have {TENANT_REQUESTS_MAX} requests in progress");
+            ApiError::new(StatusCode::TOO_MANY_REQUESTS, why)
+        },
+    )
 }
 
 async fn authorize(
@@ -132,8 +152,18 @@ async fn authorize(
 
 async fn admit(scope: Scope, request: &HttpRequest) -> Result<Caller, ApiError> {
     let Some(shared) = request.app_data::<Data<Shared>>() else { return Err(ApiError::starting()) };
-    let caller = Caller::new(identify(shared, scope, request).await?, scope, shared.access.options.clone());
-    if shared.access.is_rate_limited(caller.name()) {
+    let caller = Caller::new(
+        identify(shared, scope, request).await?,
+        calling_site(request),
+        scope,
+        shared.access.options.clone(),
+    );
+    // Another site chooses the names of its callers, and must not use up the requests of local ones.
+    if shared.access.is_rate_limited(&format!(
+        "{} {}",
+        caller.site.0,
+        caller.tenant().unwrap_or(caller.name())
+    )) {
         let why = format!("rate limit exceeded: more than {} requests in a second", RATE.tokens);
         return Err(ApiError::new(StatusCode::TOO_MANY_REQUESTS, why));
     }
@@ -147,6 +177,10 @@ async fn identify(shared: &Shared, scope: Scope, request: &HttpRequest) -> Resul
     }
     let header = |name: &str| request.headers().get(name).and_then(|value| value.to_str().ok());
     if let Some(presented) = header(AUTHORIZATION.as_str()).and_then(|value| value.strip_prefix("Bearer ")) {
+        if !request.app_data::<Data<Site>>().is_some_and(|site| site.serves(Service::Admin)) {
+            let why = "API tokens are not accepted here: the listener needs \"admin\" in serves";
+            return Err(ApiError::new(StatusCode::UNAUTHORIZED, why));
+        }
         return identify_token(shared, presented.trim());
     }
     let session = sessions::current(shared, scope, request).await?;

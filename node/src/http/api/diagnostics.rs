@@ -7,6 +7,7 @@ use actix_web::web::{Data, Json, Path, Query, ReqData};
 use jid::BareJid;
 use muster_actors::diagnostics::Trace;
 use muster_actors::{System, now};
+use muster_proto::audit;
 use muster_proto::authorization::Target;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
@@ -78,10 +79,21 @@ pub(super) async fn start(
     if !(1..=SECONDS_MAX).contains(&seconds) {
         return Err(ApiError::bad_request(format!("a trace can run for 1 to {SECONDS_MAX} seconds")));
     }
-    let started = system.start_trace(&jid, caller.name(), Duration::from_secs(seconds)).await;
+    super::domains::require_active(&shared, jid.domain().as_str())?;
+    let started =
+        system.start_trace(&jid, (caller.name(), caller.tenant()), Duration::from_secs(seconds)).await;
     let trace = started.map_err(|error| ApiError::new(StatusCode::CONFLICT, error.to_string()))?;
     let (who, subject) = (caller.name(), jid.as_str());
-    tracing::info!(target: "muster::audit", who, subject, seconds, id = trace.id, "a trace has started");
+    audit!(
+        system.options(),
+        caller.site,
+        caller.credential_name(),
+        who,
+        subject,
+        seconds,
+        id = trace.id,
+        "a trace has started"
+    );
     Ok(WithStatus(trace))
 }
 

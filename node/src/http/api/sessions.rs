@@ -7,8 +7,10 @@ use actix_web::{CustomizeResponder, HttpRequest, Responder};
 use jid::BareJid;
 use muster_actors::diagnostics::{LoginAttempt, LoginResult, RATE_LIMITED};
 use muster_actors::{System, now};
+use muster_proto::audit;
 use muster_proto::authorization::Target;
 use muster_proto::sasl::{Credentials, Failure, NO_ACCOUNT, Refusal};
+use muster_proto::site::SiteId;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -20,12 +22,23 @@ use crate::admin::sessions::{SESSION_SECONDS, SessionToken, Validity};
 use crate::admin::site_calls::{Call, Origin, other_home};
 use crate::config::Service;
 use crate::http::state::Shared;
-use crate::http::{Site, forwarding};
+use crate::http::{Site, forwarding, site};
 
 pub(super) const COOKIE: &str = "muster-admin";
 
 /// The result of a handler that sets the cookie.
 type WithCookie<T> = Result<CustomizeResponder<Json<T>>, ApiError>;
+
+/// Refuses requests that do not come from the dashboard. Browsers send the cookie to all ports of a host, and for all its pages.
+fn require_dashboard(request: &HttpRequest) -> Result<(), ApiError> {
+    if !request.app_data::<Data<Site>>().is_some_and(|site| site.serves(Service::Dashboard)) {
+        return Err(ApiError::new(StatusCode::UNAUTHORIZED, "this listener needs an API token"));
+    }
+    if site::is_cross_origin(request.head()) {
+        return Err(ApiError::new(StatusCode::FORBIDDEN, "pages of other origins cannot use the dashboard"));
+    }
+    Ok(())
+}
 
 /// The session of this browser, for an operation of this scope.
 pub(super) async fn current(
@@ -33,6 +46,7 @@ pub(super) async fn current(
     scope: Scope,
     request: &HttpRequest,
 ) -> Result<SessionToken, ApiError> {
+    require_dashboard(request)?;
     let unauthorized = || ApiError::new(StatusCode::UNAUTHORIZED, "please log in");
     let token = request
         .cookie(COOKIE)
@@ -62,6 +76,8 @@ pub(super) struct LoginRequest {
     /// The address, or its part before the @.
     jid: String,
     password: String,
+    /// The one-time code (TOTP), if the server requires one.
+    code: Option<String>,
 }
 
 #[derive(Serialize, ToSchema)]
@@ -95,7 +111,8 @@ pub(super) async fn log_in(
         let why = "passwords are not accepted here: the listener needs TLS and \"dashboard\" in serves";
         return Err(ApiError::new(StatusCode::FORBIDDEN, why));
     }
-    let LoginRequest { jid, password } = login.into_inner();
+    require_dashboard(&request)?;
+    let LoginRequest { jid, password, code } = login.into_inner();
     let jid = match site.domain_of(request.head()).or_else(|| shared.options().domains.first()) {
         Some(domain) if !jid.contains('@') => format!("{jid}@{}", domain.name),
         _ => jid,
@@ -104,14 +121,15 @@ pub(super) async fn log_in(
     let system = shared.system().ok_or_else(ApiError::starting)?;
     let origin = forwarding::origin(&request);
     let token = match other_home(system.options(), &account).map_err(ApiError::unavailable)? {
-        None => log_in_here(&shared, &origin, &account, &password).await?,
+        None => log_in_here(&shared, &origin, &account, &password, code.as_deref()).await?,
         Some(home) => {
-            let reply = forwarding::send(&system, home, &Call::LogIn(origin, account, password)).await?;
+            let reply =
+                forwarding::send(&system, home, &Call::LogIn(origin, account, password, code)).await?;
             SessionToken::parse(&reply.into_result()?).ok_or_else(wrong_credentials)?
         }
     };
     let cookie = session_cookie(&token, &site);
-    let caller = Caller::new(Credential::Session(token), Scope::Read, shared.access.options.clone());
+    let caller = Caller::new(Credential::Session(token), None, Scope::Read, shared.access.options.clone());
     Ok(Json(describe_session(&caller, &shared, &site)).customize().add_cookie(&cookie))
 }
 
@@ -121,10 +139,15 @@ pub(crate) async fn log_in_here(
     origin: &Origin,
     account: &BareJid,
     password: &str,
+    code: Option<&str>,
 ) -> Result<SessionToken, ApiError> {
     let (address, client) = (origin.address.ok_or_else(wrong_credentials)?, origin.software.as_deref());
     let attempt = LoginAttempt { account, address, transport: "dashboard", mechanism: "password", client };
-    let credentials = authenticate(&super::system(shared)?, &attempt, password).await?;
+    let system = super::system(shared)?;
+    let credentials = authenticate(&system, &attempt, password, origin.site).await?;
+    if shared.options().roles.totp_required && shared.options().has_role(account) {
+        super::totp::require(&system, &attempt, code, origin.site).await?;
+    }
     begin_session(shared, &attempt, &credentials).await
 }
 
@@ -139,7 +162,8 @@ pub(crate) async fn begin_session(
         return Err(ApiError::new(StatusCode::FORBIDDEN, why));
     }
     let token = SessionToken::new(account.clone());
-    let caller = Caller::new(Credential::Session(token.clone()), Scope::Read, shared.access.options.clone());
+    let caller =
+        Caller::new(Credential::Session(token.clone()), None, Scope::Read, shared.access.options.clone());
     if !caller.has_scope(Scope::Read) {
         system.record_login(
             attempt,
@@ -173,6 +197,7 @@ pub(crate) async fn authenticate(
     system: &System,
     attempt: &LoginAttempt<'_>,
     password: &str,
+    site: Option<SiteId>,
 ) -> Result<Credentials, ApiError> {
     let (account, peer) = (attempt.account, attempt.address);
     let record = |reason: &str, exists| system.record_login(attempt, LoginResult::Failed { reason, exists });
@@ -190,7 +215,7 @@ pub(crate) async fn authenticate(
     }
     let result = checked
         .and_then(|found| if found.disabled { Err(Failure::AccountDisabled.into()) } else { Ok(found) });
-    tracing::info!(target: "muster::audit", who = %account, %peer, right = result.is_ok(), "login to the {}", attempt.transport);
+    audit!(system.options(), site, "password", who = %account, %peer, right = result.is_ok(), "login to the {}", attempt.transport);
     let credentials = result.map_err(|refusal| {
         record(&refusal.reason, refusal.reason != NO_ACCOUNT);
         wrong_credentials()

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use memchr::memmem;
 use minidom::Element;
+use muster_proto::authorization::Requester;
 use muster_proto::hooks::{AddressKind, Feature, Hooks, IqAnswer, RoomCx, RoomFilter, Spec, Verdict};
 use muster_proto::ns;
 use muster_proto::room::admin::REASON_BYTES_MAX;
@@ -59,7 +60,7 @@ fn is_forged(element: &Element) -> bool {
 }
 
 fn moderate(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
-    let user = iq.from.as_ref().ok_or(Condition::BadRequest)?.to_bare();
+    let user = Requester::of(iq.from.as_ref().ok_or(Condition::BadRequest)?);
     if !cx.room.is_moderator(iq, &user, cx.env) {
         return Err(Condition::Forbidden.text("Only moderators may retract messages of others."));
     }
@@ -75,7 +76,7 @@ fn moderate(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaErro
     };
     cx.room.may_search(iq, cx.env, cx.out)?;
     let iq = iq.clone();
-    versions::find(cx, Target { id, author: None, requester: user.into() }, move |cx, found| {
+    versions::find(cx, Target { id, author: None, requester: user.account.into() }, move |cx, found| {
         match found.and_then(|(named, versions)| retract(cx, named, versions, &details)) {
             Ok(()) => cx.out.route(iq.result(None)),
             Err(error) => cx.out.refuse(&iq, error),

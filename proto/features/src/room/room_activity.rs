@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use jid::{BareJid, Jid};
+use muster_proto::authorization::Requester;
 use muster_proto::hooks::{
     AddressKind, Cx, Feature, Filter, HookPoint, Hooks, IqAnswer, RoomCx, RoomEvent, RoomHookPoint, Spec,
     State, Verdict,
@@ -266,6 +267,7 @@ fn set(room: &mut Room, user: BareJid, watcher: Option<Watcher>, out: &mut Out<R
 }
 
 fn may_read(room: &Room, user: &BareJid, env: &Env<'_>) -> bool {
+    let user = &Requester::of(user);
     room.affiliation(user, env) >= Affiliation::Member && room.shows_content(user, env)
 }
 
