@@ -113,7 +113,7 @@ fn the_primary_site_administers_all_sites() {
         [2, 2]
     );
 
-    let cookie = pages_work_at_another_site(verona, mantua);
+    let cookie = pages_work_at_another_site(verona);
     a_removed_domain_is_erased_at_each_site(verona, mantua);
 
     add(mantua, "mantua-peter@capulet.lit", None);
@@ -141,7 +141,7 @@ fn the_primary_site_administers_all_sites() {
 }
 
 /// Romeo's home is Mantua, and he uses the pages of Verona. Returns the cookie of his session of the dashboard.
-fn pages_work_at_another_site(verona: &Nodes, mantua: &Nodes) -> String {
+fn pages_work_at_another_site(verona: &Nodes) -> String {
     let log_in = |password: &str| {
         browse(verona, "POST /api/v1/session", "", &json!({ "jid": ROMEO, "password": password }).to_string())
     };
