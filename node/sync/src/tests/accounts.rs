@@ -202,7 +202,7 @@ fn neither_a_new_entry_nor_a_rename_gets_a_reserved_name_or_another_spelling() {
         assert_eq!(company.account(name), None, "{name}");
     }
     assert!(company.has_access("jsmith"));
-    assert_eq!(company.members("Verona"), "romeo");
+    assert_eq!(company.members("verona"), "romeo");
 }
 
 #[test]
