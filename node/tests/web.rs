@@ -148,6 +148,7 @@ fn browsers_log_in_by_websocket_if_their_page_may() {
 fn http_2_is_not_served() {
     let folder = tempfile::tempdir().unwrap();
     let (running, _, encrypted) = node(folder.path());
+    assert_eq!(encrypt(encrypted, b"\x02h2").ssl().selected_alpn_protocol(), None);
     let mut stream = encrypt(encrypted, b"\x02h2\x08http/1.1");
     assert_eq!(stream.ssl().selected_alpn_protocol(), Some(&b"http/1.1"[..]));
     stream.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").unwrap();

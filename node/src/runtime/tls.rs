@@ -102,7 +102,13 @@ fn acceptor(
     })?;
     // A client that offers only other protocols gets an alert (RFC 7301 §3.2). This also stops cross-protocol attacks.
     builder.set_alpn_select_callback(move |_, offered| {
-        select_next_proto(protocol, offered).ok_or(AlpnError::ALERT_FATAL)
+        // A client that offers only HTTP/2 gets no protocol, so it can fall back to HTTP/1.1.
+        let is_http2 = protocol == ALPN_HTTP1 && offered == b"\x02h2";
+        select_next_proto(protocol, offered).ok_or(if is_http2 {
+            AlpnError::NOACK
+        } else {
+            AlpnError::ALERT_FATAL
+        })
     });
     // Only XMPP listeners request a client certificate, because a browser would prompt its user for one.
     if let Some(ca) = tls.client_ca.as_ref().filter(|_| protocol == ALPN_CLIENT) {
