@@ -79,7 +79,7 @@ const NUMBERS: &[Limit] = &[
     ("invite", 0, "invitations", |_, _| json!({})),
     ("create-account", 0, "invitations", |_, _| json!({})),
     // Each of these groups takes 134,000 bytes.
-    ("POST /groups/{domain}", 118, "16000000 bytes", |_, n| json!({ "id": format!("l{n}"), "rooms": names(100, &format!("{}@conference.a.test", text(580))) })),
+    ("POST /groups/{domain}", 1, "300000 bytes", |_, n| json!({ "id": format!("l{n}"), "rooms": names(100, &format!("{}@conference.a.test", text(580))) })),
     (MEMBERS, 1, "bytes for groups", |tenant, n| tenant.last_member(n)),
 ];
 
@@ -244,7 +244,7 @@ fn each_limit_permits_its_maximum_and_refuses_more() {
     assert!(
         ["accounts", "rooms", "upload_bytes", "group_bytes"].iter().all(|it| defaults[it]["max"].is_u64())
     );
-    tenant.set(json!({ "quota": { "accounts_max": 4, "rooms_max": 4 } }));
+    tenant.set(json!({ "quota": { "accounts_max": 4, "rooms_max": 4, "group_bytes_max": 300_000 } }));
     let mut client = Peer::bind(&tenant.0, BOSS, "desk");
     let rows = SIZES.iter().map(|row| (row, row.1)).chain(NUMBERS.iter().map(|row| (row, 1)));
     for ((operation, max, refusal, request), first) in rows {
