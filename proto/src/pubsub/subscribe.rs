@@ -108,8 +108,7 @@ pub(super) fn subscribe<C: NodeContainer>(
         fits_others(cx, node, &jid, subscription_bytes(&jid), 0)?;
     }
     let answer = iq.result(Some(&answer(state)));
-    let subscribers = vec![(jid.clone(), Some(state))];
-    let is_new = !node.subscribers.contains_key(&jid);
+    let (subscribers, is_new) = (vec![(jid.clone(), Some(state))], !node.subscribers.contains_key(&jid));
     let silent = delivers.map(|delivers| (jid.clone(), !delivers)).into_iter().collect();
     let change = Change { node: name.clone(), subscribers, silent, ..Change::default() };
     let iq = iq.clone();
