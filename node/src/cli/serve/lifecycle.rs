@@ -46,7 +46,6 @@ pub(crate) async fn run(
     let certificates = &shared.certificates;
     actix_rt::spawn(certificates.clone().report());
     let clients = ClientListeners::bind(&config, certificates)?;
-    config.origin_warnings().for_each(|warning| tracing::warn!("{warning}"));
     let sites = bind_http(&config, certificates)?;
     let mut addresses = clients.addresses();
     addresses.extend(sites.iter().filter_map(|(_, socket)| Some((Kind::Http, socket.local_addr().ok()?))));
@@ -285,6 +284,7 @@ fn bind_http(
     config: &Config,
     certificates: &Arc<Certificates>,
 ) -> Result<Vec<(Arc<Site>, StdListener)>, StartError> {
+    config.origin_warnings().for_each(|warning| tracing::warn!("{warning}"));
     let context = context(config, &[Kind::Http], || tls::http_context(&config.tls, certificates))?;
     let files = upload::Files::open(config)?;
     let sites = config.listeners(Kind::Http).map(|listener| {
