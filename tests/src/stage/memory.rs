@@ -189,10 +189,8 @@ impl Machines {
                 self.feed(number, Input::TokensSaved(saved));
             }
             Effect::Order(to, order) => self.world.session_input(to.as_str(), session::Input::Order(order)),
-            Effect::SaveKeys { .. } | Effect::FetchKeys(_) | Effect::Claim(_) | Effect::VerifyPassword(_) => {
-                unreachable!()
-            }
-            Effect::FindVerifier(..) | Effect::Relay(_) => unreachable!(),
+            Effect::SaveKeys { .. } | Effect::FetchKeys(_) | Effect::VerifyPassword(_) => unreachable!(),
+            Effect::Claim(_) | Effect::FindVerifier(..) | Effect::Relay(_) => unreachable!(),
             Effect::Derive(derivation) => self.feed(number, Input::Derived(derivation.run())),
             Effect::LoggedIn(..) | Effect::LoginFailed { .. } | Effect::TooLarge { .. } => {}
             Effect::CheckInvitation(_) => {
