@@ -29,7 +29,7 @@ pub(super) struct Server {
 }
 
 enum Connector {
-    Standalone(Client),
+    Standalone(Box<Client>),
     Sentinels(Box<Mutex<Sentinels>>),
     Cluster(Box<ClusterConnector>),
 }
@@ -71,7 +71,7 @@ impl Server {
         };
         let mut master_generation = MasterGeneration::default();
         let connector = match config.topology {
-            Topology::Standalone => Connector::Standalone(client(first, config)?),
+            Topology::Standalone => Connector::Standalone(Box::new(client(first, config)?)),
             Topology::Cluster => Connector::Cluster(Box::new(
                 ClusterConnector::new(servers, config.timeout()).map_err(invalid)?,
             )),
