@@ -12,8 +12,8 @@ use crate::options::Options;
 
 /// The number of groups whose members one account has as contacts.
 const VISIBLE_GROUPS_MAX: usize = 100;
-/// The number of granted rooms for which one account gets bookmarks.
-const BOOKMARKED_ROOMS_MAX: usize = 1_000;
+/// The number of granted rooms that are listed for one account.
+const LISTED_ROOMS_MAX: usize = 1_000;
 
 /// The groups of all domains as this node knows them. Clones share them.
 #[derive(Clone, Debug, Default)]
@@ -179,12 +179,12 @@ impl LiveGroups {
         groups.filter(|it| it.group.role.is_some()).flat_map(|it| it.list.addresses()).cloned().collect()
     }
 
-    /// The rooms that groups grant to an account, as far as the account gets bookmarks for them.
+    /// The rooms that groups grant to an account, up to the limit of its list.
     pub fn rooms_of(&self, account: &BareJid) -> BTreeSet<BareJid> {
         let (table, mut rooms) = (self.table(), BTreeSet::new());
         for room in table.groups_of(account).flat_map(|loaded| &loaded.group.rooms) {
             rooms.insert(room);
-            if rooms.len() > BOOKMARKED_ROOMS_MAX {
+            if rooms.len() > LISTED_ROOMS_MAX {
                 rooms.pop_last();
             }
         }

@@ -17,7 +17,8 @@ fn every_operation_is_described_completely() {
         assert!(matches!(statuses[..], [success, error] if success.starts_with("20") && error == "default"));
         assert!(responses.values().all(|one| one["content"]["application/json"]["schema"].is_object()));
         let has_body = matches!(*method, "post" | "put" | "patch");
-        let is_action = *path == "/drain" || path.ends_with("{action}") || path.ends_with("/password-link");
+        let is_action =
+            ["/drain", "{action}", "/password-link", "/sites/rotation"].iter().any(|end| path.ends_with(end));
         assert_eq!(operation["requestBody"].is_object(), has_body && !is_action, "{method} {path}");
         let parameters = operation["parameters"].as_array().into_iter().flatten();
         let (in_path, others): (Vec<&Value>, Vec<_>) = parameters.partition(|one| one["in"] == "path");
