@@ -1,11 +1,13 @@
 //! Derives credentials from passwords on blocking threads. Arbiters stay responsive, and some cores stay free.
 
 use std::sync::LazyLock;
+use std::task::Poll;
 use std::thread::available_parallelism;
 
 use jid::BareJid;
 use muster_cluster::simulation;
-use muster_proto::sasl::{self, Credentials, PasswordError};
+use muster_proto::options::Options;
+use muster_proto::sasl::{self, Credentials, Failure, PasswordError, Refusal};
 use muster_proto::store::StoreError;
 use tokio::task::{JoinError, spawn_blocking};
 
@@ -40,6 +42,20 @@ pub async fn is_password(
         offload(account.domain().as_str(), move || sasl::is_password(&password, found.as_ref(), iterations))
             .await;
     compared.map_err(|error| StoreError::Failed(error.to_string()))
+}
+
+/// Runs the work of a login, unless its domain is suspended meanwhile. A derivation that waits then gives up its turn.
+pub(crate) async fn while_active<T>(
+    options: &Options,
+    domain: &str,
+    work: impl Future<Output = T>,
+) -> Result<T, Refusal> {
+    let mut work = std::pin::pin!(work);
+    std::future::poll_fn(|cx| match options.unavailability(domain) {
+        Some(why) => Poll::Ready(Err(Failure::AccountDisabled.because(why))),
+        None => work.as_mut().poll(cx).map(Ok),
+    })
+    .await
 }
 
 /// Unpredictable bytes.
@@ -80,6 +96,18 @@ pub async fn offload_with<T: Send + 'static>(
         work()
     })
     .await
+}
+
+#[test]
+fn a_login_that_waits_does_no_work_after_a_suspension() {
+    use futures_util::FutureExt;
+
+    let (options, (give_turn, turn)) = (muster_proto::testing::options(), tokio::sync::oneshot::channel());
+    let mut login = Box::pin(while_active(&options, "capulet.lit", turn));
+    assert!((&mut login).now_or_never().is_none());
+    options.domains.update("capulet.lit", |it| it.state = muster_proto::domains::DomainState::Suspended);
+    give_turn.send(()).unwrap();
+    assert!(login.now_or_never().unwrap().is_err());
 }
 
 /// Prints the figure of `docs/storage.md`.

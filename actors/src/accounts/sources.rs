@@ -8,11 +8,12 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use jid::BareJid;
-use muster_proto::accounts::{AccountError, mirror};
+use muster_proto::accounts::{AccountEnvironment, AccountError, mirror};
 use muster_proto::sasl::{Credentials, External, Failure, Hash, NO_ACCOUNT, Refusal, Source};
 use muster_proto::store::StoreError;
 
 use super::{AccountHost, AccountProviders, TokenVerifier};
+use crate::key_derivation::while_active;
 
 /// A system that manages users, such as an LDAP directory.
 ///
@@ -110,6 +111,16 @@ impl AccountHost {
     /// # Errors
     /// The login is refused. [`Failure::TemporaryAuthFailure`] means that the store, the provider or a source gave no answer.
     pub async fn log_in(
+        &self,
+        address: &BareJid,
+        password: &str,
+        iterations: u32,
+    ) -> Result<Credentials, Refusal> {
+        let check = self.check_password(address, password, iterations);
+        while_active(self.options(), address.domain().as_str(), check).await?
+    }
+
+    async fn check_password(
         &self,
         address: &BareJid,
         password: &str,

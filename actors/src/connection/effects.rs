@@ -51,14 +51,17 @@ impl Socket {
             Effect::Order(account, order) => self.context.order(&account, order, Default::default()),
             Effect::SaveKeys { account, keys } => self.save_keys(account, keys, ctx),
             Effect::Derive(derivation) => {
-                let derived = key_derivation::offload(self.stream.domain().unwrap_or_default(), move || {
-                    derivation.run()
-                });
+                let (options, domain) =
+                    (self.context.options.clone(), self.stream.domain().unwrap_or_default().to_owned());
+                let derived = key_derivation::offload(&domain, move || derivation.run());
+                let derived = async move { key_derivation::while_active(&options, &domain, derived).await };
                 ctx.spawn(derived.into_actor(self).map(|derived, socket, ctx| {
-                    if let Ok(derived) = derived {
-                        socket.feed(Input::Derived(derived), ctx);
-                        socket.wake();
+                    match derived {
+                        Ok(Ok(derived)) => socket.feed(Input::Derived(derived), ctx),
+                        Ok(Err(_)) => return,
+                        Err(refusal) => socket.feed(Input::PasswordVerified(Err(refusal)), ctx),
                     }
+                    socket.wake();
                 }));
             }
             Effect::VerifyPassword(check) => self.verify_password(check, ctx),
