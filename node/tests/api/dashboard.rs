@@ -106,6 +106,8 @@ fn with_totp_a_password_runs_no_command_of_administrators() {
         let command = "<command xmlns='http://jabber.org/protocol/commands' node='http://jabber.org/protocol/admin#add-user'/>";
         world.says(admin, &format!("<iq type='set' id='a' to='capulet.lit'>{command}</iq>"));
         assert_eq!(world.hears_xml(admin).concat().contains("<forbidden"), is_required);
+        world.says(admin, "<iq type='set' id='b'><query xmlns='jabber:iq:register'><remove/></query></iq>");
+        assert_eq!(world.hears_xml(admin).concat().contains("one-time code"), is_required);
         api.running.unwrap().stop().unwrap();
     }
 }

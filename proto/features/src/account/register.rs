@@ -49,6 +49,9 @@ fn answer(cx: &mut Cx<'_, '_>, iq: &Stanza) -> IqAnswer {
     let done = match query {
         _ if device_passwords::is_session(iq.from.as_ref()) => Err(Condition::NotAllowed
             .text("A device password, or a login through a branch, cannot change the account.")),
+        _ if cx.env.options.roles.totp_required && cx.env.options.has_role(&cx.session.address) => {
+            Err(Condition::NotAllowed.text("This change needs a one-time code. Please use the dashboard."))
+        }
         Some(query) if query.has_child("remove", ns::REGISTER) => remove(cx, iq, &query),
         Some(query) => change_password(cx, iq, &query),
         None => Err(Condition::BadRequest.into()),
