@@ -31,10 +31,8 @@ const TIME_MAX: Duration = Duration::from_secs(20);
 const BYTES_PER_SECOND: u32 = 16 * 1024;
 /// Files can be slower by this factor, because phones send them over slow networks. Their bytes are as much cheaper.
 const FILE_FACTOR: u32 = 16;
-/// The minimum cost of one read of a body, in bytes.
-const READ_BYTES_MIN: usize = 512;
-/// The cost of a chunk in addition to its size, in bytes.
-const CHUNK_BYTES: usize = 64;
+/// The minimum cost of one read or chunk of a body, in bytes.
+const PART_BYTES_MIN: usize = 512;
 /// The time for which a response waits for a small body that its handler has ignored. The connection then stays usable.
 const SKIP_TIME_MAX: Duration = Duration::from_millis(100);
 
@@ -151,8 +149,7 @@ impl RequestBody {
             budget.hold(self.address, self.kind, self.received.get(), &mut memory.borrow_mut())?;
         }
         let factor = if self.kind == BodyKind::File { FILE_FACTOR } else { 1 };
-        let cost =
-            if read_bytes == 0 { CHUNK_BYTES } else { READ_BYTES_MIN.max(read_bytes / factor as usize) };
+        let cost = PART_BYTES_MIN.max(read_bytes / factor as usize);
         let delay = budget.charge(self.address, cost).await?;
         let earned = Duration::from_secs(length as u64) * factor / BYTES_PER_SECOND;
         self.deadline.set(Some(deadline + earned + delay.min(earned)));

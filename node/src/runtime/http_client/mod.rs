@@ -1,6 +1,6 @@
 //! The client for all outgoing HTTP requests. It limits each answer, follows no redirect, and decompresses nothing.
 //!
-//! A client belongs to one service, whose host the operator has chosen. Any other host comes from an answer of that service.
+//! A client belongs to one service, whose host and port the operator has chosen. Any other host or port comes from an answer of that service.
 //! The client connects to such a host only at addresses that the rules of federation allow.
 
 #[cfg(test)]
@@ -48,8 +48,8 @@ pub(crate) struct Limits {
 /// The client of one service. Clones share connections and limits.
 #[derive(Clone)]
 pub(crate) struct HttpClient {
-    /// The host that the operator has chosen.
-    host: String,
+    /// The host and the port that the operator has chosen.
+    host: (String, u16),
     agent: Agent,
     /// The agent for other hosts. `None`: they are refused.
     other_hosts: Option<Agent>,
@@ -76,7 +76,7 @@ impl HttpClient {
     }
 
     fn with_agent(url: &str, agent: Agent, limits: Limits) -> Self {
-        let host = url.parse::<Uri>().unwrap_or_default().host().unwrap_or_default().to_owned();
+        let host = host_and_port(&url.parse().unwrap_or_default());
         Self {
             host,
             agent,
@@ -146,12 +146,17 @@ impl HttpClient {
 
     fn send(&self, request: Builder, body: impl AsSendBody) -> io::Result<Streamed> {
         let request = request.body(body).map_err(io::Error::other)?;
-        let is_own = request.uri().host().is_some_and(|host| host.eq_ignore_ascii_case(&self.host));
+        let is_own = host_and_port(request.uri()) == self.host;
         let agent = if is_own { Some(&self.agent) } else { self.other_hosts.as_ref() };
         let agent = agent.ok_or_else(|| io::Error::other("the URL does not name the configured host"))?;
         let response = agent.run(request).map_err(ureq::Error::into_io)?;
         Ok(response.map(|body: Body| Box::new(body.into_reader()) as Box<dyn Read>))
     }
+}
+
+fn host_and_port(uri: &Uri) -> (String, u16) {
+    let default = if uri.scheme_str() == Some("https") { 443 } else { 80 };
+    (uri.host().unwrap_or_default().to_ascii_lowercase(), uri.port_u16().unwrap_or(default))
 }
 
 fn settings(tls: TlsConfig, limits: Limits) -> ConfigBuilder<AgentScope> {

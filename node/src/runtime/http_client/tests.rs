@@ -65,7 +65,7 @@ fn an_endless_answer_without_content_fails() {
 #[test]
 fn another_host_needs_an_allowed_address_and_a_redirect_is_not_followed() {
     let url = serve(|tcp| write!(tcp, "HTTP/1.1 302 -\r\nlocation: /next\r\nconnection: close\r\n\r\n"));
-    let (client, rules) = (HttpClient::new("https://login.example", None, LIMITS), Federation::default());
+    let (client, rules) = (HttpClient::new("https://127.0.0.1", None, LIMITS), Federation::default());
     assert!(client.fetch(Request::get(&url), &[]).is_err());
     let client = client.with_other_hosts(&rules);
     for host in
