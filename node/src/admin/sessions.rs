@@ -16,6 +16,7 @@ use muster_actors::storage::{Batch, Storage};
 use muster_proto::accounts::records;
 use muster_proto::machine::Timestamp;
 use muster_proto::sasl::{Credentials, Hash};
+use muster_proto::site::SiteId;
 use muster_proto::store::{Query, Reply, StoreError, Write};
 use openssl::sha::sha256;
 use serde::{Deserialize, Serialize};
@@ -38,11 +39,13 @@ pub(crate) struct SessionToken {
     secret: [u8; 32],
     /// Not part of the cookie: the page that reads the cookie sets it.
     is_for_account_page: bool,
+    /// Not part of the cookie: the branch through which the browser reaches this site.
+    branch: Option<SiteId>,
 }
 
 impl SessionToken {
     pub(crate) fn new(account: BareJid) -> Self {
-        Self { account, secret: rand::random(), is_for_account_page: false }
+        Self { account, secret: rand::random(), is_for_account_page: false, branch: None }
     }
 
     /// The token as a session of the account page. Such a session has another id in the store, so it cannot open the dashboard or the API.
@@ -50,11 +53,16 @@ impl SessionToken {
         Self { is_for_account_page: true, ..self }
     }
 
+    /// The token as another site has passed it on. A session that begins through a branch works only through that branch.
+    pub(crate) fn through(self, site: Option<SiteId>) -> Self {
+        Self { branch: site.filter(|site| *site != SiteId::PRIMARY), ..self }
+    }
+
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let (account, secret) = text.split_once('.')?;
         let account = String::from_utf8(URL_SAFE_NO_PAD.decode(account).ok()?).ok()?;
         let secret = URL_SAFE_NO_PAD.decode(secret).ok()?.try_into().ok()?;
-        Some(Self { account: BareJid::new(&account).ok()?, secret, is_for_account_page: false })
+        Some(Self { account: BareJid::new(&account).ok()?, secret, is_for_account_page: false, branch: None })
     }
 
     /// The value that the dashboard must send with each change.
@@ -102,6 +110,8 @@ struct Session {
     /// Whether the node required TOTP at the login.
     #[serde(default)]
     totp_required: bool,
+    /// The branch that has seen the cookie at the login.
+    branch: Option<SiteId>,
 }
 
 /// The state of a session.
@@ -139,6 +149,7 @@ impl SessionStore {
             expires,
             credentials: Some(token.fingerprint(credentials)),
             totp_required: self.totp_required,
+            branch: token.branch,
         };
         let key = || records::dashboard_sessions(&token.account);
         match storage.query(Query::Map(key())).await {
@@ -177,10 +188,14 @@ impl SessionStore {
             }
             Err(error) => return Err(error),
         };
-        let is_valid =
-            |it: &Session| it.expires > now && credentials.is_some() && it.credentials == credentials;
-        let Some(session) = session.filter(is_valid).filter(|it| it.totp_required || !self.totp_required)
-        else {
+        let is_valid = |it: &Session| {
+            it.expires > now
+                && credentials.is_some()
+                && it.credentials == credentials
+                && (it.totp_required || !self.totp_required)
+                && (it.branch.is_none() || it.branch == token.branch)
+        };
+        let Some(session) = session.filter(is_valid) else {
             self.cache().remove(&id);
             return Ok(Validity::Ended);
         };
@@ -279,6 +294,18 @@ mod tests {
         assert_eq!(node.check(&providers, &cookie, NOW).await.unwrap(), Validity::Ended);
         let cookie = cookie.for_account_page();
         assert_eq!(node.check(&providers, &cookie, NOW).await.unwrap(), Validity::Confirmed);
+    }
+
+    #[tokio::test]
+    async fn a_branch_cannot_use_a_cookie_at_another_site() {
+        let (providers, node) = (providers().await, SessionStore::default());
+        let credentials = providers.scram_keys(&admin()).await.unwrap().unwrap();
+        let token = SessionToken::new(admin()).through(Some(SiteId(1)));
+        node.begin(providers.storage(), &token, &credentials, NOW).await.unwrap();
+        for site in [None, Some(0), Some(2), Some(1)] {
+            let validity = node.check(&providers, &token.clone().through(site.map(SiteId)), NOW).await;
+            assert_eq!(validity.unwrap() == Validity::Confirmed, site == Some(1));
+        }
     }
 
     #[tokio::test]

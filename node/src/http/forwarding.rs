@@ -221,7 +221,8 @@ impl Responder {
                 json!(HttpReply::of(response).await)
             }
             Call::CheckSession(token) => {
-                let validity = shared.admin.sessions.check(system.providers(), &parse(&token)?, now()).await;
+                let token = parse(&token)?.through(Some(from));
+                let validity = shared.admin.sessions.check(system.providers(), &token, now()).await;
                 json!(validity.map_err(|error| error.to_string())?)
             }
             Call::EndSession(token) => {

@@ -322,7 +322,7 @@ pub(super) async fn open(
     };
     let opened = match page {
         Page::Admin => {
-            let token = api::begin_session(shared, &attempt, &found).await;
+            let token = api::begin_session(shared, &attempt, &found, origin.site).await;
             token.map(|token| redirect(url, api::session_cookie(&token, site)))
         }
         Page::Account => account::begin_session(shared, site, &attempt, &found).await,

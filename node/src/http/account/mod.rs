@@ -153,14 +153,9 @@ impl Visit {
         // The account is read first. So a password that changes after the check of the session also stops the change.
         let found = self.system.providers().exists(&token.account).await?;
         let validity = self.shared.admin.sessions.check(self.system.providers(), &token, now()).await?;
-        let is_valid = validity != Validity::Ended && self.require_active(&token.account).is_ok();
+        let is_valid =
+            validity != Validity::Ended && api::require_active(&self.system, &token.account).is_ok();
         Ok(found.filter(|_| is_valid).map(|found| (token, found)))
-    }
-
-    fn require_active(&self, account: &BareJid) -> Result<(), ApiError> {
-        let domain = self.system.options().domain(account.domain().as_str());
-        let refusal = domain.and_then(|domain| domain.unavailability());
-        refusal.map_or(Ok(()), |text| Err(ApiError::new(StatusCode::FORBIDDEN, text)))
     }
 
     async fn show(&self, notice: Notice) -> HttpResponse {
@@ -226,7 +221,6 @@ impl Visit {
         }
         let account = named_account(&self.request, &self.system, self.domain.as_deref(), name);
         let account = account.ok_or_else(|| ApiError::bad_request("this is not a chat address"))?;
-        self.require_active(&account)?;
         let attempt = attempt(&self.request, &account, peer);
         let found = api::authenticate(&self.system, &attempt, password, calling_site(&self.request)).await?;
         begin_session(&self.shared, &self.site, &attempt, &found).await

@@ -148,7 +148,7 @@ pub(crate) async fn log_in_here(
     if shared.options().roles.totp_required && shared.options().has_role(account) {
         super::totp::require(&system, &attempt, code, origin.site).await?;
     }
-    begin_session(shared, &attempt, &credentials).await
+    begin_session(shared, &attempt, &credentials, origin.site).await
 }
 
 /// Begins the session of an authenticated user, if the user is an administrator.
@@ -156,12 +156,11 @@ pub(crate) async fn begin_session(
     shared: &Shared,
     attempt: &LoginAttempt<'_>,
     credentials: &Credentials,
+    site: Option<SiteId>,
 ) -> Result<SessionToken, ApiError> {
     let (system, account) = (shared.system().ok_or_else(ApiError::starting)?, attempt.account);
-    if let Some(why) = system.options().unavailability(account.domain().as_str()) {
-        return Err(ApiError::new(StatusCode::FORBIDDEN, why));
-    }
-    let token = SessionToken::new(account.clone());
+    require_active(&system, account)?;
+    let token = SessionToken::new(account.clone()).through(site);
     let caller =
         Caller::new(Credential::Session(token.clone()), None, Scope::Read, shared.access.options.clone());
     if !caller.has_scope(Scope::Read) {
@@ -200,6 +199,7 @@ pub(crate) async fn authenticate(
     site: Option<SiteId>,
 ) -> Result<Credentials, ApiError> {
     let (account, peer) = (attempt.account, attempt.address);
+    require_active(system, account)?;
     let record = |reason: &str, exists| system.record_login(attempt, LoginResult::Failed { reason, exists });
     let wait = system.login_attempt(peer, Some(account)).ok_or_else(|| {
         record(RATE_LIMITED, false);
@@ -222,6 +222,12 @@ pub(crate) async fn authenticate(
     })?;
     system.login_succeeded(peer, account);
     Ok(credentials)
+}
+
+/// Refuses an account whose domain is suspended.
+pub(crate) fn require_active(system: &System, account: &BareJid) -> Result<(), ApiError> {
+    let refusal = system.options().unavailability(account.domain().as_str());
+    refusal.map_or(Ok(()), |why| Err(ApiError::new(StatusCode::FORBIDDEN, why)))
 }
 
 fn wrong_credentials() -> ApiError {
