@@ -233,7 +233,9 @@ impl Options {
     pub fn is_named_in_settings(&self, account: &BareJid) -> bool {
         let names_account = |uri: &String| {
             let address = uri.strip_prefix("xmpp:").and_then(|rest| rest.split('?').next());
-            address.and_then(|address| Jid::new(address).ok()).is_some_and(|jid| jid.to_bare() == *account)
+            address
+                .and_then(|address| Jid::new(&crate::uri::decode(address)?).ok())
+                .is_some_and(|jid| jid.to_bare() == *account)
         };
         let mut domains = self.domains.configured().chain(self.domain(account.domain().as_str()));
         self.roles.admins.contains(account)

@@ -167,6 +167,16 @@ fn a_token_needs_the_exact_name_and_the_subject_of_its_account() {
 }
 
 #[test]
+fn a_name_alone_opens_no_account_with_a_role() {
+    let server = Server::start();
+    let accepts = |claims| server.accepts("juliet", &sign(claims, SECRET));
+    assert!(accepts(r#""jid":"juliet""#));
+    server.scene.says(&["group", "add", "operators", "--role", "cluster-admin"], "");
+    server.scene.says(&["group", "add-member", "operators", "juliet"], "");
+    assert!(!accepts(r#""jid":"juliet""#) && !accepts(r#""jid":"juliet","sub":"2""#));
+}
+
+#[test]
 fn scram_creates_an_account_only_after_the_proof() {
     let server = Server::start();
     assert!(server.connect().authenticate("SCRAM-SHA-256", b"n,,n=romeo,r=r", "").contains("<challenge"));

@@ -67,6 +67,12 @@ pub async fn admit(host: &impl AccountEnvironment, user: &Identity) -> Result<Cr
         if host.options().is_named_in_settings(&user.account) {
             return Err(AccountError::HasRole.into());
         }
+        // The users of a directory do not choose their names, so their roles from groups allow a first binding.
+        if host.options().has_role(&user.account) && (user.subject.is_none() || user.source != Source::Ldap) {
+            return refuse(
+                "the account has a role, and is not bound to a subject; remove the role until the user has logged in with the claim sub",
+            );
+        }
         if user.subject.is_none() {
             return Ok(found);
         }
