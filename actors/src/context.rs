@@ -87,6 +87,8 @@ pub struct NodeContext {
     pub requests: Requests,
     /// Limits for concurrent logins.
     pub login_admission: Arc<LoginAdmission>,
+    /// The memory of the entities of each domain that has a quota.
+    pub memory_by_domain: crate::entity::memory::MemoryByDomain,
     /// Whether the node is about to drain: it is not ready, and still takes connections.
     pub leaving: AtomicBool,
     /// Whether new connections are refused.
@@ -171,6 +173,7 @@ impl NodeContext {
             panic_guard,
             quarantine: Quarantine::default(),
             login_admission,
+            memory_by_domain: Default::default(),
             rate_limits,
             online: OnlineIndex::default(),
             peer_errors: PeerErrors::default(),

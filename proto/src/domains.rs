@@ -39,6 +39,8 @@ pub struct Quota {
     pub upload_bytes_max: Option<u64>,
     /// Bytes that the shared groups and their members take in the memory of each node.
     pub group_bytes_max: Option<u64>,
+    /// Bytes of the sessions, rooms and publish-subscribe nodes that one node owns.
+    pub memory_bytes_max: Option<u64>,
 }
 
 impl Quota {
@@ -54,6 +56,7 @@ impl Quota {
             rooms_max: self.rooms_max.or(Some(10_000)),
             upload_bytes_max: self.upload_bytes_max.or(Some(100_000_000_000)),
             group_bytes_max: self.group_bytes_max.or(Some(16_000_000)),
+            memory_bytes_max: self.memory_bytes_max.or(Some(500_000_000)),
         }
     }
 }

@@ -14,6 +14,7 @@ mod home;
 mod idle;
 pub mod input;
 pub mod mailbox;
+pub mod memory;
 pub mod panic_guard;
 mod poison;
 mod queries;
@@ -115,6 +116,7 @@ pub struct EntityActor<M: EntityKind> {
     timer: Option<(Timestamp, SpawnHandle)>,
     /// The clients that the registry counts for this entity.
     sessions: session_count::SessionCount,
+    memory: Option<Box<memory::MemoryShare>>,
 }
 
 /// Effects that wait for their changes to be committed.
@@ -171,6 +173,7 @@ impl<M: EntityKind> EntityActor<M> {
         Self {
             replica: ReplicaSender::new(old_holders),
             name_hash: hash64(address.as_str().as_bytes()) ^ u64::from(M::ID.0),
+            memory: memory::MemoryShare::new(&context, &address),
             context,
             address,
             slot,
@@ -410,6 +413,7 @@ impl<M: EntityKind> EntityActor<M> {
     /// After a step: moves to the new owner if requested, and ends if the machine is idle.
     fn after_step(&mut self, ctx: &mut Context<Self>) {
         self.count_sessions();
+        self.measure_later(ctx);
         if let State::Ready(machine) = &mut self.state {
             machine.publish(&self.context);
         }

@@ -89,6 +89,9 @@ impl<M: EntityKind> EntityActor<M> {
 
     /// The worst state of the queues that an input would add to: that of this node, and that of the receiver's node.
     pub(super) fn queue_state(&self, input: &Input, is_of_client: bool) -> QueueState {
+        if self.lacks_memory_for(input) {
+            return QueueState::Overfull;
+        }
         let own = self.context.storage.queue_state();
         if self.writes.as_ref().is_some_and(|writes| writes.is_rejected)
             && (input::stanza(input).is_some() || matches!(input, Input::Order(Order::Log(_))))

@@ -83,6 +83,11 @@ pub trait EntityKind: Machine<Input: EntityInput> + Clone + Send + Unpin {
         0
     }
 
+    /// The size of the machine's data, for the quota of its domain.
+    fn bytes(&self) -> usize {
+        muster_cluster::encoded_len(self)
+    }
+
     /// Whether the machine has been created. A room needs its name for that.
     fn exists(&self) -> bool {
         true

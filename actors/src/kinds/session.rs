@@ -25,6 +25,11 @@ impl EntityKind for Session {
         Self::records(self)
     }
 
+    /// The lists of shared groups do not count, because all sessions share one copy.
+    fn bytes(&self) -> usize {
+        self.roster.bytes() + muster_cluster::encoded_len(&(&self.resources, &self.requests, &self.features))
+    }
+
     fn sessions(&self) -> usize {
         self.resources.len()
     }

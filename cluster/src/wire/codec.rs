@@ -42,6 +42,12 @@ fn configuration() -> Bounded<CLAIM_MAX> {
     bincode::config::standard().with_limit::<CLAIM_MAX>()
 }
 
+/// The size of a value on a link, in bytes. If the value cannot be encoded, only the part before the error counts.
+pub fn encoded_len<T: Serialize>(value: &T) -> usize {
+    let mut bytes = Vec::new();
+    bincode::serde::encode_into_std_write(value, &mut bytes, configuration()).unwrap_or(bytes.len())
+}
+
 /// Appends room for a header and the value; on an error `out` is as it was. Returns where the frame begins.
 ///
 /// # Errors

@@ -53,7 +53,7 @@ pub(crate) struct Domain {
     /// Lists of URIs by purpose, such as `abuse` (XEP-0157).
     #[schema(value_type = Object)]
     contacts: BTreeMap<String, Vec<String>>,
-    /// The numbers `accounts_max`, `rooms_max`, `upload_bytes_max` and `group_bytes_max`.
+    /// The numbers `accounts_max`, `rooms_max`, `upload_bytes_max`, `group_bytes_max` and `memory_bytes_max`.
     #[schema(value_type = Object)]
     quota: Quota,
     /// The certificate and its intermediate certificates. A request has them as PEM text.

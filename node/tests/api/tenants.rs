@@ -362,3 +362,34 @@ fn domains_take_turns_in_a_queue_of_events_and_a_suspended_one_waits() {
     tenant.act("resume");
     assert_eq!(next_event(&webhook), "200");
 }
+
+#[test]
+fn a_domain_without_memory_gets_no_session_until_its_queues_shrink() {
+    let (tenant, other) = (Tenant::new(""), "juliet@capulet.lit");
+    tenant.0.add(other);
+    tenant.set(json!({ "quota": { "memory_bytes_max": 150_000 } }));
+    let binds = |jid| {
+        let mut client = Peer::authenticate(&tenant.0, jid, "PLAIN", super::roles::PASSWORD, "");
+        client.send("<iq type='set' id='b'><bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'/></iq>");
+        !client.until("</iq>").contains("no capacity")
+    };
+    let becomes = |expected| {
+        let deadline = std::time::Instant::now() + std::time::Duration::from_secs(60);
+        while binds(BOSS) != expected {
+            assert!(std::time::Instant::now() < deadline, "a session was expected: {expected}");
+        }
+    };
+    let mut user = Peer::bind(&tenant.0, USER, "phone");
+    user.send("<enable xmlns='urn:xmpp:sm:3' resume='true'/>");
+    user.until("<enabled");
+    assert!(binds(BOSS));
+    user.send(&format!(
+        "<message type='headline' to='{USER}/phone'><body>{}</body></message>",
+        text(160_000)
+    ));
+    user.until("</message>");
+    becomes(false);
+    assert!(binds(other));
+    user.send("<a xmlns='urn:xmpp:sm:3' h='1'/>");
+    becomes(true);
+}

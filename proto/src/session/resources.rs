@@ -13,7 +13,7 @@ use crate::sm_queue::{SmQueue, is_ahead};
 use crate::stanza::{Condition, Stanza, StanzaError};
 use crate::store::Reply;
 use crate::stream::error::{StreamCondition, StreamError};
-use crate::write_queue::{self, QueueState};
+use crate::write_queue::QueueState;
 
 /// Memory of nodes that counts as one record, in bytes.
 const RECORD_BYTES: usize = 64;
@@ -123,7 +123,8 @@ impl Session {
         }
         match ask {
             SessionRequest::Bind { .. } if env.queue == QueueState::Overfull => {
-                out.socket(socket, ToSocket::Refused(write_queue::refusal()));
+                let text = "The server has no capacity for a new session now. Please try again later.";
+                out.socket(socket, ToSocket::Refused(Condition::ResourceConstraint.text(text)));
             }
             SessionRequest::Bind { resource, anonymous, inline } => {
                 let request = BindRequest { resource, anonymous, inline, oldest: None };

@@ -105,7 +105,7 @@ impl Roster {
     }
 
     /// The approximate memory of the personal items, in bytes.
-    pub(super) fn bytes(&self) -> usize {
+    pub fn bytes(&self) -> usize {
         self.items.iter().map(|(contact, item)| contact.as_str().len() + item.bytes()).sum()
     }
 

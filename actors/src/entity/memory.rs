@@ -1,0 +1,101 @@
+//! Counts the memory of the entities that a node owns, for each domain that has `quota.memory_bytes_max`.
+//!
+//! An entity is measured some time after a step, so a stanza pays for no measurement. Other domains are not measured.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
+
+use actix::{AsyncContext, Context};
+use jid::BareJid;
+use muster_cluster::map::HashMap;
+use muster_proto::session::{Input, SessionRequest};
+
+use super::{EntityActor, EntityKind, State, input};
+use crate::context::NodeContext;
+use crate::lock;
+
+/// The delay of a measurement. Each byte of the entity adds a microsecond, because a large entity takes long to measure.
+const DELAY: Duration = Duration::from_secs(1);
+/// The memory of an actor with an empty machine, in bytes.
+const ENTITY_BYTES: usize = 4 * 1024;
+/// The memory of a client's connection, in bytes.
+const CLIENT_BYTES: usize = 16 * 1024;
+
+/// The bytes of each domain at this node.
+pub type MemoryByDomain = Mutex<HashMap<String, Weak<AtomicU64>>>;
+
+/// The part of one entity in the bytes of its domain.
+pub(super) struct MemoryShare {
+    total: Arc<AtomicU64>,
+    bytes: u64,
+    is_timer_set: bool,
+}
+
+impl MemoryShare {
+    /// `None`: the domain of the address has no quota of memory.
+    pub(super) fn new(context: &NodeContext, address: &BareJid) -> Option<Box<Self>> {
+        let (domain, _) = context.options.domains.find(address.domain().as_str())?;
+        domain.quota.memory_bytes_max?;
+        let mut all = lock(&context.memory_by_domain);
+        let entry = all.entry(domain.name.clone()).or_default();
+        let total = entry.upgrade().unwrap_or_default();
+        *entry = Arc::downgrade(&total);
+        Some(Box::new(Self { total, bytes: 0, is_timer_set: false }))
+    }
+
+    /// Returns the bytes of the domain before and after the change.
+    fn set(&mut self, bytes: u64) -> (u64, u64) {
+        let difference = bytes.wrapping_sub(std::mem::replace(&mut self.bytes, bytes));
+        let before = self.total.fetch_add(difference, Ordering::Relaxed);
+        (before, before.wrapping_add(difference))
+    }
+}
+
+impl Drop for MemoryShare {
+    fn drop(&mut self) {
+        self.set(0);
+    }
+}
+
+impl<M: EntityKind> EntityActor<M> {
+    fn memory_bytes_max(&self) -> u64 {
+        let domain = self.context.options.domains.find(self.address.domain().as_str());
+        domain.and_then(|(domain, _)| domain.quota.memory_bytes_max).unwrap_or(u64::MAX)
+    }
+
+    /// Schedules a measurement, unless one is scheduled.
+    pub(super) fn measure_later(&mut self, ctx: &mut Context<Self>) {
+        if let Some(share) = self.memory.as_mut().filter(|share| !share.is_timer_set) {
+            share.is_timer_set = true;
+            ctx.run_later(DELAY + Duration::from_micros(share.bytes), |owner, _| owner.measure());
+        }
+    }
+
+    fn measure(&mut self) {
+        let max = self.memory_bytes_max();
+        let Some(share) = &mut self.memory else { return };
+        share.is_timer_set = false;
+        let State::Ready(machine) = &self.state else { return };
+        let (before, after) =
+            share.set((ENTITY_BYTES + machine.sessions() * CLIENT_BYTES + machine.bytes()) as u64);
+        if before <= max && after > max {
+            let domain = self.address.domain().as_str();
+            tracing::warn!(
+                domain,
+                max,
+                "a domain has reached quota.memory_bytes_max; it gets no new sessions"
+            );
+        }
+    }
+
+    /// Whether the domain has no memory left for this input. Stanzas may use twice the quota, so that existing sessions keep working.
+    pub(super) fn lacks_memory_for(&self, input: &Input) -> bool {
+        let Some(share) = &self.memory else { return false };
+        let total = share.total.load(Ordering::Relaxed);
+        match input {
+            Input::Login { request: SessionRequest::Bind { .. }, .. } => total > self.memory_bytes_max(),
+            _ => input::stanza(input).is_some() && total / 2 > self.memory_bytes_max(),
+        }
+    }
+}
