@@ -163,7 +163,7 @@ def files(verona, mantua):
     move_through_a_restart(verona, 'nurse', 'verona')
     new = upload(until('the nurse logs in', lambda: Client(verona, 'nurse')), verona, b'after the move')
     assert http('GET', old) == (200, b'before the move')
-    assert mantua.api('DELETE', f'/accounts/nurse@{DOMAIN}')[0] == 200
+    assert [site.api('DELETE', f'/accounts/nurse@{DOMAIN}')[0] for site in (mantua, verona)] == [403, 200]
     until('both sites delete the files of the removed account', lambda: http('GET', old)[0] == http('GET', new)[0] == 404)
 
 

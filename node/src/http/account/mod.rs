@@ -180,6 +180,12 @@ impl Visit {
             Action::Login { jid, password } => self.log_in(jid.trim(), &password).await,
             Action::Create { csrf, name } => {
                 let (token, found) = self.authorize(&csrf).await?;
+                let options = self.system.options();
+                if let Some(branch) = calling_site(&self.request).filter(|site| !options.trusts(*site))
+                    && options.has_role(&token.account)
+                {
+                    return Err(ApiError::new(StatusCode::FORBIDDEN, options.site_refusal(branch)));
+                }
                 let name = check_name(name.trim(), &found)?;
                 let password = host.create_device_password(&token.account, &found, name.clone(), None).await;
                 self.audit(&token.account, "creation of a device password", password.is_ok());

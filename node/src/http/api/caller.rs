@@ -47,6 +47,8 @@ pub(super) struct Caller {
     pub(super) credential: Credential,
     /// The site that has verified the credential.
     pub(super) site: SiteId,
+    /// The other site that has passed the request on. The audit log needs it, because a join changes the id of this site.
+    from: Option<SiteId>,
     /// The scope of the requested operation.
     scope: Scope,
     options: Arc<Options>,
@@ -57,15 +59,15 @@ pub(super) struct Caller {
 }
 
 impl Caller {
-    /// `site` has passed the request on. `None`: this site has taken it.
+    /// `from` has passed the request on. `None`: this site has taken it.
     pub(super) fn new(
         credential: Credential,
-        site: Option<SiteId>,
+        from: Option<SiteId>,
         scope: Scope,
         options: Arc<Options>,
     ) -> Self {
-        let site = site.unwrap_or(options.sites.me());
-        Self { credential, site, scope, options, subjects: Rc::default(), change: Rc::default() }
+        let site = from.unwrap_or(options.sites.me());
+        Self { credential, site, from, scope, options, subjects: Rc::default(), change: Rc::default() }
     }
 
     pub(super) fn name(&self) -> &str {
@@ -203,7 +205,7 @@ impl Caller {
         let change = self.change.take();
         let log = |subject: Option<String>| {
             let (who, status) = (self.name(), status.as_u16());
-            audit!(self.options, self.site, self.credential_name(), who, %method, path, subject, change, status, peer, "administration");
+            audit!(self.options, self.from, self.credential_name(), who, %method, path, subject, change, status, peer, "administration");
         };
         let subjects = self.subjects.take();
         if subjects.is_empty() {
