@@ -233,9 +233,10 @@ impl EntityRegistry {
     /// Replaces the numbers that one actor reported before.
     pub(super) fn recount_sessions(&self, before: SessionCount, now: SessionCount) {
         // The sum wraps around if `now` is smaller, which subtracts the difference.
-        self.sessions.fetch_add(now.sessions.wrapping_sub(before.sessions), Ordering::Relaxed);
-        let difference = now.sleeping_devices.wrapping_sub(before.sleeping_devices);
-        self.sleeping_devices.fetch_add(difference, Ordering::Relaxed);
+        let difference = |now: u32, before: u32| (now as usize).wrapping_sub(before as usize);
+        self.sessions.fetch_add(difference(now.sessions, before.sessions), Ordering::Relaxed);
+        self.sleeping_devices
+            .fetch_add(difference(now.sleeping_devices, before.sleeping_devices), Ordering::Relaxed);
     }
 
     fn shard(&self, slot: u16) -> &Shard {

@@ -5,16 +5,16 @@ use super::{EntityActor, EntityKind, State};
 /// The clients of one entity.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct SessionCount {
-    pub(super) sessions: usize,
-    pub(super) sleeping_devices: usize,
+    pub(super) sessions: u32,
+    pub(super) sleeping_devices: u32,
 }
 
 impl<M: EntityKind> EntityActor<M> {
     /// Reports a changed number of client sessions to the registry.
     pub(super) fn count_sessions(&mut self) {
         let now = if let State::Ready(machine) = &self.state {
-            let sleeping_devices = machine.sleeping_devices(&self.context.features);
-            SessionCount { sessions: machine.sessions(), sleeping_devices }
+            let sleeping_devices = machine.sleeping_devices(&self.context.features) as u32;
+            SessionCount { sessions: machine.sessions() as u32, sleeping_devices }
         } else {
             SessionCount::default()
         };
@@ -23,7 +23,7 @@ impl<M: EntityKind> EntityActor<M> {
             self.context.kinds.of::<M>().recount_sessions(before, now);
         }
         if before.sessions != now.sessions {
-            self.context.online.recount(&self.address, before.sessions, now.sessions);
+            self.context.online.recount(&self.address, before.sessions as usize, now.sessions as usize);
         }
     }
 }
