@@ -171,8 +171,10 @@ fn a_name_alone_opens_no_account_with_a_role() {
     let server = Server::start();
     let accepts = |claims| server.accepts("juliet", &sign(claims, SECRET));
     assert!(accepts(r#""jid":"juliet""#));
-    server.scene.says(&["group", "add", "operators", "--role", "cluster-admin"], "");
-    server.scene.says(&["group", "add-member", "operators", "juliet"], "");
+    server
+        .scene
+        .says(&["group", "add", "operators", "--role", "cluster-admin", "--domain", "capulet.lit"], "");
+    server.scene.says(&["group", "add-member", "operators", "juliet", "--domain", "capulet.lit"], "");
     assert!(!accepts(r#""jid":"juliet""#) && !accepts(r#""jid":"juliet","sub":"2""#));
 }
 
