@@ -117,7 +117,9 @@ fn revoke(cx: &mut Cx<'_, '_>, iq: &Stanza) -> IqAnswer {
     let address = cx.session.address.clone();
     let device = match id.strip_prefix(SESSION_ID_PREFIX) {
         Some(name) if cx.session.resource_named(name).is_some() => name.to_owned(),
-        None if id.len() <= ID_BYTES_MAX => device_id(address.as_str(), id, &cx.env.options.sasl_secret.current()),
+        None if id.len() <= ID_BYTES_MAX => {
+            device_id(address.as_str(), id, &cx.env.options.sasl_secret.current())
+        }
         _ => return IqAnswer::Error(Condition::ItemNotFound.text("This client is not connected any more.")),
     };
     // A client that revokes itself gets the answer before its stream ends.
