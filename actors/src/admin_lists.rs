@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use jid::BareJid;
@@ -12,6 +12,7 @@ use muster_proto::external::{ExternalDomain, Protocol};
 use muster_proto::machine::Timestamp;
 use muster_proto::remote_domain::Direction;
 use muster_proto::session::Session;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
@@ -20,7 +21,6 @@ use crate::context::{NodeContext, now};
 use crate::entity::Call;
 use crate::entity::call::Inspector;
 use crate::kinds::EntityKind;
-use crate::lock;
 use crate::system::System;
 
 /// The time limit for all entities to answer.
@@ -75,7 +75,7 @@ pub struct OnlineIndex(Mutex<BTreeMap<String, BTreeMap<Box<str>, usize>>>);
 impl OnlineIndex {
     /// Replaces the number that one actor reported before. During a handover, two actors can report for one account.
     pub(crate) fn recount(&self, account: &BareJid, before: usize, now: usize) {
-        let mut domains = lock(&self.0);
+        let mut domains = self.0.lock();
         let accounts = domains.entry(account.domain().to_string()).or_default();
         let sessions = accounts.entry(account.as_str().into()).or_default();
         *sessions = (*sessions + now).saturating_sub(before);
@@ -92,7 +92,7 @@ impl OnlineIndex {
         };
         let (mut total, mut page) = (0, Vec::new());
         for domain in &range.domains {
-            let domains = lock(&self.0);
+            let domains = self.0.lock();
             let Some(accounts) = domains.get(domain) else { continue };
             total += accounts.len();
             let found = accounts.range::<str, _>((start, Bound::Unbounded));
@@ -157,10 +157,10 @@ impl NodeContext {
     pub(crate) fn record_peer_error(&self, domain: &str, why: &str) {
         let error = PeerError { at: now(), text: why.trim().chars().take(ERROR_CHARS_MAX).collect() };
         if self.options.component(domain).is_some() {
-            lock(&self.peer_errors.components).insert(domain.to_owned(), error);
+            self.peer_errors.components.lock().insert(domain.to_owned(), error);
             return;
         }
-        let mut servers = lock(&self.peer_errors.servers);
+        let mut servers = self.peer_errors.servers.lock();
         servers.insert(domain.to_owned(), error);
         if servers.len() > SERVER_ERRORS_MAX
             && let Some(oldest) = servers.iter().min_by_key(|(_, it)| it.at).map(|(name, _)| name.clone())
@@ -246,7 +246,7 @@ impl System {
         self.context().inspect(|address| range.contains(address.as_str()), report);
         peers.extend(found.await);
         let now = now();
-        for (domain, error) in lock(errors).iter().filter(|(_, it)| now.0 < it.at.0 + ERROR_MILLIS_MAX) {
+        for (domain, error) in errors.lock().iter().filter(|(_, it)| now.0 < it.at.0 + ERROR_MILLIS_MAX) {
             peers.entry(domain.clone()).or_default().error = Some(error.clone());
         }
         peers.into_iter().filter(|(domain, _)| range.contains(domain)).take(range.limit).collect()

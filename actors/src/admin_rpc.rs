@@ -4,7 +4,7 @@
 //! any other. The resource of that address contains the node and the id of the request. A message shows its sender to
 //! users, so it carries the id in its trace, and its refusal is reported to all nodes.
 
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use jid::{BareJid, Jid};
@@ -15,6 +15,7 @@ use muster_proto::runtime_settings::{NodeBroadcast, OnlineUsers};
 use muster_proto::session::Order;
 use muster_proto::site::SiteId;
 use muster_proto::stanza::{Stanza, Trace};
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot};
 
@@ -109,7 +110,7 @@ pub struct Requests {
 
 impl Requests {
     fn pending(&self) -> MutexGuard<'_, HashMap<u64, oneshot::Sender<Response>>> {
-        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
+        self.pending.lock()
     }
 }
 

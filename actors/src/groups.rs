@@ -1,6 +1,6 @@
 //! Keeps the node's copy of the shared groups up to date, and tells running sessions and rooms about changes.
 
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -9,6 +9,7 @@ use muster_cluster::Slot;
 use muster_proto::groups::{self, Affected, GroupId, Totals};
 use muster_proto::room::Room;
 use muster_proto::session::{Input, Session};
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -52,12 +53,11 @@ impl Default for GroupReloads {
 impl GroupReloads {
     /// The numbers of groups and members at the last comparison of revisions.
     pub fn totals(&self) -> Totals {
-        *self.totals.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.totals.lock()
     }
 
     fn count(&self, totals: Totals) {
-        let before =
-            std::mem::replace(&mut *self.totals.lock().unwrap_or_else(PoisonError::into_inner), totals);
+        let before = std::mem::replace(&mut *self.totals.lock(), totals);
         if totals.oversized > before.oversized {
             tracing::warn!(
                 groups = totals.oversized,
@@ -84,7 +84,7 @@ impl NodeContext {
         while !self.reload_groups(None).await {
             sleep(RETRY_INTERVAL).await;
         }
-        let receiver = self.group_reloads.receiver.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let receiver = self.group_reloads.receiver.lock().take();
         if let Some(receiver) = receiver {
             actix_rt::spawn(follow_groups(Arc::downgrade(self), receiver));
         }

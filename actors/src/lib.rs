@@ -39,8 +39,6 @@ mod system;
 mod testing;
 mod transport;
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 pub use accounts::{
     AccountHost, AccountProviders, AccountSource, Accounts, CacheLimits, CodeFlow, FileDeleter,
     StoredAccounts, TokenVerifier,
@@ -67,8 +65,3 @@ pub use site::table::{SiteTableError, read_site_table, recovery_proof};
 pub use site::tls::{SiteJoinRequest, SiteTls};
 pub use status::{NodeStatus, RingSample, RingStatus, Status};
 pub use system::{Setup, StartError, System};
-
-/// Locks a mutex, also after a panic of another holder.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}

@@ -3,13 +3,14 @@
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use muster_proto::runtime_settings::{NodeBroadcast, OnlineUsers};
 use muster_proto::session::{self, Session};
 use muster_proto::store::{Key, Query, Reply, collection};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
@@ -46,7 +47,7 @@ impl OutdatedSettings {
     }
 
     fn one(&self, domain: String) {
-        self.domains.lock().unwrap_or_else(PoisonError::into_inner).insert(domain);
+        self.domains.lock().insert(domain);
         self.wake.notify_one();
     }
 }
@@ -62,8 +63,8 @@ struct SessionCounter {
 
 impl Drop for SessionCounter {
     fn drop(&mut self) {
-        let users = std::mem::take(self.users.get_mut().unwrap_or_else(PoisonError::into_inner));
-        let report = self.report.get_mut().unwrap_or_else(PoisonError::into_inner).take();
+        let users = std::mem::take(self.users.get_mut());
+        let report = self.report.get_mut().take();
         if let Some(report) = report {
             report(users);
         }
@@ -124,7 +125,7 @@ impl NodeContext {
             |address| address.domain().as_str() == domain,
             move |session: &Session| {
                 if session.sessions() > 0 {
-                    let mut users = counting.users.lock().unwrap_or_else(PoisonError::into_inner);
+                    let mut users = counting.users.lock();
                     users.add(session.address.as_str(), context.features.is_in_use(session));
                 }
             },
@@ -145,7 +146,7 @@ impl NodeContext {
 pub async fn follow_settings(context: Weak<NodeContext>, outdated: Arc<OutdatedSettings>) {
     let mut next_full_read = Instant::now();
     while let Some(context) = context.upgrade() {
-        let marked = std::mem::take(&mut *outdated.domains.lock().unwrap_or_else(PoisonError::into_inner));
+        let marked = std::mem::take(&mut *outdated.domains.lock());
         let mut names = Vec::from_iter(marked);
         let is_all = outdated.is_all.swap(false, Ordering::Relaxed);
         if is_all || Instant::now() >= next_full_read {

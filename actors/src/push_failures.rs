@@ -1,11 +1,11 @@
 //! Counts the push notifications of this node's accounts, and remembers the app servers that fail.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 
 use metrics::{Unit, counter, describe_counter};
 use muster_proto::machine::Timestamp;
 use muster_proto::push::{PushFailure, PushOutcome, PushReport};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::System;
@@ -66,7 +66,7 @@ impl PushFailures {
     /// Records the report of an account.
     pub(crate) fn record(&self, PushReport { domain, outcome }: &PushReport, now: Timestamp) {
         count(*outcome, 1);
-        let servers = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let servers = || self.0.lock();
         let reason = match *outcome {
             PushOutcome::Sent | PushOutcome::Delayed => return,
             PushOutcome::Accepted => {
@@ -88,7 +88,7 @@ impl PushFailures {
     }
 
     fn recent(&self, now: Timestamp) -> BTreeMap<String, FailingAppServer> {
-        let mut servers = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let mut servers = self.0.lock().clone();
         servers.retain(|_, server| server.is_recent(now));
         servers
     }

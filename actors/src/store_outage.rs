@@ -4,7 +4,6 @@
 //! other, so that no node assumes that these messages are lost.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use jid::Jid;
@@ -12,6 +11,7 @@ use muster_cluster::map::HashMap;
 use muster_cluster::{Role, Slot};
 use muster_proto::machine::Timestamp;
 use muster_proto::write_queue::QueueState;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use crate::context::NodeContext;
@@ -40,7 +40,7 @@ pub struct StoreOutage {
 
 impl StoreOutage {
     fn reports(&self) -> MutexGuard<'_, HashMap<u64, (QueueState, Instant)>> {
-        self.reports.lock().unwrap_or_else(PoisonError::into_inner)
+        self.reports.lock()
     }
 
     /// Records the state of a node's queue. Returns whether the queue was not normal before.

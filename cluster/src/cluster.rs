@@ -2,8 +2,8 @@
 
 use std::cell::RefCell;
 use std::fmt;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use serde::Serialize;
@@ -438,7 +438,7 @@ impl<M: Message> Cluster<M> {
 
     /// Reports this node's load to the others by gossip.
     pub fn report_load(&self, load: Load) {
-        *self.shared.load.lock().unwrap_or_else(PoisonError::into_inner) = load;
+        *self.shared.load.lock() = load;
     }
 
     /// Whether this node is up in the view, has read the register, has links to a majority, and holds its lease.

@@ -1,8 +1,9 @@
 //! Limits repeated log lines to one a minute.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 const PERIOD: Duration = Duration::from_secs(60);
 
@@ -19,7 +20,7 @@ impl LogThrottle {
     }
 
     fn due_at(&self, reason: &'static str, now: Instant) -> Option<u64> {
-        let mut reasons = self.reasons.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut reasons = self.reasons.lock();
         let (last, times) = reasons.entry(reason).or_default();
         *times += 1;
         if last.is_some_and(|last| now.saturating_duration_since(last) < PERIOD) {

@@ -1,10 +1,10 @@
 //! The view register: one key in the shared store that holds the current view. The store implements it and does not
 //! interpret the bytes.
 
-use std::sync::Mutex;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use parking_lot::Mutex;
 
 use crate::clock;
 
@@ -55,22 +55,18 @@ struct RegisterState {
 impl MemoryRegister {
     /// Simulates a store that cannot be reached.
     pub fn set_unavailable(&self, is_unavailable: bool) {
-        self.lock().is_unavailable = is_unavailable;
+        self.state.lock().is_unavailable = is_unavailable;
     }
 
     /// Restores an older view, as an asynchronous failover of a store does.
     pub fn roll_back(&self, epoch: u64, view: Option<Vec<u8>>) {
-        let mut held = self.lock();
+        let mut held = self.state.lock();
         held.epoch = epoch;
         held.view = view;
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, RegisterState> {
-        self.state.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
-    }
-
-    fn reached(&self) -> Result<std::sync::MutexGuard<'_, RegisterState>, RegisterError> {
-        let held = self.lock();
+    fn reached(&self) -> Result<parking_lot::MutexGuard<'_, RegisterState>, RegisterError> {
+        let held = self.state.lock();
         if held.is_unavailable { Err(RegisterError("unavailable".into())) } else { Ok(held) }
     }
 }

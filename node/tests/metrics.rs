@@ -5,11 +5,12 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use metrics::{Counter, Gauge, Histogram, Key, KeyName, Metadata, Recorder, SharedString, Unit};
 use muster::{Config, Node};
+use parking_lot::Mutex;
 
 /// Remembers the descriptions of metrics, and measures nothing.
 #[derive(Clone, Default)]
@@ -19,7 +20,7 @@ impl Listener {
     fn note(&self, kind: &str, name: KeyName, unit: Option<Unit>, help: SharedString) {
         let unit = unit.map_or("", |unit| unit.as_str());
         let line = format!("| `{}` | {kind} | {unit} | {} |", name.as_str(), help.trim_end_matches('.'));
-        self.0.lock().unwrap().insert(name.as_str().to_owned(), line);
+        self.0.lock().insert(name.as_str().to_owned(), line);
     }
 }
 
@@ -64,7 +65,7 @@ fn every_metric_is_in_the_documentation() {
     assert!(running.wait_until_ready(Duration::from_secs(20)), "a node alone is ready");
     running.stop().unwrap();
 
-    let told = listener.0.lock().unwrap();
+    let told = listener.0.lock();
     assert!(told.len() > 20, "{told:?}");
     assert!(told.values().all(|line| !line.ends_with("|  |")), "a metric has no help: {told:?}");
     let list = told.values().map(|line| format!("{line}\n")).collect::<String>();

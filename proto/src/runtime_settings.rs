@@ -5,9 +5,10 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, LazyLock, PoisonError, RwLock};
+use std::sync::{Arc, LazyLock};
 
 use jid::Jid;
+use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
 
 use crate::machine::Timestamp;
@@ -122,7 +123,7 @@ impl LiveSettings {
     /// The settings of a domain.
     pub fn for_domain(&self, domain: &str) -> Arc<Settings> {
         static NONE: LazyLock<Arc<Settings>> = LazyLock::new(Arc::default);
-        let domains = self.0.domains.read().unwrap_or_else(PoisonError::into_inner);
+        let domains = self.0.domains.read();
         domains.get(domain).map_or(&*NONE, |known| &known.settings).clone()
     }
 
@@ -138,7 +139,7 @@ impl LiveSettings {
 
     /// The domains of which a command has made this account an administrator, sorted.
     pub(crate) fn administered_by(&self, account: &str) -> BTreeSet<Box<str>> {
-        let domains = self.0.domains.read().unwrap_or_else(PoisonError::into_inner);
+        let domains = self.0.domains.read();
         let found = domains.iter().filter(|(_, known)| known.settings.admins.contains(account));
         found.map(|(name, _)| name.clone()).collect()
     }
@@ -150,7 +151,7 @@ impl LiveSettings {
 
     /// The number of calls of [`LiveSettings::set`] for a domain.
     pub fn revision(&self, domain: &str) -> u64 {
-        let domains = self.0.domains.read().unwrap_or_else(PoisonError::into_inner);
+        let domains = self.0.domains.read();
         domains.get(domain).map_or(0, |known| known.revision)
     }
 
@@ -178,7 +179,7 @@ impl LiveSettings {
     }
 
     fn update(&self, domain: &str, change: impl FnOnce(&mut DomainEntry)) {
-        let mut domains = self.0.domains.write().unwrap_or_else(PoisonError::into_inner);
+        let mut domains = self.0.domains.write();
         let known = domains.entry(domain.into()).or_default();
         let before = known.settings.clone();
         change(known);

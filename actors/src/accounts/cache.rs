@@ -4,11 +4,12 @@
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use muster_proto::sasl::Credentials;
 use muster_proto::store::StoreError;
+use parking_lot::Mutex;
 
 use crate::overload::eviction::EvictionOrder;
 
@@ -69,7 +70,7 @@ impl CredentialCache {
 
     /// A node has changed or removed these credentials.
     pub(crate) fn evict(&self, account: &str) {
-        let mut entries = self.entries();
+        let mut entries = self.entries.lock();
         entries.remove(account);
         self.revision.fetch_add(1, Ordering::AcqRel);
     }
@@ -92,7 +93,7 @@ impl CredentialCache {
         match &answer {
             Ok(found) => self.record(account, found.as_ref(), revision, is_complete),
             Err(StoreError::Unavailable(_)) => {
-                let entries = self.entries();
+                let entries = self.entries.lock();
                 let cached = entries.accounts.get(account);
                 if let Some((found, ..)) = cached.filter(|(_, at, _)| at.elapsed() < self.limits.time_max) {
                     metrics::counter!("muster_keys_recalled_total").increment(1);
@@ -112,7 +113,7 @@ impl CredentialCache {
         revision: u64,
         is_complete: fn(&Credentials) -> bool,
     ) {
-        let mut entries = self.entries();
+        let mut entries = self.entries.lock();
         match found {
             Some(found) if !is_complete(found) => {}
             // After a change in the meantime, the answer can be out of date.
@@ -121,10 +122,6 @@ impl CredentialCache {
             }
             _ => entries.remove(account),
         }
-    }
-
-    fn entries(&self) -> MutexGuard<'_, CacheEntries> {
-        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -1,7 +1,7 @@
 //! The single entry point for accounts. It selects the provider of the domain, and keeps the credential cache current.
 
 use std::collections::HashMap;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Either, try_join};
@@ -11,6 +11,7 @@ use muster_proto::lists;
 use muster_proto::machine::Read;
 use muster_proto::sasl::Credentials;
 use muster_proto::store::{FieldRange, Query, Reply, StoreError, Write, collection};
+use parking_lot::RwLock;
 
 use super::Accounts;
 use super::cache::{CacheLimits, CredentialCache};
@@ -54,13 +55,13 @@ impl AccountProviders {
     }
 
     pub(super) fn provider_of(&self, domain: &str) -> Arc<dyn Accounts> {
-        let own = self.by_domain.read().unwrap_or_else(PoisonError::into_inner).get(domain).cloned();
+        let own = self.by_domain.read().get(domain).cloned();
         own.unwrap_or_else(|| self.stored.clone())
     }
 
     /// Replaces the provider of a domain. `None` selects the store. Running requests end with the old provider.
     pub fn replace(&self, domain: &str, provider: Option<Arc<dyn Accounts>>) {
-        let mut by_domain = self.by_domain.write().unwrap_or_else(PoisonError::into_inner);
+        let mut by_domain = self.by_domain.write();
         match provider {
             Some(provider) => by_domain.insert(domain.to_owned(), provider),
             None => by_domain.remove(domain),

@@ -1,12 +1,13 @@
 //! The contract of [`Accounts`], and the cache in front of the providers.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use muster_proto::accounts::{Change, stored};
 use muster_proto::sasl::{self, Exchange, Mechanism, SaslContext, Step};
 use muster_proto::store::{Key, Query, Reply, collection};
+use parking_lot::Mutex;
 
 use super::stored::StoredAccounts;
 use super::*;
@@ -235,11 +236,11 @@ async fn changes_of_accounts_and_revoked_tokens_are_broadcast() {
     let providers = providers(false, 10, LONG).await;
     let told = Arc::new(Mutex::new(Vec::new()));
     let hears = told.clone();
-    providers.cache.on_change(move |account| hears.lock().unwrap().push(account.to_owned()));
+    providers.cache.on_change(move |account| hears.lock().push(account.to_owned()));
     create_and_read(&providers, "romeo").await;
     for (collection, owner) in [(collection::ROSTER, "nurse@x"), (collection::TOKENS, "paris@x")] {
         providers.write(vec![Write::RemoveField(Key::new(collection, owner), "a".into())]).await.unwrap();
     }
     providers.change(&jid("juliet"), Change::Remove, vec![]).await.unwrap();
-    assert_eq!(*told.lock().unwrap(), ["romeo@capulet.lit", "paris@x", "juliet@capulet.lit"]);
+    assert_eq!(*told.lock(), ["romeo@capulet.lit", "paris@x", "juliet@capulet.lit"]);
 }

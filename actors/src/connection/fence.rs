@@ -2,10 +2,10 @@
 //! connections are closed, so that they resume at another node.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use muster_proto::stream::{StreamCondition, StreamError};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::context::NodeContext;
@@ -35,7 +35,7 @@ impl Fence {
 impl NodeContext {
     /// Closes the client connections if the node has been without a lease for too long. Called periodically.
     pub fn update_fence(&self) {
-        let mut since = self.fence.since.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut since = self.fence.since.lock();
         // A node that is not a member yet has no clients.
         if !self.is_fenced() || self.epoch() == 0 {
             *since = None;

@@ -1,12 +1,13 @@
 //! The connections of this node by number, distributed over the actor threads.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use muster_cluster::map::HashMap;
 use muster_proto::machine::{SocketId, ToSocket};
 use muster_proto::stream::{StreamCondition, StreamError};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use crate::connection::{Connection, Socket};
@@ -57,7 +58,7 @@ struct SocketShard {
 
 impl SocketShard {
     fn sockets(&self) -> MutexGuard<'_, HashMap<u64, Mailbox<Socket>>> {
-        self.sockets.lock().unwrap_or_else(PoisonError::into_inner)
+        self.sockets.lock()
     }
 }
 
@@ -81,7 +82,7 @@ impl SocketRegistry {
 
     /// Sends the idle check to the connections that are due. Called periodically.
     pub fn check_idle(&self) {
-        let mut schedule = self.idle_checks.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut schedule = self.idle_checks.lock();
         let (now, every) = (Instant::now(), schedule.interval);
         // The node itself was paused, so its clients only seem idle.
         if now.saturating_duration_since(schedule.next) > every * 16 + LATE_MAX {

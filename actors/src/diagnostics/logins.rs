@@ -5,16 +5,17 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 
 use jid::BareJid;
 use muster_proto::machine::Timestamp;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::printable;
+use crate::network;
 use crate::overload::eviction::EvictionOrder;
-use crate::{lock, network};
 
 /// The reason for an attempt over a limit for failed logins.
 pub const RATE_LIMITED: &str =
@@ -282,7 +283,7 @@ impl LoginHistory {
             resource,
             failure,
         };
-        let (account, mut tables) = (attempt.account.as_str(), lock(&self.tables));
+        let (account, mut tables) = (attempt.account.as_str(), self.tables.lock());
         let is_in = |category: Category| tables[category as usize].accounts.contains_key(account);
         let category = match result {
             LoginResult::Succeeded | LoginResult::Bound(_) => Category::Successes,
@@ -298,7 +299,7 @@ impl LoginHistory {
 
     /// The records of an account that this node has.
     pub fn of(&self, account: &str) -> Vec<LoginRecord> {
-        let (oldest, tables) = (self.oldest(crate::now()), lock(&self.tables));
+        let (oldest, tables) = (self.oldest(crate::now()), self.tables.lock());
         let entries = tables.iter().filter_map(|table| table.accounts.get(account));
         entries.flat_map(|entry| &entry.records).filter(|record| record.at >= oldest).cloned().collect()
     }
@@ -306,7 +307,7 @@ impl LoginHistory {
     /// All records.
     pub fn export(&self) -> Vec<LoginCopy> {
         let mut copies = Vec::new();
-        for (category, table) in Category::ALL.into_iter().zip(lock(&self.tables).iter()) {
+        for (category, table) in Category::ALL.into_iter().zip(self.tables.lock().iter()) {
             for (account, entry) in &table.accounts {
                 copies.push(LoginCopy {
                     account: account.to_string(),
@@ -321,7 +322,7 @@ impl LoginHistory {
     /// Adds records of another node, or of an earlier process.
     pub fn merge(&self, copies: Vec<LoginCopy>) {
         for LoginCopy { account, category, records } in copies.into_iter().filter(|_| self.is_on()) {
-            lock(&self.tables)[category as usize].change(&account, category.records_max(), |entry| {
+            self.tables.lock()[category as usize].change(&account, category.records_max(), |entry| {
                 records.into_iter().for_each(|record| record.merge_into(&mut entry.records));
             });
         }
@@ -330,7 +331,7 @@ impl LoginHistory {
     /// The next records that no other node has got from this one.
     pub(super) fn take_uncopied(&self) -> Vec<LoginCopy> {
         let mut copies = Vec::new();
-        for (category, table) in Category::ALL.into_iter().zip(lock(&self.tables).iter_mut()) {
+        for (category, table) in Category::ALL.into_iter().zip(self.tables.lock().iter_mut()) {
             table.take_uncopied(category, &mut copies);
         }
         copies
@@ -338,7 +339,7 @@ impl LoginHistory {
 
     /// Marks all records as not copied.
     pub(super) fn copy_again(&self) {
-        for table in lock(&self.tables).iter_mut() {
+        for table in self.tables.lock().iter_mut() {
             table.accounts.values_mut().for_each(|entry| entry.uncopied_since = Some(0));
             let mut accounts =
                 Vec::from_iter(table.accounts.iter().map(|(name, it)| (it.newest(), name.clone())));
@@ -350,7 +351,7 @@ impl LoginHistory {
     /// Removes the records that have exceeded their lifetime.
     pub(super) fn expire(&self, now: Timestamp) {
         let oldest = self.oldest(now);
-        for table in lock(&self.tables).iter_mut() {
+        for table in self.tables.lock().iter_mut() {
             let has_old =
                 |(_, it): &(_, &AccountRecords)| it.records.first().is_some_and(|it| it.at < oldest);
             let due: Vec<_> =
@@ -362,12 +363,12 @@ impl LoginHistory {
     }
 
     pub(super) fn erase(&self, account: &str) {
-        lock(&self.tables).iter_mut().for_each(|table| drop(table.remove(account)));
+        self.tables.lock().iter_mut().for_each(|table| drop(table.remove(account)));
     }
 
     /// Forgets all records. A node that was cut off may have missed the removal of accounts.
     pub(crate) fn clear(&self) {
-        *lock(&self.tables) = Default::default();
+        *self.tables.lock() = Default::default();
     }
 
     fn oldest(&self, now: Timestamp) -> u64 {
@@ -412,15 +413,15 @@ mod tests {
             attempt(&history, &format!("u{number}@capulet.lit"), 2, "PLAIN", unknown);
         }
         assert_eq!(
-            lock(&history.tables).each_ref().map(|it| it.len),
+            history.tables.lock().each_ref().map(|it| it.len),
             [1, 1 + FAILURES_PER_ADDRESS_MAX, 2_000]
         );
-        assert_eq!(lock(&history.tables).each_ref().map(|it| it.uncopied.len()), [1, 1, 2_000]);
+        assert_eq!(history.tables.lock().each_ref().map(|it| it.uncopied.len()), [1, 1, 2_000]);
         assert_eq!(history.of(JULIET).iter().filter(|record| record.mechanism == "PLAIN").count(), 2);
         (0..100).for_each(|address| attempt(&history, JULIET, address, "PLAIN", WRONG));
         assert_eq!(history.of(JULIET).len(), 1 + PER_ACCOUNT_MAX);
         history.expire(Timestamp(crate::now().0 + DAY_MILLIS + 1));
-        assert!(lock(&history.tables).iter().all(|table| table.len == 0 && table.by_age.first().is_none()));
+        assert!(history.tables.lock().iter().all(|table| table.len == 0 && table.by_age.first().is_none()));
     }
 
     #[test]

@@ -1,17 +1,16 @@
 //! Traces of addresses. Every node knows all traces, and keeps the events of its own entities in a ring buffer for each.
 
 use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use jid::{BareJid, Jid};
 use muster_proto::machine::Timestamp;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
-
-use crate::lock;
 
 /// The number of traces that callers with rights in the cluster can run. All tenants together can run as many.
 const RUNNING_MAX: usize = 16;
@@ -156,7 +155,7 @@ impl EventBuffer {
     }
 
     pub(super) fn push(&self, event: TraceEvent) {
-        let (replaced, events) = &mut *lock(&self.events);
+        let (replaced, events) = &mut *self.events.lock();
         if events.len() >= EVENTS_MAX {
             events.pop_front();
             *replaced += 1;
@@ -186,7 +185,7 @@ impl Tracer {
     }
 
     pub(super) fn all(&self) -> Vec<Trace> {
-        lock(&self.all).iter().map(|(trace, _)| trace.clone()).collect()
+        self.all.lock().iter().map(|(trace, _)| trace.clone()).collect()
     }
 
     pub(super) fn start(
@@ -196,7 +195,7 @@ impl Tracer {
         time: Duration,
         now: Timestamp,
     ) -> Result<Trace, TooManyTraces> {
-        let mut all = lock(&self.all);
+        let mut all = self.all.lock();
         let competes = |trace: &&Trace| trace.is_running(now) && trace.tenant.is_some() == tenant.is_some();
         let running = || all.iter().map(|(trace, _)| trace).filter(competes);
         let is_own = |trace: &&Trace| trace.tenant.as_deref().unwrap_or(&trace.who) == tenant.unwrap_or(who);
@@ -221,7 +220,7 @@ impl Tracer {
 
     /// Adds traces, and ends those that have expired. The end of a trace wins over an older message about it.
     pub(super) fn merge(&self, traces: Vec<Trace>, now: Timestamp) {
-        self.update(&mut lock(&self.all), traces, now);
+        self.update(&mut self.all.lock(), traces, now);
     }
 
     fn update(&self, all: &mut Vec<(Trace, Arc<EventBuffer>)>, traces: Vec<Trace>, now: Timestamp) {
@@ -256,8 +255,8 @@ impl Tracer {
 
     /// `None`: this node does not know the trace.
     pub(super) fn page(&self, id: &str, positions: &HashMap<u32, u64>) -> Option<TracePage> {
-        let buffer = lock(&self.all).iter().find(|(trace, _)| trace.id == id)?.1.clone();
-        let (replaced, all) = &*lock(&buffer.events);
+        let buffer = self.all.lock().iter().find(|(trace, _)| trace.id == id)?.1.clone();
+        let (replaced, all) = &*buffer.events.lock();
         let (position, end) = (positions.get(&buffer.number).copied(), replaced + all.len() as u64);
         let first = position.unwrap_or_default().clamp(*replaced, end);
         let skipped = usize::try_from(first - replaced).unwrap_or(usize::MAX);

@@ -3,17 +3,17 @@
 //! An entity is measured some time after a step, so a stanza pays for no measurement. Other domains are not measured.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use actix::{AsyncContext, Context};
 use jid::BareJid;
 use muster_cluster::map::HashMap;
 use muster_proto::session::{Input, SessionRequest};
+use parking_lot::Mutex;
 
 use super::{EntityActor, EntityKind, State, input};
 use crate::context::NodeContext;
-use crate::lock;
 
 /// The delay of a measurement. Each byte of the entity adds a microsecond, because a large entity takes long to measure.
 const DELAY: Duration = Duration::from_secs(1);
@@ -37,7 +37,7 @@ impl MemoryShare {
     pub(super) fn new(context: &NodeContext, address: &BareJid) -> Option<Box<Self>> {
         let (domain, _) = context.options.domains.find(address.domain().as_str())?;
         domain.quota.memory_bytes_max?;
-        let mut all = lock(&context.memory_by_domain);
+        let mut all = context.memory_by_domain.lock();
         let entry = all.entry(domain.name.clone()).or_default();
         let total = entry.upgrade().unwrap_or_default();
         *entry = Arc::downgrade(&total);

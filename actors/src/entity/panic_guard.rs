@@ -6,11 +6,11 @@
 
 use std::collections::HashMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use jid::Jid;
 use muster_proto::secret::LiveSecret;
+use parking_lot::Mutex;
 
 use crate::redacted::Redacted;
 
@@ -68,7 +68,7 @@ impl PanicGuard {
 
     /// Whether this address is refused because it panicked too often.
     pub fn is_over_budget(&self, address: &str) -> bool {
-        let panics = self.panics.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let panics = self.panics.lock();
         if panics.is_empty() {
             return false;
         }
@@ -78,7 +78,7 @@ impl PanicGuard {
     }
 
     fn record(&self, address: &str, now: Instant) {
-        let mut panics = self.panics.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let mut panics = self.panics.lock();
         if panics.len() >= ADDRESSES_MAX {
             panics.retain(|_, times| times.last().is_some_and(|at| now - *at < WINDOW));
         }

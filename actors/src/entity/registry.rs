@@ -1,13 +1,14 @@
 //! Finds the entities of one kind. There is one shard for each arbiter, and all entities of a slot are in the same
 //! shard.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use jid::BareJid;
 use muster_cluster::hash64;
 use muster_cluster::map::HashMap;
 use muster_proto::session::{Input, Order, Session, Unloaded};
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::context::NodeContext;
 use crate::entity::call::Inspector;
@@ -48,7 +49,7 @@ struct Shard {
 
 impl Shard {
     fn actors(&self) -> MutexGuard<'_, HashMap<BareJid, Recipient<Call>>> {
-        self.actors.lock().unwrap_or_else(PoisonError::into_inner)
+        self.actors.lock()
     }
 }
 

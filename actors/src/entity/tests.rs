@@ -2,8 +2,8 @@
 
 mod loading;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use muster_proto::hooks::{Feature, Features, Filter, Hooks, RoomFilter, Spec, Verdict};
@@ -12,6 +12,7 @@ use muster_proto::options::Limits;
 use muster_proto::session::{Input, Session, SessionRequest};
 use muster_proto::stanza::{Condition, Kind, MessageType, PresenceType, Stanza};
 use muster_proto::store::{Key, Query, Reply, collection};
+use parking_lot::Mutex;
 use tokio::io::AsyncReadExt;
 
 use super::Call;
@@ -91,7 +92,7 @@ impl Feature for AnswerRecorder {
         let heard = self.0.clone();
         hooks.filter(Filter::ToAccount, move |_, stanza| {
             if stanza.is_answer() {
-                heard.lock().unwrap().extend(stanza.id.as_deref().map(ToOwned::to_owned));
+                heard.lock().extend(stanza.id.as_deref().map(ToOwned::to_owned));
             }
             Verdict::Pass
         });
@@ -111,12 +112,12 @@ fn requests_that_wait_for_the_store_are_answered_in_their_order() {
             says(&context, &format!("<iq {to} id='{id}'><vCard xmlns='vcard-temp'/></iq>"));
         }
         let all = async {
-            while heard.lock().unwrap().len() < ids.len() {
+            while heard.lock().len() < ids.len() {
                 tokio::task::yield_now().await;
             }
         };
         tokio::time::timeout(Duration::from_secs(10), all).await.expect("all are answered");
-        assert_eq!(*heard.lock().unwrap(), ids);
+        assert_eq!(*heard.lock(), ids);
     });
 }
 
@@ -173,15 +174,15 @@ fn a_repeated_input_is_confirmed_after_the_first_copy() {
             let xml = "<message xmlns='jabber:client' from='romeo@capulet.lit/a' to='juliet@capulet.lit' \
                        type='chat' id='one'><body>Hist!</body></message>";
             let safe = safe.clone();
-            let completion = Completion::new(move || safe.lock().unwrap().push(time));
+            let completion = Completion::new(move || safe.lock().push(time));
             context.route(
                 Stanza::parse(xml.as_bytes()).unwrap(),
                 DeliveryContext::new(completion, Some(IdempotencyKey::new(7, 1, 1))),
             );
         }
         let kept = Query::Count(Key::new(collection::OFFLINE, "juliet@capulet.lit"));
-        stored(&context, kept.clone(), |_| safe.lock().unwrap().len() == 2).await;
-        assert_eq!(*safe.lock().unwrap(), ["first", "again"]);
+        stored(&context, kept.clone(), |_| safe.lock().len() == 2).await;
+        assert_eq!(*safe.lock(), ["first", "again"]);
         stored(&context, kept, |reply| *reply == Reply::Count(1)).await;
     });
 }

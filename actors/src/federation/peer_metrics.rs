@@ -3,10 +3,11 @@
 //! Anybody can own any number of domains, so only the first ones get a name of their own. The others count as `other`.
 
 use std::collections::HashSet;
-use std::sync::{LazyLock, Mutex, PoisonError};
+use std::sync::LazyLock;
 
 use metrics::{Counter, Gauge, Unit, counter, describe_counter, describe_gauge, gauge};
 use muster_proto::machine::BudgetExcess;
+use parking_lot::Mutex;
 
 /// The number of domains whose names are labels.
 const NAMES_MAX: usize = 200;
@@ -101,7 +102,7 @@ pub(crate) fn limited(excess: &BudgetExcess) {
 /// The name of a domain as a label.
 fn label(domain: &str) -> String {
     static NAMES: LazyLock<Mutex<HashSet<String>>> = LazyLock::new(Mutex::default);
-    let mut names = NAMES.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut names = NAMES.lock();
     if !names.contains(domain) {
         if names.len() >= NAMES_MAX {
             return OTHER.into();

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use super::table_diff::SlotSource;
 use super::view_acks::{MessageSource, VIEW_ACK_TIME_MAX};
-use super::{Handovers, ParkedCall, SlotKey, lock};
+use super::{Handovers, ParkedCall, SlotKey};
 
 /// How long a slot may move while nothing arrives from its previous owner. Then its entities are loaded from the store.
 const ARRIVAL_TIME_MAX: Duration = Duration::from_secs(10);
@@ -222,13 +222,13 @@ impl Handovers {
     /// Records handover traffic from this node, which restarts the timeout of its slots.
     pub fn note_progress(&self, source_node: u64) {
         if self.arriving_count() > 0 {
-            lock(&self.last_received).insert(source_node, Instant::now());
+            self.last_received.lock().insert(source_node, Instant::now());
         }
     }
 
     /// Slots that exceed their time limit.
     pub(super) fn late(&self, now: Instant) -> Vec<SlotKey> {
-        let (arriving, mut last_received) = (lock(&self.arriving), lock(&self.last_received));
+        let (arriving, mut last_received) = (self.arriving.lock(), self.last_received.lock());
         if arriving.is_empty() {
             last_received.clear();
         }
@@ -249,11 +249,12 @@ impl Handovers {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::{Arc, Mutex};
+    use std::sync::Arc;
 
     use muster_cluster::Role;
     use muster_proto::hooks::Features;
     use muster_proto::options::Limits;
+    use parking_lot::Mutex;
 
     use super::*;
     use crate::testing;
@@ -266,7 +267,7 @@ mod tests {
     }
 
     fn noted(what: &'static str) -> ParkedCall {
-        Box::new(move |_| LOG.with(|log| lock(log).push(what)))
+        Box::new(move |_| LOG.with(|log| log.lock().push(what)))
     }
 
     thread_local! {
@@ -276,7 +277,7 @@ mod tests {
     async fn said(mut arrival: Arrival) -> Vec<&'static str> {
         let context = testing::context(Features::new(vec![]), Limits::default()).await;
         arrival.take().into_iter().for_each(|waiting| waiting(&context));
-        LOG.with(|log| std::mem::take(&mut *lock(log)))
+        LOG.with(|log| std::mem::take(&mut *log.lock()))
     }
 
     #[actix_rt::test]
@@ -339,10 +340,10 @@ mod tests {
         let (handovers, begin) = (Handovers::default(), Instant::now());
         for (source_node, slot) in [(1, 11), (2, 12)] {
             let arrival = Arrival { since: begin, ..Arrival::new(SlotSource::owner(source_node, None), 7) };
-            lock(&handovers.arriving).insert((Role::Sessions, slot), arrival);
+            handovers.arriving.lock().insert((Role::Sessions, slot), arrival);
         }
         let (last, second) = (begin + OWNER_TIME_MAX, Duration::from_secs(1));
-        lock(&handovers.last_received).insert(1, last);
+        handovers.last_received.lock().insert(1, last);
         assert_eq!(handovers.late(last), []);
         assert_eq!(handovers.late(last + second), [(Role::Sessions, 12)]);
         assert_eq!(handovers.late(last + OWNER_TIME_MAX), [(Role::Sessions, 12)]);

@@ -3,13 +3,13 @@
 
 use std::collections::VecDeque;
 use std::collections::hash_map::Entry;
-use std::sync::Mutex;
 
 use jid::BareJid;
 use muster_cluster::Role;
 use muster_cluster::map::{HashMap, HashSet};
+use parking_lot::Mutex;
 
-use super::{SlotKey, lock};
+use super::SlotKey;
 use crate::context::NodeContext;
 use crate::kinds::KindId;
 
@@ -43,7 +43,7 @@ impl Departures {
     pub(super) fn begin(&self, slot_key: SlotKey, to: u64) {
         let (actors, gone) = Default::default();
         let departure = Departure { to, is_notifying: true, is_awaited: false, actors, gone };
-        match lock(&self.0).entry(slot_key) {
+        match self.0.lock().entry(slot_key) {
             Entry::Occupied(mut queue) => queue.get_mut().push_back(departure),
             // Thousands of slots leave at once, so the queue has room for one entry.
             Entry::Vacant(slot_key) => drop(slot_key.insert(VecDeque::from([departure]))),
@@ -52,13 +52,13 @@ impl Departures {
 
     /// The destination of a leaving slot.
     pub(super) fn destination(&self, slot_key: SlotKey) -> Option<u64> {
-        lock(&self.0).get(&slot_key)?.back().map(|departure| departure.to)
+        self.0.lock().get(&slot_key)?.back().map(|departure| departure.to)
     }
 
     /// Begins the departure of a slot that has arrived here but belongs to another node already. An unfinished departure is
     /// reused.
     pub(super) fn begin_or_extend(&self, slot_key: SlotKey, to: u64) {
-        if let Some(departure) = lock(&self.0).get_mut(&slot_key).and_then(VecDeque::back_mut) {
+        if let Some(departure) = self.0.lock().get_mut(&slot_key).and_then(VecDeque::back_mut) {
             departure.is_notifying = true;
             return;
         }
@@ -67,7 +67,7 @@ impl Departures {
 
     /// Records that an entity has to leave. Returns the destination if the slot is leaving.
     pub(super) fn add_entity(&self, slot_key: SlotKey, entity: &EntityId) -> Option<u64> {
-        let mut departures = lock(&self.0);
+        let mut departures = self.0.lock();
         let departure = departures.get_mut(&slot_key)?.back_mut()?;
         departure.actors.insert(entity.clone());
         Some(departure.to)
@@ -80,7 +80,7 @@ impl Departures {
         is_awaited: impl Fn(&SlotKey) -> bool,
         context: &NodeContext,
     ) {
-        let mut departures = lock(&self.0);
+        let mut departures = self.0.lock();
         let mut moved: HashMap<(Role, u64), Vec<u16>> = HashMap::default();
         for slot_key in slot_keys {
             let Some(last) = departures.get_mut(&slot_key).and_then(VecDeque::back_mut) else { continue };
@@ -106,7 +106,7 @@ impl Departures {
 
     /// Whether an entity has left while its slot is still leaving.
     pub(super) fn has_left(&self, slot_key: SlotKey, entity: &EntityId) -> bool {
-        let departures = lock(&self.0);
+        let departures = self.0.lock();
         departures.get(&slot_key).is_some_and(|queue| queue.iter().any(|it| it.gone.contains(entity)))
     }
 
@@ -122,7 +122,7 @@ impl Departures {
         context: &NodeContext,
         change: impl FnMut(&mut Departure) -> bool,
     ) -> bool {
-        let mut departures = lock(&self.0);
+        let mut departures = self.0.lock();
         let is_changed = departures.get_mut(&slot_key).is_some_and(|queue| queue.iter_mut().any(change));
         if is_changed {
             depart(&mut departures, slot_key, context);
@@ -138,7 +138,7 @@ impl Departures {
         owner: impl Fn(&SlotKey) -> Option<u64>,
         context: &NodeContext,
     ) -> bool {
-        let mut departures = lock(&self.0);
+        let mut departures = self.0.lock();
         let goes_there = |departure: &Departure| dead.contains(&departure.to);
         let redirected: Vec<SlotKey> = departures
             .iter()
@@ -158,15 +158,15 @@ impl Departures {
 
     /// The slots of one role that are leaving.
     pub(super) fn slots(&self, role: Role) -> HashSet<u16> {
-        lock(&self.0).keys().filter(|slot_key| slot_key.0 == role).map(|slot_key| slot_key.1).collect()
+        self.0.lock().keys().filter(|slot_key| slot_key.0 == role).map(|slot_key| slot_key.1).collect()
     }
 
     pub(super) fn count(&self) -> usize {
-        lock(&self.0).len()
+        self.0.lock().len()
     }
 
     pub(super) fn clear(&self) {
-        lock(&self.0).clear();
+        self.0.lock().clear();
     }
 }
 

@@ -11,7 +11,7 @@ use muster_cluster::{Member, Role, Slot, State, View, hash64};
 use muster_proto::session::{Input, LostAddresses};
 use serde::{Deserialize, Serialize};
 
-use super::{SlotKey, TableDiff, lock};
+use super::{SlotKey, TableDiff};
 use crate::context::NodeContext;
 use crate::transport::message::NodeMessage;
 
@@ -62,7 +62,7 @@ impl NodeContext {
     /// The call must precede the change of the table. Afterwards a stanza can load an entity, which would count as a survivor.
     pub(super) fn inspect_inherited_slots(&self, diff: &TableDiff, epoch: u64) -> Option<LostState> {
         let mut slots: HashSet<SlotKey> = diff.taken.difference(&diff.state_lost).copied().collect();
-        for (slot_key, arrival) in lock(&self.handovers.arriving).iter_mut() {
+        for (slot_key, arrival) in self.handovers.arriving.lock().iter_mut() {
             let is_of_dead_node = diff.owner_died.contains(slot_key) || diff.dead.contains(&arrival.from());
             arrival.may_lack_state |= is_of_dead_node && !diff.state_lost.contains(slot_key);
             slots.remove(slot_key);
@@ -73,7 +73,7 @@ impl NodeContext {
     /// Reports those of these slots that may lack state. All their entities have arrived, and their parked calls still wait.
     pub(super) fn report_arrived_slots(self: &Arc<Self>, arrived: impl IntoIterator<Item = SlotKey>) {
         let mut slots: HashSet<SlotKey> = arrived.into_iter().collect();
-        let mut arriving = lock(&self.handovers.arriving);
+        let mut arriving = self.handovers.arriving.lock();
         slots.retain(|slot_key| {
             arriving.get_mut(slot_key).is_some_and(|arrival| std::mem::take(&mut arrival.may_lack_state))
         });

@@ -18,14 +18,15 @@ use table_diff::{SlotSource, TableDiff};
 pub use view_acks::MessageOrigin;
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use jid::BareJid;
 use muster_cluster::map::{HashMap, HashSet};
 use muster_cluster::{Incarnation, Role, Slot, Table, View};
 use muster_proto::session::Input;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::connection::registry::SocketCall;
@@ -33,7 +34,6 @@ use crate::context::NodeContext;
 use crate::entity::registry::MUST_DELIVER_MAX;
 use crate::entity::{Call, input};
 use crate::kinds::KindSpec;
-use crate::lock;
 use crate::replication::completion::DeliveryContext;
 use crate::transport::message::NodeMessage;
 
@@ -97,7 +97,7 @@ pub enum ParkResult {
 impl Handovers {
     /// Whether a slot is moving to this node.
     pub fn awaits(&self, role: Role, slot: u16) -> bool {
-        self.arriving_count() > 0 && lock(&self.arriving).contains_key(&(role, slot))
+        self.arriving_count() > 0 && self.arriving.lock().contains_key(&(role, slot))
     }
 
     /// Parks a call if its slot is moving to this node.
@@ -108,7 +108,7 @@ impl Handovers {
         let is_owed =
             matches!(&call, Call::Input(Input::Stanza(stanza), _) if input::must_be_delivered(stanza));
         let parked_max = if is_owed { PARKED_MAX + MUST_DELIVER_MAX } else { PARKED_MAX };
-        match lock(&self.arriving).get_mut(&(kind.role, slot)) {
+        match self.arriving.lock().get_mut(&(kind.role, slot)) {
             None => ParkResult::Here(call),
             Some(arrival) if arrival.count() >= parked_max => ParkResult::Full(call),
             Some(arrival) => {
@@ -155,13 +155,13 @@ impl Handovers {
     pub fn moved(&self, context: &Arc<NodeContext>, role: Role, report: HandoverReport, slots: &[u16]) {
         let HandoverReport { from, is_requested } = report;
         let is_last_part = |slot_key: &SlotKey| {
-            lock(&self.arriving).get(slot_key).is_some_and(|arrival| arrival.waits_only_for(from))
+            self.arriving.lock().get(slot_key).is_some_and(|arrival| arrival.waits_only_for(from))
         };
         context.report_arrived_slots(slots.iter().map(|slot| (role, *slot)).filter(is_last_part));
         for slot in slots {
             let slot_key = (role, *slot);
             let comes =
-                lock(&self.arriving).get_mut(&slot_key).map(|arrival| arrival.is_handed_over_by(from));
+                self.arriving.lock().get_mut(&slot_key).map(|arrival| arrival.is_handed_over_by(from));
             match comes {
                 Some(ReceivedPart::Earlier) => {
                     self.leaving.arrived(slot_key, context);
@@ -180,7 +180,7 @@ impl Handovers {
     fn arrived(&self, context: &Arc<NodeContext>, slot_key: SlotKey) {
         loop {
             let waiting = {
-                let mut arriving = lock(&self.arriving);
+                let mut arriving = self.arriving.lock();
                 let Some(arrival) = arriving.get_mut(&slot_key) else { return };
                 if arrival
                     .orphaned
@@ -205,12 +205,12 @@ impl Handovers {
 
     /// Forgets all moves, because this node is no longer a member.
     pub fn clear(&self) {
-        lock(&self.arriving).clear();
+        self.arriving.lock().clear();
         self.arriving_count.store(0, Ordering::Release);
-        lock(&self.last_received).clear();
+        self.last_received.lock().clear();
         self.leaving.clear();
-        *lock(&self.early) = EarlyMessages::default();
-        lock(&self.replica_sources).clear();
+        *self.early.lock() = EarlyMessages::default();
+        self.replica_sources.lock().clear();
         self.view_acks.clear();
     }
 
@@ -231,7 +231,7 @@ impl Handovers {
         from: u64,
         message: NodeMessage,
     ) -> Option<NodeMessage> {
-        let mut ahead = lock(&self.early);
+        let mut ahead = self.early.lock();
         if !ahead.is_catching_up
             && ahead.waiting.is_empty()
             && epoch <= self.handled_epoch_max(context, &message)
@@ -333,7 +333,7 @@ impl NodeContext {
 
     /// Expects slots that move to this node.
     fn expect_slots(self: &Arc<Self>, diff: &TableDiff, epoch: u64) {
-        let mut arriving = lock(&self.handovers.arriving);
+        let mut arriving = self.handovers.arriving.lock();
         for (slot_key, source) in &diff.arriving {
             if let Some(arrival) = arriving.get_mut(slot_key) {
                 if arrival.arrive_again(*source, epoch) {
@@ -353,7 +353,7 @@ impl NodeContext {
         }
         leaving.iter().for_each(|(slot_key, to)| self.handovers.leaving.begin(*slot_key, *to));
         self.tell_to_leave(leaving);
-        let arriving = lock(&self.handovers.arriving);
+        let arriving = self.handovers.arriving.lock();
         let is_awaited = |slot_key: &SlotKey| arriving.contains_key(slot_key);
         self.handovers.leaving.all_are_notified(leaving.keys().copied(), is_awaited, self);
     }
@@ -415,7 +415,10 @@ impl NodeContext {
         if dead.is_empty() {
             return;
         }
-        let mut orphans: HashSet<SlotKey> = lock(&self.handovers.arriving)
+        let mut orphans: HashSet<SlotKey> = self
+            .handovers
+            .arriving
+            .lock()
             .iter()
             .filter(|(_, arrival)| dead.contains(&arrival.from()))
             .map(|(slot_key, _)| *slot_key)
@@ -433,10 +436,10 @@ impl NodeContext {
     /// Handles the deferred messages that waited for the current view. The lock is not held, because receiving threads wait for
     /// it.
     fn catch_up(self: &Arc<Self>) {
-        lock(&self.handovers.early).is_catching_up = true;
+        self.handovers.early.lock().is_catching_up = true;
         let mut later = VecDeque::new();
         loop {
-            let mut ahead = lock(&self.handovers.early);
+            let mut ahead = self.handovers.early.lock();
             if ahead.waiting.is_empty() {
                 ahead.waiting = later;
                 ahead.is_catching_up = false;

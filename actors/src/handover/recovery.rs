@@ -10,7 +10,7 @@ use muster_cluster::map::{HashMap, HashSet};
 use tokio::time::Instant;
 
 use super::arrival::OrphanedSlot;
-use super::{Arrival, SLOT_MOVE_MAX, SlotKey, SlotSource, TableDiff, lock};
+use super::{Arrival, SLOT_MOVE_MAX, SlotKey, SlotSource, TableDiff};
 use crate::context::NodeContext;
 use crate::transport::message::NodeMessage;
 
@@ -26,7 +26,7 @@ impl NodeContext {
         arriving: &mut HashMap<SlotKey, Arrival>,
         epoch: u64,
     ) {
-        let mut filling = lock(&self.handovers.replica_sources);
+        let mut filling = self.handovers.replica_sources.lock();
         filling.retain(|_, (_, since)| since.elapsed() <= SLOT_MOVE_MAX);
         for slot_key in diff.taken.iter() {
             let holder = filling.remove(slot_key).filter(|(from, _)| diff.is_alive(*from));
@@ -42,7 +42,7 @@ impl NodeContext {
     /// sent to other nodes and lost. Earlier ownership periods of a slot no longer wait for a dead sender.
     pub(super) fn discard_messages_of_dead_nodes(&self, dead: &HashSet<u64>) {
         let mut gone_on = vec![];
-        for (slot_key, arrival) in lock(&self.handovers.arriving).iter_mut() {
+        for (slot_key, arrival) in self.handovers.arriving.lock().iter_mut() {
             arrival.discard_messages_from(dead);
             while dead.iter().any(|node| arrival.ends_earlier_period(*node)) {
                 gone_on.push(*slot_key);
@@ -56,7 +56,7 @@ impl NodeContext {
     /// The previous owner of these slots is dead.
     pub(super) fn note_orphans(&self, orphans: &HashSet<SlotKey>) {
         let (epoch, since) = (self.epoch(), Instant::now());
-        for (slot_key, arrival) in lock(&self.handovers.arriving).iter_mut() {
+        for (slot_key, arrival) in self.handovers.arriving.lock().iter_mut() {
             if orphans.contains(slot_key) {
                 arrival.orphaned = Some(OrphanedSlot { epoch, since });
             }
@@ -76,7 +76,7 @@ impl NodeContext {
                     .as_ref()
                     .is_some_and(|orphaned| orphaned.may_receive_more(lowest_applied_epoch))
         };
-        let arriving = lock(&self.handovers.arriving);
+        let arriving = self.handovers.arriving.lock();
         let here: Vec<SlotKey> =
             arriving.iter().filter(|(_, arrival)| is_here(arrival)).map(|(slot_key, _)| *slot_key).collect();
         drop(arriving);
@@ -86,7 +86,7 @@ impl NodeContext {
     /// Slots of dead senders are expected from their backups. Slots without a backup are removed from the list.
     pub(super) fn expect_from_backups(self: &Arc<Self>, orphans: &mut HashSet<SlotKey>) {
         let me = self.me();
-        let mut arriving = lock(&self.handovers.arriving);
+        let mut arriving = self.handovers.arriving.lock();
         orphans.retain(|slot_key| {
             let Some(arrival) = arriving.get_mut(slot_key) else { return false };
             let Some(then) = arrival.source_backup.take().filter(|then| *then != me && !self.is_dead(*then))
@@ -114,7 +114,10 @@ impl NodeContext {
         if self.handovers.arriving_count() == 0 {
             return;
         }
-        for ((role, slot), arrival) in lock(&self.handovers.arriving)
+        for ((role, slot), arrival) in self
+            .handovers
+            .arriving
+            .lock()
             .iter()
             .filter(|(_, arrival)| !arrival.is_complete && wanted(arrival))
         {

@@ -3,16 +3,17 @@
 //! forwarded message can come after the report.
 
 use std::cell::Cell;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use jid::BareJid;
 use muster_cluster::map::{HashMap, HashSet};
 use muster_cluster::{Member, Role, Slot, State};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::{SlotKey, lock};
+use super::SlotKey;
 use crate::context::NodeContext;
 use crate::entity::Call;
 use crate::entity::registry::EntityRegistry;
@@ -41,35 +42,35 @@ struct DepartedSlots {
 impl ViewAcks {
     /// Whether that node has applied the view of that epoch or a later one.
     pub(super) fn has_applied(&self, node: u64, epoch: u64) -> bool {
-        lock(&self.nodes).get(&node).is_some_and(|applied| *applied >= epoch)
+        self.nodes.lock().get(&node).is_some_and(|applied| *applied >= epoch)
     }
 
     pub(super) fn clear(&self) {
-        lock(&self.departed).clear();
+        self.departed.lock().clear();
     }
 
     /// The lowest epoch that any of these nodes has applied.
     fn lowest_applied_epoch(&self, nodes: &[u64]) -> u64 {
-        let view_acks = lock(&self.nodes);
+        let view_acks = self.nodes.lock();
         let applied = nodes.iter().map(|node| view_acks.get(node).copied().unwrap_or_default());
         applied.min().unwrap_or(u64::MAX)
     }
 
     /// The new owner of a slot that has left and was not reported as moved.
     pub(super) fn destination(&self, (role, slot): SlotKey) -> Option<u64> {
-        let departed = lock(&self.departed);
+        let departed = self.departed.lock();
         departed.iter().rfind(|it| it.role == role && it.slots.contains(&slot)).map(|it| it.to)
     }
 
     /// The slots of a role that have left and were not reported as moved.
     pub(super) fn departed(&self, role: Role) -> HashSet<u16> {
-        let departed = lock(&self.departed);
+        let departed = self.departed.lock();
         departed.iter().filter(|it| it.role == role).flat_map(|it| it.slots.iter().copied()).collect()
     }
 
     /// The number of slots that have left and were not reported as moved.
     pub(super) fn departed_count(&self) -> usize {
-        lock(&self.departed).iter().map(|departed| departed.slots.len()).sum()
+        self.departed.lock().iter().map(|departed| departed.slots.len()).sum()
     }
 }
 
@@ -151,7 +152,7 @@ impl NodeContext {
     /// Another node reports that it has applied the view of that epoch.
     pub fn handle_view_ack(self: &Arc<Self>, node: u64, epoch: u64) {
         {
-            let mut nodes = lock(&self.handovers.view_acks.nodes);
+            let mut nodes = self.handovers.view_acks.nodes.lock();
             let applied = nodes.entry(node).or_default();
             *applied = epoch.max(*applied);
         }
@@ -170,7 +171,7 @@ impl NodeContext {
         let view_acks = &self.handovers.view_acks;
         let others = self.others();
         // The lock keeps the reports in order.
-        let mut departed = lock(&view_acks.departed);
+        let mut departed = view_acks.departed.lock();
         let is_sent =
             view_acks.lowest_applied_epoch(&others) >= epoch && self.send_slots_moved(role, to, &slots);
         if is_sent || !others.contains(&to) {
@@ -188,12 +189,12 @@ impl NodeContext {
     /// Reports slots as moved if all nodes have applied the new view, or if the time limit has passed.
     pub fn report_departed_slots(&self) {
         let view_acks = &self.handovers.view_acks;
-        let mut departed = lock(&view_acks.departed);
+        let mut departed = view_acks.departed.lock();
         if departed.is_empty() {
             return;
         }
         let others = self.others();
-        lock(&view_acks.nodes).retain(|node, _| others.contains(node));
+        view_acks.nodes.lock().retain(|node, _| others.contains(node));
         let lowest_applied_epoch = view_acks.lowest_applied_epoch(&others);
         departed.retain(|it| {
             let waits = lowest_applied_epoch < it.epoch && it.since.elapsed() <= VIEW_ACK_TIME_MAX;

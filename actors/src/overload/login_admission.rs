@@ -6,11 +6,12 @@
 //! A login holds a permit only while the server works on it, not while it waits for the client.
 
 use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use muster_cluster::hash64;
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -78,7 +79,7 @@ impl LoginAdmission {
 
     /// Requests a permit.
     pub fn acquire(self: &Arc<Self>, domain: &str, want: LoginPriority) -> AdmissionResult {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if state.holders.len() < self.at_once_max {
             return AdmissionResult::Now(LoginPermit(self.clone(), state.grant()));
         }
@@ -98,10 +99,6 @@ impl LoginAdmission {
         self.waiting.load(Ordering::Relaxed)
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        super::lock(&self.state)
-    }
-
     fn count(&self, state: &State) {
         self.waiting.store(state.waiting.len(), Ordering::Relaxed);
     }
@@ -110,14 +107,14 @@ impl LoginAdmission {
     pub fn expire(self: &Arc<Self>, now: Instant) {
         let held = |since: &Instant| now.duration_since(*since) >= HOLD_MAX;
         let over: Vec<u64> =
-            self.state().holders.iter().filter(|(_, since)| held(since)).map(|(id, _)| *id).collect();
+            self.state.lock().holders.iter().filter(|(_, since)| held(since)).map(|(id, _)| *id).collect();
         over.into_iter().for_each(|id| self.release(id));
     }
 
     /// Releases a permit, and admits the next login in the queue.
     fn release(self: &Arc<Self>, id: u64) {
         let next = {
-            let mut state = self.state();
+            let mut state = self.state.lock();
             if state.holders.remove(&id).is_none() {
                 return;
             }

@@ -19,6 +19,5 @@ pub mod rate_limits;
 pub mod read_gate;
 mod semaphore;
 
-use crate::lock;
 
 pub use semaphore::{FairPermit, FairSemaphore, KeyedSemaphore, Permit};

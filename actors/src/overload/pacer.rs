@@ -12,15 +12,15 @@
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use muster_cluster::{Incarnation, simulation};
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
-use super::lock;
 use crate::admin_rpc::Request;
 use crate::context::NodeContext;
 use crate::executor::Executor;
@@ -151,7 +151,7 @@ impl BulkRound {
 impl NodeContext {
     /// Takes credit for bulk work. `None`: the caller may continue at once. Otherwise it waits for the future.
     pub fn pace(self: &Arc<Self>, cost: usize) -> Option<impl Future<Output = ()> + use<>> {
-        let mut bulk = lock(&self.pacer.0);
+        let mut bulk = self.pacer.0.lock();
         let admitted = bulk.acquire(cost, Instant::now())?;
         if !std::mem::replace(&mut bulk.round.is_running, true) {
             actix_rt::spawn(self.clone().run_bulk_rounds());
@@ -197,7 +197,7 @@ impl NodeContext {
             if delay > BULK.delay_target {
                 metrics::counter!("muster_bursts_slowed_total").increment(1);
             }
-            if !lock(&self.pacer.0).next(delay, Instant::now()) {
+            if !self.pacer.0.lock().next(delay, Instant::now()) {
                 return;
             }
         }
@@ -237,7 +237,7 @@ mod tests {
     #[test]
     fn credit_follows_the_delay_and_expires() {
         let pacer = Pacer::new(2);
-        let round = &mut *lock(&pacer.0);
+        let round = &mut *pacer.0.lock();
         let now = round.began;
         assert_eq!(spend(round, now), CREDIT_INITIAL);
         (0..30).for_each(|_| assert!(!round.next(Duration::ZERO, now)));
@@ -253,7 +253,7 @@ mod tests {
     #[test]
     fn each_round_admits_the_next_producer_whatever_its_cost() {
         let pacer = Pacer::new(1);
-        let round = &mut *lock(&pacer.0);
+        let round = &mut *pacer.0.lock();
         let now = round.began;
         spend(round, now);
         let mut producers = [1_000, 1, 1].map(|cost| round.acquire(cost, now + WAIT_MAX).unwrap());

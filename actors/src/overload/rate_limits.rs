@@ -7,15 +7,15 @@
 
 use std::collections::{HashMap, HashSet};
 use std::net::{IpAddr, Ipv6Addr};
-use std::sync::Mutex;
 use std::time::Duration;
 
 use jid::BareJid;
 use muster_cluster::clock;
 use muster_proto::options::Limits;
 use muster_proto::token_bucket::{Rate, TokenBucket};
+use parking_lot::Mutex;
 
-use super::{KeyedSemaphore, Permit, lock};
+use super::{KeyedSemaphore, Permit};
 
 /// The default number of new connections in a second for each actor thread. They take about a third of a core.
 const PER_SECOND: u32 = 500;
@@ -138,7 +138,7 @@ impl RateLimits {
 
     /// Counts a new connection of the node. Returns the time for which it must wait.
     pub fn accept_delay(&self, now: Duration) -> Duration {
-        lock(&self.accepts).reserve(1, &self.accept_rate, now)
+        self.accepts.lock().reserve(1, &self.accept_rate, now)
     }
 
     /// Counts a new connection of an address. Returns the time for which it must wait. `None` refuses the connection.
@@ -150,7 +150,7 @@ impl RateLimits {
     }
 
     fn admit_at(&self, address: IpAddr, now: Duration) -> Option<(Admission, Duration)> {
-        let mut all = lock(&self.connects);
+        let mut all = self.connects.lock();
         // The map grows only if its entries are still needed.
         if all.len() == all.capacity() {
             all.retain(|_, connects| !connects.accepted.is_full(now) || !connects.logged.is_full(now));
@@ -196,7 +196,7 @@ impl RateLimits {
         account: Option<&BareJid>,
         now: Duration,
     ) -> Result<Duration, TooManyFailures> {
-        let mut attempts = lock(&self.attempts);
+        let mut attempts = self.attempts.lock();
         attempts.make_room(now);
         let attempt_keys = attempts.attempt_keys(address, account);
         let mut longest = Duration::ZERO;
@@ -219,7 +219,7 @@ impl RateLimits {
 
     /// The attempt was successful or not a guess: subtracts it again.
     pub fn refund(&self, address: IpAddr, account: Option<&BareJid>) {
-        let mut attempts = lock(&self.attempts);
+        let mut attempts = self.attempts.lock();
         for attempt_key in attempts.attempt_keys(address, account) {
             let rate = self.rate(&attempt_key);
             if let Some(left) = attempts.left.get_mut(&attempt_key) {
@@ -235,7 +235,7 @@ impl RateLimits {
 
     fn register_at(&self, address: IpAddr, now: Duration) -> bool {
         let registrations = AttemptKey::Registrations(network(address));
-        let mut attempts = lock(&self.attempts);
+        let mut attempts = self.attempts.lock();
         attempts.make_room(now);
         let rate = self.rate(&registrations);
         rate.tokens > 0 && attempts.left.entry(registrations).or_default().take(1, &rate, now)
@@ -245,7 +245,7 @@ impl RateLimits {
     pub fn refund_registration(&self, address: IpAddr) {
         let registrations = AttemptKey::Registrations(network(address));
         let rate = self.rate(&registrations);
-        if let Some(left) = lock(&self.attempts).left.get_mut(&registrations) {
+        if let Some(left) = self.attempts.lock().left.get_mut(&registrations) {
             left.refund(1, &rate);
         }
     }
@@ -253,7 +253,7 @@ impl RateLimits {
     /// An account has logged in from this address, which becomes familiar.
     pub fn succeeded(&self, address: IpAddr, account: &BareJid) {
         self.refund(address, Some(account));
-        lock(&self.attempts).known.add((network(address), account.clone()));
+        self.attempts.lock().known.add((network(address), account.clone()));
     }
 }
 

@@ -2,12 +2,11 @@
 
 use std::collections::HashMap;
 use std::hash::Hash;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 
 use muster_cluster::hash64;
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-
-use super::lock;
 
 /// Limits the permits in total and for each key. It has no queue. Clones share the permits.
 #[derive(Clone)]
@@ -44,7 +43,7 @@ impl<K: Clone + Eq + Hash> KeyedSemaphore<K> {
 
     /// A permit for this key. `None`: the key or the semaphore is at its limit.
     pub fn try_acquire(&self, key: K) -> Option<Permit<K>> {
-        let mut counts = lock(&self.0);
+        let mut counts = self.0.lock();
         let held = counts.held.get(&key).copied().unwrap_or_default();
         if counts.available == 0 || held >= counts.per_key_max.unwrap_or(counts.available) {
             return None;
@@ -57,7 +56,7 @@ impl<K: Clone + Eq + Hash> KeyedSemaphore<K> {
 
 impl<K: Eq + Hash> Drop for Permit<K> {
     fn drop(&mut self) {
-        let mut counts = lock(&self.semaphore.0);
+        let mut counts = self.semaphore.0.lock();
         counts.available += 1;
         match counts.held.get_mut(&self.key) {
             Some(held) if *held > 1 => *held -= 1,
@@ -88,7 +87,7 @@ impl FairSemaphore {
 
     /// Waits for a permit. The caller must limit the number of requests that wait.
     pub fn acquire(&self, domain: &str) -> impl Future<Output = FairPermit> + Send + use<> {
-        let mut domains = lock(&self.domains);
+        let mut domains = self.domains.lock();
         if domains.len() == domains.capacity() {
             domains.retain(|_, own| own.strong_count() > 0);
         }
@@ -120,7 +119,7 @@ mod tests {
         assert_eq!(permits.each_ref().map(Vec::len), [4, 4, 2, 0]);
         drop(permits);
         assert_eq!(acquire_all(&semaphore, 4).len(), 4);
-        assert!(lock(&semaphore.0).held.is_empty());
+        assert!(semaphore.0.lock().held.is_empty());
     }
 
     #[test]

@@ -3,13 +3,14 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use muster_cluster::{State, Table};
 use muster_proto::machine::Timestamp;
 use muster_proto::store::{Key, Query, Reply, StoreError, Write, collection};
+use parking_lot::Mutex;
 
 use super::Fingerprint;
 use super::crash_log::{Crash, CrashLog};
@@ -87,7 +88,7 @@ impl Quarantine {
     }
 
     fn note_death(&self, at: Timestamp) {
-        let mut deaths = self.deaths();
+        let mut deaths = self.deaths.lock();
         let is_repeated = deaths.last.replace(at).is_some_and(|last| is_recent(last, at));
         deaths.recording_until = Timestamp(at.0 + if is_repeated { RETENTION_MS } else { RECORDING_MS });
         self.is_active.store(true, Ordering::Relaxed);
@@ -119,7 +120,7 @@ impl Quarantine {
                 "crashes were not exchanged with the store; the next refresh tries again"
             );
         }
-        let mut deaths = self.deaths();
+        let mut deaths = self.deaths.lock();
         deaths.crashes.extend(self.own_crashes(now).map(|crash| (crash.id.clone(), crash.clone())));
         deaths.crashes.retain(|_, crash| is_recent(crash.at, now));
         let mut counts: HashMap<Fingerprint, usize> = HashMap::new();
@@ -145,7 +146,7 @@ impl Quarantine {
         let mut writes: Vec<Write> = missing.filter_map(add).collect();
         for (id, json) in fields {
             match serde_json::from_slice::<Crash>(&json) {
-                Ok(crash) if is_recent(crash.at, now) => drop(self.deaths().crashes.insert(id, crash)),
+                Ok(crash) if is_recent(crash.at, now) => drop(self.deaths.lock().crashes.insert(id, crash)),
                 _ => writes.push(Write::RemoveField(key.clone(), id)),
             }
         }
@@ -155,10 +156,6 @@ impl Quarantine {
     fn own_crashes(&self, now: Timestamp) -> impl Iterator<Item = &Crash> {
         let all = self.log.get().into_iter().flat_map(|log| &log.crashes);
         all.filter(move |crash| !crash.inputs.is_empty() && is_recent(crash.at, now))
-    }
-
-    fn deaths(&self) -> MutexGuard<'_, CrashHistory> {
-        self.deaths.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

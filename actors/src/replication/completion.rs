@@ -4,13 +4,14 @@
 //! that changes its machine settles the completion after the backup has the changes and the pending effects.
 //! Writes to the store and messages to people always keep the completion open, because all nodes can die at once.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use jid::Jid;
 use muster_cluster::hash64;
 use muster_proto::machine::SocketId;
 use muster_proto::site::Arrival;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::poison::Fingerprint;
@@ -149,21 +150,17 @@ impl CompletionState {
 
     /// Runs the function when all completions are settled, perhaps at once.
     pub fn watch(&self, then: impl FnOnce() + Send + 'static) {
-        *self.callback() = Some(Box::new(then));
+        *self.callback.lock() = Some(Box::new(then));
         if self.state.fetch_or(WATCHED, Ordering::AcqRel) & !WATCHED == 0 {
             self.close();
         }
     }
 
     fn close(&self) {
-        let then = self.callback().take();
+        let then = self.callback.lock().take();
         if let Some(then) = then {
             then();
         }
-    }
-
-    fn callback(&self) -> MutexGuard<'_, Option<Box<dyn FnOnce() + Send>>> {
-        self.callback.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -2,17 +2,17 @@
 //! that other messages are not delayed.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 
 use jid::BareJid;
 use muster_cluster::Role;
 use muster_cluster::map::{HashMap, HashSet};
+use parking_lot::Mutex;
 
 use crate::context::NodeContext;
 use crate::entity::Call;
 use crate::kinds::KindId;
-use crate::lock;
 
 /// Snapshots that are sent at once.
 const IN_FLIGHT_MAX: usize = 64;
@@ -40,7 +40,7 @@ impl ReplicaRepair {
 
     /// The number of slots with an entity that has no replica at its backup.
     pub fn under_replicated_slots(&self) -> usize {
-        lock(&self.missing).len()
+        self.missing.lock().len()
     }
 
     /// Whether another snapshot may be sent now.
@@ -59,7 +59,7 @@ pub struct MissingReplica {
 impl MissingReplica {
     /// An entity of this slot has no replica.
     pub fn new(context: &Arc<NodeContext>, role: Role, slot: u16) -> Self {
-        *lock(&context.repair.missing).entry((role, slot)).or_default() += 1;
+        *context.repair.missing.lock().entry((role, slot)).or_default() += 1;
         Self { context: context.clone(), slot: (role, slot), in_flight: false }
     }
 
@@ -78,7 +78,7 @@ impl MissingReplica {
 impl Drop for MissingReplica {
     fn drop(&mut self) {
         {
-            let mut lacking = lock(&self.context.repair.missing);
+            let mut lacking = self.context.repair.missing.lock();
             if let Some(count) = lacking.get_mut(&self.slot) {
                 *count -= 1;
                 if *count == 0 {
@@ -96,7 +96,7 @@ impl Drop for MissingReplica {
 impl NodeContext {
     /// Sends a snapshot of this entity when there is room.
     pub fn queue_snapshot(&self, kind: KindId, address: BareJid) {
-        lock(&self.repair.waiting).push_back((kind, address));
+        self.repair.waiting.lock().push_back((kind, address));
     }
 
     /// Sends missing snapshots. Called repeatedly.
@@ -105,10 +105,10 @@ impl NodeContext {
             self.send_queued_snapshots();
         }
         let stuck = self.repair.in_flight.load(Ordering::Acquire) == 0;
-        if !stuck || !lock(&self.repair.waiting).is_empty() {
+        if !stuck || !self.repair.waiting.lock().is_empty() {
             return;
         }
-        let slots: HashSet<(Role, u16)> = lock(&self.repair.missing).keys().copied().collect();
+        let slots: HashSet<(Role, u16)> = self.repair.missing.lock().keys().copied().collect();
         if !slots.is_empty() {
             self.replicate_to_new_backups(|role, slot| slots.contains(&(role, slot)));
         }
@@ -118,7 +118,7 @@ impl NodeContext {
     pub fn send_queued_snapshots(&self) {
         let room = IN_FLIGHT_MAX.saturating_sub(self.repair.in_flight.load(Ordering::Acquire));
         let next: Vec<_> = {
-            let mut waiting = lock(&self.repair.waiting);
+            let mut waiting = self.repair.waiting.lock();
             let count = room.min(waiting.len());
             waiting.drain(..count).collect()
         };

@@ -1,13 +1,14 @@
 //! The replicas that this node keeps as a backup. When an owner dies, its replicas become entities.
 
 use std::any::Any;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use jid::BareJid;
 use muster_cluster::map::{HashMap, HashSet};
 use muster_cluster::{Incarnation, Role, Slot, State};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use crate::context::NodeContext;
@@ -147,7 +148,7 @@ impl Replicas {
     }
 
     fn machines(&self) -> MutexGuard<'_, HashMap<BareJid, Replica>> {
-        self.machines.lock().unwrap_or_else(PoisonError::into_inner)
+        self.machines.lock()
     }
 }
 

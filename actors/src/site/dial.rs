@@ -18,7 +18,6 @@ use super::connections::{Purpose, SiteConnection};
 use super::handshake::{ConnectError, in_time};
 use super::tls::{PeerCertificate, SecuredStream};
 use crate::context::NodeContext;
-use crate::lock;
 
 /// The time limit for all addresses together.
 const DIAL_TIME_MAX: Duration = Duration::from_secs(15);
@@ -84,7 +83,7 @@ impl NodeContext {
             let greeted = async { self.greet(opened?, site, purpose).await };
             match (greeted.await, &failure) {
                 (Ok(connection), _) => {
-                    lock(&self.site_links.failed_addresses).remove(&address);
+                    self.site_links.failed_addresses.lock().remove(&address);
                     self.site_links.handshakes.record_site(address.ip());
                     return Ok((connection, address));
                 }
@@ -129,13 +128,13 @@ impl NodeContext {
         if addresses.is_empty() {
             return Err(io::Error::other(format!("DNS has no address for {}", names.join(", "))));
         }
-        let mut failed = lock(&self.site_links.failed_addresses);
+        let mut failed = self.site_links.failed_addresses.lock();
         failed.retain(|_, at| at.elapsed() < FAILURE_MEMORY);
         addresses.sort_by_cached_key(|address| (failed.get(address).copied(), simulation::random()));
         Ok(addresses)
     }
 
     pub(super) fn record_failed_address(&self, address: SocketAddr) {
-        lock(&self.site_links.failed_addresses).insert(address, Instant::now());
+        self.site_links.failed_addresses.lock().insert(address, Instant::now());
     }
 }

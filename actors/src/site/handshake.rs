@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, TcpStream};
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use muster_cluster::simulation::{self, Pipe};
@@ -12,6 +12,7 @@ use muster_proto::site::SiteId;
 use muster_proto::site::greeting::{
     Greeting, PROTOCOL, PROTOCOL_MIN, RefusalReason, SiteProfile, SiteRefusal, SiteVersion,
 };
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::sync::oneshot;
@@ -24,7 +25,7 @@ use super::tls::{JOIN_TIME_MAX, PeerCertificate, SecuredStream, SiteJoinRequest}
 use crate::context::NodeContext;
 use crate::overload::KeyedSemaphore;
 use crate::system::System;
-use crate::{lock, network, sabotage};
+use crate::{network, sabotage};
 
 /// The maximum size of a greeting. The largest table of sites fits.
 pub(super) const GREETING_BYTES_MAX: usize = 512 * 1024;
@@ -55,13 +56,13 @@ impl Default for HandshakeLimits {
 
 impl HandshakeLimits {
     fn of(&self, from: IpAddr) -> &KeyedSemaphore<IpAddr> {
-        let is_known = lock(&self.known_networks).contains(&network(from));
+        let is_known = self.known_networks.lock().contains(&network(from));
         if is_known { &self.known } else { &self.unknown }
     }
 
     /// A node at this address has shown a valid certificate.
     pub(super) fn record_site(&self, address: IpAddr) {
-        let mut known = lock(&self.known_networks);
+        let mut known = self.known_networks.lock();
         if known.len() >= KNOWN_NETWORKS_MAX {
             known.pop_first();
         }

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
@@ -14,6 +14,7 @@ use metrics::{Unit, counter, describe_counter, describe_gauge, gauge};
 use muster_cluster::simulation::{self, Environment};
 use muster_proto::site::greeting::{RefusalReason, SiteRefusal, SiteVersion};
 use muster_proto::site::{SiteId, SiteTable};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::{Instant, sleep};
@@ -23,7 +24,6 @@ use super::handshake::{ConnectError, HandshakeLimits};
 use super::multiplexer::RequestQueue;
 use super::tls::{SiteJoinRequest, SiteTls};
 use crate::context::NodeContext;
-use crate::lock;
 
 /// The time without an answered heartbeat after which a link is down.
 pub const DOWN_AFTER: Duration = Duration::from_secs(15);
@@ -148,7 +148,7 @@ pub(crate) fn describe() {
 impl SiteLink {
     /// A heartbeat was answered after this time.
     pub(super) fn record_answer(&self, context: &Arc<NodeContext>, round_trip: Duration) {
-        let mut health = lock(&self.health);
+        let mut health = self.health.lock();
         (health.answered_at, health.round_trip, health.failure) = (Instant::now(), Some(round_trip), None);
         drop(health);
         gauge!("muster_site_round_trip_seconds", "site" => self.name.clone()).set(round_trip.as_secs_f64());
@@ -171,7 +171,7 @@ impl SiteLink {
     }
 
     fn report(&self) -> LinkReport {
-        let health = lock(&self.health);
+        let health = self.health.lock();
         let state = match (&health.failure, health.round_trip) {
             (Some(ConnectError::Refused(_)), _) => LinkState::Refused,
             (_, Some(_)) if !*self.is_down.borrow() => LinkState::Up,
@@ -210,7 +210,7 @@ impl SiteLink {
             if table.get(self.site).is_some_and(|site| site.is_removed) {
                 return true;
             }
-            if lock(&self.health).answered_at.elapsed() >= DOWN_AFTER {
+            if self.health.lock().answered_at.elapsed() >= DOWN_AFTER {
                 self.set_down(context, true);
             }
             sleep(CHECK_INTERVAL).await;
@@ -232,7 +232,7 @@ impl SiteLink {
             };
             tracing::debug!(site = self.name, %failure, "this node has no connection to a site");
             let was_answered = {
-                let mut health = lock(&self.health);
+                let mut health = self.health.lock();
                 health.failure = Some(failure);
                 health.answered_at > started + PAUSE_MAX
             };
@@ -245,7 +245,7 @@ impl SiteLink {
 impl NodeContext {
     /// Starts a link to each site of the table that has none.
     pub(super) fn add_site_links(self: &Arc<Self>, table: &SiteTable) {
-        let mut links = lock(&self.site_links.links);
+        let mut links = self.site_links.links.lock();
         for (site, entry) in table.peers() {
             links.entry(site).or_insert_with(|| {
                 let health = LinkHealth {
@@ -269,7 +269,7 @@ impl NodeContext {
     }
 
     pub(super) fn site_link(&self, site: SiteId) -> Option<Arc<SiteLink>> {
-        lock(&self.site_links.links).get(&site).cloned()
+        self.site_links.links.lock().get(&site).cloned()
     }
 
     /// The name of a site, for messages.
@@ -280,12 +280,12 @@ impl NodeContext {
     /// The versions and capabilities in the last greeting of that site. During its upgrade, its nodes can differ.
     pub fn site_version(&self, site: SiteId) -> Option<SiteVersion> {
         let link = self.site_link(site)?;
-        lock(&link.health).version.clone()
+        link.health.lock().version.clone()
     }
 
     pub(super) fn record_site_version(&self, site: SiteId, version: &SiteVersion) {
         if let Some(link) = self.site_link(site) {
-            lock(&link.health).version = Some(version.clone());
+            link.health.lock().version = Some(version.clone());
         }
     }
 
@@ -294,7 +294,7 @@ impl NodeContext {
         let (name, reason) =
             (site.map_or_else(|| "unknown".to_owned(), |site| self.site_name(site)), refusal.reason.label());
         counter!("muster_site_refusals_total", "site" => name.clone(), "reason" => reason).increment(1);
-        let mut logged = lock(&self.site_links.logged_refusals);
+        let mut logged = self.site_links.logged_refusals.lock();
         logged.retain(|_, at| at.elapsed() < LOG_INTERVAL);
         logged.entry((name.clone(), reason)).or_insert_with(|| {
             tracing::error!(site = name, reason, "a link between sites was refused: {}", refusal.text);
@@ -304,12 +304,12 @@ impl NodeContext {
 
     /// This node's reports of its links.
     pub(crate) fn link_reports(&self) -> Vec<LinkReport> {
-        let listener = lock(&self.site_links.listener_error).clone().map(|error| LinkReport {
+        let listener = self.site_links.listener_error.lock().clone().map(|error| LinkReport {
             site: self.options.sites.me(),
             state: LinkState::Down,
             reason: Some(error),
             round_trip: None,
         });
-        lock(&self.site_links.links).values().map(|link| link.report()).chain(listener).collect()
+        self.site_links.links.lock().values().map(|link| link.report()).chain(listener).collect()
     }
 }

@@ -1,7 +1,7 @@
 //! The ordered, durable logs between sites: notices, the outboxes of this node, and their backlogs.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{join_all, try_join_all};
@@ -12,6 +12,7 @@ use muster_proto::site::entry::{CONTENT_BYTES_MAX, Class, Content, Refusal};
 use muster_proto::site::outbox::{self, Append, Backlog, Outbox, Status};
 use muster_proto::site::trust::Senders;
 use muster_proto::site::{Partition, SiteId};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::homes::HomeError;
@@ -23,7 +24,6 @@ use super::{SiteError, log_metrics};
 use crate::admin_rpc::{Request, Response};
 use crate::context::{NodeContext, now};
 use crate::kinds::EntityKind;
-use crate::lock;
 use crate::replication::completion::DeliveryContext;
 use crate::system::System;
 
@@ -70,11 +70,11 @@ pub struct SiteLogs {
 impl SiteLogs {
     /// Remembers that an entry which needs a repair has not reached its outbox.
     pub(super) fn note_loss(&self, append: &Append) {
-        lock(&self.losses).entry((append.site, append.partition)).or_default().insert(append.slot);
+        self.losses.lock().entry((append.site, append.partition)).or_default().insert(append.slot);
     }
 
     fn statuses(&self, site: SiteId) -> Vec<(Partition, Status)> {
-        let outboxes = lock(&self.outboxes);
+        let outboxes = self.outboxes.lock();
         let of_site = outboxes.iter().filter(|((other, _), _)| *other == site);
         of_site.map(|((_, partition), feed)| (*partition, feed.status())).collect()
     }
@@ -217,7 +217,7 @@ impl NodeContext {
                 serde_json::to_string(&self.site_logs.statuses(site)).unwrap_or_default().into(),
             ),
             LogRequest::CloseInbox(site, partition) => {
-                lock(&self.site_logs.inboxes).remove(&(site, partition)).inspect(|inbox| inbox.close());
+                self.site_logs.inboxes.lock().remove(&(site, partition)).inspect(|inbox| inbox.close());
                 Response::Done
             }
         }
@@ -246,7 +246,7 @@ impl NodeContext {
             }
         }
         if can_load && !self.store_outage.is_ongoing() && !self.are_retries_full() {
-            let losses = std::mem::take(&mut *lock(&self.site_logs.losses));
+            let losses = std::mem::take(&mut *self.site_logs.losses.lock());
             for ((site, partition), slots) in losses {
                 self.on_room_traffic_lost(site, partition, slots.into_iter().collect());
             }

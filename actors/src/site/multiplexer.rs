@@ -30,7 +30,7 @@ use super::frames::{TREE_BYTES_MAX, read_frame, write_frame};
 use super::handlers::REQUESTS;
 use super::links::{DOWN_AFTER, SiteLink};
 use crate::context::NodeContext;
-use crate::{json, lock};
+use crate::json;
 
 /// The maximum size of a request or a response.
 const MESSAGE_BYTES_MAX: usize = 16 * 1024 * 1024;
@@ -347,7 +347,7 @@ impl NodeContext {
         let peer = connection.peer;
         let (mut reader, writer) = split(connection);
         // All connections of a site share the permits of its first one.
-        reader.permits = lock(&self.site_links.answers).entry(peer).or_insert(reader.permits).clone();
+        reader.permits = self.site_links.answers.lock().entry(peer).or_insert(reader.permits).clone();
         // Responses that wait for the connection end when this value is dropped.
         let is_open = watch::Sender::new(());
         loop {

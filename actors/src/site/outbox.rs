@@ -5,7 +5,7 @@
 use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::io;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use jid::BareJid;
@@ -13,6 +13,7 @@ use muster_proto::site::entry::{CONTENT_BYTES_MAX, Content, Header, Refusal};
 use muster_proto::site::link::{BATCH_BYTES, Batch, Confirmation, WINDOW_BYTES};
 use muster_proto::site::outbox::{self, Event, Input, Outbox, Status};
 use muster_proto::store::{Page, Query, Reply};
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, BufReader};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
@@ -25,7 +26,7 @@ use super::routing::outbox_call;
 use crate::context::{NodeContext, now};
 use crate::kinds::EntityKind;
 use crate::replication::completion::DeliveryContext;
-use crate::{lock, sabotage};
+use crate::sabotage;
 
 /// The bytes of written entries that wait in memory for the connection.
 const RECENT_BYTES_MAX: usize = 1 << 20;
@@ -67,7 +68,7 @@ struct FeedState {
 impl OutboxFeed {
     /// The last status of the outbox.
     pub(super) fn status(&self) -> Status {
-        lock(&self.state).status.clone()
+        self.state.lock().status.clone()
     }
 }
 
@@ -101,9 +102,9 @@ impl NodeContext {
     pub(crate) fn publish_outbox(self: &Arc<Self>, machine: &mut Outbox) {
         let (id, events) = (machine.destination(), machine.take_events());
         let Some(status) = machine.status() else { return };
-        let feed = lock(&self.site_logs.outboxes).get(&id).cloned();
+        let feed = self.site_logs.outboxes.lock().get(&id).cloned();
         let Some(feed) = feed.or_else(|| self.start_outbox_task(id, &status)) else { return };
-        let mut state = lock(&feed.state);
+        let mut state = feed.state.lock();
         let has_written = state.status.written != status.written;
         state.status = status;
         for event in events {
@@ -139,8 +140,8 @@ impl NodeContext {
             return None;
         }
         let feed = Arc::new(OutboxFeed::default());
-        lock(&feed.state).status = status.clone();
-        lock(&self.site_logs.outboxes).insert(id, feed.clone());
+        feed.state.lock().status = status.clone();
+        self.site_logs.outboxes.lock().insert(id, feed.clone());
         let address = outbox::address(id.0, id.1);
         actix_rt::spawn(OutboxTask { context: self.clone(), id, address, feed: feed.clone() }.run());
         Some(feed)
@@ -165,7 +166,7 @@ impl OutboxTask {
             () = self.keep_connected() => {}
             () = self.until(|| !self.is_owned()) => {}
         }
-        lock(&self.context.site_logs.outboxes).remove(&self.id);
+        self.context.site_logs.outboxes.lock().remove(&self.id);
     }
 
     fn is_owned(&self) -> bool {
@@ -327,7 +328,7 @@ impl OutboxTask {
     /// The next written entries. The size of a page follows the size of the entries on the last one.
     async fn entries_after(&self, position: u64, page_entries: &mut usize) -> io::Result<Entries> {
         let (recent, written) = {
-            let mut state = lock(&self.feed.state);
+            let mut state = self.feed.state.lock();
             (state.take_after(position), state.status.written)
         };
         if !recent.is_empty() || position >= written {

@@ -4,7 +4,7 @@
 //! partition, and answers with [`Refresh`]. Each node visits its own entities at a limited rate, and merges requests that overlap.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -16,6 +16,7 @@ use muster_proto::session::{Input, LostAddresses, Session};
 use muster_proto::site::repair::{Repair, RepairStep};
 use muster_proto::site::trust::Senders;
 use muster_proto::site::{Partition, Site, SiteId};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
@@ -26,7 +27,7 @@ use crate::context::{NodeContext, now};
 use crate::entity::Call;
 use crate::kinds::{EntityKind, KindId};
 use crate::replication::completion::DeliveryContext;
-use crate::{lock, sabotage};
+use crate::sabotage;
 
 /// The interval at which a node visits entities.
 const TICK: Duration = Duration::from_millis(100);
@@ -179,7 +180,7 @@ impl NodeContext {
     /// Hides the contacts at a site whose link is down, and repairs both sides when it is up again.
     pub(super) fn repair_after_link_change(self: &Arc<Self>, site: SiteId, is_down: bool) {
         let mut work = NodeWork { resyncs: !is_down, ..NodeWork::both_ways() };
-        let mut state = lock(&self.site_repairs.0);
+        let mut state = self.site_repairs.0.lock();
         if is_down {
             // A node that has started during a cut does not know when the cut began.
             let since =
@@ -196,7 +197,7 @@ impl NodeContext {
     pub(super) fn repair_after_site_table(self: &Arc<Self>) {
         let Some(table) = self.options.sites.table() else { return };
         let generations: BTreeMap<_, _> = table.peers().map(|(id, site)| (id, site.generation)).collect();
-        let before = std::mem::replace(&mut lock(&self.site_repairs.0).generations, generations.clone());
+        let before = std::mem::replace(&mut self.site_repairs.0.lock().generations, generations.clone());
         for (site, old) in before {
             match generations.get(&site) {
                 None => self.add_repair(site, NodeWork { forgets: true, ..NodeWork::default() }),
@@ -257,7 +258,7 @@ impl NodeContext {
         if sabotage::is_on(sabotage::SITE_NO_REPAIR) {
             return;
         }
-        let mut state = lock(&self.site_repairs.0);
+        let mut state = self.site_repairs.0.lock();
         let is_running = state.requested.contains_key(&site);
         state.requested.entry(site).or_default().merge(work);
         drop(state);
@@ -328,7 +329,7 @@ impl RepairTask {
             let is_settled =
                 context.epoch() > 0 && !context.is_fenced() && context.handovers.arriving_count() == 0;
             if tick == 0 && is_settled && !context.are_retries_full() {
-                let mut state = lock(&context.site_repairs.0);
+                let mut state = context.site_repairs.0.lock();
                 let mut work = state.requested.get_mut(&self.site).map(std::mem::take).unwrap_or_default();
                 if std::mem::replace(&mut self.begun.1, context.epoch()) != context.epoch() {
                     work.merge(self.begun.0.clone());
@@ -388,7 +389,8 @@ impl RepairTask {
             self.probes = Arc::default();
             let (probes, since) = (self.probes.clone(), self.probes_since);
             let add = move |session: &Session| {
-                lock(&probes)
+                probes
+                    .lock()
                     .extend(session.has_probed_since(since).then(|| (Session::ID, session.address.clone())));
             };
             context.inspect(|_| true, add);
@@ -397,7 +399,7 @@ impl RepairTask {
 
     /// Visits the next entities. Returns whether there were any.
     fn visit(&mut self, context: &Arc<NodeContext>) -> bool {
-        let is_busy = !(self.doubts.is_empty() && self.refreshes.is_empty() && lock(&self.probes).is_empty());
+        let is_busy = !(self.doubts.is_empty() && self.refreshes.is_empty() && self.probes.lock().is_empty());
         if self.doubted.0 == Partitions::default() && self.doubted.1 != Partitions::default() {
             self.doubted = (self.doubted.1, Partitions::default());
             self.doubts = context.senders_in::<Session>(Partitions::ALL).into();
@@ -420,8 +422,8 @@ impl RepairTask {
         // The end of a cut begins a new repair. Only the probes of the earlier cut must be kept for it.
         if is_down {
             self.refreshes.clear();
-            if !std::mem::take(&mut *lock(&self.probes)).is_empty() {
-                let mut state = lock(&context.site_repairs.0);
+            if !std::mem::take(&mut *self.probes.lock()).is_empty() {
+                let mut state = context.site_repairs.0.lock();
                 let since = state.dropping_since.entry(self.site).or_insert(self.probes_since);
                 *since = self.probes_since.min(*since);
             }
@@ -431,7 +433,7 @@ impl RepairTask {
         call(
             context,
             site,
-            &mut lock(&self.probes),
+            &mut self.probes.lock(),
             share(PROBES_PER_TICK),
             RepairStep::Probe(self.probes_since),
         );

@@ -5,8 +5,8 @@
 //! A queue drops no entry. While a queue is full, the sources of such entries wait or fail: see [`NodeContext::are_retries_full`].
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use jid::BareJid;
@@ -15,12 +15,12 @@ use muster_proto::session::Order;
 use muster_proto::site::Location;
 use muster_proto::site::entry::{CONTENT_BYTES_MAX, Refusal};
 use muster_proto::site::outbox::Append;
+use parking_lot::Mutex;
 use tokio::time::sleep;
 
 use super::logs::LogId;
 use crate::admin_rpc::{RequestError, until_safe};
 use crate::context::NodeContext;
-use crate::lock;
 use crate::replication::completion::{Completion, DeliveryContext, IdempotencyKey};
 
 /// The pause after a failed attempt.
@@ -70,11 +70,11 @@ enum Queued {
 impl RetryQueues {
     /// Whether entries wait for this outbox.
     pub(super) fn has_entries(&self, log: LogId) -> bool {
-        lock(&self.queues).contains_key(&log)
+        self.queues.lock().contains_key(&log)
     }
 
     fn push(&self, append: Append, delivery: DeliveryContext) -> Queued {
-        let (mut queues, log) = (lock(&self.queues), (append.site, append.partition));
+        let (mut queues, log) = (self.queues.lock(), (append.site, append.partition));
         let queued = if queues.contains_key(&log) { Queued::Waiting } else { Queued::First };
         let queue = queues.entry(log).or_insert_with(|| RetryQueue {
             entries: VecDeque::new(),
@@ -96,7 +96,7 @@ impl RetryQueues {
 
     /// The first entry, and the key for its next attempt. An empty queue is removed.
     fn next_attempt(&self, log: LogId) -> Option<(Append, IdempotencyKey)> {
-        let mut queues = lock(&self.queues);
+        let mut queues = self.queues.lock();
         let queue = queues.get_mut(&log)?;
         let Some(append) = queue.entries.front().map(|(append, _)| append.clone()) else {
             queues.remove(&log);
@@ -108,7 +108,7 @@ impl RetryQueues {
 
     /// Removes the first entry, and returns its completion.
     fn pop(&self, log: LogId) -> Option<Completion> {
-        let mut queues = lock(&self.queues);
+        let mut queues = self.queues.lock();
         let queue = queues.get_mut(&log)?;
         let (append, delivery) = queue.entries.pop_front()?;
         queue.bytes -= append.content.len();

@@ -13,7 +13,6 @@ use tokio::sync::{mpsc, watch};
 
 use super::{StartError, System};
 use crate::admin_rpc::{Request, Response};
-use crate::lock;
 use crate::site::links::LinkReport;
 use crate::site::table::{
     NODES_TIME_MAX, RETRY_INTERVAL, SiteTableError, SitesRequest, TableChange, read_site_table,
@@ -79,7 +78,7 @@ impl System {
 
     /// Records why other sites cannot connect to this node. `None`: they can.
     pub fn report_site_listener(&self, error: Option<String>) {
-        *lock(&self.context.site_links.listener_error) = error;
+        *self.context.site_links.listener_error.lock() = error;
     }
 
     /// The requests of clusters that present a token. Only the first call gets them.

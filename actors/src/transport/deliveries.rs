@@ -2,7 +2,7 @@
 //! confirms it. When a node dies, its unconfirmed messages go to the new owners.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use jid::{BareJid, Jid};
@@ -11,6 +11,7 @@ use muster_cluster::{Incarnation, Slot, Table};
 use muster_proto::session::{Input, Session};
 use muster_proto::site::Arrival;
 use muster_proto::stanza::{Condition, Stanza};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -19,7 +20,6 @@ use crate::entity::{Call, input};
 use crate::executor::Executor;
 use crate::handover::MessageOrigin;
 use crate::kinds::{EntityKind, KindId, Kinds};
-use crate::lock;
 use crate::poison::{INPUT_DEATHS_MAX, Reason};
 use crate::replication::completion::{Completion, DeliveryContext, IdempotencyKey};
 use crate::transport::message::{Attempt, NodeMessage};
@@ -117,18 +117,18 @@ impl Deliveries {
 
     /// Whether any node has half of its limit of unconfirmed messages, or messages that wait for its link.
     pub fn is_any_half_full(&self) -> bool {
-        lock(&self.unconfirmed).values().any(|it| it.count >= UNCONFIRMED_MAX / 2 || !it.unsent.is_empty())
+        self.unconfirmed.lock().values().any(|it| it.count >= UNCONFIRMED_MAX / 2 || !it.unsent.is_empty())
     }
 
     /// The number of unconfirmed messages.
     pub fn count(&self) -> usize {
-        lock(&self.unconfirmed).values().map(|unconfirmed| unconfirmed.count).sum()
+        self.unconfirmed.lock().values().map(|unconfirmed| unconfirmed.count).sum()
     }
 
     /// Drops all messages, after the node was removed from the cluster.
     pub fn clear(&self) {
         let (unconfirmed, confirmed) =
-            (std::mem::take(&mut *lock(&self.unconfirmed)), std::mem::take(&mut *lock(&self.confirmed)));
+            (std::mem::take(&mut *self.unconfirmed.lock()), std::mem::take(&mut *self.confirmed.lock()));
         drop((unconfirmed, confirmed));
     }
 }
@@ -147,7 +147,7 @@ impl NodeContext {
     ) -> Result<(), DeliveryError> {
         let (epoch, key, arrival) = (table.epoch(), delivery.key, delivery.arrival.clone());
         let number = {
-            let mut unconfirmed = lock(&self.deliveries.unconfirmed);
+            let mut unconfirmed = self.deliveries.unconfirmed.lock();
             // This check happens under the lock, because a new table collects the messages of dead nodes.
             if !self.is_current_table(table) {
                 return Err(DeliveryError::Moved(routed, delivery));
@@ -173,7 +173,7 @@ impl NodeContext {
             Err((NodeMessage::Delivery { routed, .. }, Condition::ResourceConstraint))
                 if routed.must_be_delivered() =>
             {
-                if let Some(unconfirmed) = lock(&self.deliveries.unconfirmed).get_mut(&to) {
+                if let Some(unconfirmed) = self.deliveries.unconfirmed.lock().get_mut(&to) {
                     unconfirmed.unsent.push_back(number);
                 }
                 Ok(())
@@ -223,7 +223,7 @@ impl NodeContext {
     }
 
     fn take_back(&self, from: u64, number: u64) -> Option<InFlight> {
-        lock(&self.deliveries.unconfirmed).get_mut(&from).and_then(|unconfirmed| unconfirmed.take(number))
+        self.deliveries.unconfirmed.lock().get_mut(&from).and_then(|unconfirmed| unconfirmed.take(number))
     }
 
     /// Answers a message that cannot be delivered with an error.
@@ -287,7 +287,7 @@ impl NodeContext {
     /// A message of that node is safe. The confirmation is sent together with others.
     fn confirm(self: &Arc<Self>, to: u64, number: u64) {
         let is_first = {
-            let mut confirmed = lock(&self.deliveries.confirmed);
+            let mut confirmed = self.deliveries.confirmed.lock();
             let numbers = confirmed.entry(to).or_default();
             numbers.push(number);
             numbers.len() == 1
@@ -299,7 +299,7 @@ impl NodeContext {
     }
 
     fn send_confirmations(&self, to: u64) {
-        let numbers = lock(&self.deliveries.confirmed).get_mut(&to).map(std::mem::take).unwrap_or_default();
+        let numbers = self.deliveries.confirmed.lock().get_mut(&to).map(std::mem::take).unwrap_or_default();
         if !numbers.is_empty() && self.send(to, NodeMessage::Confirmed { numbers }).is_err() {
             // The sender repeats the message later, and is answered then.
             self.count_dropped("confirmed");
@@ -309,7 +309,7 @@ impl NodeContext {
     /// That node confirms these messages.
     pub fn confirmed(&self, by: u64, numbers: &[u64]) {
         let messages: Vec<InFlight> = {
-            let mut unconfirmed = lock(&self.deliveries.unconfirmed);
+            let mut unconfirmed = self.deliveries.unconfirmed.lock();
             let Some(unconfirmed) = unconfirmed.get_mut(&by) else { return };
             self.send_unsent(by, unconfirmed);
             numbers.iter().filter_map(|number| unconfirmed.take(*number)).collect()
@@ -322,7 +322,7 @@ impl NodeContext {
         let is_new_here = self.table().view().member_of(Incarnation(self.me())).is_none();
         let (mut refused, mut void, mut exhausted) = (Vec::new(), Vec::new(), Vec::new());
         {
-            let mut unconfirmed = lock(&self.deliveries.unconfirmed);
+            let mut unconfirmed = self.deliveries.unconfirmed.lock();
             if is_new_here {
                 // Messages of a previous incarnation of this node are void: other nodes own its sessions now.
                 void.extend(unconfirmed.values_mut().map(UnconfirmedMessages::clear));
@@ -384,10 +384,10 @@ impl NodeContext {
     /// Repeats messages that have waited too long for a confirmation. The time of an outage of the store does not count,
     /// because a message is confirmed only after it is stored.
     pub fn resend_unconfirmed(self: &Arc<Self>) {
-        for (to, unconfirmed) in lock(&self.deliveries.unconfirmed).iter_mut() {
+        for (to, unconfirmed) in self.deliveries.unconfirmed.lock().iter_mut() {
             self.send_unsent(*to, unconfirmed);
         }
-        let mut last_outage = lock(&self.deliveries.last_outage);
+        let mut last_outage = self.deliveries.last_outage.lock();
         if self.store_outage.is_ongoing() {
             *last_outage = Some(Instant::now());
         }
@@ -395,7 +395,7 @@ impl NodeContext {
             return;
         }
         let late: Vec<InFlight> = {
-            let mut unconfirmed = lock(&self.deliveries.unconfirmed);
+            let mut unconfirmed = self.deliveries.unconfirmed.lock();
             let mut late = Vec::new();
             // A repeated message would wait behind the unsent ones, which are newer.
             for unconfirmed in unconfirmed.values_mut().filter(|unconfirmed| unconfirmed.unsent.is_empty()) {

@@ -1,11 +1,12 @@
 //! A store in memory, for tests. It is also the simplest reference of a store's behaviour.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use muster_cluster::{MemoryRegister, ViewRegister};
 use muster_store::{Collection, FieldRange, Key, Page, Query, Reply, Size, StoreError, Write};
+use parking_lot::{Mutex, MutexGuard};
 
 use super::scan::{Position, Record};
 use super::{Backend, Batch, BatchId, Pending, Storage, compression, slots};
@@ -90,7 +91,7 @@ impl Memory {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

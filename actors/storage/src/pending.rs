@@ -2,11 +2,12 @@
 
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Instant;
 
 use muster_store::StoreError;
+use parking_lot::{Mutex, MutexGuard};
 
 /// Called once with the time of the request and its answer.
 pub(super) type Observer<T> = fn(Instant, &Result<T, StoreError>);
@@ -38,7 +39,7 @@ enum CellState<T> {
 
 impl<T> AnswerCell<T> {
     fn lock(&self) -> MutexGuard<'_, CellState<T>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -2,11 +2,11 @@
 
 use std::io;
 use std::panic::AssertUnwindSafe;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use redis::aio::MultiplexedConnection;
 use redis::{AsyncConnectionConfig, ConnectionAddr, ConnectionInfo, IntoConnectionInfo, RedisError};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
@@ -67,7 +67,7 @@ impl RedisStream {
     }
 
     async fn try_add(&self, entries: &[Entry<'_>]) -> Result<(), RedisError> {
-        let idle = || self.idle.lock().unwrap_or_else(PoisonError::into_inner);
+        let idle = || self.idle.lock();
         let known = idle().pop();
         let mut connection = match known {
             Some(connection) => connection,
@@ -150,7 +150,7 @@ mod tests {
         let client = async {
             let stream = RedisStream::new("redis://a", None, "events", 1).unwrap();
             let connection = stream.log_in(near).await.unwrap();
-            stream.idle.lock().unwrap().push(connection);
+            stream.idle.lock().push(connection);
             stream.add(&[vec![("id", b"1")]], Duration::from_secs(60)).await
         };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();

@@ -1,11 +1,12 @@
 //! Notes the writes to the lists of domains ([`collection::LISTS`]), so that a node can update their indexes.
 
 use std::collections::{BTreeSet, HashMap};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use muster_cluster::ViewRegister;
 use muster_store::{Key, Query, QueueState, Reply, Write, collection};
+use parking_lot::Mutex;
 
 use super::{Batch, Pending, Storage};
 
@@ -60,7 +61,7 @@ impl<S: Storage> Storage for WatchedLists<S> {
         let (changes, (answer, pending)) = (self.changes.clone(), Pending::channel());
         // A write that has failed can still have taken effect.
         self.store.write(batch).then(move |written| {
-            note(&mut changes.lock().unwrap_or_else(PoisonError::into_inner), fields);
+            note(&mut changes.lock(), fields);
             answer.send(written);
         });
         pending
@@ -83,7 +84,7 @@ impl<S: Storage> Storage for WatchedLists<S> {
     }
 
     fn take_list_changes(&self) -> ListChanges {
-        std::mem::take(&mut self.changes.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut self.changes.lock())
     }
 
     async fn close(&self) {

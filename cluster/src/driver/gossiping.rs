@@ -65,7 +65,7 @@ async fn exchange_reports(gossip: &Gossip, shared: &Shared, context: &LinkContex
     loop {
         ticks.tick().await;
         let known = context.epoch.load(Ordering::Relaxed);
-        let load = *shared.load.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let load = *shared.load.lock();
         let missing = shared.missing.load(Ordering::Relaxed);
         gossip.publish(known, load, missing, shared.is_register_up.load(Ordering::Relaxed)).await;
         handle_received(gossip.reports().await, known, shared, context);
@@ -134,7 +134,7 @@ pub(super) async fn simulated_gossip(
     loop {
         ticks.tick().await;
         let epoch = context.epoch.load(Ordering::Relaxed);
-        let load = *shared.load.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let load = *shared.load.lock();
         let (incarnation, link, version) = (me.incarnation, me.link, String::new());
         let missing = shared.missing.load(Ordering::Relaxed);
         let register = Some(shared.is_register_up.load(Ordering::Relaxed));

@@ -1,10 +1,11 @@
 //! The lane of a link: the connection that carries application messages. It runs on one of the application's threads,
 //! so a message passes no additional thread, and control frames do not wait behind messages.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::io::ReadHalf;
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedMutexGuard, oneshot};
@@ -144,7 +145,7 @@ struct PartialMessage<'a> {
 
 impl<'a> PartialMessage<'a> {
     fn of(remote: &'a Remote) -> PartialMessage<'a> {
-        let mut parts = remote.parts.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut parts = remote.parts.lock();
         PartialMessage { remote, bytes: std::mem::take(&mut *parts) }
     }
 
@@ -188,7 +189,7 @@ impl<'a> PartialMessage<'a> {
 
 impl Drop for PartialMessage<'_> {
     fn drop(&mut self) {
-        let mut parts = self.remote.parts.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut parts = self.remote.parts.lock();
         *parts = std::mem::take(&mut self.bytes);
     }
 }
@@ -229,7 +230,7 @@ impl ExpectedLanes {
     }
 
     fn lock(&self) -> MutexGuard<'_, LanesByKey> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -146,7 +146,7 @@ pub(crate) struct Remote {
     up: watch::Sender<bool>,
     received: AtomicU64,
     /// The received part of a message that takes several frames.
-    parts: std::sync::Mutex<Arc<Vec<u8>>>,
+    parts: parking_lot::Mutex<Arc<Vec<u8>>>,
     heard: AtomicU64,
     rtt: AtomicU64,
     /// The difference between this node's clock and the peer's last unanswered ping. Zero: every ping is answered.
@@ -175,7 +175,7 @@ impl Remote {
             control_outbox: Outbox::new(limits),
             up: watch::Sender::new(false),
             received: AtomicU64::new(0),
-            parts: std::sync::Mutex::default(),
+            parts: parking_lot::Mutex::default(),
             heard: AtomicU64::new(0),
             rtt: AtomicU64::new(0),
             pending_pong: AtomicU64::new(0),

@@ -2,10 +2,10 @@
 //! replaced without a lost or repeated message.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use crate::wire::frame;
@@ -75,12 +75,12 @@ impl Outbox {
 
     /// Whether the queue would be more than half full with so many more bytes.
     pub(crate) fn is_half_full(&self, more: usize) -> bool {
-        self.is_full(&self.lock(), more, 2)
+        self.is_full(&self.inner.lock(), more, 2)
     }
 
     /// Whether [`Outbox::offer`] refuses messages.
     pub(crate) fn is_nearly_full(&self) -> bool {
-        self.is_full(&self.lock(), 0, 3)
+        self.is_full(&self.inner.lock(), 0, 3)
     }
 
     /// Queues one message that consists of `count` frames. False: the queue is full.
@@ -94,7 +94,7 @@ impl Outbox {
     }
 
     fn push_within(&self, frames: &[u8], count: u64, quarters: usize) -> bool {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         if self.is_full(&inner, frames.len(), quarters) {
             return false;
         }
@@ -107,7 +107,7 @@ impl Outbox {
 
     /// Queues a control frame for the current connection.
     pub(crate) fn push_control(&self, frame: &[u8]) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         // Control frames are small and rare. A peer that does not read them is soon disconnected for its silence.
         if inner.control.len() < self.bytes_max {
             inner.control.extend_from_slice(frame);
@@ -133,7 +133,7 @@ impl Outbox {
     }
 
     fn try_take(&self) -> Option<NextFrames> {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         let control = std::mem::take(&mut inner.control);
         let batched = inner.batched;
         let messages = inner.next_batch();
@@ -147,13 +147,13 @@ impl Outbox {
 
     /// The peer has all messages up to this number.
     pub(crate) fn confirm(&self, number: u64) {
-        self.lock().confirm(number);
+        self.inner.lock().confirm(number);
     }
 
     /// A new connection begins. The peer has reported the number of messages that it received; later ones are written
     /// again.
     pub(crate) fn rewind(&self, number: u64) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         let number = number.min(inner.batched);
         inner.confirm(number);
         inner.control.clear();
@@ -171,12 +171,12 @@ impl Outbox {
 
     /// Bytes in the queue, including written and unconfirmed ones.
     pub(crate) fn bytes(&self) -> usize {
-        self.lock().bytes
+        self.inner.lock().bytes
     }
 
     /// Whether messages wait on an established link and none was confirmed for `time_max`. The caller asks repeatedly.
     pub(crate) fn is_stuck(&self, is_up: bool, now: Duration, time_max: Duration) -> bool {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         let (named, waits) = (inner.highest, is_up && inner.bytes > 0);
         match inner.last_progress {
             Some((before, since)) if waits && before == named => now.saturating_sub(since) >= time_max,
@@ -189,7 +189,7 @@ impl Outbox {
 
     /// Whether control frames wait to be written.
     pub(crate) fn has_control(&self) -> bool {
-        !self.lock().control.is_empty()
+        !self.inner.lock().control.is_empty()
     }
 
     /// Whether so many more bytes exceed this number of quarters of the queue.
@@ -204,10 +204,6 @@ impl Outbox {
             drop(inner);
             self.wake.notify_one();
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -4,9 +4,10 @@
 //! An address that belongs to no member has a lower limit.
 
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 /// The limit for each address that belongs to no member.
@@ -68,7 +69,7 @@ impl PendingHandshakes {
     }
 
     fn lock(&self) -> MutexGuard<'_, Vec<PendingHandshake>> {
-        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
+        self.pending.lock()
     }
 }
 

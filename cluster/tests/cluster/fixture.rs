@@ -1,13 +1,14 @@
 //! Clusters of integers in one process, over loopback. Every wait is for an event, and bounded.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use muster_cluster::{
     Addresses, Cluster, Config, Endpoint, Inbox, MemoryRegister, Network, NodeId, Peer, RegisterError,
     Secret, State, Table, ViewRegister,
 };
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -27,7 +28,7 @@ pub(crate) struct TestInbox {
 
 impl Inbox<u64> for TestInbox {
     fn receive(&self, from: &Peer, message: u64) {
-        let mut held = self.held.lock().unwrap();
+        let mut held = self.held.lock();
         held.push((from.node.clone(), message));
         self.count.send_replace(held.len());
     }
@@ -38,7 +39,7 @@ impl TestInbox {
     pub(crate) async fn of(&self, count: usize) -> Vec<u64> {
         let mut counts = self.count.subscribe();
         timeout(PATIENCE, counts.wait_for(|n| *n >= count)).await.expect("messages in time").unwrap();
-        self.held.lock().unwrap().iter().map(|(_, n)| *n).collect()
+        self.held.lock().iter().map(|(_, n)| *n).collect()
     }
 }
 
@@ -95,7 +96,7 @@ impl Fixture {
             cluster_id: "test".into(),
             gossip: any,
             link: any,
-            seeds: self.seeds.lock().unwrap().clone(),
+            seeds: self.seeds.lock().clone(),
             keys: Secret(vec![7; 32]).into(),
             join_requests: None,
             tls: self.authority.issue(name),
@@ -105,7 +106,7 @@ impl Fixture {
 
     /// Nodes that start from now on know this one.
     pub(crate) fn add_seed(&self, addresses: Option<Addresses>) {
-        self.seeds.lock().unwrap().extend(addresses.map(|a| a.gossip.to_string()));
+        self.seeds.lock().extend(addresses.map(|a| a.gossip.to_string()));
     }
 
     pub(crate) async fn start(&self, name: &str) -> Node {

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 
 use muster_cluster::Config;
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Notify;
@@ -60,7 +61,7 @@ impl Proxy {
 
     /// Keeps all connections, but loses the bytes of the newest one.
     pub(crate) fn hang_youngest(&self) {
-        *self.switch.hung.lock().unwrap() = self.switch.standing.lock().unwrap().last().copied();
+        *self.switch.hung.lock() = self.switch.standing.lock().last().copied();
     }
 }
 
@@ -74,16 +75,15 @@ async fn serve(front: TcpListener, back: SocketAddr, switch: Arc<Switch>) {
             }
             let Ok(far) = TcpStream::connect(back).await else { return };
             let ((near_in, near_out), (far_in, far_out)) = (near.into_split(), far.into_split());
-            let is_lost = |lost: &AtomicBool| {
-                lost.load(Ordering::Relaxed) || *switch.hung.lock().unwrap() == Some(number)
-            };
-            switch.standing.lock().unwrap().insert(number);
+            let is_lost =
+                |lost: &AtomicBool| lost.load(Ordering::Relaxed) || *switch.hung.lock() == Some(number);
+            switch.standing.lock().insert(number);
             tokio::select! {
                 () = pass(near_in, far_out, || is_lost(&switch.deaf)) => {}
                 () = pass(far_in, near_out, || is_lost(&switch.mute)) => {}
                 () = switch.cut.notified() => {}
             }
-            switch.standing.lock().unwrap().remove(&number);
+            switch.standing.lock().remove(&number);
         });
     }
 }

@@ -1,9 +1,10 @@
 //! Messages of several versions, of any size, and some that cannot be decoded.
 
 use std::cell::Cell;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use muster_cluster::{Cluster, Config, Inbox, Incarnation, Message, Peer, SendError, Unreadable};
+use parking_lot::Mutex;
 use serde::{Deserialize, Deserializer, Serialize, de::Error};
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -54,7 +55,7 @@ struct RecordingInbox {
 
 impl RecordingInbox {
     fn push(&self, word: VersionedText) {
-        let mut control_stream = self.words.lock().unwrap();
+        let mut control_stream = self.words.lock();
         control_stream.push(word);
         self.count.send_replace(control_stream.len());
     }
@@ -62,7 +63,7 @@ impl RecordingInbox {
     async fn all(&self, count: usize) -> Vec<VersionedText> {
         let mut counts = self.count.subscribe();
         timeout(PATIENCE, counts.wait_for(|n| *n >= count)).await.expect("messages in time").unwrap();
-        self.words.lock().unwrap().clone()
+        self.words.lock().clone()
     }
 }
 

@@ -2,10 +2,11 @@
 
 use std::net::ToSocketAddrs;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use native_tls::TlsConnector;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 use url::Url;
@@ -66,7 +67,7 @@ impl Pool {
 
     /// The unused connections that are young enough.
     fn idle(&self) -> MutexGuard<'_, Vec<(Connection, Instant)>> {
-        let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut idle = self.idle.lock();
         idle.retain(|(_, since)| since.elapsed() < IDLE_TIME_MAX);
         idle
     }

@@ -1,11 +1,12 @@
 //! Recent events of the cluster's nodes, as this node has observed them.
 
 use std::collections::{HashMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use muster_actors::System;
 use muster_cluster::{Incarnation, LinkStatus, MemberStatus, State};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use utoipa::ToSchema;
@@ -118,12 +119,8 @@ fn millis(time: Duration) -> u64 {
 }
 
 impl Events {
-    fn events(&self) -> MutexGuard<'_, VecDeque<Event>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn add(&self, new_events: Vec<Event>) {
-        let mut events = self.events();
+        let mut events = self.0.lock();
         events.extend(new_events);
         let surplus = events.len().saturating_sub(EVENTS_MAX);
         events.drain(..surplus);
@@ -131,13 +128,13 @@ impl Events {
 
     /// Sets the duration of all unfinished events, after all slots have moved.
     fn finish_moves(&self, took: Duration) {
-        for event in self.events().iter_mut().filter(|event| event.took_ms.is_none()) {
+        for event in self.0.lock().iter_mut().filter(|event| event.took_ms.is_none()) {
             event.took_ms = Some(millis(took));
         }
     }
 
     pub(crate) fn to_json(&self) -> Value {
-        serde_json::to_value(&*self.events()).unwrap_or_default()
+        serde_json::to_value(&*self.0.lock()).unwrap_or_default()
     }
 }
 

@@ -6,7 +6,6 @@
 use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::fmt;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -19,6 +18,7 @@ use muster_proto::sasl::{Credentials, Hash};
 use muster_proto::site::SiteId;
 use muster_proto::store::{Query, Reply, StoreError, Write};
 use openssl::sha::sha256;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::password_links;
@@ -183,7 +183,8 @@ impl SessionStore {
             Ok(Reply::Document(Some(json))) => (read(&json), Validity::Confirmed),
             Ok(_) => (None, Validity::Ended),
             Err(StoreError::Unavailable(_)) => {
-                let cached = self.cache().get(&id).cloned().filter(|(_, used)| now.0 < used.0 + CACHE_MILLIS);
+                let cached =
+                    self.cache.lock().get(&id).cloned().filter(|(_, used)| now.0 < used.0 + CACHE_MILLIS);
                 (cached.map(|(session, _)| session), Validity::Cached)
             }
             Err(error) => return Err(error),
@@ -196,7 +197,7 @@ impl SessionStore {
                 && (it.branch.is_none() || it.branch == token.branch)
         };
         let Some(session) = session.filter(is_valid) else {
-            self.cache().remove(&id);
+            self.cache.lock().remove(&id);
             return Ok(Validity::Ended);
         };
         self.insert_cached(id, session, now);
@@ -205,28 +206,24 @@ impl SessionStore {
 
     /// Ends a session. Afterwards all nodes must clear their caches.
     pub(crate) async fn end(&self, storage: &dyn Storage, token: &SessionToken) -> Result<(), StoreError> {
-        self.cache().remove(&token.id());
+        self.cache.lock().remove(&token.id());
         let removal = Write::RemoveField(records::dashboard_sessions(&token.account), token.id());
         storage.write(Batch::unfenced(vec![removal])).await
     }
 
     /// Clears the cache. Each valid session returns to it with its next request.
     pub(crate) fn clear_cache(&self) {
-        self.cache().clear();
+        self.cache.lock().clear();
     }
 
     fn insert_cached(&self, id: String, session: Session, now: Timestamp) {
-        let mut cache = self.cache();
+        let mut cache = self.cache.lock();
         cache.insert(id, (session, now));
         if cache.len() > CACHED_MAX
             && let Some(oldest) = cache.iter().min_by_key(|(_, (_, used))| *used).map(|(id, _)| id.clone())
         {
             cache.remove(&oldest);
         }
-    }
-
-    fn cache(&self) -> MutexGuard<'_, HashMap<String, (Session, Timestamp)>> {
-        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

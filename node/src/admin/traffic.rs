@@ -1,9 +1,10 @@
 //! Time series of this node's last hour, sampled from `/metrics`.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -86,7 +87,7 @@ fn sum(text: &str, name: &str) -> f64 {
 impl Traffic {
     #[allow(clippy::cast_possible_truncation)] // a drawing needs no more digits
     fn add(&self, text: &str) {
-        let mut history = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut history = self.0.lock();
         let is_first = history.last.is_empty();
         let mut figures = [0.0; SERIES.len()];
         for ((name, metric, how), figure) in SERIES.iter().zip(&mut figures) {
@@ -108,7 +109,7 @@ impl Traffic {
     }
 
     pub(crate) fn last_hour(&self) -> NodeTraffic {
-        let history = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let history = self.0.lock();
         let series = SERIES.iter().enumerate().map(|(index, (name, ..))| {
             let values = history.samples.iter().map(|sample| (f64::from(sample[index]) * 1e5).round() / 1e5);
             ((*name).to_owned(), values.collect())

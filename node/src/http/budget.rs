@@ -2,13 +2,13 @@
 
 use std::collections::HashMap;
 use std::net::IpAddr;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use actix_web::http::StatusCode;
 use metrics::{Unit, counter, describe_counter};
 use muster_actors::{KeyedSemaphore, Permit, network};
 use muster_proto::token_bucket::{Rate, TokenBucket};
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::clients::Refusal;
@@ -78,7 +78,7 @@ impl Budget {
 
     fn reserve(&self, address: IpAddr, bytes: u64) -> Duration {
         let Some(rates) = &self.rates else { return Duration::ZERO };
-        let (mut rates, now) = (rates.lock().unwrap_or_else(PoisonError::into_inner), self.since.elapsed());
+        let (mut rates, now) = (rates.lock(), self.since.elapsed());
         // The map grows only if its entries are still needed.
         if rates.len() == rates.capacity() {
             rates.retain(|_, bucket| !bucket.is_full(now));

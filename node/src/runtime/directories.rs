@@ -3,8 +3,8 @@
 //! The owner of the domain's name on the ring runs the passes, on a thread of their own. After its death the next owner continues.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use actix_rt::Arbiter;
@@ -17,6 +17,7 @@ use muster_proto::ns;
 use muster_proto::site::SiteId;
 use muster_proto::stanza::Stanza;
 use muster_sync::{Report, Synchroniser};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
@@ -65,10 +66,6 @@ impl Drop for Thread {
     fn drop(&mut self) {
         self.0.stop();
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// The name, the description and the value for one domain of each gauge. A node reports the sum of its domains.
@@ -133,7 +130,7 @@ impl Directories {
     /// Ends the tasks of other domains and other settings, and updates the metrics. Returns the tasks that must start.
     #[allow(clippy::cast_precision_loss)] // metrics are floating point
     fn replace(&self, mut own: BTreeMap<String, Settings>) -> Vec<Arc<Task>> {
-        let mut tasks = lock(&self.0);
+        let mut tasks = self.0.lock();
         tasks.retain(|domain, task| {
             let stays = own.get(domain) == Some(&task.settings) && !task.has_ended.load(Ordering::Relaxed);
             if !stays {
@@ -144,7 +141,7 @@ impl Directories {
         });
         for (name, _, value) in GAUGES {
             gauge!(name)
-                .set(tasks.values().map(|task| value(&lock(&task.progress).report)).sum::<usize>() as f64);
+                .set(tasks.values().map(|task| value(&task.progress.lock().report)).sum::<usize>() as f64);
         }
         own.retain(|domain, _| !tasks.contains_key(domain));
         let new: Vec<_> = own.into_iter().map(|(domain, settings)| Task::new(domain, settings)).collect();
@@ -154,10 +151,10 @@ impl Directories {
 
     /// The progress of one domain. For an empty name, that of all domains without their skipped entries.
     pub(crate) fn progress(&self, domain: &str) -> BTreeMap<String, Progress> {
-        let tasks = lock(&self.0);
+        let tasks = self.0.lock();
         let wanted = tasks.iter().filter(|(name, _)| domain.is_empty() || *name == domain);
         let read = |(name, task): (&String, &Arc<Task>)| {
-            let mut progress = lock(&task.progress).clone();
+            let mut progress = task.progress.lock().clone();
             progress.report.skipped.retain(|_| !domain.is_empty());
             (name.clone(), progress)
         };
@@ -166,9 +163,9 @@ impl Directories {
 
     /// Requests a pass, if this node is responsible. Returns the number of the request: see [`Progress::handled_requests`].
     pub(crate) fn request_pass(&self, domain: &str, is_full: bool) -> Option<u64> {
-        let task = lock(&self.0).get(domain)?.clone();
+        let task = self.0.lock().get(domain)?.clone();
         task.wants_full_pass.fetch_or(is_full, Ordering::Relaxed);
-        let mut progress = lock(&task.progress);
+        let mut progress = task.progress.lock();
         progress.requests += 1;
         task.wake.notify_one();
         Some(progress.requests)
@@ -231,7 +228,7 @@ impl Task {
         let (mut directory, mut last_full_pass) =
             (Directory::new(&self.domain, &self.settings), Instant::now());
         while muster_sync::Node::is_responsible(&node) {
-            let (requests, start) = (lock(&self.progress).requests, Instant::now());
+            let (requests, start) = (self.progress.lock().requests, Instant::now());
             if self.wants_full_pass.swap(false, Ordering::Relaxed) || last_full_pass.elapsed() > FULL_INTERVAL
             {
                 synchroniser.request_full_pass();
@@ -251,7 +248,7 @@ impl Task {
     /// Publishes the report of a pass that began after so many requests. Returns the pause before the next pass.
     fn finish_pass(&self, report: Report, requests: u64, duration: Duration) -> Duration {
         counter!("muster_directory_passes_total").increment(1);
-        let (mut progress, domain) = (lock(&self.progress), self.domain.as_str());
+        let (mut progress, domain) = (self.progress.lock(), self.domain.as_str());
         let before = std::mem::replace(&mut progress.report, report.clone());
         if report.is_behind {
             return Duration::ZERO;

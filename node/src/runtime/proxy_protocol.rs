@@ -5,10 +5,10 @@
 use std::collections::VecDeque;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use metrics::{Unit, counter, describe_counter};
+use parking_lot::Mutex;
 use ppp::{v1, v2};
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
@@ -42,7 +42,7 @@ pub fn describe() {
 pub fn report(proxy: SocketAddr, error: &dyn std::fmt::Display) {
     static LOGGED: Mutex<Option<Instant>> = Mutex::new(None);
     counter!(ERRORS).increment(1);
-    let mut logged = LOGGED.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut logged = LOGGED.lock();
     if logged.is_none_or(|at| at.elapsed() >= LOG_EVERY) {
         *logged = Some(Instant::now());
         tracing::warn!(%proxy, %error, "a client of a proxy was refused: compare the settings of the proxy with proxies and proxy_protocol of the listener");

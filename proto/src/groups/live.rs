@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Bound;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
 use jid::BareJid;
+use parking_lot::RwLock;
 
 use super::{Group, GroupId, Member, MemberList, Role, quota};
 use crate::options::Options;
@@ -152,10 +153,6 @@ impl Table {
 }
 
 impl LiveGroups {
-    fn table(&self) -> RwLockReadGuard<'_, Table> {
-        self.0.table.read().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// A number that rises with each change. It is 0 as long as this node has known no group.
     pub fn generation(&self) -> u64 {
         self.0.generation.load(Ordering::Acquire)
@@ -163,25 +160,25 @@ impl LiveGroups {
 
     /// The estimated memory of the groups of a domain, in bytes.
     pub fn bytes(&self, domain: &str) -> usize {
-        self.table().domains.get(domain).map_or(0, |domain| domain.bytes)
+        self.0.table.read().domains.get(domain).map_or(0, |domain| domain.bytes)
     }
 
     /// Whether a group gives the account this role.
     pub fn has_role(&self, account: &BareJid, role: Role) -> bool {
         self.0.has_roles.load(Ordering::Acquire)
-            && self.table().groups_of(account).any(|loaded| loaded.group.role == Some(role))
+            && self.0.table.read().groups_of(account).any(|loaded| loaded.group.role == Some(role))
     }
 
     /// The members of all groups that give a role.
     pub fn role_holders(&self) -> Vec<BareJid> {
-        let table = self.table();
+        let table = self.0.table.read();
         let groups = table.domains.values().flat_map(|domain| domain.groups.values());
         groups.filter(|it| it.group.role.is_some()).flat_map(|it| it.list.addresses()).cloned().collect()
     }
 
     /// The rooms that groups grant to an account, up to the limit of its list.
     pub fn rooms_of(&self, account: &BareJid) -> BTreeSet<BareJid> {
-        let (table, mut rooms) = (self.table(), BTreeSet::new());
+        let (table, mut rooms) = (self.0.table.read(), BTreeSet::new());
         for room in table.groups_of(account).flat_map(|loaded| &loaded.group.rooms) {
             rooms.insert(room);
             if rooms.len() > LISTED_ROOMS_MAX {
@@ -193,7 +190,7 @@ impl LiveGroups {
 
     /// The members of the groups that grant a room, in a fixed order.
     pub fn of_room(&self, room: &BareJid) -> Vec<MemberList> {
-        let table = self.table();
+        let table = self.0.table.read();
         let ids: BTreeSet<_> = table.rooms.get(room).into_iter().flatten().collect();
         ids.into_iter().filter_map(|id| Some(table.group(id)?.list.clone())).collect()
     }
@@ -220,7 +217,7 @@ impl LiveGroups {
     }
 
     fn candidates(&self, account: &BareJid, options: &Options) -> Vec<MemberList> {
-        let table = self.table();
+        let table = self.0.table.read();
         let Some(domain) = table.domains.get(account.domain().as_str()) else { return vec![] };
         let fits = |loaded: &&Loaded| options.shares_contacts(loaded.list.members().len());
         let mut lists = vec![];
@@ -236,7 +233,7 @@ impl LiveGroups {
     /// Up to `limit` groups of a domain whose id or name contains `text` in any case, and whose id follows `after`.
     /// Each is its id, its settings and its number of members.
     pub fn search(&self, domain: &str, text: &str, after: &str, limit: usize) -> Vec<(String, Group, usize)> {
-        let (table, text) = (self.table(), text.to_lowercase());
+        let (table, text) = (self.0.table.read(), text.to_lowercase());
         let following = (Bound::Excluded(after), Bound::Unbounded);
         let groups =
             table.domains.get(domain).into_iter().flat_map(|it| it.groups.range::<str, _>(following));
@@ -250,7 +247,7 @@ impl LiveGroups {
     /// Counts the groups and their members.
     pub fn totals(&self, options: &Options) -> Totals {
         let mut totals = Totals::default();
-        for domain in self.table().domains.values() {
+        for domain in self.0.table.read().domains.values() {
             for (id, Loaded { group, list, .. }) in &domain.groups {
                 let shares = group.members_see_each_other || domain.linked(id, group).next().is_some();
                 totals.groups += 1;
@@ -263,19 +260,25 @@ impl LiveGroups {
 
     /// The revisions of the known domains.
     pub(super) fn domain_revisions(&self) -> BTreeMap<String, Vec<u8>> {
-        self.table().domains.iter().map(|(name, domain)| (name.clone(), domain.revision.clone())).collect()
+        self.0
+            .table
+            .read()
+            .domains
+            .iter()
+            .map(|(name, domain)| (name.clone(), domain.revision.clone()))
+            .collect()
     }
 
     /// The revisions of the known groups of a domain.
     pub(super) fn revisions(&self, domain: &str) -> BTreeMap<String, Vec<u8>> {
-        let table = self.table();
+        let table = self.0.table.read();
         let groups = table.domains.get(domain).into_iter().flat_map(|domain| &domain.groups);
         groups.map(|(id, loaded)| (id.clone(), loaded.revision.clone())).collect()
     }
 
     /// Records that all groups of a domain were read at this revision. `None`: the domain has no groups any more.
     pub(super) fn set_revision(&self, domain: &str, revision: Option<Vec<u8>>) {
-        let domains = &mut self.0.table.write().unwrap_or_else(PoisonError::into_inner).domains;
+        let domains = &mut self.0.table.write().domains;
         match revision {
             Some(revision) => domains.entry(domain.to_owned()).or_default().revision = revision,
             None => drop(domains.remove(domain)),
@@ -284,7 +287,7 @@ impl LiveGroups {
 
     /// Replaces each member by the equal entry of its other groups, which saves memory.
     pub(super) fn shared(&self, members: impl Iterator<Item = Member>) -> Vec<Arc<Member>> {
-        let table = self.table();
+        let table = self.0.table.read();
         let shared = |member: Member| match table.accounts.get(&member.address) {
             Some(known) if *known.member == member => known.member.clone(),
             _ => Arc::new(member),
@@ -294,7 +297,7 @@ impl LiveGroups {
 
     /// Sets or removes a group. Only one task of a node may call this.
     pub(super) fn set(&self, id: &GroupId, new: Option<Loaded>, affected: &mut Affected) {
-        let (id, old) = (Arc::new(id.clone()), self.table().group(id).cloned());
+        let (id, old) = (Arc::new(id.clone()), self.0.table.read().group(id).cloned());
         let none = MemberList::new(String::new(), String::new(), vec![]);
         let [old_list, new_list] = [&old, &new].map(|loaded| loaded.as_ref().map_or(&none, |it| &it.list));
         let is_changed =
@@ -305,7 +308,7 @@ impl LiveGroups {
         };
         let entries: Vec<_> = new_list.differences(old_list).into_iter().map(entry).collect();
         let [old_bytes, new_bytes] = [&old, &new].map(|loaded| loaded.as_ref().map_or(0, Loaded::bytes));
-        let mut table = self.0.table.write().unwrap_or_else(PoisonError::into_inner);
+        let mut table = self.0.table.write();
         entries.into_iter().for_each(|(address, member)| table.index_member(&id, address, member));
         for (loaded, is_new) in [(&old, false), (&new, true)] {
             let Some(Loaded { group, list, .. }) = loaded.as_ref().filter(|_| is_changed) else { continue };

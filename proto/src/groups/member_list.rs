@@ -2,9 +2,10 @@
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 
 use jid::BareJid;
+use parking_lot::Mutex;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use sha2::{Digest, Sha256};
 
@@ -43,7 +44,7 @@ pub struct Patch {
 }
 
 fn existing(digest: &[u8; 16]) -> Option<MemberList> {
-    LISTS.lock().unwrap_or_else(PoisonError::into_inner).by_digest.get(digest)?.upgrade().map(MemberList)
+    LISTS.lock().by_digest.get(digest)?.upgrade().map(MemberList)
 }
 
 impl MemberList {
@@ -59,7 +60,7 @@ impl MemberList {
             hash.update("\n");
         }
         let digest = *<[u8; 32]>::from(hash.finalize()).first_chunk().expect("a SHA-256 has 32 bytes");
-        let mut lists = LISTS.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut lists = LISTS.lock();
         if let Some(known) = lists.by_digest.get(&digest).and_then(Weak::upgrade) {
             return Self(known);
         }

@@ -6,8 +6,9 @@
 use std::any::Any;
 use std::collections::{BTreeMap, HashMap};
 use std::fmt::Debug;
-use std::sync::{LazyLock, PoisonError, RwLock};
+use std::sync::LazyLock;
 
+use parking_lot::RwLock;
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -353,9 +354,9 @@ static KINDS: LazyLock<RwLock<HashMap<&'static str, StateKind>>> = LazyLock::new
 
 /// Adds a state type to the table. A node does this for all its features before it decodes any state.
 pub(super) fn register<S: State>() {
-    KINDS.write().unwrap_or_else(PoisonError::into_inner).insert(S::NAME, StateKind::of::<S>());
+    KINDS.write().insert(S::NAME, StateKind::of::<S>());
 }
 
 fn kind(name: &str) -> Option<StateKind> {
-    KINDS.read().unwrap_or_else(PoisonError::into_inner).get(name).copied()
+    KINDS.read().get(name).copied()
 }

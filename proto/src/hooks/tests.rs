@@ -1,8 +1,9 @@
 //! Each hook that a feature can declare is called, and state that this version does not know is carried along.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::*;
@@ -50,7 +51,7 @@ impl Feature for RecordingFeature {
         let note = |what: String| {
             let seen = self.0.clone();
             move || {
-                seen.lock().unwrap().insert(what.clone());
+                seen.lock().insert(what.clone());
             }
         };
         for moment in MOMENTS {
@@ -124,7 +125,7 @@ fn every_hook_is_called() {
     let logout = crate::session::Order::EndStreams;
     world.session_input("juliet@capulet.lit", crate::session::Input::Order(logout));
     let declared = 15 + 4 + 2 + 8 + 2;
-    let seen = seen.lock().unwrap();
+    let seen = seen.lock();
     assert_eq!(seen.len(), declared, "some hooks are never called; these are: {seen:?}");
 }
 

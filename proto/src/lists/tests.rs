@@ -1,6 +1,6 @@
 //! Indexes against the lists from which they are derived, and searches with and without them.
 
-use std::sync::Mutex;
+use parking_lot::Mutex;
 
 use super::index::{self, ListWriter};
 use super::*;
@@ -191,13 +191,13 @@ struct Overtaken(Mutex<(MemoryStore, Option<Write>)>);
 
 impl ListReader for Overtaken {
     async fn query(&self, query: Query) -> Result<Reply, StoreError> {
-        MemoryStore::query(&self.0.lock().unwrap().0, &query)
+        MemoryStore::query(&self.0.lock().0, &query)
     }
 }
 
 impl ListWriter for Overtaken {
     async fn write(&self, writes: Vec<Write>) -> Result<(), StoreError> {
-        let (store, change) = &mut *self.0.lock().unwrap();
+        let (store, change) = &mut *self.0.lock();
         if let Some(change) = change.take() {
             store.persist(&[change]);
             store.check_list(&rooms(), NOW)?;
@@ -220,7 +220,7 @@ fn an_update_that_another_node_overtakes_leaves_a_correct_index() {
     expected.persist(std::slice::from_ref(&newer));
     let store = Overtaken(Mutex::new((store, Some(newer))));
     finish(index::update(&store, &rooms(), ["r00002@c".to_owned()].into())).unwrap();
-    assert!(index_of(&store.0.lock().unwrap().0) == index_of(&indexed(expected)));
+    assert!(index_of(&store.0.lock().0) == index_of(&indexed(expected)));
 }
 
 #[test]

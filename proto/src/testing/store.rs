@@ -1,7 +1,9 @@
 //! A store in memory, for tests: documents, maps and logs as they are, and failures on demand.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 use super::accounts::finish;
 use crate::accounts::stored;
@@ -58,13 +60,13 @@ struct IndexedStore<'a>(Mutex<&'a mut MemoryStore>, Timestamp);
 
 impl ListReader for IndexedStore<'_> {
     async fn query(&self, query: Query) -> Result<Reply, StoreError> {
-        MemoryStore::query(&self.0.lock().unwrap_or_else(PoisonError::into_inner), &query)
+        MemoryStore::query(&self.0.lock(), &query)
     }
 }
 
 impl ListWriter for IndexedStore<'_> {
     async fn write(&self, writes: Vec<Write>) -> Result<(), StoreError> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).write(&writes).map(drop)
+        self.0.lock().write(&writes).map(drop)
     }
 
     fn now(&self) -> Timestamp {
@@ -97,7 +99,7 @@ impl MemoryStore {
 
     /// The work of the queries since the last call.
     pub fn take_cost(&self) -> QueryCost {
-        std::mem::take(&mut self.cost.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut self.cost.lock())
     }
 
     /// Runs [`index::check`] for a list, as a node does in the background.
@@ -152,7 +154,7 @@ impl MemoryStore {
             (Query::Count(_), Some(StoredValue::Log(entries))) => Reply::Count(entries.len() as u64),
             (Query::Count(_), _) => Reply::Count(0),
         };
-        self.cost.lock().unwrap_or_else(PoisonError::into_inner).add(&reply);
+        self.cost.lock().add(&reply);
         Ok(reply)
     }
 

@@ -2,8 +2,9 @@
 //! newer view.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::network::HostId;
@@ -31,13 +32,9 @@ struct LastCommits {
 }
 
 impl Commits {
-    fn known(&self) -> MutexGuard<'_, CommitsState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Notes that a node commits for an address, with the epoch of its view.
     pub fn note(&self, kind: &'static str, address: &str, by: HostId, epoch: u64) {
-        let mut known = self.known();
+        let mut known = self.0.lock();
         let now = Instant::now();
         // Every site holds stanzas for a moving address.
         if kind != "held_stanzas" {
@@ -59,17 +56,17 @@ impl Commits {
 
     /// The first and the last commit for an address.
     pub fn period(&self, address: &str) -> Option<(Instant, Instant)> {
-        self.known().periods.get(address).copied()
+        self.0.lock().periods.get(address).copied()
     }
 
     /// Forgets the commits, because epochs start again from an older view. Violations stay.
     pub fn clear(&self) {
-        self.known().last.clear();
+        self.0.lock().last.clear();
     }
 
     /// The violations.
     pub fn faults(&self) -> Vec<String> {
-        self.known().faults.clone()
+        self.0.lock().faults.clone()
     }
 }
 

@@ -4,11 +4,12 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use muster_cluster::simulation::{BoxedFuture, Environment, Pipe};
 use muster_cluster::{GossipReport, NodeId};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::commits::Commits;
@@ -74,7 +75,7 @@ pub struct GossipBoard(Arc<Mutex<BTreeMap<HostId, BTreeMap<HostId, Element>>>>);
 impl GossipBoard {
     /// A node sends its own facts and everything it knows to all nodes that it reaches.
     fn tell(&self, from: HostId, mine: GossipReport, network: &Network) -> Vec<(HostId, GossipReport)> {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.lock();
         let now = Instant::now();
         let own = all.entry(from).or_default();
         let beat = own.get(&from).map_or(1, |received| received.beat + 1);
@@ -149,7 +150,7 @@ impl Environment for NodeEnvironment {
     }
 
     fn random(&self) -> u64 {
-        self.rng.lock().unwrap_or_else(PoisonError::into_inner).draw()
+        self.rng.lock().draw()
     }
 
     fn dial(&self, to: SocketAddr) -> BoxedFuture<io::Result<Box<dyn Pipe>>> {

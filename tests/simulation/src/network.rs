@@ -2,9 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
@@ -74,18 +75,14 @@ impl Network {
         Self(Arc::new(Shared { state: Mutex::new(state), changed: Notify::new() }))
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Whether data passes from one location to the other.
     pub fn passes(&self, from: HostId, to: HostId) -> bool {
-        !self.state().cut.contains(&(from, to))
+        !self.0.state.lock().cut.contains(&(from, to))
     }
 
     /// The present delay of a small message.
     pub fn delay(&self, from: HostId, to: HostId) -> Duration {
-        let mut state = self.state();
+        let mut state = self.0.state.lock();
         let slow = state.slow.get(&(from, to)).copied().unwrap_or_default();
         let longest = 1 + state.jitter_max;
         let jitter = state.rng.millis(1, longest);
@@ -99,38 +96,38 @@ impl Network {
 
     /// Removes the random part of all delays.
     pub fn remove_jitter(&self) {
-        self.state().jitter_max = 0;
+        self.0.state.lock().jitter_max = 0;
     }
 
     /// Sets the constant delay of one direction.
     pub fn set_distance(&self, from: HostId, to: HostId, delay: Duration) {
-        self.state().distances.insert((from, to), delay);
+        self.0.state.lock().distances.insert((from, to), delay);
     }
 
     /// Records the bytes of all connections that are opened from now on.
     pub fn record(&self) {
-        self.state().recordings.get_or_insert_default();
+        self.0.state.lock().recordings.get_or_insert_default();
     }
 
     /// The recording for one direction of a new connection, if this network records.
     pub fn new_recording(&self, from: HostId, to: HostId) -> Option<Recording> {
         let recording = Recording::default();
-        self.state().recordings.as_mut()?.push((from, to, recording.clone()));
+        self.0.state.lock().recordings.as_mut()?.push((from, to, recording.clone()));
         Some(recording)
     }
 
     /// The number of recorded bytes.
     pub fn recorded_bytes(&self) -> usize {
-        let length = |recording: &Recording| recording.lock().unwrap_or_else(PoisonError::into_inner).len();
-        self.state().recordings.iter().flatten().map(|(_, _, recording)| length(recording)).sum()
+        let length = |recording: &Recording| recording.lock().len();
+        self.0.state.lock().recordings.iter().flatten().map(|(_, _, recording)| length(recording)).sum()
     }
 
     /// The bytes that the chosen writers have written to the chosen readers, one connection after the other.
     pub fn recorded(&self, is_chosen: impl Fn(HostId, HostId) -> bool) -> Vec<u8> {
         let mut bytes = vec![];
-        for (from, to, recording) in self.state().recordings.iter().flatten() {
+        for (from, to, recording) in self.0.state.lock().recordings.iter().flatten() {
             if is_chosen(*from, *to) {
-                bytes.extend_from_slice(&recording.lock().unwrap_or_else(PoisonError::into_inner));
+                bytes.extend_from_slice(&recording.lock());
             }
         }
         bytes
@@ -138,7 +135,7 @@ impl Network {
 
     /// Starts a listener.
     pub fn listen(&self, at: HostId, port: Port) {
-        let mut state = self.state();
+        let mut state = self.0.state.lock();
         state.dark.remove(&at);
         state.listeners.insert((at, port), Arc::default());
         drop(state);
@@ -147,11 +144,11 @@ impl Network {
 
     /// Accepts the next connection.
     pub async fn accept(&self, at: HostId, port: Port) -> End {
-        let Some(listener) = self.state().listeners.get(&(at, port)).cloned() else {
+        let Some(listener) = self.0.state.lock().listeners.get(&(at, port)).cloned() else {
             return std::future::pending().await;
         };
         loop {
-            let next = listener.waiting.lock().unwrap_or_else(PoisonError::into_inner).pop_front();
+            let next = listener.waiting.lock().pop_front();
             match next {
                 Some(end) => return end,
                 None => listener.arrived.notified().await,
@@ -164,18 +161,18 @@ impl Network {
         loop {
             sleep(self.delay(from, to)).await;
             let changed = self.0.changed.notified();
-            let dark = self.state().dark.contains(&to);
+            let dark = self.0.state.lock().dark.contains(&to);
             if dark || !self.passes(from, to) || !self.passes(to, from) {
                 changed.await;
                 continue;
             }
             sleep(self.delay(to, from)).await;
-            let Some(listener) = self.state().listeners.get(&(to, port)).cloned() else {
+            let Some(listener) = self.0.state.lock().listeners.get(&(to, port)).cloned() else {
                 return Err(io::ErrorKind::ConnectionRefused.into());
             };
             let (mine, theirs, wire) = End::pair(self.clone(), from, to);
-            self.state().wires.push(Arc::downgrade(&wire));
-            listener.waiting.lock().unwrap_or_else(PoisonError::into_inner).push_back(theirs);
+            self.0.state.lock().wires.push(Arc::downgrade(&wire));
+            listener.waiting.lock().push_back(theirs);
             listener.arrived.notify_one();
             return Ok(mine);
         }
@@ -184,8 +181,8 @@ impl Network {
     /// Interrupts or restores one direction.
     pub fn cut(&self, from: HostId, to: HostId, is_cut: bool) {
         let changed = match is_cut {
-            true => self.state().cut.insert((from, to)),
-            false => self.state().cut.remove(&(from, to)),
+            true => self.0.state.lock().cut.insert((from, to)),
+            false => self.0.state.lock().cut.remove(&(from, to)),
         };
         if changed && !is_cut {
             self.0.changed.notify_waiters();
@@ -196,16 +193,16 @@ impl Network {
     /// Delays one direction.
     pub fn slow(&self, from: HostId, to: HostId, by: Duration) {
         match by.is_zero() {
-            true => self.state().slow.remove(&(from, to)),
-            false => self.state().slow.insert((from, to), by),
+            true => self.0.state.lock().slow.remove(&(from, to)),
+            false => self.0.state.lock().slow.insert((from, to), by),
         };
     }
 
     /// Removes all faults.
     pub fn heal(&self) {
-        let cut: Vec<_> = self.state().cut.iter().copied().collect();
+        let cut: Vec<_> = self.0.state.lock().cut.iter().copied().collect();
         cut.into_iter().for_each(|(from, to)| self.cut(from, to, false));
-        self.state().slow.clear();
+        self.0.state.lock().slow.clear();
     }
 
     /// Resets the connections between two locations. Data in transit is lost.
@@ -219,7 +216,7 @@ impl Network {
 
     /// A process has ended. If its machine is gone too, the other sides are not told.
     pub fn gone(&self, place: HostId, silently: bool) {
-        let mut state = self.state();
+        let mut state = self.0.state.lock();
         let listeners = std::mem::take(&mut state.listeners).into_iter();
         let (gone, left): (Vec<_>, Vec<_>) = listeners.partition(|((at, _), _)| *at == place);
         state.listeners = left.into_iter().collect();
@@ -229,14 +226,14 @@ impl Network {
         // Unaccepted connections are closed; that needs the lock.
         drop(state);
         drop(gone);
-        let lost = !silently && self.state().rng.one_in(2);
+        let lost = !silently && self.0.state.lock().rng.one_in(2);
         for wire in self.wires() {
             wire.lose(place, silently, lost);
         }
     }
 
     fn wires(&self) -> Vec<Arc<PipeState>> {
-        let mut state = self.state();
+        let mut state = self.0.state.lock();
         state.wires.retain(|wire| wire.strong_count() > 0);
         state.wires.iter().filter_map(Weak::upgrade).collect()
     }

@@ -4,7 +4,7 @@
 use std::cell::RefCell;
 use std::pin::Pin;
 use std::rc::Rc;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -14,6 +14,7 @@ use muster_proto::options::Options;
 use muster_proto::runtime_settings::LiveSettings;
 use muster_proto::stream::Profile;
 use muster_proto::wire::{VERSION, VersionGuard};
+use parking_lot::Mutex;
 use tokio::task::{AbortHandle, LocalSet};
 use tokio::time::Instant;
 

@@ -3,11 +3,12 @@
 use std::collections::VecDeque;
 use std::io;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use bytes::{Buf, Bytes};
 use muster_cluster::simulation::Pipe;
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep_until};
 
@@ -56,10 +57,6 @@ pub struct End {
     alarm: Option<Pin<Box<Sleep>>>,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Direction {
     fn new(recording: Option<Recording>) -> Self {
         let (flying, last) = (VecDeque::new(), Instant::now());
@@ -86,13 +83,13 @@ impl PipeState {
 
     /// Wakes both ends.
     pub fn wake(&self) {
-        self.lanes.iter().for_each(|lane| lock(lane).wake());
+        self.lanes.iter().for_each(|lane| lane.lock().wake());
     }
 
     /// Resets the connection. Data in transit is lost.
     pub fn reset(&self) {
         for lane in &self.lanes {
-            let mut lane = lock(lane);
+            let mut lane = lane.lock();
             lane.flying.clear();
             lane.close(Instant::now(), Closing::Reset);
         }
@@ -101,7 +98,7 @@ impl PipeState {
     /// The process at this end has ended. Its last data still arrives, unless it is lost.
     pub fn lose(&self, place: HostId, silently: bool, lost: bool) {
         for side in (0..2).filter(|side| self.places[*side] == place) {
-            let mut lane = lock(&self.lanes[side]);
+            let mut lane = self.lanes[side].lock();
             if lost {
                 lane.flying.clear();
             }
@@ -143,7 +140,7 @@ impl End {
 impl Pipe for End {
     fn is_closed_by_peer(&self) -> bool {
         let (me, peer) = self.places();
-        let closed = lock(&self.wire.lanes[1 - self.side]).end;
+        let closed = self.wire.lanes[1 - self.side].lock().end;
         let is_known = |(at, how)| how == Closing::Reset || how == Closing::End && at <= Instant::now();
         closed.is_some_and(is_known) && self.network.passes(peer, me)
     }
@@ -154,7 +151,7 @@ impl AsyncRead for End {
         let this = self.get_mut();
         let (me, peer) = this.places();
         let wire = this.wire.clone();
-        let mut lane = lock(&wire.lanes[1 - this.side]);
+        let mut lane = wire.lanes[1 - this.side].lock();
         if let Some((_, Closing::Reset)) = lane.end {
             return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
         }
@@ -203,8 +200,8 @@ impl AsyncWrite for End {
         let (me, peer) = this.places();
         let wire = this.wire.clone();
         // The end of the other side is visible in the direction from there.
-        let back = lock(&wire.lanes[1 - this.side]).end;
-        let mut lane = lock(&wire.lanes[this.side]);
+        let back = wire.lanes[1 - this.side].lock().end;
+        let mut lane = wire.lanes[this.side].lock();
         match (lane.end, back) {
             (Some((_, Closing::Reset)), _) | (_, Some((_, Closing::Reset))) => {
                 return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
@@ -222,7 +219,7 @@ impl AsyncWrite for End {
         let at = this.network.arrival(me, peer, lane.last);
         lane.last = at;
         lane.bytes += bytes.len();
-        lane.recording.iter().for_each(|recording| lock(recording).extend_from_slice(bytes));
+        lane.recording.iter().for_each(|recording| recording.lock().extend_from_slice(bytes));
         lane.flying.push_back((at, Bytes::copy_from_slice(bytes)));
         lane.reader.take().into_iter().for_each(Waker::wake);
         Poll::Ready(Ok(bytes.len()))
@@ -233,7 +230,7 @@ impl AsyncWrite for End {
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let mut lane = lock(&self.wire.lanes[self.side]);
+        let mut lane = self.wire.lanes[self.side].lock();
         let at = lane.last;
         lane.close(at, Closing::End);
         Poll::Ready(Ok(()))
@@ -243,11 +240,11 @@ impl AsyncWrite for End {
 impl Drop for End {
     fn drop(&mut self) {
         let (me, peer) = self.places();
-        let mut lane = lock(&self.wire.lanes[self.side]);
+        let mut lane = self.wire.lanes[self.side].lock();
         let at = self.network.arrival(me, peer, lane.last);
         lane.close(at, Closing::End);
         drop(lane);
         // A writer that waits for space would wait without end.
-        lock(&self.wire.lanes[1 - self.side]).wake();
+        self.wire.lanes[1 - self.side].lock().wake();
     }
 }

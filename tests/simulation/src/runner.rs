@@ -5,7 +5,7 @@ use std::cell::RefCell;
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::rc::Rc;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
@@ -17,6 +17,7 @@ use muster_proto::options::{Domain, Options};
 use muster_proto::sasl::Credentials;
 use muster_proto::store::{Key, Write, collection};
 use muster_proto::wire::VERSION;
+use parking_lot::Mutex;
 use tokio::task::LocalSet;
 use tokio::time::{Instant, sleep};
 

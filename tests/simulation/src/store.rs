@@ -2,8 +2,8 @@
 //! Each node has the real queue of writes and the real credential cache in front of its connection.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -11,6 +11,7 @@ use muster_actors::storage::Record;
 use muster_actors::storage::{Backend, Batch, BatchId, Config, Memory, Pending, RetryingStorage, Storage};
 use muster_cluster::{MemoryRegister, RegisterError, ViewRegister};
 use muster_proto::store::{Key, Page, Query, Reply, StoreError};
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -56,10 +57,6 @@ pub struct Snapshot {
     views: Vec<(u64, Vec<u8>)>,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Default for Store {
     fn default() -> Self {
         Self(Arc::new(Shared {
@@ -87,19 +84,19 @@ impl Store {
 
     /// Lets all writes fail with this error, or succeed again. Queries are still answered.
     pub fn fail_writes(&self, error: Option<StoreError>) {
-        *lock(&self.0.write_error) = error;
+        *self.0.write_error.lock() = error;
     }
 
     /// When a request last failed.
     pub fn failed_at(&self) -> Option<Instant> {
-        *lock(&self.0.failed_at)
+        *self.0.failed_at.lock()
     }
 
     /// Stops or restores the answers to one node.
     pub fn cut(&self, from: HostId, cut: bool) {
         match cut {
-            true => lock(&self.0.cut).insert(from),
-            false => lock(&self.0.cut).remove(&from),
+            true => self.0.cut.lock().insert(from),
+            false => self.0.cut.lock().remove(&from),
         };
     }
 
@@ -107,12 +104,12 @@ impl Store {
     pub fn heal(&self) {
         self.set_unavailable(false);
         self.fail_writes(None);
-        lock(&self.0.cut).clear();
+        self.0.cut.lock().clear();
     }
 
     /// Removes the newest views from the register, as an asynchronous failover of a store can do. Returns their number.
     pub fn roll_back(&self, most: usize) -> usize {
-        let mut views = lock(&self.0.views);
+        let mut views = self.0.views.lock();
         let keep = views.len().saturating_sub(most).max(1).min(views.len());
         let lost = views.len() - keep;
         views.truncate(keep);
@@ -126,7 +123,7 @@ impl Store {
     pub fn snapshot(&self) -> Snapshot {
         let memory = Memory::default();
         memory.copy_from(&self.0.memory);
-        Snapshot { memory, views: lock(&self.0.views).clone() }
+        Snapshot { memory, views: self.0.views.lock().clone() }
     }
 
     /// Replaces all records and the view.
@@ -134,7 +131,7 @@ impl Store {
         self.0.memory.copy_from(&snapshot.memory);
         let (epoch, view) = snapshot.views.last().cloned().unzip();
         self.0.register.roll_back(epoch.unwrap_or_default(), view);
-        lock(&self.0.views).clone_from(&snapshot.views);
+        self.0.views.lock().clone_from(&snapshot.views);
         self.0.writers.clear();
     }
 
@@ -200,7 +197,7 @@ impl Store {
     }
 
     fn is_away(&self, from: HostId) -> bool {
-        self.0.away.load(Ordering::Relaxed) || lock(&self.0.cut).contains(&from)
+        self.0.away.load(Ordering::Relaxed) || self.0.cut.lock().contains(&from)
     }
 
     async fn write(&self, by: HostId, batch: Batch) -> Result<(), StoreError> {
@@ -251,9 +248,9 @@ impl Store {
     async fn serve(&self, of: HostId, job: Job) {
         let is_away = self.is_away(of);
         let away = || StoreError::Unavailable("it does not answer".into());
-        let write_error = is_away.then(away).or_else(|| lock(&self.0.write_error).clone());
+        let write_error = is_away.then(away).or_else(|| self.0.write_error.lock().clone());
         if write_error.is_some() {
-            *lock(&self.0.failed_at) = Some(Instant::now());
+            *self.0.failed_at.lock() = Some(Instant::now());
         }
         // The asking node may have ended.
         match job {
@@ -278,7 +275,7 @@ impl Store {
             Job::Set(expected, epoch, view, answer) => {
                 let set = self.0.register.compare_and_set(expected, epoch, view.clone()).await;
                 if set == Ok(true) {
-                    lock(&self.0.views).push((epoch, view));
+                    self.0.views.lock().push((epoch, view));
                 }
                 let _ = answer.send(set);
             }

@@ -6,9 +6,9 @@ mod sites;
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 
 use muster_simulation::{Invariant, Outcome, aloud};
+use parking_lot::Mutex;
 
 /// The default number of histories.
 const SEEDS: u64 = 2_000;
@@ -39,7 +39,7 @@ fn attempt(seed: u64, tolerated: &Mutex<BTreeMap<Invariant, u64>>) -> Option<Fai
         Ok(outcome) => outcome,
         Err(_) => return Some((seed, "it panics".into(), String::new())),
     };
-    let mut counts = tolerated.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut counts = tolerated.lock();
     outcome.tolerated.iter().for_each(|invariant| *counts.entry(*invariant).or_default() += 1);
     let (invariant, what) = outcome.violations.first()?;
     Some((seed, format!("{invariant:?}: {what}"), outcome.history))
@@ -70,7 +70,7 @@ fn every_history_keeps_the_promise() {
                     if let Some((seed, why, _)) = &failed {
                         println!("seed {seed}: {why}");
                     }
-                    failures.lock().unwrap().extend(failed);
+                    failures.lock().extend(failed);
                 }
             });
         }
@@ -78,12 +78,12 @@ fn every_history_keeps_the_promise() {
     if number("SEEDS").is_some() {
         println!("{count} histories from seed {first}");
     }
-    let mut failures: Vec<Failure> = failures.into_inner().unwrap();
+    let mut failures: Vec<Failure> = failures.into_inner();
     failures.sort();
     for (seed, why, history) in failures.iter().take(SHOWN_MAX) {
         println!("\nseed {seed}: {why}\n{history}");
     }
-    println!("not demanded, and seen: {:?}", tolerated.into_inner().unwrap());
+    println!("not demanded, and seen: {:?}", tolerated.into_inner());
     let list: Vec<String> = failures.iter().map(|(seed, why, _)| format!("seed {seed}: {why}")).collect();
     assert!(list.is_empty(), "{} of {count} histories:\n{}", list.len(), list.join("\n"));
 }

@@ -6,11 +6,12 @@ use std::collections::{BTreeMap, HashSet};
 use std::net::{SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use muster::config::Kind;
 use muster::{Config, Node, Running};
+use parking_lot::Mutex;
 
 use super::certificates::Authority;
 use super::{PASSWORD, StageBackend};
@@ -110,7 +111,7 @@ impl Nodes {
     pub fn run(&self, number: usize) {
         let running =
             Node::start(self.config(number)).unwrap_or_else(|error| panic!("node {number}: {error}"));
-        self.nodes.lock().expect("no scene panics here")[number] = Some(running);
+        self.nodes.lock()[number] = Some(running);
     }
 
     /// Takes a node out of the hands of this, to stop or kill it.
@@ -118,7 +119,7 @@ impl Nodes {
     /// # Panics
     /// It does not run.
     pub fn take(&self, number: usize) -> Running {
-        self.nodes.lock().expect("no scene panics here")[number].take().expect("the node is running")
+        self.nodes.lock()[number].take().expect("the node is running")
     }
 
     /// Waits until all nodes that run agree that so many are up, and each of them is ready.
@@ -130,7 +131,7 @@ impl Nodes {
             let first = statuses[0]["epoch"].as_u64();
             statuses.iter().all(|status| status["epoch"].as_u64() == first && Self::count(status, "up") == up)
         });
-        let nodes = self.nodes.lock().expect("no scene panics here");
+        let nodes = self.nodes.lock();
         for node in nodes.iter().flatten() {
             assert!(node.wait_until_ready(START_TIME_MAX), "a member becomes ready");
         }
@@ -174,7 +175,7 @@ impl Nodes {
 
     /// The status of the cluster from each running node; null while a node starts.
     pub fn statuses(&self) -> Vec<serde_json::Value> {
-        let nodes = self.nodes.lock().expect("no scene panics here");
+        let nodes = self.nodes.lock();
         let status = |node: &Running| match node.system() {
             Some(system) => serde_json::to_value(system.status()).expect("a status is JSON"),
             None => serde_json::Value::Null,
@@ -187,7 +188,7 @@ impl Nodes {
     /// # Panics
     /// No node runs.
     pub fn owner_of(&self, jid: &str) -> String {
-        let nodes = self.nodes.lock().expect("no scene panics here");
+        let nodes = self.nodes.lock();
         let system = nodes.iter().flatten().find_map(Running::system).expect("a node runs");
         let jid = muster_proto::Jid::new(jid).expect("the scene's JID is valid");
         system.ring(&jid).owner.expect("every slot has an owner")
@@ -206,7 +207,7 @@ impl Nodes {
     /// # Panics
     /// It does not run.
     pub fn addresses(&self, number: usize, kind: Kind) -> Vec<SocketAddr> {
-        let nodes = self.nodes.lock().expect("no scene panics here");
+        let nodes = self.nodes.lock();
         nodes[number].as_ref().expect("the node is running").addresses(kind)
     }
 
@@ -225,7 +226,7 @@ impl Nodes {
     /// # Panics
     /// It refuses.
     pub fn account(&self, jid: &str) {
-        if !self.accounts.lock().expect("no scene panics here").insert(jid.to_owned()) {
+        if !self.accounts.lock().insert(jid.to_owned()) {
             return;
         }
         let (status, text) =
@@ -239,7 +240,7 @@ impl Nodes {
     /// No node answers.
     pub fn api(&self, method: &str, path: &str, body: &serde_json::Value) -> (u16, serde_json::Value) {
         let (number, address) = {
-            let nodes = self.nodes.lock().expect("no scene panics here");
+            let nodes = self.nodes.lock();
             let running = nodes.iter().enumerate().find_map(|(number, node)| Some((number, node.as_ref()?)));
             let (number, node) = running.expect("a node runs");
             (number, node.addresses(Kind::Http)[0])
@@ -261,7 +262,7 @@ impl Nodes {
 
     /// Applies a function to a node, if it runs.
     pub fn with_node<T>(&self, number: usize, ask: impl FnOnce(&Running) -> T) -> Option<T> {
-        self.nodes.lock().expect("no scene panics here")[number].as_ref().map(ask)
+        self.nodes.lock()[number].as_ref().map(ask)
     }
 
     /// The configuration of a node.
@@ -368,8 +369,7 @@ impl StageBackend for NodesBackend {
     }
 
     fn group(&mut self, group: &super::SharedGroup) {
-        let system =
-            self.nodes.nodes.lock().expect("no scene panics here").iter().flatten().find_map(Running::system);
+        let system = self.nodes.nodes.lock().iter().flatten().find_map(Running::system);
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
         runtime.block_on(group.store(&system.expect("a node runs").accounts()));
     }

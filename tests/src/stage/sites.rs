@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use muster::Running;
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use super::Nodes;
@@ -72,7 +73,7 @@ impl SiteNodes {
             sites.push(Arc::new(nodes));
         }
         sites.iter().for_each(|nodes| nodes.wait_for(nodes.most()));
-        links.iter().for_each(|((_, to), link)| locked(link).target = Arc::downgrade(&sites[*to]));
+        links.iter().for_each(|((_, to), link)| link.lock().target = Arc::downgrade(&sites[*to]));
         Self { sites, links }
     }
 
@@ -121,14 +122,14 @@ impl SiteNodes {
     /// Closes all connections between two sites, and each new one.
     pub fn cut(&self, one: usize, other: usize) {
         for pair in [(one, other), (other, one)] {
-            locked(&self.links[&pair]).cut();
+            self.links[&pair].lock().cut();
         }
     }
 
     /// Ends a cut.
     pub fn heal(&self, one: usize, other: usize) {
         for pair in [(one, other), (other, one)] {
-            locked(&self.links[&pair]).is_cut = false;
+            self.links[&pair].lock().is_cut = false;
         }
     }
 
@@ -169,8 +170,8 @@ pub fn poll_until<T: Debug>(what: &str, read: impl Fn() -> T, is_expected: impl 
 impl Drop for SiteNodes {
     fn drop(&mut self) {
         for link in std::mem::take(&mut self.links).into_values() {
-            let addresses = std::mem::take(&mut locked(&link).addresses);
-            locked(&link).cut();
+            let addresses = std::mem::take(&mut link.lock().addresses);
+            link.lock().cut();
             drop(link);
             // A proxy ends with its next connection.
             addresses.into_iter().for_each(|address| drop(TcpStream::connect(address)));
@@ -188,10 +189,6 @@ impl ProxiedLink {
     }
 }
 
-fn locked(link: &Mutex<ProxiedLink>) -> std::sync::MutexGuard<'_, ProxiedLink> {
-    link.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
-}
-
 fn description(site: usize) -> Value {
     json!({ "name": SITE_NAMES[site], "addresses": [UNUSED_ADDRESS] })
 }
@@ -200,15 +197,15 @@ fn description(site: usize) -> Value {
 fn start_proxy(link: &Arc<Mutex<ProxiedLink>>, node: usize) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = listener.local_addr().expect("the port is bound");
-    locked(link).addresses.push(address);
+    link.lock().addresses.push(address);
     let link = Arc::downgrade(link);
     std::thread::spawn(move || {
         for near in listener.incoming().flatten() {
             let Some(link) = link.upgrade() else { return };
-            let target = locked(&link).target.upgrade();
+            let target = link.lock().target.upgrade();
             let target = target.and_then(|nodes| nodes.with_node(node, Running::site_address)?);
             let far = target.and_then(|target| TcpStream::connect(target).ok());
-            let mut link = locked(&link);
+            let mut link = link.lock();
             let Some(far) = far.filter(|_| !link.is_cut) else { continue };
             let (near, far) = (Arc::new(near), Arc::new(far));
             for (from, to) in [(near.clone(), far.clone()), (far, near)] {

@@ -1,12 +1,11 @@
 //! Logins beside a source whose answer changes.
 
-use std::sync::Mutex;
-
 use muster_proto::accounts::single_sign_on::Identity;
 use muster_proto::accounts::{AccountEnvironment, Change};
 use muster_proto::options::{Domain, Options};
 use muster_proto::sasl::bearer::BearerError;
 use muster_proto::store::Write;
+use parking_lot::Mutex;
 
 use super::*;
 use crate::accounts::StoredAccounts;
@@ -19,7 +18,7 @@ struct Scripted(Source, Mutex<Result<Option<External>, Refusal>>);
 
 impl Scripted {
     fn answer(&self, answer: Result<Option<External>, Refusal>) {
-        *self.1.lock().unwrap() = answer;
+        *self.1.lock() = answer;
     }
 }
 
@@ -30,7 +29,7 @@ impl AccountSource for Scripted {
     }
 
     async fn authenticate(&self, _: &BareJid, _: &str) -> Result<Option<External>, Refusal> {
-        self.1.lock().unwrap().clone()
+        self.1.lock().clone()
     }
 
     async fn scram_keys(&self, address: &BareJid) -> Result<Option<(External, Credentials)>, Refusal> {

@@ -1,7 +1,7 @@
 //! The requests to the store for accounts that are not in memory. Presence causes none, and a probe causes one.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -13,6 +13,7 @@ use muster_proto::options::Limits;
 use muster_proto::session::Session;
 use muster_proto::stanza::{Kind, PresenceType, Stanza};
 use muster_proto::store::{Key, Query, Reply, Write, collection};
+use parking_lot::Mutex;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 
@@ -99,7 +100,7 @@ impl Feature for Received {
     fn register(&self, hooks: &mut Hooks) {
         let received = self.0.clone();
         hooks.filter(Filter::ToAccount, move |cx, stanza| {
-            received.lock().unwrap().extend((cx.session.address.as_str() == JULIET).then_some(stanza.kind));
+            received.lock().extend((cx.session.address.as_str() == JULIET).then_some(stanza.kind));
             Verdict::Pass
         });
     }
@@ -150,7 +151,7 @@ impl Node {
     }
 
     async fn until_presence_arrives(&self) {
-        until(|| self.received.0.lock().unwrap().contains(&Kind::Presence(PresenceType::Available))).await;
+        until(|| self.received.0.lock().contains(&Kind::Presence(PresenceType::Available))).await;
     }
 }
 
@@ -202,7 +203,7 @@ fn a_probe_for_a_removed_account_or_a_former_contact_is_refused_after_one_read()
         for account in ["nobody@capulet.lit", ROMEO] {
             says(&node.context, &format!("<presence type='probe' from='{JULIET}/balcony' to='{account}'/>"));
         }
-        until(|| *node.received.0.lock().unwrap() == [Kind::Presence(PresenceType::Unsubscribed); 2]).await;
+        until(|| *node.received.0.lock() == [Kind::Presence(PresenceType::Unsubscribed); 2]).await;
         assert_eq!(node.store.take(), 3, "the answers load Juliet's account");
     });
 }

@@ -18,7 +18,7 @@ use muster_proto::token_bucket::Rate;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
-use super::{HomeError, POLL, lock};
+use super::{HomeError, POLL};
 use crate::context::{NodeContext, now};
 use crate::sabotage;
 use crate::site::SiteError;
@@ -153,7 +153,7 @@ impl NodeContext {
             Some(residence) => residence,
             None if is_room => Residence::Unknown,
             None if self.options.location(address) != Location::Here => Residence::Elsewhere,
-            None if is_adopting || lock(&self.homes.progress).is_complete(&table) => Residence::Here,
+            None if is_adopting || self.homes.progress.lock().is_complete(&table) => Residence::Here,
             None => Residence::Unknown,
         })
     }
@@ -198,7 +198,7 @@ impl NodeContext {
         if registrar == table.me {
             return self.answer_claim(claim, registrar).await;
         }
-        if !creates && !lock(&self.homes.lookups).take(1, &LOOKUP_RATE, simulation::wall_clock()) {
+        if !creates && !self.homes.lookups.lock().take(1, &LOOKUP_RATE, simulation::wall_clock()) {
             return Err(HomeError::busy("Too many requests name rooms that this site does not know."));
         }
         let answer = self.ask_site(registrar, claim).await;
@@ -276,7 +276,7 @@ impl NodeContext {
         }
         let (until, me) = (Instant::now() + COMPLETION_TIME_MAX, table.name(table.me));
         loop {
-            let progress: Progress = *lock(&self.homes.progress);
+            let progress: Progress = *self.homes.progress.lock();
             let sources = progress.sources(&table);
             let is_down = |site: &&SiteId| self.options.sites.is_down(**site);
             if sources.is_empty() && (from == table.me || !progress.is_adopting(&table)) {

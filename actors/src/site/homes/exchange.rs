@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout};
 
 use super::records::NodeRequest;
-use super::{HomeError, lock, running};
+use super::{HomeError, running};
 use crate::context::NodeContext;
 use crate::site::requests::SiteRequest;
 
@@ -107,7 +107,7 @@ impl NodeContext {
     }
 
     async fn exchange_records(self: &Arc<Self>, merged: &mut Vec<(SiteId, u64)>) -> Result<(), HomeError> {
-        let (table, mut progress) = (self.table_of_sites()?, *lock(&self.homes.progress));
+        let (table, mut progress) = (self.table_of_sites()?, *self.homes.progress.lock());
         if progress.is_adopting(&table) {
             self.adopt_addresses().await?;
             progress.is_adopted = true;

@@ -9,7 +9,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use muster_proto::site::homes::stored::{self, HomeChanges, LogEnd, Progress};
 use muster_proto::store::{Page, Query, Reply, StoreError, Write};
 
-use super::{lock, running};
+use super::running;
 use crate::context::{NodeContext, now};
 
 /// The interval at which a node reads the changes that it was not told.
@@ -77,7 +77,7 @@ impl NodeContext {
 
     /// Notes progress that the store has. Progress never goes back.
     pub(super) fn set_progress(&self, new: Progress) {
-        let known = &mut *lock(&self.homes.progress);
+        let known = &mut *self.homes.progress.lock();
         *known = Progress {
             is_adopted: known.is_adopted || new.is_adopted,
             merged: known.merged.max(new.merged),

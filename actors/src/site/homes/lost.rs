@@ -15,7 +15,7 @@ use muster_proto::site::trust::Senders;
 use serde::{Deserialize, Serialize};
 
 use super::records::NodeRequest;
-use super::{HomeError, lock, running};
+use super::{HomeError, running};
 use crate::context::NodeContext;
 use crate::site::requests::SiteRequest;
 
@@ -68,7 +68,7 @@ pub(super) async fn run(node: Weak<NodeContext>) {
         let Some(context) = running(&node) else { return };
         let Some(table) = context.options.sites.table() else { continue };
         // A recovered site can have the record of an account that has left the removed site.
-        let is_complete = lock(&context.homes.progress).is_complete(&table);
+        let is_complete = context.homes.progress.lock().is_complete(&table);
         if !is_complete || !context.homes.is_loaded.load(Ordering::Acquire) {
             continue;
         }
@@ -111,7 +111,7 @@ impl NodeContext {
     pub(super) async fn remove_lost(self: &Arc<Self>, address: &BareJid) -> Result<(), HomeError> {
         let table = self.table_of_sites()?;
         // A site that was not read yet can know that the account has moved.
-        if !lock(&self.homes.progress).is_complete(&table) {
+        if !self.homes.progress.lock().is_complete(&table) {
             return Err(HomeError::busy("This site is still preparing its home registry."));
         }
         let removed = Box::pin(accounts::remove_lost(&self.accounts(), address)).await;

@@ -15,7 +15,7 @@ pub(crate) mod upkeep;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use jid::BareJid;
@@ -27,6 +27,7 @@ use muster_proto::site::{SiteId, SiteTable};
 use muster_proto::stanza::{Condition, ErrorType, StanzaError};
 use muster_proto::store::StoreError;
 use muster_proto::token_bucket::TokenBucket;
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::SiteError;
@@ -105,10 +106,6 @@ impl From<HomeError> for String {
     }
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// The node of a task, while that node runs.
 fn running(context: &Weak<NodeContext>) -> Option<Arc<NodeContext>> {
     let is_stopped =
@@ -144,13 +141,13 @@ impl NodeContext {
     /// Whether this site may run accounts and rooms: see [`Progress::is_serving`].
     pub(crate) fn knows_homes(&self) -> bool {
         !self.options.sites.is_enabled()
-            || self.options.sites.table().is_none_or(|table| lock(&self.homes.progress).is_serving(&table))
+            || self.options.sites.table().is_none_or(|table| self.homes.progress.lock().is_serving(&table))
     }
 
     /// Whether this site was recovered, and has not read the records of all other sites yet.
     pub(super) fn is_recovering(&self) -> bool {
         let is_incomplete = |table: Arc<SiteTable>| {
-            Progress::generation(&table) > 0 && !lock(&self.homes.progress).is_complete(&table)
+            Progress::generation(&table) > 0 && !self.homes.progress.lock().is_complete(&table)
         };
         self.homes.is_loaded.load(Ordering::Acquire) && self.options.sites.table().is_some_and(is_incomplete)
     }

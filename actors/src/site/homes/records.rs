@@ -16,7 +16,7 @@ use muster_proto::site::{Partition, SiteId};
 use muster_proto::store::{Query, Reply, StoreError, Write};
 use serde::{Deserialize, Serialize};
 
-use super::{HomeError, POLL, lock};
+use super::{HomeError, POLL};
 use crate::admin_rpc::{Request, Response};
 use crate::context::{NodeContext, now};
 use crate::replication::completion::DeliveryContext;
@@ -263,7 +263,7 @@ impl NodeContext {
         if !writes.is_empty() {
             // The store gets the entries in the order of their ids.
             let written = {
-                let (writer, end) = &mut *lock(&self.homes.log);
+                let (writer, end) = &mut *self.homes.log.lock();
                 if writer.is_empty() || now().0 > end.at.0 + super::follow::LOG_IDLE_MAX / 2 {
                     (*writer, *end) = (format!("{:016x}", simulation::random()), Default::default());
                 }

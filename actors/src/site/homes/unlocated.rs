@@ -13,7 +13,7 @@ use muster_proto::stanza::Stanza;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::{HomeError, lock};
+use super::HomeError;
 use crate::context::NodeContext;
 use crate::entity::input::must_be_delivered;
 use crate::kinds::EntityKind;
@@ -57,7 +57,7 @@ impl NodeContext {
             }
             return self.route_here(stanza, delivery);
         }
-        let mut rooms = lock(&self.homes.unlocated);
+        let mut rooms = self.homes.unlocated.lock();
         let Some(unlocated) = rooms.get_mut(&room).filter(|it| it.has_stanzas()) else {
             drop(rooms);
             return self.route_to(location, stanza, delivery);
@@ -77,13 +77,13 @@ impl NodeContext {
     /// Whether a stanza for this receiver must pass [`NodeContext::route_in_order`].
     pub(in crate::site) fn has_unlocated_stanzas(&self, to: &Jid) -> bool {
         Room::entity_for(to, None, &self.options).is_some_and(|room| {
-            lock(&self.homes.unlocated).get(&room).is_some_and(UnlocatedRoom::has_stanzas)
+            self.homes.unlocated.lock().get(&room).is_some_and(UnlocatedRoom::has_stanzas)
         })
     }
 
     /// Returns the reference for one more stanza that is routed without a record.
     fn note_unlocated(&self, room: BareJid) -> watch::Receiver<()> {
-        let mut rooms = lock(&self.homes.unlocated);
+        let mut rooms = self.homes.unlocated.lock();
         if rooms.len() == rooms.capacity() {
             rooms.retain(|_, it| it.has_stanzas());
         }
@@ -99,7 +99,7 @@ impl NodeContext {
             }
         }
         loop {
-            let mut rooms = lock(&self.homes.unlocated);
+            let mut rooms = self.homes.unlocated.lock();
             let later = rooms.get_mut(&room).and_then(|it| it.later.as_mut()).map(std::mem::take);
             let Some(later) = later.filter(|later| !later.is_empty()) else {
                 rooms.remove(&room);
@@ -114,7 +114,7 @@ impl NodeContext {
 
     /// Takes the later stanzas whose senders can repeat them. Presence, room messages and answers continue to wait.
     fn take_refusable(&self, room: &BareJid) -> Vec<(Stanza, DeliveryContext)> {
-        let mut rooms = lock(&self.homes.unlocated);
+        let mut rooms = self.homes.unlocated.lock();
         let Some(later) = rooms.get_mut(room).and_then(|it| it.later.as_mut()) else { return vec![] };
         later.extract_if(.., |(stanza, _)| !must_be_delivered(stanza)).collect()
     }

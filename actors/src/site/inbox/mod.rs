@@ -6,8 +6,8 @@ mod decode;
 mod notices;
 
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::{join_all, try_join_all};
@@ -22,6 +22,7 @@ use muster_proto::site::{Arrival, PARTITIONS, Partition, SiteId, receipts};
 use muster_proto::stanza::{Kind, MessageType};
 use muster_proto::store::{Query, Write};
 use muster_proto::write_queue::QueueState;
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, BufReader};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
@@ -33,8 +34,8 @@ use super::logs::{LogRequest, NODE_TIME_MAX};
 use crate::admin_rpc::Request;
 use crate::context::{NodeContext, now};
 use crate::replication::completion::{Completion, DeliveryContext, IdempotencyKey};
+use crate::sabotage;
 use crate::storage::Batch;
-use crate::{lock, sabotage};
 
 /// The inbox sends a frame at least at this interval.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(2);
@@ -90,7 +91,7 @@ struct OpenEntry(Option<Arc<InboxHandle>>);
 impl OpenEntry {
     fn settle(mut self, number: u64) {
         let Some(handle) = self.0.take() else { return };
-        lock(&handle.inbox).settle(number);
+        handle.inbox.lock().settle(number);
         handle.routable.notify_one();
         handle.confirmable.notify_one();
     }
@@ -124,7 +125,9 @@ impl NodeContext {
             return;
         }
         let (site, handle) = (connection.peer, Arc::new(InboxHandle::default()));
-        lock(&self.site_logs.inboxes)
+        self.site_logs
+            .inboxes
+            .lock()
             .insert((site, partition), handle.clone())
             .inspect(|older| older.close());
         let (began, incarnation) = (Instant::now(), self.me());
@@ -134,7 +137,7 @@ impl NodeContext {
                 let site = task.context.site_label(site);
                 tracing::debug!(site, partition = partition.0, %error, "the connection of an inbox has ended");
             }
-            lock(&task.context.site_logs.inboxes).retain(|_, other| !Arc::ptr_eq(other, &task.handle));
+            task.context.site_logs.inboxes.lock().retain(|_, other| !Arc::ptr_eq(other, &task.handle));
         });
     }
 
@@ -152,7 +155,7 @@ impl InboxTask {
         let stored = self.context.storage.query(Query::Document(inbox::key(self.site, self.partition))).await;
         let inbox = Inbox::new(&stored.map_err(io::Error::other)?);
         let first = Confirmation { cursors: inbox.cursors().to_vec() };
-        *lock(&self.handle.inbox) = inbox;
+        *self.handle.inbox.lock() = inbox;
         let (reader, mut writer) = tokio::io::split(connection.stream);
         write_json(&mut writer, &first).await?;
         // The entries that have arrived are repeated on the next connection.
@@ -180,7 +183,7 @@ impl InboxTask {
     }
 
     async fn wait_for_room(&self) {
-        while lock(&self.handle.inbox).is_full() {
+        while self.handle.inbox.lock().is_full() {
             self.handle.routable.notify_one();
             sleep(PAUSE_INTERVAL).await;
         }
@@ -206,7 +209,7 @@ impl InboxTask {
                     late.saturating_add(Duration::from_millis(batch.now.0.saturating_sub(written_at.0)));
                 let (cursor, may_be_repeated) =
                     (Cursor { producer: batch.producer, number }, number <= batch.repeated_until);
-                lock(&self.handle.inbox).receive(Received {
+                self.handle.inbox.lock().receive(Received {
                     cursor,
                     content,
                     bytes,
@@ -237,7 +240,7 @@ impl InboxTask {
             let _ = tokio::time::timeout_at(heartbeat_at, self.handle.confirmable.notified()).await;
             self.check_open()?;
             let next = {
-                let inbox = lock(&self.handle.inbox);
+                let inbox = self.handle.inbox.lock();
                 if inbox.open_time(self.began.elapsed()) > OPEN_TIME_MAX
                     && !self.context.store_outage.is_recent()
                 {
@@ -262,13 +265,13 @@ impl InboxTask {
                 while timeout(HEARTBEAT_INTERVAL, &mut written).await.ok().transpose()?.is_none() {
                     write_json(&mut writer, &confirmation).await?;
                 }
-                lock(&self.handle.inbox).stored(cursor);
+                self.handle.inbox.lock().stored(cursor);
                 self.handle.routable.notify_one();
                 confirmation.cursors.push(cursor);
             }
             write_json(&mut writer, &confirmation).await?;
             heartbeat_at = Instant::now() + HEARTBEAT_INTERVAL;
-            if !lock(&self.handle.inbox).is_cursor_awaited() {
+            if !self.handle.inbox.lock().is_cursor_awaited() {
                 let _ = timeout(CURSOR_INTERVAL, self.handle.cursor_awaited.notified()).await;
             }
         }
@@ -288,7 +291,7 @@ impl InboxTask {
         let (mut receipts, mut paced) = (Receipts::default(), (0, 0));
         loop {
             self.check_open()?;
-            let has_waiting = lock(&self.handle.inbox).has_waiting();
+            let has_waiting = self.handle.inbox.lock().has_waiting();
             if !has_waiting {
                 self.handle.routable.notified().await;
                 continue;
@@ -307,9 +310,9 @@ impl InboxTask {
                 }
                 continue;
             }
-            let next = lock(&self.handle.inbox).next(self.began.elapsed());
+            let next = self.handle.inbox.lock().next(self.began.elapsed());
             let Some(mut entry) = next else {
-                if lock(&self.handle.inbox).is_cursor_awaited() {
+                if self.handle.inbox.lock().is_cursor_awaited() {
                     self.handle.cursor_awaited.notify_one();
                 }
                 let _ = timeout(OVERTAKE_AFTER / 2, self.handle.routable.notified()).await;

@@ -35,7 +35,7 @@ fn a_request_needs_permits_for_its_memory() {
     actix::System::new().block_on(async {
         let context =
             crate::testing::context(muster_proto::hooks::Features::new(vec![]), Default::default()).await;
-        lock(&context.site_links.answers).insert(SiteId(1), Arc::new(Semaphore::new(2)));
+        context.site_links.answers.lock().insert(SiteId(1), Arc::new(Semaphore::new(2)));
         for (peer, objects, is_busy) in [(1, 1, false), (1, 1_000, true), (2, 1_000, false)] {
             let ((near, far), peer) = (tokio::io::duplex(4096), SiteId(peer));
             context.answer_site_requests(SiteConnection { peer, stream: Box::new(far) });

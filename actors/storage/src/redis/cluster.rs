@@ -1,8 +1,8 @@
 //! Connects to a Redis Cluster, through the configured servers and those that the last connection has found.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use redis::cluster::{ClusterClient, ClusterClientBuilder};
 use redis::cluster_async::ClusterConnection;
 use redis::{ConnectionAddr, ConnectionInfo, RedisResult, Value, cmd};
@@ -26,7 +26,7 @@ impl ClusterConnector {
 
     /// Connects to all servers, and remembers their addresses. So the next connection does not depend on a configured server.
     pub(super) async fn connect(&self, password: Option<&str>) -> RedisResult<ClusterConnection> {
-        let known = self.known.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let known = self.known.lock().clone();
         let known = known.iter().map(|server| with_password(server, password)).collect();
         let mut connection = client(known, self.timeout)?.get_async_connection().await?;
         let ranges: Vec<Vec<Value>> = cmd("CLUSTER").arg("SLOTS").query_async(&mut connection).await?;
@@ -39,7 +39,7 @@ impl ClusterConnector {
                 servers.push(server);
             }
         }
-        *self.known.lock().unwrap_or_else(PoisonError::into_inner) = servers;
+        *self.known.lock() = servers;
         Ok(connection)
     }
 

@@ -2,9 +2,9 @@
 //! accepting writes, and loses them when it becomes a replica. So the node switches as soon as the sentinels name another master.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use redis::Client;
 use tokio::time;
 
@@ -57,7 +57,7 @@ impl MasterGeneration {
     /// Sets the master, and returns whether it has changed.
     fn replace(&self, master: &Client) -> bool {
         let named = master.get_connection_info().addr().to_string();
-        let mut master = self.master.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut master = self.master.lock();
         let other = *master != named;
         *master = named;
         other

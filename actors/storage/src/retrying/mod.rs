@@ -11,13 +11,14 @@ mod report;
 mod tests;
 
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::thread::{self, Thread};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use muster_cluster::ViewRegister;
 use muster_store::{Query, QueueState, Reply, StoreError};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use super::{Backend, Batch, Pending, Retry, StartError, Storage, budget, query_each};
@@ -56,7 +57,7 @@ impl RetryingStorage {
         let weak = Arc::downgrade(&shared);
         let thread = thread::Builder::new().name("store-wait".to_owned()).spawn(move || run_timer(&weak));
         let thread = thread.map_err(StartError::Thread)?.thread().clone();
-        *shared.timer_thread.lock().unwrap_or_else(PoisonError::into_inner) = Some(thread);
+        *shared.timer_thread.lock() = Some(thread);
         Ok(Self(shared))
     }
 
@@ -135,7 +136,7 @@ impl Storage for RetryingStorage {
 
 impl Shared {
     fn queue(&self) -> MutexGuard<'_, Queue> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+        self.queue.lock()
     }
 
     /// Sends the requests that are ready, and publishes the state of the queue.
@@ -207,7 +208,7 @@ impl Shared {
         results.into_iter().for_each(|(answer, outcome)| answer.send(outcome));
         self.await_results(sent);
         if unavailable && !self.has_waiting.swap(true, Ordering::AcqRel) {
-            let timer_thread = self.timer_thread.lock().unwrap_or_else(PoisonError::into_inner);
+            let timer_thread = self.timer_thread.lock();
             timer_thread.iter().for_each(Thread::unpark);
         }
     }

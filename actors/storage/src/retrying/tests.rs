@@ -38,12 +38,12 @@ enum FaultMode {
 
 impl FaultyStore {
     fn be(&self, mood: FaultMode) {
-        *self.mood.lock().unwrap() = mood;
-        self.held.lock().unwrap().clear();
+        *self.mood.lock() = mood;
+        self.held.lock().clear();
     }
 
     fn mood(&self) -> FaultMode {
-        *self.mood.lock().unwrap()
+        *self.mood.lock()
     }
 }
 
@@ -95,7 +95,7 @@ impl Backend for FaultyStore {
             FaultMode::Picky => self.memory.write_once(batch_id, batch),
             FaultMode::Silent => {
                 let (answer, pending) = Pending::channel();
-                self.held.lock().unwrap().push(answer);
+                self.held.lock().push(answer);
                 pending
             }
         }

@@ -3,7 +3,7 @@
 
 use std::collections::HashMap;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use actix_web::body::{BoxBody, MessageBody};
@@ -18,6 +18,7 @@ use muster_actors::{KeyedSemaphore, Permit};
 use muster_proto::authorization::Target;
 use muster_proto::options::Options;
 use muster_proto::token_bucket::{Rate, TokenBucket};
+use parking_lot::Mutex;
 use serde::Deserialize;
 
 use super::caller::{Caller, Credential};
@@ -62,7 +63,7 @@ impl Access {
 
     fn is_rate_limited(&self, caller: &str) -> bool {
         let now = self.since.elapsed();
-        let mut used = self.buckets.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut used = self.buckets.lock();
         if used.len() >= CALLERS_MAX {
             used.retain(|_, bucket| !bucket.is_full(now));
         }

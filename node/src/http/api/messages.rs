@@ -3,7 +3,6 @@
 use std::collections::HashMap;
 use std::convert::Infallible;
 use std::future::{Ready, ready};
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use actix_web::dev::Payload;
@@ -18,6 +17,7 @@ use muster_proto::site::Location;
 use muster_proto::stanza::{MessageType, Stanza};
 use muster_proto::xml::{Build, el};
 use openssl::sha::sha256;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use utoipa::openapi::path::ParameterIn;
@@ -83,12 +83,12 @@ pub(crate) struct SentMessages(Mutex<HashMap<String, Instant>>);
 
 impl SentMessages {
     fn contains(&self, key: &str) -> bool {
-        let sent = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let sent = self.0.lock();
         sent.get(key).is_some_and(|at| at.elapsed() < KEY_LIFETIME)
     }
 
     fn insert(&self, key: String) {
-        let mut sent = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut sent = self.0.lock();
         if sent.len() >= KEYS_MAX {
             sent.retain(|_, at| at.elapsed() < KEY_LIFETIME);
             let oldest = sent.iter().min_by_key(|(_, at)| **at).map(|(key, _)| key.clone());

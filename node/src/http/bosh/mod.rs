@@ -9,8 +9,8 @@ mod session;
 use std::collections::HashMap;
 use std::io;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 
 use actix_web::http::StatusCode;
@@ -24,6 +24,7 @@ use data_encoding::HEXLOWER;
 use futures_util::StreamExt;
 use muster_actors::AcceptedStream;
 use muster_cluster::simulation::Pipe;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf};
 use tokio::sync::{mpsc, oneshot};
 
@@ -51,7 +52,7 @@ pub(super) struct Sessions(Mutex<HashMap<String, Entry>>);
 
 impl Sessions {
     fn all(&self) -> MutexGuard<'_, HashMap<String, Entry>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

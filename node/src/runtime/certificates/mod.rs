@@ -11,11 +11,12 @@ mod stored;
 mod upload;
 
 use std::path::PathBuf;
-use std::sync::{Arc, OnceLock, RwLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use metrics::{Unit, describe_gauge, gauge};
+use parking_lot::RwLock;
 
 use super::data_dir::write_private;
 use super::tls::TlsError;

@@ -1,7 +1,7 @@
 //! The certificates of the domains that were added at run time. Each is presented only for the names of its domain.
 
 use std::collections::HashMap;
-use std::sync::{Arc, OnceLock, PoisonError, RwLockReadGuard};
+use std::sync::{Arc, OnceLock};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use muster_proto::options::Domain;
@@ -13,20 +13,16 @@ use crate::config::{Config, is_public_name};
 pub(super) type ByName = HashMap<String, Arc<DomainCertificate>>;
 
 impl Certificates {
-    fn by_name(&self) -> RwLockReadGuard<'_, ByName> {
-        self.stored.read().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// The entry of the stored domain that has this name in ASCII, or a service or web host of this name.
     pub(crate) fn stored_at(&self, name: &str) -> Option<Arc<DomainCertificate>> {
-        self.by_name().get(name).cloned()
+        self.stored.read().get(name).cloned()
     }
 
     /// The entries of all stored domains, sorted by name.
     pub(crate) fn stored(&self) -> Vec<Arc<DomainCertificate>> {
         let own =
             |(name, entry): (&String, &Arc<DomainCertificate>)| (*name == entry.name).then(|| entry.clone());
-        let mut entries: Vec<_> = self.by_name().iter().filter_map(own).collect();
+        let mut entries: Vec<_> = self.stored.read().iter().filter_map(own).collect();
         entries.sort_unstable_by(|a, b| a.name.cmp(&b.name));
         entries
     }
@@ -58,7 +54,7 @@ impl Certificates {
             status: ArcSwap::default(),
             sync_error: ArcSwapOption::empty(),
         });
-        let mut by_name = self.stored.write().unwrap_or_else(PoisonError::into_inner);
+        let mut by_name = self.stored.write();
         old.iter().flat_map(|old| old.names.keys()).for_each(|name| drop(by_name.remove(name)));
         by_name.extend(entry.names.keys().map(|name| (name.clone(), entry.clone())));
         entry
@@ -68,7 +64,7 @@ impl Certificates {
     pub(crate) fn remove_stored(&self, domain: &str) {
         let name = jid::dns_name(domain);
         let Some(old) = self.stored_at(&name).filter(|old| old.name == name) else { return };
-        let mut by_name = self.stored.write().unwrap_or_else(PoisonError::into_inner);
+        let mut by_name = self.stored.write();
         old.names.keys().for_each(|name| drop(by_name.remove(name)));
     }
 }

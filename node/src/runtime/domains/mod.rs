@@ -7,7 +7,7 @@ mod record;
 mod secrets;
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use metrics::{Unit, describe_gauge, gauge};
@@ -18,6 +18,7 @@ use muster_proto::domains::DomainState;
 use muster_proto::options::Domain;
 use muster_proto::site::SiteId;
 use muster_proto::store::StoreError;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::certificates::{Certificate, Certificates};
 use super::sealing::SealingKey;
@@ -159,7 +160,7 @@ impl StoredDomains {
     }
 
     fn known(&self) -> MutexGuard<'_, Known> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+        self.known.lock()
     }
 
     /// The record of a domain, if it is stored.

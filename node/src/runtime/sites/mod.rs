@@ -4,11 +4,12 @@ pub(crate) mod credentials;
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use muster_actors::System;
 use muster_actors::storage::{self, Kind};
+use parking_lot::Mutex;
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::time::{sleep, timeout};
 
@@ -42,7 +43,7 @@ impl SiteRuntime {
 
     /// The lag of the slowest standby. `None`: no standby is known.
     pub(crate) fn standby_lag_seconds(&self) -> Option<f64> {
-        *self.standby_lag_seconds.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.standby_lag_seconds.lock()
     }
 
     /// Loads the certificate that the table demands, and binds the listener. Repeats both after a failure.
@@ -104,10 +105,7 @@ impl SiteRuntime {
                 true => Some(complete_at.elapsed().as_secs_f64().max(standbys.lag_seconds.unwrap_or(0.0))),
                 false => standbys.lag_seconds,
             });
-            let before = std::mem::replace(
-                &mut *self.standby_lag_seconds.lock().unwrap_or_else(PoisonError::into_inner),
-                lag,
-            );
+            let before = std::mem::replace(&mut *self.standby_lag_seconds.lock(), lag);
             if lag.or(before).is_some() {
                 metrics::gauge!("muster_site_standby_lag_seconds").set(lag.unwrap_or(f64::NAN));
             }

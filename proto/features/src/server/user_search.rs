@@ -2,7 +2,7 @@
 //!
 //! The directory only yields candidates. Each of them is asked for its vCard, so a search shows nothing that the vCard hides.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use jid::BareJid;
 use minidom::Element;
@@ -19,6 +19,7 @@ use muster_proto::site::reads::{Gathered, unanswered_elements};
 use muster_proto::stanza::{Condition, ErrorType, IqType, Kind, Stanza, StanzaError};
 use muster_proto::store::{FieldRange, Key, Reply, Write, collection};
 use muster_proto::xml::{Build, el};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::is_own;
@@ -190,7 +191,7 @@ type SharedSearch = Arc<Mutex<Option<Search>>>;
 
 /// Asks the next candidate for its vCard, in the name of the user who searches. The last check finishes the search.
 fn check_next(shared: SharedSearch, session: &mut Session, env: &Env<'_>, out: &mut Out<Session>) {
-    let mut state = shared.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut state = shared.lock();
     let Some(search) = state.as_mut() else { return };
     // The answer of a blocked account would never arrive.
     let is_blocked = |account: &BareJid| env.features.hides_presence(session, account);
@@ -210,7 +211,7 @@ fn check_next(shared: SharedSearch, session: &mut Session, env: &Env<'_>, out: &
         env,
         out,
         move |session, answer, env, out| {
-            let mut state = shared.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut state = shared.lock();
             if let Some(search) = state.take_if(|search| !search.add(&account, answer, env.options)) {
                 let error = Condition::ResourceConstraint.text("The search failed. Please try again later.");
                 out.refuse(&search.iq, error.of_type(ErrorType::Wait));

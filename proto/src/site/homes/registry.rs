@@ -4,9 +4,10 @@
 //! The first byte of the key selects a bucket. Each bucket has its own lock, and a digest that sites compare.
 
 use std::collections::HashMap;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
-use std::sync::{OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
+use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use sha2::{Digest, Sha256};
 
 use super::{HomeEntry, HomeRecord, HomeState};
@@ -86,11 +87,11 @@ impl Packed {
 
 impl LockedBucket {
     fn read(&self) -> RwLockReadGuard<'_, Bucket> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner)
+        self.0.read()
     }
 
     fn write(&self) -> RwLockWriteGuard<'_, Bucket> {
-        self.0.write().unwrap_or_else(PoisonError::into_inner)
+        self.0.write()
     }
 }
 

@@ -2,11 +2,12 @@
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use muster_actors::System;
 use muster_proto::site::SiteId;
+use parking_lot::Mutex;
 
 use crate::network::{HostId, Network, Port};
 use crate::pipe::End;
@@ -43,19 +44,15 @@ impl Links {
         Self { network, clusters: Arc::default() }
     }
 
-    fn clusters(&self) -> MutexGuard<'_, Vec<SiteId>> {
-        self.clusters.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Connects a new cluster, which takes over the addresses of its site.
     pub(super) fn attach(&self, site: SiteId) -> Uplink {
-        let mut clusters = self.clusters();
+        let mut clusters = self.clusters.lock();
         clusters.push(site);
         Uplink { links: self.clone(), cluster: clusters.len() - 1, site }
     }
 
     fn first_host(&self, site: SiteId) -> Option<HostId> {
-        Some(self.clusters().iter().rposition(|known| *known == site)? * NODES_MAX)
+        Some(self.clusters.lock().iter().rposition(|known| *known == site)? * NODES_MAX)
     }
 
     /// All pairs of a host of the first site and a host of the second.
@@ -94,7 +91,7 @@ impl Links {
 
     /// All bytes that one site has written to another, as text.
     pub fn written(&self, from: SiteId, to: SiteId) -> String {
-        let sites = self.clusters().clone();
+        let sites = self.clusters.lock().clone();
         let bytes = self.network.recorded(|a, b| (sites[a / NODES_MAX], sites[b / NODES_MAX]) == (from, to));
         String::from_utf8_lossy(&bytes).into_owned()
     }

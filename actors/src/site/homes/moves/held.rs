@@ -30,8 +30,8 @@ use crate::entity::Call;
 use crate::kinds::EntityKind;
 use crate::replication::completion::{Completion, DeliveryContext, IdempotencyKey};
 use crate::router::REFUSED;
+use crate::site::homes::HomeError;
 use crate::site::homes::records::{NodeRequest, partition_of};
-use crate::site::homes::{HomeError, lock};
 use crate::site::logs::SiteNotice;
 
 /// The entries that are delivered at once. The window of a journal has this size.
@@ -115,7 +115,7 @@ impl NodeContext {
         content: Content,
         delivery: DeliveryContext,
     ) {
-        let mut gates = lock(&self.homes.gates);
+        let mut gates = self.homes.gates.lock();
         // The record changes under this lock.
         let location = self.options.location(address);
         if location != Location::Moving {
@@ -183,7 +183,7 @@ impl NodeContext {
         }
         let mut is_opener = false;
         loop {
-            let mut gates = lock(&self.homes.gates);
+            let mut gates = self.homes.gates.lock();
             let Some(gate) = gates.get_mut(address) else {
                 homes.merge_entry(entry);
                 return;
@@ -220,11 +220,11 @@ impl NodeContext {
     /// Keeps new stanzas for an address in memory. Returns whether the earlier ones are in the log.
     pub(in crate::site::homes) async fn pause_holding(self: &Arc<Self>, address: &BareJid) -> bool {
         // Repeated attempts would otherwise keep the same stanzas in memory, and unconfirmed, for any time.
-        let previous = lock(&self.homes.gates).get(address).and_then(|gate| gate.paused_until);
+        let previous = self.homes.gates.lock().get(address).and_then(|gate| gate.paused_until);
         previous.into_iter().for_each(|until| self.end_pause(address, until));
         let until = Instant::now() + PAUSE_TIME_MAX;
         let writing = {
-            let mut gates = lock(&self.homes.gates);
+            let mut gates = self.homes.gates.lock();
             let gate = gates.entry(address.clone()).or_default();
             gate.paused_until = Some(until);
             Arc::downgrade(&gate.writing)
@@ -245,7 +245,7 @@ impl NodeContext {
     fn end_pause(self: &Arc<Self>, address: &BareJid, until: Instant) {
         let mut is_opener = false;
         loop {
-            let mut gates = lock(&self.homes.gates);
+            let mut gates = self.homes.gates.lock();
             let is_due = |gate: &&mut Gate| is_opener || gate.paused_until == Some(until) && !gate.is_opening;
             let Some(gate) = gates.get_mut(address).filter(is_due) else { return };
             if gate.paused.is_empty() {

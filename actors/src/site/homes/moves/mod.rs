@@ -20,7 +20,7 @@ use muster_proto::site::trust::Senders;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
-use super::{HomeError, POLL, lock};
+use super::{HomeError, POLL};
 use crate::context::NodeContext;
 use crate::site::requests::SiteRequest;
 use crate::site::{SiteError, own_version};
@@ -203,7 +203,7 @@ impl NodeContext {
                 Some(_) => {}
             }
         }
-        match lock(&self.homes.progress).is_complete(&table) {
+        match self.homes.progress.lock().is_complete(&table) {
             true => Ok(()),
             false => Err("This site is still preparing its home registry. Please try again later.".into()),
         }

@@ -24,7 +24,7 @@ use crate::entity::registry::EntityRegistry;
 use crate::replication::completion::DeliveryContext;
 use crate::sabotage;
 use crate::site::homes::records::{NodeRequest, partition_of};
-use crate::site::homes::{HomeError, POLL, lock, running};
+use crate::site::homes::{HomeError, POLL, running};
 use crate::site::requests::SiteRequest;
 
 /// The pause before a failed step is repeated.
@@ -61,14 +61,14 @@ impl SiteRequest for DrainLogs {
 impl NodeContext {
     /// Starts the task for an address, if this node owns its slot. A running task looks at the address again.
     pub(in crate::site::homes) fn wake_move(self: &Arc<Self>, address: &BareJid) {
-        if !self.holds_address(address) || lock(&self.homes.moves).insert(address.clone(), true).is_some() {
+        if !self.holds_address(address) || self.homes.moves.lock().insert(address.clone(), true).is_some() {
             return;
         }
         let (node, address) = (Arc::downgrade(self), address.clone());
         self.spawn_home_task(move || async move {
             while let Some(context) = running(&node) {
                 {
-                    let mut tasks = lock(&context.homes.moves);
+                    let mut tasks = context.homes.moves.lock();
                     if tasks.insert(address.clone(), false) != Some(true) || !context.holds_address(&address)
                     {
                         tasks.remove(&address);
@@ -77,7 +77,7 @@ impl NodeContext {
                 }
                 let advanced = context.advance_move(&address).await;
                 if advanced != Ok(false) {
-                    lock(&context.homes.moves).insert(address.clone(), true);
+                    context.homes.moves.lock().insert(address.clone(), true);
                 }
                 if let Err(error) = advanced {
                     context.note_problem(&address, error).await;
@@ -123,7 +123,7 @@ impl NodeContext {
         let (Some(entry), true) = (entry, found.decision.moving.is_some() || is_held && is_home) else {
             return Ok(false);
         };
-        if !lock(&self.homes.progress).is_complete(&table) {
+        if !self.homes.progress.lock().is_complete(&table) {
             return Err(HomeError::busy(
                 "This site has not read the homes of all other sites since its recovery.",
             ));

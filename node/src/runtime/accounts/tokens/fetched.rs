@@ -1,9 +1,10 @@
 //! A document of an issuer that is fetched when a login needs it: its keys, or its metadata.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use muster_proto::token_bucket::{Rate, TokenBucket};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// The age at which a document is fetched again. So a withdrawn key is accepted for this time at most.
@@ -47,10 +48,10 @@ impl<T> Fetched<T> {
         fetch: impl Future<Output = Result<T, String>>,
     ) -> Result<Arc<T>, String> {
         let usable = || {
-            let document = self.state().document.clone();
+            let document = self.state.lock().document.clone();
             document.filter(|(document, at)| at.elapsed() < OUTAGE_AGE_MAX && suffices(document))
         };
-        let fetches = self.state().fetches;
+        let fetches = self.state.lock().fetches;
         let known = usable();
         let turn = self.fetching.try_lock();
         let _turn = match (known, turn) {
@@ -59,25 +60,21 @@ impl<T> Fetched<T> {
             (_, Err(_)) => self.fetching.lock().await,
         };
         let is_due = {
-            let mut state = self.state();
+            let mut state = self.state.lock();
             state.fetches == fetches && state.bucket.take(1, &RATE, self.since.elapsed())
         };
         if is_due {
             let result = fetch.await;
-            let mut state = self.state();
+            let mut state = self.state.lock();
             state.fetches += 1;
             state.error = result.map(|new| state.document = Some((Arc::new(new), Instant::now()))).err();
         }
-        let (known, state) = (usable(), self.state());
+        let (known, state) = (usable(), self.state.lock());
         let latest = state.document.clone().filter(|_| state.error.is_none());
         let (document, _) = known
             .or(latest)
             .ok_or_else(|| state.error.clone().unwrap_or_else(|| "the issuer was asked too often".into()))?;
         Ok(document)
-    }
-
-    fn state(&self) -> MutexGuard<'_, State<T>> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

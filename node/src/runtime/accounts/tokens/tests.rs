@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::io::{BufRead, BufReader, Read, Write};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use muster_actors::AccountHost;
@@ -15,6 +15,7 @@ use openssl::nid::Nid;
 use openssl::pkey::{PKey, Private};
 use openssl::rsa::{Padding, Rsa};
 use openssl::sign::{RsaPssSaltlen, Signer};
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use super::*;
@@ -86,7 +87,7 @@ impl Provider {
                     (&mut reader).lines().map(Result::unwrap).take_while(|line| !line.is_empty()).collect();
                 let length = head.iter().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
                 reader.read_exact(&mut vec![0; length.unwrap_or(0)]).unwrap();
-                let found = documents.lock().unwrap().get(head[0].split(' ').nth(1).unwrap()).cloned();
+                let found = documents.lock().get(head[0].split(' ').nth(1).unwrap()).cloned();
                 let (status, body) = found.map_or((503, String::new()), |json| (200, json.to_string()));
                 write!(
                     tcp,
@@ -103,7 +104,7 @@ impl Provider {
     }
 
     fn publish(&self, path: &str, document: Value) {
-        self.documents.lock().unwrap().insert(path.into(), document);
+        self.documents.lock().insert(path.into(), document);
     }
 
     fn source(&self, name_claim: &str) -> TokenSource {
@@ -211,7 +212,7 @@ async fn only_current_signature_keys_with_their_own_algorithms_count() {
     }
     provider.publish("/keys", json!({"keys": [next_jwk]}));
     assert!(verify("EdDSA", "next", &next).await.is_ok());
-    provider.documents.lock().unwrap().clear();
+    provider.documents.lock().clear();
     assert!(matches!(verify("EdDSA", "later", &next).await, Err(BearerError::Unavailable(_))));
     assert!(verify("EdDSA", "next", &next).await.is_ok() && verify("RS256", "rsa", &rsa).await.is_err());
 }
