@@ -395,7 +395,7 @@ impl<M: Machine> Out<M> {
 pub fn store_error(error: &StoreError) -> StanzaError {
     let condition = match error {
         StoreError::Unavailable(_) | StoreError::Stale => Condition::ResourceConstraint,
-        StoreError::Failed(_) => Condition::InternalServerError,
+        StoreError::Failed(_) | StoreError::Damaged(_) => Condition::InternalServerError,
     };
     let text = "The server cannot read or save this now. Please try again later.";
     condition.text(text).of_type(ErrorType::Wait)

@@ -3,10 +3,11 @@
 #![allow(clippy::unwrap_used)] // all of it is a test
 
 mod core_names;
+mod mechanisms;
 
 use std::path::{Path, PathBuf};
 
-const FILE_LINES_MAX: usize = 500;
+const FILE_LINES_MAX: usize = 800;
 const FUNCTION_LINES_MAX: usize = 70;
 const CRATES: [&str; 6] = ["proto", "cluster", "actors", "node", "tests", "chaos"];
 

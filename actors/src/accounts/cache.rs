@@ -99,7 +99,7 @@ impl CredentialCache {
                     return Ok(Some(found.clone()));
                 }
             }
-            Err(StoreError::Stale | StoreError::Failed(_)) => {}
+            Err(StoreError::Stale | StoreError::Failed(_) | StoreError::Damaged(_)) => {}
         }
         answer
     }

@@ -31,7 +31,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use muster_cluster::ViewRegister;
-use muster_store::{Query, QueueState, Reply, Write};
+use muster_store::{Query, QueueState, Reply, StoreError, Write};
 
 pub use clock::{ClockOffset, clock_offset};
 pub use compression::CompressedArchives;
@@ -88,6 +88,17 @@ pub trait Storage: Send + Sync + 'static {
 
     /// Serves earlier requests, then closes. Later calls are answered with [`muster_store::StoreError::Unavailable`].
     async fn close(&self);
+}
+
+/// Its writes are not fenced.
+impl muster_store::Store for dyn Storage {
+    fn query(&self, query: Query) -> impl Future<Output = Result<Reply, StoreError>> {
+        Storage::query(self, query)
+    }
+
+    fn write(&self, writes: Vec<Write>) -> impl Future<Output = Result<(), StoreError>> {
+        Storage::write(self, Batch::unfenced(writes))
+    }
 }
 
 /// Runs each query as a request of its own.

@@ -78,7 +78,7 @@ impl Meters {
             Ok(_) => {}
             Err(StoreError::Unavailable(_)) => self.unavailable.increment(1),
             Err(StoreError::Stale) => self.stale.increment(1),
-            Err(StoreError::Failed(_)) => self.failed.increment(1),
+            Err(StoreError::Failed(_) | StoreError::Damaged(_)) => self.failed.increment(1),
         }
     }
 }

@@ -213,6 +213,12 @@ impl FullJid {
     }
 }
 
+impl AsRef<str> for BareJid {
+    fn as_ref(&self) -> &str {
+        self.as_str()
+    }
+}
+
 impl BareJid {
     /// The address of an account or a room. The name and the domain are normalised separately, so neither can contain a
     /// separator.

@@ -421,7 +421,7 @@ fn affiliations(fields: Vec<(String, Vec<u8>)>) -> Affiliations {
 pub(super) fn refusal(error: &StoreError) -> StanzaError {
     match error {
         StoreError::Unavailable(_) => Condition::ResourceConstraint.into(),
-        StoreError::Stale | StoreError::Failed(_) => {
+        StoreError::Stale | StoreError::Failed(_) | StoreError::Damaged(_) => {
             Condition::InternalServerError.text("The server could not store this change.")
         }
     }

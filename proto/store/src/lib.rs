@@ -1,16 +1,21 @@
 //! The interface of the store, as data: three shapes (document, map, log), queries and writes.
 //!
-//! A feature names a [`Collection`]. Backends do not know its meaning.
+//! A feature declares a [`table!`], which builds its queries and writes. Backends see only names and bytes.
 
+pub mod catalogue;
 pub mod collection;
 pub mod conversation;
+mod tables;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use muster_wire::byte_list;
+use parking_lot::Mutex;
 use serde::{Deserialize, Deserializer, Serialize, de::Error};
+
+pub use tables::{Codec, Document, Field, Log, Map, Pages, Select, Store, Typed};
 
 /// A named set of records of one shape, one record for each owner.
 pub type Collection = &'static str;
@@ -32,10 +37,10 @@ const UNKNOWN_COLLECTIONS_MAX: usize = 256;
 fn deserialize_collection<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Collection, D::Error> {
     static NEWER: Mutex<Vec<Collection>> = Mutex::new(Vec::new());
     let name = String::deserialize(deserializer)?;
-    if let Some(known) = collection::ALL.iter().copied().find(|known| *known == name) {
-        return Ok(known);
+    if let Some(known) = catalogue::find(&name) {
+        return Ok(known.name);
     }
-    let mut newer = NEWER.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut newer = NEWER.lock();
     if let Some(known) = newer.iter().find(|known| **known == name) {
         return Ok(known);
     }
@@ -306,6 +311,9 @@ pub enum StoreError {
     /// The store answered with an error.
     #[error("the store failed: {0}")]
     Failed(String),
+    /// A value of this table cannot be decoded. The log names its owner.
+    #[error("a stored value of the table {0} is damaged")]
+    Damaged(Collection),
 }
 
 /// The state of a queue of writes, from best to worst.

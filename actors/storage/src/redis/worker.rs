@@ -201,7 +201,7 @@ impl StoreWorker {
                     Err(StoreError::Unavailable(reason)) => {
                         return Err(RedisError::from((ErrorKind::Io, "the last writes are refused", reason)));
                     }
-                    Err(StoreError::Stale | StoreError::Failed(_)) => "failed",
+                    Err(StoreError::Stale | StoreError::Failed(_) | StoreError::Damaged(_)) => "failed",
                 };
                 metrics::counter!(REWRITTEN, "outcome" => outcome).increment(1);
             }

@@ -100,7 +100,7 @@ impl OutageReporter {
             }
             Err(StoreError::Unavailable(_)) => "time",
             Err(StoreError::Stale) => "stale",
-            Err(StoreError::Failed(_)) => "failed",
+            Err(StoreError::Failed(_) | StoreError::Damaged(_)) => "failed",
         };
         counter!(REFUSED, "why" => why).increment(1);
         self.outage.iter_mut().for_each(|outage| outage.refused += 1);

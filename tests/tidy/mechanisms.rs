@@ -1,0 +1,46 @@
+//! Each job has one mechanism. These rules refuse a second one in the server's code, and print the figures with `--nocapture`.
+
+use crate::{assert_none, sources};
+
+/// A text, the beginnings of the paths that may contain it, and the mechanism that all other files use.
+const MECHANISMS: &[(&str, &[&str], &str)] = &[
+    // Tables.
+
+    // Tasks.
+
+    // Requests.
+
+    // Steps.
+
+    // Small tools.
+
+    // Older builds.
+];
+
+/// The files of the server without their tests: path and text.
+pub fn server_sources() -> Vec<(String, String)> {
+    const NOT_SERVER: [&str; 6] = ["test", "bench", "golden", "fuzz", "contract", "chaos/"];
+    let without_tests = |(name, text): (String, String)| {
+        let is_inline = |at: &usize| text[*at..].lines().nth(1).is_some_and(|line| line.ends_with('{'));
+        let end = text.match_indices("#[cfg(test)]\nmod ").map(|(at, _)| at).find(is_inline);
+        (name, text[..end.unwrap_or(text.len())].to_owned())
+    };
+    let is_server = |name: &str| !NOT_SERVER.iter().any(|word| name.contains(word));
+    sources().into_iter().filter(|(name, _)| is_server(name)).map(without_tests).collect()
+}
+
+#[test]
+fn each_job_has_one_mechanism() {
+    let (files, mut faults) = (server_sources(), Vec::new());
+    let lines =
+        |files: &[(String, String)]| files.iter().map(|(_, text)| text.lines().count()).sum::<usize>();
+    println!("{} lines of the server, {} lines of Rust", lines(&files), lines(&sources()));
+    for (word, places, mechanism) in MECHANISMS {
+        let is_use = |line: &str| line.contains(word) && !line.trim_start().starts_with("//");
+        let users: Vec<_> = files.iter().filter(|(_, text)| text.lines().any(is_use)).collect();
+        println!("{:3} files contain {word}", users.len());
+        let others = users.iter().filter(|(name, _)| !places.iter().any(|place| name.starts_with(place)));
+        faults.extend(others.map(|(name, _)| format!("{name}: {word}: use {mechanism}")));
+    }
+    assert_none(faults);
+}
