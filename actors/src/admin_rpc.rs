@@ -46,17 +46,17 @@ pub enum Request {
     /// A request of the administration API: see [`System::admin_requests`].
     Admin(Box<str>),
     /// The node reads this group from the store, and responds when it acts by it.
-    ReloadGroup(#[serde(with = "muster_proto::wire::VariantSince::<9>")] GroupId),
+    ReloadGroup(GroupId),
     /// A request about the sites.
-    Sites(#[serde(with = "muster_proto::wire::VariantSince::<10>")] SitesRequest),
+    Sites(SitesRequest),
     /// A request about the home registry, as JSON.
-    Homes(#[serde(with = "muster_proto::wire::VariantSince::<10>")] Box<str>),
+    Homes(Box<str>),
     /// A request about the logs between sites.
-    SiteLogs(#[serde(with = "muster_proto::wire::VariantSince::<10>")] crate::site::logs::LogRequest),
+    SiteLogs(crate::site::logs::LogRequest),
     /// The node copies the changes of the primary site, also the settings of this domain. It responds with a text after a failure.
-    CopyChanges(#[serde(with = "muster_proto::wire::VariantSince::<10>")] Box<str>),
+    CopyChanges(Box<str>),
     /// The node takes part in a repair with another site.
-    Repair(#[serde(with = "muster_proto::wire::VariantSince::<10>")] (SiteId, RepairWork)),
+    Repair((SiteId, RepairWork)),
 }
 
 /// The response to a [`Request`], or to a stanza of [`System::request`].

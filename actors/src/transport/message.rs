@@ -45,7 +45,6 @@ pub enum NodeMessage {
         /// The content.
         routed: RoutedMessage,
         /// The entry that has brought it from another site.
-        #[serde(default, with = "wire::Since::<10>")]
         arrival: Option<Box<Arrival>>,
     },
     /// Messages of the receiver are safe.
@@ -179,9 +178,9 @@ pub enum NodeMessage {
     /// The state of the sender's queue of writes. It is repeated twice a second unless it is normal.
     WriteQueue(QueueState),
     /// News about traces or the login history, as JSON: see [`crate::diagnostics`].
-    Diagnostics(#[serde(with = "wire::VariantSince::<8>")] Box<str>),
+    Diagnostics(Box<str>),
     /// The sender has taken over slots whose replicas may have been incomplete.
-    LostState(#[serde(with = "wire::VariantSince::<11>")] LostState),
+    LostState(LostState),
     /// For tests of upgrades. The next version has one more kind of message.
     #[cfg(feature = "next-version")]
     Steps(#[serde(with = "wire::VariantSince::<{ wire::NEXT }>")] u64),

@@ -206,13 +206,13 @@ pub enum Order {
     /// This other account was removed: remove it from the roster and from all nodes.
     Forget(BareJid),
     /// This device has invalidated its token to log out (XEP-0484 §3.6): end its push registrations.
-    LogOut(#[serde(with = "crate::wire::VariantSince::<8>")] String),
+    LogOut(String),
     /// An input for the outbox of a log to another site.
-    Log(#[serde(with = "crate::wire::VariantSince::<10>")] Box<crate::site::outbox::Input>),
+    Log(Box<crate::site::outbox::Input>),
     /// The account moves to another site: end all sessions, so that the clients log in there.
-    Relocate(#[serde(with = "crate::wire::VariantSince::<10>")] ()),
+    Relocate(()),
     /// The archive of the account or room can exceed a limit: remove its oldest messages.
-    CheckArchive(#[serde(with = "crate::wire::VariantSince::<11>")] ()),
+    CheckArchive(()),
     /// See [`crate::next`].
     #[cfg(feature = "next-version")]
     Steps(#[serde(with = "crate::wire::VariantSince::<{ crate::wire::NEXT }>")] u64),
@@ -285,7 +285,7 @@ pub enum Change {
     /// No client has confirmed the offline messages after this id, so they will be sent again.
     OfflineRequeued(u64),
     /// The groups whose members are contacts of the account have changed.
-    Shared(#[serde(with = "crate::wire::VariantSince::<9>")] Vec<roster::ListUpdate>),
+    Shared(Vec<roster::ListUpdate>),
     /// See [`crate::next`].
     #[cfg(feature = "next-version")]
     Steps(#[serde(with = "crate::wire::VariantSince::<{ crate::wire::NEXT }>")] crate::next::Fragile),

@@ -25,7 +25,6 @@ pub struct Roster {
     items: BTreeMap<BareJid, Item>,
     /// The XOR of the digests of all items. Equal rosters have equal versions, whatever their history.
     digest: u64,
-    #[serde(default, with = "crate::wire::Since::<9>")]
     shared: Option<Box<SharedContacts>>,
     #[serde(skip)]
     offline: Unreplicated,
