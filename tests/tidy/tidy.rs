@@ -190,8 +190,8 @@ const ARROWS: &[(&str, &[&str], &[&str])] = &[
         &["chitchat", "bincode", "redis", "rusqlite", "tokio-postgres", "ldap3", "mysql"],
     ),
     ("node/import", &[], &["actix", "actix-rt", "redis"]),
-    ("node/ldap", &[], &["actix", "actix-rt", "minidom"]),
-    ("node/sync", &["muster-proto", "muster-features", "muster-ldap"], IO),
+    ("node/directory/ldap", &[], &["actix", "actix-rt", "minidom"]),
+    ("node/directory/sync", &["muster-proto", "muster-features", "muster-ldap"], IO),
     ("tests", &["muster", "muster-features", "muster-proto"], &[]),
     (
         "tests/simulation",
@@ -284,7 +284,7 @@ fn only_the_provider_reads_and_writes_stored_accounts() {
         "cli/backup.rs",
         // These maintain the store's copy of the accounts of another system.
         "accounts/mirror.rs",
-        "node/sync/",
+        "node/directory/sync/",
         // It reads many accounts in one query, and asks the provider for the others.
         "groups/changes.rs",
     ];
