@@ -40,7 +40,7 @@ mod testing;
 mod transport;
 
 pub use accounts::{
-    AccountHost, AccountProviders, AccountSource, Accounts, CacheLimits, CodeFlow, FileDeleter,
+    AccountProviders, AccountService, AccountSource, Accounts, CacheLimits, CodeFlow, FileDeleter,
     StoredAccounts, TokenVerifier,
 };
 pub use admin_lists::{OnlineAccount, PageRange, PeerError, PeerStatus};

@@ -7,7 +7,7 @@ use muster_proto::sasl::bearer::{BearerCheck, BearerError, BearerSupport, Bearer
 use muster_proto::sasl::{Credentials, Failure};
 use muster_proto::site::Location;
 
-use super::{AccountHost, AccountProviders};
+use super::{AccountProviders, AccountService};
 
 /// Checks the bearer tokens of one domain. Every method answers within a limited time.
 #[async_trait]
@@ -59,7 +59,7 @@ impl AccountProviders {
     }
 }
 
-impl AccountHost {
+impl AccountService {
     /// Checks a token, and finds or creates its account, unless the account has another home.
     pub(crate) async fn verify_bearer(&self, check: BearerCheck, options: &Options) -> BearerVerdict {
         let sources = self.providers.sources(&check.domain);

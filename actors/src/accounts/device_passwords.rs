@@ -9,10 +9,10 @@ use muster_proto::sasl::Credentials;
 use muster_proto::sasl::device_passwords::{DevicePassword, Salts};
 use muster_proto::store::StoreError;
 
-use super::AccountHost;
+use super::AccountService;
 use crate::key_derivation;
 
-impl AccountHost {
+impl AccountService {
     /// Creates a device password and returns it. `seen` is the account as it was when its user was authenticated.
     ///
     /// # Errors

@@ -32,27 +32,27 @@ pub type FileDeleter = Arc<dyn Fn(&FileLocation) -> std::io::Result<()> + Send +
 /// A request to remove an account from the administrators of the stored domains. The answer says whether that is stored.
 pub type AdministratorRemoval = (BareJid, oneshot::Sender<bool>);
 
-/// The host of operations on accounts.
-pub struct AccountHost {
+/// Runs operations on accounts.
+pub struct AccountService {
     /// The accounts and the store.
     pub providers: Arc<AccountProviders>,
     files: Option<FileDeleter>,
-    process: HostProcess,
+    process: Process,
 }
 
 /// The process that runs an operation.
-enum HostProcess {
+enum Process {
     Node(Arc<NodeContext>),
     CommandLine(Box<Options>),
 }
 
-impl AccountHost {
-    /// A host without a cluster. Running nodes complete its operations later.
+impl AccountService {
+    /// A service without a cluster. Running nodes complete its operations later.
     pub fn of_store(storage: Arc<dyn Storage>, options: Options, files: Option<FileDeleter>) -> Self {
         Self {
             providers: AccountProviders::of_store(storage),
             files,
-            process: HostProcess::CommandLine(Box::new(options)),
+            process: Process::CommandLine(Box::new(options)),
         }
     }
 
@@ -67,8 +67,8 @@ impl AccountHost {
 
     fn node(&self) -> Result<&Arc<NodeContext>, StoreError> {
         match &self.process {
-            HostProcess::Node(context) => Ok(context),
-            HostProcess::CommandLine(_) => {
+            Process::Node(context) => Ok(context),
+            Process::CommandLine(_) => {
                 Err(StoreError::Unavailable("only a running node reaches other sites".into()))
             }
         }
@@ -77,9 +77,9 @@ impl AccountHost {
 
 impl NodeContext {
     /// The host of operations on this node.
-    pub fn accounts(self: &Arc<Self>) -> AccountHost {
+    pub fn accounts(self: &Arc<Self>) -> AccountService {
         let files = self.file_deleter.get().cloned();
-        AccountHost { providers: self.providers.clone(), files, process: HostProcess::Node(self.clone()) }
+        AccountService { providers: self.providers.clone(), files, process: Process::Node(self.clone()) }
     }
 
     /// Removes an account from the administrators of the stored domains. Returns whether that is stored.
@@ -120,7 +120,7 @@ impl System {
     }
 
     /// The host of operations on this node.
-    pub fn accounts(&self) -> AccountHost {
+    pub fn accounts(&self) -> AccountService {
         self.context().accounts()
     }
 
@@ -135,11 +135,11 @@ impl System {
     }
 }
 
-impl AccountEnvironment for AccountHost {
+impl AccountEnvironment for AccountService {
     fn options(&self) -> &Options {
         match &self.process {
-            HostProcess::Node(context) => &context.options,
-            HostProcess::CommandLine(options) => options,
+            Process::Node(context) => &context.options,
+            Process::CommandLine(options) => options,
         }
     }
 
@@ -189,7 +189,7 @@ impl AccountEnvironment for AccountHost {
             };
         }
         changed.await?;
-        if let (true, HostProcess::Node(context)) = (is_removal, &self.process) {
+        if let (true, Process::Node(context)) = (is_removal, &self.process) {
             context.erase_logins(address);
         }
         Ok(())
@@ -197,11 +197,11 @@ impl AccountEnvironment for AccountHost {
 
     async fn claim_name(&self, address: &BareJid) -> Outcome {
         match &self.process {
-            HostProcess::Node(context) if context.options.sites.is_enabled() => {
+            Process::Node(context) if context.options.sites.is_enabled() => {
                 Box::pin(context.claim_account(address)).await
             }
-            HostProcess::Node(_) => Ok(()),
-            HostProcess::CommandLine(_) => match self.query(Query::Document(SiteTable::key())).await? {
+            Process::Node(_) => Ok(()),
+            Process::CommandLine(_) => match self.query(Query::Document(SiteTable::key())).await? {
                 Reply::Document(Some(_)) => Err(AccountError::Site(
                     "This store belongs to a site. Only a running node can ask whether the name is free."
                         .into(),
@@ -212,7 +212,7 @@ impl AccountEnvironment for AccountHost {
     }
 
     async fn release_name(&self, address: &BareJid) {
-        if let HostProcess::Node(context) = &self.process
+        if let Process::Node(context) = &self.process
             && context.options.sites.is_enabled()
             && let Err(error) = Box::pin(context.release_account(address)).await
         {
@@ -237,11 +237,11 @@ impl AccountEnvironment for AccountHost {
     }
 
     fn has_cluster(&self) -> bool {
-        matches!(self.process, HostProcess::Node(_))
+        matches!(self.process, Process::Node(_))
     }
 
     async fn deliver(&self, messages: Vec<Message>) -> bool {
-        let HostProcess::Node(context) = &self.process else { return false };
+        let Process::Node(context) = &self.process else { return false };
         let (mut routed, mut is_done) = (vec![], true);
         for message in messages {
             match message {

@@ -21,7 +21,7 @@ use muster_proto::store::{FieldRange, StoreError, Write};
 
 pub use bearer::{CodeFlow, TokenVerifier};
 pub use cache::CacheLimits;
-pub use host::{AccountHost, AdministratorRemoval, FileDeleter};
+pub use host::{AccountService, AdministratorRemoval, FileDeleter};
 pub use providers::AccountProviders;
 pub use sources::AccountSource;
 pub use stored::StoredAccounts;

@@ -12,7 +12,7 @@ use muster_proto::accounts::{AccountEnvironment, AccountError, mirror};
 use muster_proto::sasl::{Credentials, External, Failure, Hash, NO_ACCOUNT, Refusal, Source};
 use muster_proto::store::StoreError;
 
-use super::{AccountHost, AccountProviders, TokenVerifier};
+use super::{AccountProviders, AccountService, TokenVerifier};
 use crate::key_derivation::while_active;
 
 /// A system that manages users, such as an LDAP directory.
@@ -103,7 +103,7 @@ impl AccountProviders {
     }
 }
 
-impl AccountHost {
+impl AccountService {
     /// Checks a password, and returns the account, which can be disabled. The first login of a source's user creates it.
     ///
     /// An unknown account of a domain without sources costs `iterations` of PBKDF2.

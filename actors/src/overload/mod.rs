@@ -19,5 +19,4 @@ pub mod rate_limits;
 pub mod read_gate;
 mod semaphore;
 
-
 pub use semaphore::{FairPermit, FairSemaphore, KeyedSemaphore, Permit};

@@ -235,7 +235,7 @@ impl NodeContext {
         counted.boxed_local()
     }
 
-    /// See [`crate::AccountHost::call_site`].
+    /// See [`crate::AccountService::call_site`].
     pub(crate) fn call_site(
         self: &Arc<Self>,
         site: SiteId,
@@ -247,7 +247,7 @@ impl NodeContext {
 }
 
 impl System {
-    /// The calls that other sites send by [`crate::AccountHost::call_site`]. Only the first caller gets them.
+    /// The calls that other sites send by [`crate::AccountService::call_site`]. Only the first caller gets them.
     pub fn site_calls(&self) -> mpsc::Receiver<SiteCall> {
         let (queue, calls) = mpsc::channel(CALLS_WAITING_MAX);
         let _ = self.context().site_calls.0.set(queue);

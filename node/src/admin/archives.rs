@@ -6,7 +6,7 @@ use std::sync::Arc;
 use futures_util::future::try_join_all;
 use jid::BareJid;
 use muster_actors::storage::{Batch, Storage};
-use muster_actors::{AccountHost, AccountProviders};
+use muster_actors::{AccountProviders, AccountService};
 use muster_features::account::export::{Receiver, contents};
 use muster_proto::accounts::AccountEnvironment;
 use muster_proto::archive::StoredSize;
@@ -195,7 +195,7 @@ impl Archives {
             export::COLLECTIONS.into_iter().zip(try_join_all(read).await?).collect();
         // Another server would keep shared contacts as personal ones for ever.
         if matches!(receiver, Receiver::User) {
-            let host = AccountHost::of_store(self.storage.clone(), Options::default(), None);
+            let host = AccountService::of_store(self.storage.clone(), Options::default(), None);
             groups::reload_all(&host, &mut Affected::default()).await?;
             let lists = host.options().groups.visible(account, host.options());
             let contacts = stored.entry(collection::ROSTER).or_default();

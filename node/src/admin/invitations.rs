@@ -1,7 +1,7 @@
 //! Invitations that an operator creates, through a node or directly in the store.
 
 use jid::BareJid;
-use muster_actors::AccountHost;
+use muster_actors::AccountService;
 use muster_actors::storage::{Batch, Storage};
 use muster_proto::accounts::{AccountEnvironment, AccountError};
 use muster_proto::datetime;
@@ -52,7 +52,7 @@ pub struct Links {
 /// # Errors
 /// The request names an unknown domain, account or group, or reserves the name of an existing account.
 pub(crate) async fn create(
-    host: &AccountHost,
+    host: &AccountService,
     request: &NewInvitation,
     issuer: Option<&BareJid>,
 ) -> Result<Links, UserError> {

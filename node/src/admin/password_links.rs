@@ -4,7 +4,7 @@
 //! the state, and the removal of the account, deletes that map in the same batch, also on nodes of the previous version.
 
 use jid::BareJid;
-use muster_actors::AccountHost;
+use muster_actors::AccountService;
 use muster_proto::accounts::{AccountEnvironment, records};
 use muster_proto::authorization::{Principal, Requester, Scope, Target};
 use muster_proto::datetime;
@@ -93,7 +93,7 @@ pub(crate) async fn create(
 
 /// Whether the link of this token can be used at this time.
 pub(crate) async fn is_valid(
-    host: &AccountHost,
+    host: &AccountService,
     token: &SessionToken,
     now: Timestamp,
 ) -> Result<bool, StoreError> {
@@ -148,7 +148,7 @@ pub(crate) async fn redeem(users: &Users, token: &SessionToken, password: &str) 
 
 /// The fingerprint of an administrator's credentials, which stay at their home. `None`: the account does not exist.
 async fn fingerprint(
-    host: &AccountHost,
+    host: &AccountService,
     admin: &BareJid,
     token: &SessionToken,
 ) -> Result<Option<String>, StoreError> {
@@ -180,7 +180,7 @@ mod tests {
     async fn a_link_expires_and_one_of_simultaneous_attempts_succeeds() {
         let storage = Arc::new(Memory::default());
         let node = || Users {
-            host: AccountHost::of_store(storage.clone(), muster_proto::testing::options(), None),
+            host: AccountService::of_store(storage.clone(), muster_proto::testing::options(), None),
             iterations: 16,
         };
         let nodes = [node(), node(), node()];

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use jid::BareJid;
-use muster_actors::{AccountHost, is_moving};
+use muster_actors::{AccountService, is_moving};
 use muster_proto::accounts::single_sign_on::Identity;
 use muster_proto::options::Options;
 use muster_proto::site::trust::Senders;
@@ -97,7 +97,7 @@ impl Call {
     /// Sends the call. The error is a text for users, which names a site that cannot be reached.
     pub(crate) async fn send<T: DeserializeOwned>(
         &self,
-        host: &AccountHost,
+        host: &AccountService,
         site: SiteId,
     ) -> Result<T, String> {
         let result = host.call_site(site, json!(self)).await?;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use jid::BareJid;
-use muster_actors::{AccountHost, System, key_derivation};
+use muster_actors::{AccountService, System, key_derivation};
 use muster_proto::accounts::records;
 use muster_proto::accounts::{self, AccountEnvironment, AccountError, Operation};
 use muster_proto::options::Options;
@@ -107,7 +107,7 @@ impl UserError {
 /// The accounts of all domains.
 pub struct Users {
     /// Runs the operations.
-    pub host: AccountHost,
+    pub host: AccountService,
     /// Rounds of PBKDF2 for new passwords.
     pub iterations: u32,
 }
@@ -372,7 +372,7 @@ mod tests {
         let options = muster_proto::testing::options();
         options.domains.apply([("montague.lit".to_owned(), None)]);
         let users = Users {
-            host: AccountHost::of_store(std::sync::Arc::new(Memory::default()), options, None),
+            host: AccountService::of_store(std::sync::Arc::new(Memory::default()), options, None),
             iterations: 16,
         };
         users.add("Juliet@capulet.lit", "r0m30").await.unwrap();

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use clap::Subcommand;
-use muster_actors::AccountHost;
+use muster_actors::AccountService;
 use muster_actors::storage::restore_marker::RestoreMarker;
 use muster_actors::storage::{self, Storage};
 use muster_proto::uri;
@@ -241,7 +241,7 @@ pub(super) fn with_users<T>(
     let in_directory = config.options.upload.as_deref().filter(|upload| upload.bucket.is_none());
     let files = in_directory.map(|upload| file_store::deleter(config, upload));
     with_store(config, async |storage| {
-        let host = AccountHost::of_store(storage, config.options.clone(), files);
+        let host = AccountService::of_store(storage, config.options.clone(), files);
         work(Users { host, iterations }).await.map_err(to_failure)
     })
 }

@@ -5,7 +5,7 @@ use actix_web::web::{self, Data, Path, ServiceConfig};
 use actix_web::{HttpRequest, HttpResponse};
 use url::Url;
 
-use super::site::{self, Site};
+use super::listener::{self, HttpListener};
 use super::state::Shared;
 use crate::config::{Config, Kind, ListenerTls, Service};
 use crate::runtime::acme::{self, CHALLENGE_PATH, PROBE_ANSWER, PROBE_TOKEN};
@@ -14,15 +14,15 @@ use crate::runtime::acme::{self, CHALLENGE_PATH, PROBE_ANSWER, PROBE_TOKEN};
 const TOKEN_BYTES_MAX: usize = 128;
 
 /// The routes. They precede those of other services.
-pub(super) fn routes(app: &mut ServiceConfig, site: &Site) {
-    if !site.serves(Service::Acme) {
+pub(super) fn routes(app: &mut ServiceConfig, listener: &HttpListener) {
+    if !listener.serves(Service::Acme) {
         return;
     }
     app.route(&format!("{CHALLENGE_PATH}{{token}}"), web::get().to(challenge));
-    if !site.is_secure {
+    if !listener.is_secure {
         app.default_service(web::to(redirect));
     }
-    if site.only_redirects() {
+    if listener.only_redirects() {
         app.route("/", web::to(redirect));
     }
 }
@@ -54,12 +54,12 @@ async fn challenge(shared: Data<Shared>, token: Path<String>) -> HttpResponse {
     }
 }
 
-async fn redirect(site: Data<Site>, request: HttpRequest) -> HttpResponse {
-    let Some(host) = site::host_name(site::host(request.head())) else {
+async fn redirect(listener: Data<HttpListener>, request: HttpRequest) -> HttpResponse {
+    let Some(host) = listener::host_name(listener::host(request.head())) else {
         return HttpResponse::BadRequest().body("The request names no host. Use HTTPS.\n");
     };
     let host = if host.contains(':') { format!("[{host}]") } else { host };
-    let port = if site.https_port == 443 { String::new() } else { format!(":{}", site.https_port) };
+    let port = if listener.https_port == 443 { String::new() } else { format!(":{}", listener.https_port) };
     let path = request.uri().path_and_query().map(|path| path.as_str()).filter(|path| path.starts_with('/'));
     let location = format!("https://{host}{port}{}", path.unwrap_or("/"));
     HttpResponse::PermanentRedirect().insert_header((LOCATION, location)).finish()

@@ -8,8 +8,8 @@ use actix_web::{HttpRequest, HttpResponse};
 use serde::Serialize;
 use url::Url;
 
+use super::listener::HttpListener;
 use super::page::html;
-use super::site::Site;
 use super::sso::DomainQuery;
 use super::state::Shared;
 use super::static_file;
@@ -90,13 +90,13 @@ impl Settings {
 }
 
 /// The page.
-pub(super) async fn page(request: HttpRequest, site: Data<Site>) -> HttpResponse {
-    if let Some(text) = site.domain_of(request.head()).and_then(|domain| domain.unavailability()) {
+pub(super) async fn page(request: HttpRequest, listener: Data<HttpListener>) -> HttpResponse {
+    if let Some(text) = listener.domain_of(request.head()).and_then(|domain| domain.unavailability()) {
         let mut response = html("Chat", &format!("<h1>Chat</h1>\n<p>{}</p>\n", super::page::escaped(&text)));
         *response.status_mut() = actix_web::http::StatusCode::SERVICE_UNAVAILABLE;
         return response;
     }
-    if let Some(response) = find(&request, &site, "chat.html") {
+    if let Some(response) = find(&request, &listener, "chat.html") {
         return response;
     }
     html(
@@ -108,20 +108,24 @@ pub(super) async fn page(request: HttpRequest, site: Data<Site>) -> HttpResponse
 }
 
 /// A file of the chat.
-pub(super) async fn file(request: HttpRequest, site: Data<Site>, name: Path<String>) -> HttpResponse {
-    find(&request, &site, &name).unwrap_or_else(|| HttpResponse::NotFound().finish())
+pub(super) async fn file(
+    request: HttpRequest,
+    listener: Data<HttpListener>,
+    name: Path<String>,
+) -> HttpResponse {
+    find(&request, &listener, &name).unwrap_or_else(|| HttpResponse::NotFound().finish())
 }
 
 /// The settings of the chat page, for the domain that the query or the host names.
 pub(super) async fn settings(
     request: HttpRequest,
     shared: Data<Shared>,
-    site: Data<Site>,
+    listener: Data<HttpListener>,
     query: Query<DomainQuery>,
 ) -> HttpResponse {
-    let mut settings = site.chat.clone();
+    let mut settings = listener.chat.clone();
     let named = query.domain.as_deref().and_then(|name| shared.options().domain(name));
-    if let Some(domain) = named.or_else(|| site.domain_of(request.head())) {
+    if let Some(domain) = named.or_else(|| listener.domain_of(request.head())) {
         // The page of an added domain names no other domain.
         settings.domains.retain(|name| !domain.is_stored && *name != domain.name);
         settings.domains.insert(0, domain.name.clone());
@@ -131,9 +135,9 @@ pub(super) async fn settings(
     HttpResponse::Ok().insert_header((CACHE_CONTROL, "no-store")).json(settings)
 }
 
-fn find(request: &HttpRequest, site: &Site, name: &str) -> Option<HttpResponse> {
+fn find(request: &HttpRequest, listener: &HttpListener, name: &str) -> Option<HttpResponse> {
     let embedded = Assets::installed().chat.iter().copied();
     let mut files = embedded.chain(OMEMO.iter().map(|(file, bytes)| (*file, bytes.as_slice())));
     let (file, bytes) = files.find(|(file, _)| *file == name || file.strip_suffix(".gz") == Some(name))?;
-    Some(static_file::respond(request, name, bytes, file.len() > name.len(), &site.chat.policy()))
+    Some(static_file::respond(request, name, bytes, file.len() > name.len(), &listener.chat.policy()))
 }

@@ -3,21 +3,25 @@
 use actix_web::web::{Data, Path};
 use actix_web::{HttpRequest, HttpResponse};
 
-use super::site::Site;
+use super::listener::HttpListener;
 use super::static_file;
 use crate::http::assets::Assets;
 
 /// The page.
-pub(super) async fn page(request: HttpRequest, site: Data<Site>) -> HttpResponse {
-    answer(&request, &site, "index.html")
+pub(super) async fn page(request: HttpRequest, listener: Data<HttpListener>) -> HttpResponse {
+    answer(&request, &listener, "index.html")
 }
 
 /// A file of the dashboard.
-pub(super) async fn file(request: HttpRequest, site: Data<Site>, name: Path<String>) -> HttpResponse {
-    answer(&request, &site, &name)
+pub(super) async fn file(
+    request: HttpRequest,
+    listener: Data<HttpListener>,
+    name: Path<String>,
+) -> HttpResponse {
+    answer(&request, &listener, &name)
 }
 
-fn answer(request: &HttpRequest, site: &Site, name: &str) -> HttpResponse {
+fn answer(request: &HttpRequest, listener: &HttpListener, name: &str) -> HttpResponse {
     let Some((_, bytes)) = Assets::installed().dashboard.iter().find(|(file, _)| *file == name) else {
         return HttpResponse::NotFound().finish();
     };
@@ -25,7 +29,7 @@ fn answer(request: &HttpRequest, site: &Site, name: &str) -> HttpResponse {
     let policy = format!(
         "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; connect-src 'self' {}; form-action 'self'; \
          frame-ancestors 'none'; base-uri 'none'",
-        site.peer_origins.join(" ")
+        listener.peer_origins.join(" ")
     );
     static_file::respond(request, name, bytes, false, &policy)
 }

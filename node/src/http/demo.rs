@@ -8,14 +8,18 @@ use actix_web::web::{self, Data};
 use actix_web::{HttpRequest, HttpResponse};
 use serde_json::json;
 
-use super::site::{self, Site};
+use super::listener::{self, HttpListener};
 use super::state::Shared;
 use crate::admin::dev_cluster::{ACCOUNTS_FILE, DEMO_USERS};
 use crate::admin::{dev_network, users};
 
 /// The directory of the development cluster, if this node belongs to one and the request comes from this machine.
-pub(super) fn directory<'a>(request: &HttpRequest, site: &Site, shared: &'a Shared) -> Option<&'a Path> {
-    let is_local = site.settings.is_local() && is_from_this_machine(request);
+pub(super) fn directory<'a>(
+    request: &HttpRequest,
+    listener: &HttpListener,
+    shared: &'a Shared,
+) -> Option<&'a Path> {
+    let is_local = listener.settings.is_local() && is_from_this_machine(request);
     shared.access.cluster_directory.as_deref().filter(|_| is_local)
 }
 
@@ -24,7 +28,7 @@ fn is_from_this_machine(request: &HttpRequest) -> bool {
     let is_loopback =
         |name: String| name == "localhost" || name.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
     request.peer_addr().is_some_and(|peer| peer.ip().is_loopback())
-        && site::host_name(site::host(request.head())).is_some_and(is_loopback)
+        && listener::host_name(listener::host(request.head())).is_some_and(is_loopback)
         && !request.headers().keys().any(|name| is_proxy_header(name.as_str()))
 }
 
@@ -35,20 +39,20 @@ fn is_proxy_header(name: &str) -> bool {
 /// Whether a page of this listener has sent the request. A page on another port of this machine is another web site.
 fn is_from_own_page(request: &HttpRequest) -> bool {
     let origin =
-        site::header_text(request.headers(), ORIGIN).and_then(|origin| origin.strip_prefix("http://"));
-    origin.is_some() && origin == site::host(request.head())
+        listener::header_text(request.headers(), ORIGIN).and_then(|origin| origin.strip_prefix("http://"));
+    origin.is_some() && origin == listener::host(request.head())
 }
 
 /// Answers with the address and the password of a user of the demonstration.
 pub(super) async fn credentials(
     request: HttpRequest,
-    site: Data<Site>,
+    listener: Data<HttpListener>,
     shared: Data<Shared>,
     name: web::Path<String>,
 ) -> HttpResponse {
     let find = || {
         let is_allowed = is_from_own_page(&request) && DEMO_USERS.contains(&name.as_str());
-        let file = dev_network::root(directory(&request, &site, &shared).filter(|_| is_allowed)?)
+        let file = dev_network::root(directory(&request, &listener, &shared).filter(|_| is_allowed)?)
             .join(ACCOUNTS_FILE);
         let wanted = format!("{name}@{}", shared.options().domains.first()?.name);
         let accounts = users::parse_accounts(&std::fs::read_to_string(file).ok()?).ok()?;

@@ -5,29 +5,29 @@ use actix_web::web::Data;
 use actix_web::{HttpRequest, HttpResponse};
 use serde_json::json;
 
-use super::site::{self, Site};
+use super::listener::{self, HttpListener};
 use super::{bosh, websocket};
 use crate::config::Service;
 
 /// The ways to connect: the relation of each link, and its address.
-fn links(request: &HttpRequest, site: &Site) -> Vec<(&'static str, String)> {
-    let Some(host) = site::host(request.head()) else { return vec![] };
+fn links(request: &HttpRequest, listener: &HttpListener) -> Vec<(&'static str, String)> {
+    let Some(host) = listener::host(request.head()) else { return vec![] };
     // §2.2 requires TLS. If this listener has none, a proxy is assumed to provide it, unless the host is local.
-    let is_local = site::host_name(Some(host)).is_none_or(|name| site::is_local(&name));
-    let secure = if site.is_secure || !is_local { "s" } else { "" };
+    let is_local = listener::host_name(Some(host)).is_none_or(|name| listener::is_local(&name));
+    let secure = if listener.is_secure || !is_local { "s" } else { "" };
     let mut links = vec![];
-    if site.serves(Service::Websocket) {
+    if listener.serves(Service::Websocket) {
         links.push(("urn:xmpp:alt-connections:websocket", format!("ws{secure}://{host}{}", websocket::PATH)));
     }
-    if site.serves(Service::Bosh) {
+    if listener.serves(Service::Bosh) {
         links.push(("urn:xmpp:alt-connections:xbosh", format!("http{secure}://{host}{}", bosh::PATH)));
     }
     links
 }
 
 /// The links as XML (XRD), which every client can read.
-pub(super) async fn xrd(request: HttpRequest, site: Data<Site>) -> HttpResponse {
-    let links = links(&request, &site);
+pub(super) async fn xrd(request: HttpRequest, listener: Data<HttpListener>) -> HttpResponse {
+    let links = links(&request, &listener);
     // The host was compared with the names of this server, so it needs no escaping.
     let links =
         links.iter().map(|(relation, address)| format!("  <Link rel=\"{relation}\" href=\"{address}\"/>\n"));
@@ -42,8 +42,8 @@ pub(super) async fn xrd(request: HttpRequest, site: Data<Site>) -> HttpResponse 
 }
 
 /// The links as JSON (JRD).
-pub(super) async fn jrd(request: HttpRequest, site: Data<Site>) -> HttpResponse {
-    let links = links(&request, &site);
+pub(super) async fn jrd(request: HttpRequest, listener: Data<HttpListener>) -> HttpResponse {
+    let links = links(&request, &listener);
     let links: Vec<_> =
         links.iter().map(|(relation, address)| json!({ "rel": relation, "href": address })).collect();
     answer("application/json", json!({ "links": links }).to_string())

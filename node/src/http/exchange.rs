@@ -23,7 +23,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::budget::{BodyKind, Memory, PERMIT_BYTES, REQUEST_BYTES, count_excess};
 use super::clients::{Clients, Refusal};
 use super::connection::{Demand, Phase};
-use super::site::header_text;
+use super::listener::header_text;
 
 /// The time limit for a small body.
 const TIME_MAX: Duration = Duration::from_secs(20);

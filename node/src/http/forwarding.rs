@@ -25,8 +25,8 @@ use tokio::sync::{OnceCell, mpsc};
 
 use super::api::{self, ApiError};
 use super::call_limits::CallLimits;
+use super::listener::{self, HttpListener};
 use super::page::{escaped, private};
-use super::site::{self, Site};
 use super::sso;
 use super::state::Shared;
 use crate::admin::rpc::{Topic, query_all};
@@ -59,8 +59,8 @@ pub(super) fn is_forwarded(request: &HttpRequest) -> bool {
 pub(super) fn origin(request: &HttpRequest) -> Origin {
     Origin {
         address: request.peer_addr().map(|peer| peer.ip()),
-        is_secure: request.app_data::<Data<Site>>().is_some_and(|site| site.is_secure),
-        software: site::header_text(request.headers(), USER_AGENT).map(str::to_owned),
+        is_secure: request.app_data::<Data<HttpListener>>().is_some_and(|listener| listener.is_secure),
+        software: listener::header_text(request.headers(), USER_AGENT).map(str::to_owned),
         site: calling_site(request),
     }
 }
@@ -87,7 +87,7 @@ pub(super) fn call(request: &HttpRequest, body: String, caller: Option<KnownCall
     let names: &[&str] = if caller.is_some() { &API_HEADERS } else { &PAGE_HEADERS };
     let passed = request.headers().iter().filter(|(name, _)| names.contains(&name.as_str()));
     let mut headers: Vec<_> = passed.filter_map(header_text).collect();
-    headers.extend(site::host(request.head()).map(|host| (HOST.to_string(), host.to_owned())));
+    headers.extend(listener::host(request.head()).map(|host| (HOST.to_string(), host.to_owned())));
     let uri = request.uri().path_and_query().map(ToString::to_string).unwrap_or_default();
     Call::Http(origin(request), HttpCall { method: request.method().to_string(), uri, headers, body, caller })
 }
@@ -216,8 +216,8 @@ impl Responder {
             }
             Call::SignOn(origin, user, page, url) => {
                 let page = serde_json::from_value(page).map_err(unknown)?;
-                let site = Site::forwarded(origin.is_secure);
-                let response = sso::open((shared, &site, system), &origin, &user, page, &url).await;
+                let listener = HttpListener::forwarded(origin.is_secure);
+                let response = sso::open((shared, &listener, system), &origin, &user, page, &url).await;
                 json!(HttpReply::of(response).await)
             }
             Call::CheckSession(token) => {
@@ -262,9 +262,9 @@ impl Responder {
     }
 
     async fn build(&self, is_secure: bool) -> Result<Routes, ()> {
-        let site = Data::new(Site::forwarded(is_secure));
-        let app = App::new().app_data(Data::from(self.shared.clone())).app_data(site.clone());
-        let app = app.configure(|app| super::routes(app, &site));
+        let listener = Data::new(HttpListener::forwarded(is_secure));
+        let app = App::new().app_data(Data::from(self.shared.clone())).app_data(listener.clone());
+        let app = app.configure(|app| super::routes(app, &listener));
         let service = map_config(app, |()| AppConfig::default()).new_service(()).await?;
         Ok(boxed::rc_service(service.map(|response: ServiceResponse| response.into_parts().1)))
     }

@@ -12,8 +12,8 @@ use muster_proto::stream::Registrant;
 use qrcodegen::{QrCode, QrCodeEcc};
 use serde::Deserialize;
 
+use super::listener::HttpListener;
 use super::page::{escaped, html, private, with_scripts};
-use super::site::Site;
 use crate::http::state::Shared;
 
 /// The width of the white border of a QR code, in modules (ISO/IEC 18004).
@@ -120,7 +120,7 @@ pub(super) fn qr_code(text: &str, subject: &str) -> Option<String> {
 pub(super) async fn register(
     request: HttpRequest,
     shared: Data<Shared>,
-    site: Data<Site>,
+    listener: Data<HttpListener>,
     text: Path<String>,
     filled: Form<RegistrationForm>,
 ) -> HttpResponse {
@@ -149,7 +149,7 @@ pub(super) async fn register(
     let made = match registration::check(&password, domain.map_or(0, |domain| domain.password_chars_min)) {
         Ok(()) => {
             let (invitation, password) = (Some(token.clone()), password.clone());
-            let from = request.peer_addr().filter(|_| site.listener.rate_limited).map(|peer| peer.ip());
+            let from = request.peer_addr().filter(|_| listener.sockets.rate_limited).map(|peer| peer.ip());
             system.register(Registrant { account: account.clone(), password, invitation }, from).await
         }
         Err(error) => Err(error),
@@ -157,7 +157,7 @@ pub(super) async fn register(
     match made {
         Ok(()) => {
             // Another web site must not log the browser in to an account of its choice.
-            let password = site.allows_origin(request.head()).then_some(password.as_str());
+            let password = listener.allows_origin(request.head()).then_some(password.as_str());
             let has_contact = invitation.contact && token.owner.node().is_some();
             welcome(&account, password, has_contact.then_some(&token.owner))
         }

@@ -19,12 +19,12 @@ pub(crate) mod forwarding;
 mod headers;
 mod health;
 mod invite;
+mod listener;
 mod manual;
 mod page;
 mod password;
 pub(crate) mod probes;
 mod server;
-mod site;
 mod sso;
 pub(crate) mod state;
 mod static_file;
@@ -46,25 +46,25 @@ use actix_web::{App, Error, HttpResponse};
 use crate::config::Service;
 use crate::runtime::acme::CHALLENGE_PATH;
 use forwarding::at_home;
-pub(crate) use site::Site;
+pub(crate) use listener::HttpListener;
 use state::Shared;
 
 /// Starts a server for each TCP listener, and the admin API on the Unix socket.
 pub(crate) fn serve(
-    listeners: Vec<(Arc<Site>, TcpListener)>,
+    listeners: Vec<(Arc<HttpListener>, TcpListener)>,
     socket: Option<UnixListener>,
     shared: &Arc<Shared>,
 ) -> io::Result<Vec<ServerHandle>> {
     let mut servers = Vec::new();
-    for (site, listener) in listeners {
+    for (listener, socket) in listeners {
         servers.push(server::tcp(
-            listener,
-            site.clients.clone(),
-            server::Content::Pages(site, shared.clone()),
+            socket,
+            listener.clients.clone(),
+            server::Content::Pages(listener, shared.clone()),
         )?);
     }
     if let Some(socket) = socket {
-        servers.push(server::unix(socket, Arc::new(Site::administration()), shared.clone())?);
+        servers.push(server::unix(socket, Arc::new(HttpListener::administration()), shared.clone())?);
     }
     let start = |server: actix_web::dev::Server| {
         let handle = server.handle();
@@ -76,42 +76,42 @@ pub(crate) fn serve(
 
 /// The routes and the middleware of a listener.
 fn app(
-    site: Arc<Site>,
+    listener: Arc<HttpListener>,
     shared: Arc<Shared>,
 ) -> App<
     impl ServiceFactory<ServiceRequest, Config = (), Response = ServiceResponse, Error = Error, InitError = ()>,
 > {
     App::new()
         .app_data(Data::from(shared))
-        .app_data(Data::from(site.clone()))
-        .configure(|app| acme::routes(app, &site))
-        .configure(|app| upload::routes(app, &site))
-        .configure(|app| routes(app, &site))
+        .app_data(Data::from(listener.clone()))
+        .configure(|app| acme::routes(app, &listener))
+        .configure(|app| upload::routes(app, &listener))
+        .configure(|app| routes(app, &listener))
         .wrap(from_fn(refuse_unknown_hosts))
 }
 
-fn routes(app: &mut ServiceConfig, site: &Site) {
+fn routes(app: &mut ServiceConfig, listener: &HttpListener) {
     app.route("/", page::route().to(page::start))
         .route("/theme.css", page::route().to(page::theme))
         .route("/logo.svg", page::route().to(page::logo));
     for (service, path) in
         [(Service::Chat, "/chat"), (Service::Dashboard, "/admin"), (Service::Manual, "/manual")]
     {
-        if site.serves(service) {
+        if listener.serves(service) {
             app.service(web::redirect(format!("{path}/"), path));
         }
     }
-    if site.serves(Service::Health) {
+    if listener.serves(Service::Health) {
         app.route("/live", web::get().to(health::live)).route("/ready", web::get().to(health::ready));
     }
-    if site.serves(Service::Metrics) {
+    if listener.serves(Service::Metrics) {
         app.route("/metrics", web::get().to(health::metrics));
     }
-    if site.serves(Service::Manual) {
+    if listener.serves(Service::Manual) {
         app.route("/manual", page::route().to(manual::contents))
             .route("/manual/{page}", page::route().to(manual::page));
     }
-    if site.serves(Service::Chat) {
+    if listener.serves(Service::Chat) {
         app.route("/chat", page::route().to(chat::page))
             .route("/chat/settings.json", page::route().to(chat::settings))
             .route("/chat/demo/{name}", web::post().to(demo::credentials))
@@ -123,24 +123,24 @@ fn routes(app: &mut ServiceConfig, site: &Site) {
             .route("/password/{token}", at_home(web::post().to(password::set), password::account))
             .configure(account::routes);
     }
-    if site.serves(Service::Chat) || site.serves(Service::Dashboard) {
+    if listener.serves(Service::Chat) || listener.serves(Service::Dashboard) {
         app.route("/sso/domains", web::get().to(sso::domains))
             .route("/sso/login", web::get().to(sso::begin))
             .route(sso::CALLBACK_PATH, web::get().to(sso::callback));
     }
     // Before the files of the dashboard: some routes have the same prefix.
-    if site.serves(Service::Admin) || site.serves(Service::Dashboard) {
+    if listener.serves(Service::Admin) || listener.serves(Service::Dashboard) {
         api::routes(app);
     }
-    if site.serves(Service::Dashboard) {
+    if listener.serves(Service::Dashboard) {
         app.route("/admin", page::route().to(dashboard::page))
             .route("/admin/{file}", page::route().to(dashboard::file));
     }
-    if site.serves(Service::Bosh) {
+    if listener.serves(Service::Bosh) {
         let resource = web::resource(bosh::PATH).route(web::post().to(bosh::request));
         app.service(resource.route(web::method(Method::OPTIONS).to(bosh::options)));
     }
-    if site.serves(Service::Websocket) || site.serves(Service::Bosh) {
+    if listener.serves(Service::Websocket) || listener.serves(Service::Bosh) {
         app.route("/.well-known/host-meta", page::route().to(discovery::xrd))
             .route("/.well-known/host-meta.json", page::route().to(discovery::jrd));
     }
@@ -152,9 +152,10 @@ async fn refuse_unknown_hosts(
     request: ServiceRequest,
     next: Next<impl MessageBody + 'static>,
 ) -> Result<ServiceResponse<BoxBody>, Error> {
-    let (site, head) = (request.app_data::<Data<Site>>(), request.head());
-    let is_for_us =
-        site.is_some_and(|site| site.allows_host(head) || site.is_for_files(head) || site.only_redirects());
+    let (listener, head) = (request.app_data::<Data<HttpListener>>(), request.head());
+    let is_for_us = listener.is_some_and(|listener| {
+        listener.allows_host(head) || listener.is_for_files(head) || listener.only_redirects()
+    });
     let path = request.path();
     if is_for_us || matches!(path, "/live" | "/ready") || path.starts_with(CHALLENGE_PATH) {
         return Ok(next.call(request).await?.map_into_boxed_body());

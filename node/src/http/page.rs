@@ -7,7 +7,7 @@ use actix_web::http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, HeaderValu
 use actix_web::web::Data;
 use actix_web::{HttpRequest, HttpResponse, Route, guard, web};
 
-use super::{Site, demo, static_file};
+use super::{HttpListener, demo, static_file};
 use crate::admin::dev_cluster::DEMO_USERS;
 use crate::admin::dev_network::Network;
 use crate::config::Service;
@@ -115,15 +115,19 @@ pub(super) fn escaped(text: &str) -> String {
 }
 
 /// The start page: the state of this node, and links to the services of this listener.
-pub(super) async fn start(request: HttpRequest, shared: Data<Shared>, site: Data<Site>) -> HttpResponse {
+pub(super) async fn start(
+    request: HttpRequest,
+    shared: Data<Shared>,
+    listener: Data<HttpListener>,
+) -> HttpResponse {
     let (class, state) = match shared.is_ready() {
         Ok(()) => ("state ready", "ready for clients"),
         Err(why) => ("state", why),
     };
-    let cards = CARDS.iter().filter(|card| site.serves(card.service));
+    let cards = CARDS.iter().filter(|card| listener.serves(card.service));
     let cards =
         cards.map(|Card { path, title, text, .. }| format!("<a href=\"{path}\"><b>{title}</b>{text}</a>\n"));
-    let demo = demo::directory(&request, &site, &shared).filter(|_| site.serves(Service::Chat));
+    let demo = demo::directory(&request, &listener, &shared).filter(|_| listener.serves(Service::Chat));
     let demo = demo.map(demo_cards).unwrap_or_default();
     let body = format!(
         "<h1 class=\"brand\">Muster</h1>\n\

@@ -12,8 +12,8 @@ use serde::Deserialize;
 
 use super::forwarding::calling_site;
 use super::invite::{APPS, starting};
+use super::listener::{self, HttpListener};
 use super::page::{escaped, html};
-use super::site::{self, Site};
 use super::state::Shared;
 use crate::admin::password_links;
 use crate::admin::sessions::SessionToken;
@@ -43,7 +43,7 @@ pub(super) async fn page(shared: Data<Shared>, text: Path<String>) -> HttpRespon
 pub(super) async fn set(
     request: HttpRequest,
     shared: Data<Shared>,
-    site: Data<Site>,
+    listener: Data<HttpListener>,
     text: Path<String>,
     filled: Form<PasswordForm>,
 ) -> HttpResponse {
@@ -64,7 +64,7 @@ pub(super) async fn set(
         outcome
     });
     match change.await {
-        Ok(Ok(true)) => done(&request, &system, &site, &account),
+        Ok(Ok(true)) => done(&request, &system, &listener, &account),
         Ok(Ok(false)) => invalid(),
         Ok(Err(_)) | Err(_) => {
             let problem = "The server could not confirm the change. Please try again. \
@@ -109,12 +109,12 @@ fn form(system: &System, account: &BareJid, status: StatusCode, problem: &str) -
     respond(status, &body)
 }
 
-fn done(request: &HttpRequest, system: &System, site: &Site, account: &BareJid) -> HttpResponse {
-    let origin = match site.serves(Service::Dashboard) {
+fn done(request: &HttpRequest, system: &System, listener: &HttpListener, account: &BareJid) -> HttpResponse {
+    let origin = match listener.serves(Service::Dashboard) {
         true => Some(String::new()),
         false => {
-            let host = site::host_name(site::host(request.head())).filter(|host| !host.contains(':'));
-            host.zip(site.dashboard_port).map(|(host, port)| format!("https://{host}:{port}"))
+            let host = listener::host_name(listener::host(request.head())).filter(|host| !host.contains(':'));
+            host.zip(listener.dashboard_port).map(|(host, port)| format!("https://{host}:{port}"))
         }
     };
     // A site that answers for another one does not know the listeners there.

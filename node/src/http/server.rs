@@ -19,7 +19,7 @@ use super::budget::BodyKind;
 use super::clients::Clients;
 use super::connection::Connection;
 use super::exchange::{self, ResponseBody};
-use super::site::Site;
+use super::listener::HttpListener;
 use super::upload::{self, Files};
 use super::{api, app, headers, websocket};
 use crate::config::ListenerTls;
@@ -40,7 +40,7 @@ type Routes = boxed::RcService<Request, ServiceResponse, Error>;
 #[derive(Clone)]
 pub(super) enum Content {
     /// The services of a listener of the kind `http`.
-    Pages(Arc<Site>, Arc<Shared>),
+    Pages(Arc<HttpListener>, Arc<Shared>),
     /// The files of a listener of the kind `upload`, and its TLS context.
     Files(Data<Files>, Option<Arc<SslContext>>),
 }
@@ -72,8 +72,8 @@ impl Worker {
     ) -> Result<boxed::BoxService<TcpStream, (), actix_http::error::DispatchError>, ()> {
         let config = |()| AppConfig::default();
         let routes = match content.clone() {
-            Content::Pages(site, shared) => {
-                boxed::rc_service(map_config(app(site, shared), config).new_service(()).await?)
+            Content::Pages(listener, shared) => {
+                boxed::rc_service(map_config(app(listener, shared), config).new_service(()).await?)
             }
             Content::Files(files, _) => {
                 let app = App::new().app_data(files).configure(upload::requests::routes);
@@ -109,7 +109,7 @@ impl Worker {
     async fn tls(&self, tcp: &TcpStream) -> io::Result<Option<Arc<SslContext>>> {
         Ok(match &self.content {
             _ if self.clients.settings.encryption() == ListenerTls::None => None,
-            Content::Pages(site, _) => site.listener.context(),
+            Content::Pages(listener, _) => listener.sockets.context(),
             Content::Files(..) if self.clients.settings.is_local() && !begins_with_tls(tcp).await? => None,
             Content::Files(_, tls) => tls.clone(),
         })
@@ -117,7 +117,7 @@ impl Worker {
 
     async fn answer(self: Rc<Self>, request: Request) -> Result<HttpResponse<ResponseBody>, Error> {
         let (is_file, is_https) = match &self.content {
-            Content::Pages(site, _) => (site.is_for_files(request.head()), site.is_secure),
+            Content::Pages(listener, _) => (listener.is_for_files(request.head()), listener.is_secure),
             Content::Files(..) => (true, !self.clients.settings.is_local()),
         };
         let kind = match request.path().strip_prefix(api::PATH) {
@@ -143,10 +143,14 @@ async fn begins_with_tls(tcp: &TcpStream) -> io::Result<bool> {
 }
 
 /// Serves a Unix socket. It has no budget, because only the user of the node can connect.
-pub(super) fn unix(listener: UnixListener, site: Arc<Site>, shared: Arc<Shared>) -> io::Result<Server> {
-    let connections_max = site.settings.connection_limit();
-    let server = HttpServer::new(move || app(site.clone(), shared.clone()));
+pub(super) fn unix(
+    socket: UnixListener,
+    listener: Arc<HttpListener>,
+    shared: Arc<Shared>,
+) -> io::Result<Server> {
+    let connections_max = listener.settings.connection_limit();
+    let server = HttpServer::new(move || app(listener.clone(), shared.clone()));
     let server = server.workers(1).max_connections(connections_max).client_request_timeout(HEAD_TIME_MAX);
     let server = server.disable_signals().shutdown_timeout(1);
-    Ok(server.listen_uds(listener)?.run())
+    Ok(server.listen_uds(socket)?.run())
 }

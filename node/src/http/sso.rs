@@ -20,8 +20,8 @@ use serde::{Deserialize, Serialize};
 
 use super::account::{self, confidential_peer};
 use super::invite::starting;
+use super::listener::{self, HttpListener};
 use super::page::{escaped, private};
-use super::site::{self, Site};
 use super::state::Shared;
 use super::{api, chat_login, forwarding};
 use crate::admin::site_calls::{Call, HttpReply, Origin, other_home};
@@ -85,8 +85,8 @@ impl Flow {
     }
 
     /// The flow of this browser that has this state.
-    fn find(request: &HttpRequest, site: &Site, state: &str, secret: &[u8; 32]) -> Option<Self> {
-        let cookie = request.cookie(cookie(site, state, String::new(), 0).name())?;
+    fn find(request: &HttpRequest, listener: &HttpListener, state: &str, secret: &[u8; 32]) -> Option<Self> {
+        let cookie = request.cookie(cookie(listener, state, String::new(), 0).name())?;
         let flow: Self = serde_json::from_slice(&URL_SAFE_NO_PAD.decode(cookie.value()).ok()?).ok()?;
         (is_same_secret(&flow.parameters(secret).state, state) && now().0 < flow.expires).then_some(flow)
     }
@@ -97,17 +97,22 @@ pub(super) fn is_same_secret(own: &str, presented: &str) -> bool {
     own.len() == presented.len() && openssl::memcmp::eq(own.as_bytes(), presented.as_bytes())
 }
 
-fn cookie(site: &Site, state: &str, value: String, seconds: u32) -> Cookie<'static> {
+fn cookie(listener: &HttpListener, state: &str, value: String, seconds: u32) -> Cookie<'static> {
     let id: String = state.chars().filter(char::is_ascii_alphanumeric).take(COOKIE_ID_CHARS).collect();
-    host_cookie(site, &format!("muster-sso-{id}"), value, seconds)
+    host_cookie(listener, &format!("muster-sso-{id}"), value, seconds)
 }
 
 /// A cookie that the browser also sends when the provider redirects it. With TLS, no other host of the domain can set it.
-pub(super) fn host_cookie(site: &Site, name: &str, value: String, seconds: u32) -> Cookie<'static> {
-    Cookie::build(format!("{}{name}", if site.is_secure { "__Host-" } else { "" }), value)
+pub(super) fn host_cookie(
+    listener: &HttpListener,
+    name: &str,
+    value: String,
+    seconds: u32,
+) -> Cookie<'static> {
+    Cookie::build(format!("{}{name}", if listener.is_secure { "__Host-" } else { "" }), value)
         .path("/")
         .http_only(true)
-        .secure(site.is_secure)
+        .secure(listener.is_secure)
         .same_site(SameSite::Lax)
         .max_age(time::Duration::seconds(seconds.into()))
         .finish()
@@ -121,7 +126,7 @@ pub(super) struct DomainQuery {
 
 /// The domains that a page serves: the one that its query or its host names, or else those of the configuration file.
 pub(super) fn page_domains(request: &HttpRequest, system: &System, named: Option<&str>) -> Vec<String> {
-    let (options, host) = (system.options(), site::host_name(site::host(request.head())));
+    let (options, host) = (system.options(), listener::host_name(listener::host(request.head())));
     let host = host.and_then(|host| options.domains.at_web_host(&host)).filter(|domain| domain.is_stored);
     match named.and_then(|name| options.domain(name)).or(host) {
         Some(domain) => vec![domain.name.clone()],
@@ -170,7 +175,7 @@ pub(super) struct BeginQuery {
 pub(super) async fn begin(
     request: HttpRequest,
     shared: Data<Shared>,
-    site: Data<Site>,
+    listener: Data<HttpListener>,
     query: Query<BeginQuery>,
 ) -> HttpResponse {
     let Some(system) = shared.system() else { return starting() };
@@ -181,8 +186,9 @@ pub(super) async fn begin(
     let sources = system.providers().sources(&domain);
     let verifier =
         sources.iter().find_map(|source| source.token_verifier()).filter(|it| it.discovery_url().is_some());
-    let is_served = site.serves(page.path_and_service().1) && confidential_peer(&request, &site).is_some();
-    let Some((verifier, host)) = verifier.zip(site::host(request.head())).filter(|_| is_served) else {
+    let is_served =
+        listener.serves(page.path_and_service().1) && confidential_peer(&request, &listener).is_some();
+    let Some((verifier, host)) = verifier.zip(listener::host(request.head())).filter(|_| is_served) else {
         return problem(
             StatusCode::NOT_FOUND,
             "This domain or this address has no single sign-on.",
@@ -193,7 +199,7 @@ pub(super) async fn begin(
     let flow = Flow {
         domain,
         page,
-        redirect_uri: format!("{}://{host}{path}", if site.is_secure { "https" } else { "http" }),
+        redirect_uri: format!("{}://{host}{path}", if listener.is_secure { "https" } else { "http" }),
         expires: now().0 + u64::from(FLOW_SECONDS) * 1_000,
         random: URL_SAFE_NO_PAD.encode(rand::random::<[u8; 32]>()),
     };
@@ -201,7 +207,7 @@ pub(super) async fn begin(
     match verifier.authorization_url(&parameters).await {
         Ok(url) => {
             let value = URL_SAFE_NO_PAD.encode(serde_json::to_vec(&flow).expect("a flow is plain data"));
-            redirect(&url, cookie(&site, &parameters.state, value, FLOW_SECONDS))
+            redirect(&url, cookie(&listener, &parameters.state, value, FLOW_SECONDS))
         }
         Err(error) => failed(&flow.domain, &flow.page_url(&system), &error),
     }
@@ -220,22 +226,22 @@ pub(super) struct CallbackQuery {
 pub(super) async fn callback(
     request: HttpRequest,
     shared: Data<Shared>,
-    site: Data<Site>,
+    listener: Data<HttpListener>,
     domain: Path<String>,
     query: Query<CallbackQuery>,
 ) -> HttpResponse {
     let Some(system) = shared.system() else { return starting() };
-    let flow = Flow::find(&request, &site, &query.state, &system.options().sasl_secret.current());
+    let flow = Flow::find(&request, &listener, &query.state, &system.options().sasl_secret.current());
     // A code that arrives at the path of one provider must not be sent to another provider.
     let flow = flow.filter(|flow| flow.domain == *domain);
-    let Some(flow) = flow.filter(|flow| site.serves(flow.page.path_and_service().1)) else {
+    let Some(flow) = flow.filter(|flow| listener.serves(flow.page.path_and_service().1)) else {
         let text = "This login has expired, or it began in another browser. Please log in again.";
         return problem(StatusCode::BAD_REQUEST, text, "/");
     };
-    let used = cookie(&site, &query.state, String::new(), 0);
+    let used = cookie(&listener, &query.state, String::new(), 0);
     // The login has its own task. Otherwise a browser that leaves could stop the creation of its account halfway.
     let login = actix_rt::spawn(async move {
-        finish(&request, (&shared, &site, &system), &flow, &query).await.unwrap_or_else(|refused| refused)
+        finish(&request, (&shared, &listener, &system), &flow, &query).await.unwrap_or_else(|refused| refused)
     });
     let mut response = login.await.unwrap_or_else(|_| HttpResponse::InternalServerError().finish());
     _ = response.add_cookie(&used);
@@ -244,7 +250,7 @@ pub(super) async fn callback(
 
 async fn finish(
     request: &HttpRequest,
-    (shared, site, system): (&Shared, &Site, &System),
+    (shared, listener, system): (&Shared, &HttpListener, &System),
     flow: &Flow,
     query: &CallbackQuery,
 ) -> Result<HttpResponse, HttpResponse> {
@@ -252,7 +258,8 @@ async fn finish(
     let refuse = |status, text: &str| problem(status, text, &url);
     let sources = system.providers().sources(&flow.domain);
     let verifier = sources.iter().find_map(|source| source.token_verifier());
-    let (Some(verifier), Some(peer), Some(code)) = (verifier, confidential_peer(request, site), &query.code)
+    let (Some(verifier), Some(peer), Some(code)) =
+        (verifier, confidential_peer(request, listener), &query.code)
     else {
         return Err(refuse(
             StatusCode::FORBIDDEN,
@@ -280,7 +287,7 @@ async fn finish(
     // The first login of a user creates the account at this site.
     let has_home = system.options().foreign_home(&user.account).is_some();
     match home.map_err(|why| refuse(StatusCode::SERVICE_UNAVAILABLE, &why))?.filter(|_| has_home) {
-        None => Ok(open((shared, site, system), &origin, &user, flow.page, &url).await),
+        None => Ok(open((shared, listener, system), &origin, &user, flow.page, &url).await),
         Some(home) => {
             let call = Call::SignOn(origin, user, serde_json::json!(flow.page), url.clone());
             let reply = forwarding::send(system, home, &call).await;
@@ -293,7 +300,7 @@ async fn finish(
 
 /// Begins the session of a user whom the provider has identified, and opens the page at this URL. It runs at the user's home.
 pub(super) async fn open(
-    (shared, site, system): (&Shared, &Site, &System),
+    (shared, listener, system): (&Shared, &HttpListener, &System),
     origin: &Origin,
     user: &Identity,
     page: Page,
@@ -323,9 +330,9 @@ pub(super) async fn open(
     let opened = match page {
         Page::Admin => {
             let token = api::begin_session(shared, &attempt, &found, origin.site).await;
-            token.map(|token| redirect(url, api::session_cookie(&token, site)))
+            token.map(|token| redirect(url, api::session_cookie(&token, listener)))
         }
-        Page::Account => account::begin_session(shared, site, &attempt, &found).await,
+        Page::Account => account::begin_session(shared, listener, &attempt, &found).await,
         Page::Chat => chat_login::begin_session(system, &attempt, &found).await,
     };
     opened.unwrap_or_else(|error| problem(error.status_code(), &account::sentence(&error), url))

@@ -6,7 +6,7 @@ use actix_web::http::header::{
 use actix_web::{HttpRequest, HttpResponse};
 use data_encoding::HEXLOWER;
 
-use super::site::header_text;
+use super::listener::header_text;
 
 /// Responds with a file, or with 304 if the browser has cached it. `policy` is the content security policy.
 pub(super) fn respond(

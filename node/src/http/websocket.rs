@@ -17,8 +17,8 @@ use tokio::time::timeout;
 
 use super::clients::{Refusal, TOO_MANY};
 use super::connection::Connection;
+use super::listener::{HttpListener, header_text};
 use super::server::Content;
-use super::site::{Site, header_text};
 use crate::config::Service;
 use crate::http::state::Shared;
 use crate::runtime::listen;
@@ -40,9 +40,9 @@ pub(super) async fn upgrade(
     content: Content,
 ) -> io::Result<()> {
     let mut connection = framed.into_parts().io;
-    let Content::Pages(site, shared) = content else { return refuse(connection, NOT_HERE).await };
-    let accepted = site.clients.identify(request.head_mut()).and_then(|_permit| {
-        let answer = accept(request.head(), &site)?;
+    let Content::Pages(listener, shared) = content else { return refuse(connection, NOT_HERE).await };
+    let accepted = listener.clients.identify(request.head_mut()).and_then(|_permit| {
+        let answer = accept(request.head(), &listener)?;
         // Nothing may follow the request before it is answered (RFC 6455 §4.1).
         if connection.has_input() {
             return Err((StatusCode::BAD_REQUEST, "the client did not wait for the answer"));
@@ -50,14 +50,14 @@ pub(super) async fn upgrade(
         let place = system_with_capacity(&shared).zip(request.peer_addr());
         let (system, peer) =
             place.ok_or((StatusCode::SERVICE_UNAVAILABLE, "this node accepts no clients now"))?;
-        let admitted = system.admit(peer, &site.listener).ok_or(TOO_MANY)?;
+        let admitted = system.admit(peer, &listener.sockets).ok_or(TOO_MANY)?;
         Ok((answer, system, admitted))
     });
     match accepted {
         Ok((answer, system, (admission, wait))) => {
             tokio::time::sleep(wait).await;
             timeout(WRITE_TIME_MAX, connection.write_all(answer.as_bytes())).await??;
-            system.accept(connection.into_stream()?, admission, &site.listener);
+            system.accept(connection.into_stream()?, admission, &listener.sockets);
             Ok(())
         }
         Err(refusal) => refuse(connection, refusal).await,
@@ -80,15 +80,15 @@ pub(super) fn system_with_capacity(shared: &Shared) -> Option<System> {
 }
 
 /// The response that completes the handshake, or the reason to refuse it.
-fn accept(head: &RequestHead, site: &Site) -> Result<String, Refusal> {
+fn accept(head: &RequestHead, listener: &HttpListener) -> Result<String, Refusal> {
     let headers = head.headers();
-    if head.uri.path() != PATH || !site.serves(Service::Websocket) {
+    if head.uri.path() != PATH || !listener.serves(Service::Websocket) {
         return Err(NOT_HERE);
     }
-    if !site.allows_host(head) {
+    if !listener.allows_host(head) {
         return Err((StatusCode::MISDIRECTED_REQUEST, "this server does not have this name"));
     }
-    if !site.allows_origin(head) {
+    if !listener.allows_origin(head) {
         return Err((StatusCode::FORBIDDEN, "this web site may not connect: see origins in muster.toml"));
     }
     if head.method != Method::GET || header_text(headers, SEC_WEBSOCKET_VERSION) != Some("13") {

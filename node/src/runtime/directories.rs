@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use actix_rt::Arbiter;
 use jid::BareJid;
 use metrics::{Unit, counter, describe_counter, describe_gauge, gauge};
-use muster_actors::{AccountHost, System};
+use muster_actors::{AccountService, System};
 use muster_ldap::{Directory, Settings};
 use muster_proto::domains::DomainState;
 use muster_proto::ns;
@@ -176,7 +176,7 @@ impl Directories {
 struct Responsible {
     task: Arc<Task>,
     system: System,
-    host: AccountHost,
+    host: AccountService,
 }
 
 /// The next poll replaces a task that has panicked.
@@ -187,9 +187,9 @@ impl Drop for Responsible {
 }
 
 impl muster_sync::Node for Responsible {
-    type Host = AccountHost;
+    type Host = AccountService;
 
-    fn host(&self) -> &AccountHost {
+    fn host(&self) -> &AccountService {
         &self.host
     }
 

@@ -51,9 +51,8 @@ pub fn erasure_writes(address: &BareJid) -> impl Iterator<Item = Write> {
 /// Writes that accompany the removal of the credentials. [`crate::accounts::Operation::Purge`] must follow and
 /// removes the rest.
 pub(crate) fn closing_writes(address: &BareJid) -> Vec<Write> {
-    let directories =
-        [waiting_index_key(address), Key::new(collection::DIRECTORY, address.domain().as_str())];
-    let leaves = directories.map(|directory| Write::RemoveField(directory, address.to_string()));
+    let lists = [waiting_index_key(address), Key::new(collection::DIRECTORY, address.domain().as_str())];
+    let leaves = lists.map(|list| Write::RemoveField(list, address.to_string()));
     [Write::Remove(dashboard_sessions(address))].into_iter().chain(leaves).collect()
 }
 

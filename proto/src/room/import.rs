@@ -59,7 +59,7 @@ impl ImportedRoom {
         self.0.subject = Subject { message, at };
     }
 
-    /// The writes of the configuration, the subject and the directory entry.
+    /// The writes of the configuration, the subject and the listing.
     pub fn description_writes(&self) -> Vec<Write> {
         vec![self.0.document(&self.0.config), self.0.listing(&self.0.config)]
     }

@@ -201,7 +201,7 @@ impl Room {
         self.trim(env, out);
         let is_listing_unchanged =
             was_listed && self.is_listed() && Listing::of(&old) == Listing::of(&self.config);
-        // The directory entry of a persistent room was written with the other data.
+        // The listing of a persistent room was written with the other data.
         if !self.config.persistent && !is_listing_unchanged {
             self.relist(was_listed, out);
         }

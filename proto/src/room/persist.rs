@@ -21,13 +21,13 @@ use crate::store::{Key, Page, Query, Reply, StoreError, Write, collection};
 /// The number of requests that can wait for the store at a time. Further requests are refused with a request to try
 /// again later.
 const WAITING_MAX: usize = 64;
-/// Characters of a text in the directory.
+/// Characters of a text in the list of rooms.
 const LISTED_CHARS_MAX: usize = 300;
 
 /// The number of log entries that are read on loading, independent of the configuration.
 const LOADED_MAX: usize = 1_000;
 
-/// An entry in the directory of rooms ([`collection::ROOMS`]), stored as JSON. All persistent rooms and all public
+/// An entry in the list of rooms ([`collection::ROOMS`]), stored as JSON. All persistent rooms and all public
 /// temporary rooms have one.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -73,7 +73,7 @@ pub(super) struct PendingStoreRequests {
     stale: bool,
     /// The document is being written with a newer subject or newer invitations.
     refreshing: bool,
-    /// The directory still lists a temporary room that ended with its node.
+    /// The list of rooms still lists a temporary room that ended with its node.
     has_stale_listing: bool,
     /// The creator has too many persistent rooms, so this one does not become persistent by default.
     stays_temporary: bool,
@@ -82,7 +82,7 @@ pub(super) struct PendingStoreRequests {
 }
 
 impl Listing {
-    /// The directory entry of a room with this configuration. Long texts are shortened, because a search reads many entries.
+    /// The listing of a room with this configuration. Long texts are shortened, because a search reads many entries.
     pub(super) fn of(config: &Config) -> Self {
         let short = |text: &str| text.chars().take(LISTED_CHARS_MAX).collect();
         Self {
@@ -129,7 +129,7 @@ pub(super) fn queries(address: &jid::BareJid) -> Vec<Query> {
         Query::Map(key(collection::AFFILIATIONS)),
         Query::Page(key(collection::HISTORY), page),
         Query::Map(key(collection::FEATURES)),
-        Query::Field(directory(address), address.to_string()),
+        Query::Field(room_list(address), address.to_string()),
     ]
 }
 
@@ -372,17 +372,17 @@ impl Room {
         writes
     }
 
-    /// The write of the directory entry.
+    /// The write of the listing.
     pub(super) fn listing(&self, config: &Config) -> Write {
-        Write::SetField(directory(&self.address), self.address.to_string(), Listing::of(config).to_json())
+        Write::SetField(room_list(&self.address), self.address.to_string(), Listing::of(config).to_json())
     }
 
-    /// The write that removes the directory entry.
+    /// The write that removes the listing.
     pub(super) fn unlisting(&self) -> Write {
-        Write::RemoveField(directory(&self.address), self.address.to_string())
+        Write::RemoveField(room_list(&self.address), self.address.to_string())
     }
 
-    /// Adds a temporary room to the directory, or removes it: it is listed while it is public and open.
+    /// Adds a temporary room to the list of rooms, or removes it: it is listed while it is public and open.
     pub(super) fn relist(&mut self, was_listed: bool, out: &mut Out<Self>) {
         match (was_listed, self.is_listed()) {
             (_, true) => out.persist(vec![self.listing(&self.config)]),
@@ -391,12 +391,12 @@ impl Room {
         }
     }
 
-    /// Whether the directory lists this temporary room.
+    /// Whether the list of rooms lists this temporary room.
     pub(super) fn is_listed(&self) -> bool {
         self.exists && !self.locked && !self.config.persistent && self.config.public
     }
 
-    /// Removes a temporary room that ended with its node from the directory.
+    /// Removes a temporary room that ended with its node from the list of rooms.
     pub(super) fn unlist_lost_room(&mut self, out: &mut Out<Self>) {
         if std::mem::take(&mut self.writing.has_stale_listing) {
             out.persist(vec![self.unlisting()]);
@@ -404,7 +404,7 @@ impl Room {
     }
 }
 
-fn directory(address: &jid::BareJid) -> Key {
+fn room_list(address: &jid::BareJid) -> Key {
     Key::new(collection::ROOMS, address.domain().as_str())
 }
 

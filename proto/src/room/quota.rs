@@ -37,7 +37,7 @@ impl Room {
         self.domain_rooms_max(env).is_some()
     }
 
-    /// Continues when it is known that the directory of the service has space for this room. Otherwise the request is refused.
+    /// Continues when it is known that the service's list of rooms has space for this room. Otherwise the request is refused.
     pub(super) fn with_domain_quota(
         &mut self,
         request: Stanza,

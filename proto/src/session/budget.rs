@@ -59,8 +59,8 @@ const ID_BYTES_MAX: usize = 1_024;
 mod points {
     /// A search in an archive returns up to a hundred messages. The entries that it reads are charged separately.
     pub(super) const ARCHIVE: u64 = 40;
-    /// A read of the directory of rooms.
-    pub(super) const DIRECTORY: u64 = 50;
+    /// A read of the list of rooms.
+    pub(super) const ROOM_LIST: u64 = 50;
     /// A join of a room: all occupants get a presence, and the new occupant gets the history. The room has its own budget.
     pub(super) const JOIN: u64 = 25;
     /// The configuration of a room, which can create and store it.
@@ -413,7 +413,7 @@ impl Session {
                     (_, ns::DISCO_ITEMS)
                         if matches!(address_kind, AddressKind::Rooms | AddressKind::PubSub) =>
                     {
-                        points::DIRECTORY
+                        points::ROOM_LIST
                     }
                     (IqType::Get, ns::ROSTER) => 1 + contacts,
                     (IqType::Set, ns::MUC_OWNER) => points::ROOM,

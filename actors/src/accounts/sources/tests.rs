@@ -42,10 +42,10 @@ fn jid(name: &str) -> BareJid {
 }
 
 /// A host whose source has a user with the id `first`.
-fn host(kind: Source, options: Options) -> (AccountHost, Arc<Scripted>) {
+fn host(kind: Source, options: Options) -> (AccountService, Arc<Scripted>) {
     let store: Arc<dyn Storage> = Arc::new(Memory::default());
     let source = Arc::new(Scripted(kind, Mutex::new(Ok(Some(External::new(kind, "first"))))));
-    let host = AccountHost::of_store(store.clone(), Options { sasl_iterations: 2, ..options }, None);
+    let host = AccountService::of_store(store.clone(), Options { sasl_iterations: 2, ..options }, None);
     host.providers.replace(DOMAIN, Some(StoredAccounts::with_sources(store, vec![source.clone()])));
     (host, source)
 }

@@ -2,7 +2,7 @@
 
 use futures_util::future::try_join_all;
 use jid::BareJid;
-use muster_actors::AccountHost;
+use muster_actors::AccountService;
 use muster_proto::accounts::AccountEnvironment;
 use muster_proto::imported::{Imported, KeyParameters};
 use muster_proto::sasl::{Credentials, Hash, Mechanism};
@@ -30,7 +30,7 @@ impl KeyCounts {
     ///
     /// # Errors
     /// The store has failed.
-    pub(crate) async fn of(host: &AccountHost, domain: &str) -> std::result::Result<Self, StoreError> {
+    pub(crate) async fn of(host: &AccountService, domain: &str) -> std::result::Result<Self, StoreError> {
         let rules = Imported::read(&host.query(Imported::query(domain)).await?);
         let mut totals = Self { accounts: 0, with_keys: [0; 3], rules };
         for names in host.providers.all(domain).await?.chunks(CONCURRENT_MAX) {

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use muster_actors::storage::{Batch, Pending, Retry, Storage};
-use muster_actors::{AccountHost, now};
+use muster_actors::{AccountService, now};
 use muster_cluster::{RegisterError, admission};
 use muster_proto::store::{Key, Page, Query, Reply, StoreError, Write, collection};
 use tokio::sync::Mutex;
@@ -32,7 +32,7 @@ const OUTAGE_TIME_MAX: Duration = Duration::from_secs(120);
 /// The store.
 pub(super) struct Target {
     /// Runs operations on accounts and groups. They may only write after [`Target::begin`].
-    pub host: AccountHost,
+    pub host: AccountService,
     storage: Arc<dyn Storage>,
     is_dry_run: bool,
     /// The epoch of the view while no node ran.
@@ -73,7 +73,7 @@ fn other_import() -> ImportError {
 impl Target {
     /// Checks that no node and no other import uses the store. Waits until the lock of an import that has died expires.
     pub async fn open(config: &Config, storage: Arc<dyn Storage>, is_dry_run: bool) -> Result<Self> {
-        let host = AccountHost::of_store(storage.clone(), config.options.clone(), None);
+        let host = AccountService::of_store(storage.clone(), config.options.clone(), None);
         let (lock, is_locked, indexes, batches, in_flight) = Default::default();
         let mut target =
             Self { host, storage, is_dry_run, epoch: 0, lock, is_locked, indexes, batches, in_flight };

@@ -17,7 +17,7 @@ use super::Command;
 use crate::admin::{AdminState, join, logins, rpc, users};
 use crate::config::{Config, Kind, Listener, ListenerTls};
 use crate::http::state::Shared;
-use crate::http::{self, Site, upload};
+use crate::http::{self, HttpListener, upload};
 use crate::runtime::certificates::Certificates;
 use crate::runtime::data_dir::DataDir;
 use crate::runtime::error::StartError;
@@ -49,7 +49,7 @@ pub(crate) async fn run(
     let sites = bind_http(&config, certificates)?;
     let mut addresses = clients.addresses();
     addresses.extend(sites.iter().filter_map(|(_, socket)| Some((Kind::Http, socket.local_addr().ok()?))));
-    let mut listeners: Vec<_> = sites.iter().map(|(site, _)| site.listener.clone()).collect();
+    let mut listeners: Vec<_> = sites.iter().map(|(listener, _)| listener.sockets.clone()).collect();
     let socket = config.admin.socket.as_deref().map(listen::bind_unix).transpose()?;
     let http_servers = http::serve(sites, socket, &shared).map_err(StartError::Thread)?;
     let probes = bind_all(&config, Kind::Health)?;
@@ -283,14 +283,14 @@ fn bind(listener: &Listener) -> Result<TcpListener, StartError> {
 fn bind_http(
     config: &Config,
     certificates: &Arc<Certificates>,
-) -> Result<Vec<(Arc<Site>, StdListener)>, StartError> {
+) -> Result<Vec<(Arc<HttpListener>, StdListener)>, StartError> {
     config.origin_warnings().for_each(|warning| tracing::warn!("{warning}"));
     let context = context(config, &[Kind::Http], || tls::http_context(&config.tls, certificates))?;
     let files = upload::Files::open(config)?;
     let sites = config.listeners(Kind::Http).map(|listener| {
         let tls = muster_actors::ListenerTls::WebSocket;
         let sockets = Arc::new(ClientListener::new(tls, listener.rate_limited, context.clone()));
-        Arc::new(Site::new(config, listener, sockets, files.clone()))
+        Arc::new(HttpListener::new(config, listener, sockets, files.clone()))
     });
     Ok(sites.zip(bind_all(config, Kind::Http)?).collect())
 }

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use jid::BareJid;
-use muster_actors::AccountHost;
+use muster_actors::AccountService;
 use muster_ldap::slapd::{self, Slapd};
 use muster_proto::accounts::{AccountEnvironment, Change};
 use muster_proto::sasl::{Credentials, External, ITERATIONS, Source};
@@ -89,7 +89,7 @@ pub(super) async fn start(
 pub(super) async fn move_demo_users(
     plan: &Plan,
     passwords: &Passwords,
-    host: &AccountHost,
+    host: &AccountService,
 ) -> Result<(), Failure> {
     for (name, (_, id)) in DEMO_USERS.into_iter().zip(ENTRIES) {
         let address = BareJid::new(&format!("{name}@{}", plan.domain)).map_err(to_failure)?;

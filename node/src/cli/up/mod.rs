@@ -255,7 +255,7 @@ async fn recover(plan: &Plan, storage: &str, passwords: &accounts::Passwords) ->
     if admission::needs_recovery(&cluster, &*store.register(), &ids).await.map_err(to_failure)? {
         admission::recover(&cluster, &*store.register(), false).await.map_err(to_failure)?;
     }
-    let host = muster_actors::AccountHost::of_store(store.clone(), config.options.clone(), None);
+    let host = muster_actors::AccountService::of_store(store.clone(), config.options.clone(), None);
     ldap::move_demo_users(plan, passwords, &host).await?;
     store.close().await;
     Ok(())

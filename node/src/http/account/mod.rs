@@ -22,7 +22,7 @@ use serde::Deserialize;
 use self::view::Notice;
 use super::api::{self, ApiError};
 use super::forwarding::{at_home, calling_site};
-use super::site::{self, Site};
+use super::listener::{self, HttpListener};
 use super::sso::{self, DomainQuery, host_cookie, is_same_secret, redirect};
 use super::state::Shared;
 use crate::admin::sessions::{SESSION_SECONDS, SessionToken, Validity};
@@ -41,7 +41,7 @@ pub(super) fn routes(app: &mut ServiceConfig) {
 fn account(request: &HttpRequest, system: &System, body: &str) -> Option<BareJid> {
     let field = |name: &str| url::form_urlencoded::parse(body.as_bytes()).find(|(key, _)| key == name);
     let Some((_, name)) = field("jid") else {
-        return Some(token(request, request.app_data::<Data<Site>>()?)?.account);
+        return Some(token(request, request.app_data::<Data<HttpListener>>()?)?.account);
     };
     let query = Query::<DomainQuery>::from_query(request.query_string()).ok()?;
     named_account(request, system, query.domain.as_deref(), name.trim())
@@ -61,8 +61,8 @@ fn named_account(
 }
 
 /// The token in the cookie of a request.
-fn token(request: &HttpRequest, site: &Site) -> Option<SessionToken> {
-    let cookie = request.cookie(host_cookie(site, COOKIE, String::new(), 0).name())?;
+fn token(request: &HttpRequest, listener: &HttpListener) -> Option<SessionToken> {
+    let cookie = request.cookie(host_cookie(listener, COOKIE, String::new(), 0).name())?;
     SessionToken::parse(cookie.value()).map(SessionToken::for_account_page)
 }
 
@@ -80,20 +80,20 @@ enum Action {
 struct Visit {
     request: HttpRequest,
     shared: Data<Shared>,
-    site: Data<Site>,
+    listener: Data<HttpListener>,
     system: System,
     /// The domain that the query names.
     domain: Option<String>,
 }
 
 /// The address of the client, if its connection is encrypted or does not leave this machine.
-pub(super) fn confidential_peer(request: &HttpRequest, site: &Site) -> Option<IpAddr> {
-    request.peer_addr().map(|peer| peer.ip()).filter(|peer| site.is_secure || peer.is_loopback())
+pub(super) fn confidential_peer(request: &HttpRequest, listener: &HttpListener) -> Option<IpAddr> {
+    request.peer_addr().map(|peer| peer.ip()).filter(|peer| listener.is_secure || peer.is_loopback())
 }
 
 /// A login with a password on this page, for the login history.
 fn attempt<'a>(request: &'a HttpRequest, account: &'a BareJid, address: IpAddr) -> LoginAttempt<'a> {
-    let client = site::header_text(request.headers(), USER_AGENT);
+    let client = listener::header_text(request.headers(), USER_AGENT);
     LoginAttempt { account, address, transport: "account page", mechanism: "password", client }
 }
 
@@ -107,7 +107,7 @@ pub(super) fn sentence(error: &ApiError) -> String {
 /// Begins the session of an authenticated user, and opens the page.
 pub(super) async fn begin_session(
     shared: &Shared,
-    site: &Site,
+    listener: &HttpListener,
     attempt: &LoginAttempt<'_>,
     found: &Credentials,
 ) -> Result<HttpResponse, ApiError> {
@@ -115,27 +115,27 @@ pub(super) async fn begin_session(
     let token = SessionToken::new(attempt.account.clone()).for_account_page();
     shared.admin.sessions.begin(&*system.storage(), &token, found, now()).await?;
     system.record_login(attempt, LoginResult::Succeeded);
-    Ok(redirect(PATH, host_cookie(site, COOKIE, token.to_string(), SESSION_SECONDS)))
+    Ok(redirect(PATH, host_cookie(listener, COOKIE, token.to_string(), SESSION_SECONDS)))
 }
 
 async fn page(
     request: HttpRequest,
     shared: Data<Shared>,
-    site: Data<Site>,
+    listener: Data<HttpListener>,
     query: Query<DomainQuery>,
 ) -> HttpResponse {
     let Some(system) = shared.system() else { return super::invite::starting() };
-    Visit { request, shared, site, system, domain: query.into_inner().domain }.show(Notice::None).await
+    Visit { request, shared, listener, system, domain: query.into_inner().domain }.show(Notice::None).await
 }
 
 async fn submit(
     request: HttpRequest,
-    (shared, site): (Data<Shared>, Data<Site>),
+    (shared, listener): (Data<Shared>, Data<HttpListener>),
     query: Query<DomainQuery>,
     form: Form<Action>,
 ) -> HttpResponse {
     let Some(system) = shared.system() else { return super::invite::starting() };
-    let visit = Visit { request, shared, site, system, domain: query.into_inner().domain };
+    let visit = Visit { request, shared, listener, system, domain: query.into_inner().domain };
     // A change has its own task. Otherwise a client that disconnects could stop it halfway, before the audit log.
     let change = actix_rt::spawn(async move {
         match visit.perform(form.into_inner()).await {
@@ -149,7 +149,7 @@ async fn submit(
 impl Visit {
     /// The session of this browser with its account.
     async fn session(&self) -> Result<Option<(SessionToken, Credentials)>, ApiError> {
-        let Some(token) = token(&self.request, &self.site) else { return Ok(None) };
+        let Some(token) = token(&self.request, &self.listener) else { return Ok(None) };
         // The account is read first. So a password that changes after the check of the session also stops the change.
         let found = self.system.providers().exists(&token.account).await?;
         let validity = self.shared.admin.sessions.check(self.system.providers(), &token, now()).await?;
@@ -172,7 +172,7 @@ impl Visit {
 
     async fn perform(&self, action: Action) -> Result<HttpResponse, ApiError> {
         // Another web site must not submit a form, also not the login to an account of its choice.
-        if site::is_cross_origin(self.request.head()) {
+        if listener::is_cross_origin(self.request.head()) {
             return Err(foreign_request());
         }
         let (host, sessions) = (self.system.accounts(), &self.shared.admin.sessions);
@@ -205,7 +205,7 @@ impl Visit {
                 let (token, _) = self.authorize(&csrf).await?;
                 sessions.end(&*self.system.storage(), &token).await?;
                 let url = sso::page_url(&self.system, PATH, token.account.domain().as_str());
-                Ok(redirect(&url, host_cookie(&self.site, COOKIE, String::new(), 0)))
+                Ok(redirect(&url, host_cookie(&self.listener, COOKIE, String::new(), 0)))
             }
         }
     }
@@ -217,7 +217,7 @@ impl Visit {
     }
 
     async fn log_in(&self, name: &str, password: &str) -> Result<HttpResponse, ApiError> {
-        let peer = confidential_peer(&self.request, &self.site);
+        let peer = confidential_peer(&self.request, &self.listener);
         let peer = peer.ok_or_else(|| {
             ApiError::new(StatusCode::FORBIDDEN, "this page accepts passwords only over TLS")
         })?;
@@ -229,7 +229,7 @@ impl Visit {
         let account = account.ok_or_else(|| ApiError::bad_request("this is not a chat address"))?;
         let attempt = attempt(&self.request, &account, peer);
         let found = api::authenticate(&self.system, &attempt, password, calling_site(&self.request)).await?;
-        begin_session(&self.shared, &self.site, &attempt, &found).await
+        begin_session(&self.shared, &self.listener, &attempt, &found).await
     }
 
     fn audit(&self, account: &BareJid, change: &str, confirmed: bool) {

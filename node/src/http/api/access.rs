@@ -25,7 +25,7 @@ use super::caller::{Caller, Credential};
 use super::error::ApiError;
 use super::{Operation, Scope, ScopeLevel, placement, sessions};
 use crate::config::{Config, Service, tokens};
-use crate::http::Site;
+use crate::http::HttpListener;
 use crate::http::forwarding::{Forwarded, calling_site};
 use crate::http::state::Shared;
 
@@ -178,7 +178,7 @@ async fn identify(shared: &Shared, scope: Scope, request: &HttpRequest) -> Resul
     }
     let header = |name: &str| request.headers().get(name).and_then(|value| value.to_str().ok());
     if let Some(presented) = header(AUTHORIZATION.as_str()).and_then(|value| value.strip_prefix("Bearer ")) {
-        if !request.app_data::<Data<Site>>().is_some_and(|site| site.serves(Service::Admin)) {
+        if !request.app_data::<Data<HttpListener>>().is_some_and(|listener| listener.serves(Service::Admin)) {
             let why = "API tokens are not accepted here: the listener needs \"admin\" in serves";
             return Err(ApiError::new(StatusCode::UNAUTHORIZED, why));
         }

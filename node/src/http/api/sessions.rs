@@ -22,7 +22,7 @@ use crate::admin::sessions::{SESSION_SECONDS, SessionToken, Validity};
 use crate::admin::site_calls::{Call, Origin, other_home};
 use crate::config::Service;
 use crate::http::state::Shared;
-use crate::http::{Site, forwarding, site};
+use crate::http::{HttpListener, forwarding, listener};
 
 pub(super) const COOKIE: &str = "muster-admin";
 
@@ -31,10 +31,10 @@ type WithCookie<T> = Result<CustomizeResponder<Json<T>>, ApiError>;
 
 /// Refuses requests that do not come from the dashboard. Browsers send the cookie to all ports of a host, and for all its pages.
 fn require_dashboard(request: &HttpRequest) -> Result<(), ApiError> {
-    if !request.app_data::<Data<Site>>().is_some_and(|site| site.serves(Service::Dashboard)) {
+    if !request.app_data::<Data<HttpListener>>().is_some_and(|listener| listener.serves(Service::Dashboard)) {
         return Err(ApiError::new(StatusCode::UNAUTHORIZED, "this listener needs an API token"));
     }
-    if site::is_cross_origin(request.head()) {
+    if listener::is_cross_origin(request.head()) {
         return Err(ApiError::new(StatusCode::FORBIDDEN, "pages of other origins cannot use the dashboard"));
     }
     Ok(())
@@ -102,18 +102,19 @@ pub(super) struct Session {
 pub(super) async fn log_in(
     request: HttpRequest,
     shared: Data<Shared>,
-    site: Data<Site>,
+    listener: Data<HttpListener>,
     login: Json<LoginRequest>,
 ) -> WithCookie<Session> {
     let peer = request.peer_addr().map(|peer| peer.ip());
-    let peer = peer.filter(|peer| site.serves(Service::Dashboard) && (site.is_secure || peer.is_loopback()));
+    let peer =
+        peer.filter(|peer| listener.serves(Service::Dashboard) && (listener.is_secure || peer.is_loopback()));
     if peer.is_none() {
         let why = "passwords are not accepted here: the listener needs TLS and \"dashboard\" in serves";
         return Err(ApiError::new(StatusCode::FORBIDDEN, why));
     }
     require_dashboard(&request)?;
     let LoginRequest { jid, password, code } = login.into_inner();
-    let jid = match site.domain_of(request.head()).or_else(|| shared.options().domains.first()) {
+    let jid = match listener.domain_of(request.head()).or_else(|| shared.options().domains.first()) {
         Some(domain) if !jid.contains('@') => format!("{jid}@{}", domain.name),
         _ => jid,
     };
@@ -128,9 +129,9 @@ pub(super) async fn log_in(
             SessionToken::parse(&reply.into_result()?).ok_or_else(wrong_credentials)?
         }
     };
-    let cookie = session_cookie(&token, &site);
+    let cookie = session_cookie(&token, &listener);
     let caller = Caller::new(Credential::Session(token), None, Scope::Read, shared.access.options.clone());
-    Ok(Json(describe_session(&caller, &shared, &site)).customize().add_cookie(&cookie))
+    Ok(Json(describe_session(&caller, &shared, &listener)).customize().add_cookie(&cookie))
 }
 
 /// Checks the password of an account whose home is this site, and begins its session.
@@ -179,8 +180,8 @@ pub(crate) async fn begin_session(
 }
 
 /// The cookie of a new session.
-pub(crate) fn session_cookie(token: &SessionToken, site: &Site) -> Cookie<'static> {
-    cookie(token.to_string(), SESSION_SECONDS.into(), site.is_secure)
+pub(crate) fn session_cookie(token: &SessionToken, listener: &HttpListener) -> Cookie<'static> {
+    cookie(token.to_string(), SESSION_SECONDS.into(), listener.is_secure)
 }
 
 /// Ends the session of an account whose home is this site.
@@ -244,7 +245,7 @@ fn cookie(value: String, seconds: i64, is_secure: bool) -> Cookie<'static> {
         .finish()
 }
 
-fn describe_session(caller: &Caller, shared: &Shared, site: &Site) -> Session {
+fn describe_session(caller: &Caller, shared: &Shared, listener: &HttpListener) -> Session {
     let scopes = Scope::ALL.into_iter().filter(|scope| caller.has_scope(*scope));
     Session {
         name: caller.name().to_owned(),
@@ -253,7 +254,7 @@ fn describe_session(caller: &Caller, shared: &Shared, site: &Site) -> Session {
         csrf: caller.session().map(SessionToken::csrf),
         domains: caller.domains(),
         rooms: caller.conferences(),
-        others: site.peer_origins.clone(),
+        others: listener.peer_origins.clone(),
         development: shared.access.cluster_directory.is_some(),
         site: shared.options().sites.table().map(|table| table.name(table.me).to_owned()),
     }
@@ -262,15 +263,15 @@ fn describe_session(caller: &Caller, shared: &Shared, site: &Site) -> Session {
 pub(super) async fn show(
     caller: ReqData<Caller>,
     shared: Data<Shared>,
-    site: Data<Site>,
+    listener: Data<HttpListener>,
 ) -> ApiResult<Session> {
-    Ok(Json(describe_session(&caller, &shared, &site)))
+    Ok(Json(describe_session(&caller, &shared, &listener)))
 }
 
 pub(super) async fn log_out(
     caller: ReqData<Caller>,
     shared: Data<Shared>,
-    site: Data<Site>,
+    listener: Data<HttpListener>,
 ) -> WithCookie<Done> {
     if let Some(session) = caller.session() {
         let system = shared.system().ok_or_else(ApiError::starting)?;
@@ -282,5 +283,5 @@ pub(super) async fn log_out(
             }
         }
     }
-    Ok(Json(Done {}).customize().add_cookie(&cookie(String::new(), 0, site.is_secure)))
+    Ok(Json(Done {}).customize().add_cookie(&cookie(String::new(), 0, listener.is_secure)))
 }

@@ -28,7 +28,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf};
 use tokio::sync::{mpsc, oneshot};
 
-use super::site::{Site, header_text};
+use super::listener::{HttpListener, header_text};
 use super::{exchange, websocket};
 use crate::http::state::Shared;
 use body::Body;
@@ -60,19 +60,19 @@ impl Sessions {
 pub(super) async fn request(
     request: HttpRequest,
     payload: Payload,
-    site: Data<Site>,
+    listener: Data<HttpListener>,
     shared: Data<Shared>,
 ) -> HttpResponse {
-    let Some(mut response) = response(&request, &site) else { return HttpResponse::Forbidden().finish() };
+    let Some(mut response) = response(&request, &listener) else { return HttpResponse::Forbidden().finish() };
     let refuse = |condition| body::terminate(Some(condition));
-    let body = match read(&request, payload, &site).await {
+    let body = match read(&request, payload, &listener).await {
         Ok(body) => body,
         Err(Some(condition)) => return response.body(refuse(condition)),
         Err(None) => return response.status(StatusCode::PAYLOAD_TOO_LARGE).body(refuse("policy-violation")),
     };
     let session = match body.attribute("sid") {
-        Some(sid) => site.sessions.all().get(sid).map(|(queue, _)| queue.clone()).ok_or("item-not-found"),
-        None => open(&request, &body, &site, &shared),
+        Some(sid) => listener.sessions.all().get(sid).map(|(queue, _)| queue.clone()).ok_or("item-not-found"),
+        None => open(&request, &body, &listener, &shared),
     };
     let session = match session {
         Ok(session) => session,
@@ -89,18 +89,18 @@ pub(super) async fn request(
 async fn read(
     request: &HttpRequest,
     mut payload: Payload,
-    site: &Site,
+    listener: &HttpListener,
 ) -> Result<Body, Option<&'static str>> {
-    let (mut bytes, bytes_max) = (Vec::new(), site.limits.stanza_bytes_max + SMALL_BYTES_MAX);
+    let (mut bytes, bytes_max) = (Vec::new(), listener.limits.stanza_bytes_max + SMALL_BYTES_MAX);
     let announced = header_text(request.headers(), CONTENT_LENGTH).and_then(|text| text.parse().ok());
     while bytes.len().max(announced.unwrap_or(0)) <= bytes_max {
         let Some(part) = payload.next().await else {
-            return Body::parse(&bytes, &site.limits).ok_or(Some("bad-request"));
+            return Body::parse(&bytes, &listener.limits).ok_or(Some("bad-request"));
         };
         let part = part.map_err(|_| Some("bad-request"))?;
         if bytes.len() <= SMALL_BYTES_MAX && bytes.len() + part.len() > SMALL_BYTES_MAX {
-            let tag = Body::parse_tag(&bytes, &site.limits).ok_or(None)?;
-            let session = site.sessions.all().get(tag.attribute("sid").ok_or(None)?).cloned();
+            let tag = Body::parse_tag(&bytes, &listener.limits).ok_or(None)?;
+            let session = listener.sessions.all().get(tag.attribute("sid").ok_or(None)?).cloned();
             let (_, is_authenticated) = session.ok_or(Some("item-not-found"))?;
             if !is_authenticated.load(Ordering::Relaxed) {
                 break;
@@ -112,8 +112,8 @@ async fn read(
 }
 
 /// Answers the preflight request of a browser, which precedes a request from a page of another site.
-pub(super) async fn options(request: HttpRequest, site: Data<Site>) -> HttpResponse {
-    match response(&request, &site) {
+pub(super) async fn options(request: HttpRequest, listener: Data<HttpListener>) -> HttpResponse {
+    match response(&request, &listener) {
         Some(mut response) => response
             .insert_header((ACCESS_CONTROL_ALLOW_METHODS, "POST"))
             .insert_header((ACCESS_CONTROL_ALLOW_HEADERS, "content-type"))
@@ -123,8 +123,8 @@ pub(super) async fn options(request: HttpRequest, site: Data<Site>) -> HttpRespo
 }
 
 /// A response with CORS headers. `None`: the origin of the request is not allowed.
-fn response(request: &HttpRequest, site: &Site) -> Option<HttpResponseBuilder> {
-    if !site.allows_origin(request.head()) {
+fn response(request: &HttpRequest, listener: &HttpListener) -> Option<HttpResponseBuilder> {
+    if !listener.allows_origin(request.head()) {
         return None;
     }
     let mut response = HttpResponse::Ok();
@@ -139,13 +139,13 @@ fn response(request: &HttpRequest, site: &Site) -> Option<HttpResponseBuilder> {
 fn open(
     request: &HttpRequest,
     body: &Body,
-    site: &Data<Site>,
+    listener: &Data<HttpListener>,
     shared: &Shared,
 ) -> Result<mpsc::Sender<Request>, &'static str> {
     let place = websocket::system_with_capacity(shared).zip(request.peer_addr());
     let (system, peer) = place.ok_or("system-shutdown")?;
     // The delay of the connection rate limit is not applied here. The login is delayed instead.
-    let (admission, _) = system.admit(peer, &site.listener).ok_or("policy-violation")?;
+    let (admission, _) = system.admit(peer, &listener.sockets).ok_or("policy-violation")?;
     let mut id = [0; 16];
     openssl::rand::rand_bytes(&mut id).map_err(|_| "internal-server-error")?;
     let id = HEXLOWER.encode(&id);
@@ -153,13 +153,13 @@ fn open(
     let (ours, theirs) = tokio::io::duplex(PIPE_BYTES);
     let alive = Arc::new(());
     let stream_end = StreamEnd { pipe: theirs, session: Arc::downgrade(&alive) };
-    system.accept(AcceptedStream::Bosh(Box::new(stream_end)), admission, &site.listener);
+    system.accept(AcceptedStream::Bosh(Box::new(stream_end)), admission, &listener.sockets);
     let (request_sender, requests) = mpsc::channel(QUEUED_REQUESTS_MAX);
-    site.sessions.all().insert(id.clone(), (request_sender.clone(), session.is_authenticated.clone()));
-    let site = site.clone();
+    listener.sessions.all().insert(id.clone(), (request_sender.clone(), session.is_authenticated.clone()));
+    let listener = listener.clone();
     actix_rt::spawn(async move {
         session.run(requests, ours).await;
-        site.sessions.all().remove(&id);
+        listener.sessions.all().remove(&id);
         drop(alive);
     });
     Ok(request_sender)

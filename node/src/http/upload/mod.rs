@@ -12,7 +12,7 @@ use metrics::{Unit, counter, describe_counter};
 use muster_proto::upload::Upload;
 use tokio::net::TcpSocket;
 
-use super::Site;
+use super::HttpListener;
 use super::clients::Clients;
 use super::server::{self, Content};
 use crate::config::{Config, Kind, Listener, ListenerTls};
@@ -58,10 +58,10 @@ impl Files {
 
 /// The routes for files on an HTTP listener. They take all requests for the host name of the files, and no others. So a file
 /// never shares its origin with a page.
-pub(super) fn routes(app: &mut web::ServiceConfig, site: &Arc<Site>) {
-    let Some((_, files)) = &site.files else { return };
-    let site = site.clone();
-    let is_for_files = guard::fn_guard(move |request| site.is_for_files(request.head()));
+pub(super) fn routes(app: &mut web::ServiceConfig, listener: &Arc<HttpListener>) {
+    let Some((_, files)) = &listener.files else { return };
+    let listener = listener.clone();
+    let is_for_files = guard::fn_guard(move |request| listener.is_for_files(request.head()));
     let scope = web::scope("").guard(is_for_files).app_data(files.clone()).configure(requests::routes);
     app.service(scope.default_service(web::to(HttpResponse::NotFound)));
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jid::{BareJid, Jid};
-use muster_actors::{AccountHost, AccountSource, System};
+use muster_actors::{AccountService, AccountSource, System};
 use muster_proto::accounts::{AccountEnvironment, AccountError, AccountQuery, Operation, Selection, mirror};
 use muster_proto::audit;
 use muster_proto::machine::Read;
@@ -55,7 +55,12 @@ pub(crate) async fn run(system: System, node: String) {
     }
 }
 
-async fn check_and_pause(host: AccountHost, domain: String, source: Arc<dyn AccountSource>, pause: Duration) {
+async fn check_and_pause(
+    host: AccountService,
+    domain: String,
+    source: Arc<dyn AccountSource>,
+    pause: Duration,
+) {
     if let Err(refusal) = check(&host, &domain, &*source).await {
         tracing::warn!(domain, reason = %refusal.reason, "the check for cancelled customers failed and will be repeated");
     }
@@ -63,7 +68,7 @@ async fn check_and_pause(host: AccountHost, domain: String, source: Arc<dyn Acco
 }
 
 /// One pass. Any error ends it before it has disabled an account.
-async fn check(host: &AccountHost, domain: &str, source: &dyn AccountSource) -> Result<(), Refusal> {
+async fn check(host: &AccountService, domain: &str, source: &dyn AccountSource) -> Result<(), Refusal> {
     let (mut after, mut enabled, mut cancelled) = (String::new(), 0, Vec::new());
     loop {
         let range = FieldRange { after, limit: PAGE_SIZE, ..FieldRange::default() };
@@ -139,7 +144,7 @@ mod tests {
 
     #[tokio::test]
     async fn few_cancellations_disable_accounts_and_many_disable_none() {
-        let host = AccountHost::of_store(Arc::new(Memory::default()), Default::default(), None);
+        let host = AccountService::of_store(Arc::new(Memory::default()), Default::default(), None);
         let address = |number: usize| BareJid::new(&format!("{number}@isp.example")).unwrap();
         Operation::Create(Box::default()).run(&host, &address(0)).await.unwrap();
         for number in 1..=20 {

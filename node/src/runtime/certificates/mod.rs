@@ -123,8 +123,8 @@ impl Certificates {
     /// Reads the files of the operator again. A file with an error leaves its old certificate in use.
     pub(crate) fn reload_files(&self) -> Vec<TlsError> {
         let of_domains = self.domains.iter().map(|domain| (&domain.files, &domain.current));
-        let reload = |(files, slot): (&Option<CertificateFiles>, &ArcSwapOption<Certificate>)| {
-            Certificate::read(files.as_ref()?).map(|read| slot.store(Some(Arc::new(read)))).err()
+        let reload = |(files, current): (&Option<CertificateFiles>, &ArcSwapOption<Certificate>)| {
+            Certificate::read(files.as_ref()?).map(|read| current.store(Some(Arc::new(read)))).err()
         };
         of_domains.chain([(&self.default_files, &self.default)]).filter_map(reload).collect()
     }

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use metrics::{Unit, describe_gauge, gauge};
 use muster_actors::storage::{Batch, Storage};
-use muster_actors::{AccountHost, AccountProviders, FairSemaphore, System, read_site_table};
+use muster_actors::{AccountProviders, AccountService, FairSemaphore, System, read_site_table};
 use muster_proto::accounts::{AccountError, with_lock};
 use muster_proto::domains::DomainState;
 use muster_proto::options::Domain;
@@ -104,7 +104,7 @@ pub(crate) async fn load_into(config: &Config, storage: &dyn Storage) -> Result<
 /// # Errors
 /// The domain cannot be changed here, or the store failed.
 pub(crate) async fn set_state_in_store(
-    host: &AccountHost,
+    host: &AccountService,
     name: &str,
     state: DomainState,
 ) -> Result<(), AccountError> {

@@ -119,7 +119,7 @@ pub fn profile(
     let is_public = nodes.get(ns::VCARD4_NODE).is_some_and(|node| node.config.access == Access::Open);
     let public = newest(nodes, ns::VCARD4_NODE).filter(|_| is_public);
     let public = public.map(|published| vcard4::merge(&vcard::empty(), published));
-    let listed = public.and_then(|public| user_search::directory_write(account, &public, options));
+    let listed = public.and_then(|public| user_search::search_entry_write(account, &public, options));
     let document = text.map(|text| Write::Put(vcard::key(account), to_xml(&text)));
     document.into_iter().chain(listed.filter(|write| matches!(write, Write::SetField(..)))).collect()
 }

@@ -115,7 +115,7 @@ impl Profile {
             items.map(|(node, payload)| conversion::publication(node, Access::Open, "current", payload));
         let picture = photo.to_field().as_ref().and_then(Picture::of);
         let edits = edits.chain(picture.into_iter().flat_map(Picture::publications));
-        let listing = user_search::directory_write(account, &text, options).filter(|_| has_text(&text));
+        let listing = user_search::search_entry_write(account, &text, options).filter(|_| has_text(&text));
         edits.flat_map(|edit| edit.first_writes(account, now)).chain(listing).collect()
     }
 }
@@ -160,5 +160,5 @@ fn changes(cx: &Cx<'_, '_>, snapshot: &Snapshot, fields: &Element) -> (Vec<Edit>
         edits.push(conversion::replacement(cx, ns::NICK, payload));
     }
     let document = Write::Put(vcard::key(&cx.session.address), to_xml(&text));
-    (edits, [document].into_iter().chain(vcard::directory_write(cx, Some(text), nick)).collect())
+    (edits, [document].into_iter().chain(vcard::search_entry_write(cx, Some(text), nick)).collect())
 }

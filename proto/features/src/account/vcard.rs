@@ -125,13 +125,13 @@ pub(super) fn exported(
 }
 
 /// The write that lists the public part of a profile for searches.
-pub(super) fn directory_write(
+pub(super) fn search_entry_write(
     cx: &Cx<'_, '_>,
     profile: Option<Element>,
     nick: Option<String>,
 ) -> Option<Write> {
     let public = text_for(cx, &Reader::Anybody, profile, nick).unwrap_or_else(empty);
-    user_search::directory_write(&cx.session.address, &public, cx.env.options)
+    user_search::search_entry_write(&cx.session.address, &public, cx.env.options)
 }
 
 fn read(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
@@ -195,7 +195,7 @@ fn write(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
             vcard4::edit(cx, &snapshot, &text, is_empty).into_iter().chain(nick_edit).collect();
         edits.extend(picture.map_or_else(|| avatars::removal(cx, is_empty), |picture| picture.edits(cx)));
         let document = Write::Put(key(&cx.session.address), to_xml(&text));
-        let writes = [document].into_iter().chain(directory_write(cx, Some(text), nick)).collect();
+        let writes = [document].into_iter().chain(search_entry_write(cx, Some(text), nick)).collect();
         conversion::save(cx, edits, writes, move |cx, saved| match saved {
             Ok(()) => cx.out.route(iq.result(None)),
             Err(error) => cx.out.refuse(&iq, error),
@@ -263,7 +263,7 @@ pub(super) fn refresh(cx: &mut Cx<'_, '_>, obsolete: Obsolete) {
             Some(profile) => Write::Put(key, to_xml(profile)),
             None => Write::Remove(key),
         });
-        let writes = document.into_iter().chain(directory_write(cx, profile, nick)).collect();
+        let writes = document.into_iter().chain(search_entry_write(cx, profile, nick)).collect();
         conversion::update(cx, edit, writes);
     });
 }

@@ -27,7 +27,7 @@ impl Feature for Vcard4 {
     fn register(&self, hooks: &mut Hooks) {
         let node = NodeHooks {
             index: Some(|session, new, env| {
-                user_search::directory_write(&session.address, &merge(&vcard::empty(), new), env.options)
+                user_search::search_entry_write(&session.address, &merge(&vcard::empty(), new), env.options)
             }),
             // Without the node, the document would be public.
             deleted: Some(|account| Write::Remove(vcard::key(account))),

@@ -20,9 +20,9 @@ use muster_proto::xml::{Build, el};
 const PAGE_MAX: usize = 1_000;
 /// The approximate maximum size of one page, in bytes.
 const PAGE_BYTES_MAX: usize = 128 * 1024;
-/// Records of the directory and its index that are read for one point of `limits.work_per_minute_max`.
+/// Records of the list and its index that are read for one point of `limits.work_per_minute_max`.
 const RECORDS_PER_POINT: usize = 20;
-/// The cost of a search before the directory is read, in the same points.
+/// The cost of a search before the list is read, in the same points.
 const SEARCH_POINTS: u64 = 50;
 /// Characters of a name or description in a list.
 const TEXT_CHARS_MAX: usize = 200;
@@ -272,12 +272,12 @@ mod tests {
 
     fn rooms(count: usize, name: &str) -> World {
         let mut world = crate::testing::new_world();
-        let directory = || Key::new(collection::ROOMS, "conference.capulet.lit");
+        let list = || Key::new(collection::ROOMS, "conference.capulet.lit");
         for number in 0..count {
             let listing =
                 Listing { name: name.to_owned(), public: true, is_open: true, ..Listing::default() };
             let field = format!("r{number:03}@conference.capulet.lit");
-            let write = muster_proto::store::Write::SetField(directory(), field, listing.to_json());
+            let write = muster_proto::store::Write::SetField(list(), field, listing.to_json());
             world.store.write(&[write]).unwrap();
         }
         world

@@ -1,6 +1,6 @@
 //! Jabber Search (XEP-0055): users of a domain find each other by their vCards, if the domain allows it.
 //!
-//! The directory only yields candidates. Each of them is asked for its vCard, so a search shows nothing that the vCard hides.
+//! The list of users only yields candidates. Each of them is asked for its vCard, so a search shows nothing that the vCard hides.
 
 use std::sync::Arc;
 
@@ -26,7 +26,7 @@ use crate::is_own;
 
 /// The maximum number of users in one result.
 const RESULTS_MAX: usize = 100;
-/// Records of the directory and its index that are read for one point of `limits.work_per_minute_max`.
+/// Records of the list of users and its index that are read for one point of `limits.work_per_minute_max`.
 const RECORDS_PER_POINT: usize = 20;
 /// Points for the check of one candidate.
 const CHECK_POINTS: u64 = 2;
@@ -98,20 +98,20 @@ impl Feature for UserSearch {
     }
 }
 
-/// The key of the user directory of a domain.
-fn directory(domain: &str) -> Key {
+/// The key of the list of users of a domain.
+fn user_list(domain: &str) -> Key {
     Key::new(collection::DIRECTORY, domain)
 }
 
-/// The write that puts the public part of a user's vCard into the directory.
-pub(crate) fn directory_write(account: &BareJid, vcard: &Element, options: &Options) -> Option<Write> {
+/// The write that puts the public part of a user's vCard into the list of users.
+pub(crate) fn search_entry_write(account: &BareJid, vcard: &Element, options: &Options) -> Option<Write> {
     let domain = options.domain(account.domain().as_str()).filter(|domain| domain.search)?;
     let (entry, account) = (Entry::of(vcard), account.to_string());
     Some(match entry == Entry::default() {
-        true => Write::RemoveField(directory(&domain.name), account),
+        true => Write::RemoveField(user_list(&domain.name), account),
         false => {
             let json = serde_json::to_vec(&entry).expect("an entry is text");
-            Write::SetField(directory(&domain.name), account, json)
+            Write::SetField(user_list(&domain.name), account, json)
         }
     })
 }
@@ -180,7 +180,7 @@ struct Search {
     found: Vec<(String, Entry)>,
     /// The sites whose users can be missing.
     unanswered: Vec<String>,
-    /// The directory has more candidates than a search reads.
+    /// The list of users has more candidates than a search reads.
     is_cut: bool,
     /// The number of sequences of [`check_next`] that have not ended.
     checks: usize,

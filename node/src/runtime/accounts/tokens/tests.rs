@@ -5,7 +5,7 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::sync::Arc;
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
-use muster_actors::AccountHost;
+use muster_actors::AccountService;
 use muster_actors::storage::Memory;
 use muster_proto::accounts::{Operation, mirror};
 use openssl::ec::{EcGroup, EcKey};
@@ -280,7 +280,7 @@ async fn the_keys_of_an_own_service_rotate_in_their_file() {
 
 #[tokio::test]
 async fn a_token_gets_neither_a_local_account_nor_that_of_an_earlier_user() {
-    let host = AccountHost::of_store(Arc::new(Memory::default()), Default::default(), None);
+    let host = AccountService::of_store(Arc::new(Memory::default()), Default::default(), None);
     let address = |name: &str| BareJid::of(name, "capulet.lit").unwrap();
     Operation::Create(Box::default()).run(&host, &address("admin")).await.unwrap();
     mirror::mirror(&host, &address("nurse"), &External::new(Source::Ldap, "uuid")).await.unwrap();

@@ -115,13 +115,13 @@ fn a_subscriber_sees_the_account() {
 #[test]
 fn the_room_service_lists_public_rooms() {
     let mut world = crate::testing::new_world();
-    let directory = Key::new(collection::ROOMS, "conference.capulet.lit");
+    let list = Key::new(collection::ROOMS, "conference.capulet.lit");
     let rooms = [
         ("hall@conference.capulet.lit", r#"{"name":"The Hall","public":true}"#),
         ("cellar@conference.capulet.lit", r#"{"name":"The Cellar","public":false}"#),
     ];
     for (jid, json) in rooms {
-        let write = Write::SetField(directory.clone(), jid.into(), json.into());
+        let write = Write::SetField(list.clone(), jid.into(), json.into());
         world.store.write(&[write]).unwrap();
     }
     let juliet = world.enter("juliet@capulet.lit/balcony");

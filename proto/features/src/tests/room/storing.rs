@@ -184,7 +184,7 @@ fn without_an_archive_the_log_in_the_store_is_bounded() {
 }
 
 #[test]
-fn the_directory_entry_can_be_read() {
+fn the_listing_can_be_read() {
     let listing = Listing { name: "Cave".into(), public: true, ..Listing::default() };
     assert_eq!(Listing::from_json(&listing.to_json()), listing);
     assert_eq!(Listing::from_json(b"nonsense"), Listing::default());

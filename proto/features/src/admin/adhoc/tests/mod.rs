@@ -102,7 +102,7 @@ const TYBALT: &str = "tybalt@capulet.lit";
 #[test]
 fn an_account_is_added_once() {
     let mut office = AdminFixture::new();
-    assert_eq!(office.count(), "0", "the test's own accounts are in no directory");
+    assert_eq!(office.count(), "0", "the test's own accounts are in no list");
     let fields: [(&str, &[&str]); 3] =
         [("accountjid", &[TYBALT]), ("password", &["secret"]), ("password-verify", &["secret"])];
     assert_eq!(note(&office.runs(ADD, &fields)).0, "info");

@@ -17,7 +17,7 @@ use super::{bosh, chat};
 use crate::config::{Config, Listener, ListenerTls, Service};
 
 /// The state of an HTTP listener that its handlers share.
-pub(crate) struct Site {
+pub(crate) struct HttpListener {
     services: Vec<Service>,
     /// The accepted host names, in lower case.
     hosts: Vec<String>,
@@ -46,11 +46,11 @@ pub(crate) struct Site {
     /// The settings of the chat page.
     pub(super) chat: chat::Settings,
     /// The listener and its certificate, for the connections.
-    pub(crate) listener: Arc<ClientListener>,
+    pub(crate) sockets: Arc<ClientListener>,
 }
 
-impl Site {
-    /// The site for a listener of the configuration.
+impl HttpListener {
+    /// The state for a listener of the configuration.
     pub(crate) fn new(
         config: &Config,
         listener: &Listener,
@@ -84,11 +84,11 @@ impl Site {
             sessions: bosh::Sessions::default(),
             peer_origins,
             chat: chat::Settings::new(config, listener),
-            listener: sockets,
+            sockets,
         }
     }
 
-    /// The site for the Unix socket of the admin API.
+    /// The state for the Unix socket of the admin API.
     pub(crate) fn administration() -> Self {
         Self {
             services: vec![Service::Admin, Service::Metrics, Service::Health],
@@ -105,7 +105,7 @@ impl Site {
             sessions: bosh::Sessions::default(),
             peer_origins: vec![],
             chat: chat::Settings::default(),
-            listener: Arc::new(ClientListener::new(muster_actors::ListenerTls::WebSocket, false, None)),
+            sockets: Arc::new(ClientListener::new(muster_actors::ListenerTls::WebSocket, false, None)),
         }
     }
 
