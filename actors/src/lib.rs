@@ -39,6 +39,7 @@ mod system;
 mod testing;
 mod transport;
 
+pub use accounts::blocking::run_blocking;
 pub use accounts::{
     AccountProviders, AccountService, AccountSource, Accounts, CacheLimits, CodeFlow, FileDeleter,
     StoredAccounts, TokenVerifier,

@@ -183,13 +183,21 @@ const ARROWS: &[(&str, &[&str], &[&str])] = &[
             "muster-features",
             "muster-cluster",
             "muster-actors",
+            "muster-dev",
             "muster-import",
+            "muster-import-writer",
             "muster-ldap",
             "muster-sync",
         ],
         &["chitchat", "bincode", "redis", "rusqlite", "tokio-postgres", "ldap3", "mysql"],
     ),
     ("node/import", &[], &["actix", "actix-rt", "redis"]),
+    (
+        "node/import/writer",
+        &["muster-proto", "muster-features", "muster-cluster", "muster-actors", "muster-import"],
+        &[],
+    ),
+    ("node/dev", &[], &["actix", "actix-rt"]),
     ("node/directory/ldap", &[], &["actix", "actix-rt", "minidom"]),
     ("node/directory/sync", &["muster-proto", "muster-features", "muster-ldap"], IO),
     ("tests", &["muster", "muster-features", "muster-proto"], &[]),
@@ -200,7 +208,7 @@ const ARROWS: &[(&str, &[&str], &[&str])] = &[
     ),
     ("tests/mutation", &[], &[]),
     ("tests/tidy", &[], &[]),
-    ("chaos", &["muster-xml", "muster-store", "muster-ldap"], &[]),
+    ("chaos", &["muster-xml", "muster-store", "muster-dev"], &[]),
 ];
 
 #[test]
@@ -279,7 +287,7 @@ fn only_the_provider_reads_and_writes_stored_accounts() {
         "accounts/records.rs",
         "admin/archives.rs",
         // These work on the store while no node and no provider runs.
-        "admin/import/",
+        "node/import/writer/",
         "admin/backup/",
         "cli/backup.rs",
         // These maintain the store's copy of the accounts of another system.

@@ -1,6 +1,7 @@
 //! The providers of accounts: one trait, the store as its first implementation, and a cache in front of all providers.
 
 mod bearer;
+pub(crate) mod blocking;
 mod cache;
 mod device_passwords;
 mod host;

@@ -10,7 +10,6 @@ pub(crate) mod domains;
 pub(crate) mod export;
 pub(crate) mod exposure;
 pub(crate) mod health;
-pub(crate) mod import;
 pub(crate) mod invitations;
 pub(crate) mod join;
 pub(crate) mod logins;

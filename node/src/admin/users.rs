@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use jid::BareJid;
+use muster_actors::run_blocking;
 use muster_actors::{AccountService, System, key_derivation};
 use muster_proto::accounts::records;
 use muster_proto::accounts::{self, AccountEnvironment, AccountError, Operation};
@@ -302,15 +303,6 @@ impl Users {
             false => Err(UserError::Domain(jid.domain().to_string())),
         }
     }
-}
-
-/// Runs CPU-bound work on a blocking thread. At most one such thread runs for each core.
-pub(super) async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    static CORES: LazyLock<Semaphore> =
-        LazyLock::new(|| Semaphore::new(std::thread::available_parallelism().map_or(1, usize::from)));
-    let _core = CORES.acquire().await;
-    let done = tokio::task::spawn_blocking(work).await;
-    done.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))
 }
 
 /// Continues unfinished operations on accounts while the node runs.

@@ -9,9 +9,15 @@ use std::sync::Arc;
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
 use muster_actors::storage::{self, Storage};
+use muster_cluster::ProcessLock;
 use muster_import::{Progress, Source};
+use muster_import_writer::mechanisms::{self, KeyCounts};
+use muster_import_writer::parts::{self, Chunk};
+use muster_import_writer::report::Report;
+use muster_import_writer::{FileWriter, ImportError, Installation, Settings};
 use muster_proto::accounts::AccountEnvironment;
 use muster_proto::imported::Imported;
+use muster_proto::options::Options;
 use muster_proto::sasl::Hash;
 use muster_proto::site::{SiteId, SiteTable};
 use muster_proto::store::{Query, Reply};
@@ -21,12 +27,12 @@ use super::owner::drop_privileges;
 use super::serve::is_store_missing;
 use super::user::{open_store, with_users};
 use super::{ConfigFile, EXIT_CONFIG, EXIT_REPLACED, EXIT_UNAVAILABLE, Failure, block_on, to_failure};
-use crate::admin::import::mechanisms::{self, KeyCounts};
-use crate::admin::import::parts::{self, Chunk};
-use crate::admin::import::report::Report;
-use crate::admin::import::{self, ImportError, Settings};
+use crate::admin::backup::files::FileStore;
 use crate::admin::users::UserError;
-use crate::config::Config;
+use crate::config::{Config, Kind, Service};
+use crate::runtime::data_dir::{self, DataDir};
+use crate::runtime::file_store::FileDirectory;
+use crate::runtime::secrets::server_secret;
 
 /// The source cannot be read (EX_DATAERR of sysexits.h).
 const EXIT_SOURCE: u8 = 65;
@@ -77,6 +83,52 @@ impl From<ImportError> for Failure {
     }
 }
 
+impl Installation for Config {
+    fn options(&self) -> &Options {
+        &self.options
+    }
+
+    fn iterations(&self) -> u32 {
+        self.auth.iterations
+    }
+
+    fn has_account_sources(&self, domain: &str) -> bool {
+        self.account_sources.contains_key(domain)
+    }
+
+    fn serves_uploads_at(&self, host: Option<&str>) -> bool {
+        self.listeners.iter().any(|it| it.kind == Kind::Upload || it.services().contains(&Service::Upload))
+            && host == self.upload.host().as_deref()
+    }
+
+    fn process_lock(&self) -> Option<ProcessLock> {
+        data_dir::inspect_lock(self)
+    }
+
+    fn digest_secret(&self, is_dry_run: bool) -> Result<[u8; 32], String> {
+        if !self.secret_file().exists() {
+            if is_dry_run {
+                return Ok([0; 32]);
+            }
+            DataDir::open(self).map_err(|error| error.to_string())?;
+        }
+        let secret = server_secret(self).map_err(|error| error.to_string())?;
+        Ok(muster_proto::secret::derive(&secret.login_key, "import"))
+    }
+
+    fn file_writer(&self) -> Result<FileWriter, String> {
+        let store = FileStore::of(self).map_err(|error| error.to_string())?.ok_or("uploads are off")?;
+        if let FileStore::Directory(_) = store {
+            FileDirectory::open(&self.upload.directory, self.upload.days_max)
+                .map_err(|error| error.to_string())?;
+        }
+        Ok(Arc::new(move |location, mut file| {
+            let bytes = file.metadata().map_err(|error| error.to_string())?.len();
+            store.upload(location, bytes, &mut file).map_err(|error| error.to_string())
+        }))
+    }
+}
+
 pub(super) fn run(options: &Import) -> Result<(), Failure> {
     let config = options.file.load()?;
     let style = ProgressStyle::with_template("{msg:9} {wide_bar} {percent:>3} %, {elapsed} so far")
@@ -102,7 +154,8 @@ pub(super) fn run(options: &Import) -> Result<(), Failure> {
     block_on(async {
         let storage = open(&config, options.dry_run).await?;
         let progress = |progress| show(&bar, "importing", progress);
-        let outcome = import::run(&config, settings, storage.clone(), chunks, &report, progress).await;
+        let outcome =
+            muster_import_writer::run(&config, settings, storage.clone(), chunks, &report, progress).await;
         storage.close().await;
         outcome.map_err(Failure::from)
     })??;

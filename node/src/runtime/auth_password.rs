@@ -1,10 +1,8 @@
 //! SCRAM keys as text (RFC 5803 §3), for importing accounts of another server without their passwords.
 
 use base64::{Engine, engine::general_purpose::STANDARD};
-use muster_proto::sasl::{Credentials, Keys};
+use muster_proto::sasl::{Credentials, ITERATIONS_MAX, Keys};
 
-/// The maximum number of PBKDF2 iterations of imported keys. Each login with PLAIN runs them on the server.
-pub(crate) const ITERATIONS_MAX: u32 = 1_000_000;
 /// The maximum size of their salt, in bytes. Each node keeps salts in its cache of credentials.
 const SALT_BYTES_MAX: usize = 256;
 

@@ -19,6 +19,8 @@ use super::upgrade::{NewKeys, Upgrade};
 pub const ITERATIONS: u32 = 10_000;
 /// The minimum number of iterations (RFC 7677 §4).
 pub const ITERATIONS_MIN: u32 = 4_096;
+/// The maximum number of PBKDF2 iterations of imported keys. Each login with PLAIN runs them on the server.
+pub const ITERATIONS_MAX: u32 = 1_000_000;
 
 /// Why a password cannot be used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

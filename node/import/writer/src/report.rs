@@ -73,7 +73,7 @@ impl Kind {
 }
 
 /// The report of one run.
-pub(crate) struct Report(RefCell<State>);
+pub struct Report(RefCell<State>);
 
 struct State {
     /// The numbers for each [`Outcome`].
@@ -91,7 +91,7 @@ struct State {
 
 impl Report {
     /// A report that writes a line for everything that is left out to `list`.
-    pub(crate) fn new(list: Box<dyn Write>) -> Self {
+    pub fn new(list: Box<dyn Write>) -> Self {
         let (counts, reasons, lines, details, warnings, has_unknown_host) = Default::default();
         Self(RefCell::new(State {
             counts,
@@ -155,18 +155,18 @@ impl Report {
     }
 
     /// Whether all data of the source belongs to domains that are not configured.
-    pub(crate) fn has_only_unknown_hosts(&self) -> bool {
+    pub fn has_only_unknown_hosts(&self) -> bool {
         let state = self.0.borrow();
         state.has_unknown_host && state.counts.values().all(|counts| counts[..4] == [0; 4])
     }
 
     /// The number of lines in the list of what was left out.
-    pub(crate) fn lines(&self) -> u64 {
+    pub fn lines(&self) -> u64 {
         self.0.borrow().lines
     }
 
     /// The counts and the warnings.
-    pub(crate) fn counts(&self) -> String {
+    pub fn counts(&self) -> String {
         let state = self.0.borrow();
         let row = |name: &str, cells: [&dyn Display; 5]| {
             cells.iter().fold(format!("{name:<22}"), |row, cell| format!("{row}{cell:>11}")) + "\n"
@@ -182,7 +182,7 @@ impl Report {
     }
 
     /// The reasons for which something was left out, with examples.
-    pub(crate) fn summary(&self) -> String {
+    pub fn summary(&self) -> String {
         let (state, mut text) = (self.0.borrow(), String::new());
         for (reason, (count, examples)) in &state.reasons {
             let _ = writeln!(text, "  {reason}\n    {}", examples.join("\n    "));
@@ -200,7 +200,7 @@ impl Report {
     ///
     /// # Errors
     /// A line could not be written.
-    pub(crate) fn close(self, end: &str) -> io::Result<()> {
+    pub fn close(self, end: &str) -> io::Result<()> {
         let mut list = self.0.into_inner().list?;
         list.write_all(end.as_bytes())?;
         list.flush()

@@ -16,9 +16,7 @@ use muster_proto::store::{Key, Page, Query, Reply, StoreError, Write, collection
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 
-use super::{ImportError, Result};
-use crate::config::Config;
-use crate::runtime::data_dir;
+use super::{ImportError, Installation, Result};
 
 /// The owner of records that belong to no address. No address has a space.
 pub(super) const OWNER: &str = "muster import";
@@ -72,8 +70,12 @@ fn other_import() -> ImportError {
 
 impl Target {
     /// Checks that no node and no other import uses the store. Waits until the lock of an import that has died expires.
-    pub async fn open(config: &Config, storage: Arc<dyn Storage>, is_dry_run: bool) -> Result<Self> {
-        let host = AccountService::of_store(storage.clone(), config.options.clone(), None);
+    pub async fn open(
+        installation: &dyn Installation,
+        storage: Arc<dyn Storage>,
+        is_dry_run: bool,
+    ) -> Result<Self> {
+        let host = AccountService::of_store(storage.clone(), installation.options().clone(), None);
         let (lock, is_locked, indexes, batches, in_flight) = Default::default();
         let mut target =
             Self { host, storage, is_dry_run, epoch: 0, lock, is_locked, indexes, batches, in_flight };
@@ -88,7 +90,7 @@ impl Target {
             return Ok(target);
         }
         target.epoch = target.epoch().await?;
-        let (register, lock) = (target.storage.register(), data_dir::inspect_lock(config));
+        let (register, lock) = (target.storage.register(), installation.process_lock());
         let nodes =
             patiently(async || admission::running(&*register, lock.as_ref()).await.map_err(unavailable));
         if let Some(node) = nodes.await?.first() {

@@ -1,6 +1,7 @@
 //! Accounts and their passwords.
 
 use jid::BareJid;
+use muster_actors::run_blocking;
 use muster_cluster::hash64;
 use muster_import::{Account, ScramHash};
 use muster_proto::accounts::{self, Change, records, stored};
@@ -14,11 +15,6 @@ use super::ledger::{self, CHANGED_ON_BOTH};
 use super::report::{Kind, Outcome};
 use super::target::patiently;
 use super::{Import, ImportError, Result};
-use crate::admin::users::run_blocking;
-use crate::config::Config;
-use crate::runtime::auth_password::ITERATIONS_MAX;
-use crate::runtime::data_dir::DataDir;
-use crate::runtime::secrets::server_secret;
 
 /// The field of the ledger with a [`Login`]. An account that has it came from an import.
 pub(super) const LOGIN: &str = "login";
@@ -68,19 +64,6 @@ struct Login {
     is_disabled: bool,
 }
 
-/// The key for digests of passwords. It is not in the store, so a copy of the store permits no fast guessing.
-pub(super) fn digest_secret(config: &Config, is_dry_run: bool) -> Result<[u8; 32]> {
-    let failure = |error: &dyn std::fmt::Display| ImportError::File(error.to_string());
-    if !config.secret_file().exists() {
-        if is_dry_run {
-            return Ok([0; 32]);
-        }
-        DataDir::open(config).map_err(|error| failure(&error))?;
-    }
-    let secret = server_secret(config).map_err(|error| failure(&error))?;
-    Ok(muster_proto::secret::derive(&secret.login_key, "import"))
-}
-
 /// The keys as the source has them.
 fn keys_of(source: &muster_import::Credentials) -> Credentials {
     let of = |hash| {
@@ -93,7 +76,11 @@ fn keys_of(source: &muster_import::Credentials) -> Credentials {
 }
 
 fn has_too_many_iterations(account: &Account) -> bool {
-    account.credentials.iter().flat_map(|source| &source.scram).any(|keys| keys.iterations > ITERATIONS_MAX)
+    account
+        .credentials
+        .iter()
+        .flat_map(|source| &source.scram)
+        .any(|keys| keys.iterations > sasl::ITERATIONS_MAX)
 }
 
 /// The writes of a change that applies to the account as it is stored.
@@ -302,7 +289,7 @@ impl Import<'_> {
                 .into_iter()
                 .any(|hash| keys.keys(hash).is_some_and(|it| current.keys(hash) == Some(it)));
         };
-        let (current, iterations) = (current.clone(), self.config.auth.iterations);
+        let (current, iterations) = (current.clone(), self.installation.iterations());
         run_blocking(move || sasl::is_password(&password, Some(&current), iterations)).await
     }
 
@@ -310,7 +297,7 @@ impl Import<'_> {
     async fn keys(&self, address: &BareJid, account: &Account) -> Credentials {
         let Some(source) = &account.credentials else { return Credentials::default() };
         let Some(password) = source.password.clone() else { return keys_of(source) };
-        let iterations = if self.settings.is_dry_run { 1 } else { self.config.auth.iterations };
+        let iterations = if self.settings.is_dry_run { 1 } else { self.installation.iterations() };
         let derived = run_blocking(move || Credentials::derive(&password, rand::random(), iterations)).await;
         derived.unwrap_or_else(|error| {
             let reason =

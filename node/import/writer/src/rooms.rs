@@ -1,5 +1,6 @@
 //! Rooms with their configuration, affiliations and avatars.
 
+use data_encoding::HEXLOWER;
 use jid::{BareJid, Jid};
 use muster_features::room::room_avatar;
 use muster_import::Room;
@@ -14,7 +15,6 @@ use super::ledger::{self, Units};
 use super::mechanisms::keep_spelling;
 use super::report::Kind;
 use super::{Import, Result, convert};
-use crate::runtime::data_dir::random_secret;
 
 /// The field of the ledger with the secret of the room. It tells the imported room from a later one with its address.
 pub(super) const SECRET: &str = "secret";
@@ -31,7 +31,8 @@ impl Import<'_> {
         };
         let fields = self.target.fields(Query::Map(ledger::key(address.as_str()))).await?;
         let known: Option<String> = ledger::read(fields.get(SECRET));
-        let (is_new, secret) = (known.is_none(), known.unwrap_or_else(random_secret));
+        let (is_new, secret) =
+            (known.is_none(), known.unwrap_or_else(|| HEXLOWER.encode(&rand::random::<[u8; 32]>())));
         let mut room = ImportedRoom::new(address.clone(), &secret);
         for field in room.configure(convert::fields(&source.config), &self.options().limits) {
             self.report.detail(

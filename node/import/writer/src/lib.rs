@@ -1,7 +1,7 @@
 //! The import of another server's data into the store, while no node runs.
 //!
 //! One thread reads the source and groups its records ([`parts`]). This thread converts each chunk to writes, while the store
-//! writes the chunk before it ([`target`]). The store remembers digests of what was imported ([`ledger`]). So a run writes only
+//! writes the chunk before it (`target`). The store remembers digests of what was imported (`ledger`). So a run writes only
 //! what the source has changed, an interrupted run needs no other state, and changes that users made here stay.
 
 mod accounts;
@@ -11,43 +11,44 @@ mod damage;
 mod files;
 mod groups;
 mod ledger;
-pub(crate) mod mechanisms;
+pub mod mechanisms;
 mod messages;
 mod nodes;
-pub(crate) mod parts;
+pub mod parts;
 mod removals;
-pub(crate) mod report;
+pub mod report;
 mod rooms;
 mod spool;
 mod target;
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::fs::File;
 use std::sync::Arc;
 
 use futures_util::future::try_join_all;
 use jid::BareJid;
 use muster_actors::storage::Storage;
+use muster_cluster::ProcessLock;
 use muster_import::{Address, Progress, Skipped};
 use muster_proto::accounts::AccountEnvironment;
 use muster_proto::domains::{DomainState, Quota};
 use muster_proto::options::{HostKind, Options};
 use muster_proto::store::StoreError;
+use muster_proto::upload::FileLocation;
 use tokio::sync::mpsc::Receiver;
 
 use self::damage::Damage;
 use self::parts::{Chunk, Part};
 use self::report::{Kind, Report};
 use self::target::Target;
-use crate::admin::backup::files::FileStore;
-use crate::config::Config;
 
 /// The number of addresses that the last steps handle at once.
 const CONCURRENT_MAX: usize = 256;
 
 /// The reason why an import ends early. The written data stays, and the next run continues.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum ImportError {
+pub enum ImportError {
     /// The source cannot be read.
     #[error(transparent)]
     Source(#[from] muster_import::Error),
@@ -65,13 +66,34 @@ pub(crate) enum ImportError {
 type Result<T = ()> = std::result::Result<T, ImportError>;
 
 /// The choices of the operator, and the facts about the source.
-pub(crate) struct Settings {
+pub struct Settings {
     /// Nothing is written.
     pub is_dry_run: bool,
     /// Everything that an earlier import brought and this source lacks is removed, however much it is.
     pub removes_missing: bool,
     /// The format of the source. Only a source of the same format removes what an import has written.
     pub format: String,
+}
+
+/// Stores an uploaded file, and can block. The error is a text for the operator.
+pub type FileWriter = Arc<dyn Fn(&FileLocation, File) -> std::result::Result<(), String> + Send + Sync>;
+
+/// The configuration and the files of the server that receives the data. Errors are texts for the operator.
+pub trait Installation {
+    /// The domains and the limits.
+    fn options(&self) -> &Options;
+    /// The number of PBKDF2 iterations for plain passwords.
+    fn iterations(&self) -> u32;
+    /// Whether the configuration file has `[domain.accounts]` for this domain.
+    fn has_account_sources(&self, domain: &str) -> bool;
+    /// Whether a listener serves uploaded files under this host name.
+    fn serves_uploads_at(&self, host: Option<&str>) -> bool;
+    /// The state of the lock on the data directory.
+    fn process_lock(&self) -> Option<ProcessLock>;
+    /// The key for digests of passwords. It is not in the store, so a copy of the store permits no fast guessing.
+    fn digest_secret(&self, is_dry_run: bool) -> std::result::Result<[u8; 32], String>;
+    /// Opens the store of uploaded files.
+    fn file_writer(&self) -> std::result::Result<FileWriter, String>;
 }
 
 /// The known facts about an account, a room or a node of the source.
@@ -93,8 +115,8 @@ struct Owner {
 }
 
 /// One run of an import.
-pub(crate) struct Import<'a> {
-    config: &'a Config,
+struct Import<'a> {
+    installation: &'a dyn Installation,
     settings: Settings,
     target: Target,
     report: &'a Report,
@@ -113,7 +135,7 @@ pub(crate) struct Import<'a> {
     is_damaged: Cell<bool>,
     spool: RefCell<spool::Spool>,
     /// The store of uploaded files. The first file opens it.
-    files: OnceCell<Arc<FileStore>>,
+    files: OnceCell<FileWriter>,
     /// The key for digests of plain passwords.
     secret: [u8; 32],
 }
@@ -122,19 +144,19 @@ pub(crate) struct Import<'a> {
 ///
 /// # Errors
 /// See [`ImportError`].
-pub(crate) async fn run(
-    config: &Config,
+pub async fn run(
+    installation: &dyn Installation,
     settings: Settings,
     storage: Arc<dyn Storage>,
     chunks: Receiver<Result<Chunk>>,
     report: &Report,
     progress: impl Fn(Progress),
 ) -> Result {
-    let target = Target::open(config, storage, settings.is_dry_run).await?;
-    let secret = accounts::digest_secret(config, settings.is_dry_run)?;
+    let target = Target::open(installation, storage, settings.is_dry_run).await?;
+    let secret = installation.digest_secret(settings.is_dry_run).map_err(ImportError::File)?;
     let (owners, hosts, groups, rules, reading_rules, damaged, is_damaged, spool, files) = Default::default();
     let import = Import {
-        config,
+        installation,
         settings,
         target,
         report,
@@ -249,7 +271,7 @@ impl Import<'_> {
 
     /// Whether another system manages the users of a domain: `[domain.accounts]`.
     fn has_sources(&self, domain: &str) -> bool {
-        self.config.account_sources.contains_key(domain)
+        self.installation.has_account_sources(domain)
             || self.options().domain(domain).is_some_and(|domain| domain.provider.has_sources)
     }
 

@@ -2,9 +2,7 @@
 
 use std::fs::File;
 use std::io;
-use std::sync::Arc;
 
-use anyhow::Context;
 use jid::BareJid;
 use muster_cluster::hash64;
 use muster_import::Upload;
@@ -17,9 +15,6 @@ use muster_proto::upload::{FileLocation, IMPORTED_DAY};
 use super::accounts::{EXISTS_HERE, REMOVED_HERE};
 use super::report::{Kind, Outcome};
 use super::{Import, ImportError, Result, target};
-use crate::admin::backup::files::FileStore;
-use crate::config::Service;
-use crate::runtime::file_store::FileDirectory;
 
 /// The number of ids for the entries of imported files. They lie after [`IMPORTED_DAY`], and below 2^53.
 const IDS: u64 = 1 << 48;
@@ -62,7 +57,7 @@ impl Import<'_> {
             Err(error) => return leave_out(&format!("It cannot be read: {error}.")),
         };
         if self.target.begin().await? {
-            self.copy(location, file).await.map_err(|error| ImportError::File(error.to_string()))?;
+            self.copy(location, file).await.map_err(ImportError::File)?;
         }
         self.target.write(&owner, vec![Write::Append(index, id, path.into_bytes())]);
         self.report.count(Kind::File, Outcome::New, 1);
@@ -92,27 +87,17 @@ impl Import<'_> {
         })
     }
 
-    async fn copy(&self, location: FileLocation, mut file: File) -> anyhow::Result<()> {
-        let store = match self.files.get() {
-            Some(store) => store.clone(),
-            None => {
-                let store = FileStore::of(self.config)?.context("uploads are off")?;
-                if let FileStore::Directory(_) = store {
-                    FileDirectory::open(&self.config.upload.directory, self.config.upload.days_max)?;
-                }
-                self.files.get_or_init(|| Arc::new(store)).clone()
-            }
-        };
-        let bytes = file.metadata()?.len();
-        Ok(tokio::task::spawn_blocking(move || store.upload(&location, bytes, &mut file)).await??)
+    async fn copy(&self, location: FileLocation, file: File) -> std::result::Result<(), String> {
+        let write = self.files.get().cloned().map_or_else(|| self.installation.file_writer(), Ok)?;
+        let write = self.files.get_or_init(|| write).clone();
+        tokio::task::spawn_blocking(move || write(&location, file))
+            .await
+            .map_err(|error| error.to_string())?
     }
 
     fn warn_about_links(&self, source: &Upload) {
         let old = source.host.as_deref().unwrap_or("the old server's address");
-        let is_served = self.config.listeners.iter().any(|listener| {
-            listener.kind == crate::config::Kind::Upload || listener.services().contains(&Service::Upload)
-        });
-        if !is_served || source.host != self.config.upload.host() {
+        if !self.installation.serves_uploads_at(source.host.as_deref()) {
             self.report
                 .warn(format!("Old file links open only if {old} leads to a listener that serves uploads."));
         }

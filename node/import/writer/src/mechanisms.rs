@@ -11,12 +11,12 @@ use muster_proto::store::{FieldRange, Key, Query, StoreError, collection};
 use super::{CONCURRENT_MAX, Import, Result};
 
 /// The name of the SCRAM mechanism of a hash.
-pub(crate) fn name(hash: Hash) -> &'static str {
+pub fn name(hash: Hash) -> &'static str {
     Mechanism::Scram { hash, bound: false }.name()
 }
 
 /// The keys that the accounts of a domain have.
-pub(crate) struct KeyCounts {
+pub struct KeyCounts {
     /// The accounts that have keys of any hash.
     pub accounts: usize,
     /// The number of accounts that have keys, for each of [`Hash::ALL`].
@@ -30,7 +30,7 @@ impl KeyCounts {
     ///
     /// # Errors
     /// The store has failed.
-    pub(crate) async fn of(host: &AccountService, domain: &str) -> std::result::Result<Self, StoreError> {
+    pub async fn of(host: &AccountService, domain: &str) -> std::result::Result<Self, StoreError> {
         let rules = Imported::read(&host.query(Imported::query(domain)).await?);
         let mut totals = Self { accounts: 0, with_keys: [0; 3], rules };
         for names in host.providers.all(domain).await?.chunks(CONCURRENT_MAX) {
@@ -47,7 +47,7 @@ impl KeyCounts {
     }
 
     /// The hashes for which all accounts have keys. `None`: all hashes.
-    pub(crate) fn common(&self) -> Option<Vec<Hash>> {
+    pub fn common(&self) -> Option<Vec<Hash>> {
         let counts = Hash::ALL.into_iter().zip(self.with_keys);
         let common: Vec<_> =
             counts.filter(|(_, count)| *count == self.accounts).map(|(hash, _)| hash).collect();

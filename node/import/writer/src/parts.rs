@@ -42,20 +42,20 @@ pub(crate) enum Part {
 
 /// Parts of one kind, each for another owner.
 #[derive(Default)]
-pub(crate) struct Chunk {
-    pub skipped: Vec<Skipped>,
-    pub parts: Vec<Part>,
+pub struct Chunk {
+    pub(crate) skipped: Vec<Skipped>,
+    pub(crate) parts: Vec<Part>,
     /// The progress after this chunk.
-    pub position: Progress,
+    pub(crate) position: Progress,
     /// The source has no further records.
-    pub is_last: bool,
+    pub(crate) is_last: bool,
     weight: usize,
     /// The weight of the last part.
     part_weight: usize,
 }
 
 /// Sends all records, until the receiver has gone.
-pub(crate) fn send_all(mut records: Records, chunks: &Sender<Result<Chunk>>) {
+pub fn send_all(mut records: Records, chunks: &Sender<Result<Chunk>>) {
     let mut chunk = Chunk::default();
     while let Some(record) = records.next() {
         let full = match record {
