@@ -7,7 +7,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use muster_ldap::slapd::{self, Ports, Process, Slapd};
+use muster_dev::slapd::{self, Ports, Process, Slapd};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::client::{Accounts, plain, scram_keys};

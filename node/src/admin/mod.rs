@@ -2,8 +2,6 @@
 
 pub(crate) mod archives;
 pub(crate) mod backup;
-pub(crate) mod dev_cluster;
-pub(crate) mod dev_network;
 pub(crate) mod directories;
 pub(crate) mod doctor;
 pub(crate) mod domains;

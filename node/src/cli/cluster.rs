@@ -4,6 +4,7 @@ use std::path::Path;
 
 use clap::{Args, Subcommand};
 use muster_cluster::admission;
+use muster_dev::shell;
 use muster_proto::uri;
 use serde_json::{Value, json};
 
@@ -11,7 +12,7 @@ use super::first_node::{self, LinkOptions};
 use super::remote::Remote;
 use super::serve::is_store_missing;
 use super::user::with_store;
-use super::{ConfigFile, Failure, shell, to_failure};
+use super::{ConfigFile, Failure, to_failure};
 use crate::admin::join::MINUTES_DEFAULT;
 use crate::admin::rotation::{RotationOptions, RotationResult, SecretChange};
 use crate::config::Config;

@@ -1,10 +1,11 @@
 //! `muster doctor`: runs the checks of the health page on the node of this machine, or by itself if no node answers.
 
 use clap::Args;
+use muster_dev::shell;
 use serde_json::json;
 
 use super::remote::{Remote, Response};
-use super::{ConfigFile, Failure, shell, to_failure};
+use super::{ConfigFile, Failure, to_failure};
 use crate::admin::doctor::{self, Report};
 use crate::admin::health::{Check, Finding, Severity};
 use crate::config::{Config, ConfigError};

@@ -28,7 +28,6 @@ mod owner;
 mod password;
 mod remote;
 pub(crate) mod serve;
-mod shell;
 mod site;
 mod up;
 mod user;
@@ -117,11 +116,11 @@ enum Command {
     #[command(subcommand)]
     Node(cluster::NodeCommand),
     /// Start a cluster for development on this machine, with certificates and accounts of its own
-    Up(up::Up),
+    Up(muster_dev::up::Up),
     /// Stop a cluster that `muster up --detach` started
-    Down(up::Down),
+    Down(muster_dev::up::Down),
     /// Carry the links between the sites of `muster up --sites`, which starts this command
-    #[command(name = crate::admin::dev_cluster::NETWORK_COMMAND, hide = true)]
+    #[command(name = muster_dev::processes::NETWORK_COMMAND, hide = true)]
     Network,
     /// Print the completions for a shell, or write the man pages
     #[command(subcommand)]
@@ -174,9 +173,9 @@ pub fn run(cli: Cli) -> ExitCode {
         Command::Cluster(command) => cluster::run(command),
         Command::Site(command) => site::run(command),
         Command::Node(command) => cluster::run_node(command),
-        Command::Up(up) => up::up(&up),
-        Command::Down(down) => up::down(&down),
-        Command::Network => up::network::run(),
+        Command::Up(up) => up::run(&up),
+        Command::Down(down) => muster_dev::up::down(&down).map_err(to_failure),
+        Command::Network => muster_dev::proxy::run().map_err(to_failure),
         Command::Generate(command) => generate::run(command),
         Command::Version => {
             say!("muster {}", env!("CARGO_PKG_VERSION"));

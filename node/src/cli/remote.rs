@@ -6,12 +6,13 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use muster_dev::shell;
 use muster_proto::uri;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::{ConfigFile, Failure, shell, to_failure};
+use super::{ConfigFile, Failure, to_failure};
 use crate::config::Config;
 use crate::http::api::{PATH, Refusal};
 use crate::runtime::http_client::{HttpClient, Limits};
@@ -20,7 +21,7 @@ use crate::runtime::http_client::{HttpClient, Limits};
 const RESPONSE_TIME_MAX: Duration = Duration::from_secs(600);
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(2);
 const RESPONSE_BYTES_MAX: usize = 256 * 1024 * 1024;
-const JSON: &str = "application/json";
+pub(super) const JSON: &str = "application/json";
 
 /// A running node.
 pub(super) struct Remote {
@@ -145,7 +146,12 @@ impl Remote {
     }
 
     /// Sends a request. `content` has the media type and the body.
-    fn send(&self, method: &str, path: &str, content: Option<(&str, &str)>) -> Result<Response, Failure> {
+    pub(super) fn send(
+        &self,
+        method: &str,
+        path: &str,
+        content: Option<(&str, &str)>,
+    ) -> Result<Response, Failure> {
         let request = http1::Request::builder().method(method).uri(format!("{}{path}", self.base));
         let request = request.header("authorization", self.authorization()?);
         let (request, body) = match content {

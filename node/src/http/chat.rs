@@ -13,7 +13,6 @@ use super::page::html;
 use super::sso::DomainQuery;
 use super::state::Shared;
 use super::static_file;
-use crate::admin::dev_cluster;
 use crate::config::{Config, Kind, Listener, Service};
 use crate::http::assets::Assets;
 
@@ -24,7 +23,7 @@ const OMEMO_DIRECTORY: &str = "../share/muster/omemo";
 
 /// The files for OMEMO by name, read once. Empty unless all are installed.
 static OMEMO: LazyLock<Vec<(&str, Vec<u8>)>> = LazyLock::new(|| {
-    let directory = dev_cluster::program().with_file_name(OMEMO_DIRECTORY);
+    let directory = muster_dev::shell::program().with_file_name(OMEMO_DIRECTORY);
     let read = |name| std::fs::read(directory.join(name)).map(|bytes| (name, bytes));
     OMEMO_FILES.into_iter().map(read).collect::<Result<_, _>>().unwrap_or_else(|error| {
         let directory = directory.display();

@@ -6,12 +6,13 @@ use std::path::Path;
 use actix_web::http::header::{CACHE_CONTROL, ORIGIN};
 use actix_web::web::{self, Data};
 use actix_web::{HttpRequest, HttpResponse};
+use muster_dev::network;
+use muster_dev::processes::{ACCOUNTS_FILE, DEMO_USERS};
 use serde_json::json;
 
 use super::listener::{self, HttpListener};
 use super::state::Shared;
-use crate::admin::dev_cluster::{ACCOUNTS_FILE, DEMO_USERS};
-use crate::admin::{dev_network, users};
+use crate::admin::users;
 
 /// The directory of the development cluster, if this node belongs to one and the request comes from this machine.
 pub(super) fn directory<'a>(
@@ -52,7 +53,7 @@ pub(super) async fn credentials(
 ) -> HttpResponse {
     let find = || {
         let is_allowed = is_from_own_page(&request) && DEMO_USERS.contains(&name.as_str());
-        let file = dev_network::root(directory(&request, &listener, &shared).filter(|_| is_allowed)?)
+        let file = network::root(directory(&request, &listener, &shared).filter(|_| is_allowed)?)
             .join(ACCOUNTS_FILE);
         let wanted = format!("{name}@{}", shared.options().domains.first()?.name);
         let accounts = users::parse_accounts(&std::fs::read_to_string(file).ok()?).ok()?;

@@ -6,10 +6,10 @@ use actix_web::http::StatusCode;
 use actix_web::http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, HeaderValue, REFERRER_POLICY};
 use actix_web::web::Data;
 use actix_web::{HttpRequest, HttpResponse, Route, guard, web};
+use muster_dev::network::Network;
+use muster_dev::processes::DEMO_USERS;
 
 use super::{HttpListener, demo, static_file};
-use crate::admin::dev_cluster::DEMO_USERS;
-use crate::admin::dev_network::Network;
 use crate::config::Service;
 use crate::http::state::Shared;
 

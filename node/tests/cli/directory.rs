@@ -10,7 +10,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use muster::config::Kind;
 use muster::{Node, Running};
-use muster_ldap::slapd::{self, Ports, Process, Slapd};
+use muster_dev::slapd::{self, Ports, Process, Slapd};
 use muster_proto::sasl::Hash;
 use openssl::hash::MessageDigest;
 use rustix::process::{Pid, Signal, kill_process};

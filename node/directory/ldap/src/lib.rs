@@ -17,7 +17,6 @@ mod message;
 mod reader;
 mod server;
 mod settings;
-pub mod slapd;
 #[cfg(test)]
 mod tests;
 mod user;

@@ -3,10 +3,10 @@
 use std::time::{Duration, SystemTime};
 
 use jid::BareJid;
+use muster_dev::slapd::{self, BASE, Ports, Process, Slapd};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
-use crate::slapd::{self, BASE, Ports, Process, Slapd};
 use crate::{Directory, Dn, Error, Lookup, Member, Refusal, Settings, Unusable, UserQuery};
 
 /// Starts servers with romeo and these entries.
@@ -15,6 +15,18 @@ fn start(servers: usize, ldif: &str) -> (Vec<Process>, Slapd, TempDir) {
     let ldif = slapd::user("romeo", "Romeo Montague", "secret") + ldif;
     let slapd = Slapd::create(files.path(), Ports::free(servers).unwrap(), &ldif).unwrap();
     ((0..servers).map(|index| slapd.start(index).unwrap()).collect(), slapd, files)
+}
+
+/// The settings for a client of all servers.
+fn settings_for(slapd: &Slapd) -> Settings {
+    Settings {
+        urls: slapd.urls(),
+        base: BASE.into(),
+        bind_dn: slapd::SERVICE_ACCOUNT.into(),
+        password_file: Some(slapd.file("muster.password")),
+        ca_file: Some(slapd.file("ca.pem")),
+        ..Settings::default()
+    }
 }
 
 fn client(settings: &Settings) -> Directory {
@@ -35,7 +47,8 @@ async fn tls_is_verified_and_never_left_out_silently() {
     let (_servers, slapd, _files) = start(1, "");
     let attempt = async |url: String, has_authority: bool, plaintext| {
         let ca_file = has_authority.then(|| slapd.file("ca.pem"));
-        log_in(&client(&Settings { urls: vec![url], ca_file, plaintext, ..slapd.settings() }), "secret").await
+        log_in(&client(&Settings { urls: vec![url], ca_file, plaintext, ..settings_for(&slapd) }), "secret")
+            .await
     };
     for url in [slapd.url(0), slapd.starttls_url(0)] {
         assert_eq!(attempt(url.clone(), true, false).await, Ok(Ok(())));
@@ -63,7 +76,7 @@ async fn bad_input_gets_a_clear_result() {
         referral,
     ];
     let (_servers, slapd, _files) = start(1, &ldif.concat());
-    let directory = client(&slapd.settings());
+    let directory = client(&settings_for(&slapd));
     assert_eq!(log_in(&directory, "wrong").await, Ok(Err(Refusal::WrongPassword)));
     assert_eq!(log_in(&directory, "").await, Ok(Err(Refusal::Unusable)));
     let find = async |name| directory.find(&address(name)).await.unwrap();
@@ -75,19 +88,19 @@ async fn bad_input_gets_a_clear_result() {
     assert!(matches!(find("second").await, Lookup::Unusable(Unusable::OtherName(_))));
 
     let with = async |settings| client(&settings).find(&address("romeo")).await;
-    let base = |name: &str| Settings { base: format!("{name},{BASE}"), ..slapd.settings() };
+    let base = |name: &str| Settings { base: format!("{name},{BASE}"), ..settings_for(&slapd) };
     assert!(matches!(with(base("ou=far")).await, Err(Error::Referral(_))));
     assert!(matches!(with(base("ou=none")).await, Err(Error::NoBase(_))));
-    let no_id = Settings { id_attribute: "employeeNumber".into(), ..slapd.settings() };
+    let no_id = Settings { id_attribute: "employeeNumber".into(), ..settings_for(&slapd) };
     assert!(matches!(with(no_id).await, Ok(Lookup::Unusable(Unusable::Malformed(_)))));
-    let refused = Settings { bind_dn: slapd::ADMIN.into(), ..slapd.settings() };
+    let refused = Settings { bind_dn: slapd::ADMIN.into(), ..settings_for(&slapd) };
     assert!(matches!(with(refused).await, Err(Error::ServiceAccount(_))));
 }
 
 #[tokio::test]
 async fn a_killed_or_frozen_server_fails_no_login() {
     let (mut servers, slapd, _files) = start(2, "");
-    let directory = client(&Settings { timeout_seconds: 20, ..slapd.settings() });
+    let directory = client(&Settings { timeout_seconds: 20, ..settings_for(&slapd) });
     let many = async || {
         for result in futures_util::future::join_all((0..40).map(|_| log_in(&directory, "secret"))).await {
             assert_eq!(result, Ok(Ok(())));
@@ -128,16 +141,19 @@ async fn a_listing_is_complete_or_fails() {
         Ok::<_, Error>(count)
     };
     let hour = Duration::from_secs(3600);
-    assert_eq!(count(&slapd.settings(), None).await, Ok(701));
-    assert_eq!(count(&slapd.settings(), Some(SystemTime::now() - hour)).await, Ok(701));
-    assert_eq!(count(&slapd.settings(), Some(SystemTime::now() + hour)).await, Ok(0));
+    assert_eq!(count(&settings_for(&slapd), None).await, Ok(701));
+    assert_eq!(count(&settings_for(&slapd), Some(SystemTime::now() - hour)).await, Ok(701));
+    assert_eq!(count(&settings_for(&slapd), Some(SystemTime::now() + hour)).await, Ok(0));
     let password_file = files.path().join("romeo");
     std::fs::write(&password_file, "secret\n").unwrap();
-    let limited =
-        Settings { bind_dn: slapd::user_dn("romeo"), password_file: Some(password_file), ..slapd.settings() };
+    let limited = Settings {
+        bind_dn: slapd::user_dn("romeo"),
+        password_file: Some(password_file),
+        ..settings_for(&slapd)
+    };
     assert!(matches!(count(&limited, None).await, Err(Error::Truncated(_))));
 
-    let mut reader = client(&slapd.settings()).reader().await.unwrap();
+    let mut reader = client(&settings_for(&slapd)).reader().await.unwrap();
     let page = reader.groups().next_page().await.unwrap().unwrap();
     let members =
         |name: &str| page.iter().flatten().find(|group| group.name == name).unwrap().members.clone();

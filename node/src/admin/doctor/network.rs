@@ -58,7 +58,7 @@ impl Network {
             .admin
             .cluster_directory
             .as_deref()
-            .map(|directory| crate::admin::dev_network::root(directory).join("ca.pem"));
+            .map(|directory| muster_dev::network::root(directory).join("ca.pem"));
         let files = [config.federation.ca.clone(), development];
         // Reading the authorities of the system takes tens of milliseconds.
         let tls = tokio::task::spawn_blocking(move || {

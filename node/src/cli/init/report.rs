@@ -2,11 +2,12 @@
 
 use std::path::PathBuf;
 
+use muster_dev::shell;
+
 use super::coturn;
 use super::plan::Plan;
 use crate::admin::password_links::PasswordLink;
 use crate::cli::owner::{Owner, SERVICE_USER};
-use crate::cli::shell;
 use crate::config::Config;
 use crate::runtime::certificates;
 

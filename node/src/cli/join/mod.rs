@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use muster_cluster::Secret;
+use muster_dev::shell;
 use serde_json::Value;
 
 use super::first_node::NodeCredentials;
@@ -16,7 +17,7 @@ use super::init::SYSTEM_DIRECTORY;
 use super::init::files::{NewFile, Transaction};
 use super::owner::Owner;
 use super::user::with_store;
-use super::{Failure, shell, to_failure};
+use super::{Failure, to_failure};
 use crate::admin::join::token::JoinToken;
 use crate::admin::join::{Claim, Grant, Hello, Offer};
 use crate::config::{Config, KeyFile};

@@ -2,12 +2,12 @@
 
 use actix_web::http::StatusCode;
 use actix_web::web::{Data, Json, Path};
+use muster_dev::network::Network;
 use serde::Serialize;
 use utoipa::ToSchema;
 
 use super::error::ApiError;
 use super::{ApiResult, Done};
-use crate::admin::dev_network::Network;
 use crate::http::state::Shared;
 
 /// The state of the simulated network.

@@ -4,9 +4,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use actix_web::http::StatusCode;
+use muster_dev::processes::{launch, running};
 
 use super::error::ApiError;
-use crate::admin::dev_cluster::{launch, running};
 
 /// The delay before this process kills itself, so that its response is sent first.
 const SELF_KILL_DELAY: Duration = Duration::from_millis(300);

@@ -1,6 +1,6 @@
 //! The synchronisation of a node with two replicated OpenLDAP servers, and its commands.
 
-use muster_ldap::slapd::{self, BASE};
+use muster_dev::slapd::{self, BASE};
 
 use super::{Company, between, request_token};
 

@@ -4,12 +4,10 @@ use std::path::Path;
 
 use super::plan::{NodePlan, Plan};
 use super::sites::round_trip_ms;
-use crate::admin::dev_cluster;
-use crate::cli::shell;
-use crate::http::api::PATH;
+use crate::shell;
 
 /// Prints the report.
-pub(super) fn print(plans: &[Plan], accounts: &[(String, String)]) {
+pub(super) fn print(api: &str, plans: &[Plan], accounts: &[(String, String)]) {
     let plan = &plans[0];
     let width = accounts.iter().map(|(jid, _)| jid.len()).max().unwrap_or(0);
     let sites = if plan.has_sites() { format!("{} sites of ", plans.len()) } else { String::new() };
@@ -33,7 +31,7 @@ pub(super) fn print(plans: &[Plan], accounts: &[(String, String)]) {
         let home = plans.iter().find(|plan| plan.is_home_of(jid.split('@').next().unwrap_or_default()));
         say!("  {}{jid:<width$}  {password}{note}", column(&home.unwrap_or(plan).name()));
     }
-    print_sites(plans);
+    print_sites(api, plans);
     if let (Some(node), false) = (plan.nodes.first(), plan.components.is_empty()) {
         let secrets = shell::quote(&plan.root.join("components"));
         say!("\nComponents connect to {} (node k: + 10k). Names and secrets: {secrets}", node.component);
@@ -51,7 +49,7 @@ pub(super) fn print(plans: &[Plan], accounts: &[(String, String)]) {
 }
 
 /// Explains the sites, if there are any.
-fn print_sites(plans: &[Plan]) {
+fn print_sites(api: &str, plans: &[Plan]) {
     let [first, second, others @ ..] = plans else { return };
     say!(
         "\nEach site is a cluster with its own store. A user can log in at any site, which relays the connection to the user's home."
@@ -68,7 +66,7 @@ fn print_sites(plans: &[Plan]) {
         "To cut a link and to heal it, log in as admin at http://localhost:{port}/admin#/sites. A script can do the same:"
     );
     let token = shell::quote(&first.first().directory.join("data").join("admin-token"));
-    let url = format!("http://localhost:{port}{PATH}/network/{}/{}/cut", first.name(), second.name());
+    let url = format!("http://localhost:{port}{api}/network/{}/{}/cut", first.name(), second.name());
     say!("  curl -X POST -H \"Authorization: Bearer $(cat {token})\" {url}   # or /heal");
 }
 
@@ -82,7 +80,7 @@ pub(super) fn print_link(plan: &Plan) {
 /// Prints how to use the command line, and how to kill and restart a node.
 fn print_commands(first: &NodePlan, last: &NodePlan, has_sites: bool) {
     let config = |node: &NodePlan| node.directory.join("muster.toml");
-    let program = dev_cluster::program();
+    let program = shell::program();
     let directory = program.parent().unwrap_or(&program);
     say!("To use the command line in another terminal:");
     say!("  export PATH={}:$PATH MUSTER_CONFIG={}", shell::quote(directory), shell::quote(&config(first)));

@@ -12,8 +12,6 @@ use std::time::{Duration, Instant};
 
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 
-use crate::Settings;
-
 /// The root of the tree. Users are below `ou=users`, and groups below `ou=groups`.
 pub const BASE: &str = "dc=example,dc=org";
 /// The account that may change everything.
@@ -132,21 +130,14 @@ impl Slapd {
         format!("ldap://127.0.0.1:{}", self.ports[index].ldap)
     }
 
-    /// The settings for a client of all servers.
-    pub fn settings(&self) -> Settings {
-        Settings {
-            urls: (0..self.ports.len()).map(|index| self.url(index)).collect(),
-            base: BASE.into(),
-            bind_dn: SERVICE_ACCOUNT.into(),
-            password_file: Some(self.file("muster.password")),
-            ca_file: Some(self.file("ca.pem")),
-            ..Settings::default()
-        }
+    /// The `ldaps` URLs of all servers.
+    pub fn urls(&self) -> Vec<String> {
+        (0..self.ports.len()).map(|index| self.url(index)).collect()
     }
 
-    /// The same as the table `[domain.accounts.ldap]`. More keys can follow.
+    /// The table `[domain.accounts.ldap]` for a client of all servers. More keys can follow.
     pub fn table(&self) -> String {
-        let (urls, password, ca) = (self.settings().urls, self.file("muster.password"), self.file("ca.pem"));
+        let (urls, password, ca) = (self.urls(), self.file("muster.password"), self.file("ca.pem"));
         format!(
             "\n[domain.accounts.ldap]\nurls = {urls:?}\nbase = {BASE:?}\nbind_dn = {SERVICE_ACCOUNT:?}\n\
              password_file = {password:?}\nca_file = {ca:?}\n"

@@ -9,24 +9,25 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::dev_network;
+use crate::network;
+use crate::shell::program;
 
 /// The file in the directory of the cluster that has the addresses and the passwords of its accounts.
-pub(crate) const ACCOUNTS_FILE: &str = "accounts";
+pub const ACCOUNTS_FILE: &str = "accounts";
 /// The users that the start page can open without a password. The administrator is not one of them.
 /// With sites, the position of a user is the number of the home site.
-pub(crate) const DEMO_USERS: [&str; 2] = ["romeo", "juliet"];
+pub const DEMO_USERS: [&str; 2] = ["romeo", "juliet"];
 /// The command of the process that carries the links between sites.
-pub(crate) const NETWORK_COMMAND: &str = "up-network";
+pub const NETWORK_COMMAND: &str = "up-network";
 
 /// The time between SIGTERM and SIGKILL.
 const STOP_TIME_MAX: Duration = Duration::from_secs(30);
 
 /// The directories of the servers that the nodes use, which are stopped after the nodes.
-const STORES: [&str; 4] = ["redis", "postgres", "ldap", dev_network::DIRECTORY];
+const STORES: [&str; 4] = ["redis", "postgres", "ldap", network::DIRECTORY];
 
 /// Starts a process with its log and its pid file in this directory.
-pub(crate) fn spawn(directory: &Path, mut command: Command) -> io::Result<Child> {
+pub fn spawn(directory: &Path, mut command: Command) -> io::Result<Child> {
     let out = OpenOptions::new().create(true).append(true).open(directory.join("log"))?;
     let err = out.try_clone()?;
     // The child has its own process group, so Ctrl-C reaches only the parent. The parent stops its children in order.
@@ -36,27 +37,17 @@ pub(crate) fn spawn(directory: &Path, mut command: Command) -> io::Result<Child>
 }
 
 /// Starts the node whose configuration is in this directory.
-pub(crate) fn launch(directory: &Path) -> io::Result<Child> {
+pub fn launch(directory: &Path) -> io::Result<Child> {
     let mut command = Command::new(program());
     command.arg("serve").arg("--config").arg(directory.join("muster.toml"));
     spawn(directory, command)
-}
-
-/// The path of this program.
-pub(crate) fn program() -> PathBuf {
-    let path = std::env::current_exe().unwrap_or_else(|_| "muster".into());
-    // The kernel appends this suffix if a newer build has replaced the file.
-    match path.to_string_lossy().strip_suffix(" (deleted)") {
-        Some(path) => path.into(),
-        None => path,
-    }
 }
 
 /// The running processes of a cluster, each with its directory. This includes processes that `muster up` did not start.
 ///
 /// A node is identified by its configuration file, so one that was started by hand is found, too. The servers of the
 /// store, the LDAP server and the network are identified by their working directories.
-pub(crate) fn running(dir: &Path) -> Vec<(Pid, PathBuf)> {
+pub fn running(dir: &Path) -> Vec<(Pid, PathBuf)> {
     let processes = std::fs::read_dir("/proc").into_iter().flatten().flatten();
     let pids = processes.filter_map(|process| process.file_name().to_str()?.parse().ok());
     let mut found: Vec<_> =
@@ -86,21 +77,21 @@ fn directory_of(pid: i32, dir: &Path) -> Option<PathBuf> {
     };
     let real = |path: &Path| path.canonicalize().ok();
     let (parent, dir) = (real(directory.parent()?)?, real(dir)?);
-    (parent == dir || dev_network::is_site(&parent) && parent.parent() == Some(&dir)).then_some(directory)
+    (parent == dir || network::is_site(&parent) && parent.parent() == Some(&dir)).then_some(directory)
 }
 
 /// The id of any running process of this cluster.
-pub(crate) fn any_running(dir: &Path) -> Option<i32> {
+pub fn any_running(dir: &Path) -> Option<i32> {
     running(dir).first().map(|(pid, _)| pid.as_raw_pid())
 }
 
 /// Ends all processes of a cluster, nodes first, and returns how many.
-pub(crate) async fn stop_all(dir: &Path) -> usize {
+pub async fn stop_all(dir: &Path) -> usize {
     stop_nodes(dir).await + stop(running(dir), dir).await
 }
 
 /// Ends the nodes of a cluster, and returns how many.
-pub(crate) async fn stop_nodes(dir: &Path) -> usize {
+pub async fn stop_nodes(dir: &Path) -> usize {
     let mut nodes = running(dir);
     nodes.retain(|(_, directory)| !STORES.iter().any(|store| directory.ends_with(store)));
     stop(nodes, dir).await

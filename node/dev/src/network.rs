@@ -9,69 +9,74 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 /// The directory of the network, in the directory of the cluster.
-pub(crate) const DIRECTORY: &str = "network";
+pub const DIRECTORY: &str = "network";
 /// The beginning of the name of a site, which is also the name of its directory.
-pub(crate) const SITE_PREFIX: &str = "site-";
+pub const SITE_PREFIX: &str = "site-";
 const LAYOUT_FILE: &str = "links.json";
 const CUT_PREFIX: &str = "cut ";
 
 /// All sites and links.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Layout {
+pub struct Layout {
     /// The name of each site, and the HTTP port of its first node.
-    pub(crate) sites: Vec<(String, u16)>,
-    pub(crate) links: Vec<Link>,
+    pub sites: Vec<(String, u16)>,
+    /// One link for each direction between two sites.
+    pub links: Vec<Link>,
 }
 
 /// The connections that one site opens to another.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Link {
-    pub(crate) from: String,
-    pub(crate) to: String,
+pub struct Link {
+    /// The site that connects.
+    pub from: String,
+    /// The site that accepts.
+    pub to: String,
     /// The address at which the nodes of `from` reach the other site.
-    pub(crate) listen: SocketAddr,
+    pub listen: SocketAddr,
     /// The nodes of `to`.
-    pub(crate) targets: Vec<SocketAddr>,
-    pub(crate) round_trip_ms: u64,
+    pub targets: Vec<SocketAddr>,
+    /// The added delay of both directions together.
+    pub round_trip_ms: u64,
 }
 
 /// The files of a network.
 #[derive(Clone)]
-pub(crate) struct Network(pub(crate) PathBuf);
+pub struct Network(pub PathBuf);
 
 /// The directory that has the accounts and the certificate authority. The directory of a site is inside it.
-pub(crate) fn root(cluster_directory: &Path) -> PathBuf {
+pub fn root(cluster_directory: &Path) -> PathBuf {
     let real = cluster_directory.canonicalize().unwrap_or_else(|_| cluster_directory.to_path_buf());
     let parent = real.parent().filter(|parent| is_site(&real) && parent.join(DIRECTORY).is_dir());
     parent.unwrap_or(&real).to_path_buf()
 }
 
 /// Whether the directory has the name of a site.
-pub(crate) fn is_site(directory: &Path) -> bool {
+pub fn is_site(directory: &Path) -> bool {
     let number = directory.file_name().and_then(|name| name.to_str()?.strip_prefix(SITE_PREFIX));
     number.is_some_and(|number| number.parse::<u16>().is_ok())
 }
 
 impl Network {
     /// The network of the site in this directory. `None`: the cluster has no sites.
-    pub(crate) fn of_site(cluster_directory: &Path) -> Option<Self> {
+    pub fn of_site(cluster_directory: &Path) -> Option<Self> {
         let root = root(cluster_directory);
         (cluster_directory.canonicalize().ok()? != root).then(|| Self(root.join(DIRECTORY)))
     }
 
     /// Writes the layout. No link is cut afterwards.
-    pub(crate) fn create(&self, layout: &Layout) -> io::Result<()> {
+    pub fn create(&self, layout: &Layout) -> io::Result<()> {
         std::fs::create_dir_all(&self.0)?;
         self.cuts().iter().try_for_each(|[one, other]| self.set_cut(one, other, false))?;
         std::fs::write(self.0.join(LAYOUT_FILE), serde_json::to_vec_pretty(layout)?)
     }
 
-    pub(crate) fn layout(&self) -> io::Result<Layout> {
+    /// Reads the layout.
+    pub fn layout(&self) -> io::Result<Layout> {
         Ok(serde_json::from_slice(&std::fs::read(self.0.join(LAYOUT_FILE))?)?)
     }
 
     /// The pairs of sites between which no bytes flow, in order.
-    pub(crate) fn cuts(&self) -> Vec<[String; 2]> {
+    pub fn cuts(&self) -> Vec<[String; 2]> {
         let pair = |name: &str| {
             let (one, other) = name.strip_prefix(CUT_PREFIX)?.split_once(' ')?;
             Some([one.to_owned(), other.to_owned()])
@@ -83,7 +88,7 @@ impl Network {
     }
 
     /// Cuts or heals both directions between two sites of the layout.
-    pub(crate) fn set_cut(&self, one: &str, other: &str, is_cut: bool) -> io::Result<()> {
+    pub fn set_cut(&self, one: &str, other: &str, is_cut: bool) -> io::Result<()> {
         let file = self.0.join(format!("{CUT_PREFIX}{} {}", one.min(other), one.max(other)));
         match if is_cut { std::fs::write(file, "") } else { std::fs::remove_file(file) } {
             Err(error) if !is_cut && error.kind() == io::ErrorKind::NotFound => Ok(()),

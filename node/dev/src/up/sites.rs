@@ -4,15 +4,15 @@ use std::fmt::Write as _;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use muster_proto::uri;
+use anyhow::{Result, anyhow, bail};
 
-use super::directory::write_public;
+use super::files::write_public;
 use super::nodes::Nodes;
 use super::plan::Plan;
-use super::{Failure, to_failure};
-use crate::admin::dev_cluster::{self, DEMO_USERS, NETWORK_COMMAND};
-use crate::admin::dev_network::{self, Layout, Link, Network};
-use crate::cli::remote::Response;
+use super::server::{Server, api_path};
+use crate::network::{self, Layout, Link, Network};
+use crate::processes::{DEMO_USERS, NETWORK_COMMAND};
+use crate::shell;
 
 /// The file in the directory of a site that says that the site has joined.
 const JOINED_FILE: &str = "joined";
@@ -25,7 +25,7 @@ pub(super) fn round_trip_ms(one: &Plan, other: &Plan) -> u64 {
 }
 
 /// Starts the process that carries the links.
-pub(super) fn start_network(plans: &[Plan], nodes: &mut Nodes) -> Result<(), Failure> {
+pub(super) fn start_network(plans: &[Plan], nodes: &mut Nodes) -> Result<()> {
     let [first, _, ..] = plans else { return Ok(()) };
     let link = |from: &Plan, to: &Plan| Link {
         from: from.name(),
@@ -37,9 +37,9 @@ pub(super) fn start_network(plans: &[Plan], nodes: &mut Nodes) -> Result<(), Fai
     let pairs = plans.iter().flat_map(|from| plans.iter().map(move |to| (from, to)));
     let links = pairs.filter(|(from, to)| from.site != to.site).map(|(from, to)| link(from, to)).collect();
     let sites = plans.iter().map(|plan| (plan.name(), plan.first().http.port())).collect();
-    let network = Network(first.root.join(dev_network::DIRECTORY));
-    network.create(&Layout { sites, links }).map_err(to_failure)?;
-    let mut command = Command::new(dev_cluster::program());
+    let network = Network(first.root.join(network::DIRECTORY));
+    network.create(&Layout { sites, links })?;
+    let mut command = Command::new(shell::program());
     command.arg(NETWORK_COMMAND).current_dir(&network.0);
     nodes.spawn("the network", &network.0, command)
 }
@@ -51,7 +51,7 @@ pub(super) fn settings(plan: &Plan, listen: std::net::SocketAddr) -> String {
     }
     let mut text = "[sites.addresses]\n".to_owned();
     for site in plan.other_sites() {
-        let _ = writeln!(text, "{}{site} = [\"{}\"]", dev_network::SITE_PREFIX, plan.proxy_to(site));
+        let _ = writeln!(text, "{}{site} = [\"{}\"]", network::SITE_PREFIX, plan.proxy_to(site));
     }
     text = format!("{text}\n{}\n", plan.settings);
     // TOML allows each table only once.
@@ -73,11 +73,11 @@ pub(super) fn needs_join(plans: &[Plan]) -> bool {
 }
 
 /// Joins the running sites with the commands of an operator.
-pub(super) fn join(plans: &[Plan]) -> Result<(), Failure> {
+pub(super) fn join(server: &dyn Server, plans: &[Plan]) -> Result<()> {
     let [primary, _, ..] = plans else { return Ok(()) };
     for plan in plans.iter().filter(|plan| !plan.dir.join(JOINED_FILE).exists()) {
         // An earlier start may have ended before it wrote the file.
-        if status(plan)?["me"].is_null() {
+        if status(server, plan)?["me"].is_null() {
             let addresses = plan.nodes.iter().flat_map(|node| ["--address".into(), node.site.to_string()]);
             let verb = if plan.site == 0 { "init" } else { "add" };
             let arguments: Vec<_> = [verb.into(), plan.name()].into_iter().chain(addresses).collect();
@@ -92,32 +92,28 @@ pub(super) fn join(plans: &[Plan]) -> Result<(), Failure> {
 }
 
 /// Runs `muster site …` at the first node of a site, and returns its output.
-fn run(plan: &Plan, arguments: &[String]) -> Result<String, Failure> {
-    let mut command = Command::new(dev_cluster::program());
+fn run(plan: &Plan, arguments: &[String]) -> Result<String> {
+    let mut command = Command::new(shell::program());
     command.arg("site").args(arguments).env("MUSTER_CONFIG", plan.first().directory.join("muster.toml"));
-    let output = command.output().map_err(to_failure)?;
+    let output = command.output()?;
     if !output.status.success() {
         let (verb, why) =
             (arguments.first().map_or("", String::as_str), String::from_utf8_lossy(&output.stderr));
-        return Err(to_failure(format!(
-            "`muster site {verb}` has failed at {}: {}",
-            plan.name(),
-            why.trim()
-        )));
+        bail!("`muster site {verb}` has failed at {}: {}", plan.name(), why.trim());
     }
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
-fn status(plan: &Plan) -> Result<serde_json::Value, Failure> {
-    plan.first().remote()?.get("/sites")?.into_result()
+fn status(server: &dyn Server, plan: &Plan) -> Result<serde_json::Value> {
+    plan.first().call(server, "GET", "/sites", None)?.map_err(|(_, why)| anyhow!(why))
 }
 
 /// Waits until the synchronisation with the directory has created romeo and juliet at their homes.
-pub(super) async fn wait_for_directory(plans: &[Plan]) -> Result<(), Failure> {
+pub(super) async fn wait_for_directory(server: &dyn Server, plans: &[Plan]) -> Result<()> {
     let deadline = Instant::now() + LINKS_TIME_MAX;
     for (plan, name) in plans.iter().filter(|plan| plan.has_sites()).zip(DEMO_USERS) {
-        let path = format!("/accounts/{}", uri::encode(&format!("{name}@{}", plan.domain)));
-        while let Response::Error(_, why) = plan.first().remote()?.get(&path)? {
+        let path = api_path("accounts", &format!("{name}@{}", plan.domain));
+        while let Err((_, why)) = plan.first().call(server, "GET", &path, None)? {
             // A developer may have removed the user from the directory.
             if Instant::now() > deadline {
                 say!("The directory has not created {name} at {}: {why}", plan.name());
@@ -130,12 +126,12 @@ pub(super) async fn wait_for_directory(plans: &[Plan]) -> Result<(), Failure> {
 }
 
 /// Waits until every site has measured its links to the other started sites.
-pub(super) async fn wait_for_links(plans: &[Plan], nodes: &mut Nodes) -> Result<(), Failure> {
+pub(super) async fn wait_for_links(server: &dyn Server, plans: &[Plan], nodes: &mut Nodes) -> Result<()> {
     let deadline = Instant::now() + LINKS_TIME_MAX;
     for (plan, other) in plans.iter().flat_map(|plan| plan.other_sites().map(move |other| (plan, other))) {
-        let name = format!("{}{other}", dev_network::SITE_PREFIX);
+        let name = format!("{}{other}", network::SITE_PREFIX);
         loop {
-            let status = status(plan)?;
+            let status = status(server, plan)?;
             let link = status["sites"].as_array().into_iter().flatten().find(|site| site["name"] == *name);
             if link.is_some_and(|link| link["link"] == "up" && link["round_trip_ms"].is_number()) {
                 break;
@@ -144,11 +140,7 @@ pub(super) async fn wait_for_links(plans: &[Plan], nodes: &mut Nodes) -> Result<
             if Instant::now() > deadline {
                 let why = link.and_then(|link| link["reason"].as_str()).unwrap_or("no answer");
                 let log = plan.first().directory.join("log");
-                return Err(to_failure(format!(
-                    "{} has no link to {name} ({why}); see {}",
-                    plan.name(),
-                    log.display()
-                )));
+                bail!("{} has no link to {name} ({why}); see {}", plan.name(), log.display());
             }
             tokio::time::sleep(Duration::from_millis(100)).await;
         }

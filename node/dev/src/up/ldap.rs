@@ -2,20 +2,17 @@
 
 use std::time::{Duration, Instant};
 
-use jid::BareJid;
-use muster_actors::AccountService;
-use muster_ldap::slapd::{self, Slapd};
-use muster_proto::accounts::{AccountEnvironment, Change};
-use muster_proto::sasl::{Credentials, External, ITERATIONS, Source};
+use anyhow::{Result, bail};
 
 use super::accounts::Passwords;
-use super::directory::write_public;
+use super::files::write_public;
 use super::nodes::Nodes;
 use super::plan::Plan;
-use super::{Failure, to_failure};
-use crate::admin::dev_cluster::DEMO_USERS;
-use crate::admin::dev_network::SITE_PREFIX;
-use crate::cli::shell;
+use super::server::DemoUser;
+use crate::network::SITE_PREFIX;
+use crate::processes::DEMO_USERS;
+use crate::shell;
+use crate::slapd::{self, Slapd};
 
 /// The timeout for the start of the server.
 const START_TIME_MAX: Duration = Duration::from_secs(30);
@@ -30,7 +27,7 @@ const GROUP: &str = "Verona";
 const EXAMPLE: &str = "mercutio.ldif";
 
 /// Writes the files of the server, if the cluster has one.
-pub(super) fn create(plan: &Plan, passwords: &Passwords) -> Result<Option<Slapd>, Failure> {
+pub(super) fn create(plan: &Plan, passwords: &Passwords) -> Result<Option<Slapd>> {
     let Some(ports) = plan.ldap else { return Ok(None) };
     let user = |(site, (name, (full_name, id)))| {
         format!(
@@ -40,7 +37,7 @@ pub(super) fn create(plan: &Plan, passwords: &Passwords) -> Result<Option<Slapd>
     };
     let ldif = DEMO_USERS.into_iter().zip(ENTRIES).enumerate().map(user).collect::<String>()
         + &slapd::group(GROUP, &DEMO_USERS);
-    let slapd = Slapd::create(&plan.root.join("ldap"), vec![ports], &ldif).map_err(to_failure)?;
+    let slapd = Slapd::create(&plan.root.join("ldap"), vec![ports], &ldif)?;
     if !slapd.file(EXAMPLE).exists() {
         let mercutio = slapd::user("mercutio", "Mercutio Escalus", &super::accounts::password());
         let (base, dn) = (slapd::BASE, slapd::user_dn("mercutio"));
@@ -62,17 +59,14 @@ pub(super) async fn start(
     plan: &Plan,
     passwords: &Passwords,
     nodes: &mut Nodes,
-) -> Result<(), Failure> {
+) -> Result<()> {
     let directory = plan.root.join("ldap");
-    nodes.spawn("slapd", &directory, slapd.command(0).map_err(to_failure)?)?;
+    nodes.spawn("slapd", &directory, slapd.command(0)?)?;
     let deadline = Instant::now() + START_TIME_MAX;
     while !slapd.is_listening(0) {
         nodes.check()?;
         if Instant::now() > deadline {
-            return Err(to_failure(format!(
-                "slapd does not answer; see {}",
-                directory.join("log").display()
-            )));
+            bail!("slapd does not answer; see {}", directory.join("log").display());
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
@@ -80,32 +74,20 @@ pub(super) async fn start(
         let (dn, password) = (slapd::user_dn(name), passwords.of(plan, name));
         let change =
             format!("dn: {dn}\nchangetype: modify\nreplace: userPassword\nuserPassword: {password}\n");
-        slapd.modify(0, &change).map_err(to_failure)?;
+        slapd.modify(0, &change)?;
     }
     Ok(())
 }
 
-/// Moves romeo and juliet to the directory or back, if the cluster was last started the other way. They keep their data.
-pub(super) async fn move_demo_users(
-    plan: &Plan,
-    passwords: &Passwords,
-    host: &AccountService,
-) -> Result<(), Failure> {
-    for (name, (_, id)) in DEMO_USERS.into_iter().zip(ENTRIES) {
-        let address = BareJid::new(&format!("{name}@{}", plan.domain)).map_err(to_failure)?;
-        let Some(old) = host.exists(&address).await.map_err(to_failure)? else { continue };
-        let new = match (&old.external, plan.ldap) {
-            (None, Some(_)) => Credentials::default().mirroring(&External::new(Source::Ldap, id)),
-            (Some(external), None) if external.id == id => {
-                Credentials::derive(passwords.of(plan, name), rand::random(), ITERATIONS)
-                    .map_err(to_failure)?
-            }
-            _ => continue,
-        };
-        let new = Credentials { generation: old.generation, ..new };
-        host.change(&address, Change::Mirror(&new, Some(&old)), vec![]).await.map_err(to_failure)?;
-    }
-    Ok(())
+/// The demo users, as the store must have them.
+pub(super) fn demo_users(plan: &Plan, passwords: &Passwords) -> Vec<DemoUser> {
+    let user = |(name, (_, id))| DemoUser {
+        address: format!("{name}@{}", plan.domain),
+        password: passwords.of(plan, name).to_owned(),
+        id,
+        is_in_directory: plan.ldap.is_some(),
+    };
+    DEMO_USERS.into_iter().zip(ENTRIES).map(user).collect()
 }
 
 /// Prints the address of the server, and a command that changes the directory.

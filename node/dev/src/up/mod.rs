@@ -4,39 +4,35 @@ mod accounts;
 mod certificates;
 mod components;
 mod demo;
-mod directory;
+mod files;
 mod ldap;
-pub(super) mod network;
 mod nodes;
 mod plan;
 mod postgres;
 mod redis;
 mod report;
+mod server;
 mod sites;
 
 use std::path::PathBuf;
 use std::time::Duration;
 
+use anyhow::{Result, anyhow, bail};
 use clap::{Args, ValueEnum};
-use muster_cluster::admission;
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::serve::is_store_missing;
-use super::{Failure, shell, to_failure};
-use crate::admin::dev_cluster;
-use crate::config::Config;
-use crate::runtime::setup;
+use crate::processes;
+use crate::shell;
 use nodes::Nodes;
 use plan::Plan;
+pub use server::{DemoUser, Pem, Response, Server};
 
 /// The `[storage]` section for one file that all nodes share.
 const SQLITE: &str = "[storage]\npath = \"../muster.db\"\n";
-/// The timeout for opening the store. After it the nodes are started anyway.
-const STORE_TIME_MAX: Duration = Duration::from_secs(20);
 
 /// Start a cluster for development.
 #[derive(Args)]
-pub(super) struct Up {
+pub struct Up {
     /// The number of nodes, for each site
     #[arg(long, default_value_t = 3)]
     nodes: u16,
@@ -83,7 +79,7 @@ pub(super) struct Up {
 
 /// Stop a cluster that was started with --detach.
 #[derive(Args)]
-pub(super) struct Down {
+pub struct Down {
     /// The directory of the cluster
     #[arg(long, default_value = "var/up")]
     dir: PathBuf,
@@ -106,46 +102,42 @@ enum Directory {
 }
 
 /// Starts, reports, and waits for Ctrl-C.
-pub(super) fn up(up: &Up) -> Result<(), Failure> {
+pub fn up(server: &dyn Server, up: &Up) -> Result<()> {
     let plans = Plan::all(up)?;
     let plan = &plans[0];
-    if let Some(running) = dev_cluster::any_running(&plan.root) {
-        return Err(to_failure(format!(
+    if let Some(running) = processes::any_running(&plan.root) {
+        bail!(
             "a cluster runs in {} already (process {running}). Stop it with `{} down --dir {0}`, or start another one in \
              another directory on other ports: DIR=var/other{} (--dir, --port)",
             plan.root.display(),
-            shell::quote(&dev_cluster::program()),
+            shell::quote(&shell::program()),
             plan.free_port().map(|port| format!(" PORT={port}")).unwrap_or_default()
-        )));
+        );
     }
     plans.iter().try_for_each(Plan::check_ports)?;
     if up.prepare {
-        return prepare(up, plan);
+        return prepare(server, up, plan);
     }
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(to_failure)?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
         // Signals are caught from here on, so all started processes are stopped whatever happens later.
-        let mut term = signal(SignalKind::terminate()).map_err(to_failure)?;
-        let mut int = signal(SignalKind::interrupt()).map_err(to_failure)?;
+        let mut term = signal(SignalKind::terminate())?;
+        let mut int = signal(SignalKind::interrupt())?;
         // The terminal was closed.
-        let mut hup = signal(SignalKind::hangup()).map_err(to_failure)?;
+        let mut hup = signal(SignalKind::hangup())?;
         let mut nodes = Nodes::default();
         let started = tokio::select! {
             started = start(up, &plans, &mut nodes) => started,
-            _ = term.recv() => Err(to_failure("stopped")),
-            _ = int.recv() => Err(to_failure("stopped")),
-            _ = hup.recv() => Err(to_failure("stopped")),
+            _ = term.recv() => Err(anyhow!("stopped")),
+            _ = int.recv() => Err(anyhow!("stopped")),
+            _ = hup.recv() => Err(anyhow!("stopped")),
         };
         if let Err(failure) = started {
             stop(plan, &mut nodes).await;
             return Err(failure);
         }
         if up.detach {
-            say!(
-                "Stop it with: {} down --dir {}",
-                shell::quote(&dev_cluster::program()),
-                shell::quote(&plan.root)
-            );
+            say!("Stop it with: {} down --dir {}", shell::quote(&shell::program()), shell::quote(&plan.root));
             report::print_link(plan);
             return Ok(());
         }
@@ -165,28 +157,26 @@ pub(super) fn up(up: &Up) -> Result<(), Failure> {
 
 /// Ends every process of the cluster, including nodes that were started again by hand.
 async fn stop(plan: &Plan, nodes: &mut Nodes) {
-    dev_cluster::stop_all(&plan.root).await;
+    processes::stop_all(&plan.root).await;
     nodes.reap();
 }
 
 /// Writes the certificates and configuration files, and starts nothing.
-fn prepare(up: &Up, plan: &Plan) -> Result<(), Failure> {
+fn prepare(server: &dyn Server, up: &Up, plan: &Plan) -> Result<()> {
     if up.store != Store::Sqlite {
-        return Err(to_failure(
-            "--prepare knows no address of a store but that of its own file: leave --store out",
-        ));
+        bail!("--prepare knows no address of a store but that of its own file: leave --store out",);
     }
-    directory::create_files(plan)?;
+    files::create_files(server, plan)?;
     for node in &plan.nodes {
-        say!("{}", directory::configure(plan, node, SQLITE)?.display());
+        say!("{}", files::configure(plan, node, SQLITE)?.display());
     }
     Ok(())
 }
 
-async fn start(up: &Up, plans: &[Plan], nodes: &mut Nodes) -> Result<(), Failure> {
+async fn start(server: &dyn Server, up: &Up, plans: &[Plan], nodes: &mut Nodes) -> Result<()> {
     let first = &plans[0];
-    plans.iter().try_for_each(directory::create_files)?;
-    let passwords = accounts::passwords(first)?;
+    plans.iter().try_for_each(|plan| files::create_files(server, plan))?;
+    let passwords = accounts::passwords(server, first)?;
     let mut storages = Vec::new();
     for plan in plans {
         storages.push(match up.store {
@@ -202,73 +192,56 @@ async fn start(up: &Up, plans: &[Plan], nodes: &mut Nodes) -> Result<(), Failure
         // Only an empty cluster can join, and the synchronisation would create accounts at once.
         if sites::needs_join(plans) {
             let mut early = Nodes::default();
-            start_nodes(plans, &storages, &passwords, &mut early).await?;
-            dev_cluster::stop_nodes(&first.root).await;
+            start_nodes(server, plans, &storages, &passwords, &mut early).await?;
+            processes::stop_nodes(&first.root).await;
             early.reap();
         }
         storages.iter_mut().for_each(|storage| storage.push_str(&ldap::table(slapd, first)));
     }
-    start_nodes(plans, &storages, &passwords, nodes).await?;
+    start_nodes(server, plans, &storages, &passwords, nodes).await?;
     if slapd.is_some() {
-        sites::wait_for_directory(plans).await?;
+        sites::wait_for_directory(server, plans).await?;
     }
-    accounts::create(plans, &passwords, !up.no_demo)?;
-    report::print(plans, &passwords.accounts);
+    accounts::create(server, plans, &passwords, !up.no_demo)?;
+    report::print(server.api_prefix(), plans, &passwords.accounts);
     slapd.iter().for_each(ldap::print);
     Ok(())
 }
 
 /// Starts the nodes of each site with its `[storage]` section, and joins the sites.
 async fn start_nodes(
+    server: &dyn Server,
     plans: &[Plan],
     storages: &[String],
     passwords: &accounts::Passwords,
     nodes: &mut Nodes,
-) -> Result<(), Failure> {
+) -> Result<()> {
     for (plan, storage) in plans.iter().zip(storages) {
-        recover(plan, storage, passwords).await?;
+        let config = files::configure(plan, plan.first(), storage)?;
+        let ids: Vec<_> = plan.nodes.iter().map(|node| node.id.as_str()).collect();
+        server.prepare_store(&config, &ids, &ldap::demo_users(plan, passwords)).await?;
         nodes.start(plan, storage)?;
     }
     for plan in plans {
-        nodes.wait_until_ready(plan).await?;
+        nodes.wait_until_ready(server, plan).await?;
     }
-    sites::join(plans)?;
-    sites::wait_for_links(plans, nodes).await?;
+    sites::join(server, plans)?;
+    sites::wait_for_links(server, plans, nodes).await?;
     // A node that has just become part of a site loads the homes first.
     for plan in plans.iter().filter(|plan| plan.has_sites()) {
-        nodes.wait_until_ready(plan).await?;
+        nodes.wait_until_ready(server, plan).await?;
     }
-    Ok(())
-}
-
-/// Prepares the store of a directory that was last used with more nodes, another domain or another `--directory`.
-async fn recover(plan: &Plan, storage: &str, passwords: &accounts::Passwords) -> Result<(), Failure> {
-    let config = Config::load(&directory::configure(plan, plan.first(), storage)?)?;
-    if is_store_missing(&config) {
-        return Ok(());
-    }
-    let cluster = setup::cluster(&config).map_err(to_failure)?;
-    let opening = muster_actors::storage::open_when_reachable(&config.storage);
-    // The nodes report a store that cannot be opened.
-    let Ok(Ok(store)) = tokio::time::timeout(STORE_TIME_MAX, opening).await else { return Ok(()) };
-    let ids: Vec<_> = plan.nodes.iter().map(|node| node.id.as_str()).collect();
-    if admission::needs_recovery(&cluster, &*store.register(), &ids).await.map_err(to_failure)? {
-        admission::recover(&cluster, &*store.register(), false).await.map_err(to_failure)?;
-    }
-    let host = muster_actors::AccountService::of_store(store.clone(), config.options.clone(), None);
-    ldap::move_demo_users(plan, passwords, &host).await?;
-    store.close().await;
     Ok(())
 }
 
 /// Stops the processes that belong to the directory.
-pub(super) fn down(down: &Down) -> Result<(), Failure> {
-    let dir = std::path::absolute(&down.dir).map_err(to_failure)?;
+pub fn down(down: &Down) -> Result<()> {
+    let dir = std::path::absolute(&down.dir)?;
     if !dir.is_dir() {
-        return Err(to_failure(format!("{} does not exist: no cluster was started there", dir.display())));
+        bail!("{} does not exist: no cluster was started there", dir.display());
     }
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(to_failure)?;
-    let stopped = runtime.block_on(dev_cluster::stop_all(&dir));
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let stopped = runtime.block_on(processes::stop_all(&dir));
     say!("{stopped} processes stopped");
     Ok(())
 }

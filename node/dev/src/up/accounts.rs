@@ -1,14 +1,14 @@
 //! The accounts of a development cluster: random passwords, kept in a file, made through the first node of their home site.
 
+use anyhow::{Result, anyhow, bail};
 use data_encoding::HEXLOWER;
-use muster_proto::uri;
+use serde_json::json;
 
-use super::directory::write_secret;
+use super::demo;
+use super::files::write_secret;
 use super::plan::Plan;
-use super::{Failure, demo, to_failure};
-use crate::admin::dev_cluster::{ACCOUNTS_FILE, DEMO_USERS};
-use crate::admin::users;
-use crate::cli::remote::Response;
+use super::server::{Server, api_path};
+use crate::processes::{ACCOUNTS_FILE, DEMO_USERS};
 
 /// The addresses and the passwords of the accounts of the domain.
 pub(super) struct Passwords {
@@ -31,11 +31,11 @@ impl Passwords {
 }
 
 /// Reads the file of passwords, and adds those that are missing.
-pub(super) fn passwords(plan: &Plan) -> Result<Passwords, Failure> {
+pub(super) fn passwords(server: &dyn Server, plan: &Plan) -> Result<Passwords> {
     let file = plan.root.join(ACCOUNTS_FILE);
     let text = std::fs::read_to_string(&file).unwrap_or_default();
     let mut accounts =
-        users::parse_accounts(&text).map_err(|error| to_failure(format!("{}: {error}", file.display())))?;
+        server.parse_accounts(&text).map_err(|error| anyhow!("{}: {error}", file.display()))?;
     let mut fresh = Vec::new();
     for name in DEMO_USERS.into_iter().chain(["admin"]) {
         let jid = format!("{name}@{}", plan.domain);
@@ -54,14 +54,19 @@ pub(super) fn passwords(plan: &Plan) -> Result<Passwords, Failure> {
 }
 
 /// Creates the local accounts that are missing. `with_demo` adds contacts and a room.
-pub(super) fn create(plans: &[Plan], passwords: &Passwords, with_demo: bool) -> Result<(), Failure> {
+pub(super) fn create(
+    server: &dyn Server,
+    plans: &[Plan],
+    passwords: &Passwords,
+    with_demo: bool,
+) -> Result<()> {
     for plan in plans {
-        create_at(plan, passwords)?;
+        create_at(server, plan, passwords)?;
     }
-    let room = format!("/rooms/{}", uri::encode(&demo::room(&plans[0])));
+    let room = api_path("rooms", &demo::room(&plans[0]));
     // The cluster is useful without the demonstration, which other settings or a changed password can prevent.
     if with_demo
-        && matches!(plans[0].first().remote()?.get(&room)?, Response::Error(404, _))
+        && matches!(plans[0].first().call(server, "GET", &room, None)?, Err((404, _)))
         && let Err(error) = demo::create(plans, &passwords.accounts)
     {
         say!("The contacts and the room of romeo and juliet could not be created: {error}");
@@ -70,22 +75,23 @@ pub(super) fn create(plans: &[Plan], passwords: &Passwords, with_demo: bool) -> 
 }
 
 /// Creates the local accounts that have their home at this site.
-fn create_at(plan: &Plan, passwords: &Passwords) -> Result<(), Failure> {
-    let node = plan.first().remote()?;
+fn create_at(server: &dyn Server, plan: &Plan, passwords: &Passwords) -> Result<()> {
+    let node = plan.first();
     let is_local = |jid: &str| {
         let name = jid.split('@').next().unwrap_or_default();
         plan.is_home_of(name) && (plan.ldap.is_none() || !DEMO_USERS.contains(&name))
     };
     for (jid, password) in passwords.accounts.iter().filter(|(jid, _)| is_local(jid)) {
-        match node.post("/accounts", &serde_json::json!({ "jid": jid, "password": password }))? {
-            Response::Success(_) => {}
+        match node.call(server, "POST", "/accounts", Some(json!({ "jid": jid, "password": password })))? {
+            Ok(_) => {}
             // The account exists. If its password was generated just now, nobody knows the one in the store.
-            Response::Error(409, _) if passwords.is_new(jid) => {
-                let change = serde_json::json!({ "password": password });
-                drop(node.patch(&format!("/accounts/{}", uri::encode(jid)), &change)?.into_result()?);
+            Err((409, _)) if passwords.is_new(jid) => {
+                let change = json!({ "password": password });
+                node.call(server, "PATCH", &api_path("accounts", jid), Some(change))?
+                    .map_err(|(_, why)| anyhow!(why))?;
             }
-            Response::Error(409, _) => {}
-            Response::Error(_, why) => return Err(to_failure(format!("{jid} could not be created: {why}"))),
+            Err((409, _)) => {}
+            Err((_, why)) => bail!("{jid} could not be created: {why}"),
         }
     }
     Ok(())

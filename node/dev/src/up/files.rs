@@ -6,17 +6,19 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
+use anyhow::{Result, anyhow};
+
 use super::plan::{NodePlan, Plan};
-use super::{Failure, certificates, components, sites, to_failure};
-use crate::runtime::data_dir::random_secret;
+use super::server::Server;
+use super::{certificates, components, sites};
+use crate::random_secret;
 
 /// Makes directories, certificates and keys.
-pub(super) fn create_files(plan: &Plan) -> Result<(), Failure> {
+pub(super) fn create_files(server: &dyn Server, plan: &Plan) -> Result<()> {
     for directory in plan.nodes.iter().map(|node| node.directory.join("data")) {
-        std::fs::create_dir_all(&directory)
-            .map_err(|error| to_failure(format!("{}: {error}", directory.display())))?;
+        std::fs::create_dir_all(&directory).map_err(|error| anyhow!("{}: {error}", directory.display()))?;
     }
-    certificates::create(plan)?;
+    certificates::create(server, plan)?;
     components::create(plan)?;
     let of_sites = plan.has_sites().then(|| plan.root.join("auth.secret"));
     for key in of_sites.into_iter().chain([plan.dir.join("cluster.key")]).filter(|key| !key.is_file()) {
@@ -26,31 +28,31 @@ pub(super) fn create_files(plan: &Plan) -> Result<(), Failure> {
 }
 
 /// A free port on loopback. Another program can take it before it is used.
-pub(super) fn free_address() -> Result<SocketAddr, Failure> {
-    TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).and_then(|free| free.local_addr()).map_err(to_failure)
+pub(super) fn free_address() -> Result<SocketAddr> {
+    TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).and_then(|free| free.local_addr()).map_err(Into::into)
 }
 
 /// Writes a file that only this user can read.
-pub(super) fn write_secret(path: &Path, content: &[u8]) -> Result<(), Failure> {
+pub(super) fn write_secret(path: &Path, content: &[u8]) -> Result<()> {
     write(path, content, 0o600)
 }
 
 /// Writes a file that everybody can read.
-pub(super) fn write_public(path: &Path, content: &[u8]) -> Result<(), Failure> {
+pub(super) fn write_public(path: &Path, content: &[u8]) -> Result<()> {
     write(path, content, 0o644)
 }
 
-fn write(path: &Path, content: &[u8], mode: u32) -> Result<(), Failure> {
+fn write(path: &Path, content: &[u8], mode: u32) -> Result<()> {
     // The mode applies only to a new file, so an existing file is removed first.
     let _ = std::fs::remove_file(path);
     let opened = std::fs::OpenOptions::new().write(true).create_new(true).mode(mode).open(path);
     opened
         .and_then(|mut file| file.write_all(content))
-        .map_err(|error| to_failure(format!("{} cannot be written: {error}", path.display())))
+        .map_err(|error| anyhow!("{} cannot be written: {error}", path.display()))
 }
 
 /// Writes a node's configuration and returns its path. `storage` has the tables of the store and of the LDAP directory.
-pub(super) fn configure(plan: &Plan, node: &NodePlan, storage: &str) -> Result<std::path::PathBuf, Failure> {
+pub(super) fn configure(plan: &Plan, node: &NodePlan, storage: &str) -> Result<std::path::PathBuf> {
     let seeds: Vec<_> = plan.nodes.iter().map(|node| format!("\"{}\"", node.gossip)).collect();
     let (domain, rate_limited) = (&plan.domain, !plan.plaintext);
     let mut text = format!(

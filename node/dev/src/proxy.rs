@@ -6,13 +6,13 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::{Result, anyhow};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::{Failure, to_failure};
-use crate::admin::dev_network::{Link, Network};
+use crate::network::{Link, Network};
 
 /// The interval at which the process looks for new cuts.
 const POLL_TIME: Duration = Duration::from_millis(50);
@@ -30,14 +30,14 @@ struct Line {
 }
 
 /// Carries the links of the network in the working directory, until the process is stopped.
-pub(crate) fn run() -> Result<(), Failure> {
+pub fn run() -> Result<()> {
     let network = Network(".".into());
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(to_failure)?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
         let mut switches = Vec::new();
-        for link in network.layout().map_err(to_failure)?.links {
+        for link in network.layout()?.links {
             let listener = TcpListener::bind(link.listen).await;
-            let listener = listener.map_err(|error| to_failure(format!("{}: {error}", link.listen)))?;
+            let listener = listener.map_err(|error| anyhow!("{}: {error}", link.listen))?;
             let (switch, is_cut) = watch::channel(false);
             let line = Line { delay: Duration::from_millis(link.round_trip_ms) / 2, is_cut };
             tokio::spawn(line.accept(listener, link.targets.clone()));

@@ -5,21 +5,21 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use super::directory::{free_address, write_secret};
+use anyhow::{Result, anyhow, bail};
+
+use super::files::{free_address, write_secret};
 use super::nodes::Nodes;
 use super::plan::Plan;
-use super::{Failure, to_failure};
-use crate::runtime::data_dir::random_secret;
+use crate::random_secret;
 
 /// How long the server may take to accept connections.
 const START_TIME_MAX: Duration = Duration::from_secs(30);
 
 /// Starts the server, and returns the `[storage]` section of the nodes.
-pub(super) async fn start(plan: &Plan, nodes: &mut Nodes) -> Result<String, Failure> {
+pub(super) async fn start(plan: &Plan, nodes: &mut Nodes) -> Result<String> {
     let directory = plan.dir.join("postgres");
     let data = directory.join("data");
-    std::fs::create_dir_all(&directory)
-        .map_err(|error| to_failure(format!("{}: {error}", directory.display())))?;
+    std::fs::create_dir_all(&directory).map_err(|error| anyhow!("{}: {error}", directory.display()))?;
     let password = directory.join("password");
     if !data.join("PG_VERSION").is_file() {
         write_secret(&password, random_secret().as_bytes())?;
@@ -35,10 +35,7 @@ pub(super) async fn start(plan: &Plan, nodes: &mut Nodes) -> Result<String, Fail
         nodes.check()?;
         if Instant::now() > deadline {
             let log = directory.join("log");
-            return Err(to_failure(format!(
-                "PostgreSQL does not answer on {address}; see {}",
-                log.display()
-            )));
+            bail!("PostgreSQL does not answer on {address}; see {}", log.display());
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
@@ -49,17 +46,17 @@ pub(super) async fn start(plan: &Plan, nodes: &mut Nodes) -> Result<String, Fail
 }
 
 /// Creates the data directory with the user `muster`.
-fn create(folder: &Path, data: &Path, password: &Path) -> Result<(), Failure> {
+fn create(folder: &Path, data: &Path, password: &Path) -> Result<()> {
     if is_root() {
         let owned = Command::new("chown").arg("-R").arg("postgres").arg(folder).status();
         if !owned.is_ok_and(|status| status.success()) {
-            return Err(to_failure("the system has no user postgres; install the package postgresql"));
+            bail!("the system has no user postgres; install the package postgresql");
         }
     }
     let mut command = program("initdb")?;
     command.arg("-D").arg(data).arg("--pwfile").arg(password);
     command.args(["-U", "muster", "-A", "scram-sha-256", "--locale=C", "-E", "UTF8"]).current_dir(folder);
-    let output = command.output().map_err(to_failure)?;
+    let output = command.output()?;
     if output.status.success() {
         return Ok(());
     }
@@ -71,7 +68,7 @@ fn create(folder: &Path, data: &Path, password: &Path) -> Result<(), Failure> {
         false => "",
     };
     let text = String::from_utf8_lossy(&output.stderr);
-    Err(to_failure(format!("{} cannot be created: {}{hint}", data.display(), text.trim())))
+    Err(anyhow!("{} cannot be created: {}{hint}", data.display(), text.trim()))
 }
 
 fn is_root() -> bool {
@@ -79,12 +76,12 @@ fn is_root() -> bool {
 }
 
 /// A program of the newest installed version. Debian keeps them out of the search path. Root runs it as the user `postgres`.
-fn program(name: &str) -> Result<Command, Failure> {
+fn program(name: &str) -> Result<Command> {
     let versions = std::fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
     let paths = versions.map(|version| version.path().join("bin").join(name)).filter(|path| path.is_file());
     let on_path = || Command::new(name).arg("--version").output().is_ok().then(|| PathBuf::from(name));
     let path = paths.max().or_else(on_path).ok_or_else(|| {
-        to_failure("PostgreSQL is not installed; `make up STORE=postgres` installs it on Debian")
+        anyhow!("PostgreSQL is not installed; `make up STORE=postgres` installs it on Debian")
     })?;
     if !is_root() {
         return Ok(Command::new(path));

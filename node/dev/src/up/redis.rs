@@ -4,20 +4,20 @@ use std::net::TcpStream;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use super::directory::{free_address, write_secret};
+use anyhow::{Result, anyhow, bail};
+
+use super::files::{free_address, write_secret};
 use super::nodes::Nodes;
 use super::plan::Plan;
-use super::{Failure, to_failure};
-use crate::runtime::data_dir::random_secret;
+use crate::random_secret;
 
 /// The timeout for the start of the server, which loads its data first.
 const START_TIME_MAX: Duration = Duration::from_secs(30);
 
 /// Starts the server, and returns the `[storage]` section of the nodes.
-pub(super) async fn start(plan: &Plan, nodes: &mut Nodes) -> Result<String, Failure> {
+pub(super) async fn start(plan: &Plan, nodes: &mut Nodes) -> Result<String> {
     let directory = plan.dir.join("redis");
-    std::fs::create_dir_all(&directory)
-        .map_err(|error| to_failure(format!("{}: {error}", directory.display())))?;
+    std::fs::create_dir_all(&directory).map_err(|error| anyhow!("{}: {error}", directory.display()))?;
     let password = random_secret();
     write_secret(&directory.join("password"), password.as_bytes())?;
     let address = free_address()?;
@@ -32,16 +32,13 @@ pub(super) async fn start(plan: &Plan, nodes: &mut Nodes) -> Result<String, Fail
     let mut command = Command::new("redis-server");
     command.arg(&file).current_dir(&directory);
     nodes.spawn("redis-server", &directory, command).map_err(|failure| {
-        to_failure(format!("{failure} (is redis-server installed? `make up STORE=redis` installs it)"))
+        anyhow!("{failure} (is redis-server installed? `make up STORE=redis` installs it)")
     })?;
     let deadline = Instant::now() + START_TIME_MAX;
     while TcpStream::connect(address).is_err() {
         nodes.check()?;
         if Instant::now() > deadline {
-            return Err(to_failure(format!(
-                "redis-server does not answer on {address}; see {}",
-                directory.join("log").display()
-            )));
+            bail!("redis-server does not answer on {address}; see {}", directory.join("log").display());
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
     }

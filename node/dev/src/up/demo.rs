@@ -9,14 +9,16 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use muster_proto::ns;
 use openssl::ssl::{SslConnector, SslMethod, SslStream};
 
 use super::plan::Plan;
-use crate::admin::dev_cluster::DEMO_USERS;
+use crate::processes::DEMO_USERS;
 
 /// How long the node may take to answer.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(20);
+const BIND: &str = "urn:ietf:params:xml:ns:xmpp-bind";
+const SASL: &str = "urn:ietf:params:xml:ns:xmpp-sasl";
+const MUC: &str = "http://jabber.org/protocol/muc";
 /// The room is members-only and not anonymous, as OMEMO requires.
 const ROOM_SETTINGS: [(&str, &str); 6] = [
     ("roomname", "Verona"),
@@ -50,10 +52,10 @@ pub(super) fn create(plans: &[Plan], accounts: &[(String, String)]) -> Result<()
     let field = |(name, value)| format!("<field var='muc#roomconfig_{name}'><value>{value}</value></field>");
     let fields = ROOM_SETTINGS.map(field).concat();
     let form = format!("<x xmlns='jabber:x:data' type='submit'>{fields}</x>");
-    romeo.set(&room, &format!("<query xmlns='{}'>{form}</query>", ns::MUC_OWNER))?;
+    romeo.set(&room, &format!("<query xmlns='{MUC}#owner'>{form}</query>"))?;
     let owner = |jid: &str, nick| format!("<item jid='{jid}' affiliation='owner' nick='{nick}'/>");
     let owners = owner(&romeo.jid, "Romeo") + &owner(&juliet.jid, "Juliet");
-    romeo.set(&room, &format!("<query xmlns='{}'>{owners}</query>", ns::MUC_ADMIN))?;
+    romeo.set(&room, &format!("<query xmlns='{MUC}#admin'>{owners}</query>"))?;
     juliet.join(&room, "Juliet")?;
 
     romeo.say(&room, "But, soft! What light through yonder window breaks?")?;
@@ -88,9 +90,9 @@ impl Client {
         );
         let plain = STANDARD.encode(format!("\0{name}\0{password}"));
         client.send(&header, "</stream:features>")?;
-        client.send(&format!("<auth xmlns='{}' mechanism='PLAIN'>{plain}</auth>", ns::SASL), "<success")?;
+        client.send(&format!("<auth xmlns='{SASL}' mechanism='PLAIN'>{plain}</auth>"), "<success")?;
         client.send(&header, "</stream:features>")?;
-        client.send(&format!("<iq type='set' id='bind'><bind xmlns='{}'/></iq>", ns::BIND), "</iq>")?;
+        client.send(&format!("<iq type='set' id='bind'><bind xmlns='{BIND}'/></iq>"), "</iq>")?;
         Ok(client)
     }
 
@@ -104,15 +106,12 @@ impl Client {
         let presence = |kind| format!("<presence to='{contact}' type='{kind}'/>");
         self.stream.write_all(["subscribed", "subscribe"].map(presence).concat().as_bytes())?;
         let item = format!("<item jid='{contact}' name='{name}'/>");
-        self.set(&self.jid.clone(), &format!("<query xmlns='{}'>{item}</query>", ns::ROSTER))
+        self.set(&self.jid.clone(), &format!("<query xmlns='jabber:iq:roster'>{item}</query>"))
     }
 
     /// Joins the room, and adds a bookmark with which all clients of the account join it (XEP-0402 §3.3).
     fn join(&mut self, room: &str, nick: &str) -> Result<()> {
-        self.send(
-            &format!("<presence to='{room}/{nick}'><x xmlns='{}'/></presence>", ns::MUC),
-            "code='110'",
-        )?;
+        self.send(&format!("<presence to='{room}/{nick}'><x xmlns='{MUC}'/></presence>"), "code='110'")?;
         let bookmark = format!(
             "<pubsub xmlns='{pubsub}'><publish node='urn:xmpp:bookmarks:1'><item id='{room}'>\
              <conference xmlns='urn:xmpp:bookmarks:1' name='Verona' autojoin='true'><nick>{nick}</nick></conference>\
@@ -123,7 +122,7 @@ impl Client {
              <field var='pubsub#send_last_published_item'><value>never</value></field>\
              <field var='pubsub#access_model'><value>whitelist</value></field>\
              </x></publish-options></pubsub>",
-            pubsub = ns::PUBSUB
+            pubsub = "http://jabber.org/protocol/pubsub"
         );
         self.set(&self.jid.clone(), &bookmark)
     }

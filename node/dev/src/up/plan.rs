@@ -3,13 +3,15 @@
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 use std::path::PathBuf;
 
+use anyhow::{Result, anyhow, bail};
 use jid::BareJid;
-use muster_ldap::slapd::Ports;
+use serde_json::Value;
 
-use super::{Failure, Up, to_failure};
-use crate::admin::dev_cluster::DEMO_USERS;
-use crate::admin::dev_network::SITE_PREFIX;
-use crate::cli::remote::Remote;
+use super::Up;
+use super::server::{Response, Server};
+use crate::network::SITE_PREFIX;
+use crate::processes::DEMO_USERS;
+use crate::slapd::Ports;
 
 /// The distance between the ports of two sites, and between the ranges that are tried when the wanted one is in use.
 const RANGE_STEP: u16 = 1000;
@@ -66,32 +68,28 @@ pub(super) struct NodePlan {
 
 impl Plan {
     /// Lays out ports and directories, for each site. The list is not empty.
-    pub(super) fn all(up: &Up) -> Result<Vec<Self>, Failure> {
+    pub(super) fn all(up: &Up) -> Result<Vec<Self>> {
         if !(1..=SITES_MAX).contains(&up.sites) {
-            return Err(to_failure(format!("--sites must be between 1 and {SITES_MAX}")));
+            bail!("--sites must be between 1 and {SITES_MAX}");
         }
         if up.nodes == 0 || up.nodes > 64 {
-            return Err(to_failure("--nodes must be between 1 and 64"));
+            bail!("--nodes must be between 1 and 64");
         }
         if !ports_fit(up.port, up.sites, usize::from(up.nodes)) {
-            return Err(to_failure(format!(
-                "--port {} leaves no room for {} nodes: use 5222",
-                up.port, up.nodes
-            )));
+            bail!("--port {} leaves no room for {} nodes: use 5222", up.port, up.nodes);
         }
         let domain = match BareJid::new(&up.domain) {
             Ok(jid) if jid.node().is_none() => jid.domain().to_string(),
-            _ => return Err(to_failure(format!("--domain {:?} is not the name of a domain", up.domain))),
+            _ => bail!("--domain {:?} is not the name of a domain", up.domain),
         };
-        let root = std::path::absolute(&up.dir).map_err(to_failure)?;
+        let root = std::path::absolute(&up.dir)?;
         let full = |name: &str| if name.contains('.') { name.to_owned() } else { format!("{name}.{domain}") };
         let names = up.components.iter().flat_map(|names| names.split_whitespace());
         let components = names.map(full).collect();
         let peers = up.peers.iter().flat_map(|peers| peers.split_whitespace()).map(peer);
         let peers = peers.collect::<Result<_, _>>()?;
         let settings = up.settings.as_deref().map(|file| {
-            std::fs::read_to_string(file)
-                .map_err(|error| to_failure(format!("--settings {}: {error}", file.display())))
+            std::fs::read_to_string(file).map_err(|error| anyhow!("--settings {}: {error}", file.display()))
         });
         let settings = settings.transpose()?.unwrap_or_default();
         let (port, sites, plaintext, upload) = (up.port, up.sites, up.plaintext, upload_at(up.port));
@@ -205,16 +203,16 @@ impl Plan {
     }
 
     /// Fails before anything is started if a port is in use, and names ports that are free.
-    pub(super) fn check_ports(&self) -> Result<(), Failure> {
+    pub(super) fn check_ports(&self) -> Result<()> {
         let Some((node, port, error)) = self.port_in_use() else { return Ok(()) };
         let other = match self.free_port() {
             Some(free) => format!("Use other ports, which are free: PORT={free} (--port {free}). Or stop"),
             None => "Stop".to_owned(),
         };
-        Err(to_failure(format!(
+        Err(anyhow!(
             "port {port} of {node} cannot be used: {error}. {other} the program that uses port {port}: \
              `ss -lntup sport = :{port}` shows it"
-        )))
+        ))
     }
 
     /// The first port of another range in which every port of this cluster is free.
@@ -232,10 +230,10 @@ impl Plan {
 }
 
 /// Parses `DOMAIN=HOST:PORT`.
-fn peer(text: &str) -> Result<(String, String), Failure> {
+fn peer(text: &str) -> Result<(String, String)> {
     match text.split_once('=') {
         Some((domain, address)) => Ok((domain.to_owned(), address.to_owned())),
-        None => Err(to_failure(format!("--peers {text:?} is not like other.example=127.0.0.1:6229"))),
+        None => Err(anyhow!("--peers {text:?} is not like other.example=127.0.0.1:6229")),
     }
 }
 
@@ -273,9 +271,15 @@ impl NodePlan {
         }
     }
 
-    /// The API of the node, which must have started.
-    pub(super) fn remote(&self) -> Result<Remote, Failure> {
-        Remote::over_tcp(self.http, self.directory.join("data").join("admin-token"))
+    /// Calls the API of the node, which must have started.
+    pub(super) fn call(
+        &self,
+        server: &dyn Server,
+        method: &str,
+        path: &str,
+        body: Option<Value>,
+    ) -> Result<Response> {
+        server.call(self.http, self.directory.join("data").join("admin-token"), method, path, body)
     }
 }
 
