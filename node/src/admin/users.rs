@@ -2,7 +2,6 @@
 //! store.
 
 use std::collections::BTreeMap;
-use std::sync::LazyLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -15,7 +14,6 @@ use muster_proto::accounts::{self, AccountEnvironment, AccountError, Operation};
 use muster_proto::options::Options;
 use muster_proto::sasl::{self, Credentials, Hash};
 use muster_proto::store::StoreError;
-use tokio::sync::Semaphore;
 
 use crate::runtime::auth_password;
 

@@ -46,12 +46,12 @@ pub(crate) async fn run(
     let certificates = &shared.certificates;
     actix_rt::spawn(certificates.clone().report());
     let clients = ClientListeners::bind(&config, certificates)?;
-    let sites = bind_http(&config, certificates)?;
+    let bound = bind_http(&config, certificates)?;
     let mut addresses = clients.addresses();
-    addresses.extend(sites.iter().filter_map(|(_, socket)| Some((Kind::Http, socket.local_addr().ok()?))));
-    let mut listeners: Vec<_> = sites.iter().map(|(listener, _)| listener.sockets.clone()).collect();
+    addresses.extend(bound.iter().filter_map(|(_, socket)| Some((Kind::Http, socket.local_addr().ok()?))));
+    let mut listeners: Vec<_> = bound.iter().map(|(listener, _)| listener.sockets.clone()).collect();
     let socket = config.admin.socket.as_deref().map(listen::bind_unix).transpose()?;
-    let http_servers = http::serve(sites, socket, &shared).map_err(StartError::Thread)?;
+    let http_servers = http::serve(bound, socket, &shared).map_err(StartError::Thread)?;
     let probes = bind_all(&config, Kind::Health)?;
     addresses.extend(probes.iter().filter_map(|socket| Some((Kind::Health, socket.local_addr().ok()?))));
     let _probes = http::probes::serve(probes, &shared).map_err(StartError::Thread)?;
@@ -287,12 +287,12 @@ fn bind_http(
     config.origin_warnings().for_each(|warning| tracing::warn!("{warning}"));
     let context = context(config, &[Kind::Http], || tls::http_context(&config.tls, certificates))?;
     let files = upload::Files::open(config)?;
-    let sites = config.listeners(Kind::Http).map(|listener| {
+    let listeners = config.listeners(Kind::Http).map(|listener| {
         let tls = muster_actors::ListenerTls::WebSocket;
         let sockets = Arc::new(ClientListener::new(tls, listener.rate_limited, context.clone()));
         Arc::new(HttpListener::new(config, listener, sockets, files.clone()))
     });
-    Ok(sites.zip(bind_all(config, Kind::Http)?).collect())
+    Ok(listeners.zip(bind_all(config, Kind::Http)?).collect())
 }
 
 fn bind_all(config: &Config, kind: Kind) -> Result<Vec<StdListener>, StartError> {
