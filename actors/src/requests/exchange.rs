@@ -1,0 +1,182 @@
+//! Sends requests to the nodes of this cluster, and matches the responses. Nodes are named by their incarnations.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use muster_cluster::map::HashMap;
+use muster_cluster::simulation;
+use muster_proto::site::SiteId;
+use muster_proto::stanza::Trace;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tokio::sync::oneshot;
+
+use super::{Request, RequestError, Requests};
+use crate::replication::completion::Completion;
+
+/// The JSON of a response, or the XML of a stanza.
+type Response = Result<String, RequestError>;
+pub(super) type PendingTable = Arc<Mutex<HashMap<u64, oneshot::Sender<Response>>>>;
+
+/// A request or a response on a link. The asking node chooses the id at random.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum RequestMessage {
+    /// See [`Requests::barrier`].
+    Barrier(u64),
+    /// The barrier with this id has passed.
+    Passed(u64),
+    /// The id, the name and the JSON of a [`Request`]. Without an id, the sender wants no response.
+    Request(Option<u64>, Box<str>, Box<str>),
+    /// The response to the request with this id.
+    Response(u64, Response),
+}
+
+/// The links that carry requests.
+pub(crate) trait NodeLinks: Send + Sync {
+    /// This node, and then the other running members.
+    fn nodes(&self) -> Vec<u64>;
+    /// The site of these nodes.
+    fn site(&self) -> SiteId;
+    /// Passes a message to [`Requests::receive`] of a node, at once if it is this node.
+    fn deliver(&self, to: u64, message: RequestMessage) -> Result<(), RequestError>;
+    /// Counts a message that has no effect, because its sender cannot be told.
+    fn count_lost(&self);
+
+    /// Sends a response. If that fails, the asking node reports a timeout.
+    fn respond(&self, to: u64, response: RequestMessage) {
+        self.deliver(to, response).unwrap_or_else(|_| self.count_lost());
+    }
+}
+
+/// A request without a response yet. It is forgotten when dropped.
+pub(crate) struct PendingRequest {
+    table: PendingTable,
+    pub(crate) id: u64,
+    pub(crate) response: oneshot::Receiver<Response>,
+}
+
+impl PendingRequest {
+    pub(crate) async fn wait(mut self, time_max: Duration) -> Response {
+        let response = tokio::time::timeout(time_max, &mut self.response).await;
+        response.ok().and_then(Result::ok).ok_or(RequestError::Timeout)?
+    }
+}
+
+impl Drop for PendingRequest {
+    fn drop(&mut self) {
+        self.table.lock().remove(&self.id);
+    }
+}
+
+impl Requests {
+    /// Asks a node, which can be this one. The request leaves at once, and the future waits at most [`Request::TIME_MAX`].
+    pub fn ask<R: Request>(
+        &self,
+        node: u64,
+        request: &R,
+    ) -> impl Future<Output = Result<R::Response, RequestError>> + use<R> {
+        let pending = self.expect_response();
+        let sent = self.send(node, Some(pending.id), request);
+        async move {
+            sent?;
+            Ok(serde_json::from_str(&pending.wait(R::TIME_MAX).await?)?)
+        }
+    }
+
+    /// Asks these nodes at once. The results have the order of the nodes.
+    pub fn ask_each<R: Request>(
+        &self,
+        nodes: Vec<u64>,
+        request: &R,
+    ) -> impl Future<Output = Vec<Result<R::Response, RequestError>>> + use<R> {
+        join_all(nodes.into_iter().map(|node| self.ask(node, request)))
+    }
+
+    /// Asks this node and all other running members at once.
+    pub fn ask_all<R: Request>(
+        &self,
+        request: &R,
+    ) -> impl Future<Output = Vec<Result<R::Response, RequestError>>> + use<R> {
+        self.ask_each(self.links().map(|links| links.nodes()).unwrap_or_default(), request)
+    }
+
+    /// Sends a request to which the node sends no response. That node counts a failure.
+    ///
+    /// # Errors
+    /// The request was not sent.
+    pub fn tell<R: Request>(&self, node: u64, request: &R) -> Result<(), RequestError> {
+        self.send(node, None, request)
+    }
+
+    /// Completes when the threads of a node have run their queued work. Links keep the order, so all earlier messages have
+    /// arrived by then. The barrier leaves at once. It is no [`Request`], because the pacer measures its duration.
+    pub fn barrier(&self, node: u64, time_max: Duration) -> impl Future<Output = Result<(), RequestError>> + use<> {
+        let pending = self.expect_response();
+        let sent = self.links().and_then(|links| links.deliver(node, RequestMessage::Barrier(pending.id)));
+        async move {
+            sent?;
+            pending.wait(time_max).await.map(drop)
+        }
+    }
+
+    /// Reserves an id. It is unpredictable, so that no client can forge the response to a stanza.
+    pub(crate) fn expect_response(&self) -> PendingRequest {
+        let id = Trace::awaited(simulation::random()).0;
+        let (sender, response) = oneshot::channel();
+        self.pending.lock().insert(id, sender);
+        PendingRequest { table: self.pending.clone(), id, response }
+    }
+
+    /// Handles a message of a node.
+    pub(crate) fn receive(&self, from: u64, message: RequestMessage) {
+        let Ok(links) = self.links() else { return };
+        match message {
+            RequestMessage::Barrier(id) => {
+                let passed = Completion::new(move || links.respond(from, RequestMessage::Passed(id)));
+                for executor in &self.executors {
+                    let passed = passed.clone();
+                    executor.run(move || passed.settle());
+                }
+                passed.settle();
+            }
+            RequestMessage::Request(id, name, json) => {
+                self.answer(&name, &json, links.site(), move |response| match id {
+                    Some(id) => links.respond(from, RequestMessage::Response(id, response)),
+                    None => response.map_or_else(|_| links.count_lost(), drop),
+                });
+            }
+            RequestMessage::Passed(id) => self.complete(id, Ok(String::new())),
+            RequestMessage::Response(id, response) => self.complete(id, response),
+        }
+    }
+
+    fn send<R: Request>(&self, node: u64, id: Option<u64>, request: &R) -> Result<(), RequestError> {
+        let json = serde_json::to_string(request)?;
+        self.links()?.deliver(node, RequestMessage::Request(id, R::NAME.into(), json.into()))
+    }
+
+    fn answer(&self, name: &str, json: &str, site: SiteId, respond: impl FnOnce(Response) + Send + 'static) {
+        let admitted = self.handler(name).and_then(|handler| {
+            // The part that depends on the order of messages also runs on a busy node.
+            let answer = (handler.from_node)(self, json)?;
+            let permit = self.answers.clone().try_acquire_owned().map_err(|_| RequestError::Busy)?;
+            Ok((handler.executor, answer, permit))
+        });
+        match admitted {
+            Ok((executor, answer, permit)) => executor.run(move || {
+                actix_rt::spawn(async move {
+                    respond(answer(site).await);
+                    drop(permit);
+                });
+            }),
+            Err(error) => respond(Err(error)),
+        }
+    }
+
+    /// Passes a response to the task that waits for it, if that task still waits.
+    fn complete(&self, id: u64, response: Response) {
+        let waiting = self.pending.lock().remove(&id);
+        drop(waiting.map(|waiting| waiting.send(response)));
+    }
+}
