@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::hooks::{Cx, Event, Feature, HookPoint, Hooks, RoomFilter, Spec, Verdict};
-use crate::machine::{Machine, Out, Timestamp};
+use crate::machine::{Machine, Step, Timestamp};
 use crate::options::is_at_or_below;
 use crate::stanza::{Facts, Kind, MessageType, Stanza};
 use crate::store::{Key, Write, collection};
@@ -78,7 +78,7 @@ fn write<M: Machine>(
     kind: EventKind,
     (address, id): (&BareJid, u64),
     details: impl FnOnce() -> Value,
-    out: &mut Out<M>,
+    step: &mut Step<'_, M>,
 ) {
     let wanting: Vec<_> = receivers.iter().filter(|receiver| receiver.wants(kind, address)).collect();
     if wanting.is_empty() {
@@ -97,18 +97,18 @@ fn write<M: Machine>(
             event.to_string().into_bytes(),
         )
     };
-    out.persist(wanting.iter().map(put).collect());
+    step.persist(wanting.iter().map(put).collect());
 }
 
 /// Whether a program gets this kind of event of the account.
 pub fn is_wanted(cx: &Cx<'_, '_>, kind: EventKind) -> bool {
-    cx.env.features.receivers().iter().any(|receiver| receiver.wants(kind, &cx.session.address))
+    cx.step.features.receivers().iter().any(|receiver| receiver.wants(kind, &cx.session.address))
 }
 
 /// Writes an event of the account for all receivers that want it.
 pub fn emit(cx: &mut Cx<'_, '_>, kind: EventKind, details: impl FnOnce() -> Value) {
-    let id = cx.session.next_event(cx.env.now);
-    write(cx.env.features.receivers(), kind, (&cx.session.address, id), details, cx.out);
+    let id = cx.session.next_event(cx.step.now);
+    write(cx.step.features.receivers(), kind, (&cx.session.address, id), details, cx.step);
 }
 
 fn message(stanza: &Stanza) -> Value {
@@ -179,8 +179,14 @@ impl Feature for Events {
         let receivers = self.0.clone();
         hooks.room_filter(RoomFilter::Outgoing, move |cx, stanza| {
             if stanza.facts.contains(Facts::BODY) {
-                let id = cx.room.next_message_id(cx.env.now);
-                write(&receivers, EventKind::RoomMessage, (&cx.room.address, id), || message(stanza), cx.out);
+                let id = cx.room.next_message_id(cx.step.now);
+                write(
+                    &receivers,
+                    EventKind::RoomMessage,
+                    (&cx.room.address, id),
+                    || message(stanza),
+                    cx.step,
+                );
             }
             Verdict::Pass
         });

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::hooks::{
     self, AccountOrService, AddressKind, Budgets, Cx, Requests, Responder, Transient, Verdict,
 };
-use crate::machine::{Env, Machine, Out, Timestamp};
+use crate::machine::{Machine, Step, Timestamp};
 use crate::pubsub;
 use crate::stanza::{Condition, Kind, MessageType, PresenceType, Stanza};
 use crate::store::{Query, Reply};
@@ -51,29 +51,29 @@ impl Machine for Host {
         }
     }
 
-    fn handle(&mut self, mut stanza: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
-        let Some(address_kind) = env.options.host(self.address.as_str()).map(AddressKind::from) else {
-            return out.refuse(&stanza, env.options.refusal(self.address.as_str()));
+    fn handle(&mut self, mut stanza: Stanza, step: &mut Step<'_, Self>) {
+        let Some(address_kind) = step.options.host(self.address.as_str()).map(AddressKind::from) else {
+            return step.refuse(&stanza, step.options.refusal(self.address.as_str()));
         };
-        let mut cx = Cx { address_kind, session: self, sid: None, env, out };
+        let mut cx = Cx { address_kind, session: self, sid: None, step };
         match stanza.kind {
-            Kind::Iq(_) if stanza.is_answer() => self.handle_response(&stanza, env, out),
-            Kind::Iq(_) if !hooks::is_well_formed(&stanza) => out.refuse(&stanza, Condition::BadRequest),
-            Kind::Iq(_) => hooks::respond(env.features.answer_at_host(&mut cx, &stanza), &stanza, out),
-            kind => match (env.features.filter_at_host(&mut cx, &mut stanza), kind) {
-                (Verdict::Refuse(error), _) => out.refuse(&stanza, error),
+            Kind::Iq(_) if stanza.is_answer() => self.handle_response(&stanza, step),
+            Kind::Iq(_) if !hooks::is_well_formed(&stanza) => step.refuse(&stanza, Condition::BadRequest),
+            Kind::Iq(_) => hooks::respond(cx.step.features.answer_at_host(&mut cx, &stanza), &stanza, step),
+            kind => match (cx.step.features.filter_at_host(&mut cx, &mut stanza), kind) {
+                (Verdict::Refuse(error), _) => step.refuse(&stanza, error),
                 (Verdict::Pass, Kind::Presence(PresenceType::Unsubscribed))
                     if address_kind == AddressKind::PubSub =>
                 {
-                    pubsub::service::forget_sender(stanza, QUERY_RETRIES_MAX, out);
+                    pubsub::service::forget_sender(stanza, QUERY_RETRIES_MAX, step);
                 }
                 (Verdict::Pass, Kind::Presence(PresenceType::Available | PresenceType::Unavailable))
                     if address_kind == AddressKind::PubSub =>
                 {
-                    pubsub::watch::at_service(&stanza, out);
+                    pubsub::watch::at_service(&stanza, step);
                 }
                 (Verdict::Drop, _) | (_, Kind::Message(MessageType::Headline) | Kind::Presence(_)) => {}
-                (Verdict::Pass, _) => out.refuse(&stanza, Condition::ServiceUnavailable),
+                (Verdict::Pass, _) => step.refuse(&stanza, Condition::ServiceUnavailable),
             },
         }
     }
@@ -86,9 +86,9 @@ impl Machine for Host {
         self.requests.next_timeout().into_iter().chain(self.budgets.full_at).min()
     }
 
-    fn on_timer(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
-        self.expire_requests(env, out);
-        self.budgets.full_at.take_if(|until| *until <= env.now);
+    fn on_timer(&mut self, step: &mut Step<'_, Self>) {
+        self.expire_requests(step);
+        self.budgets.full_at.take_if(|until| *until <= step.now);
     }
 
     fn is_idle(&self) -> bool {

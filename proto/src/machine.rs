@@ -3,6 +3,8 @@
 //! A change is an entry in the log of the slot. Only [`Machine::apply`] changes the state, so a replica that applies
 //! the same changes has the same state. The caller performs the effects after the changes are committed.
 
+use std::ops::Deref;
+
 use jid::{BareJid, Jid};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
@@ -68,7 +70,7 @@ pub trait Machine: Serialize + DeserializeOwned + Sized + 'static {
     fn new(address: BareJid, replies: Vec<Reply>) -> Self;
 
     /// Handles one input.
-    fn handle(&mut self, input: Self::Input, env: &Env<'_>, out: &mut Out<Self>);
+    fn handle(&mut self, input: Self::Input, step: &mut Step<'_, Self>);
 
     /// Applies a change. No other code changes the state. It cannot fail, and depends only on the state and the change.
     fn apply(&mut self, change: Self::Change);
@@ -79,18 +81,18 @@ pub trait Machine: Serialize + DeserializeOwned + Sized + 'static {
     }
 
     /// Handles a timer. The machine compares its times with the clock itself, because the timer can be early.
-    fn on_timer(&mut self, _env: &Env<'_>, _out: &mut Out<Self>) {}
+    fn on_timer(&mut self, _step: &mut Step<'_, Self>) {}
 
     /// Called after a failover, with the number of the former owner's writes that the new owner repeats. Called again when
     /// the number has decreased.
-    fn on_takeover(&mut self, _writes: usize, _env: &Env<'_>, _out: &mut Out<Self>) {}
+    fn on_takeover(&mut self, _writes: usize, _step: &mut Step<'_, Self>) {}
 
     /// Whether the machine can be unloaded and built again from the store without a difference.
     fn is_idle(&self) -> bool;
 
     /// Applies a change and appends it to the log.
-    fn commit(&mut self, change: Self::Change, out: &mut Out<Self>) {
-        out.record(&change);
+    fn commit(&mut self, change: Self::Change, step: &mut Step<'_, Self>) {
+        step.record(&change);
         self.apply(change);
     }
 }
@@ -115,6 +117,22 @@ impl From<Query> for Read {
 impl From<AccountQuery> for Read {
     fn from(query: AccountQuery) -> Self {
         Self::Accounts(query)
+    }
+}
+
+/// One step of a machine: its environment, and the result so far. A step dereferences to its [`Env`].
+pub struct Step<'a, M: Machine> {
+    /// The time, random bits and settings.
+    pub env: Env<'a>,
+    /// The changes and effects.
+    pub out: Out<M>,
+}
+
+impl<'a, M: Machine> Deref for Step<'a, M> {
+    type Target = Env<'a>;
+
+    fn deref(&self) -> &Env<'a> {
+        &self.env
     }
 }
 
@@ -163,17 +181,17 @@ pub struct BudgetExcess {
 }
 
 /// Continues with an answer of the store.
-pub type OnReply<M> = Box<dyn FnOnce(&mut M, Result<Reply, StoreError>, &Env<'_>, &mut Out<M>) + Send>;
+pub type OnReply<M> = Box<dyn FnOnce(&mut M, Result<Reply, StoreError>, &mut Step<'_, M>) + Send>;
 /// Continues after the store has written.
-pub type OnPersisted<M> = Box<dyn FnOnce(&mut M, (), &Env<'_>, &mut Out<M>) + Send>;
+pub type OnPersisted<M> = Box<dyn FnOnce(&mut M, (), &mut Step<'_, M>) + Send>;
 /// Continues with the keys of a password.
-pub type OnDerived<M> = Box<dyn FnOnce(&mut M, Credentials, &Env<'_>, &mut Out<M>) + Send>;
+pub type OnDerived<M> = Box<dyn FnOnce(&mut M, Credentials, &mut Step<'_, M>) + Send>;
 /// Continues with the numbers of connected users from all nodes.
-pub type OnCounted<M> = Box<dyn FnOnce(&mut M, OnlineUsers, &Env<'_>, &mut Out<M>) + Send>;
+pub type OnCounted<M> = Box<dyn FnOnce(&mut M, OnlineUsers, &mut Step<'_, M>) + Send>;
 /// Continues after a message to all nodes, with the number of nodes that have not confirmed it in time.
-pub type OnBroadcast<M> = Box<dyn FnOnce(&mut M, usize, &Env<'_>, &mut Out<M>) + Send>;
+pub type OnBroadcast<M> = Box<dyn FnOnce(&mut M, usize, &mut Step<'_, M>) + Send>;
 /// Continues with the result of an operation on an account.
-pub type OnAccountOperation<M> = Box<dyn FnOnce(&mut M, Outcome, &Env<'_>, &mut Out<M>) + Send>;
+pub type OnAccountOperation<M> = Box<dyn FnOnce(&mut M, Outcome, &mut Step<'_, M>) + Send>;
 
 /// An effect: work for the caller.
 pub enum Effect<M: Machine> {
@@ -204,7 +222,7 @@ pub enum Effect<M: Machine> {
     Broadcast(NodeBroadcast, OnBroadcast<M>),
     /// Count the accounts of a domain that are online, on all nodes.
     CountOnlineUsers(Box<str>, OnCounted<M>),
-    /// Read from the stores of several sites: see [`Out::gather`].
+    /// Read from the stores of several sites: see [`Step::gather`].
     Gather(Box<Read>, OnGathered<M>),
     /// Connect to another server. The machine of the remote domain gets either the connection or [`Order::Unreachable`].
     Connect(Connect),
@@ -308,23 +326,28 @@ impl<M: Machine> Default for Out<M> {
     }
 }
 
-impl<M: Machine> Out<M> {
+impl<'a, M: Machine> Step<'a, M> {
+    /// Begins a step.
+    pub fn new(env: Env<'a>) -> Self {
+        Self { env, out: Out::default() }
+    }
+
     /// Appends a change to the log.
     pub(crate) fn record(&mut self, change: &M::Change) {
-        self.changed = true;
-        if !self.is_unrecorded {
-            self.changes.push(change.clone());
+        self.out.changed = true;
+        if !self.out.is_unrecorded {
+            self.out.changes.push(change.clone());
         }
     }
 
     /// Routes a stanza to its receiver.
     pub fn route(&mut self, stanza: Stanza) {
-        self.effects.push(Effect::Route(stanza));
+        self.out.effects.push(Effect::Route(stanza));
     }
 
     /// Sends a message to a connection.
     pub fn socket(&mut self, socket: SocketId, what: ToSocket) {
-        self.effects.push(Effect::Socket(socket, what));
+        self.out.effects.push(Effect::Socket(socket, what));
     }
 
     /// Answers with an error, unless the stanza is an answer itself.
@@ -337,57 +360,57 @@ impl<M: Machine> Out<M> {
     /// Queries the store or the provider of accounts, and continues with `then`.
     pub fn query<F>(&mut self, query: impl Into<Read>, then: F)
     where
-        F: FnOnce(&mut M, Result<Reply, StoreError>, &Env<'_>, &mut Self) + Send + 'static,
+        F: FnOnce(&mut M, Result<Reply, StoreError>, &mut Step<'_, M>) + Send + 'static,
     {
-        self.effects.push(Effect::Query(query.into(), Box::new(then)));
+        self.out.effects.push(Effect::Query(query.into(), Box::new(then)));
     }
 
     /// Writes the data of an accepted input. The write cannot fail: it is repeated until the store has it, also by the
     /// next owner. The input is acknowledged afterwards.
     pub fn persist(&mut self, writes: Vec<Write>) {
-        self.effects.push(Effect::Persist(writes, None));
+        self.out.effects.push(Effect::Persist(writes, None));
     }
 
-    /// As [`Out::persist`]. Continues with `then` when these writes and all earlier persisted writes are stored.
+    /// As [`Step::persist`]. Continues with `then` when these writes and all earlier persisted writes are stored.
     pub fn persist_then<F>(&mut self, writes: Vec<Write>, then: F)
     where
-        F: FnOnce(&mut M, &Env<'_>, &mut Self) + Send + 'static,
+        F: FnOnce(&mut M, &mut Step<'_, M>) + Send + 'static,
     {
-        let then: OnPersisted<M> = Box::new(move |machine, (), env, out| then(machine, env, out));
-        self.effects.push(Effect::Persist(writes, Some(then)));
+        let then: OnPersisted<M> = Box::new(move |machine, (), step| then(machine, step));
+        self.out.effects.push(Effect::Persist(writes, Some(then)));
     }
 
     /// Writes the data of a request that is not answered yet. The write can fail, and `then` must report the failure to
-    /// the requester. All other writes use [`Out::persist`].
+    /// the requester. All other writes use [`Step::persist`].
     pub fn store<F>(&mut self, writes: Vec<Write>, then: F)
     where
-        F: FnOnce(&mut M, Result<Reply, StoreError>, &Env<'_>, &mut Self) + Send + 'static,
+        F: FnOnce(&mut M, Result<Reply, StoreError>, &mut Step<'_, M>) + Send + 'static,
     {
-        self.effects.push(Effect::Store(writes, Box::new(then)));
+        self.out.effects.push(Effect::Store(writes, Box::new(then)));
     }
 
     /// Broadcasts a message to all nodes, and continues with `then`: see [`OnBroadcast`].
     pub fn broadcast<F>(&mut self, what: NodeBroadcast, then: F)
     where
-        F: FnOnce(&mut M, usize, &Env<'_>, &mut Self) + Send + 'static,
+        F: FnOnce(&mut M, usize, &mut Step<'_, M>) + Send + 'static,
     {
-        self.effects.push(Effect::Broadcast(what, Box::new(then)));
+        self.out.effects.push(Effect::Broadcast(what, Box::new(then)));
     }
 
     /// Runs an operation on an account, and continues with `then`.
     pub fn operate<F>(&mut self, account: BareJid, operation: Operation, then: F)
     where
-        F: FnOnce(&mut M, Outcome, &Env<'_>, &mut Self) + Send + 'static,
+        F: FnOnce(&mut M, Outcome, &mut Step<'_, M>) + Send + 'static,
     {
-        self.effects.push(Effect::Operate(account, Box::new(operation), Box::new(then)));
+        self.out.effects.push(Effect::Operate(account, Box::new(operation), Box::new(then)));
     }
 
     /// Derives keys from a password, and continues with `then`.
     pub fn derive_keys<F>(&mut self, password: impl Into<Box<str>>, then: F)
     where
-        F: FnOnce(&mut M, Credentials, &Env<'_>, &mut Self) + Send + 'static,
+        F: FnOnce(&mut M, Credentials, &mut Step<'_, M>) + Send + 'static,
     {
-        self.effects.push(Effect::DeriveKeys(password.into(), Box::new(then)));
+        self.out.effects.push(Effect::DeriveKeys(password.into(), Box::new(then)));
     }
 }
 

@@ -6,7 +6,7 @@ use jid::Jid;
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize};
 
-use crate::machine::{Effect, Env, Machine, Out, ToSocket};
+use crate::machine::{Effect, Env, Machine, Step, ToSocket};
 use crate::room::{self, Room};
 use crate::session::{self, Order, Session};
 use crate::wire::{NEXT, version};
@@ -39,28 +39,28 @@ fn counts(env: &Env<'_>) -> bool {
 ///
 /// Only steps that change the session anyway are counted. The idempotency keys of the effects depend on whether a step changes its
 /// machine, so a repeated step must not differ in that.
-pub(crate) fn session(session: &mut Session, env: &Env<'_>, out: &mut Out<Session>) {
-    if !out.changed || !counts(env) || session.resources.is_empty() {
+pub(crate) fn session(session: &mut Session, step: &mut Step<'_, Session>) {
+    if !step.out.changed || !counts(step) || session.resources.is_empty() {
         return;
     }
-    session.commit(session::Change::Steps(Fragile(session.steps + 1)), out);
+    session.commit(session::Change::Steps(Fragile(session.steps + 1)), step);
     let steps = session.steps;
     let mut orders = Vec::new();
-    for effect in &mut out.effects {
+    for effect in &mut step.out.effects {
         if let Effect::Route(stanza) = effect {
             stanza.steps = steps;
-            let to = stanza.to.as_ref().filter(|to| env.options.domain(to.domain().as_str()).is_some());
+            let to = stanza.to.as_ref().filter(|to| step.options.domain(to.domain().as_str()).is_some());
             orders.extend(to.filter(|to| to.node().is_some()).map(Jid::to_bare));
         }
     }
-    out.effects.extend(orders.into_iter().map(|to| Effect::Order(to, Order::Steps(steps))));
+    step.out.effects.extend(orders.into_iter().map(|to| Effect::Order(to, Order::Steps(steps))));
     let sockets: Vec<_> = session.resources.iter().map(|resource| resource.socket).collect();
-    sockets.into_iter().for_each(|socket| out.socket(socket, ToSocket::Steps(steps)));
+    sockets.into_iter().for_each(|socket| step.socket(socket, ToSocket::Steps(steps)));
 }
 
 /// After a step of a room.
-pub(crate) fn room(room: &mut Room, env: &Env<'_>, out: &mut Out<Room>) {
-    if counts(env) && !room.is_idle() {
-        room.commit(room::Change::Steps(Fragile(room.steps + 1)), out);
+pub(crate) fn room(room: &mut Room, step: &mut Step<'_, Room>) {
+    if counts(step) && !room.is_idle() {
+        room.commit(room::Change::Steps(Fragile(room.steps + 1)), step);
     }
 }

@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use jid::FullJid;
 use serde::{Deserialize, Serialize};
 
-use crate::machine::{Env, Machine, Out, Resumption, SocketId, Timestamp, ToSocket};
+use crate::machine::{Env, Machine, Resumption, SocketId, Step, Timestamp, ToSocket};
 use crate::options::Limits;
 use crate::stanza::Stanza;
 use crate::stream::error::{StreamCondition, StreamError};
@@ -214,28 +214,33 @@ impl SmQueue {
 
     /// Whether this is the next stanza. A repeated stanza is not handled again. After a gap no stanza is handled, and
     /// the connection must repeat the missing ones.
-    pub(crate) fn accept<M: Machine>(&mut self, number: u32, socket: SocketId, out: &mut Out<M>) -> bool {
+    pub(crate) fn accept<M: Machine>(
+        &mut self,
+        number: u32,
+        socket: SocketId,
+        step: &mut Step<'_, M>,
+    ) -> bool {
         let next = self.received().wrapping_add(1);
         if number == next {
             // The stanza is noted before it is handled: if it causes a panic, it is not repeated.
             self.pending = PendingInbound { last: Some(number), is_repeat_requested: false };
         } else if is_ahead(number, next) && !self.pending.is_repeat_requested {
-            self.request_repeat(socket, out);
+            self.request_repeat(socket, step);
         }
         number == next
     }
 
     /// Answers a request for an acknowledgement. The connection has read `number` stanzas.
-    pub(crate) fn acknowledge<M: Machine>(&mut self, number: u32, socket: SocketId, out: &mut Out<M>) {
-        out.socket(socket, ToSocket::Ack(self.inbound_handled));
+    pub(crate) fn acknowledge<M: Machine>(&mut self, number: u32, socket: SocketId, step: &mut Step<'_, M>) {
+        step.socket(socket, ToSocket::Ack(self.inbound_handled));
         if is_ahead(number, self.received()) {
             // The former request for a repetition may have been lost.
-            self.request_repeat(socket, out);
+            self.request_repeat(socket, step);
         }
     }
 
-    fn request_repeat<M: Machine>(&mut self, socket: SocketId, out: &mut Out<M>) {
-        out.socket(socket, ToSocket::Repeat(self.received().wrapping_add(1)));
+    fn request_repeat<M: Machine>(&mut self, socket: SocketId, step: &mut Step<'_, M>) {
+        step.socket(socket, ToSocket::Repeat(self.received().wrapping_add(1)));
         self.pending.is_repeat_requested = true;
     }
 
@@ -248,9 +253,9 @@ impl SmQueue {
 /// Stanzas to the peer.
 impl SmQueue {
     /// Sends the next stanza to the connection, if there is one. The caller then commits it to the queue.
-    pub(crate) fn send<M: Machine>(&self, stanza: &Stanza, socket: SocketId, out: &mut Out<M>) {
+    pub(crate) fn send<M: Machine>(&self, stanza: &Stanza, socket: SocketId, step: &mut Step<'_, M>) {
         if self.is_attached() {
-            out.socket(socket, ToSocket::SmStanza(self.sent.wrapping_add(1), stanza.clone()));
+            step.socket(socket, ToSocket::SmStanza(self.sent.wrapping_add(1), stanza.clone()));
         }
     }
 
@@ -260,12 +265,12 @@ impl SmQueue {
         (sid, jid): (u64, FullJid),
         socket: SocketId,
         stanza: impl Fn(&UnackedStanza) -> Stanza,
-        out: &mut Out<M>,
+        step: &mut Step<'_, M>,
     ) {
         let resumption =
             Resumption { sid, jid, handled: self.inbound_handled, sent: self.acked(), bytes: self.bytes };
-        out.socket(socket, ToSocket::Resumed(Box::new(resumption)));
-        self.resend(self.acked(), socket, stanza, out);
+        step.socket(socket, ToSocket::Resumed(Box::new(resumption)));
+        self.resend(self.acked(), socket, stanza, step);
     }
 
     /// After a failover, sends the stanzas that the connection has not written. Returns whether it can continue.
@@ -273,12 +278,12 @@ impl SmQueue {
         &self,
         wrote: Option<u32>,
         socket: SocketId,
-        out: &mut Out<M>,
+        step: &mut Step<'_, M>,
     ) -> bool {
         // Without a number, the answer to the request for management is still on its way.
         let continues = self.is_attached() && wrote.is_none_or(|wrote| self.newly_acked(wrote).is_ok());
         if let Some(wrote) = wrote.filter(|_| continues) {
-            self.resend(wrote, socket, |queued| queued.stanza.clone(), out);
+            self.resend(wrote, socket, |queued| queued.stanza.clone(), step);
         }
         continues
     }
@@ -289,13 +294,13 @@ impl SmQueue {
         wrote: u32,
         socket: SocketId,
         stanza: impl Fn(&UnackedStanza) -> Stanza,
-        out: &mut Out<M>,
+        step: &mut Step<'_, M>,
     ) {
         let mut number = self.acked();
         for queued in &self.queue {
             number = number.wrapping_add(1);
             if is_ahead(number, wrote) {
-                out.socket(socket, ToSocket::SmStanza(number, stanza(queued)));
+                step.socket(socket, ToSocket::SmStanza(number, stanza(queued)));
             }
         }
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use actix::{AsyncContext, Context};
 use muster_proto::archive::Preference;
 use muster_proto::classify::classify;
-use muster_proto::machine::{Out, SocketId, ToSocket};
+use muster_proto::machine::{SocketId, Step, ToSocket};
 use muster_proto::session::Input;
 use muster_proto::sm_queue::is_ahead;
 use muster_proto::stanza::Stanza;
@@ -177,8 +177,8 @@ impl<M: EntityKind> EntityActor<M> {
             && let Some(((socket, origin), bytes)) = self.unacked.take_new(sid)
             && self.context.store_outage.read_ahead(self.unacked.bytes(), bytes)
         {
-            self.step(ctx, DeliveryContext::default(), |_, _, out| {
-                out.socket(socket, ToSocket::Received(origin))
+            self.step(ctx, DeliveryContext::default(), |_, step| {
+                step.socket(socket, ToSocket::Received(origin))
             });
         }
     }
@@ -197,7 +197,7 @@ impl<M: EntityKind> EntityActor<M> {
     /// Handles a repeated input. The original may not be safe yet, so the duplicate is confirmed when all current work is safe.
     fn confirm_duplicate(&mut self, delivery: DeliveryContext, ctx: &mut Context<Self>) {
         match self.open_requests {
-            0 => drop(self.step(ctx, delivery, |_, _, out| out.persist_then(vec![], |_, _, _| {}))),
+            0 => drop(self.step(ctx, delivery, |_, step| step.persist_then(vec![], |_, _| {}))),
             _ => self.duplicates.push(delivery),
         }
     }
@@ -255,9 +255,9 @@ impl<M: EntityKind> EntityActor<M> {
                 NextAction::Handle(index, input, done) => {
                     let (completion, open) = CompletionState::new();
                     self.unacked.begin(sid, index, open);
-                    self.step(ctx, DeliveryContext::new(completion, None), |machine, env, out| {
-                        done.into_iter().for_each(|done| report(machine, done, false, out));
-                        super::handle(machine, input, env, out);
+                    self.step(ctx, DeliveryContext::new(completion, None), |machine, step| {
+                        done.into_iter().for_each(|done| report(machine, done, false, step));
+                        super::handle(machine, input, step);
                     });
                 }
             }
@@ -318,20 +318,25 @@ impl<M: EntityKind> EntityActor<M> {
 
     fn report_safe(&mut self, done: SafePrefix, socket_too: bool, ctx: &mut Context<Self>) {
         if done.number.is_some() || socket_too {
-            self.step(ctx, DeliveryContext::default(), |machine, _, out| {
-                report(machine, done, socket_too, out)
+            self.step(ctx, DeliveryContext::default(), |machine, step| {
+                report(machine, done, socket_too, step)
             });
         }
     }
 }
 
 /// Reports safe inputs to the machine and, if requested, to the socket.
-pub(super) fn report<M: EntityKind>(machine: &mut M, done: SafePrefix, socket_too: bool, out: &mut Out<M>) {
+pub(super) fn report<M: EntityKind>(
+    machine: &mut M,
+    done: SafePrefix,
+    socket_too: bool,
+    step: &mut Step<'_, M>,
+) {
     if let Some(number) = done.number {
-        machine.count(done.sid, number, out);
+        machine.count(done.sid, number, step);
     }
     if socket_too {
         let (socket, origin) = done.origin;
-        out.socket(socket, ToSocket::Handled(origin));
+        step.socket(socket, ToSocket::Handled(origin));
     }
 }

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
 use muster_cluster::{hash64, simulation};
-use muster_proto::machine::{Effect, Env, OnReply, Out};
+use muster_proto::machine::{Effect, OnReply, Step};
 use muster_proto::stanza::{Kind, MessageType};
 use muster_proto::store::{Reply, StoreError};
 
@@ -188,9 +188,7 @@ impl<M: EntityKind> EntityActor<M> {
                     owner.open_requests -= 1;
                     match credentials {
                         Ok(Ok(credentials)) => {
-                            owner.step(ctx, delivery, |machine, env, out| {
-                                then(machine, credentials, env, out)
-                            });
+                            owner.step(ctx, delivery, |machine, step| then(machine, credentials, step));
                         }
                         // Machines check a password before they request its keys.
                         Ok(Err(error)) => tracing::error!(%error, "a password could not be turned into keys"),
@@ -207,7 +205,7 @@ impl<M: EntityKind> EntityActor<M> {
     fn continue_after<A>(
         &mut self,
         answer: impl Future<Output = A> + 'static,
-        then: impl FnOnce(&mut M, A, &Env<'_>, &mut Out<M>) + 'static,
+        then: impl FnOnce(&mut M, A, &mut Step<'_, M>) + 'static,
         delivery: &DeliveryContext,
         ctx: &mut Context<Self>,
     ) {
@@ -215,7 +213,7 @@ impl<M: EntityKind> EntityActor<M> {
         let delivery = delivery.for_reply();
         ctx.spawn(answer.into_actor(self).map(move |answer, owner, ctx| {
             owner.open_requests -= 1;
-            owner.step(ctx, delivery, |machine, env, out| then(machine, answer, env, out));
+            owner.step(ctx, delivery, |machine, step| then(machine, answer, step));
             owner.after_step(ctx);
         }));
     }
@@ -238,7 +236,7 @@ impl<M: EntityKind> EntityActor<M> {
                 tracing::warn!(slot = owner.slot, jid = %owner.context.redacted(&owner.address), "another node owns this slot now");
             }
             let span = if reply.is_err() { owner.span("store") } else { tracing::Span::none() };
-            span.in_scope(|| owner.step(ctx, delivery, |machine, env, out| then(machine, reply, env, out)));
+            span.in_scope(|| owner.step(ctx, delivery, |machine, step| then(machine, reply, step)));
             done.settle();
             owner.after_step(ctx);
         };
@@ -288,6 +286,6 @@ impl<M: EntityKind> EntityActor<M> {
             delivery.completion.settle();
         }
         let writes = self.replayed_writes as usize;
-        self.step(ctx, DeliveryContext::default(), |machine, env, out| machine.on_takeover(writes, env, out));
+        self.step(ctx, DeliveryContext::default(), |machine, step| machine.on_takeover(writes, step));
     }
 }

@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
 use futures_util::future::try_join_all;
-use muster_proto::machine::{Effect, Out};
+use muster_proto::machine::{Effect, Step};
 use muster_proto::session::Input;
 use muster_proto::stanza::Condition;
 use tokio::sync::oneshot;
@@ -145,10 +145,11 @@ impl<M: EntityKind> EntityActor<M> {
     /// The effects of a call on an entity that does not exist. `None`: the call can create it.
     fn effects_if_missing(&self, call: &Call) -> Option<Vec<Effect<M>>> {
         let Call::Input(input, _) = call else { return Some(vec![]) };
-        let mut out = Out { is_unrecorded: true, ..Out::default() };
+        let mut step = Step::new(self.context.env());
+        step.out.is_unrecorded = true;
         let exists = self.context.panic_guard.guard(self.address.as_str(), || {
             let mut machine = M::new(self.address.clone(), vec![]);
-            super::handle(&mut machine, input.clone(), &self.context.env(), &mut out);
+            super::handle(&mut machine, input.clone(), &mut step);
             machine.exists()
         });
         let continues = |effect: &Effect<M>| {
@@ -157,7 +158,7 @@ impl<M: EntityKind> EntityActor<M> {
                 Effect::Route(_) | Effect::Fanout { .. } | Effect::Order(..) | Effect::Persist(_, None)
             )
         };
-        (!exists.unwrap_or(false) && !out.effects.iter().any(continues)).then_some(out.effects)
+        (!exists.unwrap_or(false) && !step.out.effects.iter().any(continues)).then_some(step.out.effects)
     }
 
     /// Ends the entity. Its stanzas and orders go to their home in order, or are refused with this error.

@@ -36,7 +36,7 @@ use tokio::time::Instant;
 use actix::{Actor, ActorContext, AsyncContext, Context, Handler, SpawnHandle};
 use jid::BareJid;
 use muster_cluster::{Lsn, hash64};
-use muster_proto::machine::{Effect, Env, Out, Timestamp};
+use muster_proto::machine::{Effect, Env, Out, Step, Timestamp};
 use muster_proto::session::Input;
 use muster_proto::stanza::Condition;
 use muster_proto::store::{Reply, StoreError};
@@ -320,15 +320,16 @@ impl<M: EntityKind> EntityActor<M> {
         let unconfirmed = is_awaited.then(|| delivery.completion.clone());
         let done = counts_safe.then(|| self.unacked.take_reports());
         let observation = self.observe(Some(&input));
-        let stepped = self.observed_step(ctx, delivery, observation, |machine, env, out| {
+        let stepped = self.observed_step(ctx, delivery, observation, |machine, step| {
             for done in done.into_iter().flatten() {
-                client_inputs::report(machine, done, done.is_due, out);
+                client_inputs::report(machine, done, done.is_due, step);
             }
             // Counting is not a change by the input. The effects of the input must get the same keys at another owner, where
             // nothing may be left to count.
-            out.counted = std::mem::take(&mut out.changed);
+            step.out.counted = std::mem::take(&mut step.out.changed);
             crate::sabotage::abort_if_marked(M::NAME, &input);
-            handle(machine, input, &Env { queue, ..*env }, out);
+            step.env.queue = queue;
+            handle(machine, input, step);
         });
         if let (false, Some(request)) = (stepped, request) {
             retry_key.into_iter().for_each(|key| self.journal.forget(key));
@@ -344,15 +345,15 @@ impl<M: EntityKind> EntityActor<M> {
         ctx: &mut Context<Self>,
         mut delivery: DeliveryContext,
         observation: Option<Box<Observation>>,
-        step: impl FnOnce(&mut M, &Env<'_>, &mut Out<M>),
+        run: impl FnOnce(&mut M, &mut Step<'_, M>),
     ) -> bool {
         let State::Ready(machine) = &mut self.state else { return false };
         let context = self.context.clone();
         let _in_progress = context.quarantine.record(delivery.fingerprint);
-        let mut out = Out { is_unrecorded: self.replica.is_unreplicated(&context), ..Out::default() };
-        let env = Env { arrival: delivery.arrival.as_deref(), ..context.env() };
-        let stepped =
-            context.panic_guard.guard(self.address.as_str(), || step(machine, &env, &mut out)).is_ok();
+        let out = Out { is_unrecorded: self.replica.is_unreplicated(&context), ..Out::default() };
+        let mut step = Step { env: Env { arrival: delivery.arrival.as_deref(), ..context.env() }, out };
+        let stepped = context.panic_guard.guard(self.address.as_str(), || run(machine, &mut step)).is_ok();
+        let Step { env: Env { now, .. }, mut out } = step;
         if !stepped {
             self.replica.require_snapshot(&context);
             delivery.completion.settle();
@@ -363,7 +364,6 @@ impl<M: EntityKind> EntityActor<M> {
         }
         out.budget_excess.iter().for_each(|excess| crate::metrics::over_budget(&context, excess));
         out.expired.iter().for_each(|expired| crate::metrics::archive_expired(&context, expired));
-        let now = env.now;
         out.pushes.iter().for_each(|report| context.push_failures.record(report, now));
         if delivery.arrival.is_some() {
             if out.changed {
@@ -442,9 +442,9 @@ impl<M: EntityKind> EntityActor<M> {
 }
 
 /// Passes an input to the machine, unless its kind ignores such inputs.
-fn handle<M: EntityKind>(machine: &mut M, input: Input, env: &Env<'_>, out: &mut Out<M>) {
+fn handle<M: EntityKind>(machine: &mut M, input: Input, step: &mut Step<'_, M>) {
     if let Some(input) = M::Input::from_input(input) {
-        machine.handle(input, env, out);
+        machine.handle(input, step);
     }
 }
 

@@ -49,7 +49,7 @@ impl<M: EntityKind> EntityActor<M> {
         if !self.context.quarantine.contains(fingerprint) {
             let delivery = DeliveryContext { fingerprint, ..DeliveryContext::default() };
             self.report_all_safe(ctx);
-            self.step(ctx, delivery, |machine, env, out| machine.on_timer(env, out));
+            self.step(ctx, delivery, |machine, step| machine.on_timer(step));
         }
     }
 }

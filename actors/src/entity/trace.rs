@@ -1,7 +1,7 @@
 //! Shows the steps of an entity to the traces of administrators: see [`crate::diagnostics`].
 
 use actix::Context;
-use muster_proto::machine::{Env, Out};
+use muster_proto::machine::Step;
 use muster_proto::session::Input;
 
 use super::{EntityActor, EntityKind, State};
@@ -25,9 +25,9 @@ impl<M: EntityKind> EntityActor<M> {
         &mut self,
         ctx: &mut Context<Self>,
         delivery: DeliveryContext,
-        step: impl FnOnce(&mut M, &Env<'_>, &mut Out<M>),
+        run: impl FnOnce(&mut M, &mut Step<'_, M>),
     ) -> bool {
         let observation = self.observe(None);
-        self.observed_step(ctx, delivery, observation, step)
+        self.observed_step(ctx, delivery, observation, run)
     }
 }

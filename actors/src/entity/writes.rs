@@ -149,14 +149,14 @@ impl<M: EntityKind> EntityActor<M> {
                 return done.settle();
             }
             AfterWrite::Input(delivery, Some(then)) => {
-                (delivery, Box::new(|machine, _, env, out| then(machine, (), env, out)))
+                (delivery, Box::new(|machine, _, step| then(machine, (), step)))
             }
             AfterWrite::Takeover => {
                 self.replayed_writes -= 1;
                 let left = self.replayed_writes as usize;
                 (
                     DeliveryContext::default(),
-                    Box::new(move |machine, _, env, out| machine.on_takeover(left, env, out)),
+                    Box::new(move |machine, _, step| machine.on_takeover(left, step)),
                 )
             }
         };

@@ -2,7 +2,7 @@
 
 use jid::{BareJid, Jid};
 use muster_proto::component::Component;
-use muster_proto::machine::Out;
+use muster_proto::machine::Step;
 use muster_proto::options::Options;
 use muster_proto::stanza::Stanza;
 
@@ -29,7 +29,7 @@ impl EntityKind for Component {
         self.connection(sid).is_some()
     }
 
-    fn count(&mut self, sid: u64, number: u32, out: &mut Out<Self>) {
-        Self::count(self, sid, number, out);
+    fn count(&mut self, sid: u64, number: u32, step: &mut Step<'_, Self>) {
+        Self::count(self, sid, number, step);
     }
 }

@@ -20,7 +20,7 @@ use muster_cluster::{Body, BodyError, Role};
 use muster_proto::component::Component;
 use muster_proto::hooks::Features;
 use muster_proto::host::Host;
-use muster_proto::machine::{Env, Machine, Out};
+use muster_proto::machine::{Env, Machine, Step};
 use muster_proto::options::Options;
 use muster_proto::pubsub::PubsubNode;
 use muster_proto::remote_domain::RemoteDomain;
@@ -129,7 +129,7 @@ pub trait EntityKind: Machine<Input: EntityInput> + Clone + Send + Unpin {
     }
 
     /// All inputs of a connection up to the stanza of that number are safe.
-    fn count(&mut self, _sid: u64, _number: u32, _out: &mut Out<Self>) {}
+    fn count(&mut self, _sid: u64, _number: u32, _step: &mut Step<'_, Self>) {}
 
     /// The time for which the confirmation of an entry from a backlog waits, so that slow clients can catch up.
     fn backlog_pause(&mut self, _env: &Env<'_>) -> Duration {

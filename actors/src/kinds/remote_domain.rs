@@ -1,7 +1,7 @@
 //! Domains of other servers as a kind of entity.
 
 use jid::{BareJid, Jid};
-use muster_proto::machine::Out;
+use muster_proto::machine::Step;
 use muster_proto::options::{Options, RemoteKind};
 use muster_proto::remote_domain::RemoteDomain;
 use muster_proto::stanza::Stanza;
@@ -29,7 +29,7 @@ impl EntityKind for RemoteDomain {
         self.connection(sid).is_some()
     }
 
-    fn count(&mut self, sid: u64, number: u32, out: &mut Out<Self>) {
-        Self::count(self, sid, number, out);
+    fn count(&mut self, sid: u64, number: u32, step: &mut Step<'_, Self>) {
+        Self::count(self, sid, number, step);
     }
 }

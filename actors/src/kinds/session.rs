@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use jid::{BareJid, Jid};
 use muster_proto::hooks::Features;
-use muster_proto::machine::{Env, Out};
+use muster_proto::machine::{Env, Step};
 use muster_proto::options::Options;
 use muster_proto::session::Session;
 use muster_proto::stanza::Stanza;
@@ -58,7 +58,7 @@ impl EntityKind for Session {
         Self::backlog_pause(self, env)
     }
 
-    fn count(&mut self, sid: u64, number: u32, out: &mut Out<Self>) {
-        Self::mark_handled(self, sid, number, out);
+    fn count(&mut self, sid: u64, number: u32, step: &mut Step<'_, Self>) {
+        Self::mark_handled(self, sid, number, step);
     }
 }

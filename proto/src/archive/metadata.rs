@@ -3,25 +3,25 @@
 use minidom::Element;
 
 use super::{Archiving, imported, time_of};
-use crate::machine::{Env, Out, Timestamp, store_error};
+use crate::machine::{Step, Timestamp, store_error};
 use crate::stanza::Stanza;
 use crate::store::{Key, Page, Query, Reply};
 use crate::xml::{self, Build, el};
 use crate::{datetime, ns};
 
 /// Answers with the first and the last entry.
-pub fn metadata<M: Archiving>(machine: &mut M, key: Key, iq: Stanza, env: &Env<'_>, out: &mut Out<M>) {
+pub fn metadata<M: Archiving>(machine: &mut M, key: Key, iq: Stanza, step: &mut Step<'_, M>) {
     let end = |key: &Key, newest| Query::Page(key.clone(), Page { limit: 1, newest, ..Page::default() });
-    machine.read(end(&key, false), env, out, move |machine, first, env, out| {
+    machine.read(end(&key, false), step, move |machine, first, step| {
         let first = match first {
             Ok(first) => identify(&first, &key),
-            Err(error) => return out.refuse(&iq, store_error(&error)),
+            Err(error) => return step.refuse(&iq, store_error(&error)),
         };
-        machine.read(end(&key, true), env, out, move |_, last, _, out| match last {
+        machine.read(end(&key, true), step, move |_, last, step| match last {
             Ok(last) => {
-                out.route(iq.result(Some(&element(first.zip(identify(&last, &key)).map(Into::into)))))
+                step.route(iq.result(Some(&element(first.zip(identify(&last, &key)).map(Into::into)))))
             }
-            Err(error) => out.refuse(&iq, store_error(&error)),
+            Err(error) => step.refuse(&iq, store_error(&error)),
         });
     });
 }

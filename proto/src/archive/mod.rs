@@ -17,7 +17,7 @@ use minidom::Element;
 pub use muster_store::conversation::{self, attribute};
 use serde::{Deserialize, Serialize};
 
-use crate::machine::{Env, Machine, Out, Timestamp};
+use crate::machine::{Env, Machine, Step, Timestamp};
 use crate::ns;
 use crate::stanza::{Facts, Stanza, StanzaError};
 use crate::store::{Query, Reply, StoreError};
@@ -49,14 +49,14 @@ pub enum Preference {
 /// A machine that has an archive.
 pub trait Archiving: Machine {
     /// Sends a result to the requester: a client of the account, or a user who can read the room.
-    fn send_result(&mut self, result: Stanza, env: &Env<'_>, out: &mut Out<Self>);
+    fn send_result(&mut self, result: Stanza, step: &mut Step<'_, Self>);
 
     /// Reads entries of the archive and continues with `then`. An archive that is not in the store answers at once.
-    fn read<F>(&mut self, query: Query, _: &Env<'_>, out: &mut Out<Self>, then: F)
+    fn read<F>(&mut self, query: Query, step: &mut Step<'_, Self>, then: F)
     where
-        F: FnOnce(&mut Self, Result<Reply, StoreError>, &Env<'_>, &mut Out<Self>) + Send + 'static,
+        F: FnOnce(&mut Self, Result<Reply, StoreError>, &mut Step<'_, Self>) + Send + 'static,
     {
-        out.query(query, then);
+        step.query(query, then);
     }
 
     /// Checks at the end of a query that its sender still has access.

@@ -4,7 +4,7 @@ use jid::Jid;
 use minidom::Element;
 
 use super::{Archiving, LongSearch};
-use crate::machine::{Env, Out};
+use crate::machine::{Env, Step};
 use crate::room::Room;
 use crate::session::Session;
 use crate::stanza::{Stanza, StanzaError};
@@ -25,17 +25,17 @@ pub fn reading_points(bytes: usize) -> u64 {
 struct RetentionCheck(bool);
 
 impl Archiving for Room {
-    fn send_result(&mut self, result: Stanza, _: &Env<'_>, out: &mut Out<Self>) {
-        out.route(result);
+    fn send_result(&mut self, result: Stanza, step: &mut Step<'_, Self>) {
+        step.route(result);
     }
 
-    fn read<F>(&mut self, query: Query, env: &Env<'_>, out: &mut Out<Self>, then: F)
+    fn read<F>(&mut self, query: Query, step: &mut Step<'_, Self>, then: F)
     where
-        F: FnOnce(&mut Self, Result<Reply, StoreError>, &Env<'_>, &mut Out<Self>) + Send + 'static,
+        F: FnOnce(&mut Self, Result<Reply, StoreError>, &mut Step<'_, Self>) + Send + 'static,
     {
         match self.query_in_memory(&query) {
-            Some(reply) => then(self, Ok(reply), env, out),
-            None => out.query(query, then),
+            Some(reply) => then(self, Ok(reply), step),
+            None => step.query(query, then),
         }
     }
 
@@ -61,10 +61,10 @@ impl Archiving for Room {
 }
 
 impl Archiving for Session {
-    fn send_result(&mut self, result: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+    fn send_result(&mut self, result: Stanza, step: &mut Step<'_, Self>) {
         let requester = self.resources.iter().find(|client| result.to.as_ref() == Some(&client.jid));
         if let Some(sid) = requester.map(|client| client.sid) {
-            self.deliver(sid, result, env, out);
+            self.deliver(sid, result, step);
         }
     }
 

@@ -6,7 +6,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{Archiving, DAY, next_id};
-use crate::machine::{Env, ExpiredEntries, Out};
+use crate::machine::{ExpiredEntries, Step};
 use crate::options::Options;
 use crate::store::{Key, Page, Query, Reply, Size, Write, collection};
 
@@ -150,27 +150,26 @@ pub fn enforce_limits<M: Archiving>(
     archive: Key,
     last: u64,
     id: u64,
-    env: &Env<'_>,
-    out: &mut Out<M>,
+    step: &mut Step<'_, M>,
 ) {
     // Ids follow the clock, so their last digits are not evenly distributed. The upper bits of this product are.
     let is_chosen = id.wrapping_mul(0x9e37_79b9_7f4a_7c15) < u64::MAX / CHECKED_EVERY;
     if is_chosen || id / DAY != last / DAY {
-        check_limits(machine, archive, env, out);
+        check_limits(machine, archive, step);
     }
 }
 
 /// Begins a check of the archive, unless one is in progress.
-pub(crate) fn check_limits<M: Archiving>(machine: &mut M, archive: Key, env: &Env<'_>, out: &mut Out<M>) {
-    let limits = Limits::of(env.options);
+pub(crate) fn check_limits<M: Archiving>(machine: &mut M, archive: Key, step: &mut Step<'_, M>) {
+    let limits = Limits::of(step.options);
     if !limits.is_any() || std::mem::replace(machine.retention_check_running(), true) {
         return;
     }
-    let oldest = limits.oldest(next_id(0, env.now));
+    let oldest = limits.oldest(next_id(0, step.now));
     let check = Check { archive, oldest, limits, size: StoredSize::default(), steps_left: STEPS_MAX };
-    out.query(Query::Document(StoredSize::key(&check.archive)), move |machine, reply, _, out| match reply {
+    step.query(Query::Document(StoredSize::key(&check.archive)), move |machine, reply, step| match reply {
         Ok(Reply::Document(document)) => {
-            Check { size: StoredSize::read(document.as_deref()), ..check }.count(machine, out);
+            Check { size: StoredSize::read(document.as_deref()), ..check }.count(machine, step);
         }
         _ => *machine.retention_check_running() = false,
     });
@@ -178,17 +177,17 @@ pub(crate) fn check_limits<M: Archiving>(machine: &mut M, archive: Key, env: &En
 
 impl Check {
     /// Counts the entries that are not counted yet.
-    fn count<M: Archiving>(mut self, machine: &mut M, out: &mut Out<M>) {
+    fn count<M: Archiving>(mut self, machine: &mut M, step: &mut Step<'_, M>) {
         if !self.take_step() {
-            return self.end(machine, out);
+            return self.end(machine, step);
         }
         let page = Page { after: Some(self.size.last), limit: COUNTED_MAX, ..Page::default() };
-        out.query(Query::Size(self.archive.clone(), page), move |machine, reply, _, out| {
+        step.query(Query::Size(self.archive.clone(), page), move |machine, reply, step| {
             let Ok(Reply::Size(newer)) = reply else { return *machine.retention_check_running() = false };
             self.size.add(newer);
             match newer.entries < COUNTED_MAX as u64 {
-                true => self.shrink(machine, out),
-                false => self.count(machine, out),
+                true => self.shrink(machine, step),
+                false => self.count(machine, step),
             }
         });
     }
@@ -199,10 +198,10 @@ impl Check {
     }
 
     /// Removes the oldest entries until the archive is within its limits.
-    fn shrink<M: Archiving>(mut self, machine: &mut M, out: &mut Out<M>) {
+    fn shrink<M: Archiving>(mut self, machine: &mut M, step: &mut Step<'_, M>) {
         match self.excess() {
-            Some(excess) if self.take_step() => self.measure(excess, out),
-            _ => self.end(machine, out),
+            Some(excess) if self.take_step() => self.measure(excess, step),
+            _ => self.end(machine, step),
         }
     }
 
@@ -223,44 +222,44 @@ impl Check {
     }
 
     /// Measures the entries to remove. If the oldest entries are larger than average, fewer of them are removed.
-    fn measure<M: Archiving>(mut self, excess: Excess, out: &mut Out<M>) {
+    fn measure<M: Archiving>(mut self, excess: Excess, step: &mut Step<'_, M>) {
         let limit = usize::try_from(excess.entries).unwrap_or(usize::MAX);
         let page = Page { before: Some(excess.before), limit, ..Page::default() };
-        out.query(Query::Size(self.archive.clone(), page), move |machine, reply, _, out| {
+        step.query(Query::Size(self.archive.clone(), page), move |machine, reply, step| {
             let Ok(Reply::Size(oldest)) = reply else { return *machine.retention_check_running() = false };
             if oldest.first != self.size.first {
                 // Other entries were removed meanwhile, for example by the operator.
                 self.size.reset();
-                return self.count(machine, out);
+                return self.count(machine, step);
             }
             match oldest.entries > 1 && oldest.bytes > excess.bytes && self.take_step() {
-                true => self.measure(Excess { entries: oldest.entries / 2, ..excess }, out),
-                false => self.remove(oldest, out),
+                true => self.measure(Excess { entries: oldest.entries / 2, ..excess }, step),
+                false => self.remove(oldest, step),
             }
         });
     }
 
-    fn remove<M: Archiving>(mut self, oldest: Size, out: &mut Out<M>) {
+    fn remove<M: Archiving>(mut self, oldest: Size, step: &mut Step<'_, M>) {
         let next = Page { after: Some(oldest.last), limit: 1, ..Page::default() };
-        out.query(Query::Size(self.archive.clone(), next), move |machine, reply, _, out| {
+        step.query(Query::Size(self.archive.clone(), next), move |machine, reply, step| {
             let Ok(Reply::Size(next)) = reply else { return *machine.retention_check_running() = false };
             let is_first_time = self.size.removed == 0;
             self.size.remove(oldest, next.first);
             let writes = vec![Write::Trim(self.archive.clone(), oldest.last), self.size.write(&self.archive)];
-            out.persist_then(writes, move |machine, _, out| {
-                out.expired =
+            step.persist_then(writes, move |machine, step| {
+                step.out.expired =
                     Some(ExpiredEntries { archive: self.archive.clone(), size: oldest, is_first_time });
                 match self.size.entries {
-                    0 => self.count(machine, out),
-                    _ => self.shrink(machine, out),
+                    0 => self.count(machine, step),
+                    _ => self.shrink(machine, step),
                 }
             });
         });
     }
 
     /// Keeps the size for the next check.
-    fn end<M: Archiving>(self, machine: &mut M, out: &mut Out<M>) {
+    fn end<M: Archiving>(self, machine: &mut M, step: &mut Step<'_, M>) {
         *machine.retention_check_running() = false;
-        out.persist(vec![self.size.write(&self.archive)]);
+        step.persist(vec![self.size.write(&self.archive)]);
     }
 }

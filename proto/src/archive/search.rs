@@ -10,7 +10,7 @@ use super::with::{is_author, is_with};
 use super::{Archiving, conversation, full_text, imported, is_possible_id, time_of};
 use crate::form::{Field, FieldKind, Form, FormKind, invalid_value};
 use crate::hooks::AddressKind;
-use crate::machine::{Env, Out, Timestamp, store_error};
+use crate::machine::{Env, Step, Timestamp, store_error};
 use crate::stanza::{Condition, ErrorType, Facts, Kind, MessageType, Stanza, StanzaError};
 use crate::store::{Key, Page, Query, Reply, Search, collection};
 use crate::xml::{Build, el};
@@ -245,25 +245,25 @@ impl ArchiveQuery {
     }
 
     /// Looks old ids up, and continues the query. An id that the index lacks must be the id of an entry.
-    fn resolve_old_ids<M: Archiving>(mut self, machine: &mut M, env: &Env<'_>, out: &mut Out<M>) {
+    fn resolve_old_ids<M: Archiving>(mut self, machine: &mut M, step: &mut Step<'_, M>) {
         let names = self.old_ids.iter().map(|(_, id)| id.clone()).collect();
         let query = Query::Fields(imported::index(&self.key.owner), names);
-        machine.read(query, env, out, move |machine, reply, env, out| {
+        machine.read(query, step, move |machine, reply, step| {
             let index = match reply {
                 Ok(Reply::Map(fields)) => BTreeMap::from_iter(fields),
                 Ok(_) => BTreeMap::new(),
-                Err(error) => return out.refuse(&self.iq, store_error(&error)),
+                Err(error) => return step.refuse(&self.iq, store_error(&error)),
             };
             for (purpose, text) in std::mem::take(&mut self.old_ids) {
                 let indexed = index.get(&text).and_then(|value| imported::read_index_value(value));
                 let number =
                     || text.parse().ok().filter(|id| *id < 1 << 53).inspect(|id| self.require_id(*id));
                 let Some(id) = indexed.map(|(id, _)| id).or_else(number) else {
-                    return out.refuse(&self.iq, unknown_id(&text));
+                    return step.refuse(&self.iq, unknown_id(&text));
                 };
                 self.use_id(purpose, id);
             }
-            self.run(machine, env, out);
+            self.run(machine, step);
         });
     }
 
@@ -276,46 +276,44 @@ impl ArchiveQuery {
     }
 
     /// Answers the query: first the results, then the end of the page.
-    pub fn run<M: Archiving>(mut self, machine: &mut M, env: &Env<'_>, out: &mut Out<M>) {
+    pub fn run<M: Archiving>(mut self, machine: &mut M, step: &mut Step<'_, M>) {
         if !self.old_ids.is_empty() {
-            return self.resolve_old_ids(machine, env, out);
+            return self.resolve_old_ids(machine, step);
         }
         let Some(id) = self.required_ids.pop() else {
             if !self.ids.is_empty() {
-                return self.finish_by_ids(machine, env, out);
+                return self.finish_by_ids(machine, step);
             }
             let is_filtered = self.has_content_filter() || self.after.is_some() || self.before.is_some();
             return match self.max == 0 && !is_filtered {
-                true => self.count_all(machine, env, out),
-                false => self.read(machine, env, out),
+                true => self.count_all(machine, step),
+                false => self.read(machine, step),
             };
         };
         // Entries that the query names by id must exist (§4.1.3, §4.3.2).
         let page = Page { after: id.checked_sub(1), limit: 1, ..Page::default() };
-        machine.read(Query::Page(self.key.clone(), page), env, out, move |machine, reply, env, out| {
-            match reply {
-                Ok(Reply::Page(mut entries)) if entries.first().is_some_and(|(found, _)| *found == id) => {
-                    if self.ids.contains(&id) {
-                        self.found.append(&mut entries);
-                    }
-                    self.run(machine, env, out);
+        machine.read(Query::Page(self.key.clone(), page), step, move |machine, reply, step| match reply {
+            Ok(Reply::Page(mut entries)) if entries.first().is_some_and(|(found, _)| *found == id) => {
+                if self.ids.contains(&id) {
+                    self.found.append(&mut entries);
                 }
-                Ok(_) => out.refuse(&self.iq, unknown_id(&id.to_string())),
-                Err(error) => out.refuse(&self.iq, store_error(&error)),
+                self.run(machine, step);
             }
+            Ok(_) => step.refuse(&self.iq, unknown_id(&id.to_string())),
+            Err(error) => step.refuse(&self.iq, store_error(&error)),
         });
     }
 
     /// Answers with those of the requested entries that match the other filters. Their page is limited like others.
-    fn finish_by_ids<M: Archiving>(mut self, machine: &mut M, env: &Env<'_>, out: &mut Out<M>) {
+    fn finish_by_ids<M: Archiving>(mut self, machine: &mut M, step: &mut Step<'_, M>) {
         let mut found = std::mem::take(&mut self.found);
         found.retain(|(id, xml)| {
             let is_within =
                 self.after.is_none_or(|after| *id > after) && self.before.is_none_or(|before| *id < before);
-            is_within && self.matches(xml, machine, env)
+            is_within && self.matches(xml, machine, step)
         });
         if self.max == 0 {
-            return out.route(self.count_result(found.len() as u64));
+            return step.route(self.count_result(found.len() as u64));
         }
         found.sort_unstable_by_key(|(id, _)| *id);
         if self.backwards {
@@ -324,7 +322,7 @@ impl ArchiveQuery {
         let is_complete = found.len() <= self.max;
         found.truncate(self.max);
         self.found = found;
-        self.finish(is_complete, machine, env, out);
+        self.finish(is_complete, machine, step);
     }
 
     fn is_of_room(&self) -> bool {
@@ -353,11 +351,11 @@ impl ArchiveQuery {
     }
 
     /// A query with a maximum of 0 asks only for the number of messages (XEP-0059 §2.7).
-    fn count_all<M: Archiving>(self, machine: &mut M, env: &Env<'_>, out: &mut Out<M>) {
-        machine.read(Query::Count(self.key.clone()), env, out, move |_, reply, _, out| match reply {
-            Ok(Reply::Count(count)) => out.route(self.count_result(count)),
-            Ok(_) => out.refuse(&self.iq, Condition::InternalServerError),
-            Err(error) => out.refuse(&self.iq, store_error(&error)),
+    fn count_all<M: Archiving>(self, machine: &mut M, step: &mut Step<'_, M>) {
+        machine.read(Query::Count(self.key.clone()), step, move |_, reply, step| match reply {
+            Ok(Reply::Count(count)) => step.route(self.count_result(count)),
+            Ok(_) => step.refuse(&self.iq, Condition::InternalServerError),
+            Err(error) => step.refuse(&self.iq, store_error(&error)),
         });
     }
 
@@ -366,7 +364,7 @@ impl ArchiveQuery {
         self.iq.result(Some(&el("fin", ns::MAM).child(set)))
     }
 
-    fn read<M: Archiving>(mut self, machine: &mut M, env: &Env<'_>, out: &mut Out<M>) {
+    fn read<M: Archiving>(mut self, machine: &mut M, step: &mut Step<'_, M>) {
         // If all entries match, one entry more than the page is read: it shows whether another page follows.
         let reads_many = self.is_sparse || self.max == 0;
         let limit = if reads_many { self.chunk } else { self.max + 1 - self.found.len() };
@@ -379,14 +377,14 @@ impl ArchiveQuery {
             }
             _ => Query::Page(key, page),
         };
-        machine.read(query, env, out, move |machine, reply, env, out| {
+        machine.read(query, step, move |machine, reply, step| {
             let mut entries = match reply {
                 Ok(Reply::Page(entries)) => entries,
-                Ok(_) => return out.refuse(&self.iq, Condition::InternalServerError),
-                Err(error) => return out.refuse(&self.iq, store_error(&error)),
+                Ok(_) => return step.refuse(&self.iq, Condition::InternalServerError),
+                Err(error) => return step.refuse(&self.iq, store_error(&error)),
             };
             let bytes = entries.iter().map(|(_, xml)| xml.len()).sum::<usize>();
-            machine.charge_reading(self.iq.from.as_ref(), bytes, env);
+            machine.charge_reading(self.iq.from.as_ref(), bytes, step);
             self.record_read(entries.len(), bytes);
             let is_last = entries.len() < limit;
             if self.backwards {
@@ -397,7 +395,7 @@ impl ArchiveQuery {
                     true => self.before = Some(id),
                     false => self.after = Some(id),
                 }
-                if !self.matches(&xml, machine, env) {
+                if !self.matches(&xml, machine, step) {
                     self.is_sparse = true;
                     continue;
                 }
@@ -406,17 +404,17 @@ impl ArchiveQuery {
                     continue;
                 }
                 if self.is_full(xml.len()) {
-                    return self.finish(false, machine, env, out);
+                    return self.finish(false, machine, step);
                 }
                 self.found.push((id, xml));
             }
             match is_last {
-                true if self.max == 0 => out.route(self.count_result(self.count)),
-                true => self.finish(true, machine, env, out),
-                false if self.may_continue(machine, env) => self.read(machine, env, out),
+                true if self.max == 0 => step.route(self.count_result(self.count)),
+                true => self.finish(true, machine, step),
+                false if self.may_continue(machine, step) => self.read(machine, step),
                 false => {
                     let text = "Your previous search is still running. Please wait until it ends.";
-                    out.refuse(&self.iq, Condition::ResourceConstraint.text(text).of_type(ErrorType::Wait));
+                    step.refuse(&self.iq, Condition::ResourceConstraint.text(text).of_type(ErrorType::Wait));
                 }
             }
         });
@@ -441,16 +439,16 @@ impl ArchiveQuery {
         self.found.len() >= self.max || (!self.found.is_empty() && bytes + more > PAGE_BYTES_MAX)
     }
 
-    fn finish<M: Archiving>(mut self, complete: bool, machine: &mut M, env: &Env<'_>, out: &mut Out<M>) {
-        if let Err(error) = machine.check_access(&self.iq, env) {
-            return out.refuse(&self.iq, error);
+    fn finish<M: Archiving>(mut self, complete: bool, machine: &mut M, step: &mut Step<'_, M>) {
+        if let Err(error) = machine.check_access(&self.iq, step) {
+            return step.refuse(&self.iq, error);
         }
         if self.backwards {
             self.found.reverse();
         }
         let (mut results, mut ids) = (vec![], vec![]);
         for (id, xml) in std::mem::take(&mut self.found) {
-            let mut message = self.visible(&xml, machine, env);
+            let mut message = self.visible(&xml, machine, step);
             let (id, at) = imported::identify(id, message.as_mut(), &self.key.owner);
             results.push(self.result(&id, at, message));
             ids.push(id);
@@ -462,8 +460,8 @@ impl ArchiveQuery {
         if self.flip {
             results.reverse();
         }
-        results.into_iter().for_each(|result| machine.send_result(result, env, out));
-        machine.send_result(self.iq.result(Some(&fin)), env, out);
+        results.into_iter().for_each(|result| machine.send_result(result, step));
+        machine.send_result(self.iq.result(Some(&fin)), step);
     }
 
     /// An archived message as clients get it (§4.2).

@@ -8,8 +8,8 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use jid::{BareJid, Jid};
 use serde::{Deserialize, Serialize};
 
-use crate::external::{Change, Connection, ExternalDomain, Output, Protocol, refuse};
-use crate::machine::{Env, Machine, SocketId, ToSocket};
+use crate::external::{Change, Connection, ExternalDomain, Protocol, refuse};
+use crate::machine::{Env, Machine, SocketId, Step, ToSocket};
 use crate::options::Unconfirmed;
 use crate::session::SessionRequest;
 use crate::stanza::{Condition, ErrorType, Stanza, StanzaError};
@@ -53,41 +53,40 @@ impl Protocol for ComponentConnection {
         domain: &mut Component,
         socket: SocketId,
         _: SessionRequest,
-        env: &Env<'_>,
-        out: &mut Output<Self>,
+        step: &mut Step<'_, ExternalDomain<Self>>,
     ) {
-        if env.options.component(domain.address.as_str()).is_none() {
-            return out.socket(socket, ToSocket::Refused(Condition::NotAllowed.into()));
+        if step.options.component(domain.address.as_str()).is_none() {
+            return step.socket(socket, ToSocket::Refused(Condition::NotAllowed.into()));
         }
         // The socket repeats its request if the answer was lost in a failover.
         let known = domain.connections.iter().find(|connection| connection.socket == socket);
         let sid = match known.or_else(|| domain.connections.iter().find(|it| !it.queue.is_attached())) {
             Some(connection) => connection.sid,
-            None if domain.connections.len() >= env.options.limits.resources_max => {
+            None if domain.connections.len() >= step.options.limits.resources_max => {
                 let text = "Too many connections serve this domain already.";
-                return out.socket(socket, ToSocket::Refused(Condition::ResourceConstraint.text(text)));
+                return step.socket(socket, ToSocket::Refused(Condition::ResourceConstraint.text(text)));
             }
-            None => domain.add(socket, Self::new(env.random), env, out),
+            None => domain.add(socket, Self::new(step.random), step),
         };
-        let Some(sid) = domain.attach(sid, socket, env, out) else { return };
-        for message in env.features.component_greetings(env, domain.address.as_str()) {
-            domain.write(sid, message, env, out);
+        let Some(sid) = domain.attach(sid, socket, step) else { return };
+        for message in step.features.component_greetings(step, domain.address.as_str()) {
+            domain.write(sid, message, step);
         }
     }
 
-    fn send(domain: &mut Component, mut stanza: Stanza, env: &Env<'_>, out: &mut Output<Self>) {
+    fn send(domain: &mut Component, mut stanza: Stanza, step: &mut Step<'_, ExternalDomain<Self>>) {
         let asked_by = stanza.is_answer().then(|| domain.requesting_connection(&mut stanza)).flatten();
-        let Some(sid) = asked_by.or_else(|| domain.connection_for(&stanza, env)) else {
-            return refuse(&stanza, Self::unavailable(&domain.address), out);
+        let Some(sid) = asked_by.or_else(|| domain.connection_for(&stanza, step)) else {
+            return refuse(&stanza, Self::unavailable(&domain.address), step);
         };
         if let Some(request) = Request::of(&stanza) {
-            domain.commit(Change::State(sid, RequestChange::Sent(request)), out);
+            domain.commit(Change::State(sid, RequestChange::Sent(request)), step);
         }
-        domain.write(sid, stanza, env, out);
+        domain.write(sid, stanza, step);
     }
 
-    fn answer(domain: &mut Component, sid: u64, stanza: Stanza, env: &Env<'_>, out: &mut Output<Self>) {
-        domain.write(sid, stanza, env, out);
+    fn answer(domain: &mut Component, sid: u64, stanza: Stanza, step: &mut Step<'_, ExternalDomain<Self>>) {
+        domain.write(sid, stanza, step);
     }
 
     /// If the component has several connections, the answer to a request must find the right one.
@@ -95,11 +94,10 @@ impl Protocol for ComponentConnection {
         domain: &mut Component,
         sid: u64,
         stanza: &mut Stanza,
-        _: &Env<'_>,
-        out: &mut Output<Self>,
+        step: &mut Step<'_, ExternalDomain<Self>>,
     ) -> bool {
         if stanza.is_answer() {
-            domain.commit(Change::State(sid, RequestChange::answered(stanza)), out);
+            domain.commit(Change::State(sid, RequestChange::answered(stanza)), step);
         } else if domain.connections.len() > 1
             && stanza.is_request()
             && let (Some(id), Some(connection)) = (&stanza.id, domain.connection(sid))
@@ -111,24 +109,24 @@ impl Protocol for ComponentConnection {
 
     /// The unconfirmed stanzas go to another connection, wait for one, or are refused. A request that the component has read
     /// and not answered is always refused: the component may have done what was requested.
-    fn on_connection_lost(domain: &mut Component, sid: u64, env: &Env<'_>, out: &mut Output<Self>) {
+    fn on_connection_lost(domain: &mut Component, sid: u64, step: &mut Step<'_, ExternalDomain<Self>>) {
         let Some(sent) = domain.connection(sid).map(|connection| connection.queue.sent) else { return };
-        let settings = env.options.component(domain.address.as_str());
+        let settings = step.options.component(domain.address.as_str());
         let refuses = settings.is_some_and(|settings| settings.unconfirmed == Unconfirmed::Refuse);
         let unconfirmed = domain.unconfirmed(sid);
-        domain.refuse_unanswered(sid, &unconfirmed, out);
+        domain.refuse_unanswered(sid, &unconfirmed, step);
         if domain.connections.iter().any(|other| other.sid != sid && other.queue.is_attached()) {
-            domain.commit(Change::Removed(sid), out);
+            domain.commit(Change::Removed(sid), step);
         } else if refuses {
-            domain.commit(Change::Acked(sid, sent), out);
-            domain.detach(sid, env, out);
+            domain.commit(Change::Acked(sid, sent), step);
+            domain.detach(sid, step);
         } else {
-            return domain.detach(sid, env, out);
+            return domain.detach(sid, step);
         }
         for stanza in unconfirmed {
             match refuses {
-                true => refuse(&stanza, Self::unavailable(&domain.address), out),
-                false => Self::send(domain, stanza, env, out),
+                true => refuse(&stanza, Self::unavailable(&domain.address), step),
+                false => Self::send(domain, stanza, step),
             }
         }
     }
@@ -170,14 +168,19 @@ impl Component {
         Some(self.connections.iter().find(has_some).unwrap_or(chosen).sid)
     }
 
-    fn refuse_unanswered(&mut self, sid: u64, unconfirmed: &[Stanza], out: &mut Output<ComponentConnection>) {
+    fn refuse_unanswered(
+        &mut self,
+        sid: u64,
+        unconfirmed: &[Stanza],
+        step: &mut Step<'_, ExternalDomain<ComponentConnection>>,
+    ) {
         let requests = self.connection(sid).map(|it| it.state.requests.all()).unwrap_or_default();
         let unconfirmed: Vec<_> = unconfirmed.iter().filter_map(Request::of).collect();
         for request in requests.into_iter().filter(|request| !unconfirmed.contains(request)) {
-            self.commit(Change::State(sid, RequestChange::Answered(request.clone())), out);
+            self.commit(Change::State(sid, RequestChange::Answered(request.clone())), step);
             let text = format!("{} was interrupted. It may have done what you requested.", self.address);
             if let Some(stanza) = request.to_stanza() {
-                out.refuse(&stanza, Condition::RemoteServerTimeout.text(text));
+                step.refuse(&stanza, Condition::RemoteServerTimeout.text(text));
             }
         }
     }

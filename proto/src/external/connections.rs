@@ -1,7 +1,7 @@
 //! The life cycle of a connection to an external domain, and its outgoing stanzas.
 
 use super::{Change, ExternalDomain, Protocol};
-use crate::machine::{Env, Machine, Out, SocketId, Timestamp, ToSocket};
+use crate::machine::{Env, Machine, SocketId, Step, Timestamp, ToSocket};
 use crate::sm_queue::{self, Detached};
 use crate::stanza::{Kind, PresenceType, Stanza, StanzaError};
 use crate::stream::error::StreamError;
@@ -11,9 +11,9 @@ const DETACHED_MILLIS_MAX: u64 = 30_000;
 
 impl<P: Protocol> ExternalDomain<P> {
     /// Adds a connection and returns its number.
-    pub(crate) fn add(&mut self, socket: SocketId, state: P, env: &Env<'_>, out: &mut Out<Self>) -> u64 {
-        let sid = self.next_sid(env);
-        self.commit(Change::Added(sid, socket, state), out);
+    pub(crate) fn add(&mut self, socket: SocketId, state: P, step: &mut Step<'_, Self>) -> u64 {
+        let sid = self.next_sid(step);
+        self.commit(Change::Added(sid, socket, state), step);
         sid
     }
 
@@ -25,44 +25,38 @@ impl<P: Protocol> ExternalDomain<P> {
     ///
     /// A socket that replaces a lost one gets another number. The peer counts from the start on each socket, so its first
     /// stanzas would otherwise look like repetitions.
-    pub(crate) fn attach(
-        &mut self,
-        old: u64,
-        socket: SocketId,
-        env: &Env<'_>,
-        out: &mut Out<Self>,
-    ) -> Option<u64> {
-        let sid = if self.connection(old)?.socket == socket { old } else { self.next_sid(env) };
+    pub(crate) fn attach(&mut self, old: u64, socket: SocketId, step: &mut Step<'_, Self>) -> Option<u64> {
+        let sid = if self.connection(old)?.socket == socket { old } else { self.next_sid(step) };
         let jid = self.address.with_resource_str(&sid.to_string()).ok()?;
-        self.commit(Change::Attached(old, sid, socket), out);
-        self.connection(sid)?.queue.replay((sid, jid), socket, |queued| queued.stanza.clone(), out);
+        self.commit(Change::Attached(old, sid, socket), step);
+        self.connection(sid)?.queue.replay((sid, jid), socket, |queued| queued.stanza.clone(), step);
         Some(sid)
     }
 
     /// Lets the stanzas of a connection wait for a socket.
-    pub(crate) fn detach(&mut self, sid: u64, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(crate) fn detach(&mut self, sid: u64, step: &mut Step<'_, Self>) {
         let Some(connection) = self.connection(sid) else { return };
         let detached =
-            Detached { until: Timestamp(env.now.0 + DETACHED_MILLIS_MAX), sent: connection.queue.sent };
-        self.commit(Change::Detached(sid, detached), out);
+            Detached { until: Timestamp(step.now.0 + DETACHED_MILLIS_MAX), sent: connection.queue.sent };
+        self.commit(Change::Detached(sid, detached), step);
     }
 
     /// Sends a stanza to the socket of a connection, if there is one, and queues it until the peer confirms it.
-    pub(crate) fn write(&mut self, sid: u64, stanza: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(crate) fn write(&mut self, sid: u64, stanza: Stanza, step: &mut Step<'_, Self>) {
         let Some(connection) = self.connection(sid) else { return };
-        connection.queue.send(&stanza, connection.socket, out);
+        connection.queue.send(&stanza, connection.socket, step);
         let is_presence = |stanza: &Stanza| matches!(stanza.kind, Kind::Presence(_));
         // One login can send presence to thousands of contacts before there is a socket. So only its bytes have a limit.
         let presences = match connection.queue.missed() {
             Some(_) if is_presence(&stanza) => usize::MAX,
-            Some(missed) if missed >= env.options.limits.resume_queue_max => {
+            Some(missed) if missed >= step.options.limits.resume_queue_max => {
                 connection.queue.queue.iter().filter(|queued| is_presence(&queued.stanza)).count()
             }
             Some(_) | None => 0,
         };
-        self.commit(Change::Sent(sid, stanza, env.now), out);
-        let bytes_max = sm_queue::bytes_max(self.connections.len(), &env.options.limits);
-        if self.connection(sid).is_some_and(|it| it.queue.overflows(bytes_max, (presences, 0), env)) {
+        self.commit(Change::Sent(sid, stanza, step.now), step);
+        let bytes_max = sm_queue::bytes_max(self.connections.len(), &step.options.limits);
+        if self.connection(sid).is_some_and(|it| it.queue.overflows(bytes_max, (presences, 0), step)) {
             self.overflowing.push(sid);
         }
     }
@@ -74,46 +68,45 @@ impl<P: Protocol> ExternalDomain<P> {
     }
 
     /// Removes a connection, and answers its unconfirmed stanzas with an error.
-    pub(crate) fn refuse_all(&mut self, sid: u64, error: &StanzaError, out: &mut Out<Self>) {
+    pub(crate) fn refuse_all(&mut self, sid: u64, error: &StanzaError, step: &mut Step<'_, Self>) {
         let unconfirmed = self.unconfirmed(sid);
-        self.commit(Change::Removed(sid), out);
-        unconfirmed.iter().for_each(|stanza| refuse(stanza, error.clone(), out));
+        self.commit(Change::Removed(sid), step);
+        unconfirmed.iter().for_each(|stanza| refuse(stanza, error.clone(), step));
     }
 
     /// Ends the stream of a connection.
-    pub(crate) fn end(&mut self, sid: u64, why: StreamError, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(crate) fn end(&mut self, sid: u64, why: StreamError, step: &mut Step<'_, Self>) {
         let Some(connection) = self.connection(sid) else { return };
         if connection.queue.is_attached() {
-            out.socket(connection.socket, ToSocket::End(why));
+            step.socket(connection.socket, ToSocket::End(why));
         }
-        P::on_connection_lost(self, sid, env, out);
+        P::on_connection_lost(self, sid, step);
     }
 
     /// Handles the loss of the selected sockets.
     pub(super) fn handle_lost_sockets(
         &mut self,
         is_gone: impl Fn(SocketId) -> bool,
-        env: &Env<'_>,
-        out: &mut Out<Self>,
+        step: &mut Step<'_, Self>,
     ) {
         for sid in self.sids(|connection| connection.queue.is_attached() && is_gone(connection.socket)) {
-            P::on_connection_lost(self, sid, env, out);
+            P::on_connection_lost(self, sid, step);
         }
     }
 
     /// The time limit of a lost connection has passed, or a queue has exceeded its limit.
-    pub(super) fn expire(&mut self, sid: u64, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn expire(&mut self, sid: u64, step: &mut Step<'_, Self>) {
         let Some(connection) = self.connection(sid) else { return };
         if connection.queue.is_attached() {
-            out.socket(connection.socket, sm_queue::overflow());
+            step.socket(connection.socket, sm_queue::overflow());
         }
-        P::give_up(self, sid, env, out);
+        P::give_up(self, sid, step);
     }
 }
 
 /// Informs a sender that the domain cannot be reached. Unavailable presence and probes need no error.
-pub(crate) fn refuse<M: Machine>(stanza: &Stanza, error: StanzaError, out: &mut Out<M>) {
+pub(crate) fn refuse<M: Machine>(stanza: &Stanza, error: StanzaError, step: &mut Step<'_, M>) {
     if !matches!(stanza.kind, Kind::Presence(PresenceType::Unavailable | PresenceType::Probe)) {
-        out.refuse(stanza, error);
+        step.refuse(stanza, error);
     }
 }

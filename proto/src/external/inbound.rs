@@ -2,7 +2,7 @@
 
 use super::{Change, ExternalDomain, Protocol};
 use crate::hooks::Verdict;
-use crate::machine::{Env, Machine, Out, SocketId, ToSocket};
+use crate::machine::{Machine, SocketId, Step, ToSocket};
 use crate::session::SmEvent;
 use crate::sm_queue::AckTooHigh;
 use crate::stanza::Stanza;
@@ -16,29 +16,28 @@ impl<P: Protocol> ExternalDomain<P> {
         sid: u64,
         socket: SocketId,
         event: SmEvent,
-        env: &Env<'_>,
-        out: &mut Out<Self>,
+        step: &mut Step<'_, Self>,
     ) {
         let found = self.connections.iter_mut().find(|it| (it.sid, it.socket) == (sid, socket));
         let Some(queue) = found.map(|it| &mut it.queue).filter(|queue| queue.is_attached()) else { return };
         match event {
             SmEvent::Stanza(number, stanza) => {
-                if queue.accept(number, socket, out) {
-                    self.handle_inbound(sid, stanza, env, out);
+                if queue.accept(number, socket, step) {
+                    self.handle_inbound(sid, stanza, step);
                 }
             }
             SmEvent::Answered(number, answer) => {
-                if let (true, Some(answer)) = (queue.accept(number, socket, out), answer) {
-                    P::answer(self, sid, answer, env, out);
+                if let (true, Some(answer)) = (queue.accept(number, socket, step), answer) {
+                    P::answer(self, sid, answer, step);
                 }
             }
-            SmEvent::AckRequested(number) => queue.acknowledge(number, socket, out),
+            SmEvent::AckRequested(number) => queue.acknowledge(number, socket, step),
             SmEvent::Acked(h) => match queue.newly_acked(h) {
                 Ok(0) => {}
-                Ok(_) => self.commit(Change::Acked(sid, h), out),
+                Ok(_) => self.commit(Change::Acked(sid, h), step),
                 Err(AckTooHigh) => {
-                    out.socket(socket, ToSocket::End(StreamError::handled_too_high(h, queue.sent)));
-                    self.refuse_all(sid, &P::unavailable(&self.address), out);
+                    step.socket(socket, ToSocket::End(StreamError::handled_too_high(h, queue.sent)));
+                    self.refuse_all(sid, &P::unavailable(&self.address), step);
                 }
             },
             // Only streams of clients send these.
@@ -47,38 +46,32 @@ impl<P: Protocol> ExternalDomain<P> {
     }
 
     /// Counts the stanzas of a connection up to `number` as handled. All their effects must survive a failover by now.
-    pub fn count(&mut self, sid: u64, number: u32, out: &mut Out<Self>) {
+    pub fn count(&mut self, sid: u64, number: u32, step: &mut Step<'_, Self>) {
         if self.connection(sid).is_some_and(|connection| connection.queue.can_count(number)) {
-            self.commit(Change::InboundHandled(sid, number), out);
+            self.commit(Change::InboundHandled(sid, number), step);
         }
     }
 
     /// Routes a stanza of the peer, which may only send for its own domain.
-    pub(super) fn handle_inbound(
-        &mut self,
-        sid: u64,
-        mut stanza: Stanza,
-        env: &Env<'_>,
-        out: &mut Out<Self>,
-    ) {
+    pub(super) fn handle_inbound(&mut self, sid: u64, mut stanza: Stanza, step: &mut Step<'_, Self>) {
         let is_own = stanza.from.as_ref().is_some_and(|from| from.domain() == self.address.domain());
         if !is_own
             || stanza.to.is_none()
             || self.connection(sid).is_none()
-            || !P::admit(self, sid, &mut stanza, env, out)
+            || !P::admit(self, sid, &mut stanza, step)
         {
             return;
         }
-        if let Err(error) = write_queue::check(&stanza, env.queue, || self.commit(Change::Refused, out)) {
-            return out.refuse(&stanza, error);
+        if let Err(error) = write_queue::check(&stanza, step.queue, || self.commit(Change::Refused, step)) {
+            return step.refuse(&stanza, error);
         }
-        if let Some(to) = stanza.to.as_ref().and_then(|to| env.options.respelled(to)) {
+        if let Some(to) = stanza.to.as_ref().and_then(|to| step.options.respelled(to)) {
             stanza.to = Some(to);
         }
-        match env.features.filter_external(env, &mut self.budgets, &mut stanza) {
-            Verdict::Pass => out.route(stanza),
+        match step.features.filter_external(step, &mut self.budgets, &mut stanza) {
+            Verdict::Pass => step.route(stanza),
             Verdict::Drop => {}
-            Verdict::Refuse(error) => out.refuse(&stanza, error),
+            Verdict::Refuse(error) => step.refuse(&stanza, error),
         }
     }
 }

@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::hooks::Budgets;
-use crate::machine::{Env, Machine, Out, SocketId, Timestamp};
+use crate::machine::{Machine, SocketId, Step, Timestamp};
 use crate::session::{Input, Order, SessionRequest};
 use crate::sm_queue::{self, Detached, PendingInbound, SmQueue, UnackedStanza};
 use crate::stanza::{Stanza, StanzaError};
@@ -34,20 +34,18 @@ pub trait Protocol: Clone + Serialize + DeserializeOwned + Send + 'static {
         domain: &mut ExternalDomain<Self>,
         socket: SocketId,
         request: SessionRequest,
-        env: &Env<'_>,
-        out: &mut Output<Self>,
+        step: &mut Step<'_, ExternalDomain<Self>>,
     );
 
     /// Sends a stanza to the domain.
-    fn send(domain: &mut ExternalDomain<Self>, stanza: Stanza, env: &Env<'_>, out: &mut Output<Self>);
+    fn send(domain: &mut ExternalDomain<Self>, stanza: Stanza, step: &mut Step<'_, ExternalDomain<Self>>);
 
     /// Sends the answer that the stream of this connection has made to one of its stanzas.
     fn answer(
         domain: &mut ExternalDomain<Self>,
         sid: u64,
         stanza: Stanza,
-        env: &Env<'_>,
-        out: &mut Output<Self>,
+        step: &mut Step<'_, ExternalDomain<Self>>,
     );
 
     /// Examines a stanza of the domain. Returns whether the stanza continues.
@@ -55,16 +53,19 @@ pub trait Protocol: Clone + Serialize + DeserializeOwned + Send + 'static {
         domain: &mut ExternalDomain<Self>,
         sid: u64,
         stanza: &mut Stanza,
-        env: &Env<'_>,
-        out: &mut Output<Self>,
+        step: &mut Step<'_, ExternalDomain<Self>>,
     ) -> bool;
 
     /// A connection is lost.
-    fn on_connection_lost(domain: &mut ExternalDomain<Self>, sid: u64, env: &Env<'_>, out: &mut Output<Self>);
+    fn on_connection_lost(
+        domain: &mut ExternalDomain<Self>,
+        sid: u64,
+        step: &mut Step<'_, ExternalDomain<Self>>,
+    );
 
     /// No connection came in time, or too many stanzas wait. Removes the connection and refuses its stanzas.
-    fn give_up(domain: &mut ExternalDomain<Self>, sid: u64, _env: &Env<'_>, out: &mut Output<Self>) {
-        domain.refuse_all(sid, &Self::unavailable(&domain.address), out);
+    fn give_up(domain: &mut ExternalDomain<Self>, sid: u64, step: &mut Step<'_, ExternalDomain<Self>>) {
+        domain.refuse_all(sid, &Self::unavailable(&domain.address), step);
     }
 
     /// The error for a sender whose stanza did not reach the domain.
@@ -74,17 +75,13 @@ pub trait Protocol: Clone + Serialize + DeserializeOwned + Send + 'static {
     fn handle_order(
         _domain: &mut ExternalDomain<Self>,
         _order: Order,
-        _env: &Env<'_>,
-        _out: &mut Output<Self>,
+        _step: &mut Step<'_, ExternalDomain<Self>>,
     ) {
     }
 
     /// The domain has a new owner.
-    fn on_takeover(_domain: &mut ExternalDomain<Self>, _out: &mut Output<Self>) {}
+    fn on_takeover(_domain: &mut ExternalDomain<Self>, _step: &mut Step<'_, ExternalDomain<Self>>) {}
 }
-
-/// The result of a step of an [`ExternalDomain`].
-pub type Output<P> = Out<ExternalDomain<P>>;
 
 /// A domain that another server or a component serves. Serialised, it is its own snapshot.
 #[derive(Clone, Serialize, Deserialize)]
@@ -162,26 +159,26 @@ impl<P: Protocol> Machine for ExternalDomain<P> {
         }
     }
 
-    fn handle(&mut self, input: Input, env: &Env<'_>, out: &mut Out<Self>) {
+    fn handle(&mut self, input: Input, step: &mut Step<'_, Self>) {
         match input {
-            Input::Login { socket, request, .. } => P::on_authenticated(self, socket, request, env, out),
-            Input::Client { sid, stanza } => self.handle_inbound(sid, stanza, env, out),
-            Input::SmEvent { sid, socket, event } => self.handle_sm_event(sid, socket, event, env, out),
+            Input::Login { socket, request, .. } => P::on_authenticated(self, socket, request, step),
+            Input::Client { sid, stanza } => self.handle_inbound(sid, stanza, step),
+            Input::SmEvent { sid, socket, event } => self.handle_sm_event(sid, socket, event, step),
             Input::Reattach { sid, socket, last_written } => {
                 let connection = self.connection(sid).filter(|connection| connection.socket == socket);
-                if !connection.is_some_and(|connection| connection.queue.reattach(last_written, socket, out))
+                if !connection.is_some_and(|connection| connection.queue.reattach(last_written, socket, step))
                 {
-                    out.socket(socket, sm_queue::interruption());
+                    step.socket(socket, sm_queue::interruption());
                 }
             }
-            Input::Closed { socket, .. } => self.handle_lost_sockets(|lost| lost == socket, env, out),
-            Input::NodeLost(node) => self.handle_lost_sockets(|lost| lost.node == node, env, out),
-            Input::Stanza(stanza) => P::send(self, stanza, env, out),
-            Input::Order(order) => P::handle_order(self, order, env, out),
+            Input::Closed { socket, .. } => self.handle_lost_sockets(|lost| lost == socket, step),
+            Input::NodeLost(node) => self.handle_lost_sockets(|lost| lost.node == node, step),
+            Input::Stanza(stanza) => P::send(self, stanza, step),
+            Input::Order(order) => P::handle_order(self, order, step),
             Input::AddressesLost(_) | Input::Shutdown | Input::GroupsChanged | Input::Repair(_) => {}
         }
         while let Some(sid) = self.overflowing.pop() {
-            self.expire(sid, env, out);
+            self.expire(sid, step);
         }
     }
 
@@ -228,17 +225,17 @@ impl<P: Protocol> Machine for ExternalDomain<P> {
         }
     }
 
-    fn on_timer(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
+    fn on_timer(&mut self, step: &mut Step<'_, Self>) {
         let is_due =
-            |connection: &Connection<P>| connection.queue.detached.is_some_and(|it| it.until <= env.now);
+            |connection: &Connection<P>| connection.queue.detached.is_some_and(|it| it.until <= step.now);
         for sid in self.sids(is_due) {
-            self.expire(sid, env, out);
+            self.expire(sid, step);
         }
-        self.budgets.full_at.take_if(|until| *until <= env.now);
+        self.budgets.full_at.take_if(|until| *until <= step.now);
     }
 
-    fn on_takeover(&mut self, _: usize, _: &Env<'_>, out: &mut Out<Self>) {
-        P::on_takeover(self, out);
+    fn on_takeover(&mut self, _: usize, step: &mut Step<'_, Self>) {
+        P::on_takeover(self, step);
     }
 
     fn is_idle(&self) -> bool {

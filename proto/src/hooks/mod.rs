@@ -11,7 +11,7 @@ mod transient;
 
 use minidom::Element;
 
-use crate::machine::{Env, Machine, Out, store_error};
+use crate::machine::{Machine, Step, store_error};
 use crate::options::HostKind;
 use crate::session::{Change, Session};
 use crate::stanza::{Condition, Stanza, StanzaError};
@@ -114,28 +114,26 @@ pub struct Cx<'a, 'e, M: Machine = Session> {
     pub session: &'a mut M,
     /// The client of this account that sends or receives; `None` if the stanza comes from elsewhere.
     pub sid: Option<u64>,
-    /// The time, random bits and settings.
-    pub env: &'a Env<'e>,
-    /// Changes and effects.
-    pub out: &'a mut Out<M>,
+    /// The time, the settings, and the changes and effects so far.
+    pub step: &'a mut Step<'e, M>,
 }
 
 impl<'a, 'e> Cx<'a, 'e> {
     /// The context for actions of the account itself, and for answers of the store.
-    pub fn of_account(session: &'a mut Session, env: &'a Env<'e>, out: &'a mut Out<Session>) -> Self {
-        Self { address_kind: AddressKind::Account, session, sid: None, env, out }
+    pub fn of_account(session: &'a mut Session, step: &'a mut Step<'e, Session>) -> Self {
+        Self { address_kind: AddressKind::Account, session, sid: None, step }
     }
 }
 
 impl Cx<'_, '_> {
     /// Hands a stanza to one of the account's own clients.
     pub fn deliver(&mut self, sid: u64, stanza: Stanza) {
-        self.session.deliver(sid, stanza, self.env, self.out);
+        self.session.deliver(sid, stanza, self.step);
     }
 
     /// Applies a change and replicates it.
     pub fn commit(&mut self, change: Change) {
-        self.session.commit(change, self.out);
+        self.session.commit(change, self.step);
     }
 
     /// Changes a feature's state of this account.
@@ -157,7 +155,7 @@ impl Cx<'_, '_> {
     pub fn save<S: State>(
         &mut self,
         change: &S::Change,
-        then: impl FnOnce(&mut Session, Result<(), StanzaError>, &Env<'_>, &mut Out<Session>) + Send + 'static,
+        then: impl FnOnce(&mut Session, Result<(), StanzaError>, &mut Step<'_, Session>) + Send + 'static,
     ) {
         self.save_with::<S>(change, vec![], then);
     }
@@ -167,26 +165,26 @@ impl Cx<'_, '_> {
         &mut self,
         change: &S::Change,
         mut writes: Vec<Write>,
-        then: impl FnOnce(&mut Session, Result<(), StanzaError>, &Env<'_>, &mut Out<Session>) + Send + 'static,
+        then: impl FnOnce(&mut Session, Result<(), StanzaError>, &mut Step<'_, Session>) + Send + 'static,
     ) {
         let old = self.session.features.json(S::NAME);
         let Some((write, new)) = self.change_stored::<S>(change) else {
-            return then(self.session, Ok(()), self.env, self.out);
+            return then(self.session, Ok(()), self.step);
         };
         writes.push(write);
-        self.out.store(writes, move |session, reply, env, out| {
-            let Err(error) = reply else { return then(session, Ok(()), env, out) };
+        self.step.store(writes, move |session, reply, step| {
+            let Err(error) = reply else { return then(session, Ok(()), step) };
             if session.features.json(S::NAME) == new {
-                session.commit(Change::Feature(FeatureChange::replace::<S>(old)), out);
+                session.commit(Change::Feature(FeatureChange::replace::<S>(old)), step);
             }
-            then(session, Err(store_error(&error)), env, out);
+            then(session, Err(store_error(&error)), step);
         });
     }
 
-    /// Changes and stores the state of a feature when no request waits for the result. See [`Out::persist`].
+    /// Changes and stores the state of a feature when no request waits for the result. See [`Step::persist`].
     pub fn persist<S: State>(&mut self, change: &S::Change) {
         if let Some((write, _)) = self.change_stored::<S>(change) {
-            self.out.persist(vec![write]);
+            self.step.persist(vec![write]);
         }
     }
 
@@ -195,7 +193,7 @@ impl Cx<'_, '_> {
         self.change::<S>(change);
         let new = self.session.features.json(S::NAME);
         // A small change of a large state writes all of it.
-        self.session.charge_writing(new.as_ref().map_or(0, String::len), self.env);
+        self.session.charge_writing(new.as_ref().map_or(0, String::len), self.step);
         let key = Key::new(collection::FEATURES, self.session.address.as_str());
         let write = match &new {
             Some(json) => Write::SetField(key, S::NAME.to_owned(), json.clone().into_bytes()),
@@ -214,12 +212,12 @@ pub(crate) fn is_well_formed(iq: &Stanza) -> bool {
 }
 
 /// Sends the answer to a request. `None`: no feature answers it.
-pub(crate) fn respond(answer: Option<IqAnswer>, iq: &Stanza, out: &mut Out<impl Machine>) {
+pub(crate) fn respond(answer: Option<IqAnswer>, iq: &Stanza, step: &mut Step<'_, impl Machine>) {
     match answer {
-        Some(IqAnswer::Result(payload)) => out.route(iq.result(payload.as_ref())),
-        Some(IqAnswer::Error(error)) => out.refuse(iq, error),
+        Some(IqAnswer::Result(payload)) => step.route(iq.result(payload.as_ref())),
+        Some(IqAnswer::Error(error)) => step.refuse(iq, error),
         Some(IqAnswer::Deferred) => {}
-        None => out.refuse(iq, UNANSWERED),
+        None => step.refuse(iq, UNANSWERED),
     }
 }
 

@@ -9,7 +9,7 @@ use minidom::Element;
 
 use super::Cx;
 use crate::host::Host;
-use crate::machine::{Env, Machine, Out, Timestamp};
+use crate::machine::{Machine, Step, Timestamp};
 use crate::session::Session;
 use crate::stanza::{IqType, Kind, Stanza};
 
@@ -28,11 +28,11 @@ pub trait AccountOrService: Machine {
         None
     }
 
-    /// As [`AccountOrService::account`], with the output of the step.
-    fn account_mut<'a>(
+    /// As [`AccountOrService::account`], with the step.
+    fn account_mut<'a, 'e>(
         &'a mut self,
-        _out: &'a mut Out<Self>,
-    ) -> Option<(&'a mut Session, &'a mut Out<Session>)> {
+        _step: &'a mut Step<'e, Self>,
+    ) -> Option<(&'a mut Session, &'a mut Step<'e, Session>)> {
         None
     }
 }
@@ -43,8 +43,8 @@ pub trait Responder: AccountOrService {
     fn requests(&mut self) -> &mut Requests<Self>;
 
     /// Sends the stanza of a request.
-    fn send_request(&mut self, iq: Stanza, _env: &Env<'_>, out: &mut Out<Self>) {
-        out.route(iq);
+    fn send_request(&mut self, iq: Stanza, step: &mut Step<'_, Self>) {
+        step.route(iq);
     }
 
     /// Sends a request from the address of the machine, and continues with the answer. `None`: no answer came in 30 s, or
@@ -54,35 +54,34 @@ pub trait Responder: AccountOrService {
         kind: IqType,
         to: Jid,
         payload: &Element,
-        env: &Env<'_>,
-        out: &mut Out<Self>,
-        then: impl FnOnce(&mut Self, Option<&Stanza>, &Env<'_>, &mut Out<Self>) + Send + 'static,
+        step: &mut Step<'_, Self>,
+        then: impl FnOnce(&mut Self, Option<&Stanza>, &mut Step<'_, Self>) + Send + 'static,
     ) {
         let open = self.requests().0.len();
         if open >= OPEN_MAX {
-            return then(self, None, env, out);
+            return then(self, None, step);
         }
-        let id = format!("{:016x}-{open}", env.random);
-        let id = if self.account().is_some() { id } else { env.options.host_request_id(id) };
+        let id = format!("{:016x}-{open}", step.random);
+        let id = if self.account().is_some() { id } else { step.options.host_request_id(id) };
         let iq = Stanza::iq(kind, &id, Some(payload)).with_from(self.address().clone()).with_to(to.clone());
-        let until = Timestamp(env.now.0 + TIMEOUT);
+        let until = Timestamp(step.now.0 + TIMEOUT);
         self.requests().0.push(Request { id: id.into(), to, until, then: Box::new(then) });
-        self.send_request(iq, env, out);
+        self.send_request(iq, step);
     }
 
     /// Handles an answer to the machine itself. Only the receiver of the request can answer it.
-    fn handle_response(&mut self, answer: &Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+    fn handle_response(&mut self, answer: &Stanza, step: &mut Step<'_, Self>) {
         let (Kind::Iq(_), Some(from), Some(id)) = (answer.kind, &answer.from, &answer.id) else { return };
         let requests = &mut self.requests().0;
         if let Some(index) = requests.iter().position(|request| *request.id == **id && request.to == *from) {
-            (requests.remove(index).then)(self, Some(answer), env, out);
+            (requests.remove(index).then)(self, Some(answer), step);
         }
     }
 
     /// Continues without an answer for requests whose time is over.
-    fn expire_requests(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
-        while self.requests().next_timeout().is_some_and(|until| until <= env.now) {
-            (self.requests().0.remove(0).then)(self, None, env, out);
+    fn expire_requests(&mut self, step: &mut Step<'_, Self>) {
+        while self.requests().next_timeout().is_some_and(|until| until <= step.now) {
+            (self.requests().0.remove(0).then)(self, None, step);
         }
     }
 }
@@ -106,12 +105,12 @@ macro_rules! handler {
 impl<'e, M: AccountOrService> Cx<'_, 'e, M> {
     /// The same context with access to the account. `None`: the machine is no session.
     pub fn as_account(&mut self) -> Option<Cx<'_, 'e>> {
-        let (session, out) = self.session.account_mut(self.out)?;
-        Some(Cx { address_kind: self.address_kind, session, sid: self.sid, env: self.env, out })
+        let (session, step) = self.session.account_mut(self.step)?;
+        Some(Cx { address_kind: self.address_kind, session, sid: self.sid, step })
     }
 }
 
-type OnAnswer<M> = Box<dyn FnOnce(&mut M, Option<&Stanza>, &Env<'_>, &mut Out<M>) + Send>;
+type OnAnswer<M> = Box<dyn FnOnce(&mut M, Option<&Stanza>, &mut Step<'_, M>) + Send>;
 
 struct Request<M: Machine> {
     id: Box<str>,

@@ -6,7 +6,7 @@ use minidom::Element;
 use super::registry::{RequestKey, first_decision, matches_request};
 use super::{AddressKind, Features, Hooks, IqAnswer, Verdict};
 use crate::form::Field;
-use crate::machine::{Env, Out};
+use crate::machine::Step;
 use crate::room::Room;
 use crate::room::config::Config;
 use crate::room::occupants::Occupant;
@@ -16,10 +16,8 @@ use crate::stanza::{Facts, IqType, Stanza};
 pub struct RoomCx<'a, 'e> {
     /// The room.
     pub room: &'a mut Room,
-    /// The time, random bits and settings.
-    pub env: &'a Env<'e>,
-    /// Changes and effects.
-    pub out: &'a mut Out<Room>,
+    /// The time, the settings, and the changes and effects so far.
+    pub step: &'a mut Step<'e, Room>,
 }
 
 /// Where a feature may change, drop or refuse a stanza at a room.

@@ -10,7 +10,7 @@ use super::rights::{owners, require_owner};
 use super::{last, notify, subscribe, watch};
 use crate::form::{Field, FieldKind, Form, FormKind};
 use crate::hooks::{Cx, Verdict};
-use crate::machine::{Env, Out};
+use crate::machine::Step;
 use crate::ns;
 use crate::stanza::{Facts, Kind, MessageType, Stanza};
 use crate::xml::{Build, el};
@@ -20,7 +20,7 @@ pub(super) fn request_approval<C: NodeContainer>(
     session: &C,
     name: &str,
     subscriber: &Jid,
-    out: &mut Out<C>,
+    step: &mut Step<'_, C>,
 ) {
     let Some(node) = session.node(name) else { return };
     let text = |var: &str, kind, value: &str| Field::new(kind, var).value(value);
@@ -33,7 +33,7 @@ pub(super) fn request_approval<C: NodeContainer>(
     let request =
         Stanza::message(MessageType::Normal).with_from(session.address().clone()).with(&form.to_element());
     for owner in owners(session, node).take(notify::NOTIFIED_OWNERS_MAX) {
-        out.route(request.clone().with_to(owner.clone()));
+        step.route(request.clone().with_to(owner.clone()));
     }
 }
 
@@ -80,9 +80,9 @@ pub(super) fn set_subscriptions<C: NodeContainer>(
 ) {
     let change = Change { node: name.to_owned(), subscribers: subscribers.clone(), ..Change::default() };
     let name = name.to_owned();
-    save(cx, change, vec![], move |session, saved, env, out| {
+    save(cx, change, vec![], move |session, saved, step| {
         if saved.is_ok() {
-            notify_subscribers(session, &name, &subscribers, env, out);
+            notify_subscribers(session, &name, &subscribers, step);
         }
     });
 }
@@ -92,15 +92,14 @@ pub(super) fn notify_subscribers<C: NodeContainer>(
     session: &mut C,
     name: &str,
     subscribers: &[(Jid, Option<Subscription>)],
-    env: &Env<'_>,
-    out: &mut Out<C>,
+    step: &mut Step<'_, C>,
 ) {
     let Some(node) = session.node(name) else { return };
     for (jid, state) in subscribers {
         let event = notify::message(session, &node.config, &event(name, jid, *state));
-        out.route(notify::for_subscriber(event).with_to(jid.clone()));
+        step.route(notify::for_subscriber(event).with_to(jid.clone()));
     }
-    on_subscriptions_changed(session, name, subscribers, env, out);
+    on_subscriptions_changed(session, name, subscribers, step);
 }
 
 /// Acts on stored changes of subscriptions: owners are notified, and new subscribers get the last item.
@@ -108,17 +107,16 @@ pub(super) fn on_subscriptions_changed<C: NodeContainer>(
     session: &mut C,
     name: &str,
     subscribers: &[(Jid, Option<Subscription>)],
-    env: &Env<'_>,
-    out: &mut Out<C>,
+    step: &mut Step<'_, C>,
 ) {
     let Some(node) = session.node(name) else { return };
     if node.config.notifies_subscriptions {
         let events = subscribers.iter().map(|(jid, state)| event(name, jid, *state));
-        notify::Notifications::for_owners(session, env, node, events).send(session, env, out);
+        notify::Notifications::for_owners(session, step, node, events).send(session, step);
     }
     for (jid, _) in subscribers.iter().filter(|(_, state)| *state == Some(Subscription::Subscribed)) {
-        last::to_subscriber(session, name, jid, SendLast::OnSubscription, env, out);
-        watch::start(session, name, Some(jid), env, out);
+        last::to_subscriber(session, name, jid, SendLast::OnSubscription, step);
+        watch::start(session, name, Some(jid), step);
     }
 }
 

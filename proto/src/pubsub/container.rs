@@ -8,7 +8,7 @@ use super::index::Usage;
 use super::nodes::{Change, Node, Nodes, subscription_bytes};
 use super::removal::{named_accounts, reference};
 use crate::hooks::{AccountOrService, FeatureChange};
-use crate::machine::{Env, Machine, Out};
+use crate::machine::{Env, Machine, Step};
 use crate::options::Options;
 use crate::session::{self, Item, Session};
 use crate::store::{Key, Write};
@@ -29,13 +29,13 @@ pub trait NodeContainer: AccountOrService {
     }
 
     /// Commits a change. Returns the writes that update the indexes outside the keys of this machine.
-    fn change_node(&mut self, change: &Change, env: &Env<'_>, out: &mut Out<Self>) -> Vec<Write>;
+    fn change_node(&mut self, change: &Change, step: &mut Step<'_, Self>) -> Vec<Write>;
 
     /// The writes that set the entries of a node under these keys of the indexes to their current values.
     fn index_entries(&self, name: &str, keys: &[Key], env: &Env<'_>) -> Vec<Write>;
 
     /// Charges a user for so many bytes of events. Returns `false` if the user exceeds the rate limit.
-    fn charge_events(&mut self, by: &BareJid, bytes: usize, env: &Env<'_>, out: &mut Out<Self>) -> bool;
+    fn charge_events(&mut self, by: &BareJid, bytes: usize, step: &mut Step<'_, Self>) -> bool;
 
     /// The bytes of memory that the subscriptions of one origin take in this machine.
     fn subscribed_bytes(&self, origin: &str, options: &Options) -> usize {
@@ -70,10 +70,10 @@ impl NodeContainer for Session {
         self.features.get()
     }
 
-    fn change_node(&mut self, change: &Change, env: &Env<'_>, out: &mut Out<Self>) -> Vec<Write> {
-        let before = named_accounts(self, &change.node, env.options);
-        self.commit(session::Change::Feature(FeatureChange::new::<Nodes>(change)), out);
-        let after = named_accounts(self, &change.node, env.options);
+    fn change_node(&mut self, change: &Change, step: &mut Step<'_, Self>) -> Vec<Write> {
+        let before = named_accounts(self, &change.node, step.options);
+        self.commit(session::Change::Feature(FeatureChange::new::<Nodes>(change)), step);
+        let after = named_accounts(self, &change.node, step.options);
         let changed = before.symmetric_difference(&after);
         changed.map(|user| reference(self, &change.node, user, after.contains(user))).collect()
     }
@@ -84,7 +84,7 @@ impl NodeContainer for Session {
         accounts.map(|user| reference(self, name, &user, named.contains(&user))).collect()
     }
 
-    fn charge_events(&mut self, by: &BareJid, bytes: usize, env: &Env<'_>, out: &mut Out<Self>) -> bool {
-        self.may_publish(by, bytes, env, out)
+    fn charge_events(&mut self, by: &BareJid, bytes: usize, step: &mut Step<'_, Self>) -> bool {
+        self.may_publish(by, bytes, step)
     }
 }

@@ -31,7 +31,7 @@ const METADATA: [&str; 10] = [
 pub fn visible<'a, C: NodeContainer>(cx: &'a Cx<'_, '_, C>, iq: &Stanza) -> Vec<(&'a str, Option<&'a str>)> {
     let Ok(from) = sender(iq) else { return vec![] };
     let nodes = cx.session.nodes().into_iter().flat_map(Nodes::iter);
-    let seen = nodes.filter(|(_, node)| may_read(cx.session, cx.env, node, from).is_ok());
+    let seen = nodes.filter(|(_, node)| may_read(cx.session, cx.step, node, from).is_ok());
     let title = |node: &'a Node| Some(node.config.title.as_str()).filter(|title| !title.is_empty());
     seen.map(|(name, node)| (name, title(node))).collect()
 }
@@ -42,7 +42,7 @@ fn find<'a, C: NodeContainer>(
     name: &str,
 ) -> Result<&'a Node, StanzaError> {
     let node = cx.session.node(name).ok_or_else(|| not_found(name))?;
-    may_read(cx.session, cx.env, node, sender(iq)?)?;
+    may_read(cx.session, cx.step, node, sender(iq)?)?;
     Ok(node)
 }
 
@@ -55,7 +55,7 @@ pub fn info<C: NodeContainer>(cx: &Cx<'_, '_, C>, iq: &Stanza, name: &str) -> Re
         .values(ns::PUBSUB_METADATA, |name| METADATA.contains(&name))
         .field(owners.values(rights::owners(cx.session, node).map(|owner| owner.as_str())))
         .field(Field::text("pubsub#num_subscribers").value(node.subscribers.len().to_string()))
-        .field(Field::text("pubsub#num_items").value(node.current(cx.env.now.0).len().to_string()));
+        .field(Field::text("pubsub#num_items").value(node.current(cx.step.now.0).len().to_string()));
     Ok(Info::new("pubsub", "leaf", config.title.clone())
         .with_features([ns::PUBSUB])
         .with_form(form)
@@ -69,6 +69,6 @@ pub fn items_of<C: NodeContainer>(
     name: &str,
 ) -> Result<Element, StanzaError> {
     let node = find(cx, iq, name)?;
-    let current = node.current(cx.env.now.0).iter();
+    let current = node.current(cx.step.now.0).iter();
     Ok(items(Some(name), current.map(|item| (cx.session.address().as_str(), None, Some(item.id.as_str())))))
 }

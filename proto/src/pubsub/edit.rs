@@ -12,7 +12,7 @@ use super::quota::{fits, fits_others};
 use super::rights::error;
 use super::{last, removal, watch};
 use crate::hooks::{Cx, NodeChange, NodeHooks};
-use crate::machine::{Env, Out, Timestamp, store_error};
+use crate::machine::{Step, Timestamp, store_error};
 use crate::stanza::{Condition, StanzaError};
 use crate::store::Write;
 use crate::xml::writer;
@@ -76,16 +76,16 @@ fn add_items(
 pub fn edit<C: NodeContainer>(
     cx: &mut Cx<'_, '_, C>,
     edit: Edit,
-    then: impl FnOnce(&mut C, Result<(), StanzaError>, &Env<'_>, &mut Out<C>) + Send + 'static,
+    then: impl FnOnce(&mut C, Result<(), StanzaError>, &mut Step<'_, C>) + Send + 'static,
 ) {
-    let (none, now) = (Nodes::default(), cx.env.now.0);
+    let (none, now) = (Nodes::default(), cx.step.now.0);
     let nodes = cx.session.nodes().unwrap_or(&none);
     let known = nodes.get(&edit.node);
     let new = Node { config: edit.config.clone(), ..Node::default() };
     let node = known.unwrap_or(&new);
     let evicted = match evictions(node, &edit, now) {
         Ok(evicted) => evicted,
-        Err(error) => return then(cx.session, Err(error), cx.env, cx.out),
+        Err(error) => return then(cx.session, Err(error), cx.step),
     };
     let events = events(&edit, &evicted, &node.config, cx.session.address());
     let mut notifications = Notifications::of(cx, &edit.node, node, events);
@@ -95,7 +95,7 @@ pub fn edit<C: NodeContainer>(
     if let (Some(account), Some(index), Some((_, Some(newest))), Access::Open) =
         (cx.session.account(), hooks_of(cx, &edit.node).index, edit.published.last(), &node.config.access)
     {
-        writes.extend(index(account, newest, cx.env));
+        writes.extend(index(account, newest, cx.step));
     }
     if node.config.persist {
         change.removed.extend(evicted);
@@ -113,15 +113,15 @@ pub fn edit<C: NodeContainer>(
     if let Err(error) =
         fitting.and_then(|()| edit.by.as_ref().map_or(Ok(()), |by| notifications.charge(cx, by)))
     {
-        return then(cx.session, Err(error), cx.env, cx.out);
+        return then(cx.session, Err(error), cx.step);
     }
-    save(cx, change, writes, move |session, saved, env, out| {
+    save(cx, change, writes, move |session, saved, step| {
         let is_saved = saved.is_ok();
-        then(session, saved, env, out);
+        then(session, saved, step);
         if is_saved {
-            notifications.send(session, env, out);
+            notifications.send(session, step);
             if let Some(publisher) = publisher {
-                watch::start(session, &edit.node, Some(&publisher), env, out);
+                watch::start(session, &edit.node, Some(&publisher), step);
             }
         }
     });
@@ -141,7 +141,7 @@ fn evictions(node: &Node, edit: &Edit, now: u64) -> Result<Vec<String>, StanzaEr
 
 /// The hooks of a node. Only nodes of accounts have any.
 fn hooks_of<C: NodeContainer>(cx: &Cx<'_, '_, C>, node: &str) -> NodeHooks {
-    if cx.session.is_service() { NodeHooks::default() } else { cx.env.features.node(node) }
+    if cx.session.is_service() { NodeHooks::default() } else { cx.step.features.node(node) }
 }
 
 /// The kind of a change for [`NodeHooks::changed`]. `None`: it concerns only subscriptions.
@@ -196,11 +196,11 @@ pub(super) fn save<C: NodeContainer>(
     cx: &mut Cx<'_, '_, C>,
     change: Change,
     mut writes: Vec<Write>,
-    then: impl FnOnce(&mut C, Result<(), StanzaError>, &Env<'_>, &mut Out<C>) + Send + 'static,
+    then: impl FnOnce(&mut C, Result<(), StanzaError>, &mut Step<'_, C>) + Send + 'static,
 ) {
     // For example an event whose item is not kept.
     if change.is_empty() {
-        return then(cx.session, Ok(()), cx.env, cx.out);
+        return then(cx.session, Ok(()), cx.step);
     }
     // The content is written first, because an index entry without content would be an unreadable item.
     writes.extend(change.writes(cx.session.key_owner()));
@@ -211,37 +211,37 @@ pub(super) fn save<C: NodeContainer>(
     let undo = cx.session.nodes().unwrap_or(&none).undo(&change);
     let creator = |change: &Change| change.config.as_ref().and_then(|config| config.creator.clone());
     let new_creator = creator(&change).filter(|new| creator(&undo).as_ref() != Some(new));
-    let indexes = cx.session.change_node(&change, cx.env, cx.out);
+    let indexes = cx.session.change_node(&change, cx.step);
     let entries: Vec<_> = indexes.iter().map(|write| write.key().clone()).collect();
     writes.extend(indexes);
     let version = |session: &C, name: &str| session.node(name).map(|node| node.version);
     let after = version(cx.session, &change.node);
-    cx.out.store(writes, move |session, reply, env, out| {
+    cx.step.store(writes, move |session, reply, step| {
         if let Some(creator) = new_creator {
-            removal::check_creator(creator, last::RETRIES_MAX, out);
+            removal::check_creator(creator, last::RETRIES_MAX, step);
         }
         let Err(error) = reply else {
-            then(session, Ok(()), env, out);
-            if let (Some((changed, kind)), Some((account, out))) = (changed, session.account_mut(out)) {
-                changed(&mut Cx::of_account(account, env, out), kind);
+            then(session, Ok(()), step);
+            if let (Some((changed, kind)), Some((account, step))) = (changed, session.account_mut(step)) {
+                changed(&mut Cx::of_account(account, step), kind);
             }
             return;
         };
         let rights = |change: Change| Change { removed: vec![], added: vec![], last: None, ..change };
         let is_undone = version(session, &change.node) == after;
         let (rights, indexes) = if is_undone {
-            let indexes = session.change_node(&undo, env, out);
+            let indexes = session.change_node(&undo, step);
             (rights(undo), indexes)
         } else {
             // A later change builds on the failed change, so the failed change stays. Its entries must be written again.
             let current = session.nodes().unwrap_or(&none).undo(&change);
-            (rights(current), session.index_entries(&change.node, &entries, env))
+            (rights(current), session.index_entries(&change.node, &entries, step))
         };
         // A Redis Cluster can have stored the node without its indexes. The removal of an account would miss such a right.
         let is_complete = indexes.is_empty() || (is_undone && rights.is_empty());
         if !is_complete {
-            out.persist([rights.writes(session.key_owner()), indexes].concat());
+            step.persist([rights.writes(session.key_owner()), indexes].concat());
         }
-        then(session, Err(store_error(&error)), env, out);
+        then(session, Err(store_error(&error)), step);
     });
 }

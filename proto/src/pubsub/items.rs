@@ -11,7 +11,7 @@ use super::requests::{not_found, sender};
 use super::rights::may_read;
 use crate::form::invalid_value;
 use crate::hooks::{Cx, IqAnswer};
-use crate::machine::{Env, Out, store_error};
+use crate::machine::{Env, Step, store_error};
 use crate::ns;
 use crate::options::RemoteKind;
 use crate::stanza::{Condition, Stanza, StanzaError};
@@ -39,10 +39,10 @@ pub(super) fn read<C: NodeContainer>(
 ) -> Result<IqAnswer, StanzaError> {
     let name = super::requests::name_attribute(request, "node")?;
     let node = cx.session.node(&name).ok_or_else(|| not_found(&name))?;
-    may_read(cx.session, cx.env, node, sender(iq)?)?;
+    may_read(cx.session, cx.step, node, sender(iq)?)?;
     let wanted: BTreeSet<_> = request.children().filter_map(|item| item.attr("id")).collect();
-    let current = node.current(cx.env.now.0);
-    let bytes_max = page_bytes_max(sender(iq)?, cx.env);
+    let current = node.current(cx.step.now.0);
+    let bytes_max = page_bytes_max(sender(iq)?, cx.step);
     let (items, set) = if wanted.is_empty() {
         let max =
             request.attr("max_items").map(|max| max.parse().map_err(|_| invalid_value("max_items", max)));
@@ -53,7 +53,7 @@ pub(super) fn read<C: NodeContainer>(
         (found.take_while(fits_page(usize::MAX, bytes_max)).cloned().collect(), None)
     };
     let iq = iq.clone();
-    contents(cx, &name.clone(), items, move |_, found, _, out| match found {
+    contents(cx, &name.clone(), items, move |_, found, step| match found {
         Ok(found) => {
             let (pubsub, mut inner) = (el("pubsub", ns::PUBSUB), Vec::new());
             writer::enclosing(&pubsub, ns::CLIENT, &mut inner, |inherited, inner| {
@@ -62,9 +62,9 @@ pub(super) fn read<C: NodeContainer>(
             });
             let mut result = iq.result(Some(&pubsub));
             result.inner = inner.into();
-            out.route(result);
+            step.route(result);
         }
-        Err(error) => out.refuse(&iq, error),
+        Err(error) => step.refuse(&iq, error),
     });
     Ok(IqAnswer::Deferred)
 }
@@ -141,10 +141,10 @@ pub fn contents<C: NodeContainer>(
     cx: &mut Cx<'_, '_, C>,
     node: &str,
     items: Vec<Item>,
-    then: impl FnOnce(&mut C, Result<Contents, StanzaError>, &Env<'_>, &mut Out<C>) + Send + 'static,
+    then: impl FnOnce(&mut C, Result<Contents, StanzaError>, &mut Step<'_, C>) + Send + 'static,
 ) {
     if items.is_empty() {
-        return then(cx.session, Ok(Contents::default()), cx.env, cx.out);
+        return then(cx.session, Ok(Contents::default()), cx.step);
     }
     let (key, _) = content_location(cx.session.key_owner(), node, "");
     let field = |item: &Item| content_location(cx.session.key_owner(), node, &item.id).1;
@@ -155,7 +155,7 @@ pub fn contents<C: NodeContainer>(
     };
     let items: Vec<_> = items.into_iter().map(|item| (field(&item), shown(item))).collect();
     let fields = items.iter().map(|(field, _)| field.clone()).collect();
-    cx.out.query(Query::Fields(key, fields), move |session, reply, env, out| {
+    cx.step.query(Query::Fields(key, fields), move |session, reply, step| {
         let found = reply.map_err(|error| store_error(&error)).map(|reply| {
             let Reply::Map(found) = reply else { return Contents::default() };
             let mut found: BTreeMap<_, _> = found.into_iter().collect();
@@ -163,7 +163,7 @@ pub fn contents<C: NodeContainer>(
                 items.into_iter().filter_map(|(field, item)| Some((item, found.remove(&field)?))).collect(),
             )
         });
-        then(session, found, env, out);
+        then(session, found, step);
     });
 }
 

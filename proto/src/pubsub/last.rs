@@ -21,7 +21,7 @@ use super::nodes::{Item, Node, Nodes, content_location};
 use super::rights::{is_subscribed, may_be_notified, may_read_as};
 use super::{notify, remote};
 use crate::hooks::{Cx, Event, State, Verdict};
-use crate::machine::{Env, Out, Timestamp};
+use crate::machine::{Env, Step, Timestamp};
 use crate::session::Session;
 use crate::stanza::{Kind, PresenceType, Stanza};
 use crate::store::{Query, Reply, StoreError};
@@ -83,7 +83,7 @@ fn delayed(session: &Session) -> &[DelayedReader] {
 
 /// Lets a reader wait. In a full list, it replaces the oldest client of the same contact, which has probably gone.
 fn delay(cx: &mut Cx<'_, '_>, to: &Jid, basis: Basis, names: Vec<String>, wait: Duration) {
-    let due = Timestamp(cx.env.now.0 + u64::try_from(wait.as_millis()).unwrap_or_default() + 1);
+    let due = Timestamp(cx.step.now.0 + u64::try_from(wait.as_millis()).unwrap_or_default() + 1);
     let mut new = DelayedReader { to: to.clone(), basis, names: names.into_iter().collect(), due };
     let (all, contact) = (delayed(cx.session), to.to_bare());
     let same = all.iter().position(|it| it.to == *to && it.basis == basis);
@@ -94,15 +94,15 @@ fn delay(cx: &mut Cx<'_, '_>, to: &Jid, basis: Basis, names: Vec<String>, wait: 
     if !is_full || replaced.is_some() {
         cx.change::<DelayedItems>(&(replaced, Some(new)));
     }
-    cx.session.report_items(contact, is_full, cx.env, cx.out);
+    cx.session.report_items(contact, is_full, cx.step);
 }
 
 /// Sends the delayed last items whose time has come.
 pub fn send_delayed(cx: &mut Cx<'_, '_>, _: &Event<'_>) {
-    while let Some(index) = delayed(cx.session).iter().position(|reader| reader.due <= cx.env.now) {
+    while let Some(index) = delayed(cx.session).iter().position(|reader| reader.due <= cx.step.now) {
         let DelayedReader { to, basis, names, .. } = delayed(cx.session)[index].clone();
         cx.change::<DelayedItems>(&(Some(index), None));
-        send(cx.session, names.into_iter().collect(), &to, basis, cx.env, cx.out);
+        send(cx.session, names.into_iter().collect(), &to, basis, cx.step);
     }
 }
 
@@ -132,8 +132,8 @@ pub fn answer_probe(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
         return;
     };
     let subscribed = select(cx.session, SendLast::OnPresence, |_, node| is_subscribed(node, from));
-    send(cx.session, subscribed, from, Basis::Subscription, cx.env, cx.out);
-    if remote::is_remote(from, cx.env) {
+    send(cx.session, subscribed, from, Basis::Subscription, cx.step);
+    if remote::is_remote(from, cx.step) {
         return remote::probed(cx, from);
     }
     match requested(probe, AT_LOGIN) {
@@ -142,7 +142,7 @@ pub fn answer_probe(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
         None if from.is_full() => {
             let is_small = |_: &str, node: &Node| node.last.is_some() && !is_subscribed(node, from);
             let names = select(cx.session, SendLast::OnPresence, is_small);
-            send(cx.session, names, from, Basis::Interest, cx.env, cx.out);
+            send(cx.session, names, from, Basis::Interest, cx.step);
         }
         None => {}
     }
@@ -170,13 +170,13 @@ pub fn on_access_granted(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
     }
     let before = before.filter(|item| item.from);
     let names = select(cx.session, SendLast::OnSubscription, |_, node| {
-        let had_access = before.is_some() && may_read_as(cx.session, cx.env, node, contact, before).is_ok();
+        let had_access = before.is_some() && may_read_as(cx.session, cx.step, node, contact, before).is_ok();
         !had_access && !is_subscribed(node, contact)
     });
-    match remote::is_remote(contact, cx.env) {
+    match remote::is_remote(contact, cx.step) {
         true if names.is_empty() => {}
         true => remote::on_access_granted(cx, contact, &names),
-        false => send(cx.session, names, contact, Basis::Interest, cx.env, cx.out),
+        false => send(cx.session, names, contact, Basis::Interest, cx.step),
     }
 }
 
@@ -184,12 +184,12 @@ pub fn on_access_granted(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
 pub fn to_client(cx: &mut Cx<'_, '_>, client: &Jid, wanted: &[String], trigger: SendLast) {
     let wanted: BTreeSet<_> = wanted.iter().map(String::as_str).collect();
     if let Some(sid) = cx.session.resources.iter().find(|it| it.jid == *client).map(|it| it.sid) {
-        let features = cx.env.features;
+        let features = cx.step.features;
         wanted.iter().filter_map(|name| features.node(name).last_item).for_each(|send| send(cx, sid));
     }
     let is_wanted = |name: &str, node: &Node| wanted.contains(name) && !is_subscribed(node, client);
     let names = select(cx.session, trigger, is_wanted);
-    send(cx.session, names, client, Basis::Interest, cx.env, cx.out);
+    send(cx.session, names, client, Basis::Interest, cx.step);
 }
 
 /// Sends the last item of one node to a subscriber.
@@ -198,13 +198,12 @@ pub(super) fn to_subscriber<C: NodeContainer>(
     name: &str,
     to: &Jid,
     trigger: SendLast,
-    env: &Env<'_>,
-    out: &mut Out<C>,
+    step: &mut Step<'_, C>,
 ) {
     let is_sent =
         |known: &str, node: &Node| known == name && (session.is_user(to) || is_subscribed(node, to));
     let names = select(session, trigger, is_sent);
-    send(session, names, to, Basis::Subscription, env, out);
+    send(session, names, to, Basis::Subscription, step);
 }
 
 fn select<C: NodeContainer>(
@@ -236,28 +235,27 @@ fn send<C: NodeContainer>(
     names: Vec<String>,
     to: &Jid,
     basis: Basis,
-    env: &Env<'_>,
-    out: &mut Out<C>,
+    step: &mut Step<'_, C>,
 ) {
     let (mut events, mut stored, mut bytes) = (vec![], vec![], 0);
     for name in &names {
-        let Some((node, item)) = sendable_item(session, name, to, env) else { continue };
+        let Some((node, item)) = sendable_item(session, name, to, step) else { continue };
         bytes += item.bytes;
         match node.last.as_deref().or((!node.config.payloads).then_some("")) {
             Some(payload) => events.push(event(session, name, node, item, payload.as_bytes())),
             None => stored.push((name.clone(), item.at)),
         }
     }
-    if let Some((account, out)) = session.account_mut(out)
+    if let Some((account, step)) = session.account_mut(step)
         && !account.is_own(to)
-        && let wait = account.delay_of_items(&to.to_bare(), bytes, env)
+        && let wait = account.delay_of_items(&to.to_bare(), bytes, step)
         && !wait.is_zero()
     {
-        return delay(&mut Cx::of_account(account, env, out), to, basis, names, wait);
+        return delay(&mut Cx::of_account(account, step), to, basis, names, wait);
     }
-    deliver(session, events, to, basis, env, out);
+    deliver(session, events, to, basis, step);
     if !stored.is_empty() {
-        send_stored(session, stored, to.clone(), basis, RETRIES_MAX, out);
+        send_stored(session, stored, to.clone(), basis, RETRIES_MAX, step);
     }
 }
 
@@ -268,7 +266,7 @@ fn send_stored<C: NodeContainer>(
     to: Jid,
     basis: Basis,
     retries: u32,
-    out: &mut Out<C>,
+    step: &mut Step<'_, C>,
 ) {
     let field = |(name, _): &(String, u64)| {
         let item = session.node(name)?.items.last()?;
@@ -278,23 +276,23 @@ fn send_stored<C: NodeContainer>(
         content_location(session.key_owner(), "", "").0,
         stored.iter().filter_map(field).collect(),
     );
-    out.query(query, move |session, reply, env, out| {
+    step.query(query, move |session, reply, step| {
         let found = match reply {
             Ok(Reply::Map(found)) => BTreeMap::from_iter(found),
             Ok(_) => return,
             Err(StoreError::Unavailable(_)) if retries > 0 => {
-                return send_stored(session, stored, to, basis, retries - 1, out);
+                return send_stored(session, stored, to, basis, retries - 1, step);
             }
             Err(error) => return tracing::warn!(%error, "last items cannot be read and are not sent"),
         };
         let event_of = |(name, at): &(String, u64)| {
             // The reader has been notified of an item that was published during the query.
-            let (node, item) = sendable_item(session, name, &to, env).filter(|(_, item)| item.at <= *at)?;
+            let (node, item) = sendable_item(session, name, &to, step).filter(|(_, item)| item.at <= *at)?;
             let payload = found.get(&content_location(session.key_owner(), name, &item.id).1)?;
             Some(event(session, name, node, item, payload))
         };
         let events = stored.iter().filter_map(event_of).collect();
-        deliver(session, events, &to, basis, env, out);
+        deliver(session, events, &to, basis, step);
     });
 }
 
@@ -311,24 +309,23 @@ fn deliver<C: NodeContainer>(
     events: Vec<Stanza>,
     to: &Jid,
     basis: Basis,
-    env: &Env<'_>,
-    out: &mut Out<C>,
+    step: &mut Step<'_, C>,
 ) {
     for event in events {
         let event = match basis {
             Basis::Subscription => notify::for_subscriber(event),
             Basis::Interest => notify::for_interested(event),
         };
-        match session.account_mut(out) {
-            Some((account, out)) if account.is_own(to) => deliver_to_own(account, &event, to, env, out),
-            _ => out.route(event.with_to(to.clone())),
+        match session.account_mut(step) {
+            Some((account, step)) if account.is_own(to) => deliver_to_own(account, &event, to, step),
+            _ => step.route(event.with_to(to.clone())),
         }
     }
 }
 
-fn deliver_to_own(session: &mut Session, event: &Stanza, to: &Jid, env: &Env<'_>, out: &mut Out<Session>) {
+fn deliver_to_own(session: &mut Session, event: &Stanza, to: &Jid, step: &mut Step<'_, Session>) {
     let clients = session.resources.iter().filter(|it| it.jid == *to || (to.is_bare() && it.is_available()));
     for (sid, jid) in clients.map(|client| (client.sid, client.jid.clone())).collect::<Vec<_>>() {
-        session.deliver(sid, event.clone().with_to(jid), env, out);
+        session.deliver(sid, event.clone().with_to(jid), step);
     }
 }

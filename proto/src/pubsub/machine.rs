@@ -16,7 +16,7 @@ use super::quota::event_rate;
 use super::{approval, ownership, removal, service, watch};
 use crate::accounts::{AccountQuery, records, references};
 use crate::hooks::{AccountOrService, AddressKind, Cx, FeatureChange, IqAnswer, States};
-use crate::machine::{BudgetExcess, Env, Machine, Out, Timestamp, store_error};
+use crate::machine::{BudgetExcess, Env, Machine, Step, Timestamp, store_error};
 use crate::ns;
 use crate::options::{HostKind, Options};
 use crate::sasl::Hash;
@@ -126,8 +126,8 @@ impl PubsubNode {
     }
 
     /// The context for the rules of publish-subscribe.
-    pub(super) fn cx<'a, 'e>(&'a mut self, env: &'a Env<'e>, out: &'a mut Out<Self>) -> Cx<'a, 'e, Self> {
-        Cx { address_kind: AddressKind::PubSub, session: self, sid: None, env, out }
+    pub(super) fn cx<'a, 'e>(&'a mut self, step: &'a mut Step<'e, Self>) -> Cx<'a, 'e, Self> {
+        Cx { address_kind: AddressKind::PubSub, session: self, sid: None, step }
     }
 
     /// The account whose quota a request can use: the creator of the node, its successor, or the sender if there is no node yet.
@@ -151,17 +151,17 @@ impl PubsubNode {
     }
 
     /// Serves a stanza when the usage of its payer is known.
-    fn receive(&mut self, stanza: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
-        match self.unknown_payer(&stanza, env) {
-            Some(payer) => self.read_usage(payer, stanza, out),
-            None => self.in_order(env, out, move |node, env, out| node.serve(&stanza, env, out)),
+    fn receive(&mut self, stanza: Stanza, step: &mut Step<'_, Self>) {
+        match self.unknown_payer(&stanza, step) {
+            Some(payer) => self.read_usage(payer, stanza, step),
+            None => self.in_order(step, move |node, step| node.serve(&stanza, step)),
         }
     }
 
-    fn read_usage(&mut self, payer: BareJid, stanza: Stanza, out: &mut Out<Self>) {
+    fn read_usage(&mut self, payer: BareJid, stanza: Stanza, step: &mut Step<'_, Self>) {
         // The queries of `load` are not atomic, so the upgrade can have finished between them.
         if self.nodes().is_none() && !self.transient.has_changed {
-            out.query(self.count_entries(), |node, reply, _, _| {
+            step.query(self.count_entries(), |node, reply, _| {
                 node.transient.is_outdated |= matches!(reply, Ok(Reply::Count(1..)));
             });
         }
@@ -169,7 +169,7 @@ impl PubsubNode {
         let is_transfer = creator.is_some_and(|creator| *creator != payer);
         if is_transfer {
             let unknown = Condition::NotAcceptable.text(format!("{payer} has no account on this server."));
-            out.query(AccountQuery::Exists(payer.clone()), |node, reply, _, _| {
+            step.query(AccountQuery::Exists(payer.clone()), |node, reply, _| {
                 node.transient.refusal = match reply {
                     Ok(reply) => (!records::exists(&reply)).then_some(unknown),
                     Err(error) => Some(store_error(&error)),
@@ -177,16 +177,16 @@ impl PubsubNode {
             });
         }
         self.transient.waiting += 1;
-        out.query(
+        step.query(
             Query::Map(Key::new(collection::PUBSUB_USAGE, payer.as_str())),
-            move |node, reply, env, out| {
+            move |node, reply, step| {
                 node.transient.waiting -= 1;
                 if let Some(error) = node.transient.refusal.take() {
-                    return out.refuse(&stanza, error);
+                    return step.refuse(&stanza, error);
                 }
                 match reply {
                     Ok(reply) => {
-                        node.transient.usage = Some((payer, env.now, Usage::without(&node.entity, reply)))
+                        node.transient.usage = Some((payer, step.now, Usage::without(&node.entity, reply)))
                     }
                     // A write waits longer for the store than a query does. So an existing node continues with the usage
                     // that it knows, and a short outage refuses nothing.
@@ -195,9 +195,9 @@ impl PubsubNode {
                             node.transient.usage = Some((payer, Timestamp(0), Usage::default()));
                         }
                     }
-                    Err(error) => return out.refuse(&stanza, store_error(&error)),
+                    Err(error) => return step.refuse(&stanza, store_error(&error)),
                 }
-                node.serve(&stanza, env, out);
+                node.serve(&stanza, step);
             },
         );
     }
@@ -205,18 +205,17 @@ impl PubsubNode {
     /// Continues after all earlier inputs. The answers of the store keep the order of the queries.
     fn in_order(
         &mut self,
-        env: &Env<'_>,
-        out: &mut Out<Self>,
-        then: impl FnOnce(&mut Self, &Env<'_>, &mut Out<Self>) + Send + 'static,
+        step: &mut Step<'_, Self>,
+        then: impl FnOnce(&mut Self, &mut Step<'_, Self>) + Send + 'static,
     ) {
         if self.transient.waiting == 0 {
-            return then(self, env, out);
+            return then(self, step);
         }
         self.transient.waiting += 1;
         let cheap = Query::Field(Key::new(collection::FEATURES, self.entity.as_str()), String::new());
-        out.query(cheap, move |node, _, env, out| {
+        step.query(cheap, move |node, _, step| {
             node.transient.waiting -= 1;
-            then(node, env, out);
+            then(node, step);
         });
     }
 
@@ -228,34 +227,34 @@ impl PubsubNode {
         self.awaits_upgrade || self.transient.is_outdated
     }
 
-    fn serve(&mut self, stanza: &Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+    fn serve(&mut self, stanza: &Stanza, step: &mut Step<'_, Self>) {
         if self.is_unavailable() {
-            return out.refuse(stanza, service::upgrading());
+            return step.refuse(stanza, service::upgrading());
         }
         // An earlier input has created or deleted the node, so another account pays.
         let known = self.transient.usage.as_ref().map(|(creator, ..)| creator);
-        if let Some(payer) = self.payer(stanza, env).filter(|payer| known != Some(payer)) {
-            return self.read_usage(payer, stanza.clone(), out);
+        if let Some(payer) = self.payer(stanza, step).filter(|payer| known != Some(payer)) {
+            return self.read_usage(payer, stanza.clone(), step);
         }
         if let (Some((state, name)), Some(from)) = (watch::notice_in(stanza), &stanza.from) {
-            return watch::apply_report(&mut self.cx(env, out), &state, &name, from);
+            return watch::apply_report(&mut self.cx(step), &state, &name, from);
         }
         if !stanza.is_request() {
-            approval::handle_answer(&mut self.cx(env, out), stanza);
+            approval::handle_answer(&mut self.cx(step), stanza);
             return;
         }
-        match service::apply_rules(&mut self.cx(env, out), stanza) {
-            Ok(IqAnswer::Result(result)) => out.route(stanza.result(result.as_ref())),
-            Ok(IqAnswer::Error(error)) | Err(error) => out.refuse(stanza, error),
+        match service::apply_rules(&mut self.cx(step), stanza) {
+            Ok(IqAnswer::Result(result)) => step.route(stanza.result(result.as_ref())),
+            Ok(IqAnswer::Error(error)) | Err(error) => step.refuse(stanza, error),
             Ok(IqAnswer::Deferred) => {}
         }
     }
 
     /// Removes an account from the node. Without a confirmation, the removal repeats the order.
-    fn forget(&mut self, account: &BareJid, env: &Env<'_>, out: &mut Out<Self>) {
+    fn forget(&mut self, account: &BareJid, step: &mut Step<'_, Self>) {
         if !self.is_unavailable() {
-            removal::forget(&mut self.cx(env, out), account);
-            out.persist(vec![references::confirmation(account, &self.entity)]);
+            removal::forget(&mut self.cx(step), account);
+            step.persist(vec![references::confirmation(account, &self.entity)]);
         }
     }
 }
@@ -291,14 +290,14 @@ impl Machine for PubsubNode {
         }
     }
 
-    fn handle(&mut self, input: Input, env: &Env<'_>, out: &mut Out<Self>) {
+    fn handle(&mut self, input: Input, step: &mut Step<'_, Self>) {
         let is_large =
             self.only_node().is_some_and(|node| node.subscribers.len() > RELOADED_SUBSCRIPTIONS_MAX);
-        self.transient.resident_until = is_large.then_some(Timestamp(env.now.0 + RESIDENT_MS));
+        self.transient.resident_until = is_large.then_some(Timestamp(step.now.0 + RESIDENT_MS));
         match input {
-            Input::Stanza(stanza) => self.receive(stanza, env, out),
+            Input::Stanza(stanza) => self.receive(stanza, step),
             Input::Order(Order::Forget(account)) => {
-                self.in_order(env, out, move |node, env, out| node.forget(&account, env, out));
+                self.in_order(step, move |node, step| node.forget(&account, step));
             }
             _ => {}
         }
@@ -316,9 +315,9 @@ impl Machine for PubsubNode {
         full_at.map(Timestamp).into_iter().chain(self.transient.resident_until).min()
     }
 
-    fn on_timer(&mut self, env: &Env<'_>, _: &mut Out<Self>) {
-        self.transient.events.retain(|_, bucket| !bucket.is_full(Duration::from_millis(env.now.0)));
-        self.transient.resident_until.take_if(|until| *until <= env.now);
+    fn on_timer(&mut self, step: &mut Step<'_, Self>) {
+        self.transient.events.retain(|_, bucket| !bucket.is_full(Duration::from_millis(step.now.0)));
+        self.transient.resident_until.take_if(|until| *until <= step.now);
     }
 
     fn is_idle(&self) -> bool {
@@ -343,24 +342,25 @@ impl NodeContainer for PubsubNode {
         self.state.get()
     }
 
-    fn change_node(&mut self, change: &Change, env: &Env<'_>, out: &mut Out<Self>) -> Vec<Write> {
+    fn change_node(&mut self, change: &Change, step: &mut Step<'_, Self>) -> Vec<Write> {
         let users = index::affected_users(self.node(&change.node), change);
-        let (before, named) = (self.entries(&users, env.options), change.named_subscribers());
+        let (before, named) = (self.entries(&users, step.options), change.named_subscribers());
         let mut origins = self.transient.origins.take().unwrap_or_default();
+        let options = step.options;
         let mut count = |node: Option<&Node>, is_added: bool| {
             for jid in named.iter().filter(|jid| node.is_some_and(|node| node.subscribers.contains_key(*jid)))
             {
-                origins.count(jid, is_added, env.options);
+                origins.count(jid, is_added, options);
             }
         };
         count(self.node(&change.node), false);
-        self.commit(FeatureChange::new::<Nodes>(change), out);
+        self.commit(FeatureChange::new::<Nodes>(change), step);
         count(self.node(&change.node), true);
         if !change.is_deleted {
             self.transient.origins = OnceLock::from(origins);
         }
         self.transient.has_changed = true;
-        self.entries(&users, env.options).writes(&self.entity, before)
+        self.entries(&users, step.options).writes(&self.entity, before)
     }
 
     fn index_entries(&self, _: &str, keys: &[Key], env: &Env<'_>) -> Vec<Write> {
@@ -372,17 +372,18 @@ impl NodeContainer for PubsubNode {
         self.origins(options).bytes(origin)
     }
 
-    fn charge_events(&mut self, by: &BareJid, bytes: usize, env: &Env<'_>, out: &mut Out<Self>) -> bool {
-        self.on_timer(env, out);
-        let (events, origin) = (&mut self.transient.events, env.options.quota_key(by));
-        let (rate, now) = (event_rate(&env.options.limits), Duration::from_millis(env.now.0));
+    fn charge_events(&mut self, by: &BareJid, bytes: usize, step: &mut Step<'_, Self>) -> bool {
+        self.on_timer(step);
+        let (events, origin) = (&mut self.transient.events, step.options.quota_key(by));
+        let (rate, now) = (event_rate(&step.options.limits), Duration::from_millis(step.now.0));
         let has_bucket = events.len() < ORIGINS_MAX || events.contains_key(origin);
         if has_bucket && events.entry(origin.to_owned()).or_default().take(bytes as u64, &rate, now) {
             return true;
         }
         let is_logged = !std::mem::replace(&mut self.transient.has_logged, true);
         let limit = "room_sent_bytes_per_minute_max";
-        out.budget_excess = Some(BudgetExcess { account: by.clone(), limit, is_refused: true, is_logged });
+        step.out.budget_excess =
+            Some(BudgetExcess { account: by.clone(), limit, is_refused: true, is_logged });
         false
     }
 

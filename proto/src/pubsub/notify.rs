@@ -14,7 +14,7 @@ use super::quota::{EVENT_BYTES_FREE, is_stranger};
 use super::remote;
 use super::rights::{may_be_notified, owners};
 use crate::hooks::{Cx, Verdict};
-use crate::machine::{Effect, Env, Out};
+use crate::machine::{Effect, Env, Step};
 use crate::ns;
 use crate::session::Session;
 use crate::session::strangers::Relation;
@@ -118,7 +118,7 @@ impl Notifications {
         if events.is_empty() {
             return Self::default();
         }
-        let (session, env) = (&*cx.session, cx.env);
+        let (session, env) = (&*cx.session, &cx.step.env);
         let may_see = |reader: &Jid| may_be_notified(session, env, node, reader);
         // A subscriber may have lost access since it subscribed.
         let subscribers = node.subscribers.iter().filter(|(jid, state)| {
@@ -186,7 +186,7 @@ impl Notifications {
         self.is_from_stranger =
             self.is_paid && account.is_some_and(|account| account.relation(Some(by)) == Relation::Stranger);
         let is_free = !self.is_paid || bytes < EVENT_BYTES_FREE;
-        match is_free || cx.session.charge_events(&by.to_bare(), bytes, cx.env, cx.out) {
+        match is_free || cx.session.charge_events(&by.to_bare(), bytes, cx.step) {
             true => Ok(()),
             false => {
                 let text = "You have sent too much to the many subscribers here. Please wait a minute.";
@@ -200,29 +200,29 @@ impl Notifications {
     }
 
     /// Sends the events to their receivers.
-    pub(super) fn send<C: NodeContainer>(mut self, session: &mut C, env: &Env<'_>, out: &mut Out<C>) {
-        let Some((session, out)) = session.account_mut(out) else {
-            return self.events.iter().for_each(|event| self.fan_out(event, out));
+    pub(super) fn send<C: NodeContainer>(mut self, session: &mut C, step: &mut Step<'_, C>) {
+        let Some((session, step)) = session.account_mut(step) else {
+            return self.events.iter().for_each(|event| self.fan_out(event, step));
         };
         if !self.events.is_empty() {
-            remote::repeat_queries(&mut Cx::of_account(session, env, out));
+            remote::repeat_queries(&mut Cx::of_account(session, step));
         }
         if self.is_paid {
-            return session.without_charge(|session| self.deliver(session, env, out));
+            return session.without_charge(|session| self.deliver(session, step));
         }
         let receivers = self.contacts.len() + self.unfiltered.len() + self.subscribers.len();
-        session.charge_sending(self.bytes() * receivers, env);
-        if !session.may_notify_strangers(self.bytes() * self.strangers.len(), env, out) {
+        session.charge_sending(self.bytes() * receivers, step);
+        if !session.may_notify_strangers(self.bytes() * self.strangers.len(), step) {
             self.strangers.clear();
         }
-        self.deliver(session, env, out);
+        self.deliver(session, step);
     }
 
-    fn deliver(mut self, session: &mut Session, env: &Env<'_>, out: &mut Out<Session>) {
+    fn deliver(mut self, session: &mut Session, step: &mut Step<'_, Session>) {
         self.subscribers.append(&mut self.strangers);
         for event in std::mem::take(&mut self.events) {
             // A stranger must not end a disconnected session.
-            let is_full = self.is_from_stranger && session.has_full_queue(env);
+            let is_full = self.is_from_stranger && session.has_full_queue(step);
             if is_full {
                 self.subscribers.retain(|jid| !session.is_own(jid));
             }
@@ -233,16 +233,16 @@ impl Notifications {
                 .collect();
             let convert = if self.is_for_all_clients { for_subscriber } else { for_interested };
             for (sid, jid) in own {
-                session.deliver(sid, convert(event.clone()).with_to(jid), env, out);
+                session.deliver(sid, convert(event.clone()).with_to(jid), step);
             }
-            self.fan_out(&event, out);
+            self.fan_out(&event, step);
         }
     }
 
-    fn fan_out<C: NodeContainer>(&self, event: &Stanza, out: &mut Out<C>) {
+    fn fan_out<C: NodeContainer>(&self, event: &Stanza, step: &mut Step<'_, C>) {
         let mut send = |to: &[Jid], convert: fn(Stanza) -> Stanza| {
             if !to.is_empty() {
-                out.effects.push(Effect::Fanout { stanza: convert(event.clone()), to: to.to_vec() });
+                step.out.effects.push(Effect::Fanout { stanza: convert(event.clone()), to: to.to_vec() });
             }
         };
         send(&self.contacts, for_interested);

@@ -79,9 +79,9 @@ pub(super) fn write<C: NodeContainer>(
     };
     let silent = wanted.map(|delivers| (jid, !delivers)).into_iter().collect();
     let iq = iq.clone();
-    save(cx, Change { node, silent, ..Change::default() }, vec![], move |_, saved, _, out| match saved {
-        Ok(()) => out.route(iq.result(None)),
-        Err(error) => out.refuse(&iq, error),
+    save(cx, Change { node, silent, ..Change::default() }, vec![], move |_, saved, step| match saved {
+        Ok(()) => step.route(iq.result(None)),
+        Err(error) => step.refuse(&iq, error),
     });
     Ok(IqAnswer::Deferred)
 }

@@ -86,7 +86,7 @@ fn subscription_page<C: NodeContainer>(
         true => Box::new(node.subscribers.range((Bound::Unbounded, cursor)).rev()),
         false => Box::new(node.subscribers.range((cursor, Bound::Unbounded))),
     };
-    let (mut bytes, bytes_max) = (0, page_bytes_max(sender(iq)?, cx.env));
+    let (mut bytes, bytes_max) = (0, page_bytes_max(sender(iq)?, cx.step));
     let fits = |(jid, _): &(&Jid, _)| {
         bytes += SUBSCRIPTION_TAG_BYTES + name.len() + jid.as_str().len();
         bytes <= bytes_max
@@ -148,7 +148,7 @@ pub fn write<C: NodeContainer>(cx: &mut Cx<'_, '_, C>, iq: &Stanza) -> Result<Iq
             Change::deletion(&name, node),
             node.config.notifies_delete.then(|| notify::deleted(&name, &request)),
         ),
-        "affiliations" => (ownership::affiliate(cx.session, cx.env, node, &name, &request)?, None),
+        "affiliations" => (ownership::affiliate(cx.session, cx.step, node, &name, &request)?, None),
         "subscriptions" => {
             let change = subscriptions(cx, iq, node, &name, &request)?;
             let new = change.subscribers.iter().filter(|(jid, _)| !node.subscribers.contains_key(jid));
@@ -175,16 +175,16 @@ pub fn write<C: NodeContainer>(cx: &mut Cx<'_, '_, C>, iq: &Stanza) -> Result<Iq
     let mut notifications = Notifications::of(cx, &name, node, event.into_iter().collect());
     notifications.charge(cx, sender(iq)?)?;
     let iq = iq.clone();
-    save(cx, change, vec![], move |session, saved, env, out| match saved {
+    save(cx, change, vec![], move |session, saved, step| match saved {
         Ok(()) => {
-            out.route(iq.result(None));
-            notifications.send(session, env, out);
-            approval::notify_subscribers(session, &name, &changed_subscribers, env, out);
+            step.route(iq.result(None));
+            notifications.send(session, step);
+            approval::notify_subscribers(session, &name, &changed_subscribers, step);
             if watches {
-                watch::start(session, &name, None, env, out);
+                watch::start(session, &name, None, step);
             }
         }
-        Err(error) => out.refuse(&iq, error),
+        Err(error) => step.refuse(&iq, error),
     });
     Ok(IqAnswer::Deferred)
 }
@@ -211,7 +211,7 @@ fn subscriptions<C: NodeContainer>(
     request: &Element,
 ) -> Result<Change, StanzaError> {
     let owner = Requester::of(sender(iq)?);
-    let is_admin = cx.env.options.administers(&owner, cx.session.address().domain().as_str());
+    let is_admin = cx.step.options.administers(&owner, cx.session.address().domain().as_str());
     let mut change = Change { node: name.to_owned(), ..Change::default() };
     for item in request.children() {
         let jid = Jid::new(item.attr("jid").ok_or(Condition::BadRequest)?)?;

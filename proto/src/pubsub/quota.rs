@@ -43,7 +43,7 @@ fn used_by<C: NodeContainer>(cx: &Cx<'_, '_, C>, creator: Option<&BareJid>) -> S
 
 /// Whether the sender is neither a contact of the account nor affiliated with the node.
 pub(super) fn is_stranger<C: NodeContainer>(cx: &Cx<'_, '_, C>, node: &Node, user: &Jid) -> bool {
-    cx.session.contact(user).is_none() && affiliation(cx.session, cx.env, node, user) <= Affiliation::None
+    cx.session.contact(user).is_none() && affiliation(cx.session, cx.step, node, user) <= Affiliation::None
 }
 
 /// Checks that an addition fits into the quota of the creator.
@@ -79,7 +79,7 @@ pub(super) fn fits_others<C: NodeContainer>(
     more_stored: usize,
 ) -> Result<(), StanzaError> {
     let Some(all) = cx.session.nodes() else { return Ok(()) };
-    let (options, creator) = (cx.env.options, node.config.creator.as_ref());
+    let (options, creator) = (cx.step.options, node.config.creator.as_ref());
     let is_of_administrator = creator
         .is_some_and(|creator| options.is_administrator(creator, cx.session.address().domain().as_str()));
     let memory_max = if is_of_administrator { ADMINISTRATOR_MEMORY_MAX } else { MEMORY_MAX };

@@ -151,12 +151,12 @@ fn commit(cx: &mut Cx<'_, '_>, change: &Change) {
     };
     cx.change::<RemoteClients>(change);
     // Presence must not fill the write queue during an outage. The next login of the user corrects an outdated record.
-    if cx.session.anonymous || cx.env.queue != QueueState::Normal {
+    if cx.session.anonymous || cx.step.queue != QueueState::Normal {
         return;
     }
     let key = Key::new(collection::FEATURES, cx.session.address.as_str());
     let field = format!("{}\n{name}", RemoteClients::NAME);
-    cx.out.persist(vec![match exists {
+    cx.step.persist(vec![match exists {
         true => Write::SetField(key, field, serde_json::to_vec(change).expect("a change is plain data")),
         false => Write::RemoveField(key, field),
     }]);
@@ -191,7 +191,7 @@ pub fn observe(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
         Event::Delivered(stanza, _) if !stanza.facts.contains(Facts::MUC_USER) => {
             let (Kind::Presence(kind), Some(from)) = (stanza.kind, &stanza.from) else { return };
             match kind {
-                _ if !is_remote(from, cx.env) => {}
+                _ if !is_remote(from, cx.step) => {}
                 PresenceType::Available => available(cx, from, stanza),
                 PresenceType::Unavailable if from.is_full() => set(cx, from, None),
                 PresenceType::Unavailable => remove_all(cx, &from.to_bare()),
@@ -203,7 +203,7 @@ pub fn observe(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
 }
 
 fn available(cx: &mut Cx<'_, '_>, from: &Jid, presence: &Stanza) {
-    let (contact, now) = (from.to_bare(), cx.env.now.0);
+    let (contact, now) = (from.to_bare(), cx.step.now.0);
     if !is_contact(cx.session, &contact) {
         return;
     }
@@ -229,7 +229,7 @@ fn available(cx: &mut Cx<'_, '_>, from: &Jid, presence: &Stanza) {
 
 /// A contact has probed the account, because one of its clients has come online.
 pub(super) fn probed(cx: &mut Cx<'_, '_>, from: &Jid) {
-    let (contact, now) = (from.to_bare(), cx.env.now.0);
+    let (contact, now) = (from.to_bare(), cx.step.now.0);
     let is_old = |client: &Client| now.saturating_sub(client.since) >= LOGIN_MILLIS;
     if from.is_bare() {
         for (jid, client) in clients_of(cx.session, &contact).into_iter().filter(|(_, client)| is_old(client))
@@ -248,7 +248,7 @@ pub(super) fn probed(cx: &mut Cx<'_, '_>, from: &Jid) {
 
 /// A contact has got access to these nodes.
 pub(super) fn on_access_granted(cx: &mut Cx<'_, '_>, contact: &BareJid, names: &[String]) {
-    let now = cx.env.now.0;
+    let now = cx.step.now.0;
     let Queries { approved, .. } = cx.session.transient().value();
     approved.retain(|_, at| now.saturating_sub(*at) < APPROVAL_MILLIS);
     approved.insert(contact.clone(), now);
@@ -268,7 +268,7 @@ fn add(cx: &mut Cx<'_, '_>, jid: &Jid, caps: Caps) {
         set(cx, oldest, None);
     }
     if state(cx.session).clients.len() < CLIENTS_MAX || state(cx.session).clients.contains_key(jid) {
-        resolve(cx, jid, caps, Client { since: cx.env.now.0, ..Client::default() });
+        resolve(cx, jid, caps, Client { since: cx.step.now.0, ..Client::default() });
     }
 }
 
@@ -295,7 +295,7 @@ fn use_list(cx: &mut Cx<'_, '_>, jid: &Jid, client: Client, list: String, nodes:
     let new: Vec<_> = nodes.iter().filter(|node| !before.contains(node)).cloned().collect();
     let fits = state(cx.session).lists.contains_key(&list) || add_list(cx, &list, nodes);
     set(cx, jid, fits.then_some(Client { list, query: QueryState::Answered, ..client }));
-    let (contact, now) = (jid.to_bare(), cx.env.now.0);
+    let (contact, now) = (jid.to_bare(), cx.step.now.0);
     let approval = cx.session.transient().existing::<Queries>().and_then(|it| it.approved.get(&contact));
     let trigger = match approval.is_some_and(|at| now.saturating_sub(*at) < APPROVAL_MILLIS) {
         true => SendLast::OnSubscription,
@@ -348,20 +348,20 @@ fn send_queries(cx: &mut Cx<'_, '_>) {
     {
         let client = state(cx.session).clients.get(&jid).filter(|it| it.query == QueryState::Unanswered);
         let Some(client) = client.cloned() else { continue };
-        if cx.env.features.hides_presence(cx.session, &jid.to_bare()) || use_cache(cx, &jid, &client) {
+        if cx.step.features.hides_presence(cx.session, &jid.to_bare()) || use_cache(cx, &jid, &client) {
             continue;
         }
         cx.session.transient().value::<Queries>().open.push(jid.clone());
-        let (caps, sent) = (Caps { id: client.caps, node }, cx.env.now);
+        let (caps, sent) = (Caps { id: client.caps, node }, cx.step.now);
         let (to, query) = (jid.clone(), caps.query());
-        cx.session.request(IqType::Get, to, &query, cx.env, cx.out, move |session, answer, env, out| {
+        cx.session.request(IqType::Get, to, &query, cx.step, move |session, answer, step| {
             let Queries { open, .. } = session.transient().value();
             if let Some(place) = open.iter().position(|asked| *asked == jid) {
                 open.swap_remove(place);
             }
             // A request fails at once if the account has too many open ones. Then the loop continues, without recursion.
-            if answer.is_some() || env.now != sent {
-                let cx = &mut Cx::of_account(session, env, out);
+            if answer.is_some() || step.now != sent {
+                let cx = &mut Cx::of_account(session, step);
                 answered(cx, &jid, &caps, answer);
                 send_queries(cx);
             }

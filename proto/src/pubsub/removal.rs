@@ -11,7 +11,7 @@ use super::notify::{self, Notifications};
 use super::ownership;
 use crate::accounts::{AccountQuery, records, references};
 use crate::hooks::{AddressKind, Cx};
-use crate::machine::Out;
+use crate::machine::Step;
 use crate::options::Options;
 use crate::session::Session;
 use crate::store::Write;
@@ -31,7 +31,7 @@ pub(crate) fn forget<C: NodeContainer>(cx: &mut Cx<'_, '_, C>, user: &BareJid) {
             last: node.last.clone(),
             ..Change::default()
         };
-        if node.config.creator.as_ref() == Some(user) && !ownership::transfer(node, &mut change, cx.env) {
+        if node.config.creator.as_ref() == Some(user) && !ownership::transfer(node, &mut change, cx.step) {
             let event = node.config.notifies_delete.then(|| notify::of_node("delete", name));
             return (
                 Change::deletion(name, node),
@@ -43,11 +43,11 @@ pub(crate) fn forget<C: NodeContainer>(cx: &mut Cx<'_, '_, C>, user: &BareJid) {
     let changes: Vec<_> = nodes.iter().map(change).filter(|(change, _)| !change.is_empty()).collect();
     for (change, notifications) in changes {
         let mut writes = change.writes(cx.session.key_owner());
-        writes.extend(cx.session.change_node(&change, cx.env, cx.out));
-        cx.out.persist_then(writes, move |session, env, out| {
-            notifications.send(session, env, out);
+        writes.extend(cx.session.change_node(&change, cx.step));
+        cx.step.persist_then(writes, move |session, step| {
+            notifications.send(session, step);
             if let Some(successor) = change.config.and_then(|config| config.creator) {
-                check_creator(successor, RETRIES_MAX, out);
+                check_creator(successor, RETRIES_MAX, step);
             }
         });
     }
@@ -56,13 +56,11 @@ pub(crate) fn forget<C: NodeContainer>(cx: &mut Cx<'_, '_, C>, user: &BareJid) {
 /// Removes the new creator of a node if its account does not exist. The caller has written the indexes before.
 ///
 /// A removal closes the account first and reads the indexes afterwards. So either the removal finds the node, or this check fails.
-pub(super) fn check_creator<C: NodeContainer>(creator: BareJid, retries: u32, out: &mut Out<C>) {
-    out.query(AccountQuery::Exists(creator.clone()), move |session, reply, env, out| match reply {
+pub(super) fn check_creator<C: NodeContainer>(creator: BareJid, retries: u32, step: &mut Step<'_, C>) {
+    step.query(AccountQuery::Exists(creator.clone()), move |session, reply, step| match reply {
         Ok(reply) if records::exists(&reply) => {}
-        Ok(_) => {
-            forget(&mut Cx { address_kind: AddressKind::PubSub, session, sid: None, env, out }, &creator)
-        }
-        Err(_) if retries > 0 => check_creator(creator, retries - 1, out),
+        Ok(_) => forget(&mut Cx { address_kind: AddressKind::PubSub, session, sid: None, step }, &creator),
+        Err(_) if retries > 0 => check_creator(creator, retries - 1, step),
         Err(error) => tracing::warn!(%error, "the account of the creator of a node cannot be read"),
     });
 }
@@ -81,7 +79,7 @@ pub(crate) fn unindex(cx: &Cx<'_, '_>) -> Vec<Write> {
     let session = &*cx.session;
     let names = session.nodes().into_iter().flat_map(Nodes::iter).map(|(name, _)| name);
     let of_node = |name| {
-        let named = named_accounts(session, name, cx.env.options).into_iter();
+        let named = named_accounts(session, name, cx.step.options).into_iter();
         named.map(move |user| reference(session, name, &user, false))
     };
     names.flat_map(of_node).collect()

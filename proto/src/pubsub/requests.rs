@@ -104,14 +104,14 @@ fn create<C: NodeContainer>(
     request: &Element,
 ) -> Result<IqAnswer, StanzaError> {
     let (random, is_unnamed) =
-        (format!("{:016x}", cx.env.random), request.attr("node").is_none_or(str::is_empty));
+        (format!("{:016x}", cx.step.random), request.attr("node").is_none_or(str::is_empty));
     let node = if is_unnamed { random.clone() } else { name_attribute(request, "node")? };
     let is_instant = is_unnamed || request.attr(service::INSTANT).is_some();
     require_leaf(request.attr("type"))?;
     let config = new_config(cx, iq, form_in(pubsub, "configure")?.as_ref())?.for_node(&node);
     if cx.session.nodes().is_some_and(|nodes| nodes.get(&node).is_some()) {
         if is_instant && cx.session.is_service() {
-            cx.out.route(service::create_instant(iq, pubsub, &random));
+            cx.step.route(service::create_instant(iq, pubsub, &random));
             return Ok(IqAnswer::Deferred);
         }
         return Err(Condition::Conflict.text(format!("The node {node:?} exists already.")));
@@ -119,9 +119,9 @@ fn create<C: NodeContainer>(
     fits(cx, config.creator.as_ref(), 1, 256 + node.len() + config.bytes(), 0)?;
     let created = el("pubsub", ns::PUBSUB).child(el("create", ns::PUBSUB).with("node", node.clone()));
     let (change, iq) = (Change { node, config: Some(config), ..Change::default() }, iq.clone());
-    save(cx, change, vec![], move |_, saved, _, out| match saved {
-        Ok(()) => out.route(iq.result(is_instant.then_some(&created))),
-        Err(error) => out.refuse(&iq, error),
+    save(cx, change, vec![], move |_, saved, step| match saved {
+        Ok(()) => step.route(iq.result(is_instant.then_some(&created))),
+        Err(error) => step.refuse(&iq, error),
     });
     Ok(IqAnswer::Deferred)
 }
@@ -149,7 +149,7 @@ fn publish<C: NodeContainer>(
         }
     };
     let items = request.children().filter(|item| item.is("item", ns::PUBSUB)).enumerate();
-    let random = cx.env.random;
+    let random = cx.step.random;
     let published = items.map(|(place, item)| {
         let id = match item.attr("id").is_none_or(str::is_empty) {
             true => format!("{:016x}", random.wrapping_add(place as u64)),
@@ -176,9 +176,9 @@ fn publish<C: NodeContainer>(
     let by = Some(sender(iq)?.to_bare()).filter(|by| *by != *cx.session.address());
     let iq = iq.clone();
     let new = Edit { node, config, by, published, ..Edit::default() };
-    edit(cx, new, move |_, saved, _, out| match saved {
-        Ok(()) => out.route(answer),
-        Err(error) => out.refuse(&iq, error),
+    edit(cx, new, move |_, saved, step| match saved {
+        Ok(()) => step.route(answer),
+        Err(error) => step.refuse(&iq, error),
     });
     Ok(IqAnswer::Deferred)
 }
@@ -219,7 +219,7 @@ fn retract<C: NodeContainer>(
         return Err(invalid("item-required", "The request names no item."));
     }
     let node = cx.session.node(&name).ok_or_else(|| not_found(&name))?;
-    let is_owner = affiliation(cx.session, cx.env, node, from) == Affiliation::Owner;
+    let is_owner = affiliation(cx.session, cx.step, node, from) == Affiliation::Owner;
     if !is_owner {
         may_publish(cx, node, from)?;
     }
@@ -235,9 +235,9 @@ fn retract<C: NodeContainer>(
     let by = Some(from.to_bare()).filter(|by| *by != *cx.session.address());
     let removal = Edit { node: name, by, retracted: ids, notifies_retract, ..Edit::default() };
     let iq = iq.clone();
-    edit(cx, removal, move |_, saved, _, out| match saved {
-        Ok(()) => out.route(iq.result(None)),
-        Err(error) => out.refuse(&iq, error),
+    edit(cx, removal, move |_, saved, step| match saved {
+        Ok(()) => step.route(iq.result(None)),
+        Err(error) => step.refuse(&iq, error),
     });
     Ok(IqAnswer::Deferred)
 }

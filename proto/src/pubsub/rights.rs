@@ -133,7 +133,7 @@ pub(super) fn may_publish<C: NodeContainer>(
     node: &Node,
     user: &Jid,
 ) -> Result<(), StanzaError> {
-    let affiliation = affiliation(cx.session, cx.env, node, user);
+    let affiliation = affiliation(cx.session, cx.step, node, user);
     let may = match node.config.publishers {
         _ if affiliation >= Affiliation::PublishOnly => true,
         Publishers::Affiliated => false,
@@ -149,7 +149,7 @@ pub(super) fn require_owner<C: NodeContainer>(
     node: &Node,
     user: &Jid,
 ) -> Result<(), StanzaError> {
-    match affiliation(cx.session, cx.env, node, user) {
+    match affiliation(cx.session, cx.step, node, user) {
         Affiliation::Owner => Ok(()),
         _ => Err(Condition::Forbidden.text("Only an owner can do this.")),
     }
@@ -168,7 +168,7 @@ pub(super) fn may_create<C: NodeContainer>(
             false => Err(Condition::Forbidden.text("Only the user of this account can do this.")),
         };
     }
-    match cx.env.options.domain(from.domain().as_str()) {
+    match cx.step.options.domain(from.domain().as_str()) {
         Some(_) => Ok(Some(from.to_bare())),
         None => Err(Condition::Forbidden.text("Only users of this server can create nodes.")),
     }

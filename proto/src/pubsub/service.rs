@@ -19,7 +19,7 @@ use crate::authorization::Requester;
 use crate::disco;
 use crate::form::invalid_value;
 use crate::hooks::{Cx, FeatureChange, IqAnswer, UNANSWERED};
-use crate::machine::{Effect, Env, Machine, Out, store_error};
+use crate::machine::{Effect, Machine, Step, store_error};
 use crate::ns;
 use crate::sasl::Hash;
 use crate::session::Order;
@@ -47,15 +47,15 @@ pub fn answer(cx: &mut Cx<'_, '_, impl Machine>, iq: &Stanza) -> Result<IqAnswer
             // A request that is repeated after a failover gets the same name, so it reaches the same entity.
             let origin = format!("{} {}", sender(iq)?, iq.id.as_deref().unwrap_or_default());
             let name = HEXLOWER.encode(&Hash::Sha256.digest(origin.as_bytes())[..8]);
-            cx.out.route(create_instant(iq, &payload, &name));
+            cx.step.route(create_instant(iq, &payload, &name));
             return Ok(IqAnswer::Deferred);
         }
         (false, None) if payload.is("query", ns::DISCO_ITEMS) => true,
         (false, Some("affiliations")) => {
-            cx.env.options.administers(&Requester::of(sender(iq)?), service.as_str())
+            cx.step.options.administers(&Requester::of(sender(iq)?), service.as_str())
         }
         (false, Some("subscriptions")) => false,
-        _ => return apply_rules(&mut PubsubNode::new(service, vec![]).cx(cx.env, &mut Out::default()), iq),
+        _ => return apply_rules(&mut PubsubNode::new(service, vec![]).cx(&mut Step::new(cx.step.env)), iq),
     };
     let set = payload.get_child("set", ns::RSM);
     let text = |name| set.and_then(|set| set.get_child(name, ns::RSM)).map(Element::text);
@@ -67,7 +67,7 @@ pub fn answer(cx: &mut Cx<'_, '_, impl Machine>, iq: &Stanza) -> Result<IqAnswer
         FieldRange { after: text("after").unwrap_or_default(), limit: limit + 1, ..FieldRange::default() };
     let list = NodeListRequest { iq: iq.clone(), service, user, limit, is_paged: set.is_some() };
     let page = Query::Names(if lists_all { list.listings() } else { list.memberships() }, names);
-    list.read(page, cx.out);
+    list.read(page, cx.step);
     Ok(IqAnswer::Deferred)
 }
 
@@ -115,25 +115,22 @@ pub(super) fn upgrading() -> StanzaError {
 
 /// Removes the sender of a presence of type `unsubscribed` from all nodes of the service. Its server has removed the account.
 /// While the store is unavailable, the query is repeated at most `retries` times. Then the sender gets an error.
-pub(crate) fn forget_sender(presence: Stanza, retries: u32, out: &mut Out<impl Machine>) {
+pub(crate) fn forget_sender(presence: Stanza, retries: u32, step: &mut Step<'_, impl Machine>) {
     let (Some(from), Some(to)) = (&presence.from, &presence.to) else { return };
     let (user, service) = (from.to_bare(), to.to_domain());
-    out.query(
-        Query::Map(Key::new(collection::PUBSUB_MEMBERSHIPS, user.as_str())),
-        move |_, reply, _, out| {
-            let nodes = match reply {
-                Ok(Reply::Map(nodes)) => nodes,
-                Ok(_) => return,
-                Err(StoreError::Unavailable(_)) if retries > 0 => {
-                    return forget_sender(presence, retries - 1, out);
-                }
-                Err(error) => return out.refuse(&presence, store_error(&error)),
-            };
-            let nodes = nodes.iter().filter_map(|(node, _)| BareJid::stored(node).ok());
-            let here = nodes.filter(|node| node.domain() == service.domain());
-            out.effects.extend(here.map(|node| Effect::Order(node, Order::Forget(user.clone()))));
-        },
-    );
+    step.query(Query::Map(Key::new(collection::PUBSUB_MEMBERSHIPS, user.as_str())), move |_, reply, step| {
+        let nodes = match reply {
+            Ok(Reply::Map(nodes)) => nodes,
+            Ok(_) => return,
+            Err(StoreError::Unavailable(_)) if retries > 0 => {
+                return forget_sender(presence, retries - 1, step);
+            }
+            Err(error) => return step.refuse(&presence, store_error(&error)),
+        };
+        let nodes = nodes.iter().filter_map(|(node, _)| BareJid::stored(node).ok());
+        let here = nodes.filter(|node| node.domain() == service.domain());
+        step.out.effects.extend(here.map(|node| Effect::Order(node, Order::Forget(user.clone()))));
+    });
 }
 
 /// A request for one page of a list of nodes.
@@ -159,38 +156,38 @@ impl NodeListRequest {
     fn ask<M: Machine>(
         self,
         query: Query,
-        out: &mut Out<M>,
-        then: impl FnOnce(Self, Fields, &Env<'_>, &mut Out<M>) + Send + 'static,
+        step: &mut Step<'_, M>,
+        then: impl FnOnce(Self, Fields, &mut Step<'_, M>) + Send + 'static,
     ) {
-        out.query(query, move |_, reply, env, out| match reply {
-            Ok(Reply::Map(fields)) => then(self, fields, env, out),
-            Ok(_) => then(self, vec![], env, out),
-            Err(error) => out.refuse(&self.iq, store_error(&error)),
+        step.query(query, move |_, reply, step| match reply {
+            Ok(Reply::Map(fields)) => then(self, fields, step),
+            Ok(_) => then(self, vec![], step),
+            Err(error) => step.refuse(&self.iq, store_error(&error)),
         });
     }
 
     /// Reads the names that `page` selects, and then their listings and the user's memberships.
-    fn read(self, page: Query, out: &mut Out<impl Machine>) {
+    fn read(self, page: Query, step: &mut Step<'_, impl Machine>) {
         let earlier = index::earlier_layout(self.service.as_str());
-        self.ask(earlier, out, move |list, earlier, _, out| {
+        self.ask(earlier, step, move |list, earlier, step| {
             if !earlier.is_empty() {
-                return out.refuse(&list.iq, upgrading());
+                return step.refuse(&list.iq, upgrading());
             }
-            list.ask(page, out, |list, names, env, out| {
-                list.read_entries(names.into_iter().map(|(name, _)| name).collect(), env, out);
+            list.ask(page, step, |list, names, step| {
+                list.read_entries(names.into_iter().map(|(name, _)| name).collect(), step);
             });
         });
     }
 
-    fn read_entries(self, names: BTreeSet<String>, env: &Env<'_>, out: &mut Out<impl Machine>) {
+    fn read_entries(self, names: BTreeSet<String>, step: &mut Step<'_, impl Machine>) {
         if names.is_empty() {
-            return self.finish(&names, vec![], vec![], env, out);
+            return self.finish(&names, vec![], vec![], step);
         }
         let listings = Query::Fields(self.listings(), names.clone());
-        self.ask(listings, out, move |list, listings, _, out| {
+        self.ask(listings, step, move |list, listings, step| {
             let memberships = Query::Fields(list.memberships(), names.clone());
-            list.ask(memberships, out, move |list, memberships, env, out| {
-                list.finish(&names, listings, memberships, env, out);
+            list.ask(memberships, step, move |list, memberships, step| {
+                list.finish(&names, listings, memberships, step);
             });
         });
     }
@@ -201,12 +198,11 @@ impl NodeListRequest {
         names: &BTreeSet<String>,
         listings: Fields,
         memberships: Fields,
-        env: &Env<'_>,
-        out: &mut Out<impl Machine>,
+        step: &mut Step<'_, impl Machine>,
     ) {
         let (listings, memberships) = (BTreeMap::from_iter(listings), BTreeMap::from_iter(memberships));
         let mut view = PubsubNode::new(self.service.clone(), vec![]);
-        let (mut page, mut bytes, bytes_max) = (vec![], 0, page_bytes_max(&self.user, env));
+        let (mut page, mut bytes, bytes_max) = (vec![], 0, page_bytes_max(&self.user, step));
         for name in names.iter().take(self.limit) {
             if bytes >= bytes_max {
                 break;
@@ -218,17 +214,17 @@ impl NodeListRequest {
                 view.apply(FeatureChange::new::<Nodes>(&change));
             }
         }
-        match apply_rules(&mut view.cx(env, &mut Out::default()), &self.iq) {
+        match apply_rules(&mut view.cx(&mut Step::new(step.env)), &self.iq) {
             Ok(IqAnswer::Result(Some(result))) => {
                 let end = |tag, name: Option<&&str>| name.map(|name| el(tag, ns::RSM).text_of(*name));
                 let set = el("set", ns::RSM)
                     .children_of(end("first", page.first()))
                     .children_of(end("last", page.last()));
                 let is_paged = self.is_paged || page.len() < names.len();
-                out.route(self.iq.result(Some(&result.children_of(is_paged.then_some(set)))));
+                step.route(self.iq.result(Some(&result.children_of(is_paged.then_some(set)))));
             }
-            Err(error) => out.refuse(&self.iq, error),
-            Ok(_) => out.refuse(&self.iq, Condition::InternalServerError),
+            Err(error) => step.refuse(&self.iq, error),
+            Ok(_) => step.refuse(&self.iq, Condition::InternalServerError),
         }
     }
 

@@ -68,21 +68,21 @@ pub(super) fn subscribe<C: NodeContainer>(
     if cx.session.is_user(&jid) {
         // The session would deliver a routed answer after the last item.
         let result = iq.result(Some(&answer(Subscription::Subscribed)));
-        match (cx.sid, cx.session.account_mut(cx.out)) {
-            (Some(sid), Some((account, out))) => account.deliver(sid, result, cx.env, out),
-            _ => cx.out.route(result),
+        match (cx.sid, cx.session.account_mut(cx.step)) {
+            (Some(sid), Some((account, step))) => account.deliver(sid, result, step),
+            _ => cx.step.route(result),
         }
-        last::to_subscriber(cx.session, &name, &jid, SendLast::OnSubscription, cx.env, cx.out);
+        last::to_subscriber(cx.session, &name, &jid, SendLast::OnSubscription, cx.step);
         return Ok(IqAnswer::Deferred);
     }
     let nodes = cx.session.nodes().ok_or_else(|| not_found(&name))?;
     let node = nodes.get(&name).ok_or_else(|| not_found(&name))?;
-    if affiliation(cx.session, cx.env, node, &jid) > affiliation(cx.session, cx.env, node, sender(iq)?) {
+    if affiliation(cx.session, cx.step, node, &jid) > affiliation(cx.session, cx.step, node, sender(iq)?) {
         return Err(
             Condition::Forbidden.text("You cannot subscribe a client that has more rights than yours.")
         );
     }
-    let state = match (node.subscribers.get(&jid), may_read(cx.session, cx.env, node, &jid)) {
+    let state = match (node.subscribers.get(&jid), may_read(cx.session, cx.step, node, &jid)) {
         (Some(Subscription::Pending), _) => {
             let text = "The owner has not answered your request yet.";
             return Err(error(Condition::NotAuthorized, "pending-subscription", text));
@@ -112,22 +112,22 @@ pub(super) fn subscribe<C: NodeContainer>(
     let silent = delivers.map(|delivers| (jid.clone(), !delivers)).into_iter().collect();
     let change = Change { node: name.clone(), subscribers, silent, ..Change::default() };
     let iq = iq.clone();
-    save(cx, change, vec![], move |session, saved, env, out| {
+    save(cx, change, vec![], move |session, saved, step| {
         if let Err(error) = saved {
-            return out.refuse(&iq, error);
+            return step.refuse(&iq, error);
         }
-        out.route(answer);
+        step.route(answer);
         match (state, is_new) {
-            (Subscription::Pending, _) => approval::request_approval(session, &name, &jid, out),
-            (_, true) => approval::on_subscriptions_changed(session, &name, &[(jid, Some(state))], env, out),
-            (_, false) => last::to_subscriber(session, &name, &jid, SendLast::OnSubscription, env, out),
+            (Subscription::Pending, _) => approval::request_approval(session, &name, &jid, step),
+            (_, true) => approval::on_subscriptions_changed(session, &name, &[(jid, Some(state))], step),
+            (_, false) => last::to_subscriber(session, &name, &jid, SendLast::OnSubscription, step),
         }
     });
     Ok(IqAnswer::Deferred)
 }
 
 fn may_ask<C: NodeContainer>(cx: &Cx<'_, '_, C>, node: &Node, jid: &Jid) -> bool {
-    affiliation(cx.session, cx.env, node, jid) == Affiliation::None
+    affiliation(cx.session, cx.step, node, jid) == Affiliation::None
 }
 
 /// §6.2.
@@ -146,12 +146,12 @@ pub(super) fn unsubscribe<C: NodeContainer>(
     }
     let (ended, iq) = (vec![(jid, None)], iq.clone());
     let change = Change { node: name.clone(), subscribers: ended.clone(), ..Change::default() };
-    save(cx, change, vec![], move |session, saved, env, out| match saved {
+    save(cx, change, vec![], move |session, saved, step| match saved {
         Ok(()) => {
-            out.route(iq.result(None));
-            approval::on_subscriptions_changed(session, &name, &ended, env, out);
+            step.route(iq.result(None));
+            approval::on_subscriptions_changed(session, &name, &ended, step);
         }
-        Err(error) => out.refuse(&iq, error),
+        Err(error) => step.refuse(&iq, error),
     });
     Ok(IqAnswer::Deferred)
 }
@@ -189,7 +189,7 @@ pub(super) fn own_affiliations<C: NodeContainer>(
 ) -> Result<IqAnswer, StanzaError> {
     let user = sender(iq)?;
     let of_node = |(name, node): (&str, &Node)| {
-        let affiliation = affiliation(cx.session, cx.env, node, user);
+        let affiliation = affiliation(cx.session, cx.step, node, user);
         let element =
             el("affiliation", ns::PUBSUB).with("node", name).with("affiliation", affiliation.name());
         (affiliation != Affiliation::None).then_some(element)

@@ -16,7 +16,7 @@ use super::nodes::{Node, Nodes};
 use super::{approval, last, remote};
 use crate::accounts::references;
 use crate::hooks::{Cx, Event, State, Verdict};
-use crate::machine::{Env, Machine, Out};
+use crate::machine::{Machine, Step};
 use crate::ns;
 use crate::stanza::{Facts, Kind, MessageType, PresenceType, Stanza};
 use crate::store::{Key, Query, Reply, collection};
@@ -77,20 +77,14 @@ fn watched<'a>(node: &'a Node, user: Option<&BareJid>) -> Vec<&'a Jid> {
 }
 
 /// Requests reports from one subscriber or publisher, or from all, if the options of the node need them.
-pub(super) fn start<C: NodeContainer>(
-    session: &C,
-    name: &str,
-    only: Option<&Jid>,
-    env: &Env<'_>,
-    out: &mut Out<C>,
-) {
+pub(super) fn start<C: NodeContainer>(session: &C, name: &str, only: Option<&Jid>, step: &mut Step<'_, C>) {
     let Some(node) = session.node(name) else { return };
     let all = watched(node, only.map(Jid::to_bare).as_ref()).into_iter();
     let users: BTreeSet<_> =
         all.filter(|who| only.is_none_or(|only| only == *who)).map(Jid::to_bare).collect();
-    for user in users.iter().filter(|user| references::is_local(user, env.options) && !session.is_user(user))
-    {
-        out.route(notice(START, name, session.address(), user));
+    let options = step.options;
+    for user in users.iter().filter(|user| references::is_local(user, options) && !session.is_user(user)) {
+        step.route(notice(START, name, session.address(), user));
     }
 }
 
@@ -99,10 +93,10 @@ pub fn at_account(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
     let (Some((state, name)), Some(from)) = (notice_in(stanza), &stanza.from) else { return Verdict::Pass };
     if state != START && state != STOP {
         apply_report(cx, &state, &name, from);
-    } else if from.is_bare() && !remote::is_remote(from, cx.env) && cx.session.exists {
+    } else if from.is_bare() && !remote::is_remote(from, cx.step) && cx.session.exists {
         let (node, is_added) = ((from.to_bare(), name), state == START);
         if is_added && cx.session.resources.is_empty() {
-            cx.out.route(notice(OFFLINE, &node.1, &cx.session.address, from));
+            cx.step.route(notice(OFFLINE, &node.1, &cx.session.address, from));
         }
         if cx.session.features.get::<Watchers>().is_some_and(|all| all.0.contains(&node)) != is_added {
             cx.persist::<Watchers>(&(node, is_added));
@@ -129,8 +123,8 @@ pub fn report(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
         _ => (OFFLINE, &client.jid),
     };
     for (holder, name) in cx.session.features.get::<Watchers>().into_iter().flat_map(|all| &all.0) {
-        if !cx.env.features.hides_presence(cx.session, holder) {
-            cx.out.route(notice(state, name, from, holder));
+        if !cx.step.features.hides_presence(cx.session, holder) {
+            cx.step.route(notice(state, name, from, holder));
         }
     }
     if from.is_bare() {
@@ -149,7 +143,7 @@ pub fn remote_presence(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
     let Event::Delivered(stanza, _) = event else { return };
     if stanza.kind == Kind::Presence(PresenceType::Unavailable)
         && !stanza.facts.contains(Facts::MUC_USER)
-        && let Some(from) = stanza.from.as_ref().filter(|from| remote::is_remote(from, cx.env))
+        && let Some(from) = stanza.from.as_ref().filter(|from| remote::is_remote(from, cx.step))
     {
         for name in names(cx, |node| node.config.purges_offline || node.config.temporary_subscriptions) {
             apply_report(cx, OFFLINE, &name, from);
@@ -158,25 +152,25 @@ pub fn remote_presence(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
 }
 
 /// Passes the presence that a user of another server sends to a service on to the nodes that need it.
-pub(crate) fn at_service(presence: &Stanza, out: &mut Out<impl Machine>) {
+pub(crate) fn at_service(presence: &Stanza, step: &mut Step<'_, impl Machine>) {
     let (Some(from), Some(to)) = (presence.from.clone(), &presence.to) else { return };
     let state = if presence.kind == Kind::Presence(PresenceType::Available) { ONLINE } else { OFFLINE };
     let memberships = Key::new(collection::PUBSUB_MEMBERSHIPS, from.to_bare().as_str());
     let service = to.to_domain();
-    out.query(Query::Map(memberships), move |_, reply, _, out| {
+    step.query(Query::Map(memberships), move |_, reply, step| {
         let Ok(Reply::Map(nodes)) = reply else { return };
         if nodes.is_empty() {
             return;
         }
         let key = Key::new(collection::PUBSUB_NODES, service.as_str());
-        out.query(
+        step.query(
             Query::Fields(key, nodes.into_iter().map(|(node, _)| node).collect()),
-            move |_, reply, _, out| {
+            move |_, reply, step| {
                 let Ok(Reply::Map(found)) = reply else { return };
                 let listings =
                     found.iter().filter_map(|(_, json)| serde_json::from_slice::<Listing>(json).ok());
                 for listing in listings.filter(|listing| listing.needs_presence) {
-                    out.route(notice(state, &listing.node, &from, &service));
+                    step.route(notice(state, &listing.node, &from, &service));
                 }
             },
         );
@@ -185,17 +179,17 @@ pub(crate) fn at_service(presence: &Stanza, out: &mut Out<impl Machine>) {
 
 /// Applies the report of a subscriber or publisher to a node.
 pub(super) fn apply_report<C: NodeContainer>(cx: &mut Cx<'_, '_, C>, state: &str, name: &str, from: &Jid) {
-    let (user, is_remote) = (from.to_bare(), remote::is_remote(from, cx.env));
+    let (user, is_remote) = (from.to_bare(), remote::is_remote(from, cx.step));
     let node = cx.session.node(name);
     let Some(node) = node.filter(|node| !watched(node, Some(&user)).is_empty()) else {
         if !is_remote {
-            cx.out.route(notice(STOP, name, cx.session.address(), &user));
+            cx.step.route(notice(STOP, name, cx.session.address(), &user));
         }
         return;
     };
     // The probe of a contact requests the last items.
     if state == ONLINE && !cx.session.contact(from).is_some_and(|item| item.from) {
-        return last::to_subscriber(cx.session, name, from, SendLast::OnPresence, cx.env, cx.out);
+        return last::to_subscriber(cx.session, name, from, SendLast::OnPresence, cx.step);
     }
     if state != OFFLINE {
         return;
@@ -221,6 +215,6 @@ fn purge<C: NodeContainer>(cx: &mut Cx<'_, '_, C>, name: &str, publisher: &Jid) 
     let retracted: Vec<_> = own.map(|item| item.id.clone()).collect();
     if !retracted.is_empty() {
         // The next report repeats a purge that cannot be stored.
-        edit(cx, Edit { node: name.to_owned(), retracted, ..Edit::default() }, |_, _, _, _| {});
+        edit(cx, Edit { node: name.to_owned(), retracted, ..Edit::default() }, |_, _, _| {});
     }
 }

@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use super::{Direction, RemoteDomain};
-use crate::external::Output;
-use crate::machine::Env;
+use crate::external::ExternalDomain;
+use crate::machine::Step;
 use crate::session::budget::{PRESENCE_BYTES_MAX, check_size, slow_down};
 use crate::stanza::{Condition, ErrorType, Stanza, StanzaError};
 
@@ -18,11 +18,10 @@ impl RemoteDomain {
         &mut self,
         sid: u64,
         stanza: &Stanza,
-        env: &Env<'_>,
-        out: &mut Output<Direction>,
+        step: &mut Step<'_, ExternalDomain<Direction>>,
     ) -> Result<(), StanzaError> {
         check_size(stanza, PRESENCE_BYTES_MAX)?;
-        let (rules, now) = (env.options.federation.rules(), Duration::from_millis(env.now.0));
+        let (rules, now) = (step.options.federation.rules(), Duration::from_millis(step.now.0));
         let (rule, budget) = (rules.rule_for(self.address.as_str()), &mut self.transient.budget);
         let bytes = budget.charge(true, stanza.content_bytes() as u64, &rule.bytes(), now);
         let stanzas = budget.charge(false, 1, &rule.stanzas(), now);
@@ -34,13 +33,14 @@ impl RemoteDomain {
             return Ok(());
         };
         let limit = if bytes > stanzas { "bytes_per_minute_max" } else { "stanzas_per_minute_max" };
-        let is_refused = !slow_down(socket, wait, out);
-        out.budget_excess = Some(self.transient.budget.excess(self.address.clone(), limit, is_refused, env));
+        let is_refused = !slow_down(socket, wait, step);
+        step.out.budget_excess =
+            Some(self.transient.budget.excess(self.address.clone(), limit, is_refused, step));
         if !is_refused {
             return Ok(());
         }
-        if let Some(why) = self.transient.budget.count_refusal(socket, self.connections.len(), env, out) {
-            self.end(sid, why, env, out);
+        if let Some(why) = self.transient.budget.count_refusal(socket, self.connections.len(), step) {
+            self.end(sid, why, step);
         }
         let text = "Your server sends more than this server accepts. Please try again in a minute.";
         Err(Condition::ResourceConstraint.text(text).of_type(ErrorType::Wait))

@@ -9,8 +9,8 @@ mod budget;
 use jid::BareJid;
 use serde::{Deserialize, Serialize};
 
-use crate::external::{Change, Connection, ExternalDomain, Output, Protocol, refuse};
-use crate::machine::{Connect, Effect, Env, Machine, SocketId, Timestamp, ToSocket};
+use crate::external::{Change, Connection, ExternalDomain, Protocol, refuse};
+use crate::machine::{Connect, Effect, Env, Machine, SocketId, Step, Timestamp, ToSocket};
 use crate::options::RemoteKind;
 use crate::session::budget::Budget;
 use crate::session::{Order, SessionRequest, Unreachable};
@@ -69,88 +69,86 @@ impl Protocol for Direction {
         domain: &mut RemoteDomain,
         socket: SocketId,
         request: SessionRequest,
-        env: &Env<'_>,
-        out: &mut Output<Self>,
+        step: &mut Step<'_, ExternalDomain<Self>>,
     ) {
         let accepted = match request {
-            SessionRequest::Server(direction) if domain.is_allowed(env) => {
-                domain.accept(socket, direction, env, out)
+            SessionRequest::Server(direction) if domain.is_allowed(step) => {
+                domain.accept(socket, direction, step)
             }
             _ => Err(Condition::NotAllowed.into()),
         };
         match accepted {
-            Ok(sid) => drop(domain.attach(sid, socket, env, out)),
-            Err(error) => out.socket(socket, ToSocket::Refused(error)),
+            Ok(sid) => drop(domain.attach(sid, socket, step)),
+            Err(error) => step.socket(socket, ToSocket::Refused(error)),
         }
     }
 
     /// The first stanza of a local domain opens a connection.
-    fn send(domain: &mut RemoteDomain, stanza: Stanza, env: &Env<'_>, out: &mut Output<Self>) {
-        if !domain.is_allowed(env) {
-            return out.refuse(&stanza, domain.denial(env));
+    fn send(domain: &mut RemoteDomain, stanza: Stanza, step: &mut Step<'_, ExternalDomain<Self>>) {
+        if !domain.is_allowed(step) {
+            return step.refuse(&stanza, domain.denial(step));
         }
         let Some(local) = stanza.from.as_ref().map(|from| from.domain().as_str()) else { return };
         if let Some(sid) = domain.connection_from(local).map(|connection| connection.sid) {
-            return domain.write(sid, stanza, env, out);
+            return domain.write(sid, stanza, step);
         }
         let failures = &mut domain.transient.failures;
-        failures.retain(|(until, _)| *until > env.now);
+        failures.retain(|(until, _)| *until > step.now);
         if let Some((_, failure)) = failures.iter().find(|(_, failure)| *failure.from == *local) {
-            return refuse(&stanza, failure.error.clone(), out);
+            return refuse(&stanza, failure.error.clone(), step);
         }
-        let sid = domain.add(NO_SOCKET, Self::Outbound(local.into()), env, out);
-        domain.detach(sid, env, out);
-        domain.connect(local, false, out);
-        domain.write(sid, stanza, env, out);
+        let sid = domain.add(NO_SOCKET, Self::Outbound(local.into()), step);
+        domain.detach(sid, step);
+        domain.connect(local, false, step);
+        domain.write(sid, stanza, step);
     }
 
     /// Another server may read no stanzas on a connection that it has opened.
-    fn answer(domain: &mut RemoteDomain, _: u64, stanza: Stanza, env: &Env<'_>, out: &mut Output<Self>) {
-        Self::send(domain, stanza, env, out);
+    fn answer(domain: &mut RemoteDomain, _: u64, stanza: Stanza, step: &mut Step<'_, ExternalDomain<Self>>) {
+        Self::send(domain, stanza, step);
     }
 
     fn admit(
         domain: &mut RemoteDomain,
         sid: u64,
         stanza: &mut Stanza,
-        env: &Env<'_>,
-        out: &mut Output<Self>,
+        step: &mut Step<'_, ExternalDomain<Self>>,
     ) -> bool {
-        if !domain.is_allowed(env) {
+        if !domain.is_allowed(step) {
             let why = "this server does not federate with yours";
-            domain.end(sid, StreamError::with_text(StreamCondition::PolicyViolation, why), env, out);
+            domain.end(sid, StreamError::with_text(StreamCondition::PolicyViolation, why), step);
             return false;
         }
-        domain.charge(sid, stanza, env, out).map_err(|error| out.refuse(stanza, error)).is_ok()
+        domain.charge(sid, stanza, step).map_err(|error| step.refuse(stanza, error)).is_ok()
     }
 
     /// Another connection is made if stanzas wait.
-    fn on_connection_lost(domain: &mut RemoteDomain, sid: u64, env: &Env<'_>, out: &mut Output<Self>) {
-        if !domain.is_allowed(env) {
-            return domain.refuse_all(sid, &domain.denial(env), out);
+    fn on_connection_lost(domain: &mut RemoteDomain, sid: u64, step: &mut Step<'_, ExternalDomain<Self>>) {
+        if !domain.is_allowed(step) {
+            return domain.refuse_all(sid, &domain.denial(step), step);
         }
         let Some(connection) = domain.connection(sid) else { return };
         match (connection.queue.queue.front(), connection.state.sender()) {
-            (Some(oldest), _) if env.now.0 > oldest.at.0 + RETRY_MILLIS_MAX => {
-                Self::give_up(domain, sid, env, out)
+            (Some(oldest), _) if step.now.0 > oldest.at.0 + RETRY_MILLIS_MAX => {
+                Self::give_up(domain, sid, step)
             }
             (Some(_), Some(local)) => {
-                domain.connect(local, true, out);
-                domain.detach(sid, env, out);
+                domain.connect(local, true, step);
+                domain.detach(sid, step);
             }
-            _ => domain.commit(Change::Removed(sid), out),
+            _ => domain.commit(Change::Removed(sid), step),
         }
     }
 
-    fn give_up(domain: &mut RemoteDomain, sid: u64, env: &Env<'_>, out: &mut Output<Self>) {
+    fn give_up(domain: &mut RemoteDomain, sid: u64, step: &mut Step<'_, ExternalDomain<Self>>) {
         let connection = domain.connection(sid);
         let from = connection.and_then(|connection| connection.state.sender()).unwrap_or_default();
         // If no timeout has passed, the queue is full. The error differs, so that rooms do not treat the server as
         // unreachable.
         let queue =
-            connection.map(|it| &it.queue).filter(|it| it.detached.is_none_or(|it| it.until > env.now));
+            connection.map(|it| &it.queue).filter(|it| it.detached.is_none_or(|it| it.until > step.now));
         let oldest = queue.and_then(|it| it.queue.front());
-        let error = match oldest.is_some_and(|oldest| env.now.0 <= oldest.at.0 + RETRY_MILLIS_MAX) {
+        let error = match oldest.is_some_and(|oldest| step.now.0 <= oldest.at.0 + RETRY_MILLIS_MAX) {
             true => Condition::ResourceConstraint.text(format!(
                 "This was not delivered: too much is waiting for the server of {}.",
                 domain.address
@@ -158,7 +156,7 @@ impl Protocol for Direction {
             false => Self::unavailable(&domain.address),
         };
         let failure = Unreachable { from: from.into(), error };
-        domain.fail(sid, failure, env, out);
+        domain.fail(sid, failure, step);
     }
 
     fn unavailable(domain: &BareJid) -> StanzaError {
@@ -166,18 +164,18 @@ impl Protocol for Direction {
             .text(format!("This was not delivered: the server of {domain} does not answer."))
     }
 
-    fn handle_order(domain: &mut RemoteDomain, order: Order, env: &Env<'_>, out: &mut Output<Self>) {
+    fn handle_order(domain: &mut RemoteDomain, order: Order, step: &mut Step<'_, ExternalDomain<Self>>) {
         if let Order::Unreachable(failure) = order
             && let Some(waiting) = domain.connection_from(&failure.from).filter(|it| !it.queue.is_attached())
         {
-            domain.fail(waiting.sid, failure, env, out);
+            domain.fail(waiting.sid, failure, step);
         }
     }
 
     /// The new owner makes the connections that the previous one was making.
-    fn on_takeover(domain: &mut RemoteDomain, out: &mut Output<Self>) {
+    fn on_takeover(domain: &mut RemoteDomain, step: &mut Step<'_, ExternalDomain<Self>>) {
         let waiting = domain.connections.iter().filter(|connection| !connection.queue.is_attached());
-        waiting.filter_map(|it| it.state.sender()).for_each(|local| domain.connect(local, false, out));
+        waiting.filter_map(|it| it.state.sender()).for_each(|local| domain.connect(local, false, step));
     }
 }
 
@@ -202,8 +200,7 @@ impl RemoteDomain {
         &mut self,
         socket: SocketId,
         mut direction: Direction,
-        env: &Env<'_>,
-        out: &mut Output<Direction>,
+        step: &mut Step<'_, ExternalDomain<Direction>>,
     ) -> Result<u64, StanzaError> {
         // The socket repeats its request if the answer was lost in a failover.
         if let Some(known) = self.connections.iter().find(|connection| connection.socket == socket) {
@@ -213,7 +210,7 @@ impl RemoteDomain {
             (None, _) => {}
             (Some(waiting), _) if !waiting.queue.is_attached() => {
                 let sid = waiting.sid;
-                self.commit(Change::State(sid, direction), out);
+                self.commit(Change::State(sid, direction), step);
                 return Ok(sid);
             }
             (Some(_), Direction::Bidirectional(_)) => direction = Direction::Inbound,
@@ -222,23 +219,23 @@ impl RemoteDomain {
             }
         }
         if self.connections.len()
-            >= env.options.federation.rules().rule_for(self.address.as_str()).connections_max
+            >= step.options.federation.rules().rule_for(self.address.as_str()).connections_max
         {
             return Err(
                 Condition::ResourceConstraint.text("There are too many connections between these servers.")
             );
         }
-        Ok(self.add(socket, direction, env, out))
+        Ok(self.add(socket, direction, step))
     }
 
     /// Refuses the stanzas of a connection. For a while, later stanzas of its local domain are refused at once.
-    fn fail(&mut self, sid: u64, failure: Unreachable, env: &Env<'_>, out: &mut Output<Direction>) {
-        self.refuse_all(sid, &failure.error, out);
-        self.transient.failures.push((Timestamp(env.now.0 + BACKOFF_MILLIS), failure));
+    fn fail(&mut self, sid: u64, failure: Unreachable, step: &mut Step<'_, ExternalDomain<Direction>>) {
+        self.refuse_all(sid, &failure.error, step);
+        self.transient.failures.push((Timestamp(step.now.0 + BACKOFF_MILLIS), failure));
     }
 
-    fn connect(&self, local: &str, is_reconnect: bool, out: &mut Output<Direction>) {
-        out.effects.push(Effect::Connect(Connect {
+    fn connect(&self, local: &str, is_reconnect: bool, step: &mut Step<'_, ExternalDomain<Direction>>) {
+        step.out.effects.push(Effect::Connect(Connect {
             from: local.into(),
             to: self.address.clone(),
             is_reconnect,

@@ -15,7 +15,7 @@ use super::pending_broadcasts::OccupantUpdate;
 use super::versions::CHANGES_MAX;
 use super::{Change, Room};
 use crate::authorization::Requester;
-use crate::machine::{Env, Machine, Out};
+use crate::machine::{Env, Machine, Step};
 use crate::ns;
 use crate::stanza::{Condition, Stanza, StanzaError};
 use crate::store::Write;
@@ -68,18 +68,18 @@ impl Item {
 
 impl Room {
     /// Answers with a list, by affiliation or by role.
-    pub(super) fn list(&self, iq: &Stanza, user: &Requester, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn list(&self, iq: &Stanza, user: &Requester, step: &mut Step<'_, Self>) {
         let query = iq.child("query", ns::MUC_ADMIN);
         let item = query.as_ref().and_then(|query| query.get_child("item", ns::MUC_ADMIN));
         let affiliation = item.and_then(|item| item.attr("affiliation")).and_then(Affiliation::parse);
         let role = item.and_then(|item| item.attr("role")).and_then(Role::parse);
         let may = match (affiliation, role) {
-            (Some(affiliation), None) => self.may_list(affiliation, user, env),
-            (None, Some(_)) => self.is_moderator(iq, user, env),
-            _ => return out.refuse(iq, malformed("it names neither an affiliation nor a role")),
+            (Some(affiliation), None) => self.may_list(affiliation, user, step),
+            (None, Some(_)) => self.is_moderator(iq, user, step),
+            _ => return step.refuse(iq, malformed("it names neither an affiliation nor a role")),
         };
         if !may {
-            return out.refuse(iq, Condition::Forbidden.text("You may not see this list."));
+            return step.refuse(iq, Condition::Forbidden.text("You may not see this list."));
         }
         let items: Vec<_> = match (affiliation, role) {
             (Some(affiliation), _) => self.affiliated(affiliation).collect(),
@@ -90,7 +90,7 @@ impl Room {
                 .map(occupant_item)
                 .collect(),
         };
-        out.route(iq.result(Some(&el("query", ns::MUC_ADMIN).children_of(items))));
+        step.route(iq.result(Some(&el("query", ns::MUC_ADMIN).children_of(items))));
     }
 
     fn affiliated(&self, affiliation: Affiliation) -> impl Iterator<Item = Element> {
@@ -136,10 +136,10 @@ impl Room {
     }
 
     /// Handles a request that changes affiliations or roles.
-    pub(super) fn administer(&mut self, iq: Stanza, user: &Requester, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn administer(&mut self, iq: Stanza, user: &Requester, step: &mut Step<'_, Self>) {
         // Errors about the items would reveal which nicknames are in use.
-        if !self.is_moderator(&iq, user, env) {
-            return out.refuse(
+        if !self.is_moderator(&iq, user, step) {
+            return step.refuse(
                 &iq,
                 Condition::Forbidden.text("Only moderators and administrators of this room may do that."),
             );
@@ -147,30 +147,22 @@ impl Room {
         let items = iq.child("query", ns::MUC_ADMIN).ok_or_else(|| malformed("it is empty"));
         let items = items.and_then(|query| self.parse_items(&query));
         let checked = items.and_then(|items| {
-            items.iter().try_for_each(|item| self.check_permission(item, &iq, user, env))?;
+            items.iter().try_for_each(|item| self.check_permission(item, &iq, user, step))?;
             self.keeps_an_owner(&items)?;
-            self.fits(&items, env)?;
-            self.charge_changes(self.changed_by(&items), user, env, out)?;
+            self.fits(&items, step)?;
+            self.charge_changes(self.changed_by(&items), user, step)?;
             Ok(items)
         });
         match checked {
-            Ok(items) => self.store_and_apply(items, iq, env, out),
-            Err(error) => out.refuse(&iq, error),
+            Ok(items) => self.store_and_apply(items, iq, step),
+            Err(error) => step.refuse(&iq, error),
         }
     }
 
     /// Applies permitted items after the store has written them.
-    pub(super) fn store_and_apply(
-        &mut self,
-        items: Vec<Item>,
-        iq: Stanza,
-        env: &Env<'_>,
-        out: &mut Out<Self>,
-    ) {
+    pub(super) fn store_and_apply(&mut self, items: Vec<Item>, iq: Stanza, step: &mut Step<'_, Self>) {
         let writes = if self.config.persistent { self.affiliation_writes(&items) } else { vec![] };
-        self.store_then(writes, iq, env, out, move |room, iq, env, out| {
-            room.apply_items(items, iq, env, out)
-        });
+        self.store_then(writes, iq, step, move |room, iq, step| room.apply_items(items, iq, step));
     }
 
     fn parse_items(&self, query: &Element) -> Result<Vec<Item>, StanzaError> {
@@ -226,7 +218,7 @@ impl Room {
     }
 
     /// Applies permitted and stored items. Removed occupants are told first, then the sender, then all others (§8.2).
-    pub(super) fn apply_items(&mut self, items: Vec<Item>, iq: &Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn apply_items(&mut self, items: Vec<Item>, iq: &Stanza, step: &mut Step<'_, Self>) {
         let actor = self.sender(iq).map(|sender| sender.nick().to_owned());
         let mut updates = Vec::new();
         let are_few = items.len() <= CHANGES_MAX;
@@ -235,19 +227,19 @@ impl Room {
             let version = if are_few { self.version_if_wanted() } else { None };
             // A larger request invites nobody, because one request must not cause thousands of messages.
             if let Some(user) = self.new_member(&item).filter(|_| are_few) {
-                self.invite_new_member(user, iq, env, out);
+                self.invite_new_member(user, iq, step);
             }
-            let absent = self.apply_item(item, (actor.as_ref(), version.clone()), env, &mut updates, out);
+            let absent = self.apply_item(item, (actor.as_ref(), version.clone()), &mut updates, step);
             if let Some((user, old)) = absent.filter(|_| are_few) {
-                self.broadcast_absent_affiliation(&user, old, version, out);
+                self.broadcast_absent_affiliation(&user, old, version, step);
             }
         }
         if bans_domains {
-            self.remove_outcasts(actor.as_ref(), env, &mut updates, out);
+            self.remove_outcasts(actor.as_ref(), &mut updates, step);
         }
-        out.route(iq.result(None));
-        self.announce(updates, env, out);
-        self.destroy_if_empty(env, out);
+        step.route(iq.result(None));
+        self.announce(updates, step);
+        self.destroy_if_empty(step);
     }
 
     /// The writes that store the new affiliations.
@@ -279,9 +271,8 @@ impl Room {
         &mut self,
         item: Item,
         (actor, version): (Option<&String>, Option<String>),
-        env: &Env<'_>,
         updates: &mut Vec<OccupantUpdate>,
-        out: &mut Out<Self>,
+        step: &mut Step<'_, Self>,
     ) -> Option<(BareJid, Affiliation)> {
         let entry = self.entry(&item);
         match item {
@@ -290,20 +281,20 @@ impl Room {
                 let codes = if role == Role::None { vec![307] } else { vec![] };
                 let notice = Notice { codes, reason, actor: actor.cloned(), ..Notice::default() };
                 let affiliation = occupant.affiliation;
-                updates.push(self.set_affiliation_and_role(occupant, affiliation, role, notice, env, out));
+                updates.push(self.set_affiliation_and_role(occupant, affiliation, role, notice, step));
                 None
             }
             Item::Affiliation { user, reason, .. } => {
                 let old = self.own_affiliation(&user);
-                self.set_affiliation(&user, entry, env, out);
+                self.set_affiliation(&user, entry, step);
                 let versions = self.versions_since(version);
                 let here: Vec<_> = self.occupants.of_user(&user).cloned().collect();
                 let is_absent = here.is_empty();
                 for occupant in here {
-                    let now = self.occupant_affiliation(&occupant, env);
+                    let now = self.occupant_affiliation(&occupant, step);
                     let (reason, versions) = (reason.clone(), versions.clone());
                     let notice = Notice { reason, actor: actor.cloned(), versions, ..Notice::default() };
-                    updates.push(self.reaffiliate(occupant, now, notice, env, out));
+                    updates.push(self.reaffiliate(occupant, now, notice, step));
                 }
                 is_absent.then_some((user, old))
             }
@@ -314,17 +305,16 @@ impl Room {
     fn remove_outcasts(
         &mut self,
         actor: Option<&String>,
-        env: &Env<'_>,
         updates: &mut Vec<OccupantUpdate>,
-        out: &mut Out<Self>,
+        step: &mut Step<'_, Self>,
     ) {
         let is_banned =
-            |occupant: &&Occupant| self.occupant_affiliation(occupant, env) == Affiliation::Outcast;
+            |occupant: &&Occupant| self.occupant_affiliation(occupant, step) == Affiliation::Outcast;
         for occupant in self.occupants.iter().filter(is_banned).cloned().collect::<Vec<_>>() {
             let reason =
                 self.affiliations.get(&occupant.user.to_domain()).and_then(|entry| entry.reason.clone());
             let notice = Notice { reason, actor: actor.cloned(), ..Notice::default() };
-            updates.push(self.reaffiliate(occupant, Affiliation::Outcast, notice, env, out));
+            updates.push(self.reaffiliate(occupant, Affiliation::Outcast, notice, step));
         }
     }
 
@@ -335,16 +325,9 @@ impl Room {
     }
 
     /// Invites a new member of a members-only room (§9.5).
-    fn invite_new_member(&mut self, user: &BareJid, iq: &Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+    fn invite_new_member(&mut self, user: &BareJid, iq: &Stanza, step: &mut Step<'_, Self>) {
         if let Some(from) = iq.from.as_ref().filter(|_| self.config.members_only) {
-            self.send_invitation(
-                user.clone().into(),
-                &from.to_bare().into(),
-                std::iter::empty(),
-                None,
-                env,
-                out,
-            );
+            self.send_invitation(user.clone().into(), &from.to_bare().into(), std::iter::empty(), None, step);
         }
     }
 
@@ -353,8 +336,7 @@ impl Room {
         occupant: Occupant,
         now: Affiliation,
         notice: Notice,
-        env: &Env<'_>,
-        out: &mut Out<Self>,
+        step: &mut Step<'_, Self>,
     ) -> OccupantUpdate {
         let (code, role) = if now == Affiliation::Outcast {
             (Some(301), Role::None)
@@ -364,7 +346,7 @@ impl Room {
             (None, occupant.role.after(occupant.affiliation, now, &self.config))
         };
         let notice = Notice { codes: code.into_iter().collect(), ..notice };
-        self.set_affiliation_and_role(occupant, now, role, notice, env, out)
+        self.set_affiliation_and_role(occupant, now, role, notice, step)
     }
 
     /// Changes affiliation and role of an occupant, and tells it. Without a role the occupant is removed.
@@ -374,17 +356,16 @@ impl Room {
         affiliation: Affiliation,
         role: Role,
         notice: Notice,
-        env: &Env<'_>,
-        out: &mut Out<Self>,
+        step: &mut Step<'_, Self>,
     ) -> OccupantUpdate {
         let was_shown = self.config.broadcasts(occupant.role);
         let gains_real_jids = !self.sees_jids(occupant.role) && self.sees_jids(role);
         (occupant.affiliation, occupant.role) = (affiliation, role);
         if role == Role::None {
-            self.remove(&occupant, &notice, env, out);
+            self.remove(&occupant, &notice, step);
         } else {
-            self.commit(Change::AffiliationAndRole(occupant.nick().to_owned(), affiliation, role), out);
-            self.send_presence(&occupant, &occupant.shown().presence, &notice, Audience::Own, env, out);
+            self.commit(Change::AffiliationAndRole(occupant.nick().to_owned(), affiliation, role), step);
+            self.send_presence(&occupant, &occupant.shown().presence, &notice, Audience::Own, step);
         }
         OccupantUpdate { occupant, notice, was_shown, gains_real_jids }
     }

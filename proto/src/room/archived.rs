@@ -11,7 +11,7 @@ use super::broadcast::deliver;
 use super::history::HistoryEntry;
 use super::{Change, Room, Subject};
 use crate::authorization::Requester;
-use crate::machine::{Env, Machine, Out, store_error};
+use crate::machine::{Env, Machine, Step, store_error};
 use crate::stanza::{Condition, Facts, Stanza, StanzaError};
 use crate::store::{Page, Query, Reply, Write};
 use crate::xml::writer;
@@ -97,9 +97,9 @@ impl Room {
 
     /// Continues with archived messages. If the page begins among the recent messages, it has only those and comes at once. So only an
     /// empty page shows the end of the archive.
-    pub fn read_archive<F>(&mut self, page: Page, env: &Env<'_>, out: &mut Out<Self>, then: F)
+    pub fn read_archive<F>(&mut self, page: Page, step: &mut Step<'_, Self>, then: F)
     where
-        F: FnOnce(&mut Self, Result<Entries, StanzaError>, &Env<'_>, &mut Out<Self>) + Send + 'static,
+        F: FnOnce(&mut Self, Result<Entries, StanzaError>, &mut Step<'_, Self>) + Send + 'static,
     {
         let is_recent = self.history.iter().next().is_some_and(|oldest| match page.newest {
             true => page.before.is_none_or(|before| oldest.id < before),
@@ -107,44 +107,44 @@ impl Room {
         });
         if is_recent || !self.config.persistent {
             let entries = self.history.page(&page);
-            return then(self, Ok(entries), env, out);
+            return then(self, Ok(entries), step);
         }
         // The secret key distinguishes this room from a later room with the same address.
         let identity = self.digest(b"");
-        out.query(Query::Page(self.history_key(), page), move |room, reply, env, out| {
+        step.query(Query::Page(self.history_key(), page), move |room, reply, step| {
             let entries = match reply {
                 Ok(Reply::Page(entries)) if room.digest(b"") == identity => Ok(entries),
                 Ok(_) => Err(no_such_message()),
                 Err(error) => Err(store_error(&error)),
             };
-            then(room, entries, env, out);
+            then(room, entries, step);
         });
     }
 
     /// Replaces messages in the history and in the archive. If one of them has set the subject, the room has no subject afterwards.
-    pub fn replace(&mut self, messages: Vec<(u64, Stanza)>, out: &mut Out<Self>) {
+    pub fn replace(&mut self, messages: Vec<(u64, Stanza)>, step: &mut Step<'_, Self>) {
         if self.config.persistent && !messages.is_empty() {
             let write = |(id, new): &(u64, Stanza)| Write::Append(self.history_key(), *id, new.to_xml());
-            out.persist(messages.iter().map(write).collect());
+            step.persist(messages.iter().map(write).collect());
         }
         let ids =
             self.subject.message.iter().flat_map(Stanza::children).filter(|it| it.is("stanza-id", ns::SID));
         let subject_id = ids.last().and_then(|id| id.attr("id")?.parse().ok());
         for (id, stanza) in messages {
             if self.history.get(id).is_some() {
-                self.commit(Change::Replaced(HistoryEntry { id, at: archive::time_of(id), stanza }), out);
+                self.commit(Change::Replaced(HistoryEntry { id, at: archive::time_of(id), stanza }), step);
             }
             if subject_id == Some(id) {
-                self.commit(Change::Subject(Subject::default()), out);
-                self.persist_subject(out);
-                deliver(self.subject_message(), self.occupants.receivers(), out);
+                self.commit(Change::Subject(Subject::default()), step);
+                self.persist_subject(step);
+                deliver(self.subject_message(), self.occupants.receivers(), step);
             }
         }
     }
 
     /// Removes the messages that were archived while the store removed the archive. A later room must not inherit them.
-    pub(super) fn remove_late_messages(&self, out: &mut Out<Self>) {
-        out.persist(vec![Write::Trim(self.history_key(), self.history.last_id())]);
+    pub(super) fn remove_late_messages(&self, step: &mut Step<'_, Self>) {
+        step.persist(vec![Write::Trim(self.history_key(), self.history.last_id())]);
     }
 }
 

@@ -9,7 +9,7 @@ use super::config::Whois;
 use super::occupants::Occupant;
 use super::pending_broadcasts::OccupantUpdate;
 use super::versions::Versions;
-use crate::machine::{Effect, Env, Out};
+use crate::machine::{Effect, Env, Step};
 use crate::ns;
 use crate::stanza::{Facts, Kind, MessageType, PresenceType, Stanza, Trace};
 use crate::xml::{Build, el, writer};
@@ -73,8 +73,7 @@ impl Room {
         presence: &Stanza,
         notice: &Notice,
         audience: Audience<'_>,
-        env: &Env<'_>,
-        out: &mut Out<Self>,
+        step: &mut Step<'_, Self>,
     ) {
         if matches!(audience, Audience::Others) && !self.config.broadcasts(who.role) {
             return;
@@ -103,34 +102,27 @@ impl Room {
         }
         for (to, with_jid) in [(with_real_jid, true), (without_real_jid, false)] {
             if !to.is_empty() {
-                let stanza = self.presence_of(who, presence, notice, with_jid, own, env);
-                deliver(stanza, to, out);
+                let stanza = self.presence_of(who, presence, notice, with_jid, own, step);
+                deliver(stanza, to, step);
             }
         }
     }
 
     /// Tells the others that an occupant is gone. The occupant is still in the room, but its new role hides its
     /// presence.
-    pub(super) fn hide(&self, occupant: &Occupant, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn hide(&self, occupant: &Occupant, step: &mut Step<'_, Self>) {
         let hidden = Occupant { role: Role::None, ..occupant.clone() };
-        self.send_presence(&hidden, &unavailable(), &Notice::default(), Audience::Others, env, out);
+        self.send_presence(&hidden, &unavailable(), &Notice::default(), Audience::Others, step);
     }
 
     /// Sends the presence of some users again, after a feature has changed what it adds.
-    pub fn rebroadcast_presence(&mut self, users: &[BareJid], env: &Env<'_>, out: &mut Out<Self>) {
+    pub fn rebroadcast_presence(&mut self, users: &[BareJid], step: &mut Step<'_, Self>) {
         let mut updates = Vec::new();
         for occupant in users.iter().flat_map(|user| self.occupants.of_user(user)) {
-            self.send_presence(
-                occupant,
-                &occupant.shown().presence,
-                &Notice::default(),
-                Audience::Own,
-                env,
-                out,
-            );
+            self.send_presence(occupant, &occupant.shown().presence, &Notice::default(), Audience::Own, step);
             updates.push(OccupantUpdate::of(occupant.clone(), self.config.broadcasts(occupant.role)));
         }
-        self.announce(updates, env, out);
+        self.announce(updates, step);
     }
 
     /// Sends a new occupant the presence of all others.
@@ -138,15 +130,14 @@ impl Room {
         &self,
         occupant: &Occupant,
         session: &FullJid,
-        env: &Env<'_>,
-        out: &mut Out<Self>,
+        step: &mut Step<'_, Self>,
     ) {
         let with_jid = self.sees_jids(occupant.role);
         let is_shown = |other: &&Occupant| other.jid != occupant.jid && self.config.broadcasts(other.role);
         for other in self.occupants.iter().filter(is_shown) {
             let notice = Notice::default();
-            let stanza = self.presence_of(other, &other.shown().presence, &notice, with_jid, false, env);
-            out.route(stanza.with_to(session.clone()));
+            let stanza = self.presence_of(other, &other.shown().presence, &notice, with_jid, false, step);
+            step.route(stanza.with_to(session.clone()));
         }
     }
 
@@ -156,13 +147,13 @@ impl Room {
     }
 
     /// Sends all occupants a message that contains only status codes (XEP-0045 §10.2.1).
-    pub fn broadcast_status(&self, codes: &[u16], out: &mut Out<Self>) {
+    pub fn broadcast_status(&self, codes: &[u16], step: &mut Step<'_, Self>) {
         if codes.is_empty() || self.occupants.is_empty() {
             return;
         }
         let x = el("x", ns::MUC_USER).children_of(codes.iter().map(|code| status(*code)));
         let message = Stanza::message(MessageType::Groupchat).with_from(self.address.clone()).with(&x);
-        deliver(message, self.occupants.receivers(), out);
+        deliver(message, self.occupants.receivers(), step);
     }
 
     fn presence_of(
@@ -217,11 +208,11 @@ impl Room {
 }
 
 /// Sends one stanza to one or more receivers.
-pub fn deliver(stanza: Stanza, mut to: Vec<Jid>, out: &mut Out<Room>) {
+pub fn deliver(stanza: Stanza, mut to: Vec<Jid>, step: &mut Step<'_, Room>) {
     match to.len() {
         0 => {}
-        1 => out.route(stanza.with_to(to.remove(0))),
-        _ => out.effects.push(Effect::Fanout { stanza, to }),
+        1 => step.route(stanza.with_to(to.remove(0))),
+        _ => step.out.effects.push(Effect::Fanout { stanza, to }),
     }
 }
 

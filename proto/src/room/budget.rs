@@ -11,7 +11,7 @@ use super::admin::Item;
 use super::affiliations::{Affiliation, Role};
 use super::versions::CHANGES_MAX;
 use crate::archive::LongSearch;
-use crate::machine::{BudgetExcess, Env, Out, Timestamp};
+use crate::machine::{BudgetExcess, Env, Step, Timestamp};
 use crate::stanza::{Condition, ErrorType, Stanza, StanzaError};
 use crate::token_bucket::{Rate, TokenBucket};
 
@@ -159,19 +159,19 @@ impl Room {
         user: &BareJid,
         is_guest: bool,
         is_wrong: bool,
-        env: &Env<'_>,
-        out: &mut Out<Self>,
+        step: &mut Step<'_, Self>,
     ) -> Result<(), StanzaError> {
-        let now = Duration::from_millis(env.now.0);
+        let now = Duration::from_millis(step.now.0);
         let passes = |bucket: &mut TokenBucket, rate| match is_wrong {
             true => bucket.take(1, rate, now),
             false => bucket.wait_time(1, rate, now).is_zero(),
         };
-        let group = if is_guest && !env.options.is_foreign(user) { "" } else { env.options.quota_key(user) };
+        let group =
+            if is_guest && !step.options.is_foreign(user) { "" } else { step.options.quota_key(user) };
         if is_wrong {
-            self.budget.guessed_until = Some(Timestamp(env.now.0 + MINUTE.as_secs() * 1_000));
+            self.budget.guessed_until = Some(Timestamp(step.now.0 + MINUTE.as_secs() * 1_000));
         }
-        if self.budget.of_user(user, env).is_some_and(|share| passes(&mut share.guesses, &WRONG_PASSWORDS))
+        if self.budget.of_user(user, step).is_some_and(|share| passes(&mut share.guesses, &WRONG_PASSWORDS))
             && self
                 .budget
                 .named(group)
@@ -179,7 +179,7 @@ impl Room {
         {
             return Ok(());
         }
-        out.budget_excess = self.budget.excess(user.clone(), "room_passwords", env);
+        step.out.budget_excess = self.budget.excess(user.clone(), "room_passwords", step);
         let text = "Too many wrong passwords were entered for this room. Please wait a minute.";
         Err(Condition::ResourceConstraint.text(text).of_type(ErrorType::Wait))
     }
@@ -191,18 +191,17 @@ impl Room {
     pub(super) fn charge_presence(
         &mut self,
         from: &FullJid,
-        env: &Env<'_>,
-        out: &mut Out<Self>,
+        step: &mut Step<'_, Self>,
     ) -> Result<(), StanzaError> {
-        let (user, now) = (from.to_bare(), Duration::from_millis(env.now.0));
+        let (user, now) = (from.to_bare(), Duration::from_millis(step.now.0));
         let cost = self.occupants.session_count() as u64;
-        let share = self.budget.of_sender(&user, env);
+        let share = self.budget.of_sender(&user, step);
         if share.is_some_and(|(share, at)| share.presences.take(1, &PRESENCES_FREE, at))
-            || self.group_budget(&user, env).presences.take(cost, &presences(env), now)
+            || self.group_budget(&user, step).presences.take(cost, &presences(step), now)
         {
             return Ok(());
         }
-        out.budget_excess = self.budget.excess(user, PRESENCES_LIMIT, env);
+        step.out.budget_excess = self.budget.excess(user, PRESENCES_LIMIT, step);
         let text = "You have entered this room, or changed your status, too often. Please wait a minute.";
         Err(Condition::ResourceConstraint.text(text).of_type(ErrorType::Wait))
     }
@@ -216,22 +215,21 @@ impl Room {
         &mut self,
         people: usize,
         user: &BareJid,
-        env: &Env<'_>,
-        out: &mut Out<Self>,
+        step: &mut Step<'_, Self>,
     ) -> Result<(), StanzaError> {
         if people == 0 {
             return Ok(());
         }
-        let (now, rate) = (Duration::from_millis(env.now.0), presences(env));
+        let (now, rate) = (Duration::from_millis(step.now.0), presences(step));
         let (people, cost) = (people as u64, (people * self.occupants.session_count()) as u64);
-        let own = self.budget.of_user(user, env).filter(|_| people <= PRESENCES_FREE.tokens);
+        let own = self.budget.of_user(user, step).filter(|_| people <= PRESENCES_FREE.tokens);
         if own.is_some_and(|share| share.presences.take(people, &PRESENCES_FREE, now))
-            || self.group_budget(user, env).changes.take(cost, &rate, now)
+            || self.group_budget(user, step).changes.take(cost, &rate, now)
         {
             return Ok(());
         }
-        let minutes = self.group_budget(user, env).changes.wait_time(cost, &rate, now).as_secs() / 60 + 1;
-        out.budget_excess = self.budget.excess(user.clone(), PRESENCES_LIMIT, env);
+        let minutes = self.group_budget(user, step).changes.wait_time(cost, &rate, now).as_secs() / 60 + 1;
+        step.out.budget_excess = self.budget.excess(user.clone(), PRESENCES_LIMIT, step);
         let text = format!(
             "This room has reached its rate limit for changes of occupants. Please try again in {minutes} min."
         );
@@ -246,11 +244,10 @@ impl Room {
         &mut self,
         shown: &[BareJid],
         user: &BareJid,
-        env: &Env<'_>,
-        out: &mut Out<Self>,
+        step: &mut Step<'_, Self>,
     ) -> Result<(), StanzaError> {
         let people = shown.iter().map(|user| self.occupants.of_user(user).count()).sum();
-        self.charge_changes(people, user, env, out)
+        self.charge_changes(people, user, step)
     }
 
     /// The number of broadcasts that these items cause, without removals.
@@ -271,14 +268,14 @@ impl Room {
     ///
     /// # Errors
     /// `resource-constraint`: earlier searches have read too much.
-    pub fn may_search(&mut self, iq: &Stanza, env: &Env<'_>, out: &mut Out<Self>) -> Result<(), StanzaError> {
+    pub fn may_search(&mut self, iq: &Stanza, step: &mut Step<'_, Self>) -> Result<(), StanzaError> {
         let Some(from) = &iq.from else { return Ok(()) };
-        let (now, rate) = (Duration::from_millis(env.now.0), reading(env));
-        let share = self.budget.of_user(&from.to_bare(), env);
+        let (now, rate) = (Duration::from_millis(step.now.0), reading(step));
+        let share = self.budget.of_user(&from.to_bare(), step);
         if share.is_some_and(|share| share.reading.wait_time(1, &rate, now).is_zero()) {
             return Ok(());
         }
-        out.budget_excess = self.budget.excess(from.to_bare(), "work_per_minute_max", env);
+        step.out.budget_excess = self.budget.excess(from.to_bare(), "work_per_minute_max", step);
         let text = "You have searched this room too often. Please wait a minute.";
         Err(Condition::ResourceConstraint.text(text).of_type(ErrorType::Wait))
     }
@@ -304,24 +301,23 @@ impl Room {
     pub(super) fn charge_message(
         &mut self,
         message: &Stanza,
-        env: &Env<'_>,
-        out: &mut Out<Self>,
+        step: &mut Step<'_, Self>,
     ) -> Result<(), StanzaError> {
         let bytes = message.content_bytes() * self.occupants.session_count();
         let Some(from) = message.from.as_ref().filter(|_| bytes > SENT_BYTES_FREE) else { return Ok(()) };
-        let now = Duration::from_millis(env.now.0);
-        let tokens = env.options.limits.room_sent_bytes_per_minute_max as u64;
-        let share = self.budget.of_sender(&from.to_bare(), env);
+        let now = Duration::from_millis(step.now.0);
+        let tokens = step.options.limits.room_sent_bytes_per_minute_max as u64;
+        let share = self.budget.of_sender(&from.to_bare(), step);
         let tokens = tokens * SENT_PERIOD.as_secs() / MINUTE.as_secs();
         let rate = |tokens| Rate { tokens, period: SENT_PERIOD };
-        let is_large = message.content_bytes() > LARGE_BYTES && env.backlog_time().is_none();
+        let is_large = message.content_bytes() > LARGE_BYTES && step.backlog_time().is_none();
         if share.is_some_and(|(share, at)| share.sent.take(bytes as u64, &rate(tokens / 2), at))
             && (!is_large
-                || self.group_budget(&from.to_bare(), env).sent.take(bytes as u64, &rate(tokens), now))
+                || self.group_budget(&from.to_bare(), step).sent.take(bytes as u64, &rate(tokens), now))
         {
             return Ok(());
         }
-        out.budget_excess = self.budget.excess(from.to_bare(), "room_sent_bytes_per_minute_max", env);
+        step.out.budget_excess = self.budget.excess(from.to_bare(), "room_sent_bytes_per_minute_max", step);
         let text = "You have sent too much to the many occupants of this room. Please wait a minute.";
         Err(Condition::ResourceConstraint.text(text).of_type(ErrorType::Wait))
     }

@@ -5,21 +5,21 @@ use serde_json::{Value, json};
 use super::affiliations::{Affiliation, Entry};
 use super::config::{Config, TEXT_BYTES_MAX, Whois, too_long};
 use super::{Change, Room};
-use crate::machine::{Env, Machine, Out};
+use crate::machine::{Machine, Step};
 use crate::ns;
 use crate::stanza::{Condition, Stanza};
 use crate::xml::el;
 
 impl Room {
     /// Makes a persistent room that is open at once. The request has its name and its first owner.
-    pub(super) fn create_by_admin(&mut self, iq: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn create_by_admin(&mut self, iq: Stanza, step: &mut Step<'_, Self>) {
         if self.exists || self.writing.is_busy() {
-            return out.refuse(&iq, Condition::Conflict.text("This room exists already."));
+            return step.refuse(&iq, Condition::Conflict.text("This room exists already."));
         }
         let Some(requested) = iq.child("room", ns::INSPECTION) else {
-            return out.refuse(&iq, Condition::BadRequest);
+            return step.refuse(&iq, Condition::BadRequest);
         };
-        let initial = Config::initial(env.options);
+        let initial = Config::initial(step.options);
         let is = |name: &str, default: bool| requested.attr(name).map_or(default, |value| value == "true");
         let config = Config {
             name: requested.attr("name").unwrap_or_default().to_owned(),
@@ -29,16 +29,16 @@ impl Room {
             ..initial.clone()
         };
         if config.name.len() > TEXT_BYTES_MAX {
-            return out.refuse(&iq, too_long("name"));
+            return step.refuse(&iq, too_long("name"));
         }
-        self.commit(Change::Created { config: initial, locked: true }, out);
+        self.commit(Change::Created { config: initial, locked: true }, step);
         if let Some(Ok(owner)) = requested.attr("owner").map(jid::BareJid::new) {
             let entry = Entry { affiliation: Affiliation::Owner, ..Entry::default() };
-            self.set_affiliation(&owner, Some(entry), env, out);
+            self.set_affiliation(&owner, Some(entry), step);
         }
-        self.store_then(self.writes_for_whole_room(&config), iq, env, out, move |room, iq, env, out| {
-            room.reconfigure(config, None, env, out);
-            out.route(iq.result(None));
+        self.store_then(self.writes_for_whole_room(&config), iq, step, move |room, iq, step| {
+            room.reconfigure(config, None, step);
+            step.route(iq.result(None));
         });
     }
 

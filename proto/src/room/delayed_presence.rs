@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::Room;
 use super::join::LARGE_ROOM_PRESENCE_BYTES_MAX;
 use crate::hooks::State;
-use crate::machine::{Env, Out, Timestamp};
+use crate::machine::{Step, Timestamp};
 use crate::ns;
 use crate::stanza::{Facts, Stanza};
 
@@ -55,13 +55,7 @@ impl State for DelayedPresence {
 
 impl Room {
     /// Keeps a presence until the budget allows it. It replaces an older one, but keeps its request to enter again.
-    pub(super) fn delay_presence(
-        &mut self,
-        from: &FullJid,
-        stanza: &Stanza,
-        env: &Env<'_>,
-        out: &mut Out<Self>,
-    ) {
+    pub(super) fn delay_presence(&mut self, from: &FullJid, stanza: &Stanza, step: &mut Step<'_, Self>) {
         let is_first = self.features.get::<DelayedPresence>().is_none();
         let enters = stanza.child("x", ns::MUC).or_else(|| self.delayed_presence(from)?.child("x", ns::MUC));
         let mut stanza = stanza.clone();
@@ -71,35 +65,38 @@ impl Room {
         stanza.remove(Facts::MUC, |child| child.is("x", ns::MUC));
         enters.iter().for_each(|x| stanza.push(x));
         let xml = String::from_utf8_lossy(&stanza.to_xml()).into_owned();
-        self.change_state::<DelayedPresence>(&DelayedChange::Set(from.clone(), Some(xml)), out);
+        self.change_state::<DelayedPresence>(&DelayedChange::Set(from.clone(), Some(xml)), step);
         if is_first {
-            self.change_state::<DelayedPresence>(&DelayedChange::Retry(Timestamp(env.now.0 + RETRY_MS)), out);
+            self.change_state::<DelayedPresence>(
+                &DelayedChange::Retry(Timestamp(step.now.0 + RETRY_MS)),
+                step,
+            );
         }
     }
 
     /// Removes the waiting presence of a connection, because the connection has sent a newer one.
-    pub(super) fn cancel_delayed_presence(&mut self, from: &FullJid, out: &mut Out<Self>) {
+    pub(super) fn cancel_delayed_presence(&mut self, from: &FullJid, step: &mut Step<'_, Self>) {
         if self.has_delayed_presence(from) {
-            self.change_state::<DelayedPresence>(&DelayedChange::Set(from.clone(), None), out);
+            self.change_state::<DelayedPresence>(&DelayedChange::Set(from.clone(), None), step);
         }
     }
 
     /// Broadcasts the waiting presences that the budget allows now.
-    pub(super) fn retry_delayed_presence(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
-        let due = self.features.get::<DelayedPresence>().filter(|delayed| delayed.next <= env.now);
+    pub(super) fn retry_delayed_presence(&mut self, step: &mut Step<'_, Self>) {
+        let due = self.features.get::<DelayedPresence>().filter(|delayed| delayed.next <= step.now);
         let Some(senders) = due.map(|delayed| delayed.waiting.keys().cloned().collect::<Vec<_>>()) else {
             return;
         };
-        self.change_state::<DelayedPresence>(&DelayedChange::Retry(Timestamp(env.now.0 + RETRY_MS)), out);
+        self.change_state::<DelayedPresence>(&DelayedChange::Retry(Timestamp(step.now.0 + RETRY_MS)), step);
         let mut allowed = self.changes_per_step();
         for from in senders {
             if self.occupants.by_session(&from).is_none() {
-                self.cancel_delayed_presence(&from, out);
-            } else if allowed > 0 && self.charge_presence(&from, env, out).is_ok() {
+                self.cancel_delayed_presence(&from, step);
+            } else if allowed > 0 && self.charge_presence(&from, step).is_ok() {
                 allowed -= 1;
                 let stanza = self.delayed_presence(&from);
-                self.cancel_delayed_presence(&from, out);
-                stanza.into_iter().for_each(|stanza| self.show_update(&from, &stanza, env, out));
+                self.cancel_delayed_presence(&from, step);
+                stanza.into_iter().for_each(|stanza| self.show_update(&from, &stanza, step));
             }
         }
     }

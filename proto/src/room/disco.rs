@@ -7,7 +7,7 @@ use super::config::Whois;
 use crate::authorization::Requester;
 use crate::form::{Field, Form, FormKind};
 use crate::hooks::AddressKind;
-use crate::machine::{Env, Out};
+use crate::machine::{Env, Step};
 use crate::ns;
 use crate::stanza::{Condition, Stanza, StanzaError};
 use crate::xml::{Build, el};
@@ -18,16 +18,16 @@ const RESERVED_NICK: &str = "x-roomuser-item";
 const TRAFFIC: &str = "http://jabber.org/protocol/muc#traffic";
 
 impl Room {
-    pub(super) fn disco_info(&self, iq: &Stanza, user: &Requester, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn disco_info(&self, iq: &Stanza, user: &Requester, step: &mut Step<'_, Self>) {
         let query = iq.child("query", ns::DISCO_INFO);
         match query.as_ref().and_then(|query| query.attr("node")) {
-            None | Some("") => out.route(iq.result(Some(&self.info(user, env)))),
-            Some(RESERVED_NICK) => out.route(iq.result(Some(&self.reserved_nick(iq)))),
+            None | Some("") => step.route(iq.result(Some(&self.info(user, step)))),
+            Some(RESERVED_NICK) => step.route(iq.result(Some(&self.reserved_nick(iq)))),
             // The room forwards all extensions.
             Some(TRAFFIC) => {
-                out.refuse(iq, Condition::ServiceUnavailable.text("This room lets every extension pass."));
+                step.refuse(iq, Condition::ServiceUnavailable.text("This room lets every extension pass."));
             }
-            Some(_) => out.refuse(iq, no_node()),
+            Some(_) => step.refuse(iq, no_node()),
         }
     }
 
@@ -106,15 +106,15 @@ impl Room {
     }
 
     /// Lists the occupants. Only occupants can read the list, unless the room is public (§6.5).
-    pub(super) fn disco_items(&self, iq: &Stanza, user: &Requester, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn disco_items(&self, iq: &Stanza, user: &Requester, step: &mut Step<'_, Self>) {
         let query = iq.child("query", ns::DISCO_ITEMS);
         match query.as_ref().and_then(|query| query.attr("node")).filter(|node| !node.is_empty()) {
             None => {}
-            Some(ns::COMMANDS) => return out.route(iq.result(Some(&self.commands(env)))),
-            Some(_) => return out.refuse(iq, no_node()),
+            Some(ns::COMMANDS) => return step.route(iq.result(Some(&self.commands(step)))),
+            Some(_) => return step.refuse(iq, no_node()),
         }
         let mut query = el("query", ns::DISCO_ITEMS);
-        if self.sender(iq).is_some() || (self.is_open_to_all() && self.shows_content(user, env)) {
+        if self.sender(iq).is_some() || (self.is_open_to_all() && self.shows_content(user, step)) {
             let item = |jid: &jid::FullJid| el("item", ns::DISCO_ITEMS).with("jid", jid.as_str());
             query = query.children_of(
                 self.occupants
@@ -123,7 +123,7 @@ impl Room {
                     .map(|occupant| item(&occupant.jid).with("name", occupant.nick())),
             );
         }
-        out.route(iq.result(Some(&query)));
+        step.route(iq.result(Some(&query)));
     }
 
     fn commands(&self, env: &Env<'_>) -> Element {

@@ -5,14 +5,14 @@ use jid::BareJid;
 use super::affiliations::Entry;
 use super::{Change, Room};
 use crate::hooks::{FeatureChange, RoomCx, RoomEvent, State};
-use crate::machine::{Env, Machine, Out};
+use crate::machine::{Env, Machine, Step};
 use crate::stanza::{Facts, Stanza};
 use crate::store::Write;
 
 impl Room {
     /// Runs the hooks for an event.
-    pub(super) fn notify_features(&mut self, event: &RoomEvent<'_>, env: &Env<'_>, out: &mut Out<Self>) {
-        env.features.run_room_hooks(&mut RoomCx { room: self, env, out }, event);
+    pub(super) fn notify_features(&mut self, event: &RoomEvent<'_>, step: &mut Step<'_, Self>) {
+        step.features.run_room_hooks(&mut RoomCx { room: self, step }, event);
     }
 
     /// Sets or removes an affiliation, and tells the features.
@@ -20,11 +20,10 @@ impl Room {
         &mut self,
         user: &BareJid,
         entry: Option<Entry>,
-        env: &Env<'_>,
-        out: &mut Out<Self>,
+        step: &mut Step<'_, Self>,
     ) {
-        self.commit(Change::Affiliation(user.clone(), entry), out);
-        self.notify_features(&RoomEvent::AffiliationChanged(user), env, out);
+        self.commit(Change::Affiliation(user.clone(), entry), step);
+        self.notify_features(&RoomEvent::AffiliationChanged(user), step);
     }
 
     /// The element that identifies a user, as XML: see [`crate::hooks::Hooks::room_author`].
@@ -42,16 +41,16 @@ impl Room {
     }
 
     /// Changes the state of a feature in memory. The change is lost when the room ends.
-    pub fn change_state<S: State>(&mut self, change: &S::Change, out: &mut Out<Self>) {
-        self.commit(Change::Feature(FeatureChange::new::<S>(change)), out);
+    pub fn change_state<S: State>(&mut self, change: &S::Change, step: &mut Step<'_, Self>) {
+        self.commit(Change::Feature(FeatureChange::new::<S>(change)), step);
     }
 
     /// Changes the state of a feature and stores it. No request waits for the result.
-    pub fn persist_state<S: State>(&mut self, change: &S::Change, out: &mut Out<Self>) {
-        self.change_state::<S>(change, out);
+    pub fn persist_state<S: State>(&mut self, change: &S::Change, step: &mut Step<'_, Self>) {
+        self.change_state::<S>(change, step);
         if self.config.persistent {
             let write = self.feature_write(S::NAME, self.features.json(S::NAME));
-            out.persist(vec![write]);
+            step.persist(vec![write]);
         }
     }
 
@@ -62,12 +61,12 @@ impl Room {
         change: &S::Change,
         field: &str,
         json: Option<String>,
-        out: &mut Out<Self>,
+        step: &mut Step<'_, Self>,
     ) {
-        self.change_state::<S>(change, out);
+        self.change_state::<S>(change, step);
         if self.config.persistent {
             let write = self.feature_write(&format!("{}\n{field}", S::NAME), json);
-            out.persist(vec![write]);
+            step.persist(vec![write]);
         }
     }
 
@@ -79,20 +78,19 @@ impl Room {
         change: &S::Change,
         mut writes: Vec<Write>,
         request: Stanza,
-        env: &Env<'_>,
-        out: &mut Out<Self>,
-        then: impl FnOnce(&mut Self, &Stanza, &Env<'_>, &mut Out<Self>) + Send + 'static,
+        step: &mut Step<'_, Self>,
+        then: impl FnOnce(&mut Self, &Stanza, &mut Step<'_, Self>) + Send + 'static,
     ) {
         if self.writing.is_busy() {
-            return self.defer_request(request, env, out);
+            return self.defer_request(request, step);
         }
         let change = FeatureChange::new::<S>(change);
         if self.config.persistent {
             writes.push(self.feature_write(S::NAME, self.features.json_after(&change)));
         }
-        self.store_then(writes, request, env, out, move |room, request, env, out| {
-            room.commit(Change::Feature(change), out);
-            then(room, request, env, out);
+        self.store_then(writes, request, step, move |room, request, step| {
+            room.commit(Change::Feature(change), step);
+            then(room, request, step);
         });
     }
 }

@@ -13,7 +13,7 @@ use super::message::changes_subject;
 use super::{Change, Room};
 use crate::archive::{self, Preference};
 use crate::classify::classify;
-use crate::machine::{Env, Machine, Out, Timestamp};
+use crate::machine::{Machine, Step, Timestamp};
 use crate::stanza::Stanza;
 use crate::store::{Key, Page, Query, Reply, Write, collection};
 use crate::xml::{Build, el};
@@ -193,26 +193,26 @@ impl Room {
     }
 
     /// Adds a message to the history.
-    pub(super) fn add_to_history(&mut self, message: &Stanza, id: u64, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn add_to_history(&mut self, message: &Stanza, id: u64, step: &mut Step<'_, Self>) {
         if !self.is_archivable(message) {
             return;
         }
         let message = &self.with_author(message);
         if self.config.persistent {
             let (archive, last) = (self.history_key(), self.history.last_id());
-            out.persist(vec![Write::Append(archive.clone(), id, message.to_xml())]);
-            archive::enforce_limits(self, archive, last, id, env, out);
+            step.persist(vec![Write::Append(archive.clone(), id, message.to_xml())]);
+            archive::enforce_limits(self, archive, last, id, step);
         }
         let entry = HistoryEntry { id, at: archive::time_of(id), stanza: message.clone() };
-        self.commit(Change::MessageAdded(entry), out);
-        self.trim(env, out);
+        self.commit(Change::MessageAdded(entry), step);
+        self.trim(step);
     }
 
     /// Removes the oldest messages of an archive that exceeds a limit.
-    pub(super) fn check_archive(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn check_archive(&mut self, step: &mut Step<'_, Self>) {
         if self.exists && self.config.persistent {
             let archive = self.history_key();
-            archive::check_limits(self, archive, env, out);
+            archive::check_limits(self, archive, step);
         }
     }
 
@@ -222,16 +222,16 @@ impl Room {
     }
 
     /// Deletes removed messages from the store, several at a time.
-    pub(super) fn trim(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn trim(&mut self, step: &mut Step<'_, Self>) {
         if self.history.surplus < SURPLUS_MAX {
             return;
         }
         // The archive keeps messages that new occupants no longer get.
-        if self.config.persistent && env.options.archive == Preference::Never {
+        if self.config.persistent && step.options.archive == Preference::Never {
             let kept = self.history.messages.front().map_or(self.history.last_id + 1, |entry| entry.id);
-            out.persist(vec![Write::Trim(self.history_key(), kept.saturating_sub(1))]);
+            step.persist(vec![Write::Trim(self.history_key(), kept.saturating_sub(1))]);
         }
-        self.commit(Change::Trimmed, out);
+        self.commit(Change::Trimmed, step);
     }
 
     /// Sends a new occupant the recent messages, except those that are too old for the archive.
@@ -239,14 +239,13 @@ impl Room {
         &self,
         session: &FullJid,
         mut wanted: HistoryRequest,
-        env: &Env<'_>,
-        out: &mut Out<Self>,
+        step: &mut Step<'_, Self>,
     ) {
-        let oldest = archive::Limits::of(env.options).oldest(archive::next_id(0, env.now));
+        let oldest = archive::Limits::of(step.options).oldest(archive::next_id(0, step.now));
         wanted.since = wanted.since.max(Some(archive::time_of(oldest)));
         let is_anonymous = !self.sees_jids(Role::None);
         for entry in self.history.select(&self.address, wanted, self.config.history_max, is_anonymous) {
-            out.route(entry.delayed(&self.address, is_anonymous).with_to(session.clone()));
+            step.route(entry.delayed(&self.address, is_anonymous).with_to(session.clone()));
         }
     }
 }

@@ -13,7 +13,7 @@ use super::errors::{lists_full, malformed, not_inside};
 use super::occupants::Occupant;
 use super::{Change, Room, SealedSender};
 use crate::authorization::Requester;
-use crate::machine::{Env, Machine, Out};
+use crate::machine::{Env, Machine, Step};
 use crate::ns;
 use crate::stanza::{Condition, MessageType, Stanza, StanzaError};
 use crate::xml::{Build, el};
@@ -59,35 +59,35 @@ impl Invitations {
 
 impl Room {
     /// Closes the invitations from and to a removed account.
-    pub(super) fn close_invitations_of(&mut self, user: &BareJid, out: &mut Out<Self>) {
+    pub(super) fn close_invitations_of(&mut self, user: &BareJid, step: &mut Step<'_, Self>) {
         let open = self.invitations.0.iter().filter(|it| it.invitee == *user || it.inviter == *user);
         for invitation in open.cloned().collect::<Vec<_>>() {
-            self.commit(Change::InvitationClosed(invitation), out);
-            self.persist_document(out);
+            self.commit(Change::InvitationClosed(invitation), step);
+            self.persist_document(step);
         }
     }
 
     /// Handles a message to the room that contains invitations or a refusal.
-    pub(super) fn mediate(&mut self, stanza: Stanza, x: &Element, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn mediate(&mut self, stanza: Stanza, x: &Element, step: &mut Step<'_, Self>) {
         if let Some(decline) = x.get_child("decline", ns::MUC_USER) {
-            return self.decline(&stanza, decline, env, out);
+            return self.decline(&stanza, decline, step);
         }
         let invites: Vec<_> =
             x.children().filter(|child| child.is("invite", ns::MUC_USER)).cloned().collect();
         if invites.is_empty() {
-            return out.refuse(&stanza, malformed("it names no invitee"));
+            return step.refuse(&stanza, malformed("it names no invitee"));
         }
         if invites.len() > INVITES_MAX {
             let text = format!("You can invite {INVITES_MAX} users at once.");
-            return out.refuse(&stanza, Condition::BadRequest.text(text));
+            return step.refuse(&stanza, Condition::BadRequest.text(text));
         }
         if stanza.id.as_ref().is_some_and(|id| id.len() > ID_BYTES_MAX) {
-            return out
+            return step
                 .refuse(&stanza, Condition::PolicyViolation.text("The id of this invitation is too long."));
         }
-        match self.invitees(&stanza, &invites, env) {
-            Ok(invitees) => self.invite(stanza, invitees, env, out),
-            Err(error) => out.refuse(&stanza, error),
+        match self.invitees(&stanza, &invites, step) {
+            Ok(invitees) => self.invite(stanza, invitees, step),
+            Err(error) => step.refuse(&stanza, error),
         }
     }
 
@@ -122,31 +122,31 @@ impl Room {
         Ok(invitees)
     }
 
-    fn invite(&mut self, stanza: Stanza, invitees: Vec<(Jid, Element)>, env: &Env<'_>, out: &mut Out<Self>) {
+    fn invite(&mut self, stanza: Stanza, invitees: Vec<(Jid, Element)>, step: &mut Step<'_, Self>) {
         // An invitation to a members-only room makes the invited user a member (§9.5). Other invitations do not.
         let strangers = invitees.iter().map(|(to, _)| to.to_bare());
         let strangers = strangers.filter(|user| self.own_affiliation(user) == Affiliation::None);
         let strangers: Vec<_> = strangers.filter(|_| self.config.members_only).collect();
         if !strangers.is_empty() && self.writing.is_busy() {
-            return self.defer_request(stanza, env, out);
+            return self.defer_request(stanza, step);
         }
         if let Some(from) = &stanza.from
-            && let Err(error) = self.charge_changes(strangers.len(), &from.to_bare(), env, out)
+            && let Err(error) = self.charge_changes(strangers.len(), &from.to_bare(), step)
         {
-            return out.refuse(&stanza, error);
+            return step.refuse(&stanza, error);
         }
         let entry = Entry { affiliation: Affiliation::Member, ..Entry::default() };
         let writes = strangers.iter().filter(|_| self.config.persistent);
         let writes = writes.flat_map(|user| self.entry_writes(user, Some(&entry))).collect();
-        self.store_then(writes, stanza, env, out, move |room, stanza, env, out| {
+        self.store_then(writes, stanza, step, move |room, stanza, step| {
             for user in strangers {
                 let version = room.version_if_wanted();
-                room.set_affiliation(&user, Some(entry.clone()), env, out);
-                room.broadcast_absent_affiliation(&user, Affiliation::None, version, out);
+                room.set_affiliation(&user, Some(entry.clone()), step);
+                room.broadcast_absent_affiliation(&user, Affiliation::None, version, step);
             }
             let Some(from) = &stanza.from else { return };
             for (to, invite) in invitees {
-                room.send_invitation(to, from, invite.children(), stanza.id.clone(), env, out);
+                room.send_invitation(to, from, invite.children(), stanza.id.clone(), step);
             }
         });
     }
@@ -158,12 +158,11 @@ impl Room {
         from: &Jid,
         children: impl Iterator<Item = &'a Element>,
         id: Option<Box<str>>,
-        env: &Env<'_>,
-        out: &mut Out<Self>,
+        step: &mut Step<'_, Self>,
     ) {
         let invitation = Invitation { invitee: to.to_bare(), inviter: from.to_bare() };
-        self.commit(Change::Invited(invitation), out);
-        self.persist_document(out);
+        self.commit(Change::Invited(invitation), step);
+        self.persist_document(step);
         let shown = self.shown_inviter(from);
         let mut invite =
             el("invite", ns::MUC_USER).with("from", shown.as_str()).children_of(children.cloned());
@@ -177,10 +176,10 @@ impl Room {
             Stanza::message(MessageType::Normal).with_from(self.address.clone()).with_to(to.clone()).with(&x);
         message.id = id;
         if shown != *from {
-            SealedSender::add(&mut message, from, &to, false, env);
+            SealedSender::add(&mut message, from, &to, false, step);
         }
-        self.note_private(&to.to_bare(), &message, env);
-        out.route(message);
+        self.note_private(&to.to_bare(), &message, step);
+        step.route(message);
     }
 
     /// The address of an inviter in the invitation. An anonymous room names the occupant JID (§7.8.2), or itself.
@@ -197,12 +196,12 @@ impl Room {
     ///
     /// The inviter may have reconnected, so the refusal goes to the bare address. The room never answers the sender of
     /// a refusal, and so does not reveal its occupants.
-    fn decline(&mut self, stanza: &Stanza, decline: &Element, env: &Env<'_>, out: &mut Out<Self>) {
+    fn decline(&mut self, stanza: &Stanza, decline: &Element, step: &mut Step<'_, Self>) {
         let Some(invitee) = stanza.from.as_ref().map(Jid::to_bare) else { return };
         let Some(to) = decline.attr("to").and_then(|to| Jid::new(to).ok()) else {
-            return out.refuse(stanza, malformed("it does not name the inviter"));
+            return step.refuse(stanza, malformed("it does not name the inviter"));
         };
-        let Some(inviter) = self.inviter(&invitee, &to, env) else { return };
+        let Some(inviter) = self.inviter(&invitee, &to, step) else { return };
         let decline = el("decline", ns::MUC_USER)
             .with("from", invitee.as_str())
             .children_of(decline.children().cloned());
@@ -211,9 +210,9 @@ impl Room {
             .with_to(inviter.clone())
             .with(&el("x", ns::MUC_USER).child(decline));
         message.id = stanza.id.clone();
-        self.note_private(&inviter, &message, env);
-        out.route(message);
-        self.close_invitation(Invitation { invitee, inviter }, out);
+        self.note_private(&inviter, &message, step);
+        step.route(message);
+        self.close_invitation(Invitation { invitee, inviter }, step);
     }
 
     /// The receiver of a refusal by `invitee`: the user who sent the invitation. If the room has removed the
@@ -247,16 +246,16 @@ impl Room {
         })
     }
 
-    fn close_invitation(&mut self, invitation: Invitation, out: &mut Out<Self>) {
+    fn close_invitation(&mut self, invitation: Invitation, step: &mut Step<'_, Self>) {
         if self.invitations.0.contains(&invitation) {
-            self.commit(Change::InvitationClosed(invitation), out);
-            self.persist_document(out);
+            self.commit(Change::InvitationClosed(invitation), step);
+            self.persist_document(step);
         }
     }
 
     /// An invitation came back because the invited user does not exist (§7.8.2). All connections of the inviter are
     /// told.
-    pub(super) fn invitation_bounced(&mut self, stanza: &Stanza, out: &mut Out<Self>) {
+    pub(super) fn invitation_bounced(&mut self, stanza: &Stanza, step: &mut Step<'_, Self>) {
         let Some(invitee) = stanza.from.as_ref().map(Jid::to_bare) else { return };
         let invitation = self.invitations.0.iter().rev().find(|invitation| invitation.invitee == invitee);
         let Some(invitation) = invitation.cloned() else { return };
@@ -268,7 +267,7 @@ impl Room {
             .with(&Condition::ItemNotFound.text(text).to_element());
         error.id = stanza.id.clone();
         let inviters = self.occupants.of_user(&invitation.inviter).flat_map(Occupant::receivers).collect();
-        super::broadcast::deliver(error, inviters, out);
-        self.close_invitation(invitation, out);
+        super::broadcast::deliver(error, inviters, step);
+        self.close_invitation(invitation, step);
     }
 }

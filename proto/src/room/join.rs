@@ -14,7 +14,7 @@ use super::occupants::{Occupant, OccupantSession};
 use super::{Change, Room};
 use crate::authorization::Requester;
 use crate::hooks::RoomEvent;
-use crate::machine::{Env, Machine, Out};
+use crate::machine::{Env, Machine, Step};
 use crate::ns;
 use crate::site::repair::{CHECK_ID, is_check};
 use crate::stanza::{Condition, ErrorType, Facts, MessageType, PresenceType, Stanza, StanzaError};
@@ -26,24 +26,18 @@ const LARGE_ROOM_SESSIONS: usize = 100;
 pub(super) const LARGE_ROOM_PRESENCE_BYTES_MAX: usize = 4 * 1024;
 
 impl Room {
-    pub(super) fn presence(
-        &mut self,
-        kind: PresenceType,
-        stanza: Stanza,
-        env: &Env<'_>,
-        out: &mut Out<Self>,
-    ) {
+    pub(super) fn presence(&mut self, kind: PresenceType, stanza: Stanza, step: &mut Step<'_, Self>) {
         let Some(Ok(from)) = stanza.from.clone().map(FullJid::try_from) else {
-            return self.presence_of_account(kind, &stanza, env, out);
+            return self.presence_of_account(kind, &stanza, step);
         };
         match kind {
-            PresenceType::Available => self.available(&from, stanza, env, out),
+            PresenceType::Available => self.available(&from, stanza, step),
             PresenceType::Unavailable if stanza.id.as_deref() == Some(CHECK_ID) => {
-                self.remove_after_check(&from, env, out);
+                self.remove_after_check(&from, step);
             }
-            PresenceType::Probe if is_check(&stanza) => self.answer_check(&from, &stanza, env, out),
-            PresenceType::Unavailable => self.leave(&from, &stanza, env, out),
-            PresenceType::Error => self.bounced(&from, &stanza, env, out),
+            PresenceType::Probe if is_check(&stanza) => self.answer_check(&from, &stanza, step),
+            PresenceType::Unavailable => self.leave(&from, &stanza, step),
+            PresenceType::Error => self.bounced(&from, &stanza, step),
             // These types neither enter nor leave (§17.3), and a room subscribes to nobody.
             PresenceType::Subscribe
             | PresenceType::Subscribed
@@ -54,99 +48,85 @@ impl Room {
     }
 
     /// Presence that an account sends for itself, without a client (RFC 6121 §3.1.2).
-    fn presence_of_account(
-        &mut self,
-        kind: PresenceType,
-        stanza: &Stanza,
-        env: &Env<'_>,
-        out: &mut Out<Self>,
-    ) {
+    fn presence_of_account(&mut self, kind: PresenceType, stanza: &Stanza, step: &mut Step<'_, Self>) {
         match kind {
             PresenceType::Subscribe => {
                 let text = "A room has no presence of its own. Enter it instead.";
-                out.refuse(stanza, Condition::NotAllowed.text(text));
+                step.refuse(stanza, Condition::NotAllowed.text(text));
             }
-            PresenceType::Unsubscribed => self.forget_account(stanza, env, out),
+            PresenceType::Unsubscribed => self.forget_account(stanza, step),
             _ => {}
         }
     }
 
-    fn available(&mut self, from: &FullJid, stanza: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+    fn available(&mut self, from: &FullJid, stanza: Stanza, step: &mut Step<'_, Self>) {
         let Some(Ok(jid)) = stanza.to.clone().map(FullJid::try_from) else {
-            return out.refuse(&stanza, no_nickname());
+            return step.refuse(&stanza, no_nickname());
         };
         match self.occupants.by_session(from) {
-            Some(occupant) if occupant.jid == jid => self.update(from, &stanza, env, out),
-            Some(_) => self.rename(from, &jid, &stanza, env, out),
-            None if !stanza.facts.contains(Facts::MUC) => self.not_inside(jid, &stanza, out),
-            None if self.exists || !self.has_domain_quota(env) => self.enter(from, jid, &stanza, env, out),
+            Some(occupant) if occupant.jid == jid => self.update(from, &stanza, step),
+            Some(_) => self.rename(from, &jid, &stanza, step),
+            None if !stanza.facts.contains(Facts::MUC) => self.not_inside(jid, &stanza, step),
+            None if self.exists || !self.has_domain_quota(step) => self.enter(from, jid, &stanza, step),
             None => {
                 let from = from.clone();
-                self.with_domain_quota(stanza, env, out, move |room, stanza, env, out| match room.exists {
-                    true => room.available(&from, stanza, env, out),
-                    false => room.enter(&from, jid, &stanza, env, out),
+                self.with_domain_quota(stanza, step, move |room, stanza, step| match room.exists {
+                    true => room.available(&from, stanza, step),
+                    false => room.enter(&from, jid, &stanza, step),
                 });
             }
         }
     }
 
     /// Tells a client that it is not in the room, although the client assumes it is (§7.2.18).
-    fn not_inside(&self, jid: FullJid, stanza: &Stanza, out: &mut Out<Self>) {
+    fn not_inside(&self, jid: FullJid, stanza: &Stanza, step: &mut Step<'_, Self>) {
         let item = el("item", ns::MUC_USER).with("affiliation", "none").with("role", "none");
         let reason = el("reason", ns::MUC_USER).text_of("You are not in the room.");
         let x = el("x", ns::MUC_USER).child(item.child(reason));
         let x = x.children_of([110, 307, 333].map(status));
         let mut kick = Stanza::presence(PresenceType::Unavailable).with_from(jid).with(&x);
         (kick.to, kick.id, kick.trace) = (stanza.from.clone(), stanza.id.clone(), stanza.trace);
-        out.route(kick);
+        step.route(kick);
     }
 
-    fn enter(&mut self, from: &FullJid, jid: FullJid, stanza: &Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+    fn enter(&mut self, from: &FullJid, jid: FullJid, stanza: &Stanza, step: &mut Step<'_, Self>) {
         let x = stanza.facts.contains(Facts::MUC).then(|| stanza.child("x", ns::MUC)).flatten();
-        let may_enter = self
-            .may_enter(from, &jid, x.as_ref(), env, out)
-            .and_then(|()| self.charge_presence(from, env, out));
+        let may_enter =
+            self.may_enter(from, &jid, x.as_ref(), step).and_then(|()| self.charge_presence(from, step));
         if let Err(error) = may_enter {
-            return out.refuse(stanza, error);
+            return step.refuse(stanza, error);
         }
-        self.cancel_delayed_presence(from, out);
+        self.cancel_delayed_presence(from, step);
         let user = Requester::of(from);
         let mut notice = Notice { id: stanza.id.clone(), own_codes: self.room_codes(), ..Notice::default() };
         if !self.exists {
-            let config = Config::initial(env.options);
-            self.commit(Change::Created { config, locked: true }, out);
+            let config = Config::initial(step.options);
+            self.commit(Change::Created { config, locked: true }, step);
             let owner = Entry { affiliation: Affiliation::Owner, ..Entry::default() };
-            self.set_affiliation(&user, Some(owner), env, out);
-            self.await_configuration(env, out);
-            self.look_up_quota(&user, env, out);
+            self.set_affiliation(&user, Some(owner), step);
+            self.await_configuration(step);
+            self.look_up_quota(&user, step);
             notice.own_codes.push(201);
-            self.create_key(env, out);
+            self.create_key(step);
         }
-        self.notify_features(&RoomEvent::Joining(&user, stanza), env, out);
-        let presence = self.shown_to_others(from, stanza, env);
-        let affiliation = self.affiliation(&user, env);
+        self.notify_features(&RoomEvent::Joining(&user, stanza), step);
+        let presence = self.shown_to_others(from, stanza, step);
+        let affiliation = self.affiliation(&user, step);
         // A weaker credential lowers the affiliation of a shared nickname, which all occupants must learn.
         let before =
             self.occupants.by_nickname(jid.resource().as_str()).filter(|it| it.affiliation <= affiliation);
         let before = before.map(|other| other.shown().presence.clone());
         let role = affiliation.default_role(&self.config);
         let sessions = vec![OccupantSession { jid: from.clone(), presence: presence.clone() }];
-        self.commit(Change::Entered(Occupant { jid, user: user.account, affiliation, role, sessions }), out);
+        self.commit(Change::Entered(Occupant { jid, user: user.account, affiliation, role, sessions }), step);
         let Some(occupant) = self.occupants.by_session(from).cloned() else { return };
         if before.as_ref().is_none_or(|before| differs(before, &presence)) {
-            self.send_presence(&occupant, &presence, &Notice::default(), Audience::Others, env, out);
-            self.send_presence(&occupant, &presence, &Notice::default(), Audience::OwnExcept(from), env, out);
+            self.send_presence(&occupant, &presence, &Notice::default(), Audience::Others, step);
+            self.send_presence(&occupant, &presence, &Notice::default(), Audience::OwnExcept(from), step);
         }
-        notice.versions = self.send_affiliations(x.as_ref(), &occupant, from, env, out);
-        self.send_join_sequence(
-            &occupant,
-            from,
-            &notice,
-            HistoryRequest::parse(x.as_ref(), env.now),
-            env,
-            out,
-        );
-        self.notify_features(&RoomEvent::Joined(&occupant), env, out);
+        notice.versions = self.send_affiliations(x.as_ref(), &occupant, from, step);
+        self.send_join_sequence(&occupant, from, &notice, HistoryRequest::parse(x.as_ref(), step.now), step);
+        self.notify_features(&RoomEvent::Joined(&occupant), step);
     }
 
     /// Sends a new occupant everything that it gets on entering, in the order of §7.1.
@@ -156,20 +136,12 @@ impl Room {
         session: &FullJid,
         notice: &Notice,
         wanted: HistoryRequest,
-        env: &Env<'_>,
-        out: &mut Out<Self>,
+        step: &mut Step<'_, Self>,
     ) {
-        self.send_occupant_list(occupant, session, env, out);
-        self.send_presence(
-            occupant,
-            &occupant.shown().presence,
-            notice,
-            Audience::Session(session),
-            env,
-            out,
-        );
-        self.send_history(session, wanted, env, out);
-        out.route(self.subject_message().with_to(session.clone()));
+        self.send_occupant_list(occupant, session, step);
+        self.send_presence(occupant, &occupant.shown().presence, notice, Audience::Session(session), step);
+        self.send_history(session, wanted, step);
+        step.route(self.subject_message().with_to(session.clone()));
     }
 
     /// The subject for new occupants. The room always sends it, also if it is empty (§7.2.15).
@@ -196,15 +168,14 @@ impl Room {
         from: &FullJid,
         jid: &FullJid,
         x: Option<&Element>,
-        env: &Env<'_>,
-        out: &mut Out<Self>,
+        step: &mut Step<'_, Self>,
     ) -> Result<(), StanzaError> {
         let nick = nickname(jid)?;
         let user = Requester::of(from);
         if !self.exists {
-            return self.may_create(&user, x, env);
+            return self.may_create(&user, x, step);
         }
-        let affiliation = self.affiliation(&user, env);
+        let affiliation = self.affiliation(&user, step);
         if self.locked && affiliation < Affiliation::Owner {
             return Err(no_room());
         }
@@ -220,13 +191,13 @@ impl Room {
             };
             let (is_guest, is_wrong) =
                 (x.is_some_and(|x| x.has_child("guest", ns::GUEST)), given.text() != *password);
-            self.charge_password(&user, is_guest, is_wrong, env, out)?;
+            self.charge_password(&user, is_guest, is_wrong, step)?;
             if is_wrong {
                 return Err(Condition::NotAuthorized.text("The password is wrong."));
             }
         }
         self.nick_is_free(&nick, &user)?;
-        if !self.has_capacity_for(&user, env) {
+        if !self.has_capacity_for(&user, step) {
             return Err(room_full());
         }
         // Administrators can always enter (§7.2.9), up to the limit of the service.
@@ -249,50 +220,37 @@ impl Room {
 
     /// Presence of an occupant: a change of availability (§7.7), or with `<x/>` a request to get everything again
     /// (§17.3).
-    fn update(&mut self, from: &FullJid, stanza: &Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+    fn update(&mut self, from: &FullJid, stanza: &Stanza, step: &mut Step<'_, Self>) {
         // An error would tell the client that it is not in the room any more.
-        match self.has_delayed_presence(from) || self.charge_presence(from, env, out).is_err() {
-            true => self.delay_presence(from, stanza, env, out),
-            false => self.show_update(from, stanza, env, out),
+        match self.has_delayed_presence(from) || self.charge_presence(from, step).is_err() {
+            true => self.delay_presence(from, stanza, step),
+            false => self.show_update(from, stanza, step),
         }
     }
 
     /// Handles the presence of an occupant that the budget allows.
-    pub(super) fn show_update(
-        &mut self,
-        from: &FullJid,
-        stanza: &Stanza,
-        env: &Env<'_>,
-        out: &mut Out<Self>,
-    ) {
-        let presence = self.shown_to_others(from, stanza, env);
+    pub(super) fn show_update(&mut self, from: &FullJid, stanza: &Stanza, step: &mut Step<'_, Self>) {
+        let presence = self.shown_to_others(from, stanza, step);
         let again = stanza.facts.contains(Facts::MUC);
         let Some(occupant) = self.occupants.by_session(from) else { return };
         let changes = differs(&occupant.shown().presence, &presence);
-        self.commit(Change::Presence(from.clone(), presence.clone()), out);
+        self.commit(Change::Presence(from.clone(), presence.clone()), step);
         let Some(occupant) = self.occupants.by_session(from).cloned() else { return };
         let plain = Notice { id: stanza.id.clone(), ..Notice::default() };
         if !again {
             // The room answers also if nothing changed, because the client may wait for the answer.
-            self.send_presence(&occupant, &presence, &plain, Audience::Others, env, out);
-            return self.send_presence(&occupant, &presence, &plain, Audience::Own, env, out);
+            self.send_presence(&occupant, &presence, &plain, Audience::Others, step);
+            return self.send_presence(&occupant, &presence, &plain, Audience::Own, step);
         }
         if changes {
-            self.send_presence(&occupant, &presence, &Notice::default(), Audience::Others, env, out);
-            self.send_presence(&occupant, &presence, &Notice::default(), Audience::OwnExcept(from), env, out);
+            self.send_presence(&occupant, &presence, &Notice::default(), Audience::Others, step);
+            self.send_presence(&occupant, &presence, &Notice::default(), Audience::OwnExcept(from), step);
         }
-        self.set_restored(from, false, out);
+        self.set_restored(from, false, step);
         let x = stanza.child("x", ns::MUC);
-        let versions = self.send_affiliations(x.as_ref(), &occupant, from, env, out);
+        let versions = self.send_affiliations(x.as_ref(), &occupant, from, step);
         let notice = Notice { own_codes: self.room_codes(), versions, ..plain };
-        self.send_join_sequence(
-            &occupant,
-            from,
-            &notice,
-            HistoryRequest::parse(x.as_ref(), env.now),
-            env,
-            out,
-        );
+        self.send_join_sequence(&occupant, from, &notice, HistoryRequest::parse(x.as_ref(), step.now), step);
     }
 
     /// The presence of a client as the room stores it, with the element that identifies the user. The element is computed
@@ -308,30 +266,30 @@ impl Room {
     }
 
     /// Changes the nickname for all connections of the occupant (§7.6).
-    fn rename(&mut self, from: &FullJid, jid: &FullJid, stanza: &Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+    fn rename(&mut self, from: &FullJid, jid: &FullJid, stanza: &Stanza, step: &mut Step<'_, Self>) {
         let nick = jid.resource().as_str();
         let Some(old) = self.occupants.by_session(from).cloned() else { return };
         if let Err(error) = nickname(jid).and_then(|nick| self.nick_is_free(&nick, &old.user)) {
-            return out.refuse(stanza, error);
+            return step.refuse(stanza, error);
         }
         // Two occupants of one user are not merged.
         if self.occupants.by_nickname(nick).is_some() {
-            return out.refuse(stanza, nickname_taken());
+            return step.refuse(stanza, nickname_taken());
         }
-        if let Err(error) = self.charge_presence(from, env, out) {
-            return out.refuse(stanza, error);
+        if let Err(error) = self.charge_presence(from, step) {
+            return step.refuse(stanza, error);
         }
-        self.cancel_delayed_presence(from, out);
+        self.cancel_delayed_presence(from, step);
         let notice = Notice { codes: vec![303], nick: Some(nick.to_owned()), ..Notice::default() };
-        self.send_presence(&old, &unavailable(), &notice, Audience::Others, env, out);
-        self.send_presence(&old, &unavailable(), &notice, Audience::Own, env, out);
-        self.commit(Change::Renamed(old.nick().to_owned(), jid.clone()), out);
-        self.commit(Change::Presence(from.clone(), self.shown_to_others(from, stanza, env)), out);
+        self.send_presence(&old, &unavailable(), &notice, Audience::Others, step);
+        self.send_presence(&old, &unavailable(), &notice, Audience::Own, step);
+        self.commit(Change::Renamed(old.nick().to_owned(), jid.clone()), step);
+        self.commit(Change::Presence(from.clone(), self.shown_to_others(from, stanza, step)), step);
         let Some(new) = self.occupants.by_session(from).cloned() else { return };
-        new.sessions.iter().for_each(|session| self.update_kept_session(&session.jid, out));
+        new.sessions.iter().for_each(|session| self.update_kept_session(&session.jid, step));
         let notice = Notice { id: stanza.id.clone(), ..Notice::default() };
-        self.send_presence(&new, &new.shown().presence, &notice, Audience::Others, env, out);
-        self.send_presence(&new, &new.shown().presence, &notice, Audience::Own, env, out);
+        self.send_presence(&new, &new.shown().presence, &notice, Audience::Others, step);
+        self.send_presence(&new, &new.shown().presence, &notice, Audience::Own, step);
     }
 }
 

@@ -16,7 +16,7 @@ use super::{Change, Room};
 use crate::accounts::references::is_local;
 use crate::authorization::Requester;
 use crate::hooks::{RoomEvent, State};
-use crate::machine::{Env, Machine, Out};
+use crate::machine::{Machine, Step};
 use crate::ns;
 use crate::stanza::{PresenceType, Stanza};
 use crate::store::Write;
@@ -61,33 +61,33 @@ impl Room {
     }
 
     /// Answers the request of a local account to keep one of its sessions. No client can send from a bare address.
-    pub(super) fn keep_session(&mut self, iq: &Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn keep_session(&mut self, iq: &Stanza, step: &mut Step<'_, Self>) {
         let account = iq.from.as_ref().filter(|from| from.is_bare()).map(Jid::to_bare);
         let request = || {
             let keep = iq.child("keep", ns::OCCUPANTS)?;
-            let account = account.filter(|account| is_local(account, env.options))?;
+            let account = account.filter(|account| is_local(account, step.options))?;
             let jid = account.with_resource_str(keep.attr("resource")?).ok()?;
             let mut join = Stanza::presence(PresenceType::Available);
             join.set_children(keep.children());
             let occupant = self.occupants.by_session(&jid)?.jid.clone();
             Some((jid, KeptSession { occupant, join: String::from_utf8(join.to_xml()).ok()? }))
         };
-        let Some((jid, session)) = request() else { return out.refuse(iq, not_inside()) };
-        self.set_kept_session(&jid, Some(session), out);
-        out.route(iq.result(None));
+        let Some((jid, session)) = request() else { return step.refuse(iq, not_inside()) };
+        self.set_kept_session(&jid, Some(session), step);
+        step.route(iq.result(None));
     }
 
     /// Updates the store after a session has left or changed its nickname.
-    pub(super) fn update_kept_session(&mut self, jid: &FullJid, out: &mut Out<Self>) {
+    pub(super) fn update_kept_session(&mut self, jid: &FullJid, step: &mut Step<'_, Self>) {
         let Some(join) = self.kept_session(jid).map(|session| session.join.clone()) else { return };
         let occupant = self.occupants.by_session(jid).map(|occupant| occupant.jid.clone());
-        self.set_kept_session(jid, occupant.map(|occupant| KeptSession { occupant, join }), out);
+        self.set_kept_session(jid, occupant.map(|occupant| KeptSession { occupant, join }), step);
     }
 
-    fn set_kept_session(&mut self, jid: &FullJid, session: Option<KeptSession>, out: &mut Out<Self>) {
+    fn set_kept_session(&mut self, jid: &FullJid, session: Option<KeptSession>, step: &mut Step<'_, Self>) {
         if self.kept_session(jid) != session.as_ref() {
             let json = session.as_ref().and_then(|session| serde_json::to_string(session).ok());
-            self.persist_field::<KeptSessions>(&(jid.clone(), session), jid.as_str(), json, out);
+            self.persist_field::<KeptSessions>(&(jid.clone(), session), jid.as_str(), json, step);
         }
     }
 
@@ -99,7 +99,7 @@ impl Room {
     }
 
     /// Puts the kept sessions back into a room that was just loaded. Each gets the default role of its affiliation.
-    pub(super) fn restore_kept_sessions(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn restore_kept_sessions(&mut self, step: &mut Step<'_, Self>) {
         if !self.occupants.is_empty() {
             return;
         }
@@ -107,21 +107,21 @@ impl Room {
         let least = if self.config.members_only { Affiliation::Member } else { Affiliation::None };
         for (jid, KeptSession { occupant, join }) in all {
             let user = Requester::of(&jid);
-            let affiliation = self.affiliation(&user, env);
+            let affiliation = self.affiliation(&user, step);
             // The room may have ended between the write of a ban and the write of the departure.
             let may_enter = affiliation >= least
                 && nickname(&occupant).and_then(|nick| self.nick_is_free(&nick, &user)).is_ok();
             let (Ok(join), true) = (Stanza::parse(join.as_bytes()), may_enter) else {
-                self.set_kept_session(&jid, None, out);
+                self.set_kept_session(&jid, None, step);
                 continue;
             };
-            self.notify_features(&RoomEvent::Joining(&user, &join), env, out);
-            self.set_restored(&jid, !env.options.is_here(&jid), out);
+            self.notify_features(&RoomEvent::Joining(&user, &join), step);
+            self.set_restored(&jid, !step.options.is_here(&jid), step);
             let role = affiliation.default_role(&self.config);
             let sessions = vec![OccupantSession { jid, presence: Stanza::presence(PresenceType::Available) }];
             self.commit(
                 Change::Entered(Occupant { jid: occupant, user: user.account, affiliation, role, sessions }),
-                out,
+                step,
             );
         }
     }

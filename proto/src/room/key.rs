@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Room;
 use crate::hooks::State;
-use crate::machine::{Env, Out};
+use crate::machine::Step;
 use crate::sasl::Hash;
 
 /// The length of a digest, in bytes.
@@ -34,11 +34,11 @@ impl State for RoomKey {
 
 impl Room {
     /// Gives the room its key, if it has none.
-    pub(super) fn create_key(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn create_key(&mut self, step: &mut Step<'_, Self>) {
         if self.features.get::<RoomKey>().is_none() {
-            let what = format!("key of a room {} {} {}", self.address, env.now.0, env.random);
-            let key = Hash::Sha256.hmac(&env.options.sasl_secret.current(), what.as_bytes());
-            self.persist_state::<RoomKey>(&RoomKey(URL_SAFE_NO_PAD.encode(key)), out);
+            let what = format!("key of a room {} {} {}", self.address, step.now.0, step.random);
+            let key = Hash::Sha256.hmac(&step.options.sasl_secret.current(), what.as_bytes());
+            self.persist_state::<RoomKey>(&RoomKey(URL_SAFE_NO_PAD.encode(key)), step);
         }
     }
 

@@ -10,7 +10,7 @@ use super::pending_broadcasts::OccupantUpdate;
 use super::{Change, Room};
 use crate::accounts::references::is_local;
 use crate::hooks::RoomEvent;
-use crate::machine::{Env, Machine, Out};
+use crate::machine::{Machine, Step};
 use crate::ns;
 use crate::options::Options;
 use crate::session::LostAddresses;
@@ -26,27 +26,27 @@ pub(crate) fn room_lost_presence(session: Jid) -> Stanza {
 
 impl Room {
     /// A connection leaves. Presence from a sender that is not an occupant is ignored (§17.3).
-    pub(super) fn leave(&mut self, from: &FullJid, stanza: &Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn leave(&mut self, from: &FullJid, stanza: &Stanza, step: &mut Step<'_, Self>) {
         // A creator who leaves before submitting the requested form is told that the room is destroyed (§10.1.3). A
         // client that did not request the form wanted an instant room, which ends like any other temporary room.
         let destroy = self.is_being_configured().then(|| el("destroy", ns::MUC_USER));
         let notice = Notice { id: stanza.id.clone(), destroy, ..Notice::default() };
-        self.depart(from, &reflected(stanza, env), &notice, env, out);
+        self.depart(from, &reflected(stanza, step), &notice, step);
     }
 
     /// Handles an error from a connection. If the error says that the client is gone, the connection leaves the room
     /// (§18.1.2).
-    pub(super) fn bounced(&mut self, from: &FullJid, stanza: &Stanza, env: &Env<'_>, out: &mut Out<Self>) {
-        if self.occupants.by_session(from).is_some() && self.indicates_gone(from, stanza, env) {
-            self.depart(from, &unavailable(), &Notice::codes(&[333]), env, out);
+    pub(super) fn bounced(&mut self, from: &FullJid, stanza: &Stanza, step: &mut Step<'_, Self>) {
+        if self.occupants.by_session(from).is_some() && self.indicates_gone(from, stanza, step) {
+            self.depart(from, &unavailable(), &Notice::codes(&[333]), step);
         }
     }
 
     /// The sessions of these accounts ended with their node. Kept sessions stay, because the store has them.
-    pub(super) fn remove_lost_users(&mut self, lost: &LostAddresses, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn remove_lost_users(&mut self, lost: &LostAddresses, step: &mut Step<'_, Self>) {
         let sessions = self.occupants.iter().filter(|it| lost(&it.user)).flat_map(|it| &it.sessions);
         let gone = sessions.filter(|session| !self.keeps(&session.jid)).map(|session| session.jid.clone());
-        self.remove_sessions(gone.collect(), 333, env, out);
+        self.remove_sessions(gone.collect(), 333, step);
     }
 
     /// The occupants that other servers, components and other sites serve.
@@ -62,29 +62,23 @@ impl Room {
 
     /// The service stops (§11.2). Local clients learn that from the end of their streams; all others are told.
     /// The service of an inactive domain removes all occupants.
-    pub(super) fn remove_external_users(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
-        let mut gone = vec![];
-        let is_inactive = env.options.unavailability(self.address.domain().as_str()).is_some();
-        for occupant in self.occupants.iter().filter(|it| is_inactive || self.is_external(it, env.options)) {
-            self.send_presence(occupant, &unavailable(), &Notice::codes(&[332]), Audience::Own, env, out);
+    pub(super) fn remove_external_users(&mut self, step: &mut Step<'_, Self>) {
+        let (mut gone, options) = (vec![], step.options);
+        let is_inactive = options.unavailability(self.address.domain().as_str()).is_some();
+        for occupant in self.occupants.iter().filter(|it| is_inactive || self.is_external(it, options)) {
+            self.send_presence(occupant, &unavailable(), &Notice::codes(&[332]), Audience::Own, step);
             gone.extend(occupant.sessions.iter().map(|session| session.jid.clone()));
         }
-        self.remove_sessions(gone, 332, env, out);
+        self.remove_sessions(gone, 332, step);
     }
 
     /// Removes sessions without telling them. The others get this status code for each occupant that has no session left.
-    pub(super) fn remove_sessions(
-        &mut self,
-        sessions: Vec<FullJid>,
-        code: u16,
-        env: &Env<'_>,
-        out: &mut Out<Self>,
-    ) {
+    pub(super) fn remove_sessions(&mut self, sessions: Vec<FullJid>, code: u16, step: &mut Step<'_, Self>) {
         // All of them are removed first, so that the room sends no presence to connections that are gone.
         let mut gone = vec![];
         for session in sessions {
             let Some(occupant) = self.occupants.by_session(&session).cloned() else { continue };
-            self.remove_session(&occupant, &session, env, out);
+            self.remove_session(&occupant, &session, step);
             gone.extend((occupant.sessions.len() == 1).then_some(occupant));
         }
         let updates = gone.into_iter().map(|who| {
@@ -94,69 +88,56 @@ impl Room {
                 ..OccupantUpdate::of(Occupant { role: Role::None, ..who }, was_shown)
             }
         });
-        self.announce(updates.collect(), env, out);
-        self.destroy_if_empty(env, out);
+        self.announce(updates.collect(), step);
+        self.destroy_if_empty(step);
     }
 
     /// Removes one connection. The occupant leaves with its last connection.
-    fn depart(
-        &mut self,
-        session: &FullJid,
-        presence: &Stanza,
-        notice: &Notice,
-        env: &Env<'_>,
-        out: &mut Out<Self>,
-    ) {
+    fn depart(&mut self, session: &FullJid, presence: &Stanza, notice: &Notice, step: &mut Step<'_, Self>) {
         let Some(occupant) = self.occupants.by_session(session).cloned() else { return };
-        self.send_presence(&occupant, presence, notice, Audience::Session(session), env, out);
+        self.send_presence(&occupant, presence, notice, Audience::Session(session), step);
         if occupant.sessions.len() == 1 {
-            self.send_presence(&occupant, presence, notice, Audience::Others, env, out);
-            self.remove_session(&occupant, session, env, out);
-            return self.destroy_if_empty(env, out);
+            self.send_presence(&occupant, presence, notice, Audience::Others, step);
+            self.remove_session(&occupant, session, step);
+            return self.destroy_if_empty(step);
         }
-        self.remove_session(&occupant, session, env, out);
+        self.remove_session(&occupant, session, step);
         let Some(rest) = self.occupants.by_nickname(occupant.nick()).cloned() else { return };
         if occupant.shown().jid == *session {
-            self.send_presence(&rest, &rest.shown().presence, &Notice::default(), Audience::Others, env, out);
-            self.send_presence(&rest, &rest.shown().presence, &Notice::default(), Audience::Own, env, out);
+            self.send_presence(&rest, &rest.shown().presence, &Notice::default(), Audience::Others, step);
+            self.send_presence(&rest, &rest.shown().presence, &Notice::default(), Audience::Own, step);
         }
     }
 
-    fn remove_session(&mut self, occupant: &Occupant, session: &FullJid, env: &Env<'_>, out: &mut Out<Self>) {
-        self.commit(Change::Left(session.clone()), out);
-        self.update_kept_session(session, out);
-        self.set_restored(session, false, out);
-        self.notify_features(&RoomEvent::Left(&occupant.user), env, out);
+    fn remove_session(&mut self, occupant: &Occupant, session: &FullJid, step: &mut Step<'_, Self>) {
+        self.commit(Change::Left(session.clone()), step);
+        self.update_kept_session(session, step);
+        self.set_restored(session, false, step);
+        self.notify_features(&RoomEvent::Left(&occupant.user), step);
     }
 
     /// Removes an occupant with all its connections, and tells only that occupant.
-    pub(super) fn remove(
-        &mut self,
-        occupant: &Occupant,
-        notice: &Notice,
-        env: &Env<'_>,
-        out: &mut Out<Self>,
-    ) {
-        self.send_presence(occupant, &unavailable(), notice, Audience::Own, env, out);
+    pub(super) fn remove(&mut self, occupant: &Occupant, notice: &Notice, step: &mut Step<'_, Self>) {
+        self.send_presence(occupant, &unavailable(), notice, Audience::Own, step);
         for session in &occupant.sessions {
-            self.remove_session(occupant, &session.jid, env, out);
+            self.remove_session(occupant, &session.jid, step);
         }
     }
 
     /// Ends the room. The data of a persistent room was removed from the store before.
-    pub(super) fn destroyed(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn destroyed(&mut self, step: &mut Step<'_, Self>) {
         let was_listed = self.is_listed();
-        self.notify_features(&RoomEvent::Destroying, env, out);
-        self.commit(Change::Destroyed, out);
-        self.relist(was_listed, out);
+        self.notify_features(&RoomEvent::Destroying, step);
+        self.commit(Change::Destroyed, step);
+        self.relist(was_listed, step);
     }
 
     /// A temporary room ends with its last occupant (§7.14).
-    pub(super) fn destroy_if_empty(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn destroy_if_empty(&mut self, step: &mut Step<'_, Self>) {
         // The room may become persistent by the change that is being written.
         let may_end = self.exists && self.occupants.is_empty() && !self.writing.is_busy();
         if may_end && (self.locked || !self.config.persistent) {
-            self.destroyed(env, out);
+            self.destroyed(step);
         }
     }
 }

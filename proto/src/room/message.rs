@@ -11,7 +11,7 @@ use super::join::nickname;
 use super::{Change, Room, SealedSender, Subject};
 use crate::archive;
 use crate::hooks::{RoomCx, RoomEvent, RoomFilter, Verdict};
-use crate::machine::{Env, Machine, Out};
+use crate::machine::{Env, Machine, Step};
 use crate::ns;
 use crate::stanza::{Condition, Facts, MessageType, Stanza, StanzaError};
 use crate::xml::el;
@@ -22,59 +22,59 @@ pub(super) fn changes_subject(message: &Stanza) -> bool {
 }
 
 impl Room {
-    pub(super) fn message(&mut self, kind: MessageType, stanza: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn message(&mut self, kind: MessageType, stanza: Stanza, step: &mut Step<'_, Self>) {
         if kind == MessageType::Error {
-            return self.message_bounced(&stanza, env, out);
+            return self.message_bounced(&stanza, step);
         }
         // For all but its owner a locked room does not exist (§17.2).
         if !self.exists || (self.locked && self.sender(&stanza).is_none()) {
-            return out.refuse(&stanza, no_room());
+            return step.refuse(&stanza, no_room());
         }
         // A message or invitation by the creator ends the configuration.
         if self.locked && !self.writing.is_busy() && !stanza.facts.only_chat_state() {
-            self.open_with_defaults(env, out);
+            self.open_with_defaults(step);
         }
         if let Some(nick) = Self::addressee(&stanza).map(ToOwned::to_owned) {
-            return self.private_message(kind, stanza, &nick, env, out);
+            return self.private_message(kind, stanza, &nick, step);
         }
         if kind == MessageType::Groupchat {
-            return self.groupchat(stanza, env, out);
+            return self.groupchat(stanza, step);
         }
         if stanza.facts.contains(Facts::MUC_USER)
             && let Some(x) = stanza.child("x", ns::MUC_USER)
         {
-            return self.mediate(stanza, &x, env, out);
+            return self.mediate(stanza, &x, step);
         }
         if let Some(form) = stanza.child("x", ns::DATA) {
-            return self.voice_form(&stanza, &form, env, out);
+            return self.voice_form(&stanza, &form, step);
         }
         // The type of the message is wrong (§17.2).
         let known = self.sender(&stanza).is_some();
-        out.refuse(
+        step.refuse(
             &stanza,
             if known { malformed("a message to all must be of type groupchat") } else { not_inside() },
         );
     }
 
-    fn message_bounced(&mut self, stanza: &Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+    fn message_bounced(&mut self, stanza: &Stanza, step: &mut Step<'_, Self>) {
         match stanza.from.clone().map(FullJid::try_from) {
-            Some(Ok(from)) if self.has_client(&from) => self.bounced(&from, stanza, env, out),
-            _ => self.invitation_bounced(stanza, out),
+            Some(Ok(from)) if self.has_client(&from) => self.bounced(&from, stanza, step),
+            _ => self.invitation_bounced(stanza, step),
         }
     }
 
-    fn groupchat(&mut self, stanza: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
-        let is_server = |from: &Jid| env.options.is_host_address(from);
+    fn groupchat(&mut self, stanza: Stanza, step: &mut Step<'_, Self>) {
+        let is_server = |from: &Jid| step.options.is_host_address(from);
         let (role, from, author) = match self.sender(&stanza) {
             Some(occupant) => {
-                (occupant.role, Jid::from(occupant.jid.clone()), self.author(&occupant.user, env))
+                (occupant.role, Jid::from(occupant.jid.clone()), self.author(&occupant.user, step))
             }
             // An administrator writes in the name of the room.
             None if stanza.from.as_ref().is_some_and(is_server) => match self.server_sender(&stanza) {
                 Ok(name) => (Role::Moderator, name, None),
-                Err(error) => return out.refuse(&stanza, error),
+                Err(error) => return step.refuse(&stanza, error),
             },
-            None => return out.refuse(&stanza, not_inside()),
+            None => return step.refuse(&stanza, not_inside()),
         };
         let is_subject = changes_subject(&stanza);
         let least = match (is_subject, self.config.change_subject) {
@@ -86,33 +86,33 @@ impl Room {
                 true => "You may not change the subject of this room.",
                 false => "You may not write in this room: you have no voice.",
             };
-            return out.refuse(&stanza, Condition::Forbidden.text(text));
+            return step.refuse(&stanza, Condition::Forbidden.text(text));
         }
-        if let Err(error) = self.charge_message(&stanza, env, out) {
-            return out.refuse(&stanza, error);
+        if let Err(error) = self.charge_message(&stanza, step) {
+            return step.refuse(&stanza, error);
         }
         let original = stanza.clone();
         let mut said = self.reflection(stanza);
         said.from = Some(from);
         // The sender recognises its own message by the id (§7.4).
-        said.id.get_or_insert_with(|| format!("{:016x}", env.random).into());
+        said.id.get_or_insert_with(|| format!("{:016x}", step.random).into());
         let verdict =
-            env.features.room_filter(RoomFilter::Outgoing, &mut RoomCx { room: self, env, out }, &mut said);
+            step.features.room_filter(RoomFilter::Outgoing, &mut RoomCx { room: self, step }, &mut said);
         match verdict {
             Verdict::Pass => {}
             Verdict::Drop => return,
-            Verdict::Refuse(error) => return out.refuse(&original, error),
+            Verdict::Refuse(error) => return step.refuse(&original, error),
         }
         if is_subject {
-            let id = self.next_message_id(env.now);
+            let id = self.next_message_id(step.now);
             let is_kept = self.is_archivable(&said);
-            self.mark(&mut said, author, is_kept.then_some(id), env);
-            deliver(said.clone(), self.occupants.receivers(), out);
-            self.add_to_history(&said, id, env, out);
-            self.commit(Change::Subject(Subject { message: Some(said), at: Some(env.now) }), out);
-            self.persist_subject(out);
+            self.mark(&mut said, author, is_kept.then_some(id), step);
+            deliver(said.clone(), self.occupants.receivers(), step);
+            self.add_to_history(&said, id, step);
+            self.commit(Change::Subject(Subject { message: Some(said), at: Some(step.now) }), step);
+            self.persist_subject(step);
         } else {
-            self.publish(said, author, env, out);
+            self.publish(said, author, step);
         }
     }
 
@@ -128,13 +128,13 @@ impl Room {
 
     /// Sends a message of an occupant or of the room to all occupants, and adds it to the history. `author` is the
     /// element that identifies the occupant, as XML.
-    pub fn publish(&mut self, mut said: Stanza, author: Option<String>, env: &Env<'_>, out: &mut Out<Self>) {
-        let id = archive::next_id(self.history.last_id(), env.now);
+    pub fn publish(&mut self, mut said: Stanza, author: Option<String>, step: &mut Step<'_, Self>) {
+        let id = archive::next_id(self.history.last_id(), step.now);
         let is_kept = self.is_archivable(&said);
-        self.mark(&mut said, author, is_kept.then_some(id), env);
-        deliver(said.clone(), self.occupants.receivers(), out);
-        self.add_to_history(&said, id, env, out);
-        self.notify_features(&RoomEvent::MessageSent { message: &said, is_kept }, env, out);
+        self.mark(&mut said, author, is_kept.then_some(id), step);
+        deliver(said.clone(), self.occupants.receivers(), step);
+        self.add_to_history(&said, id, step);
+        self.notify_features(&RoomEvent::MessageSent { message: &said, is_kept }, step);
     }
 
     /// Adds the element that identifies the author, and the id in the history (XEP-0359). Ids that the sender added
@@ -171,36 +171,29 @@ impl Room {
         stanza
     }
 
-    fn private_message(
-        &mut self,
-        kind: MessageType,
-        stanza: Stanza,
-        nick: &str,
-        env: &Env<'_>,
-        out: &mut Out<Self>,
-    ) {
+    fn private_message(&mut self, kind: MessageType, stanza: Stanza, nick: &str, step: &mut Step<'_, Self>) {
         let Some(sender) = self.sender(&stanza) else {
-            return out.refuse(&stanza, not_inside());
+            return step.refuse(&stanza, not_inside());
         };
         if kind == MessageType::Groupchat {
-            return out.refuse(&stanza, malformed("a private message must not be of type groupchat"));
+            return step.refuse(&stanza, malformed("a private message must not be of type groupchat"));
         }
         let Some(target) = self.occupants.by_nickname(nick) else {
-            return out.refuse(&stanza, no_occupant());
+            return step.refuse(&stanza, no_occupant());
         };
         if !self.config.private_messages.allow(sender.role) {
             let text = "You may not send private messages in this room.";
-            return out.refuse(&stanza, Condition::Forbidden.text(text));
+            return step.refuse(&stanza, Condition::Forbidden.text(text));
         }
         let mut private = self.reflection(stanza.clone());
         private.from = Some(sender.jid.clone().into());
         private.push(&el("x", ns::MUC_USER));
         if let Some(from) = stanza.from.as_ref().filter(|_| target.user != sender.user) {
-            SealedSender::add(&mut private, from, &target.user, !self.sees_jids(target.role), env);
+            SealedSender::add(&mut private, from, &target.user, !self.sees_jids(target.role), step);
         }
-        self.mark(&mut private, self.author(&sender.user, env), None, env);
+        self.mark(&mut private, self.author(&sender.user, step), None, step);
         let user = target.user.clone();
-        deliver(private, target.receivers().collect(), out);
-        self.note_private(&user, &stanza, env);
+        deliver(private, target.receivers().collect(), step);
+        self.note_private(&user, &stanza, step);
     }
 }

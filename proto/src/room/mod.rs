@@ -57,7 +57,7 @@ use crate::hooks::state::StateKind;
 use crate::hooks::{
     FeatureChange, IqAnswer, RoomCx, RoomEvent, RoomFilter, States, Transient, UNANSWERED, Verdict,
 };
-use crate::machine::{Env, Machine, Out, Timestamp};
+use crate::machine::{Machine, Step, Timestamp};
 use crate::ns;
 use crate::session::LostAddresses;
 use crate::stanza::{IqType, Kind, Stanza};
@@ -228,23 +228,23 @@ impl Machine for Room {
         room
     }
 
-    fn handle(&mut self, input: Input, env: &Env<'_>, out: &mut Out<Self>) {
-        self.notice_groups(env, out);
+    fn handle(&mut self, input: Input, step: &mut Step<'_, Self>) {
+        self.notice_groups(step);
         match input {
-            Input::GroupsChanged => self.follow_groups(env, out),
-            Input::Stanza(stanza) => self.handle_stanza(stanza, env, out),
-            Input::AddressesLost(lost) => self.remove_lost_users(&lost, env, out),
-            Input::Repair(repair) => self.repair(repair, env, out),
-            Input::CheckArchive => self.check_archive(env, out),
-            Input::Shutdown => self.remove_external_users(env, out),
+            Input::GroupsChanged => self.follow_groups(step),
+            Input::Stanza(stanza) => self.handle_stanza(stanza, step),
+            Input::AddressesLost(lost) => self.remove_lost_users(&lost, step),
+            Input::Repair(repair) => self.repair(repair, step),
+            Input::CheckArchive => self.check_archive(step),
+            Input::Shutdown => self.remove_external_users(step),
         }
         #[cfg(feature = "next-version")]
-        crate::next::room(self, env, out);
+        crate::next::room(self, step);
     }
 
-    fn commit(&mut self, change: Change, out: &mut Out<Self>) {
-        self.index_references(&change, out);
-        out.record(&change);
+    fn commit(&mut self, change: Change, step: &mut Step<'_, Self>) {
+        self.index_references(&change, step);
+        step.record(&change);
         self.apply(change);
     }
 
@@ -285,9 +285,9 @@ impl Machine for Room {
         }
     }
 
-    fn on_takeover(&mut self, _: usize, env: &Env<'_>, out: &mut Out<Self>) {
-        self.note_takeover(env);
-        self.notice_groups(env, out);
+    fn on_takeover(&mut self, _: usize, step: &mut Step<'_, Self>) {
+        self.note_takeover(step);
+        self.notice_groups(step);
     }
 
     fn next_timer(&self) -> Option<Timestamp> {
@@ -295,18 +295,18 @@ impl Machine for Room {
         own.into_iter().flatten().chain(self.features.next_timer()).min()
     }
 
-    fn on_timer(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
-        self.notice_groups(env, out);
-        if self.granted.due.is_some_and(|at| at <= env.now) {
-            self.follow_groups(env, out);
+    fn on_timer(&mut self, step: &mut Step<'_, Self>) {
+        self.notice_groups(step);
+        if self.granted.due.is_some_and(|at| at <= step.now) {
+            self.follow_groups(step);
         }
-        if self.opens_at.is_some_and(|at| at <= env.now) {
-            self.open_with_defaults(env, out);
+        if self.opens_at.is_some_and(|at| at <= step.now) {
+            self.open_with_defaults(step);
         }
-        self.announce_more(env, out);
-        self.retry_delayed_presence(env, out);
-        self.budget.guessed_until.take_if(|until| *until <= env.now);
-        self.notify_features(&RoomEvent::Timer, env, out);
+        self.announce_more(step);
+        self.retry_delayed_presence(step);
+        self.budget.guessed_until.take_if(|until| *until <= step.now);
+        self.notify_features(&RoomEvent::Timer, step);
     }
 
     fn is_idle(&self) -> bool {
@@ -316,91 +316,91 @@ impl Machine for Room {
 
 impl Room {
     /// Handles a stanza, at once or after an answer of the store.
-    fn handle_stanza(&mut self, mut stanza: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+    fn handle_stanza(&mut self, mut stanza: Stanza, step: &mut Step<'_, Self>) {
         // A temporary room stores no messages.
-        if write_queue::refuses(env.queue, &stanza)
-            && (self.config.persistent || env.queue == QueueState::Overfull)
+        if write_queue::refuses(step.queue, &stanza)
+            && (self.config.persistent || step.queue == QueueState::Overfull)
         {
-            self.commit(Change::Refused(()), out);
-            return out.refuse(&stanza, write_queue::refusal());
+            self.commit(Change::Refused(()), step);
+            return step.refuse(&stanza, write_queue::refusal());
         }
-        self.unlist_lost_room(out);
-        if !self.exists && self.has_domain_quota(env) {
+        self.unlist_lost_room(step);
+        if !self.exists && self.has_domain_quota(step) {
             // An earlier stanza waits for the quota, and may create the room.
             if self.writing.is_busy() {
-                return self.defer_request(stanza, env, out);
+                return self.defer_request(stanza, step);
             }
-            if self.creates_granted(&stanza, env) {
-                return self.with_domain_quota(stanza, env, out, |room, stanza, env, out| {
-                    room.create_if_granted(&stanza, env, out);
-                    room.handle_stanza(stanza, env, out);
+            if self.creates_granted(&stanza, step) {
+                return self.with_domain_quota(stanza, step, |room, stanza, step| {
+                    room.create_if_granted(&stanza, step);
+                    room.handle_stanza(stanza, step);
                 });
             }
         }
-        self.create_if_granted(&stanza, env, out);
+        self.create_if_granted(&stanza, step);
         if self.exists {
-            self.create_key(env, out);
-            self.restore_kept_sessions(env, out);
+            self.create_key(step);
+            self.restore_kept_sessions(step);
         }
         let verdict =
-            env.features.room_filter(RoomFilter::Incoming, &mut RoomCx { room: self, env, out }, &mut stanza);
+            step.features.room_filter(RoomFilter::Incoming, &mut RoomCx { room: self, step }, &mut stanza);
         match verdict {
             Verdict::Pass => {}
             Verdict::Drop => return,
-            Verdict::Refuse(error) => return out.refuse(&stanza, error),
+            Verdict::Refuse(error) => return step.refuse(&stanza, error),
         }
-        let (trace, before) = (stanza.trace, out.effects.len());
+        let (trace, before) = (stanza.trace, step.out.effects.len());
         match stanza.kind {
-            Kind::Presence(kind) => self.presence(kind, stanza, env, out),
-            Kind::Message(kind) => self.message(kind, stanza, env, out),
+            Kind::Presence(kind) => self.presence(kind, stanza, step),
+            Kind::Message(kind) => self.message(kind, stanza, step),
             Kind::Iq(kind) if stanza.to.as_ref().is_some_and(|to| to.is_full()) => {
-                self.relay(kind, stanza, env, out);
+                self.relay(kind, stanza, step);
             }
-            Kind::Iq(kind) => self.iq(kind, stanza, env, out),
+            Kind::Iq(kind) => self.iq(kind, stanza, step),
         }
-        broadcast::traced(trace, &mut out.effects[before..]);
+        broadcast::traced(trace, &mut step.out.effects[before..]);
     }
 
     /// An IQ to the room itself (§17.4).
-    fn iq(&mut self, kind: IqType, iq: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+    fn iq(&mut self, kind: IqType, iq: Stanza, step: &mut Step<'_, Self>) {
         let Some(from) = iq.from.as_ref().filter(|_| iq.is_request()) else { return };
         let user = Requester::of(from);
         let payload = iq.payload.as_ref().map(|payload| (&*payload.ns, &*payload.name));
         if (kind, payload) == (IqType::Set, Some((ns::INSPECTION, "room")))
-            && env.options.is_host_address(from)
+            && step.options.is_host_address(from)
         {
             return match self.exists {
-                true => self.create_by_admin(iq, env, out),
-                false => self.with_domain_quota(iq, env, out, Self::create_by_admin),
+                true => self.create_by_admin(iq, step),
+                false => self.with_domain_quota(iq, step, Self::create_by_admin),
             };
         }
         // For everybody except its owner a locked room does not exist (§7.2.10).
-        if !self.exists || (self.locked && self.affiliation(&user, env) < Affiliation::Owner) {
-            return out.refuse(&iq, errors::no_room());
+        if !self.exists || (self.locked && self.affiliation(&user, step) < Affiliation::Owner) {
+            return step.refuse(&iq, errors::no_room());
         }
         match (kind, payload) {
-            (IqType::Get, Some((ns::DISCO_INFO, "query"))) => self.disco_info(&iq, &user, env, out),
-            (IqType::Get, Some((ns::DISCO_ITEMS, "query"))) => self.disco_items(&iq, &user, env, out),
-            (IqType::Get, Some((ns::PING, "ping"))) => out.route(iq.result(None)),
-            (IqType::Get, Some((ns::MUC_ADMIN, "query"))) => self.list(&iq, &user, env, out),
-            (IqType::Get, Some((ns::MUC_OWNER, "query"))) => self.show_config(&iq, &user, env, out),
-            (IqType::Get, Some((ns::REGISTER, "query"))) => self.show_registration(&iq, &user, env, out),
-            (IqType::Set, Some((ns::OCCUPANTS, "keep"))) => self.keep_session(&iq, env, out),
+            (IqType::Get, Some((ns::DISCO_INFO, "query"))) => self.disco_info(&iq, &user, step),
+            (IqType::Get, Some((ns::DISCO_ITEMS, "query"))) => self.disco_items(&iq, &user, step),
+            (IqType::Get, Some((ns::PING, "ping"))) => step.route(iq.result(None)),
+            (IqType::Get, Some((ns::MUC_ADMIN, "query"))) => self.list(&iq, &user, step),
+            (IqType::Get, Some((ns::MUC_OWNER, "query"))) => self.show_config(&iq, &user, step),
+            (IqType::Get, Some((ns::REGISTER, "query"))) => self.show_registration(&iq, &user, step),
+            (IqType::Set, Some((ns::OCCUPANTS, "keep"))) => self.keep_session(&iq, step),
             (IqType::Set, Some((ns::MUC_ADMIN | ns::MUC_OWNER | ns::REGISTER, "query")))
                 if self.writing.is_busy() =>
             {
-                self.defer_request(iq, env, out);
+                self.defer_request(iq, step);
             }
-            (IqType::Set, Some((ns::MUC_ADMIN, "query"))) => self.administer(iq, &user, env, out),
-            (IqType::Set, Some((ns::MUC_OWNER, "query"))) => self.handle_owner_request(iq, &user, env, out),
-            (IqType::Set, Some((ns::REGISTER, "query"))) => self.register(iq, &user, env, out),
+            (IqType::Set, Some((ns::MUC_ADMIN, "query"))) => self.administer(iq, &user, step),
+            (IqType::Set, Some((ns::MUC_OWNER, "query"))) => self.handle_owner_request(iq, &user, step),
+            (IqType::Set, Some((ns::REGISTER, "query"))) => self.register(iq, &user, step),
             _ => {
-                let answer = env.features.answer_for_room(&mut RoomCx { room: self, env, out }, &iq);
+                let answer = step.features.answer_for_room(&mut RoomCx { room: self, step }, &iq);
                 match answer {
-                    Some(IqAnswer::Result(payload)) => out.route(iq.result(payload.as_ref())),
-                    Some(IqAnswer::Error(error)) => out.refuse(&iq, error),
+                    Some(IqAnswer::Result(payload)) => step.route(iq.result(payload.as_ref())),
+                    Some(IqAnswer::Error(error)) => step.refuse(&iq, error),
                     Some(IqAnswer::Deferred) => {}
-                    None => out.refuse(&iq, UNANSWERED.text("Rooms do not offer this.")),
+                    None => step.refuse(&iq, UNANSWERED.text("Rooms do not offer this.")),
                 }
             }
         }

@@ -18,7 +18,7 @@ use super::{Change, Room};
 use crate::authorization::Requester;
 use crate::form::{Field, FieldKind, Form, FormKind};
 use crate::hooks::{FeatureChange, RoomEvent, State};
-use crate::machine::{Env, Machine, Out};
+use crate::machine::{Env, Machine, Step};
 use crate::ns;
 use crate::stanza::{Stanza, StanzaError};
 use crate::store::Write;
@@ -29,25 +29,25 @@ const OWNERS: &str = "muc#roomconfig_roomowners";
 
 impl Room {
     /// Sends an owner the configuration form.
-    pub(super) fn show_config(&mut self, iq: &Stanza, user: &Requester, env: &Env<'_>, out: &mut Out<Self>) {
-        if self.affiliation(user, env) < Affiliation::Owner {
-            return out.refuse(iq, owners_only());
+    pub(super) fn show_config(&mut self, iq: &Stanza, user: &Requester, step: &mut Step<'_, Self>) {
+        if self.affiliation(user, step) < Affiliation::Owner {
+            return step.refuse(iq, owners_only());
         }
         // The dashboard only looks at the form. Its request must not keep a new room locked.
-        if !env.options.is_host_address(user) {
-            self.form_requested(out);
+        if !step.options.is_host_address(user) {
+            self.form_requested(step);
         }
         let people = |var: &str, label: &str, affiliation: Affiliation| {
             Field::new(FieldKind::JidMulti, var)
                 .label(label)
                 .values(self.users_with(affiliation).map(ToString::to_string))
         };
-        let mut form = self.offered_config(env).form(&env.options.limits);
-        form.fields.extend(self.setting_fields(env));
+        let mut form = self.offered_config(step).form(&step.options.limits);
+        form.fields.extend(self.setting_fields(step));
         let form = form
             .field(people(ADMINS, "Administrators of the room", Affiliation::Admin))
             .field(people(OWNERS, "Owners of the room", Affiliation::Owner));
-        out.route(iq.result(Some(&el("query", ns::MUC_OWNER).child(form.to_element()))));
+        step.route(iq.result(Some(&el("query", ns::MUC_OWNER).child(form.to_element()))));
     }
 
     fn users_with(&self, affiliation: Affiliation) -> impl Iterator<Item = &BareJid> {
@@ -58,63 +58,57 @@ impl Room {
     }
 
     /// Handles a submitted configuration or a request to destroy the room.
-    pub(super) fn handle_owner_request(
-        &mut self,
-        iq: Stanza,
-        user: &Requester,
-        env: &Env<'_>,
-        out: &mut Out<Self>,
-    ) {
-        if self.affiliation(user, env) < Affiliation::Owner {
-            return out.refuse(&iq, owners_only());
+    pub(super) fn handle_owner_request(&mut self, iq: Stanza, user: &Requester, step: &mut Step<'_, Self>) {
+        if self.affiliation(user, step) < Affiliation::Owner {
+            return step.refuse(&iq, owners_only());
         }
         let Some(query) = iq.child("query", ns::MUC_OWNER) else {
-            return out.refuse(&iq, malformed("it is empty"));
+            return step.refuse(&iq, malformed("it is empty"));
         };
         if let Some(destroy) = query.get_child("destroy", ns::MUC_OWNER) {
             return match destroy_element(destroy) {
-                Ok(destroy_element) => self.destroy(iq, destroy_element, env, out),
-                Err(error) => out.refuse(&iq, error),
+                Ok(destroy_element) => self.destroy(iq, destroy_element, step),
+                Err(error) => step.refuse(&iq, error),
             };
         }
         match Form::inside(&query) {
             Ok(Some(form)) => match form.kind {
-                FormKind::Submit => self.configure(iq, &form, user, env, out),
-                FormKind::Cancel if self.locked => self.destroy(iq, el("destroy", ns::MUC_USER), env, out),
-                FormKind::Cancel => out.route(iq.result(None)),
-                FormKind::Form | FormKind::Result => out.refuse(&iq, malformed("the form is not submitted")),
+                FormKind::Submit => self.configure(iq, &form, user, step),
+                FormKind::Cancel if self.locked => self.destroy(iq, el("destroy", ns::MUC_USER), step),
+                FormKind::Cancel => step.route(iq.result(None)),
+                FormKind::Form | FormKind::Result => step.refuse(&iq, malformed("the form is not submitted")),
             },
-            Ok(None) => out.refuse(&iq, malformed("there is no form in it")),
-            Err(error) => out.refuse(&iq, error),
+            Ok(None) => step.refuse(&iq, malformed("there is no form in it")),
+            Err(error) => step.refuse(&iq, error),
         }
     }
 
-    fn configure(&mut self, iq: Stanza, form: &Form, user: &Requester, env: &Env<'_>, out: &mut Out<Self>) {
-        self.form_requested(out);
-        let charged = self.offered_config(env).changed(form, &env.options.limits).and_then(|mut config| {
+    fn configure(&mut self, iq: Stanza, form: &Form, user: &Requester, step: &mut Step<'_, Self>) {
+        self.form_requested(step);
+        let charged = self.offered_config(step).changed(form, &step.options.limits).and_then(|mut config| {
             let (settings, items) =
-                (self.changed_settings(form, &mut config, env)?, self.affiliation_changes(form, env)?);
+                (self.changed_settings(form, &mut config, step)?, self.affiliation_changes(form, step)?);
             let affected = affected(&self.occupants, &self.config, &config);
             let remain = affected.iter().filter(|(_, role)| *role != Role::None).count();
-            self.charge_changes(remain + self.changed_by(&items), user, env, out)?;
+            self.charge_changes(remain + self.changed_by(&items), user, step)?;
             Ok((config, settings, items))
         });
         let (config, settings, items) = match charged {
             Ok(requested) => requested,
-            Err(error) => return out.refuse(&iq, error),
+            Err(error) => return step.refuse(&iq, error),
         };
         let becomes_persistent = config.persistent && !self.config.persistent;
-        let change = move |room: &mut Self, iq: Stanza, env: &Env<'_>, out: &mut Out<Self>| {
-            room.change_config(iq, config, settings, items, env, out);
+        let change = move |room: &mut Self, iq: Stanza, step: &mut Step<'_, Self>| {
+            room.change_config(iq, config, settings, items, step);
         };
         match becomes_persistent {
             true => {
                 let user = user.clone();
-                self.with_domain_quota(iq, env, out, move |room, iq, env, out| {
-                    room.with_quota(&user, iq, env, out, change);
+                self.with_domain_quota(iq, step, move |room, iq, step| {
+                    room.with_quota(&user, iq, step, change);
                 });
             }
-            false => change(self, iq, env, out),
+            false => change(self, iq, step),
         }
     }
 
@@ -124,11 +118,10 @@ impl Room {
         config: Config,
         settings: Option<Settings>,
         mut items: Vec<Item>,
-        env: &Env<'_>,
-        out: &mut Out<Self>,
+        step: &mut Step<'_, Self>,
     ) {
         items.extend(self.revocations(&config, &items));
-        let mut writes = self.config_writes(&config, env);
+        let mut writes = self.config_writes(&config, step);
         if config.persistent {
             writes.extend(self.affiliation_writes(&items));
             if let Some(settings) = &settings {
@@ -136,9 +129,9 @@ impl Room {
                 writes.push(self.feature_write(Settings::NAME, json));
             }
         }
-        self.store_then(writes, iq, env, out, move |room, iq, env, out| {
-            room.reconfigure(config, settings, env, out);
-            room.apply_items(items, iq, env, out);
+        self.store_then(writes, iq, step, move |room, iq, step| {
+            room.reconfigure(config, settings, step);
+            room.apply_items(items, iq, step);
         });
     }
 
@@ -190,38 +183,37 @@ impl Room {
         &mut self,
         config: Config,
         settings: Option<Settings>,
-        env: &Env<'_>,
-        out: &mut Out<Self>,
+        step: &mut Step<'_, Self>,
     ) {
         let old = self.config.clone();
         let (was_locked, was_listed) = (self.locked, self.is_listed());
-        self.commit(Change::Configured(config), out);
-        settings.iter().for_each(|settings| self.change_state::<Settings>(settings, out));
-        self.notify_features(&RoomEvent::Configured(&old), env, out);
-        self.trim(env, out);
+        self.commit(Change::Configured(config), step);
+        settings.iter().for_each(|settings| self.change_state::<Settings>(settings, step));
+        self.notify_features(&RoomEvent::Configured(&old), step);
+        self.trim(step);
         let is_listing_unchanged =
             was_listed && self.is_listed() && Listing::of(&old) == Listing::of(&self.config);
         // The directory entry of a persistent room was written with the other data.
         if !self.config.persistent && !is_listing_unchanged {
-            self.relist(was_listed, out);
+            self.relist(was_listed, step);
         }
         if self.config.persistent && !old.persistent {
             // Messages can have arrived, or been replaced, while the store wrote the room.
             let writes: Vec<_> = self.history_writes().collect();
             if !writes.is_empty() {
-                out.persist(writes);
+                step.persist(writes);
             }
         } else if old.persistent && !self.config.persistent {
-            self.remove_late_messages(out);
+            self.remove_late_messages(step);
         }
-        self.adapt_occupants(&old, env, out);
+        self.adapt_occupants(&old, step);
         if !was_locked {
-            self.broadcast_status(&codes(&old, &self.config, settings.is_some()), out);
+            self.broadcast_status(&codes(&old, &self.config, settings.is_some()), step);
         }
     }
 
     /// Gives the occupants the roles that the new configuration implies, and shows or hides them.
-    fn adapt_occupants(&mut self, old: &Config, env: &Env<'_>, out: &mut Out<Self>) {
+    fn adapt_occupants(&mut self, old: &Config, step: &mut Step<'_, Self>) {
         let mut updates = Vec::new();
         for (occupant, role) in affected(&self.occupants, old, &self.config) {
             let (affiliation, was_shown) = (occupant.affiliation, old.broadcasts(occupant.role));
@@ -229,28 +221,28 @@ impl Room {
                 true => OccupantUpdate::of(occupant, was_shown),
                 false => {
                     let codes: &[u16] = if role == Role::None { &[322] } else { &[] };
-                    self.set_affiliation_and_role(occupant, affiliation, role, Notice::codes(codes), env, out)
+                    self.set_affiliation_and_role(occupant, affiliation, role, Notice::codes(codes), step)
                 }
             };
             updates.push(OccupantUpdate { was_shown, ..change });
         }
-        self.announce(updates, env, out);
+        self.announce(updates, step);
     }
 
-    fn destroy(&mut self, iq: Stanza, destroy_element: Element, env: &Env<'_>, out: &mut Out<Self>) {
-        let writes = if self.config.persistent { self.remove_all_writes(env) } else { vec![] };
-        self.store_then(writes, iq, env, out, move |room, iq, env, out| {
+    fn destroy(&mut self, iq: Stanza, destroy_element: Element, step: &mut Step<'_, Self>) {
+        let writes = if self.config.persistent { self.remove_all_writes(step) } else { vec![] };
+        self.store_then(writes, iq, step, move |room, iq, step| {
             let notice = Notice { destroy: Some(destroy_element), ..Notice::default() };
             for occupant in room.occupants.iter() {
                 // Each occupant is only told about itself, without an affiliation (§10.9).
                 let occupant = Occupant { affiliation: Affiliation::None, ..occupant.clone() };
-                room.send_presence(&occupant, &unavailable(), &notice, Audience::Own, env, out);
+                room.send_presence(&occupant, &unavailable(), &notice, Audience::Own, step);
             }
             if room.config.persistent {
-                room.remove_late_messages(out);
+                room.remove_late_messages(step);
             }
-            room.destroyed(env, out);
-            out.route(iq.result(None));
+            room.destroyed(step);
+            step.route(iq.result(None));
         });
     }
 }

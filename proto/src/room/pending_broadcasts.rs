@@ -12,7 +12,7 @@ use super::broadcast::{Audience, Notice, unavailable};
 use super::config::Whois;
 use super::occupants::{Occupant, OccupantSession};
 use crate::hooks::State;
-use crate::machine::{Env, Out, Timestamp};
+use crate::machine::{Step, Timestamp};
 
 /// The number of presences in one step. A step broadcasts at least one change.
 const STEP_PRESENCES: usize = 10_000;
@@ -88,12 +88,12 @@ impl OccupantUpdate {
 
 impl Room {
     /// Broadcasts the first changes, and queues the others.
-    pub(super) fn announce(&mut self, updates: Vec<OccupantUpdate>, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn announce(&mut self, updates: Vec<OccupantUpdate>, step: &mut Step<'_, Self>) {
         let mut updates = updates.into_iter();
         updates
             .by_ref()
             .take(self.changes_per_step())
-            .for_each(|change| self.broadcast_change(&change, env, out));
+            .for_each(|change| self.broadcast_change(&change, step));
         let concerns_others =
             |change: &OccupantUpdate| change.was_shown || self.config.broadcasts(change.occupant.role);
         let added: BTreeMap<_, _> = updates.filter(concerns_others).map(OccupantUpdate::for_later).collect();
@@ -101,22 +101,22 @@ impl Room {
             let next = self
                 .features
                 .get::<PendingBroadcasts>()
-                .map_or(Timestamp(env.now.0 + STEP_MS), |broadcasts| broadcasts.next);
-            self.change_state::<PendingBroadcasts>(&BroadcastStep { told: 0, added, next }, out);
+                .map_or(Timestamp(step.now.0 + STEP_MS), |broadcasts| broadcasts.next);
+            self.change_state::<PendingBroadcasts>(&BroadcastStep { told: 0, added, next }, step);
         }
     }
 
     /// Broadcasts the next queued changes when they are due.
-    pub(super) fn announce_more(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn announce_more(&mut self, step: &mut Step<'_, Self>) {
         let Some(broadcasts) =
-            self.features.get::<PendingBroadcasts>().filter(|broadcasts| broadcasts.next <= env.now)
+            self.features.get::<PendingBroadcasts>().filter(|broadcasts| broadcasts.next <= step.now)
         else {
             return;
         };
         let next = broadcasts.people.iter().take(self.changes_per_step());
-        let told = next.map(|(nick, gone)| self.broadcast_queued(nick, gone.as_ref(), env, out)).count();
-        let next = Timestamp(env.now.0 + STEP_MS);
-        self.change_state::<PendingBroadcasts>(&BroadcastStep { told, added: BTreeMap::new(), next }, out);
+        let told = next.map(|(nick, gone)| self.broadcast_queued(nick, gone.as_ref(), step)).count();
+        let next = Timestamp(step.now.0 + STEP_MS);
+        self.change_state::<PendingBroadcasts>(&BroadcastStep { told, added: BTreeMap::new(), next }, step);
     }
 
     pub(super) fn changes_per_step(&self) -> usize {
@@ -126,63 +126,46 @@ impl Room {
     fn broadcast_change(
         &self,
         OccupantUpdate { occupant, notice, was_shown, gains_real_jids }: &OccupantUpdate,
-        env: &Env<'_>,
-        out: &mut Out<Self>,
+        step: &mut Step<'_, Self>,
     ) {
         if occupant.role == Role::None {
             if *was_shown {
-                self.send_presence(occupant, &unavailable(), notice, Audience::Others, env, out);
+                self.send_presence(occupant, &unavailable(), notice, Audience::Others, step);
             }
             return;
         }
         if *was_shown && !self.config.broadcasts(occupant.role) {
-            self.hide(occupant, env, out);
+            self.hide(occupant, step);
         }
-        self.send_presence(occupant, &occupant.shown().presence, notice, Audience::Others, env, out);
+        self.send_presence(occupant, &occupant.shown().presence, notice, Audience::Others, step);
         if *gains_real_jids {
-            self.show_addresses(occupant, env, out);
+            self.show_addresses(occupant, step);
         }
     }
 
     /// Broadcasts a queued change. The occupant may have changed again, so the current state is sent.
-    fn broadcast_queued(
-        &self,
-        nick: &str,
-        gone: Option<&DepartedOccupant>,
-        env: &Env<'_>,
-        out: &mut Out<Self>,
-    ) {
+    fn broadcast_queued(&self, nick: &str, gone: Option<&DepartedOccupant>, step: &mut Step<'_, Self>) {
         match (self.occupants.by_nickname(nick), gone) {
             (Some(who), _) if self.config.broadcasts(who.role) => {
-                self.send_presence(
-                    who,
-                    &who.shown().presence,
-                    &Notice::default(),
-                    Audience::Others,
-                    env,
-                    out,
-                );
+                self.send_presence(who, &who.shown().presence, &Notice::default(), Audience::Others, step);
                 if who.role == Role::Moderator && self.config.whois == Whois::Moderators {
-                    self.show_addresses(who, env, out);
+                    self.show_addresses(who, step);
                 }
             }
-            (Some(who), _) => self.hide(who, env, out),
+            (Some(who), _) => self.hide(who, step),
             (None, Some(DepartedOccupant { jid, affiliation, codes })) => {
                 let Ok(occupant) = self.address.with_resource_str(nick) else { return };
                 let sessions = vec![OccupantSession { jid: jid.clone(), presence: unavailable() }];
                 let (user, affiliation) = (jid.to_bare(), *affiliation);
                 let who = Occupant { jid: occupant, user, affiliation, role: Role::None, sessions };
-                self.send_presence(&who, &unavailable(), &Notice::codes(codes), Audience::Others, env, out);
+                self.send_presence(&who, &unavailable(), &Notice::codes(codes), Audience::Others, step);
             }
             (None, None) => {}
         }
     }
 
     /// A moderator sees the real addresses of the occupants (XEP-0045 §8).
-    fn show_addresses(&self, moderator: &Occupant, env: &Env<'_>, out: &mut Out<Self>) {
-        moderator
-            .sessions
-            .iter()
-            .for_each(|session| self.send_occupant_list(moderator, &session.jid, env, out));
+    fn show_addresses(&self, moderator: &Occupant, step: &mut Step<'_, Self>) {
+        moderator.sessions.iter().for_each(|session| self.send_occupant_list(moderator, &session.jid, step));
     }
 }

@@ -14,7 +14,7 @@ use super::kept_sessions::KeptSessions;
 use super::{Room, Subject};
 use crate::authorization::Requester;
 use crate::hooks::{State, States};
-use crate::machine::{Env, Out, Timestamp};
+use crate::machine::{Env, Step, Timestamp};
 use crate::stanza::{Condition, Stanza, StanzaError};
 use crate::store::{Key, Page, Query, Reply, StoreError, Write, collection};
 
@@ -171,29 +171,28 @@ impl Room {
         &mut self,
         writes: Vec<Write>,
         request: Stanza,
-        env: &Env<'_>,
-        out: &mut Out<Self>,
+        step: &mut Step<'_, Self>,
         then: F,
     ) where
-        F: FnOnce(&mut Self, &Stanza, &Env<'_>, &mut Out<Self>) + Send + 'static,
+        F: FnOnce(&mut Self, &Stanza, &mut Step<'_, Self>) + Send + 'static,
     {
         if writes.is_empty() {
-            return then(self, &request, env, out);
+            return then(self, &request, step);
         }
         self.writing.busy = true;
         self.writing.pending += 1;
-        out.store(writes, move |room, reply, env, out| {
+        step.store(writes, move |room, reply, step| {
             room.writing.pending = room.writing.pending.saturating_sub(1);
             room.writing.busy = false;
-            let before = out.effects.len();
+            let before = step.out.effects.len();
             match reply {
-                Ok(_) => then(room, &request, env, out),
-                Err(error) => out.refuse(&request, refusal(&error)),
+                Ok(_) => then(room, &request, step),
+                Err(error) => step.refuse(&request, refusal(&error)),
             }
-            traced(request.trace, &mut out.effects[before..]);
-            room.write_stale(out);
-            room.handle_waiting(env, out);
-            room.destroy_if_empty(env, out);
+            traced(request.trace, &mut step.out.effects[before..]);
+            room.write_stale(step);
+            room.handle_waiting(step);
+            room.destroy_if_empty(step);
         });
     }
 
@@ -202,34 +201,34 @@ impl Room {
         &mut self,
         query: Query,
         request: Stanza,
-        out: &mut Out<Self>,
+        step: &mut Step<'_, Self>,
         then: F,
     ) where
-        F: FnOnce(&mut Self, Result<Reply, StoreError>, Stanza, &Env<'_>, &mut Out<Self>) + Send + 'static,
+        F: FnOnce(&mut Self, Result<Reply, StoreError>, Stanza, &mut Step<'_, Self>) + Send + 'static,
     {
         self.writing.busy = true;
         self.writing.pending += 1;
-        out.query(query, move |room, reply, env, out| {
+        step.query(query, move |room, reply, step| {
             room.writing.pending = room.writing.pending.saturating_sub(1);
             room.writing.busy = false;
-            let (trace, before) = (request.trace, out.effects.len());
-            then(room, reply, request, env, out);
-            traced(trace, &mut out.effects[before..]);
-            room.write_stale(out);
-            room.handle_waiting(env, out);
-            room.destroy_if_empty(env, out);
+            let (trace, before) = (request.trace, step.out.effects.len());
+            then(room, reply, request, step);
+            traced(trace, &mut step.out.effects[before..]);
+            room.write_stale(step);
+            room.handle_waiting(step);
+            room.destroy_if_empty(step);
         });
     }
 
     /// Sends a query to the store without blocking later changes.
-    pub(super) fn query_in_background<F>(&mut self, query: Query, out: &mut Out<Self>, then: F)
+    pub(super) fn query_in_background<F>(&mut self, query: Query, step: &mut Step<'_, Self>, then: F)
     where
-        F: FnOnce(&mut Self, Result<Reply, StoreError>, &Env<'_>, &mut Out<Self>) + Send + 'static,
+        F: FnOnce(&mut Self, Result<Reply, StoreError>, &mut Step<'_, Self>) + Send + 'static,
     {
         self.writing.pending += 1;
-        out.query(query, |room, reply, env, out| {
+        step.query(query, |room, reply, step| {
             room.writing.pending = room.writing.pending.saturating_sub(1);
-            then(room, reply, env, out);
+            then(room, reply, step);
         });
     }
 
@@ -244,28 +243,28 @@ impl Room {
     }
 
     /// Holds a request until the current change is stored.
-    pub(super) fn defer_request(&mut self, request: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn defer_request(&mut self, request: Stanza, step: &mut Step<'_, Self>) {
         let is_stranger =
-            request.from.as_ref().is_none_or(|from| self.is_stranger(&Requester::of(from), env));
+            request.from.as_ref().is_none_or(|from| self.is_stranger(&Requester::of(from), step));
         if self.writing.waiting.len() >= if is_stranger { WAITING_MAX / 2 } else { WAITING_MAX } {
-            return out.refuse(&request, Condition::ResourceConstraint);
+            return step.refuse(&request, Condition::ResourceConstraint);
         }
         self.writing.waiting.push_back(request);
     }
 
     /// Writes a new subject or new invitations. If another change is being written, this write follows it.
-    pub(super) fn persist_document(&mut self, out: &mut Out<Self>) {
+    pub(super) fn persist_document(&mut self, step: &mut Step<'_, Self>) {
         self.writing.stale = self.config.persistent;
-        self.write_stale(out);
+        self.write_stale(step);
     }
 
     /// Writes a new subject without waiting for the write of an earlier one, so that a new owner can repeat the write.
-    pub(super) fn persist_subject(&mut self, out: &mut Out<Self>) {
+    pub(super) fn persist_subject(&mut self, step: &mut Step<'_, Self>) {
         self.writing.refreshing = false;
-        self.persist_document(out);
+        self.persist_document(step);
     }
 
-    fn write_stale(&mut self, out: &mut Out<Self>) {
+    fn write_stale(&mut self, step: &mut Step<'_, Self>) {
         let is_writing = self.writing.busy || self.writing.refreshing;
         if !self.writing.stale || is_writing || !self.config.persistent {
             return;
@@ -273,18 +272,18 @@ impl Room {
         (self.writing.stale, self.writing.refreshing) = (false, true);
         self.writing.pending += 1;
         let document = self.document(&self.config);
-        out.persist_then(vec![document], |room, _, out| {
+        step.persist_then(vec![document], |room, step| {
             room.writing.pending = room.writing.pending.saturating_sub(1);
             room.writing.refreshing = false;
             // Many changes in a short time, such as invitations, lead to two writes.
-            room.write_stale(out);
+            room.write_stale(step);
         });
     }
 
-    fn handle_waiting(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
+    fn handle_waiting(&mut self, step: &mut Step<'_, Self>) {
         while !self.writing.busy {
             let Some(request) = self.writing.waiting.pop_front() else { return };
-            self.handle_stanza(request, env, out);
+            self.handle_stanza(request, step);
         }
     }
 
@@ -383,10 +382,10 @@ impl Room {
     }
 
     /// Adds a temporary room to the directory, or removes it: it is listed while it is public and open.
-    pub(super) fn relist(&mut self, was_listed: bool, out: &mut Out<Self>) {
+    pub(super) fn relist(&mut self, was_listed: bool, step: &mut Step<'_, Self>) {
         match (was_listed, self.is_listed()) {
-            (_, true) => out.persist(vec![self.listing(&self.config)]),
-            (true, false) => out.persist(vec![self.unlisting()]),
+            (_, true) => step.persist(vec![self.listing(&self.config)]),
+            (true, false) => step.persist(vec![self.unlisting()]),
             (false, false) => {}
         }
     }
@@ -397,9 +396,9 @@ impl Room {
     }
 
     /// Removes a temporary room that ended with its node from the directory.
-    pub(super) fn unlist_lost_room(&mut self, out: &mut Out<Self>) {
+    pub(super) fn unlist_lost_room(&mut self, step: &mut Step<'_, Self>) {
         if std::mem::take(&mut self.writing.has_stale_listing) {
-            out.persist(vec![self.unlisting()]);
+            step.persist(vec![self.unlisting()]);
         }
     }
 }

@@ -10,7 +10,7 @@ use super::affiliations::Affiliation;
 use super::{Room, persist};
 use crate::authorization::Requester;
 use crate::hooks::State;
-use crate::machine::{Env, Out};
+use crate::machine::{Env, Step};
 use crate::stanza::{Condition, Stanza, StanzaError};
 use crate::store::{Key, Query, Reply, Write, collection};
 
@@ -41,15 +41,14 @@ impl Room {
     pub(super) fn with_domain_quota(
         &mut self,
         request: Stanza,
-        env: &Env<'_>,
-        out: &mut Out<Self>,
-        then: impl FnOnce(&mut Self, Stanza, &Env<'_>, &mut Out<Self>) + Send + 'static,
+        step: &mut Step<'_, Self>,
+        then: impl FnOnce(&mut Self, Stanza, &mut Step<'_, Self>) + Send + 'static,
     ) {
-        let Some(rooms_max) = self.domain_rooms_max(env).filter(|_| !self.is_listed()) else {
-            return then(self, request, env, out);
+        let Some(rooms_max) = self.domain_rooms_max(step).filter(|_| !self.is_listed()) else {
+            return then(self, request, step);
         };
         let count = Query::Count(Key::new(collection::ROOMS, self.address.domain().as_str()));
-        self.query_before_change(count, request, out, move |room, reply, request, env, out| match reply {
+        self.query_before_change(count, request, step, move |room, reply, request, step| match reply {
             Ok(Reply::Count(count)) if count >= rooms_max => {
                 let text = format!(
                     "{} has reached its quota of {rooms_max} rooms. \
@@ -57,10 +56,10 @@ impl Room {
                     room.address.domain()
                 );
                 // XEP-0045 §10.1.1.
-                out.refuse(&request, Condition::NotAllowed.text(text));
+                step.refuse(&request, Condition::NotAllowed.text(text));
             }
-            Ok(_) => then(room, request, env, out),
-            Err(error) => out.refuse(&request, persist::refusal(&error)),
+            Ok(_) => then(room, request, step),
+            Err(error) => step.refuse(&request, persist::refusal(&error)),
         });
     }
 
@@ -69,55 +68,54 @@ impl Room {
         &mut self,
         user: &Requester,
         request: Stanza,
-        env: &Env<'_>,
-        out: &mut Out<Self>,
-        then: impl FnOnce(&mut Self, Stanza, &Env<'_>, &mut Out<Self>) + Send + 'static,
+        step: &mut Step<'_, Self>,
+        then: impl FnOnce(&mut Self, Stanza, &mut Step<'_, Self>) + Send + 'static,
     ) {
-        if self.is_service_admin(user, env) {
-            self.change_state::<QuotaOwner>(&None, out);
-            return then(self, request, env, out);
+        if self.is_service_admin(user, step) {
+            self.change_state::<QuotaOwner>(&None, step);
+            return then(self, request, step);
         }
-        let user = payer(user, env);
+        let user = payer(user, step);
         self.query_before_change(
             Query::Count(rooms_of(&user)),
             request,
-            out,
-            move |room, reply, request, env, out| match reply.map(|reply| is_used_up(&reply, env)) {
+            step,
+            move |room, reply, request, step| match reply.map(|reply| is_used_up(&reply, step)) {
                 Ok(false) => {
-                    room.change_state::<QuotaOwner>(&Some(user), out);
-                    then(room, request, env, out);
+                    room.change_state::<QuotaOwner>(&Some(user), step);
+                    then(room, request, step);
                 }
-                Ok(true) => out.refuse(&request, too_many(env)),
-                Err(error) => out.refuse(&request, persist::refusal(&error)),
+                Ok(true) => step.refuse(&request, too_many(step)),
+                Err(error) => step.refuse(&request, persist::refusal(&error)),
             },
         );
     }
 
     /// Finds out whether a new room can become persistent when it opens with the defaults of the service.
-    pub(super) fn look_up_quota(&mut self, creator: &Requester, env: &Env<'_>, out: &mut Out<Self>) {
-        if !env.options.rooms.persistent || self.is_service_admin(creator, env) {
+    pub(super) fn look_up_quota(&mut self, creator: &Requester, step: &mut Step<'_, Self>) {
+        if !step.options.rooms.persistent || self.is_service_admin(creator, step) {
             return;
         }
-        self.query_in_background(Query::Count(rooms_of(&payer(creator, env))), out, |room, reply, env, _| {
-            room.stays_temporary(reply.is_ok_and(|reply| is_used_up(&reply, env)));
+        self.query_in_background(Query::Count(rooms_of(&payer(creator, step))), step, |room, reply, step| {
+            room.stays_temporary(reply.is_ok_and(|reply| is_used_up(&reply, step)));
         });
     }
 
     /// A room that becomes persistent without a request counts for its creator, who is its first owner.
-    pub(super) fn count_for_creator(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn count_for_creator(&mut self, step: &mut Step<'_, Self>) {
         let is_owner = |user: &&BareJid| self.affiliations[*user].affiliation == Affiliation::Owner;
         let creator = self.affiliations.keys().find(is_owner).cloned();
         let creator = creator.filter(|creator| {
             let mut clients = self.occupants.of_user(creator).flat_map(|occupant| &occupant.sessions);
-            !clients.any(|client| self.is_service_admin(&Requester::of(&client.jid), env))
+            !clients.any(|client| self.is_service_admin(&Requester::of(&client.jid), step))
         });
-        self.change_state::<QuotaOwner>(&creator.map(|creator| payer(&creator, env)), out);
+        self.change_state::<QuotaOwner>(&creator.map(|creator| payer(&creator, step)), step);
     }
 
     /// The room does not count for a later account with the address of this removed account.
-    pub(super) fn stop_counting_for(&mut self, user: &BareJid, out: &mut Out<Self>) {
+    pub(super) fn stop_counting_for(&mut self, user: &BareJid, step: &mut Step<'_, Self>) {
         if self.features.get::<QuotaOwner>().is_some_and(|counted| counted.0.as_ref() == Some(user)) {
-            self.persist_state::<QuotaOwner>(&None, out);
+            self.persist_state::<QuotaOwner>(&None, step);
         }
     }
 

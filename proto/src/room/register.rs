@@ -13,7 +13,7 @@ use super::errors::{lists_full, malformed};
 use super::join::nickname_taken;
 use crate::authorization::Requester;
 use crate::form::{Field, Form, FormKind};
-use crate::machine::{Env, Out};
+use crate::machine::{Env, Step};
 use crate::ns;
 use crate::stanza::{Condition, Stanza, StanzaError};
 use crate::xml::{Build, el};
@@ -23,22 +23,16 @@ const NICK: &str = "muc#register_roomnick";
 
 impl Room {
     /// Answers with the registered nickname, or with the registration form.
-    pub(super) fn show_registration(
-        &self,
-        iq: &Stanza,
-        user: &Requester,
-        env: &Env<'_>,
-        out: &mut Out<Self>,
-    ) {
+    pub(super) fn show_registration(&self, iq: &Stanza, user: &Requester, step: &mut Step<'_, Self>) {
         let query = el("query", ns::REGISTER);
         let nick = self.affiliations.get(&user.account).and_then(|entry| entry.nick.as_ref());
         if let Some(nick) = nick {
             let username = el("username", ns::REGISTER).text_of(nick);
             let query = query.child(el("registered", ns::REGISTER)).child(username);
-            return out.route(iq.result(Some(&query)));
+            return step.route(iq.result(Some(&query)));
         }
-        if let Err(error) = self.may_register(user, env) {
-            return out.refuse(iq, error);
+        if let Err(error) = self.may_register(user, step) {
+            return step.refuse(iq, error);
         }
         let instructions = "Choose a nickname. Nobody else can use it in this room.";
         let form = Form::new(FormKind::Form, ns::MUC_REGISTER)
@@ -47,18 +41,18 @@ impl Room {
             .field(Field::text(NICK).label("Nickname").required());
         let query =
             query.child(el("instructions", ns::REGISTER).text_of(instructions)).child(form.to_element());
-        out.route(iq.result(Some(&query)));
+        step.route(iq.result(Some(&query)));
     }
 
     /// Registers the sender, or removes the registration.
-    pub(super) fn register(&mut self, iq: Stanza, user: &Requester, env: &Env<'_>, out: &mut Out<Self>) {
-        let charged = self.registration(&iq, user, env).map(|item| vec![item]).and_then(|items| {
-            self.charge_changes(self.changed_by(&items), user, env, out)?;
+    pub(super) fn register(&mut self, iq: Stanza, user: &Requester, step: &mut Step<'_, Self>) {
+        let charged = self.registration(&iq, user, step).map(|item| vec![item]).and_then(|items| {
+            self.charge_changes(self.changed_by(&items), user, step)?;
             Ok(items)
         });
         match charged {
-            Ok(items) => self.store_and_apply(items, iq, env, out),
-            Err(error) => out.refuse(&iq, error),
+            Ok(items) => self.store_and_apply(items, iq, step),
+            Err(error) => step.refuse(&iq, error),
         }
     }
 

@@ -9,20 +9,20 @@ use super::Room;
 use super::anonymity::{hide_answerer, hide_sender};
 use super::errors::{no_occupant, not_inside};
 use super::occupants::Occupant;
-use crate::machine::{Env, Out};
+use crate::machine::Step;
 use crate::ns;
 use crate::stanza::{Condition, ErrorType, IqType, Kind, Stanza};
 
 impl Room {
     /// An IQ to one of the occupants.
-    pub(super) fn relay(&mut self, kind: IqType, iq: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn relay(&mut self, kind: IqType, iq: Stanza, step: &mut Step<'_, Self>) {
         match kind {
-            IqType::Get | IqType::Set => self.relay_request(iq, env, out),
-            IqType::Result | IqType::Error => self.relay_answer(iq, env, out),
+            IqType::Get | IqType::Set => self.relay_request(iq, step),
+            IqType::Result | IqType::Error => self.relay_answer(iq, step),
         }
     }
 
-    fn relay_request(&mut self, mut iq: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+    fn relay_request(&mut self, mut iq: Stanza, step: &mut Step<'_, Self>) {
         let asks = |name: &str, ns: &str| {
             iq.payload.as_ref().is_some_and(|payload| &*payload.name == name && &*payload.ns == ns)
         };
@@ -34,17 +34,17 @@ impl Room {
             } else {
                 not_inside().of_type(ErrorType::Cancel)
             };
-            return out.refuse(&iq, refusal);
+            return step.refuse(&iq, refusal);
         };
         let Some(target) = Self::addressee(&iq).and_then(|nick| self.occupants.by_nickname(nick)) else {
-            return out.refuse(&iq, no_occupant());
+            return step.refuse(&iq, no_occupant());
         };
         if target.jid == sender.jid && asks("ping", ns::PING) {
-            return out.route(iq.result(None));
+            return step.route(iq.result(None));
         }
         let mut id = iq.id.as_deref().unwrap_or_default().to_owned();
         let rule =
-            iq.payload.as_ref().and_then(|payload| env.features.room().relayed(&payload.name, &payload.ns));
+            iq.payload.as_ref().and_then(|payload| step.features.room().relayed(&payload.name, &payload.ns));
         let to = if rule.is_some_and(|rule| rule.is_for_account) && iq.kind == Kind::Iq(IqType::Get) {
             // The account can have several nicknames in the room.
             id.insert_str(0, &self.id_prefix(target.jid.as_str()));
@@ -61,10 +61,10 @@ impl Room {
             hide_sender(&mut iq, &sender.user, &sender.jid);
         }
         (iq.from, iq.to, iq.id) = (Some(sender.jid.clone().into()), Some(to), Some(id.into()));
-        out.route(iq);
+        step.route(iq);
     }
 
-    fn relay_answer(&mut self, mut iq: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+    fn relay_answer(&mut self, mut iq: Stanza, step: &mut Step<'_, Self>) {
         let Some(requester) = Self::addressee(&iq).and_then(|nick| self.occupants.by_nickname(nick)) else {
             return;
         };
@@ -83,9 +83,9 @@ impl Room {
         let Some((answerer, id)) = answerer else { return };
         (iq.from, iq.to, iq.id) = (Some(answerer.jid.clone().into()), Some(session.into()), Some(id.into()));
         if !self.sees_jids(requester.role) && requester.user != answerer.user {
-            hide_answerer(&mut iq, &answerer.user, &answerer.jid, env);
+            hide_answerer(&mut iq, &answerer.user, &answerer.jid, step);
         }
-        out.route(iq);
+        step.route(iq);
     }
 
     /// The connection of the occupant that sent the request, and the original id.

@@ -6,38 +6,38 @@ use super::affiliations::Affiliation;
 use super::{Change, Room};
 use crate::accounts::references;
 use crate::hooks::RoomEvent;
-use crate::machine::{Effect, Env, Out};
+use crate::machine::{Effect, Step};
 use crate::stanza::Stanza;
 use crate::store::{Write, collection};
 
 impl Room {
     /// Handles the notice that its sender was removed.
-    pub(super) fn forget_account(&mut self, notice: &Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn forget_account(&mut self, notice: &Stanza, step: &mut Step<'_, Self>) {
         let Some(user) = notice.from.as_ref().map(jid::Jid::to_bare) else { return };
         // The change that is being written can contain the account.
         if self.writing.is_busy() {
-            return self.defer_request(notice.clone(), env, out);
+            return self.defer_request(notice.clone(), step);
         }
         if self.has_user(&user) {
             let sessions = self.occupants.of_user(&user).flat_map(|occupant| &occupant.sessions);
-            self.remove_sessions(sessions.map(|session| session.jid.clone()).collect(), 333, env, out);
+            self.remove_sessions(sessions.map(|session| session.jid.clone()).collect(), 333, step);
         }
         if self.affiliations.get(&user).is_some_and(|entry| entry.affiliation != Affiliation::Outcast) {
             if self.config.persistent {
-                out.persist(self.entry_writes(&user, None).to_vec());
+                step.persist(self.entry_writes(&user, None).to_vec());
             }
-            self.set_affiliation(&user, None, env, out);
+            self.set_affiliation(&user, None, step);
         }
-        self.notify_features(&RoomEvent::AccountRemoved(&user), env, out);
-        self.close_invitations_of(&user, out);
-        if references::is_local(&user, env.options) {
-            self.stop_counting_for(&user, out);
-            out.persist(vec![references::confirmation(&user, &self.address)]);
+        self.notify_features(&RoomEvent::AccountRemoved(&user), step);
+        self.close_invitations_of(&user, step);
+        if references::is_local(&user, step.options) {
+            self.stop_counting_for(&user, step);
+            step.persist(vec![references::confirmation(&user, &self.address)]);
         }
     }
 
     /// Updates the index by which a removal finds this room, before a change is applied.
-    pub(super) fn index_references(&self, change: &Change, out: &mut Out<Self>) {
+    pub(super) fn index_references(&self, change: &Change, step: &mut Step<'_, Self>) {
         let write =
             |user: &BareJid, exists| references::write(user, &self.address, references::AFFILIATION, exists);
         let all = |exists| self.affiliations.keys().map(move |user| write(user, exists));
@@ -50,13 +50,13 @@ impl Room {
             _ => return,
         };
         let is_reference = |write: &Write| write.key().collection == collection::REFERENCES;
-        match out.effects.last_mut() {
+        match step.out.effects.last_mut() {
             _ if writes.is_empty() => {}
             // A request with many affiliations causes one batch.
             Some(Effect::Persist(batch, _)) if batch.first().is_some_and(is_reference) => {
                 batch.extend(writes)
             }
-            _ => out.persist(writes),
+            _ => step.persist(writes),
         }
     }
 }

@@ -10,7 +10,7 @@ use super::config::{Config, Whois};
 use super::versions::CHANGES_MAX;
 use super::{Change, Room};
 use crate::groups::MemberList;
-use crate::machine::{Env, Machine, Out, Timestamp};
+use crate::machine::{Env, Machine, Step, Timestamp};
 use crate::ns;
 use crate::stanza::{Kind, PresenceType, Stanza};
 
@@ -65,37 +65,37 @@ impl Room {
     }
 
     /// Reads changed groups at the beginning of a step. Occupants are told in a timer.
-    pub(super) fn notice_groups(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
-        let generation = env.options.groups.generation();
+    pub(super) fn notice_groups(&mut self, step: &mut Step<'_, Self>) {
+        let generation = step.options.groups.generation();
         let known = self.granted.generation.replace(generation);
         if known == Some(generation) {
             return;
         }
-        let lists = env.options.groups.of_room(&self.address);
+        let lists = step.options.groups.of_room(&self.address);
         if known.is_some() && lists != self.granted.lists && self.granted.announced.is_none() {
             self.granted.announced = Some((self.granted.lists.clone(), self.version_if_wanted()));
         }
-        (self.granted.lists, self.granted.listed_max) = (lists, env.options.limits.room_affiliations_max);
+        (self.granted.lists, self.granted.listed_max) = (lists, step.options.limits.room_affiliations_max);
         match known {
-            Some(_) => self.granted.due = Some(env.now),
+            Some(_) => self.granted.due = Some(step.now),
             // The groups can have changed while the room was not loaded, or had another owner.
-            None => self.follow_groups(env, out),
+            None => self.follow_groups(step),
         }
     }
 
     /// Gives all occupants the affiliations that they have now, and announces new and former members who are absent.
-    pub(super) fn follow_groups(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
-        self.granted.due = self.writing.is_busy().then_some(Timestamp(env.now.0 + RETRY_MILLIS));
+    pub(super) fn follow_groups(&mut self, step: &mut Step<'_, Self>) {
+        self.granted.due = self.writing.is_busy().then_some(Timestamp(step.now.0 + RETRY_MILLIS));
         let (old, mut since) =
             self.granted.announced.take().unwrap_or_else(|| (self.granted.lists.clone(), None));
-        self.end_registrations(env, out);
+        self.end_registrations(step);
         let absent = self.changed_absent(&old);
         for (user, before) in absent.iter().filter(|_| absent.len() <= CHANGES_MAX) {
-            self.broadcast_absent_affiliation(user, *before, since.clone(), out);
+            self.broadcast_absent_affiliation(user, *before, since.clone(), step);
             since = since.map(|_| self.version());
         }
         let changed =
-            self.occupants.iter().map(|occupant| (occupant, self.occupant_affiliation(occupant, env)));
+            self.occupants.iter().map(|occupant| (occupant, self.occupant_affiliation(occupant, step)));
         let changed: Vec<_> =
             changed.filter(|(it, now)| it.affiliation != *now).map(|(it, now)| (it.clone(), now)).collect();
         if changed.is_empty() {
@@ -106,10 +106,10 @@ impl Room {
         let mut updates = vec![];
         for (occupant, now) in changed {
             let notice = Notice { versions: versions.take(), ..Notice::default() };
-            updates.push(self.reaffiliate(occupant, now, notice, env, out));
+            updates.push(self.reaffiliate(occupant, now, notice, step));
         }
-        self.announce(updates, env, out);
-        self.destroy_if_empty(env, out);
+        self.announce(updates, step);
+        self.destroy_if_empty(step);
     }
 
     /// The absent users who have gained or lost their membership since the `old` lists, with their former affiliations.
@@ -136,21 +136,21 @@ impl Room {
     }
 
     /// In a restricted room only members can register a nickname. A registration must not outlast the group that allowed it.
-    fn end_registrations(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
+    fn end_registrations(&mut self, step: &mut Step<'_, Self>) {
         if !self.config.is_restricted() || self.writing.is_busy() {
             return;
         }
         // The groups of a suspended domain return.
-        let is_active = |user: &&BareJid| env.options.unavailability(user.domain().as_str()).is_none();
+        let is_active = |user: &&BareJid| step.options.unavailability(user.domain().as_str()).is_none();
         let ended: Vec<_> = self
             .self_registered()
             .filter(|user| !self.is_granted(user) && is_active(user))
             .cloned()
             .collect();
         if self.config.persistent && !ended.is_empty() {
-            out.persist(ended.iter().flat_map(|user| self.entry_writes(user, None)).collect());
+            step.persist(ended.iter().flat_map(|user| self.entry_writes(user, None)).collect());
         }
-        ended.iter().for_each(|user| self.set_affiliation(user, None, env, out));
+        ended.iter().for_each(|user| self.set_affiliation(user, None, step));
     }
 
     /// Whether a group grants this room, the room does not exist, and a user asks for it or wants to enter it.
@@ -167,11 +167,11 @@ impl Room {
     /// Creates a granted room when a user wants to enter it. Otherwise the first user would own it, and could open it to all.
     ///
     /// The room is persistent, hidden and members-only. It shows real addresses, which encryption needs.
-    pub(super) fn create_if_granted(&mut self, stanza: &Stanza, env: &Env<'_>, out: &mut Out<Self>) {
-        let Some(list) = self.granted.lists.first().filter(|_| self.creates_granted(stanza, env)) else {
+    pub(super) fn create_if_granted(&mut self, stanza: &Stanza, step: &mut Step<'_, Self>) {
+        let Some(list) = self.granted.lists.first().filter(|_| self.creates_granted(stanza, step)) else {
             return;
         };
-        let initial = Config::initial(env.options);
+        let initial = Config::initial(step.options);
         let config = Config {
             name: list.name().to_owned(),
             persistent: true,
@@ -181,8 +181,8 @@ impl Room {
             whois: Whois::Anyone,
             ..initial.clone()
         };
-        self.commit(Change::Created { config: Config { persistent: false, ..initial }, locked: true }, out);
-        out.persist(self.writes_for_whole_room(&config));
-        self.reconfigure(config, None, env, out);
+        self.commit(Change::Created { config: Config { persistent: false, ..initial }, locked: true }, step);
+        step.persist(self.writes_for_whole_room(&config));
+        self.reconfigure(config, None, step);
     }
 }

@@ -9,7 +9,7 @@ use super::broadcast::deliver;
 use super::{Room, room_lost_presence};
 use crate::accounts::references::is_local;
 use crate::hooks::State;
-use crate::machine::{Effect, Env, Out};
+use crate::machine::{Effect, Step};
 use crate::site::repair::{CHECK_ID, Repair, RepairStep, check};
 use crate::stanza::Stanza;
 
@@ -30,20 +30,20 @@ impl State for RestoredSessions {
 }
 
 impl Room {
-    pub(super) fn repair(&mut self, Repair { site, step }: Repair, env: &Env<'_>, out: &mut Out<Self>) {
-        let accounts = self.occupants.iter().filter(|occupant| is_local(&occupant.user, env.options));
+    pub(super) fn repair(&mut self, Repair { site, step: phase }: Repair, step: &mut Step<'_, Self>) {
+        let accounts = self.occupants.iter().filter(|occupant| is_local(&occupant.user, step.options));
         let sessions = accounts.flat_map(|occupant| &occupant.sessions).map(|session| &session.jid);
-        match step {
+        match phase {
             RepairStep::Refresh => {
-                let there = sessions.filter(|jid| env.options.may_have_been_at(jid, site));
+                let there = sessions.filter(|jid| step.options.may_have_been_at(jid, site));
                 let to: Vec<Jid> = there.map(|jid| jid.clone().into()).collect();
                 if !to.is_empty() {
-                    deliver(check(self.address.clone(), CHECK_ID), to, out);
+                    deliver(check(self.address.clone(), CHECK_ID), to, step);
                 }
             }
             RepairStep::Forget(is_gone) => {
                 let gone: Vec<_> = sessions.filter(|jid| is_gone(&jid.to_bare())).cloned().collect();
-                self.remove_sessions(gone, 333, env, out);
+                self.remove_sessions(gone, 333, step);
             }
             RepairStep::Doubt(_)
             | RepairStep::Probe(_)
@@ -53,25 +53,19 @@ impl Room {
     }
 
     /// Answers the check of a client that is no occupant, or whose list of occupants is from before a restart.
-    pub(super) fn answer_check(
-        &mut self,
-        from: &FullJid,
-        probe: &Stanza,
-        env: &Env<'_>,
-        out: &mut Out<Self>,
-    ) {
+    pub(super) fn answer_check(&mut self, from: &FullJid, probe: &Stanza, step: &mut Step<'_, Self>) {
         if !self.has_client(from) {
-            out.effects.extend(probe.to.clone().map(|occupant| removal(occupant, from)));
+            step.out.effects.extend(probe.to.clone().map(|occupant| removal(occupant, from)));
         } else if self.is_restored(from) && probe.id.as_deref() == Some(CHECK_ID) {
-            self.remove_after_check(from, env, out);
+            self.remove_after_check(from, step);
         }
     }
 
     /// Removes a session that has lost its state, or stanzas of the room.
-    pub(super) fn remove_after_check(&mut self, session: &FullJid, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn remove_after_check(&mut self, session: &FullJid, step: &mut Step<'_, Self>) {
         let Some(occupant) = self.occupants.by_session(session) else { return };
-        out.effects.push(removal(occupant.jid.clone().into(), session));
-        self.remove_sessions(vec![session.clone()], 333, env, out);
+        step.out.effects.push(removal(occupant.jid.clone().into(), session));
+        self.remove_sessions(vec![session.clone()], 333, step);
     }
 
     fn is_restored(&self, session: &FullJid) -> bool {
@@ -79,9 +73,9 @@ impl Room {
     }
 
     /// Records whether a session is in the room without having got its list of occupants.
-    pub(super) fn set_restored(&mut self, session: &FullJid, is_restored: bool, out: &mut Out<Self>) {
+    pub(super) fn set_restored(&mut self, session: &FullJid, is_restored: bool, step: &mut Step<'_, Self>) {
         if self.is_restored(session) != is_restored {
-            self.change_state::<RestoredSessions>(&(session.clone(), is_restored), out);
+            self.change_state::<RestoredSessions>(&(session.clone(), is_restored), step);
         }
     }
 }

@@ -10,23 +10,23 @@
 
 use super::config::Config;
 use super::{Change, Room};
-use crate::machine::{Env, Machine, Out, Timestamp};
+use crate::machine::{Env, Machine, Step, Timestamp};
 
 /// A client that wants to configure its new room requests the form within this time, in milliseconds.
 const FORM_REQUEST_MS_MAX: u64 = 10_000;
 
 impl Room {
     /// Starts the time limit for the creator's request of the form.
-    pub(super) fn await_configuration(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
-        let opens_at = Timestamp(env.now.0 + FORM_REQUEST_MS_MAX);
-        self.commit(Change::OpensAt(Some(opens_at)), out);
+    pub(super) fn await_configuration(&mut self, step: &mut Step<'_, Self>) {
+        let opens_at = Timestamp(step.now.0 + FORM_REQUEST_MS_MAX);
+        self.commit(Change::OpensAt(Some(opens_at)), step);
     }
 
     /// An owner has requested or submitted the form: a locked room stays locked until the form is submitted or
     /// cancelled.
-    pub(super) fn form_requested(&mut self, out: &mut Out<Self>) {
+    pub(super) fn form_requested(&mut self, step: &mut Step<'_, Self>) {
         if self.opens_at.is_some() {
-            self.commit(Change::OpensAt(None), out);
+            self.commit(Change::OpensAt(None), step);
         }
     }
 
@@ -36,13 +36,13 @@ impl Room {
     }
 
     /// Unlocks a room with its present configuration.
-    pub(super) fn open_with_defaults(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
-        let config = self.offered_config(env);
+    pub(super) fn open_with_defaults(&mut self, step: &mut Step<'_, Self>) {
+        let config = self.offered_config(step);
         if config.persistent && !self.config.persistent {
-            self.count_for_creator(env, out);
-            out.persist(self.writes_for_whole_room(&config));
+            self.count_for_creator(step);
+            step.persist(self.writes_for_whole_room(&config));
         }
-        self.reconfigure(config, None, env, out);
+        self.reconfigure(config, None, step);
     }
 
     /// The configuration that the form shows and changes. A locked room is not stored. So it is not persistent before

@@ -14,7 +14,7 @@ use super::broadcast::deliver;
 use super::occupants::Occupant;
 use crate::authorization::Requester;
 use crate::hooks::State;
-use crate::machine::{Env, Out};
+use crate::machine::Step;
 use crate::ns;
 use crate::stanza::{Condition, MessageType, Stanza};
 use crate::xml::{Build, el};
@@ -80,19 +80,18 @@ impl Room {
         x: Option<&Element>,
         occupant: &Occupant,
         session: &jid::FullJid,
-        env: &Env<'_>,
-        out: &mut Out<Self>,
+        step: &mut Step<'_, Self>,
     ) -> Option<Versions> {
         let known = x?.get_child("mav", ns::MUC_AFFILIATIONS)?.attr("since").map(ToOwned::to_owned);
         let lists = [Affiliation::Outcast, Affiliation::Member, Affiliation::Admin, Affiliation::Owner];
         let visible: Vec<_> = lists
             .into_iter()
-            .filter(|list| self.may_list(*list, &Requester::of(&occupant.shown().jid), env))
+            .filter(|list| self.may_list(*list, &Requester::of(&occupant.shown().jid), step))
             .collect();
         let message = |kind| Stanza::message(kind).with_from(self.address.clone()).with_to(session.clone());
         if visible.is_empty() {
             let error = Condition::Forbidden.text("You may not see the lists of this room.");
-            out.route(message(MessageType::Error).with(&error.to_element()));
+            step.route(message(MessageType::Error).with(&error.to_element()));
             return None;
         }
         let until = self.version();
@@ -111,11 +110,11 @@ impl Room {
                 let versions = Versions { since, until: version(part + 1) };
                 let items = parts.get(part).copied().unwrap_or_default();
                 let x = el("x", ns::MUC_USER).child(versions.to_element()).children_of(items.iter().cloned());
-                out.route(message(MessageType::Normal).with(&x));
+                step.route(message(MessageType::Normal).with(&x));
             }
         }
         if self.features.get::<WantsVersions>().is_none() {
-            self.change_state::<WantsVersions>(&true, out);
+            self.change_state::<WantsVersions>(&true, step);
         }
         Some(Versions { since: None, until })
     }
@@ -127,7 +126,7 @@ impl Room {
         user: &BareJid,
         old: Affiliation,
         since: Option<String>,
-        out: &mut Out<Self>,
+        step: &mut Step<'_, Self>,
     ) {
         let new = self.listed_affiliation(user);
         if new == old && since.is_none() {
@@ -142,7 +141,7 @@ impl Room {
         let x = el("x", ns::MUC_USER).children_of(versions).child(item(user, new).with("role", "none"));
         let message = Stanza::message(MessageType::Normal).with_from(self.address.clone()).with(&x);
         let receivers = self.occupants.iter().filter(may_see).flat_map(Occupant::receivers).collect();
-        deliver(message, receivers, out);
+        deliver(message, receivers, step);
     }
 }
 

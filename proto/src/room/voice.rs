@@ -8,39 +8,39 @@ use super::broadcast::{Notice, deliver};
 use super::errors::{malformed, no_occupant, not_inside};
 use super::occupants::Occupant;
 use crate::form::{Field, FieldKind, Form, FormKind};
-use crate::machine::{Env, Out};
+use crate::machine::Step;
 use crate::ns;
 use crate::stanza::{Condition, MessageType, Stanza};
 
 impl Room {
     /// Handles a form that was sent to the room: a request of a visitor or the decision of a moderator.
-    pub(super) fn voice_form(&mut self, stanza: &Stanza, form: &Element, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn voice_form(&mut self, stanza: &Stanza, form: &Element, step: &mut Step<'_, Self>) {
         let Some(sender) = self.sender(stanza).cloned() else {
-            return out.refuse(stanza, not_inside());
+            return step.refuse(stanza, not_inside());
         };
         let form = match Form::parse(form) {
             Ok(form) if form.form_type() == Some(ns::MUC_REQUEST) => form,
-            Ok(_) => return out.refuse(stanza, malformed("it holds an unknown form")),
-            Err(error) => return out.refuse(stanza, error),
+            Ok(_) => return step.refuse(stanza, malformed("it holds an unknown form")),
+            Err(error) => return step.refuse(stanza, error),
         };
         let role = form.value("muc#role").and_then(Role::parse);
         if form.kind != FormKind::Submit || role != Some(Role::Participant) {
-            return out.refuse(stanza, malformed("only the role of a participant can be requested"));
+            return step.refuse(stanza, malformed("only the role of a participant can be requested"));
         }
         match form.boolean("muc#request_allow") {
-            Err(error) => out.refuse(stanza, error),
-            Ok(None) if sender.role == Role::Visitor => self.ask_for_voice(&sender, out),
+            Err(error) => step.refuse(stanza, error),
+            Ok(None) if sender.role == Role::Visitor => self.ask_for_voice(&sender, step),
             // The occupant has voice already.
             Ok(None) => {}
             Ok(Some(_)) if sender.role != Role::Moderator => {
-                out.refuse(stanza, Condition::Forbidden.text("Only moderators may give voice."));
+                step.refuse(stanza, Condition::Forbidden.text("Only moderators may give voice."));
             }
             Ok(Some(false)) => {}
-            Ok(Some(true)) => self.grant_voice(stanza, &form, env, out),
+            Ok(Some(true)) => self.grant_voice(stanza, &form, step),
         }
     }
 
-    fn ask_for_voice(&self, visitor: &Occupant, out: &mut Out<Self>) {
+    fn ask_for_voice(&self, visitor: &Occupant, step: &mut Step<'_, Self>) {
         let form = Form::new(FormKind::Form, ns::MUC_REQUEST)
             .title("Voice request")
             .instructions("To let this user speak, tick the box and submit the form.")
@@ -59,13 +59,13 @@ impl Room {
         let message =
             Stanza::message(MessageType::Normal).with_from(self.address.clone()).with(&form.to_element());
         let moderators = self.occupants.iter().filter(|occupant| occupant.role == Role::Moderator);
-        deliver(message, moderators.flat_map(Occupant::receivers).collect(), out);
+        deliver(message, moderators.flat_map(Occupant::receivers).collect(), step);
     }
 
-    fn grant_voice(&mut self, stanza: &Stanza, form: &Form, env: &Env<'_>, out: &mut Out<Self>) {
+    fn grant_voice(&mut self, stanza: &Stanza, form: &Form, step: &mut Step<'_, Self>) {
         let named = form.value("muc#roomnick").and_then(|nick| self.occupants.by_nickname(nick)).cloned();
         let Some(visitor) = named else {
-            return out.refuse(stanza, no_occupant());
+            return step.refuse(stanza, no_occupant());
         };
         if visitor.role == Role::Visitor {
             let affiliation = visitor.affiliation;
@@ -74,10 +74,9 @@ impl Room {
                 affiliation,
                 Role::Participant,
                 Notice::default(),
-                env,
-                out,
+                step,
             );
-            self.announce(vec![updates], env, out);
+            self.announce(vec![updates], step);
         }
     }
 }

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::Session;
-use crate::machine::{Env, Out, SocketId, ToSocket};
+use crate::machine::{Env, SocketId, Step, ToSocket};
 use crate::site::inbox::OVERDUE_AFTER;
 
 /// The id of a [`ToSocket::ReportWritten`] that follows a part of a backlog. No stored message has such a small id.
@@ -34,10 +34,9 @@ impl Session {
         sid: u64,
         socket: SocketId,
         bytes: usize,
-        env: &Env<'_>,
-        out: &mut Out<Self>,
+        step: &mut Step<'_, Self>,
     ) {
-        if !env.arrival.is_some_and(|arrival| arrival.is_backlog) {
+        if !step.arrival.is_some_and(|arrival| arrival.is_backlog) {
             return;
         }
         let bound: Vec<u64> = self.resources.iter().map(|resource| resource.sid).collect();
@@ -46,7 +45,7 @@ impl Session {
         let unwritten = clients.entry(sid).or_default();
         let reports = (*unwritten % REPORT_BYTES + bytes) / REPORT_BYTES;
         *unwritten += bytes;
-        (0..reports).for_each(|_| out.socket(socket, ToSocket::ReportWritten(REPORT_ID)));
+        (0..reports).for_each(|_| step.socket(socket, ToSocket::ReportWritten(REPORT_ID)));
     }
 
     /// The connection of a client has written a part of a backlog.
@@ -130,15 +129,15 @@ mod tests {
                 "<message type='{kind}' {addresses}><body>{body}</body></message>"
             )))
         };
-        let mut out = Out::default();
-        session.handle(message("chat"), &env, &mut out);
+        let mut step = Step::new(env);
+        session.handle(message("chat"), &mut step);
         assert_eq!((session.offline.count, session.backlog_pause(&env)), (0, Duration::ZERO));
-        (0..90).for_each(|_| session.handle(message("headline"), &env, &mut out));
-        session.handle(message("chat"), &env, &mut out);
+        (0..90).for_each(|_| session.handle(message("headline"), &mut step));
+        session.handle(message("chat"), &mut step);
         assert_eq!((session.offline.count, session.backlog_pause(&env)), (1, OVERDUE_AFTER));
-        for effect in std::mem::take(&mut out.effects) {
+        for effect in std::mem::take(&mut step.out.effects) {
             if let Effect::Socket(_, ToSocket::ReportWritten(id)) = effect {
-                session.handle(Input::SmEvent { sid, socket, event: SmEvent::Written(id) }, &env, &mut out);
+                session.handle(Input::SmEvent { sid, socket, event: SmEvent::Written(id) }, &mut step);
             }
         }
         assert_eq!(session.backlog_pause(&env), Duration::ZERO);

@@ -15,7 +15,7 @@ use jid::{BareJid, Jid};
 use super::Session;
 use crate::archive::LongSearch;
 use crate::hooks::AddressKind;
-use crate::machine::{BudgetExcess, Effect, Env, Machine, Out, SocketId, ToSocket};
+use crate::machine::{BudgetExcess, Effect, Env, Machine, SocketId, Step, ToSocket};
 use crate::ns;
 use crate::options::Limits;
 use crate::stanza::{
@@ -168,25 +168,24 @@ impl Budget {
         &mut self,
         socket: SocketId,
         connections: usize,
-        env: &Env<'_>,
-        out: &mut Out<M>,
+        step: &mut Step<'_, M>,
     ) -> Option<StreamError> {
-        let now = Duration::from_millis(env.now.0);
+        let now = Duration::from_millis(step.now.0);
         let refusals = &mut self.extra.get_or_insert_default().refusals;
         let is_flood = !refusals.take(1, &REFUSALS, now);
         // The pause grows with the number of recent refusals, up to a factor of eleven.
         let times = 1 + refusals.full_at().saturating_sub(now).min(MINUTE).as_secs() / 6;
         let times = times.saturating_mul(connections as u64);
-        out.socket(socket, pause(PAUSE_AFTER_REFUSAL * u32::try_from(times).unwrap_or(u32::MAX)));
+        step.socket(socket, pause(PAUSE_AFTER_REFUSAL * u32::try_from(times).unwrap_or(u32::MAX)));
         let reason = "you keep sending although the server has refused thousands of your stanzas";
         is_flood.then(|| StreamError::with_text(StreamCondition::PolicyViolation, reason))
     }
 }
 
 /// Pauses the socket of a sender that is within its budget after `wait`. `false`: the stanza must be refused instead.
-pub(crate) fn slow_down<M: Machine>(socket: SocketId, wait: Duration, out: &mut Out<M>) -> bool {
+pub(crate) fn slow_down<M: Machine>(socket: SocketId, wait: Duration, step: &mut Step<'_, M>) -> bool {
     if wait <= DEBT_MAX {
-        out.socket(socket, pause(wait.min(PAUSE_MAX)));
+        step.socket(socket, pause(wait.min(PAUSE_MAX)));
     }
     wait <= DEBT_MAX
 }
@@ -205,38 +204,37 @@ impl Session {
         sid: u64,
         stanza: &Stanza,
         address_kind: AddressKind,
-        env: &Env<'_>,
-        out: &mut Out<Self>,
+        step: &mut Step<'_, Self>,
     ) -> Result<(), StanzaError> {
-        let limits = &env.options.limits;
+        let limits = &step.options.limits;
         let presence_bytes_max = if self.resources.len() > CLIENTS_FREE {
             MANY_CLIENTS_PRESENCE_BYTES_MAX
         } else {
             PRESENCE_BYTES_MAX
         };
         if let Err(error) = check_size(stanza, presence_bytes_max) {
-            self.count_refusal(sid, env, out);
+            self.count_refusal(sid, step);
             return Err(error);
         }
-        if let Some(charged) = self.charge_requester(stanza, env, out) {
+        if let Some(charged) = self.charge_requester(stanza, step) {
             return charged;
         }
         // Other answers count like messages. The server does not track whether they belong to a request.
         let is_message = matches!(stanza.kind, Kind::Message(_) | Kind::Iq(IqType::Result | IqType::Error));
-        let now = Duration::from_millis(env.now.0);
+        let now = Duration::from_millis(step.now.0);
         let (cost, rate) = match is_message {
             true => (stanza.content_bytes() as u64, message_rate(limits)),
             false => (self.work_cost(sid, stanza, address_kind), work_rate(limits)),
         };
-        if is_message && !self.fits_daily_quota(cost, env) {
-            return self.throttle_or_refuse(sid, DAILY_LIMIT, Duration::MAX, env, out);
+        if is_message && !self.fits_daily_quota(cost, step) {
+            return self.throttle_or_refuse(sid, DAILY_LIMIT, Duration::MAX, step);
         }
-        if !is_message && self.try_charge_reserve(stanza, address_kind, cost, env) {
+        if !is_message && self.try_charge_reserve(stanza, address_kind, cost, step) {
             return Ok(());
         }
         let wait = self.transient.budget.charge(is_message, cost, &rate, now);
         if is_message && wait <= DEBT_MAX {
-            self.transient.unstored.add(cost, env.now);
+            self.transient.unstored.add(cost, step.now);
         }
         let copies = if is_message { self.copy_cost(stanza) } else { 0 };
         let wait_for_work = match copies {
@@ -248,7 +246,7 @@ impl Session {
         }
         let is_too_long = is_message && wait >= wait_for_work;
         let limit = if is_too_long { "sent_bytes_per_minute_max" } else { "work_per_minute_max" };
-        self.throttle_or_refuse(sid, limit, wait.max(wait_for_work), env, out)
+        self.throttle_or_refuse(sid, limit, wait.max(wait_for_work), step)
     }
 
     /// Slows down the client of an account that exceeds its budget, or refuses its stanza. The debt ends after `wait`.
@@ -257,13 +255,13 @@ impl Session {
         sid: u64,
         limit: &'static str,
         wait: Duration,
-        env: &Env<'_>,
-        out: &mut Out<Self>,
+        step: &mut Step<'_, Self>,
     ) -> Result<(), StanzaError> {
-        let is_refused = !self.resource(sid).is_some_and(|client| slow_down(client.socket, wait, out));
-        out.budget_excess = Some(self.transient.budget.excess(self.address.clone(), limit, is_refused, env));
+        let is_refused = !self.resource(sid).is_some_and(|client| slow_down(client.socket, wait, step));
+        step.out.budget_excess =
+            Some(self.transient.budget.excess(self.address.clone(), limit, is_refused, step));
         if is_refused {
-            self.count_refusal(sid, env, out);
+            self.count_refusal(sid, step);
             let text = match limit {
                 DAILY_LIMIT => {
                     "You have sent as much as this server allows in a day. Please try again later."
@@ -276,10 +274,10 @@ impl Session {
     }
 
     /// Counts a stanza that a limit has refused. Thousands of refusals end the stream.
-    fn count_refusal(&mut self, sid: u64, env: &Env<'_>, out: &mut Out<Self>) {
+    fn count_refusal(&mut self, sid: u64, step: &mut Step<'_, Self>) {
         let Some(socket) = self.resource(sid).map(|client| client.socket) else { return };
-        if let Some(reason) = self.transient.budget.count_refusal(socket, self.resources.len(), env, out) {
-            self.end(sid, reason, env, out);
+        if let Some(reason) = self.transient.budget.count_refusal(socket, self.resources.len(), step) {
+            self.end(sid, reason, step);
         }
     }
 

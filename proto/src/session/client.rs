@@ -6,7 +6,7 @@ use jid::Jid;
 use super::subscription::Verb;
 use super::{Change, Session};
 use crate::hooks::{AddressKind, Cx, Event, Filter, Verdict};
-use crate::machine::{Env, Machine, Out};
+use crate::machine::{Env, Machine, Step};
 use crate::options::HostKind;
 use crate::pubsub::PubsubNode;
 use crate::stanza::{Condition, Kind, MessageType, PresenceType, Stanza, StanzaError};
@@ -25,17 +25,17 @@ enum Destination {
 
 impl Session {
     /// Handles a stanza from a client of the account, or defers it.
-    pub(super) fn on_client_stanza(&mut self, sid: u64, stanza: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
-        if let Some(stanza) = self.pace(sid, stanza, env, out) {
-            self.handle_admitted(sid, stanza, env, out);
+    pub(super) fn on_client_stanza(&mut self, sid: u64, stanza: Stanza, step: &mut Step<'_, Self>) {
+        if let Some(stanza) = self.pace(sid, stanza, step) {
+            self.handle_admitted(sid, stanza, step);
         }
     }
 
     /// Handles a client's stanza that flow control has admitted.
-    pub(super) fn handle_admitted(&mut self, sid: u64, stanza: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
-        let first = out.effects.len();
-        self.handle_client(sid, stanza, false, env, out);
-        self.charge_notifications(out.effects.get(first..).unwrap_or_default(), env);
+    pub(super) fn handle_admitted(&mut self, sid: u64, stanza: Stanza, step: &mut Step<'_, Self>) {
+        let first = step.out.effects.len();
+        self.handle_client(sid, stanza, false, step);
+        self.charge_notifications(step.out.effects.get(first..).unwrap_or_default(), step);
     }
 
     /// `is_closing`: the stanza was deferred and its session ends, so the rate limit must not refuse it.
@@ -44,8 +44,7 @@ impl Session {
         sid: u64,
         mut stanza: Stanza,
         is_closing: bool,
-        env: &Env<'_>,
-        out: &mut Out<Self>,
+        step: &mut Step<'_, Self>,
     ) {
         let Some(resource) = self.resource(sid) else { return };
         // Subscriptions are between accounts (RFC 6121 §3.1.2), all else is between clients (RFC 6120 §8.1.2.1).
@@ -56,72 +55,72 @@ impl Session {
         if stanza.to.is_none() && !matches!(stanza.kind, Kind::Presence(_)) {
             stanza.to = Some(self.address.clone().into()); // RFC 6120 §10.3
         }
-        if let Some(to) = stanza.to.as_ref().and_then(|to| env.options.respelled(to)) {
+        if let Some(to) = stanza.to.as_ref().and_then(|to| step.options.respelled(to)) {
             stanza.to = Some(to);
         }
         // RFC 6120 §8.2.3: a request has an id and a payload.
         if stanza.is_request() && (stanza.id.is_none() || stanza.payload.is_none()) {
             let text = "A request needs an id and a payload.";
-            return self.bounce(sid, &stanza, Condition::BadRequest.text(text), env, out);
+            return self.bounce(sid, &stanza, Condition::BadRequest.text(text), step);
         }
-        if let Err(error) = write_queue::check(&stanza, env.queue, || self.commit(Change::Refused, out)) {
-            return self.bounce(sid, &stanza, error, env, out);
+        if let Err(error) = write_queue::check(&stanza, step.queue, || self.commit(Change::Refused, step)) {
+            return self.bounce(sid, &stanza, error, step);
         }
-        let address_kind = self.address_kind(stanza.to.as_ref(), env);
+        let address_kind = self.address_kind(stanza.to.as_ref(), step);
         let charged = match is_closing {
-            true => self.charge_at_close(sid, &stanza, address_kind, env),
-            false => self.charge(sid, &stanza, address_kind, env, out),
+            true => self.charge_at_close(sid, &stanza, address_kind, step),
+            false => self.charge(sid, &stanza, address_kind, step),
         };
-        if let Err(error) = charged.and_then(|()| self.restrict_guest(&mut stanza, env)) {
-            return self.bounce(sid, &stanza, error, env, out);
+        if let Err(error) = charged.and_then(|()| self.restrict_guest(&mut stanza, step)) {
+            return self.bounce(sid, &stanza, error, step);
         }
-        let mut cx = Cx { address_kind, session: self, sid: Some(sid), env, out };
-        match env.features.filter(Filter::FromClient, &mut cx, &mut stanza) {
-            Verdict::Pass => env.features.run_hooks(&mut cx, &Event::Sent(&stanza)),
+        let mut cx = Cx { address_kind, session: self, sid: Some(sid), step };
+        match cx.step.features.filter(Filter::FromClient, &mut cx, &mut stanza) {
+            Verdict::Pass => cx.step.features.run_hooks(&mut cx, &Event::Sent(&stanza)),
             Verdict::Drop => return,
-            Verdict::Refuse(error) => return self.bounce(sid, &stanza, error, env, out),
+            Verdict::Refuse(error) => return self.bounce(sid, &stanza, error, step),
         }
-        match (stanza.kind, self.destination(stanza.to.as_ref(), env)) {
+        match (stanza.kind, self.destination(stanza.to.as_ref(), step)) {
             (Kind::Presence(kind), destination) => {
                 if stanza.to.is_none() || !matches!(destination, Destination::Host(_)) {
-                    self.presence_out(sid, kind, stanza, env, out);
+                    self.presence_out(sid, kind, stanza, step);
                 } else if kind == PresenceType::Subscribe {
                     let error = Condition::ServiceUnavailable.text("A server has no presence.");
-                    self.bounce(sid, &stanza, error, env, out);
+                    self.bounce(sid, &stanza, error, step);
                 }
             }
-            (_, Destination::Host(HostKind::PubSub)) if needs_service(&stanza, env) => out.route(stanza),
-            (Kind::Iq(_), Destination::Host(host)) => self.answer(host.into(), &stanza, env, out),
+            (_, Destination::Host(HostKind::PubSub)) if needs_service(&stanza, step) => step.route(stanza),
+            (Kind::Iq(_), Destination::Host(host)) => self.answer(host.into(), &stanza, step),
             (Kind::Message(kind), Destination::Host(_)) => {
                 // RFC 6121 §8.4: the server itself accepts no messages.
                 if !matches!(kind, MessageType::Error | MessageType::Headline) {
                     let text = "This address does not accept messages.";
                     let error = Condition::ServiceUnavailable.text(text);
-                    self.bounce(sid, &stanza, error, env, out);
+                    self.bounce(sid, &stanza, error, step);
                 }
             }
-            (Kind::Iq(_) | Kind::Message(_), Destination::Own) => self.handle_inbound(stanza, env, out),
-            (Kind::Iq(_) | Kind::Message(_), Destination::Other) => out.route(stanza),
+            (Kind::Iq(_) | Kind::Message(_), Destination::Own) => self.handle_inbound(stanza, step),
+            (Kind::Iq(_) | Kind::Message(_), Destination::Other) => step.route(stanza),
         }
     }
 
     /// Sends a message in the name of the account, for a component that may do so (XEP-0356 §4.2).
-    pub fn send_as_account(&mut self, message: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+    pub fn send_as_account(&mut self, message: Stanza, step: &mut Step<'_, Self>) {
         let (address_kind, destination) =
-            (self.address_kind(message.to.as_ref(), env), self.destination(message.to.as_ref(), env));
-        let mut cx = Cx { address_kind, session: self, sid: None, env, out };
-        env.features.run_hooks(&mut cx, &Event::Sent(&message));
+            (self.address_kind(message.to.as_ref(), step), self.destination(message.to.as_ref(), step));
+        let mut cx = Cx { address_kind, session: self, sid: None, step };
+        cx.step.features.run_hooks(&mut cx, &Event::Sent(&message));
         match destination {
-            Destination::Own => self.handle_inbound(message, env, out),
-            Destination::Host(_) | Destination::Other => out.route(message),
+            Destination::Own => self.handle_inbound(message, step),
+            Destination::Host(_) | Destination::Other => step.route(message),
         }
     }
 
     /// Sends a client's presence again because the server has changed it. Does nothing if a newer presence is deferred,
     /// because the old presence would follow and replace the newer one.
-    pub fn repeat_presence(&mut self, sid: u64, presence: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+    pub fn repeat_presence(&mut self, sid: u64, presence: Stanza, step: &mut Step<'_, Self>) {
         if !self.has_deferred_broadcast(sid) {
-            self.on_client_stanza(sid, presence, env, out);
+            self.on_client_stanza(sid, presence, step);
         }
     }
 
@@ -131,13 +130,12 @@ impl Session {
         sid: u64,
         stanza: &Stanza,
         error: impl Into<StanzaError>,
-        env: &Env<'_>,
-        out: &mut Out<Self>,
+        step: &mut Step<'_, Self>,
     ) {
         let (Some(mut error), Some(resource)) = (stanza.error(error), self.resource(sid)) else { return };
         error.to = Some(resource.jid.clone().into());
         error.from.get_or_insert_with(|| self.address.clone().into());
-        self.deliver(sid, error, env, out);
+        self.deliver(sid, error, step);
     }
 
     fn destination(&self, to: Option<&Jid>, env: &Env<'_>) -> Destination {

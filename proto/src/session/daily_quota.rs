@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Session;
 use crate::hooks::{Cx, State};
-use crate::machine::{Env, Out, Timestamp};
+use crate::machine::{Env, Step, Timestamp};
 use crate::options::Limits;
 use crate::token_bucket::{Rate, TokenBucket};
 
@@ -73,13 +73,13 @@ impl Session {
     }
 
     /// Stores the budget when it is due.
-    pub(super) fn store_daily_usage(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
-        if self.transient.unstored.due.is_none_or(|due| due > env.now) {
+    pub(super) fn store_daily_usage(&mut self, step: &mut Step<'_, Self>) {
+        if self.transient.unstored.due.is_none_or(|due| due > step.now) {
             return;
         }
         let UnstoredUsage { bytes, .. } = std::mem::take(&mut self.transient.unstored);
         let mut sent = self.features.get::<DailyUsage>().cloned().unwrap_or_default();
-        sent.budget.charge(bytes, &rate(&env.options.limits), Duration::from_millis(env.now.0));
-        Cx::of_account(self, env, out).persist::<DailyUsage>(&sent);
+        sent.budget.charge(bytes, &rate(&step.options.limits), Duration::from_millis(step.now.0));
+        Cx::of_account(self, step).persist::<DailyUsage>(&sent);
     }
 }

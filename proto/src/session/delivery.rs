@@ -5,7 +5,7 @@ use super::{Change, Resource, Session};
 use crate::accounts::{AccountQuery, records};
 use crate::classify::classify;
 use crate::hooks::{AddressKind, Cx, Event, Filter, Responder, Verdict};
-use crate::machine::{Env, Machine, Out, store_error};
+use crate::machine::{Machine, Step, store_error};
 use crate::ns;
 use crate::stanza::{Condition, ErrorType, IqType, Kind, MessageType, PresenceType, Stanza, StanzaError};
 use crate::write_queue::{self, QueueState};
@@ -107,64 +107,64 @@ pub(super) fn recipient_unavailable() -> StanzaError {
 
 impl Session {
     /// Handles a stanza from another address.
-    pub(super) fn receive(&mut self, stanza: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn receive(&mut self, stanza: Stanza, step: &mut Step<'_, Self>) {
         // No filter applies, because a user can block the server's address.
         if stanza.is_request()
-            && let Some(result) = self.answer_verifier_request(&stanza, env, out)
+            && let Some(result) = self.answer_verifier_request(&stanza, step)
         {
-            return out.route(result);
+            return step.route(result);
         }
         let caused_load = self.transient.is_just_loaded && stanza.kind == Kind::Presence(PresenceType::Probe);
         if self.exists || stanza.is_answer() || caused_load {
-            return self.handle_inbound(stanza, env, out);
+            return self.handle_inbound(stanza, step);
         }
         // The account may have been created after this machine was loaded.
-        out.query(AccountQuery::Exists(self.address.clone()), move |session, reply, env, out| match reply {
+        step.query(AccountQuery::Exists(self.address.clone()), move |session, reply, step| match reply {
             Ok(reply) => {
                 if records::exists(&reply) && !session.exists {
-                    session.created(reply, out);
+                    session.created(reply, step);
                 }
-                session.handle_inbound(stanza, env, out);
+                session.handle_inbound(stanza, step);
             }
-            Err(error) => out.refuse(&stanza, store_error(&error)),
+            Err(error) => step.refuse(&stanza, store_error(&error)),
         });
     }
 
     /// Handles a stanza to this account: first the filters, then the delivery rules.
-    pub(super) fn handle_inbound(&mut self, stanza: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn handle_inbound(&mut self, stanza: Stanza, step: &mut Step<'_, Self>) {
         match stanza.kind {
             Kind::Message(_) => {
-                self.with_shared_delivery(out, |session, out| session.filter_and_deliver(stanza, env, out))
+                self.with_shared_delivery(step, |session, step| session.filter_and_deliver(stanza, step))
             }
-            Kind::Presence(_) | Kind::Iq(_) => self.filter_and_deliver(stanza, env, out),
+            Kind::Presence(_) | Kind::Iq(_) => self.filter_and_deliver(stanza, step),
         }
     }
 
-    fn filter_and_deliver(&mut self, mut stanza: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
-        let is_stale = Self::is_stale_leave_confirmation(&stanza) && !self.is_for_occupant(&stanza, env)
-            || self.is_stale_room_presence(&stanza, env);
+    fn filter_and_deliver(&mut self, mut stanza: Stanza, step: &mut Step<'_, Self>) {
+        let is_stale = Self::is_stale_leave_confirmation(&stanza) && !self.is_for_occupant(&stanza, step)
+            || self.is_stale_room_presence(&stanza, step);
         if stanza.to.is_none() || stanza.from.is_none() || is_stale {
             return;
         }
         // The session of the sender refuses messages earlier. A message that it has accepted still fits into a full queue.
-        if env.queue == QueueState::Overfull && classify(&stanza).is_for_offline_store() {
-            return self.refuse_message(&stanza, write_queue::refusal(), out);
+        if step.queue == QueueState::Overfull && classify(&stanza).is_for_offline_store() {
+            return self.refuse_message(&stanza, write_queue::refusal(), step);
         }
-        if stanza.from.as_ref().is_some_and(|from| self.is_isolated_from(from, env)) {
-            return out.refuse(&stanza, Condition::ServiceUnavailable);
+        if stanza.from.as_ref().is_some_and(|from| self.is_isolated_from(from, step)) {
+            return step.refuse(&stanza, Condition::ServiceUnavailable);
         }
-        if !self.may_receive(&stanza, env, out) {
+        if !self.may_receive(&stanza, step) {
             let text = "This message was not delivered: the recipient gets too many at the moment.";
             let error = Condition::ResourceConstraint.text(text).of_type(ErrorType::Wait);
-            return self.refuse_message(&stanza, error, out);
+            return self.refuse_message(&stanza, error, step);
         }
         self.transient.is_later_copy = false;
         let sid = self.sid_of_sender(&stanza);
-        let mut cx = Cx { address_kind: AddressKind::Account, session: self, sid, env, out };
-        match env.features.filter(Filter::ToAccount, &mut cx, &mut stanza) {
+        let mut cx = Cx { address_kind: AddressKind::Account, session: self, sid, step };
+        match cx.step.features.filter(Filter::ToAccount, &mut cx, &mut stanza) {
             Verdict::Pass => {}
             Verdict::Drop => return,
-            Verdict::Refuse(error) => return out.refuse(&stanza, error),
+            Verdict::Refuse(error) => return step.refuse(&stanza, error),
         }
         self.transient.is_refused = false;
         let resource = stanza.to.as_ref().and_then(|to| to.resource()).map(|resource| resource.as_str());
@@ -176,51 +176,51 @@ impl Session {
                     |sid: &u64| self.resource(*sid).is_some_and(|client| client.directed.is_empty());
                 // The same holds during an outage of the store, after which a room can repeat many messages.
                 if stanza.kind == Kind::Message(MessageType::Groupchat)
-                    && (env.queue != QueueState::Normal || sids.iter().any(is_in_no_room))
+                    && (step.queue != QueueState::Normal || sids.iter().any(is_in_no_room))
                 {
-                    self.commit(Change::Refused, out);
+                    self.commit(Change::Refused, step);
                 }
-                sids.iter().for_each(|sid| self.track_nickname(*sid, &stanza, out));
-                if env.options.sites.is_enabled() && !self.track_presence(&sids, &stanza, env, out) {
+                sids.iter().for_each(|sid| self.track_nickname(*sid, &stanza, step));
+                if step.options.sites.is_enabled() && !self.track_presence(&sids, &stanza, step) {
                     return;
                 }
-                self.deliver_to_sessions(sids, &stanza, env, out)
+                self.deliver_to_sessions(sids, &stanza, step)
             }
             DeliveryDecision::StoreOffline => {
-                self.store_offline(stanza.clone(), env, out);
+                self.store_offline(stanza.clone(), step);
                 vec![]
             }
             DeliveryDecision::Refuse(_) if matches!(stanza.kind, Kind::Message(_)) => {
-                self.refuse_message(&stanza, recipient_unavailable(), out);
+                self.refuse_message(&stanza, recipient_unavailable(), step);
                 vec![]
             }
             DeliveryDecision::Refuse(condition) => {
-                out.refuse(&stanza, condition);
+                step.refuse(&stanza, condition);
                 vec![]
             }
             DeliveryDecision::Drop => {
-                self.handle_response(&stanza, env, out);
+                self.handle_response(&stanza, step);
                 vec![]
             }
             DeliveryDecision::Server => {
-                self.serve(&stanza, env, out);
+                self.serve(&stanza, step);
                 vec![]
             }
         };
-        let mut cx = Cx { address_kind: AddressKind::Account, session: self, sid, env, out };
-        env.features.run_hooks(&mut cx, &Event::Delivered(&stanza, &delivered));
+        let mut cx = Cx { address_kind: AddressKind::Account, session: self, sid, step };
+        cx.step.features.run_hooks(&mut cx, &Event::Delivered(&stanza, &delivered));
     }
 
     /// Refuses a message that no client received. The `by` attribute names the account, so that a room can distinguish
     /// this error from an error of the client.
-    pub(super) fn refuse_message(&mut self, message: &Stanza, error: StanzaError, out: &mut Out<Self>) {
+    pub(super) fn refuse_message(&mut self, message: &Stanza, error: StanzaError, step: &mut Step<'_, Self>) {
         self.transient.is_refused = true;
         // If this owner dies, the next owner must not deliver the message to a later session.
         if self.exists {
-            self.commit(Change::Refused, out);
+            self.commit(Change::Refused, step);
         }
         if let Some(error) = message.error_by(&self.address, error) {
-            out.route(error);
+            step.route(error);
         }
     }
 
@@ -229,57 +229,56 @@ impl Session {
         &mut self,
         sids: Vec<u64>,
         stanza: &Stanza,
-        env: &Env<'_>,
-        out: &mut Out<Self>,
+        step: &mut Step<'_, Self>,
     ) -> Vec<u64> {
         let is_message = matches!(stanza.kind, Kind::Message(_));
         // Stored messages are still there although a reader is available: the former owner died during their delivery.
         if is_message && self.transient.delivery.retry_at.is_none() {
-            self.deliver_offline(out);
+            self.deliver_offline(step);
         }
         // While older messages are being written to the store or read from it, newer ones wait behind them (RFC 6120
         // §10.1). Stored messages go to all readers, so only a message for all readers can wait.
         // The backlog of another site also waits in the store, while a client has much to read.
-        let is_backlog = env.arrival.is_some_and(|arrival| arrival.is_backlog) && !self.anonymous;
-        let must_wait = self.has_older_messages(env) || is_backlog && self.has_slow_reader(&sids, env);
+        let is_backlog = step.arrival.is_some_and(|arrival| arrival.is_backlog) && !self.anonymous;
+        let must_wait = self.has_older_messages(step) || is_backlog && self.has_slow_reader(&sids, step);
         let queues = must_wait && classify(stanza).is_for_offline_store() && sids == self.message_receivers();
-        if queues && (is_backlog || self.fits_offline_store(stanza, env)) {
-            self.store_offline(stanza.clone(), env, out);
+        if queues && (is_backlog || self.fits_offline_store(stanza, step)) {
+            self.store_offline(stanza.clone(), step);
             return vec![];
         }
         for sid in &sids {
-            self.deliver(*sid, stanza.clone(), env, out);
+            self.deliver(*sid, stanza.clone(), step);
         }
         // The store was not reachable, and may be reachable now.
         if is_message {
-            self.deliver_offline(out);
+            self.deliver_offline(step);
         }
         sids
     }
 
     /// Handles a stanza for the account: answers requests, updates subscriptions and answers probes.
-    fn serve(&mut self, stanza: &Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+    fn serve(&mut self, stanza: &Stanza, step: &mut Step<'_, Self>) {
         match stanza.kind {
-            Kind::Iq(_) => self.answer(AddressKind::Account, stanza, env, out),
-            Kind::Presence(PresenceType::Probe) => self.answer_probe(stanza, env, out),
-            Kind::Presence(PresenceType::Error) => self.subscription_failed(stanza, env, out),
-            Kind::Presence(_) => self.subscription_in(stanza, env, out),
+            Kind::Iq(_) => self.answer(AddressKind::Account, stanza, step),
+            Kind::Presence(PresenceType::Probe) => self.answer_probe(stanza, step),
+            Kind::Presence(PresenceType::Error) => self.subscription_failed(stanza, step),
+            Kind::Presence(_) => self.subscription_in(stanza, step),
             Kind::Message(_) => {}
         }
     }
 
     /// Delivers a stanza to a client of the account, through [`Filter::ToClient`].
-    pub fn deliver(&mut self, sid: u64, mut stanza: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+    pub fn deliver(&mut self, sid: u64, mut stanza: Stanza, step: &mut Step<'_, Self>) {
         let Some(is_hidden) = self.resource(sid).map(|client| is_hidden_from(&mut stanza, &client.jid))
         else {
             return;
         };
-        self.charge_answer(&stanza, env);
-        self.transient.windows.note(sid, &stanza, env.now);
-        let mut cx = Cx { address_kind: AddressKind::Account, session: self, sid: Some(sid), env, out };
+        self.charge_answer(&stanza, step);
+        self.transient.windows.note(sid, &stanza, step.now);
+        let mut cx = Cx { address_kind: AddressKind::Account, session: self, sid: Some(sid), step };
         // This refusal concerns one client only, so the sender is not told.
-        if !is_hidden && env.features.filter(Filter::ToClient, &mut cx, &mut stanza) == Verdict::Pass {
-            self.write(sid, stanza, env, out);
+        if !is_hidden && cx.step.features.filter(Filter::ToClient, &mut cx, &mut stanza) == Verdict::Pass {
+            self.write(sid, stanza, step);
         }
     }
 

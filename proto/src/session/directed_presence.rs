@@ -5,7 +5,7 @@ use jid::Jid;
 
 use super::{Change, LostAddresses, Resource, Session};
 use crate::classify::classify;
-use crate::machine::{Env, Machine, Out};
+use crate::machine::{Env, Machine, Step};
 use crate::stanza::{Condition, Kind, PresenceType, Stanza};
 use crate::{ns, room};
 
@@ -19,13 +19,12 @@ impl Session {
         sid: u64,
         kind: PresenceType,
         stanza: Stanza,
-        env: &Env<'_>,
-        out: &mut Out<Self>,
+        step: &mut Step<'_, Self>,
     ) {
         let Some(to) = stanza.to.clone() else { return };
-        let is_local_room = env.options.conference(to.domain().as_str()).is_some();
-        if is_local_room && env.options.sites.is_enabled() {
-            self.begin_joined_rooms(sid, env, out);
+        let is_local_room = step.options.conference(to.domain().as_str()).is_some();
+        if is_local_room && step.options.sites.is_enabled() {
+            self.begin_joined_rooms(sid, step);
         }
         let Some(resource) = self.resource(sid) else { return };
         let is_tracked = resource.directed.contains(&to);
@@ -37,37 +36,37 @@ impl Session {
         }
         if kind == PresenceType::Available {
             let is_full =
-                !has_nickname && resource.directed.len() >= env.options.limits.directed_presence_max;
+                !has_nickname && resource.directed.len() >= step.options.limits.directed_presence_max;
             let gets_broadcast = resource.is_available() && self.receives_broadcasts(&to);
             if !is_tracked && !gets_broadcast {
                 let bytes: usize = resource.directed.iter().map(|to| to.as_str().len()).sum();
                 if is_full || bytes > ADDRESS_BYTES_MAX {
                     let text = "You send your presence to too many addresses at once.";
                     let error = Condition::ResourceConstraint.text(text);
-                    return self.bounce(sid, &stanza, error, env, out);
+                    return self.bounce(sid, &stanza, error, step);
                 }
-                self.commit(Change::Directed(sid, to.clone(), true), out);
+                self.commit(Change::Directed(sid, to.clone(), true), step);
             }
         } else if is_tracked {
-            self.commit(Change::Directed(sid, to.clone(), false), out);
+            self.commit(Change::Directed(sid, to.clone(), false), step);
         }
         for jid in stale {
-            self.commit(Change::Directed(sid, jid, false), out);
+            self.commit(Change::Directed(sid, jid, false), step);
         }
-        if env.options.sites.is_enabled() {
-            self.keep_directed(sid, &stanza, env, out);
+        if step.options.sites.is_enabled() {
+            self.keep_directed(sid, &stanza, step);
         }
         if self.is_own(&to) {
-            self.handle_inbound(stanza, env, out);
+            self.handle_inbound(stanza, step);
         } else {
-            self.route_presence(stanza, env, out);
+            self.route_presence(stanza, step);
         }
     }
 
     /// Tells clients that their rooms were lost with a node, so that they can join again (XEP-0045 §11.1).
-    pub(super) fn rooms_lost(&mut self, lost: &LostAddresses, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn rooms_lost(&mut self, lost: &LostAddresses, step: &mut Step<'_, Self>) {
         let is_lost =
-            |jid: &&Jid| env.options.conference(jid.domain().as_str()).is_some() && lost(&jid.to_bare());
+            |jid: &&Jid| step.options.conference(jid.domain().as_str()).is_some() && lost(&jid.to_bare());
         let of = |resource: &Resource| -> Vec<_> {
             let occupant_jids = resource.directed.iter().filter(is_lost);
             occupant_jids
@@ -76,14 +75,14 @@ impl Session {
         };
         let occupant_jids: Vec<_> = self.resources.iter().flat_map(of).collect();
         for (sid, me, occupant_jid) in occupant_jids {
-            self.commit(Change::Directed(sid, occupant_jid.clone(), false), out);
-            self.deliver(sid, room::room_lost_presence(occupant_jid).with_to(me), env, out);
+            self.commit(Change::Directed(sid, occupant_jid.clone(), false), step);
+            self.deliver(sid, room::room_lost_presence(occupant_jid).with_to(me), step);
         }
     }
 
     /// Keeps the nickname of a client equal to the one that it has in a room. A room can assign another nickname, or refuse
     /// one (XEP-0045 §7.2.2, §7.6).
-    pub(super) fn track_nickname(&mut self, sid: u64, presence: &Stanza, out: &mut Out<Self>) {
+    pub(super) fn track_nickname(&mut self, sid: u64, presence: &Stanza, step: &mut Step<'_, Self>) {
         let is_confirmed = match presence.kind {
             Kind::Presence(PresenceType::Available) if classify(presence).is_self_presence() => true,
             Kind::Presence(PresenceType::Error) => false,
@@ -96,11 +95,11 @@ impl Session {
             || presence.child("error", ns::CLIENT).is_some_and(|it| it.has_child("conflict", ns::STANZAS));
         if is_confirmed {
             if !is_tracked && !others.is_empty() {
-                self.commit(Change::Directed(sid, occupant.clone(), true), out);
+                self.commit(Change::Directed(sid, occupant.clone(), true), step);
             }
-            others.into_iter().for_each(|other| self.commit(Change::Directed(sid, other, false), out));
+            others.into_iter().for_each(|other| self.commit(Change::Directed(sid, other, false), step));
         } else if is_tracked && (!others.is_empty() || is_conflict()) {
-            self.commit(Change::Directed(sid, occupant.clone(), false), out);
+            self.commit(Change::Directed(sid, occupant.clone(), false), step);
         }
     }
 

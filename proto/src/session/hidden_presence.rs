@@ -10,50 +10,44 @@ use jid::{FullJid, Jid};
 use super::Session;
 use super::pacing::belongs_to;
 use crate::accounts::references::is_local;
-use crate::machine::{Effect, Env, Out};
+use crate::machine::{Effect, Step};
 use crate::ns;
 use crate::stanza::{Facts, Kind, PresenceType, Stanza};
 use crate::xml::{Build, el};
 
 impl Session {
     /// Sends the presence of a client to many addresses.
-    pub(super) fn fan_out_presence(
-        &self,
-        presence: &Stanza,
-        mut to: Vec<Jid>,
-        env: &Env<'_>,
-        out: &mut Out<Self>,
-    ) {
-        let hidden = env.features.hidden_resources(self);
+    pub(super) fn fan_out_presence(&self, presence: &Stanza, mut to: Vec<Jid>, step: &mut Step<'_, Self>) {
+        let hidden = step.features.hidden_resources(self);
         let accounts: BTreeSet<_> = hidden.iter().map(|resource| resource.to_bare()).collect();
         for account in to.extract_if(.., |to| accounts.contains::<Jid>(to)) {
-            route(presence.clone().with_to(account), &hidden, env, out);
+            route(presence.clone().with_to(account), &hidden, step);
         }
         if !to.is_empty() {
-            out.effects.push(Effect::Fanout { stanza: presence.clone(), to });
+            step.out.effects.push(Effect::Fanout { stanza: presence.clone(), to });
         }
     }
 
     /// Sends the presence of a client to the address in it.
-    pub(super) fn route_presence(&self, presence: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
-        route(presence, &env.features.hidden_resources(self), env, out);
+    pub(super) fn route_presence(&self, presence: Stanza, step: &mut Step<'_, Self>) {
+        route(presence, &step.features.hidden_resources(self), step);
     }
 }
 
-fn route(presence: Stanza, hidden: &[FullJid], env: &Env<'_>, out: &mut Out<Session>) {
+fn route(presence: Stanza, hidden: &[FullJid], step: &mut Step<'_, Session>) {
     let account = presence.to.as_ref().filter(|to| !hidden.is_empty() && to.is_bare()).map(Jid::to_bare);
-    let Some(account) = account else { return out.route(presence) };
+    let Some(account) = account else { return step.route(presence) };
     let resources: Vec<_> = hidden.iter().filter(|jid| belongs_to(jid, &account)).collect();
-    if !resources.is_empty() && is_local(&account, env.options) {
+    if !resources.is_empty() && is_local(&account, step.options) {
         let names = resources.iter().map(|jid| el("resource", ns::HIDDEN).text_of(jid.resource().as_str()));
-        return out.route(presence.with(&el("hidden", ns::HIDDEN).children_of(names)));
+        return step.route(presence.with(&el("hidden", ns::HIDDEN).children_of(names)));
     }
     let from = presence.from.clone().filter(|_| presence.kind == Kind::Presence(PresenceType::Available));
-    out.route(presence);
+    step.route(presence);
     let Some(gone) = from.map(|from| Stanza::presence(PresenceType::Unavailable).with_from(from)) else {
         return;
     };
-    resources.into_iter().for_each(|jid| out.route(gone.clone().with_to(jid.clone())));
+    resources.into_iter().for_each(|jid| step.route(gone.clone().with_to(jid.clone())));
 }
 
 /// Removes the names of hidden resources from a presence. Returns whether this client is among them.

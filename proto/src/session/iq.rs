@@ -4,50 +4,38 @@ use jid::BareJid;
 
 use super::Session;
 use crate::hooks::{self, AccountOrService, AddressKind, Cx, Event, Requests, Responder};
-use crate::machine::{Env, Out};
+use crate::machine::Step;
 use crate::ns;
 use crate::options::HostKind;
 use crate::stanza::{Condition, Stanza};
 
 impl Session {
     /// Informs the features about an event, which can concern one client.
-    pub(super) fn notify_features(
-        &mut self,
-        sid: Option<u64>,
-        event: &Event<'_>,
-        env: &Env<'_>,
-        out: &mut Out<Self>,
-    ) {
-        env.features
-            .run_hooks(&mut Cx { address_kind: AddressKind::Account, session: self, sid, env, out }, event);
+    pub(super) fn notify_features(&mut self, sid: Option<u64>, event: &Event<'_>, step: &mut Step<'_, Self>) {
+        step.features
+            .run_hooks(&mut Cx { address_kind: AddressKind::Account, session: self, sid, step }, event);
     }
 
     /// Answers an IQ to `place`. Results and errors are ignored.
-    pub(super) fn answer(
-        &mut self,
-        address_kind: AddressKind,
-        iq: &Stanza,
-        env: &Env<'_>,
-        out: &mut Out<Self>,
-    ) {
+    pub(super) fn answer(&mut self, address_kind: AddressKind, iq: &Stanza, step: &mut Step<'_, Self>) {
         if !iq.is_request() {
             return;
         }
         let Some(payload) = iq.payload.as_ref().filter(|_| hooks::is_well_formed(iq)) else {
-            return out.refuse(iq, Condition::BadRequest);
+            return step.refuse(iq, Condition::BadRequest);
         };
-        if let Some(error) = env.options.refusal_while_inactive(iq) {
-            return out.refuse(iq, error);
+        if let Some(error) = step.options.refusal_while_inactive(iq) {
+            return step.refuse(iq, error);
         }
         let sid = self.sid_of_sender(iq);
-        let mut cx = Cx { address_kind, session: self, sid, env, out };
-        let intercepted = env.features.intercept(&mut cx, iq);
+        let mut cx = Cx { address_kind, session: self, sid, step };
+        let intercepted = cx.step.features.intercept(&mut cx, iq);
         let is_roster =
             address_kind == AddressKind::Account && *payload.ns == *ns::ROSTER && *payload.name == *"query";
         if is_roster && intercepted.is_none() {
-            return self.roster_iq(iq, env, out);
+            return self.roster_iq(iq, step);
         }
-        hooks::respond(intercepted.or_else(|| env.features.answer(&mut cx, iq)), iq, out);
+        hooks::respond(intercepted.or_else(|| cx.step.features.answer(&mut cx, iq)), iq, step);
     }
 }
 
@@ -60,11 +48,11 @@ impl AccountOrService for Session {
         Some(self)
     }
 
-    fn account_mut<'a>(
+    fn account_mut<'a, 'e>(
         &'a mut self,
-        out: &'a mut Out<Self>,
-    ) -> Option<(&'a mut Session, &'a mut Out<Session>)> {
-        Some((self, out))
+        step: &'a mut Step<'e, Self>,
+    ) -> Option<(&'a mut Session, &'a mut Step<'e, Session>)> {
+        Some((self, step))
     }
 }
 
@@ -75,13 +63,13 @@ impl Responder for Session {
 
     /// A request to a client of the account is delivered directly. The session answers requests for upload slots, because it
     /// has the quota.
-    fn send_request(&mut self, iq: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+    fn send_request(&mut self, iq: Stanza, step: &mut Step<'_, Self>) {
         let own = self.resources.iter().find(|client| iq.to.as_ref().is_some_and(|to| client.jid == *to));
-        let host = iq.to.as_ref().and_then(|to| env.options.host(to.as_str()));
+        let host = iq.to.as_ref().and_then(|to| step.options.host(to.as_str()));
         match own.map(|client| client.sid) {
-            Some(sid) => self.deliver(sid, iq, env, out),
-            None if host == Some(HostKind::Upload) => self.answer(AddressKind::Upload, &iq, env, out),
-            None => out.route(iq),
+            Some(sid) => self.deliver(sid, iq, step),
+            None if host == Some(HostKind::Upload) => self.answer(AddressKind::Upload, &iq, step),
+            None => step.route(iq),
         }
     }
 }

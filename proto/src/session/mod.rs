@@ -41,7 +41,7 @@ use crate::accounts::Revocation;
 use crate::accounts::records;
 use crate::hooks::state::StateKind;
 use crate::hooks::{Event, FeatureChange, States};
-use crate::machine::{Env, Machine, Out, SocketId, Timestamp};
+use crate::machine::{Machine, SocketId, Step, Timestamp};
 use crate::pubsub::Nodes;
 use crate::remote_domain::Direction;
 use crate::sm_queue::{Detached, SmQueue, UnackedStanza};
@@ -359,40 +359,40 @@ impl Machine for Session {
         }
     }
 
-    fn handle(&mut self, input: Input, env: &Env<'_>, out: &mut Out<Self>) {
-        let first = out.effects.len();
+    fn handle(&mut self, input: Input, step: &mut Step<'_, Self>) {
+        let first = step.out.effects.len();
         self.transient.share = None;
         self.transient.archived = None;
-        self.notice_groups(env);
+        self.notice_groups(step);
         let is_stanza_of_client =
             matches!(input, Input::Client { .. } | Input::SmEvent { event: SmEvent::Stanza(..), .. });
         match input {
             Input::Login { socket, request, instead_of } => {
-                self.handle_session_request(socket, request, instead_of, env, out)
+                self.handle_session_request(socket, request, instead_of, step)
             }
-            Input::Client { sid, stanza } => self.on_client_stanza(sid, stanza, env, out),
-            Input::SmEvent { sid, socket, event } => self.handle_sm_event(sid, socket, event, env, out),
-            Input::Reattach { sid, socket, last_written } => self.reattach(sid, socket, last_written, out),
-            Input::Closed { socket, resumable } => self.closed(socket, resumable, env, out),
-            Input::Stanza(stanza) => self.receive_or_hold(stanza, env, out),
-            Input::GroupsChanged => self.follow_groups(env, out),
-            Input::Repair(repair) => self.repair(repair, env, out),
-            Input::NodeLost(node) => self.node_lost(node, env, out),
+            Input::Client { sid, stanza } => self.on_client_stanza(sid, stanza, step),
+            Input::SmEvent { sid, socket, event } => self.handle_sm_event(sid, socket, event, step),
+            Input::Reattach { sid, socket, last_written } => self.reattach(sid, socket, last_written, step),
+            Input::Closed { socket, resumable } => self.closed(socket, resumable, step),
+            Input::Stanza(stanza) => self.receive_or_hold(stanza, step),
+            Input::GroupsChanged => self.follow_groups(step),
+            Input::Repair(repair) => self.repair(repair, step),
+            Input::NodeLost(node) => self.node_lost(node, step),
             Input::AddressesLost(lost) => {
-                self.contacts_lost(&lost, env, out);
-                self.rooms_lost(&lost, env, out);
+                self.contacts_lost(&lost, step);
+                self.rooms_lost(&lost, step);
             }
-            Input::Order(Order::Remove) => self.remove(env, out),
-            Input::Order(Order::Revoke(revocation)) => self.revoke(&revocation, env, out),
-            Input::Order(Order::Forget(account)) => self.forget_account(&account, env, out),
-            Input::Order(Order::LogOut(device)) => self.log_out(device, env, out),
-            Input::Order(Order::Relocate(())) => self.end_for_move(env, out),
-            Input::Order(Order::EndStreams) => self.end_streams(env, out),
-            Input::Order(Order::EndResource(name)) => self.end_resource(&name, env, out),
-            Input::Shutdown => self.end_if_inactive(env, out),
+            Input::Order(Order::Remove) => self.remove(step),
+            Input::Order(Order::Revoke(revocation)) => self.revoke(&revocation, step),
+            Input::Order(Order::Forget(account)) => self.forget_account(&account, step),
+            Input::Order(Order::LogOut(device)) => self.log_out(device, step),
+            Input::Order(Order::Relocate(())) => self.end_for_move(step),
+            Input::Order(Order::EndStreams) => self.end_streams(step),
+            Input::Order(Order::EndResource(name)) => self.end_resource(&name, step),
+            Input::Shutdown => self.end_if_inactive(step),
             Input::Order(Order::CheckArchive(())) if self.exists => {
                 let archive = Key::new(collection::ARCHIVE, self.address.as_str());
-                crate::archive::check_limits(self, archive, env, out);
+                crate::archive::check_limits(self, archive, step);
             }
             Input::Order(Order::Unreachable(_) | Order::Log(_) | Order::CheckArchive(())) => {}
             #[cfg(feature = "next-version")]
@@ -400,28 +400,28 @@ impl Machine for Session {
         }
         self.transient.is_just_loaded = false;
         if !is_stanza_of_client {
-            self.release_deferred(env, out);
+            self.release_deferred(step);
         }
-        self.finish_step(first, env, out);
+        self.finish_step(first, step);
         #[cfg(feature = "next-version")]
-        crate::next::session(self, env, out);
+        crate::next::session(self, step);
     }
 
     fn apply(&mut self, change: Change) {
         self.apply_change(change);
     }
 
-    fn on_takeover(&mut self, writes: usize, env: &Env<'_>, out: &mut Out<Self>) {
-        let first = out.effects.len();
+    fn on_takeover(&mut self, writes: usize, step: &mut Step<'_, Self>) {
+        let first = step.out.effects.len();
         self.transient.repeated_writes = writes;
         match self.offline.is_unconfirmed() && !self.message_receivers().is_empty() {
-            true => self.await_written(self.offline.last_sent, out),
-            false => self.requeue_unconfirmed(out),
+            true => self.await_written(self.offline.last_sent, step),
+            false => self.requeue_unconfirmed(step),
         }
-        self.deliver_offline(out);
-        self.follow_groups(env, out);
-        self.inherit_deferred(env, out);
-        self.finish_step(first, env, out);
+        self.deliver_offline(step);
+        self.follow_groups(step);
+        self.inherit_deferred(step);
+        self.finish_step(first, step);
     }
 
     fn is_idle(&self) -> bool {
@@ -439,16 +439,16 @@ impl Machine for Session {
         self.next_timer()
     }
 
-    fn on_timer(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
-        let first = out.effects.len();
-        self.expire_all(env, out);
-        self.store_daily_usage(env, out);
-        self.retry_delivery(env, out);
-        self.expire_reserve(env);
-        self.on_groups_timer(env, out);
-        self.hide_doubted(env, out);
-        self.release_deferred(env, out);
-        self.notify_features(None, &Event::Timer, env, out);
-        self.finish_step(first, env, out);
+    fn on_timer(&mut self, step: &mut Step<'_, Self>) {
+        let first = step.out.effects.len();
+        self.expire_all(step);
+        self.store_daily_usage(step);
+        self.retry_delivery(step);
+        self.expire_reserve(step);
+        self.on_groups_timer(step);
+        self.hide_doubted(step);
+        self.release_deferred(step);
+        self.notify_features(None, &Event::Timer, step);
+        self.finish_step(first, step);
     }
 }

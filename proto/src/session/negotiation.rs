@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::resources::BindRequest;
 use super::{Session, SmEvent};
 use crate::hooks::{AddressKind, Cx, FeatureChange, State};
-use crate::machine::{Env, Machine, Out, SocketId, ToSocket};
+use crate::machine::{Machine, SocketId, Step, ToSocket};
 use crate::stanza::Condition;
 use crate::store::{Key, Page, Query, Reply, collection};
 use crate::stream::StreamError;
@@ -44,24 +44,18 @@ impl State for ReadsArchive {
 
 impl Session {
     /// Reads the start of the archive and then binds the resource: the client is told the range of its archive.
-    pub(super) fn bind_inline(
-        &mut self,
-        socket: SocketId,
-        request: BindRequest,
-        env: &Env<'_>,
-        out: &mut Out<Self>,
-    ) {
-        if self.last_archive_id == 0 || env.queue != QueueState::Normal {
-            return self.bind(socket, request, env, out);
+    pub(super) fn bind_inline(&mut self, socket: SocketId, request: BindRequest, step: &mut Step<'_, Self>) {
+        if self.last_archive_id == 0 || step.queue != QueueState::Normal {
+            return self.bind(socket, request, step);
         }
         let oldest = Page { limit: 1, ..Page::default() };
         let key = Key::new(collection::ARCHIVE, self.address.as_str());
-        out.query(Query::Page(key, oldest), move |session, reply, env, out| {
+        step.query(Query::Page(key, oldest), move |session, reply, step| {
             let oldest = match reply {
                 Ok(Reply::Page(entries)) => entries.first().map(|(id, _)| *id),
                 _ => None,
             };
-            session.bind(socket, BindRequest { oldest, ..request }, env, out);
+            session.bind(socket, BindRequest { oldest, ..request }, step);
         });
     }
 
@@ -71,8 +65,7 @@ impl Session {
         sid: u64,
         requests: &str,
         oldest: Option<u64>,
-        env: &Env<'_>,
-        out: &mut Out<Self>,
+        step: &mut Step<'_, Self>,
     ) -> Box<str> {
         let ends = oldest.map(|oldest| (oldest, self.last_archive_id));
         // An archive that could not be read is not reported as empty.
@@ -80,12 +73,12 @@ impl Session {
         let mut bound = el("bound", ns::BIND2).children_of(is_known.then(|| archive::metadata_element(ends)));
         let requests = xml::parse(requests.as_bytes());
         for request in requests.iter().flat_map(Element::children) {
-            let mut cx = Cx { address_kind: AddressKind::Account, session: self, sid: Some(sid), env, out };
-            bound = bound.children_of(env.features.handle_inline_bind(&mut cx, request));
+            let mut cx = Cx { address_kind: AddressKind::Account, session: self, sid: Some(sid), step };
+            bound = bound.children_of(cx.step.features.handle_inline_bind(&mut cx, request));
         }
         if let Some((first, last)) = ends {
-            let part = ReadsArchive::Between(first.max(archive::oldest_retained(env)), last);
-            self.commit(super::Change::ClientFeature(sid, FeatureChange::new::<ReadsArchive>(&part)), out);
+            let part = ReadsArchive::Between(first.max(archive::oldest_retained(step)), last);
+            self.commit(super::Change::ClientFeature(sid, FeatureChange::new::<ReadsArchive>(&part)), step);
         }
         let mut text = Vec::new();
         writer::element(&bound, ns::CLIENT, &mut text);
@@ -93,7 +86,7 @@ impl Session {
     }
 
     /// Ends the former session of the same client. Its resource has the same client part but another random part.
-    pub(super) fn end_previous_session(&mut self, sid: u64, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn end_previous_session(&mut self, sid: u64, step: &mut Step<'_, Self>) {
         let id = |name: &str| name.rsplit('/').next().map(ToOwned::to_owned);
         let Some(own) = self.resource(sid).and_then(|resource| id(resource.jid.resource().as_str())) else {
             return;
@@ -102,7 +95,7 @@ impl Session {
         let same = others.filter(|other| id(other.jid.resource().as_str()).as_ref() == Some(&own));
         for sid in same.map(|other| other.sid).collect::<Vec<_>>() {
             let reason = "this client has connected again";
-            self.end(sid, StreamError::with_text(StreamCondition::Conflict, reason), env, out);
+            self.end(sid, StreamError::with_text(StreamCondition::Conflict, reason), step);
         }
     }
 }
@@ -110,7 +103,7 @@ impl Session {
 /// Starts stream management for a client that requests it with its resource (XEP-0198 §9.1).
 pub fn manage(cx: &mut Cx<'_, '_>, request: &Element) -> Option<Element> {
     let managed = cx.sid.zip(parse_enable(request)).and_then(|(sid, event)| match event {
-        SmEvent::Enable { resume, max } => cx.session.enable(sid, resume, max, cx.env, cx.out),
+        SmEvent::Enable { resume, max } => cx.session.enable(sid, resume, max, cx.step),
         _ => None,
     });
     Some(match managed {

@@ -8,7 +8,7 @@ use super::delivery::recipient_unavailable;
 use super::{Change, Session};
 use crate::classify::classify;
 use crate::hooks::Event;
-use crate::machine::{Env, Machine, Out, Timestamp};
+use crate::machine::{Machine, Step, Timestamp};
 use crate::stanza::{Condition, Facts, Stanza};
 use crate::store::{Key, Reply, Write, collection};
 use crate::xml::{Build, el};
@@ -85,12 +85,12 @@ pub(super) fn newest_id(page: &Reply) -> u64 {
 
 impl Session {
     /// Stores a message for an absent user.
-    pub(super) fn store_offline(&mut self, mut stanza: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn store_offline(&mut self, mut stanza: Stanza, step: &mut Step<'_, Self>) {
         let class = classify(&stanza);
         if !class.is_for_offline_store() {
             // A lost chat state needs no error. The sender of any other message is told (RFC 6121 §8.5.2.2.1).
             if !class.may_be_discarded() {
-                self.refuse_message(&stanza, recipient_unavailable(), out);
+                self.refuse_message(&stanza, recipient_unavailable(), step);
             }
             return;
         }
@@ -98,35 +98,35 @@ impl Session {
         // A message that returns from a disconnected client has a time stamp already.
         // So has a late message from another site.
         let has_stamp = has_own_delay(&stanza, domain.as_str());
-        let is_new = !has_stamp || env.arrival.is_some();
-        if !self.fits_offline_store(&stanza, env) {
-            return self.overflow(&stanza, is_new, env, out);
+        let is_new = !has_stamp || step.arrival.is_some();
+        if !self.fits_offline_store(&stanza, step) {
+            return self.overflow(&stanza, is_new, step);
         }
         if !has_stamp {
-            stanza.push(&delay(domain.as_str(), env.now, Some("Offline Storage")));
+            stanza.push(&delay(domain.as_str(), step.now, Some("Offline Storage")));
         }
-        let id = (env.now.0 * 1_000).max(self.offline.id_last + 1);
+        let id = (step.now.0 * 1_000).max(self.offline.id_last + 1);
         let mut writes = vec![Write::Append(self.offline_key(), id, stanza.to_xml())];
         if self.offline.is_empty() {
             writes.push(Write::SetField(waiting_index_key(&self.address), self.address.to_string(), vec![]));
         }
-        writes.extend(self.count_sender(&stanza, env, out));
-        self.commit(Change::OfflineStored(id), out);
+        writes.extend(self.count_sender(&stanza, step));
+        self.commit(Change::OfflineStored(id), step);
         if is_new {
-            self.notify_features(None, &Event::StoredOffline(&stanza, id), env, out);
+            self.notify_features(None, &Event::StoredOffline(&stanza, id), step);
         }
         self.transient.delivery.unwritten.push_back((id, stanza));
-        out.persist_then(writes, move |session, _, out| session.offline_written(id, out));
+        step.persist_then(writes, move |session, step| session.offline_written(id, step));
     }
 
     /// The offline store is full. An archived message is accepted, because the user finds it in the archive.
-    fn overflow(&mut self, message: &Stanza, is_new: bool, env: &Env<'_>, out: &mut Out<Self>) {
+    fn overflow(&mut self, message: &Stanza, is_new: bool, step: &mut Step<'_, Self>) {
         let Some(id) = archive::id_in(message, &self.address) else {
             let text = "This message was not delivered: the recipient is offline, and has too many offline messages.";
-            return self.refuse_message(message, Condition::ServiceUnavailable.text(text), out);
+            return self.refuse_message(message, Condition::ServiceUnavailable.text(text), step);
         };
         if is_new {
-            self.notify_features(None, &Event::StoredOffline(message, id), env, out);
+            self.notify_features(None, &Event::StoredOffline(message, id), step);
         }
     }
 

@@ -9,7 +9,7 @@ use super::negotiation::ReadsArchive;
 use super::offline::waiting_index_key;
 use super::{Change, Session};
 use crate::archive;
-use crate::machine::{Env, Machine, Out, Timestamp, ToSocket};
+use crate::machine::{Env, Machine, Step, Timestamp, ToSocket};
 use crate::stanza::Stanza;
 use crate::store::{Page, Query, Reply, Write};
 use crate::write_queue::QueueState;
@@ -79,14 +79,14 @@ impl Session {
     /// Delivers the stored messages once and in order to the clients that accept messages. Only clients that are
     /// available when the delivery starts get them (XEP-0160 §2). Clients that become available later get newer
     /// messages.
-    pub(super) fn deliver_offline(&mut self, out: &mut Out<Self>) {
+    pub(super) fn deliver_offline(&mut self, step: &mut Step<'_, Self>) {
         if self.offline.count > 0 && !self.transient.delivery.is_active {
-            self.deliver_offline_to(self.message_receivers(), self.offline.id_last, out);
+            self.deliver_offline_to(self.message_receivers(), self.offline.id_last, step);
         }
     }
 
     /// Continues the delivery: these clients get the messages up to that id.
-    fn deliver_offline_to(&mut self, first: Vec<u64>, until: u64, out: &mut Out<Self>) {
+    fn deliver_offline_to(&mut self, first: Vec<u64>, until: u64, step: &mut Step<'_, Self>) {
         self.transient.delivery.is_active = self.offline.count > 0 && !first.is_empty();
         if !self.transient.delivery.is_active {
             return;
@@ -102,22 +102,22 @@ impl Session {
         }
         let page =
             Page { after: Some(after), limit: self.transient.delivery.page_messages(), ..Page::default() };
-        out.query(Query::Page(self.offline_key(), page), move |session, reply, env, out| {
-            let Ok(Reply::Page(messages)) = reply else { return session.page_failed(env, out) };
-            session.page_read(after, &messages, first, until, env, out);
+        step.query(Query::Page(self.offline_key(), page), move |session, reply, step| {
+            let Ok(Reply::Page(messages)) = reply else { return session.page_failed(step) };
+            session.page_read(after, &messages, first, until, step);
         });
     }
 
     /// Continues the delivery from memory if no waiting message is in the store yet. So a user who returns during an outage
     /// of the store gets messages without delay.
-    pub(super) fn deliver_unwritten(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn deliver_unwritten(&mut self, step: &mut Step<'_, Self>) {
         while std::mem::take(&mut self.transient.delivery.reads_unwritten)
             && let Some((first, until)) = self.transient.delivery.paused.take()
         {
             let (after, delivery) = (self.offline.last_sent, &self.transient.delivery);
             let page = delivery.unwritten_after(after).take(delivery.page_messages());
             let page: Vec<_> = page.map(|(id, message)| (*id, message.to_xml())).collect();
-            self.page_read(after, &page, first, until, env, out);
+            self.page_read(after, &page, first, until, step);
         }
     }
 
@@ -127,19 +127,19 @@ impl Session {
     }
 
     /// The store has written the messages up to this id.
-    pub(super) fn offline_written(&mut self, id: u64, out: &mut Out<Self>) {
+    pub(super) fn offline_written(&mut self, id: u64, step: &mut Step<'_, Self>) {
         let unwritten = &mut self.transient.delivery.unwritten;
         while unwritten.pop_front_if(|(other, _)| *other <= id).is_some() {}
         if unwritten.is_empty() {
             unwritten.shrink_to_fit();
         }
-        self.deliver_offline(out);
+        self.deliver_offline(step);
     }
 
     /// Repeats a failed query when it is due.
-    pub(super) fn retry_delivery(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
-        if self.transient.delivery.timer().is_some_and(|at| at <= env.now) {
-            self.deliver_offline(out);
+    pub(super) fn retry_delivery(&mut self, step: &mut Step<'_, Self>) {
+        if self.transient.delivery.timer().is_some_and(|at| at <= step.now) {
+            self.deliver_offline(step);
             if !self.transient.delivery.is_active {
                 self.transient.delivery.retry_at = None;
             }
@@ -154,22 +154,22 @@ impl Session {
     }
 
     /// A page could not be read. In a long outage, the messages that are still in memory are delivered first.
-    fn page_failed(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
+    fn page_failed(&mut self, step: &mut Step<'_, Self>) {
         let readers = self.message_receivers();
         let delivery = &mut self.transient.delivery;
         delivery.is_active = false;
-        if delivery.retry_at.replace(Timestamp(env.now.0 + RETRY_MILLIS)).is_none() {
-            delivery.failed_since = env.now;
+        if delivery.retry_at.replace(Timestamp(step.now.0 + RETRY_MILLIS)).is_none() {
+            delivery.failed_since = step.now;
         }
         if !delivery.is_overtaken() || readers.is_empty() {
             return;
         }
         let delivered = delivery.unwritten.len() - delivery.unwritten_after(self.offline.last_sent).len();
         for (id, message) in delivery.unwritten.split_off(delivered) {
-            self.commit(Change::OfflineBypassed, out);
-            out.persist(vec![Write::RemoveEntry(self.offline_key(), id)]);
-            self.with_shared_delivery(out, |session, out| {
-                readers.iter().for_each(|sid| session.deliver(*sid, message.clone(), env, out));
+            self.commit(Change::OfflineBypassed, step);
+            step.persist(vec![Write::RemoveEntry(self.offline_key(), id)]);
+            self.with_shared_delivery(step, |session, step| {
+                readers.iter().for_each(|sid| session.deliver(*sid, message.clone(), step));
             });
         }
     }
@@ -181,27 +181,26 @@ impl Session {
         messages: &[(u64, Vec<u8>)],
         first: Vec<u64>,
         until: u64,
-        env: &Env<'_>,
-        out: &mut Out<Self>,
+        step: &mut Step<'_, Self>,
     ) {
         (self.transient.delivery.is_active, self.transient.delivery.retry_at) = (false, None);
         let all = self.message_receivers();
         let first: Vec<u64> = first.into_iter().filter(|sid| all.contains(sid)).collect();
         if first.is_empty() || self.offline.last_sent != after {
-            return self.deliver_offline(out); // the readers or the position changed during the query
+            return self.deliver_offline(step); // the readers or the position changed during the query
         }
         let Some((last, _)) = messages.last() else {
             if self.transient.is_storing() {
                 return; // the delivery continues when the write completes
             }
             let (count, taken) = (self.offline.count, self.offline.last_sent);
-            return self.commit(Change::OfflineSent(count, taken), out);
+            return self.commit(Change::OfflineSent(count, taken), step);
         };
         let last = *last;
-        self.commit(Change::OfflineSent(messages.len() as u64, last), out);
-        self.deliver_page(messages, &first, until, env, out);
-        self.await_written(last, out);
-        self.deliver_offline_to(first, until, out);
+        self.commit(Change::OfflineSent(messages.len() as u64, last), step);
+        self.deliver_page(messages, &first, until, step);
+        self.await_written(last, step);
+        self.deliver_offline_to(first, until, step);
     }
 
     /// Whether a client has read most of its messages.
@@ -215,8 +214,7 @@ impl Session {
         messages: &[(u64, Vec<u8>)],
         first: &[u64],
         until: u64,
-        env: &Env<'_>,
-        out: &mut Out<Self>,
+        step: &mut Step<'_, Self>,
     ) {
         let bytes = messages.iter().map(|(_, text)| text.len()).sum::<usize>();
         self.transient.delivery.bytes += bytes;
@@ -225,10 +223,10 @@ impl Session {
         for (id, text) in messages {
             let Ok(message) = Stanza::parse(text) else { continue };
             self.transient.delivery.id = *id;
-            self.with_shared_delivery(out, |session, out| {
+            self.with_shared_delivery(step, |session, step| {
                 for sid in if *id <= until { first } else { &all } {
                     if !session.is_in_announced_archive(*sid, &message) {
-                        session.deliver(*sid, message.clone(), env, out);
+                        session.deliver(*sid, message.clone(), step);
                     }
                 }
             });
@@ -237,7 +235,7 @@ impl Session {
     }
 
     /// Requests a report from the connections of all readers when the messages up to that id are written.
-    pub(super) fn await_written(&mut self, id: u64, out: &mut Out<Self>) {
+    pub(super) fn await_written(&mut self, id: u64, step: &mut Step<'_, Self>) {
         for sid in self.message_receivers() {
             let Some(resource) = self.resource(sid) else { continue };
             let (socket, is_managed) = (resource.socket, resource.managed.is_some());
@@ -246,34 +244,34 @@ impl Session {
                 self.transient.delivery.awaited.push((sid, id));
             }
             // A managed client is asked for an acknowledgement.
-            out.socket(socket, ToSocket::ReportWritten(id));
+            step.socket(socket, ToSocket::ReportWritten(id));
         }
         // Filters may have removed all messages.
         if !self.is_awaited() {
-            self.confirm_offline(id, out);
+            self.confirm_offline(id, step);
         }
     }
 
     /// The messages up to that id were written to the connection of a client.
-    pub(super) fn on_written(&mut self, sid: u64, id: u64, out: &mut Out<Self>) {
+    pub(super) fn on_written(&mut self, sid: u64, id: u64, step: &mut Step<'_, Self>) {
         self.transient.delivery.awaited.retain(|(of, until)| *of != sid || *until > id);
-        self.confirm_offline(id, out);
+        self.confirm_offline(id, step);
     }
 
     /// A client has all messages up to that id.
-    fn confirm_offline(&mut self, id: u64, out: &mut Out<Self>) {
+    fn confirm_offline(&mut self, id: u64, step: &mut Step<'_, Self>) {
         let before = self.offline.confirmed;
         if id > before {
-            self.commit(Change::OfflineConfirmed(id), out);
+            self.commit(Change::OfflineConfirmed(id), step);
         }
-        self.continue_delivery(before, out);
+        self.continue_delivery(before, step);
     }
 
     /// Removes confirmed messages from the store, and continues the delivery if a client can read more.
-    pub(super) fn continue_delivery(&mut self, confirmed_before: u64, out: &mut Out<Self>) {
+    pub(super) fn continue_delivery(&mut self, confirmed_before: u64, step: &mut Step<'_, Self>) {
         // The newest messages of a page may have been withheld from all clients, so that no acknowledgement covers them.
         if self.offline.is_unconfirmed() && self.offline.confirmed > confirmed_before && !self.is_awaited() {
-            self.commit(Change::OfflineConfirmed(self.offline.last_sent), out);
+            self.commit(Change::OfflineConfirmed(self.offline.last_sent), step);
         }
         let confirmed = self.offline.confirmed;
         if confirmed > confirmed_before {
@@ -281,7 +279,7 @@ impl Session {
             if self.offline.is_empty() {
                 writes.push(Write::RemoveField(waiting_index_key(&self.address), self.address.to_string()));
             }
-            out.persist(writes);
+            step.persist(writes);
         }
         if !self.offline.is_unconfirmed() {
             self.transient.delivery.bytes = 0;
@@ -290,9 +288,9 @@ impl Session {
             first.retain(|sid| self.resource(*sid).is_some_and(super::Resource::wants_messages));
             if first.is_empty() {
                 self.transient.delivery.is_active = false;
-                return self.deliver_offline(out);
+                return self.deliver_offline(step);
             }
-            self.deliver_offline_to(first, until, out);
+            self.deliver_offline_to(first, until, step);
         }
     }
 
@@ -308,18 +306,18 @@ impl Session {
     }
 
     /// A client has left. Messages that only this client got, and did not confirm, wait again.
-    pub(super) fn requeue_unconfirmed(&mut self, out: &mut Out<Self>) {
+    pub(super) fn requeue_unconfirmed(&mut self, step: &mut Step<'_, Self>) {
         if !self.offline.is_unconfirmed() || self.is_awaited() {
             // Another client may be able to read more than this one.
-            return self.continue_delivery(self.offline.confirmed, out);
+            return self.continue_delivery(self.offline.confirmed, step);
         }
-        self.commit(Change::OfflineRequeued(self.offline.confirmed), out);
+        self.commit(Change::OfflineRequeued(self.offline.confirmed), step);
         let delivery = &mut self.transient.delivery;
         (delivery.bytes, delivery.awaited) = (0, Vec::new());
         if delivery.paused.take().is_some() {
             delivery.is_active = false;
         }
-        self.deliver_offline(out);
+        self.deliver_offline(step);
     }
 
     /// Whether the message was in the archive when the client was told to read it there (XEP-0386 §3.2).

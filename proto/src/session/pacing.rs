@@ -16,7 +16,7 @@ use jid::{BareJid, Jid};
 use super::client::verb;
 use super::{Change, Resource, Session};
 use crate::hooks::FeatureChange;
-use crate::machine::{Env, Machine, Out, Timestamp, ToSocket};
+use crate::machine::{Env, Machine, Step, Timestamp, ToSocket};
 use crate::ns;
 use crate::stanza::{Condition, Facts, IqType, Kind, PresenceType, Stanza};
 pub(super) use deferred::DeferredWork;
@@ -62,16 +62,10 @@ pub(super) fn belongs_to(jid: &Jid, bare: &BareJid) -> bool {
 /// Stanzas of clients.
 impl Session {
     /// Returns a client's stanza if it can be handled now. Otherwise the stanza waits, or is refused because too many wait.
-    pub(super) fn pace(
-        &mut self,
-        sid: u64,
-        stanza: Stanza,
-        env: &Env<'_>,
-        out: &mut Out<Self>,
-    ) -> Option<Stanza> {
+    pub(super) fn pace(&mut self, sid: u64, stanza: Stanza, step: &mut Step<'_, Self>) -> Option<Stanza> {
         if matches!(stanza.kind, Kind::Message(_)) {
             if !self.transient.windows.is_empty() {
-                self.flush_deferred_join(sid, &stanza, env, out);
+                self.flush_deferred_join(sid, &stanza, step);
             }
             return Some(stanza);
         }
@@ -79,30 +73,30 @@ impl Session {
             return Some(stanza);
         }
         let is_bulk = is_join(&stanza) || is_archive_query(&stanza);
-        let is_in_debt = self.is_far_over_budget(sid, &stanza, env);
+        let is_in_debt = self.is_far_over_budget(sid, &stanza, step);
         let waits = is_in_debt
             || self.deferred(sid).is_some_and(|deferred| deferred.precedes(&stanza, is_bulk))
-            || is_bulk && !(self.has_window(sid, env, out) && self.work_delay(sid, &stanza, env).is_zero());
+            || is_bulk && !(self.has_window(sid, step) && self.work_delay(sid, &stanza, step).is_zero());
         if waits {
-            self.defer(sid, &stanza, is_in_debt, env, out);
+            self.defer(sid, &stanza, is_in_debt, step);
             return None;
         }
-        self.expect_answer(sid, &stanza, env);
+        self.expect_answer(sid, &stanza, step);
         Some(stanza)
     }
 
-    fn defer(&mut self, sid: u64, stanza: &Stanza, is_in_debt: bool, env: &Env<'_>, out: &mut Out<Self>) {
+    fn defer(&mut self, sid: u64, stanza: &Stanza, is_in_debt: bool, step: &mut Step<'_, Self>) {
         let all = self.resources.iter().filter_map(|client| client.features.get::<DeferredWork>());
-        let points = if is_lasting(stanza) { self.cost_of(sid, stanza, env) } else { 0 };
+        let points = if is_lasting(stanza) { self.cost_of(sid, stanza, step) } else { 0 };
         let (count, bytes, all_points) = all.fold((1, stanza.content_bytes(), points), |sum, deferred| {
             (sum.0 + deferred.stanzas.len(), sum.1 + deferred.bytes, sum.2 + deferred.points)
         });
-        let count_max = env.options.limits.work_per_minute_max / POINTS_PER_DEFERRED;
+        let count_max = step.options.limits.work_per_minute_max / POINTS_PER_DEFERRED;
         let fits = count <= count_max
             && bytes <= DEFERRED_BYTES_MAX
-            && (points == 0 || self.may_owe(all_points, env));
-        if let Err(error) = self.charge_deferral(sid, stanza, fits, env, out) {
-            return self.bounce(sid, stanza, error, env, out);
+            && (points == 0 || self.may_owe(all_points, step));
+        if let Err(error) = self.charge_deferral(sid, stanza, fits, step) {
+            return self.bounce(sid, stanza, error, step);
         }
         let precedes = match stanza.to.as_ref().filter(|to| !self.is_own(to)).map(Jid::to_bare) {
             Some(room) if is_join(stanza) => Precedes::AllTo(room),
@@ -112,39 +106,39 @@ impl Session {
             None => Precedes::Requests,
         };
         let xml = String::from_utf8_lossy(&stanza.to_xml()).into_owned();
-        self.change_deferred(sid, &DeferredChange::Push(DeferredStanza { xml, precedes, points }), out);
-        self.transient.windows.entry(sid).wake_at(env.now);
+        self.change_deferred(sid, &DeferredChange::Push(DeferredStanza { xml, precedes, points }), step);
+        self.transient.windows.entry(sid).wake_at(step.now);
     }
 
     /// A message never waits. So the stanzas that wait for its room are handled first, if the client joins it (RFC 6120 §10.1).
-    fn flush_deferred_join(&mut self, sid: u64, message: &Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+    fn flush_deferred_join(&mut self, sid: u64, message: &Stanza, step: &mut Step<'_, Self>) {
         let Some(to) = &message.to else { return };
         while let Some(index) = self.deferred(sid).and_then(|deferred| deferred.first_up_to_join(to)) {
-            self.handle_deferred(sid, index, env, out);
+            self.handle_deferred(sid, index, step);
         }
     }
 
-    fn handle_deferred(&mut self, sid: u64, index: usize, env: &Env<'_>, out: &mut Out<Self>) {
+    fn handle_deferred(&mut self, sid: u64, index: usize, step: &mut Step<'_, Self>) {
         let stanza = self.deferred(sid).and_then(|deferred| deferred.stanza(index));
-        self.change_deferred(sid, &DeferredChange::Remove(index), out);
+        self.change_deferred(sid, &DeferredChange::Remove(index), step);
         if let Some(stanza) = stanza {
-            self.expect_answer(sid, &stanza, env);
-            self.handle_admitted(sid, stanza, env, out);
+            self.expect_answer(sid, &stanza, step);
+            self.handle_admitted(sid, stanza, step);
         }
     }
 
     /// Handles the deferred stanzas that have a lasting effect, because the session ends and they count as handled.
-    pub(super) fn finish_deferred(&mut self, sid: u64, env: &Env<'_>, out: &mut Out<Self>) {
-        for stanza in self.take_deferred(sid, out) {
+    pub(super) fn finish_deferred(&mut self, sid: u64, step: &mut Step<'_, Self>) {
+        for stanza in self.take_deferred(sid, step) {
             if is_lasting(&stanza) {
-                self.handle_client(sid, stanza, true, env, out);
+                self.handle_client(sid, stanza, true, step);
             }
         }
     }
 
     /// Refuses the deferred stanzas of a client that has lost its access. It must not change anything, such as the password.
-    pub(super) fn refuse_deferred(&mut self, sid: u64, env: &Env<'_>, out: &mut Out<Self>) {
-        let stanzas = self.take_deferred(sid, out);
+    pub(super) fn refuse_deferred(&mut self, sid: u64, step: &mut Step<'_, Self>) {
+        let stanzas = self.take_deferred(sid, step);
         if !stanzas.is_empty() {
             tracing::info!(
                 count = stanzas.len(),
@@ -153,15 +147,15 @@ impl Session {
         }
         let error = Condition::NotAuthorized
             .text("This was not done, because your session was ended. Please log in and repeat it.");
-        stanzas.iter().for_each(|stanza| self.bounce(sid, stanza, error.clone(), env, out));
+        stanzas.iter().for_each(|stanza| self.bounce(sid, stanza, error.clone(), step));
     }
 
     /// Removes the deferred stanzas of a client, and returns them.
-    fn take_deferred(&mut self, sid: u64, out: &mut Out<Self>) -> Vec<Stanza> {
+    fn take_deferred(&mut self, sid: u64, step: &mut Step<'_, Self>) -> Vec<Stanza> {
         let Some(deferred) = self.deferred(sid) else { return vec![] };
         let count = deferred.stanzas.len();
         let stanzas = (0..count).filter_map(|index| deferred.stanza(index)).collect();
-        (0..count).for_each(|_| self.change_deferred(sid, &DeferredChange::Remove(0), out));
+        (0..count).for_each(|_| self.change_deferred(sid, &DeferredChange::Remove(0), step));
         stanzas
     }
 
@@ -181,63 +175,63 @@ impl Session {
 impl Session {
     /// Continues the deferred work of all clients as far as possible. No step for a client's stanza may call this, because
     /// such a step must have the same changes when it is repeated.
-    pub(super) fn release_deferred(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn release_deferred(&mut self, step: &mut Step<'_, Self>) {
         for sid in self.transient.windows.sids() {
-            self.transient.windows.entry(sid).begin_release(env.now);
-            self.release_stanzas(sid, env, out);
-            self.release_contacts(sid, env, out);
-            self.release_probes(sid, env, out);
+            self.transient.windows.entry(sid).begin_release(step.now);
+            self.release_stanzas(sid, step);
+            self.release_contacts(sid, step);
+            self.release_probes(sid, step);
             let (is_bound, has_work) = (self.resource(sid).is_some(), self.deferred(sid).is_some());
             self.transient.windows.end_release(sid, is_bound, has_work);
         }
     }
 
     /// A new owner continues the deferred work with empty windows.
-    pub(super) fn inherit_deferred(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn inherit_deferred(&mut self, step: &mut Step<'_, Self>) {
         for client in self.resources.iter().filter(|client| client.features.get::<DeferredWork>().is_some()) {
             self.transient.windows.entry(client.sid);
         }
-        self.release_deferred(env, out);
+        self.release_deferred(step);
     }
 
-    fn release_stanzas(&mut self, sid: u64, env: &Env<'_>, out: &mut Out<Self>) {
+    fn release_stanzas(&mut self, sid: u64, step: &mut Step<'_, Self>) {
         while self.deferred(sid).is_some_and(|deferred| !deferred.stanzas.is_empty()) {
             let not_before = self.transient.windows.entry(sid).not_before;
-            if not_before > env.now {
+            if not_before > step.now {
                 return self.transient.windows.entry(sid).wake_at(not_before);
             }
-            if !self.has_window(sid, env, out) {
+            if !self.has_window(sid, step) {
                 return;
             }
             let next = self.deferred(sid).and_then(|deferred| deferred.stanza(0));
-            match next.map(|next| self.work_delay(sid, &next, env)).filter(|delay| !delay.is_zero()) {
+            match next.map(|next| self.work_delay(sid, &next, step)).filter(|delay| !delay.is_zero()) {
                 Some(delay) => {
                     let millis = u64::try_from(delay.as_millis()).unwrap_or_default() + 1;
-                    self.transient.windows.entry(sid).not_before = Timestamp(env.now.0 + millis);
+                    self.transient.windows.entry(sid).not_before = Timestamp(step.now.0 + millis);
                 }
-                None => self.handle_deferred(sid, 0, env, out),
+                None => self.handle_deferred(sid, 0, step),
             }
         }
     }
 
     /// Whether the client may begin another join or query.
-    fn has_window(&mut self, sid: u64, env: &Env<'_>, out: &mut Out<Self>) -> bool {
+    fn has_window(&mut self, sid: u64, step: &mut Step<'_, Self>) -> bool {
         self.transient.windows.get(sid).is_none_or(|window| window.load() < WINDOW)
-            && self.has_read_enough(sid, env, out)
+            && self.has_read_enough(sid, step)
     }
 
     /// Whether the client's backlog is small. Otherwise an acknowledgement or a report of the connection continues the work.
-    fn has_read_enough(&mut self, sid: u64, env: &Env<'_>, out: &mut Out<Self>) -> bool {
+    fn has_read_enough(&mut self, sid: u64, step: &mut Step<'_, Self>) -> bool {
         let Some(Resource { socket, managed, .. }) = self.resource(sid) else { return false };
         if let Some(managed) = managed {
-            return managed.bytes <= self.unacked_bytes_max(env) / UNACKED_DIVISOR;
+            return managed.bytes <= self.unacked_bytes_max(step) / UNACKED_DIVISOR;
         }
         let socket = *socket;
         if self.transient.windows.get(sid).is_none_or(|window| window.unreported < UNREPORTED_BYTES_MAX) {
             return true;
         }
         if !std::mem::replace(&mut self.transient.windows.entry(sid).awaits_report, true) {
-            out.socket(socket, ToSocket::ReportWritten(REPORT_ID));
+            step.socket(socket, ToSocket::ReportWritten(REPORT_ID));
         }
         false
     }
@@ -255,7 +249,7 @@ impl Session {
         self.resource(sid)?.features.get()
     }
 
-    fn change_deferred(&mut self, sid: u64, change: &DeferredChange, out: &mut Out<Self>) {
-        self.commit(Change::ClientFeature(sid, FeatureChange::new::<DeferredWork>(change)), out);
+    fn change_deferred(&mut self, sid: u64, change: &DeferredChange, step: &mut Step<'_, Self>) {
+        self.commit(Change::ClientFeature(sid, FeatureChange::new::<DeferredWork>(change)), step);
     }
 }

@@ -6,7 +6,7 @@ use super::Session;
 use super::subscription::State;
 use crate::accounts::Operation;
 use crate::invitations::{Invitation, Token};
-use crate::machine::{Env, Out};
+use crate::machine::{Env, Step};
 use crate::ns;
 use crate::stanza::{PresenceType, Stanza};
 use crate::store::{Query, Reply};
@@ -23,28 +23,34 @@ impl Session {
     }
 
     /// A requester with a valid invitation becomes a contact. Otherwise the user is asked, as always (XEP-0379 §4.1).
-    pub(super) fn redeem(&mut self, token: Token, mut stanza: Stanza, contact: BareJid, out: &mut Out<Self>) {
+    pub(super) fn redeem(
+        &mut self,
+        token: Token,
+        mut stanza: Stanza,
+        contact: BareJid,
+        step: &mut Step<'_, Self>,
+    ) {
         let children = stanza.children();
         stanza.set_children(children.iter().filter(|child| !child.is("preauth", ns::PARS)));
-        out.query(Query::Field(token.key(), token.id.clone()), move |session, reply, env, out| {
+        step.query(Query::Field(token.key(), token.id.clone()), move |session, reply, step| {
             let found = match reply {
                 Ok(Reply::Document(Some(json))) => Invitation::read(&json),
                 _ => None,
             };
-            match found.filter(|invitation| invitation.admits(&contact, env.now)) {
-                Some(invitation) if session.fits_roster(&contact, env) => {
+            match found.filter(|invitation| invitation.admits(&contact, step.now)) {
+                Some(invitation) if session.fits_roster(&contact, step) => {
                     if invitation.used_by.is_some() {
-                        return session.subscribe_mutually(contact, env, out);
+                        return session.subscribe_mutually(contact, step);
                     }
-                    out.operate(contact.clone(), Operation::Redeem(token), move |session, used, env, out| {
+                    step.operate(contact.clone(), Operation::Redeem(token), move |session, used, step| {
                         match used {
-                            Ok(()) if session.exists => session.subscribe_mutually(contact, env, out),
-                            Err(_) if session.exists => session.subscription_in(&stanza, env, out),
+                            Ok(()) if session.exists => session.subscribe_mutually(contact, step),
+                            Err(_) if session.exists => session.subscription_in(&stanza, step),
                             _ => {}
                         }
                     });
                 }
-                _ => session.subscription_in(&stanza, env, out),
+                _ => session.subscription_in(&stanza, step),
             }
         });
     }
@@ -54,16 +60,16 @@ impl Session {
     }
 
     /// Grants a contact the subscription that it has asked for, and asks for one in return.
-    fn subscribe_mutually(&mut self, contact: BareJid, env: &Env<'_>, out: &mut Out<Self>) {
+    fn subscribe_mutually(&mut self, contact: BareJid, step: &mut Step<'_, Self>) {
         let before = self.subscription_state(&contact);
         let after = State { from: true, ask: !before.to, pending_in: false, approved: false, ..before };
         let item = self.item_for_state(&contact, after);
-        self.approve(&contact, out);
-        self.send_presence_to(&contact, env, out);
+        self.approve(&contact, step);
+        self.send_presence_to(&contact, step);
         if !before.to {
             let ask = Stanza::presence(PresenceType::Subscribe).with_from(self.address.clone());
-            out.route(ask.with_to(contact.clone()));
+            step.route(ask.with_to(contact.clone()));
         }
-        self.persist_contact(contact, item, None, env, out);
+        self.persist_contact(contact, item, None, step);
     }
 }

@@ -6,7 +6,7 @@ use super::subscription::Verb;
 use super::{Change, ProbeScope, Resource, Session};
 use crate::classify::classify;
 use crate::hooks::{Cx, Event, Filter};
-use crate::machine::{Effect, Env, Machine, Out};
+use crate::machine::{Effect, Env, Machine, Step};
 use crate::site::repair::is_check;
 use crate::stanza::{Condition, Kind, PresenceType, Stanza};
 
@@ -25,57 +25,56 @@ impl Session {
         sid: u64,
         kind: PresenceType,
         stanza: Stanza,
-        env: &Env<'_>,
-        out: &mut Out<Self>,
+        step: &mut Step<'_, Self>,
     ) {
         if let Some(verb) = Verb::of(kind) {
-            return self.subscription_out(sid, verb, stanza, env, out);
+            return self.subscription_out(sid, verb, stanza, step);
         }
         match (kind, stanza.to.is_some()) {
-            (PresenceType::Available, false) => self.broadcast_available(sid, stanza, env, out),
-            (PresenceType::Unavailable, false) => self.broadcast_unavailable(sid, &stanza, true, env, out),
+            (PresenceType::Available, false) => self.broadcast_available(sid, stanza, step),
+            (PresenceType::Unavailable, false) => self.broadcast_unavailable(sid, &stanza, true, step),
             (PresenceType::Available | PresenceType::Unavailable, true) => {
-                self.send_directed_presence(sid, kind, stanza, env, out);
+                self.send_directed_presence(sid, kind, stanza, step);
             }
-            (_, true) if self.is_to_own(&stanza) => self.handle_inbound(stanza, env, out),
-            (_, true) => out.route(stanza),
-            (PresenceType::Probe, false) => self.bounce(sid, &stanza, Condition::BadRequest, env, out),
+            (_, true) if self.is_to_own(&stanza) => self.handle_inbound(stanza, step),
+            (_, true) => step.route(stanza),
+            (PresenceType::Probe, false) => self.bounce(sid, &stanza, Condition::BadRequest, step),
             (_, false) => {}
         }
     }
 
     /// Initial presence and its updates (§4.2, §4.4).
-    fn broadcast_available(&mut self, sid: u64, stanza: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+    fn broadcast_available(&mut self, sid: u64, stanza: Stanza, step: &mut Step<'_, Self>) {
         let Some(priority) = priority(&stanza) else {
             let text = "The priority of a client is a number from -128 to 127.";
-            return self.bounce(sid, &stanza, Condition::BadRequest.text(text), env, out);
+            return self.bounce(sid, &stanza, Condition::BadRequest.text(text), step);
         };
         let is_initial = self.resource(sid).is_some_and(|resource| !resource.is_available());
-        self.commit(Change::Presence(sid, Some((stanza.clone(), priority))), out);
-        let contacts = self.presence_subscribers(env);
-        self.fan_out_presence(&stanza, contacts, env, out);
+        self.commit(Change::Presence(sid, Some((stanza.clone(), priority))), step);
+        let contacts = self.presence_subscribers(step);
+        self.fan_out_presence(&stanza, contacts, step);
         // The user's resources get the presence of each other and their own (§4.2.2).
-        self.deliver_to_own_resources(&stanza, None, env, out);
+        self.deliver_to_own_resources(&stanza, None, step);
         if is_initial {
-            let probe = self.probe_of(sid, env, out);
-            self.probe_contacts(sid, probe, ProbeScope::All, env, out);
-            self.repeat_requests(env, out);
-            self.send_own_presences(sid, env, out);
+            let probe = self.probe_of(sid, step);
+            self.probe_contacts(sid, probe, ProbeScope::All, step);
+            self.repeat_requests(step);
+            self.send_own_presences(sid, step);
             let requests: Vec<_> = self.requests.values().cloned().collect();
             for request in requests {
-                self.deliver(sid, request, env, out); // §3.1.3: until it is answered
+                self.deliver(sid, request, step); // §3.1.3: until it is answered
             }
-            self.notify_features(Some(sid), &Event::Available(&stanza), env, out);
+            self.notify_features(Some(sid), &Event::Available(&stanza), step);
         }
-        self.deliver_offline(out);
+        self.deliver_offline(step);
     }
 
     /// The probe of a client that needs the presence and the last items of contacts.
-    pub(super) fn probe_of(&mut self, sid: u64, env: &Env<'_>, out: &mut Out<Self>) -> Stanza {
+    pub(super) fn probe_of(&mut self, sid: u64, step: &mut Step<'_, Self>) -> Stanza {
         let mut probe = Stanza::presence(PresenceType::Probe);
         probe.from = self.resource(sid).map(|client| client.jid.clone().into());
-        let mut cx = Cx { sid: Some(sid), ..Cx::of_account(self, env, out) };
-        env.features.filter(Filter::Probe, &mut cx, &mut probe);
+        let mut cx = Cx { sid: Some(sid), ..Cx::of_account(self, step) };
+        cx.step.features.filter(Filter::Probe, &mut cx, &mut probe);
         probe
     }
 
@@ -85,50 +84,49 @@ impl Session {
         sid: u64,
         stanza: &Stanza,
         by_itself: bool,
-        env: &Env<'_>,
-        out: &mut Out<Self>,
+        step: &mut Step<'_, Self>,
     ) {
         let Some(resource) = self.resource(sid) else { return };
         let was_available = resource.is_available();
-        let mut to = if was_available { self.presence_subscribers(env) } else { vec![] };
+        let mut to = if was_available { self.presence_subscribers(step) } else { vec![] };
         // Receivers of directed presence who do not get it as a contact or as a resource of the user (§4.6.3).
         let gets_broadcast = |jid: &&Jid| was_available && self.receives_broadcasts(jid);
         let directed = resource.directed.iter().filter(|jid| !gets_broadcast(jid)).cloned();
         let may_confirm =
-            |jid: &Jid| !by_itself && jid.is_full() && env.options.domain(jid.domain().as_str()).is_none();
+            |jid: &Jid| !by_itself && jid.is_full() && step.options.domain(jid.domain().as_str()).is_none();
         let (rooms, others): (Vec<_>, Vec<_>) = directed.partition(may_confirm);
         to.extend(others);
-        self.fan_out_presence(stanza, to, env, out);
+        self.fan_out_presence(stanza, to, step);
         if !rooms.is_empty() {
             let mut for_rooms = stanza.clone();
             for_rooms.id = Some(ENDED_SESSION_ID.into());
-            fanout(&for_rooms, rooms, out);
+            fanout(&for_rooms, rooms, step);
         }
         if was_available {
-            self.deliver_to_own_resources(stanza, (!by_itself).then_some(sid), env, out);
+            self.deliver_to_own_resources(stanza, (!by_itself).then_some(sid), step);
         }
-        self.commit(Change::Presence(sid, None), out);
-        self.forget_shown(out);
+        self.commit(Change::Presence(sid, None), step);
+        self.forget_shown(step);
         if was_available {
-            self.notify_features(Some(sid), &Event::Unavailable(stanza), env, out);
+            self.notify_features(Some(sid), &Event::Unavailable(stanza), step);
         }
     }
 
     /// A client is gone: the server sends unavailable presence for it (§4.5.2) and releases its resource.
-    pub(super) fn close(&mut self, sid: u64, env: &Env<'_>, out: &mut Out<Self>) {
-        self.finish_deferred(sid, env, out);
-        self.notify_features(Some(sid), &Event::Closing, env, out);
+    pub(super) fn close(&mut self, sid: u64, step: &mut Step<'_, Self>) {
+        self.finish_deferred(sid, step);
+        self.notify_features(Some(sid), &Event::Closing, step);
         let Some(resource) = self.resource(sid) else { return };
         if resource.is_available() || !resource.directed.is_empty() {
             let unavailable = Stanza::presence(PresenceType::Unavailable).with_from(resource.jid.clone());
-            self.broadcast_unavailable(sid, &unavailable, false, env, out);
+            self.broadcast_unavailable(sid, &unavailable, false, step);
         }
         let managed = self.resource(sid).and_then(|resource| resource.managed.as_ref());
         let unacked = managed.map(|managed| managed.queue.iter().cloned().collect()).unwrap_or_default();
-        self.notify_features(Some(sid), &Event::Closed, env, out);
-        self.commit(Change::Unbound(sid), out);
-        self.redeliver(unacked, env, out);
-        self.requeue_unconfirmed(out);
+        self.notify_features(Some(sid), &Event::Closed, step);
+        self.commit(Change::Unbound(sid), step);
+        self.redeliver(unacked, step);
+        self.requeue_unconfirmed(step);
     }
 
     /// Whether a room confirms the leave of an ended session. A new session with the same address would take the confirmation as
@@ -146,14 +144,14 @@ impl Session {
     }
 
     /// Answers a probe (§4.3.2).
-    pub(super) fn answer_probe(&mut self, probe: &Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn answer_probe(&mut self, probe: &Stanza, step: &mut Step<'_, Self>) {
         let (Some(from), Some(to)) = (&probe.from, &probe.to) else { return };
-        if is_check(probe) && env.options.conference(from.domain().as_str()).is_some() {
-            return self.answer_room_check(from, to, out);
+        if is_check(probe) && step.options.conference(from.domain().as_str()).is_some() {
+            return self.answer_room_check(from, to, step);
         }
         if !self.exists || !self.receives_broadcasts(from) {
             let no = Stanza::presence(PresenceType::Unsubscribed).with_from(self.address.clone());
-            return out.route(no.with_to(from.to_bare()));
+            return step.route(no.with_to(from.to_bare()));
         }
         let asked = |resource: &&Resource| to.resource().is_none_or(|name| resource.jid.resource() == name);
         let mut presences: Vec<_> =
@@ -162,39 +160,38 @@ impl Session {
             presences.push(Stanza::presence(PresenceType::Unavailable).with_from(to.clone()));
         }
         for presence in presences {
-            self.route_presence(presence.with_to(from.clone()), env, out);
+            self.route_presence(presence.with_to(from.clone()), step);
         }
     }
 
     /// The sessions of these contacts ended with their node, so the contacts are unavailable.
-    pub(super) fn contacts_lost(&mut self, lost: &super::LostAddresses, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn contacts_lost(&mut self, lost: &super::LostAddresses, step: &mut Step<'_, Self>) {
         let gone: Vec<_> =
             self.roster.addresses(None, |item| item.to).into_iter().filter(|it| lost(it)).cloned().collect();
         for contact in gone {
             self.deliver_to_own_resources(
                 &Stanza::presence(PresenceType::Unavailable).with_from(contact),
                 None,
-                env,
-                out,
+                step,
             );
         }
     }
 
     /// Sends a contact the presence of all available resources, after a new subscription (§3.1.5).
-    pub fn send_presence_to(&mut self, contact: &Jid, env: &Env<'_>, out: &mut Out<Self>) {
-        if env.features.hides_presence(self, &contact.to_bare()) {
+    pub fn send_presence_to(&mut self, contact: &Jid, step: &mut Step<'_, Self>) {
+        if step.features.hides_presence(self, &contact.to_bare()) {
             return;
         }
         for presence in self.available().filter_map(|resource| resource.presence.clone()) {
-            self.route_presence(presence.with_to(contact.clone()), env, out);
+            self.route_presence(presence.with_to(contact.clone()), step);
         }
     }
 
     /// Sends a contact unavailable presence for all resources, after the end of a subscription (§3.2.2).
-    pub fn send_unavailable_to(&mut self, contact: &Jid, out: &mut Out<Self>) {
+    pub fn send_unavailable_to(&mut self, contact: &Jid, step: &mut Step<'_, Self>) {
         for resource in self.available() {
             let gone = Stanza::presence(PresenceType::Unavailable).with_from(resource.jid.clone());
-            out.route(gone.with_to(contact.clone()));
+            step.route(gone.with_to(contact.clone()));
         }
     }
 
@@ -206,11 +203,11 @@ impl Session {
     }
 
     /// Repeats unanswered subscription requests, because they may have been lost (§3.1.2).
-    fn repeat_requests(&self, env: &Env<'_>, out: &mut Out<Self>) {
+    fn repeat_requests(&self, step: &mut Step<'_, Self>) {
         let asked = self.roster.personal_items().filter(|(_, item)| item.ask).map(|(contact, _)| contact);
-        let seeing = asked.filter(|contact| !env.features.hides_presence(self, contact));
+        let seeing = asked.filter(|contact| !step.features.hides_presence(self, contact));
         let request = Stanza::presence(PresenceType::Subscribe).with_from(self.address.clone());
-        fanout(&request, seeing.map(|contact| contact.clone().into()).collect(), out);
+        fanout(&request, seeing.map(|contact| contact.clone().into()).collect(), step);
     }
 
     /// Delivers a presence to the available resources of the account.
@@ -218,8 +215,7 @@ impl Session {
         &mut self,
         stanza: &Stanza,
         without: Option<u64>,
-        env: &Env<'_>,
-        out: &mut Out<Self>,
+        step: &mut Step<'_, Self>,
     ) {
         let own: Vec<_> = self
             .available()
@@ -227,12 +223,12 @@ impl Session {
             .map(|resource| (resource.sid, resource.jid.clone()))
             .collect();
         for (sid, jid) in own {
-            self.deliver(sid, stanza.clone().with_to(jid), env, out);
+            self.deliver(sid, stanza.clone().with_to(jid), step);
         }
     }
 
     /// Delivers the presence of the account's other resources to a new resource.
-    fn send_own_presences(&mut self, sid: u64, env: &Env<'_>, out: &mut Out<Self>) {
+    fn send_own_presences(&mut self, sid: u64, step: &mut Step<'_, Self>) {
         let Some(me) = self.resource(sid).map(|resource| resource.jid.clone()) else { return };
         let others: Vec<_> = self
             .available()
@@ -240,7 +236,7 @@ impl Session {
             .filter_map(|resource| resource.presence.clone())
             .collect();
         for presence in others {
-            self.deliver(sid, presence.with_to(me.clone()), env, out);
+            self.deliver(sid, presence.with_to(me.clone()), step);
         }
     }
 
@@ -249,9 +245,9 @@ impl Session {
     }
 }
 
-fn fanout(stanza: &Stanza, to: Vec<Jid>, out: &mut Out<Session>) {
+fn fanout(stanza: &Stanza, to: Vec<Jid>, step: &mut Step<'_, Session>) {
     if !to.is_empty() {
-        out.effects.push(Effect::Fanout { stanza: stanza.clone(), to });
+        step.out.effects.push(Effect::Fanout { stanza: stanza.clone(), to });
     }
 }
 

@@ -7,7 +7,7 @@ use super::{Change, Session};
 use crate::accounts::records;
 use crate::accounts::{Revocation, references};
 use crate::hooks::{Cx, Event, FeatureChange, State, States};
-use crate::machine::{Effect, Env, Machine, Out, SocketId, ToSocket};
+use crate::machine::{Effect, Machine, SocketId, Step, ToSocket};
 use crate::pubsub::{self, Nodes};
 use crate::stanza::{PresenceType, Stanza};
 use crate::store::{Key, Query, Reply, collection};
@@ -33,28 +33,28 @@ pub(super) fn generation(credentials: Reply) -> Option<FeatureChange> {
 
 impl Session {
     /// The account was created after this machine was loaded. `credentials` is the answer to [`crate::accounts::AccountQuery::Exists`].
-    pub(super) fn created(&mut self, credentials: Reply, out: &mut Out<Self>) {
-        self.commit(Change::Exists, out);
+    pub(super) fn created(&mut self, credentials: Reply, step: &mut Step<'_, Self>) {
+        self.commit(Change::Exists, step);
         if let Some(change) = generation(credentials) {
-            self.commit(Change::Feature(change), out);
+            self.commit(Change::Feature(change), step);
         }
         // An account from a directory is created with the nodes of its profile.
-        out.query(
+        step.query(
             Query::Map(Key::new(collection::FEATURES, self.address.as_str())),
-            |session, reply, _, out| {
+            |session, reply, step| {
                 if let (Ok(Reply::Map(fields)), None) = (reply, session.features.get::<Nodes>())
                     && let Some(nodes) = States::read(fields).json(Nodes::NAME)
                 {
-                    session.commit(Change::Feature(FeatureChange::replace::<Nodes>(Some(nodes))), out);
+                    session.commit(Change::Feature(FeatureChange::replace::<Nodes>(Some(nodes))), step);
                 }
             },
         );
     }
 
     /// Ends all streams, so that the clients have to log in again.
-    pub(super) fn end_streams(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
-        self.end_revoked(&Revocation::default(), env, out);
-        self.notify_features(None, &Event::Evicted(None), env, out);
+    pub(super) fn end_streams(&mut self, step: &mut Step<'_, Self>) {
+        self.end_revoked(&Revocation::default(), step);
+        self.notify_features(None, &Event::Evicted(None), step);
     }
 
     /// A request for an acknowledgement (XEP-0198) for each connected client that has unacknowledged stanzas.
@@ -69,76 +69,76 @@ impl Session {
     }
 
     /// Ends all sessions before a move. Tokens, push registrations and sleeping devices stay.
-    pub(super) fn end_for_move(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn end_for_move(&mut self, step: &mut Step<'_, Self>) {
         let reason =
             StreamError::with_text(StreamCondition::Reset, "this account moves; please connect again");
         for sid in self.sids() {
-            self.refuse_deferred(sid, env, out);
+            self.refuse_deferred(sid, step);
             // The client cannot resume, so it must learn now which stanzas it need not repeat.
             if let Some((socket, managed)) = self.managed(sid).filter(|(_, managed)| managed.is_attached()) {
-                out.socket(socket, ToSocket::Ack(managed.inbound_handled));
+                step.socket(socket, ToSocket::Ack(managed.inbound_handled));
             }
-            self.end(sid, reason.clone(), env, out);
+            self.end(sid, reason.clone(), step);
         }
     }
 
     /// Ends all sessions if the domain is suspended or removed. Tokens and push registrations stay.
-    pub(super) fn end_if_inactive(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
-        let Some(text) = env.options.unavailability(self.address.domain().as_str()) else { return };
+    pub(super) fn end_if_inactive(&mut self, step: &mut Step<'_, Self>) {
+        let Some(text) = step.options.unavailability(self.address.domain().as_str()) else { return };
         for sid in self.sids() {
-            self.refuse_deferred(sid, env, out);
-            self.end(sid, StreamError::with_text(StreamCondition::PolicyViolation, &text), env, out);
+            self.refuse_deferred(sid, step);
+            self.end(sid, StreamError::with_text(StreamCondition::PolicyViolation, &text), step);
         }
-        self.notify_features(None, &Event::Evicted(None), env, out);
+        self.notify_features(None, &Event::Evicted(None), step);
     }
 
     /// Clients have lost their access. Features are told first, because the end of a session can cause notifications.
-    pub(super) fn revoke(&mut self, revocation: &Revocation, env: &Env<'_>, out: &mut Out<Self>) {
-        self.notify_features(None, &Event::Revoked(revocation), env, out);
-        self.end_revoked(revocation, env, out);
-        out.persist(vec![revocation.confirmation(&self.address)]);
+    pub(super) fn revoke(&mut self, revocation: &Revocation, step: &mut Step<'_, Self>) {
+        self.notify_features(None, &Event::Revoked(revocation), step);
+        self.end_revoked(revocation, step);
+        step.persist(vec![revocation.confirmation(&self.address)]);
     }
 
     /// A device has given up its access. The client ends its session itself.
-    pub(super) fn log_out(&mut self, device: String, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn log_out(&mut self, device: String, step: &mut Step<'_, Self>) {
         let revocation = Revocation { device: Some(device), ..Revocation::default() };
-        self.notify_features(None, &Event::Revoked(&revocation), env, out);
+        self.notify_features(None, &Event::Revoked(&revocation), step);
     }
 
-    fn end_revoked(&mut self, revocation: &Revocation, env: &Env<'_>, out: &mut Out<Self>) {
+    fn end_revoked(&mut self, revocation: &Revocation, step: &mut Step<'_, Self>) {
         let reason = StreamError::with_text(StreamCondition::NotAuthorized, "please log in again");
         for sid in self.sids() {
             if self.resource(sid).is_some_and(|client| revocation.ends(client)) {
-                self.refuse_deferred(sid, env, out);
-                self.end(sid, reason.clone(), env, out);
+                self.refuse_deferred(sid, step);
+                self.end(sid, reason.clone(), step);
             }
         }
     }
 
     /// Another account was removed. Its roster item goes too, because groups and pre-approvals are rights.
-    pub(super) fn forget_account(&mut self, account: &BareJid, env: &Env<'_>, out: &mut Out<Self>) {
-        pubsub::forget(&mut Cx::of_account(self, env, out), account);
-        self.persist_contact(account.clone(), None, None, env, out);
-        out.persist(vec![references::confirmation(account, &self.address)]);
+    pub(super) fn forget_account(&mut self, account: &BareJid, step: &mut Step<'_, Self>) {
+        pubsub::forget(&mut Cx::of_account(self, step), account);
+        self.persist_contact(account.clone(), None, None, step);
+        step.persist(vec![references::confirmation(account, &self.address)]);
     }
 
     /// An administrator ends the session of one client (XEP-0133 §4.5).
-    pub(super) fn end_resource(&mut self, name: &str, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn end_resource(&mut self, name: &str, step: &mut Step<'_, Self>) {
         if let Some(sid) = self.resource_named(name).map(|resource| resource.sid) {
             let reason = "this session was ended by its user or by an administrator";
-            self.end(sid, StreamError::with_text(StreamCondition::NotAuthorized, reason), env, out);
+            self.end(sid, StreamError::with_text(StreamCondition::NotAuthorized, reason), step);
         }
-        self.notify_features(None, &Event::Evicted(Some(name)), env, out);
+        self.notify_features(None, &Event::Evicted(Some(name)), step);
     }
 
     /// The account was deleted (XEP-0077 §3.2): contacts and clients are told, and all its data is removed.
-    pub(super) fn remove(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
-        self.notify_features(None, &Event::Revoked(&Revocation::default()), env, out);
+    pub(super) fn remove(&mut self, step: &mut Step<'_, Self>) {
+        self.notify_features(None, &Event::Revoked(&Revocation::default()), step);
         let reason =
             StreamError::with_text(StreamCondition::NotAuthorized, "this account does not exist any more");
         for sid in self.sids() {
-            self.refuse_deferred(sid, env, out);
-            self.end(sid, reason.clone(), env, out);
+            self.refuse_deferred(sid, step);
+            self.end(sid, reason.clone(), step);
         }
         let mut cancellations = vec![];
         for (contact, item) in self.roster.personal_items() {
@@ -152,33 +152,34 @@ impl Session {
         cancellations
             .extend(self.requests.keys().map(|contact| (PresenceType::Unsubscribed, contact.clone())));
         for (kind, contact) in cancellations {
-            out.route(Stanza::presence(kind).with_from(self.address.clone()).with_to(contact));
+            step.route(Stanza::presence(kind).with_from(self.address.clone()).with_to(contact));
         }
         // A node with version 4 of the records sends only this order. So the session also notifies the service and the rooms.
-        if let Some(domain) = env.options.domain(self.address.domain().as_str()) {
+        if let Some(domain) = step.options.domain(self.address.domain().as_str()) {
             let gone = Stanza::presence(PresenceType::Unsubscribed).with_from(self.address.clone());
-            out.effects
+            step.out
+                .effects
                 .extend(BareJid::new(&domain.pubsub).map(|service| Effect::Route(gone.with_to(service))));
         }
         let memberships = Key::new(collection::MEMBERSHIPS, self.address.as_str());
-        out.query(Query::Map(memberships), |session, reply, _, out| {
+        step.query(Query::Map(memberships), |session, reply, step| {
             let Ok(Reply::Map(rooms)) = reply else { return };
             for room in rooms.iter().filter_map(|(room, _)| BareJid::stored(room).ok()) {
                 let gone = Stanza::presence(PresenceType::Unsubscribed).with_from(session.address.clone());
-                out.route(gone.with_to(room));
+                step.route(gone.with_to(room));
             }
         });
         // The keys of the password were removed before (`records::closing`). Keys that exist now belong to a new account.
         let mut writes: Vec<_> = records::erasure_writes(&self.address).collect();
-        writes.extend(pubsub::unindex(&Cx::of_account(self, env, out)));
+        writes.extend(pubsub::unindex(&Cx::of_account(self, step)));
         for (contact, _) in
-            self.roster.personal_items().filter(|(it, _)| references::is_local(it, env.options))
+            self.roster.personal_items().filter(|(it, _)| references::is_local(it, step.options))
         {
             writes.push(references::write(contact, &self.address, references::CONTACT, false));
         }
         writes.push(references::confirmation(&self.address, &self.address));
-        out.persist(writes);
-        self.commit(Change::Removed, out);
+        step.persist(writes);
+        self.commit(Change::Removed, step);
     }
 
     pub(super) fn sids(&self) -> Vec<u64> {

@@ -7,7 +7,7 @@ use super::pacing::belongs_to;
 use super::{Change, Session, SessionRequest, stream_management};
 use crate::accounts::AccountQuery;
 use crate::hooks::{Event, States};
-use crate::machine::{Env, Machine, Out, SocketId, ToSocket, store_error};
+use crate::machine::{Env, Machine, SocketId, Step, ToSocket, store_error};
 use crate::pubsub::Nodes;
 use crate::sm_queue::{SmQueue, is_ahead};
 use crate::stanza::{Condition, Stanza, StanzaError};
@@ -113,29 +113,28 @@ impl Session {
         socket: SocketId,
         ask: SessionRequest,
         instead_of: Option<SocketId>,
-        env: &Env<'_>,
-        out: &mut Out<Self>,
+        step: &mut Step<'_, Self>,
     ) {
         if let Some(holder) = self.holder(&ask).filter(|holder| *holder != socket)
             && instead_of != Some(holder)
         {
-            return out.socket(socket, ToSocket::HeldBy(holder));
+            return step.socket(socket, ToSocket::HeldBy(holder));
         }
         match ask {
-            SessionRequest::Bind { .. } if env.queue == QueueState::Overfull => {
+            SessionRequest::Bind { .. } if step.queue == QueueState::Overfull => {
                 let text = "The server has no capacity for a new session now. Please try again later.";
-                out.socket(socket, ToSocket::Refused(Condition::ResourceConstraint.text(text)));
+                step.socket(socket, ToSocket::Refused(Condition::ResourceConstraint.text(text)));
             }
             SessionRequest::Bind { resource, anonymous, inline } => {
                 let request = BindRequest { resource, anonymous, inline, oldest: None };
                 match request.inline.is_some() {
-                    true => self.bind_inline(socket, request, env, out),
-                    false => self.bind(socket, request, env, out),
+                    true => self.bind_inline(socket, request, step),
+                    false => self.bind(socket, request, step),
                 }
             }
-            SessionRequest::Resume { id, h } => self.resume(socket, &id, h, env, out),
+            SessionRequest::Resume { id, h } => self.resume(socket, &id, h, step),
             SessionRequest::Server(_) | SessionRequest::Component => {
-                refuse(socket, Condition::NotAllowed, out)
+                refuse(socket, Condition::NotAllowed, step)
             }
         }
     }
@@ -157,40 +156,34 @@ impl Session {
         holder.map(|resource| resource.socket)
     }
 
-    pub(super) fn bind(
-        &mut self,
-        socket: SocketId,
-        request: BindRequest,
-        env: &Env<'_>,
-        out: &mut Out<Self>,
-    ) {
+    pub(super) fn bind(&mut self, socket: SocketId, request: BindRequest, step: &mut Step<'_, Self>) {
         // The connection has asked before, and the answer was lost with a node.
         if let Some(resource) = self.resources.iter().find(|resource| resource.socket == socket) {
             let (sid, jid) = (resource.sid, resource.jid.clone());
-            return self.confirm_bind(socket, sid, jid, &request, env, out);
+            return self.confirm_bind(socket, sid, jid, &request, step);
         }
         let name = request.resource.as_deref();
         let is_new = |name: &str| self.resource_named(name).is_none();
-        if self.resources.len() >= env.options.limits.resources_max && name.is_none_or(is_new) {
-            self.evict_detached(env, out);
+        if self.resources.len() >= step.options.limits.resources_max && name.is_none_or(is_new) {
+            self.evict_detached(step);
         }
         if self.exists || request.anonymous {
-            return match self.choose_jid(name, env) {
-                Ok(jid) => self.add_resource(jid, socket, &request, env, out),
-                Err(error) => refuse(socket, error, out),
+            return match self.choose_jid(name, step) {
+                Ok(jid) => self.add_resource(jid, socket, &request, step),
+                Err(error) => refuse(socket, error, step),
             };
         }
         // The client has logged in, so the account may have been created after this machine was loaded.
-        out.query(AccountQuery::Exists(self.address.clone()), move |session, reply, env, out| match reply {
+        step.query(AccountQuery::Exists(self.address.clone()), move |session, reply, step| match reply {
             Ok(reply @ Reply::Document(Some(_))) => {
-                session.created(reply, out);
-                session.bind(socket, request, env, out);
+                session.created(reply, step);
+                session.bind(socket, request, step);
             }
             Ok(_) => {
                 let text = "This account does not exist any more.";
-                refuse(socket, Condition::NotAllowed.text(text), out);
+                refuse(socket, Condition::NotAllowed.text(text), step);
             }
-            Err(error) => refuse(socket, store_error(&error), out),
+            Err(error) => refuse(socket, store_error(&error), step),
         });
     }
 
@@ -219,18 +212,17 @@ impl Session {
         jid: FullJid,
         socket: SocketId,
         request: &BindRequest,
-        env: &Env<'_>,
-        out: &mut Out<Self>,
+        step: &mut Step<'_, Self>,
     ) {
         // The new session replaces an old one with the same resource (RFC 6120 §7.7.2.2).
         let old = self.resources.iter().find(|resource| resource.jid == jid).map(|resource| resource.sid);
         if let Some(old) = old {
             let reason = "another client of yours has connected with the same name";
-            self.end(old, StreamError::with_text(StreamCondition::Conflict, reason), env, out);
+            self.end(old, StreamError::with_text(StreamCondition::Conflict, reason), step);
         }
         // Session numbers rise over all owners of the account. So a late input for an old session never matches a new
         // one.
-        let sid = (env.now.0 * 1_000).max(self.sid_last + 1);
+        let sid = (step.now.0 * 1_000).max(self.sid_last + 1);
         let resource = Resource {
             sid,
             jid: jid.clone(),
@@ -242,13 +234,13 @@ impl Session {
             managed: None,
             features: States::default(),
         };
-        self.commit(Change::Bound(resource, request.anonymous), out);
-        self.follow_groups(env, out);
-        self.confirm_bind(socket, sid, jid, request, env, out);
+        self.commit(Change::Bound(resource, request.anonymous), step);
+        self.follow_groups(step);
+        self.confirm_bind(socket, sid, jid, request, step);
         if request.inline.is_some() {
-            self.end_previous_session(sid, env, out);
+            self.end_previous_session(sid, step);
         }
-        self.notify_features(Some(sid), &Event::Bound, env, out);
+        self.notify_features(Some(sid), &Event::Bound, step);
     }
 
     fn confirm_bind(
@@ -257,24 +249,23 @@ impl Session {
         sid: u64,
         jid: FullJid,
         request: &BindRequest,
-        env: &Env<'_>,
-        out: &mut Out<Self>,
+        step: &mut Step<'_, Self>,
     ) {
         let inline =
-            request.inline.as_ref().map(|requests| self.negotiate(sid, requests, request.oldest, env, out));
-        out.socket(socket, ToSocket::Bound { sid, jid, inline });
+            request.inline.as_ref().map(|requests| self.negotiate(sid, requests, request.oldest, step));
+        step.socket(socket, ToSocket::Bound { sid, jid, inline });
     }
 
     /// Ends one stream and releases its resource.
-    pub(super) fn end(&mut self, sid: u64, reason: StreamError, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn end(&mut self, sid: u64, reason: StreamError, step: &mut Step<'_, Self>) {
         let Some(resource) = self.resource(sid) else { return };
         if resource.is_attached() {
-            out.socket(resource.socket, ToSocket::End(reason));
+            step.socket(resource.socket, ToSocket::End(reason));
         }
-        self.close(sid, env, out);
+        self.close(sid, step);
     }
 }
 
-fn refuse(socket: SocketId, error: impl Into<StanzaError>, out: &mut Out<Session>) {
-    out.socket(socket, ToSocket::Refused(error.into()));
+fn refuse(socket: SocketId, error: impl Into<StanzaError>, step: &mut Step<'_, Session>) {
+    step.socket(socket, ToSocket::Refused(error.into()));
 }

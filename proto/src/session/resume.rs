@@ -3,7 +3,7 @@
 use super::stream_management::{self, ExpiredResource, SmEvent};
 use super::{Change, Session, pacing};
 use crate::hooks::{Event, Responder};
-use crate::machine::{Env, Machine, Out, SocketId, Timestamp, ToSocket};
+use crate::machine::{Machine, SocketId, Step, Timestamp, ToSocket};
 use crate::sasl::device_passwords::{ID_START, id_of};
 use crate::sm_queue::{self, AckTooHigh, Detached, SmQueue, UnackedStanza};
 use crate::stanza::{Facts, Kind, Stanza};
@@ -23,55 +23,52 @@ impl Session {
         sid: u64,
         socket: SocketId,
         event: SmEvent,
-        env: &Env<'_>,
-        out: &mut Out<Self>,
+        step: &mut Step<'_, Self>,
     ) {
         let Some(resource) = self.resource(sid).filter(|resource| resource.socket == socket) else { return };
         match (&resource.managed, event) {
             (_, SmEvent::Active(is_active)) => {
-                self.notify_features(Some(sid), &Event::ClientState(is_active), env, out);
+                self.notify_features(Some(sid), &Event::ClientState(is_active), step);
             }
             (_, SmEvent::Written(pacing::REPORT_ID)) => self.transient.windows.written(sid),
             (_, SmEvent::Written(super::backlog::REPORT_ID)) => self.backlog_written(sid),
-            (None, SmEvent::Written(id)) => self.on_written(sid, id, out),
+            (None, SmEvent::Written(id)) => self.on_written(sid, id, step),
             // The stream lets a client request management once. If the session is managed already, the answer was lost
             // with a node.
             (_, SmEvent::Enable { resume, max }) => {
-                let answer = self.enable(sid, resume, max, env, out);
-                answer.into_iter().for_each(|answer| out.socket(socket, answer));
+                let answer = self.enable(sid, resume, max, step);
+                answer.into_iter().for_each(|answer| step.socket(socket, answer));
             }
-            (Some(managed), event) if managed.is_attached() => {
-                self.handle_managed_event(sid, event, env, out)
-            }
+            (Some(managed), event) if managed.is_attached() => self.handle_managed_event(sid, event, step),
             // Late events of an abandoned connection: the client repeats them when it resumes.
             (Some(_) | None, _) => {}
         }
     }
 
-    fn handle_managed_event(&mut self, sid: u64, event: SmEvent, env: &Env<'_>, out: &mut Out<Self>) {
+    fn handle_managed_event(&mut self, sid: u64, event: SmEvent, step: &mut Step<'_, Self>) {
         let Some(resource) = self.resources.iter_mut().find(|resource| resource.sid == sid) else { return };
         let (socket, Some(managed)) = (resource.socket, &mut resource.managed) else { return };
         match event {
             SmEvent::Stanza(number, stanza) => {
-                if managed.accept(number, socket, out) {
-                    self.on_client_stanza(sid, stanza, env, out);
+                if managed.accept(number, socket, step) {
+                    self.on_client_stanza(sid, stanza, step);
                 }
             }
             SmEvent::Answered(number, answer) => {
-                if let (true, Some(answer)) = (managed.accept(number, socket, out), answer) {
-                    self.deliver(sid, answer, env, out);
+                if let (true, Some(answer)) = (managed.accept(number, socket, step), answer) {
+                    self.deliver(sid, answer, step);
                 }
             }
-            SmEvent::Acked(h) => self.acked(sid, h, env, out),
-            SmEvent::AckRequested(number) => managed.acknowledge(number, socket, out),
+            SmEvent::Acked(h) => self.acked(sid, h, step),
+            SmEvent::AckRequested(number) => managed.acknowledge(number, socket, step),
             SmEvent::Enable { .. } | SmEvent::Active(_) | SmEvent::Written(_) => {}
         }
     }
 
     /// All effects of the client's stanzas up to that number are safe, so they count as handled.
-    pub fn mark_handled(&mut self, sid: u64, number: u32, out: &mut Out<Self>) {
+    pub fn mark_handled(&mut self, sid: u64, number: u32, step: &mut Step<'_, Self>) {
         if self.managed(sid).is_some_and(|(_, managed)| managed.can_count(number)) {
-            self.commit(Change::InboundHandled(sid, number), out);
+            self.commit(Change::InboundHandled(sid, number), step);
         }
     }
 
@@ -82,15 +79,15 @@ impl Session {
         sid: u64,
         socket: SocketId,
         last_written: Option<u32>,
-        out: &mut Out<Self>,
+        step: &mut Step<'_, Self>,
     ) {
         let resource = self.resource(sid).filter(|resource| resource.socket == socket);
         let continues = resource.is_some_and(|resource| match &resource.managed {
-            Some(managed) => managed.reattach(last_written, socket, out),
+            Some(managed) => managed.reattach(last_written, socket, step),
             None => last_written.is_none(),
         });
         if !continues {
-            out.socket(socket, sm_queue::interruption());
+            step.socket(socket, sm_queue::interruption());
         }
     }
 
@@ -100,40 +97,39 @@ impl Session {
         sid: u64,
         resume: bool,
         max: Option<u32>,
-        env: &Env<'_>,
-        out: &mut Out<Self>,
+        step: &mut Step<'_, Self>,
     ) -> Option<ToSocket> {
         if let Some(managed) = &self.resource(sid)?.managed {
             return Some(enabled(sid, managed));
         }
-        let limit = u32::try_from(env.options.limits.resume_seconds_max).unwrap_or(u32::MAX);
+        let limit = u32::try_from(step.options.limits.resume_seconds_max).unwrap_or(u32::MAX);
         // Anonymous users cannot resume, because they get another address with each login.
         let resume_seconds_max = if resume && !self.anonymous { max.unwrap_or(limit).min(limit) } else { 0 };
-        let managed = SmQueue { nonce: env.random, resume_seconds_max, ..SmQueue::default() };
+        let managed = SmQueue { nonce: step.random, resume_seconds_max, ..SmQueue::default() };
         let answer = enabled(sid, &managed);
-        self.commit(Change::Managed(sid, managed), out);
+        self.commit(Change::Managed(sid, managed), step);
         Some(answer)
     }
 
-    fn acked(&mut self, sid: u64, h: u32, env: &Env<'_>, out: &mut Out<Self>) {
+    fn acked(&mut self, sid: u64, h: u32, step: &mut Step<'_, Self>) {
         let Some((socket, managed)) = self.managed(sid) else { return };
         match managed.newly_acked(h) {
             Ok(0) => {}
             Ok(_) => {
                 let confirmed = self.offline.confirmed;
-                self.commit(Change::Acked(sid, h), out);
-                self.continue_delivery(confirmed, out);
+                self.commit(Change::Acked(sid, h), step);
+                self.continue_delivery(confirmed, step);
             }
             Err(AckTooHigh) => {
-                out.socket(socket, ToSocket::End(StreamError::handled_too_high(h, managed.sent)));
-                self.close(sid, env, out);
+                step.socket(socket, ToSocket::End(StreamError::handled_too_high(h, managed.sent)));
+                self.close(sid, step);
             }
         }
     }
 
     /// A connection has logged in and requests to resume a session (§5).
-    pub(super) fn resume(&mut self, socket: SocketId, id: &str, h: u32, env: &Env<'_>, out: &mut Out<Self>) {
-        self.expire_all(env, out);
+    pub(super) fn resume(&mut self, socket: SocketId, id: &str, h: u32, step: &mut Step<'_, Self>) {
+        self.expire_all(step);
         let found = stream_management::parse_resumption_id(id).and_then(|(sid, nonce)| {
             let resource = self.resource(sid)?;
             let managed = resource.managed.as_ref()?;
@@ -146,13 +142,13 @@ impl Session {
             let known =
                 |(sid, nonce)| self.expired.iter().find(|ended| (ended.sid, ended.nonce) == (sid, nonce));
             let h = stream_management::parse_resumption_id(id).and_then(known).map(|ended| ended.handled);
-            return out.socket(socket, ToSocket::NotResumed(h));
+            return step.socket(socket, ToSocket::NotResumed(h));
         };
         let (sid, bytes) = (resource.sid, managed.bytes);
-        if !self.may_replay(bytes, env) {
+        if !self.may_replay(bytes, step) {
             let reason = "your session was resumed too often; please wait some seconds";
             let reason = StreamError::with_text(StreamCondition::ResourceConstraint, reason);
-            return out.socket(socket, ToSocket::End(reason));
+            return step.socket(socket, ToSocket::End(reason));
         }
         let Some((resource, managed)) =
             self.resource(sid).and_then(|resource| Some((resource, resource.managed.as_ref()?)))
@@ -161,92 +157,95 @@ impl Session {
         };
         if resource.socket != socket && managed.is_attached() {
             let reason = StreamError::with_text(StreamCondition::Conflict, "resumed by another connection");
-            out.socket(resource.socket, ToSocket::End(reason));
+            step.socket(resource.socket, ToSocket::End(reason));
         }
         if managed.newly_acked(h).is_err() {
-            out.socket(socket, ToSocket::End(StreamError::handled_too_high(h, managed.sent)));
-            return self.close(sid, env, out);
+            step.socket(socket, ToSocket::End(StreamError::handled_too_high(h, managed.sent)));
+            return self.close(sid, step);
         }
         let confirmed = self.offline.confirmed;
-        self.commit(Change::Attached(sid, socket, h), out);
-        self.remove_withheld(sid, env, out);
-        self.replay(sid, env, out);
-        self.continue_delivery(confirmed, out);
-        self.notify_features(Some(sid), &Event::Resumed, env, out);
+        self.commit(Change::Attached(sid, socket, h), step);
+        self.remove_withheld(sid, step);
+        self.replay(sid, step);
+        self.continue_delivery(confirmed, step);
+        self.notify_features(Some(sid), &Event::Resumed, step);
     }
 
     /// Confirms the resumption, and then sends all unacknowledged stanzas in order.
-    fn replay(&mut self, sid: u64, env: &Env<'_>, out: &mut Out<Self>) {
+    fn replay(&mut self, sid: u64, step: &mut Step<'_, Self>) {
         let Some(resource) = self.resource(sid) else { return };
         let (socket, Some(managed)) = (resource.socket, &resource.managed) else { return };
         let domain = self.address.domain().as_str();
         let late = |queued: &UnackedStanza| with_delay(queued.stanza.clone(), domain, queued.at);
-        managed.replay((sid, resource.jid.clone()), socket, late, out);
+        managed.replay((sid, resource.jid.clone()), socket, late, step);
         tracing::debug!(
             sid,
             h = managed.inbound_handled,
             again = managed.queue.len(),
-            now = env.now.0,
+            now = step.now.0,
             "resumed"
         );
     }
 
     /// A connection is closed.
-    pub(super) fn closed(&mut self, socket: SocketId, resumable: bool, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn closed(&mut self, socket: SocketId, resumable: bool, step: &mut Step<'_, Self>) {
         let Some(resource) = self.resources.iter().find(|resource| resource.socket == socket) else { return };
         let sid = resource.sid;
         match resource.managed.as_ref().map(|managed| managed.is_attached()) {
             Some(false) => {} // the session is detached already
-            Some(true) if resumable => self.detach(sid, env, out),
-            Some(true) | None => self.close(sid, env, out),
+            Some(true) if resumable => self.detach(sid, step),
+            Some(true) | None => self.close(sid, step),
         }
     }
 
     /// All connections of that node are lost.
-    pub(super) fn node_lost(&mut self, node: u64, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn node_lost(&mut self, node: u64, step: &mut Step<'_, Self>) {
         let lost = self.resources.iter().filter(|resource| resource.socket.node == node);
         for socket in lost.map(|resource| resource.socket).collect::<Vec<_>>() {
-            self.closed(socket, true, env, out);
+            self.closed(socket, true, step);
         }
     }
 
     /// A client has lost its connection and can resume for a limited time.
-    fn detach(&mut self, sid: u64, env: &Env<'_>, out: &mut Out<Self>) {
+    fn detach(&mut self, sid: u64, step: &mut Step<'_, Self>) {
         let Some((_, managed)) = self.managed(sid) else { return };
         if !managed.is_resumable() {
-            return self.close(sid, env, out);
+            return self.close(sid, step);
         }
         let seconds = u64::from(managed.resume_seconds_max);
-        let more =
-            if seconds < JITTER_FROM_SECONDS { 0 } else { env.random % JITTER_MILLIS_MAX.min(seconds * 100) };
-        let until = Timestamp(env.now.0 + seconds * 1_000 + more);
-        self.commit(Change::Detached(sid, Detached { until, sent: managed.sent }), out);
-        self.notify_features(Some(sid), &Event::Detached, env, out);
+        let more = if seconds < JITTER_FROM_SECONDS {
+            0
+        } else {
+            step.random % JITTER_MILLIS_MAX.min(seconds * 100)
+        };
+        let until = Timestamp(step.now.0 + seconds * 1_000 + more);
+        self.commit(Change::Detached(sid, Detached { until, sent: managed.sent }), step);
+        self.notify_features(Some(sid), &Event::Detached, step);
     }
 
     /// Ends a session whose timeout has passed, or whose queue has exceeded its limit.
-    pub(super) fn expire(&mut self, sid: u64, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn expire(&mut self, sid: u64, step: &mut Step<'_, Self>) {
         let Some((socket, managed)) = self.managed(sid) else { return };
         if managed.is_attached() {
-            out.socket(socket, sm_queue::overflow());
+            step.socket(socket, sm_queue::overflow());
         }
         if managed.is_resumable() {
-            let until = Timestamp(env.now.0 + env.options.limits.resume_seconds_max * 1_000);
+            let until = Timestamp(step.now.0 + step.options.limits.resume_seconds_max * 1_000);
             let (nonce, handled) = (managed.nonce, managed.inbound_handled);
-            self.commit(Change::Expired(ExpiredResource { sid, nonce, handled, until }), out);
+            self.commit(Change::Expired(ExpiredResource { sid, nonce, handled, until }), step);
         }
-        self.close(sid, env, out);
+        self.close(sid, step);
     }
 
     /// Ends sessions whose time limit has passed, and removes old entries of ended ones.
-    pub(super) fn expire_all(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
-        self.expire_requests(env, out);
-        let due = self.detached().filter(|(_, detached)| detached.until <= env.now);
+    pub(super) fn expire_all(&mut self, step: &mut Step<'_, Self>) {
+        self.expire_requests(step);
+        let due = self.detached().filter(|(_, detached)| detached.until <= step.now);
         for sid in due.map(|(sid, _)| sid).collect::<Vec<_>>() {
-            self.expire(sid, env, out);
+            self.expire(sid, step);
         }
-        if self.expired.iter().any(|ended| ended.until <= env.now) {
-            self.commit(Change::ExpiredPruned(env.now), out);
+        if self.expired.iter().any(|ended| ended.until <= step.now) {
+            self.commit(Change::ExpiredPruned(step.now), step);
         }
     }
 
@@ -270,10 +269,10 @@ impl Session {
     }
 
     /// Ends the disconnected session that would expire first, so that another client can bind a resource.
-    pub(super) fn evict_detached(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn evict_detached(&mut self, step: &mut Step<'_, Self>) {
         let first = self.detached().min_by_key(|(_, detached)| detached.until).map(|(sid, _)| sid);
         if let Some(sid) = first {
-            self.expire(sid, env, out);
+            self.expire(sid, step);
         }
     }
 

@@ -7,7 +7,7 @@ use jid::{BareJid, Jid};
 
 use super::{Change, Session};
 use crate::hooks::Event;
-use crate::machine::{Env, Machine, Out, Timestamp};
+use crate::machine::{Env, Machine, Step, Timestamp};
 use crate::stanza::{Kind, PresenceType, Stanza};
 
 /// The id of the probes of an account with shared contacts.
@@ -60,57 +60,53 @@ impl Session {
     }
 
     /// Continues the work for which [`GroupProgress::next_timer`] has asked.
-    pub(super) fn on_groups_timer(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
-        self.notice_groups(env);
-        if self.transient.groups.next_timer().is_some_and(|time| time <= env.now) {
-            self.follow_groups(env, out);
+    pub(super) fn on_groups_timer(&mut self, step: &mut Step<'_, Self>) {
+        self.notice_groups(step);
+        if self.transient.groups.next_timer().is_some_and(|time| time <= step.now) {
+            self.follow_groups(step);
         }
     }
 
     /// Gives the roster the shared contacts that the groups have now.
-    pub(super) fn follow_groups(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn follow_groups(&mut self, step: &mut Step<'_, Self>) {
         (self.transient.groups.generation, self.transient.groups.due) =
-            (env.options.groups.generation(), None);
-        let lists = env.options.groups.visible(&self.address, env.options);
+            (step.options.groups.generation(), None);
+        let lists = step.options.groups.visible(&self.address, step.options);
         if self.resources.is_empty() {
             self.roster.share_offline(&self.address, lists);
-            return self.release_early_probes(env, out);
+            return self.release_early_probes(step);
         }
         if let Some(updates) = self.roster.updates(&lists) {
             let is_watched = self.resources.iter().any(|client| client.interested || client.is_available());
             let changed = if is_watched { self.roster.differences(&self.address, &lists) } else { vec![] };
-            self.commit(Change::Shared(updates), out);
+            self.commit(Change::Shared(updates), step);
             let is_former =
-                |contact| !self.roster.is_from(contact) && !env.features.hides_presence(self, contact);
+                |contact| !self.roster.is_from(contact) && !step.features.hides_presence(self, contact);
             let former = changed.iter().filter(|(contact, before)| before.from && is_former(contact));
-            self.send_unavailable_to_all(
-                former.map(|(contact, _)| contact.clone().into()).collect(),
-                env,
-                out,
-            );
+            self.send_unavailable_to_all(former.map(|(contact, _)| contact.clone().into()).collect(), step);
             let changed = changed.into_iter().map(|(contact, before)| (contact, !before.to));
-            self.announce_contacts(changed.collect(), env, out);
+            self.announce_contacts(changed.collect(), step);
         }
-        self.release_early_probes(env, out);
-        self.notify_features(None, &Event::Groups, env, out);
+        self.release_early_probes(step);
+        self.notify_features(None, &Event::Groups, step);
     }
 
-    fn send_unavailable_to_all(&self, contacts: Vec<Jid>, env: &Env<'_>, out: &mut Out<Self>) {
+    fn send_unavailable_to_all(&self, contacts: Vec<Jid>, step: &mut Step<'_, Self>) {
         for client in self.available() {
             let gone = Stanza::presence(PresenceType::Unavailable).with_from(client.jid.clone());
-            self.fan_out_presence(&gone, contacts.clone(), env, out);
+            self.fan_out_presence(&gone, contacts.clone(), step);
         }
     }
 
     /// Sends unavailable presence after the end of a personal subscription, unless a group shares the contact.
-    pub(super) fn withdraw_presence(&mut self, contact: &BareJid, out: &mut Out<Self>) {
+    pub(super) fn withdraw_presence(&mut self, contact: &BareJid, step: &mut Step<'_, Self>) {
         if !self.roster.is_shared(contact) {
-            self.send_unavailable_to(contact, out);
+            self.send_unavailable_to(contact, step);
         }
     }
 
     /// Handles a stanza from another address. A probe waits if its sender may have learned of a new group earlier.
-    pub(super) fn receive_or_hold(&mut self, stanza: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn receive_or_hold(&mut self, stanza: Stanza, step: &mut Step<'_, Self>) {
         let is_unknown =
             |from: &Jid| from.domain() == self.address.domain() && !self.receives_broadcasts(from);
         let has_room = |early: &EarlyProbes| {
@@ -121,23 +117,23 @@ impl Session {
             && stanza.from.as_ref().is_some_and(is_unknown)
             && self.transient.groups.early.as_deref().is_none_or(has_room);
         if !waits {
-            return self.receive(stanza, env, out);
+            return self.receive(stanza, step);
         }
         let early = self.transient.groups.early.get_or_insert_default();
         early.bytes += stanza.bytes();
-        early.probes.push((Timestamp(env.now.0 + PROBE_WAIT_MILLIS), stanza));
+        early.probes.push((Timestamp(step.now.0 + PROBE_WAIT_MILLIS), stanza));
     }
 
     /// Answers the waiting probes of contacts, and those whose wait has ended.
-    fn release_early_probes(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
+    fn release_early_probes(&mut self, step: &mut Step<'_, Self>) {
         let Some(mut early) = self.transient.groups.early.take() else { return };
         let is_ready = |(until, probe): &mut (Timestamp, Stanza)| {
-            *until <= env.now || probe.from.as_ref().is_some_and(|from| self.receives_broadcasts(from))
+            *until <= step.now || probe.from.as_ref().is_some_and(|from| self.receives_broadcasts(from))
         };
         let ready: Vec<_> = early.probes.extract_if(.., is_ready).collect();
         for (_, probe) in ready {
             early.bytes -= probe.bytes();
-            self.receive(probe, env, out);
+            self.receive(probe, step);
         }
         self.transient.groups.early = Some(early).filter(|early| !early.probes.is_empty());
     }

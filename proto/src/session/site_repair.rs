@@ -12,7 +12,7 @@ use crate::accounts::references::is_local;
 use crate::classify::classify;
 use crate::hooks::state::StateKind;
 use crate::hooks::{Event, FeatureChange, State};
-use crate::machine::{Effect, Env, Machine, Out, Timestamp};
+use crate::machine::{Effect, Env, Machine, Step, Timestamp};
 use crate::room;
 use crate::site::SiteId;
 use crate::site::repair::{CHECK_ID, Repair, RepairStep, check};
@@ -103,35 +103,35 @@ impl Resource {
 }
 
 impl Session {
-    pub(super) fn repair(&mut self, Repair { site, step }: Repair, env: &Env<'_>, out: &mut Out<Self>) {
-        match step {
+    pub(super) fn repair(&mut self, Repair { site, step: phase }: Repair, step: &mut Step<'_, Self>) {
+        match phase {
             RepairStep::Doubt(is_selected) => {
-                self.doubt_clients(site, &*is_selected, env.options.sites.is_down(site), env, out);
+                self.doubt_clients(site, &*is_selected, step.options.sites.is_down(site), step);
             }
             RepairStep::Refresh => {
-                self.resources.iter().for_each(|client| self.refresh(client, site, env, out));
-                self.notify_features(None, &Event::SiteRefresh(site), env, out);
+                self.resources.iter().for_each(|client| self.refresh(client, site, step));
+                self.notify_features(None, &Event::SiteRefresh(site), step);
             }
             RepairStep::Probe(since) => {
                 let clients = self.resources.iter().filter(|client| client.has_probed_since(since));
                 for sid in clients.map(|client| client.sid).collect::<Vec<_>>() {
-                    let probe = self.probe_of(sid, env, out);
-                    self.probe_contacts(sid, probe, ProbeScope::Site(site), env, out);
+                    let probe = self.probe_of(sid, step);
+                    self.probe_contacts(sid, probe, ProbeScope::Site(site), step);
                 }
             }
             // The confirmation of a request to enter can be among the lost stanzas.
             RepairStep::LeaveRooms(is_selected) => {
-                self.give_up_rooms(&|_, room| is_selected(room), true, env, out)
+                self.give_up_rooms(&|_, room| is_selected(room), true, step)
             }
             RepairStep::Recovered => {
-                let is_lost = |client: &Resource, room: &BareJid| {
-                    client.has_joined(room) && env.options.is_at(room, site)
-                };
-                self.give_up_rooms(&is_lost, true, env, out);
+                let options = step.options;
+                let is_lost =
+                    |client: &Resource, room: &BareJid| client.has_joined(room) && options.is_at(room, site);
+                self.give_up_rooms(&is_lost, true, step);
             }
             RepairStep::Forget(is_selected) => {
-                self.doubt_clients(site, &|_| true, true, env, out);
-                self.give_up_rooms(&|_, room| is_selected(room), false, env, out);
+                self.doubt_clients(site, &|_| true, true, step);
+                self.give_up_rooms(&|_, room| is_selected(room), false, step);
             }
         }
     }
@@ -142,24 +142,25 @@ impl Session {
     }
 
     /// Sends the presence of a client to its receivers at that site again, and checks its rooms there.
-    fn refresh(&self, client: &Resource, site: SiteId, env: &Env<'_>, out: &mut Out<Self>) {
-        let is_there = |to: &Jid| is_local(&to.to_bare(), env.options) && env.options.is_at(to, site);
+    fn refresh(&self, client: &Resource, site: SiteId, step: &mut Step<'_, Self>) {
+        let Env { options, features, .. } = step.env;
+        let is_there = |to: &Jid| is_local(&to.to_bare(), options) && options.is_at(to, site);
         if let Some(presence) = &client.presence {
-            let mut subscribers = self.presence_subscribers(env);
+            let mut subscribers = self.presence_subscribers(step);
             subscribers.retain(is_there);
-            self.fan_out_presence(presence, subscribers, env, out);
+            self.fan_out_presence(presence, subscribers, step);
         }
-        let is_visible = |to: &&Jid| !env.features.hides_presence(self, &to.to_bare());
+        let is_visible = |to: &&Jid| !features.hides_presence(self, &to.to_bare());
         for to in client.directed.iter().filter(|to| is_there(to)).filter(is_visible) {
             let xml = client.features.get::<SentPresence>().and_then(|sent| sent.0.get(to));
             let sent = xml.and_then(|xml| Stanza::parse(xml.as_bytes()).ok());
             let presence = sent.unwrap_or_else(|| Stanza::presence(PresenceType::Available));
-            self.route_presence(presence.with_from(client.jid.clone()).with_to(to.clone()), env, out);
+            self.route_presence(presence.with_from(client.jid.clone()).with_to(to.clone()), step);
         }
-        let rooms = client.occupant_addresses().filter(|to| env.options.may_be_room_of(to, site));
+        let rooms = client.occupant_addresses().filter(|to| step.options.may_be_room_of(to, site));
         let to: Vec<_> = rooms.cloned().collect();
         if !to.is_empty() {
-            out.effects.push(Effect::Fanout { stanza: check(client.jid.clone(), CHECK_ID), to });
+            step.out.effects.push(Effect::Fanout { stanza: check(client.jid.clone(), CHECK_ID), to });
         }
     }
 
@@ -168,10 +169,9 @@ impl Session {
         &mut self,
         is_lost: &dyn Fn(&Resource, &BareJid) -> bool,
         exists: bool,
-        env: &Env<'_>,
-        out: &mut Out<Self>,
+        step: &mut Step<'_, Self>,
     ) {
-        let is_occupant = |to: &Jid| to.is_full() && env.options.conference(to.domain().as_str()).is_some();
+        let is_occupant = |to: &Jid| to.is_full() && step.options.conference(to.domain().as_str()).is_some();
         let mut lost = vec![];
         for client in &self.resources {
             let addresses =
@@ -180,11 +180,11 @@ impl Session {
         }
         for (sid, client, occupant) in lost {
             if exists {
-                out.route(left_presence(client.clone().into(), occupant.clone()));
+                step.route(left_presence(client.clone().into(), occupant.clone()));
             }
             // Features that follow the rooms of a client see this presence, too.
-            self.handle_inbound(room::room_lost_presence(occupant.clone()).with_to(client), env, out);
-            self.commit(Change::Directed(sid, occupant, false), out);
+            self.handle_inbound(room::room_lost_presence(occupant.clone()).with_to(client), step);
+            self.commit(Change::Directed(sid, occupant, false), step);
         }
     }
 
@@ -198,23 +198,23 @@ impl Session {
     }
 
     /// Begins the record of [`JoinedRooms`] if the client has none. It must precede each change of the client's rooms at a site.
-    pub(super) fn begin_joined_rooms(&mut self, sid: u64, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn begin_joined_rooms(&mut self, sid: u64, step: &mut Step<'_, Self>) {
         let Some(client) = self.resource(sid).filter(|client| client.joined_rooms().is_none()) else {
             return;
         };
         let rooms =
-            client.directed.iter().filter(|to| env.options.conference(to.domain().as_str()).is_some());
+            client.directed.iter().filter(|to| step.options.conference(to.domain().as_str()).is_some());
         let joined = JoinedRooms(Some(rooms.map(Jid::to_bare).collect()));
         let change = FeatureChange::replace::<JoinedRooms>(serde_json::to_string(&joined).ok());
-        self.commit(Change::ClientFeature(sid, change), out);
+        self.commit(Change::ClientFeature(sid, change), step);
     }
 
     /// Answers the check of a room if the account has no such occupant.
-    pub(super) fn answer_room_check(&self, room: &Jid, occupant: &Jid, out: &mut Out<Self>) {
+    pub(super) fn answer_room_check(&self, room: &Jid, occupant: &Jid, step: &mut Step<'_, Self>) {
         let is_inside =
             |client: &Resource| client.jid == *occupant && client.sends_presence_to(&room.to_bare());
         if !self.resources.iter().any(is_inside) {
-            out.route(left_presence(occupant.clone(), room.clone()));
+            step.route(left_presence(occupant.clone(), room.clone()));
         }
     }
 
@@ -223,8 +223,7 @@ impl Session {
         &mut self,
         sids: &[u64],
         presence: &Stanza,
-        env: &Env<'_>,
-        out: &mut Out<Self>,
+        step: &mut Step<'_, Self>,
     ) -> bool {
         let (Kind::Presence(kind @ (PresenceType::Available | PresenceType::Unavailable)), Some(from)) =
             (presence.kind, &presence.from)
@@ -232,8 +231,8 @@ impl Session {
             return true;
         };
         let is_available = kind == PresenceType::Available;
-        if env.options.conference(from.domain().as_str()).is_none() {
-            self.track_client(from, is_available, env, out);
+        if step.options.conference(from.domain().as_str()).is_none() {
+            self.track_client(from, is_available, step);
             return true;
         }
         let client = sids.first().and_then(|sid| self.resource(*sid));
@@ -246,16 +245,16 @@ impl Session {
             let joined = client.joined_rooms().filter(|it| it.len() > client.directed.len());
             let left = joined.into_iter().flatten().filter(|it| !client.sends_presence_to(it));
             let changes: Vec<_> = left.map(|it| (it.clone(), false)).chain([(room, is_joined)]).collect();
-            self.begin_joined_rooms(sid, env, out);
-            changes.iter().for_each(|change| self.change_client::<JoinedRooms>(sid, change, out));
+            self.begin_joined_rooms(sid, step);
+            changes.iter().for_each(|change| self.change_client::<JoinedRooms>(sid, change, step));
         }
         is_available || was_joined || presence.id.as_deref() != Some(CHECK_ID)
     }
 
     /// Keeps the directed presence of a client to an account of another site, so that a repair can repeat it.
-    pub(super) fn keep_directed(&mut self, sid: u64, presence: &Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn keep_directed(&mut self, sid: u64, presence: &Stanza, step: &mut Step<'_, Self>) {
         let (Some(client), Some(to)) = (self.resource(sid), &presence.to) else { return };
-        if !is_local(&to.to_bare(), env.options) || env.options.is_here(to) {
+        if !is_local(&to.to_bare(), step.options) || step.options.is_here(to) {
             return;
         }
         let is_kept = client.directed.contains(to) && presence.content_bytes() <= DIRECTED_BYTES_MAX;
@@ -263,18 +262,19 @@ impl Session {
         let known = client.features.get::<SentPresence>().into_iter().flat_map(|sent| sent.0.keys());
         let ended = known.filter(|to| !client.directed.contains(to)).map(|to| (to.clone(), None));
         let changes: Vec<_> = ended.chain([(to.clone(), xml)]).collect();
-        changes.iter().for_each(|change| self.change_client::<SentPresence>(sid, change, out));
+        changes.iter().for_each(|change| self.change_client::<SentPresence>(sid, change, step));
     }
 
     /// Records that a client sends probes now. A cut can drop them.
-    pub(super) fn note_probe(&mut self, sid: u64, env: &Env<'_>, out: &mut Out<Self>) {
-        if env.options.sites.is_enabled() && self.roster.len_max() > 0 {
-            self.change_client::<ProbedAt>(sid, &env.now, out);
+    pub(super) fn note_probe(&mut self, sid: u64, step: &mut Step<'_, Self>) {
+        if step.options.sites.is_enabled() && self.roster.len_max() > 0 {
+            let now = step.now;
+            self.change_client::<ProbedAt>(sid, &now, step);
         }
     }
 
-    fn change_client<S: State>(&mut self, sid: u64, change: &S::Change, out: &mut Out<Self>) {
-        self.commit(Change::ClientFeature(sid, FeatureChange::new::<S>(change)), out);
+    fn change_client<S: State>(&mut self, sid: u64, change: &S::Change, step: &mut Step<'_, Self>) {
+        self.commit(Change::ClientFeature(sid, FeatureChange::new::<S>(change)), step);
     }
 }
 

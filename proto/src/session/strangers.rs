@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Change, Session};
 use crate::hooks::{FeatureChange, State};
-use crate::machine::{Env, Machine, Out};
+use crate::machine::{Env, Machine, Step};
 use crate::stanza::Stanza;
 use crate::store::{Key, Write, collection};
 
@@ -81,20 +81,15 @@ impl Session {
     }
 
     /// Counts a message that is about to be stored. Returns the write of the new numbers, if they have changed.
-    pub(super) fn count_sender(
-        &mut self,
-        message: &Stanza,
-        env: &Env<'_>,
-        out: &mut Out<Self>,
-    ) -> Option<Write> {
-        let change = if self.offline.count < env.options.limits.offline_messages_max as u64 / 2 {
+    pub(super) fn count_sender(&mut self, message: &Stanza, step: &mut Step<'_, Self>) -> Option<Write> {
+        let change = if self.offline.count < step.options.limits.offline_messages_max as u64 / 2 {
             self.features.get::<OfflineSenders>().map(|_| None)?
         } else if self.relation(message.from.as_ref()) == Relation::Contact {
             return None;
         } else {
-            Some(self.origin_with_share(message, env)?.to_owned())
+            Some(self.origin_with_share(message, step)?.to_owned())
         };
-        self.commit(Change::Feature(FeatureChange::new::<OfflineSenders>(&change)), out);
+        self.commit(Change::Feature(FeatureChange::new::<OfflineSenders>(&change)), step);
         let (key, name) = (Key::new(collection::FEATURES, self.address.as_str()), OfflineSenders::NAME);
         Some(match self.features.json(name) {
             Some(json) => Write::SetField(key, name.to_owned(), json.into_bytes()),

@@ -8,7 +8,7 @@ use jid::BareJid;
 use super::subscription::{State, Verb};
 use super::{Item, Session};
 use crate::hooks::Event;
-use crate::machine::{Env, Out};
+use crate::machine::{Env, Step};
 use crate::ns;
 use crate::stanza::{Condition, ErrorType, PresenceType, Stanza, StanzaError};
 
@@ -33,16 +33,15 @@ impl Session {
         sid: u64,
         verb: Verb,
         mut stanza: Stanza,
-        env: &Env<'_>,
-        out: &mut Out<Self>,
+        step: &mut Step<'_, Self>,
     ) {
         let Some(contact) = stanza.to.as_ref().map(jid::Jid::to_bare) else {
             let error = Condition::BadRequest.text("This request names no contact.");
-            return self.bounce(sid, &stanza, error, env, out);
+            return self.bounce(sid, &stanza, error, step);
         };
         if contact == self.address {
             let error = Condition::NotAllowed.text("This is your own address.");
-            return self.bounce(sid, &stanza, error, env, out);
+            return self.bounce(sid, &stanza, error, step);
         }
         stanza.to = Some(contact.clone().into());
         let before = self.subscription_state(&contact);
@@ -51,29 +50,29 @@ impl Session {
         if is_redundant && self.roster.is_shared(&contact) {
             return;
         }
-        let step = before.sends(verb);
-        let item = self.item_for_state(&contact, step.state);
-        if item.is_some() && self.roster.personal(&contact).is_none() && self.is_roster_full(env) {
-            return self.bounce(sid, &stanza, roster_full(env), env, out);
+        let transition = before.sends(verb);
+        let item = self.item_for_state(&contact, transition.state);
+        if item.is_some() && self.roster.personal(&contact).is_none() && self.is_roster_full(step) {
+            return self.bounce(sid, &stanza, roster_full(step), step);
         }
-        let request = if step.state.pending_in { self.requests.get(&contact).cloned() } else { None };
+        let request = if transition.state.pending_in { self.requests.get(&contact).cloned() } else { None };
         if verb == Verb::Unsubscribed && before.from {
-            self.withdraw_presence(&contact, out);
+            self.withdraw_presence(&contact, step);
         }
-        if step.is_forwarded {
-            out.route(stanza.clone());
+        if transition.is_forwarded {
+            step.route(stanza.clone());
         }
-        if verb == Verb::Subscribed && step.is_forwarded {
-            self.send_presence_to(&contact, env, out);
+        if verb == Verb::Subscribed && transition.is_forwarded {
+            self.send_presence_to(&contact, step);
         }
-        self.persist_contact(contact, item, request, env, out);
+        self.persist_contact(contact, item, request, step);
     }
 
     /// A subscription stanza of the user could not be delivered (RFC 6121 §3.1.2). The server had replaced the client's
     /// address by the account's, so every client gets the error.
-    pub(super) fn subscription_failed(&mut self, error: &Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn subscription_failed(&mut self, error: &Stanza, step: &mut Step<'_, Self>) {
         for sid in self.sids() {
-            self.deliver(sid, error.clone(), env, out);
+            self.deliver(sid, error.clone(), step);
         }
         let Some(contact) = error.from.as_ref().map(jid::Jid::to_bare) else { return };
         let state = self.subscription_state(&contact);
@@ -85,11 +84,11 @@ impl Session {
         let item = self.item_for_state(&contact, State { ask: false, ..state });
         let item = item.filter(|item| *item != Item::default());
         let request = self.requests.get(&contact).cloned();
-        self.persist_contact(contact, item, request, env, out);
+        self.persist_contact(contact, item, request, step);
     }
 
     /// Handles a subscription stanza from a contact to the user.
-    pub(super) fn subscription_in(&mut self, stanza: &Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn subscription_in(&mut self, stanza: &Stanza, step: &mut Step<'_, Self>) {
         let crate::stanza::Kind::Presence(kind) = stanza.kind else { return };
         let (Some(verb), Some(from)) = (Verb::of(kind), &stanza.from) else { return };
         let contact = from.to_bare();
@@ -101,63 +100,63 @@ impl Session {
         if verb == Verb::Subscribe
             && let Some(token) = self.invitation_in(&stanza)
         {
-            return self.redeem(token, stanza, contact, out);
+            return self.redeem(token, stanza, contact, step);
         }
         let before = self.subscription_state(&contact);
-        let step = before.receives(verb);
-        if step.state == before {
+        let transition = before.receives(verb);
+        if transition.state == before {
             // The state is unchanged. The server only repeats an earlier approval (§3.1.3).
-            return if step.approves {
-                self.approve(&contact, out)
+            return if transition.approves {
+                self.approve(&contact, step)
             };
         }
-        let is_new_request = step.state.pending_in && !before.pending_in;
+        let is_new_request = transition.state.pending_in && !before.pending_in;
         if is_new_request {
             if stanza.bytes() > REQUEST_BYTES_MAX {
                 (stanza.extra, stanza.id, stanza.lang) = (None, None, None);
                 stanza.set_children([]);
             }
-            if !self.fits_subscription_request(&contact, env) {
+            if !self.fits_subscription_request(&contact, step) {
                 let text = "Too many requests wait for the answer of this user. Please try again later.";
-                return out
+                return step
                     .refuse(&stanza, Condition::ResourceConstraint.text(text).of_type(ErrorType::Wait));
             }
         }
-        let item = self.item_for_state(&contact, step.state);
-        let request = step
+        let item = self.item_for_state(&contact, transition.state);
+        let request = transition
             .state
             .pending_in
             .then(|| self.requests.get(&contact).cloned().unwrap_or_else(|| stanza.clone()));
         if verb == Verb::Unsubscribe && before.from {
-            self.withdraw_presence(&contact, out);
+            self.withdraw_presence(&contact, step);
         }
-        if step.is_forwarded {
-            self.deliver_subscription(verb, &stanza, env, out);
+        if transition.is_forwarded {
+            self.deliver_subscription(verb, &stanza, step);
         }
         if is_new_request {
-            self.notify_features(None, &Event::SubscriptionRequest(&stanza), env, out);
+            self.notify_features(None, &Event::SubscriptionRequest(&stanza), step);
         }
-        if step.approves {
-            self.approve(&contact, out);
-            self.send_presence_to(&contact, env, out);
+        if transition.approves {
+            self.approve(&contact, step);
+            self.send_presence_to(&contact, step);
         }
-        self.persist_contact(contact, item, request, env, out);
+        self.persist_contact(contact, item, request, step);
     }
 
     /// Removes a request that waits for the user's answer. The contact is not told.
-    pub fn discard_request(&mut self, contact: BareJid, env: &Env<'_>, out: &mut Out<Self>) {
+    pub fn discard_request(&mut self, contact: BareJid, step: &mut Step<'_, Self>) {
         let item = self.roster.personal(&contact).cloned();
-        self.persist_contact(contact, item, None, env, out);
+        self.persist_contact(contact, item, None, step);
     }
 
     /// Sends `subscribed` on behalf of the user.
-    pub(super) fn approve(&mut self, contact: &BareJid, out: &mut Out<Self>) {
+    pub(super) fn approve(&mut self, contact: &BareJid, step: &mut Step<'_, Self>) {
         let yes = Stanza::presence(PresenceType::Subscribed).with_from(self.address.clone());
-        out.route(yes.with_to(contact.clone()));
+        step.route(yes.with_to(contact.clone()));
     }
 
     /// Requests go to available resources (§3.1.3); the other types also go to interested resources (§3.1.6).
-    fn deliver_subscription(&mut self, verb: Verb, stanza: &Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+    fn deliver_subscription(&mut self, verb: Verb, stanza: &Stanza, step: &mut Step<'_, Self>) {
         let is_for_roster = verb != Verb::Subscribe;
         let receivers = self
             .resources
@@ -165,7 +164,7 @@ impl Session {
             .filter(|resource| resource.is_available() || (is_for_roster && resource.interested))
             .map(|resource| resource.sid);
         for sid in receivers.collect::<Vec<_>>() {
-            self.deliver(sid, stanza.clone(), env, out);
+            self.deliver(sid, stanza.clone(), step);
         }
     }
 

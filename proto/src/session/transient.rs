@@ -10,7 +10,7 @@ use super::shared_groups::GroupProgress;
 use super::unacked::SharedDelivery;
 use crate::archive;
 use crate::hooks::{Requests, Transient};
-use crate::machine::{Effect, Env, Out, Timestamp};
+use crate::machine::{Effect, Step, Timestamp};
 use crate::stanza::Stanza;
 
 /// Operations in progress. They are not part of the account's state, so replicas do not have them.
@@ -59,7 +59,7 @@ impl Session {
 }
 
 /// The continuation of an answer: [`crate::machine::OnReply`] or [`crate::machine::OnDerived`].
-type Continuation<A> = Box<dyn FnOnce(&mut Session, A, &Env<'_>, &mut Out<Session>) + Send>;
+type Continuation<A> = Box<dyn FnOnce(&mut Session, A, &mut Step<'_, Session>) + Send>;
 
 impl TransientState {
     /// Whether messages may be in the process of being stored.
@@ -107,10 +107,10 @@ impl Session {
     }
 
     /// Ends a step whose effects start at index `first`: charges broadcasts, delivers local answers and counts pending queries.
-    pub(super) fn finish_step(&mut self, first: usize, env: &Env<'_>, out: &mut Out<Self>) {
-        self.deliver_unwritten(env, out);
-        self.end_overflowing(env, out);
-        self.charge_fanout(&out.effects[first..], env);
+    pub(super) fn finish_step(&mut self, first: usize, step: &mut Step<'_, Self>) {
+        self.deliver_unwritten(step);
+        self.end_overflowing(step);
+        self.charge_fanout(&step.out.effects[first..], step);
         let is_plain = |effect: &Effect<Self>| match effect {
             Effect::Route(stanza) => self.sid_of_answered(stanza).is_none(),
             Effect::Fanout { .. } | Effect::Socket(..) | Effect::Order(..) | Effect::Connect(_) => true,
@@ -123,14 +123,14 @@ impl Session {
             | Effect::Gather(..)
             | Effect::CountOnlineUsers(..) => false,
         };
-        if out.effects[first..].iter().all(is_plain) {
+        if step.out.effects[first..].iter().all(is_plain) {
             return;
         }
-        for effect in out.effects.split_off(first) {
+        for effect in step.out.effects.split_off(first) {
             let effect = match effect {
                 Effect::Route(stanza) => match self.sid_of_answered(&stanza) {
                     Some(sid) => {
-                        self.deliver(sid, stanza, env, out);
+                        self.deliver(sid, stanza, step);
                         continue;
                     }
                     None => Effect::Route(stanza),
@@ -150,9 +150,9 @@ impl Session {
                 | Effect::Order(..)
                 | Effect::Connect(_)) => effect,
             };
-            out.effects.push(effect);
+            step.out.effects.push(effect);
         }
-        self.end_overflowing(env, out);
+        self.end_overflowing(step);
     }
 
     /// An answer to a client of this account is delivered directly. So it stays in order with roster pushes.
@@ -164,11 +164,11 @@ impl Session {
     /// Counts a query until it is answered, and ends the step that the answer causes.
     fn counted<A: 'static>(&mut self, then: Continuation<A>) -> Continuation<A> {
         self.transient.pending_queries += 1;
-        Box::new(move |session, answer, env, out| {
+        Box::new(move |session, answer, step| {
             session.transient.pending_queries = session.transient.pending_queries.saturating_sub(1);
-            let first = out.effects.len();
-            then(session, answer, env, out);
-            session.finish_step(first, env, out);
+            let first = step.out.effects.len();
+            then(session, answer, step);
+            session.finish_step(first, step);
         })
     }
 }

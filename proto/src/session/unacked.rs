@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 
 use super::delivery::carbon_original;
 use super::{Change, Session};
-use crate::machine::{Env, Machine, Out, ToSocket};
+use crate::machine::{Env, Machine, Step, ToSocket};
 use crate::room::SealedSender;
 use crate::session::delivery::{DeliveryDecision, decide_delivery, recipient_unavailable};
 use crate::session::resume::with_delay;
@@ -27,22 +27,22 @@ impl Session {
     /// clients are not delivered again.
     pub(super) fn with_shared_delivery<T>(
         &mut self,
-        out: &mut Out<Self>,
-        deliver: impl FnOnce(&mut Self, &mut Out<Self>) -> T,
+        step: &mut Step<'_, Self>,
+        deliver: impl FnOnce(&mut Self, &mut Step<'_, Self>) -> T,
     ) -> T {
         let number = self.last_shared_number + 1;
         let outer = self.transient.share.replace(SharedDelivery { number, ..SharedDelivery::default() });
-        let result = deliver(self, out);
+        let result = deliver(self, step);
         let share = std::mem::replace(&mut self.transient.share, outer);
         if share.is_some_and(|share| share.read && share.queued) {
-            self.commit(Change::SharedReceived(number), out);
+            self.commit(Change::SharedReceived(number), step);
         }
         result
     }
 
     /// Sends a stanza to the connection of a client, if there is one, and queues it until it is acknowledged.
-    pub fn write(&mut self, sid: u64, stanza: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
-        if env.features.withholds(self, &stanza, env) {
+    pub fn write(&mut self, sid: u64, stanza: Stanza, step: &mut Step<'_, Self>) {
+        if step.features.withholds(self, &stanza, step) {
             return;
         }
         let Some(resource) = self.resources.iter().find(|resource| resource.sid == sid) else { return };
@@ -51,44 +51,44 @@ impl Session {
         let Some(managed) = &resource.managed else {
             copy_group.into_iter().for_each(|copy_group| copy_group.read = true);
             let (socket, bytes) = (resource.socket, stanza.bytes());
-            out.socket(socket, ToSocket::Stanza(shown.unwrap_or(stanza)));
-            return self.count_backlog(sid, socket, bytes, env, out);
+            step.socket(socket, ToSocket::Stanza(shown.unwrap_or(stanza)));
+            return self.count_backlog(sid, socket, bytes, step);
         };
-        managed.send(shown.as_ref().unwrap_or(&stanza), resource.socket, out);
+        managed.send(shown.as_ref().unwrap_or(&stanza), resource.socket, step);
         let copy_group = copy_group.map_or(0, |copy_group| {
             copy_group.queued = true;
             copy_group.number
         });
         let offline_id = self.transient.delivery.id;
-        self.commit(Change::Sent(sid, UnackedStanza { stanza, at: env.now, copy_group, offline_id }), out);
-        if self.is_queue_overflowing(sid, env) && !self.transient.overflowing.contains(&sid) {
+        self.commit(Change::Sent(sid, UnackedStanza { stanza, at: step.now, copy_group, offline_id }), step);
+        if self.is_queue_overflowing(sid, step) && !self.transient.overflowing.contains(&sid) {
             self.transient.overflowing.push(sid);
         }
     }
 
     /// Like [`Session::write`], for a stanza that was held back. Its acknowledgement does not confirm the message that is
     /// being delivered in this step.
-    pub fn write_held(&mut self, sid: u64, stanza: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+    pub fn write_held(&mut self, sid: u64, stanza: Stanza, step: &mut Step<'_, Self>) {
         let current = (self.transient.share.take(), std::mem::take(&mut self.transient.delivery.id));
-        self.write(sid, stanza, env, out);
+        self.write(sid, stanza, step);
         (self.transient.share, self.transient.delivery.id) = current;
     }
 
     /// Removes the stanzas that a resuming client may not get any more. The client has received none of its queue, so the
     /// other stanzas can have new numbers.
-    pub(super) fn remove_withheld(&mut self, sid: u64, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn remove_withheld(&mut self, sid: u64, step: &mut Step<'_, Self>) {
         let Some((_, managed)) = self.managed(sid) else { return };
-        let is_withheld = |queued: &&UnackedStanza| env.features.withholds(self, &queued.stanza, env);
+        let is_withheld = |queued: &&UnackedStanza| step.features.withholds(self, &queued.stanza, step);
         let (withheld, others): (Vec<_>, Vec<_>) = managed.queue.iter().partition(is_withheld);
         if withheld.is_empty() {
             return;
         }
         for request in withheld.iter().map(|queued| &queued.stanza).filter(|stanza| stanza.is_request()) {
-            out.refuse(request, Condition::ServiceUnavailable);
+            step.refuse(request, Condition::ServiceUnavailable);
         }
         let mut shorter = SmQueue { sent: managed.acked(), queue: VecDeque::new(), bytes: 0, ..*managed };
         others.into_iter().for_each(|queued| shorter.push(queued.clone()));
-        self.commit(Change::Managed(sid, shorter), out);
+        self.commit(Change::Managed(sid, shorter), step);
     }
 
     /// The bytes that a client may leave unacknowledged while it is disconnected.
@@ -130,14 +130,14 @@ impl Session {
     }
 
     /// Ends sessions whose queue exceeds its limit.
-    pub(super) fn end_overflowing(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn end_overflowing(&mut self, step: &mut Step<'_, Self>) {
         while let Some(sid) = self.transient.overflowing.pop() {
-            self.expire(sid, env, out);
+            self.expire(sid, step);
         }
     }
 
     /// Delivers the unacknowledged stanzas of an ended session again, in order, as if the session had never existed.
-    pub(super) fn redeliver(&mut self, unacked: Vec<UnackedStanza>, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn redeliver(&mut self, unacked: Vec<UnackedStanza>, step: &mut Step<'_, Self>) {
         for queued in unacked {
             let is_held = |share| {
                 let mut managed = self.resources.iter().filter_map(|resource| resource.managed.as_ref());
@@ -162,13 +162,13 @@ impl Session {
                 },
             };
             match stanza.kind {
-                Kind::Message(_) if env.features.withholds(self, &stanza, env) => {}
+                Kind::Message(_) if step.features.withholds(self, &stanza, step) => {}
                 Kind::Message(MessageType::Normal | MessageType::Chat) => {
                     let stanza = with_delay(stanza, self.address.domain().as_str(), at);
-                    self.redeliver_message(stanza, env, out);
+                    self.redeliver_message(stanza, step);
                 }
                 Kind::Iq(_) if stanza.is_request() && stanza.from.is_some() => {
-                    out.refuse(&stanza, Condition::ServiceUnavailable);
+                    step.refuse(&stanza, Condition::ServiceUnavailable);
                 }
                 // Answers and notifications without a receiver need no error, also if they come from a room that the
                 // client has left.
@@ -178,15 +178,15 @@ impl Session {
     }
 
     /// Delivers the message as if it had just arrived for the account.
-    fn redeliver_message(&mut self, stanza: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+    fn redeliver_message(&mut self, stanza: Stanza, step: &mut Step<'_, Self>) {
         match decide_delivery(stanza.kind, self.exists, None, &self.resources) {
             DeliveryDecision::Deliver(sids) => {
-                self.with_shared_delivery(out, |session, out| {
-                    session.deliver_to_sessions(sids, &stanza, env, out)
+                self.with_shared_delivery(step, |session, step| {
+                    session.deliver_to_sessions(sids, &stanza, step)
                 });
             }
-            DeliveryDecision::StoreOffline => self.store_offline(stanza, env, out),
-            DeliveryDecision::Refuse(_) => self.refuse_message(&stanza, recipient_unavailable(), out),
+            DeliveryDecision::StoreOffline => self.store_offline(stanza, step),
+            DeliveryDecision::Refuse(_) => self.refuse_message(&stanza, recipient_unavailable(), step),
             DeliveryDecision::Drop | DeliveryDecision::Server => {}
         }
     }

@@ -9,7 +9,7 @@ use subtle::ConstantTimeEq;
 use super::stream_management::resumption_id;
 use super::{Change, Session};
 use crate::hooks::{FeatureChange, State};
-use crate::machine::{Env, Machine, Out};
+use crate::machine::{Machine, Step};
 use crate::ns;
 use crate::sasl::verifier::{Verifier, VerifierAnswer, VerifierQuery, WantedVerifier};
 use crate::stanza::{IqType, Stanza};
@@ -62,17 +62,16 @@ impl Session {
     pub(super) fn answer_verifier_request(
         &mut self,
         iq: &Stanza,
-        env: &Env<'_>,
-        out: &mut Out<Self>,
+        step: &mut Step<'_, Self>,
     ) -> Option<Stanza> {
         iq.payload.as_ref().filter(|payload| *payload.name == *PAYLOAD)?;
-        iq.from.as_ref().filter(|from| env.options.is_host_address(from))?;
+        iq.from.as_ref().filter(|from| step.options.is_host_address(from))?;
         let answer = match serde_json::from_str(&iq.child(PAYLOAD, ns::INSPECTION)?.text()).ok()? {
             VerifierRequest::Keep(sid, verifier) => {
                 // A replica of version 8 accepts a whole state that it does not know, but no change of one.
                 let change =
                     FeatureChange::replace::<KeptVerifier>(Some(json(&KeptVerifier(Some(verifier)))));
-                self.commit(Change::ClientFeature(sid, change), out);
+                self.commit(Change::ClientFeature(sid, change), step);
                 None
             }
             VerifierRequest::Find(query) => Some(self.find_verifier(&query)),

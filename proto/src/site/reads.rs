@@ -11,7 +11,7 @@ use super::SiteId;
 use super::homes::HomeRecord;
 use super::trust::Senders;
 use crate::accounts::AccountQuery;
-use crate::machine::{Effect, Env, Machine, Out, Read};
+use crate::machine::{Effect, Machine, Read, Step};
 use crate::ns;
 use crate::options::Options;
 use crate::store::{Collection, Query, Reply, StoreError, collection};
@@ -58,7 +58,7 @@ pub struct Gathered {
 }
 
 /// Continues with the answer of all sites. Only a failure of the own store, or of the one site that has the data, is an error.
-pub type OnGathered<M> = Box<dyn FnOnce(&mut M, Result<Gathered, StoreError>, &Env<'_>, &mut Out<M>) + Send>;
+pub type OnGathered<M> = Box<dyn FnOnce(&mut M, Result<Gathered, StoreError>, &mut Step<'_, M>) + Send>;
 
 /// A [`Reply`] on a link between sites. Values are in base64.
 #[derive(Debug, Serialize, Deserialize)]
@@ -173,17 +173,17 @@ impl From<Reply> for Gathered {
     }
 }
 
-impl<M: Machine> Out<M> {
-    /// Reads a list of all sites, or the data of an account at its home. Without sites this is [`Out::query`].
+impl<M: Machine> Step<'_, M> {
+    /// Reads a list of all sites, or the data of an account at its home. Without sites this is [`Step::query`].
     pub fn gather<F>(&mut self, read: impl Into<Read>, options: &Options, then: F)
     where
-        F: FnOnce(&mut M, Result<Gathered, StoreError>, &Env<'_>, &mut Self) + Send + 'static,
+        F: FnOnce(&mut M, Result<Gathered, StoreError>, &mut Step<'_, M>) + Send + 'static,
     {
         let (read, then): (Read, OnGathered<M>) = (read.into(), Box::new(then));
         if options.sites.is_enabled() {
-            return self.effects.push(Effect::Gather(Box::new(read), then));
+            return self.out.effects.push(Effect::Gather(Box::new(read), then));
         }
-        self.query(read, |machine, reply, env, out| then(machine, reply.map(Gathered::from), env, out));
+        self.query(read, |machine, reply, step| then(machine, reply.map(Gathered::from), step));
     }
 }
 

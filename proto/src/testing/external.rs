@@ -84,12 +84,12 @@ impl World {
         let mut env = env(&mut self.random, self.now, &self.options, &self.features);
         env.queue = self.queue;
         let replicated = machines.entry(address.clone()).or_insert_with(|| load(&self.store, &address));
-        let out = replicated.step(&env, |machine, env, out| {
-            let Some(input) = input else { return machine.on_timer(env, out) };
+        let out = replicated.step(&env, |machine, step| {
+            let Some(input) = input else { return machine.on_timer(step) };
             let counted = counted(&input);
-            machine.handle(input, env, out);
+            machine.handle(input, step);
             // Effects are performed at once here, so the stanza counts as handled.
-            counted.into_iter().for_each(|(sid, number)| machine.count(sid, number, out));
+            counted.into_iter().for_each(|(sid, number)| machine.count(sid, number, step));
         });
         for effect in out.effects {
             match effect {

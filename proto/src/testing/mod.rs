@@ -24,7 +24,7 @@ pub use self::store::{MemoryStore, QueryCost};
 use crate::hooks::{Feature, Features};
 use crate::host::Host;
 use crate::machine::{
-    Connect, Effect, Env, Machine, OnDerived, OnPersisted, OnReply, Out, Resumption, SocketId, Timestamp,
+    Connect, Effect, Env, Machine, OnDerived, OnPersisted, OnReply, Resumption, SocketId, Step, Timestamp,
     ToSocket,
 };
 use crate::options::Options;
@@ -98,7 +98,7 @@ enum Event {
     SessionPersist(BareJid, Vec<Write>, Option<OnPersisted<Session>>),
     RoomPersisted(BareJid, OnPersisted<Room>),
     RoomThen(BareJid, OnReply<Room>, Result<Reply, StoreError>),
-    SessionStep(BareJid, nodes::Step),
+    SessionStep(BareJid, services::Continuation<Session>),
     RoomDerived(BareJid, OnDerived<Room>, Box<str>),
 }
 

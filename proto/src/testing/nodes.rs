@@ -2,25 +2,23 @@
 
 use jid::BareJid;
 
+use super::services::Continuation;
 use super::{Event, Replicated, World};
-use crate::machine::{Env, Out};
+use crate::machine::Step;
 use crate::runtime_settings::{NodeBroadcast, OnlineUsers};
 use crate::session::{Input, Session, Unloaded};
 use crate::stanza::Stanza;
-
-/// A continuation of a session with its answer.
-pub(super) type Step = Box<dyn FnOnce(&mut Session, &Env<'_>, &mut Out<Session>) + Send>;
 
 impl World {
     /// Gives a session an answer after the events that are waiting.
     pub(super) fn continue_with<A: Send + 'static>(
         &mut self,
         address: &BareJid,
-        then: impl FnOnce(&mut Session, A, &Env<'_>, &mut Out<Session>) + Send + 'static,
+        then: impl FnOnce(&mut Session, A, &mut Step<'_, Session>) + Send + 'static,
         answer: A,
     ) {
-        let step: Step = Box::new(|session, env, out| then(session, answer, env, out));
-        self.events.push_back(Event::SessionStep(address.clone(), step));
+        let run: Continuation<Session> = Box::new(|session, step| then(session, answer, step));
+        self.events.push_back(Event::SessionStep(address.clone(), run));
     }
 
     /// Passes a stanza to an account. As on a node, some stanzas do not load it.

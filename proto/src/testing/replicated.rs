@@ -3,7 +3,7 @@
 
 use jid::BareJid;
 
-use crate::machine::{Env, Machine, Out};
+use crate::machine::{Env, Machine, Out, Step};
 use crate::store::Reply;
 
 /// A machine, and the replica that its changes produce from its snapshot.
@@ -24,9 +24,10 @@ impl<M: Machine> Replicated<M> {
     }
 
     /// Takes a step, and checks that its changes alone lead to the same state.
-    pub(super) fn step(&mut self, env: &Env<'_>, step: impl FnOnce(&mut M, &Env<'_>, &mut Out<M>)) -> Out<M> {
-        let mut out = Out::default();
-        step(&mut self.machine, env, &mut out);
+    pub(super) fn step(&mut self, env: &Env<'_>, run: impl FnOnce(&mut M, &mut Step<'_, M>)) -> Out<M> {
+        let mut step = Step::new(*env);
+        run(&mut self.machine, &mut step);
+        let out = step.out;
         let mut shadow: M = serde_json::from_value(self.replica.take()).expect("a snapshot can be read");
         for change in &out.changes {
             let record = serde_json::to_vec(change).expect("a change can be written");

@@ -5,28 +5,33 @@ use std::collections::BTreeMap;
 use jid::BareJid;
 
 use super::{Event, Replicated, World, derive, env, load};
-use crate::machine::{Effect, Env, Machine, Out};
+use crate::machine::{Effect, Machine, Step};
 
 /// Selects the machines of one kind.
 type Table<M> = fn(&mut World) -> &mut BTreeMap<BareJid, Replicated<M>>;
-type Step<M> = Box<dyn FnOnce(&mut M, &Env<'_>, &mut Out<M>) + Send>;
+pub(super) type Continuation<M> = Box<dyn FnOnce(&mut M, &mut Step<'_, M>) + Send>;
 
 /// The event that calls `then` with the machine at that address and `value`.
 pub(super) fn event<M: Machine, A: Send + 'static>(
     table: Table<M>,
     address: &BareJid,
-    then: impl FnOnce(&mut M, A, &Env<'_>, &mut Out<M>) + Send + 'static,
+    then: impl FnOnce(&mut M, A, &mut Step<'_, M>) + Send + 'static,
     value: A,
 ) -> Event {
-    let step: Step<M> = Box::new(|machine, env, out| then(machine, value, env, out));
+    let run: Continuation<M> = Box::new(|machine, step| then(machine, value, step));
     let address = address.clone();
-    Event::Service(Box::new(move |world| world.service_step(table, &address, step)))
+    Event::Service(Box::new(move |world| world.service_step(table, &address, run)))
 }
 
 impl World {
-    pub(super) fn service_step<M: Machine>(&mut self, table: Table<M>, address: &BareJid, step: Step<M>) {
+    pub(super) fn service_step<M: Machine>(
+        &mut self,
+        table: Table<M>,
+        address: &BareJid,
+        run: Continuation<M>,
+    ) {
         let mut replicated = table(self).remove(address).unwrap_or_else(|| load(&self.store, address));
-        let out = replicated.step(&env(&mut self.random, self.now, &self.options, &self.features), step);
+        let out = replicated.step(&env(&mut self.random, self.now, &self.options, &self.features), run);
         table(self).insert(address.clone(), replicated);
         for effect in out.effects {
             match effect {

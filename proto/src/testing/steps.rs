@@ -11,10 +11,10 @@ impl World {
             Event::SessionTimer(address) if self.is_external(&address) => self.external_step(address, None),
             Event::Session(address, input) => {
                 let counted = counted(&input);
-                self.session_step(address.clone(), |machine, env, out| {
-                    machine.handle(input, env, out);
+                self.session_step(address.clone(), |machine, step| {
+                    machine.handle(input, step);
                     // Effects are performed at once here, so the stanza counts as handled.
-                    counted.into_iter().for_each(|(sid, number)| machine.mark_handled(sid, number, out));
+                    counted.into_iter().for_each(|(sid, number)| machine.mark_handled(sid, number, step));
                 });
             }
             Event::Service(step) => step(self),
@@ -22,10 +22,10 @@ impl World {
                 self.service_step(|world| &mut world.hosts, &address, Box::new(Host::on_timer));
             }
             Event::SessionTimer(address) => {
-                self.session_step(address, |machine, env, out| machine.on_timer(env, out));
+                self.session_step(address, |machine, step| machine.on_timer(step));
             }
             Event::SessionThen(address, then, answer) => {
-                self.session_step(address, |machine, env, out| then(machine, answer, env, out));
+                self.session_step(address, |machine, step| then(machine, answer, step));
             }
             Event::SessionWrite(address, writes, then) => {
                 let answer = self.store.write(&writes);
@@ -36,26 +36,26 @@ impl World {
                 if let Some(then) = then {
                     self.answer(Event::SessionStep(
                         address,
-                        Box::new(|machine, env, out| then(machine, (), env, out)),
+                        Box::new(|machine, step| then(machine, (), step)),
                     ));
                 }
             }
             Event::RoomPersisted(address, then) => {
-                self.room_step(address, |machine, env, out| then(machine, (), env, out));
+                self.room_step(address, |machine, step| then(machine, (), step));
             }
             Event::SessionStep(address, step) => self.session_step(address, step),
             Event::RoomTimer(address) => {
-                self.room_step(address, |machine, env, out| machine.on_timer(env, out));
+                self.room_step(address, |machine, step| machine.on_timer(step));
             }
             Event::Room(address, input) => {
-                self.room_step(address, |machine, env, out| machine.handle(input, env, out));
+                self.room_step(address, |machine, step| machine.handle(input, step));
             }
             Event::RoomThen(address, then, answer) => {
-                self.room_step(address, |machine, env, out| then(machine, answer, env, out));
+                self.room_step(address, |machine, step| then(machine, answer, step));
             }
             Event::RoomDerived(address, then, password) => {
                 let credentials = derive(&password);
-                self.room_step(address, |machine, env, out| then(machine, credentials, env, out));
+                self.room_step(address, |machine, step| then(machine, credentials, step));
             }
         }
     }
@@ -63,12 +63,12 @@ impl World {
     pub(super) fn session_step(
         &mut self,
         address: BareJid,
-        step: impl FnOnce(&mut Session, &Env<'_>, &mut Out<Session>),
+        run: impl FnOnce(&mut Session, &mut Step<'_, Session>),
     ) {
         let Self { sessions, store, features, options, now, random, .. } = self;
         let env = Env { queue: self.queue, ..env(random, *now, options, features) };
         let replicated = sessions.entry(address.clone()).or_insert_with(|| load(store, &address));
-        let out = replicated.step(&env, step);
+        let out = replicated.step(&env, run);
         for effect in out.effects {
             match effect {
                 Effect::Query(query, then) => {
@@ -104,15 +104,11 @@ impl World {
         }
     }
 
-    pub(super) fn room_step(
-        &mut self,
-        address: BareJid,
-        step: impl FnOnce(&mut Room, &Env<'_>, &mut Out<Room>),
-    ) {
+    pub(super) fn room_step(&mut self, address: BareJid, run: impl FnOnce(&mut Room, &mut Step<'_, Room>)) {
         let Self { rooms, store, features, options, now, random, .. } = self;
         let env = Env { queue: self.queue, ..env(random, *now, options, features) };
         let replicated = rooms.entry(address.clone()).or_insert_with(|| load(store, &address));
-        let out = replicated.step(&env, step);
+        let out = replicated.step(&env, run);
         for effect in out.effects {
             match effect {
                 Effect::Query(query, then) => {

@@ -61,7 +61,7 @@ impl Feature for Archive {
         hooks.announce(AddressKind::Account, &[ns::MAM, ns::MAM_EXTENDED, ns::MAM_GROUPCHAT, ns::SID]);
         hooks.iq_get(AddressKind::Account, ns::MAM, "query", |cx, iq| {
             require_owner(cx, iq)
-                .map(|()| IqAnswer::Result(Some(archive::form(AddressKind::Account, cx.env))))
+                .map(|()| IqAnswer::Result(Some(archive::form(AddressKind::Account, cx.step))))
                 .into()
         });
         hooks.iq_get(AddressKind::Account, ns::MAM, "metadata", |cx, iq| metadata(cx, iq).into());
@@ -71,8 +71,8 @@ impl Feature for Archive {
         hooks.announce(AddressKind::Room, &[ns::MAM, ns::MAM_EXTENDED, ns::SID]);
         hooks.room_iq(IqType::Get, ns::MAM, "query", |cx, iq| {
             cx.room
-                .may_read(iq, cx.env)
-                .map(|()| IqAnswer::Result(Some(archive::form(AddressKind::Room, cx.env))))
+                .may_read(iq, cx.step)
+                .map(|()| IqAnswer::Result(Some(archive::form(AddressKind::Room, cx.step))))
                 .into()
         });
         hooks.room_iq(IqType::Get, ns::MAM, "metadata", |cx, iq| room_metadata(cx, iq).into());
@@ -88,7 +88,7 @@ impl Feature for ArchivePreferences {
     fn register(&self, hooks: &mut Hooks) {
         hooks.state::<Preferences>();
         hooks.iq_get(AddressKind::Account, ns::MAM, "prefs", |cx, iq| {
-            require_owner(cx, iq).map(|()| IqAnswer::Result(Some(preferences(cx.session, cx.env)))).into()
+            require_owner(cx, iq).map(|()| IqAnswer::Result(Some(preferences(cx.session, cx.step)))).into()
         });
         hooks.iq_set(AddressKind::Account, ns::MAM, "prefs", |cx, iq| set_preferences(cx, iq).into());
     }
@@ -108,26 +108,26 @@ fn require_owner(cx: &Cx<'_, '_>, iq: &Stanza) -> Result<(), StanzaError> {
 
 fn metadata(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
     require_owner(cx, iq)?;
-    archive::metadata(cx.session, key(cx.session), iq.clone(), cx.env, cx.out);
+    archive::metadata(cx.session, key(cx.session), iq.clone(), cx.step);
     Ok(IqAnswer::Deferred)
 }
 
 fn room_metadata(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
-    cx.room.may_read(iq, cx.env)?;
-    archive::metadata(cx.room, cx.room.history_key(), iq.clone(), cx.env, cx.out);
+    cx.room.may_read(iq, cx.step)?;
+    archive::metadata(cx.room, cx.room.history_key(), iq.clone(), cx.step);
     Ok(IqAnswer::Deferred)
 }
 
 fn room_search(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
-    cx.room.may_read(iq, cx.env)?;
-    cx.room.may_search(iq, cx.env, cx.out)?;
-    ArchiveQuery::parse(iq, cx.room.history_key(), cx.env)?.run(cx.room, cx.env, cx.out);
+    cx.room.may_read(iq, cx.step)?;
+    cx.room.may_search(iq, cx.step)?;
+    ArchiveQuery::parse(iq, cx.room.history_key(), cx.step)?.run(cx.room, cx.step);
     Ok(IqAnswer::Deferred)
 }
 
 fn search(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
     require_owner(cx, iq)?;
-    ArchiveQuery::parse(iq, key(cx.session), cx.env)?.run(cx.session, cx.env, cx.out);
+    ArchiveQuery::parse(iq, key(cx.session), cx.step)?.run(cx.session, cx.step);
     Ok(IqAnswer::Deferred)
 }
 
@@ -156,7 +156,7 @@ fn on_incoming(cx: &mut Cx<'_, '_>, message: &mut Stanza) -> Verdict {
         archive::stamp(message, &cx.session.address, None);
         return Verdict::Pass;
     }
-    let new = archive::next_id(cx.session.last_archive_id, cx.env.now);
+    let new = archive::next_id(cx.session.last_archive_id, cx.step.now);
     let id = copies::id_for(cx.session, message, new);
     archive::stamp(message, &cx.session.address, Some(id));
     if id == new {
@@ -178,7 +178,7 @@ fn on_sent(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
         && should_archive(cx, message.to.as_ref())
         && !corrects_retracted(cx, message)
     {
-        let id = archive::next_id(cx.session.last_archive_id, cx.env.now);
+        let id = archive::next_id(cx.session.last_archive_id, cx.step.now);
         // Results take their ids from the entries, so an id that the client has added must not be stored.
         let mut message = Stanza::clone(message);
         archive::stamp(&mut message, &cx.session.address, None);
@@ -191,8 +191,8 @@ fn store(cx: &mut Cx<'_, '_>, id: u64, message: &Stanza) {
     let write = Write::Append(key(cx.session), id, message.to_xml());
     cx.commit(Change::Archived(id));
     cx.session.note_archived(id);
-    cx.out.persist(vec![write]);
-    archive::enforce_limits(cx.session, key(cx.session), last, id, cx.env, cx.out);
+    cx.step.persist(vec![write]);
+    archive::enforce_limits(cx.session, key(cx.session), last, id, cx.step);
 }
 
 /// XEP-0441 §2: the lists take precedence over the default.
@@ -206,7 +206,7 @@ fn should_archive(cx: &Cx<'_, '_>, peer: Option<&Jid>) -> bool {
         };
         preferences.is_some_and(|preferences| list(preferences).iter().any(matches))
     };
-    match preferences.and_then(|preferences| preferences.default).unwrap_or(cx.env.options.archive) {
+    match preferences.and_then(|preferences| preferences.default).unwrap_or(cx.step.options.archive) {
         _ if lists(|preferences| &preferences.never) => false,
         _ if lists(|preferences| &preferences.always) => true,
         Preference::Always => true,
@@ -255,9 +255,9 @@ fn set_preferences(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaE
     }
     let iq = iq.clone();
     let change = Preferences { default: Some(default), always, never };
-    cx.save::<Preferences>(&change, move |session, saved, env, out| match saved {
-        Ok(()) => out.route(iq.result(Some(&preferences(session, env)))),
-        Err(error) => out.refuse(&iq, error),
+    cx.save::<Preferences>(&change, move |session, saved, step| match saved {
+        Ok(()) => step.route(iq.result(Some(&preferences(session, step)))),
+        Err(error) => step.refuse(&iq, error),
     });
     Ok(IqAnswer::Deferred)
 }

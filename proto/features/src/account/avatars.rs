@@ -46,7 +46,7 @@ struct Avatar {
 
 fn metadata(cx: &Cx<'_, '_>) -> Option<Element> {
     let node = node(cx.session, ns::AVATAR_METADATA)?;
-    node.newest(cx.env.now.0)?;
+    node.newest(cx.step.now.0)?;
     xml::parse(node.last.as_ref()?.as_bytes())
 }
 
@@ -68,7 +68,7 @@ fn visible_to(cx: &Cx<'_, '_>, reader: &Reader) -> Option<Avatar> {
 
 fn has_data(cx: &Cx<'_, '_>, avatar: &Avatar) -> bool {
     let node = node(cx.session, ns::AVATAR_DATA);
-    node.is_some_and(|node| node.current(cx.env.now.0).iter().any(|item| item.id == avatar.id))
+    node.is_some_and(|node| node.current(cx.step.now.0).iter().any(|item| item.id == avatar.id))
 }
 
 /// The hash in a presence. It is empty if the presence says that there is no avatar (XEP-0153 §4.1).
@@ -127,7 +127,7 @@ fn on_change(cx: &mut Cx<'_, '_>) {
     let updates: Vec<_> =
         clients.filter_map(|client| Some((client.sid, update(client.presence.as_ref()?)?))).collect();
     for (sid, presence) in updates {
-        cx.session.repeat_presence(sid, presence, cx.env, cx.out);
+        cx.session.repeat_presence(sid, presence, cx.step);
     }
     vcard::refresh(cx, vcard::Obsolete::Picture);
 }
@@ -135,7 +135,7 @@ fn on_change(cx: &mut Cx<'_, '_>) {
 /// The removal of the picture removes the avatar. A new picture does not, because its metadata follows (XEP-0084 §3.2).
 fn data_changed(cx: &mut Cx<'_, '_>, change: NodeChange) {
     match change == NodeChange::Removed && current(cx).is_some_and(|avatar| !has_data(cx, &avatar)) {
-        true => pubsub::edit(cx, no_metadata(cx), |_, _, _, _| {}),
+        true => pubsub::edit(cx, no_metadata(cx), |_, _, _| {}),
         false => on_change(cx),
     }
 }

@@ -10,7 +10,7 @@ use jid::{FullJid, Jid};
 use minidom::Element;
 use muster_proto::classify::classify;
 use muster_proto::hooks::{AddressKind, Cx, Feature, Filter, Hooks, IqAnswer, Spec, State, Verdict};
-use muster_proto::machine::{Effect, Env, Machine, Out};
+use muster_proto::machine::{Effect, Env, Machine, Step};
 use muster_proto::ns;
 use muster_proto::room::SealedSender;
 use muster_proto::session::strangers::Relation;
@@ -164,7 +164,7 @@ fn is_withheld(session: &Session, stanza: &Stanza, env: &Env<'_>) -> bool {
 
 /// §3.3: presence gets no answer. Other stanzas are answered as if the user were offline.
 fn incoming(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
-    if !is_from_blocked(cx.session, stanza, cx.env) {
+    if !is_from_blocked(cx.session, stanza, cx.step) {
         match stanza.kind {
             Kind::Presence(_) => indirect::record_occupant(cx, stanza),
             Kind::Message(_) => SealedSender::expire(stanza),
@@ -217,17 +217,17 @@ fn block(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
         .retain(|contact| cx.session.roster.is_from(&contact.to_bare()) && !is_blocked(cx.session, contact));
     let push = payload("block", &new);
     let iq = iq.clone();
-    cx.save::<Blocked>(&Change::Block(new), move |session, saved, env, out| {
+    cx.save::<Blocked>(&Change::Block(new), move |session, saved, step| {
         if let Err(error) = saved {
-            return out.refuse(&iq, error);
+            return step.refuse(&iq, error);
         }
-        before.iter().for_each(|contact| session.send_unavailable_to(contact, out));
-        end_directed_presence(session, out);
-        discard_requests(session, env, out);
-        push_to_clients(session, &push, env, out);
-        out.route(iq.result(None));
+        before.iter().for_each(|contact| session.send_unavailable_to(contact, step));
+        end_directed_presence(session, step);
+        discard_requests(session, step);
+        push_to_clients(session, &push, step);
+        step.route(iq.result(None));
         if let Some(block) = iq.child("block", ns::BLOCKING) {
-            reports::notify_admins(session, &block, env, out);
+            reports::notify_admins(session, &block, step);
         }
     });
     Ok(IqAnswer::Deferred)
@@ -243,13 +243,13 @@ fn unblock(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
     let hidden = contacts(cx.session, &unblocked);
     let change = if old.is_empty() { Change::UnblockAll } else { Change::Unblock(old) };
     let iq = iq.clone();
-    cx.save::<Blocked>(&change, move |session, saved, env, out| {
+    cx.save::<Blocked>(&change, move |session, saved, step| {
         if let Err(error) = saved {
-            return out.refuse(&iq, error);
+            return step.refuse(&iq, error);
         }
-        push_to_clients(session, &push, env, out);
-        out.route(iq.result(None));
-        restore_presence(session, hidden, env, out);
+        push_to_clients(session, &push, step);
+        step.route(iq.result(None));
+        restore_presence(session, hidden, step);
     });
     Ok(IqAnswer::Deferred)
 }
@@ -283,29 +283,29 @@ fn contacts(session: &Session, list: &Blocked) -> Vec<Jid> {
 }
 
 /// §3.3: blocked addresses that have received directed presence see the user leave.
-fn end_directed_presence(session: &mut Session, out: &mut Out<Session>) {
+fn end_directed_presence(session: &mut Session, step: &mut Step<'_, Session>) {
     let directed =
         session.resources.iter().flat_map(|client| client.directed.iter().map(move |to| (client, to)));
     let blocked = directed.filter(|(_, to)| is_blocked(session, to));
     let blocked: Vec<_> = blocked.map(|(client, to)| (client.sid, client.jid.clone(), to.clone())).collect();
     for (sid, from, to) in blocked {
-        session.commit(session::Change::Directed(sid, to.clone(), false), out);
-        out.route(Stanza::presence(PresenceType::Unavailable).with_from(from).with_to(to));
+        session.commit(session::Change::Directed(sid, to.clone(), false), step);
+        step.route(Stanza::presence(PresenceType::Unavailable).with_from(from).with_to(to));
     }
 }
 
 /// Removes the waiting subscription requests of blocked addresses.
-fn discard_requests(session: &mut Session, env: &Env<'_>, out: &mut Out<Session>) {
+fn discard_requests(session: &mut Session, step: &mut Step<'_, Session>) {
     let blocked: Vec<_> = session.requests.keys().filter(|from| is_blocked(session, from)).cloned().collect();
-    blocked.into_iter().for_each(|from| session.discard_request(from, env, out));
+    blocked.into_iter().for_each(|from| session.discard_request(from, step));
 }
 
 /// §3.4: unblocked contacts get the user's presence. Probes bring theirs, with their last personal events.
-fn restore_presence(session: &mut Session, mut contacts: Vec<Jid>, env: &Env<'_>, out: &mut Out<Session>) {
+fn restore_presence(session: &mut Session, mut contacts: Vec<Jid>, step: &mut Step<'_, Session>) {
     contacts.retain(|contact| !is_blocked(session, contact));
     for contact in &contacts {
         if session.roster.is_from(&contact.to_bare()) {
-            session.send_presence_to(contact, env, out);
+            session.send_presence_to(contact, step);
         }
     }
     contacts.retain(|contact| session.roster.is_to(&contact.to_bare()));
@@ -313,8 +313,8 @@ fn restore_presence(session: &mut Session, mut contacts: Vec<Jid>, env: &Env<'_>
     for (sid, jid) in clients.map(|client| (client.sid, client.jid.clone())).collect::<Vec<_>>() {
         let probe = Stanza::presence(PresenceType::Probe).with_from(jid);
         match contacts.len() > PROBES_MAX {
-            true => session.probe_contacts(sid, probe, ProbeScope::All, env, out),
-            false => out.effects.push(Effect::Fanout { stanza: probe, to: contacts.clone() }),
+            true => session.probe_contacts(sid, probe, ProbeScope::All, step),
+            false => step.out.effects.push(Effect::Fanout { stanza: probe, to: contacts.clone() }),
         }
     }
 }
@@ -325,13 +325,13 @@ fn payload<'a>(name: &'static str, addresses: impl IntoIterator<Item = &'a Jid>)
 }
 
 /// §3.3: sends a change to all clients that have requested the list.
-fn push_to_clients(session: &mut Session, push: &Element, env: &Env<'_>, out: &mut Out<Session>) {
+fn push_to_clients(session: &mut Session, push: &Element, step: &mut Step<'_, Session>) {
     let following = session.resources.iter().filter(|client| client.features.get::<WantsPushes>().is_some());
     let following: Vec<_> = following.map(|client| (client.sid, client.jid.clone())).collect();
     for (sid, jid) in following {
-        let id = format!("block-{:016x}", env.random);
+        let id = format!("block-{:016x}", step.random);
         let push = Stanza::iq(IqType::Set, &id, Some(push)).with_from(session.address.clone()).with_to(jid);
-        session.deliver(sid, push, env, out);
+        session.deliver(sid, push, step);
     }
 }
 

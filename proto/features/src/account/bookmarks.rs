@@ -162,7 +162,7 @@ fn load(
 ) {
     let items = node(cx.session, ns::BOOKMARKS).into_iter().flat_map(|node| &node.items);
     let points = items.map(|item| item.bytes).sum::<usize>() / BYTES_PER_POINT;
-    cx.session.charge_work(points as u64, cx.env);
+    cx.session.charge_work(points as u64, cx.step);
     let select = |cx: &Cx<'_, '_>| rooms(cx).map(|(_, id)| (ns::BOOKMARKS, id.to_owned())).collect();
     conversion::read(cx, SOURCE, select, then);
 }
@@ -173,9 +173,9 @@ pub(super) fn read(cx: &mut Cx<'_, '_>, iq: &Stanza, wrap: fn(Element) -> Elemen
     load(cx, move |cx, snapshot| match snapshot {
         Ok(snapshot) => {
             let payload = wrap(view(cx, &snapshot));
-            cx.out.route(iq.result(Some(&payload)));
+            cx.step.route(iq.result(Some(&payload)));
         }
-        Err(error) => cx.out.refuse(&iq, error),
+        Err(error) => cx.step.refuse(&iq, error),
     });
     IqAnswer::Deferred
 }
@@ -185,10 +185,10 @@ pub(super) fn write(cx: &mut Cx<'_, '_>, iq: &Stanza, storage: Element, result: 
     let iq = iq.clone();
     load(cx, move |cx, snapshot| match snapshot {
         Ok(snapshot) => replace(cx, &snapshot, &storage, move |cx, saved| match saved {
-            Ok(()) => cx.out.route(iq.result(result.as_ref())),
-            Err(error) => cx.out.refuse(&iq, error),
+            Ok(()) => cx.step.route(iq.result(result.as_ref())),
+            Err(error) => cx.step.refuse(&iq, error),
         }),
-        Err(error) => cx.out.refuse(&iq, error),
+        Err(error) => cx.step.refuse(&iq, error),
     });
     IqAnswer::Deferred
 }
@@ -211,7 +211,7 @@ fn replace(
         }
         // All changed bookmarks exist as trees at the same time, so a small request must not change many large ones.
         bytes += previous.as_ref().map_or(0, |previous| to_xml(previous).len());
-        if bytes > cx.env.options.limits.stanza_bytes_max {
+        if bytes > cx.step.options.limits.stanza_bytes_max {
             let text = "These bookmarks have too much data of other apps. Change fewer at once.";
             return then(cx, Err(Condition::PolicyViolation.text(text)));
         }
@@ -283,8 +283,8 @@ fn convert_stored(cx: &mut Cx<'_, '_>, iq: &Stanza) -> IqAnswer {
     let answer = move |cx: &mut Cx<'_, '_>, converted: Result<(), StanzaError>| match converted
         .and_then(|()| requests::read(cx, &iq))
     {
-        Ok(IqAnswer::Result(result)) => cx.out.route(iq.result(result.as_ref())),
-        Ok(IqAnswer::Error(error)) | Err(error) => cx.out.refuse(&iq, error),
+        Ok(IqAnswer::Result(result)) => cx.step.route(iq.result(result.as_ref())),
+        Ok(IqAnswer::Error(error)) | Err(error) => cx.step.refuse(&iq, error),
         Ok(IqAnswer::Deferred) => {}
     };
     load(cx, |cx, snapshot| match snapshot {

@@ -73,7 +73,7 @@ fn set_enabled(cx: &mut Cx<'_, '_>, iq: &Stanza, on: bool) -> IqAnswer {
 fn on_sent(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
     let Event::Sent(stanza) = event else { return };
     let is_to_self = stanza.to.as_ref().is_none_or(|to| cx.session.is_own(to));
-    if !is_to_self && is_eligible(stanza, Direction::Sent, cx.env.options) {
+    if !is_to_self && is_eligible(stanza, Direction::Sent, cx.step.options) {
         copy(cx, stanza, &[], Direction::Sent, cx.sid);
     }
 }
@@ -82,7 +82,7 @@ fn on_sent(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
 fn on_delivered(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
     let Event::Delivered(stanza, recipients) = *event else { return };
     let side = if is_own(cx, stanza) { Direction::Sent } else { Direction::Received };
-    if !was_refused(stanza, recipients) && is_eligible(stanza, side, cx.env.options) {
+    if !was_refused(stanza, recipients) && is_eligible(stanza, side, cx.step.options) {
         copy(cx, stanza, recipients, side, cx.sid);
     }
 }

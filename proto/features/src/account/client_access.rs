@@ -53,12 +53,12 @@ fn list(cx: &mut Cx<'_, '_>, iq: &Stanza) -> IqAnswer {
     }
     let iq = iq.clone();
     let all = Query::Map(tokens::key(cx.session.address.as_str()));
-    cx.out.query(all, move |session, reply, env, out| match reply {
+    cx.step.query(all, move |session, reply, step| match reply {
         Ok(reply) => {
-            let clients = clients(session, &read(reply), env);
-            out.route(iq.result(Some(&el("clients", ns::CLIENT_ACCESS).children_of(clients))));
+            let clients = clients(session, &read(reply), step);
+            step.route(iq.result(Some(&el("clients", ns::CLIENT_ACCESS).children_of(clients))));
         }
-        Err(error) => out.refuse(&iq, store_error(&error)),
+        Err(error) => step.refuse(&iq, store_error(&error)),
     });
     IqAnswer::Deferred
 }
@@ -118,7 +118,7 @@ fn revoke(cx: &mut Cx<'_, '_>, iq: &Stanza) -> IqAnswer {
     let device = match id.strip_prefix(SESSION_ID_PREFIX) {
         Some(name) if cx.session.resource_named(name).is_some() => name.to_owned(),
         None if id.len() <= ID_BYTES_MAX => {
-            device_id(address.as_str(), id, &cx.env.options.sasl_secret.current())
+            device_id(address.as_str(), id, &cx.step.options.sasl_secret.current())
         }
         _ => return IqAnswer::Error(Condition::ItemNotFound.text("This client is not connected any more.")),
     };
@@ -126,14 +126,14 @@ fn revoke(cx: &mut Cx<'_, '_>, iq: &Stanza) -> IqAnswer {
     let requester = iq.from.as_ref().and_then(|from| from.resource());
     let is_requester = requester.is_some_and(|name| tokens::is_device(name.as_str(), &device));
     if is_requester {
-        cx.out.refuse(iq, password_reset_required());
+        cx.step.refuse(iq, password_reset_required());
     }
     let credential = device_passwords::credential(iq.from.as_ref());
     let (iq, operation) = (iq.clone(), Operation::RevokeDevice { client: id.to_owned(), device, credential });
-    cx.out.operate(address, operation, move |_, outcome, _, out| match outcome {
+    cx.step.operate(address, operation, move |_, outcome, step| match outcome {
         Ok(()) if is_requester => {}
-        Ok(()) => out.refuse(&iq, password_reset_required()),
-        Err(error) => out.refuse(&iq, error),
+        Ok(()) => step.refuse(&iq, password_reset_required()),
+        Err(error) => step.refuse(&iq, error),
     });
     IqAnswer::Deferred
 }

@@ -125,7 +125,7 @@ fn flush(cx: &mut Cx<'_, '_>, sid: u64) {
         change_delayed(cx, sid, None);
     }
     for stanza in delayed {
-        cx.session.write_held(sid, stanza, cx.env, cx.out);
+        cx.session.write_held(sid, stanza, cx.step);
     }
 }
 

@@ -43,7 +43,7 @@ impl Reader {
     pub(super) fn of(cx: &Cx<'_, '_>, jid: &Jid) -> Self {
         let is_in_roster = cx.session.roster.contains(&jid.to_bare());
         let mut entered = cx.session.resources.iter().flat_map(|client| &client.directed);
-        let is_room = cx.env.options.conference(jid.domain().as_str()).is_some()
+        let is_room = cx.step.options.conference(jid.domain().as_str()).is_some()
             || is_in_roster && entered.any(|to| to.is_full() && to.to_bare() == jid.to_bare());
         if is_room { Self::Anybody } else { Self::Address(jid.clone()) }
     }
@@ -95,7 +95,7 @@ impl Snapshot {
 
 /// The newest item of a node.
 pub(super) fn newest(cx: &Cx<'_, '_>, name: &'static str) -> Option<ItemName> {
-    Some((name, node(cx.session, name)?.newest(cx.env.now.0)?.id.clone()))
+    Some((name, node(cx.session, name)?.newest(cx.step.now.0)?.id.clone()))
 }
 
 /// The number of documents that were written since the account was loaded.
@@ -131,11 +131,11 @@ where
         let query =
             Query::Fields(pubsub::content_location(&account, "", "").0, items.keys().cloned().collect());
         let contents = contents.clone();
-        cx.out.query(query, move |_, reply, _, _| drop(contents.set(reply)));
+        cx.step.query(query, move |_, reply, _| drop(contents.set(reply)));
     }
     // The store answers in order, so the contents are there before the document.
-    cx.out.query((source.document)(&account), move |session, document, env, out| {
-        let cx = &mut Cx::of_account(session, env, out);
+    cx.step.query((source.document)(&account), move |session, document, step| {
+        let cx = &mut Cx::of_account(session, step);
         let contents = Arc::into_inner(contents).and_then(OnceLock::into_inner);
         let (document, contents) = match (document, contents.transpose()) {
             (Err(error), _) | (_, Err(error)) => return then(cx, Err(store_error(&error))),
@@ -169,15 +169,15 @@ pub(super) fn save(
     let failure = Arc::new(OnceLock::<StanzaError>::new());
     for edit in edits {
         let first = failure.clone();
-        pubsub::edit(cx, edit, move |_, saved, _, _| drop(saved.map_err(|error| first.set(error))));
+        pubsub::edit(cx, edit, move |_, saved, _| drop(saved.map_err(|error| first.set(error))));
         if let Some(error) = failure.get() {
             return then(cx, Err(error.clone()));
         }
     }
     cx.session.transient().value::<DocumentWrites>().0 += 1;
-    cx.out.store(writes, move |session, reply, env, out| {
+    cx.step.store(writes, move |session, reply, step| {
         let failure = failure.get().cloned().or(reply.err().map(|error| store_error(&error)));
-        then(&mut Cx::of_account(session, env, out), failure.map_or(Ok(()), Err));
+        then(&mut Cx::of_account(session, step), failure.map_or(Ok(()), Err));
     });
 }
 
@@ -188,11 +188,11 @@ pub(super) fn update(cx: &mut Cx<'_, '_>, edit: Option<Edit>, writes: Vec<Write>
         return;
     }
     if let Some(edit) = edit {
-        pubsub::edit(cx, edit, |_, _, _, _| {});
+        pubsub::edit(cx, edit, |_, _, _| {});
     }
     if !writes.is_empty() {
         cx.session.transient().value::<DocumentWrites>().0 += 1;
-        cx.out.persist(writes);
+        cx.step.persist(writes);
     }
 }
 

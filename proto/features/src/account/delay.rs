@@ -17,7 +17,7 @@ impl Feature for Delay {
 
     fn register(&self, hooks: &mut Hooks) {
         hooks.announce(AddressKind::Host, &[ns::DELAY]);
-        hooks.filter(Filter::FromClient, |cx, stanza| remove_forged(cx.env, stanza));
+        hooks.filter(Filter::FromClient, |cx, stanza| remove_forged(cx.step, stanza));
         hooks.filter_external(|env, _, stanza| remove_forged(env, stanza));
     }
 }

@@ -61,13 +61,13 @@ impl Feature for LastActivity {
 }
 
 fn seconds(cx: &Cx<'_, '_, impl Responder>, since: u64, status: &str) -> IqAnswer {
-    let seconds = (cx.env.now.0 / 1_000).saturating_sub(since);
+    let seconds = (cx.step.now.0 / 1_000).saturating_sub(since);
     IqAnswer::Result(Some(el("query", ns::LAST).with("seconds", seconds.to_string()).text_of(status)))
 }
 
 /// §5: the time since this node started.
 fn uptime(cx: &mut Cx<'_, '_, impl Responder>, _: &Stanza) -> IqAnswer {
-    seconds(cx, cx.env.options.started.0 / 1_000, "")
+    seconds(cx, cx.step.options.started.0 / 1_000, "")
 }
 
 /// §3: an available user has been active 0 seconds ago.
@@ -101,7 +101,7 @@ fn on_unavailable(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
     if cx.session.available().next().is_none() {
         let status = if presence.inner.is_empty() { None } else { presence.child_text("status") };
         let log_in = cx.sid.map_or(0, |sid| bound_at(sid).0 / 1_000);
-        let logout = LastLogout { at: cx.env.now.0 / 1_000, status: status.unwrap_or_default(), log_in };
+        let logout = LastLogout { at: cx.step.now.0 / 1_000, status: status.unwrap_or_default(), log_in };
         cx.persist::<LastLogout>(&logout);
     }
 }

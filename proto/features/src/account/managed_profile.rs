@@ -122,7 +122,7 @@ impl Profile {
 
 /// Answers [`Profile::request`].
 pub(super) fn update(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
-    if !iq.from.as_ref().is_some_and(|from| cx.env.options.is_host_address(from)) {
+    if !iq.from.as_ref().is_some_and(|from| cx.step.options.is_host_address(from)) {
         return Err(Condition::ServiceUnavailable.into());
     }
     let request = iq.child("profile", NAMESPACE).ok_or(Condition::BadRequest)?;
@@ -133,11 +133,11 @@ pub(super) fn update(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, Stanz
         Ok(snapshot) => {
             let (edits, writes) = changes(cx, &snapshot, &fields);
             conversion::save(cx, edits, writes, move |cx, saved| match saved {
-                Ok(()) => cx.out.route(result),
-                Err(error) => cx.out.refuse(&iq, error),
+                Ok(()) => cx.step.route(result),
+                Err(error) => cx.step.refuse(&iq, error),
             });
         }
-        Err(error) => cx.out.refuse(&iq, error),
+        Err(error) => cx.step.refuse(&iq, error),
     });
     Ok(IqAnswer::Deferred)
 }

@@ -2,7 +2,7 @@
 
 use minidom::Element;
 use muster_proto::hooks::{AddressKind, Cx, Feature, Hooks, IqAnswer, Spec};
-use muster_proto::machine::{Out, store_error};
+use muster_proto::machine::{Step, store_error};
 use muster_proto::ns;
 use muster_proto::session::Session;
 use muster_proto::stanza::{Condition, ErrorType, Stanza, StanzaError};
@@ -60,16 +60,16 @@ fn read(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
     }
     let (wanted, iq) = (wanted.clone(), iq.clone());
     let query = Query::Field(key(cx.session.address.as_str()), field(&wanted));
-    cx.out.query(query, move |_, reply, _, out| match reply {
+    cx.step.query(query, move |_, reply, step| match reply {
         Ok(reply) => {
             let stored = match reply {
                 Reply::Document(Some(bytes)) => muster_proto::xml::parse(&bytes),
                 _ => None,
             };
             let content = stored.unwrap_or_else(|| Element::bare(wanted.name(), wanted.ns()));
-            out.route(iq.result(Some(&el("query", ns::PRIVATE).child(content))));
+            step.route(iq.result(Some(&el("query", ns::PRIVATE).child(content))));
         }
-        Err(error) => out.refuse(&iq, store_error(&error)),
+        Err(error) => step.refuse(&iq, store_error(&error)),
     });
     Ok(IqAnswer::Deferred)
 }
@@ -90,34 +90,34 @@ fn write(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
     let writes = children.iter().map(|child| Write::SetField(key.clone(), field(child), to_xml(child)));
     let (writes, first, iq) = (writes.collect::<Vec<_>>(), field(children[0]), iq.clone());
     let before = *written(cx.session);
-    cx.out.query(Query::Count(key.clone()), move |session, reply, _, out| match reply {
+    cx.step.query(Query::Count(key.clone()), move |session, reply, step| match reply {
         // The store answers in order, so this count does not include writes that were requested later.
         Ok(Reply::Count(count)) if count + *written(session) - before + writes.len() as u64 <= FIELDS_MAX => {
             *written(session) += writes.len() as u64;
-            store(writes, storage, iq, out);
+            store(writes, storage, iq, step);
         }
         // An account at its limit may still replace existing elements.
         Ok(_) if writes.len() == 1 => {
-            out.query(Query::Field(key, first), move |_, reply, _, out| match reply {
-                Ok(Reply::Document(Some(_))) => store(writes, storage, iq, out),
-                Ok(_) => out.refuse(&iq, too_many()),
-                Err(error) => out.refuse(&iq, store_error(&error)),
+            step.query(Query::Field(key, first), move |_, reply, step| match reply {
+                Ok(Reply::Document(Some(_))) => store(writes, storage, iq, step),
+                Ok(_) => step.refuse(&iq, too_many()),
+                Err(error) => step.refuse(&iq, store_error(&error)),
             })
         }
-        Ok(_) => out.refuse(&iq, too_many()),
-        Err(error) => out.refuse(&iq, store_error(&error)),
+        Ok(_) => step.refuse(&iq, too_many()),
+        Err(error) => step.refuse(&iq, store_error(&error)),
     });
     Ok(IqAnswer::Deferred)
 }
 
 /// Stores elements, and then the bookmarks of the same request.
-fn store(writes: Vec<Write>, storage: Option<Element>, iq: Stanza, out: &mut Out<Session>) {
-    out.store(writes, move |session, reply, env, out| match (reply, storage) {
-        (Ok(_), None) => out.route(iq.result(None)),
+fn store(writes: Vec<Write>, storage: Option<Element>, iq: Stanza, step: &mut Step<'_, Session>) {
+    step.store(writes, move |session, reply, step| match (reply, storage) {
+        (Ok(_), None) => step.route(iq.result(None)),
         (Ok(_), Some(storage)) => {
-            bookmarks::write(&mut Cx::of_account(session, env, out), &iq, storage, None);
+            bookmarks::write(&mut Cx::of_account(session, step), &iq, storage, None);
         }
-        (Err(error), _) => out.refuse(&iq, store_error(&error)),
+        (Err(error), _) => step.refuse(&iq, store_error(&error)),
     });
 }
 

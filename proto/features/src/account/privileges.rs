@@ -39,7 +39,7 @@ impl Feature for Delegation {
     fn register(&self, hooks: &mut Hooks) {
         hooks.announce(AddressKind::Host, &[ns::DELEGATION]);
         hooks.intercept_iq(handler!(|cx, iq| {
-            forward_to_component(cx, delegate(cx.env, cx.address_kind, iq)?, iq);
+            forward_to_component(cx, delegate(cx.step, cx.address_kind, iq)?, iq);
             Some(IqAnswer::Deferred)
         }));
     }
@@ -100,13 +100,13 @@ fn message_of_component(env: &Env<'_>, stanza: &mut Stanza) -> Verdict {
 fn message_for_account(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
     let is_message = matches!(stanza.kind, Kind::Message(_));
     if !is_message
-        || !cx.env.options.component_rights(stanza.from.as_ref()).is_some_and(|rights| rights.messages)
+        || !cx.step.options.component_rights(stanza.from.as_ref()).is_some_and(|rights| rights.messages)
     {
         return Verdict::Pass;
     }
     match forwarded(stanza) {
         Some(Ok((from, message))) if from == cx.session.address && cx.session.exists => {
-            cx.session.send_as_account(message, cx.env, cx.out);
+            cx.session.send_as_account(message, cx.step);
             Verdict::Drop
         }
         Some(_) => Verdict::Refuse(Condition::Forbidden.into()),
@@ -119,7 +119,7 @@ fn request(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
     let outer = iq.child("privileged_iq", ns::PRIVILEGE).ok_or(Condition::BadRequest)?;
     let inner = inner_stanza(&outer, "iq").ok_or(Condition::Forbidden)??;
     let payload = inner.children().into_iter().next().ok_or(Condition::BadRequest)?;
-    let rights = cx.env.options.component_rights(iq.from.as_ref()).ok_or(Condition::Forbidden)?;
+    let rights = cx.step.options.component_rights(iq.from.as_ref()).ok_or(Condition::Forbidden)?;
     let access = rights.requests.get(&payload.ns()).copied().unwrap_or_default();
     let is_own = inner.from.as_ref().is_none_or(|from| from.as_str() == cx.session.address.as_str());
     let (Kind::Iq(kind), true, true) = (inner.kind, is_own && cx.session.exists, inner.kind == iq.kind)
@@ -131,12 +131,12 @@ fn request(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
     }
     let to = inner.to.clone().unwrap_or_else(|| cx.session.address.clone().into());
     let iq = iq.clone();
-    cx.session.request(kind, to, &payload, cx.env, cx.out, move |_, answer, _, out| {
-        let Some(answer) = answer else { return out.refuse(&iq, Condition::RemoteServerTimeout) };
+    cx.session.request(kind, to, &payload, cx.step, move |_, answer, step| {
+        let Some(answer) = answer else { return step.refuse(&iq, Condition::RemoteServerTimeout) };
         let mut answer = answer.clone();
         answer.id = inner.id.clone();
         let forwarded = el("forwarded", ns::FORWARD).child(answer.to_element());
-        out.route(iq.result(Some(&el("privilege", ns::PRIVILEGE).child(forwarded))));
+        step.route(iq.result(Some(&el("privilege", ns::PRIVILEGE).child(forwarded))));
     });
     Ok(IqAnswer::Deferred)
 }
@@ -154,11 +154,11 @@ fn delegate<'a>(env: &Env<'a>, place: AddressKind, iq: &Stanza) -> Option<&'a Co
 
 /// Forwards a request to a component, and relays the response.
 fn forward_to_component(cx: &mut Cx<'_, '_, impl Responder>, to: &Component, iq: &Stanza) {
-    let Ok(component) = Jid::new(&to.name) else { return cx.out.refuse(iq, Condition::ServiceUnavailable) };
+    let Ok(component) = Jid::new(&to.name) else { return cx.step.refuse(iq, Condition::ServiceUnavailable) };
     let forwarded = el("forwarded", ns::FORWARD).child(iq.to_element());
     let wrapped = el("delegation", ns::DELEGATION).child(forwarded);
     let iq = iq.clone();
-    cx.session.request(IqType::Set, component, &wrapped, cx.env, cx.out, move |_, answer, _, out| {
+    cx.session.request(IqType::Set, component, &wrapped, cx.step, move |_, answer, step| {
         let answer = answer.and_then(|answer| answer.child("delegation", ns::DELEGATION));
         let inner = answer.as_ref().and_then(|answer| answer.get_child("forwarded", ns::FORWARD));
         let inner = inner.and_then(|forwarded| self::inner_stanza(forwarded, "iq")?.ok());
@@ -168,9 +168,9 @@ fn forward_to_component(cx: &mut Cx<'_, '_, impl Responder>, to: &Component, iq:
         match inner.filter(is_answer) {
             Some(mut inner) => {
                 inner.from = iq.to.clone();
-                out.route(inner);
+                step.route(inner);
             }
-            None => out.refuse(&iq, Condition::ServiceUnavailable),
+            None => step.refuse(&iq, Condition::ServiceUnavailable),
         }
     });
 }

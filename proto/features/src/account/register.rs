@@ -49,7 +49,7 @@ fn answer(cx: &mut Cx<'_, '_>, iq: &Stanza) -> IqAnswer {
     let done = match query {
         _ if device_passwords::is_session(iq.from.as_ref()) => Err(Condition::NotAllowed
             .text("A device password, or a login through a branch, cannot change the account.")),
-        _ if cx.env.options.roles.totp_required && cx.env.options.has_role(&cx.session.address) => {
+        _ if cx.step.options.roles.totp_required && cx.step.options.has_role(&cx.session.address) => {
             Err(Condition::NotAllowed.text("This change needs a one-time code. Please use the dashboard."))
         }
         Some(query) if query.has_child("remove", ns::REGISTER) => remove(cx, iq, &query),
@@ -57,7 +57,7 @@ fn answer(cx: &mut Cx<'_, '_>, iq: &Stanza) -> IqAnswer {
         None => Err(Condition::BadRequest.into()),
     };
     if let Err(error) = done {
-        cx.out.refuse(&without_content(iq), error);
+        cx.step.refuse(&without_content(iq), error);
     }
     IqAnswer::Deferred
 }
@@ -86,19 +86,19 @@ fn change_password(cx: &mut Cx<'_, '_>, iq: &Stanza, query: &Element) -> Result<
     if !is_username_of(&username, &cx.session.address) {
         return Err(StanzaError::from(Condition::NotAllowed).text("That is not your account."));
     }
-    let domain = cx.env.options.domain(cx.session.address.domain().as_str());
+    let domain = cx.step.options.domain(cx.session.address.domain().as_str());
     check(&password, domain.map_or(0, |domain| domain.password_chars_min))?;
     let (iq, by) = (without_content(iq), cx.sid);
-    cx.out.derive_keys(password, move |session, credentials, _, out| {
+    cx.step.derive_keys(password, move |session, credentials, step| {
         if by.is_some_and(|sid| session.resource(sid).is_none()) {
-            return out
+            return step
                 .refuse(&iq, Condition::NotAuthorized.text("Your session has ended. Please log in again."));
         }
         let operation = Operation::SetPassword(Box::new(credentials), by);
-        out.operate(session.address.clone(), operation, move |_, outcome, _, out| match outcome {
+        step.operate(session.address.clone(), operation, move |_, outcome, step| match outcome {
             // The client must know that the new password is stored.
-            Ok(()) | Err(AccountError::Unconfirmed) => out.route(iq.result(None)),
-            Err(error) => out.refuse(&iq, error),
+            Ok(()) | Err(AccountError::Unconfirmed) => step.route(iq.result(None)),
+            Err(error) => step.refuse(&iq, error),
         });
     });
     Ok(())
@@ -116,13 +116,13 @@ fn remove(cx: &mut Cx<'_, '_>, iq: &Stanza, query: &Element) -> Result<(), Stanz
         return Err(Condition::BadRequest.into());
     }
     let iq = iq.clone();
-    cx.out.operate(cx.session.address.clone(), Operation::Close, move |session, closed, _, out| {
+    cx.step.operate(cx.session.address.clone(), Operation::Close, move |session, closed, step| {
         if let Err(error) = closed {
-            return out.refuse(&iq, error);
+            return step.refuse(&iq, error);
         }
         // The result goes first, because the purge ends the stream.
-        out.route(iq.result(None));
-        out.operate(session.address.clone(), Operation::Purge, |_, purged, _, _| {
+        step.route(iq.result(None));
+        step.operate(session.address.clone(), Operation::Purge, |_, purged, _| {
             if let Err(error) = purged {
                 tracing::warn!(?error, "the removal of an account is not complete and will be repeated");
             }

@@ -11,7 +11,7 @@ use minidom::Element;
 use muster_proto::form::Form;
 use muster_proto::hooks::{AddressKind, Feature, FeatureChange, Hooks, Responder, Spec, State, Verdict};
 use muster_proto::host::Host;
-use muster_proto::machine::{Env, Machine, Out};
+use muster_proto::machine::{Machine, Step};
 use muster_proto::ns;
 use muster_proto::options::Options;
 use muster_proto::session::{Change, Session};
@@ -70,7 +70,7 @@ impl Feature for Reports {
             let is_read =
                 cx.address_kind == AddressKind::Host && message.kind != Kind::Message(MessageType::Headline);
             let Some(report) = report_in(message).filter(|_| is_read) else { return Verdict::Pass };
-            on_report(cx.session, message, report, cx.env, cx.out);
+            on_report(cx.session, message, report, cx.step);
             Verdict::Drop
         });
     }
@@ -84,10 +84,10 @@ fn report_in(message: &Stanza) -> Option<Element> {
 }
 
 /// Sends the reports of a `<block/>` to the administrators of the user's domain.
-pub(crate) fn notify_admins(session: &mut Session, block: &Element, env: &Env<'_>, out: &mut Out<Session>) {
+pub(crate) fn notify_admins(session: &mut Session, block: &Element, step: &mut Step<'_, Session>) {
     for item in block.children() {
         let Some(report) = item.get_child("report", ns::REPORTING) else { continue };
-        let today = day(env.now);
+        let today = day(step.now);
         let sent = session
             .features
             .get::<ReportCount>()
@@ -98,63 +98,65 @@ pub(crate) fn notify_admins(session: &mut Session, block: &Element, env: &Env<'_
             return;
         }
         let sent = ReportCount { day: today, count: sent.count + 1 };
-        session.commit(Change::Feature(FeatureChange::new::<ReportCount>(&sent)), out);
-        let id = format!("report-{:x}-{}", env.random, sent.count);
+        session.commit(Change::Feature(FeatureChange::new::<ReportCount>(&sent)), step);
+        let id = format!("report-{:x}-{}", step.random, sent.count);
         let reported = item.attr("jid").unwrap_or_default();
         let intro = format!("{} has blocked {reported} and reports this address", session.address);
         let message = message(session, &id, &intro, reported, report);
-        to_admins(session, &message, env, out);
+        to_admins(session, &message, step);
         let is_elsewhere = Jid::new(reported).is_ok_and(|jid| {
-            jid.domain() != session.address.domain() && !session.is_isolated_from(&jid, env)
+            jid.domain() != session.address.domain() && !session.is_isolated_from(&jid, step)
         });
         if is_elsewhere && report.has_child("report-origin", ns::REPORTING) {
             // The domain forwards the report, so that the receiver does not learn the reporting user.
             let own = Stanza::message(MessageType::Normal).with_id(&id).with(report).with(&address(reported));
-            out.route(own.with_from(session.address.clone()).with_to(session.address.to_domain()));
+            step.route(own.with_from(session.address.clone()).with_to(session.address.to_domain()));
         }
     }
 }
 
 /// A report has arrived at a local domain: from a local account about a remote address, or from another server about a
 /// local account.
-fn on_report(domain: &mut Host, message: &Stanza, report: Element, env: &Env<'_>, out: &mut Out<Host>) {
+fn on_report(domain: &mut Host, message: &Stanza, report: Element, step: &mut Step<'_, Host>) {
     let reported = message.child("jid", ns::JID).and_then(|jid| Jid::new(jid.text().trim()).ok());
     let (Some(from), Some(reported)) = (&message.from, reported) else {
         let text = "A report names an address in a <jid/> element of the namespace urn:xmpp:jid:0.";
-        return out.refuse(message, Condition::BadRequest.text(text));
+        return step.refuse(message, Condition::BadRequest.text(text));
     };
     let is_ours = |jid: &Jid| jid.domain() == domain.address.domain();
     let budget = if is_ours(from) { "own-reports" } else { "reports" };
     match (is_ours(from), is_ours(&reported)) {
-        _ if !domain.budgets.take(budget, &LOCAL_DOMAIN_RATE, env.now) => {
+        _ if !domain.budgets.take(budget, &LOCAL_DOMAIN_RATE, step.now) => {
             let text = "This server has got too many reports. Please try again in an hour.";
-            out.refuse(message, Condition::ResourceConstraint.text(text).of_type(ErrorType::Wait));
+            step.refuse(message, Condition::ResourceConstraint.text(text).of_type(ErrorType::Wait));
         }
-        (true, false) => forward_to_origin(domain, reported, report, env, out),
+        (true, false) => forward_to_origin(domain, reported, report, step),
         (false, true) => {
-            let id = format!("report-{:x}", env.random);
+            let id = format!("report-{:x}", step.random);
             let intro = format!("The server {} reports {reported}", from.domain());
             let told = self::message(domain, &id, &intro, reported.as_str(), &report);
-            to_admins(domain, &told, env, out);
+            to_admins(domain, &told, step);
         }
-        _ => out.refuse(message, Condition::ItemNotFound.text("The reported address is not at this server.")),
+        _ => {
+            step.refuse(message, Condition::ItemNotFound.text("The reported address is not at this server."))
+        }
     }
 }
 
 /// Sends a report to the domain of the reported address. A remote domain must announce a contact address for abuse.
-fn forward_to_origin(domain: &mut Host, reported: Jid, report: Element, env: &Env<'_>, out: &mut Out<Host>) {
-    let id = format!("report-{:x}", env.random);
+fn forward_to_origin(domain: &mut Host, reported: Jid, report: Element, step: &mut Step<'_, Host>) {
+    let id = format!("report-{:x}", step.random);
     let intro = format!("A user of {} has blocked {reported} and reports this address", domain.address);
     let message = message(domain, &id, &intro, reported.as_str(), &report);
     let to: Jid = reported.to_domain().into();
-    if env.options.domain(to.domain().as_str()).is_some() {
-        return out.route(message.with_to(to));
+    if step.options.domain(to.domain().as_str()).is_some() {
+        return step.route(message.with_to(to));
     }
     let ask = el("query", ns::DISCO_INFO);
-    domain.request(IqType::Get, to, &ask, env, out, move |_, answer, env, out| {
+    domain.request(IqType::Get, to, &ask, step, move |_, answer, step| {
         let info = answer.and_then(|answer| answer.child("query", ns::DISCO_INFO));
-        if let Some(contact) = info.and_then(|info| abuse_contact(&info, env.options)) {
-            out.route(message.with_to(contact));
+        if let Some(contact) = info.and_then(|info| abuse_contact(&info, step.options)) {
+            step.route(message.with_to(contact));
         }
     });
 }
@@ -169,10 +171,10 @@ fn abuse_contact(info: &Element, options: &Options) -> Option<Jid> {
     jids.find(|jid| options.host(jid.domain().as_str()).is_none())
 }
 
-fn to_admins<M: Responder>(sender: &M, message: &Stanza, env: &Env<'_>, out: &mut Out<M>) {
-    let Some(domain) = env.options.domain(sender.address().domain().as_str()) else { return };
-    for admin in env.options.administrators(&domain) {
-        out.route(message.clone().with_to(admin));
+fn to_admins<M: Responder>(sender: &M, message: &Stanza, step: &mut Step<'_, M>) {
+    let Some(domain) = step.options.domain(sender.address().domain().as_str()) else { return };
+    for admin in step.options.administrators(&domain) {
+        step.route(message.clone().with_to(admin));
     }
 }
 

@@ -155,7 +155,7 @@ impl Feature for Sleep {
                 reconcile(cx);
                 // A stopping node closes the connections, and does not wait for timers.
                 if stored::next_write(cx)
-                    .is_some_and(|at| at <= cx.env.now || matches!(event, Event::Detached))
+                    .is_some_and(|at| at <= cx.step.now || matches!(event, Event::Detached))
                 {
                     stored::write(cx);
                 }
@@ -179,7 +179,7 @@ fn select(session: &Session, is_selected: impl Fn(&Sleeper) -> bool) -> Vec<u64>
 /// A session ends. If its device has a registration, its rooms get no unavailable presence.
 fn on_session_closing(cx: &mut Cx<'_, '_>) {
     let Some(client) = cx.sid.and_then(|sid| cx.session.resource(sid)) else { return };
-    let Some(mut sleeper) = Sleeper::of(cx.session, client, cx.env.now) else {
+    let Some(mut sleeper) = Sleeper::of(cx.session, client, cx.step.now) else {
         // The store may have the client with rooms that it has left.
         if client.features.get::<Occupancies>().is_some()
             && push::registration_of(cx.session, client).is_some()
@@ -199,7 +199,7 @@ fn on_session_closing(cx: &mut Cx<'_, '_>) {
         leave_all(cx, oldest);
     }
     // The random part spreads the checks of devices that lost their connections together.
-    sleeper.schedule.check_at = Timestamp(cx.env.now.0 + CHECK_MILLIS - cx.env.random % (CHECK_MILLIS / 2));
+    sleeper.schedule.check_at = Timestamp(cx.step.now.0 + CHECK_MILLIS - cx.step.random % (CHECK_MILLIS / 2));
     cx.change::<Sleepers>(&Change::Add(sleeper));
     stored::write(cx);
 }
@@ -208,8 +208,8 @@ fn on_session_closing(cx: &mut Cx<'_, '_>) {
 fn check_rooms(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
     let Event::SiteRefresh(site) = *event else { return };
     for sleeper in sleepers(cx.session) {
-        let rooms = sleeper.occupancies.addresses().filter(|it| cx.env.options.may_be_room_of(it, site));
-        rooms.for_each(|room| cx.out.route(check(sleeper.jid.clone(), SLEEPER_CHECK_ID).with_to(room)));
+        let rooms = sleeper.occupancies.addresses().filter(|it| cx.step.options.may_be_room_of(it, site));
+        rooms.for_each(|room| cx.step.route(check(sleeper.jid.clone(), SLEEPER_CHECK_ID).with_to(room)));
     }
 }
 
@@ -233,7 +233,7 @@ pub(super) fn rooms(session: &Session) -> impl Iterator<Item = &BareJid> {
 fn reconcile(cx: &mut Cx<'_, '_>) {
     for sid in select(cx.session, |_| true) {
         leave_unwanted(cx, sid);
-        let (session, now) = (&*cx.session, cx.env.now);
+        let (session, now) = (&*cx.session, cx.step.now);
         let Some(sleeper) = find(session, sid) else { continue };
         let mut schedule = sleeper.schedule;
         let is_online = session.available().any(|it| it.is_attached() && sleeper.is_device(session, it));
@@ -249,11 +249,11 @@ fn reconcile(cx: &mut Cx<'_, '_>) {
         }
         if schedule.check_at == Timestamp::default() {
             // One message of a room can load thousands of accounts.
-            schedule.check_at = Timestamp(now.0 + cx.env.random % FIRST_CHECK_MILLIS);
+            schedule.check_at = Timestamp(now.0 + cx.step.random % FIRST_CHECK_MILLIS);
         } else if schedule.check_at <= now {
             let ping = Stanza::iq(IqType::Get, PING_ID, Some(&el("ping", ns::PING)));
             let ping = ping.with_from(sleeper.jid.clone());
-            sleeper.occupancies.addresses().for_each(|address| cx.out.route(ping.clone().with_to(address)));
+            sleeper.occupancies.addresses().for_each(|address| cx.step.route(ping.clone().with_to(address)));
             (schedule.check_at, schedule.is_woken) = (Timestamp(now.0 + CHECK_MILLIS), false);
         }
         if schedule != sleeper.schedule {
@@ -272,7 +272,7 @@ fn leave_unwanted(cx: &mut Cx<'_, '_>, sid: u64) {
     let joined: Vec<_> = clients.filter_map(|client| client.features.get::<Occupancies>()).collect();
     let is_unwanted = |room: &&BareJid| {
         joined.iter().any(|occupancies| occupancies.get(room).is_some())
-            || cx.env.features.hides_presence(session, room)
+            || cx.step.features.hides_presence(session, room)
     };
     let rooms: Vec<_> = sleeper.occupancies.rooms().filter(is_unwanted).cloned().collect();
     rooms.iter().for_each(|room| leave(cx, sid, room));
@@ -281,7 +281,7 @@ fn leave_unwanted(cx: &mut Cx<'_, '_>, sid: u64) {
 fn leave_all(cx: &mut Cx<'_, '_>, sid: u64) {
     let Some(sleeper) = find(cx.session, sid) else { return };
     let gone = gone_presence(sleeper.jid.clone());
-    sleeper.occupancies.addresses().for_each(|address| cx.out.route(gone.clone().with_to(address)));
+    sleeper.occupancies.addresses().for_each(|address| cx.step.route(gone.clone().with_to(address)));
     remove(cx, sid);
 }
 
@@ -300,7 +300,7 @@ fn leave(cx: &mut Cx<'_, '_>, sid: u64, room: &BareJid) {
     let Some(address) = sleeper.occupancies.get(room).and_then(|occupancy| occupancy.address(room)) else {
         return;
     };
-    cx.out.route(gone_presence(sleeper.jid.clone()).with_to(address));
+    cx.step.route(gone_presence(sleeper.jid.clone()).with_to(address));
     remove_room(cx, sid, room);
 }
 
@@ -391,7 +391,7 @@ fn on_incoming(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
         && !is_bound
         && addressed.clone().any(|sleeper| sleeper.occupancies.are_served_by(from))
     {
-        cx.out.route(stanza.result(None));
+        cx.step.route(stanza.result(None));
         return Verdict::Drop;
     }
     let room = from.to_bare();

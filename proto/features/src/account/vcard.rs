@@ -131,7 +131,7 @@ pub(super) fn directory_write(
     nick: Option<String>,
 ) -> Option<Write> {
     let public = text_for(cx, &Reader::Anybody, profile, nick).unwrap_or_else(empty);
-    user_search::directory_write(&cx.session.address, &public, cx.env.options)
+    user_search::directory_write(&cx.session.address, &public, cx.step.options)
 }
 
 fn read(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
@@ -153,8 +153,8 @@ fn read(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
             }
         });
         match vcard {
-            Ok(vcard) => cx.out.route(iq.result(Some(&vcard))),
-            Err(error) => cx.out.refuse(&iq, error),
+            Ok(vcard) => cx.step.route(iq.result(Some(&vcard))),
+            Err(error) => cx.step.refuse(&iq, error),
         }
     });
     Ok(IqAnswer::Deferred)
@@ -179,7 +179,7 @@ fn write(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
     // A client must be able to save the avatar that the server has put into its vCard.
     let is_known = picture.as_ref().is_some_and(|picture| picture.is_current(cx));
     let (bytes, max) =
-        (to_xml(if is_known { &text } else { &vcard }).len(), cx.env.options.limits.vcard_bytes_max);
+        (to_xml(if is_known { &text } else { &vcard }).len(), cx.step.options.limits.vcard_bytes_max);
     if bytes > max {
         let text = format!("A vCard may have {max} bytes, this one has {bytes}.");
         return Err(StanzaError::from(Condition::PolicyViolation).text(text));
@@ -188,7 +188,7 @@ fn write(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
     conversion::read(cx, SOURCE, text_items, move |cx, snapshot| {
         let snapshot = match snapshot {
             Ok(snapshot) => snapshot,
-            Err(error) => return cx.out.refuse(&iq, error),
+            Err(error) => return cx.step.refuse(&iq, error),
         };
         let (nick, nick_edit) = take_nickname(cx, &snapshot, &mut text);
         let mut edits: Vec<_> =
@@ -197,8 +197,8 @@ fn write(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
         let document = Write::Put(key(&cx.session.address), to_xml(&text));
         let writes = [document].into_iter().chain(directory_write(cx, Some(text), nick)).collect();
         conversion::save(cx, edits, writes, move |cx, saved| match saved {
-            Ok(()) => cx.out.route(iq.result(None)),
-            Err(error) => cx.out.refuse(&iq, error),
+            Ok(()) => cx.step.route(iq.result(None)),
+            Err(error) => cx.step.refuse(&iq, error),
         });
     });
     Ok(IqAnswer::Deferred)

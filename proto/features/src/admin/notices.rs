@@ -43,18 +43,18 @@ pub(crate) fn register(hooks: &mut Hooks) {
             other.filter(|to| !is_exempt && cx.address_kind != AddressKind::Host && !cx.session.is_own(to));
         // Local accounts on the blacklist cannot communicate.
         let own = other.map(|_| Jid::from(cx.session.address.clone()));
-        match check_lists(cx.env, domain.as_deref(), own.as_ref()) {
-            Verdict::Pass => check_lists(cx.env, domain.as_deref(), other),
+        match check_lists(cx.step, domain.as_deref(), own.as_ref()) {
+            Verdict::Pass => check_lists(cx.step, domain.as_deref(), other),
             refused => refused,
         }
     });
     hooks.filter(Filter::ToAccount, |cx, stanza| {
         let (domain, is_exempt) = domain_and_exemption(cx);
-        check_lists(cx.env, domain.as_deref(), stanza.from.as_ref().filter(|_| !is_exempt))
+        check_lists(cx.step, domain.as_deref(), stanza.from.as_ref().filter(|_| !is_exempt))
     });
     hooks.room_filter(RoomFilter::Incoming, |cx, stanza| {
-        let domain = cx.env.options.conference(cx.room.address.domain().as_str());
-        check_lists(cx.env, domain.as_deref(), stanza.from.as_ref())
+        let domain = cx.step.options.conference(cx.room.address.domain().as_str());
+        check_lists(cx.step, domain.as_deref(), stanza.from.as_ref())
     });
 }
 
@@ -70,7 +70,7 @@ fn deliver_notices(cx: &mut Cx<'_, '_>, _: &Event<'_>) {
     let Some(sid) = cx.sid else { return };
     let domain = cx.session.address.domain().as_str().to_owned();
     let received = cx.session.features.get::<ReceivedNotices>().cloned().unwrap_or_default();
-    let settings = cx.env.options.runtime_settings.for_domain(&domain);
+    let settings = cx.step.options.runtime_settings.for_domain(&domain);
     let motd = settings.motd.as_ref().filter(|notice| notice.since > received.motd);
     if motd.is_none() && !received.is_new || cx.session.anonymous {
         return;
@@ -91,14 +91,14 @@ fn deliver_notices(cx: &mut Cx<'_, '_>, _: &Event<'_>) {
 /// The domain whose lists apply to an account. Administrators are exempt, because otherwise they could lock themselves
 /// out.
 fn domain_and_exemption(cx: &Cx<'_, '_>) -> (Option<DomainRef>, bool) {
-    if !cx.env.options.runtime_settings.has_lists() {
+    if !cx.step.options.runtime_settings.has_lists() {
         return (None, true);
     }
-    let domain = cx.env.options.domain(cx.session.address.domain().as_str());
+    let domain = cx.step.options.domain(cx.session.address.domain().as_str());
     let client = cx.sid.and_then(|sid| cx.session.resource(sid));
     let is_exempt = domain.as_ref().is_none_or(|domain| match client {
-        Some(client) => cx.env.options.administers(&Requester::of(&client.jid), &domain.name),
-        None => cx.env.options.is_administrator(&cx.session.address, &domain.name),
+        Some(client) => cx.step.options.administers(&Requester::of(&client.jid), &domain.name),
+        None => cx.step.options.is_administrator(&cx.session.address, &domain.name),
     });
     (domain, is_exempt)
 }

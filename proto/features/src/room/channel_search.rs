@@ -139,25 +139,25 @@ fn answer<M: Responder>(
         limit: page.max + 1,
     };
     let iq = iq.clone();
-    cx.out.gather(search.clone(), cx.env.options, move |responder, gathered, env, out| {
+    cx.step.gather(search.clone(), cx.step.options, move |responder, gathered, step| {
         let Gathered { reply, unanswered } = match gathered {
             Ok(gathered) => gathered,
-            Err(error) => return out.refuse(&iq, store_error(&error)),
+            Err(error) => return step.refuse(&iq, store_error(&error)),
         };
         let Matches { entries, is_whole, is_cut, records } = search.matches(reply);
-        if let Some((session, _)) = responder.account_mut(out) {
-            session.charge_work((records / RECORDS_PER_POINT) as u64, env);
+        if let Some((session, _)) = responder.account_mut(step) {
+            session.charge_work((records / RECORDS_PER_POINT) as u64, step);
         }
         let rooms = Vec::from_iter(entries.into_iter().map(PublicRoom::of));
         let (start, found) = page.slice(&rooms);
         // An empty page would say that the list has ended.
         if is_cut && found.is_empty() && page.max > 0 {
             let error = Condition::BadRequest.text("Each of these terms is too frequent. Add a rarer word.");
-            return out.refuse(&iq, error.detail("invalid-search-terms", ns::CHANNEL_SEARCH_ERROR));
+            return step.refuse(&iq, error.detail("invalid-search-terms", ns::CHANNEL_SEARCH_ERROR));
         }
         let set = result_set((start, found), is_whole.then_some(rooms.len()));
         let result = write(found, set, found.len() == rooms.len() && !is_cut);
-        out.route(iq.result(Some(&result.children_of(unanswered_elements(&unanswered)))));
+        step.route(iq.result(Some(&result.children_of(unanswered_elements(&unanswered)))));
     });
     IqAnswer::Deferred
 }
@@ -232,10 +232,10 @@ fn search(cx: &mut Cx<'_, '_, impl Responder>, iq: &Stanza) -> Result<IqAnswer, 
     if !types.is_empty() && types.iter().all(|kind| kind != "xep-0045") {
         return Ok(IqAnswer::Result(Some(result(&[], result_set((0, &[]), Some(0)), true))));
     }
-    if let Some((session, _)) = cx.session.account_mut(cx.out) {
-        session.charge_work(SEARCH_POINTS, cx.env);
+    if let Some((session, _)) = cx.session.account_mut(cx.step) {
+        session.charge_work(SEARCH_POINTS, cx.step);
     }
-    let filter = RoomFilter { words, places, occupants_min, by_occupants, now: cx.env.now };
+    let filter = RoomFilter { words, places, occupants_min, by_occupants, now: cx.step.now };
     Ok(answer(cx, iq, Filter::Rooms(filter), page, result))
 }
 

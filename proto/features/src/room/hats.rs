@@ -154,11 +154,11 @@ fn add_to_presence(room: &Room, occupant: &Occupant, presence: &mut Stanza) {
 }
 
 /// Takes all hats from a user whose account was deleted.
-fn on_account_removed(RoomCx { room, out, .. }: &mut RoomCx<'_, '_>, event: &RoomEvent<'_>) {
+fn on_account_removed(RoomCx { room, step, .. }: &mut RoomCx<'_, '_>, event: &RoomEvent<'_>) {
     let RoomEvent::AccountRemoved(user) = *event else { return };
     let worn = room.features.get::<RoomHats>().and_then(|room_hats| room_hats.worn.get(user)).cloned();
     for uri in worn.into_iter().flatten() {
-        room.persist_state::<RoomHats>(&HatChange::Unassigned(user.clone(), uri), out);
+        room.persist_state::<RoomHats>(&HatChange::Unassigned(user.clone(), uri), step);
     }
 }
 
@@ -168,7 +168,7 @@ fn index(cx: &RoomCx<'_, '_>, mut room_hats: RoomHats, change: &HatChange) -> Ve
     room_hats.apply(change.clone());
     let write =
         |user| references::write(user, &cx.room.address, REFERENCE, room_hats.worn.contains_key(user));
-    users.iter().filter(|user| references::is_local(user, cx.env.options)).map(write).collect()
+    users.iter().filter(|user| references::is_local(user, cx.step.options)).map(write).collect()
 }
 
 /// Removes all hats of a room from the index of references to accounts.
@@ -176,7 +176,7 @@ fn unindex(cx: &mut RoomCx<'_, '_>, _: &RoomEvent<'_>) {
     if let Some(room_hats) = cx.room.features.get::<RoomHats>().filter(|room_hats| !room_hats.worn.is_empty())
     {
         let write = |user| references::write(user, &cx.room.address, REFERENCE, false);
-        cx.out.persist(room_hats.worn.keys().map(write).collect());
+        cx.step.persist(room_hats.worn.keys().map(write).collect());
     }
 }
 
@@ -194,11 +194,11 @@ fn command(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError
     let node = command.attr("node").unwrap_or_default();
     let (node, _) = COMMANDS.into_iter().find(|(known, _)| *known == node).ok_or_else(no_command)?;
     let user = Requester::of(iq.from.as_ref().ok_or(Condition::BadRequest)?);
-    if cx.room.affiliation(&user, cx.env) < Affiliation::Admin {
+    if cx.room.affiliation(&user, cx.step) < Affiliation::Admin {
         return Err(Condition::Forbidden.text("Only administrators and owners of this room may do that."));
     }
     let session =
-        command.attr("sessionid").map_or_else(|| format!("{:016x}", cx.env.random), ToOwned::to_owned);
+        command.attr("sessionid").map_or_else(|| format!("{:016x}", cx.step.random), ToOwned::to_owned);
     let answer = move |status: &str, form: Option<Element>| {
         el("command", ns::COMMANDS)
             .with("node", node)
@@ -223,13 +223,13 @@ fn command(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError
     };
     let is_for_all = matches!(change, HatChange::Made(_) | HatChange::Destroyed(_));
     let users = room_hats.affected_users(&change);
-    cx.room.charge_rebroadcast(&users, &user, cx.env, cx.out)?;
+    cx.room.charge_rebroadcast(&users, &user, cx.step)?;
     let writes = index(cx, room_hats, &change);
-    cx.room.save_state::<RoomHats>(&change, writes, iq.clone(), cx.env, cx.out, move |room, iq, env, out| {
-        out.route(iq.result(Some(&answer("completed", None))));
-        room.rebroadcast_presence(&users, env, out);
+    cx.room.save_state::<RoomHats>(&change, writes, iq.clone(), cx.step, move |room, iq, step| {
+        step.route(iq.result(Some(&answer("completed", None))));
+        room.rebroadcast_presence(&users, step);
         if is_for_all {
-            room.broadcast_status(&[104], out);
+            room.broadcast_status(&[104], step);
         }
     });
     Ok(IqAnswer::Deferred)

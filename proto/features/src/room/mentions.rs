@@ -6,7 +6,7 @@ use minidom::Element;
 use muster_proto::authorization::Requester;
 use muster_proto::form::Field;
 use muster_proto::hooks::{Feature, Hooks, RoomEvent, RoomHookPoint, Spec};
-use muster_proto::machine::{Env, Out};
+use muster_proto::machine::Step;
 use muster_proto::room::Room;
 use muster_proto::stanza::{MessageType, Stanza};
 use muster_proto::xml::{Build, el, parse};
@@ -36,7 +36,7 @@ impl Feature for Mentions {
             if let RoomEvent::MessageSent { message, .. } = event
                 && cx.room.setting(ENABLED).is_some()
             {
-                forward(cx.room, message, cx.env, cx.out);
+                forward(cx.room, message, cx.step);
             }
         });
     }
@@ -44,7 +44,7 @@ impl Feature for Mentions {
 
 /// Notifies absent members who are mentioned (XEP-0372). A mention names the address of a member, or the nickname that is
 /// registered with the room.
-fn forward(room: &Room, original: &Stanza, env: &Env<'_>, out: &mut Out<Room>) {
+fn forward(room: &Room, original: &Stanza, step: &mut Step<'_, Room>) {
     let children = original.children();
     let is_mention =
         |child: &&Element| child.is("reference", ns::REFERENCE) && child.attr("type") == Some("mention");
@@ -53,10 +53,10 @@ fn forward(room: &Room, original: &Stanza, env: &Env<'_>, out: &mut Out<Room>) {
         uris.take(MENTIONS_MAX).filter_map(|uri| room.absent_member(uri.strip_prefix("xmpp:")?)).collect();
     absent.sort_unstable();
     absent.dedup();
-    absent.retain(|user| room.shows_content(&Requester::of(user), env));
+    absent.retain(|user| room.shows_content(&Requester::of(user), step));
     let Some(message) = (!absent.is_empty()).then(|| parse(&original.to_xml())).flatten() else { return };
     let notice = |message: Element| {
-        let delay = el("delay", ns::DELAY).with("stamp", datetime::stamp(env.now));
+        let delay = el("delay", ns::DELAY).with("stamp", datetime::stamp(step.now));
         let forwarded = el("forwarded", ns::FORWARD).child(delay).child(message);
         // The hint is necessary to store the message for an offline user.
         Stanza::message(MessageType::Normal)
@@ -71,8 +71,8 @@ fn forward(room: &Room, original: &Stanza, env: &Env<'_>, out: &mut Out<Room>) {
     let anonymous = notice(message);
     let told = (BYTES_MAX / signed.bytes()).clamp(1, NOTIFIED_MAX);
     for user in absent.into_iter().take(told) {
-        let notice = if room.shows_addresses(&Requester::of(&user), env) { &signed } else { &anonymous };
-        out.route(notice.clone().with_to(user));
+        let notice = if room.shows_addresses(&Requester::of(&user), step) { &signed } else { &anonymous };
+        step.route(notice.clone().with_to(user));
     }
 }
 

@@ -61,7 +61,7 @@ fn is_forged(element: &Element) -> bool {
 
 fn moderate(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
     let user = Requester::of(iq.from.as_ref().ok_or(Condition::BadRequest)?);
-    if !cx.room.is_moderator(iq, &user, cx.env) {
+    if !cx.room.is_moderator(iq, &user, cx.step) {
         return Err(Condition::Forbidden.text("Only moderators may retract messages of others."));
     }
     let (id, reason) = request(iq)?;
@@ -74,12 +74,12 @@ fn moderate(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaErro
         occupant_id: occupant_id::of(cx.room, &user),
         reason,
     };
-    cx.room.may_search(iq, cx.env, cx.out)?;
+    cx.room.may_search(iq, cx.step)?;
     let iq = iq.clone();
     versions::find(cx, Target { id, author: None, requester: user.account.into() }, move |cx, found| {
         match found.and_then(|(named, versions)| retract(cx, named, versions, &details)) {
-            Ok(()) => cx.out.route(iq.result(None)),
-            Err(error) => cx.out.refuse(&iq, error),
+            Ok(()) => cx.step.route(iq.result(None)),
+            Err(error) => cx.step.refuse(&iq, error),
         }
     });
     Ok(IqAnswer::Deferred)
@@ -120,11 +120,11 @@ fn retract(
     };
     let add =
         |element: Element| element.child(moderator_in(ns::MODERATE)).children_of(reason_in(ns::RETRACT));
-    let random = cx.env.random;
+    let random = cx.step.random;
     let notice = |number: usize| format!("{random:016x}-{number}");
     let known: BTreeMap<_, _> =
         versions.iter().map(|version| (version.id, version.stanza_id.clone())).collect();
-    let removed = in_rooms::remove(cx, versions, &add(retraction::retracted(Some(&notice(0)), cx.env.now)));
+    let removed = in_rooms::remove(cx, versions, &add(retraction::retracted(Some(&notice(0)), cx.step.now)));
     // Clients know a corrected message by the id of the original, or by that of its last version.
     let (Some(first), Some(last)) = (removed.first(), removed.last()) else { return Err(no_such_message()) };
     let mut others = vec![*first, *last];
@@ -138,7 +138,7 @@ fn retract(
             .children_of(reason_in(ns::MODERATE_0));
         let former = el("apply-to", ns::FASTEN).with("id", id).child(former);
         let message = Stanza::message(MessageType::Groupchat).with_from(cx.room.address.clone());
-        cx.room.publish(message.with(&retract).with(&former).with_id(&notice(number)), None, cx.env, cx.out);
+        cx.room.publish(message.with(&retract).with(&former).with_id(&notice(number)), None, cx.step);
     }
     Ok(())
 }

@@ -74,16 +74,16 @@ pub fn generation(session: &Session) -> Option<Element> {
 }
 
 /// Records the generation of a local user who enters a room.
-fn joining(RoomCx { room, env, out }: &mut RoomCx<'_, '_>, event: &RoomEvent<'_>) {
+fn joining(RoomCx { room, step }: &mut RoomCx<'_, '_>, event: &RoomEvent<'_>) {
     let RoomEvent::Joining(user, presence) = *event else { return };
-    if !presence.facts.contains(Facts::OCCUPANT) || !references::is_local(user, env.options) {
+    if !presence.facts.contains(Facts::OCCUPANT) || !references::is_local(user, step.options) {
         return;
     }
     let element = presence.child("occupant-id", ns::OCCUPANT_ID);
     let Some(generation) = element.and_then(|element| element.attr("id")?.parse().ok()) else { return };
     let known = room.features.get::<Generations>().into_iter().flat_map(|known| known.0.keys());
     let left = known.filter(|user| !room.has_user(user)).cloned().collect();
-    room.change_state::<Generations>(&(user.clone(), generation, left), out);
+    room.change_state::<Generations>(&(user.clone(), generation, left), step);
 }
 
 /// The id of a user in a room.

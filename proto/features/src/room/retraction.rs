@@ -12,7 +12,7 @@ use jid::{BareJid, Jid};
 use minidom::Element;
 use muster_proto::archive::{attribute, conversation};
 use muster_proto::hooks::{AddressKind, Cx, Event, Feature, Filter, HookPoint, Hooks, Spec, Verdict};
-use muster_proto::machine::{Env, Out, Timestamp};
+use muster_proto::machine::{Step, Timestamp};
 use muster_proto::session::Session;
 use muster_proto::stanza::{Facts, Kind, MessageType, Stanza};
 use muster_proto::store::{Key, Page, Query, Reply, Write, collection};
@@ -111,7 +111,7 @@ fn retract_in_archive(cx: &mut Cx<'_, '_>, message: &Stanza) {
         from,
         retraction: message.clone(),
         to: message.to.as_ref().map_or_else(|| cx.session.address.clone(), Jid::to_bare),
-        retracted: retracted(message.id.as_deref(), cx.env.now),
+        retracted: retracted(message.id.as_deref(), cx.step.now),
         corrections: vec![],
         before: None,
         retries: 0,
@@ -120,7 +120,7 @@ fn retract_in_archive(cx: &mut Cx<'_, '_>, message: &Stanza) {
     };
     if cx.session.exists && !cx.session.anonymous {
         in_accounts::remember(cx, message, [search.id.as_str()]);
-        search.run(cx.session, cx.env, cx.out);
+        search.run(cx.session, cx.step);
     }
 }
 
@@ -144,26 +144,26 @@ struct Search {
 impl Search {
     /// Without enough budget the message stays in the archive. Clients hide it all the same, because the retraction is archived,
     /// too.
-    fn run(mut self, session: &mut Session, env: &Env<'_>, out: &mut Out<Session>) {
+    fn run(mut self, session: &mut Session, step: &mut Step<'_, Session>) {
         let may_read = match self.is_of_contact {
             true => session.transient().value::<ContactReads>().0.take(
                 1,
                 &CONTACT_READS,
-                Duration::from_millis(env.now.0),
+                Duration::from_millis(step.now.0),
             ),
-            false => session.try_charge_work(muster_proto::archive::reading_points(0), env),
+            false => session.try_charge_work(muster_proto::archive::reading_points(0), step),
         };
         if !may_read {
-            return self.finish(None, &mut Cx::of_account(session, env, out));
+            return self.finish(None, &mut Cx::of_account(session, step));
         }
         let page = Page { before: self.before, limit: PAGE_SIZE, newest: true, ..Page::default() };
         let conversation = conversation::between(&self.key.owner, self.from.as_str(), self.to.as_str());
-        out.query(Query::Tagged(self.key.clone(), page, conversation), move |session, reply, env, out| {
+        step.query(Query::Tagged(self.key.clone(), page, conversation), move |session, reply, step| {
             let Ok(Reply::Page(entries)) = reply else {
                 // The search is repeated when the earlier writes are stored, because then the store is available again.
                 self.retries += 1;
                 if self.retries <= RETRIES_MAX {
-                    out.persist_then(vec![], move |session, env, out| self.run(session, env, out));
+                    step.persist_then(vec![], move |session, step| self.run(session, step));
                 }
                 return;
             };
@@ -185,7 +185,7 @@ impl Search {
                     }
                     None if is_named => {
                         return self
-                            .finish(tombstone.map(|it| (*id, it)), &mut Cx::of_account(session, env, out));
+                            .finish(tombstone.map(|it| (*id, it)), &mut Cx::of_account(session, step));
                     }
                     None => {}
                 }
@@ -193,9 +193,9 @@ impl Search {
             self.remaining = self.remaining.saturating_sub(PAGE_SIZE);
             self.before = entries.first().map(|(id, _)| *id);
             if entries.len() == PAGE_SIZE && self.remaining > 0 {
-                self.run(session, env, out);
+                self.run(session, step);
             } else {
-                self.finish(None, &mut Cx::of_account(session, env, out));
+                self.finish(None, &mut Cx::of_account(session, step));
             }
         });
     }
@@ -211,7 +211,7 @@ impl Search {
         }
         if !tombstones.is_empty() {
             in_accounts::remember(cx, &self.retraction, names.iter().map(String::as_str));
-            cx.out.persist(
+            cx.step.persist(
                 tombstones.iter().map(|(id, it)| Write::Append(self.key.clone(), *id, it.to_xml())).collect(),
             );
         }

@@ -12,7 +12,7 @@ use muster_proto::hooks::{
     AddressKind, Cx, Feature, Filter, HookPoint, Hooks, IqAnswer, RoomCx, RoomEvent, RoomHookPoint, Spec,
     State, Verdict,
 };
-use muster_proto::machine::{Env, Out, store_error};
+use muster_proto::machine::{Env, Step, store_error};
 use muster_proto::ns;
 use muster_proto::pubsub::Nodes;
 use muster_proto::room::affiliations::Affiliation;
@@ -132,17 +132,17 @@ impl Feature for RoomActivity {
     }
 }
 
-fn on_event(RoomCx { room, env, out }: &mut RoomCx<'_, '_>, event: &RoomEvent<'_>) {
+fn on_event(RoomCx { room, step }: &mut RoomCx<'_, '_>, event: &RoomEvent<'_>) {
     let Some(watchers) = room.features.get::<Watchers>() else { return };
     match *event {
-        RoomEvent::MessageSent { is_kept: true, .. } => notify_watchers(room, env, out),
-        RoomEvent::Left(user) => on_left(room, user, out),
+        RoomEvent::MessageSent { is_kept: true, .. } => notify_watchers(room, step),
+        RoomEvent::Left(user) => on_left(room, user, step),
         // The store has nothing of a room that is not persistent any more.
         RoomEvent::Configured(_) if !room.is_persistent() => {
-            room.change_state::<Watchers>(&Change::Reset, out)
+            room.change_state::<Watchers>(&Change::Reset, step)
         }
         RoomEvent::AccountRemoved(user) if watchers.0.contains_key(user) => {
-            set(room, user.clone(), None, out)
+            set(room, user.clone(), None, step)
         }
         _ => {}
     }
@@ -165,11 +165,11 @@ fn presence(cx: &mut Cx<'_, '_>, stanza: &Stanza) {
 fn register(cx: &mut Cx<'_, '_>, stanza: &Stanza) {
     let rooms = Key::new(collection::MEMBERSHIPS, cx.session.address.as_str());
     let stanza = stanza.clone();
-    cx.out.query(Query::Map(rooms), move |session, reply, env, out| {
+    cx.step.query(Query::Map(rooms), move |session, reply, step| {
         let rooms = match reply {
             Ok(Reply::Map(rooms)) => rooms,
             Ok(_) => return,
-            Err(error) => return out.refuse(&stanza, store_error(&error)),
+            Err(error) => return step.refuse(&stanza, store_error(&error)),
         };
         let (Some(from), Some(service)) = (&stanza.from, &stanza.to) else { return };
         let client = from.resource().map(|resource| resource.as_str().to_owned());
@@ -184,10 +184,10 @@ fn register(cx: &mut Cx<'_, '_>, stanza: &Stanza) {
             here.sort_by_key(|room| !bookmarks.contains(room.as_str()));
             here.truncate(ROOMS_MAX);
         }
-        session.charge_work(here.len() as u64, env);
+        session.charge_work(here.len() as u64, step);
         for room in here {
             let iq = Stanza::iq(IqType::Set, "watch", Some(&payload)).with_from(session.address.clone());
-            out.route(iq.with_to(room));
+            step.route(iq.with_to(room));
         }
     });
 }
@@ -209,7 +209,7 @@ fn watch(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> IqAnswer {
         return IqAnswer::Error(Condition::NotAllowed.text(text));
     };
     let user = from.to_bare();
-    if !cx.room.is_persistent() || !may_read(cx.room, &user, cx.env) {
+    if !cx.room.is_persistent() || !may_read(cx.room, &user, cx.step) {
         return IqAnswer::Error(Condition::Forbidden.into());
     }
     let newest = cx.room.newest_message_id();
@@ -223,47 +223,47 @@ fn watch(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> IqAnswer {
     let jid = user.with_resource_str(&resource).map(Jid::from);
     watcher.clients.push(Client { resource, told });
     watcher.clients.drain(..watcher.clients.len().saturating_sub(CLIENTS_MAX));
-    set(cx.room, user, Some(watcher), cx.out);
+    set(cx.room, user, Some(watcher), cx.step);
     if told {
-        deliver(indicator(cx.room), jid.into_iter().collect(), cx.out);
+        deliver(indicator(cx.room), jid.into_iter().collect(), cx.step);
     }
     IqAnswer::Result(None)
 }
 
 /// A message was added to the history of a room. Notifies the clients that are not in the room, once (§4).
-fn notify_watchers(room: &mut Room, env: &Env<'_>, out: &mut Out<Room>) {
+fn notify_watchers(room: &mut Room, step: &mut Step<'_, Room>) {
     let Some(watchers) = room.features.get::<Watchers>() else { return };
     let (mut told, mut gone) = (vec![], vec![]);
     for (user, watcher) in &watchers.0 {
         let waiting = watcher.clients.iter().filter(|client| !client.told);
         let jids = waiting.filter_map(|client| user.with_resource_str(&client.resource).ok());
         let absent: Vec<_> = jids.map(Jid::from).filter(|jid| !room.has_client(jid)).collect();
-        match absent.is_empty() || may_read(room, user, env) {
+        match absent.is_empty() || may_read(room, user, step) {
             true => told.extend(absent),
             false => gone.push(user.clone()),
         }
     }
-    gone.into_iter().for_each(|user| set(room, user, None, out));
+    gone.into_iter().for_each(|user| set(room, user, None, step));
     if !told.is_empty() {
-        room.change_state::<Watchers>(&Change::Told(told.clone()), out);
-        deliver(indicator(room), told, out);
+        room.change_state::<Watchers>(&Change::Told(told.clone()), step);
+        deliver(indicator(room), told, step);
     }
 }
 
 /// A client of this user has left the room. The user has seen all messages so far, so the next one causes a notification.
-fn on_left(room: &mut Room, user: &BareJid, out: &mut Out<Room>) {
+fn on_left(room: &mut Room, user: &BareJid, step: &mut Step<'_, Room>) {
     let known = room.features.get::<Watchers>().and_then(|watchers| watchers.0.get(user));
     if let Some(mut watcher) = known.cloned() {
         watcher.seen = room.newest_message_id();
         watcher.clients.iter_mut().for_each(|client| client.told = false);
-        set(room, user.clone(), Some(watcher), out);
+        set(room, user.clone(), Some(watcher), step);
     }
 }
 
-fn set(room: &mut Room, user: BareJid, watcher: Option<Watcher>, out: &mut Out<Room>) {
+fn set(room: &mut Room, user: BareJid, watcher: Option<Watcher>, step: &mut Step<'_, Room>) {
     let json = watcher.as_ref().and_then(|watcher| serde_json::to_string(watcher).ok());
     let field = user.to_string();
-    room.persist_field::<Watchers>(&Change::Set(user, watcher), &field, json, out);
+    room.persist_field::<Watchers>(&Change::Set(user, watcher), &field, json, step);
 }
 
 fn may_read(room: &Room, user: &BareJid, env: &Env<'_>) -> bool {

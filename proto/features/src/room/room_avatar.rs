@@ -69,7 +69,7 @@ impl Feature for RoomAvatar {
         hooks.on_room(RoomHookPoint::Configured, relocate);
         hooks.on_room(RoomHookPoint::Destroying, |cx, _| {
             if is_stored(cx.room) {
-                cx.out.persist(vec![Write::Remove(key(cx.room))]);
+                cx.step.persist(vec![Write::Remove(key(cx.room))]);
             }
         });
         hooks.room_relay(ns::VCARD, "vCard", RelayRule { is_for_account: true, anonymous: picture_only });
@@ -94,26 +94,26 @@ fn is_stored(room: &Room) -> bool {
 }
 
 /// Moves the vCard into the store when the room becomes persistent, and out of it when the room becomes temporary.
-fn relocate(RoomCx { room, out, .. }: &mut RoomCx<'_, '_>, event: &RoomEvent<'_>) {
+fn relocate(RoomCx { room, step, .. }: &mut RoomCx<'_, '_>, event: &RoomEvent<'_>) {
     let was_persistent = matches!(event, RoomEvent::Configured(old) if old.persistent);
     match (room.is_persistent(), room.features.get::<TemporaryVcard>()) {
         (true, Some(TemporaryVcard(vcard))) => {
-            out.persist(vec![Write::Put(key(room), vcard.clone().into_bytes())]);
-            room.persist_state::<TemporaryVcard>(&TemporaryVcard::default(), out);
+            step.persist(vec![Write::Put(key(room), vcard.clone().into_bytes())]);
+            room.persist_state::<TemporaryVcard>(&TemporaryVcard::default(), step);
         }
         (false, _) if was_persistent => {
             let hashes = room.features.get::<Hashes>().cloned();
-            out.query(Query::Document(key(room)), move |room, reply, _, out| {
+            step.query(Query::Document(key(room)), move |room, reply, step| {
                 let (Ok(Reply::Document(Some(vcard))), false) = (reply, room.is_persistent()) else { return };
                 if room.features.get::<Hashes>() == hashes.as_ref()
                     && room.features.get::<TemporaryVcard>().is_none()
                 {
                     room.change_state::<TemporaryVcard>(
                         &TemporaryVcard(String::from_utf8_lossy(&vcard).into_owned()),
-                        out,
+                        step,
                     );
                 }
-                out.persist(vec![Write::Remove(key(room))]);
+                step.persist(vec![Write::Remove(key(room))]);
             });
         }
         _ => {}
@@ -132,7 +132,7 @@ fn key(room: &Room) -> Key {
 }
 
 fn read(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> IqAnswer {
-    if !iq.from.as_ref().is_some_and(|from| cx.room.shows_description(&Requester::of(from), cx.env)) {
+    if !iq.from.as_ref().is_some_and(|from| cx.room.shows_description(&Requester::of(from), cx.step)) {
         return IqAnswer::Error(Condition::Forbidden.text("You may not see the picture of this room."));
     }
     let none = || Condition::ItemNotFound.text("This room has no picture.");
@@ -141,24 +141,24 @@ fn read(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> IqAnswer {
         return IqAnswer::Result(parse(xml.as_bytes()));
     }
     let iq = iq.clone();
-    cx.out.query(Query::Document(key(cx.room)), move |_, reply, _, out| match reply {
-        Ok(Reply::Document(Some(stored))) => out.route(vcard::result(&iq, stored.into())),
-        Ok(_) => out.refuse(&iq, none()),
-        Err(error) => out.refuse(&iq, store_error(&error)),
+    cx.step.query(Query::Document(key(cx.room)), move |_, reply, step| match reply {
+        Ok(Reply::Document(Some(stored))) => step.route(vcard::result(&iq, stored.into())),
+        Ok(_) => step.refuse(&iq, none()),
+        Err(error) => step.refuse(&iq, store_error(&error)),
     });
     IqAnswer::Deferred
 }
 
 fn write(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
     let user = Requester::of(iq.from.as_ref().ok_or(Condition::BadRequest)?);
-    if cx.room.affiliation(&user, cx.env) < Affiliation::Owner {
+    if cx.room.affiliation(&user, cx.step) < Affiliation::Owner {
         return Err(Condition::Forbidden.text("Only owners can give this room a picture."));
     }
     let vcard = iq.child("vCard", ns::VCARD).ok_or(Condition::BadRequest)?;
     let hashes = hashes(&vcard)?;
     let mut bytes = Vec::with_capacity(iq.inner.len() + 64);
     writer::element(&vcard, "", &mut bytes);
-    let max = cx.env.options.limits.vcard_bytes_max;
+    let max = cx.step.options.limits.vcard_bytes_max;
     if bytes.len() > max {
         let text = format!("The picture is too large: {max} bytes are possible, as text (base64).");
         return Err(Condition::PolicyViolation.text(text));
@@ -170,12 +170,12 @@ fn write(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> 
         (false, false) => (vec![], bytes),
     };
     let unstored = TemporaryVcard(String::from_utf8_lossy(&unstored).into_owned());
-    cx.room.save_state::<Hashes>(&hashes, writes, iq.clone(), cx.env, cx.out, move |room, iq, _, out| {
+    cx.room.save_state::<Hashes>(&hashes, writes, iq.clone(), cx.step, move |room, iq, step| {
         if !room.is_persistent() {
-            room.change_state::<TemporaryVcard>(&unstored, out);
+            room.change_state::<TemporaryVcard>(&unstored, step);
         }
-        out.route(iq.result(None));
-        room.broadcast_status(&[104], out);
+        step.route(iq.result(None));
+        room.broadcast_status(&[104], step);
     });
     Ok(IqAnswer::Deferred)
 }

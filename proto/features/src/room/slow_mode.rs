@@ -75,8 +75,8 @@ fn check_message(cx: &mut RoomCx<'_, '_>, message: &mut Stanza) -> Verdict {
         return Verdict::Pass;
     }
     let user = author.user.clone();
-    let written = cx.env.backlog_time();
-    let at = written.unwrap_or(cx.env.now);
+    let written = cx.step.backlog_time();
+    let at = written.unwrap_or(cx.step.now);
     let forgotten = Timestamp(at.0.saturating_sub(u64::from(seconds) * 1_000));
     let last = cx.room.features.get::<RecentSenders>().and_then(|writers| writers.0.get(&user));
     // The clock of another site can differ from that of the room.
@@ -84,7 +84,7 @@ fn check_message(cx: &mut RoomCx<'_, '_>, message: &mut Stanza) -> Verdict {
         let text = format!("This room is in slow mode: wait {seconds} seconds between two messages.");
         return Verdict::Refuse(Condition::PolicyViolation.text(text).of_type(ErrorType::Wait));
     }
-    cx.room.change_state::<RecentSenders>(&MessageSent { user, at, forgotten }, cx.out);
+    cx.room.change_state::<RecentSenders>(&MessageSent { user, at, forgotten }, cx.step);
     Verdict::Pass
 }
 

@@ -75,10 +75,12 @@ fn host_info(
     node: Option<&str>,
 ) -> Result<Element, StanzaError> {
     let name = iq.to.as_ref().map(|to| to.domain().as_str()).unwrap_or_default();
-    let domain = &*cx.env.options.domain(name).ok_or(Condition::ItemNotFound)?;
+    let domain = &*cx.step.options.domain(name).ok_or(Condition::ItemNotFound)?;
     match node {
-        None => Ok(caps::host(domain, cx.env).to_element(None)),
-        Some(asked) if asked == caps::node(domain, cx.env) => Ok(caps::host(domain, cx.env).to_element(node)),
+        None => Ok(caps::host(domain, cx.step).to_element(None)),
+        Some(asked) if asked == caps::node(domain, cx.step) => {
+            Ok(caps::host(domain, cx.step).to_element(node))
+        }
         Some(ns::COMMANDS) => {
             let info = Info::new("automation", "command-list", "Commands")
                 .with_features([ns::DISCO_INFO, ns::DISCO_ITEMS]);
@@ -100,7 +102,7 @@ fn host_items(
     let name = iq.to.as_ref().map(|to| to.domain().as_str()).unwrap_or_default();
     match node {
         None => {
-            let options = cx.env.options;
+            let options = cx.step.options;
             let domain = options.domain(name);
             let services = domain.iter().flat_map(|domain| {
                 let (rooms, pubsub, upload) = (&domain.conference, &domain.pubsub, &domain.upload);
@@ -132,16 +134,16 @@ fn account_info(cx: &Cx<'_, '_>, iq: &Stanza, node: Option<&str>) -> Result<Elem
     }
     let kind = match () {
         () if cx.session.anonymous => "anonymous",
-        () if cx.env.options.is_administrator(&cx.session.address, cx.session.address.domain().as_str()) => {
+        () if cx.step.options.is_administrator(&cx.session.address, cx.session.address.domain().as_str()) => {
             "admin"
         }
         () => "registered",
     };
     let mut info = Info::new("account", kind, "");
     info.identities.push(Identity { category: "pubsub", kind: "pep", name: String::new() });
-    let full_text = cx.env.options.archive_search.then_some(ns::FULL_TEXT);
+    let full_text = cx.step.options.archive_search.then_some(ns::FULL_TEXT);
     Ok(info
-        .with_features(cx.env.features.announced(AddressKind::Account))
+        .with_features(cx.step.features.announced(AddressKind::Account))
         .with_features(full_text)
         .to_element(None))
 }
@@ -171,14 +173,14 @@ fn nodes<'a>(cx: &'a Cx<'_, '_>, iq: &Stanza, mut others: Vec<Item<'a>>) -> Elem
 }
 
 fn service_info(cx: &Cx<'_, '_, impl Responder>) -> Element {
-    let features = cx.env.features.announced(AddressKind::PubSub);
+    let features = cx.step.features.announced(AddressKind::PubSub);
     Info::new("pubsub", "service", "Publish-subscribe").with_features(features).to_element(None)
 }
 
 fn rooms_info(cx: &Cx<'_, '_, impl Responder>, node: Option<&str>) -> Result<Element, StanzaError> {
     match node {
         None => {
-            let features = cx.env.features.announced(AddressKind::Rooms);
+            let features = cx.step.features.announced(AddressKind::Rooms);
             Ok(Info::new("conference", "text", "Rooms").with_features(features).to_element(None))
         }
         Some(_) => Err(Condition::ItemNotFound.into()),

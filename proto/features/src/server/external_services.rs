@@ -89,11 +89,11 @@ fn not_local() -> StanzaError {
 
 /// The selected servers. If they have credentials, a renewal is scheduled for the client.
 fn offer_services(cx: &mut Cx<'_, '_>, is_wanted: impl Fn(&CallServer) -> bool) -> Vec<Element> {
-    let Some(calls) = cx.env.options.calls.clone() else { return vec![] };
+    let Some(calls) = cx.step.options.calls.clone() else { return vec![] };
     let wanted = calls.servers.iter().filter(|server| is_wanted(server));
-    let services: Vec<_> = wanted.map(|server| service(server, &calls, cx.session, cx.env)).collect();
+    let services: Vec<_> = wanted.map(|server| service(server, &calls, cx.session, cx.step)).collect();
     if let Some(sid) = cx.sid.filter(|_| services.iter().any(|service| service.attr("password").is_some())) {
-        cx.change_client::<Renewal>(sid, &renewal(cx.env));
+        cx.change_client::<Renewal>(sid, &renewal(cx.step));
     }
     services
 }
@@ -125,17 +125,17 @@ fn service(server: &CallServer, calls: &CallServers, session: &Session, env: &En
 
 /// §3.2: the server sends new credentials by itself.
 fn renew(cx: &mut Cx<'_, '_>) {
-    let is_due = |renewal: &Renewal| renewal.0.is_some_and(|at| at <= cx.env.now);
+    let is_due = |renewal: &Renewal| renewal.0.is_some_and(|at| at <= cx.step.now);
     let clients = cx.session.resources.iter().filter(|client| client.features.get().is_some_and(is_due));
     let clients: Vec<_> = clients.map(|client| (client.sid, client.jid.clone())).collect();
     for (sid, jid) in clients {
-        let Some(calls) = cx.env.options.calls.clone() else { return };
-        cx.change_client::<Renewal>(sid, &renewal(cx.env));
+        let Some(calls) = cx.step.options.calls.clone() else { return };
+        cx.change_client::<Renewal>(sid, &renewal(cx.step));
         let relays = calls.servers.iter().filter(|server| server.is_relay());
         let services =
-            relays.map(|server| service(server, &calls, cx.session, cx.env).with("action", "modify"));
+            relays.map(|server| service(server, &calls, cx.session, cx.step).with("action", "modify"));
         let services = el("services", ns::EXTERNAL_SERVICES).children_of(services);
-        let id = format!("calls-{:016x}", cx.env.random);
+        let id = format!("calls-{:016x}", cx.step.random);
         let push = Stanza::iq(IqType::Set, &id, Some(&services));
         cx.deliver(sid, push.with_from(jid.to_domain()).with_to(jid));
     }

@@ -197,9 +197,9 @@ fn resolve_caps(cx: &mut Cx<'_, '_>, sid: u64, caps: Caps) {
     cx.change_client::<OwnInterests>(sid, &OwnInterests { nodes: before, ..OwnInterests::default() });
     cx.session.transient().value::<Queries>().0.entry(sid).or_default().open += 1;
     let query = caps.query();
-    cx.session.request(IqType::Get, to, &query, cx.env, cx.out, move |session, answer, env, out| {
+    cx.session.request(IqType::Get, to, &query, cx.step, move |session, answer, step| {
         if let Some(answer) = answer {
-            on_response(&mut Cx::of_account(session, env, out), sid, caps, answer);
+            on_response(&mut Cx::of_account(session, step), sid, caps, answer);
         }
         // Events that still wait are replaced by the last items, when the client answers a later query.
         let Queries(all) = session.transient().value();
@@ -259,13 +259,13 @@ fn on_resolved(cx: &mut Cx<'_, '_>, sid: u64, own: &OwnInterests, before: &[Stri
             .with(&last::request(last::ADDITIONAL, nodes))
     };
     for contact in published.keys().filter_map(|from| BareJid::try_from(from.clone()).ok()) {
-        let is_probed = cx.session.roster.is_to(&contact) && !remote::is_remote(&contact, cx.env);
-        if is_probed && !cx.env.features.hides_presence(cx.session, &contact) {
-            cx.out.route(probe(&new_at(&contact)).with_to(contact));
+        let is_probed = cx.session.roster.is_to(&contact) && !remote::is_remote(&contact, cx.step);
+        if is_probed && !cx.step.features.hides_presence(cx.session, &contact) {
+            cx.step.route(probe(&new_at(&contact)).with_to(contact));
         }
     }
     let others = ProbeScope::HostedExcept(published.keys().cloned().collect());
-    cx.session.probe_contacts(sid, probe(&new), others, cx.env, cx.out);
+    cx.session.probe_contacts(sid, probe(&new), others, cx.step);
 }
 
 /// A client has come online, and gets the last items of its own account.
@@ -288,13 +288,13 @@ fn request_last_items(cx: &mut Cx<'_, '_>, probe: &mut Stanza) -> Verdict {
 fn on_subscription_approved(cx: &mut Cx<'_, '_>, stanza: &mut Stanza) -> Verdict {
     if stanza.kind == Kind::Presence(PresenceType::Subscribed)
         && let Some(contact) =
-            stanza.from.as_ref().filter(|it| remote::is_remote(it, cx.env)).map(Jid::to_bare)
+            stanza.from.as_ref().filter(|it| remote::is_remote(it, cx.step)).map(Jid::to_bare)
         && cx.session.roster.item(&contact).is_some_and(|item| item.ask && !item.from)
-        && !cx.env.features.hides_presence(cx.session, &contact)
+        && !cx.step.features.hides_presence(cx.session, &contact)
     {
         for client in cx.session.available().filter(|client| id_of(client).is_some()) {
             let probe = Stanza::presence(PresenceType::Probe).with_from(client.jid.clone());
-            cx.out.route(probe.with_to(contact.clone()));
+            cx.step.route(probe.with_to(contact.clone()));
         }
     }
     Verdict::Pass
@@ -306,7 +306,7 @@ fn filtered_node(cx: &Cx<'_, '_>, stanza: &Stanza) -> Option<(String, bool)> {
     let from = stanza.from.as_ref().filter(|from| from.node().is_some())?;
     let message = stanza.to_element();
     // Another server filters for itself, unless it says otherwise.
-    let is_filtered = match remote::is_remote(from, cx.env) {
+    let is_filtered = match remote::is_remote(from, cx.step) {
         true => message.has_child(notify::UNFILTERED, ns::INTERESTS),
         false => !message.has_child("headers", ns::SHIM),
     };
@@ -343,7 +343,7 @@ fn hold(cx: &mut Cx<'_, '_>, sid: u64, event: &Stanza) {
     asked.events.push(event.clone());
     asked.bytes += event.bytes();
     if asked.bytes > HELD_BYTES_MAX {
-        take_held(cx.session, sid).into_iter().for_each(|event| cx.session.write(sid, event, cx.env, cx.out));
+        take_held(cx.session, sid).into_iter().for_each(|event| cx.session.write(sid, event, cx.step));
     }
 }
 

@@ -13,7 +13,7 @@ use muster_proto::disco::Info;
 use muster_proto::form::{Field, Form, FormKind};
 use muster_proto::hooks::{AddressKind, Cx, Feature, Handler, Hooks, IqAnswer, Responder, Spec, State};
 use muster_proto::host::Host;
-use muster_proto::machine::{Env, Machine, Out, Timestamp, store_error};
+use muster_proto::machine::{Machine, Step, Timestamp, store_error};
 use muster_proto::ns;
 use muster_proto::stanza::{Condition, IqType, Stanza, StanzaError};
 use muster_proto::store::{Key, Query, Reply, Write, collection};
@@ -81,12 +81,12 @@ impl Feature for FileUpload {
 
 /// The answer of the file service to disco#info (§3).
 pub(crate) fn info(cx: &Cx<'_, '_, impl Responder>, node: Option<&str>) -> Result<Element, StanzaError> {
-    let Some(upload) = cx.env.options.upload.as_ref().filter(|_| node.is_none()) else {
+    let Some(upload) = cx.step.options.upload.as_ref().filter(|_| node.is_none()) else {
         return Err(Condition::ItemNotFound.into());
     };
     let size = Field::text("max-file-size").value(upload.file_bytes_max.to_string());
     let form = Form::new(FormKind::Result, ns::HTTP_UPLOAD).field(size);
-    let features = cx.env.features.announced(AddressKind::Upload);
+    let features = cx.step.features.announced(AddressKind::Upload);
     Ok(Info::new("store", "file", "Files").with_features(features).with_form(form).to_element(None))
 }
 
@@ -100,60 +100,60 @@ fn for_account(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError
         return Err(forbidden());
     }
     let Some((slot, granted)) = grant_to_account(cx, iq)? else { return Ok(IqAnswer::Deferred) };
-    let domain = cx.env.options.domain(cx.session.address.domain().as_str());
+    let domain = cx.step.options.domain(cx.session.address.domain().as_str());
     if !domain.is_some_and(|domain| domain_quota::is_counted(&domain)) {
         save(cx, iq, slot, granted);
         return Ok(IqAnswer::Deferred);
     }
     let bytes = iq.child("request", ns::HTTP_UPLOAD).and_then(|request| request.attr("size")?.parse().ok());
-    domain_quota::charge(cx, iq.clone(), bytes.unwrap_or(granted.bytes), |session, iq, env, out| {
+    domain_quota::charge(cx, iq.clone(), bytes.unwrap_or(granted.bytes), |session, iq, step| {
         // The account may have got other slots meanwhile.
-        let mut cx = Cx::of_account(session, env, out);
-        let granted = grant_to_account(&mut cx, iq).map_err(|error| cx.out.refuse(iq, error));
+        let mut cx = Cx::of_account(session, step);
+        let granted = grant_to_account(&mut cx, iq).map_err(|error| cx.step.refuse(iq, error));
         granted.ok().flatten().map(|(slot, granted)| save(&mut cx, iq, slot, granted)).is_some()
     });
     Ok(IqAnswer::Deferred)
 }
 
 fn grant_to_account(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Option<(Slot, SlotGranted)>, StanzaError> {
-    let upload = cx.env.options.upload.as_deref().ok_or(Condition::ServiceUnavailable)?;
-    grant(iq, upload, cx.session.features.get::<UploadUsage>(), upload.account_bytes_max, cx.env, cx.out)
+    let upload = cx.step.options.upload.as_deref().ok_or(Condition::ServiceUnavailable)?;
+    grant(iq, upload, cx.session.features.get::<UploadUsage>(), upload.account_bytes_max, cx.step)
 }
 
 /// Counts a slot for the account, and then answers with it.
 fn save(cx: &mut Cx<'_, '_>, iq: &Stanza, slot: Slot, granted: SlotGranted) {
     let iq = iq.clone();
-    let id = cx.session.next_event(cx.env.now);
+    let id = cx.session.next_event(cx.step.now);
     let writes = files::record(&cx.session.address, id, &slot.location, granted.since);
-    cx.save_with::<UploadUsage>(&granted, writes, move |_, saved, _, out| match saved {
-        Ok(()) => out.route(iq.result(Some(&element(&slot)))),
-        Err(error) => out.refuse(&iq, error),
+    cx.save_with::<UploadUsage>(&granted, writes, move |_, saved, step| match saved {
+        Ok(()) => step.route(iq.result(Some(&element(&slot)))),
+        Err(error) => step.refuse(&iq, error),
     });
 }
 
 /// Answers a component. It can invent addresses, so all of them share one quota.
 fn for_component(cx: &mut Cx<'_, '_, Host>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
-    let upload = cx.env.options.upload.clone().ok_or(Condition::ServiceUnavailable)?;
-    let component = iq.from.as_ref().and_then(|from| cx.env.options.component(from.domain().as_str()));
+    let upload = cx.step.options.upload.clone().ok_or(Condition::ServiceUnavailable)?;
+    let component = iq.from.as_ref().and_then(|from| cx.step.options.component(from.domain().as_str()));
     let field = format!("{} {}", UploadUsage::NAME, component.ok_or_else(forbidden)?.name);
     let (key, iq) = (Key::new(collection::FEATURES, cx.session.address.as_str()), iq.clone());
-    cx.out.query(Query::Field(key.clone(), field.clone()), move |host, reply, env, out| {
+    cx.step.query(Query::Field(key.clone(), field.clone()), move |host, reply, step| {
         let stored = match reply {
             Ok(Reply::Document(Some(json))) => serde_json::from_slice(&json).unwrap_or_default(),
             Ok(_) => UploadUsage::default(),
-            Err(error) => return out.refuse(&iq, store_error(&error)),
+            Err(error) => return step.refuse(&iq, store_error(&error)),
         };
         let usage = host.transient.value::<ComponentUsage>().0.entry(field.clone()).or_insert(stored);
-        let (slot, given) = match grant(&iq, &upload, Some(usage), upload.component_bytes_max, env, out) {
+        let (slot, given) = match grant(&iq, &upload, Some(usage), upload.component_bytes_max, step) {
             Ok(Some(granted)) => granted,
             Ok(None) => return,
-            Err(error) => return out.refuse(&iq, error),
+            Err(error) => return step.refuse(&iq, error),
         };
         usage.apply(given);
         let json = serde_json::to_vec(usage).expect("a usage is plain data");
-        out.store(vec![Write::SetField(key, field, json)], move |_, reply, _, out| match reply {
-            Ok(_) => out.route(iq.result(Some(&element(&slot)))),
-            Err(error) => out.refuse(&iq, store_error(&error)),
+        step.store(vec![Write::SetField(key, field, json)], move |_, reply, step| match reply {
+            Ok(_) => step.route(iq.result(Some(&element(&slot)))),
+            Err(error) => step.refuse(&iq, store_error(&error)),
         });
     });
     Ok(IqAnswer::Deferred)
@@ -165,8 +165,7 @@ fn grant(
     upload: &Upload,
     usage: Option<&UploadUsage>,
     quota: u64,
-    env: &Env<'_>,
-    out: &mut Out<impl Machine>,
+    step: &mut Step<'_, impl Machine>,
 ) -> Result<Option<(Slot, SlotGranted)>, StanzaError> {
     let request = iq.child("request", ns::HTTP_UPLOAD).ok_or(Condition::BadRequest)?;
     let bytes = request.attr("size").and_then(|size| size.parse::<u64>().ok()).filter(|bytes| *bytes > 0);
@@ -178,7 +177,7 @@ fn grant(
         let text = "This server keeps files for messages only.";
         return Err(Condition::FeatureNotImplemented.text(text));
     }
-    let today = day(env.now);
+    let today = day(step.now);
     let since = today.saturating_sub(upload.days_max);
     let granted = SlotGranted { day: today, bytes: bytes.max(upload.account_bytes_max / SLOTS_MAX), since };
     let refusal = match bytes > upload.file_bytes_max {
@@ -188,12 +187,12 @@ fn grant(
             .map(|retry_at| quota_exceeded(quota, upload.days_max, retry_at)),
     };
     if let Some((error, detail)) = refusal {
-        iq.error_with(&error.to_element().child(detail)).into_iter().for_each(|answer| out.route(answer));
+        iq.error_with(&error.to_element().child(detail)).into_iter().for_each(|answer| step.route(answer));
         return Ok(None);
     }
     let media_type = request.attr("content-type").filter(|kind| !kind.is_empty()).map(ToOwned::to_owned);
-    let unique = format!("{from}\n{}\n{}", env.now.0, env.random);
-    Ok(Some((upload.slot(name, &UploadRequest { bytes, media_type }, &unique, env.now), granted)))
+    let unique = format!("{from}\n{}\n{}", step.now.0, step.random);
+    Ok(Some((upload.slot(name, &UploadRequest { bytes, media_type }, &unique, step.now), granted)))
 }
 
 fn element(slot: &Slot) -> Element {

@@ -11,7 +11,7 @@ use muster_proto::archive::search_words;
 use muster_proto::form::Form;
 use muster_proto::hooks::{AddressKind, Cx, Feature, Hooks, IqAnswer, Responder, Spec};
 use muster_proto::lists::{self, Filter, Matches, has_word};
-use muster_proto::machine::{Env, Out, Read, store_error};
+use muster_proto::machine::{Read, Step, store_error};
 use muster_proto::ns;
 use muster_proto::options::Options;
 use muster_proto::session::Session;
@@ -117,7 +117,7 @@ pub(crate) fn directory_write(account: &BareJid, vcard: &Element, options: &Opti
 
 fn handle_search(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
     let name = iq.to.as_ref().map(|to| to.domain().as_str()).unwrap_or_default();
-    let domain = cx.env.options.domain(name).filter(|domain| domain.search);
+    let domain = cx.step.options.domain(name).filter(|domain| domain.search);
     // Users of other domains cannot search this one.
     let domain = domain.filter(|_| is_own(cx, iq) && cx.session.address.domain().as_str() == name);
     let domain = domain.ok_or(Condition::ServiceUnavailable)?;
@@ -142,23 +142,23 @@ fn handle_search(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaErr
     let words = wanted.iter().map(|(name, text)| ((*name).to_owned(), text.clone())).collect();
     let (owner, filter) = (domain.name.clone(), Filter::Users(words));
     let read = lists::Search { owner, filter, after: String::new(), is_backwards: false, limit: RESULTS_MAX };
-    cx.out.gather(read.clone(), cx.env.options, move |session, gathered, env, out| match gathered {
+    cx.step.gather(read.clone(), cx.step.options, move |session, gathered, step| match gathered {
         Ok(Gathered { reply, unanswered }) => {
             let Matches { entries, is_cut, records, .. } = read.matches(reply);
             let candidates = entries.iter().filter_map(|(_, entry)| BareJid::new(&entry.address).ok());
             let candidates = Vec::from_iter(candidates.take(RESULTS_MAX)).into_iter();
             let points = (records / RECORDS_PER_POINT) as u64 + candidates.len() as u64 * CHECK_POINTS;
-            session.charge_work(points, env);
+            session.charge_work(points, step);
             if is_cut && candidates.len() == 0 {
-                return out.refuse(&iq, Condition::NotAcceptable.text(TOO_FREQUENT));
+                return step.refuse(&iq, Condition::NotAcceptable.text(TOO_FREQUENT));
             }
-            let (checks, found) = (if env.options.sites.is_enabled() { CHECKS_AT_ONCE } else { 1 }, vec![]);
+            let (checks, found) = (if step.options.sites.is_enabled() { CHECKS_AT_ONCE } else { 1 }, vec![]);
             let search =
                 Search { iq, has_form, wanted, prefix, candidates, found, unanswered, is_cut, checks };
             let search = Arc::new(Mutex::new(Some(search)));
-            (0..checks).for_each(|_| check_next(search.clone(), session, env, out));
+            (0..checks).for_each(|_| check_next(search.clone(), session, step));
         }
-        Err(error) => out.refuse(&iq, store_error(&error)),
+        Err(error) => step.refuse(&iq, store_error(&error)),
     });
     Ok(IqAnswer::Deferred)
 }
@@ -189,36 +189,29 @@ struct Search {
 type SharedSearch = Arc<Mutex<Option<Search>>>;
 
 /// Asks the next candidate for its vCard, in the name of the user who searches. The last check finishes the search.
-fn check_next(shared: SharedSearch, session: &mut Session, env: &Env<'_>, out: &mut Out<Session>) {
+fn check_next(shared: SharedSearch, session: &mut Session, step: &mut Step<'_, Session>) {
     let mut state = shared.lock().unwrap_or_else(PoisonError::into_inner);
     let Some(search) = state.as_mut() else { return };
     // The answer of a blocked account would never arrive.
-    let is_blocked = |account: &BareJid| env.features.hides_presence(session, account);
+    let is_blocked = |account: &BareJid| step.features.hides_presence(session, account);
     let Some(account) = search.candidates.find(|account| !is_blocked(account)) else {
         search.checks -= 1;
         if let Some(search) = state.take_if(|search| search.checks == 0) {
-            search.finish(session, env, out);
+            search.finish(session, step);
         }
         return;
     };
     drop(state);
     let request = el("vCard", ns::VCARD).child(el("query", ns::SEARCH));
-    session.request(
-        IqType::Get,
-        account.clone().into(),
-        &request,
-        env,
-        out,
-        move |session, answer, env, out| {
-            let mut state = shared.lock().unwrap_or_else(PoisonError::into_inner);
-            if let Some(search) = state.take_if(|search| !search.add(&account, answer, env.options)) {
-                let error = Condition::ResourceConstraint.text("The search failed. Please try again later.");
-                out.refuse(&search.iq, error.of_type(ErrorType::Wait));
-            }
-            drop(state);
-            check_next(shared, session, env, out);
-        },
-    );
+    session.request(IqType::Get, account.clone().into(), &request, step, move |session, answer, step| {
+        let mut state = shared.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(search) = state.take_if(|search| !search.add(&account, answer, step.options)) {
+            let error = Condition::ResourceConstraint.text("The search failed. Please try again later.");
+            step.refuse(&search.iq, error.of_type(ErrorType::Wait));
+        }
+        drop(state);
+        check_next(shared, session, step);
+    });
 }
 
 impl Search {
@@ -239,34 +232,34 @@ impl Search {
         true
     }
 
-    fn finish(mut self, session: &Session, env: &Env<'_>, out: &mut Out<Session>) {
+    fn finish(mut self, session: &Session, step: &mut Step<'_, Session>) {
         self.found.sort_by(|(one, _), (other, _)| one.cmp(other));
-        let Some(prefix) = self.prefix.take() else { return self.answer(out) };
+        let Some(prefix) = self.prefix.take() else { return self.answer(step) };
         let names = FieldRange { prefix, limit: RESULTS_MAX, ..FieldRange::default() };
         let domain = session.address.domain().to_string();
         let [all, disabled] = [Selection::All, Selection::Disabled]
             .map(|selection| Read::Accounts(AccountQuery::List(domain.clone(), selection, names.clone())));
-        out.gather(all, env.options, move |_, named, env, out| match named {
-            Ok(named) => out.gather(disabled, env.options, move |_, disabled, _, out| match disabled {
+        step.gather(all, step.options, move |_, named, step| match named {
+            Ok(named) => step.gather(disabled, step.options, move |_, disabled, step| match disabled {
                 Ok(disabled) => {
                     self.unanswered.extend([named.unanswered, disabled.unanswered].concat());
                     self.found = with_names(std::mem::take(&mut self.found), named.reply, disabled.reply);
-                    self.answer(out);
+                    self.answer(step);
                 }
-                Err(error) => out.refuse(&self.iq, store_error(&error)),
+                Err(error) => step.refuse(&self.iq, store_error(&error)),
             }),
-            Err(error) => out.refuse(&self.iq, store_error(&error)),
+            Err(error) => step.refuse(&self.iq, store_error(&error)),
         });
     }
 
-    fn answer(mut self, out: &mut Out<Session>) {
+    fn answer(mut self, step: &mut Step<'_, Session>) {
         self.unanswered.sort();
         self.unanswered.dedup();
         let note = self.is_cut.then(|| el("instructions", ns::SEARCH).text_of(TOO_FREQUENT));
         let result = result(&self.found, self.has_form)
             .children_of(note)
             .children_of(unanswered_elements(&self.unanswered));
-        out.route(self.iq.result(Some(&result)));
+        step.route(self.iq.result(Some(&result)));
     }
 }
 

@@ -7,7 +7,7 @@ use super::{
     work_rate,
 };
 use crate::hooks::AddressKind;
-use crate::machine::{Env, Out, Timestamp};
+use crate::machine::{Env, Step, Timestamp};
 use crate::options::Limits;
 use crate::session::pacing::{is_archive_query, is_join};
 use crate::stanza::{IqType, Kind, Stanza, StanzaError};
@@ -98,20 +98,19 @@ impl Session {
         sid: u64,
         stanza: &Stanza,
         fits: bool,
-        env: &Env<'_>,
-        out: &mut Out<Self>,
+        step: &mut Step<'_, Self>,
     ) -> Result<(), StanzaError> {
         if !fits {
-            return self.throttle_or_refuse(sid, "work_per_minute_max", Duration::MAX, env, out);
+            return self.throttle_or_refuse(sid, "work_per_minute_max", Duration::MAX, step);
         }
-        self.charge_work(1 + stanza.content_bytes() as u64 / 1_024, env);
+        self.charge_work(1 + stanza.content_bytes() as u64 / 1_024, step);
         match self.transient.budget.work.wait_time(
             0,
-            &work_rate(&env.options.limits),
-            Duration::from_millis(env.now.0),
+            &work_rate(&step.options.limits),
+            Duration::from_millis(step.now.0),
         ) {
             Duration::ZERO => Ok(()),
-            debt => self.throttle_or_refuse(sid, "work_per_minute_max", debt.min(DEBT_MAX), env, out),
+            debt => self.throttle_or_refuse(sid, "work_per_minute_max", debt.min(DEBT_MAX), step),
         }
     }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use jid::{BareJid, Jid};
 
 use super::{MINUTE, Session, message_rate, points, work_rate};
-use crate::machine::{Env, Out};
+use crate::machine::{Env, Step};
 use crate::ns;
 use crate::pubsub::quota::event_rate;
 use crate::session::strangers::Relation;
@@ -42,13 +42,13 @@ impl Session {
     }
 
     /// Whether strangers who have subscribed to nodes of the account may get so many bytes of events now.
-    pub(crate) fn may_notify_strangers(&mut self, bytes: usize, env: &Env<'_>, out: &mut Out<Self>) -> bool {
-        let (points, now) = (bytes as u64 / points::SENT_BYTES, Duration::from_millis(env.now.0));
+    pub(crate) fn may_notify_strangers(&mut self, bytes: usize, step: &mut Step<'_, Self>) -> bool {
+        let (points, now) = (bytes as u64 / points::SENT_BYTES, Duration::from_millis(step.now.0));
         let may = points == 0
-            || self.budget_of(Relation::Stranger).events.take(points, &work_rate(&env.options.limits), now);
+            || self.budget_of(Relation::Stranger).events.take(points, &work_rate(&step.options.limits), now);
         if !may {
-            out.budget_excess =
-                Some(self.transient.budget.excess(self.address.clone(), "work_per_minute_max", true, env));
+            step.out.budget_excess =
+                Some(self.transient.budget.excess(self.address.clone(), "work_per_minute_max", true, step));
         }
         may
     }
@@ -69,23 +69,22 @@ impl Session {
     pub(super) fn charge_requester(
         &mut self,
         answer: &Stanza,
-        env: &Env<'_>,
-        out: &mut Out<Self>,
+        step: &mut Step<'_, Self>,
     ) -> Option<Result<(), StanzaError>> {
         if !matches!(answer.kind, Kind::Iq(IqType::Result | IqType::Error))
             || self.transient.budget.extra.is_none()
         {
             return None;
         }
-        let (now, rate) = (Duration::from_millis(env.now.0), message_rate(&env.options.limits));
+        let (now, rate) = (Duration::from_millis(step.now.0), message_rate(&step.options.limits));
         let budget = self.budget_of(self.relation(answer.to.as_ref()));
         budget.unanswered = budget.unanswered.checked_sub(1)?;
         if budget.answers.wait_time(0, &rate, now) > MINUTE {
-            out.budget_excess = Some(self.transient.budget.excess(
+            step.out.budget_excess = Some(self.transient.budget.excess(
                 answer.to.as_ref()?.to_bare(),
                 "sent_bytes_per_minute_max",
                 true,
-                env,
+                step,
             ));
             return Some(Err(Condition::ResourceConstraint.into()));
         }
@@ -94,33 +93,22 @@ impl Session {
     }
 
     /// Whether a user may send so many bytes to the subscribers of a node here. The limit is that of messages to a room.
-    pub(crate) fn may_publish(
-        &mut self,
-        by: &BareJid,
-        bytes: usize,
-        env: &Env<'_>,
-        out: &mut Out<Self>,
-    ) -> bool {
-        let now = Duration::from_millis(env.now.0);
-        let rate = event_rate(&env.options.limits);
+    pub(crate) fn may_publish(&mut self, by: &BareJid, bytes: usize, step: &mut Step<'_, Self>) -> bool {
+        let now = Duration::from_millis(step.now.0);
+        let rate = event_rate(&step.options.limits);
         if self
-            .user_bucket(env.options.quota_key(by), now)
+            .user_bucket(step.options.quota_key(by), now)
             .is_some_and(|bucket| bucket.take(bytes as u64, &rate, now))
         {
             return true;
         }
-        out.budget_excess =
-            Some(self.transient.budget.excess(by.clone(), "room_sent_bytes_per_minute_max", true, env));
+        step.out.budget_excess =
+            Some(self.transient.budget.excess(by.clone(), "room_sent_bytes_per_minute_max", true, step));
         false
     }
 
     /// Whether the budget of the sender allows this stanza to the account now.
-    pub(in crate::session) fn may_receive(
-        &mut self,
-        stanza: &Stanza,
-        env: &Env<'_>,
-        out: &mut Out<Self>,
-    ) -> bool {
+    pub(in crate::session) fn may_receive(&mut self, stanza: &Stanza, step: &mut Step<'_, Self>) -> bool {
         let is_for_one_client = || stanza.to.as_ref().is_some_and(Jid::is_full);
         let copies = match stanza.kind {
             // The other clients get no copies of notifications and of results from archives.
@@ -131,7 +119,7 @@ impl Session {
                 0
             }
             // The backlog of another site arrives faster than its senders have written it.
-            Kind::Message(_) if env.backlog_time().is_some() => 0,
+            Kind::Message(_) if step.backlog_time().is_some() => 0,
             Kind::Message(MessageType::Chat | MessageType::Normal | MessageType::Headline) => {
                 self.copy_cost(stanza)
             }
@@ -149,21 +137,21 @@ impl Session {
                     .iter()
                     .any(|client| client.is_attached() && stanza.to.as_ref() == Some(&client.jid))
         };
-        let is_full = self.has_full_queue(env) && !is_awaited();
+        let is_full = self.has_full_queue(step) && !is_awaited();
         // The account itself asks its user to approve the subscription of a stranger (XEP-0060 §8.6).
         let is_form =
             || stanza.kind == Kind::Message(MessageType::Normal) && stanza.child("x", ns::DATA).is_some();
         let is_counted = |from: &Jid| match self.is_own(from) {
             true => is_full && from.is_bare() && is_form(),
-            false => !env.features.hides_presence(self, &from.to_bare()),
+            false => !step.features.hides_presence(self, &from.to_bare()),
         };
         if (copies == 0 && !is_full && !stanza.is_request()) || !stanza.from.as_ref().is_some_and(is_counted)
         {
             return true;
         }
-        let (relation, now) = (self.relation(stanza.from.as_ref()), Duration::from_millis(env.now.0));
+        let (relation, now) = (self.relation(stanza.from.as_ref()), Duration::from_millis(step.now.0));
         let is_request = stanza.is_request() && relation != Relation::Contact;
-        let (limits, budget) = (&env.options.limits, self.budget_of(relation));
+        let (limits, budget) = (&step.options.limits, self.budget_of(relation));
         let limit = match () {
             () if is_full && relation == Relation::Stranger => "resume_queue_max",
             () if is_request && !budget.answers.wait_time(1, &message_rate(limits), now).is_zero() => {
@@ -175,7 +163,7 @@ impl Session {
                 return true;
             }
         };
-        out.budget_excess = Some(self.transient.budget.excess(self.address.clone(), limit, true, env));
+        step.out.budget_excess = Some(self.transient.budget.excess(self.address.clone(), limit, true, step));
         false
     }
 
@@ -193,15 +181,9 @@ impl Session {
     }
 
     /// Reports that last items for a contact were delayed or refused.
-    pub(crate) fn report_items(
-        &mut self,
-        contact: BareJid,
-        is_refused: bool,
-        env: &Env<'_>,
-        out: &mut Out<Self>,
-    ) {
-        out.budget_excess =
-            Some(self.transient.budget.excess(contact, "work_per_minute_max", is_refused, env));
+    pub(crate) fn report_items(&mut self, contact: BareJid, is_refused: bool, step: &mut Step<'_, Self>) {
+        step.out.budget_excess =
+            Some(self.transient.budget.excess(contact, "work_per_minute_max", is_refused, step));
     }
 
     /// The bucket of another user. `None`: too many users have used theirs lately.

@@ -6,24 +6,23 @@ use super::Session;
 use super::deferred::DeferredChange;
 use super::probes::send;
 use super::window::{Expected, WINDOW, Window};
-use crate::machine::{Env, Out};
+use crate::machine::Step;
 
 impl Session {
     /// Pushes the items of these contacts to the clients. Available clients also probe the contacts that have `true`.
     pub(in crate::session) fn announce_contacts(
         &mut self,
         contacts: Vec<(BareJid, bool)>,
-        env: &Env<'_>,
-        out: &mut Out<Self>,
+        step: &mut Step<'_, Self>,
     ) {
         let clients =
             self.resources.iter().filter(|it| !contacts.is_empty() && (it.interested || it.is_available()));
         let sids: Vec<_> = clients.map(|client| client.sid).collect();
         let change = DeferredChange::Contacts(contacts);
         for sid in sids {
-            self.change_deferred(sid, &change, out);
-            self.transient.windows.entry(sid).wake_at(env.now);
-            self.release_contacts(sid, env, out);
+            self.change_deferred(sid, &change, step);
+            self.transient.windows.entry(sid).wake_at(step.now);
+            self.release_contacts(sid, step);
         }
     }
 
@@ -33,34 +32,35 @@ impl Session {
     }
 
     /// Announces the next contacts when half of the window is free. A disconnected client gets them after its resumption.
-    pub(super) fn release_contacts(&mut self, sid: u64, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn release_contacts(&mut self, sid: u64, step: &mut Step<'_, Self>) {
         while let len @ 1.. = self.unannounced_len(sid)
             && self.resource(sid).is_some_and(|client| client.is_attached())
             && let free = WINDOW.saturating_sub(self.transient.windows.get(sid).map_or(0, Window::load))
             && free >= WINDOW / 2
-            && self.has_read_enough(sid, env, out)
+            && self.has_read_enough(sid, step)
         {
             let next = self.deferred(sid).into_iter().flat_map(|deferred| &deferred.contacts).take(free);
             let next: Vec<_> = next.map(|(contact, is_probed)| (contact.clone(), *is_probed)).collect();
-            self.change_deferred(sid, &DeferredChange::Announced(next.len()), out);
+            self.change_deferred(sid, &DeferredChange::Announced(next.len()), step);
             for ((contact, _), remaining) in next.iter().zip((0..len).rev()) {
-                self.push_to_client(sid, contact, remaining, env, out);
+                self.push_to_client(sid, contact, remaining, step);
             }
-            let is_visible =
-                |contact: &BareJid| self.roster.is_to(contact) && !env.features.hides_presence(self, contact);
+            let is_visible = |contact: &BareJid| {
+                self.roster.is_to(contact) && !step.features.hides_presence(self, contact)
+            };
             let probed = next.into_iter().filter(|(contact, is_probed)| *is_probed && is_visible(contact));
-            self.probe_new_contacts(sid, probed.map(|(contact, _)| contact).collect(), env, out);
+            self.probe_new_contacts(sid, probed.map(|(contact, _)| contact).collect(), step);
         }
     }
 
-    fn probe_new_contacts(&mut self, sid: u64, contacts: Vec<BareJid>, env: &Env<'_>, out: &mut Out<Self>) {
+    fn probe_new_contacts(&mut self, sid: u64, contacts: Vec<BareJid>, step: &mut Step<'_, Self>) {
         if contacts.is_empty() || !self.resource(sid).is_some_and(|client| client.is_available()) {
             return;
         }
-        let probe = self.probe_of(sid, env, out);
-        self.note_probe(sid, env, out);
+        let probe = self.probe_of(sid, step);
+        self.note_probe(sid, step);
         let window = self.transient.windows.entry(sid);
-        contacts.iter().for_each(|contact| window.expect(contact.clone(), Expected::Presence, env));
-        send(self.marked(probe), contacts, env, out);
+        contacts.iter().for_each(|contact| window.expect(contact.clone(), Expected::Presence, step));
+        send(self.marked(probe), contacts, step);
     }
 }

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::Session;
 use super::deferred::{DeferredChange, DeferredProbe};
 use super::window::{Expected, WINDOW, Window};
-use crate::machine::{Effect, Env, Out};
+use crate::machine::{Effect, Env, Step};
 use crate::session::shared_groups::PROBE_ID;
 use crate::site::SiteId;
 use crate::stanza::{PresenceType, Stanza};
@@ -28,35 +28,28 @@ fn is_hosted(contact: &BareJid, env: &Env<'_>) -> bool {
     env.options.host(contact.domain().as_str()).is_some()
 }
 
-pub(super) fn send(probe: Stanza, contacts: Vec<BareJid>, env: &Env<'_>, out: &mut Out<Session>) {
+pub(super) fn send(probe: Stanza, contacts: Vec<BareJid>, step: &mut Step<'_, Session>) {
     let (hosted, others): (Vec<_>, Vec<_>) =
-        contacts.into_iter().partition(|contact| is_hosted(contact, env));
+        contacts.into_iter().partition(|contact| is_hosted(contact, step));
     let mut plain = Stanza::presence(PresenceType::Probe);
     plain.from.clone_from(&probe.from);
     for (stanza, to) in [(plain, others), (probe, hosted)].into_iter().filter(|(_, to)| !to.is_empty()) {
-        out.effects.push(Effect::Fanout { stanza, to: to.into_iter().map(Into::into).collect() });
+        step.out.effects.push(Effect::Fanout { stanza, to: to.into_iter().map(Into::into).collect() });
     }
 }
 
 impl Session {
     /// Sends a probe of a client to contacts, as fast as the client reads their answers.
-    pub fn probe_contacts(
-        &mut self,
-        sid: u64,
-        probe: Stanza,
-        scope: ProbeScope,
-        env: &Env<'_>,
-        out: &mut Out<Self>,
-    ) {
+    pub fn probe_contacts(&mut self, sid: u64, probe: Stanza, scope: ProbeScope, step: &mut Step<'_, Self>) {
         let probe = self.marked(probe);
-        self.note_probe(sid, env, out);
+        self.note_probe(sid, step);
         if self.roster.len_max() <= WINDOW {
-            return send(probe, self.next_contacts(None, &scope, WINDOW, env), env, out);
+            return send(probe, self.next_contacts(None, &scope, WINDOW, step), step);
         }
         let xml = String::from_utf8_lossy(&probe.to_xml()).into_owned();
-        self.change_deferred(sid, &DeferredChange::Probe(DeferredProbe { xml, scope, after: None }), out);
-        self.transient.windows.entry(sid).wake_at(env.now);
-        self.release_probes(sid, env, out);
+        self.change_deferred(sid, &DeferredChange::Probe(DeferredProbe { xml, scope, after: None }), step);
+        self.transient.windows.entry(sid).wake_at(step.now);
+        self.release_probes(sid, step);
     }
 
     /// Marks the probe of an account with shared contacts, so that it can wait at a contact who does not know the group yet.
@@ -83,31 +76,31 @@ impl Session {
     }
 
     /// Sends the next probes when half of the window is free. The answers would end the session of a disconnected client.
-    pub(super) fn release_probes(&mut self, sid: u64, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn release_probes(&mut self, sid: u64, step: &mut Step<'_, Self>) {
         while let Some(client) = self.resource(sid).filter(|client| client.is_attached())
             && let Some(next) = self.deferred(sid).and_then(|deferred| deferred.probes.first())
             && let free = WINDOW.saturating_sub(self.transient.windows.get(sid).map_or(0, Window::load))
             && free >= WINDOW / 2
         {
             let (next, is_available) = (next.clone(), client.is_available());
-            if !self.has_read_enough(sid, env, out) {
+            if !self.has_read_enough(sid, step) {
                 return;
             }
             let Some(probe) = Stanza::parse(next.xml.as_bytes()).ok().filter(|_| is_available) else {
-                self.change_deferred(sid, &DeferredChange::Probed(None), out);
+                self.change_deferred(sid, &DeferredChange::Probed(None), step);
                 continue;
             };
-            let contacts = self.next_contacts(next.after.as_ref(), &next.scope, free, env);
+            let contacts = self.next_contacts(next.after.as_ref(), &next.scope, free, step);
             let last = contacts.last().filter(|_| contacts.len() == free).cloned();
-            self.change_deferred(sid, &DeferredChange::Probed(last), out);
-            self.note_probe(sid, env, out);
+            self.change_deferred(sid, &DeferredChange::Probed(last), step);
+            self.note_probe(sid, step);
             let expected = match next.scope {
                 ProbeScope::All | ProbeScope::Site(_) => Expected::Presence,
                 ProbeScope::HostedExcept(_) => Expected::Optional,
             };
             let window = self.transient.windows.entry(sid);
-            contacts.iter().for_each(|contact| window.expect(contact.clone(), expected.clone(), env));
-            send(probe, contacts, env, out);
+            contacts.iter().for_each(|contact| window.expect(contact.clone(), expected.clone(), step));
+            send(probe, contacts, step);
         }
     }
 }

@@ -9,7 +9,7 @@ use jid::BareJid;
 use super::{Item, Roster};
 use crate::accounts::references;
 use crate::hooks::Event;
-use crate::machine::{Env, Machine, Out, store_error};
+use crate::machine::{Machine, Step, store_error};
 use crate::session::{Change, Session};
 use crate::stanza::{Stanza, StanzaError};
 use crate::store::{Key, Reply, Write, collection};
@@ -21,13 +21,10 @@ impl Session {
         contact: BareJid,
         item: Option<Item>,
         request: Option<Stanza>,
-        env: &Env<'_>,
-        out: &mut Out<Self>,
+        step: &mut Step<'_, Self>,
     ) {
-        if let Some(writes) =
-            self.change_contact(&contact, &self.contact(&contact), &(item, request), env, out)
-        {
-            out.persist(writes);
+        if let Some(writes) = self.change_contact(&contact, &self.contact(&contact), &(item, request), step) {
+            step.persist(writes);
         }
     }
 
@@ -37,18 +34,17 @@ impl Session {
         contact: BareJid,
         item: Option<Item>,
         request: Option<Stanza>,
-        env: &Env<'_>,
-        out: &mut Out<Self>,
-        then: impl FnOnce(&mut Self, Result<(), StanzaError>, &Env<'_>, &mut Out<Self>) + Send + 'static,
+        step: &mut Step<'_, Self>,
+        then: impl FnOnce(&mut Self, Result<(), StanzaError>, &mut Step<'_, Self>) + Send + 'static,
     ) {
         let (old, new) = (self.contact(&contact), (item, request));
-        let Some(writes) = self.change_contact(&contact, &old, &new, env, out) else {
-            return then(self, Ok(()), env, out);
+        let Some(writes) = self.change_contact(&contact, &old, &new, step) else {
+            return then(self, Ok(()), step);
         };
-        out.store(writes, move |session, reply, env, out| {
-            let Err(error) = reply else { return then(session, Ok(()), env, out) };
-            session.revert_contact(contact, old, new, env, out);
-            then(session, Err(store_error(&error)), env, out);
+        step.store(writes, move |session, reply, step| {
+            let Err(error) = reply else { return then(session, Ok(()), step) };
+            session.revert_contact(contact, old, new, step);
+            then(session, Err(store_error(&error)), step);
         });
     }
 
@@ -63,25 +59,24 @@ impl Session {
         contact: &BareJid,
         old: &StoredContact,
         new: &StoredContact,
-        env: &Env<'_>,
-        out: &mut Out<Self>,
+        step: &mut Step<'_, Self>,
     ) -> Option<Vec<Write>> {
         let mut writes = vec![];
         if old.0 != new.0 {
             let value = new.0.as_ref().map(Item::to_json);
             writes.push(field(collection::ROSTER, &self.address, contact, value));
-            if old.0.is_some() != new.0.is_some() && references::is_local(contact, env.options) {
+            if old.0.is_some() != new.0.is_some() && references::is_local(contact, step.options) {
                 writes.push(references::write(contact, &self.address, references::CONTACT, new.0.is_some()));
             }
             let before = self.roster.item(contact).map(Cow::into_owned);
-            self.commit(Change::Item(contact.clone(), new.0.clone()), out);
-            self.notify_features(None, &Event::Subscription(contact, before.as_ref()), env, out);
-            self.push_roster_item(contact, env, out);
+            self.commit(Change::Item(contact.clone(), new.0.clone()), step);
+            self.notify_features(None, &Event::Subscription(contact, before.as_ref()), step);
+            self.push_roster_item(contact, step);
         }
         if old.1 != new.1 {
             let value = new.1.as_ref().map(Stanza::to_xml);
             writes.push(field(collection::REQUESTS, &self.address, contact, value));
-            self.commit(Change::Request(contact.clone(), new.1.clone()), out);
+            self.commit(Change::Request(contact.clone(), new.1.clone()), step);
         }
         (!writes.is_empty() && !self.anonymous).then_some(writes)
     }
@@ -92,15 +87,14 @@ impl Session {
         contact: BareJid,
         old: StoredContact,
         new: StoredContact,
-        env: &Env<'_>,
-        out: &mut Out<Self>,
+        step: &mut Step<'_, Self>,
     ) {
         if self.roster.personal(&contact) == new.0.as_ref() && old.0 != new.0 {
-            self.commit(Change::Item(contact.clone(), old.0), out);
-            self.push_roster_item(&contact, env, out);
+            self.commit(Change::Item(contact.clone(), old.0), step);
+            self.push_roster_item(&contact, step);
         }
         if self.requests.get(&contact) == new.1.as_ref() && old.1 != new.1 {
-            self.commit(Change::Request(contact, old.1), out);
+            self.commit(Change::Request(contact, old.1), step);
         }
     }
 }

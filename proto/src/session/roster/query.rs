@@ -6,7 +6,7 @@ use jid::{BareJid, Jid};
 use minidom::Element;
 
 use super::Item;
-use crate::machine::{Env, Machine, Out};
+use crate::machine::{Env, Machine, Step};
 use crate::ns;
 use crate::session::subscribing::roster_full;
 use crate::session::{Change, Session};
@@ -27,36 +27,39 @@ struct RosterUpdate {
 
 impl Session {
     /// A roster get or set.
-    pub(in crate::session) fn roster_iq(&mut self, iq: &Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(in crate::session) fn roster_iq(&mut self, iq: &Stanza, step: &mut Step<'_, Self>) {
         // §2.3.3: only the account's clients, privileged components and the server (for administrators) may read or change the
         // roster.
         let sid = self.sid_of_sender(iq);
-        let is_server = self.exists && iq.from.as_ref().is_some_and(|from| env.options.is_host_address(from));
-        let rights = env.options.component_rights(iq.from.as_ref());
+        let is_server =
+            self.exists && iq.from.as_ref().is_some_and(|from| step.options.is_host_address(from));
+        let rights = step.options.component_rights(iq.from.as_ref());
         let is_privileged = self.exists && rights.is_some_and(|rights| rights.rosters.allows(iq.kind));
         if sid.is_none() && !is_server && !is_privileged {
             let text = "Only its owner may see or change a contact list.";
-            return out.refuse(iq, Condition::Forbidden.text(text));
+            return step.refuse(iq, Condition::Forbidden.text(text));
         }
-        let Some(query) = iq.child("query", ns::ROSTER) else { return out.refuse(iq, Condition::BadRequest) };
+        let Some(query) = iq.child("query", ns::ROSTER) else {
+            return step.refuse(iq, Condition::BadRequest);
+        };
         if iq.kind == Kind::Iq(IqType::Get) {
-            return self.roster_get(sid, iq, &query, out);
+            return self.roster_get(sid, iq, &query, step);
         }
         match parse_update(&query) {
-            Err(error) => out.refuse(iq, error),
+            Err(error) => step.refuse(iq, error),
             Ok(RosterUpdate { contact, .. }) if contact == self.address => {
-                out.refuse(iq, Condition::NotAllowed.text("This is your own address."));
+                step.refuse(iq, Condition::NotAllowed.text("This is your own address."));
             }
-            Ok(RosterUpdate { contact, content: None }) => self.roster_remove(contact, iq.clone(), env, out),
+            Ok(RosterUpdate { contact, content: None }) => self.roster_remove(contact, iq.clone(), step),
             Ok(RosterUpdate { contact, content: Some((name, groups)) }) => {
                 let bytes_before = self.roster.personal(&contact).map(Item::bytes);
                 let mut item = self.roster.personal_part(&contact, name, groups);
                 let is_full = match bytes_before {
-                    None => self.is_roster_full(env),
-                    Some(bytes) => item.bytes() > bytes && self.is_roster_too_large(env),
+                    None => self.is_roster_full(step),
+                    Some(bytes) => item.bytes() > bytes && self.is_roster_too_large(step),
                 };
                 if is_full {
-                    return out.refuse(iq, roster_full(env));
+                    return step.refuse(iq, roster_full(step));
                 }
                 let was_from = item.from;
                 // A gateway adds the contacts of another network with their subscriptions (XEP-0356 §4).
@@ -67,10 +70,10 @@ impl Session {
                     item.ask &= !item.to;
                 }
                 let changed = (is_privileged && item.from != was_from).then_some(item.from);
-                self.roster_set(contact.clone(), item, iq.clone(), env, out);
+                self.roster_set(contact.clone(), item, iq.clone(), step);
                 match changed {
-                    Some(true) => self.send_presence_to(&contact, env, out),
-                    Some(false) => self.withdraw_presence(&contact, out),
+                    Some(true) => self.send_presence_to(&contact, step),
+                    Some(false) => self.withdraw_presence(&contact, step),
                     None => {}
                 }
             }
@@ -88,42 +91,42 @@ impl Session {
         self.roster.bytes() >= env.options.limits.roster_bytes_max
     }
 
-    fn roster_get(&mut self, sid: Option<u64>, iq: &Stanza, query: &Element, out: &mut Out<Self>) {
+    fn roster_get(&mut self, sid: Option<u64>, iq: &Stanza, query: &Element, step: &mut Step<'_, Self>) {
         if let Some(sid) = sid
             && self.resource(sid).is_some_and(|resource| !resource.interested)
         {
-            self.commit(Change::Interested(sid), out);
+            self.commit(Change::Interested(sid), step);
         }
         let version = self.roster.version();
         if query.attr("ver") == Some(&version) {
-            return out.route(iq.result(None)); // §2.6.3: the client has this version
+            return step.route(iq.result(None)); // §2.6.3: the client has this version
         }
         let items = self.roster.iter().map(|(contact, item)| element(contact, Some(&item)));
         let roster = el("query", ns::ROSTER).with("ver", version).children_of(items);
-        out.route(iq.result(Some(&roster)));
+        step.route(iq.result(Some(&roster)));
     }
 
-    fn roster_set(&mut self, contact: BareJid, item: Item, iq: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+    fn roster_set(&mut self, contact: BareJid, item: Item, iq: Stanza, step: &mut Step<'_, Self>) {
         // An empty item would keep a shared contact in the roster after the end of the group.
         let is_needed = item != Item::default() || self.roster.personal(&contact).is_some();
         let item = (is_needed || !self.roster.is_shared(&contact)).then_some(item);
         if self.roster.personal(&contact) == item.as_ref() {
-            self.push_roster_item(&contact, env, out); // §2.3.2: a set is pushed, whatever it changes
+            self.push_roster_item(&contact, step); // §2.3.2: a set is pushed, whatever it changes
         }
         // A subscription answers the request for it.
         let request =
             self.requests.get(&contact).filter(|_| !item.as_ref().is_some_and(|item| item.from)).cloned();
-        self.save(contact, item, request, env, out, move |_, done, _, out| answer(&iq, done, out));
+        self.save(contact, item, request, step, move |_, done, step| answer(&iq, done, step));
     }
 
     /// §2.5: a removed contact is also informed that the subscriptions have ended.
-    fn roster_remove(&mut self, contact: BareJid, iq: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+    fn roster_remove(&mut self, contact: BareJid, iq: Stanza, step: &mut Step<'_, Self>) {
         if self.roster.personal(&contact).is_none() {
             let error = match self.roster.is_shared(&contact) {
                 true => Condition::NotAllowed.text("This contact belongs to a shared group. You can block the contact, or ask your administrator."),
                 false => Condition::ItemNotFound.text("This contact is not on your list."),
             };
-            return out.refuse(&iq, error);
+            return step.refuse(&iq, error);
         }
         let state = self.subscription_state(&contact);
         let presence_of_type =
@@ -131,26 +134,21 @@ impl Session {
         let (unsubscribe, unsubscribed) =
             (presence_of_type(PresenceType::Unsubscribe), presence_of_type(PresenceType::Unsubscribed));
         if state.to || state.ask {
-            out.route(unsubscribe);
+            step.route(unsubscribe);
         }
         if state.from {
-            self.withdraw_presence(&contact, out);
+            self.withdraw_presence(&contact, step);
         }
         if state.from || state.pending_in {
-            out.route(unsubscribed);
+            step.route(unsubscribed);
         }
-        self.save(contact, None, None, env, out, move |_, done, _, out| answer(&iq, done, out));
+        self.save(contact, None, None, step, move |_, done, step| answer(&iq, done, step));
     }
 
     /// Sends a roster push to the interested resources (§2.1.6).
-    pub(in crate::session) fn push_roster_item(
-        &mut self,
-        contact: &BareJid,
-        env: &Env<'_>,
-        out: &mut Out<Self>,
-    ) {
+    pub(in crate::session) fn push_roster_item(&mut self, contact: &BareJid, step: &mut Step<'_, Self>) {
         for sid in self.sids() {
-            self.push_to_client(sid, contact, self.unannounced_len(sid), env, out);
+            self.push_to_client(sid, contact, self.unannounced_len(sid), step);
         }
     }
 
@@ -161,15 +159,14 @@ impl Session {
         sid: u64,
         contact: &BareJid,
         remaining: usize,
-        env: &Env<'_>,
-        out: &mut Out<Self>,
+        step: &mut Step<'_, Self>,
     ) {
         let Some(client) = self.resource(sid).filter(|client| client.interested) else { return };
         let suffix = if remaining > 0 { format!(".{remaining}") } else { String::new() };
         let item = element(contact, self.roster.item(contact).as_deref());
         let query = el("query", ns::ROSTER).with("ver", self.roster.version() + &suffix).child(item);
-        let push = Stanza::iq(IqType::Set, &format!("push-{:016x}{suffix}", env.random), Some(&query));
-        self.deliver(sid, push.with_to(client.jid.clone()), env, out);
+        let push = Stanza::iq(IqType::Set, &format!("push-{:016x}{suffix}", step.random), Some(&query));
+        self.deliver(sid, push.with_to(client.jid.clone()), step);
     }
 }
 
@@ -185,10 +182,10 @@ fn subscription(query: &Element) -> Option<(bool, bool)> {
 }
 
 /// Answers a roster set with the result of the write.
-fn answer(iq: &Stanza, done: Result<(), StanzaError>, out: &mut Out<Session>) {
+fn answer(iq: &Stanza, done: Result<(), StanzaError>, step: &mut Step<'_, Session>) {
     match done {
-        Ok(()) => out.route(iq.result(None)),
-        Err(error) => out.refuse(iq, error),
+        Ok(()) => step.route(iq.result(None)),
+        Err(error) => step.refuse(iq, error),
     }
 }
 

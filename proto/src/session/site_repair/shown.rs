@@ -6,7 +6,7 @@ use jid::{BareJid, Jid};
 use serde::{Deserialize, Serialize};
 
 use crate::hooks::{FeatureChange, State};
-use crate::machine::{Env, Machine, Out, Timestamp};
+use crate::machine::{Machine, Step, Timestamp};
 use crate::session::{Change, Session};
 use crate::site::SiteId;
 use crate::site::repair::DOUBT_MILLIS;
@@ -68,18 +68,12 @@ impl Session {
         self.features.get()
     }
 
-    fn change_shown(&mut self, change: &ShownChange, out: &mut Out<Self>) {
-        self.commit(Change::Feature(FeatureChange::new::<ShownClients>(change)), out);
+    fn change_shown(&mut self, change: &ShownChange, step: &mut Step<'_, Self>) {
+        self.commit(Change::Feature(FeatureChange::new::<ShownClients>(change)), step);
     }
 
     /// Records the presence of an account or a client, if it has another home.
-    pub(super) fn track_client(
-        &mut self,
-        from: &Jid,
-        is_available: bool,
-        env: &Env<'_>,
-        out: &mut Out<Self>,
-    ) {
+    pub(super) fn track_client(&mut self, from: &Jid, is_available: bool, step: &mut Step<'_, Self>) {
         if !is_available {
             let Some(ShownClients { clients, .. }) = self.shown() else { return };
             let mut gone: Vec<_> =
@@ -88,22 +82,24 @@ impl Session {
                 gone.extend(clients.range(from.to_bare().resources()).map(|(jid, _)| jid.clone()));
             }
             if !gone.is_empty() {
-                self.change_shown(&ShownChange::Unavailable(gone), out);
+                self.change_shown(&ShownChange::Unavailable(gone), step);
             }
             return;
         }
         // The clients of a moving account are still at its old home.
-        let site = env.options.home(from);
-        if site == env.options.sites.me() {
+        let site = step.options.home(from);
+        if site == step.options.sites.me() {
             return;
         }
         let is_new = self.shown().is_none_or(|shown| match shown.clients.get(from) {
             Some(known) => *known != (site, None),
             None => shown.clients.len() < SHOWN_MAX,
         });
-        if is_new && env.options.domain(from.domain().as_str()).is_some() && self.available().next().is_some()
+        if is_new
+            && step.options.domain(from.domain().as_str()).is_some()
+            && self.available().next().is_some()
         {
-            self.change_shown(&ShownChange::Available(from.clone(), site), out);
+            self.change_shown(&ShownChange::Available(from.clone(), site), step);
         }
     }
 
@@ -113,42 +109,41 @@ impl Session {
         site: SiteId,
         is_selected: &dyn Fn(&BareJid) -> bool,
         is_urgent: bool,
-        env: &Env<'_>,
-        out: &mut Out<Self>,
+        step: &mut Step<'_, Self>,
     ) {
         let all = self.shown().into_iter().flat_map(|shown| &shown.clients);
         let selected = all.filter(|(jid, (home, _))| *home == site && is_selected(&jid.to_bare()));
         let doubted: Vec<_> = selected.map(|(jid, _)| jid.clone()).collect();
         if !doubted.is_empty() {
-            let at = Timestamp(env.now.0 + if is_urgent { 0 } else { DOUBT_MILLIS });
-            self.change_shown(&ShownChange::Doubted(doubted, at), out);
-            self.hide_doubted(env, out);
+            let at = Timestamp(step.now.0 + if is_urgent { 0 } else { DOUBT_MILLIS });
+            self.change_shown(&ShownChange::Doubted(doubted, at), step);
+            self.hide_doubted(step);
         }
     }
 
     /// Sends unavailable presence for the next doubted clients whose time has come.
-    pub(in crate::session) fn hide_doubted(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
-        let Some(shown) = self.shown().filter(|shown| shown.next.is_some_and(|at| at <= env.now)) else {
+    pub(in crate::session) fn hide_doubted(&mut self, step: &mut Step<'_, Self>) {
+        let Some(shown) = self.shown().filter(|shown| shown.next.is_some_and(|at| at <= step.now)) else {
             return;
         };
         let mut doubted: Vec<_> =
             shown.clients.iter().filter_map(|(jid, (_, at))| Some(((*at)?, jid))).collect();
         doubted.sort();
-        let count = doubted.iter().take(HIDDEN_PER_STEP).take_while(|(at, _)| *at <= env.now).count();
-        let next = doubted.get(count).map(|(at, _)| Timestamp(at.0.max(env.now.0 + PAUSE_MILLIS)));
+        let count = doubted.iter().take(HIDDEN_PER_STEP).take_while(|(at, _)| *at <= step.now).count();
+        let next = doubted.get(count).map(|(at, _)| Timestamp(at.0.max(step.now.0 + PAUSE_MILLIS)));
         let gone: Vec<_> = doubted[..count].iter().map(|(_, jid)| (*jid).clone()).collect();
-        self.change_shown(&ShownChange::Unavailable(gone.clone()), out);
-        self.change_shown(&ShownChange::Next(next), out);
+        self.change_shown(&ShownChange::Unavailable(gone.clone()), step);
+        self.change_shown(&ShownChange::Next(next), step);
         for client in gone {
             let presence = Stanza::presence(PresenceType::Unavailable).with_from(client);
-            self.deliver_to_own_resources(&presence, None, env, out);
+            self.deliver_to_own_resources(&presence, None, step);
         }
     }
 
     /// Forgets all clients when the user has no available client any more.
-    pub(in crate::session) fn forget_shown(&mut self, out: &mut Out<Self>) {
+    pub(in crate::session) fn forget_shown(&mut self, step: &mut Step<'_, Self>) {
         if self.shown().is_some() && self.available().next().is_none() {
-            self.commit(Change::Feature(FeatureChange::replace::<ShownClients>(None)), out);
+            self.commit(Change::Feature(FeatureChange::replace::<ShownClients>(None)), step);
         }
     }
 }

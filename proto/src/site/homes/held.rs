@@ -5,7 +5,7 @@
 use jid::BareJid;
 use serde::{Deserialize, Serialize};
 
-use crate::machine::{Env, Machine, Out, Timestamp};
+use crate::machine::{Machine, Step, Timestamp};
 use crate::session::Input;
 use crate::site::entry::{Class, Content};
 use crate::stanza::{Condition, ErrorType, StanzaError};
@@ -79,25 +79,25 @@ impl Machine for HeldStanzas {
         Self { address, last_id: size.last, size: (size.entries, size.bytes), measured_at: Timestamp(0) }
     }
 
-    fn handle(&mut self, input: Input, env: &Env<'_>, out: &mut Out<Self>) {
+    fn handle(&mut self, input: Input, step: &mut Step<'_, Self>) {
         let content = match input {
             Input::Stanza(stanza) => Content::Stanza(stanza),
             Input::Order(order) => Content::Order { to: self.address.clone(), order },
             _ => return,
         };
-        if let Some(error) = self.refusal(content.class(env.options), env, out) {
-            self.commit(Change::Measured(self.size.0, self.size.1), out);
-            return content.stanza().into_iter().for_each(|stanza| out.refuse(stanza, error.clone()));
+        if let Some(error) = self.refusal(content.class(step.options), step) {
+            self.commit(Change::Measured(self.size.0, self.size.1), step);
+            return content.stanza().into_iter().for_each(|stanza| step.refuse(stanza, error.clone()));
         }
-        let id = crate::archive::next_id(self.last_id, env.now);
+        let id = crate::archive::next_id(self.last_id, step.now);
         let entry = super::stored::json(&HeldEntry {
             id,
-            at: env.arrival.map_or(env.now, |it| it.written_at),
+            at: step.arrival.map_or(step.now, |it| it.written_at),
             content,
         });
-        self.commit(Change::Appended(id, entry.len() as u64), out);
+        self.commit(Change::Appended(id, entry.len() as u64), step);
         let append = Write::Append(key(&self.address), id, entry);
-        out.persist([append].into_iter().chain(env.options.name_check(&self.address, env.now)).collect());
+        step.persist([append].into_iter().chain(step.options.name_check(&self.address, step.now)).collect());
     }
 
     fn apply(&mut self, change: Change) {
@@ -116,22 +116,22 @@ impl Machine for HeldStanzas {
 
 impl HeldStanzas {
     /// Answers can use twice the limit, and orders have none.
-    fn refusal(&mut self, class: Class, env: &Env<'_>, out: &mut Out<Self>) -> Option<StanzaError> {
+    fn refusal(&mut self, class: Class, step: &mut Step<'_, Self>) -> Option<StanzaError> {
         let factor = match class {
             Class::Reserved => return None,
             Class::Answer => 2,
-            _ if env.queue >= QueueState::Full => return Some(write_queue::refusal()),
+            _ if step.queue >= QueueState::Full => return Some(write_queue::refusal()),
             _ => 1,
         };
         if self.size.0 < factor * HELD_MAX && self.size.1 < factor * HELD_BYTES_MAX {
             return None;
         }
         // The entries of an earlier move can be gone.
-        if env.now.0 >= self.measured_at.0 + MEASURE_INTERVAL {
-            self.measured_at = env.now;
-            out.query(size_query(&self.address), |held, reply, _, out| {
+        if step.now.0 >= self.measured_at.0 + MEASURE_INTERVAL {
+            self.measured_at = step.now;
+            step.query(size_query(&self.address), |held, reply, step| {
                 if let Ok(Reply::Size(size)) = reply {
-                    held.commit(Change::Measured(size.entries, size.bytes), out);
+                    held.commit(Change::Measured(size.entries, size.bytes), step);
                 }
             });
         }

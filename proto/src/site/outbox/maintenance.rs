@@ -4,7 +4,7 @@
 
 use super::log::{Checkpoint, Log};
 use super::{Change, Event, Outbox, WaitingRequests, log_key};
-use crate::machine::{Env, Machine, Out, Timestamp};
+use crate::machine::{Env, Machine, Step, Timestamp};
 use crate::site::entry::{self, Class, Content, Header, REQUEST_AGE_MAX, Refusal, Totals};
 use crate::store::{Page, Query, Reply, Write};
 
@@ -55,60 +55,60 @@ impl Outbox {
         self.progress.timer = times.into_iter().flatten().min();
     }
 
-    pub(super) fn maintain(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn maintain(&mut self, step: &mut Step<'_, Self>) {
         let Some(written) = self.progress.written else { return };
         let start = self.log.start();
-        if self.is_removed(env) && start >= self.log.last && self.log.trimmed.number < self.log.last {
-            return self.remove_all(out);
+        if self.is_removed(step) && start >= self.log.last && self.log.trimmed.number < self.log.last {
+            return self.remove_all(step);
         }
-        self.age_confirmed(env, out);
+        self.age_confirmed(step);
         if self.progress.is_dirty {
-            self.store(self.log.clone(), vec![], out);
+            self.store(self.log.clone(), vec![], step);
         }
-        let is_expired = self.expiry(self.log.head_at, env) <= env.now;
+        let is_expired = self.expiry(self.log.head_at, step) <= step.now;
         let is_current = std::mem::replace(&mut self.progress.is_head_current, true);
         if start < self.log.last && (is_expired || !is_current) {
             let end = (written == self.log.last).then_some((written, self.log.tail));
             let limit = if is_expired { PAGE_ENTRIES } else { 1 };
-            self.read((start, written, limit), out, move |outbox, page, env, out| {
-                outbox.expire(page, end, env, out)
+            self.read((start, written, limit), step, move |outbox, page, step| {
+                outbox.expire(page, end, step)
             });
         }
-        if let Some(requests) = self.requests.filter(|requests| requests.due <= env.now) {
-            self.check_requests(requests, written, out);
+        if let Some(requests) = self.requests.filter(|requests| requests.due <= step.now) {
+            self.check_requests(requests, written, step);
         }
     }
 
     /// Reads at most `limit` entries with numbers above `after` and up to `until`.
-    fn read<F>(&mut self, (after, until, limit): (u64, u64, usize), out: &mut Out<Self>, then: F)
+    fn read<F>(&mut self, (after, until, limit): (u64, u64, usize), step: &mut Step<'_, Self>, then: F)
     where
-        F: FnOnce(&mut Self, Entries, &Env<'_>, &mut Out<Self>) + Send + 'static,
+        F: FnOnce(&mut Self, Entries, &mut Step<'_, Self>) + Send + 'static,
     {
         self.progress.open_queries += 1;
         let page = Page { after: Some(after), before: Some(until + 1), limit, newest: false };
-        out.query(Query::Page(log_key(&self.address()), page), move |outbox, reply, env, out| {
+        step.query(Query::Page(log_key(&self.address()), page), move |outbox, reply, step| {
             outbox.progress.open_queries -= 1;
             outbox.progress.timer = None;
             if let Ok(Reply::Page(entries)) = reply {
-                then(outbox, entries, env, out);
-                return outbox.schedule(env);
+                then(outbox, entries, step);
+                return outbox.schedule(step);
             }
             outbox.progress.is_head_current = false;
-            outbox.progress.timer = Some(Timestamp(env.now.0 + REFRESH_MILLIS));
+            outbox.progress.timer = Some(Timestamp(step.now.0 + REFRESH_MILLIS));
         });
     }
 
     /// Removes the expired entries at the start of the backlog, and notes the first other one. `end` has the last number and
     /// the totals at the time of the query, if all entries were written then.
-    fn expire(&mut self, page: Entries, end: Option<(u64, Totals)>, env: &Env<'_>, out: &mut Out<Self>) {
-        let (mut log, mut writes, is_removed) = (self.log.clone(), vec![], self.is_removed(env));
+    fn expire(&mut self, page: Entries, end: Option<(u64, Totals)>, step: &mut Step<'_, Self>) {
+        let (mut log, mut writes, is_removed) = (self.log.clone(), vec![], self.is_removed(step));
         if log.confirmed >= log.last {
             return;
         }
         let mut is_current = false;
         if let Some((last, tail)) = end.filter(|_| page.is_empty()) {
             // Only requests were waiting, and they have timed out.
-            (log.head, log.head_at, log.expired, is_current) = (tail, env.now, last, true);
+            (log.head, log.head_at, log.expired, is_current) = (tail, step.now, last, true);
         }
         for (number, entry) in page {
             let Some((header, content)) = Header::split(&entry) else {
@@ -116,7 +116,7 @@ impl Outbox {
                 continue;
             };
             (log.head, log.head_at) = (header.before, header.at);
-            if number <= log.confirmed || self.expiry(header.at, env) > env.now {
+            if number <= log.confirmed || self.expiry(header.at, step) > step.now {
                 is_current = true;
                 break;
             }
@@ -125,54 +125,54 @@ impl Outbox {
                 log.kept += 1;
             } else {
                 log.lost_slots.extend(header.class.needs_repair().then_some(header.slot));
-                writes.extend(self.give_up(number, &entry, env, out));
+                writes.extend(self.give_up(number, &entry, step));
             }
         }
         self.progress.is_head_current &= is_current;
         if log.expired != self.log.expired || !writes.is_empty() {
-            self.store(log, writes, out);
+            self.store(log, writes, step);
         } else if log != self.log {
-            self.commit(Change::Log(Box::new(log)), out);
+            self.commit(Change::Log(Box::new(log)), step);
         }
     }
 
     /// Answers the requests in the next page of their range that have waited too long.
-    fn check_requests(&mut self, requests: WaitingRequests, written: u64, out: &mut Out<Self>) {
+    fn check_requests(&mut self, requests: WaitingRequests, written: u64, step: &mut Step<'_, Self>) {
         let (after, until) = (requests.after.max(self.log.start()), requests.last.min(written));
-        self.read((after, until, PAGE_ENTRIES), out, move |outbox, page, env, out| {
+        self.read((after, until, PAGE_ENTRIES), step, move |outbox, page, step| {
             let Some(mut requests) = outbox.requests else { return };
             let mut writes = vec![];
             if page.is_empty() {
                 requests.after = requests.after.max(until);
-                requests.due = Timestamp(env.now.0 + REFRESH_MILLIS);
+                requests.due = Timestamp(step.now.0 + REFRESH_MILLIS);
             }
             for (number, entry) in page {
                 let request = Header::split(&entry).filter(|(header, _)| header.class == Class::Request);
                 if let Some((header, _)) = request.filter(|_| number > outbox.log.start()) {
                     requests.due = Timestamp(header.at.0.saturating_add(REQUEST_MILLIS_MAX));
-                    if requests.due > env.now {
+                    if requests.due > step.now {
                         break;
                     }
-                    writes.extend(outbox.give_up(number, &entry, env, out));
+                    writes.extend(outbox.give_up(number, &entry, step));
                 }
                 requests.after = requests.after.max(number);
             }
-            outbox.commit(Change::Requests(Some(requests).filter(|it| it.after < it.last)), out);
+            outbox.commit(Change::Requests(Some(requests).filter(|it| it.after < it.last)), step);
             if !writes.is_empty() {
                 outbox.progress.is_head_current = false;
-                out.persist(writes);
+                step.persist(writes);
             }
         });
     }
 
     /// Returns an entry to its sender. The result removes it from the log.
-    fn give_up(&mut self, number: u64, entry: &[u8], env: &Env<'_>, out: &mut Out<Self>) -> Vec<Write> {
+    fn give_up(&mut self, number: u64, entry: &[u8], step: &mut Step<'_, Self>) -> Vec<Write> {
         let decoded = Header::split(entry).and_then(|(header, json)| Some((header, Content::decode(json)?)));
         let Some((header, content)) = decoded else { return self.set_aside(number, entry) };
-        let refusal = if self.is_removed(env) { Refusal::Removed } else { Refusal::Expired };
+        let refusal = if self.is_removed(step) { Refusal::Removed } else { Refusal::Expired };
         self.progress.events.push(Event::Refused(refusal));
-        if let Some(error) = content.error(header.class, refusal.error(self.site, env.options)) {
-            out.route(error);
+        if let Some(error) = content.error(header.class, refusal.error(self.site, step.options)) {
+            step.route(error);
         }
         vec![Write::RemoveEntry(log_key(&self.address()), number)]
     }
@@ -184,29 +184,29 @@ impl Outbox {
     }
 
     /// Removes the confirmed entries whose replay period has ended. The period pauses while the link is down.
-    fn age_confirmed(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
-        if self.progress.replay_at.take_if(|at| *at <= env.now).is_none()
-            || env.options.sites.is_down(self.site)
+    fn age_confirmed(&mut self, step: &mut Step<'_, Self>) {
+        if self.progress.replay_at.take_if(|at| *at <= step.now).is_none()
+            || step.options.sites.is_down(self.site)
         {
             return;
         }
         let mut log = self.log.clone();
-        if !log.age(replay_step(env), &env.options.links) {
-            return self.commit(Change::Log(Box::new(log)), out);
+        if !log.age(replay_step(step), &step.options.links) {
+            return self.commit(Change::Log(Box::new(log)), step);
         }
         let trim = (log.trimmed != self.log.trimmed)
             .then(|| Write::Trim(log_key(&self.address()), log.trimmed.number));
-        self.store(log, trim.into_iter().collect(), out);
+        self.store(log, trim.into_iter().collect(), step);
     }
 
     /// Removes the log for a removed site.
-    fn remove_all(&mut self, out: &mut Out<Self>) {
+    fn remove_all(&mut self, step: &mut Step<'_, Self>) {
         let last = self.log.last;
         let mut log =
             Log { checkpoints: Default::default(), lost_slots: Default::default(), ..self.log.clone() };
         log.confirm(last);
         log.trim(Checkpoint { number: last, bytes: log.tail.bytes, age_millis: 0 });
         self.progress.replay_at = None;
-        self.store(log, vec![Write::Trim(log_key(&self.address()), last)], out);
+        self.store(log, vec![Write::Trim(log_key(&self.address()), last)], step);
     }
 }

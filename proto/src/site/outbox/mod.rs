@@ -17,7 +17,7 @@ pub use self::log::{Backlog, Segment, Status};
 use self::log::{Log, PRODUCER_GAP};
 use super::entry::{Class, Content, Header, REQUEST_AGE_MAX, Refusal};
 use super::{Partition, SiteId};
-use crate::machine::{Env, Machine, Out, Timestamp};
+use crate::machine::{Env, Machine, Step, Timestamp};
 use crate::options::Options;
 use crate::stanza::Stanza;
 use crate::store::{Key, Page, Query, Reply, Write, collection};
@@ -205,24 +205,24 @@ impl Machine for Outbox {
         Self { site, partition, log, has_producer: false, senders: BTreeMap::new(), requests: None, progress }
     }
 
-    fn handle(&mut self, input: Input, env: &Env<'_>, out: &mut Out<Self>) {
+    fn handle(&mut self, input: Input, step: &mut Step<'_, Self>) {
         match input {
-            Input::Append(append) => match self.admit(&append, env) {
-                Ok(()) => self.append(&append, env, out),
-                Err(refusal) => self.refuse(&append, refusal, env, out),
+            Input::Append(append) => match self.admit(&append, step) {
+                Ok(()) => self.append(&append, step),
+                Err(refusal) => self.refuse(&append, refusal, step),
             },
             Input::Confirmed(number) if number.min(self.log.last) != self.log.confirmed => {
-                self.commit(Change::Confirmed(number.min(self.log.last)), out);
+                self.commit(Change::Confirmed(number.min(self.log.last)), step);
                 (self.progress.is_head_current, self.progress.is_dirty) = (false, true);
             }
             Input::LossReported(slots) => {
                 let mut log = self.log.clone();
                 log.lost_slots.retain(|slot| !slots.contains(slot));
-                self.store(log, vec![], out);
+                self.store(log, vec![], step);
             }
             Input::Confirmed(_) | Input::Wake => {}
         }
-        self.schedule(env);
+        self.schedule(step);
     }
 
     fn apply(&mut self, change: Change) {
@@ -257,20 +257,20 @@ impl Machine for Outbox {
         self.progress.timer.filter(|_| self.progress.open_queries == 0)
     }
 
-    fn on_timer(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
+    fn on_timer(&mut self, step: &mut Step<'_, Self>) {
         self.progress.timer = None;
-        self.maintain(env, out);
-        self.schedule(env);
+        self.maintain(step);
+        self.schedule(step);
     }
 
-    fn on_takeover(&mut self, writes: usize, env: &Env<'_>, _: &mut Out<Self>) {
+    fn on_takeover(&mut self, writes: usize, step: &mut Step<'_, Self>) {
         let inherited = *self.progress.inherited.get_or_insert(self.log.last);
         match writes {
             0 => self.progress.written = self.progress.written.max(Some(inherited)),
             // A repeated write can put an older document back.
             _ => self.progress.is_dirty = true,
         }
-        self.schedule(env);
+        self.schedule(step);
     }
 
     /// An outbox stays in memory, because its connection waits for a peer that needs entries again.
@@ -324,44 +324,44 @@ impl Outbox {
     }
 
     /// The store joins the writes that wait for one slot, so a busy outbox writes many entries at once.
-    fn append(&mut self, append: &Append, env: &Env<'_>, out: &mut Out<Self>) {
+    fn append(&mut self, append: &Append, step: &mut Step<'_, Self>) {
         let (address, previous) = (self.address(), self.log.last);
         let mut writes = Vec::with_capacity(1);
         let number = previous + if self.has_producer { 1 } else { PRODUCER_GAP };
         if !self.has_producer {
-            self.commit(Change::Began(Segment { producer: env.random, first: number }), out);
+            self.commit(Change::Began(Segment { producer: step.random, first: number }), step);
             writes.push(self.log.write(document_key(&address)));
         }
         let Append { class, slot, sender, ref content, .. } = *append;
-        let entry = Header { at: env.now, class, slot, before: self.log.tail }.encode(content);
+        let entry = Header { at: step.now, class, slot, before: self.log.tail }.encode(content);
         writes.push(Write::Append(log_key(&address), number, entry.clone()));
         self.commit(
-            Change::Appended { number, at: env.now, class, sender, bytes: content.len() as u64 },
-            out,
+            Change::Appended { number, at: step.now, class, sender, bytes: content.len() as u64 },
+            step,
         );
-        out.persist_then(writes, move |outbox, _, _| {
+        step.persist_then(writes, move |outbox, _| {
             outbox.progress.written = outbox.progress.written.max(Some(number));
             outbox.progress.events.push(Event::Written { previous, number, entry });
         });
     }
 
-    fn refuse(&mut self, append: &Append, refusal: Refusal, env: &Env<'_>, out: &mut Out<Self>) {
-        self.commit(Change::Refused, out);
+    fn refuse(&mut self, append: &Append, refusal: Refusal, step: &mut Step<'_, Self>) {
+        self.commit(Change::Refused, step);
         self.progress.events.push(Event::Refused(refusal));
-        append.error(refusal, env.options).into_iter().for_each(|error| out.route(error));
+        append.error(refusal, step.options).into_iter().for_each(|error| step.route(error));
         if append.class.needs_repair() && !self.log.lost_slots.contains(&append.slot) {
             let mut log = self.log.clone();
             log.lost_slots.insert(append.slot);
-            self.store(log, vec![], out);
+            self.store(log, vec![], step);
         }
     }
 
     /// Replaces the positions, and stores them together with these writes.
-    fn store(&mut self, log: Log, mut writes: Vec<Write>, out: &mut Out<Self>) {
+    fn store(&mut self, log: Log, mut writes: Vec<Write>, step: &mut Step<'_, Self>) {
         writes.push(log.write(document_key(&self.address())));
         self.progress.is_dirty = false;
-        self.commit(Change::Log(Box::new(log)), out);
-        out.persist(writes);
+        self.commit(Change::Log(Box::new(log)), step);
+        step.persist(writes);
     }
 
     fn charge(&mut self, sender: u64, bytes: u64, number: u64) {

@@ -59,26 +59,24 @@ impl Fixture {
         self.input(Input::Wake);
     }
 
-    fn step(&mut self, step: impl FnOnce(&mut Outbox, &Env<'_>, &mut Out<Outbox>)) {
+    fn step(&mut self, run: impl FnOnce(&mut Outbox, &mut Step<'_, Outbox>)) {
         self.steps += 1;
         let (options, features) = (&self.options, &Features::new(vec![]));
         let env =
             Env { now: self.now, random: self.steps, options, features, queue: self.queue, arrival: None };
-        let (mut out, mut effects) = (Out::default(), VecDeque::new());
-        step(&mut self.outbox, &env, &mut out);
+        let (mut step, mut effects) = (Step::new(env), VecDeque::new());
+        run(&mut self.outbox, &mut step);
         loop {
-            out.changes.drain(..).for_each(|change| self.replica.apply(change));
+            step.out.changes.drain(..).for_each(|change| self.replica.apply(change));
             assert_eq!(self.outbox, self.replica);
-            effects.extend(out.effects.drain(..));
+            effects.extend(step.out.effects.drain(..));
             match effects.pop_front() {
                 Some(Effect::Route(error)) => self.errors.push(error),
-                Some(Effect::Query(read, then)) => {
-                    then(&mut self.outbox, self.store.read(read), &env, &mut out)
-                }
+                Some(Effect::Query(read, then)) => then(&mut self.outbox, self.store.read(read), &mut step),
                 Some(Effect::Persist(writes, then)) => {
                     self.store.persist(&writes);
                     self.writes += 1;
-                    then.into_iter().for_each(|then| then(&mut self.outbox, (), &env, &mut out));
+                    then.into_iter().for_each(|then| then(&mut self.outbox, (), &mut step));
                 }
                 Some(_) => panic!("an unexpected effect"),
                 None => return,
@@ -87,7 +85,7 @@ impl Fixture {
     }
 
     fn input(&mut self, input: Input) {
-        self.step(|outbox, env, out| outbox.handle(input, env, out));
+        self.step(|outbox, step| outbox.handle(input, step));
     }
 
     /// Appends an entry. Returns the last number of the log.
@@ -153,25 +151,24 @@ fn room_message() -> Content {
 fn an_entry_can_be_sent_only_after_the_store_has_it() {
     let mut fixture = Fixture::new();
     let mut held = Vec::new();
-    fixture.step(|outbox, env, out| {
+    fixture.step(|outbox, step| {
         let (partition, class, content) = (Partition(3), Class::Message, chat("a").encode());
         outbox.handle(
             Input::Append(Append { site: TOKYO, partition, class, slot: 0, sender: 1, content }),
-            env,
-            out,
+            step,
         );
-        held = std::mem::take(&mut out.effects);
+        held = std::mem::take(&mut step.step.out.effects);
     });
     assert!(fixture.outbox.take_events().is_empty());
     assert_eq!(fixture.status().written, 0);
     // A successor knows no written entry before it has repeated the write.
     let mut successor =
         Fixture { outbox: fixture.outbox.clone(), replica: fixture.outbox.clone(), ..Fixture::new() };
-    successor.step(|outbox, env, out| outbox.on_takeover(1, env, out));
+    successor.step(|outbox, step| outbox.on_takeover(1, step));
     assert_eq!(successor.outbox.status(), None);
-    successor.step(|outbox, env, out| outbox.on_takeover(0, env, out));
+    successor.step(|outbox, step| outbox.on_takeover(0, step));
     assert_eq!(successor.status().written, PRODUCER_GAP);
-    fixture.step(|_, _, out| out.effects = held);
+    fixture.step(|_, step| step.step.out.effects = held);
     let events = fixture.outbox.take_events();
     assert!(matches!(events[..], [Event::Written { previous: 0, number: PRODUCER_GAP, .. }]), "{events:?}");
 }

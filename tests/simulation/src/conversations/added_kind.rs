@@ -1,7 +1,7 @@
 //! A kind of entity that is defined outside `proto` and `actors` gets routing, failover and handover.
 
 use muster_actors::{EntityKind, KindId, KindSpec};
-use muster_proto::machine::{Env, Machine, Out};
+use muster_proto::machine::{Machine, Step};
 use muster_proto::options::Options;
 use muster_proto::stanza::MessageType;
 use muster_proto::store::{Query, Reply};
@@ -33,12 +33,12 @@ impl Machine for Counter {
         Self(0)
     }
 
-    fn handle(&mut self, stanza: Stanza, _: &Env<'_>, out: &mut Out<Self>) {
-        self.commit(1, out);
+    fn handle(&mut self, stanza: Stanza, step: &mut Step<'_, Self>) {
+        self.commit(1, step);
         let mut answer = Stanza::message(MessageType::Headline);
         (answer.from, answer.to) = (stanza.to.clone(), stanza.from.clone());
         answer.id = Some(self.0.to_string().into());
-        out.route(answer);
+        step.route(answer);
     }
 
     fn apply(&mut self, more: u32) {

@@ -59,7 +59,7 @@ pub(super) fn record_occupant(cx: &mut Cx<'_, '_>, presence: &Stanza) {
     let Some(occupant) = presence.from.as_ref().filter(|_| presence.facts.contains(Facts::MUC_USER)) else {
         return;
     };
-    let is_remote = cx.env.options.host(occupant.domain().as_str()).is_none();
+    let is_remote = cx.step.options.host(occupant.domain().as_str()).is_none();
     if !is_remote && cx.session.features.get::<Blocked>().is_none()
         || cx.session.is_from_stranger(presence) && !sleep::is_of_room(cx.session, occupant)
     {
@@ -86,12 +86,13 @@ pub(super) fn block_known_occupants(cx: &mut Cx<'_, '_>, new: &Blocked) {
     record_all(cx, covered);
     let entered = cx.session.resources.iter().flat_map(|client| &client.directed).map(Jid::to_bare);
     let mut rooms: BTreeSet<_> = entered.chain(sleep::rooms(cx.session).cloned()).collect();
-    rooms.retain(|room| room.node().is_some() && cx.env.options.conference(room.domain().as_str()).is_some());
+    rooms
+        .retain(|room| room.node().is_some() && cx.step.options.conference(room.domain().as_str()).is_some());
     let items = new.0.iter().map(|jid| el("item", ns::OCCUPANTS).with("jid", jid.as_str()));
     let query = Stanza::iq(IqType::Get, FIND_ID, Some(&el("find", ns::OCCUPANTS).children_of(items)));
-    cx.session.charge_work((rooms.len() * (1 + query.content_bytes() / 1_024)) as u64, cx.env);
+    cx.session.charge_work((rooms.len() * (1 + query.content_bytes() / 1_024)) as u64, cx.step);
     for room in rooms {
-        cx.out.route(query.clone().with_from(cx.session.address.clone()).with_to(room));
+        cx.step.route(query.clone().with_from(cx.session.address.clone()).with_to(room));
     }
 }
 
@@ -99,13 +100,13 @@ pub(super) fn block_known_occupants(cx: &mut Cx<'_, '_>, new: &Blocked) {
 pub(super) fn find_in_room(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> IqAnswer {
     let user = iq.from.as_ref().filter(|from| from.is_bare()).map(Jid::to_bare);
     let (Some(user), Some(find)) =
-        (user.filter(|it| is_local(it, cx.env.options)), iq.child("find", ns::OCCUPANTS))
+        (user.filter(|it| is_local(it, cx.step.options)), iq.child("find", ns::OCCUPANTS))
     else {
         return IqAnswer::Error(Condition::Forbidden.into());
     };
     let list = Blocked(addresses(&find, "jid").collect());
     let requester = Requester::of(&user);
-    let found = cx.room.identified_occupants(&requester, cx.env).filter(|it| list.blocks(&it.shown().jid));
+    let found = cx.room.identified_occupants(&requester, cx.step).filter(|it| list.blocks(&it.shown().jid));
     let items = found.take(OCCUPANTS_MAX).map(|occupant| {
         el("item", ns::OCCUPANTS).with("nick", occupant.nick()).with("jid", occupant.shown().jid.as_str())
     });
@@ -114,7 +115,8 @@ pub(super) fn find_in_room(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> IqAnswer {
 
 /// Records the occupants in the answer of a local room to [`block_known_occupants`].
 pub(super) fn record_found(cx: &mut Cx<'_, '_>, answer: &Stanza) {
-    let is_room = |from: &&Jid| from.is_bare() && cx.env.options.conference(from.domain().as_str()).is_some();
+    let is_room =
+        |from: &&Jid| from.is_bare() && cx.step.options.conference(from.domain().as_str()).is_some();
     let room = answer.from.as_ref().filter(|_| answer.id.as_deref() == Some(FIND_ID)).filter(is_room);
     let Some((room, found)) = room.and_then(|it| Some((it.to_bare(), answer.child("find", ns::OCCUPANTS)?)))
     else {

@@ -32,7 +32,7 @@ fn handled(cx: &Cx<'_, '_>) -> GrantedRooms {
 
 /// Brings the bookmarks up to date. After a failure the next login tries again.
 pub(super) fn follow_groups(cx: &mut Cx<'_, '_>, _: &Event<'_>) {
-    if handled(cx).0.keys().eq(&cx.env.options.groups.rooms_of(&cx.session.address)) {
+    if handled(cx).0.keys().eq(&cx.step.options.groups.rooms_of(&cx.session.address)) {
         return;
     }
     if node(cx.session, ns::BOOKMARKS).is_some() {
@@ -57,7 +57,7 @@ fn update(cx: &mut Cx<'_, '_>) {
     let items: BTreeMap<Jid, &str> = rooms(cx).collect();
     let config = Config::default().for_node(ns::BOOKMARKS);
     let mut edit = Edit { node: ns::BOOKMARKS.to_owned(), config, ..Edit::default() };
-    for room in cx.env.options.groups.rooms_of(&cx.session.address) {
+    for room in cx.step.options.groups.rooms_of(&cx.session.address) {
         let is_new = !before.0.contains_key(&room) && !items.contains_key::<Jid>(&room);
         if is_new {
             edit.published
@@ -73,8 +73,8 @@ fn update(cx: &mut Cx<'_, '_>) {
     if edit.published.is_empty() && edit.retracted.is_empty() {
         return;
     }
-    pubsub::edit(cx, edit, move |session, saved, env, out| {
-        let cx = &mut Cx::of_account(session, env, out);
+    pubsub::edit(cx, edit, move |session, saved, step| {
+        let cx = &mut Cx::of_account(session, step);
         if saved.is_err() && cx.session.exists && handled(cx) == after {
             cx.persist::<GrantedRooms>(&before);
         }

@@ -139,7 +139,7 @@ pub(super) fn remove_orphans(cx: &mut Cx<'_, '_>) {
 /// A silent notification takes over the count of an unanswered alert, because that alert can still fail.
 pub(super) fn send(cx: &mut Cx<'_, '_>, registration: u64, alerts: &[&Alert], budget: Option<Budget>) {
     let Some(target) = registrations::find(cx.session, registration).cloned() else { return };
-    let (now, old) = (cx.env.now, find(cx.session, registration));
+    let (now, old) = (cx.step.now, find(cx.session, registration));
     let old = old.filter(|old| !old.is_blocked(cx.session));
     let (old, messages) = (old.as_ref(), alerts.iter().fold(0_u32, |sum, it| sum.saturating_add(it.count)));
     let new = alerts.iter().filter_map(|alert| alert.sender());
@@ -168,7 +168,7 @@ pub(super) fn send(cx: &mut Cx<'_, '_>, registration: u64, alerts: &[&Alert], bu
 /// Sends the notifications whose time has come.
 pub(super) fn retry(cx: &mut Cx<'_, '_>) {
     remove_orphans(cx);
-    let now = cx.env.now;
+    let now = cx.step.now;
     for notification in all(cx.session).filter(|it| it.due <= now).cloned().collect::<Vec<_>>() {
         let Some(target) = registrations::find(cx.session, notification.registration).cloned() else {
             continue;
@@ -189,7 +189,7 @@ pub(super) fn retry(cx: &mut Cx<'_, '_>) {
 
 /// §7. A notification contains neither the text nor the sender of a stanza.
 fn publish(cx: &mut Cx<'_, '_>, target: &Registration, notification: Notification) {
-    if cx.env.options.unavailability(cx.session.address.domain().as_str()).is_some() {
+    if cx.step.options.unavailability(cx.session.address.domain().as_str()).is_some() {
         return cancel(cx, target.number);
     }
     let count = Field::text("message-count").value(notification.messages.to_string());
@@ -203,10 +203,10 @@ fn publish(cx: &mut Cx<'_, '_>, target: &Registration, notification: Notificatio
     let options = target.options.as_ref().and_then(|options| xml::parse(options.as_bytes()));
     let options = options.map(|options| el("publish-options", ns::PUBSUB).child(options));
     let pubsub = el("pubsub", ns::PUBSUB).child(publish).children_of(options);
-    let request = cx.env.random;
+    let request = cx.step.random;
     let iq = Stanza::iq(IqType::Set, &format!("{ID_PREFIX}{:x}-{request:x}", target.number), Some(&pubsub));
-    cx.out.route(iq.with_from(cx.session.address.clone()).with_to(target.service.clone()));
-    let due = backoff(cx.env.now, RESPONSE_TIMEOUT_MILLIS, notification.retries);
+    cx.step.route(iq.with_from(cx.session.address.clone()).with_to(target.service.clone()));
+    let due = backoff(cx.step.now, RESPONSE_TIMEOUT_MILLIS, notification.retries);
     put(cx, Notification { request: Some(request), due, ..notification });
     report(cx, target, PushOutcome::Sent);
 }
@@ -227,7 +227,7 @@ pub(super) fn on_response(cx: &mut Cx<'_, '_>, answer: &Stanza) -> Verdict {
     let Some(target) = target.cloned() else { return Verdict::Pass };
     let outcome = match answer.kind {
         Kind::Iq(IqType::Result) => PushOutcome::Accepted,
-        _ => PushOutcome::Failed(failure(answer, &target, cx.env.options)),
+        _ => PushOutcome::Failed(failure(answer, &target, cx.step.options)),
     };
     report(cx, &target, outcome);
     let newest = find(cx.session, number).filter(|notification| notification.request == Some(request));
@@ -236,7 +236,7 @@ pub(super) fn on_response(cx: &mut Cx<'_, '_>, answer: &Stanza) -> Verdict {
         (_, None) => {}
         (PushOutcome::Accepted | PushOutcome::Failed(PushFailure::NoRoute), Some(_)) => cancel(cx, number),
         (_, Some(notification)) => {
-            let due = backoff(cx.env.now, ERROR_BACKOFF_MILLIS, notification.retries);
+            let due = backoff(cx.step.now, ERROR_BACKOFF_MILLIS, notification.retries);
             put(cx, Notification { request: None, due, ..notification });
         }
     }
@@ -262,5 +262,5 @@ fn failure(answer: &Stanza, target: &Registration, options: &Options) -> PushFai
 }
 
 fn report(cx: &mut Cx<'_, '_>, target: &Registration, outcome: PushOutcome) {
-    cx.out.pushes.push(PushReport { domain: target.service.domain().as_str().into(), outcome });
+    cx.step.out.pushes.push(PushReport { domain: target.service.domain().as_str().into(), outcome });
 }

@@ -117,8 +117,8 @@ pub(super) fn enable(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, Stanz
         return Err(Condition::NotAcceptable.text("This server cannot send notifications there."));
     }
     let known = all(cx.session).iter().find(|known| known.service == service && known.node == node);
-    let number = known.map_or(cx.env.random, |known| known.number);
-    let seen = known.filter(|known| !known.is_outdated(cx.env.now)).map_or(cx.env.now, |known| known.seen);
+    let number = known.map_or(cx.step.random, |known| known.number);
+    let seen = known.filter(|known| !known.is_outdated(cx.step.now)).map_or(cx.step.now, |known| known.seen);
     let resource = iq.from.as_ref().and_then(|from| from.resource()).map(|name| name.to_string());
     let new = Registration { number, service, node, options, resource, seen };
     match known {
@@ -137,7 +137,7 @@ fn evict_unused(cx: &mut Cx<'_, '_>) -> Result<(), StanzaError> {
         return Ok(());
     }
     let is_unused = |known: &&Registration| {
-        known.client(cx.session).is_none() && known.seen.0 + UNUSED_MILLIS <= cx.env.now.0
+        known.client(cx.session).is_none() && known.seen.0 + UNUSED_MILLIS <= cx.step.now.0
     };
     let Some(oldest) = all(cx.session).iter().filter(is_unused).min_by_key(|known| known.seen) else {
         let text = "Too many of your devices get notifications. Turn them off on one device, or change your password.";
@@ -177,7 +177,7 @@ pub(super) fn ended_by(session: &Session, message: &Stanza) -> Option<u64> {
 
 /// Records a login of a client's device, at most once a day.
 pub(super) fn record_login(cx: &mut Cx<'_, '_>, sid: u64) {
-    let now = cx.env.now;
+    let now = cx.step.now;
     let outdated: Vec<_> =
         of_client(cx.session, sid).filter(|known| known.is_outdated(now)).cloned().collect();
     for known in outdated {
@@ -215,12 +215,12 @@ fn parse_request(cx: &Cx<'_, '_>, iq: &Stanza, name: &str) -> Result<(Element, J
 
 fn save(cx: &mut Cx<'_, '_>, iq: &Stanza, change: &Change) {
     let iq = iq.clone();
-    cx.save::<Registrations>(change, move |session, saved, env, out| {
+    cx.save::<Registrations>(change, move |session, saved, step| {
         match saved {
-            Ok(()) => out.route(iq.result(None)),
-            Err(error) => out.refuse(&iq, error),
+            Ok(()) => step.route(iq.result(None)),
+            Err(error) => step.refuse(&iq, error),
         }
-        on_change(&mut Cx::of_account(session, env, out));
+        on_change(&mut Cx::of_account(session, step));
     });
 }
 

@@ -77,19 +77,19 @@ pub(super) fn add(cx: &mut Cx<'_, '_>, sid: u64, alert: Alert, is_queued: bool) 
         Some(managed) => {
             if alert.is_call() {
                 // The connection requests an acknowledgement at once, and not after its usual second.
-                cx.out.socket(client.socket, ToSocket::ReportWritten(REPORT_ID));
+                cx.step.socket(client.socket, ToSocket::ReportWritten(REPORT_ID));
             }
             Some(managed.sent.wrapping_add(is_queued.into()))
         }
         None if is_pinged => None,
         None => {
-            let (jid, id) = (client.jid.clone(), format!("confirm-{:x}", cx.env.random));
+            let (jid, id) = (client.jid.clone(), format!("confirm-{:x}", cx.step.random));
             let ping = Stanza::iq(IqType::Get, &id, Some(&el("ping", ns::PING)));
             cx.deliver(sid, ping.with_from(jid.to_domain()).with_to(jid));
             None
         }
     };
-    let due = Timestamp(cx.env.now.0 + if alert.is_call() { CALL_CONFIRM_MILLIS } else { CONFIRM_MILLIS });
+    let due = Timestamp(cx.step.now.0 + if alert.is_call() { CALL_CONFIRM_MILLIS } else { CONFIRM_MILLIS });
     cx.change_client::<Unconfirmed>(sid, &(acked, Some(Entry { alert, number, due })));
 }
 
@@ -114,7 +114,7 @@ pub(super) fn take(cx: &mut Cx<'_, '_>, sid: u64) -> Vec<Alert> {
 /// Removes the acknowledged entries of a client. Returns whether another entry has missed its deadline.
 pub(super) fn is_overdue(cx: &mut Cx<'_, '_>, sid: u64) -> bool {
     let Some((acked, open)) = cx.session.resource(sid).map(entries) else { return false };
-    let (acked, is_overdue) = (acked.len(), open.iter().any(|entry| entry.due <= cx.env.now));
+    let (acked, is_overdue) = (acked.len(), open.iter().any(|entry| entry.due <= cx.step.now));
     if acked > 0 {
         cx.change_client::<Unconfirmed>(sid, &(acked, None));
     }

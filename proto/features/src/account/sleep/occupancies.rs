@@ -236,7 +236,7 @@ fn on_presence(cx: &mut Cx<'_, '_>, presence: &Stanza, from: &Jid) {
 /// Asks a room for its features (XEP-0045 §6.4). No continuation waits, so the answer also reaches a new owner.
 fn query(cx: &mut Cx<'_, '_>, room: BareJid, id: &str) {
     let iq = Stanza::iq(IqType::Get, id, Some(&el("query", ns::DISCO_INFO)));
-    cx.out.route(iq.with_from(cx.session.address.clone()).with_to(room));
+    cx.step.route(iq.with_from(cx.session.address.clone()).with_to(room));
 }
 
 fn on_room_info(cx: &mut Cx<'_, '_>, answer: &Stanza, room: &BareJid) {

@@ -46,7 +46,7 @@ pub(super) fn next_write(cx: &Cx<'_, '_>) -> Option<Timestamp> {
 /// Notes that the store is out of date.
 pub(super) fn write_later(cx: &mut Cx<'_, '_>) {
     if next_write(cx).is_none() {
-        cx.change::<NextWrite>(&Some(Timestamp(cx.env.now.0 + DELAY_MILLIS)));
+        cx.change::<NextWrite>(&Some(Timestamp(cx.step.now.0 + DELAY_MILLIS)));
     }
 }
 
@@ -56,28 +56,28 @@ pub(super) fn write(cx: &mut Cx<'_, '_>) {
         cx.change::<NextWrite>(&None);
     }
     let session = &*cx.session;
-    let clients = session.resources.iter().filter_map(|client| Sleeper::of(session, client, cx.env.now));
+    let clients = session.resources.iter().filter_map(|client| Sleeper::of(session, client, cx.step.now));
     let all = sleepers(session).iter().cloned().chain(clients);
     let all = Sleepers(all.map(|sleeper| Sleeper { schedule: Schedule::default(), ..sleeper }).collect());
     let (key, name) = (Key::new(collection::FEATURES, session.address.as_str()), Sleepers::NAME.to_owned());
     let (index, account) =
         (Key::new(collection::SLEEPING, session.address.domain().as_str()), session.address.to_string());
     if all.0.is_empty() {
-        return cx.out.persist(vec![Write::RemoveField(key, name), Write::RemoveField(index, account)]);
+        return cx.step.persist(vec![Write::RemoveField(key, name), Write::RemoveField(index, account)]);
     }
     let json = serde_json::to_vec(&all).expect("a sleeper is plain data");
-    cx.session.charge_work((json.len() / BYTES_PER_POINT) as u64, cx.env);
-    cx.out.persist(vec![Write::SetField(key, name, json), Write::SetField(index, account, vec![])]);
+    cx.session.charge_work((json.len() / BYTES_PER_POINT) as u64, cx.step);
+    cx.step.persist(vec![Write::SetField(key, name, json), Write::SetField(index, account, vec![])]);
 }
 
 /// Asks a room to keep this client through a restart, if the room is local.
 pub(super) fn ask_to_keep(cx: &mut Cx<'_, '_>, sid: u64, room: BareJid) {
-    let is_local = cx.env.options.conference(room.domain().as_str()).is_some();
+    let is_local = cx.step.options.conference(room.domain().as_str()).is_some();
     let Some(client) = cx.session.resource(sid).filter(|_| is_local) else { return };
     let keep = el("keep", ns::OCCUPANTS).with("resource", client.jid.resource().as_str());
     let iq =
         Stanza::iq(IqType::Set, "sleep-keep", Some(&keep.children_of(occupant_id::generation(cx.session))));
-    cx.out.route(iq.with_from(cx.session.address.clone()).with_to(room));
+    cx.step.route(iq.with_from(cx.session.address.clone()).with_to(room));
 }
 
 /// A registration was enabled or has ended, so other clients may become sleepers.
@@ -90,7 +90,7 @@ pub(super) fn update_clients(cx: &mut Cx<'_, '_>) {
     let registered = clients.filter(|(client, _)| push::registration_of(session, client).is_some());
     let rooms: Vec<_> =
         registered.flat_map(|(client, all)| all.rooms().map(|room| (client.sid, room.clone()))).collect();
-    cx.session.charge_work(rooms.len() as u64, cx.env);
+    cx.session.charge_work(rooms.len() as u64, cx.step);
     rooms.into_iter().for_each(|(sid, room)| ask_to_keep(cx, sid, room));
     write(cx);
 }

@@ -86,9 +86,9 @@ impl<M: Responder> Command<M> for AddUser {
 
     fn run(&self, cx: &mut Cx<'_, '_, M>, call: Call, form: &Form) -> Result<(), StanzaError> {
         let (address, password) = (account_in(&call, form)?, password_in(form)?);
-        cx.out.derive_keys(password, move |_, credentials, _, out| {
+        cx.step.derive_keys(password, move |_, credentials, step| {
             let operation = Operation::Create(Box::new(credentials));
-            sequence::run(operation, vec![address], "The account was added.", call, out);
+            sequence::run(operation, vec![address], "The account was added.", call, step);
         });
         Ok(())
     }
@@ -115,7 +115,7 @@ impl<M: Responder> Command<M> for DeleteUser {
                 "You cannot delete the account that you are using; your client can cancel its registration.";
             return Err(bad_request("bad-payload").text(text));
         }
-        sequence::run(Operation::Remove, accounts, "The accounts were deleted.", call, cx.out);
+        sequence::run(Operation::Remove, accounts, "The accounts were deleted.", call, cx.step);
         Ok(())
     }
 }
@@ -140,13 +140,13 @@ impl<M: Responder> Command<M> for ChangePassword {
     fn run(&self, cx: &mut Cx<'_, '_, M>, call: Call, form: &Form) -> Result<(), StanzaError> {
         let (address, password) = (account_in(&call, form)?, password_in(form)?);
         let sid = cx.sid;
-        cx.out.derive_keys(password, move |session, credentials, _, out| {
+        cx.step.derive_keys(password, move |session, credentials, step| {
             if sid.zip(session.account()).is_some_and(|(sid, session)| session.resource(sid).is_none()) {
-                return call.fail("Your session has ended. Please log in again.", out);
+                return call.fail("Your session has ended. Please log in again.", step);
             }
             let operation =
                 Operation::SetPassword(Box::new(credentials), sid.filter(|_| *session.address() == address));
-            sequence::run(operation, vec![address], "The password was changed.", call, out);
+            sequence::run(operation, vec![address], "The password was changed.", call, step);
         });
         Ok(())
     }
@@ -170,12 +170,12 @@ impl<M: Responder> Command<M> for EndSession {
         // A full JID names one session, a bare one all of that account.
         let jids = jids_in(form)?;
         let accounts = jids.iter().map(|jid| call.account(jid)).collect::<Result<Vec<_>, _>>()?;
-        accounts.iter().try_for_each(|account| call.require_reachable(account, cx.env))?;
+        accounts.iter().try_for_each(|account| call.require_reachable(account, cx.step))?;
         // The response is sent first, because the requester's session may be one of those that end.
-        call.complete("The sessions are being ended.", cx.out);
+        call.complete("The sessions are being ended.", cx.step);
         for (account, jid) in accounts.into_iter().zip(jids) {
             let order = jid.resource().map(|name| Order::EndResource(name.as_str().into()));
-            cx.out.effects.push(Effect::Order(account, order.unwrap_or(Order::EndStreams)));
+            cx.step.out.effects.push(Effect::Order(account, order.unwrap_or(Order::EndStreams)));
         }
         Ok(())
     }

@@ -6,7 +6,7 @@ use minidom::Element;
 use muster_proto::authorization::Requester;
 use muster_proto::form::Form;
 use muster_proto::hooks::{Cx, Responder, State};
-use muster_proto::machine::{Env, Machine, Out, Timestamp, store_error};
+use muster_proto::machine::{Env, Machine, Step, Timestamp, store_error};
 use muster_proto::ns;
 use muster_proto::sasl::Hash;
 use muster_proto::stanza::{Condition, ErrorType, Stanza, StanzaError};
@@ -88,7 +88,7 @@ impl Call {
         let command = open.and_then(|open| open.0.iter().find(|it| it.session == id && it.node == node));
         let command =
             command.ok_or_else(|| bad_request("bad-sessionid").text("This form is not open any more."))?;
-        if cx.env.now > command.until {
+        if cx.step.now > command.until {
             let error = Condition::NotAllowed.text("This form was open for too long.");
             return Err(error.detail("session-expired", ns::COMMANDS));
         }
@@ -123,34 +123,34 @@ impl Call {
 
     /// Sends the client a form to fill in.
     pub(super) fn send_form(&self, form: &Form, cx: &mut Cx<'_, '_, impl Responder>) {
-        let until = Timestamp(cx.env.now.0 + LIFETIME_MS);
+        let until = Timestamp(cx.step.now.0 + LIFETIME_MS);
         let command = OpenCommand { session: self.session.clone(), node: self.node.to_owned(), until };
         if let (Some(sid), Some(mut cx)) = (cx.sid, cx.as_account()) {
             cx.change_client::<OpenCommands>(sid, &OpenChange::Asked(command));
         }
         let actions =
             el("actions", ns::COMMANDS).with("execute", "complete").child(el("complete", ns::COMMANDS));
-        self.answer("executing", [actions, form.to_element()], cx.out);
+        self.answer("executing", [actions, form.to_element()], cx.step);
     }
 
     /// Confirms that the command is canceled.
-    pub(super) fn cancel(&self, out: &mut Out<impl Machine>) {
-        self.answer("canceled", [], out);
+    pub(super) fn cancel(&self, step: &mut Step<'_, impl Machine>) {
+        self.answer("canceled", [], step);
     }
 
     /// Completes the command with a note for the user.
-    pub(super) fn complete(&self, text: &str, out: &mut Out<impl Machine>) {
-        self.answer("completed", [note("info", text)], out);
+    pub(super) fn complete(&self, text: &str, step: &mut Step<'_, impl Machine>) {
+        self.answer("completed", [note("info", text)], step);
     }
 
     /// Completes the command with a warning (§3.6).
-    pub(super) fn warn(&self, text: &str, out: &mut Out<impl Machine>) {
-        self.answer("completed", [note("warn", text)], out);
+    pub(super) fn warn(&self, text: &str, step: &mut Step<'_, impl Machine>) {
+        self.answer("completed", [note("warn", text)], step);
     }
 
     /// Completes the command with a result.
-    pub(super) fn report(&self, result: Element, out: &mut Out<impl Machine>) {
-        self.answer("completed", [result], out);
+    pub(super) fn report(&self, result: Element, step: &mut Step<'_, impl Machine>) {
+        self.answer("completed", [result], step);
     }
 
     /// Completes the command with a result, and with a warning if the parts of some sites are missing.
@@ -158,21 +158,21 @@ impl Call {
         &self,
         result: Element,
         unanswered: &[String],
-        out: &mut Out<impl Machine>,
+        step: &mut Step<'_, impl Machine>,
     ) {
         let warning = format!("The result lacks the sites that did not answer: {}.", unanswered.join(", "));
         let warning = (!unanswered.is_empty()).then(|| note("warn", &warning));
-        self.answer("completed", warning.into_iter().chain([result]), out);
+        self.answer("completed", warning.into_iter().chain([result]), step);
     }
 
     /// Completes the command with an error note (§3.6).
-    pub(super) fn fail(&self, text: &str, out: &mut Out<impl Machine>) {
-        self.answer("completed", [note("error", text)], out);
+    pub(super) fn fail(&self, text: &str, step: &mut Step<'_, impl Machine>) {
+        self.answer("completed", [note("error", text)], step);
     }
 
     /// Refuses the request because the store has failed.
-    pub(super) fn store_failed(&self, error: &StoreError, out: &mut Out<impl Machine>) {
-        out.refuse(&self.iq, store_error(error));
+    pub(super) fn store_failed(&self, error: &StoreError, step: &mut Step<'_, impl Machine>) {
+        step.refuse(&self.iq, store_error(error));
     }
 
     /// The resource of the requester.
@@ -185,13 +185,18 @@ impl Call {
         self.iq.from.as_ref().map(Requester::of)
     }
 
-    fn answer(&self, status: &str, payload: impl IntoIterator<Item = Element>, out: &mut Out<impl Machine>) {
+    fn answer(
+        &self,
+        status: &str,
+        payload: impl IntoIterator<Item = Element>,
+        step: &mut Step<'_, impl Machine>,
+    ) {
         let command = el("command", ns::COMMANDS)
             .with("node", self.node)
             .with("sessionid", &self.session)
             .with("status", status)
             .children_of(payload);
-        out.route(self.iq.result(Some(&command)));
+        step.route(self.iq.result(Some(&command)));
     }
 }
 

@@ -20,13 +20,13 @@ fn unknown() -> IqAnswer {
 }
 
 fn account(cx: &mut Cx<'_, '_>, iq: &Stanza) -> IqAnswer {
-    if !iq.from.as_ref().is_some_and(|from| cx.env.options.is_host_address(from)) {
+    if !iq.from.as_ref().is_some_and(|from| cx.step.options.is_host_address(from)) {
         return unknown();
     }
     let session = &cx.session;
     let seen = match session.resources.is_empty() {
         true => session.features.get::<LastLogout>().map(LastLogout::seconds),
-        false => Some(cx.env.now.0 / 1_000),
+        false => Some(cx.step.now.0 / 1_000),
     };
     let account = json!({
         "contacts": session.roster.len(),
@@ -55,7 +55,7 @@ fn client(resource: &Resource) -> Value {
 }
 
 fn room(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> IqAnswer {
-    match iq.from.as_ref().is_some_and(|from| cx.env.options.is_host_address(from)) {
+    match iq.from.as_ref().is_some_and(|from| cx.step.options.is_host_address(from)) {
         true => IqAnswer::Result(Some(room::payload("room", &cx.room.inspect()))),
         false => unknown(),
     }

@@ -9,7 +9,7 @@ use muster_proto::hooks::{Cx, Responder};
 use muster_proto::invitations::{
     self, Invitation, LIFETIME, OPEN_MAX, OPEN_OF_ADMIN_MAX, Reservation, Token,
 };
-use muster_proto::machine::{Env, Out, Timestamp};
+use muster_proto::machine::{Env, Step, Timestamp};
 use muster_proto::options::{Domain, Inviters};
 use muster_proto::sasl::Hash;
 use muster_proto::stanza::StanzaError;
@@ -56,14 +56,13 @@ impl<M: Responder> Command<M> for Invite {
     }
 
     fn run(&self, cx: &mut Cx<'_, '_, M>, call: Call, _: &Form) -> Result<(), StanzaError> {
-        let domain = cx.env.options.domain(call.domain());
+        let domain = cx.step.options.domain(call.domain());
         let account = domain
             .zip(call.requester())
-            .is_some_and(|(domain, requester)| may_invite_to_register(&domain, &requester, cx.env));
+            .is_some_and(|(domain, requester)| may_invite_to_register(&domain, &requester, cx.step));
         create(
             cx.session.address(),
-            cx.env,
-            cx.out,
+            cx.step,
             call,
             Invitation { account, contact: true, ..Invitation::default() },
         );
@@ -98,7 +97,7 @@ impl<M: Responder> Command<M> for CreateAccount {
             form.boolean("roster-subscription").map_err(|_| bad_request("bad-payload"))?.unwrap_or(false);
         let invitation = Invitation { account: true, contact, ..Invitation::default() };
         let Some(username) = form.value("username").map(str::trim).filter(|name| !name.is_empty()) else {
-            create(cx.session.address(), cx.env, cx.out, call, invitation);
+            create(cx.session.address(), cx.step, call, invitation);
             return Ok(());
         };
         let refusal =
@@ -106,24 +105,24 @@ impl<M: Responder> Command<M> for CreateAccount {
         let name = BareJid::of(username, call.domain()).map_err(refusal)?;
         let invitation = Invitation { name: Some(name.to_string()), ..invitation };
         let reserved = Query::Field(invitations::reservations(call.domain()), name.to_string());
-        cx.out.query(AccountQuery::Exists(name.clone()), move |_, found, _, out| {
-            out.query(reserved, move |session, reserved, env, out| {
+        cx.step.query(AccountQuery::Exists(name.clone()), move |_, found, step| {
+            step.query(reserved, move |session, reserved, step| {
                 let is_reserved = |json: &[u8]| {
-                    serde_json::from_slice::<Reservation>(json).is_ok_and(|it| it.expires > env.now)
+                    serde_json::from_slice::<Reservation>(json).is_ok_and(|it| it.expires > step.now)
                 };
                 match (found, reserved) {
-                    (Err(error), _) | (_, Err(error)) => call.store_failed(&error, out),
-                    (Ok(Reply::Document(Some(_))), _) => call.fail(&format!("{name} exists already."), out),
+                    (Err(error), _) | (_, Err(error)) => call.store_failed(&error, step),
+                    (Ok(Reply::Document(Some(_))), _) => call.fail(&format!("{name} exists already."), step),
                     (_, Ok(Reply::Document(Some(json)))) if is_reserved(&json) => {
-                        call.fail(&format!("{name} is reserved by another invitation."), out);
+                        call.fail(&format!("{name} is reserved by another invitation."), step);
                     }
-                    _ if env.options.sites.is_enabled() => {
-                        out.operate(name, Operation::ClaimName, |session, claimed, env, out| match claimed {
-                            Ok(()) => create(session.address(), env, out, call, invitation),
-                            Err(error) => call.fail(&error.to_string(), out),
+                    _ if step.options.sites.is_enabled() => {
+                        step.operate(name, Operation::ClaimName, |session, claimed, step| match claimed {
+                            Ok(()) => create(session.address(), step, call, invitation),
+                            Err(error) => call.fail(&error.to_string(), step),
                         });
                     }
-                    _ => create(session.address(), env, out, call, invitation),
+                    _ => create(session.address(), step, call, invitation),
                 }
             });
         });
@@ -139,33 +138,33 @@ fn random(env: &Env<'_>, account: &BareJid) -> [u8; 12] {
 }
 
 /// Stores an invitation of this account and answers with its links.
-fn create(owner: &BareJid, env: &Env<'_>, out: &mut Out<impl Responder>, call: Call, invitation: Invitation) {
-    let token = Token::new(owner.clone(), random(env, owner));
+fn create(owner: &BareJid, step: &mut Step<'_, impl Responder>, call: Call, invitation: Invitation) {
+    let token = Token::new(owner.clone(), random(step, owner));
     let resource = call.resource().map(str::to_owned);
-    let invitation = Invitation { expires: Timestamp(env.now.0 + LIFETIME), resource, ..invitation };
-    out.query(Query::Map(token.key()), move |session, reply, env, out| {
+    let invitation = Invitation { expires: Timestamp(step.now.0 + LIFETIME), resource, ..invitation };
+    step.query(Query::Map(token.key()), move |session, reply, step| {
         let fields = match reply {
             Ok(Reply::Map(fields)) => fields,
             Ok(_) => vec![],
-            Err(error) => return call.store_failed(&error, out),
+            Err(error) => return call.store_failed(&error, step),
         };
         // The access of the client may have been revoked during the query.
         if call.resource().and_then(|name| session.account()?.resource_named(name)).is_none() {
-            return call.fail("Your session has ended. Please log in again.", out);
+            return call.fail("Your session has ended. Please log in again.", step);
         }
         let has_ended =
-            |json: &[u8]| Invitation::read(json).is_none_or(|invitation| invitation.expires <= env.now);
+            |json: &[u8]| Invitation::read(json).is_none_or(|invitation| invitation.expires <= step.now);
         let (old, open): (Vec<_>, Vec<_>) = fields.into_iter().partition(|(_, json)| has_ended(json));
-        let is_admin = call.requester().is_some_and(|it| env.options.administers(&it, call.domain()));
+        let is_admin = call.requester().is_some_and(|it| step.options.administers(&it, call.domain()));
         let max = if is_admin { OPEN_OF_ADMIN_MAX } else { OPEN_MAX };
         if open.len() >= max {
             let text =
                 format!("You have created {max} invitations in the last days. Please try again later.");
-            return call.fail(&text, out);
+            return call.fail(&text, step);
         }
         let mut writes = invitation.creation_writes(&token);
         writes.extend(old.into_iter().map(|(id, _)| Write::RemoveField(token.key(), id)));
-        store(call, token, invitation, writes, out);
+        store(call, token, invitation, writes, step);
     });
 }
 
@@ -174,13 +173,13 @@ fn store(
     token: Token,
     invitation: Invitation,
     writes: Vec<Write>,
-    out: &mut Out<impl Responder>,
+    step: &mut Step<'_, impl Responder>,
 ) {
-    out.store(writes, move |_, reply, env, out| {
+    step.store(writes, move |_, reply, step| {
         if let Err(error) = reply {
-            return call.store_failed(&error, out);
+            return call.store_failed(&error, step);
         }
-        let page = env.options.domain(call.domain()).and_then(|domain| token.web_page(&domain));
+        let page = step.options.domain(call.domain()).and_then(|domain| token.web_page(&domain));
         let field = |var, label, value: String| Field::text(var).label(label).value(value);
         let mut form = Form::new(FormKind::Result, INVITATION);
         form = form.field(field("uri", "Link for apps", invitation.uri(&token)));
@@ -188,6 +187,6 @@ fn store(
             form = form.field(field("landing-url", "Link for browsers", page));
         }
         form = form.field(field("expire", "Valid until", datetime::stamp(invitation.expires)));
-        call.report(form.to_element(), out);
+        call.report(form.to_element(), step);
     });
 }

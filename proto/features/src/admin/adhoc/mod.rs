@@ -144,7 +144,7 @@ impl Feature for Administration {
 
 /// The domain that the stanza is sent to, and the account that sends it.
 fn domain_and_requester(cx: &Cx<'_, '_, impl Responder>, iq: &Stanza) -> Option<(DomainRef, Requester)> {
-    let domain = cx.env.options.domain(iq.to.as_ref()?.domain().as_str())?;
+    let domain = cx.step.options.domain(iq.to.as_ref()?.domain().as_str())?;
     let account = Requester::of(iq.from.as_ref()?);
     cx.session.account().is_none_or(|session| !session.anonymous).then_some((domain, account))
 }
@@ -154,7 +154,7 @@ pub fn commands_for<M: Responder>(
     cx: &Cx<'_, '_, M>,
     iq: &Stanza,
 ) -> impl Iterator<Item = &'static dyn Command<M>> {
-    let (asked, env) = (domain_and_requester(cx, iq), cx.env);
+    let (asked, env) = (domain_and_requester(cx, iq), &cx.step.env);
     let may = move |command: &&dyn Command<M>| {
         asked.as_ref().is_some_and(|(domain, account)| command.is_allowed_for(account, domain, env))
     };
@@ -177,7 +177,7 @@ pub fn find<M: Responder>(
     let command =
         commands::<M>().into_iter().find(|command| command.node() == node).ok_or(Condition::ItemNotFound)?;
     let (domain, account) = domain_and_requester(cx, iq).ok_or(Condition::Forbidden)?;
-    match command.is_allowed_for(&account, &domain, cx.env) {
+    match command.is_allowed_for(&account, &domain, cx.step) {
         true => Ok(command),
         false if device_passwords::is_session(iq.from.as_ref()) => Err(Condition::Forbidden
             .text("A device password, or a login through a branch, has no administrative rights.")),
@@ -249,14 +249,14 @@ fn execute<M: Responder>(cx: &mut Cx<'_, '_, M>, iq: &Stanza) -> Result<(), Stan
     let (domain, requester) = domain_and_requester(cx, iq).ok_or(Condition::Forbidden)?;
     let session = command_element.attr("sessionid").filter(|id| !id.is_empty());
     let call = match session {
-        None => Call::begin(cx.env, iq, command.node(), &domain.name),
+        None => Call::begin(cx.step, iq, command.node(), &domain.name),
         Some(id) => Call::resume(cx, iq, command.node(), &domain.name, id)?,
     };
     let is_new = session.is_none();
     match command_element.attr("action").unwrap_or("execute") {
         "cancel" if is_new => return Err(bad_request("bad-sessionid")),
         "cancel" => {
-            call.cancel(cx.out);
+            call.cancel(cx.step);
             session.into_iter().for_each(|id| call::end(cx, id));
             return Ok(());
         }
@@ -267,15 +267,15 @@ fn execute<M: Responder>(cx: &mut Cx<'_, '_, M>, iq: &Stanza) -> Result<(), Stan
     }
     let submitted = Form::inside(&command_element).map_err(|_| bad_request("bad-payload"))?;
     let run = |cx: &mut Cx<'_, '_, M>, call: Call, offered: &Form, form: &Form| {
-        let is_admin = cx.env.options.administers(&requester, &domain.name);
-        let done = authorize(&requester, command.scope(), &call, form, cx.env)
+        let is_admin = cx.step.options.administers(&requester, &domain.name);
+        let done = authorize(&requester, command.scope(), &call, form, cx.step)
             .and_then(|()| command.run(cx, call, form));
         if is_admin {
-            write_audit(&requester, command.name(), &domain.name, &[offered, form], done.is_err(), cx.env);
+            write_audit(&requester, command.name(), &domain.name, &[offered, form], done.is_err(), cx.step);
         }
         done
     };
-    match (command.form(&domain, cx.env), submitted) {
+    match (command.form(&domain, cx.step), submitted) {
         (None, _) => {
             let empty = Form::new(FormKind::Submit, ns::ADMIN);
             run(cx, call, &empty, &empty)

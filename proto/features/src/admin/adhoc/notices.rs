@@ -71,11 +71,11 @@ impl<M: Responder> Command<M> for Announce {
     fn run(&self, cx: &mut Cx<'_, '_, M>, call: Call, form: &Form) -> Result<(), StanzaError> {
         let domain = call.domain();
         let message = notices::message(domain, "Announcement", &text(form, "announcement")?);
-        cx.out.broadcast(NodeBroadcast::Announce(domain.into(), message), move |_, unconfirmed, _, out| {
+        cx.step.broadcast(NodeBroadcast::Announce(domain.into(), message), move |_, unconfirmed, step| {
             match unconfirmed {
-                0 => call.complete("The announcement was sent.", out),
+                0 => call.complete("The announcement was sent.", step),
                 _ => call
-                    .warn("Not all nodes have confirmed the announcement. Some users may not get it.", out),
+                    .warn("Not all nodes have confirmed the announcement. Some users may not get it.", step),
             }
         });
         Ok(())
@@ -105,10 +105,10 @@ impl<M: Responder> Command<M> for EditNotice {
     fn run(&self, cx: &mut Cx<'_, '_, M>, call: Call, form: &Form) -> Result<(), StanzaError> {
         let text = self.label.map(|_| text(form, self.var)).transpose()?;
         let json = text.and_then(|text| match self.var {
-            "motd" => serde_json::to_string(&Notice { text, since: cx.env.now }).ok(),
+            "motd" => serde_json::to_string(&Notice { text, since: cx.step.now }).ok(),
             _ => serde_json::to_string(&text).ok(),
         });
-        change(call, self.var, json, None, cx.out);
+        change(call, self.var, json, None, cx.step);
         Ok(())
     }
 }

@@ -83,11 +83,11 @@ fn report(
     show: impl FnOnce(Reply) -> Option<Element> + Send + 'static,
 ) {
     let read: Read = query.into();
-    cx.out.gather(read, cx.env.options, move |_, gathered, _, out| {
+    cx.step.gather(read, cx.step.options, move |_, gathered, step| {
         let unexpected = || StoreError::Failed("unexpected type of reply".into());
         match gathered.and_then(|all| Ok((show(all.reply).ok_or_else(unexpected)?, all.unanswered))) {
-            Ok((result, unanswered)) => call.report_of_sites(result, &unanswered, out),
-            Err(error) => call.store_failed(&error, out),
+            Ok((result, unanswered)) => call.report_of_sites(result, &unanswered, step),
+            Err(error) => call.store_failed(&error, step),
         }
     });
 }
@@ -153,8 +153,8 @@ impl<M: Responder> Command<M> for ShowRoster {
             return Err(bad_request("bad-payload").text("One roster at a time."));
         };
         let (roster, account) = (Key::new(collection::ROSTER, account.as_str()), account.clone());
-        call.require_reachable(&account, cx.env)?;
-        let lists = cx.env.options.groups.visible(&account, cx.env.options);
+        call.require_reachable(&account, cx.step)?;
+        let lists = cx.step.options.groups.visible(&account, cx.step.options);
         report(cx, call, Query::Map(roster), move |reply| {
             let Reply::Map(fields) = reply else { return None };
             let fields = roster::with_shared_contacts(fields, &account, lists);

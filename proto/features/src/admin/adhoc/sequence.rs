@@ -2,7 +2,7 @@
 
 use jid::BareJid;
 use muster_proto::accounts::{AccountError, Operation};
-use muster_proto::machine::{Machine, Out};
+use muster_proto::machine::{Machine, Step};
 
 use super::call::Call;
 
@@ -21,28 +21,28 @@ pub(super) fn run(
     accounts: Vec<BareJid>,
     success: &'static str,
     call: Call,
-    out: &mut Out<impl Machine>,
+    step: &mut Step<'_, impl Machine>,
 ) {
-    Sequence { operation, remaining: accounts, failures: vec![], success, call }.advance(out);
+    Sequence { operation, remaining: accounts, failures: vec![], success, call }.advance(step);
 }
 
 impl Sequence {
-    fn advance(mut self, out: &mut Out<impl Machine>) {
+    fn advance(mut self, step: &mut Step<'_, impl Machine>) {
         let Some(account) = self.remaining.pop() else {
             return match self.failures.is_empty() {
-                true => self.call.complete(self.success, out),
-                false => self.call.fail(&self.failures.join(" "), out),
+                true => self.call.complete(self.success, step),
+                false => self.call.fail(&self.failures.join(" "), step),
             };
         };
-        out.operate(account.clone(), self.operation.clone(), move |_, outcome, _, out| {
+        step.operate(account.clone(), self.operation.clone(), move |_, outcome, step| {
             match outcome {
                 Ok(()) => {}
-                Err(AccountError::Store(error)) => return self.call.store_failed(&error, out),
+                Err(AccountError::Store(error)) => return self.call.store_failed(&error, step),
                 Err(AccountError::Exists) => self.failures.push(format!("{account} exists already.")),
                 Err(AccountError::Unknown) => self.failures.push(format!("{account} does not exist.")),
                 Err(error) => self.failures.push(format!("{account}: {error}")),
             }
-            self.advance(out);
+            self.advance(step);
         });
     }
 }

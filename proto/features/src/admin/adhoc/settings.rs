@@ -7,7 +7,7 @@ use minidom::Element;
 use muster_proto::accounts::{AccountError, Operation};
 use muster_proto::form::{Field, FieldKind, Form, FormKind};
 use muster_proto::hooks::{Cx, Responder};
-use muster_proto::machine::{Env, Out};
+use muster_proto::machine::{Env, Step};
 use muster_proto::ns;
 use muster_proto::options::Domain;
 use muster_proto::runtime_settings::{LIST_MAX, Settings};
@@ -70,20 +70,20 @@ pub(super) fn change(
     field: &'static str,
     json: Option<String>,
     result: Option<Element>,
-    out: &mut Out<impl Responder>,
+    step: &mut Step<'_, impl Responder>,
 ) {
     let Ok(domain) = BareJid::stored(call.domain()) else {
-        return call.fail("The domain is not valid.", out);
+        return call.fail("The domain is not valid.", step);
     };
-    out.operate(domain, Operation::Configure(field.into(), json), move |_, outcome, _, out| match (outcome, result) {
-        (Ok(()), Some(result)) => call.report(result, out),
-        (Ok(()), None) => call.complete("Done.", out),
+    step.operate(domain, Operation::Configure(field.into(), json), move |_, outcome, step| match (outcome, result) {
+        (Ok(()), Some(result)) => call.report(result, step),
+        (Ok(()), None) => call.complete("Done.", step),
         (Err(AccountError::Unconfirmed), _) => call.warn(
             "The change is stored, but not all nodes have confirmed it. They apply it within a minute after they can be reached.",
-            out,
+            step,
         ),
-        (Err(AccountError::Store(error)), _) => call.store_failed(&error, out),
-        (Err(error), _) => call.fail(&error.to_string(), out),
+        (Err(AccountError::Store(error)), _) => call.store_failed(&error, step),
+        (Err(error), _) => call.fail(&error.to_string(), step),
     });
 }
 
@@ -124,13 +124,13 @@ impl<M: Responder> Command<M> for EditList {
             return Err(bad_request("bad-payload").text("This is the server's own domain."));
         }
         // An administrator from the configuration is not stored, and so loses the right when the operator removes the name.
-        let domain = cx.env.options.domain(call.domain()).filter(|_| self.field == "admins");
+        let domain = cx.step.options.domain(call.domain()).filter(|_| self.field == "admins");
         let is_configured = |entry: &str| {
             domain.as_ref().is_some_and(|it| it.admins.iter().any(|admin| admin.as_str() == entry))
         };
         let stored: Vec<_> = list.iter().filter(|entry| !is_configured(entry)).collect();
         let json = if stored.is_empty() { None } else { serde_json::to_string(&stored).ok() };
-        change(call, self.field, json, result(self.var, list), cx.out);
+        change(call, self.field, json, result(self.var, list), cx.step);
         Ok(())
     }
 }

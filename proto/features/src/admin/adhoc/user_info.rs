@@ -8,7 +8,7 @@ use muster_proto::authorization::Scope;
 use muster_proto::datetime;
 use muster_proto::form::{Field, FieldKind, Form, FormKind};
 use muster_proto::hooks::{Cx, IqAnswer, Responder};
-use muster_proto::machine::{Env, Out, Read};
+use muster_proto::machine::{Env, Read, Step};
 use muster_proto::ns;
 use muster_proto::options::Domain;
 use muster_proto::stanza::{Condition, IqType, Kind, Stanza, StanzaError};
@@ -31,7 +31,7 @@ pub(super) struct Statistics;
 /// Reports the last login and the clients of an account (see [`ns::ACCOUNT`]). The request comes from the session of a local
 /// administrator, or from the host on behalf of an administrator at another server.
 pub(super) fn answer(cx: &mut Cx<'_, '_>, iq: &Stanza) -> IqAnswer {
-    let (options, domain) = (cx.env.options, cx.session.address.domain().as_str());
+    let (options, domain) = (cx.step.options, cx.session.address.domain().as_str());
     let may_ask = |from: &jid::Jid| {
         options.is_host_address(from) || (from.is_bare() && options.is_administrator(&from.to_bare(), domain))
     };
@@ -57,12 +57,11 @@ struct AccountReport {
 fn query_account<M: Responder>(
     account: &BareJid,
     session: &mut M,
-    env: &Env<'_>,
-    out: &mut Out<M>,
-    then: impl FnOnce(Option<AccountReport>, &mut M, &Env<'_>, &mut Out<M>) + Send + 'static,
+    step: &mut Step<'_, M>,
+    then: impl FnOnce(Option<AccountReport>, &mut M, &mut Step<'_, M>) + Send + 'static,
 ) {
     let request = Element::bare("account", ns::ACCOUNT);
-    session.request(IqType::Get, account.clone().into(), &request, env, out, |session, answer, env, out| {
+    session.request(IqType::Get, account.clone().into(), &request, step, |session, answer, step| {
         let account = answer.and_then(|answer| answer.child("account", ns::ACCOUNT));
         // An error repeats the request, which looks like an empty report.
         let account =
@@ -71,7 +70,7 @@ fn query_account<M: Responder>(
             last_login: account.attr("log-in").map(ToOwned::to_owned),
             clients: account.children().map(Element::text).collect(),
         });
-        then(info, session, env, out);
+        then(info, session, step);
     });
 }
 
@@ -99,9 +98,9 @@ impl<M: Responder> Command<M> for LastLogin {
         if accounts.len() > ACCOUNTS_MAX {
             return Err(bad_request("bad-payload").text(format!("{ACCOUNTS_MAX} accounts at a time.")));
         }
-        accounts.iter().try_for_each(|account| call.require_reachable(account, cx.env))?;
+        accounts.iter().try_for_each(|account| call.require_reachable(account, cx.step))?;
         let found = CollectedReports { remaining: accounts, accounts: vec![], times: vec![], call };
-        found.query_next(cx.session, cx.env, cx.out);
+        found.query_next(cx.session, cx.step);
         Ok(())
     }
 }
@@ -115,21 +114,21 @@ struct CollectedReports {
 }
 
 impl CollectedReports {
-    fn query_next<M: Responder>(mut self, session: &mut M, env: &Env<'_>, out: &mut Out<M>) {
+    fn query_next<M: Responder>(mut self, session: &mut M, step: &mut Step<'_, M>) {
         let Some(account) = self.remaining.pop() else {
             let field = |var, values: Vec<String>| Field::new(FieldKind::TextMulti, var).values(values);
             let result = Form::new(FormKind::Result, ns::ADMIN);
             let result =
                 result.field(field("accountjids", self.accounts)).field(field("lastlogin", self.times));
-            return self.call.report(result.to_element(), out);
+            return self.call.report(result.to_element(), step);
         };
-        query_account(&account.clone(), session, env, out, move |info, session, env, out| {
+        query_account(&account.clone(), session, step, move |info, session, step| {
             let Some(info) = info else {
-                return self.call.fail(&format!("{account} does not exist."), out);
+                return self.call.fail(&format!("{account} does not exist."), step);
             };
             self.accounts.push(account.to_string());
             self.times.push(info.last_login.unwrap_or_else(|| "never".to_owned()));
-            self.query_next(session, env, out);
+            self.query_next(session, step);
         });
     }
 }
@@ -163,19 +162,19 @@ impl<M: Responder> Command<M> for Statistics {
         let account = named.pop_first().filter(|_| named.is_empty());
         let account =
             account.ok_or_else(|| bad_request("bad-payload").text("Please name exactly one account."))?;
-        call.require_reachable(&account, cx.env)?;
+        call.require_reachable(&account, cx.step)?;
         let count = |name| Read::Store(Query::Count(Key::new(name, account.as_str())));
         let (contacts, waiting) = (count(collection::ROSTER), count(collection::OFFLINE));
-        query_account(&account.clone(), cx.session, cx.env, cx.out, move |info, _, env, out| {
-            let Some(info) = info else { return call.fail(&format!("{account} does not exist."), out) };
-            out.gather(contacts, env.options, move |_, contacts, env, out| {
-                out.gather(waiting, env.options, move |_, waiting, _, out| {
+        query_account(&account.clone(), cx.session, cx.step, move |info, _, step| {
+            let Some(info) = info else { return call.fail(&format!("{account} does not exist."), step) };
+            step.gather(contacts, step.options, move |_, contacts, step| {
+                step.gather(waiting, step.options, move |_, waiting, step| {
                     match (contacts.map(|it| it.reply), waiting.map(|it| it.reply)) {
                         (Ok(Reply::Count(contacts)), Ok(Reply::Count(waiting))) => {
-                            call.report(report(contacts, waiting, info), out);
+                            call.report(report(contacts, waiting, info), step);
                         }
-                        (Err(error), _) | (_, Err(error)) => call.store_failed(&error, out),
-                        _ => call.fail("The store is unavailable.", out),
+                        (Err(error), _) | (_, Err(error)) => call.store_failed(&error, step),
+                        _ => call.fail("The store is unavailable.", step),
                     }
                 });
             });

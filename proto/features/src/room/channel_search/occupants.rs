@@ -44,9 +44,9 @@ pub(super) fn register(hooks: &mut Hooks) {
     }
 }
 
-fn write(RoomCx { room, env, out }: &mut RoomCx<'_, '_>, event: &RoomEvent<'_>) {
+fn write(RoomCx { room, step }: &mut RoomCx<'_, '_>, event: &RoomEvent<'_>) {
     let old = room.features.get::<Schedule>().copied().unwrap_or_default();
-    let waiting = old.next.filter(|next| *next > env.now);
+    let waiting = old.next.filter(|next| *next > step.now);
     let is_shown = room.is_open_to_all() && !matches!(event, RoomEvent::Destroying);
     let occupants = if is_shown { room.occupant_count() } else { 0 };
     if matches!(event, RoomEvent::Timer) && waiting == old.next || occupants == 0 && old.next.is_none() {
@@ -55,22 +55,22 @@ fn write(RoomCx { room, env, out }: &mut RoomCx<'_, '_>, event: &RoomEvent<'_>) 
     let key = Key::new(collection::ROOM_OCCUPANTS, room.address.domain().as_str());
     let field = room.address.to_string();
     if occupants == 0 {
-        out.persist(vec![Write::RemoveField(key, field)]);
+        step.persist(vec![Write::RemoveField(key, field)]);
         // A room that became persistent has stored the schedule with its other state.
-        return room.persist_state::<Schedule>(&Schedule::default(), out);
+        return room.persist_state::<Schedule>(&Schedule::default(), step);
     }
-    let after = |millis| Timestamp(env.now.0 + millis);
+    let after = |millis| Timestamp(step.now.0 + millis);
     let mut new = old;
     // Users must not wait for an unavailable store when they enter.
-    if env.queue == QueueState::Normal && new.writes.take(1, &WRITES, Duration::from_millis(env.now.0)) {
+    if step.queue == QueueState::Normal && new.writes.take(1, &WRITES, Duration::from_millis(step.now.0)) {
         let json = serde_json::to_vec(&Occupants { occupants, until: after(VALID_MS) })
             .expect("numbers are plain data");
-        out.persist(vec![Write::SetField(key, field, json)]);
+        step.persist(vec![Write::SetField(key, field, json)]);
         new.next = Some(after(VALID_MS / 2));
     } else {
         new.next = waiting.into_iter().chain([after(DELAY_MS)]).min();
     }
     if new != old {
-        room.change_state::<Schedule>(&new, out);
+        room.change_state::<Schedule>(&new, step);
     }
 }

@@ -39,7 +39,7 @@ pub(super) fn register(hooks: &mut Hooks) {
         if let RoomEvent::MessageSent { message, .. } = *event
             && let Some(target) = target(cx.room, message)
         {
-            retract(cx, target, retracted(message.id.as_deref(), cx.env.now), RETRIES_MAX);
+            retract(cx, target, retracted(message.id.as_deref(), cx.step.now), RETRIES_MAX);
         }
     });
 }
@@ -72,7 +72,7 @@ fn check(cx: &mut RoomCx<'_, '_>, message: &mut Stanza) -> Verdict {
         );
     }
     let Some(Target { requester, .. }) = target(cx.room, message) else { return Verdict::Pass };
-    let allowed = cx.room.may_search(&message.clone().with_from(requester), cx.env, cx.out);
+    let allowed = cx.room.may_search(&message.clone().with_from(requester), cx.step);
     allowed.map_or_else(Verdict::Refuse, |()| Verdict::Pass)
 }
 
@@ -94,8 +94,8 @@ fn retract(cx: &mut RoomCx<'_, '_>, target: Target, retracted: Element, retries:
         Ok((_, versions)) => drop(remove(cx, versions, &retracted)),
         Err(error) if error.condition == Condition::ItemNotFound || retries == 0 => {}
         // The search is repeated when the earlier writes are stored, because then the store is available again.
-        Err(_) => cx.out.persist_then(vec![], move |room, env, out| {
-            retract(&mut RoomCx { room, env, out }, target, retracted, retries - 1);
+        Err(_) => cx.step.persist_then(vec![], move |room, step| {
+            retract(&mut RoomCx { room, step }, target, retracted, retries - 1);
         }),
     });
 }
@@ -110,8 +110,8 @@ pub fn remove(cx: &mut RoomCx<'_, '_>, versions: Vec<Version>, retracted: &Eleme
     let tombstones: Vec<_> = versions.into_iter().filter_map(tombstone).collect();
     let ids: Vec<_> = tombstones.iter().map(|(id, _)| *id).collect();
     if !ids.is_empty() {
-        cx.room.replace(tombstones, cx.out);
-        cx.room.persist_state::<Removed>(&names, cx.out);
+        cx.room.replace(tombstones, cx.step);
+        cx.room.persist_state::<Removed>(&names, cx.step);
     }
     ids
 }

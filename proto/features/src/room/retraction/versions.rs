@@ -126,8 +126,8 @@ pub fn find(
     }
     // An imported message has the id that the old server gave it.
     let query = Query::Field(imported::index(cx.room.address.as_str()), target.id.clone());
-    cx.out.query(query, move |room, reply, env, out| {
-        let cx = &mut RoomCx { room, env, out };
+    cx.step.query(query, move |room, reply, step| {
+        let cx = &mut RoomCx { room, step };
         match reply {
             Ok(Reply::Document(Some(value))) => {
                 find_entry(cx, imported::read_index_value(&value).map(|(id, _)| id), target, then);
@@ -170,9 +170,7 @@ fn find_entry(
     };
     let Some(id) = id else { return start(cx, Ok(vec![])) };
     let page = Page { after: id.checked_sub(1), limit: 1, ..Page::default() };
-    cx.room.read_archive(page, cx.env, cx.out, |room, entries, env, out| {
-        start(&mut RoomCx { room, env, out }, entries)
-    });
+    cx.room.read_archive(page, cx.step, |room, entries, step| start(&mut RoomCx { room, step }, entries));
 }
 
 /// The newest recent message that has this id from its author. An id that several authors have used names nothing.
@@ -235,13 +233,13 @@ impl Search {
             return (self.then)(cx, Ok((self.target_id, versions.map(|(version, _)| version).collect())));
         }
         let is_older = page.newest;
-        cx.room.read_archive(page, cx.env, cx.out, move |room, entries, env, out| {
+        cx.room.read_archive(page, cx.step, move |room, entries, step| {
             let entries = match entries {
                 Ok(entries) => entries,
-                Err(error) => return (self.then)(&mut RoomCx { room, env, out }, Err(error)),
+                Err(error) => return (self.then)(&mut RoomCx { room, step }, Err(error)),
             };
             let bytes = entries.iter().map(|(_, xml)| xml.len()).sum();
-            room.charge_reading(Some(&self.requester), reading_points(bytes), env);
+            room.charge_reading(Some(&self.requester), reading_points(bytes), step);
             let may_be_own =
                 entries.iter().filter(|(_, xml)| memmem::find(xml, self.author.as_bytes()).is_some());
             let parsed = may_be_own.filter_map(|(id, xml)| Some((*id, muster_proto::xml::parse(xml)?)));
@@ -258,7 +256,7 @@ impl Search {
                     self.messages.extend(own);
                 }
             }
-            self.run(&mut RoomCx { room, env, out });
+            self.run(&mut RoomCx { room, step });
         });
     }
 }

@@ -4,7 +4,7 @@
 
 use muster_proto::hooks::{Cx, IqAnswer, Responder, State};
 use muster_proto::host::Host;
-use muster_proto::machine::{Env, Out, Timestamp, store_error};
+use muster_proto::machine::{Step, Timestamp, store_error};
 use muster_proto::ns;
 use muster_proto::options::Domain;
 use muster_proto::session::Session;
@@ -57,19 +57,19 @@ pub(super) fn charge(
     cx: &mut Cx<'_, '_>,
     iq: Stanza,
     bytes: u64,
-    grant: impl FnOnce(&mut Session, &Stanza, &Env<'_>, &mut Out<Session>) -> bool + Send + 'static,
+    grant: impl FnOnce(&mut Session, &Stanza, &mut Step<'_, Session>) -> bool + Send + 'static,
 ) {
     let (domain, request) = (cx.session.address.to_domain(), el(REQUEST, ns::INSPECTION));
     let request = request.with("bytes", bytes.to_string());
     let (to, refund) = (domain.clone().into(), request.clone().with("refund", "true"));
-    cx.session.request(IqType::Set, to, &request, cx.env, cx.out, move |session, answer, env, out| {
+    cx.session.request(IqType::Set, to, &request, cx.step, move |session, answer, step| {
         match answer.map(|answer| answer.child("error", ns::CLIENT)) {
-            Some(None) if grant(session, &iq, env, out) => {}
-            Some(None) => session.request(IqType::Set, domain.into(), &refund, env, out, |_, _, _, _| {}),
-            Some(Some(error)) => iq.error_with(&error).into_iter().for_each(|answer| out.route(answer)),
+            Some(None) if grant(session, &iq, step) => {}
+            Some(None) => session.request(IqType::Set, domain.into(), &refund, step, |_, _, _| {}),
+            Some(Some(error)) => iq.error_with(&error).into_iter().for_each(|answer| step.route(answer)),
             None => {
                 let text = "The server cannot accept files now. Please try again in a minute.";
-                out.refuse(&iq, Condition::ResourceConstraint.text(text));
+                step.refuse(&iq, Condition::ResourceConstraint.text(text));
             }
         }
     });
@@ -81,33 +81,33 @@ pub(super) fn count(cx: &mut Cx<'_, '_, Host>, iq: &Stanza) -> Result<IqAnswer, 
     let is_own = iq.from.as_ref().is_some_and(|from| from.is_bare() && from.domain().as_str() == name);
     let request = iq.child(REQUEST, ns::INSPECTION).filter(|_| is_own).ok_or(Condition::Forbidden)?;
     let bytes: u64 = request.attr("bytes").and_then(|text| text.parse().ok()).ok_or(Condition::BadRequest)?;
-    let days_max = cx.env.options.upload.as_ref().ok_or(Condition::ServiceUnavailable)?.days_max;
+    let days_max = cx.step.options.upload.as_ref().ok_or(Condition::ServiceUnavailable)?.days_max;
     let (is_refund, iq) = (request.attr("refund").is_some(), iq.clone());
-    cx.out.query(query(&name), move |host, reply, env, out| {
+    cx.step.query(query(&name), move |host, reply, step| {
         let Unwritten(usage, writes) = host.transient.value::<Unwritten>();
         match reply {
             Ok(reply) if *writes == 0 => *usage = read(&reply),
             Ok(_) => {}
-            Err(error) => return out.refuse(&iq, store_error(&error)),
+            Err(error) => return step.refuse(&iq, store_error(&error)),
         }
-        let slot = SlotGranted { day: day(env.now), bytes, since: day(env.now).saturating_sub(days_max) };
-        match env.options.domain(&name).and_then(|domain| domain.quota.upload_bytes_max) {
+        let slot = SlotGranted { day: day(step.now), bytes, since: day(step.now).saturating_sub(days_max) };
+        match step.options.domain(&name).and_then(|domain| domain.quota.upload_bytes_max) {
             _ if is_refund => {
                 usage.0.iter_mut().last().into_iter().for_each(|(_, sum)| *sum -= bytes.min(*sum))
             }
             Some(quota) if usage.sum_since(slot.since).saturating_add(bytes) > quota => {
-                return out.refuse(&iq, exceeded(&name, quota, days_max));
+                return step.refuse(&iq, exceeded(&name, quota, days_max));
             }
             _ => usage.apply(slot),
         }
         *writes += 1;
         let json = serde_json::to_vec(usage).expect("a usage is plain data");
         let write = Write::SetField(key(&name), UploadUsage::NAME.to_owned(), json);
-        out.store(vec![write], move |host, reply, _, out| {
+        step.store(vec![write], move |host, reply, step| {
             host.transient.value::<Unwritten>().1 -= 1;
             match reply {
-                Ok(_) => out.route(iq.result(None)),
-                Err(error) => out.refuse(&iq, store_error(&error)),
+                Ok(_) => step.route(iq.result(None)),
+                Err(error) => step.refuse(&iq, store_error(&error)),
             }
         });
     });

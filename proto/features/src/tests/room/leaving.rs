@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use muster_proto::hooks::Features;
-use muster_proto::machine::{Env, Machine, Out, Timestamp};
+use muster_proto::machine::{Env, Machine, Step, Timestamp};
 use muster_proto::room::Input;
 
 use super::*;
@@ -160,12 +160,12 @@ fn a_new_owner_expects_refusals_of_private_messages_for_a_minute() {
         queue: Default::default(),
         arrival: None,
     };
-    room.on_takeover(0, &env(scene.world.now.0), &mut Out::default());
+    room.on_takeover(0, &mut Step::new(env(scene.world.now.0)));
     let error = format!("<error type='cancel'><service-unavailable xmlns='{}'/></error>", ns::STANZAS);
     let error = format!("<message from='{HAG}' to='{ROOM}/first' type='error' id='p'>{error}</message>");
     for (millis, leaves) in [(59_000, false), (60_000, true)] {
-        let (input, mut out) = (Input::Stanza(muster_proto::testing::stanza(&error)), Out::default());
-        room.handle(input, &env(scene.world.now.0 + millis), &mut out);
-        assert_eq!(!out.effects.is_empty(), leaves, "{millis}");
+        let mut step = Step::new(env(scene.world.now.0 + millis));
+        room.handle(Input::Stanza(muster_proto::testing::stanza(&error)), &mut step);
+        assert_eq!(!step.out.effects.is_empty(), leaves, "{millis}");
     }
 }

@@ -1,7 +1,7 @@
 //! The cost of a large room: one effect for each message, whatever the number of occupants.
 
 use muster_proto::hooks::Features;
-use muster_proto::machine::{Effect, Env, Machine, Out, Timestamp};
+use muster_proto::machine::{Effect, Env, Machine, Out, Step, Timestamp};
 use muster_proto::room::{Input, Room};
 use muster_proto::stanza::Trace;
 
@@ -15,10 +15,10 @@ fn step(room: &mut Room, xml: &str) -> Out<Room> {
 }
 
 fn take(room: &mut Room, stanza: Stanza) -> Out<Room> {
-    at(Timestamp(1_700_000_000_000), |env, out| room.handle(Input::Stanza(stanza), env, out))
+    at(Timestamp(1_700_000_000_000), |step| room.handle(Input::Stanza(stanza), step))
 }
 
-fn at(now: Timestamp, act: impl FnOnce(&Env<'_>, &mut Out<Room>)) -> Out<Room> {
+fn at(now: Timestamp, act: impl FnOnce(&mut Step<'_, Room>)) -> Out<Room> {
     let options = crate::testing::options();
     options.domains.update("montague.lit", |domain| domain.room_creators = RoomCreators::Anyone);
     let features = Features::new(vec![]);
@@ -30,9 +30,9 @@ fn at(now: Timestamp, act: impl FnOnce(&Env<'_>, &mut Out<Room>)) -> Out<Room> {
         queue: Default::default(),
         arrival: None,
     };
-    let mut out = Out::default();
-    act(&env, &mut out);
-    out
+    let mut step = Step::new(env);
+    act(&mut step);
+    step.out
 }
 
 fn crowd() -> Room {
@@ -162,7 +162,7 @@ fn steps(room: &mut Room, payload: &str) -> Vec<usize> {
     let request = format!("<iq type='set' id='q' from='u0@shakespeare.lit/r' to='{ROOM}'>{payload}</iq>");
     let mut steps = vec![sent(&step(room, &request))];
     while let Some(now) = room.next_timer() {
-        steps.push(sent(&at(now, |env, out| room.on_timer(env, out))));
+        steps.push(sent(&at(now, |step| room.on_timer(step))));
     }
     steps
 }

@@ -2,7 +2,7 @@
 
 use jid::BareJid;
 use muster_proto::hooks::Features;
-use muster_proto::machine::{Effect, Env, Machine, Out, SocketId, Timestamp, ToSocket};
+use muster_proto::machine::{Effect, Env, Machine, Out, SocketId, Step, Timestamp, ToSocket};
 use muster_proto::session::{Change, Input, Session, SessionRequest, SmEvent};
 use muster_proto::stanza::MessageType;
 use muster_proto::store::{Query, Reply, StoreError};
@@ -14,11 +14,11 @@ const MESSAGE: &str = "<message to='romeo@montague.lit' type='chat'><body/></mes
 
 /// A step of a machine without a replica.
 fn step(session: &mut Session, input: Input) -> Out<Session> {
-    with_env(|env, out| session.handle(input, env, out))
+    with_env(|step| session.handle(input, step))
 }
 
-fn with_env(step: impl FnOnce(&Env<'_>, &mut Out<Session>)) -> Out<Session> {
-    let (options, features, mut out) = (options(), Features::new(vec![]), Out::default());
+fn with_env(run: impl FnOnce(&mut Step<'_, Session>)) -> Out<Session> {
+    let (options, features) = (options(), Features::new(vec![]));
     let env = Env {
         now: Timestamp(1),
         random: 1,
@@ -27,8 +27,9 @@ fn with_env(step: impl FnOnce(&Env<'_>, &mut Out<Session>)) -> Out<Session> {
         queue: Default::default(),
         arrival: None,
     };
-    step(&env, &mut out);
-    out
+    let mut step = Step::new(env);
+    run(&mut step);
+    step.out
 }
 
 /// Juliet's session, with one client.
@@ -52,9 +53,9 @@ fn a_stanza_is_counted_when_all_that_it_led_to_is_safe() {
     assert!(step(&mut session, said()).effects.is_empty(), "it has come before");
     let heard = |session: &Session| session.resources[0].managed.as_ref().unwrap().inbound_handled;
     assert_eq!(heard(&session), 0);
-    session.mark_handled(sid, 2, &mut Out::default());
+    with_env(|step| session.mark_handled(sid, 2, step));
     assert_eq!(heard(&session), 0, "nobody said that");
-    session.mark_handled(sid, 1, &mut Out::default());
+    with_env(|step| session.mark_handled(sid, 1, step));
     assert_eq!(heard(&session), 1);
 }
 
@@ -140,20 +141,19 @@ fn a_new_owner_delivers_stored_messages_before_newer_ones() {
     assert!(matches!(&newer[..], [read, Effect::Persist(..)] if is_read(read)), "it queues behind them");
     // No new message is needed to start the delivery.
     let mut heir = session.clone();
-    let went_on = with_env(|env, out| heir.on_takeover(1, env, out));
+    let went_on = with_env(|step| heir.on_takeover(1, step));
     assert!(went_on.effects.len() == 1 && went_on.effects.iter().all(is_read));
     // While one of them may still be written, the store may not have it yet.
     let Some(Effect::Query(_, then)) = went_on.effects.into_iter().next() else { panic!() };
-    with_env(|env, out| then(&mut heir, Ok(Reply::Page(vec![])), env, out));
+    with_env(|step| then(&mut heir, Ok(Reply::Page(vec![])), step));
     assert_eq!(heir.offline.count, 1);
     // An unreadable message does not delay the others.
     let mut heir = session.clone();
-    let Some(Effect::Query(_, then)) =
-        with_env(|env, out| heir.on_takeover(0, env, out)).effects.into_iter().next()
+    let Some(Effect::Query(_, then)) = with_env(|step| heir.on_takeover(0, step)).effects.into_iter().next()
     else {
         panic!()
     };
-    with_env(|env, out| then(&mut heir, Err(StoreError::Unavailable(String::new())), env, out));
+    with_env(|step| then(&mut heir, Err(StoreError::Unavailable(String::new())), step));
     let newer = step(&mut heir, said()).effects;
     assert!(matches!(&newer[..], [Effect::Socket(..), read] if is_read(read)));
 }
