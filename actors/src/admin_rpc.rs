@@ -4,7 +4,7 @@
 //! any other. The resource of that address contains the node and the id of the request. A message shows its sender to
 //! users, so it carries the id in its trace, and its refusal is reported to all nodes.
 
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use jid::{BareJid, Jid};
@@ -15,6 +15,7 @@ use muster_proto::runtime_settings::{NodeBroadcast, OnlineUsers};
 use muster_proto::session::Order;
 use muster_proto::site::SiteId;
 use muster_proto::stanza::{Stanza, Trace};
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot};
 
@@ -45,17 +46,17 @@ pub enum Request {
     /// A request of the administration API: see [`System::admin_requests`].
     Admin(Box<str>),
     /// The node reads this group from the store, and responds when it acts by it.
-    ReloadGroup(#[serde(with = "muster_proto::wire::VariantSince::<9>")] GroupId),
+    ReloadGroup(GroupId),
     /// A request about the sites.
-    Sites(#[serde(with = "muster_proto::wire::VariantSince::<10>")] SitesRequest),
+    Sites(SitesRequest),
     /// A request about the home registry, as JSON.
-    Homes(#[serde(with = "muster_proto::wire::VariantSince::<10>")] Box<str>),
+    Homes(Box<str>),
     /// A request about the logs between sites.
-    SiteLogs(#[serde(with = "muster_proto::wire::VariantSince::<10>")] crate::site::logs::LogRequest),
+    SiteLogs(crate::site::logs::LogRequest),
     /// The node copies the changes of the primary site, also the settings of this domain. It responds with a text after a failure.
-    CopyChanges(#[serde(with = "muster_proto::wire::VariantSince::<10>")] Box<str>),
+    CopyChanges(Box<str>),
     /// The node takes part in a repair with another site.
-    Repair(#[serde(with = "muster_proto::wire::VariantSince::<10>")] (SiteId, RepairWork)),
+    Repair((SiteId, RepairWork)),
 }
 
 /// The response to a [`Request`], or to a stanza of [`System::request`].
@@ -109,7 +110,7 @@ pub struct Requests {
 
 impl Requests {
     fn pending(&self) -> MutexGuard<'_, HashMap<u64, oneshot::Sender<Response>>> {
-        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
+        self.pending.lock()
     }
 }
 

@@ -1,12 +1,11 @@
 //! Logins beside a source whose answer changes.
 
-use std::sync::Mutex;
-
 use muster_proto::accounts::single_sign_on::Identity;
 use muster_proto::accounts::{AccountEnvironment, Change};
 use muster_proto::options::{Domain, Options};
 use muster_proto::sasl::bearer::BearerError;
 use muster_proto::store::Write;
+use parking_lot::Mutex;
 
 use super::*;
 use crate::accounts::StoredAccounts;
@@ -19,7 +18,7 @@ struct Scripted(Source, Mutex<Result<Option<External>, Refusal>>);
 
 impl Scripted {
     fn answer(&self, answer: Result<Option<External>, Refusal>) {
-        *self.1.lock().unwrap() = answer;
+        *self.1.lock() = answer;
     }
 }
 
@@ -30,7 +29,7 @@ impl AccountSource for Scripted {
     }
 
     async fn authenticate(&self, _: &BareJid, _: &str) -> Result<Option<External>, Refusal> {
-        self.1.lock().unwrap().clone()
+        self.1.lock().clone()
     }
 
     async fn scram_keys(&self, address: &BareJid) -> Result<Option<(External, Credentials)>, Refusal> {
@@ -43,10 +42,10 @@ fn jid(name: &str) -> BareJid {
 }
 
 /// A host whose source has a user with the id `first`.
-fn host(kind: Source, options: Options) -> (AccountHost, Arc<Scripted>) {
+fn host(kind: Source, options: Options) -> (AccountService, Arc<Scripted>) {
     let store: Arc<dyn Storage> = Arc::new(Memory::default());
     let source = Arc::new(Scripted(kind, Mutex::new(Ok(Some(External::new(kind, "first"))))));
-    let host = AccountHost::of_store(store.clone(), Options { sasl_iterations: 2, ..options }, None);
+    let host = AccountService::of_store(store.clone(), Options { sasl_iterations: 2, ..options }, None);
     host.providers.replace(DOMAIN, Some(StoredAccounts::with_sources(store, vec![source.clone()])));
     (host, source)
 }

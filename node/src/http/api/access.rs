@@ -3,7 +3,7 @@
 
 use std::collections::HashMap;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use actix_web::body::{BoxBody, MessageBody};
@@ -18,13 +18,14 @@ use muster_actors::{KeyedSemaphore, Permit};
 use muster_proto::authorization::Target;
 use muster_proto::options::Options;
 use muster_proto::token_bucket::{Rate, TokenBucket};
+use parking_lot::Mutex;
 use serde::Deserialize;
 
 use super::caller::{Caller, Credential};
 use super::error::ApiError;
 use super::{Operation, Scope, ScopeLevel, placement, sessions};
 use crate::config::{Config, Service, tokens};
-use crate::http::Site;
+use crate::http::HttpListener;
 use crate::http::forwarding::{Forwarded, calling_site};
 use crate::http::state::Shared;
 
@@ -62,7 +63,7 @@ impl Access {
 
     fn is_rate_limited(&self, caller: &str) -> bool {
         let now = self.since.elapsed();
-        let mut used = self.buckets.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut used = self.buckets.lock();
         if used.len() >= CALLERS_MAX {
             used.retain(|_, bucket| !bucket.is_full(now));
         }
@@ -177,7 +178,7 @@ async fn identify(shared: &Shared, scope: Scope, request: &HttpRequest) -> Resul
     }
     let header = |name: &str| request.headers().get(name).and_then(|value| value.to_str().ok());
     if let Some(presented) = header(AUTHORIZATION.as_str()).and_then(|value| value.strip_prefix("Bearer ")) {
-        if !request.app_data::<Data<Site>>().is_some_and(|site| site.serves(Service::Admin)) {
+        if !request.app_data::<Data<HttpListener>>().is_some_and(|listener| listener.serves(Service::Admin)) {
             let why = "API tokens are not accepted here: the listener needs \"admin\" in serves";
             return Err(ApiError::new(StatusCode::UNAUTHORIZED, why));
         }

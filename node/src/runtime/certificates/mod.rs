@@ -11,11 +11,12 @@ mod stored;
 mod upload;
 
 use std::path::PathBuf;
-use std::sync::{Arc, OnceLock, RwLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use metrics::{Unit, describe_gauge, gauge};
+use parking_lot::RwLock;
 
 use super::data_dir::write_private;
 use super::tls::TlsError;
@@ -122,8 +123,8 @@ impl Certificates {
     /// Reads the files of the operator again. A file with an error leaves its old certificate in use.
     pub(crate) fn reload_files(&self) -> Vec<TlsError> {
         let of_domains = self.domains.iter().map(|domain| (&domain.files, &domain.current));
-        let reload = |(files, slot): (&Option<CertificateFiles>, &ArcSwapOption<Certificate>)| {
-            Certificate::read(files.as_ref()?).map(|read| slot.store(Some(Arc::new(read)))).err()
+        let reload = |(files, current): (&Option<CertificateFiles>, &ArcSwapOption<Certificate>)| {
+            Certificate::read(files.as_ref()?).map(|read| current.store(Some(Arc::new(read)))).err()
         };
         of_domains.chain([(&self.default_files, &self.default)]).filter_map(reload).collect()
     }

@@ -7,17 +7,18 @@ mod record;
 mod secrets;
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use metrics::{Unit, describe_gauge, gauge};
 use muster_actors::storage::{Batch, Storage};
-use muster_actors::{AccountHost, AccountProviders, FairSemaphore, System, read_site_table};
+use muster_actors::{AccountProviders, AccountService, FairSemaphore, System, read_site_table};
 use muster_proto::accounts::{AccountError, with_lock};
 use muster_proto::domains::DomainState;
 use muster_proto::options::Domain;
 use muster_proto::site::SiteId;
 use muster_proto::store::StoreError;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::certificates::{Certificate, Certificates};
 use super::sealing::SealingKey;
@@ -103,7 +104,7 @@ pub(crate) async fn load_into(config: &Config, storage: &dyn Storage) -> Result<
 /// # Errors
 /// The domain cannot be changed here, or the store failed.
 pub(crate) async fn set_state_in_store(
-    host: &AccountHost,
+    host: &AccountService,
     name: &str,
     state: DomainState,
 ) -> Result<(), AccountError> {
@@ -159,7 +160,7 @@ impl StoredDomains {
     }
 
     fn known(&self) -> MutexGuard<'_, Known> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+        self.known.lock()
     }
 
     /// The record of a domain, if it is stored.

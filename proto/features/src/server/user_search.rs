@@ -1,8 +1,8 @@
 //! Jabber Search (XEP-0055): users of a domain find each other by their vCards, if the domain allows it.
 //!
-//! The directory only yields candidates. Each of them is asked for its vCard, so a search shows nothing that the vCard hides.
+//! The list of users only yields candidates. Each of them is asked for its vCard, so a search shows nothing that the vCard hides.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use jid::BareJid;
 use minidom::Element;
@@ -19,13 +19,14 @@ use muster_proto::site::reads::{Gathered, unanswered_elements};
 use muster_proto::stanza::{Condition, ErrorType, IqType, Kind, Stanza, StanzaError};
 use muster_proto::store::{FieldRange, Key, Reply, Write, collection};
 use muster_proto::xml::{Build, el};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::is_own;
 
 /// The maximum number of users in one result.
 const RESULTS_MAX: usize = 100;
-/// Records of the directory and its index that are read for one point of `limits.work_per_minute_max`.
+/// Records of the list of users and its index that are read for one point of `limits.work_per_minute_max`.
 const RECORDS_PER_POINT: usize = 20;
 /// Points for the check of one candidate.
 const CHECK_POINTS: u64 = 2;
@@ -97,20 +98,20 @@ impl Feature for UserSearch {
     }
 }
 
-/// The key of the user directory of a domain.
-fn directory(domain: &str) -> Key {
+/// The key of the list of users of a domain.
+fn user_list(domain: &str) -> Key {
     Key::new(collection::DIRECTORY, domain)
 }
 
-/// The write that puts the public part of a user's vCard into the directory.
-pub(crate) fn directory_write(account: &BareJid, vcard: &Element, options: &Options) -> Option<Write> {
+/// The write that puts the public part of a user's vCard into the list of users.
+pub(crate) fn search_entry_write(account: &BareJid, vcard: &Element, options: &Options) -> Option<Write> {
     let domain = options.domain(account.domain().as_str()).filter(|domain| domain.search)?;
     let (entry, account) = (Entry::of(vcard), account.to_string());
     Some(match entry == Entry::default() {
-        true => Write::RemoveField(directory(&domain.name), account),
+        true => Write::RemoveField(user_list(&domain.name), account),
         false => {
             let json = serde_json::to_vec(&entry).expect("an entry is text");
-            Write::SetField(directory(&domain.name), account, json)
+            Write::SetField(user_list(&domain.name), account, json)
         }
     })
 }
@@ -179,7 +180,7 @@ struct Search {
     found: Vec<(String, Entry)>,
     /// The sites whose users can be missing.
     unanswered: Vec<String>,
-    /// The directory has more candidates than a search reads.
+    /// The list of users has more candidates than a search reads.
     is_cut: bool,
     /// The number of sequences of [`check_next`] that have not ended.
     checks: usize,
@@ -190,7 +191,7 @@ type SharedSearch = Arc<Mutex<Option<Search>>>;
 
 /// Asks the next candidate for its vCard, in the name of the user who searches. The last check finishes the search.
 fn check_next(shared: SharedSearch, session: &mut Session, step: &mut Step<'_, Session>) {
-    let mut state = shared.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut state = shared.lock();
     let Some(search) = state.as_mut() else { return };
     // The answer of a blocked account would never arrive.
     let is_blocked = |account: &BareJid| step.features.hides_presence(session, account);
@@ -204,7 +205,7 @@ fn check_next(shared: SharedSearch, session: &mut Session, step: &mut Step<'_, S
     drop(state);
     let request = el("vCard", ns::VCARD).child(el("query", ns::SEARCH));
     session.request(IqType::Get, account.clone().into(), &request, step, move |session, answer, step| {
-        let mut state = shared.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = shared.lock();
         if let Some(search) = state.take_if(|search| !search.add(&account, answer, step.options)) {
             let error = Condition::ResourceConstraint.text("The search failed. Please try again later.");
             step.refuse(&search.iq, error.of_type(ErrorType::Wait));
