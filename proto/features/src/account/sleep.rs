@@ -207,8 +207,9 @@ fn on_session_closing(cx: &mut Cx<'_, '_>) {
 /// Checks that the sleepers are still in their rooms at another site. A room answers only if it has lost one.
 fn check_rooms(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
     let Event::SiteRefresh(site) = *event else { return };
+    let options = cx.step.options;
     for sleeper in sleepers(cx.session) {
-        let rooms = sleeper.occupancies.addresses().filter(|it| cx.step.options.may_be_room_of(it, site));
+        let rooms = sleeper.occupancies.addresses().filter(|it| options.may_be_room_of(it, site));
         rooms.for_each(|room| cx.step.route(check(sleeper.jid.clone(), SLEEPER_CHECK_ID).with_to(room)));
     }
 }

@@ -145,7 +145,7 @@ fn answer<M: Responder>(
             Err(error) => return step.refuse(&iq, store_error(&error)),
         };
         let Matches { entries, is_whole, is_cut, records } = search.matches(reply);
-        if let Some((session, _)) = responder.account_mut(step) {
+        if let Some((session, step)) = responder.account_mut(step) {
             session.charge_work((records / RECORDS_PER_POINT) as u64, step);
         }
         let rooms = Vec::from_iter(entries.into_iter().map(PublicRoom::of));
@@ -232,8 +232,8 @@ fn search(cx: &mut Cx<'_, '_, impl Responder>, iq: &Stanza) -> Result<IqAnswer, 
     if !types.is_empty() && types.iter().all(|kind| kind != "xep-0045") {
         return Ok(IqAnswer::Result(Some(result(&[], result_set((0, &[]), Some(0)), true))));
     }
-    if let Some((session, _)) = cx.session.account_mut(cx.step) {
-        session.charge_work(SEARCH_POINTS, cx.step);
+    if let Some((session, step)) = cx.session.account_mut(cx.step) {
+        session.charge_work(SEARCH_POINTS, step);
     }
     let filter = RoomFilter { words, places, occupants_min, by_occupants, now: cx.step.now };
     Ok(answer(cx, iq, Filter::Rooms(filter), page, result))

@@ -46,7 +46,8 @@ pub(super) fn register(hooks: &mut Hooks) {
 
 fn write(RoomCx { room, step }: &mut RoomCx<'_, '_>, event: &RoomEvent<'_>) {
     let old = room.features.get::<Schedule>().copied().unwrap_or_default();
-    let waiting = old.next.filter(|next| *next > step.now);
+    let now = step.now;
+    let waiting = old.next.filter(|next| *next > now);
     let is_shown = room.is_open_to_all() && !matches!(event, RoomEvent::Destroying);
     let occupants = if is_shown { room.occupant_count() } else { 0 };
     if matches!(event, RoomEvent::Timer) && waiting == old.next || occupants == 0 && old.next.is_none() {
@@ -59,10 +60,10 @@ fn write(RoomCx { room, step }: &mut RoomCx<'_, '_>, event: &RoomEvent<'_>) {
         // A room that became persistent has stored the schedule with its other state.
         return room.persist_state::<Schedule>(&Schedule::default(), step);
     }
-    let after = |millis| Timestamp(step.now.0 + millis);
+    let after = |millis| Timestamp(now.0 + millis);
     let mut new = old;
     // Users must not wait for an unavailable store when they enter.
-    if step.queue == QueueState::Normal && new.writes.take(1, &WRITES, Duration::from_millis(step.now.0)) {
+    if step.queue == QueueState::Normal && new.writes.take(1, &WRITES, Duration::from_millis(now.0)) {
         let json = serde_json::to_vec(&Occupants { occupants, until: after(VALID_MS) })
             .expect("numbers are plain data");
         step.persist(vec![Write::SetField(key, field, json)]);
