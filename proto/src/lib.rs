@@ -7,6 +7,7 @@ pub mod archive;
 pub mod audit;
 pub mod authorization;
 pub mod classify;
+pub mod codecs;
 pub mod component;
 pub mod datetime;
 pub mod disco;
@@ -25,6 +26,7 @@ pub mod machine;
 #[cfg(feature = "next-version")]
 pub mod next;
 pub mod options;
+pub mod profile;
 pub mod pubsub;
 pub mod push;
 pub mod remote_domain;

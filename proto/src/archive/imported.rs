@@ -12,10 +12,24 @@ use crate::store::{Key, collection};
 use crate::xml::{Build, el};
 use crate::{datetime, ns};
 
+crate::store::table! {
+    /// For each old id: the id of the entry, and a digest of the message as the old server had it.
+    pub ARCHIVE_IDS: Map<str, (u64, u64)> = "archive-ids", ID_AND_DIGEST,
+    owner: Address, removal: Erase, moved: Yes, readers: None, damaged: Skip
+}
+
 /// The maximum length of an old id, in bytes.
 pub const ID_BYTES_MAX: usize = 256;
 /// The attribute of `<stanza-id/>` with the time of a message whose entry has another time.
 const STAMP: &str = "stamp";
+
+const ID_AND_DIGEST: crate::store::Codec<(u64, u64)> = crate::store::Codec {
+    encode: |(id, digest)| format!("{id} {digest:x}").into_bytes(),
+    decode: |value| {
+        let (id, digest) = str::from_utf8(&value).ok()?.split_once(' ')?;
+        Some((id.parse().ok()?, u64::from_str_radix(digest, 16).ok()?))
+    },
+};
 
 /// The key of the index of old ids.
 pub fn index(owner: &str) -> Key {

@@ -25,10 +25,19 @@ use crate::store::{Query, Reply, StoreError};
 pub use full_text::search_words;
 pub use metadata::{metadata, metadata_element};
 pub use owners::reading_points;
-pub use retention::{CHECKED_EVERY, StoredSize, enforce_limits};
+pub use retention::{ARCHIVE_SIZE, CHECKED_EVERY, StoredSize, enforce_limits};
 pub(crate) use retention::{Limits, check_limits};
 pub(crate) use search::result;
 pub use search::{ArchiveQuery, LongSearch, form};
+
+crate::store::table! {
+    /// The messages of an account.
+    pub ARCHIVE: Log<Stanza> = "archive", crate::codecs::STANZA,
+    owner: Account, removal: Retire, moved: Yes, readers: None, damaged: Skip;
+    /// The messages of a room.
+    pub HISTORY: Log<Stanza> = "history", crate::codecs::STANZA,
+    owner: Room, removal: Erase, moved: Yes, readers: None, damaged: Skip
+}
 
 /// A day, in the unit of ids.
 pub const DAY: u64 = 86_400_000_000;

@@ -10,6 +10,12 @@ use crate::machine::{Env, ExpiredEntries, Out};
 use crate::options::Options;
 use crate::store::{Key, Page, Query, Reply, Size, Write, collection};
 
+crate::store::table! {
+    /// The size of an archive. A check counts a missing size again.
+    pub ARCHIVE_SIZE: Document<StoredSize> = "archive-size", Codec::JSON,
+    owner: Address, removal: Retire, moved: Yes, readers: None, damaged: Skip
+}
+
 /// On average, one in this number of messages causes a check. So an archive can exceed its limits by some messages.
 pub const CHECKED_EVERY: u64 = 64;
 /// Entries that the store counts at once.

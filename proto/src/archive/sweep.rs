@@ -18,6 +18,12 @@ use crate::session::Order;
 use crate::site::Location;
 use crate::store::{FieldRange, Key, Page, Query, Reply, Size, StoreError, Write, collection};
 
+crate::store::table! {
+    /// The last pass over a domain or a conference domain.
+    pub ARCHIVE_SWEEP: Document<Progress> = "archive-sweep", Codec::JSON,
+    owner: Domain, removal: Keep, moved: No, readers: None, damaged: Skip
+}
+
 /// The number of addresses in one step.
 pub const STEP: usize = 256;
 /// The number of archives that are checked at once.
@@ -30,7 +36,7 @@ const CHECKS_MAX: usize = 100;
 /// The state of the last pass, as the store keeps it.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
-struct Progress {
+pub struct Progress {
     /// The limits of the pass. A change begins a new pass.
     limits: Limits,
     /// The start of the pass, in microseconds since 1970.

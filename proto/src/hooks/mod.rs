@@ -22,7 +22,7 @@ pub use event::{Event, HookPoint};
 pub use registry::{Features, Filter, Hooks, NodeChange, NodeHooks, Verdict};
 pub use responder::{AccountOrService, Handler, Requests, Responder};
 pub use room::{RelayRule, RoomCx, RoomEvent, RoomFilter, RoomHookPoint};
-pub use state::{FeatureChange, State, States};
+pub use state::{FEATURES, FeatureChange, State, States};
 pub use transient::Transient;
 
 /// The kind of address that a stanza is sent to.

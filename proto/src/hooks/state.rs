@@ -14,6 +14,12 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::machine::Timestamp;
 
+crate::store::table! {
+    /// The JSON of each stored [`State`], by its name.
+    pub FEATURES: Map<str, String> = "features", Codec::TEXT,
+    owner: Address, removal: Retire, moved: Yes, readers: None, damaged: Fail
+}
+
 /// The state of a feature for an account, a client or a room. It does not exist before its first change, and costs
 /// nothing until then.
 pub trait State:

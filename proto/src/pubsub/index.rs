@@ -14,26 +14,38 @@ use crate::hooks::State;
 use crate::options::Options;
 use crate::store::{Collection, FieldRange, Key, Query, Reply, Write, collection};
 
+crate::store::table! {
+    /// The nodes of a service.
+    pub PUBSUB_NODES: Map<BareJid, Listing> = "pubsub-nodes", Codec::JSON,
+    owner: Domain, removal: Keep, moved: No, readers: None, damaged: Skip;
+    /// The nodes of services that name a user.
+    pub PUBSUB_MEMBERSHIPS: Map<BareJid, Membership> = "pubsub-memberships", Codec::JSON,
+    owner: Account, removal: Keep, moved: No, readers: None, damaged: Skip;
+    /// The storage that each node of a creator takes.
+    pub PUBSUB_USAGE: Map<BareJid, Usage> = "pubsub-usage", Codec::JSON,
+    owner: Account, removal: Erase, moved: No, readers: None, damaged: Skip
+}
+
 /// The number of origins that the usage of one node names. The others only count in the totals.
 const ORIGINS_MAX: usize = 8;
 
 /// A node in [`collection::PUBSUB_NODES`].
 #[derive(Serialize, Deserialize)]
-pub(super) struct Listing {
-    pub node: String,
-    pub title: String,
-    pub access: Access,
+pub struct Listing {
+    pub(super) node: String,
+    pub(super) title: String,
+    pub(super) access: Access,
     /// An option of the node depends on the presence of its subscribers or publishers.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub needs_presence: bool,
+    pub(super) needs_presence: bool,
 }
 
 /// The relation of a user to a node, in [`collection::PUBSUB_MEMBERSHIPS`]. It is empty if the user has only published items.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct Membership {
-    pub affiliation: Affiliation,
-    pub subscriptions: BTreeMap<Jid, Subscription>,
+pub struct Membership {
+    pub(super) affiliation: Affiliation,
+    pub(super) subscriptions: BTreeMap<Jid, Subscription>,
 }
 
 /// The storage that one node takes, in [`collection::PUBSUB_USAGE`], or the sum for several nodes.

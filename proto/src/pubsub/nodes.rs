@@ -13,6 +13,12 @@ use crate::hooks::State;
 use crate::ns;
 use crate::store::{Key, Write, collection};
 
+crate::store::table! {
+    /// The payloads of published items. A field is the node, a line feed and the id of the item.
+    pub PUBSUB: Map<str, Option<minidom::Element>> = "pubsub", crate::codecs::OPTIONAL_ELEMENT,
+    owner: Address, removal: Retire, moved: Yes, readers: None, damaged: Skip
+}
+
 /// Items of one node.
 pub const ITEMS_MAX: usize = 1_000;
 /// The last item of a node is kept in memory up to this size. A larger one is read from the store for each reader.

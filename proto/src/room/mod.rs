@@ -49,7 +49,8 @@ use serde::{Deserialize, Serialize};
 pub use broadcast::deliver;
 pub use creation::payload;
 pub(crate) use leave::room_lost_presence;
-pub use persist::Listing;
+pub use persist::{AFFILIATIONS, Listing, MEMBERSHIPS, MOVED_ROOM, ROOM, ROOM_OCCUPANTS, ROOMS};
+pub use quota::PERSISTENT_ROOMS;
 pub use sealed_sender::SealedSender;
 
 use crate::authorization::Requester;

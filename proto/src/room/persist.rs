@@ -3,6 +3,7 @@
 
 use std::collections::VecDeque;
 
+use jid::BareJid;
 use serde::{Deserialize, Serialize};
 
 use super::affiliations::{Affiliation, Affiliations, Entry};
@@ -17,6 +18,27 @@ use crate::hooks::{State, States};
 use crate::machine::{Env, Out, Timestamp};
 use crate::stanza::{Condition, Stanza, StanzaError};
 use crate::store::{Key, Page, Query, Reply, StoreError, Write, collection};
+
+crate::store::table! {
+    /// The configuration and the subject of a persistent room.
+    pub ROOM: Document<StoredRoom> = "room", Codec::JSON,
+    owner: Room, removal: Erase, moved: Yes, readers: None, damaged: Fail;
+    /// The affiliations with a room, including its bans.
+    pub AFFILIATIONS: Map<BareJid, Entry> = "affiliations", Codec::JSON,
+    owner: Room, removal: Erase, moved: Yes, readers: None, damaged: Fail;
+    /// The persistent rooms that list an account as a member or more. Rooms write it.
+    pub MEMBERSHIPS: Map<BareJid, ()> = "memberships", Codec::EMPTY,
+    owner: Account, removal: Keep, moved: Copied, readers: None, damaged: Skip;
+    /// The persistent or public rooms of a conference domain.
+    pub ROOMS: Map<BareJid, Listing> = "rooms", Codec::JSON,
+    owner: Domain, removal: Erase, moved: Yes, readers: All, damaged: Skip;
+    /// The number of occupants of each occupied open room.
+    pub ROOM_OCCUPANTS: Map<BareJid, crate::lists::Occupants> = "room-occupants", Codec::JSON,
+    owner: Domain, removal: Keep, moved: Yes, readers: All, damaged: Skip;
+    /// The state of a room with its occupants while it moves. The entries together are one JSON text.
+    pub MOVED_ROOM: Log<Vec<u8>> = "moved-room", Codec::BYTES,
+    owner: Room, removal: Keep, moved: Yes, readers: None, damaged: Fail
+}
 
 /// The number of requests that can wait for the store at a time. Further requests are refused with a request to try
 /// again later.
@@ -49,7 +71,7 @@ pub struct Listing {
 /// The document of a persistent room, as JSON.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
-struct Document {
+pub struct StoredRoom {
     config: Config,
     /// The message that set the subject, as XML.
     subject: Option<String>,
@@ -121,7 +143,7 @@ impl PendingStoreRequests {
 }
 
 /// The queries to the store before the first input.
-pub(super) fn queries(address: &jid::BareJid) -> Vec<Query> {
+pub(super) fn queries(address: &BareJid) -> Vec<Query> {
     let key = |collection| Key::new(collection, address.as_str());
     let page = Page { limit: LOADED_MAX, newest: true, ..Page::default() };
     vec![
@@ -140,7 +162,7 @@ impl Room {
             matches!(replies.as_slice(), [Reply::Document(None), .., Reply::Document(Some(_))]);
         let mut replies = replies.into_iter();
         let Some(Reply::Document(Some(bytes))) = replies.next() else { return };
-        let Ok(document) = serde_json::from_slice::<Document>(&bytes) else {
+        let Ok(document) = serde_json::from_slice::<StoredRoom>(&bytes) else {
             tracing::error!("the stored configuration cannot be read: the room is closed");
             self.exists = true;
             self.config = Config { members_only: true, persistent: true, ..Config::default() };
@@ -296,7 +318,7 @@ impl Room {
             .as_ref()
             .map(|message| String::from_utf8_lossy(&message.to_xml()).into_owned());
         let subject_at = self.subject.at.map(|at| at.0);
-        let document = Document {
+        let document = StoredRoom {
             config: config.clone(),
             subject,
             subject_at,
@@ -317,7 +339,7 @@ impl Room {
     }
 
     /// The writes of one affiliation: to the list of the room and to the memberships of the user.
-    pub(super) fn entry_writes(&self, user: &jid::BareJid, entry: Option<&Entry>) -> [Write; 2] {
+    pub(super) fn entry_writes(&self, user: &BareJid, entry: Option<&Entry>) -> [Write; 2] {
         let key = Key::new(collection::AFFILIATIONS, self.address.as_str());
         let rooms = Key::new(collection::MEMBERSHIPS, user.as_str());
         [
@@ -404,16 +426,14 @@ impl Room {
     }
 }
 
-fn directory(address: &jid::BareJid) -> Key {
+fn directory(address: &BareJid) -> Key {
     Key::new(collection::ROOMS, address.domain().as_str())
 }
 
 fn affiliations(fields: Vec<(String, Vec<u8>)>) -> Affiliations {
     fields
         .into_iter()
-        .filter_map(|(user, json)| {
-            Some((jid::BareJid::stored(&user).ok()?, serde_json::from_slice(&json).ok()?))
-        })
+        .filter_map(|(user, json)| Some((BareJid::stored(&user).ok()?, serde_json::from_slice(&json).ok()?)))
         .collect()
 }
 

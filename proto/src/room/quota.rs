@@ -14,6 +14,12 @@ use crate::machine::{Env, Out};
 use crate::stanza::{Condition, Stanza, StanzaError};
 use crate::store::{Key, Query, Reply, Write, collection};
 
+crate::store::table! {
+    /// The persistent rooms that count for an account. Rooms write it.
+    pub PERSISTENT_ROOMS: Map<BareJid, ()> = "persistent-rooms", Codec::EMPTY,
+    owner: Account, removal: Erase, moved: No, readers: None, damaged: Skip
+}
+
 /// The account for which a persistent room counts. `None`: an administrator made the room.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct QuotaOwner(Option<BareJid>);

@@ -14,6 +14,18 @@ use crate::store::{Key, Reply, Write, collection};
 use crate::xml::{Build, el};
 use crate::{archive, datetime, ns};
 
+crate::store::table! {
+    /// The messages that wait for an account.
+    pub OFFLINE: Log<Stanza> = "offline", crate::codecs::STANZA,
+    owner: Account, removal: Retire, moved: Yes, readers: None, damaged: Skip;
+    /// The accounts with messages in [`OFFLINE`].
+    pub WAITING: Map<jid::BareJid, ()> = "waiting", Codec::EMPTY,
+    owner: Domain, removal: Erase, moved: Yes, readers: None, damaged: Skip;
+    /// The accounts with devices that stay in rooms.
+    pub SLEEPING: Map<jid::BareJid, ()> = "sleeping", Codec::EMPTY,
+    owner: Domain, removal: Keep, moved: Yes, readers: None, damaged: Skip
+}
+
 /// The state of the stored messages of an account.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Offline {

@@ -19,6 +19,15 @@ use shared::{SharedContacts, Unreplicated, merge};
 
 use crate::groups::MemberList;
 
+crate::store::table! {
+    /// The contacts of an account.
+    pub ROSTER: Map<BareJid, Item> = "roster", Codec::JSON,
+    owner: Account, removal: Retire, moved: Yes, readers: Primary, damaged: Skip;
+    /// The pending inbound subscription requests.
+    pub REQUESTS: Map<BareJid, crate::Stanza> = "requests", crate::codecs::STANZA,
+    owner: Account, removal: Retire, moved: Yes, readers: None, damaged: Skip
+}
+
 /// The contacts of an account: its personal items, merged with the contacts that groups share.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Roster {

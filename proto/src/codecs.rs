@@ -1,0 +1,27 @@
+//! The stored forms of XML values.
+
+use minidom::Element;
+
+use crate::stanza::Stanza;
+use crate::store::Codec;
+use crate::xml::{parse, writer};
+
+/// A whole stanza with its namespace.
+pub const STANZA: Codec<Stanza> =
+    Codec { encode: Stanza::to_xml, decode: |bytes| Stanza::parse(&bytes).ok() };
+
+/// An element with its namespace.
+pub const ELEMENT: Codec<Element> = Codec { encode: to_xml, decode: |bytes| parse(&bytes) };
+
+/// As [`ELEMENT`]. `None` has no bytes.
+pub const OPTIONAL_ELEMENT: Codec<Option<Element>> = Codec {
+    encode: |element| element.as_ref().map(to_xml).unwrap_or_default(),
+    decode: |bytes| if bytes.is_empty() { Some(None) } else { parse(&bytes).map(Some) },
+};
+
+/// The bytes that [`ELEMENT`] stores.
+pub fn to_xml(element: &Element) -> Vec<u8> {
+    let mut bytes = vec![];
+    writer::element(element, "", &mut bytes);
+    bytes
+}
