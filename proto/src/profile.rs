@@ -15,6 +15,6 @@ crate::store::table! {
     pub PRIVATE: Map<str, Element> = "private", codecs::ELEMENT,
     owner: Account, removal: Retire, moved: Yes, readers: None, damaged: Skip;
     /// The searchable texts of users (XEP-0055): `first`, `last`, `nick` and `email`.
-    pub DIRECTORY: Map<BareJid, BTreeMap<String, String>> = "directory", Codec::JSON,
+    pub USER_SEARCH: Map<BareJid, BTreeMap<String, String>> = "directory", Codec::JSON,
     owner: Domain, removal: Erase, moved: Yes, readers: All, damaged: Skip
 }

@@ -1,6 +1,7 @@
 //! The providers of accounts: one trait, the store as its first implementation, and a cache in front of all providers.
 
 mod bearer;
+pub(crate) mod blocking;
 mod cache;
 mod device_passwords;
 mod host;
@@ -21,7 +22,7 @@ use muster_proto::store::{FieldRange, StoreError, Write};
 
 pub use bearer::{CodeFlow, TokenVerifier};
 pub use cache::CacheLimits;
-pub use host::{AccountHost, AdministratorRemoval, FileDeleter};
+pub use host::{AccountService, AdministratorRemoval, FileDeleter};
 pub use providers::AccountProviders;
 pub use sources::AccountSource;
 pub use stored::StoredAccounts;

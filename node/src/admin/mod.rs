@@ -2,15 +2,12 @@
 
 pub(crate) mod archives;
 pub(crate) mod backup;
-pub(crate) mod dev_cluster;
-pub(crate) mod dev_network;
 pub(crate) mod directories;
 pub(crate) mod doctor;
 pub(crate) mod domains;
 pub(crate) mod export;
 pub(crate) mod exposure;
 pub(crate) mod health;
-pub(crate) mod import;
 pub(crate) mod invitations;
 pub(crate) mod join;
 pub(crate) mod logins;

@@ -1,0 +1,119 @@
+//! The directory of a development cluster: authorities, certificates, keys and configuration of each node.
+
+use std::fmt::Write as _;
+use std::io::Write as _;
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
+
+use anyhow::{Result, anyhow};
+
+use super::plan::{NodePlan, Plan};
+use super::server::Server;
+use super::{certificates, components, sites};
+use crate::random_secret;
+
+/// Makes directories, certificates and keys.
+pub(super) fn create_files(server: &dyn Server, plan: &Plan) -> Result<()> {
+    for directory in plan.nodes.iter().map(|node| node.directory.join("data")) {
+        std::fs::create_dir_all(&directory).map_err(|error| anyhow!("{}: {error}", directory.display()))?;
+    }
+    certificates::create(server, plan)?;
+    components::create(plan)?;
+    let of_sites = plan.has_sites().then(|| plan.root.join("auth.secret"));
+    for key in of_sites.into_iter().chain([plan.dir.join("cluster.key")]).filter(|key| !key.is_file()) {
+        write_secret(&key, random_secret().as_bytes())?;
+    }
+    Ok(())
+}
+
+/// A free port on loopback. Another program can take it before it is used.
+pub(super) fn free_address() -> Result<SocketAddr> {
+    TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).and_then(|free| free.local_addr()).map_err(Into::into)
+}
+
+/// Writes a file that only this user can read.
+pub(super) fn write_secret(path: &Path, content: &[u8]) -> Result<()> {
+    write(path, content, 0o600)
+}
+
+/// Writes a file that everybody can read.
+pub(super) fn write_public(path: &Path, content: &[u8]) -> Result<()> {
+    write(path, content, 0o644)
+}
+
+fn write(path: &Path, content: &[u8], mode: u32) -> Result<()> {
+    // The mode applies only to a new file, so an existing file is removed first.
+    let _ = std::fs::remove_file(path);
+    let opened = std::fs::OpenOptions::new().write(true).create_new(true).mode(mode).open(path);
+    opened
+        .and_then(|mut file| file.write_all(content))
+        .map_err(|error| anyhow!("{} cannot be written: {error}", path.display()))
+}
+
+/// Writes a node's configuration and returns its path. `storage` has the tables of the store and of the LDAP directory.
+pub(super) fn configure(plan: &Plan, node: &NodePlan, storage: &str) -> Result<std::path::PathBuf> {
+    let seeds: Vec<_> = plan.nodes.iter().map(|node| format!("\"{}\"", node.gossip)).collect();
+    let (domain, rate_limited) = (&plan.domain, !plan.plaintext);
+    let mut text = format!(
+        "# Written by `muster up` at each start: changes are lost. muster.toml at the root of the sources shows every key.\n\
+         [node]\nid = \"{}\"\ndata = \"data\"\ndrain_seconds_max = 10\n\n\
+         [[domain]]\nname = \"{domain}\"\nadmins = [\"admin@{domain}\"]\n\
+         invitations = \"users\"\nweb_url = \"http://localhost:{}\"\n",
+        node.id,
+        node.http.port()
+    );
+    if plan.plaintext {
+        // A cluster for tests has no rate limits and accepts short passwords.
+        text.push_str("password_chars_min = 1\n");
+    }
+    for name in &plan.components {
+        let _ = write!(
+            text,
+            "\n[[component]]\nname = \"{name}\"\nsecret_file = \"{}/{}\"\n",
+            plan.path_to_root(),
+            components::file(name)
+        );
+    }
+    for (name, address) in &plan.peers {
+        let _ = write!(text, "\n[[peer]]\nname = \"{name}\"\naddress = \"{address}\"\n");
+    }
+    let mut listener = |kind: &str, address, more: &str| {
+        let _ = write!(text, "\n[[listener]]\nkind = \"{kind}\"\naddress = \"{address}\"\n{more}");
+    };
+    listener("client", node.starttls, &format!("tls = \"starttls\"\nrate_limited = {rate_limited}\n"));
+    listener("client", node.direct, &format!("tls = \"direct\"\nrate_limited = {rate_limited}\n"));
+    if plan.plaintext {
+        listener("client", node.plain, "tls = \"none\"\nrate_limited = false\n");
+    }
+    listener("component", node.component, "rate_limited = false\n");
+    listener("server", node.server, "rate_limited = false\n");
+    listener("http", node.http, &format!("rate_limited = {rate_limited}\n{}", http_settings(plan, node)));
+    listener("upload", plan.upload, "");
+    listener("link", node.link, "");
+    listener("gossip", node.gossip, "");
+    let _ = write!(
+        text,
+        "\n[upload]\nstore = \"directory\"\ndirectory = \"../files\"\nurl = \"https://localhost:{}\"\n\n\
+         [admin]\nadmins = [\"admin@{domain}\"]\ncluster_directory = \"..\"\n\n\
+         [tls]\ncertificate = \"../server.pem\"\nkey = \"../server.key\"\n\n\
+         [cluster]\nname = \"{domain}\"\nkey_file = \"../cluster.key\"\nca = \"../cluster-ca.pem\"\n\
+         ca_key = \"../cluster-ca.key\"\ncertificate = \"link.pem\"\nkey = \"link.key\"\nseeds = [{}]\n\n{storage}\n{}",
+        plan.upload.port(),
+        seeds.join(", "),
+        sites::settings(plan, node.site),
+    );
+    let path = node.directory.join("muster.toml");
+    write_public(&path, text.as_bytes())?;
+    Ok(path)
+}
+
+/// The services of a node's HTTP listener, and the other nodes. A browser can know those by name or by address.
+fn http_settings(plan: &Plan, node: &NodePlan) -> String {
+    let others = || plan.nodes.iter().filter(|other| other.id != node.id).map(|other| other.http);
+    let websockets: Vec<_> =
+        others().map(|http| format!("ws://localhost:{}/xmpp-websocket", http.port())).collect();
+    let origins: Vec<_> = others().map(|http| format!("http://{http}")).collect();
+    let serves = ["chat", "websocket", "bosh", "manual", "admin", "dashboard", "metrics", "health"];
+    format!("serves = {serves:?}\nwebsockets = {websockets:?}\norigins = {origins:?}\n")
+}
