@@ -41,13 +41,14 @@ pub use self::config::{Access, Config, SendLast};
 pub use self::container::NodeContainer;
 pub use self::discovery::{info, items_of, visible};
 pub use self::edit::{Edit, edit};
+pub use self::index::{PUBSUB_MEMBERSHIPS, PUBSUB_NODES, PUBSUB_USAGE};
 pub use self::machine::PubsubNode;
-pub use self::nodes::{ITEMS_MAX, Node, Nodes, Subscription, content_location};
+pub use self::nodes::{ITEMS_MAX, Node, Nodes, PUBSUB, Subscription, content_location};
 pub use self::notify::notify_own_clients;
 pub(crate) use self::removal::{forget, unindex};
 
 /// Whether an address may read a node of this account.
 pub fn is_readable(cx: &Cx<'_, '_>, node: &str, user: &Jid) -> bool {
     let node = cx.session.features.get::<Nodes>().and_then(|nodes| nodes.get(node));
-    node.is_some_and(|node| rights::may_read(cx.session, cx.env, node, user).is_ok())
+    node.is_some_and(|node| rights::may_read(cx.session, cx.step, node, user).is_ok())
 }

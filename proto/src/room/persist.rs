@@ -3,6 +3,7 @@
 
 use std::collections::VecDeque;
 
+use jid::BareJid;
 use serde::{Deserialize, Serialize};
 
 use super::affiliations::{Affiliation, Affiliations, Entry};
@@ -14,9 +15,30 @@ use super::kept_sessions::KeptSessions;
 use super::{Room, Subject};
 use crate::authorization::Requester;
 use crate::hooks::{State, States};
-use crate::machine::{Env, Out, Timestamp};
+use crate::machine::{Env, Step, Timestamp};
 use crate::stanza::{Condition, Stanza, StanzaError};
 use crate::store::{Key, Page, Query, Reply, StoreError, Write, collection};
+
+crate::store::table! {
+    /// The configuration and the subject of a persistent room.
+    pub ROOM: Document<StoredRoom> = "room", Codec::JSON,
+    owner: Room, removal: Erase, moved: Yes, readers: None, damaged: Fail;
+    /// The affiliations with a room, including its bans.
+    pub AFFILIATIONS: Map<BareJid, Entry> = "affiliations", Codec::JSON,
+    owner: Room, removal: Erase, moved: Yes, readers: None, damaged: Fail;
+    /// The persistent rooms that list an account as a member or more. Rooms write it.
+    pub MEMBERSHIPS: Map<BareJid, ()> = "memberships", Codec::EMPTY,
+    owner: Account, removal: Keep, moved: Copied, readers: None, damaged: Skip;
+    /// The persistent or public rooms of a conference domain.
+    pub ROOMS: Map<BareJid, Listing> = "rooms", Codec::JSON,
+    owner: Domain, removal: Erase, moved: Yes, readers: All, damaged: Skip;
+    /// The number of occupants of each occupied open room.
+    pub ROOM_OCCUPANTS: Map<BareJid, crate::lists::Occupants> = "room-occupants", Codec::JSON,
+    owner: Domain, removal: Keep, moved: Yes, readers: All, damaged: Skip;
+    /// The state of a room with its occupants while it moves. The entries together are one JSON text.
+    pub MOVED_ROOM: Log<Vec<u8>> = "moved-room", Codec::BYTES,
+    owner: Room, removal: Keep, moved: Yes, readers: None, damaged: Fail
+}
 
 /// The number of requests that can wait for the store at a time. Further requests are refused with a request to try
 /// again later.
@@ -49,7 +71,7 @@ pub struct Listing {
 /// The document of a persistent room, as JSON.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
-struct Document {
+pub struct StoredRoom {
     config: Config,
     /// The message that set the subject, as XML.
     subject: Option<String>,
@@ -121,7 +143,7 @@ impl PendingStoreRequests {
 }
 
 /// The queries to the store before the first input.
-pub(super) fn queries(address: &jid::BareJid) -> Vec<Query> {
+pub(super) fn queries(address: &BareJid) -> Vec<Query> {
     let key = |collection| Key::new(collection, address.as_str());
     let page = Page { limit: LOADED_MAX, newest: true, ..Page::default() };
     vec![
@@ -140,7 +162,7 @@ impl Room {
             matches!(replies.as_slice(), [Reply::Document(None), .., Reply::Document(Some(_))]);
         let mut replies = replies.into_iter();
         let Some(Reply::Document(Some(bytes))) = replies.next() else { return };
-        let Ok(document) = serde_json::from_slice::<Document>(&bytes) else {
+        let Ok(document) = serde_json::from_slice::<StoredRoom>(&bytes) else {
             tracing::error!("the stored configuration cannot be read: the room is closed");
             self.exists = true;
             self.config = Config { members_only: true, persistent: true, ..Config::default() };
@@ -171,29 +193,28 @@ impl Room {
         &mut self,
         writes: Vec<Write>,
         request: Stanza,
-        env: &Env<'_>,
-        out: &mut Out<Self>,
+        step: &mut Step<'_, Self>,
         then: F,
     ) where
-        F: FnOnce(&mut Self, &Stanza, &Env<'_>, &mut Out<Self>) + Send + 'static,
+        F: FnOnce(&mut Self, &Stanza, &mut Step<'_, Self>) + Send + 'static,
     {
         if writes.is_empty() {
-            return then(self, &request, env, out);
+            return then(self, &request, step);
         }
         self.writing.busy = true;
         self.writing.pending += 1;
-        out.store(writes, move |room, reply, env, out| {
+        step.store(writes, move |room, reply, step| {
             room.writing.pending = room.writing.pending.saturating_sub(1);
             room.writing.busy = false;
-            let before = out.effects.len();
+            let before = step.out.effects.len();
             match reply {
-                Ok(_) => then(room, &request, env, out),
-                Err(error) => out.refuse(&request, refusal(&error)),
+                Ok(_) => then(room, &request, step),
+                Err(error) => step.refuse(&request, refusal(&error)),
             }
-            traced(request.trace, &mut out.effects[before..]);
-            room.write_stale(out);
-            room.handle_waiting(env, out);
-            room.destroy_if_empty(env, out);
+            traced(request.trace, &mut step.out.effects[before..]);
+            room.write_stale(step);
+            room.handle_waiting(step);
+            room.destroy_if_empty(step);
         });
     }
 
@@ -202,34 +223,34 @@ impl Room {
         &mut self,
         query: Query,
         request: Stanza,
-        out: &mut Out<Self>,
+        step: &mut Step<'_, Self>,
         then: F,
     ) where
-        F: FnOnce(&mut Self, Result<Reply, StoreError>, Stanza, &Env<'_>, &mut Out<Self>) + Send + 'static,
+        F: FnOnce(&mut Self, Result<Reply, StoreError>, Stanza, &mut Step<'_, Self>) + Send + 'static,
     {
         self.writing.busy = true;
         self.writing.pending += 1;
-        out.query(query, move |room, reply, env, out| {
+        step.query(query, move |room, reply, step| {
             room.writing.pending = room.writing.pending.saturating_sub(1);
             room.writing.busy = false;
-            let (trace, before) = (request.trace, out.effects.len());
-            then(room, reply, request, env, out);
-            traced(trace, &mut out.effects[before..]);
-            room.write_stale(out);
-            room.handle_waiting(env, out);
-            room.destroy_if_empty(env, out);
+            let (trace, before) = (request.trace, step.out.effects.len());
+            then(room, reply, request, step);
+            traced(trace, &mut step.out.effects[before..]);
+            room.write_stale(step);
+            room.handle_waiting(step);
+            room.destroy_if_empty(step);
         });
     }
 
     /// Sends a query to the store without blocking later changes.
-    pub(super) fn query_in_background<F>(&mut self, query: Query, out: &mut Out<Self>, then: F)
+    pub(super) fn query_in_background<F>(&mut self, query: Query, step: &mut Step<'_, Self>, then: F)
     where
-        F: FnOnce(&mut Self, Result<Reply, StoreError>, &Env<'_>, &mut Out<Self>) + Send + 'static,
+        F: FnOnce(&mut Self, Result<Reply, StoreError>, &mut Step<'_, Self>) + Send + 'static,
     {
         self.writing.pending += 1;
-        out.query(query, |room, reply, env, out| {
+        step.query(query, |room, reply, step| {
             room.writing.pending = room.writing.pending.saturating_sub(1);
-            then(room, reply, env, out);
+            then(room, reply, step);
         });
     }
 
@@ -244,28 +265,28 @@ impl Room {
     }
 
     /// Holds a request until the current change is stored.
-    pub(super) fn defer_request(&mut self, request: Stanza, env: &Env<'_>, out: &mut Out<Self>) {
+    pub(super) fn defer_request(&mut self, request: Stanza, step: &mut Step<'_, Self>) {
         let is_stranger =
-            request.from.as_ref().is_none_or(|from| self.is_stranger(&Requester::of(from), env));
+            request.from.as_ref().is_none_or(|from| self.is_stranger(&Requester::of(from), step));
         if self.writing.waiting.len() >= if is_stranger { WAITING_MAX / 2 } else { WAITING_MAX } {
-            return out.refuse(&request, Condition::ResourceConstraint);
+            return step.refuse(&request, Condition::ResourceConstraint);
         }
         self.writing.waiting.push_back(request);
     }
 
     /// Writes a new subject or new invitations. If another change is being written, this write follows it.
-    pub(super) fn persist_document(&mut self, out: &mut Out<Self>) {
+    pub(super) fn persist_document(&mut self, step: &mut Step<'_, Self>) {
         self.writing.stale = self.config.persistent;
-        self.write_stale(out);
+        self.write_stale(step);
     }
 
     /// Writes a new subject without waiting for the write of an earlier one, so that a new owner can repeat the write.
-    pub(super) fn persist_subject(&mut self, out: &mut Out<Self>) {
+    pub(super) fn persist_subject(&mut self, step: &mut Step<'_, Self>) {
         self.writing.refreshing = false;
-        self.persist_document(out);
+        self.persist_document(step);
     }
 
-    fn write_stale(&mut self, out: &mut Out<Self>) {
+    fn write_stale(&mut self, step: &mut Step<'_, Self>) {
         let is_writing = self.writing.busy || self.writing.refreshing;
         if !self.writing.stale || is_writing || !self.config.persistent {
             return;
@@ -273,18 +294,18 @@ impl Room {
         (self.writing.stale, self.writing.refreshing) = (false, true);
         self.writing.pending += 1;
         let document = self.document(&self.config);
-        out.persist_then(vec![document], |room, _, out| {
+        step.persist_then(vec![document], |room, step| {
             room.writing.pending = room.writing.pending.saturating_sub(1);
             room.writing.refreshing = false;
             // Many changes in a short time, such as invitations, lead to two writes.
-            room.write_stale(out);
+            room.write_stale(step);
         });
     }
 
-    fn handle_waiting(&mut self, env: &Env<'_>, out: &mut Out<Self>) {
+    fn handle_waiting(&mut self, step: &mut Step<'_, Self>) {
         while !self.writing.busy {
             let Some(request) = self.writing.waiting.pop_front() else { return };
-            self.handle_stanza(request, env, out);
+            self.handle_stanza(request, step);
         }
     }
 
@@ -296,7 +317,7 @@ impl Room {
             .as_ref()
             .map(|message| String::from_utf8_lossy(&message.to_xml()).into_owned());
         let subject_at = self.subject.at.map(|at| at.0);
-        let document = Document {
+        let document = StoredRoom {
             config: config.clone(),
             subject,
             subject_at,
@@ -317,7 +338,7 @@ impl Room {
     }
 
     /// The writes of one affiliation: to the list of the room and to the memberships of the user.
-    pub(super) fn entry_writes(&self, user: &jid::BareJid, entry: Option<&Entry>) -> [Write; 2] {
+    pub(super) fn entry_writes(&self, user: &BareJid, entry: Option<&Entry>) -> [Write; 2] {
         let key = Key::new(collection::AFFILIATIONS, self.address.as_str());
         let rooms = Key::new(collection::MEMBERSHIPS, user.as_str());
         [
@@ -383,10 +404,10 @@ impl Room {
     }
 
     /// Adds a temporary room to the list of rooms, or removes it: it is listed while it is public and open.
-    pub(super) fn relist(&mut self, was_listed: bool, out: &mut Out<Self>) {
+    pub(super) fn relist(&mut self, was_listed: bool, step: &mut Step<'_, Self>) {
         match (was_listed, self.is_listed()) {
-            (_, true) => out.persist(vec![self.listing(&self.config)]),
-            (true, false) => out.persist(vec![self.unlisting()]),
+            (_, true) => step.persist(vec![self.listing(&self.config)]),
+            (true, false) => step.persist(vec![self.unlisting()]),
             (false, false) => {}
         }
     }
@@ -397,9 +418,9 @@ impl Room {
     }
 
     /// Removes a temporary room that ended with its node from the list of rooms.
-    pub(super) fn unlist_lost_room(&mut self, out: &mut Out<Self>) {
+    pub(super) fn unlist_lost_room(&mut self, step: &mut Step<'_, Self>) {
         if std::mem::take(&mut self.writing.has_stale_listing) {
-            out.persist(vec![self.unlisting()]);
+            step.persist(vec![self.unlisting()]);
         }
     }
 }
@@ -411,9 +432,7 @@ fn room_list(address: &jid::BareJid) -> Key {
 fn affiliations(fields: Vec<(String, Vec<u8>)>) -> Affiliations {
     fields
         .into_iter()
-        .filter_map(|(user, json)| {
-            Some((jid::BareJid::stored(&user).ok()?, serde_json::from_slice(&json).ok()?))
-        })
+        .filter_map(|(user, json)| Some((BareJid::stored(&user).ok()?, serde_json::from_slice(&json).ok()?)))
         .collect()
 }
 
