@@ -1,7 +1,7 @@
 //! State that all actors of a node share. Actors call it directly, so no single actor handles all stanzas.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -13,7 +13,6 @@ use muster_proto::options::Options;
 
 use crate::accounts::AccountProviders;
 use crate::admin_lists::{OnlineIndex, PeerErrors};
-use crate::admin_rpc::Requests;
 use crate::connection::fence::Fence;
 use crate::connection::registry::SocketRegistry;
 use crate::diagnostics::{LoginHistory, Tracer};
@@ -31,6 +30,7 @@ use crate::poison::Quarantine;
 use crate::push_failures::PushFailures;
 use crate::redacted::Redacted;
 use crate::replication::repair::ReplicaRepair;
+use crate::requests::Requests;
 use crate::sabotage;
 use crate::storage::Storage;
 use crate::store_outage::StoreOutage;
@@ -83,7 +83,7 @@ pub struct NodeContext {
     pub logins: LoginHistory,
     /// The traces of addresses.
     pub tracer: Tracer,
-    /// Administrative requests.
+    /// The requests between nodes and between sites.
     pub requests: Requests,
     /// Limits for concurrent logins.
     pub login_admission: Arc<LoginAdmission>,
@@ -149,13 +149,13 @@ pub struct ContextParts {
 
 impl NodeContext {
     /// A node that has not joined a cluster yet.
-    pub fn new(parts: ContextParts) -> Self {
+    pub fn new(parts: ContextParts) -> Arc<Self> {
         let idle_time_max = Duration::from_secs(parts.options.limits.idle_seconds_max);
         let sockets = SocketRegistry::new(&parts.executors, idle_time_max);
         let rate_limits = RateLimits::new(parts.options.limits.clone(), parts.executors.len());
         let login_admission = LoginAdmission::new(parts.options.limits.logins_at_once_max, WAITING_MAX);
         let panic_guard = PanicGuard::new((!parts.log_jids).then(|| parts.options.sasl_secret.clone()));
-        Self {
+        let context = Arc::new_cyclic(|context: &Weak<Self>| Self {
             options: parts.options,
             features: parts.features,
             storage: parts.storage,
@@ -180,7 +180,7 @@ impl NodeContext {
             push_failures: PushFailures::default(),
             logins: LoginHistory::default(),
             tracer: Tracer::default(),
-            requests: Requests::default(),
+            requests: Requests::new(context.clone(), parts.executors.clone()),
             leaving: AtomicBool::new(false),
             draining: AtomicBool::new(false),
             fence: Fence::new(parts.fenced_time_max),
@@ -200,7 +200,13 @@ impl NodeContext {
             me: AtomicU64::new(0),
             cluster: OnceLock::new(),
             log_jids: parts.log_jids,
-        }
+        });
+        context.requests.register::<crate::nodes::Broadcast>(&context);
+        context.requests.register::<crate::nodes::CountSessions>(&context);
+        context.requests.register::<crate::groups::ReloadGroup>(&context);
+        context.requests.register::<crate::diagnostics::Update>(&context);
+        crate::site::handlers::register_requests(&context);
+        context
     }
 
     /// Connects the node to its cluster. Called once.

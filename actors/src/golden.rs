@@ -5,7 +5,6 @@
 //! never changes.
 
 mod adapters;
-mod admin;
 mod fuzz;
 mod samples;
 mod site_logs;
@@ -25,8 +24,8 @@ use muster_proto::wire::{NEXT, OLDEST, VERSION};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::admin_rpc::{Request, Response};
 use crate::replication::journal::Item;
+use crate::requests::{RequestError, RequestMessage};
 use crate::transport::deliveries::RoutedMessage;
 use crate::transport::message::{Attempt, NodeMessage, ReplicaError};
 
@@ -85,8 +84,8 @@ fn enums(text: &mut String) {
     }
 
     list::<NodeMessage>(text);
-    list::<Request>(text);
-    list::<Response>(text);
+    list::<RequestMessage>(text);
+    list::<RequestError>(text);
     list::<Input>(text);
     list::<Attempt>(text);
     list::<ReplicaError>(text);
@@ -207,8 +206,7 @@ fn every_variant_has_a_sample() {
     covers(&samples::writes());
     covers(&samples::routed());
     covers(&samples::mails());
-    covers(&admin::requests());
-    covers(&admin::responses());
+    covers(&samples::requests());
 }
 
 /// Snapshots contain the complete state of a machine.

@@ -3,21 +3,22 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use jid::BareJid;
 use muster_cluster::Slot;
 use muster_proto::groups::{self, Affected, GroupId, Totals};
 use muster_proto::room::Room;
 use muster_proto::session::{Input, Session};
+use muster_proto::site::SiteId;
 use parking_lot::Mutex;
-use tokio::sync::mpsc;
+use serde::{Deserialize, Serialize};
+use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::admin_rpc::Request;
 use crate::context::NodeContext;
 use crate::entity::Call;
 use crate::entity::registry::EntityRegistry;
 use crate::replication::completion::DeliveryContext;
+use crate::requests::Request;
 
 /// The interval at which a node compares the revisions in the store, in case it has missed a message.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
@@ -72,11 +73,28 @@ impl GroupReloads {
     }
 }
 
+/// The node reads this group from the store, and responds when it acts by it.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ReloadGroup(GroupId);
+
+impl Request for ReloadGroup {
+    const NAME: &'static str = "reload-group";
+    const TIME_MAX: Duration = CONFIRM_TIME_MAX;
+    type State = NodeContext;
+    type Response = ();
+
+    async fn answer(self, context: Arc<NodeContext>, _: SiteId) -> Result<(), String> {
+        let (done, read) = oneshot::channel::<()>();
+        context.group_reloads.request(Some(self.0), move || drop(done));
+        drop(read.await);
+        context.requests.barrier(context.me(), CONFIRM_TIME_MAX).await.map_err(|error| error.to_string())
+    }
+}
+
 impl NodeContext {
     /// Lets all nodes read a changed group, and waits for them.
     pub(crate) async fn announce_group(self: &Arc<Self>, id: GroupId) {
-        let ask = |node| self.request(node, Request::ReloadGroup(id.clone()), CONFIRM_TIME_MAX);
-        join_all([self.me()].into_iter().chain(self.others()).map(ask)).await;
+        self.requests.ask_all(&ReloadGroup(id)).await;
     }
 
     /// Reads all groups, and then starts the task that follows their changes. A node must do this before it owns a slot.

@@ -2,11 +2,11 @@
 
 mod accounts;
 mod admin_lists;
-mod admin_rpc;
 mod connection;
 mod context;
 pub mod diagnostics;
 mod entity;
+mod entity_requests;
 mod executor;
 mod federation;
 #[cfg(test)]
@@ -26,6 +26,7 @@ mod queued_messages;
 mod redacted;
 mod registration;
 mod replication;
+pub mod requests;
 mod router;
 #[cfg(not(feature = "sabotage"))]
 mod sabotage;
@@ -45,7 +46,6 @@ pub use accounts::{
     StoredAccounts, TokenVerifier,
 };
 pub use admin_lists::{OnlineAccount, PageRange, PeerError, PeerStatus};
-pub use admin_rpc::{AdminRequest, RequestError};
 pub use connection::AcceptedStream;
 pub use connection::certificate_selection::select_certificates;
 pub use connection::listener::{ClientListener, ListenerTls};

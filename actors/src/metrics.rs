@@ -73,7 +73,7 @@ const LABELS: &[(&str, &str, &[&str])] = &[
     ("muster_refused_total", "condition", &["resource-constraint", "internal-server-error", "feature-not-implemented"]),
     ("muster_poison_refused_total", "reason", &["repetitions", "quarantine"]),
     ("muster_dropped_total", "what", &[
-        "acting", "admin_request", "answer", "awaited", "backed", "confirmed", "crash_log", "delivery", "diagnostics", "fanout", "forget",
+        "acting", "answer", "awaited", "backed", "confirmed", "crash_log", "delivery", "diagnostics", "fanout", "forget",
         "keys_changed", "lacking", "lost_state", "parked", "queue_state", "said", "slots_moved", "to_socket", "unreadable",
     ]),
     (OVER_BUDGET, "limit", &[

@@ -9,16 +9,19 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use muster_proto::runtime_settings::{NodeBroadcast, OnlineUsers};
 use muster_proto::session::{self, Session};
+use muster_proto::site::SiteId;
+use muster_proto::stanza::Stanza;
 use muster_proto::store::{Key, Query, Reply, collection};
 use parking_lot::Mutex;
-use tokio::sync::Notify;
+use serde::{Deserialize, Serialize};
+use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout_at};
 
-use crate::admin_rpc::{Request, Response};
 use crate::context::NodeContext;
 use crate::entity::Call;
 use crate::kinds::EntityKind;
 use crate::replication::completion::DeliveryContext;
+use crate::requests::Request;
 
 /// The time limit for nodes to report their online users.
 const ONLINE_USERS_TIME_MAX: Duration = Duration::from_secs(5);
@@ -52,84 +55,101 @@ impl OutdatedSettings {
     }
 }
 
-/// The continuation after the sessions of a node are counted.
-pub type Report = Box<dyn FnOnce(OnlineUsers) + Send>;
-
-/// Counts the sessions of this node, and reports after the last one.
-struct SessionCounter {
-    users: Mutex<OnlineUsers>,
-    report: Mutex<Option<Report>>,
+/// A [`NodeBroadcast`] with its stanza as XML. The node handles it, and then responds as to a barrier.
+#[derive(Serialize, Deserialize)]
+pub(crate) enum Broadcast {
+    Announce(Box<str>, String),
+    Changed(Box<str>, Box<str>, Option<Box<str>>),
 }
 
-impl Drop for SessionCounter {
-    fn drop(&mut self) {
-        let users = std::mem::take(self.users.get_mut());
-        let report = self.report.get_mut().take();
-        if let Some(report) = report {
-            report(users);
+impl Request for Broadcast {
+    const NAME: &'static str = "broadcast";
+    const TIME_MAX: Duration = CONFIRM_TIME_MAX;
+    type State = NodeContext;
+    type Response = ();
+
+    fn on_arrival(&self, context: &Arc<NodeContext>) {
+        match self {
+            Self::Announce(domain, xml) => {
+                let Ok(message) = Stanza::parse(xml.as_bytes()) else {
+                    return context.count_dropped("unreadable");
+                };
+                context.kinds.of::<Session>().call_each(|address| {
+                    let message = || message.clone().with_to(address.clone());
+                    (address.domain().as_str() == &**domain)
+                        .then(|| Call::Input(session::Input::Stanza(message()), DeliveryContext::default()))
+                });
+            }
+            Self::Changed(domain, name, json) => {
+                context.options.runtime_settings.set(domain, name, json.as_deref());
+                // Changes by two administrators can arrive in any order. The store knows the last one.
+                context.settings_outdated.one(domain.to_string());
+            }
         }
+    }
+
+    async fn answer(self, context: Arc<NodeContext>, _: SiteId) -> Result<(), String> {
+        context.requests.barrier(context.me(), CONFIRM_TIME_MAX).await.map_err(|error| error.to_string())
+    }
+}
+
+/// Counts the online users of a domain at one node.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct CountSessions(Box<str>);
+
+impl Request for CountSessions {
+    const NAME: &'static str = "count-sessions";
+    const TIME_MAX: Duration = ONLINE_USERS_TIME_MAX;
+    type State = NodeContext;
+    type Response = OnlineUsers;
+
+    async fn answer(self, context: Arc<NodeContext>, _: SiteId) -> Result<OnlineUsers, String> {
+        let (users, mut counted) = watch::channel(OnlineUsers::default());
+        let node = context.clone();
+        context.inspect(
+            |address| address.domain().as_str() == &*self.0,
+            move |session: &Session| {
+                if session.sessions() > 0 {
+                    users.send_modify(|users| {
+                        users.add(session.address.as_str(), node.features.is_in_use(session))
+                    });
+                }
+            },
+        );
+        // The last inspected session drops the sender.
+        while counted.changed().await.is_ok() {}
+        Ok(counted.borrow().clone())
     }
 }
 
 impl NodeContext {
     /// Sends a message to this node and all others. The future gives the number of nodes that have not confirmed it in time.
     pub fn broadcast(self: &Arc<Self>, what: NodeBroadcast) -> impl Future<Output = usize> + use<> {
-        let notify = |node| self.request(node, Request::Notify(what.clone()), CONFIRM_TIME_MAX);
-        let responses = join_all(self.others().into_iter().map(notify).collect::<Vec<_>>());
-        self.handle_broadcast(what);
+        let request = match what {
+            NodeBroadcast::Announce(domain, message) => {
+                Broadcast::Announce(domain, String::from_utf8_lossy(&message.to_xml()).into())
+            }
+            NodeBroadcast::Changed(domain, name, json) => Broadcast::Changed(domain, name, json),
+        };
+        let responses = self.requests.ask_each(self.others(), &request);
+        request.on_arrival(self);
         async { responses.await.iter().filter(|response| response.is_err()).count() }
     }
 
     /// Waits until the other nodes have handled all earlier messages of this node, or until the timeout.
     pub async fn await_nodes(self: &Arc<Self>) {
-        let barrier = |node| self.request(node, Request::Barrier, CONFIRM_TIME_MAX);
+        let barrier = |node| self.requests.barrier(node, CONFIRM_TIME_MAX);
         join_all(self.others().into_iter().map(barrier)).await;
-    }
-
-    /// Handles a message of an entity to all nodes.
-    pub fn handle_broadcast(self: &Arc<Self>, what: NodeBroadcast) {
-        match what {
-            NodeBroadcast::Announce(domain, message) => self.kinds.of::<Session>().call_each(|address| {
-                let message = || message.clone().with_to(address.clone());
-                (address.domain().as_str() == &*domain)
-                    .then(|| Call::Input(session::Input::Stanza(message()), DeliveryContext::default()))
-            }),
-            NodeBroadcast::Changed(domain, name, json) => {
-                self.options.runtime_settings.set(&domain, &name, json.as_deref());
-                // Changes by two administrators can arrive in any order. The store knows the last one.
-                self.settings_outdated.one(domain.into());
-            }
-        }
     }
 
     /// The online users of a domain on all nodes that answer in time.
     pub fn online_users(self: &Arc<Self>, domain: &str) -> impl Future<Output = OnlineUsers> + use<> {
-        let ask = |node| self.request(node, Request::OnlineUsers(domain.into()), ONLINE_USERS_TIME_MAX);
-        let requests: Vec<_> = [self.me()].into_iter().chain(self.others()).map(ask).collect();
+        let responses = self.requests.ask_all(&CountSessions(domain.into()));
         async {
             let mut all = OnlineUsers::default();
-            for response in join_all(requests).await {
-                if let Ok(Response::OnlineUsers(users)) = response {
-                    all.merge(users);
-                }
-            }
+            responses.await.into_iter().flatten().for_each(|users| all.merge(users));
             all
         }
-    }
-
-    /// Counts the online users of a domain at this node.
-    pub fn count_online_users(self: &Arc<Self>, domain: &str, report: Report) {
-        let context = self.clone();
-        let counting = SessionCounter { users: Mutex::default(), report: Mutex::new(Some(report)) };
-        self.inspect(
-            |address| address.domain().as_str() == domain,
-            move |session: &Session| {
-                if session.sessions() > 0 {
-                    let mut users = counting.users.lock();
-                    users.add(session.address.as_str(), context.features.is_in_use(session));
-                }
-            },
-        );
     }
 
     async fn read_settings(&self, domain: &str) {

@@ -146,7 +146,7 @@ impl System {
         prepare(storage.clone(), providers.clone()).await;
         let arbiters =
             (0..setup.arbiters.max(1)).map(|_| Arbiter::try_new()).collect::<Result<Vec<_>, _>>()?;
-        let context = Arc::new(NodeContext::new(ContextParts {
+        let context = NodeContext::new(ContextParts {
             options: setup.options,
             features: Features::new(setup.features),
             more_kinds: setup.more_kinds,
@@ -156,7 +156,7 @@ impl System {
             fenced_time_max: setup.fenced_time_max,
             copies_min: setup.copies_min,
             log_jids: setup.log_jids,
-        }));
+        });
         context.quarantine.open(&setup.data);
         context.quarantine.refresh(storage.as_ref(), crate::now()).await;
         actix_rt::spawn(follow_quarantine(Arc::downgrade(&context)));
@@ -189,7 +189,7 @@ impl System {
         environment: Arc<dyn Environment>,
     ) -> Result<Self, StartError> {
         let limits = CacheLimits { accounts_max: 1_000, time_max: Duration::MAX };
-        let context = Arc::new(NodeContext::new(ContextParts {
+        let context = NodeContext::new(ContextParts {
             options,
             features: Features::new(features),
             more_kinds,
@@ -199,7 +199,7 @@ impl System {
             fenced_time_max: FENCED_TIME_MAX,
             copies_min: 1,
             log_jids: true,
-        }));
+        });
         context.dialer.get_or_init(|| Dialer::simulated(environment.clone()));
         context.site_links.simulated.get_or_init(|| environment.clone());
         let dispatcher = Arc::new(Dispatcher::default());

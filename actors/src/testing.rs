@@ -58,7 +58,7 @@ pub async fn context_with_store(
         pubsub: "pubsub.capulet.lit".into(),
         ..Domain::default()
     };
-    let context = Arc::new(NodeContext::new(ContextParts {
+    let context = NodeContext::new(ContextParts {
         options: Options { domains: vec![domain].into(), limits, ..Options::default() },
         features,
         more_kinds: vec![],
@@ -68,7 +68,7 @@ pub async fn context_with_store(
         fenced_time_max: crate::connection::fence::FENCED_TIME_MAX,
         copies_min: 1,
         log_jids: true,
-    }));
+    });
     context.set_me(7);
     context.set_table(Arc::new(table(1, &[("alone", 7, State::Up)])));
     context

@@ -9,6 +9,9 @@ const MECHANISMS: &[(&str, &[&str], &str)] = &[
     // Tasks.
 
     // Requests.
+    ("RequestMessage::", &["actors/src/requests/", "actors/src/entity_requests.rs"], "a `Request`"),
+    (".expect_response(", &["actors/src/requests/", "actors/src/entity_requests.rs"], "`Requests::ask`"),
+    ("NodeMessage::Request(", &["actors/src/transport/"], "`Requests::ask`"),
 
     // Steps.
 

@@ -20,8 +20,8 @@ use serde_json::Value;
 use tokio::sync::{mpsc, oneshot};
 
 use super::AccountProviders;
-use crate::admin_rpc::until_safe;
 use crate::context::{NodeContext, now};
+use crate::entity_requests::until_safe;
 use crate::replication::completion::DeliveryContext;
 use crate::storage::Storage;
 use crate::system::System;

@@ -129,7 +129,7 @@ impl LoginRecord {
 }
 
 /// Records of one account, for another node or for a file.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct LoginCopy {
     /// The account.
     pub account: String,

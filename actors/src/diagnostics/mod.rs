@@ -13,11 +13,12 @@ use std::time::Duration;
 
 use jid::BareJid;
 use muster_cluster::{State, Table};
+use muster_proto::site::SiteId;
 use serde::{Deserialize, Serialize};
 
 use crate::context::{NodeContext, now};
+use crate::requests::Request;
 use crate::system::System;
-use crate::transport::message::NodeMessage;
 pub use logins::{LoginAttempt, LoginCopy, LoginHistory, LoginRecord, LoginResult, RATE_LIMITED};
 pub(crate) use observation::Observation;
 pub use observation::Peer;
@@ -32,7 +33,7 @@ const TEXT_CHARS_MAX: usize = 160;
 
 /// A message to another node.
 #[derive(Serialize, Deserialize)]
-enum Update {
+pub(crate) enum Update {
     /// The traces that the sender knows.
     Traces(Vec<Trace>),
     /// Records for the receiver to keep.
@@ -41,9 +42,21 @@ enum Update {
     Removed(String),
 }
 
-impl Update {
-    fn to_message(&self) -> NodeMessage {
-        NodeMessage::Diagnostics(serde_json::to_string(self).expect("an update is plain data").into())
+impl Request for Update {
+    const NAME: &'static str = "diagnostics";
+    type State = NodeContext;
+    type Response = ();
+
+    fn on_arrival(&self, context: &Arc<NodeContext>) {
+        match self {
+            Self::Traces(traces) => context.tracer.merge(traces.clone(), now()),
+            Self::Logins(copies) => context.logins.merge(copies.clone()),
+            Self::Removed(account) => context.logins.erase(account),
+        }
+    }
+
+    async fn answer(self, _: Arc<NodeContext>, _: SiteId) -> Result<(), String> {
+        Ok(())
     }
 }
 
@@ -59,16 +72,6 @@ fn printable(text: &str) -> String {
 }
 
 impl NodeContext {
-    /// Handles an update of another node. An update of a newer version may be unknown.
-    pub fn handle_diagnostics(&self, json: &str) {
-        match serde_json::from_str(json) {
-            Ok(Update::Traces(traces)) => self.tracer.merge(traces, now()),
-            Ok(Update::Logins(copies)) => self.logins.merge(copies),
-            Ok(Update::Removed(account)) => self.logins.erase(&account),
-            Err(_) => self.count_dropped("diagnostics"),
-        }
-    }
-
     /// Sends the traces to the members of a view. Links keep the order, so a new node has them before its first entity.
     pub fn share_traces(&self, table: &Table) {
         let traces = self.tracer.all();
@@ -79,7 +82,7 @@ impl NodeContext {
         let members = table.view().members.iter().filter(|member| member.state != State::Down);
         for node in members.map(|member| member.incarnation.0).filter(|node| *node != self.me()) {
             // The next tick repeats the message.
-            drop(self.send(node, update.to_message()));
+            drop(self.requests.tell(node, &update));
         }
     }
 
@@ -107,7 +110,7 @@ impl NodeContext {
         self.logins.erase(account.as_str());
         for node in self.others() {
             // A node that cannot be reached leaves the cluster, and then forgets all logins.
-            drop(self.send(node, Update::Removed(account.to_string()).to_message()));
+            drop(self.requests.tell(node, &Update::Removed(account.to_string())));
         }
     }
 
@@ -127,7 +130,7 @@ impl NodeContext {
         let copies = self.logins.take_uncopied();
         if !copies.is_empty() && !successors.is_empty() {
             let update = Update::Logins(copies);
-            if !successors.iter().any(|node| self.send(*node, update.to_message()).is_ok()) {
+            if !successors.iter().any(|node| self.requests.tell(*node, &update).is_ok()) {
                 self.count_dropped("diagnostics");
             }
         }

@@ -28,11 +28,11 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::Record;
-use super::admin::{requests, responses};
 use crate::handover::LostState;
 use crate::kinds::EntityKind;
 use crate::replication::completion::IdempotencyKey;
 use crate::replication::journal::{DeliveryJournal, Item, JournalDelta, PendingEffects};
+use crate::requests::{RequestError, RequestMessage};
 use crate::transport::body::DecodedBody;
 use crate::transport::deliveries::RoutedMessage;
 use crate::transport::message::{Attempt, NodeMessage, ReplicaError};
@@ -476,13 +476,21 @@ fn without_body() -> Vec<NodeMessage> {
         NodeMessage::DropReplica { kind, address: address() },
         NodeMessage::ViewAck { epoch },
         NodeMessage::WriteQueue(QueueState::Full),
-        NodeMessage::Diagnostics("{}".into()),
         NodeMessage::KeysChanged { account: "juliet@capulet.lit".into() },
         NodeMessage::RequestSlots { epoch, role, slots: vec![2] },
         NodeMessage::Unreadable { number: 251 },
         NodeMessage::LostState(LostState { epoch, slots: vec![(role, 2)], survivors: vec![251] }),
     ]);
-    all.extend(requests().into_iter().map(|request| NodeMessage::Request { id: 251, request }));
-    all.extend(responses().into_iter().map(|response| NodeMessage::Response { id: 251, response }));
+    all.extend(requests().into_iter().map(NodeMessage::Request));
     all
+}
+
+pub(super) fn requests() -> Vec<RequestMessage> {
+    vec![
+        RequestMessage::Barrier(251),
+        RequestMessage::Passed(251),
+        RequestMessage::Request(Some(251), "traffic".into(), "null".into()),
+        RequestMessage::Response(251, Ok("[]".into())),
+        RequestMessage::Response(251, Err(RequestError::Unknown("traffic".into()))),
+    ]
 }

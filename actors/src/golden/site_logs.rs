@@ -11,7 +11,6 @@ use serde_json::{from_value, json};
 
 use super::{Record, samples};
 use crate::kinds::EntityKind;
-use crate::site::logs::LogRequest;
 use crate::transport::deliveries::RoutedMessage;
 use crate::transport::message::{Attempt, NodeMessage};
 
@@ -28,10 +27,6 @@ pub(super) fn append() -> outbox::Input {
         sender: 5,
         content,
     })
-}
-
-pub(super) fn request() -> LogRequest {
-    LogRequest::CloseInbox(SITE, PARTITION)
 }
 
 /// The records of an outbox, and an input from another site. Only sites have them, and all their nodes have version 10.

@@ -21,7 +21,6 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
-use crate::admin_rpc::Request;
 use crate::context::NodeContext;
 use crate::executor::Executor;
 
@@ -208,7 +207,7 @@ impl NodeContext {
         let rtt = self.cluster().and_then(|cluster| cluster.rtt(Incarnation(node))).unwrap_or_default();
         // The additional half covers jitter.
         let (distance, since) = (rtt * 3 / 2, Instant::now());
-        drop(self.request(node, Request::Barrier, distance + DELAY_MAX).await);
+        drop(self.requests.barrier(node, distance + DELAY_MAX).await);
         since.elapsed().saturating_sub(distance)
     }
 }

@@ -111,7 +111,11 @@ impl Requests {
 
     /// Completes when the threads of a node have run their queued work. Links keep the order, so all earlier messages have
     /// arrived by then. The barrier leaves at once. It is no [`Request`], because the pacer measures its duration.
-    pub fn barrier(&self, node: u64, time_max: Duration) -> impl Future<Output = Result<(), RequestError>> + use<> {
+    pub fn barrier(
+        &self,
+        node: u64,
+        time_max: Duration,
+    ) -> impl Future<Output = Result<(), RequestError>> + use<> {
         let pending = self.expect_response();
         let sent = self.links().and_then(|links| links.deliver(node, RequestMessage::Barrier(pending.id)));
         async move {

@@ -78,8 +78,14 @@ fn each_failure_has_its_own_error() {
 fn a_request_without_senders_is_unknown_to_other_sites() {
     with_node(async |requests, _, sum| {
         requests.register::<Endless>(&sum);
-        assert_eq!(requests.decode_from_site("add", json!(1)).err(), Some(RequestError::Unknown("add".into())));
-        assert!(matches!(requests.decode_from_site("endless", json!(null)).unwrap().senders(), Senders::Primary));
+        assert_eq!(
+            requests.decode_from_site("add", json!(1)).err(),
+            Some(RequestError::Unknown("add".into()))
+        );
+        assert!(matches!(
+            requests.decode_from_site("endless", json!(null)).unwrap().senders(),
+            Senders::Primary
+        ));
         assert!(requests.site_names().contains(&"endless") && !requests.site_names().contains(&"add"));
         assert_eq!(sum.load(Ordering::Relaxed), 0);
     });

@@ -18,8 +18,8 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::SiteError;
 use super::reads::LIST_TIME_MAX;
-use super::requests::SiteRequest;
 use crate::context::NodeContext;
+use crate::requests::{Request, SiteSenders};
 use crate::system::System;
 
 /// The time limit for a site to confirm an announcement. Its own nodes have three seconds.
@@ -43,17 +43,15 @@ pub(super) enum OperationResult {
     Unconfirmed,
 }
 
-impl SiteRequest for Operate {
+impl Request for Operate {
     const NAME: &'static str = "operate";
     const TIME_MAX: Duration = Duration::from_secs(25);
+    const SENDERS: SiteSenders<Self> = Some(|request| match request.operation {
+        Operation::RevokeRights => Senders::HomeOf(&request.account),
+        _ => Senders::Primary,
+    });
+    type State = NodeContext;
     type Response = OperationResult;
-
-    fn senders(&self) -> Senders<'_> {
-        match self.operation {
-            Operation::RevokeRights => Senders::HomeOf(&self.account),
-            _ => Senders::Primary,
-        }
-    }
 
     async fn answer(self, context: Arc<NodeContext>, from: SiteId) -> Result<OperationResult, String> {
         if self.operation.location(&self.account, &context.options) != Location::Here {
@@ -84,13 +82,11 @@ pub(super) struct Announce {
     xml: String,
 }
 
-impl SiteRequest for Announce {
+impl Request for Announce {
     const NAME: &'static str = "announce";
+    const SENDERS: SiteSenders<Self> = Some(|_| Senders::Primary);
+    type State = NodeContext;
     type Response = usize;
-
-    fn senders(&self) -> Senders<'_> {
-        Senders::Primary
-    }
 
     async fn answer(self, context: Arc<NodeContext>, _: SiteId) -> Result<usize, String> {
         let message = Stanza::parse(self.xml.as_bytes()).map_err(|_| "The announcement is not a stanza.")?;
@@ -104,13 +100,11 @@ pub(super) struct CountOnlineUsers {
     domain: Box<str>,
 }
 
-impl SiteRequest for CountOnlineUsers {
+impl Request for CountOnlineUsers {
     const NAME: &'static str = "online-users";
+    const SENDERS: SiteSenders<Self> = Some(|_| Senders::All);
+    type State = NodeContext;
     type Response = OnlineUsers;
-
-    fn senders(&self) -> Senders<'_> {
-        Senders::All
-    }
 
     async fn answer(self, context: Arc<NodeContext>, _: SiteId) -> Result<OnlineUsers, String> {
         Ok(context.online_users(&self.domain).await)
@@ -123,13 +117,11 @@ pub(super) struct IsNamedHome {
     account: BareJid,
 }
 
-impl SiteRequest for IsNamedHome {
+impl Request for IsNamedHome {
     const NAME: &'static str = "is-named-home";
+    const SENDERS: SiteSenders<Self> = Some(|_| Senders::All);
+    type State = NodeContext;
     type Response = bool;
-
-    fn senders(&self) -> Senders<'_> {
-        Senders::All
-    }
 
     async fn answer(self, context: Arc<NodeContext>, _: SiteId) -> Result<bool, String> {
         for source in context.providers.sources(self.account.domain().as_str()) {
@@ -152,14 +144,12 @@ pub type SiteCall = (SiteId, Value, oneshot::Sender<Result<Value, String>>);
 #[derive(Default)]
 pub struct SiteCalls(OnceLock<mpsc::Sender<SiteCall>>);
 
-impl SiteRequest for CallApi {
+impl Request for CallApi {
     const NAME: &'static str = "api";
     const TIME_MAX: Duration = Duration::from_secs(120);
+    const SENDERS: SiteSenders<Self> = Some(|_| Senders::Checked);
+    type State = NodeContext;
     type Response = Value;
-
-    fn senders(&self) -> Senders<'_> {
-        Senders::Checked
-    }
 
     async fn answer(self, context: Arc<NodeContext>, from: SiteId) -> Result<Value, String> {
         let (sender, result) = oneshot::channel();

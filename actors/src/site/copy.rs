@@ -17,12 +17,11 @@ use muster_proto::site::copy::{self, CopyEnvironment};
 use muster_proto::site::trust::Senders;
 use muster_proto::store::{Query, Reply, StoreError, Write};
 use serde::{Deserialize, Serialize};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout_at};
 
-use super::requests::SiteRequest;
-use crate::admin_rpc::{Request, Response};
 use crate::context::NodeContext;
+use crate::requests::{Request, SiteSenders};
 use crate::storage::Batch;
 use crate::system::System;
 
@@ -58,16 +57,31 @@ pub(super) struct CopyChanges {
     settings: Box<str>,
 }
 
-impl SiteRequest for CopyChanges {
+impl Request for CopyChanges {
     const NAME: &'static str = "copy-changes";
+    const SENDERS: SiteSenders<Self> = Some(|_| Senders::Primary);
+    type State = NodeContext;
     type Response = bool;
-
-    fn senders(&self) -> Senders<'_> {
-        Senders::Primary
-    }
 
     async fn answer(self, context: Arc<NodeContext>, _: SiteId) -> Result<bool, String> {
         Ok(context.copy_now(self.settings).await)
+    }
+}
+
+/// The node that keeps the copy runs a pass, also for the settings of this domain. The response says whether it has succeeded.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct RunPass(Box<str>);
+
+impl Request for RunPass {
+    const NAME: &'static str = "copy-pass";
+    const TIME_MAX: Duration = COPY_TIME_MAX;
+    type State = NodeContext;
+    type Response = bool;
+
+    async fn answer(self, context: Arc<NodeContext>, _: SiteId) -> Result<bool, String> {
+        let (done, is_copied) = oneshot::channel();
+        context.copy_requests.push(self.0, move |is_copied| done.send(is_copied).unwrap_or_default());
+        Ok(is_copied.await == Ok(true))
     }
 }
 
@@ -129,7 +143,7 @@ impl NodeContext {
     pub(super) async fn copy_now(self: &Arc<Self>, settings: Box<str>) -> bool {
         let owner = self.table().owner(Role::Sessions, SLOT).map(|owner| owner.incarnation.0);
         let Some(owner) = owner else { return false };
-        matches!(self.request(owner, Request::CopyChanges(settings), COPY_TIME_MAX).await, Ok(Response::Done))
+        self.requests.ask(owner, &RunPass(settings)).await == Ok(true)
     }
 
     /// Reports a change of the settings to the other sites. Returns the number of sites that have not copied it in time.
@@ -161,18 +175,16 @@ impl NodeContext {
 #[derive(Serialize, Deserialize)]
 pub(super) struct GroupsChanged {}
 
-impl SiteRequest for GroupsChanged {
+impl Request for GroupsChanged {
     const NAME: &'static str = "groups-changed";
+    const SENDERS: SiteSenders<Self> = Some(|_| Senders::Primary);
+    type State = NodeContext;
     type Response = ();
-
-    fn senders(&self) -> Senders<'_> {
-        Senders::Primary
-    }
 
     async fn answer(self, context: Arc<NodeContext>, _: SiteId) -> Result<(), String> {
         if let Some(owner) = context.table().owner(Role::Sessions, SLOT) {
-            // The request leaves at once.
-            drop(context.request(owner.incarnation.0, Request::CopyChanges("".into()), Duration::ZERO));
+            // After a failure, the next poll finds the change.
+            drop(context.requests.tell(owner.incarnation.0, &RunPass("".into())));
         }
         Ok(())
     }

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
 use muster_proto::site::{Partition, SiteId};
 use serde_json::Value;
@@ -10,13 +9,9 @@ use serde_json::Value;
 use super::connections::{Purpose, SiteConnection};
 use super::homes::HomeError;
 use super::logs::SiteNotice;
-use super::requests::SiteRequest;
 use crate::context::NodeContext;
 use crate::replication::completion::DeliveryContext;
 
-/// Decodes a request and answers it.
-pub type RequestHandler =
-    fn(Arc<NodeContext>, SiteId, Value) -> LocalBoxFuture<'static, Result<Value, String>>;
 /// See [`SiteNotice::apply`].
 pub type NoticeWork = LocalBoxFuture<'static, Result<(), HomeError>>;
 
@@ -28,32 +23,41 @@ pub struct NoticeHandler {
     pub refuse: fn(&Arc<NodeContext>, Value, &DeliveryContext),
 }
 
-/// The requests that this site answers, by name.
-pub const REQUESTS: &[(&str, RequestHandler)] = &[
-    request::<crate::connection::relay::ScramHashes>(),
-    request::<super::homes::claims::Claim>(),
-    request::<super::homes::records::NewRecord>(),
-    request::<super::homes::upkeep::ForgetRecord>(),
-    request::<super::homes::lost::ConfirmForgotten>(),
-    request::<super::homes::exchange::ReadDigests>(),
-    request::<super::homes::exchange::ReadRecords>(),
-    request::<super::homes::invitations::ReadInvitation>(),
-    request::<super::homes::invitations::RegisterInvited>(),
-    request::<super::homes::invitations::RegisterReserved>(),
-    request::<super::homes::moves::ControlMove>(),
-    request::<super::homes::moves::steps::DrainLogs>(),
-    request::<super::homes::moves::copy::ReadCopySizes>(),
-    // Add: request::<YourRequest>(),
-    request::<super::reads::ReadStore>(),
-    request::<super::reads::ReadList>(),
-    request::<super::copy::CopyChanges>(),
-    request::<super::copy::GroupsChanged>(),
-    request::<super::administration::Operate>(),
-    request::<super::administration::Announce>(),
-    request::<super::administration::CountOnlineUsers>(),
-    request::<super::administration::CallApi>(),
-    request::<super::administration::IsNamedHome>(),
-];
+/// Registers the requests of other sites, and those that the nodes of a site send to each other.
+pub fn register_requests(context: &Arc<NodeContext>) {
+    let requests = &context.requests;
+    requests.register::<crate::connection::relay::ScramHashes>(context);
+    requests.register::<super::homes::claims::Claim>(context);
+    requests.register::<super::homes::records::NewRecord>(context);
+    requests.register::<super::homes::upkeep::ForgetRecord>(context);
+    requests.register::<super::homes::lost::ConfirmForgotten>(context);
+    requests.register::<super::homes::exchange::ReadDigests>(context);
+    requests.register::<super::homes::exchange::ReadRecords>(context);
+    requests.register::<super::homes::invitations::ReadInvitation>(context);
+    requests.register::<super::homes::invitations::RegisterInvited>(context);
+    requests.register::<super::homes::invitations::RegisterReserved>(context);
+    requests.register::<super::homes::moves::ControlMove>(context);
+    requests.register::<super::homes::moves::steps::DrainLogs>(context);
+    requests.register::<super::homes::moves::copy::ReadCopySizes>(context);
+    requests.register::<super::reads::ReadStore>(context);
+    requests.register::<super::reads::ReadList>(context);
+    requests.register::<super::copy::CopyChanges>(context);
+    requests.register::<super::copy::GroupsChanged>(context);
+    requests.register::<super::administration::Operate>(context);
+    requests.register::<super::administration::Announce>(context);
+    requests.register::<super::administration::CountOnlineUsers>(context);
+    requests.register::<super::administration::CallApi>(context);
+    requests.register::<super::administration::IsNamedHome>(context);
+    requests.register::<super::homes::records::HomesChanged>(context);
+    requests.register::<super::homes::records::ListRooms>(context);
+    requests.register::<super::homes::records::NodeRequest>(context);
+    requests.register::<super::table::ReloadSiteTable>(context);
+    requests.register::<super::table::ReportLinks>(context);
+    requests.register::<super::logs::ReportOutboxes>(context);
+    requests.register::<super::logs::CloseInbox>(context);
+    requests.register::<super::copy::RunPass>(context);
+    requests.register::<super::repair::BeginRepair>(context);
+}
 
 /// The notices that this site applies, by name.
 pub const NOTICES: &[(&str, NoticeHandler)] = &[
@@ -105,17 +109,6 @@ impl NodeContext {
         self.compare_homes_with(site);
         self.copy_requests.push("".into(), |_| {});
     }
-}
-
-const fn request<R: SiteRequest>() -> (&'static str, RequestHandler) {
-    (R::NAME, |context, from, request| {
-        async move {
-            let request: R = serde_json::from_value(request).map_err(|error| error.to_string())?;
-            context.check_sender(from, R::NAME, request.senders()).await?;
-            serde_json::to_value(request.answer(context, from).await?).map_err(|error| error.to_string())
-        }
-        .boxed_local()
-    })
 }
 
 const fn notice<N: SiteNotice>() -> (&'static str, NoticeHandler) {

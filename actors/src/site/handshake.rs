@@ -20,10 +20,11 @@ use tokio::time::timeout;
 
 use super::connections::{GuardedStream, Purpose, SiteConnection};
 use super::frames::{read_json, write_json};
-use super::handlers::{NOTICES, REQUESTS};
+use super::handlers::NOTICES;
 use super::tls::{JOIN_TIME_MAX, PeerCertificate, SecuredStream, SiteJoinRequest};
 use crate::context::NodeContext;
 use crate::overload::KeyedSemaphore;
+use crate::requests::Requests;
 use crate::system::System;
 use crate::{network, sabotage};
 
@@ -98,8 +99,8 @@ pub(super) enum ConnectError {
 }
 
 /// The versions and capabilities of this node.
-pub fn own_version() -> SiteVersion {
-    let names = REQUESTS.iter().map(|(name, _)| *name).chain(NOTICES.iter().map(|(name, _)| *name));
+pub fn own_version(requests: &Requests) -> SiteVersion {
+    let names = requests.site_names().into_iter().chain(NOTICES.iter().map(|(name, _)| *name));
     SiteVersion {
         protocol: PROTOCOL,
         protocol_min: PROTOCOL_MIN,
@@ -117,7 +118,7 @@ pub(super) async fn in_time<T>(step: impl Future<Output = io::Result<T>>) -> io:
 impl NodeContext {
     /// The facts about this node that must fit those of other sites.
     pub(crate) fn site_profile(&self) -> SiteProfile {
-        SiteProfile::new(&self.options, own_version())
+        SiteProfile::new(&self.options, own_version(&self.requests))
     }
 
     fn greeting(&self) -> io::Result<Greeting> {

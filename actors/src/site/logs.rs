@@ -21,14 +21,14 @@ use super::outbox::OutboxFeed;
 use super::retries::RetryQueues;
 use super::routing::outbox_call;
 use super::{SiteError, log_metrics};
-use crate::admin_rpc::{Request, Response};
 use crate::context::{NodeContext, now};
 use crate::kinds::EntityKind;
 use crate::replication::completion::DeliveryContext;
+use crate::requests::Request;
 use crate::system::System;
 
-/// The time limit for another node to answer a [`LogRequest`]. A node that has not answered by then has lost its lease.
-pub(super) const NODE_TIME_MAX: Duration = Duration::from_secs(3);
+/// The time limit for another node to answer. A node that has not answered by then has lost its lease.
+const NODE_TIME_MAX: Duration = Duration::from_secs(3);
 /// The interval at which [`NodeContext::await_confirmed`] asks the outbox.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -80,13 +80,38 @@ impl SiteLogs {
     }
 }
 
-/// A request of one node to another node of its site.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub enum LogRequest {
-    /// Asks for the node's outboxes for that site. The response is JSON: a list of partitions with their [`Status`].
-    Status(SiteId),
-    /// The node ends its inbox for that site and partition, because the sender has a newer connection.
-    CloseInbox(SiteId, Partition),
+/// Asks a node of this site for its outboxes for that site.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ReportOutboxes(SiteId);
+
+impl Request for ReportOutboxes {
+    const NAME: &'static str = "outboxes";
+    const TIME_MAX: Duration = NODE_TIME_MAX;
+    type State = NodeContext;
+    type Response = Vec<(Partition, Status)>;
+
+    async fn answer(self, context: Arc<NodeContext>, _: SiteId) -> Result<Vec<(Partition, Status)>, String> {
+        Ok(context.site_logs.statuses(self.0))
+    }
+}
+
+/// A node of this site ends its inbox for that site and partition, because the sender has a newer connection.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct CloseInbox(pub(super) SiteId, pub(super) Partition);
+
+impl Request for CloseInbox {
+    const NAME: &'static str = "close-inbox";
+    const TIME_MAX: Duration = NODE_TIME_MAX;
+    type State = NodeContext;
+    type Response = ();
+
+    fn on_arrival(&self, context: &Arc<NodeContext>) {
+        context.site_logs.inboxes.lock().remove(&(self.0, self.1)).inspect(|inbox| inbox.close());
+    }
+
+    async fn answer(self, _: Arc<NodeContext>, _: SiteId) -> Result<(), String> {
+        Ok(())
+    }
 }
 
 /// The partition for the stanzas that this address sends, and for the orders to it.
@@ -199,28 +224,13 @@ impl NodeContext {
         let owner =
             |partition| Some(table.owner(Outbox::ROLE, outbox_slot((site, partition)))?.incarnation.0);
         let owners: BTreeSet<u64> = partitions.iter().copied().filter_map(owner).collect();
-        let ask =
-            |node: &u64| self.request(*node, Request::SiteLogs(LogRequest::Status(site)), NODE_TIME_MAX);
+        let ask = |node: &u64| self.requests.ask(*node, &ReportOutboxes(site));
         let mut statuses = BTreeMap::new();
         for (node, response) in owners.iter().zip(join_all(owners.iter().map(ask)).await) {
-            let Ok(Response::Text(json)) = response else { continue };
-            let reported: Vec<(Partition, Status)> = serde_json::from_str(&json).unwrap_or_default();
+            let Ok(reported) = response else { continue };
             statuses.extend(reported.into_iter().filter(|(partition, _)| owner(*partition) == Some(*node)));
         }
         statuses
-    }
-
-    /// Answers a request of a node of this site.
-    pub(crate) fn answer_log_request(&self, request: LogRequest) -> Response {
-        match request {
-            LogRequest::Status(site) => Response::Text(
-                serde_json::to_string(&self.site_logs.statuses(site)).unwrap_or_default().into(),
-            ),
-            LogRequest::CloseInbox(site, partition) => {
-                self.site_logs.inboxes.lock().remove(&(site, partition)).inspect(|inbox| inbox.close());
-                Response::Done
-            }
-        }
     }
 
     /// Loads the outboxes that this node owns, so that a backlog is sent without new input. Called periodically.

@@ -27,7 +27,6 @@ use tokio::time::{Instant, sleep, timeout};
 use super::SiteError;
 use super::connections::SiteConnection;
 use super::frames::{TREE_BYTES_MAX, read_frame, write_frame};
-use super::handlers::REQUESTS;
 use super::links::{DOWN_AFTER, SiteLink};
 use crate::context::NodeContext;
 use crate::json;
@@ -359,20 +358,13 @@ impl NodeContext {
                     Message::Pong { table: table.map(Arc::unwrap_or_clone) }
                 }
                 Message::Request { id, name, body } => {
-                    let handler = REQUESTS.iter().find(|(known, _)| *known == name);
                     let permit =
                         reader.permits.clone().try_acquire_many_owned(bytes.div_ceil(PERMIT_BYTES) as u32);
-                    let outcome = match (handler, permit) {
+                    let outcome = match (self.answer_site(peer, name, body), permit) {
                         (None, _) => Outcome::Unsupported,
                         (_, Err(_)) => Outcome::Failed(BUSY.into()),
-                        (Some((_, handler)), Ok(permit)) => {
-                            let answer = respond(
-                                id,
-                                handler(self.clone(), peer, body),
-                                writer.clone(),
-                                is_open.subscribe(),
-                                permit,
-                            );
+                        (Some(work), Ok(permit)) => {
+                            let answer = respond(id, work, writer.clone(), is_open.subscribe(), permit);
                             actix_rt::spawn(answer);
                             continue;
                         }

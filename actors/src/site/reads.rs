@@ -15,8 +15,8 @@ use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
 use super::SiteError;
-use super::requests::SiteRequest;
 use crate::context::NodeContext;
+use crate::requests::{Request, SiteSenders};
 use crate::system::System;
 
 /// A list waits this long for another site. A site whose link is down causes no delay.
@@ -33,13 +33,11 @@ pub(super) struct ReadStore {
     after: Option<String>,
 }
 
-impl SiteRequest for ReadStore {
+impl Request for ReadStore {
     const NAME: &'static str = "read";
+    const SENDERS: SiteSenders<Self> = Some(|request| request.read.read.senders());
+    type State = NodeContext;
     type Response = ReplyPart;
-
-    fn senders(&self) -> Senders<'_> {
-        self.read.read.senders()
-    }
 
     async fn answer(self, context: Arc<NodeContext>, _: SiteId) -> Result<ReplyPart, String> {
         let refusal = || "This data is not available to other sites.".to_owned();
@@ -59,13 +57,11 @@ impl SiteRequest for ReadStore {
 #[derive(Serialize, Deserialize)]
 pub(super) struct ReadList(ReadStore);
 
-impl SiteRequest for ReadList {
+impl Request for ReadList {
     const NAME: &'static str = "read-list";
+    const SENDERS: SiteSenders<Self> = Some(|request| request.0.read.read.senders());
+    type State = NodeContext;
     type Response = ReplyPart;
-
-    fn senders(&self) -> Senders<'_> {
-        self.0.senders()
-    }
 
     async fn answer(self, context: Arc<NodeContext>, from: SiteId) -> Result<ReplyPart, String> {
         self.0.answer(context, from).await

@@ -7,7 +7,6 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use jid::BareJid;
 use muster_cluster::Slot;
 use muster_proto::machine::Timestamp;
@@ -22,11 +21,11 @@ use tokio::time::{Instant, sleep};
 
 use super::homes::HomeError;
 use super::logs::{SiteNotice, partition_of};
-use crate::admin_rpc::Request;
 use crate::context::{NodeContext, now};
 use crate::entity::Call;
 use crate::kinds::{EntityKind, KindId};
 use crate::replication::completion::DeliveryContext;
+use crate::requests::Request;
 use crate::sabotage;
 
 /// The interval at which a node visits entities.
@@ -75,6 +74,25 @@ pub struct RepairWork {
     pub refresh: Partitions,
     /// The slots of the other site's rooms that clients leave.
     pub lost_rooms: BTreeSet<u16>,
+}
+
+/// A node of this site takes part in a repair with another site.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct BeginRepair(SiteId, RepairWork);
+
+impl Request for BeginRepair {
+    const NAME: &'static str = "begin-repair";
+    const TIME_MAX: Duration = CONFIRM_TIME_MAX;
+    type State = NodeContext;
+    type Response = ();
+
+    fn on_arrival(&self, context: &Arc<NodeContext>) {
+        context.request_repair(self.0, self.1.clone());
+    }
+
+    async fn answer(self, _: Arc<NodeContext>, _: SiteId) -> Result<(), String> {
+        Ok(())
+    }
 }
 
 /// The work of one node with one site.
@@ -241,12 +259,8 @@ impl NodeContext {
         site: SiteId,
         work: RepairWork,
     ) -> Result<(), HomeError> {
-        let ask = |node| self.request(node, Request::Repair((site, work.clone())), CONFIRM_TIME_MAX);
-        let responses = join_all(self.others().into_iter().chain([self.me()]).map(ask)).await;
-        responses
-            .into_iter()
-            .try_for_each(|it| it.map(drop))
-            .map_err(|error| HomeError::Busy(error.to_string()))
+        let responses = self.requests.ask_all(&BeginRepair(site, work)).await;
+        responses.into_iter().collect::<Result<(), _>>().map_err(|error| HomeError::Busy(error.to_string()))
     }
 
     /// Begins the part of this node.

@@ -19,9 +19,10 @@ use parking_lot::Mutex;
 use tokio::time::sleep;
 
 use super::logs::LogId;
-use crate::admin_rpc::{RequestError, until_safe};
 use crate::context::NodeContext;
+use crate::entity_requests::until_safe;
 use crate::replication::completion::{Completion, DeliveryContext, IdempotencyKey};
+use crate::requests::RequestError;
 
 /// The pause after a failed attempt.
 const RETRY_AFTER: Duration = Duration::from_millis(250);

@@ -3,29 +3,51 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use muster_proto::site::{Site, SiteId, SiteTable};
 use muster_proto::store::{Query, Reply, StoreError, Write};
 use serde::{Deserialize, Serialize};
 
-use crate::admin_rpc::{Request, Response};
+use super::links::LinkReport;
 use crate::context::NodeContext;
+use crate::requests::Request;
 use crate::storage::{Batch, Storage};
 
-/// The time limit for other nodes to answer a [`SitesRequest`].
-pub(crate) const NODES_TIME_MAX: Duration = Duration::from_secs(2);
+/// The time limit for other nodes to answer.
+const NODES_TIME_MAX: Duration = Duration::from_secs(2);
 /// The pause after a failed read at the start of a node.
 pub(crate) const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// The attempts to change the table while other nodes change it, too.
 const ATTEMPTS_MAX: usize = 16;
 
-/// A request about the sites to another node of the same site.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub enum SitesRequest {
-    /// The node reads the table, and responds when it acts by it.
-    Reload,
-    /// The node responds with the reports of its links, as JSON.
-    Links,
+/// A node of this site reads the table, and responds when it acts by it.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ReloadSiteTable;
+
+impl Request for ReloadSiteTable {
+    const NAME: &'static str = "reload-sites";
+    const TIME_MAX: Duration = NODES_TIME_MAX;
+    type State = NodeContext;
+    type Response = ();
+
+    async fn answer(self, context: Arc<NodeContext>, _: SiteId) -> Result<(), String> {
+        context.load_site_table().await;
+        Ok(())
+    }
+}
+
+/// Asks a node of this site for the reports of its links.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ReportLinks;
+
+impl Request for ReportLinks {
+    const NAME: &'static str = "site-links";
+    const TIME_MAX: Duration = NODES_TIME_MAX;
+    type State = NodeContext;
+    type Response = Vec<LinkReport>;
+
+    async fn answer(self, context: Arc<NodeContext>, _: SiteId) -> Result<Vec<LinkReport>, String> {
+        Ok(context.link_reports())
+    }
 }
 
 /// Why the table of sites was not changed.
@@ -125,8 +147,7 @@ impl NodeContext {
     }
 
     async fn reload_site_table_on_all_nodes(self: &Arc<Self>) {
-        let reload = |node| self.request(node, Request::Sites(SitesRequest::Reload), NODES_TIME_MAX);
-        let responses = join_all(self.others().into_iter().map(reload).collect::<Vec<_>>());
+        let responses = self.requests.ask_each(self.others(), &ReloadSiteTable);
         if !self.refresh_site_table().await {
             self.settings_outdated.all();
         }
@@ -174,27 +195,5 @@ impl NodeContext {
             self.apply_site_table(next);
         }
         stored.map(drop)
-    }
-
-    /// Handles the request of another node of this site.
-    pub(crate) fn handle_sites_request(
-        self: &Arc<Self>,
-        request: SitesRequest,
-        respond: impl FnOnce(Response) + Send + 'static,
-    ) {
-        let context = self.clone();
-        match request {
-            SitesRequest::Links => {
-                respond(Response::Text(
-                    serde_json::to_string(&self.link_reports()).unwrap_or_default().into(),
-                ));
-            }
-            SitesRequest::Reload => self.executors[0].run(move || {
-                actix_rt::spawn(async move {
-                    context.load_site_table().await;
-                    respond(Response::Done);
-                });
-            }),
-        }
     }
 }

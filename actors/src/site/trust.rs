@@ -78,7 +78,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::site::handlers::{NOTICES, REQUESTS};
+    use crate::site::handlers::NOTICES;
 
     #[test]
     fn a_branch_takes_neither_the_name_nor_the_data_of_another_home() {
@@ -94,10 +94,8 @@ mod tests {
             for (name, body) in
                 [("confirm-home", &entry), ("move-marker", &entry), ("confirm-forgotten", &lost)]
             {
-                let (_, answer) = REQUESTS.iter().find(|(known, _)| *known == name).unwrap();
-                assert!(
-                    answer(context.clone(), SiteId(1), body.clone()).await.unwrap_err().contains("may not")
-                );
+                let answer = context.answer_site(SiteId(1), name.into(), body.clone()).unwrap();
+                assert!(answer.await.unwrap_err().contains("may not"));
             }
             let rows = json!({ "entry": entry, "rows": [], "is_last": true });
             for (name, body) in [("home", entry), ("move-rows", rows)] {

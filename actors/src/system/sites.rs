@@ -12,11 +12,8 @@ use muster_proto::store::StoreError;
 use tokio::sync::{mpsc, watch};
 
 use super::{StartError, System};
-use crate::admin_rpc::{Request, Response};
 use crate::site::links::LinkReport;
-use crate::site::table::{
-    NODES_TIME_MAX, RETRY_INTERVAL, SiteTableError, SitesRequest, TableChange, read_site_table,
-};
+use crate::site::table::{RETRY_INTERVAL, ReportLinks, SiteTableError, TableChange, read_site_table};
 use crate::site::tls::{SiteJoinRequest, SiteTls};
 use crate::storage::Storage;
 
@@ -103,10 +100,10 @@ impl System {
     /// The reports of the links of each node that answers within two seconds, with the name of the node.
     pub async fn site_link_reports(&self) -> Vec<(String, Vec<LinkReport>)> {
         let ask = async |member: &Member| {
-            let request = Request::Sites(SitesRequest::Links);
-            let response = self.context.request(member.incarnation.0, request, NODES_TIME_MAX).await;
-            let Ok(Response::Text(json)) = response else { return None };
-            Some((member.node.to_string(), serde_json::from_str(&json).ok()?))
+            Some((
+                member.node.to_string(),
+                self.requests().ask(member.incarnation.0, &ReportLinks).await.ok()?,
+            ))
         };
         let table = self.context.table();
         let members = table.view().members.iter().filter(|member| member.state != State::Down);

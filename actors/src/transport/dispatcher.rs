@@ -4,6 +4,7 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use jid::BareJid;
 use muster_cluster::{Body, BodyError, Inbox, Lsn, Peer, Slot, Unreadable};
+use muster_proto::site::SiteId;
 
 use crate::context::NodeContext;
 use crate::entity::registry::EntityRegistry;
@@ -11,6 +12,7 @@ use crate::entity::{Call, EntitySnapshot};
 use crate::handover::{HandoverReport, MessageOrigin};
 use crate::kinds::{EntityKind, KindId};
 use crate::replication::completion::DeliveryContext;
+use crate::requests::{NodeLinks, RequestError, RequestMessage};
 use crate::transport::body::ChangesBody;
 use crate::transport::message::{Attempt, NodeMessage, ReplicaError};
 
@@ -51,6 +53,28 @@ impl Inbox<NodeMessage> for Dispatcher {
     fn unreadable(&self, from: &Peer, message: &Unreadable<'_>) {
         let Some(context) = self.0.get().and_then(Weak::upgrade) else { return };
         context.refuse_unreadable(from.incarnation.0, message);
+    }
+}
+
+impl NodeLinks for NodeContext {
+    fn nodes(&self) -> Vec<u64> {
+        [self.me()].into_iter().chain(self.others()).collect()
+    }
+
+    fn site(&self) -> SiteId {
+        self.options.sites.me()
+    }
+
+    fn deliver(&self, to: u64, message: RequestMessage) -> Result<(), RequestError> {
+        if to != self.me() {
+            return self.send(to, NodeMessage::Request(message)).map_err(|_| RequestError::Unreachable);
+        }
+        self.requests.receive(to, message);
+        Ok(())
+    }
+
+    fn count_lost(&self) {
+        self.count_dropped("answer");
     }
 }
 
@@ -99,14 +123,12 @@ impl NodeContext {
                 self.call_if_running(kind, &address, Call::ReplicaNack(from, Lsn(lsn), why));
             }
             NodeMessage::Unreadable { number } => self.undelivered(from, number),
-            NodeMessage::Request { id, request } => self.handle_request(from, id, request),
-            NodeMessage::Response { id, response } => self.handle_response(id, response),
+            NodeMessage::Request(message) => self.requests.receive(from, message),
             #[cfg(feature = "next-version")]
             NodeMessage::Steps(_) => {}
             NodeMessage::ViewAck { epoch } => self.handle_view_ack(from, epoch),
             NodeMessage::LostState(lost) => self.handle_lost_state(lost),
             NodeMessage::WriteQueue(state) => drop(self.store_outage.report(from, state)),
-            NodeMessage::Diagnostics(json) => self.handle_diagnostics(&json),
             NodeMessage::KeysChanged { account } => self.providers.cache.evict(&account),
             NodeMessage::DropReplica { kind, address } => self.drop_replica(from, kind, &address),
         }

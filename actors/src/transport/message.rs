@@ -9,10 +9,10 @@ use muster_proto::wire;
 use muster_proto::write_queue::QueueState;
 use serde::{Deserialize, Serialize};
 
-use crate::admin_rpc::{Request, Response};
 use crate::handover::LostState;
 use crate::kinds::KindId;
 use crate::replication::completion::IdempotencyKey;
+use crate::requests::RequestMessage;
 use crate::transport::body::DecodedBody;
 use crate::transport::deliveries::RoutedMessage;
 
@@ -161,24 +161,10 @@ pub enum NodeMessage {
         /// Its number.
         number: u64,
     },
-    /// A request for the node itself, not for an account or a room.
-    Request {
-        /// The sender has chosen it at random.
-        id: u64,
-        /// The request.
-        request: Request,
-    },
-    /// The response to a request.
-    Response {
-        /// The id of the request.
-        id: u64,
-        /// The response.
-        response: Response,
-    },
+    /// A request for the node itself, not for an account or a room, or a response.
+    Request(RequestMessage),
     /// The state of the sender's queue of writes. It is repeated twice a second unless it is normal.
     WriteQueue(QueueState),
-    /// News about traces or the login history, as JSON: see [`crate::diagnostics`].
-    Diagnostics(Box<str>),
     /// The sender has taken over slots whose replicas may have been incomplete.
     LostState(LostState),
     /// For tests of upgrades. The next version has one more kind of message.
@@ -257,7 +243,7 @@ impl NodeMessage {
                 None
             }
             Self::ReplicaAck { .. } | Self::ReplicaNack { .. } | Self::Unreadable { .. } => None,
-            Self::Request { .. } | Self::Response { .. } | Self::Diagnostics(_) => None,
+            Self::Request(_) => None,
             #[cfg(feature = "next-version")]
             Self::Steps(_) => None,
         }

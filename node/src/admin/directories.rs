@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::health::{Check, Finding, Severity};
-use super::rpc::{Topic, query_all_with};
+use super::rpc::{self, query_all};
 use crate::runtime::directories::{self, Progress};
 use crate::runtime::domains::StoredDomains;
 
@@ -36,9 +36,7 @@ pub(crate) async fn status(system: &System, domains: &StoredDomains, domain: &st
         return vec![];
     }
     let mut known = BTreeMap::new();
-    for (node, answer) in
-        query_all_with::<BTreeMap<String, Progress>>(system, Topic::Directories, domain).await
-    {
+    for (node, answer) in query_all(system, &rpc::Directories(domain.into())).await {
         known.extend(
             answer.into_iter().flatten().map(|(domain, progress)| (domain, (node.clone(), progress))),
         );
@@ -53,8 +51,8 @@ pub(crate) async fn status(system: &System, domains: &StoredDomains, domain: &st
 
 /// Requests a pass. Returns the responsible node and the number of the request; `None`: no node synchronises the domain now.
 pub(crate) async fn request_pass(system: &System, domain: &str, is_full: bool) -> Option<(String, u64)> {
-    let topic = if is_full { Topic::FullSync } else { Topic::Sync };
-    query_all_with(system, topic, domain).await.into_iter().find_map(|(node, request)| Some((node, request?)))
+    let answers = query_all(system, &rpc::Synchronise(domain.into(), is_full)).await;
+    answers.into_iter().find_map(|(node, request)| Some((node, request??)))
 }
 
 /// The warnings for the health page.

@@ -10,7 +10,7 @@ use muster_actors::diagnostics::{LoginCopy, LoginRecord};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::rpc::{Topic, query_all_with};
+use super::rpc::{self, query_all};
 use crate::config::{Config, Kind};
 
 /// The recent logins and failures of an account.
@@ -25,7 +25,7 @@ pub(crate) struct Logins {
 /// Collects the records of an account. The store is not needed, and the account need not exist.
 pub(crate) async fn of_account(system: &System, account: &BareJid) -> Logins {
     let (mut logins, mut missing) = (Vec::new(), Vec::new());
-    for (node, answer) in query_all_with::<Vec<LoginRecord>>(system, Topic::Logins, account.as_str()).await {
+    for (node, answer) in query_all(system, &rpc::Logins(account.to_string())).await {
         match answer {
             Some(records) => records.into_iter().for_each(|record| record.merge_into(&mut logins)),
             None => missing.push(node),

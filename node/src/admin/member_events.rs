@@ -8,7 +8,6 @@ use muster_actors::System;
 use muster_cluster::{Incarnation, LinkStatus, MemberStatus, State};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 use utoipa::ToSchema;
 
 use super::AdminState;
@@ -133,8 +132,8 @@ impl Events {
         }
     }
 
-    pub(crate) fn to_json(&self) -> Value {
-        serde_json::to_value(&*self.0.lock()).unwrap_or_default()
+    pub(crate) fn all(&self) -> Vec<Event> {
+        self.0.lock().iter().cloned().collect()
     }
 }
 

@@ -37,6 +37,8 @@ pub(crate) struct AdminState {
     traffic: traffic::Traffic,
     /// Recent events of the cluster's members.
     events: member_events::Events,
+    /// The sessions with the most queued messages.
+    queued_messages: queued_messages::QueuedMessagesCache,
     /// The keys and certificates of links. A stand-alone node has none.
     pub(crate) credentials: OnceLock<Arc<Credentials>>,
     /// The highest number of a rotation of the server secret that the node has seen.

@@ -1,10 +1,9 @@
 //! Sessions with queued messages: their clients are disconnected or do not read.
 
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use muster_actors::{AdminRequest, System};
-use serde_json::json;
+use muster_actors::System;
+use muster_proto::session::QueuedMessages;
 use tokio::sync::Mutex;
 
 /// The maximum number of sessions in an answer.
@@ -14,16 +13,16 @@ const INTERVAL_MIN: Duration = Duration::from_secs(2);
 
 /// The last answer of this node.
 #[derive(Default)]
-pub(crate) struct QueuedMessagesCache(Mutex<Option<(Instant, String)>>);
+pub(crate) struct QueuedMessagesCache(Mutex<Option<(Instant, Vec<QueuedMessages>)>>);
 
 impl QueuedMessagesCache {
-    /// Answers a request of a node.
-    pub(crate) async fn answer(self: Arc<Self>, system: System, request: AdminRequest) {
+    /// The sessions of this node with the longest queues.
+    pub(crate) async fn read(&self, system: &System) -> Vec<QueuedMessages> {
         let mut last = self.0.lock().await;
         let answer = match last.take().filter(|(at, _)| at.elapsed() < INTERVAL_MIN) {
             Some(answer) => answer,
-            None => (Instant::now(), json!(system.longest_queues(SESSIONS_MAX).await).to_string()),
+            None => (Instant::now(), system.longest_queues(SESSIONS_MAX).await),
         };
-        request.answer(last.insert(answer).1.as_str());
+        last.insert(answer).1.clone()
     }
 }

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::AdminState;
-use super::rpc::Topic;
+use super::rpc;
 use super::site_calls::Call;
 use crate::config::{Config, ServerSecret};
 use crate::runtime::credentials::{Authority, Rotation, Step, Subject};
@@ -214,13 +214,9 @@ pub(super) fn members(system: &System) -> (Vec<Member>, Vec<String>) {
 
 /// Sends a step to the members, and waits for all answers.
 pub(super) async fn send(system: &System, members: &[Member], rotation: &Rotation) -> Result<(), String> {
-    let text = &format!("{} {}", Topic::Rotation.name(), serde_json::json!(rotation));
+    let request = &rpc::Rotate(rotation.clone());
     let requests = members.iter().map(|member| async move {
-        let answer = system.request_node(member.incarnation.0, text).await.map_err(|error| error.to_string());
-        let done = answer.and_then(|answer| {
-            serde_json::from_str::<Result<(), String>>(&answer)
-                .unwrap_or_else(|_| Err("it runs an older version; upgrade it first".to_owned()))
-        });
+        let done = system.requests().ask(member.incarnation.0, request).await;
         done.map_err(|error| format!("{}: {error}", member.node))
     });
     join_all(requests).await.into_iter().collect()
@@ -249,10 +245,8 @@ pub(super) fn execute(
     system: &System,
     state: &AdminState,
     config: &Config,
-    request: &str,
+    rotation: Rotation,
 ) -> Result<(), String> {
-    let rotation: Rotation =
-        serde_json::from_str(request).map_err(|_| "the request is unknown to this version")?;
     if let Subject::Site { authorities, own } = &rotation.subject {
         system.set_site_tls(
             SiteTls::new(authorities, &own.certificate, &own.key).map_err(|error| error.to_string())?,

@@ -59,8 +59,8 @@ struct SettingValue {
     nodes: Vec<String>,
 }
 
-pub(crate) fn of_node(config: &Config) -> Value {
-    json!({ "file": config.file.display().to_string(), "settings": config.settings })
+pub(crate) fn of_node(config: &Config) -> NodeSettings {
+    NodeSettings { file: config.file.display().to_string(), settings: config.settings.clone() }
 }
 
 /// A hash of the settings that should be the same at all nodes.

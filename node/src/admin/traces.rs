@@ -2,12 +2,12 @@
 
 use std::collections::HashMap;
 
-use muster_actors::diagnostics::{Trace, TraceEvent, TracePage};
+use muster_actors::diagnostics::{Trace, TraceEvent};
 use muster_actors::{System, now};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::rpc::{Topic, query_all_with};
+use super::rpc::{self, query_all};
 
 /// The number of buffers that a cursor can name. Each start of a node adds one.
 const BUFFERS_MAX: usize = 1_024;
@@ -42,19 +42,13 @@ fn cursor(positions: &HashMap<u32, u64>) -> String {
     positions.iter().map(|(buffer, next)| format!("{buffer}-{next}")).collect::<Vec<_>>().join(".")
 }
 
-/// Answers the request of [`read`] with the events of this node.
-pub(super) fn of_node(system: &System, request: &str) -> Option<TracePage> {
-    let (id, cursor) = request.split_once(' ').unwrap_or((request, ""));
-    system.trace_page(id, &positions(cursor))
-}
-
 /// The events after a cursor. An empty cursor stands for the start of the trace.
 pub(crate) async fn read(system: &System, trace: &Trace, after: &str) -> TraceEvents {
     let (mut positions, running) = (positions(after), trace.is_running(now()));
-    let request = format!("{} {}", trace.id, cursor(&positions));
+    let request = rpc::ReadTrace(trace.id.to_string(), positions.clone());
     let (mut events, mut missing, mut lost, mut more) = (Vec::new(), Vec::new(), 0, false);
-    for (node, page) in query_all_with::<TracePage>(system, Topic::Trace, &request).await {
-        let Some(page) = page else {
+    for (node, page) in query_all(system, &request).await {
+        let Some(page) = page.flatten() else {
             missing.push(node);
             continue;
         };

@@ -29,7 +29,7 @@ use super::listener::{self, HttpListener};
 use super::page::{escaped, private};
 use super::sso;
 use super::state::Shared;
-use crate::admin::rpc::{Topic, query_all};
+use crate::admin::rpc::{self, query_all};
 use crate::admin::sessions::SessionToken;
 use crate::admin::site_calls::{Call, HttpCall, HttpReply, KnownCaller, Origin, other_home};
 use crate::admin::{rotation, sites};
@@ -238,7 +238,7 @@ impl Responder {
             Call::SiteRotation(step) => json!(sites::rotation::execute(system, step, None).await?),
             Call::CopyChanges => {
                 system.copy_shared().await;
-                query_all::<bool>(system, Topic::Domains).await;
+                query_all(system, &rpc::ReadDomains).await;
                 Value::Null
             }
         })

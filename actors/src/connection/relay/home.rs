@@ -21,8 +21,8 @@ use crate::connection::listener::{ClientListener, ListenerTls};
 use crate::connection::{AcceptedStream, Connection, Socket, State};
 use crate::context::NodeContext;
 use crate::key_derivation;
+use crate::requests::{Request, SiteSenders};
 use crate::site::connections::SiteConnection;
-use crate::site::requests::SiteRequest;
 
 /// The time in which the visited site must send its first frame.
 const OPEN_TIME_MAX: Duration = Duration::from_secs(10);
@@ -33,13 +33,11 @@ pub struct ScramHashes {
     pub(super) account: BareJid,
 }
 
-impl SiteRequest for ScramHashes {
+impl Request for ScramHashes {
     const NAME: &'static str = "scram-hashes";
+    const SENDERS: SiteSenders<Self> = Some(|_| Senders::All);
+    type State = NodeContext;
     type Response = Vec<Hash>;
-
-    fn senders(&self) -> Senders<'_> {
-        Senders::All
-    }
 
     async fn answer(self, context: Arc<NodeContext>, _from: SiteId) -> Result<Vec<Hash>, String> {
         let found = context.providers.scram_keys(&self.account).await.map_err(|error| error.to_string())?;

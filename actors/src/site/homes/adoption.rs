@@ -14,7 +14,7 @@ use muster_proto::site::homes::{HomeEntry, HomeRecord, HomeState};
 use muster_proto::store::{FieldRange, Key, Query, Reply, collection};
 
 use super::HomeError;
-use super::records::NodeRequest;
+use super::records::ListRooms;
 use crate::context::{NodeContext, now};
 
 const NAMES_PER_PAGE: usize = 1_000;
@@ -25,10 +25,8 @@ impl NodeContext {
     pub(super) async fn adopt_addresses(self: &Arc<Self>) -> Result<(), HomeError> {
         // A node that answers claims the names of its later accounts and rooms itself.
         let epoch = self.epoch();
-        let nodes = self.others().into_iter().chain([self.me()]).collect();
-        let answers = self.ask_nodes::<Option<(u64, Vec<BareJid>)>>(nodes, &NodeRequest::Rooms).await;
-        for answer in answers {
-            let (_, rooms) = (answer.flatten().filter(|(their_epoch, _)| *their_epoch == epoch))
+        for answer in self.requests.ask_all(&ListRooms).await {
+            let (_, rooms) = (answer.ok().flatten().filter(|(their_epoch, _)| *their_epoch == epoch))
                 .ok_or_else(|| HomeError::busy("A node does not know yet that its cluster is a site."))?;
             for rooms in rooms.chunks(NAMES_PER_PAGE) {
                 self.adopt(rooms.to_vec(), true, true).await?;

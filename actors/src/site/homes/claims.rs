@@ -20,9 +20,9 @@ use tokio::time::{Instant, sleep};
 
 use super::{HomeError, POLL};
 use crate::context::{NodeContext, now};
+use crate::requests::{Request, SiteSenders};
 use crate::sabotage;
 use crate::site::SiteError;
-use crate::site::requests::SiteRequest;
 
 /// The queries of one node to other registrars, about rooms that nobody wants to create.
 const LOOKUP_RATE: Rate = Rate { tokens: 100, period: Duration::from_secs(1) };
@@ -42,13 +42,11 @@ pub(crate) struct Claim {
     known: Option<HomeRecord>,
 }
 
-impl SiteRequest for Claim {
+impl Request for Claim {
     const NAME: &'static str = "claim-name";
+    const SENDERS: SiteSenders<Self> = Some(|_| Senders::Checked);
+    type State = NodeContext;
     type Response = Option<HomeRecord>;
-
-    fn senders(&self) -> Senders<'_> {
-        Senders::Checked
-    }
 
     async fn answer(self, context: Arc<NodeContext>, from: SiteId) -> Result<Self::Response, String> {
         context.homes_loaded().await;

@@ -16,10 +16,10 @@ use muster_proto::site::{SiteId, SiteTable};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout};
 
-use super::records::NodeRequest;
+use super::records::HomesChanged;
 use super::{HomeError, running};
 use crate::context::NodeContext;
-use crate::site::requests::SiteRequest;
+use crate::requests::{Request, SiteSenders};
 
 /// The owner of this slot fetches the records.
 const SLOT: (Role, Slot) = (Role::Sessions, Slot(0));
@@ -34,13 +34,11 @@ const BUCKETS_AT_ONCE: usize = 8;
 #[derive(Serialize, Deserialize)]
 pub(crate) struct ReadDigests {}
 
-impl SiteRequest for ReadDigests {
+impl Request for ReadDigests {
     const NAME: &'static str = "home-digests";
+    const SENDERS: SiteSenders<Self> = Some(|_| Senders::All);
+    type State = NodeContext;
     type Response = Vec<u64>;
-
-    fn senders(&self) -> Senders<'_> {
-        Senders::All
-    }
 
     async fn answer(self, context: Arc<NodeContext>, _: SiteId) -> Result<Vec<u64>, String> {
         let homes = context.options.sites.homes();
@@ -58,13 +56,11 @@ pub(crate) struct ReadRecords {
     after: String,
 }
 
-impl SiteRequest for ReadRecords {
+impl Request for ReadRecords {
     const NAME: &'static str = "home-records";
+    const SENDERS: SiteSenders<Self> = Some(|_| Senders::All);
+    type State = NodeContext;
     type Response = (Vec<HomeEntry>, Option<String>);
-
-    fn senders(&self) -> Senders<'_> {
-        Senders::All
-    }
 
     async fn answer(self, context: Arc<NodeContext>, _: SiteId) -> Result<Self::Response, String> {
         let query = stored::page(self.bucket, self.after, RECORDS_PER_PAGE);
@@ -156,7 +152,7 @@ impl NodeContext {
         self.write_unfenced(vec![progress.write()]).await?;
         self.set_progress(progress);
         let changes = HomeChanges { progress: Some(progress), ..HomeChanges::default() };
-        self.ask_nodes::<()>(self.others(), &NodeRequest::Changed(changes)).await;
+        self.requests.ask_each(self.others(), &HomesChanged(changes)).await;
         Ok(())
     }
 

@@ -17,19 +17,17 @@ use muster_proto::store::Write;
 use serde::{Deserialize, Serialize};
 
 use crate::context::{NodeContext, now};
-use crate::site::requests::SiteRequest;
+use crate::requests::{Request, SiteSenders};
 
 /// Asks for an invitation that is open, or has expired a moment ago. The text is [`Token::path`].
 #[derive(Serialize, Deserialize)]
 pub(crate) struct ReadInvitation(String);
 
-impl SiteRequest for ReadInvitation {
+impl Request for ReadInvitation {
     const NAME: &'static str = "read-invitation";
+    const SENDERS: SiteSenders<Self> = Some(|_| Senders::All);
+    type State = NodeContext;
     type Response = Option<Invitation>;
-
-    fn senders(&self) -> Senders<'_> {
-        Senders::All
-    }
 
     async fn answer(self, context: Arc<NodeContext>, _: SiteId) -> Result<Self::Response, String> {
         let Some(token) = Token::from_path(&self.0) else { return Ok(None) };
@@ -52,13 +50,11 @@ pub(crate) struct RegisterInvited {
     pub(crate) token: String,
 }
 
-impl SiteRequest for RegisterInvited {
+impl Request for RegisterInvited {
     const NAME: &'static str = "register-invited";
+    const SENDERS: SiteSenders<Self> = Some(|_| Senders::Checked);
+    type State = NodeContext;
     type Response = Option<StanzaError>;
-
-    fn senders(&self) -> Senders<'_> {
-        Senders::Checked
-    }
 
     async fn answer(self, context: Arc<NodeContext>, from: SiteId) -> Result<Self::Response, String> {
         let token = Token::parse(&self.token, self.account.domain().as_str())
@@ -81,13 +77,11 @@ pub(crate) struct RegisterReserved {
     invitation: Invitation,
 }
 
-impl SiteRequest for RegisterReserved {
+impl Request for RegisterReserved {
     const NAME: &'static str = "register-reserved";
+    const SENDERS: SiteSenders<Self> = Some(|_| Senders::Checked);
+    type State = NodeContext;
     type Response = Result<bool, StanzaError>;
-
-    fn senders(&self) -> Senders<'_> {
-        Senders::Checked
-    }
 
     async fn answer(mut self, context: Arc<NodeContext>, from: SiteId) -> Result<Self::Response, String> {
         let RegisterInvited { account, credentials, token } = self.registration;

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use super::records::NodeRequest;
 use super::{HomeError, running};
 use crate::context::NodeContext;
-use crate::site::requests::SiteRequest;
+use crate::requests::{Request, SiteSenders};
 
 /// The interval at which a node looks for removed sites in its table.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -31,13 +31,11 @@ pub(crate) struct ConfirmForgotten {
     pub(in crate::site) lost: Option<HomeRecord>,
 }
 
-impl SiteRequest for ConfirmForgotten {
+impl Request for ConfirmForgotten {
     const NAME: &'static str = "confirm-forgotten";
+    const SENDERS: SiteSenders<Self> = Some(|_| Senders::Checked);
+    type State = NodeContext;
     type Response = ();
-
-    fn senders(&self) -> Senders<'_> {
-        Senders::Checked
-    }
 
     async fn answer(self, context: Arc<NodeContext>, from: SiteId) -> Result<(), String> {
         if let Some(record) = self.lost {

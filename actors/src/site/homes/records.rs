@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{join_all, try_join, try_join_all};
+use futures_util::future::{try_join, try_join_all};
 use jid::BareJid;
 use muster_cluster::{Slot, simulation};
 use muster_proto::machine::Timestamp;
@@ -17,11 +17,10 @@ use muster_proto::store::{Query, Reply, StoreError, Write};
 use serde::{Deserialize, Serialize};
 
 use super::{HomeError, POLL};
-use crate::admin_rpc::{Request, Response};
 use crate::context::{NodeContext, now};
 use crate::replication::completion::DeliveryContext;
+use crate::requests::{Request, SiteSenders};
 use crate::site::logs::SiteNotice;
-use crate::site::requests::SiteRequest;
 use crate::storage::Batch;
 
 /// The number of attempts to change a record that other nodes change at the same time.
@@ -29,14 +28,48 @@ const ATTEMPTS_MAX: usize = 20;
 /// The time limit for the answer of another node. A node that misses a change reads it from the store.
 const NODE_TIME_MAX: Duration = Duration::from_secs(3);
 
-/// A request to a node of this site. It crosses the link as JSON.
+/// Tells a node of this site that the store has these changes.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct HomesChanged(pub(super) HomeChanges);
+
+impl Request for HomesChanged {
+    const NAME: &'static str = "homes-changed";
+    const TIME_MAX: Duration = NODE_TIME_MAX;
+    type State = NodeContext;
+    type Response = ();
+
+    fn on_arrival(&self, context: &Arc<NodeContext>) {
+        context.apply_home_changes(&self.0);
+    }
+
+    async fn answer(self, _: Arc<NodeContext>, _: SiteId) -> Result<(), String> {
+        Ok(())
+    }
+}
+
+/// Asks a node of this site for its epoch and the rooms in its memory.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ListRooms;
+
+impl Request for ListRooms {
+    const NAME: &'static str = "running-rooms";
+    const TIME_MAX: Duration = NODE_TIME_MAX;
+    type State = NodeContext;
+    type Response = Option<(u64, Vec<BareJid>)>;
+
+    async fn answer(
+        self,
+        context: Arc<NodeContext>,
+        _: SiteId,
+    ) -> Result<Option<(u64, Vec<BareJid>)>, String> {
+        Ok(context.running_rooms())
+    }
+}
+
+/// A step that each node of this site takes when a home changes. The response says whether it has succeeded.
 #[derive(Serialize, Deserialize)]
 pub(crate) enum NodeRequest {
-    /// The store has these changes.
-    Changed(HomeChanges),
-    /// Asks for the rooms in memory: see [`NodeContext::running_rooms`].
-    Rooms,
-    /// See [`NodeContext::flush_routes`]. This request and the following ones are answered with a Boolean.
+    /// See [`NodeContext::flush_routes`].
     FlushTo(SiteId),
     /// The node acts by this record, and then flushes its routes to the home.
     Flush(HomeEntry),
@@ -44,6 +77,29 @@ pub(crate) enum NodeRequest {
     Pause(BareJid),
     /// The node forgets the entity and the cached credentials.
     Evict(HomeEntry),
+}
+
+impl Request for NodeRequest {
+    const NAME: &'static str = "home-step";
+    const TIME_MAX: Duration = NODE_TIME_MAX;
+    type State = NodeContext;
+    type Response = bool;
+
+    async fn answer(self, context: Arc<NodeContext>, _: SiteId) -> Result<bool, String> {
+        Ok(match self {
+            Self::FlushTo(site) => context.flush_routes(site).await,
+            Self::Flush(entry) => {
+                context.learn_record(&entry);
+                context.flush_routes(entry.record.home).await
+            }
+            Self::Pause(address) => context.pause_holding(&address).await,
+            Self::Evict(entry) => {
+                context.evict(&entry);
+                context.providers.cache.evict(entry.address.as_str());
+                true
+            }
+        })
+    }
 }
 
 /// A record for another site. The request returns when all nodes there know it.
@@ -62,17 +118,15 @@ impl SiteNotice for NewRecord {
     }
 }
 
-impl SiteRequest for NewRecord {
+impl Request for NewRecord {
     const NAME: &'static str = "confirm-home";
+    const SENDERS: SiteSenders<Self> = Some(|_| Senders::Checked);
+    type State = NodeContext;
     type Response = ();
-
-    fn senders(&self) -> Senders<'_> {
-        Senders::Checked
-    }
 
     async fn answer(self, context: Arc<NodeContext>, from: SiteId) -> Result<(), String> {
         let is_kept = context.keep_records(from, vec![self.0]).await?;
-        is_kept.then_some(()).ok_or_else(|| context.refuse_site(from, <Self as SiteRequest>::NAME))
+        is_kept.then_some(()).ok_or_else(|| context.refuse_site(from, <Self as Request>::NAME))
     }
 }
 
@@ -273,7 +327,7 @@ impl NodeContext {
             written.await?;
         }
         self.apply_home_changes(&changes);
-        self.ask_nodes::<()>(self.others(), &NodeRequest::Changed(changes)).await;
+        self.requests.ask_each(self.others(), &HomesChanged(changes)).await;
         Ok(())
     }
 
@@ -284,69 +338,14 @@ impl NodeContext {
         changes.progress.into_iter().for_each(|progress| self.set_progress(progress));
     }
 
-    /// Sends a request to these nodes. A node that does not answer in time gives `None`.
-    pub(super) async fn ask_nodes<A: serde::de::DeserializeOwned>(
-        self: &Arc<Self>,
-        nodes: Vec<u64>,
-        request: &NodeRequest,
-    ) -> Vec<Option<A>> {
-        let json: Box<str> = serde_json::to_string(request).unwrap_or_default().into();
-        let ask = |node| self.request(node, Request::Homes(json.clone()), NODE_TIME_MAX);
-        let read = |response| match response {
-            Ok(Response::Text(json)) => serde_json::from_str(&json).ok(),
-            _ => None,
-        };
-        join_all(nodes.into_iter().map(ask)).await.into_iter().map(read).collect()
-    }
-
     /// Sends a request to all nodes of this site, and fails unless each has carried it out.
     pub(super) async fn ask_all_nodes(self: &Arc<Self>, request: &NodeRequest) -> Result<(), HomeError> {
-        let answers = self.ask_nodes(self.others().into_iter().chain([self.me()]).collect(), request).await;
-        match answers.into_iter().all(|answer| answer == Some(true)) {
+        let answers = self.requests.ask_all(request).await;
+        match answers.into_iter().all(|answer| answer == Ok(true)) {
             true => Ok(()),
             false => {
                 Err(HomeError::busy("A node has not answered, or its log for another site has a backlog."))
             }
-        }
-    }
-
-    /// Handles a [`NodeRequest`], and calls `respond` with the answer as JSON.
-    pub(crate) fn handle_home_request(
-        self: &Arc<Self>,
-        json: &str,
-        respond: impl FnOnce(String) + Send + 'static,
-    ) {
-        match serde_json::from_str(json) {
-            Ok(NodeRequest::Changed(changes)) => {
-                self.apply_home_changes(&changes);
-                respond("null".into());
-            }
-            Ok(NodeRequest::Rooms) => respond(serde_json::json!(self.running_rooms()).to_string()),
-            Ok(NodeRequest::FlushTo(site)) => {
-                let context = self.clone();
-                self.spawn_home_task(
-                    move || async move { respond(context.flush_routes(site).await.to_string()) },
-                );
-            }
-            Ok(NodeRequest::Flush(entry)) => {
-                let context = self.clone();
-                self.spawn_home_task(move || async move {
-                    context.learn_record(&entry);
-                    respond(context.flush_routes(entry.record.home).await.to_string())
-                });
-            }
-            Ok(NodeRequest::Pause(address)) => {
-                let context = self.clone();
-                self.spawn_home_task(move || async move {
-                    respond(context.pause_holding(&address).await.to_string())
-                });
-            }
-            Ok(NodeRequest::Evict(entry)) => {
-                self.evict(&entry);
-                self.providers.cache.evict(entry.address.as_str());
-                respond(true.to_string());
-            }
-            Err(_) => self.count_dropped("home_request"),
         }
     }
 

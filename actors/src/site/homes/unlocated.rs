@@ -134,7 +134,7 @@ mod tests {
     use muster_proto::store::{Page, Query, Reply};
 
     use super::*;
-    use crate::admin_rpc::until_safe;
+    use crate::entity_requests::until_safe;
     use crate::site::logs::partition_of;
     use crate::testing;
 

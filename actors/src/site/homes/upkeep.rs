@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{HomeError, running};
 use crate::context::{NodeContext, now};
-use crate::site::requests::SiteRequest;
+use crate::requests::{Request, SiteSenders};
 
 const INTERVAL: Duration = Duration::from_secs(5);
 const CHECKS_PER_PAGE: usize = 256;
@@ -35,13 +35,11 @@ const REMOVAL_TIME_MAX: u64 = 60_000;
 #[derive(Serialize, Deserialize)]
 pub(crate) struct ForgetRecord(HomeEntry);
 
-impl SiteRequest for ForgetRecord {
+impl Request for ForgetRecord {
     const NAME: &'static str = "forget-home";
+    const SENDERS: SiteSenders<Self> = Some(|_| Senders::Checked);
+    type State = NodeContext;
     type Response = ();
-
-    fn senders(&self) -> Senders<'_> {
-        Senders::Checked
-    }
 
     async fn answer(self, context: Arc<NodeContext>, from: SiteId) -> Result<(), String> {
         context.homes_loaded().await;

@@ -30,8 +30,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::connections::SiteConnection;
 use super::frames::{read_frame, write_json};
 use super::log_metrics;
-use super::logs::{LogRequest, NODE_TIME_MAX};
-use crate::admin_rpc::Request;
+use super::logs::CloseInbox;
 use crate::context::{NodeContext, now};
 use crate::replication::completion::{Completion, DeliveryContext, IdempotencyKey};
 use crate::sabotage;
@@ -149,9 +148,7 @@ impl NodeContext {
 
 impl InboxTask {
     async fn run(&self, connection: SiteConnection) -> io::Result<()> {
-        let close = LogRequest::CloseInbox(self.site, self.partition);
-        let close_at = |node| self.context.request(node, Request::SiteLogs(close), NODE_TIME_MAX);
-        join_all(self.context.others().into_iter().map(close_at)).await;
+        self.context.requests.ask_each(self.context.others(), &CloseInbox(self.site, self.partition)).await;
         let stored = self.context.storage.query(Query::Document(inbox::key(self.site, self.partition))).await;
         let inbox = Inbox::new(&stored.map_err(io::Error::other)?);
         let first = Confirmation { cursors: inbox.cursors().to_vec() };

@@ -10,7 +10,7 @@ use muster_cluster::State;
 
 use super::network::in_time;
 use super::{Check, Run, Severity};
-use crate::admin::rpc::Topic;
+use crate::admin::rpc;
 
 /// The difference that causes a warning, in seconds. Messages can then appear in the wrong order.
 const WARNING_SECONDS: f64 = 1.0;
@@ -35,11 +35,7 @@ async fn check_nodes(run: &Run<'_>) {
         members.filter(|member| member.state != State::Down && member.node.as_str() != run.config.node.id);
     let comparisons = others.map(|member| async move {
         let reading = async {
-            let answer = system.request_node(member.incarnation.0, Topic::Clock.name()).await;
-            answer
-                .map_err(io::Error::other)?
-                .parse()
-                .map_err(|_| io::Error::other("it runs an older version"))
+            system.requests().ask(member.incarnation.0, &rpc::Clock).await.map_err(io::Error::other)
         };
         report(run, member.node.as_str(), in_time(ClockOffset::measure(reading)).await);
     });

@@ -32,7 +32,7 @@ use crate::runtime::domains::StoredDomains;
 pub(super) use clocks::reading;
 use network::Network;
 pub(crate) use ports::ping;
-pub(super) use uploads::answer_download;
+pub(super) use uploads::{Download, TestFile, answer_download};
 
 /// The timeout of a check. All checks run at the same time.
 const TIME_MAX: Duration = Duration::from_secs(12);

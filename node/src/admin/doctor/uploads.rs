@@ -3,16 +3,15 @@
 use std::io;
 
 use futures_util::future::{join, join_all};
-use muster_actors::{AdminRequest, System, now};
+use muster_actors::{System, now};
 use muster_cluster::State;
 use muster_proto::upload::{FileLocation, Slot, Upload, UploadRequest};
 use serde::{Deserialize, Serialize};
-use serde_json::json;
 use url::Url;
 
 use super::network::{ALPN_HTTP, HttpResponse, Network, connect_locally, http, in_time};
 use super::{Check, Run, Severity};
-use crate::admin::rpc::Topic;
+use crate::admin::rpc;
 use crate::config::{Config, Kind, Listener, ListenerTls, Service};
 use crate::runtime::file_store;
 
@@ -20,8 +19,8 @@ use crate::runtime::file_store;
 const FILE_NAME: &str = "muster-doctor.txt";
 
 /// The file that a node is asked to download.
-#[derive(Serialize, Deserialize)]
-struct TestFile {
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct TestFile {
     put: String,
     get: String,
     content: String,
@@ -29,7 +28,7 @@ struct TestFile {
 
 /// The answer of a node.
 #[derive(Serialize, Deserialize)]
-enum Download {
+pub(crate) enum Download {
     /// The node has no listener for files.
     NotServed,
     Succeeded,
@@ -105,7 +104,7 @@ async fn check_public_url(run: &Run<'_>, upload: &Upload, file: &TestFile) {
 }
 
 async fn check_nodes(run: &Run<'_>, system: &System, upload: &Upload, file: &TestFile) {
-    let text = &format!("{} {}", Topic::Download.name(), json!(file));
+    let request = &rpc::Download(file.clone());
     let fix = match upload.bucket {
         Some(_) => "Give all nodes the same bucket and a key that can read it.",
         None => {
@@ -115,9 +114,9 @@ async fn check_nodes(run: &Run<'_>, system: &System, upload: &Upload, file: &Tes
     let members =
         system.members().into_iter().map(|seen| seen.member).filter(|member| member.state != State::Down);
     let downloads = members.map(|member| async move {
-        let answer = system.request_node(member.incarnation.0, text).await;
+        let answer = system.requests().ask(member.incarnation.0, request).await;
         let (node, add) = (member.node, |level, what, fix| run.add(Check::Uploads, level, what, fix));
-        match answer.ok().and_then(|answer| serde_json::from_str(&answer).ok()) {
+        match answer.ok() {
             Some(Download::NotServed) => {}
             Some(Download::Succeeded) => {
                 add(Severity::Ok, format!("The file was downloaded through {node}."), "")
@@ -136,21 +135,19 @@ async fn check_nodes(run: &Run<'_>, system: &System, upload: &Upload, file: &Tes
     join_all(downloads).await;
 }
 
-/// Downloads a file through the listener of this node, for another node. `text` is a [`TestFile`].
-pub(crate) async fn answer_download(system: System, config: Config, text: String, request: AdminRequest) {
-    let answer = match (serde_json::from_str::<TestFile>(&text), listener(&config), &system.options().upload)
-    {
-        (Ok(file), Some(_), Some(upload)) if upload.bucket.is_none() && !accepts(upload, &file.put) => {
+/// Downloads a file through the listener of this node, for another node.
+pub(crate) async fn answer_download(system: &System, config: &Config, file: &TestFile) -> Download {
+    match (listener(config), &system.options().upload) {
+        (Some(_), Some(upload)) if upload.bucket.is_none() && !accepts(upload, &file.put) => {
             Download::OtherSecret
         }
-        (Ok(file), Some(listener), Some(_)) => {
+        (Some(listener), Some(_)) => {
             let result =
-                in_time(async { download(&Network::new(&config).await?, Some(listener), &file).await }).await;
+                in_time(async { download(&Network::new(config).await?, Some(listener), file).await }).await;
             result.map_or_else(|error| Download::Failed(error.to_string()), |()| Download::Succeeded)
         }
         _ => Download::NotServed,
-    };
-    request.answer(json!(answer).to_string());
+    }
 }
 
 /// Whether this node would accept an upload to this URL.

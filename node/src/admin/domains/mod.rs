@@ -11,7 +11,7 @@ use muster_proto::options::Options;
 use muster_proto::store::StoreError;
 use serde_json::{Map, Value};
 
-use super::rpc::{Topic, query_all};
+use super::rpc::{self, query_all};
 use crate::runtime::domains::{DomainRecord, StoredDomains};
 
 /// The number of domains of a cluster.
@@ -73,13 +73,8 @@ pub(crate) struct DomainAdmin<'a> {
 impl DomainAdmin<'_> {
     /// Adds a domain with these settings.
     pub(crate) async fn add(&self, name: &str, settings: Map<String, Value>) -> Result<(), DomainError> {
-        // An older node would take the accounts of the domain for those of another server.
-        let answers = query_all::<Value>(&self.system, Topic::Domains).await;
-        if let Some((node, _)) = answers.iter().find(|(_, answer)| **answer == Some(Value::Null)) {
-            let why =
-                format!("the node {node} runs an older version; finish the upgrade, then add the domain");
-            return Err(DomainError::Conflict(why));
-        }
+        // A node may not have read the removal of an earlier domain with this name yet.
+        query_all(&self.system, &rpc::ReadDomains).await;
         let options = self.system.options();
         self.change(name, |old| match old {
             Some(old) if old.state == DomainState::Removing => Err(is_removing(name)),
@@ -147,7 +142,7 @@ impl DomainAdmin<'_> {
 
     /// Makes all nodes read the changes. Returns whether all have confirmed. The others read the changes by themselves.
     async fn notify(&self) -> bool {
-        query_all::<bool>(&self.system, Topic::Domains).await.values().all(|answer| *answer == Some(true))
+        query_all(&self.system, &rpc::ReadDomains).await.values().all(|answer| *answer == Some(true))
     }
 }
 

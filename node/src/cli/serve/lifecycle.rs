@@ -77,6 +77,7 @@ pub(crate) async fn run(
     };
     let serve = async {
         wait_for_homes(&system, &mut command_receiver).await?;
+        let _answering = answer_requests(&system, &config, &shared);
         start_tasks(&system, &config, &shared).await?;
         actix_rt::spawn(join::server::serve(system.clone(), shared.admin.clone(), join_requests));
         listeners.extend(clients.accept(&system));
@@ -121,6 +122,17 @@ async fn run_site(system: &System, config: &Config, shared: &Arc<Shared>) -> Str
     crate::admin::sites::run(system, config, &shared.admin.site).await
 }
 
+/// Answers the requests of the administration, until the result is dropped.
+fn answer_requests(system: &System, config: &Config, shared: &Shared) -> Arc<rpc::AnsweringNode> {
+    rpc::register(rpc::AnsweringNode {
+        system: system.clone(),
+        admin: shared.admin.clone(),
+        config: config.clone(),
+        certificates: shared.certificates.clone(),
+        domains: shared.stored_domains.clone(),
+    })
+}
+
 /// Starts the tasks that need the actors.
 async fn start_tasks(system: &System, config: &Config, shared: &Shared) -> Result<(), StartError> {
     // Only members are told of a change. After a failure, the next poll reads the changes.
@@ -146,13 +158,8 @@ async fn start_tasks(system: &System, config: &Config, shared: &Shared) -> Resul
         shared.admin.directories.clone().supervise(system.clone(), shared.stored_domains.clone()),
     );
     acme::start(system, config, shared.certificates.clone(), shared.stored_domains.clone());
-    actix_rt::spawn(rpc::serve_requests(
-        system.clone(),
-        shared.admin.clone(),
-        config.clone(),
-        shared.certificates.clone(),
-        shared.stored_domains.clone(),
-    ));
+    actix_rt::spawn(crate::admin::traffic::sample(shared.admin.clone()));
+    actix_rt::spawn(crate::admin::member_events::watch_members(system.clone(), shared.admin.clone()));
     tracing::info!(version = env!("CARGO_PKG_VERSION"), "the node is running");
     // This thread accepts bursts of connections, so it gets a lower priority than the others. Threads that it has already started
     // keep their priority.

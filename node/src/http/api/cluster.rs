@@ -18,7 +18,7 @@ use super::{ApiResult, Done, WithStatus, processes, system};
 use crate::admin::health::{self, Finding, NodeHealth};
 use crate::admin::member_events::{self, Event};
 use crate::admin::queued_messages;
-use crate::admin::rpc::{Topic, query_all};
+use crate::admin::rpc::{self, query_all};
 use crate::admin::settings::{self, ClusterSettings};
 use crate::admin::traffic::NodeTraffic;
 use crate::http::state::Shared;
@@ -214,29 +214,29 @@ pub(super) async fn show(shared: Data<Shared>) -> ApiResult<Cluster> {
 }
 
 pub(super) async fn events(shared: Data<Shared>) -> ApiResult<EventList> {
-    let seen = query_all::<Vec<Event>>(&system(&shared)?, Topic::Events).await;
+    let seen = query_all(&system(&shared)?, &rpc::Events).await;
     Ok(Json(EventList { events: member_events::merged(seen.into_values().flatten().flatten()) }))
 }
 
 pub(super) async fn traffic(shared: Data<Shared>) -> ApiResult<ClusterTraffic> {
-    Ok(Json(ClusterTraffic { nodes: query_all(&system(&shared)?, Topic::Traffic).await }))
+    Ok(Json(ClusterTraffic { nodes: query_all(&system(&shared)?, &rpc::Traffic).await }))
 }
 
 pub(super) async fn health(shared: Data<Shared>) -> ApiResult<ClusterHealth> {
     let system = system(&shared)?;
-    let nodes = query_all(&system, Topic::Health).await;
+    let nodes = query_all(&system, &rpc::Health).await;
     let mut warnings = health::warnings(&system.status(), &nodes);
     warnings.extend(crate::admin::directories::warnings(&system, &shared.stored_domains).await);
     Ok(Json(ClusterHealth { warnings, nodes }))
 }
 
 pub(super) async fn settings(shared: Data<Shared>) -> ApiResult<ClusterSettings> {
-    Ok(Json(settings::of_cluster(query_all(&system(&shared)?, Topic::Settings).await)))
+    Ok(Json(settings::of_cluster(query_all(&system(&shared)?, &rpc::Settings).await)))
 }
 
 pub(super) async fn waiting(caller: ReqData<Caller>, shared: Data<Shared>) -> ApiResult<WaitingSessions> {
     let system = system(&shared)?;
-    let answers = query_all::<Vec<session::QueuedMessages>>(&system, Topic::QueuedMessages).await;
+    let answers = query_all(&system, &rpc::LongestQueues).await;
     let mut sessions: Vec<_> = answers.into_values().flatten().flatten().collect();
     sessions.retain(|session| caller.may_list(&session.jid));
     keep_longest(&mut sessions, queued_messages::SESSIONS_MAX);
@@ -276,9 +276,9 @@ pub(super) async fn act(
 ) -> Result<WithStatus<Done, 202>, ApiError> {
     let system = system(&shared)?;
     let (node, action) = path.into_inner();
-    let topic = match action.as_str() {
-        "drain" => Topic::Drain,
-        "return" => Topic::CancelDrain,
+    let is_draining = match action.as_str() {
+        "drain" => true,
+        "return" => false,
         "kill" | "start" => {
             let directory = shared.access.cluster_directory.as_deref().ok_or_else(|| {
                 let why = "only a cluster of `muster up` kills and starts its nodes";
@@ -299,6 +299,6 @@ pub(super) async fn act(
     let members = system.members();
     let member = members.iter().find(|seen| seen.member.node.as_str() == node);
     let member = member.ok_or_else(|| ApiError::not_found(format!("there is no {node} in this cluster")))?;
-    system.request_node(member.member.incarnation.0, topic.name()).await?;
+    system.requests().ask(member.member.incarnation.0, &rpc::SetDraining(is_draining)).await?;
     Ok(WithStatus(Done {}))
 }

@@ -3,17 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use actix_web::web::{Data, Json, Query, ReqData};
+use muster_actors::requests::Request;
 use muster_actors::{OnlineAccount, PageRange, PeerStatus};
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use serde_json::json;
 use utoipa::{IntoParams, ToSchema};
 
 use super::accounts::{PAGE, PAGE_MAX};
 use super::caller::Caller;
 use super::error::ApiError;
 use super::{ApiResult, system};
-use crate::admin::rpc::{Topic, query_all_with};
+use crate::admin::rpc::{self, query_all};
 use crate::admin::site_calls::own_name;
 use crate::http::state::Shared;
 
@@ -140,13 +139,12 @@ impl DomainFilter {
 }
 
 /// The answers by node, and the nodes without an answer.
-async fn ask_nodes<T: DeserializeOwned>(
+async fn ask_nodes<R: Request>(
     shared: &Shared,
-    topic: Topic,
-    range: PageRange,
-) -> Result<(Vec<(String, T)>, Vec<String>), ApiError> {
+    request: &R,
+) -> Result<(Vec<(String, R::Response)>, Vec<String>), ApiError> {
     let (mut answers, mut unanswered) = (Vec::new(), Vec::new());
-    for (node, answer) in query_all_with(&system(shared)?, topic, &json!(range).to_string()).await {
+    for (node, answer) in query_all(&system(shared)?, request).await {
         match answer {
             Some(answer) => answers.push((node, answer)),
             None => unanswered.push(node),
@@ -162,8 +160,7 @@ pub(super) async fn online(
     filter: Query<DomainFilter>,
 ) -> ApiResult<OnlinePage> {
     let range = cursor.range(filter.select(caller.domains()));
-    let (answers, unanswered) =
-        ask_nodes::<(usize, BTreeMap<String, OnlineAccount>)>(&shared, Topic::Online, range).await?;
+    let (answers, unanswered) = ask_nodes(&shared, &rpc::Online(range)).await?;
     let members = system(&shared)?.members();
     let user = |(jid, account): (String, OnlineAccount)| {
         let OnlineAccount { sessions, resumable, nodes, since, is_guest: guest } = account;
@@ -179,17 +176,20 @@ pub(super) async fn online(
 }
 
 pub(super) async fn servers(shared: Data<Shared>, cursor: Query<Cursor>) -> ApiResult<PeerPage> {
-    peers(&shared, Topic::Servers, &cursor).await
+    peers(&shared, &rpc::Servers(cursor.range(vec![])), &cursor).await
 }
 
 pub(super) async fn components(shared: Data<Shared>, cursor: Query<Cursor>) -> ApiResult<PeerPage> {
-    peers(&shared, Topic::Components, &cursor).await
+    peers(&shared, &rpc::Components(cursor.range(vec![])), &cursor).await
 }
 
 /// The owner of a domain knows its connections and its queue. Each node knows the errors of its own sockets.
-async fn peers(shared: &Shared, topic: Topic, cursor: &Cursor) -> ApiResult<PeerPage> {
-    let (answers, unanswered) =
-        ask_nodes::<BTreeMap<String, PeerStatus>>(shared, topic, cursor.range(vec![])).await?;
+async fn peers(
+    shared: &Shared,
+    request: &impl Request<Response = BTreeMap<String, PeerStatus>>,
+    cursor: &Cursor,
+) -> ApiResult<PeerPage> {
+    let (answers, unanswered) = ask_nodes(shared, request).await?;
     let mut peers = BTreeMap::new();
     for (node, page) in answers {
         for (domain, status) in page {

@@ -4,7 +4,7 @@ use std::fmt;
 
 use actix_web::http::StatusCode;
 use actix_web::{HttpResponse, ResponseError};
-use muster_actors::RequestError;
+use muster_actors::requests::RequestError;
 use muster_proto::ns;
 use muster_proto::stanza::Stanza;
 use muster_proto::store::StoreError;

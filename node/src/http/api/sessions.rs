@@ -17,7 +17,7 @@ use utoipa::ToSchema;
 use super::caller::{Caller, Credential};
 use super::error::ApiError;
 use super::{ApiResult, Done, Scope};
-use crate::admin::rpc::{Topic, query_all};
+use crate::admin::rpc::{self, query_all};
 use crate::admin::sessions::{SESSION_SECONDS, SessionToken, Validity};
 use crate::admin::site_calls::{Call, Origin, other_home};
 use crate::config::Service;
@@ -188,7 +188,7 @@ pub(crate) fn session_cookie(token: &SessionToken, listener: &HttpListener) -> C
 pub(crate) async fn end_session(shared: &Shared, session: &SessionToken) -> Result<(), ApiError> {
     let system = super::system(shared)?;
     shared.admin.sessions.end(&*system.storage(), session).await?;
-    query_all::<()>(&system, Topic::Logout).await;
+    query_all(&system, &rpc::Logout).await;
     Ok(())
 }
 

@@ -13,7 +13,7 @@ use utoipa::ToSchema;
 
 use super::error::ApiError;
 use super::{ApiResult, Done, accounts};
-use crate::admin::rpc::{Topic, query_all};
+use crate::admin::rpc::{self, query_all};
 use crate::admin::totp::{self, Outcome};
 use crate::http::invite::qr_code;
 use crate::http::state::Shared;
@@ -68,6 +68,6 @@ pub(super) async fn require(
 pub(super) async fn reset(shared: Data<Shared>, jid: Path<String>) -> ApiResult {
     let (system, users) = accounts::users(&shared)?;
     totp::reset(&users, &jid).await?;
-    query_all::<()>(&system, Topic::Logout).await;
+    query_all(&system, &rpc::Logout).await;
     Ok(Json(Done {}))
 }

@@ -19,11 +19,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::context::{NodeContext, now};
 use crate::kinds::EntityKind;
+use crate::requests::{Request, SiteSenders};
 use crate::sabotage;
 use crate::site::homes::HomeError;
 use crate::site::homes::records::{NodeRequest, partition_of};
 use crate::site::logs::SiteNotice;
-use crate::site::requests::SiteRequest;
 
 /// The usual size of one notice, in bytes. Other entries of the partition wait behind it.
 const NOTICE_BYTES: usize = 256 << 10;
@@ -57,13 +57,11 @@ impl SiteNotice for CopiedRows {
 #[derive(Serialize, Deserialize)]
 pub(crate) struct ReadCopySizes(HomeEntry);
 
-impl SiteRequest for ReadCopySizes {
+impl Request for ReadCopySizes {
     const NAME: &'static str = "move-sizes";
+    const SENDERS: SiteSenders<Self> = Some(|request| Senders::HomeOf(&request.0.address));
+    type State = NodeContext;
     type Response = Option<Vec<u64>>;
-
-    fn senders(&self) -> Senders<'_> {
-        Senders::HomeOf(&self.0.address)
-    }
 
     async fn answer(self, context: Arc<NodeContext>, _: SiteId) -> Result<Self::Response, String> {
         let found = context.read_home(&self.0.address).await.map_err(HomeError::from)?;

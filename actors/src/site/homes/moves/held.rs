@@ -24,9 +24,9 @@ use muster_proto::store::{Page, Query, Reply, Write};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::admin_rpc::until_safe;
 use crate::context::{NodeContext, now};
 use crate::entity::Call;
+use crate::entity_requests::until_safe;
 use crate::kinds::EntityKind;
 use crate::replication::completion::{Completion, DeliveryContext, IdempotencyKey};
 use crate::router::REFUSED;

@@ -22,7 +22,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{HomeError, POLL};
 use crate::context::NodeContext;
-use crate::site::requests::SiteRequest;
+use crate::requests::{Request, SiteSenders};
 use crate::site::{SiteError, own_version};
 use crate::system::System;
 
@@ -44,17 +44,15 @@ pub(crate) struct ControlMove {
     command: MoveCommand,
 }
 
-impl SiteRequest for ControlMove {
+impl Request for ControlMove {
     const NAME: &'static str = "move";
     const TIME_MAX: Duration = Duration::from_secs(20);
+    const SENDERS: SiteSenders<Self> = Some(|request| match request.command {
+        MoveCommand::Status => Senders::All,
+        MoveCommand::Start(_) | MoveCommand::Cancel => Senders::Primary,
+    });
+    type State = NodeContext;
     type Response = MoveStatus;
-
-    fn senders(&self) -> Senders<'_> {
-        match self.command {
-            MoveCommand::Status => Senders::All,
-            MoveCommand::Start(_) | MoveCommand::Cancel => Senders::Primary,
-        }
-    }
 
     async fn answer(self, context: Arc<NodeContext>, from: SiteId) -> Result<MoveStatus, String> {
         let (address, me) = (&self.address, context.options.sites.me());
@@ -194,7 +192,7 @@ impl NodeContext {
                         "A move needs all sites, and the site {name} cannot be reached now."
                     ));
                 }
-                Some(version) if version != own_version() => {
+                Some(version) if version != own_version(&self.requests) => {
                     let own = table.name(table.me);
                     return Err(format!(
                         "A move needs equal versions, and those of the sites {own} and {name} differ."

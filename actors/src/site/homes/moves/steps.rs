@@ -22,10 +22,10 @@ use crate::entity::Call;
 use crate::entity::call::Inspector;
 use crate::entity::registry::EntityRegistry;
 use crate::replication::completion::DeliveryContext;
+use crate::requests::{Request, SiteSenders};
 use crate::sabotage;
 use crate::site::homes::records::{NodeRequest, partition_of};
 use crate::site::homes::{HomeError, POLL, running};
-use crate::site::requests::SiteRequest;
 
 /// The pause before a failed step is repeated.
 const RETRY: Duration = Duration::from_secs(1);
@@ -38,14 +38,12 @@ const ACK_TIME_MAX: Duration = Duration::from_secs(2);
 #[derive(Serialize, Deserialize)]
 pub(crate) struct DrainLogs(HomeEntry);
 
-impl SiteRequest for DrainLogs {
+impl Request for DrainLogs {
     const NAME: &'static str = "move-marker";
     const TIME_MAX: Duration = Duration::from_secs(20);
+    const SENDERS: SiteSenders<Self> = Some(|_| Senders::Checked);
+    type State = NodeContext;
     type Response = ();
-
-    fn senders(&self) -> Senders<'_> {
-        Senders::Checked
-    }
 
     async fn answer(self, context: Arc<NodeContext>, from: SiteId) -> Result<(), String> {
         if context.read_home(&self.0.address).await.map_err(HomeError::from)?.decision.moving.is_some() {

@@ -1,0 +1,168 @@
+//! Stanzas that this node sends to an account or a room, and whose responses it awaits.
+//!
+//! Such a stanza comes from an address of the server itself, so it is routed like any other. The resource of that address
+//! contains the node and the id of the request. A message shows its sender to users, so it carries the id in its trace, and
+//! its refusal is reported to all nodes.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use jid::{BareJid, Jid};
+use muster_cluster::hash64;
+use muster_proto::session::Order;
+use muster_proto::stanza::{Stanza, Trace};
+use tokio::sync::oneshot;
+
+use crate::context::NodeContext;
+use crate::replication::completion::{Completion, DeliveryContext, IdempotencyKey};
+use crate::requests::{NodeLinks, RequestError, RequestMessage, Requests};
+use crate::system::System;
+
+/// The time limit for an answer.
+const RESPONSE_TIME_MAX: Duration = Duration::from_secs(10);
+/// The prefix of the JID resources that receive responses.
+const RESOURCE_PREFIX: &str = "muster-";
+
+fn response(id: u64, stanza: &Stanza) -> RequestMessage {
+    RequestMessage::Response(id, Ok(String::from_utf8_lossy(&stanza.to_xml()).into()))
+}
+
+fn parse_response(xml: &str) -> Result<Stanza, RequestError> {
+    Stanza::parse(xml.as_bytes()).map_err(|_| RequestError::Failed("the response is no stanza".into()))
+}
+
+/// The node and the id of the request in this address.
+fn parse_request_address(jid: &Jid) -> Option<(u64, u64)> {
+    let (node, number) = jid.resource()?.as_str().strip_prefix(RESOURCE_PREFIX)?.split_once('-')?;
+    Some((node.parse().ok()?, number.parse().ok()?))
+}
+
+impl NodeContext {
+    /// Passes a stanza to the node whose request it answers.
+    ///
+    /// # Errors
+    /// Returns the stanza if it has another receiver.
+    pub fn take_response(self: &Arc<Self>, stanza: Stanza) -> Result<(), Stanza> {
+        let ours = stanza.to.as_ref().filter(|to| self.options.host(to.domain().as_str()).is_some());
+        let Some((node, id)) = ours.and_then(parse_request_address) else { return Err(stanza) };
+        if stanza.is_answer() {
+            self.respond(node, response(id, &stanza));
+        }
+        Ok(())
+    }
+
+    /// Whether the stanza refuses a message of [`System::send`]. An occupant's error goes to its room and does not count.
+    pub(crate) fn is_awaited_refusal(&self, stanza: &Stanza) -> bool {
+        stanza.trace.is_awaited()
+            && stanza.is_answer()
+            && stanza.to.as_ref().is_some_and(|to| self.options.domain(to.domain().as_str()).is_some())
+    }
+
+    /// Reports a refusal to the node that waits for it.
+    pub(crate) fn report_awaited_refusal(&self, error: &Stanza) {
+        for node in self.others().into_iter().chain([self.me()]) {
+            self.respond(node, response(error.trace.0, error));
+        }
+    }
+
+    /// Sends a request to an account or a room in the name of the server. The request leaves at once.
+    pub(crate) fn request_entity(
+        self: &Arc<Self>,
+        request: Stanza,
+    ) -> impl Future<Output = Result<Stanza, RequestError>> + use<> {
+        let pending = self.requests.expect_response();
+        let from = self.options.domains.first().and_then(|domain| {
+            Jid::new(&format!("{}/{RESOURCE_PREFIX}{}-{}", domain.name, self.me(), pending.id)).ok()
+        });
+        let sent = from.map(|from| {
+            let id = self.options.host_request_id(pending.id.to_string());
+            self.route(request.with_from(from).with_id(&id), DeliveryContext::default());
+        });
+        async move {
+            sent.ok_or(RequestError::Unreachable)?;
+            parse_response(&pending.wait(RESPONSE_TIME_MAX).await?)
+        }
+    }
+}
+
+impl System {
+    /// The requests between nodes and between sites.
+    pub fn requests(&self) -> &Requests {
+        &self.context().requests
+    }
+
+    /// Sends a request in the name of the server, and returns the answer.
+    ///
+    /// # Errors
+    /// There is no answer.
+    pub async fn request(&self, request: Stanza) -> Result<Stanza, RequestError> {
+        self.context().request_entity(request).await
+    }
+
+    /// Sends a message from a hosted domain or a local account, and waits until it is replicated, stored or refused.
+    /// Returns the error of a refusal. A message with the same key is accepted once within ten minutes, whichever nodes
+    /// send it. A refusal does not use up the key.
+    ///
+    /// # Errors
+    /// It is not known whether the message was accepted.
+    pub async fn send(&self, mut message: Stanza, key: Option<&str>) -> Result<Option<Stanza>, RequestError> {
+        let context = self.context();
+        let mut pending = context.requests.expect_response();
+        message.trace = Trace(pending.id);
+        let key = key.map(|key| IdempotencyKey::single(hash64(key.as_bytes())));
+        until_safe(|completion| context.route(message, DeliveryContext::new(completion, key))).await?;
+        // A node reports a refusal before it confirms the message, and links keep the order.
+        pending.response.try_recv().ok().map(|xml| parse_response(&xml?)).transpose()
+    }
+
+    /// Sends an order to the session of an account, and waits until its owner has carried it out.
+    ///
+    /// # Errors
+    /// It is not known whether the order was carried out.
+    pub async fn order(&self, account: &BareJid, order: Order) -> Result<(), RequestError> {
+        self.context().order_until_safe(account, order).await
+    }
+
+    /// Checks an attempt to log in over HTTP against the limits for clients. Returns its delay; `None`: too many
+    /// attempts have failed.
+    pub fn login_attempt(&self, address: std::net::IpAddr, account: Option<&BareJid>) -> Option<Duration> {
+        self.context().rate_limits.attempt(address, account).ok()
+    }
+
+    /// The password of an attempt could not be checked, so the attempt does not count against the rate limits.
+    pub fn login_undecided(&self, address: std::net::IpAddr, account: Option<&BareJid>) {
+        self.context().rate_limits.refund(address, account);
+    }
+
+    /// The account has logged in from this address.
+    pub fn login_succeeded(&self, address: std::net::IpAddr, account: &BareJid) {
+        self.context().rate_limits.succeeded(address, account);
+    }
+}
+
+/// Starts a delivery and waits for its completion.
+pub async fn until_safe(deliver: impl FnOnce(Completion)) -> Result<(), RequestError> {
+    let (done, safe) = oneshot::channel();
+    deliver(Completion::new(move || {
+        // The sending task may have ended.
+        let _ = done.send(());
+    }));
+    match tokio::time::timeout(RESPONSE_TIME_MAX, safe).await {
+        Ok(Ok(())) => Ok(()),
+        _ => Err(RequestError::Timeout),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_address_of_a_request_names_its_node_and_id() {
+        let asked = |jid: &str| parse_request_address(&Jid::new(jid).unwrap());
+        assert_eq!(asked("capulet.lit/muster-1700000000000001-7"), Some((1_700_000_000_000_001, 7)));
+        assert_eq!(asked("capulet.lit/muster-x-7"), None);
+        assert_eq!(asked("capulet.lit/orchard"), None);
+        assert_eq!(asked("capulet.lit"), None);
+    }
+}
