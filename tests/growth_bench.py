@@ -4,7 +4,7 @@
 Usage: growth_bench.py MUSTER DIRECTORY [ACCOUNTS ...]
 
 A service has a tenth as many rooms as accounts, and as many subscribers of one node as rooms. Half of the rooms are public.
-The script writes the lists into the store, as an older version does. So the node must build its indexes, which is measured too.
+The script writes the lists into the store directly. So the node must build its indexes, which is measured too.
 The run fails if a request is refused, or if it needs more than twice the CPU at the last size than at the one before.
 """
 import base64

@@ -160,7 +160,7 @@ fn records_on_file_are_read() {
     }
 }
 
-/// The samples have the defaults of these two settings. Version 7 has them as the last two fields.
+/// The samples have the defaults of these two settings. They are the last two fields.
 #[test]
 fn the_configuration_of_a_room_keeps_its_settings_on_links() {
     let json = r#"{"slow_mode_seconds":20,"forward_mentions":true}"#;
@@ -172,15 +172,6 @@ fn the_configuration_of_a_room_keeps_its_settings_on_links() {
             assert_eq!(bench::decode::<room::config::Config>(&payload).unwrap(), config);
         });
     }
-}
-
-/// Version 5 has another layout, so its nodes must not get a link.
-#[test]
-fn nodes_of_version_5_have_no_common_version() {
-    let table = crate::testing::table(1, &[("node", 1, muster_cluster::State::Up)]);
-    let with = |messages| muster_cluster::Member { messages, ..table.view().members[0].clone() };
-    assert_eq!(with(VERSION).common_version(&with(5)), None);
-    assert_eq!(with(VERSION).common_version(&with(OLDEST)).is_some(), supported().contains(&OLDEST));
 }
 
 /// A sample for each variant, or its bytes could change unnoticed.
@@ -202,7 +193,7 @@ fn every_variant_has_a_sample() {
     covers(&samples::to_socket());
     covers(&samples::words());
     covers(&samples::asks());
-    covers(&[samples::orders(), samples::newer_orders()].concat());
+    covers(&samples::orders());
     covers(&samples::items());
     covers(&samples::writes());
     covers(&samples::routed());

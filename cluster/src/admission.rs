@@ -4,19 +4,16 @@ pub(crate) mod probe;
 
 use std::time::Duration;
 
-use crate::gossip::{self, DatagramCipher};
 use crate::tls::Tls;
 use crate::{
-    Config, Conflict, Identity, Member, Network, NodeId, ProcessLock, RecoverError, RegisterError,
-    StartError, State, View, ViewRegister,
+    Config, Conflict, Identity, Member, NodeId, ProcessLock, RecoverError, RegisterError, StartError, State,
+    View, ViewRegister,
 };
 
 /// The pause before the next attempt while the register is unavailable.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// One of so many failed attempts is logged.
 const LOG_EVERY: u64 = 60;
-/// The number of gossip requests, one each second, that members of an older version may leave unanswered.
-const GOSSIP_ATTEMPTS: usize = 5;
 /// Recovery raises the epoch by this number. Paused members and a separate store for archives may know epochs that are
 /// newer than a restored backup.
 const RECOVERY_EPOCHS: u64 = 1_000_000;
@@ -77,9 +74,6 @@ async fn checked_view(
 ) -> Result<View, StartError> {
     if let Some(network) = &config.network {
         Tls::new(&network.tls, &config.node, &network.cluster_id)?;
-        if view.identity.is_none() {
-            compare_by_gossip(network, &view).await?;
-        }
     }
     let mut running = view.stand_alone().cloned();
     if has_same_lock(config, &view) {
@@ -109,21 +103,6 @@ fn has_same_lock(config: &Config, view: &View) -> bool {
 /// Whether the stand-alone node of the view still holds the lock of this configuration.
 fn is_locked(config: &Config, view: &View) -> bool {
     has_same_lock(config, view) && config.lock.as_ref().is_some_and(|lock| !lock.is_held)
-}
-
-/// Older versions store no identity. Their running members answer gossip only if key and name are equal.
-async fn compare_by_gossip(network: &Network, view: &View) -> Result<(), StartError> {
-    let cipher = DatagramCipher::new(&network.keys, &network.cluster_id)?;
-    let mut members: Vec<_> =
-        view.members.iter().filter(|m| m.is_active() && m.gossip.is_some()).cloned().collect();
-    for _ in 0..GOSSIP_ATTEMPTS {
-        let addresses: Vec<_> = members.iter().filter_map(|member| member.gossip).collect();
-        if members.is_empty() || gossip::is_answered(&cipher, network.gossip.bind.ip(), &addresses).await? {
-            return Ok(());
-        }
-        members = probe::listening(members).await;
-    }
-    members.pop().map_or(Ok(()), |member| Err(StartError::NoGossip(member.node)))
 }
 
 /// Removes all dead members from the view, assigns the store to the identity of `config`, and returns the removed nodes.

@@ -49,12 +49,6 @@ pub enum StartError {
     /// The store belongs to other nodes.
     #[error(transparent)]
     Conflict(#[from] Conflict),
-    /// A running member of an older version does not answer gossip.
-    #[error(
-        "the member {0} of the store's cluster is running and does not answer this node's gossip. Compare \
-         cluster.key_file and cluster.name with that node, and check that its gossip port (UDP) is reachable"
-    )]
-    NoGossip(NodeId),
     /// The register is unavailable.
     #[error(transparent)]
     Register(#[from] RegisterError),

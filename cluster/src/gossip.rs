@@ -12,7 +12,7 @@ use chitchat::{
 };
 use tokio::net::UdpSocket;
 
-pub(crate) use encryption::{DatagramCipher, is_answered};
+pub(crate) use encryption::DatagramCipher;
 
 use crate::log_throttle::LogThrottle;
 use crate::map::{HashMap, HashSet};

@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Config, Incarnation, Keyring, Member, NodeId, State, View};
+use crate::{Config, Incarnation, Keyring, NodeId, State, View};
 
 /// The user of a store. A node writes its identity into the view when it enters.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -92,7 +92,6 @@ impl Conflict {
     /// Why a node with this configuration must not enter the view. Every member that is not down counts as alive.
     pub(crate) fn find(config: &Config, view: &View) -> Option<Conflict> {
         use Identity::{Cluster, StandAlone};
-        let is_linked = |member: &Member| member.link.is_some() && member.state != State::Down;
         let has_key = |fingerprint: &String| {
             let keys = config.network.as_ref().map(|network| network.keys.keys()).unwrap_or_default();
             keys.iter().any(|key| Keyring::fingerprint(key) == *fingerprint)
@@ -104,10 +103,7 @@ impl Conflict {
             (Cluster { .. }, Some(Cluster { key_fingerprint, .. })) => {
                 (!has_key(key_fingerprint)).then_some(Conflict::Key)
             }
-            // An older version wrote the view. A stand-alone node of that version must not end the nodes of a cluster.
-            (Cluster { .. }, None) => None,
             (StandAlone { .. }, Some(Cluster { .. })) => Some(Conflict::NoNetwork),
-            (StandAlone { .. }, None) if view.members.iter().any(is_linked) => Some(Conflict::NoNetwork),
             _ => view.stand_alone().map(|member| Conflict::StandAlone(member.node.clone())),
         }
     }

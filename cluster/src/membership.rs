@@ -330,10 +330,6 @@ impl Membership {
         let view = view.unwrap_or_default();
         if view.epoch >= self.view.epoch {
             self.loaded = true;
-            if view.epoch == self.view.epoch {
-                // A peer of an older version reports a view without its identity. That is no new view.
-                self.view.identity.clone_from(&view.identity);
-            }
             if view != self.view {
                 self.adopt(view, false, now, out);
             }

@@ -67,7 +67,7 @@ pub struct Member {
     pub node: NodeId,
     /// The current run of its process.
     pub incarnation: Incarnation,
-    /// The first incarnation of its process. None: an older version, which does not report it.
+    /// The first incarnation of its process.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub started: Option<Incarnation>,
     /// The zone of the machine. Owner and backup of a slot lie in different zones if possible. May be
@@ -89,7 +89,7 @@ pub struct Member {
     /// The address of its link listener. None for a node without a network.
     #[serde(default)]
     pub link: Option<SocketAddr>,
-    /// The address of its gossip. None: a node without a network, or an older version, which does not report it.
+    /// The address of its gossip. None: a node without a network.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gossip: Option<SocketAddr>,
     /// The newest version of messages that the member supports. It also supports the one before.
@@ -159,7 +159,7 @@ pub struct View {
     /// The changes of the last views, newest first. A node that missed some views can reconstruct them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub trail: Vec<ViewChange>,
-    /// The user of the store. None: an older version wrote a view since the last node entered.
+    /// The user of the store. None: no node has entered yet, or the nodes are simulated.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub identity: Option<Identity>,
 }
@@ -263,7 +263,7 @@ mod tests {
                 r#"{{"epoch":3,"members":[{{"node":"a","incarnation":1,{entry},"state":"joining","voter":true}}]}}"#
             );
             let view = View::from_bytes(json.as_bytes()).unwrap();
-            assert_eq!(view.voters().count(), 1, "an older version gave it one");
+            assert_eq!(view.voters().count(), 1);
             assert_eq!(view.with_state(Incarnation(1), State::Up).unwrap().voters().count(), 0, "{entry}");
         }
     }

@@ -165,7 +165,6 @@ impl SmQueue {
         let count = self.newly_acked(h).unwrap_or_default();
         let AckResult { mut copy_groups, mut offline_id } = AckResult::default();
         for queued in self.queue.drain(..count) {
-            // A node of an older version counted fewer bytes.
             self.bytes = self.bytes.saturating_sub(queued.stanza.bytes());
             offline_id = offline_id.max(queued.offline_id);
             copy_groups

@@ -23,7 +23,7 @@ const EXCEPTIONS: &[(&str, &str, &str)] = &[
         "MAM PUBSUB*",
         "nodes are a kind of entity, and accounts and rooms share the archive code and limit its queries",
     ),
-    ("proto/src/room/compat.rs", "slow_mode mentions occupant_id", "stored rooms and records of version 7"),
+    ("proto/src/room/stored_names.rs", "slow_mode mentions occupant_id", "the format of stored rooms"),
     ("proto/src/room/disco.rs", "COMMANDS", "lists the commands that features have registered"),
     ("proto/src/options.rs", "*", "the settings of the operator, also those of features"),
     ("proto/src/authorization.rs", "privileges", "one function decides all rights"),

@@ -13,8 +13,13 @@ const MECHANISMS: &[(&str, &[&str], &str)] = &[
     // Steps.
 
     // Small tools.
-
+    ("PoisonError", &[], "the locks of parking_lot"),
     // Older builds.
+    ("Since::<8>", &[], "no mark, because no release is older"),
+    ("Since::<9>", &[], "no mark, because no release is older"),
+    ("Since::<10>", &[], "no mark, because no release is older"),
+    ("Since::<11>", &[], "no mark, because no release is older"),
+    ("ADD COLUMN", &[], "`StartError::OlderLayout` until the first release"),
 ];
 
 /// The files of the server without their tests: path and text.

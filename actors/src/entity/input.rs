@@ -70,7 +70,7 @@ pub fn stanza(input: &Input) -> Option<&Stanza> {
 
 /// Whether the input ends the streams of an account that moves to another site.
 pub(super) fn is_relocation(input: &Input) -> bool {
-    matches!(input, Input::Order(Order::Relocate(())))
+    matches!(input, Input::Order(Order::Relocate))
 }
 
 /// Whether the input is a message to all occupants of a room.

@@ -120,16 +120,10 @@ pub(super) fn orders() -> Vec<Order> {
             until: Some(muster_proto::machine::Timestamp(7)),
         }),
         Order::Forget(bare(JULIET)),
-    ]
-}
-
-/// The orders that version 7 does not have.
-pub(super) fn newer_orders() -> Vec<Order> {
-    vec![
         Order::LogOut("phone".into()),
         Order::Log(Box::new(super::site_logs::append())),
-        Order::Relocate(()),
-        Order::CheckArchive(()),
+        Order::Relocate,
+        Order::CheckArchive,
     ]
 }
 
@@ -434,14 +428,6 @@ pub(super) fn all() -> Vec<Record> {
     all.extend(of_kind::<PubsubNode>(node.as_str(), vec![created]));
     all.extend(of_kind::<Host>("capulet.lit", vec![]));
     all.extend(super::site_logs::records());
-    all.extend(newer_orders().into_iter().map(|order| {
-        let routed = RoutedMessage::Input(Session::ID, bare(JULIET), Input::Order(order));
-        let attempt = Attempt::First;
-        Record::new(
-            NodeMessage::Delivery { epoch: 12, number: 251, key: key(), attempt, routed, arrival: None },
-            (),
-        )
-    }));
     all
 }
 

@@ -34,7 +34,7 @@ pub(super) fn request() -> LogRequest {
     LogRequest::CloseInbox(SITE, PARTITION)
 }
 
-/// The records of an outbox, and an input from another site. Only sites have them, and all their nodes have version 10.
+/// The records of an outbox, and an input from another site.
 pub(super) fn records() -> Vec<Record> {
     let checkpoint = json!({ "number": 7, "bytes": 80, "age_millis": 1_000 });
     let log = json!({ "last": 9, "confirmed": 7, "checkpoints": [checkpoint], "lost_slots": [19] });

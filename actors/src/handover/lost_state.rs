@@ -101,7 +101,6 @@ impl NodeContext {
     }
 
     /// Tells all nodes. Links keep the order, so the report precedes the stanzas of a client that logs in again.
-    /// A node of version 10 cannot be told.
     pub(super) fn announce_lost_state(self: &Arc<Self>, lost: LostState) {
         for node in self.others() {
             if self.send(node, NodeMessage::LostState(lost.clone())).is_err() {

@@ -49,7 +49,7 @@ impl EntityInput for room::Input {
             Input::Shutdown => Some(Self::Shutdown),
             Input::GroupsChanged => Some(Self::GroupsChanged),
             Input::Repair(repair) => Some(Self::Repair(repair)),
-            Input::Order(Order::CheckArchive(())) => Some(Self::CheckArchive),
+            Input::Order(Order::CheckArchive) => Some(Self::CheckArchive),
             _ => None,
         }
     }

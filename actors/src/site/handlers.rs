@@ -45,7 +45,6 @@ pub const REQUESTS: &[(&str, RequestHandler)] = &[
     request::<super::homes::moves::copy::ReadCopySizes>(),
     // Add: request::<YourRequest>(),
     request::<super::reads::ReadStore>(),
-    request::<super::reads::ReadList>(),
     request::<super::copy::CopyChanges>(),
     request::<super::copy::GroupsChanged>(),
     request::<super::administration::Operate>(),

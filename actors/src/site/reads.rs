@@ -3,14 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use futures_util::future::{LocalBoxFuture, join, join_all};
-use futures_util::{FutureExt, TryFutureExt};
-use muster_proto::lists::older_sites;
 use muster_proto::machine::Read;
 use muster_proto::site::SiteId;
-use muster_proto::site::reads::{Gathered, ReplyPart, SiteRead};
+use muster_proto::site::reads::{Gathered, ReplyPart};
 use muster_proto::site::trust::Senders;
-use muster_proto::store::{Query, Reply, StoreError};
+use muster_proto::store::{Reply, StoreError};
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
@@ -29,7 +28,7 @@ const REPLY_BYTES_MAX: usize = 256 << 20;
 /// Asks for the part of a reply that follows a field.
 #[derive(Serialize, Deserialize)]
 pub(super) struct ReadStore {
-    read: SiteRead,
+    read: Read,
     after: Option<String>,
 }
 
@@ -38,37 +37,15 @@ impl SiteRequest for ReadStore {
     type Response = ReplyPart;
 
     fn senders(&self) -> Senders<'_> {
-        self.read.read.senders()
+        self.read.senders()
     }
 
     async fn answer(self, context: Arc<NodeContext>, _: SiteId) -> Result<ReplyPart, String> {
         let refusal = || "This data is not available to other sites.".to_owned();
-        let Self { read: SiteRead { read, words }, after } = self;
+        let Self { read, after } = self;
         read.is_permitted().then_some(()).ok_or_else(refusal)?;
-        let reply = match read {
-            Read::Store(Query::Map(directory)) if !words.is_empty() => {
-                older_sites::find_users(&*context.providers, &directory.owner, words).await
-            }
-            other => context.providers.read(other).await,
-        };
+        let reply = context.providers.read(read).await;
         ReplyPart::of(reply.map_err(|error| error.to_string())?, after.as_deref()).ok_or_else(refusal)
-    }
-}
-
-/// The same for [`Read::List`]. It has its own name, so that a site of record version 10 reports it as unknown.
-#[derive(Serialize, Deserialize)]
-pub(super) struct ReadList(ReadStore);
-
-impl SiteRequest for ReadList {
-    const NAME: &'static str = "read-list";
-    type Response = ReplyPart;
-
-    fn senders(&self) -> Senders<'_> {
-        self.0.senders()
-    }
-
-    async fn answer(self, context: Arc<NodeContext>, from: SiteId) -> Result<ReplyPart, String> {
-        self.0.answer(context, from).await
     }
 }
 
@@ -87,28 +64,17 @@ impl NodeContext {
         if site == self.options.sites.me() {
             return self.providers.read(read.clone()).await;
         }
-        match (self.read_parts(site, SiteRead { read: read.clone(), words: vec![] }).await, read) {
-            (Err(SiteError::Unsupported(_)), Read::List(question)) => {
-                let read_whole = |list: SiteRead| self.read_parts(site, list).map_err(StoreError::from);
-                Box::pin(older_sites::ask(question.clone(), read_whole)).await
-            }
-            (reply, _) => reply.map_err(StoreError::from),
-        }
+        Ok(self.read_parts(site, read).await?)
     }
 
     /// Asks another site for all parts of a reply.
-    async fn read_parts(self: &Arc<Self>, site: SiteId, read: SiteRead) -> Result<Reply, SiteError> {
+    async fn read_parts(self: &Arc<Self>, site: SiteId, read: &Read) -> Result<Reply, SiteError> {
         let mut fields = Vec::<(String, Vec<u8>)>::new();
         let mut bytes = 0;
         for _ in 0..PARTS_MAX {
             let request =
                 ReadStore { read: read.clone(), after: fields.last().map(|(name, _)| name.clone()) };
-            let answer = if matches!(read.read, Read::List(_)) {
-                self.ask_site(site, ReadList(request)).await?
-            } else {
-                self.ask_site(site, request).await?
-            };
-            match answer.decode() {
+            match self.ask_site(site, request).await?.decode() {
                 Some((Reply::Map(part), has_more)) => {
                     bytes += part
                         .iter()
@@ -166,27 +132,5 @@ impl System {
     /// The own store failed.
     pub fn gather(&self, read: Read) -> LocalBoxFuture<'static, Result<Gathered, StoreError>> {
         self.context().clone().gather(read).boxed_local()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::*;
-
-    #[test]
-    fn a_read_has_the_json_of_version_10() {
-        let key = json!({ "collection": "rooms", "owner": "conference.capulet.lit" });
-        let reads = [
-            json!({ "Store": { "Map": key } }),
-            json!({ "Store": { "Count": key } }),
-            json!({ "Accounts": { "Exists": "juliet@capulet.lit" } }),
-        ];
-        for read in reads {
-            let sent = json!({ "read": { "read": read, "words": [["last", "cap"]] }, "after": "a" });
-            let request: ReadStore = serde_json::from_value(sent.clone()).unwrap();
-            assert_eq!(serde_json::to_value(request).unwrap(), sent);
-        }
     }
 }

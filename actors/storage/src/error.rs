@@ -52,6 +52,12 @@ pub enum StartError {
         /// The highest that this version knows.
         known: u32,
     },
+    /// The tables have a layout that this version no longer reads.
+    #[error(
+        "storage: the tables have an older layout; run `muster backup` with the program that wrote them, and then \
+         `muster restore` with this program and an empty store"
+    )]
+    OlderLayout,
     /// Another process holds the file for too long.
     #[error("storage.path: {0} is locked by another process for longer than 5 s; end that process")]
     Locked(PathBuf),

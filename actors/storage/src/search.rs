@@ -3,7 +3,7 @@
 //! Searches build the index, so an archive that nobody searches has none. Each query adds the oldest entries that the index lacks.
 //! The index has a row for each entry up to some id, and a query returns all newer entries unfiltered.
 //!
-//! Triggers keep the index true, also for the writes of older versions. The removal of an entry removes its row. A write of an entry
+//! Triggers keep the index true. The removal of an entry removes its row. A write of an entry
 //! within the indexed range leaves a *stale* row without tokens. Queries return the entries of stale rows, and index them again.
 //!
 //! A text is split into *n-grams*: from each character of a word, the fewest characters that have three bytes. These are three Latin

@@ -2,7 +2,7 @@
 //!
 //! The asking process raises a request number beside the stored view, and keeps the epoch. Every node polls the register,
 //! and stores the number as its answer. Both sides repeat a write that was overwritten. An idle node writes nothing. The
-//! next view has no probe. Older versions ignore the probe.
+//! next view has no probe.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -125,8 +125,7 @@ pub(super) async fn ask(
     Err(RegisterError("running nodes keep changing the view".into()))
 }
 
-/// The members whose link address accepts connections. This finds members that are paused, that cannot reach the store,
-/// or that run an older version.
+/// The members whose link address accepts connections. This finds members that are paused or cannot reach the store.
 pub(super) async fn listening(members: Vec<Member>) -> Vec<Member> {
     let connect = |member: Member| async move {
         timeout(CONNECT_TIME_MAX, TcpStream::connect(member.link?)).await.ok()?.ok()?;

@@ -3,7 +3,7 @@
 //! own random salt, so random nonces stay far below their birthday bound. Datagrams that cannot be decrypted are
 //! dropped.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -32,8 +32,6 @@ const KEYS_MAX: usize = 1024;
 const LABEL: &[u8] = b"muster gossip 1";
 /// Largest UDP payload.
 const DATAGRAM_MAX: usize = 65_507;
-/// The timeout for the answer to a single request.
-const ANSWER_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// Encrypts datagrams with the primary key of the cluster, and decrypts them with any of its keys.
 #[derive(Clone)]
@@ -136,30 +134,6 @@ fn derive(secret: &Secret, salt: &[u8]) -> Result<[u8; 32], ErrorStack> {
     let mut derived = [0; 32];
     signer.sign(&mut derived)?;
     Ok(derived)
-}
-
-/// Whether any of these nodes answers a request with this key and cluster name. The request announces no node.
-///
-/// # Errors
-/// No socket can be bound at the address `from`.
-pub(crate) async fn is_answered(
-    cipher: &DatagramCipher,
-    from: IpAddr,
-    nodes: &[SocketAddr],
-) -> Result<bool, StartError> {
-    let address = SocketAddr::new(from, 0);
-    let socket = UdpSocket::bind(address).await.map_err(|error| StartError::Bind {
-        purpose: "gossip",
-        address,
-        error,
-    })?;
-    let mut socket = EncryptedSocket::new(Arc::new(socket), cipher.clone(), Arc::default());
-    socket.buffer = vec![0; DATAGRAM_MAX];
-    for node in nodes {
-        let request = ChitchatMessage::Syn { cluster_id: cipher.cluster.clone(), digest: Default::default() };
-        socket.send(*node, request).await.map_err(std::io::Error::other)?;
-    }
-    Ok(matches!(tokio::time::timeout(ANSWER_TIME_MAX, socket.recv()).await, Ok(Ok(_))))
 }
 
 /// A bound socket whose datagrams are encrypted.

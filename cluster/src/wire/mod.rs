@@ -19,8 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Incarnation, NodeId};
 
-/// The oldest protocol version that this node supports. Version 1 had no leases. Version 2 did not name the view of a
-/// snapshot. Version 3 had no lanes. Version 4 had one version of all messages.
+/// The oldest protocol version that this node supports.
 pub(crate) const VERSION_MIN: u16 = 5;
 /// The newest.
 pub(crate) const VERSION_MAX: u16 = 5;
@@ -53,8 +52,7 @@ pub(crate) enum Control {
     /// carries only messages and confirmations.
     Lane { key: u64 },
     /// The sender cannot reach the register and asks the receiver to write this view there. This frame is sent only to
-    /// nodes that report by gossip that they reach the register. Older versions do not report it, and cannot decode the
-    /// frame.
+    /// nodes that report by gossip that they reach the register.
     Propose { bytes: Vec<u8> },
 }
 

@@ -98,21 +98,6 @@ async fn a_killed_stand_alone_node_is_replaced_under_any_name_and_by_a_cluster()
 }
 
 #[tokio::test]
-async fn the_key_is_compared_by_gossip_if_an_older_version_wrote_the_view() {
-    let stage = Fixture::new();
-    let [_a] = stage.form(["a"]).await;
-    let view = View { identity: None, ..stage.stored().await };
-    stage.register.roll_back(view.epoch, Some(view.to_bytes()));
-    stage.refuses(alone("b", "x"), Conflict::NoNetwork).await;
-    assert!(matches!(
-        admit(&stage.with_other_key("b"), &*stage.register).await,
-        Err(StartError::NoGossip(_))
-    ));
-    let _b = stage.admitted(stage.config("b")).await;
-    stage.refuses(stage.with_other_key("c"), Conflict::Key).await;
-}
-
-#[tokio::test]
 async fn recovery_changes_the_key_of_a_stopped_cluster() {
     let stage = Fixture::new();
     let [a] = stage.form(["a"]).await;

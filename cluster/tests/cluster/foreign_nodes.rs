@@ -65,7 +65,7 @@ async fn a_node_with_another_gossip_key_is_heard_by_nobody() {
     let [a, _b] = stage.form(["a", "b"]).await;
     let mut config = stage.config("c");
     config.network.as_mut().unwrap().keys = Secret(vec![8; 32]).into();
-    // The identity in the view would refuse the node. Older versions write none.
+    // The identity in the view would refuse the node.
     let view = View { identity: None, ..a.cluster.table().view().clone() };
     stage.register.roll_back(view.epoch, Some(view.to_bytes()));
     let c = stage.start_with(config).await;

@@ -1,7 +1,7 @@
 //! One-time links at which a user chooses a password. They serve password resets and the first administrator.
 //!
 //! An account has at most one link. Its record is in the map of the account's dashboard sessions. Each change of the password or
-//! the state, and the removal of the account, deletes that map in the same batch, also on nodes of the previous version.
+//! the state, and the removal of the account, deletes that map in the same batch.
 
 use jid::BareJid;
 use muster_actors::AccountService;

@@ -7,7 +7,6 @@ use toml::{Table, Value};
 
 use super::error::ConfigErrors;
 use super::origin::{self, Origin};
-use super::retired;
 use super::sections::Sections;
 
 /// The sections of the file, overridden by environment variables.
@@ -29,7 +28,6 @@ pub(super) fn sections(text: &str, environment: &[(String, String)], faults: &mu
         }
     };
     apply_environment(environment, &mut table, faults);
-    retired::refuse(&mut table, "", faults);
     let sections = Sections {
         node: section(&mut table, "node", faults),
         domain: list(&mut table, "domain", faults),

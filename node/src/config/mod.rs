@@ -17,7 +17,6 @@ mod origin;
 mod peers;
 mod proxies;
 mod receivers;
-mod retired;
 mod secret;
 mod sections;
 mod server_secret;
@@ -171,7 +170,7 @@ impl Config {
         sections.resolve_paths(file.parent().unwrap_or(Path::new(".")));
         sections.default_empty_zone();
         if sections.node.id.is_empty() {
-            sections.node.id = node_id::default(&sections.cluster);
+            sections.node.id = host_name();
         }
         let domains = check::check(&sections, &mut errors);
         let settings = settings::all(&sections, &errors);

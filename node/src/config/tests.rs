@@ -13,7 +13,7 @@ fn a_short_file_is_enough() {
     assert_eq!(config.options.domains.first().unwrap().name, "example.org");
     assert_eq!(config.options.domains.first().unwrap().password_chars_min, 8);
     assert_eq!(config.options.domains.first().unwrap().conference, "conference.example.org");
-    assert_eq!(config.node, Node { id: node_id::default(&config.cluster), ..Node::default() });
+    assert_eq!(config.node, Node { id: host_name(), ..Node::default() });
 }
 
 #[test]
@@ -89,45 +89,6 @@ fn a_secret_that_everybody_can_read_is_refused() {
     assert!(parse(&text, &[]).unwrap_err().to_string().contains("chmod 600"));
     std::fs::set_permissions(&secret, std::fs::Permissions::from_mode(0o640)).unwrap();
     parse(&text, &[]).unwrap();
-}
-
-#[test]
-fn a_retired_setting_gets_one_error_that_names_its_replacement() {
-    let current = parse(LEAST, &[]).unwrap().settings;
-    // The path of a key in `LEAST`, and its environment variable.
-    let path = |key: &str| key.replace("listener.", "listener.0.");
-    let variable = |key: &str| format!("MUSTER_{}", path(key).replace('.', "__").to_uppercase());
-    let exists = |key: &str| current.iter().any(|setting| setting.key == path(key));
-    for (old, change) in retired::RETIRED {
-        assert!(!exists(old), "{old}");
-        let text = match old.split_once('.').unwrap() {
-            ("listener", key) => format!("{LEAST}{key} = 1\n"),
-            (section, key) => format!("{LEAST}[{section}]\n{key} = 1\n"),
-        };
-        let line = format!(":{}", text.lines().count());
-        for (parsed, place) in
-            [(parse(&text, &[]), line), (parse(LEAST, &[(&variable(old), "1")]), variable(old))]
-        {
-            let faults = parsed.unwrap_err().issues;
-            let [issue] = &faults[..] else { panic!("{faults:#?}") };
-            assert!(issue.location.ends_with(&place), "{issue:?}");
-            match change {
-                retired::Change::Renamed(new) => {
-                    assert!(exists(new), "{new}");
-                    assert_eq!(issue.message, format!("{}: was renamed to {}", path(old), path(new)));
-                    assert!(issue.fix.ends_with(&variable(new)), "{issue:?}");
-                }
-                retired::Change::Removed(_) => assert!(issue.message.contains("was removed"), "{issue:?}"),
-            }
-        }
-    }
-    let text = format!("{LEAST}[upload]\nstore = \"folder\"\n[storage.archive]\ntail_bytes_max = 1\n");
-    let errors = parse(&text, &[]).unwrap_err().to_string();
-    assert!(
-        errors.contains("upload.store: the value \"folder\" was renamed to \"directory\"")
-            && errors.contains("to storage.archive.recent_writes_bytes_max"),
-        "{errors}"
-    );
 }
 
 #[test]

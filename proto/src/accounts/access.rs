@@ -108,12 +108,8 @@ impl Revocation {
         if !host.has_cluster() {
             return Ok(());
         }
-        let order = |order| Message::Order(account.clone(), order);
-        let mut is_handled = host.deliver(vec![Message::Barrier, order(Order::Revoke(self.clone()))]).await;
-        // An owner with version 4 of the records cannot receive that order.
-        if self == Self::default() && self.is_recorded(host, account).await? {
-            is_handled = host.deliver(vec![order(Order::EndStreams)]).await;
-        }
+        let order = Message::Order(account.clone(), Order::Revoke(self.clone()));
+        let is_handled = host.deliver(vec![Message::Barrier, order]).await;
         // A session may have made an invitation just before its end.
         let late = self.invitation_writes(host, account).await?;
         if !late.is_empty() {

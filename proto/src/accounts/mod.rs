@@ -11,7 +11,6 @@ pub mod files;
 mod lock;
 pub mod mirror;
 mod provider;
-mod pubsub_upgrade;
 mod quota;
 pub mod records;
 pub mod references;
@@ -315,10 +314,6 @@ impl Operation {
 /// # Errors
 /// The store failed. The work stays recorded.
 pub async fn resume(host: &impl AccountEnvironment, domain: &str) -> Result<(), StoreError> {
-    // After other errors, another node holds the lock and completes the upgrade.
-    if let Err(AccountError::Store(error)) = pubsub_upgrade::run(host, host.options().domain(domain)).await {
-        return Err(error);
-    }
     access::resume(host, domain).await?;
     groups::resume(host, domain).await?;
     removal::resume(host, domain).await?;

@@ -8,7 +8,7 @@ use jid::BareJid;
 use super::lock::Lock;
 use super::{
     AccountEnvironment, AccountError, Change, Message, Outcome, Pages, RETRY_DELAY, Revocation, fields,
-    files, mirror, pubsub_upgrade, references, value,
+    files, mirror, references, value,
 };
 use super::{Operation, records, rights};
 use crate::groups;
@@ -191,8 +191,6 @@ pub(super) async fn complete(host: &impl AccountEnvironment, address: &BareJid, 
         false => host.operate(address, Operation::RevokeRights).await,
     };
     is_complete &= revoked.is_ok();
-    // Nodes in the earlier layout are in no index.
-    is_complete &= pubsub_upgrade::run(host, options.domains.configured()).await.is_ok();
     is_complete &= notify_holders(host, address, lock).await?;
     let removed_at = host.now();
     if is_complete && options.sites.is_enabled() {
@@ -313,7 +311,7 @@ async fn preparation_writes(
 ) -> Result<Vec<Write>, StoreError> {
     let mut writes = records::closing_writes(address);
     writes.extend(Revocation::default().invitation_writes(host, address).await?);
-    // Contacts wrote no references before version 5 of the records.
+    // Restored data can lack the references of contacts.
     let mut holders = vec![];
     for name in [collection::ROSTER, collection::REQUESTS, collection::PERSISTENT_ROOMS] {
         let stored = fields(host, Query::Map(Key::new(name, address.as_str()))).await?;

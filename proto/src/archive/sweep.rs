@@ -107,7 +107,7 @@ async fn examine(
     for _ in 0..CHECKS_MAX {
         for (address, previous) in std::mem::take(&mut open) {
             let state = state_if_due(host, &Key::new(log, address.as_str())).await?;
-            // An owner that is overloaded or has an older version makes no progress. The next pass tries again.
+            // An owner that is overloaded makes no progress. The next pass tries again.
             if state.is_some() && state != previous {
                 open.push((address, state));
             }
@@ -116,9 +116,7 @@ async fn examine(
             break;
         }
         host.deliver(
-            open.iter()
-                .map(|(address, _)| Message::Order(address.clone(), Order::CheckArchive(())))
-                .collect(),
+            open.iter().map(|(address, _)| Message::Order(address.clone(), Order::CheckArchive)).collect(),
         )
         .await;
     }

@@ -242,14 +242,3 @@ fn the_type_and_the_hints_decide_where_a_message_is_stored() {
         assert_eq!(classify(&message).is_for_room_archive(), is_archived, "{children}");
     }
 }
-
-#[test]
-fn a_message_from_a_node_of_version_7_has_the_same_class() {
-    for (payload, content) in PAYLOADS.iter().filter(|(payload, _)| !payload.contains("<body")) {
-        let mut old = stanza(&message(ROMEO, "chat", &format!("{payload}{}", ADDITIONS[4])));
-        old.facts = Facts::OTHER;
-        let _version = crate::wire::VersionGuard::new(7);
-        let read: Stanza = serde_json::from_str(&serde_json::to_string(&old).unwrap()).unwrap();
-        assert_eq!(classify(&read).content, *content, "{payload}");
-    }
-}

@@ -1,7 +1,7 @@
 //! Keeps the search index and the count of a long list equal to the list. Any number of nodes can do this at the same time.
 //!
 //! A node calls [`update`] after it has written a list. [`check`] builds the index, and finds all other changes: those of an
-//! older version, of an import, and of a node that has died.
+//! import and of a node that has died.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -5,7 +5,6 @@
 
 mod entries;
 pub mod index;
-pub mod older_sites;
 mod search;
 #[cfg(test)]
 mod tests;

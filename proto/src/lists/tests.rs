@@ -6,7 +6,6 @@ use super::index::{self, ListWriter};
 use super::*;
 use crate::machine::{Read, Timestamp};
 use crate::room::Listing;
-use crate::site::reads::SiteRead;
 use crate::store::Write;
 use crate::testing::MemoryStore;
 use crate::testing::accounts::finish;
@@ -126,38 +125,6 @@ fn a_page_ends_where_one_site_has_reached_its_limit() {
     assert_eq!(page(), ("r04000@c".into(), true));
     assert_eq!(page(), ("r06000@c".into(), true));
     assert_eq!(page(), ("z@c".into(), false));
-}
-
-#[test]
-fn an_older_site_yields_the_same_rooms_from_its_whole_lists() {
-    let older = store_with(0..300);
-    let all = Search { filter: Filter::PublicRooms, ..search("", 0, false) };
-    for search in [all, search("rare", 0, false), search("hall", 60, true)] {
-        let question = ListQuery::Search(Box::new(search.clone()));
-        let read = |SiteRead { read, .. }: SiteRead| {
-            assert!(matches!(read, Read::Store(Query::Map(_))) && read.is_permitted(), "{read:?}");
-            std::future::ready(older.read(read))
-        };
-        let found = search.matches(finish(older_sites::ask(question, read)).unwrap()).entries;
-        assert!(!found.is_empty() && found == at_sites(&[&older], &search).entries, "{search:?}");
-    }
-}
-
-#[test]
-fn only_the_matching_users_cross_between_two_versions() {
-    let (mut store, juliet) = (MemoryStore::default(), br#"{"last":"of Capulet"}"#.to_vec());
-    let user =
-        |name: &str, json: Vec<u8>| Write::SetField(Key::new(collection::DIRECTORY, "x"), name.into(), json);
-    store.persist(&[user("captain@x", br#"{"first":"Captain"}"#.to_vec()), user("juliet@x", juliet.clone())]);
-    let read = |SiteRead { words, .. }: SiteRead| {
-        let sent = finish(older_sites::find_users(&store, "x", words));
-        assert_eq!(sent, Ok(Reply::Map(vec![("juliet@x".to_owned(), juliet.clone())])));
-        std::future::ready(sent)
-    };
-    let filter = Filter::Users(vec![("last".to_owned(), "cap".to_owned())]);
-    let search = Search { owner: "x".into(), filter, ..search("", 0, false) };
-    let reply = finish(older_sites::ask(ListQuery::Search(Box::new(search.clone())), read)).unwrap();
-    assert_eq!(search.matches(reply).entries.len(), 1);
 }
 
 fn index_of(store: &MemoryStore) -> Vec<Write> {

@@ -85,7 +85,7 @@ impl Caps {
     }
 }
 
-/// Whether an id names a hash. Builds before version 8 of the records used `node#ver` as the id, and verified nothing.
+/// Whether an id names a hash.
 pub fn is_verifiable(id: &str) -> bool {
     !id.is_empty() && !id.contains('#')
 }

@@ -183,9 +183,3 @@ pub(super) fn affected_users(node: Option<&Node>, change: &Change) -> BTreeSet<B
     let subscribers = change.subscribers.iter().map(|(jid, _)| jid.to_bare());
     users.cloned().chain(subscribers).collect()
 }
-
-/// Finds one entry of a node that is still stored under the address of the service, as before version 7 of the records.
-pub(crate) fn earlier_layout(service: &str) -> Query {
-    let first = FieldRange { prefix: format!("{}\n", Nodes::NAME), limit: 1, ..FieldRange::default() };
-    Query::Names(Key::new(collection::FEATURES, service), first)
-}

@@ -136,15 +136,8 @@ pub fn answer_probe(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
     if remote::is_remote(from, cx.step) {
         return remote::probed(cx, from);
     }
-    match requested(probe, AT_LOGIN) {
-        Some(wanted) => to_client(cx, from, &wanted, SendLast::OnPresence),
-        // The probe comes from a node with version 7 of the records, which filters the items itself.
-        None if from.is_full() => {
-            let is_small = |_: &str, node: &Node| node.last.is_some() && !is_subscribed(node, from);
-            let names = select(cx.session, SendLast::OnPresence, is_small);
-            send(cx.session, names, from, Basis::Interest, cx.step);
-        }
-        None => {}
+    if let Some(wanted) = requested(probe, AT_LOGIN) {
+        to_client(cx, from, &wanted, SendLast::OnPresence);
     }
 }
 

@@ -42,8 +42,6 @@ pub struct PubsubNode {
     service: BareJid,
     /// [`Nodes`] with at most one node.
     state: States,
-    /// The service had nodes in the earlier layout when this machine was loaded.
-    awaits_upgrade: bool,
     #[serde(skip)]
     transient: Transient,
 }
@@ -64,9 +62,6 @@ struct Transient {
     /// The node stays in memory until this time.
     resident_until: Option<Timestamp>,
     has_logged: bool,
-    has_changed: bool,
-    /// The upgrade has stored this node while the machine was loading.
-    is_outdated: bool,
 }
 
 impl PubsubNode {
@@ -159,12 +154,6 @@ impl PubsubNode {
     }
 
     fn read_usage(&mut self, payer: BareJid, stanza: Stanza, step: &mut Step<'_, Self>) {
-        // The queries of `load` are not atomic, so the upgrade can have finished between them.
-        if self.nodes().is_none() && !self.transient.has_changed {
-            step.query(self.count_entries(), |node, reply, _| {
-                node.transient.is_outdated |= matches!(reply, Ok(Reply::Count(1..)));
-            });
-        }
         let creator = self.only_node().and_then(|node| node.config.creator.as_ref());
         let is_transfer = creator.is_some_and(|creator| *creator != payer);
         if is_transfer {
@@ -219,18 +208,7 @@ impl PubsubNode {
         });
     }
 
-    fn count_entries(&self) -> Query {
-        Query::Count(Key::new(collection::FEATURES, self.entity.as_str()))
-    }
-
-    fn is_unavailable(&self) -> bool {
-        self.awaits_upgrade || self.transient.is_outdated
-    }
-
     fn serve(&mut self, stanza: &Stanza, step: &mut Step<'_, Self>) {
-        if self.is_unavailable() {
-            return step.refuse(stanza, service::upgrading());
-        }
         // An earlier input has created or deleted the node, so another account pays.
         let known = self.transient.usage.as_ref().map(|(creator, ..)| creator);
         if let Some(payer) = self.payer(stanza, step).filter(|payer| known != Some(payer)) {
@@ -252,10 +230,8 @@ impl PubsubNode {
 
     /// Removes an account from the node. Without a confirmation, the removal repeats the order.
     fn forget(&mut self, account: &BareJid, step: &mut Step<'_, Self>) {
-        if !self.is_unavailable() {
-            removal::forget(&mut self.cx(step), account);
-            step.persist(vec![references::confirmation(account, &self.entity)]);
-        }
+        removal::forget(&mut self.cx(step), account);
+        step.persist(vec![references::confirmation(account, &self.entity)]);
     }
 }
 
@@ -272,22 +248,14 @@ impl Machine for PubsubNode {
     type Change = FeatureChange;
 
     fn load(address: &BareJid) -> Vec<Query> {
-        let own = Query::Map(Key::new(collection::FEATURES, address.as_str()));
-        vec![index::earlier_layout(address.domain().as_str()), own]
+        vec![Query::Map(Key::new(collection::FEATURES, address.as_str()))]
     }
 
     fn new(address: BareJid, replies: Vec<Reply>) -> Self {
         let mut maps =
             replies.into_iter().map(|reply| if let Reply::Map(fields) = reply { fields } else { vec![] });
-        let awaits_upgrade = maps.next().is_some_and(|earlier| !earlier.is_empty());
         let state = States::read(maps.next().unwrap_or_default());
-        Self {
-            service: address.to_domain(),
-            entity: address,
-            state,
-            awaits_upgrade,
-            transient: Transient::default(),
-        }
+        Self { service: address.to_domain(), entity: address, state, transient: Transient::default() }
     }
 
     fn handle(&mut self, input: Input, step: &mut Step<'_, Self>) {
@@ -359,7 +327,6 @@ impl NodeContainer for PubsubNode {
         if !change.is_deleted {
             self.transient.origins = OnceLock::from(origins);
         }
-        self.transient.has_changed = true;
         self.entries(&users, step.options).writes(&self.entity, before)
     }
 

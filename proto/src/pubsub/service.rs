@@ -107,12 +107,6 @@ pub(super) fn create_instant(iq: &Stanza, pubsub: &Element, name: &str) -> Stanz
     named
 }
 
-/// The error while the nodes of a service move from the earlier layout in the store to their own keys.
-pub(super) fn upgrading() -> StanzaError {
-    let text = "The server is upgrading the data of this service. Please try again in a minute.";
-    Condition::ResourceConstraint.text(text).of_type(ErrorType::Wait)
-}
-
 /// Removes the sender of a presence of type `unsubscribed` from all nodes of the service. Its server has removed the account.
 /// While the store is unavailable, the query is repeated at most `retries` times. Then the sender gets an error.
 pub(crate) fn forget_sender(presence: Stanza, retries: u32, step: &mut Step<'_, impl Machine>) {
@@ -168,14 +162,8 @@ impl NodeListRequest {
 
     /// Reads the names that `page` selects, and then their listings and the user's memberships.
     fn read(self, page: Query, step: &mut Step<'_, impl Machine>) {
-        let earlier = index::earlier_layout(self.service.as_str());
-        self.ask(earlier, step, move |list, earlier, step| {
-            if !earlier.is_empty() {
-                return step.refuse(&list.iq, upgrading());
-            }
-            list.ask(page, step, |list, names, step| {
-                list.read_entries(names.into_iter().map(|(name, _)| name).collect(), step);
-            });
+        self.ask(page, step, |list, names, step| {
+            list.read_entries(names.into_iter().map(|(name, _)| name).collect(), step);
         });
     }
 

@@ -13,7 +13,7 @@ use crate::stanza::{Condition, StanzaError};
 /// The maximum length of a name, description, language or password, in bytes.
 pub(super) const TEXT_BYTES_MAX: usize = 4_096;
 
-/// The configuration of a room. It is stored as JSON, so fields can only be added. `compat.rs` completes its serialisation.
+/// The configuration of a room. It is stored as JSON, so fields can only be added. `stored_names.rs` completes its serialisation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, remote = "Self")]
 pub struct Config {
@@ -47,7 +47,7 @@ pub struct Config {
     pub history_max: usize,
     /// The roles whose presence other occupants see, in rising order.
     pub presence_broadcast: Vec<Role>,
-    /// The settings of features that older versions expect in the configuration.
+    /// The settings of features that are stored in the configuration.
     #[serde(skip)]
     pub settings: Settings,
 }

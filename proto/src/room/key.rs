@@ -25,7 +25,7 @@ impl Debug for RoomKey {
 
 impl State for RoomKey {
     type Change = Self;
-    const NAME: &'static str = super::compat::KEY_STATE;
+    const NAME: &'static str = super::stored_names::KEY_STATE;
 
     fn apply(&mut self, key: Self) {
         *self = key;

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::Room;
-use super::compat::IN_CONFIG;
 use super::config::{Config, TEXT_BYTES_MAX};
+use super::stored_names::IN_CONFIG;
 use crate::form::{Field, FieldKind, Form, invalid_value};
 use crate::hooks::State;
 use crate::machine::Env;

@@ -104,7 +104,7 @@ pub struct Credentials {
     /// For SCRAM-SHA-256.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sha256: Option<Keys>,
-    /// For SCRAM-SHA-512. Passwords that were set before version 2 of the records lack these keys.
+    /// For SCRAM-SHA-512. Imported passwords can lack these keys.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sha512: Option<Keys>,
     /// The hash of the keys that the password had before a login added others.

@@ -210,9 +210,9 @@ pub enum Order {
     /// An input for the outbox of a log to another site.
     Log(Box<crate::site::outbox::Input>),
     /// The account moves to another site: end all sessions, so that the clients log in there.
-    Relocate(()),
+    Relocate,
     /// The archive of the account or room can exceed a limit: remove its oldest messages.
-    CheckArchive(()),
+    CheckArchive,
     /// See [`crate::next`].
     #[cfg(feature = "next-version")]
     Steps(#[serde(with = "crate::wire::VariantSince::<{ crate::wire::NEXT }>")] u64),
@@ -386,15 +386,15 @@ impl Machine for Session {
             Input::Order(Order::Revoke(revocation)) => self.revoke(&revocation, step),
             Input::Order(Order::Forget(account)) => self.forget_account(&account, step),
             Input::Order(Order::LogOut(device)) => self.log_out(device, step),
-            Input::Order(Order::Relocate(())) => self.end_for_move(step),
+            Input::Order(Order::Relocate) => self.end_for_move(step),
             Input::Order(Order::EndStreams) => self.end_streams(step),
             Input::Order(Order::EndResource(name)) => self.end_resource(&name, step),
             Input::Shutdown => self.end_if_inactive(step),
-            Input::Order(Order::CheckArchive(())) if self.exists => {
+            Input::Order(Order::CheckArchive) if self.exists => {
                 let archive = Key::new(collection::ARCHIVE, self.address.as_str());
                 crate::archive::check_limits(self, archive, step);
             }
-            Input::Order(Order::Unreachable(_) | Order::Log(_) | Order::CheckArchive(())) => {}
+            Input::Order(Order::Unreachable(_) | Order::Log(_) | Order::CheckArchive) => {}
             #[cfg(feature = "next-version")]
             Input::Order(Order::Steps(_)) => {}
         }

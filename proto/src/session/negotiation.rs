@@ -17,21 +17,9 @@ use crate::write_queue::QueueState;
 use crate::xml::{self, Build, el, writer};
 use crate::{archive, ns};
 
-/// The part of the archive that a client reads. The client gets no stored message that is in this part (§3.2).
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(untagged)]
-pub(super) enum ReadsArchive {
-    /// The first and the last id.
-    Between(u64, u64),
-    /// A node of version 7 has bound the client, and has recorded no ids. The client gets all stored messages.
-    Unknown(bool),
-}
-
-impl Default for ReadsArchive {
-    fn default() -> Self {
-        Self::Unknown(false)
-    }
-}
+/// The first and the last id that a client reads in the archive. The client gets no stored message in this range (§3.2).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct ReadsArchive(pub u64, pub u64);
 
 impl State for ReadsArchive {
     type Change = Self;
@@ -77,7 +65,7 @@ impl Session {
             bound = bound.children_of(cx.step.features.handle_inline_bind(&mut cx, request));
         }
         if let Some((first, last)) = ends {
-            let part = ReadsArchive::Between(first.max(archive::oldest_retained(step)), last);
+            let part = ReadsArchive(first.max(archive::oldest_retained(step)), last);
             self.commit(super::Change::ClientFeature(sid, FeatureChange::new::<ReadsArchive>(&part)), step);
         }
         let mut text = Vec::new();

@@ -323,7 +323,7 @@ impl Session {
     /// Whether the message was in the archive when the client was told to read it there (XEP-0386 §3.2).
     fn is_in_announced_archive(&self, sid: u64, message: &Stanza) -> bool {
         let part = self.resource(sid).and_then(|client| client.features.get::<ReadsArchive>());
-        let Some(&ReadsArchive::Between(first, last)) = part else { return false };
+        let Some(&ReadsArchive(first, last)) = part else { return false };
         archive::id_in(message, &self.address).is_some_and(|id| (first..=last).contains(&id))
     }
 

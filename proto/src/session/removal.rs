@@ -154,21 +154,6 @@ impl Session {
         for (kind, contact) in cancellations {
             step.route(Stanza::presence(kind).with_from(self.address.clone()).with_to(contact));
         }
-        // A node with version 4 of the records sends only this order. So the session also notifies the service and the rooms.
-        if let Some(domain) = step.options.domain(self.address.domain().as_str()) {
-            let gone = Stanza::presence(PresenceType::Unsubscribed).with_from(self.address.clone());
-            step.out
-                .effects
-                .extend(BareJid::new(&domain.pubsub).map(|service| Effect::Route(gone.with_to(service))));
-        }
-        let memberships = Key::new(collection::MEMBERSHIPS, self.address.as_str());
-        step.query(Query::Map(memberships), |session, reply, step| {
-            let Ok(Reply::Map(rooms)) = reply else { return };
-            for room in rooms.iter().filter_map(|(room, _)| BareJid::stored(room).ok()) {
-                let gone = Stanza::presence(PresenceType::Unsubscribed).with_from(session.address.clone());
-                step.route(gone.with_to(room));
-            }
-        });
         // The keys of the password were removed before (`records::closing`). Keys that exist now belong to a new account.
         let mut writes: Vec<_> = records::erasure_writes(&self.address).collect();
         writes.extend(pubsub::unindex(&Cx::of_account(self, step)));

@@ -31,7 +31,7 @@ impl State for KeptVerifier {
     }
 }
 
-/// A request of a connection to the owner of an account. An owner of version 8 answers with an error.
+/// A request of a connection to the owner of an account.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum VerifierRequest {
     /// Keep the verifier with the session of this number.
@@ -68,9 +68,7 @@ impl Session {
         iq.from.as_ref().filter(|from| step.options.is_host_address(from))?;
         let answer = match serde_json::from_str(&iq.child(PAYLOAD, ns::INSPECTION)?.text()).ok()? {
             VerifierRequest::Keep(sid, verifier) => {
-                // A replica of version 8 accepts a whole state that it does not know, but no change of one.
-                let change =
-                    FeatureChange::replace::<KeptVerifier>(Some(json(&KeptVerifier(Some(verifier)))));
+                let change = FeatureChange::new::<KeptVerifier>(&KeptVerifier(Some(verifier)));
                 self.commit(Change::ClientFeature(sid, change), step);
                 None
             }

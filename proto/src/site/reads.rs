@@ -38,16 +38,6 @@ const READABLE: [Collection; 14] = [
     collection::ROSTER,
 ];
 
-/// A [`Read`] on a link between sites.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SiteRead {
-    /// The query.
-    pub read: Read,
-    /// Selects users of a directory, as [`crate::lists::Filter::Users`] does. Only for [`crate::lists::older_sites`].
-    #[serde(default)]
-    pub words: Vec<(String, String)>,
-}
-
 /// The merged answer of all sites.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Gathered {

@@ -231,12 +231,7 @@ impl Stream {
         out: &mut Output<'_>,
     ) -> State {
         self.presented_tokens = None;
-        let answer = answer.unwrap_or_else(|| {
-            // An owner with the previous version binds the resource and ignores the other requests.
-            let manages = requests.bind.as_ref().is_some_and(|bind| bind.has_child("enable", ns::SM));
-            let failed = manages.then(|| failed(None, Condition::InternalServerError));
-            el("bound", ns::BIND2).children_of(failed)
-        });
+        let answer = answer.unwrap_or_else(|| el("bound", ns::BIND2));
         if answer.has_child("enabled", ns::SM) {
             self.sm_counters = Some(Box::new(SmCounters::default()));
         }

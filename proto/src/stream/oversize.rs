@@ -32,7 +32,6 @@ pub(super) struct Egress {
 impl Egress {
     /// Writes a stanza that is within the limits. Otherwise writes an error in place of an answer, or nothing.
     pub(super) fn write(&self, stanza: &Stanza, bytes: &mut Vec<u8>) -> WriteOutcome {
-        // An owner of version 4 sends errors to the connection on which the stanza arrived.
         if self.is_receive_only {
             return WriteOutcome::Refused(None);
         }

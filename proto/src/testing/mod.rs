@@ -366,7 +366,7 @@ impl World {
         if let Some(node) = PubsubNode::entity_for(&account, None, &self.options) {
             return self.pubsub_input(node, session::Input::Order(order));
         }
-        if order == Order::CheckArchive(()) && self.options.conference(account.domain().as_str()).is_some() {
+        if order == Order::CheckArchive && self.options.conference(account.domain().as_str()).is_some() {
             return self.events.push_back(Event::Room(account, room::Input::CheckArchive));
         }
         self.events.push_back(Event::Session(account, session::Input::Order(order)));

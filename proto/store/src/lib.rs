@@ -81,7 +81,7 @@ pub enum Query {
     NamesBackwards(Key, FieldRange),
     /// Entries of a log.
     Page(Key, Page),
-    /// Entries of a log with this tag ([`Key::tag`]), and those without one, which older versions have written. A store without an index
+    /// Entries of a log with this tag ([`Key::tag`]). A store without an index
     /// of tags answers with all entries.
     Tagged(Key, Page, u32),
     /// The number of fields of a map or entries of a log.

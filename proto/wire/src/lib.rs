@@ -3,6 +3,8 @@
 //! During a rolling upgrade a cluster has nodes of two versions. Each node reads and writes its own [`VERSION`] of the
 //! records and the one before. Two nodes use the lower of their versions.
 //!
+//! These rules apply from the first release on. Until then a record may change in place, together with its golden file.
+//!
 //! # What crosses links
 //! Messages, snapshots of machines, their changes, and the journal are positional: the bytes carry no field names. To change
 //! such a type, raise [`NEXT`] once per release and mark each addition with the number of [`VERSION`]:
@@ -35,9 +37,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, ser::Error};
 /// run clusters of two versions.
 pub const NEXT: u8 = 12;
 
-/// The oldest version that any node of this code supports. The records of version 5 and earlier have another layout.
-/// No version 6 exists, so nodes of version 5 are two versions away and both sides refuse the link.
-pub const OLDEST: u8 = 7;
+/// The oldest version that any node of this code supports.
+pub const OLDEST: u8 = 11;
 
 /// The version of the records that this build writes. It also reads and writes the one before, from [`OLDEST`] on.
 pub const VERSION: u8 = if cfg!(feature = "next-version") { NEXT } else { NEXT - 1 };

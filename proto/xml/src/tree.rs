@@ -10,7 +10,7 @@ use super::token::{self, Tag};
 
 /// Reads a whole element that this server has written or stored. Returns `None` if the XML is malformed.
 ///
-/// Older versions stored XML without [limits](super::limits) for its expansion. The tree omits the elements beyond them.
+/// Stored XML can exceed the [limits](super::limits) for its expansion. The tree omits the elements beyond them.
 pub fn parse(bytes: &[u8]) -> Option<Element> {
     let mut bytes = bytes.trim_ascii_start();
     if bytes.starts_with(b"<?") {
@@ -20,7 +20,6 @@ pub fn parse(bytes: &[u8]) -> Option<Element> {
 }
 
 /// Reads a stanza in transit. Filters rely on the tree, so it omits nothing of a stanza that a stream has accepted.
-/// Only a node of an older version passes on stanzas that repeat long namespaces too often.
 pub(crate) fn parse_accepted(bytes: &[u8]) -> Option<Element> {
     build(bytes, &StreamNamespaces::new(), Cost::repeats_long_namespaces)
 }

@@ -12,7 +12,6 @@ use tokio_postgres::types::Type;
 use tokio_postgres::{Client, Error, Row};
 
 use super::super::{compression, slots};
-use super::layout::Layout;
 use super::schema;
 use super::session::{Value, run};
 
@@ -79,7 +78,7 @@ const SETTINGS: &str = "SET plan_cache_mode = force_generic_plan SET enable_seqs
     SET enable_bitmapscan = off SET enable_sort = off SET jit = off";
 
 /// `$key` in a statement: the condition for the key of the call.
-const KEY: &str = "{slot = _slot[i] AND }owner = _owner[i] AND collection = _collection[i]";
+const KEY: &str = "slot = _slot[i] AND owner = _owner[i] AND collection = _collection[i]";
 
 /// `$run` in a statement: the indices `k` of the call and the joined ones, without those of skipped batches.
 const RUN: &str = "generate_series(i, i + _joined[i]) AS k WHERE _request[k] <> ALL (skipped)";
@@ -101,16 +100,16 @@ pub(super) struct Source {
 }
 
 impl Source {
-    fn body(&self, layout: Layout) -> String {
+    fn body(&self) -> String {
         let is_archive = format!("_collection[i] IN ('{}')", compression::ARCHIVES.join("', '"));
         let mut cases = "CASE _statement[i]".to_owned();
         for (number, text) in self.statements.iter().enumerate() {
             let code = format!("{}{};", self.prefix, text.replace("$key", KEY));
             let code = branch(&code, "$run", "_joined[i] = 0", [RUN_OF_ONE, RUN]);
-            let code = branch(&code, "$log", &is_archive, ["{archives|entries}", "entries"]);
+            let code = branch(&code, "$log", &is_archive, ["archives", "entries"]);
             let _ = write!(cases, "\nWHEN {number} THEN {code}");
         }
-        layout.render(&self.body.replace("$statement", &(cases + "\nEND CASE")))
+        self.body.replace("$statement", &(cases + "\nEND CASE"))
     }
 }
 
@@ -128,8 +127,8 @@ pub(super) struct Function {
 
 impl Function {
     /// Creates the function unless it exists. Its name has a hash of its text, so each version of Muster uses its own.
-    pub(super) async fn create(client: &Client, source: &Source, layout: Layout) -> Result<Self, Error> {
-        let body = source.body(layout);
+    pub(super) async fn create(client: &Client, source: &Source) -> Result<Self, Error> {
+        let body = source.body();
         let parameters: Vec<_> =
             PARAMETERS.iter().filter(|(name, ..)| body.contains(&format!("{name}["))).collect();
         let declared: Vec<_> = parameters.iter().map(|(name, kind, ..)| format!("{name} {kind}[]")).collect();

@@ -5,7 +5,6 @@
 
 mod errors;
 mod function;
-mod layout;
 mod maintenance;
 mod partitions;
 mod plan;

@@ -8,7 +8,6 @@ use std::ops::Range;
 
 use tokio_postgres::Error;
 
-use super::layout::Layout;
 use super::schema::LOCK;
 use super::session::{self, Session, run};
 
@@ -27,9 +26,6 @@ const NAME: &str = r#"'"archives"_YYYY'"#;
 
 /// Creates the missing partitions for these ids. Unlike `PARTITION OF`, `ATTACH` blocks no query, write or backup.
 pub(super) async fn create(session: &Session, ids: &[i64]) -> Result<(), Error> {
-    if session.layout == Layout::Plain {
-        return Ok(());
-    }
     let days: BTreeSet<_> =
         ids.iter().filter(|id| IDS.contains(id)).map(|id| (id / DAY).to_string()).collect();
     let days = Vec::from_iter(days).join(", ");
@@ -61,9 +57,6 @@ pub(super) async fn create_ahead(session: &Session) -> Result<(), Error> {
 /// # Errors
 /// Also if a long transaction, such as a backup, uses the archives.
 pub(super) async fn drop_empty(session: &Session) -> Result<(), Error> {
-    if session.layout == Layout::Plain {
-        return Ok(());
-    }
     let past = format!(
         "SELECT relname::TEXT FROM {PARTITIONS} AND relname ~ '^archives_[0-9]+$'
         AND relname < to_char(now() - interval '2 days', {NAME})"

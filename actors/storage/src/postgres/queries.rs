@@ -6,7 +6,6 @@ use muster_store::{Page, Query, Reply, Size, StoreError};
 use tokio_postgres::{Error, Row};
 
 use super::function::{Call, Source, statements};
-use super::layout::Layout;
 use super::partitions::DAY;
 use super::session::{Session, signed};
 
@@ -41,30 +40,18 @@ macro_rules! page {
     };
 }
 
-/// The entries with a tag. Version 1 can also have entries without one, which older builds have written.
+/// The entries with a tag.
 ///
-/// Only the index of tags can give the order, because the collection is not compared with `=`. The primary key would read all entries.
+/// Only the index of tags can give the order, because the collection is not compared. The primary key would read all entries.
 macro_rules! tagged {
     ($order:literal) => {
         concat!(
-            "NULL::BYTEA, id, value FROM (",
-            tagged!($order, "{archives WHERE slot = _slot[i]|entries WHERE collection = ANY (ARRAY['archive'])} AND tag = _tag[i]"),
-            "{| UNION ALL ",
-            tagged!($order, "entries WHERE collection = ANY (ARRAY['archive']) AND tag IS NULL"),
-            "}) AS page ORDER BY id ",
-            $order,
-            " LIMIT _limit[i]"
-        )
-    };
-    ($order:literal, $rows:literal) => {
-        concat!(
-            "(SELECT id, value FROM ",
-            $rows,
-            " AND owner = _owner[i] AND id > _id[i] AND id < _before[i] ORDER BY tag ",
+            "NULL::BYTEA, id, value FROM archives WHERE slot = _slot[i] AND tag = _tag[i]
+            AND owner = _owner[i] AND id > _id[i] AND id < _before[i] ORDER BY tag ",
             $order,
             ", id ",
             $order,
-            " LIMIT _limit[i])"
+            " LIMIT _limit[i]"
         )
     };
 }
@@ -105,9 +92,7 @@ pub(super) async fn read(session: &Session, queries: &[&Query]) -> Result<Vec<Ve
     let mut calls = Vec::with_capacity(queries.len());
     for (request, query) in queries.iter().enumerate() {
         add_calls(request, query, &mut calls);
-        if session.layout == Layout::Partitioned
-            && matches!(query, Query::Page(_, page) | Query::Tagged(_, page, _) if page.newest)
-        {
+        if matches!(query, Query::Page(_, page) | Query::Tagged(_, page, _) if page.newest) {
             read_recent_first(&mut calls);
         }
     }

@@ -10,7 +10,6 @@ use tokio_postgres::types::Type;
 use tokio_postgres::{Error, Row};
 
 use super::super::{Config, Position, Record, ScanError, StartError, Visitor};
-use super::layout::Layout;
 use super::server::Server;
 use super::{errors, schema};
 
@@ -22,10 +21,10 @@ const BEGIN: &str = "BEGIN ISOLATION LEVEL REPEATABLE READ, READ ONLY;
 
 /// The order keeps the records of one owner together, so they compress well and are restored in few batches.
 const TABLES: [&str; 4] = [
-    "SELECT collection, owner, NULL::BYTEA, NULL::BIGINT, value FROM documents ORDER BY {slot, }owner, collection",
-    "SELECT collection, owner, field, NULL::BIGINT, value FROM fields ORDER BY {slot, }owner, collection, field",
-    "SELECT collection, owner, NULL::BYTEA, id, value FROM entries ORDER BY {slot, }owner, collection, id",
-    "{SELECT collection, owner, NULL::BYTEA, id, value FROM archives ORDER BY slot, owner, collection, id}",
+    "SELECT collection, owner, NULL::BYTEA, NULL::BIGINT, value FROM documents ORDER BY slot, owner, collection",
+    "SELECT collection, owner, field, NULL::BIGINT, value FROM fields ORDER BY slot, owner, collection, field",
+    "SELECT collection, owner, NULL::BYTEA, id, value FROM entries ORDER BY slot, owner, collection, id",
+    "SELECT collection, owner, NULL::BYTEA, id, value FROM archives ORDER BY slot, owner, collection, id",
 ];
 
 /// Visits the records of one snapshot.
@@ -38,13 +37,11 @@ pub(crate) async fn scan(config: &Config, visit: Visitor<'_>) -> Result<ControlF
     if !answer(schema::exists(&client, "register")).await? {
         return Ok(ControlFlow::Continue(()));
     }
-    let layout = schema::known_layout(&client).await?;
-    if layout == Layout::Partitioned {
-        // A snapshot does not keep the rows of a partition that is dropped later.
-        answer(client.batch_execute("LOCK TABLE archives IN ACCESS SHARE MODE")).await?;
-    }
-    for sql in TABLES.iter().map(|template| layout.render(template)).filter(|sql| !sql.is_empty()) {
-        let mut rows = pin!(answer(client.query_typed_raw(&sql, std::iter::empty::<(i32, Type)>())).await?);
+    schema::check_version(&client).await?;
+    // A snapshot does not keep the rows of a partition that is dropped later.
+    answer(client.batch_execute("LOCK TABLE archives IN ACCESS SHARE MODE")).await?;
+    for sql in TABLES {
+        let mut rows = pin!(answer(client.query_typed_raw(sql, std::iter::empty::<(i32, Type)>())).await?);
         while let Some(row) = answer(rows.try_next()).await? {
             let malformed = || ScanError::Interrupted("a row is malformed".to_owned());
             if visit(record(&row).ok_or_else(malformed)?).is_break() {

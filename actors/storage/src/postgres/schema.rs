@@ -4,13 +4,12 @@ use tokio_postgres::{Client, Error};
 
 use super::super::error::StartError;
 use super::errors::{self, RetryAction};
-use super::layout::Layout;
 use super::partitions::{self, IDS};
 use super::search;
 use super::server::Server;
 use super::session::{Session, Value, run};
 
-/// The version of new tables. This build also uses tables of version 1, and leaves them usable for earlier builds.
+/// The version of the tables.
 const VERSION: i64 = 2;
 
 /// Attempts to create the tables. Nodes that start at the same time can conflict.
@@ -34,18 +33,13 @@ const TABLES: &str = "
     CREATE TABLE marks (slot INT NOT NULL, writer BIGINT NOT NULL, number BIGINT NOT NULL, at TIMESTAMPTZ NOT NULL,
         PRIMARY KEY (slot, writer)) WITH (fillfactor = 50);";
 
-/// Adds the tag column and its index to version 1. Both statements lock the table, so they run only once.
-const TAGS: &str = "
-    ALTER TABLE entries ADD COLUMN IF NOT EXISTS tag INT;
-    CREATE INDEX IF NOT EXISTS entries_by_tag ON entries (owner, tag, id) WHERE collection = 'archive';";
-
 /// Whether a table or an index with this name exists.
 pub(super) async fn exists(client: &Client, name: &str) -> Result<bool, Error> {
     run(client, "SELECT to_regclass($1) IS NOT NULL", &[Value::Text(name)]).await?[0].try_get(0)
 }
 
 /// The version of the tables. 0: the table `register` has none.
-pub(super) async fn version(client: &Client) -> Result<i64, Error> {
+async fn version(client: &Client) -> Result<i64, Error> {
     run(client, "SELECT coalesce(max(epoch), 0) FROM register WHERE key = 'schema'", &[]).await?[0].try_get(0)
 }
 
@@ -62,16 +56,13 @@ async fn create(client: &Client, has_index: bool) -> Result<(), Error> {
         client.batch_execute(&text).await?;
     }
     let found = version(client).await?;
-    if found == 1 && !exists(client, "entries_by_tag").await? {
-        client.batch_execute(TAGS).await?;
-    }
-    if has_index && found <= VERSION { search::create(client, Layout::of(found)).await } else { Ok(()) }
+    if has_index && found == VERSION { search::create(client).await } else { Ok(()) }
 }
 
 /// Creates missing tables, functions and partitions, and the full-text index if `has_index` is set.
 ///
 /// # Errors
-/// PostgreSQL cannot be reached or refuses the user, or a newer version has written the tables.
+/// PostgreSQL cannot be reached or refuses the user, or the tables have another version.
 pub(super) async fn prepare(server: &Server, has_index: bool) -> Result<(), StartError> {
     let client = server.connect().await.map_err(|error| unavailable(&error))?;
     for attempt in 1.. {
@@ -85,11 +76,7 @@ pub(super) async fn prepare(server: &Server, has_index: bool) -> Result<(), Star
             Err(error) => return Err(unavailable(&error)),
         }
     }
-    if known_layout(&client).await? == Layout::Plain {
-        tracing::info!(
-            "the tables have version 1, without partitions; docs/storage.md says how to convert them"
-        );
-    }
+    check_version(&client).await?;
     let rest = async { partitions::create_ahead(&Session::new(client).await?).await };
     rest.await.map_err(|error| unavailable(&error))
 }
@@ -102,10 +89,11 @@ pub(super) fn unavailable(error: &Error) -> StartError {
     }
 }
 
-/// The layout of the tables. Refuses tables that a newer version has written.
-pub(super) async fn known_layout(client: &Client) -> Result<Layout, StartError> {
+/// Refuses tables of another version.
+pub(super) async fn check_version(client: &Client) -> Result<(), StartError> {
     match version(client).await.map_err(|error| unavailable(&error))? {
         found if found > VERSION => Err(StartError::PostgresNewerSchema { found, known: VERSION }),
-        found => Ok(Layout::of(found)),
+        VERSION => Ok(()),
+        _ => Err(StartError::OlderLayout),
     }
 }

@@ -10,11 +10,9 @@ use tokio_postgres::{Client, Error, Row};
 
 use super::super::search::{self, Entries, Operators};
 use super::super::slots;
-use super::layout::Layout;
 use super::session::{Session, signed};
 
-/// A stale row has `NULL` as its tokens. The slot is the last column of the key, because older versions do not know the slot of an
-/// entry. Each lookup reads the pending list of the GIN index, so that list is short.
+/// A stale row has `NULL` as its tokens. Each lookup reads the pending list of the GIN index, so that list is short.
 ///
 /// `search_matches` leaves the planner only the GIN index. It has no statistics of single tokens, and would often read all rows.
 const SCHEMA: &str = "
@@ -39,7 +37,7 @@ const SCHEMA: &str = "
             CONTINUE WHEN log_slot IS NULL;
             -- The statement can have left entries between the removed ones.
             INSERT INTO search_entries (slot, owner, collection, id)
-            SELECT log_slot, owner, collection, id FROM {archives|entries} WHERE {slot = log_slot AND }owner = log.owner
+            SELECT log_slot, owner, collection, id FROM archives WHERE slot = log_slot AND owner = log.owner
                 AND collection = (SELECT log.collection) AND id BETWEEN log.first AND log.last;
         END LOOP;
         RETURN NULL;
@@ -49,14 +47,14 @@ const SCHEMA: &str = "
         AS 'SELECT owner, collection, id FROM search_entries WHERE tokens @@ $1';
     -- All writes wait behind a request for the lock of the table. PostgreSQL needs a second to cancel an autovacuum.
     SET LOCAL lock_timeout = 1500;
-    DROP TRIGGER IF EXISTS search_entry_written ON {archives|entries};
-    CREATE TRIGGER search_entry_written AFTER INSERT OR UPDATE OF value ON {archives|entries} FOR EACH ROW
+    DROP TRIGGER IF EXISTS search_entry_written ON archives;
+    CREATE TRIGGER search_entry_written AFTER INSERT OR UPDATE OF value ON archives FOR EACH ROW
         WHEN (NEW.id < (date_part('epoch', clock_timestamp()) - 60) * 1000000) EXECUTE FUNCTION search_entry_written();
-    CREATE TRIGGER search_entries_removed AFTER DELETE ON {archives|entries} REFERENCING OLD TABLE AS removed
+    CREATE TRIGGER search_entries_removed AFTER DELETE ON archives REFERENCING OLD TABLE AS removed
         FOR EACH STATEMENT EXECUTE FUNCTION search_entries_removed();";
 
-/// The entries of the archive. The subquery keeps the planner from `entries_by_tag`, which would read all of them.
-const ENTRIES: &str = "{archives|entries} WHERE {slot = $1 AND }owner = $2 AND collection = (SELECT $3)";
+/// The entries of the archive. The subquery keeps the planner from the index of tags, which would read all of them.
+const ENTRIES: &str = "archives WHERE slot = $1 AND owner = $2 AND collection = (SELECT $3)";
 /// The rows of the archive in the index.
 const ROWS: &str = "search_entries WHERE slot = $1 AND owner = $2 AND collection = $3";
 /// The bounds of a page.
@@ -67,13 +65,13 @@ const OPERATORS: Operators = Operators { and: "&", or: "|" };
 type Parameter<'a> = (&'a (dyn ToSql + Sync), Type);
 
 /// Creates the index, unless the archives have its triggers. Rows that no trigger has kept true are removed.
-pub(super) async fn create(client: &Client, layout: Layout) -> Result<(), Error> {
+pub(super) async fn create(client: &Client) -> Result<(), Error> {
     let sql =
         "SELECT 1 FROM pg_trigger WHERE tgrelid = to_regclass($1) AND tgname = 'search_entries_removed'";
-    if !client.query_typed(sql, &[(&layout.render("{archives|entries}"), Type::TEXT)]).await?.is_empty() {
+    if !client.query_typed(sql, &[(&"archives", Type::TEXT)]).await?.is_empty() {
         return Ok(());
     }
-    client.batch_execute(&layout.render(SCHEMA)).await
+    client.batch_execute(SCHEMA).await
 }
 
 /// Extends the index, and returns the entries of a page that can match, in rising order of id.
@@ -85,7 +83,7 @@ pub(super) async fn find(
     page: &Page,
     search: &Search,
 ) -> Result<Entries, Error> {
-    let index = Index { client: &session.client, archive, entries: session.layout.render(ENTRIES) };
+    let index = Index { client: &session.client, archive };
     let indexed =
         if search::uses_index(search) { index.extend(search, search::step(page)).await? } else { None };
     let Some(indexed) = indexed else { return Ok(search::merge(page, index.page(page).await?)) };
@@ -111,8 +109,6 @@ pub(super) async fn find(
 struct Index<'a> {
     client: &'a Client,
     archive: &'a Key,
-    /// The SQL for the entries of the archive.
-    entries: String,
 }
 
 impl Index<'_> {
@@ -137,13 +133,12 @@ impl Index<'_> {
 
     /// The SQL that joins each row of `given` with its entry. For a list of ids, the planner would often read the whole archive.
     fn entry(&self, lock: &str) -> String {
-        format!("LATERAL (SELECT value FROM {} AND id = given.id LIMIT 1 {lock}) AS entry", self.entries)
+        format!("LATERAL (SELECT value FROM {} AND id = given.id LIMIT 1 {lock}) AS entry", ENTRIES)
     }
 
     /// All entries of a page.
     async fn page(&self, page: &Page) -> Result<Entries, Error> {
-        let sql =
-            format!("SELECT id, value FROM {} AND {BOUNDS} ORDER BY {} LIMIT $6", self.entries, order(page));
+        let sql = format!("SELECT id, value FROM {ENTRIES} AND {BOUNDS} ORDER BY {} LIMIT $6", order(page));
         Ok(entries(&self.read(&sql, page, "").await?))
     }
 
@@ -166,12 +161,12 @@ impl Index<'_> {
 
     /// Adds up to `limit` of the oldest entries that have no tokens. Returns the indexed ids.
     async fn extend(&self, search: &Search, limit: usize) -> Result<Option<RangeInclusive<u64>>, Error> {
-        let (indexed, stored) = (self.indexed().await?, &self.entries);
+        let indexed = self.indexed().await?;
         let (entry, locked_entry) = (self.entry(""), self.entry("FOR SHARE"));
         let sql = format!(
             "SELECT id, value, sha256(value) FROM (
                 SELECT id, value FROM (SELECT id FROM {ROWS} AND tokens IS NULL ORDER BY id LIMIT $6) AS given, {entry}
-                UNION ALL (SELECT id, value FROM {stored} AND id > $4
+                UNION ALL (SELECT id, value FROM {ENTRIES} AND id > $4
                     AND id < ((date_part('epoch', now()) - 120) * 1000000)::BIGINT ORDER BY id LIMIT $6)
             ) AS missing ORDER BY id LIMIT $6"
         );

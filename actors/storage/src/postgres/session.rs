@@ -6,13 +6,11 @@ use tokio_postgres::types::{IsNull, ToSql, Type, to_sql_checked};
 use tokio_postgres::{Client, Error, Row};
 
 use super::function::Function;
-use super::layout::Layout;
-use super::{queries, schema, writes};
+use super::{queries, writes};
 
 /// A connection to a database that has the tables and the functions.
 pub(super) struct Session {
     pub(super) client: Client,
-    pub(super) layout: Layout,
     pub(super) read: Function,
     pub(super) write: Function,
 }
@@ -20,10 +18,9 @@ pub(super) struct Session {
 impl Session {
     /// Creates missing functions. A standby that has taken over can lack them.
     pub(super) async fn new(client: Client) -> Result<Self, Error> {
-        let layout = Layout::of(schema::version(&client).await?);
-        let read = Function::create(&client, &queries::SOURCE, layout).await?;
-        let write = Function::create(&client, &writes::SOURCE, layout).await?;
-        Ok(Self { client, layout, read, write })
+        let read = Function::create(&client, &queries::SOURCE).await?;
+        let write = Function::create(&client, &writes::SOURCE).await?;
+        Ok(Self { client, read, write })
     }
 }
 

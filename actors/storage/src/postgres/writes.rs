@@ -45,17 +45,17 @@ statements! {
         IF cardinality(marked) <= _joined[i] THEN
             skipped := skipped || ARRAY(SELECT _request[k] FROM $run AND _request[k] = _slot[k] AND _slot[k] <> ALL (marked));
         END IF";
-    Append = "INSERT INTO $log ({slot, }owner, collection, id, value, tag)
-        SELECT {_slot[k], }_owner[k], _collection[k], _id[k], _value[k], _tag[k] FROM $run
-        ON CONFLICT ({slot, }owner, collection, id) DO UPDATE SET value = excluded.value, tag = excluded.tag";
-    SetField = "INSERT INTO fields ({slot, }owner, collection, field, value)
-        SELECT {_slot[k], }_owner[k], _collection[k], _field[k], _value[k] FROM $run
-        ON CONFLICT ({slot, }owner, collection, field) DO UPDATE SET value = excluded.value";
-    Put = "INSERT INTO documents ({slot, }owner, collection, value)
-        SELECT {_slot[k], }_owner[k], _collection[k], _value[k] FROM $run
-        ON CONFLICT ({slot, }owner, collection) DO UPDATE SET value = excluded.value";
-    PutIfAbsent = "INSERT INTO documents ({slot, }owner, collection, value)
-        VALUES ({_slot[i], }_owner[i], _collection[i], _value[i]) ON CONFLICT ({slot, }owner, collection) DO NOTHING";
+    Append = "INSERT INTO $log (slot, owner, collection, id, value, tag)
+        SELECT _slot[k], _owner[k], _collection[k], _id[k], _value[k], _tag[k] FROM $run
+        ON CONFLICT (slot, owner, collection, id) DO UPDATE SET value = excluded.value, tag = excluded.tag";
+    SetField = "INSERT INTO fields (slot, owner, collection, field, value)
+        SELECT _slot[k], _owner[k], _collection[k], _field[k], _value[k] FROM $run
+        ON CONFLICT (slot, owner, collection, field) DO UPDATE SET value = excluded.value";
+    Put = "INSERT INTO documents (slot, owner, collection, value)
+        SELECT _slot[k], _owner[k], _collection[k], _value[k] FROM $run
+        ON CONFLICT (slot, owner, collection) DO UPDATE SET value = excluded.value";
+    PutIfAbsent = "INSERT INTO documents (slot, owner, collection, value)
+        VALUES (_slot[i], _owner[i], _collection[i], _value[i]) ON CONFLICT (slot, owner, collection) DO NOTHING";
     PutIfEqual = "UPDATE documents SET value = _value[i] WHERE $key AND value = _expected[i]";
     RemoveField = "DELETE FROM fields WHERE $key AND field = _field[i]";
     RemoveEntry = "DELETE FROM $log WHERE $key AND id = _id[i]";

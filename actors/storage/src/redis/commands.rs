@@ -21,7 +21,7 @@ fn redis_key(prefix: &str, key: &Key) -> String {
     format!("{prefix}:{{{}}}:{}:{}", slots::slot(key), key.collection, key.owner)
 }
 
-/// The key of the sorted names of a map, if it has them. The scans of all versions skip keys with `mark`.
+/// The key of the sorted names of a map, if it has them. Scans skip keys with `mark`.
 fn names_key(prefix: &str, key: &Key) -> Option<String> {
     let is_paged = collection::PAGED.contains(&key.collection);
     is_paged.then(|| format!("{prefix}:{{{}}}:mark:names:{}:{}", slots::slot(key), key.collection, key.owner))
@@ -75,7 +75,7 @@ fn of_query(query: &Query, prefix: &str, by: ScriptReference) -> Vec<Cmd> {
         Query::Names(key, range) | Query::NamesBackwards(key, range) => {
             let Some(sorted) = names_key(prefix, key) else { return vec![on("HKEYS", key)] };
             let mut names = script::call(ScriptKind::Names, by);
-            names.arg(3).arg(redis_key(prefix, key)).arg(&sorted).arg(format!("{sorted}\ncursor"));
+            names.arg(2).arg(redis_key(prefix, key)).arg(sorted);
             names.arg(&name_range(range, matches!(query, Query::NamesBackwards(..))));
             vec![names]
         }

@@ -64,31 +64,10 @@ if tonumber(first) > tonumber(last) then first, last = last, first end
 return {#found / 2, bytes, string.format('%.0f', first), string.format('%.0f', last)}";
 
 /// A page of the names of the hash `KEYS[1]`, from the sorted set `KEYS[2]`. `ARGV` has the command that reads the page and its
-/// arguments. Returns all names if the hash is small or the set is incomplete.
-///
-/// Older versions write only the hash. So each call copies some names to the set, from the cursor in `KEYS[3]`. If the sizes differ,
-/// the set is not used until all names were copied, and the cursor begins with `copy`. A set with a removed name is built again.
-/// Failed writes are ignored, because a server without free memory must still answer.
+/// arguments. Returns all names if the sizes differ, which a batch that fails between two commands can cause.
 const NAMES: &str = "
-local size, is_copying = redis.call('HLEN', KEYS[1]), false
-local function is_complete() return not is_copying and redis.call('ZCARD', KEYS[2]) == size end
-if size > 1000 then
-  local mode, cursor = string.match(redis.call('GET', KEYS[3]) or '0', '^(%a*)(%d+)$')
-  is_copying = mode == 'copy'
-  if not is_copying and not is_complete() then is_copying, cursor = true, '0' end
-  local step = redis.call('HSCAN', KEYS[1], cursor, 'COUNT', is_copying and 20000 or 100)
-  for at = 1, #step[2], 2 do redis.pcall('ZADD', KEYS[2], 0, step[2][at]) end
-  is_copying = is_copying and step[1] ~= '0'
-  redis.pcall('SET', KEYS[3], (is_copying and 'copy' or '') .. step[1], 'EX', 86400)
-end
-local has_removed = redis.call('ZCARD', KEYS[2]) > size
-if size > 1000 and is_complete() then
-  local page = redis.call(ARGV[1], KEYS[2], ARGV[2], ARGV[3], 'LIMIT', 0, ARGV[4])
-  for _, name in ipairs(page) do has_removed = has_removed or redis.call('HEXISTS', KEYS[1], name) == 0 end
-  if not has_removed then return page end
-end
-if has_removed then redis.pcall('UNLINK', KEYS[2], KEYS[3]) end
-return redis.call('HKEYS', KEYS[1])";
+if redis.call('ZCARD', KEYS[2]) ~= redis.call('HLEN', KEYS[1]) then return redis.call('HKEYS', KEYS[1]) end
+return redis.call(ARGV[1], KEYS[2], ARGV[2], ARGV[3], 'LIMIT', 0, ARGV[4])";
 
 /// How a script is referenced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -17,8 +17,11 @@ pub(super) const LOCK_TIME_MAX: Duration = Duration::from_secs(5);
 /// Marks the file as Muster's ("Must").
 const APPLICATION_ID: i32 = 0x4d75_7374;
 
-/// Migration N changes the schema from version N to N + 1. Migrations are only appended.
-const MIGRATIONS: &[&str] = &["
+/// The version of the tables.
+const VERSION: u32 = 2;
+
+/// The condition of `entries_by_tag` must be part of the queries that use it.
+const TABLES: &str = "
     CREATE TABLE documents (
         owner TEXT NOT NULL, collection TEXT NOT NULL, value BLOB NOT NULL,
         PRIMARY KEY (owner, collection)
@@ -28,28 +31,19 @@ const MIGRATIONS: &[&str] = &["
         PRIMARY KEY (owner, collection, field)
     ) WITHOUT ROWID, STRICT;
     CREATE TABLE entries (
-        owner TEXT NOT NULL, collection TEXT NOT NULL, id INTEGER NOT NULL, value BLOB NOT NULL,
+        owner TEXT NOT NULL, collection TEXT NOT NULL, id INTEGER NOT NULL, value BLOB NOT NULL, tag INTEGER,
         PRIMARY KEY (owner, collection, id)
     ) WITHOUT ROWID, STRICT;
     CREATE TABLE slots (slot INTEGER PRIMARY KEY, epoch INTEGER NOT NULL) STRICT;
     CREATE TABLE register (key TEXT PRIMARY KEY, epoch INTEGER NOT NULL, view BLOB NOT NULL) WITHOUT ROWID, STRICT;
-", "
     CREATE TABLE marks (
         slot INTEGER NOT NULL, writer INTEGER NOT NULL, number INTEGER NOT NULL, at INTEGER NOT NULL,
         PRIMARY KEY (slot, writer)
     ) WITHOUT ROWID, STRICT;
-"];
-
-/// A column and an index that older versions ignore. They do not raise the version of the tables, so a node of an older version can still
-/// start during a rolling upgrade. Entries that such a node writes have no tag.
-///
-/// The condition of the index must be part of the queries that use it.
-const TAGS: &str = "
-    ALTER TABLE entries ADD COLUMN tag INTEGER;
     CREATE INDEX entries_by_tag ON entries (owner, tag, id) WHERE collection = 'archive';
 ";
 
-/// Opens the file for the writer, creating it or bringing it up to date.
+/// Opens the file for the writer, and creates it if necessary.
 pub(super) fn open(config: &Config) -> Result<Connection, StartError> {
     create(config)?;
     let mut connection = connect(config)?;
@@ -60,7 +54,7 @@ pub(super) fn open(config: &Config) -> Result<Connection, StartError> {
     if mode != "wal" {
         return Err(StartError::NoWal(config.path.clone()));
     }
-    migrate(&mut connection, config)?;
+    create_tables(&mut connection, config)?;
     // No writer retries a batch after an hour, so older batch ids can be deleted.
     connection
         .execute("DELETE FROM marks WHERE at < unixepoch() - 3600", [])
@@ -143,20 +137,9 @@ fn wait_for_lock(attempt: i32) -> bool {
     true
 }
 
-/// Creates a file as older versions do, which have no tags.
-#[cfg(test)]
-pub(super) fn create_untagged(path: &std::path::Path) -> Connection {
-    let connection = Connection::open(path).unwrap();
-    MIGRATIONS[..2].iter().for_each(|step| connection.execute_batch(step).unwrap());
-    connection.pragma_update(None, "user_version", 2).unwrap();
-    connection.pragma_update(None, "application_id", APPLICATION_ID).unwrap();
-    connection
-}
-
-/// The version of the schema, which is 0 in a new file. A file of another program or of a newer version is refused.
+/// The version of the schema, which is 0 in a new file. A file of another program or of another version is refused.
 pub(super) fn version(connection: &Connection, config: &Config) -> Result<u32, StartError> {
     let path = &config.path;
-    let known = u32::try_from(MIGRATIONS.len()).expect("few steps");
     let to_error = |error: rusqlite::Error| errors::at_start(path, &error);
     let number = |pragma: &str| connection.pragma_query_value(None, pragma, |row| row.get::<_, i64>(0));
     let found = u32::try_from(number("user_version").map_err(to_error)?).unwrap_or(u32::MAX);
@@ -166,37 +149,29 @@ pub(super) fn version(connection: &Connection, config: &Config) -> Result<u32, S
     if tables > 0 && application != i64::from(APPLICATION_ID) {
         return Err(StartError::ForeignDatabase(path.clone()));
     }
-    if found > known {
-        return Err(StartError::NewerSchema { path: path.clone(), found, known });
+    if found > VERSION {
+        return Err(StartError::NewerSchema { path: path.clone(), found, known: VERSION });
+    }
+    if found > 0
+        && (found < VERSION || !connection.column_exists(None, "entries", "tag").map_err(to_error)?)
+    {
+        return Err(StartError::OlderLayout);
     }
     Ok(found)
 }
 
-fn migrate(connection: &mut Connection, config: &Config) -> Result<(), StartError> {
+fn create_tables(connection: &mut Connection, config: &Config) -> Result<(), StartError> {
     let path = &config.path;
-    let known = u32::try_from(MIGRATIONS.len()).expect("few steps");
     let to_error = |error: rusqlite::Error| errors::at_start(path, &error);
     let transaction =
         connection.transaction_with_behavior(TransactionBehavior::Immediate).map_err(to_error)?;
-    let found = version(&transaction, config)?;
-    for step in &MIGRATIONS[found as usize..] {
-        transaction.execute_batch(step).map_err(to_error)?;
-    }
-    let has_tags = transaction
-        .prepare("SELECT 1 FROM pragma_table_info('entries') WHERE name = 'tag'")
-        .and_then(|mut column| column.exists([]));
-    if !has_tags.map_err(to_error)? {
-        tracing::info!(
-            "the index of message archives is being built; this takes some seconds for each million messages"
-        );
-        transaction.execute_batch(TAGS).map_err(to_error)?;
+    if version(&transaction, config)? == 0 {
+        transaction.execute_batch(TABLES).map_err(to_error)?;
+        transaction.pragma_update(None, "user_version", VERSION).map_err(to_error)?;
+        transaction.pragma_update(None, "application_id", APPLICATION_ID).map_err(to_error)?;
     }
     if config.indexes_archives {
         search::create(&transaction).map_err(to_error)?;
-    }
-    if found < known {
-        transaction.pragma_update(None, "user_version", known).map_err(to_error)?;
-        transaction.pragma_update(None, "application_id", APPLICATION_ID).map_err(to_error)?;
     }
     transaction.commit().map_err(to_error)
 }

@@ -8,8 +8,7 @@ use rusqlite::{Connection, Params, params};
 use super::super::search::{self, Entries, Operators};
 use super::statements::{bounds, read_page, signed};
 
-/// `search_tokens` has one row for each row of `search_entries` that is not stale. The tables do not raise the version of the schema:
-/// older versions ignore them, and run the triggers.
+/// `search_tokens` has one row for each row of `search_entries` that is not stale.
 const SCHEMA: &str = "
     CREATE TABLE IF NOT EXISTS search_entries (
         number INTEGER PRIMARY KEY, owner TEXT NOT NULL, collection TEXT NOT NULL, id INTEGER NOT NULL,

@@ -99,12 +99,9 @@ macro_rules! page {
             $order,
             " LIMIT ?5"
         );
-        // Both parts are read in order, and no further than the page needs.
         const $tagged: &str = concat!(
             "SELECT id, value FROM entries INDEXED BY entries_by_tag
-             WHERE owner = ?1 AND collection = 'archive' AND tag = ?2 AND id > ?3 AND id < ?4
-             UNION ALL SELECT id, value FROM entries INDEXED BY entries_by_tag
-             WHERE owner = ?1 AND collection = 'archive' AND tag IS NULL AND id > ?3 AND id < ?4 ORDER BY ",
+             WHERE owner = ?1 AND collection = 'archive' AND tag = ?2 AND id > ?3 AND id < ?4 ORDER BY ",
             $order,
             " LIMIT ?5"
         );

@@ -87,36 +87,14 @@ fn written_data_survives_a_restart() {
 }
 
 #[test]
-fn messages_of_an_older_version_are_found_in_their_conversation() {
-    let directory = tempfile::tempdir().unwrap();
-    let path = directory.path().join("db");
-    let older = schema::create_untagged(&path);
-    let message = |contact: &str| format!("<message to='romeo@x' from='{contact}'/>").into_bytes();
-    let write = |id: i64, contact: &str| {
-        let sql = "INSERT OR REPLACE INTO entries (owner, collection, id, value) VALUES ('romeo@x', 'archive', ?1, ?2)";
-        older.execute(sql, rusqlite::params![id, message(contact)]).unwrap();
-    };
-    write(1, "juliet@x");
-    let store = open(&path);
-    let archive = || Key::new(collection::ARCHIVE, "romeo@x");
-    contract::run(async {
-        let append = |id, contact| Write::Append(archive(), id, message(contact));
-        store.write(Batch::unfenced(vec![append(2, "juliet@x"), append(3, "nurse@x")])).await.unwrap();
-        // A node of the older version goes on working, and can be started again.
-        write(4, "juliet@x");
-        write(5, "nurse@x");
-        let version: i64 = older.pragma_query_value(None, "user_version", |row| row.get(0)).unwrap();
-        assert_eq!(version, 2);
-        for newest in [true, false] {
-            let page = Page { limit: 9, newest, ..Page::default() };
-            let juliet = archive().tag(&message("juliet@x")).unwrap();
-            let Ok(Reply::Page(entries)) = store.query(Query::Tagged(archive(), page, juliet)).await else {
-                panic!("not a page")
-            };
-            // Only the older version's messages with others are among them.
-            assert_eq!(entries.iter().map(|(id, _)| *id).collect::<Vec<_>>(), [1, 2, 4, 5]);
-        }
-    });
+fn a_file_with_an_older_layout_is_refused() {
+    for older in ["PRAGMA user_version = 1", "DROP TABLE entries; CREATE TABLE entries (id INTEGER)"] {
+        let directory = tempfile::tempdir().unwrap();
+        let config = Config { path: directory.path().join("db"), ..Config::default() };
+        schema::open(&config).unwrap().execute_batch(older).unwrap();
+        let error = schema::open(&config).unwrap_err().to_string();
+        assert!(error.contains("muster backup") && error.contains("muster restore"), "{error}");
+    }
 }
 
 #[test]
@@ -129,7 +107,7 @@ fn searches_use_an_index_that_loses_the_words_of_removed_messages() {
     let rows = async || other.query_row(sql, [], |row| row.get::<_, i64>(0)).unwrap().unsigned_abs();
     contract::run(async {
         contract::search::uses_an_index(&store, &rows).await;
-        // An older version knows nothing of the index.
+        // Another connection knows nothing of the index.
         contract::search::find(&store, &contract::search::archive("other@capulet.lit"), "night").await;
         assert!(rows().await > 0);
         other.execute("DELETE FROM entries WHERE owner = 'other@capulet.lit'", []).unwrap();

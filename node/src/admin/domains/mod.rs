@@ -73,13 +73,6 @@ pub(crate) struct DomainAdmin<'a> {
 impl DomainAdmin<'_> {
     /// Adds a domain with these settings.
     pub(crate) async fn add(&self, name: &str, settings: Map<String, Value>) -> Result<(), DomainError> {
-        // An older node would take the accounts of the domain for those of another server.
-        let answers = query_all::<Value>(&self.system, Topic::Domains).await;
-        if let Some((node, _)) = answers.iter().find(|(_, answer)| **answer == Some(Value::Null)) {
-            let why =
-                format!("the node {node} runs an older version; finish the upgrade, then add the domain");
-            return Err(DomainError::Conflict(why));
-        }
         let options = self.system.options();
         self.change(name, |old| match old {
             Some(old) if old.state == DomainState::Removing => Err(is_removing(name)),

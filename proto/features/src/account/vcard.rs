@@ -85,7 +85,7 @@ fn profile_of<'a>(
     node: impl Fn(&str) -> Option<&'a Node>,
     published: impl FnOnce() -> Option<Element>,
 ) -> Option<Element> {
-    // Earlier versions kept a copy of the avatar in the document.
+    // A restored document can have a copy of the avatar.
     let is_converted = SOURCE.nodes.iter().any(|name| *name != ns::NICK && node(name).is_some());
     let stored = stored.map(|stored| if is_converted { without_picture(stored) } else { stored.clone() });
     if !node(ns::VCARD4_NODE).is_some_and(|node| node.config.persist) {

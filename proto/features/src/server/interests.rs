@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use jid::{BareJid, Jid};
 use muster_proto::hooks::{Cx, Event, Filter, HookPoint, Hooks, Responder, State, Verdict};
 use muster_proto::ns;
-use muster_proto::pubsub::caps::{Caps, is_verifiable};
+use muster_proto::pubsub::caps::Caps;
 use muster_proto::pubsub::{SendLast, last, notify, remote};
 use muster_proto::session::{ProbeScope, Resource, Session};
 use muster_proto::stanza::{Facts, IqType, Kind, PresenceType, Stanza};
@@ -35,20 +35,15 @@ struct PendingQuery {
 }
 
 /// Verified capabilities of the user's clients: their [`Caps::id`], and the nodes that such a client wants. The newest is last.
-///
-/// Nodes with version 7 of the records use the same state, but verify nothing. Their ids are not [verifiable](is_verifiable).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CapsCache(Vec<(String, Vec<String>)>);
 
 impl State for CapsCache {
-    /// A new entry. An empty id removes all entries that are not verified.
+    /// A new entry.
     type Change = (String, Vec<String>);
     const NAME: &'static str = "capabilities";
 
     fn apply(&mut self, entry: Self::Change) {
-        if entry.0.is_empty() {
-            return self.0.retain(|(id, _)| is_verifiable(id));
-        }
         self.0.retain(|(id, _)| *id != entry.0);
         self.0.push(entry);
         self.0.drain(..self.0.len().saturating_sub(CACHED_MAX));
@@ -121,7 +116,7 @@ fn own_answer(client: &Resource) -> Option<&OwnInterests> {
 fn wanted_nodes<'a>(session: &'a Session, client: &'a Resource) -> Option<&'a [String]> {
     let Some(id) = id_of(client) else { return Some(&[]) };
     let own = own_answer(client).filter(|own| !own.has_failed).map(|own| own.nodes.as_slice());
-    own.or_else(|| cached(session, id).filter(|_| is_verifiable(id)))
+    own.or_else(|| cached(session, id))
 }
 
 /// The nodes whose last items a client has got, or gets when it becomes available.
@@ -182,14 +177,6 @@ fn resolve_caps(cx: &mut Cx<'_, '_>, sid: u64, caps: Caps) {
         return;
     }
     let (before, to) = (effective_nodes(cx.session, client).to_vec(), client.jid.clone().into());
-    if cx
-        .session
-        .features
-        .get::<CapsCache>()
-        .is_some_and(|all| !all.0.iter().all(|(id, _)| is_verifiable(id)))
-    {
-        cx.persist::<CapsCache>(&Default::default());
-    }
     cx.change_client::<CapsId>(sid, &caps.id);
     if cached(cx.session, &caps.id).is_some() {
         return on_resolved(cx, sid, &OwnInterests::default(), &before);

@@ -1,4 +1,4 @@
-//! Stored data of this version and of earlier ones, on file. The tests read all of them, and also documents with fields
+//! Stored data of this version and of each release, on file. The tests read all of them, and also documents with fields
 //! of a later version. See [`muster_proto::wire`] for the permitted changes.
 //!
 //! `GOLDEN=write cargo test -p muster-features golden` writes the file of this version.
@@ -153,7 +153,7 @@ fn with_more(value: serde_json::Value) -> serde_json::Value {
 
 #[test]
 fn settings_keep_their_place_in_the_stored_configuration() {
-    let stored = std::fs::read_to_string(file(7)).unwrap();
+    let stored = std::fs::read_to_string(file(NEXT - 1)).unwrap();
     let fields =
         |seconds: u32, flag: bool| format!(r#""slow_mode_seconds":{seconds},"forward_mentions":{flag}}}"#);
     let mut world = read(&stored.replace(&fields(0, false), &fields(20, true)));
@@ -173,7 +173,7 @@ fn settings_keep_their_place_in_the_stored_configuration() {
 }
 
 #[test]
-fn stores_of_earlier_versions_and_of_a_later_one_are_read() {
+fn stores_on_file_and_of_a_later_version_are_read() {
     let mut now = lines(world().store.writes());
     if std::env::var("GOLDEN").is_ok_and(|what| what == "write") {
         std::fs::write(file(NEXT - 1), &now).unwrap();

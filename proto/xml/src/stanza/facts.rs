@@ -1,9 +1,8 @@
 //! Facts about the children of a stanza that routing needs. The reader collects them while it parses the stanza.
 
 use minidom::Element;
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Serialize};
 
-use super::{Kind, Parts, Stanza};
 use crate::ns;
 
 bitflags::bitflags! {
@@ -82,22 +81,6 @@ pub struct Payload {
     pub ns: Box<str>,
     /// Its local name.
     pub name: Box<str>,
-}
-
-impl<'de> Deserialize<'de> for Stanza {
-    /// A node of version 7 does not know the facts that classify a message without a body. They are collected again.
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let mut stanza = Self::from(Parts::deserialize(deserializer)?);
-        if muster_wire::version() < 8
-            && matches!(stanza.kind, Kind::Message(_))
-            && !stanza.facts.intersects(Facts::BODY | Facts::CARBON | Facts::RESULT | Facts::PUBSUB_EVENT)
-        {
-            let mut facts = Facts::empty();
-            stanza.children().iter().for_each(|child| facts.add_child(child, &child.ns()));
-            stanza.facts = facts;
-        }
-        Ok(stanza)
-    }
 }
 
 impl Facts {

@@ -24,7 +24,7 @@ use crate::Build;
 use crate::{ns, tree, writer};
 
 /// A message, presence or IQ. Clones share their content until one of them is changed, so cloning is cheap.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stanza(Arc<Parts>);
 
 impl Deref for Stanza {

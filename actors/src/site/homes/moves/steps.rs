@@ -290,7 +290,7 @@ impl NodeContext {
                 return Ok(None);
             }
             if !entry.is_room {
-                let order = muster_proto::session::Input::Order(Order::Relocate(()));
+                let order = muster_proto::session::Input::Order(Order::Relocate);
                 registry.call_if_running(slot, address, Call::Input(order, DeliveryContext::default()));
             }
             let (answer, answered) = oneshot::channel();

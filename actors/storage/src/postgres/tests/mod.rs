@@ -2,7 +2,7 @@
 
 mod concurrency;
 mod fixture;
-mod layouts;
+mod tables;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -51,17 +51,13 @@ fn postgres_holds_the_contract() {
 
 #[test]
 fn searches_use_an_index_that_loses_the_words_of_removed_messages() {
-    for tables in ["", layouts::VERSION_1] {
-        let server = Server::start();
-        contract::run(async {
-            let client = connect(&server).await;
-            client.batch_execute(tables).await.unwrap();
-            let store = crate::CompressedArchives::new(open(&config(&server)).await, true);
-            let rows =
-                async || number(&client, "SELECT count(tokens) FROM search_entries").await.unsigned_abs();
-            contract::search::uses_an_index(&StoreUnderTest(Arc::new(store)), rows).await;
-        });
-    }
+    let server = Server::start();
+    contract::run(async {
+        let client = connect(&server).await;
+        let store = crate::CompressedArchives::new(open(&config(&server)).await, true);
+        let rows = async || number(&client, "SELECT count(tokens) FROM search_entries").await.unsigned_abs();
+        contract::search::uses_an_index(&StoreUnderTest(Arc::new(store)), rows).await;
+    });
 }
 
 #[test]

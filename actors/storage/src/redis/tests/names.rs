@@ -1,11 +1,11 @@
-//! The sorted names of a map, also after an older version has written only its hash.
+//! The sorted names of a map.
 
 use muster_store::{FieldRange, Key, Query, collection};
 
 use super::*;
 
 #[test]
-fn a_page_of_names_reads_no_whole_hash_and_follows_older_writers() {
+fn a_page_of_names_reads_no_whole_hash_unless_the_set_is_incomplete() {
     let (server, key) = (Fixture::start(&[]), Key::new(collection::ROOMS, "x"));
     let hash = format!("m:{{{}}}:rooms:x", slots::slot(&key));
     let has_read_all = || {
@@ -28,16 +28,6 @@ fn a_page_of_names_reads_no_whole_hash_and_follows_older_writers() {
         assert_eq!((first().await.as_str(), has_read_all()), ("r0000 r0002", false));
 
         server.command(&["HSET", &hash, "a", ""]).unwrap();
-        assert_eq!(first().await, "a r0000");
-        server.command(&["HDEL", &hash, "r1000"]).unwrap();
-        server.command(&["HDEL", &hash, "r0000"]).unwrap();
-        assert_eq!(first().await, "a r0002");
-        assert!(has_read_all());
-        assert_eq!((first().await.as_str(), has_read_all()), ("a r0002", false), "the set is built again");
-
-        // The sizes stay equal.
-        server.command(&["HSET", &hash, "b", ""]).unwrap();
-        server.command(&["HDEL", &hash, "a"]).unwrap();
-        assert_eq!(first().await, "b r0002");
+        assert_eq!((first().await.as_str(), has_read_all()), ("a r0000", true));
     });
 }

@@ -64,7 +64,7 @@ fn new_rooms_begin_as_the_operator_wants() {
 
 #[test]
 fn a_deleted_account_leaves_nothing_to_the_next_of_that_name() {
-    use muster_proto::session::{Input, Order};
+    use muster_proto::accounts::Operation;
     let mut scene = Scene::open(&[("muc#roomconfig_persistentroom", "1")]);
     let (romeo, tybalt) = ("romeo@capulet.lit", "tybalt@capulet.lit");
     for (jid, affiliation) in [(romeo, "admin"), (tybalt, "outcast")] {
@@ -81,7 +81,7 @@ fn a_deleted_account_leaves_nothing_to_the_next_of_that_name() {
     };
     assert!(scene.asks(CRONE, "get", &list("admin")).contains(romeo), "a client cannot say that");
     for jid in [romeo, tybalt] {
-        scene.world.session_input(jid, Input::Order(Order::Remove));
+        scene.world.operate(&jid.parse().unwrap(), Operation::Remove).unwrap();
     }
     assert!(!scene.asks(CRONE, "get", &list("admin")).contains(romeo));
     assert!(scene.asks(CRONE, "get", &list("outcast")).contains(tybalt), "a ban stays");

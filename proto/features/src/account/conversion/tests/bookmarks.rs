@@ -94,7 +94,7 @@ fn an_older_client_gets_all_bookmarks_when_it_comes_online() {
 }
 
 #[test]
-fn nodes_that_earlier_versions_stored_or_replicated_become_private() {
+fn stored_and_replicated_nodes_become_private() {
     let mut it = Fixture::with_events();
     it.set(&publish(ns::BOOKMARKS, HALL, &new(""), None));
     let nodes = it.world.session(JULIET).unwrap().features.get::<Nodes>().unwrap();

@@ -237,7 +237,7 @@ fn a_write_keeps_what_only_the_other_format_can_express() {
 }
 
 #[test]
-fn copies_of_earlier_versions_are_not_shown() {
+fn stored_copies_are_not_shown() {
     let [profile, _, avatar] = parts();
     let mut it = Fixture::new();
     for part in [&profile, &avatar] {

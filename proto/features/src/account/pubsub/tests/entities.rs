@@ -1,13 +1,11 @@
-//! Each node of a service is an entity: lists from the store, quotas across nodes, and the earlier layout.
+//! Each node of a service is an entity: lists from the store, and quotas across nodes.
 
 use std::sync::Arc;
 
-use muster_proto::accounts::{Operation, resume};
 use muster_proto::ns;
 use muster_proto::pubsub::quota::NODES_MAX;
 
 use super::*;
-use crate::testing::accounts::finish;
 use crate::testing::new_world;
 
 const SERVICE: &str = "pubsub.capulet.lit";
@@ -230,53 +228,4 @@ fn a_request_waits_behind_one_that_waits_for_the_quota() {
     world.store_answers();
     let heard = world.hears_xml(juliet);
     assert!(heard.len() == 2 && heard[1].contains("<devices"), "{heard:?}");
-}
-
-/// Two nodes of Juliet as versions 4 to 6 stored them. Romeo has subscribed to `news` and has published its item.
-fn world_with_earlier_layout() -> World {
-    let mut world = new_world();
-    let config = |access: &str| format!(r#"{{"access":"{access}","items_max":10,"creator":"{JULIET}"}}"#);
-    let entries = [
-        (collection::FEATURES, "pubsub\nnews\nc".to_owned(), config("open")),
-        (collection::FEATURES, format!("pubsub\nnews\nm{ROMEO}"), r#""publisher""#.into()),
-        (collection::FEATURES, format!("pubsub\nnews\ns{ROMEO}"), r#""subscribed""#.into()),
-        (
-            collection::FEATURES,
-            "pubsub\nnews\nia".into(),
-            format!(r#"{{"id":"a","bytes":26,"at":1,"by":"{ROMEO}"}}"#),
-        ),
-        (collection::PUBSUB, "news\na".into(), "<a xmlns='urn:a'>first</a>".into()),
-        (collection::FEATURES, "pubsub\ndiary\nc".into(), config("whitelist")),
-    ];
-    let writes =
-        entries.map(|(name, field, value)| Write::SetField(Key::new(name, SERVICE), field, value.into()));
-    world.store.write(&writes).unwrap();
-    world
-}
-
-#[test]
-fn a_service_in_the_earlier_layout_is_upgraded() {
-    let mut world = world_with_earlier_layout();
-    let (juliet, romeo) = (world.enter(JULIET), world.enter(ROMEO));
-    assert!(asks(&mut world, romeo, "set", SERVICE, "<create node='diary'/>").contains("type='wait'"));
-    assert!(disco(&mut world, romeo, "").contains("type='wait'"));
-    finish(resume(&world.host(), "capulet.lit")).unwrap();
-    assert!(asks(&mut world, romeo, "get", SERVICE, "<items node='news'/>").contains(">first</a>"));
-    assert!(asks(&mut world, romeo, "set", SERVICE, "<create node='diary'/>").contains("<conflict"));
-    assert_eq!(names(&disco(&mut world, romeo, "")), ["news"]);
-    assert_eq!(names(&asks(&mut world, romeo, "get", SERVICE, "<subscriptions/>")), ["news"]);
-    assert_eq!(names(&asks(&mut world, juliet, "get", SERVICE, "<affiliations/>")), ["diary", "news"]);
-    assert!(succeeds(&mut world, juliet, &publish("b", "second").replace(NODE, "news")));
-    assert!(world.hears_xml(romeo).concat().contains("second"));
-}
-
-#[test]
-fn a_removal_reaches_nodes_in_the_earlier_layout() {
-    let mut world = world_with_earlier_layout();
-    for (account, left) in [(ROMEO, "romeo"), (JULIET, SERVICE)] {
-        world.account(account);
-        assert!(is_stored(&world, left));
-        world.operate(&account.parse().unwrap(), Operation::Remove).unwrap();
-        assert!(!is_stored(&world, left), "{account}");
-    }
 }

@@ -252,16 +252,6 @@ fn a_client_without_a_verifiable_hash_gets_events_by_its_own_answer() {
 }
 
 #[test]
-fn entries_of_the_previous_version_are_discarded() {
-    let (mut world, _) = scene();
-    let wrong = format!(r#"[["app#{}",[]],["old#1",["b"]]]"#, info(&["a"]).ver());
-    let key = Key::new(collection::FEATURES, ROMEO);
-    world.store.write(&[Write::SetField(key, "capabilities".into(), wrong.into())]).unwrap();
-    assert_eq!(logs_in(&mut world, ROMEO, &["a"]).1, "a/1*");
-    assert_eq!(cache(&world), format!(r#"[["sha-1 {}",["a"]]]"#, info(&["a"]).ver()));
-}
-
-#[test]
 fn no_event_is_lost_while_a_query_is_open() {
     let (mut world, juliet) = scene();
     let romeo = world.bind(ROMEO);
@@ -332,14 +322,6 @@ fn a_new_contact_and_a_new_subscriber_get_the_last_items() {
     for nodes in [&["a", "b"][..], &["a"]] {
         assert_eq!(logs_in(&mut world, "nurse@capulet.lit", nodes).1, "a/1* b/1*");
     }
-}
-
-#[test]
-fn a_probe_of_the_previous_version_gets_the_items_in_memory() {
-    let (mut world, _) = scene();
-    let (romeo, _) = logs_in(&mut world, "romeo@montague.lit/old", &["a"]);
-    world.arrives(&format!("<presence type='probe' from='{ROMEO}/old' to='{JULIET}'/>"));
-    assert_eq!(events(&mut world, romeo), "a/1*");
 }
 
 #[test]

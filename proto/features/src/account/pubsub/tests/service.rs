@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use muster_proto::session::{Input, Order};
+use muster_proto::accounts::Operation;
 
 use super::*;
 
@@ -92,7 +92,7 @@ fn a_removed_account_leaves_no_data() {
     asks(&mut world, romeo, "set", SERVICE, &publish("a", "1").replace(NODE, "other"));
     let subscribe = subscribe("juliet@capulet.lit").replace(NODE, "other");
     asks(&mut world, juliet, "set", SERVICE, &subscribe);
-    world.session_input("juliet@capulet.lit", Input::Order(Order::Remove));
+    world.operate(&"juliet@capulet.lit".parse().unwrap(), Operation::Remove).unwrap();
     assert!(asks(&mut world, romeo, "get", SERVICE, &items()).contains("item-not-found"));
     let subscribers = owns(&mut world, romeo, "get", SERVICE, "<subscriptions node='other'/>");
     assert!(subscribers.contains("type='result'") && !subscribers.contains("juliet"), "{subscribers}");

@@ -1,7 +1,6 @@
-//! The parts of stored rooms and of records on links that have the name of a feature. Version 7 defined them.
+//! The parts of stored rooms and of records on links that have the name of a feature.
 //!
-//! Two settings follow the other fields of [`Config`], and nodes of version 7 read and change them there. In memory they are
-//! ordinary settings.
+//! Two settings follow the other fields of [`Config`]. In memory they are ordinary settings.
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 

@@ -1,4 +1,4 @@
-//! The tables of the previous version, and the partitions of the new ones.
+//! The version of the tables, their partitions and their maintenance.
 
 use std::ops::ControlFlow;
 
@@ -10,24 +10,7 @@ use super::super::partitions::DAY;
 use super::fixture::Server;
 use super::{config, connect, number, open, put};
 use crate::contract::{self, StoreUnderTest, all, document, external};
-use crate::{Batch, Config, Position, Record, slots};
-
-/// The tables that builds with version 1 create.
-pub(super) const VERSION_1: &str = "
-    CREATE TABLE documents (owner BYTEA NOT NULL, collection TEXT NOT NULL, value BYTEA NOT NULL,
-        PRIMARY KEY (owner, collection));
-    CREATE TABLE fields (owner BYTEA NOT NULL, collection TEXT NOT NULL, field BYTEA NOT NULL,
-        value BYTEA NOT NULL, PRIMARY KEY (owner, collection, field));
-    CREATE TABLE entries (owner BYTEA NOT NULL, collection TEXT NOT NULL, id BIGINT NOT NULL,
-        value BYTEA NOT NULL, tag INT, PRIMARY KEY (owner, collection, id));
-    CREATE INDEX entries_by_tag ON entries (owner, tag, id) WHERE collection = 'archive';
-    CREATE TABLE slots (slot INT PRIMARY KEY, epoch BIGINT NOT NULL);
-    CREATE TABLE marks (slot INT NOT NULL, writer BIGINT NOT NULL, number BIGINT NOT NULL,
-        at TIMESTAMPTZ NOT NULL, PRIMARY KEY (slot, writer));
-    CREATE TABLE register (key TEXT PRIMARY KEY, epoch BIGINT NOT NULL, value BYTEA NOT NULL, until TIMESTAMPTZ);
-    INSERT INTO register (key, epoch, value) VALUES ('schema', 1, '');";
-
-const VERSION: &str = "SELECT epoch FROM register WHERE key = 'schema'";
+use crate::{Batch, Record};
 
 /// The first microsecond of the year 2020.
 const YEAR_2020: u64 = 18_262 * DAY.unsigned_abs();
@@ -49,56 +32,17 @@ async fn old_partitions(client: &Client) -> Vec<String> {
 }
 
 #[test]
-fn tables_of_version_1_hold_the_contract_and_stay_usable_for_earlier_builds() {
+fn tables_with_an_older_layout_are_refused() {
     let server = Server::start();
     contract::run(async {
-        let client = connect(&server).await;
-        client.batch_execute(VERSION_1).await.unwrap();
-        let store = open(&config(&server)).await;
-        contract::backend_holds(store.clone()).await;
-        maintain(&server).await.unwrap();
-
-        let earlier_build =
-            "INSERT INTO entries (owner, collection, id, value) VALUES ('a@x', 'archive', 1, 'old')";
-        client.batch_execute(earlier_build).await.unwrap();
-        store.write(Batch::unfenced(vec![Write::Append(archive(), 2, b"new".to_vec())])).await.unwrap();
-        let found = store.query(Query::Tagged(archive(), all(), archive().tag(b"new").unwrap())).await;
-        assert_eq!(found, Ok(Reply::Page(vec![(1, b"old".to_vec()), (2, b"new".to_vec())])));
-        assert_eq!(number(&client, "SELECT count(*) FROM entries WHERE owner = 'a@x'").await, 2);
-        assert_eq!(number(&client, VERSION).await, 1);
-    });
-}
-
-#[test]
-fn a_scan_of_version_1_fills_tables_of_version_2() {
-    let server = Server::start();
-    contract::run(async {
-        let (client, old) = (connect(&server).await, config(&server));
-        client.batch_execute(VERSION_1).await.unwrap();
-        client.batch_execute("CREATE DATABASE converted").await.unwrap();
-        contract::scan::holds(&old).await;
-        let messages = (0..8).map(|n| Write::Append(archive(), YEAR_2020 + n * YEAR, vec![b'<']));
-        open(&old).await.write(Batch::unfenced(messages.collect())).await.unwrap();
-
-        let mut writes = Vec::new();
-        let mut copy = |record: Record<'_>| {
-            let (key, value) =
-                (Key::new(record.collection.to_owned().leak(), record.owner), record.value.to_vec());
-            writes.push(match record.position {
-                Position::Document => Write::Put(key, value),
-                Position::Field(name) => Write::SetField(key, name.to_owned(), value),
-                Position::Entry(id) => Write::Append(key, id, value),
-            });
-            ControlFlow::Continue(())
-        };
-        crate::scan(&old, &mut copy).await.unwrap();
-        let new = Config { url: format!("{}?dbname=converted", old.url), ..old.clone() };
-        open(&new).await.write(Batch::unfenced(writes)).await.unwrap();
-        assert!(contract::scan::records(&new, || ()).await == contract::scan::records(&old, || ()).await);
-        let client = super::super::Server::new(&new).unwrap().connect().await.unwrap();
-        assert_eq!(number(&client, VERSION).await, 2);
-        let slot = number(&client, "SELECT max(slot)::BIGINT FROM archives").await;
-        assert_eq!(slot, i64::from(slots::slot(&archive())));
+        let (config, client) = (config(&server), connect(&server).await);
+        let older = "CREATE TABLE register AS SELECT 'schema' AS key, 1::BIGINT AS epoch";
+        client.batch_execute(older).await.unwrap();
+        let opened = crate::open(&config).await.err().unwrap().to_string();
+        let scanned = crate::scan(&config, &mut |_: Record<'_>| ControlFlow::Continue(())).await;
+        for error in [opened, scanned.unwrap_err().to_string()] {
+            assert!(error.contains("muster backup") && error.contains("muster restore"), "{error}");
+        }
     });
 }
 
