@@ -40,7 +40,6 @@ pub fn register_requests(context: &Arc<NodeContext>) {
     requests.register::<super::homes::moves::steps::DrainLogs>(context);
     requests.register::<super::homes::moves::copy::ReadCopySizes>(context);
     requests.register::<super::reads::ReadStore>(context);
-    requests.register::<super::reads::ReadList>(context);
     requests.register::<super::copy::CopyChanges>(context);
     requests.register::<super::copy::GroupsChanged>(context);
     requests.register::<super::administration::Operate>(context);
