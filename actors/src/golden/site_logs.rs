@@ -29,7 +29,6 @@ pub(super) fn append() -> outbox::Input {
     })
 }
 
-
 /// The records of an outbox, and an input from another site.
 pub(super) fn records() -> Vec<Record> {
     let checkpoint = json!({ "number": 7, "bytes": 80, "age_millis": 1_000 });
