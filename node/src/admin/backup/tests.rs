@@ -113,6 +113,27 @@ async fn every_collection_is_restored_except_those_of_processes() {
     new.start().await.unwrap();
 }
 
+/// The file has the format and the records of build b734912e, and must never be written again. Its secrets belong to no server.
+#[tokio::test]
+async fn the_oldest_supported_backup_is_restored() {
+    use muster_proto::accounts::stored::CREDENTIALS;
+    use muster_proto::{archive, room, sasl, store::Page};
+    let (new, hall) = (Server::new(IN_DIRECTORY).await, "r243e0b70@conference.localhost");
+    new.restore(include_bytes!("golden/oldest.backup")).await.unwrap();
+    new.start().await.unwrap();
+    let store = &*new.storage;
+    let keys = CREDENTIALS.get("v@localhost").read(store).await.unwrap();
+    assert!(sasl::is_password("pw", keys.as_ref(), 4_096));
+    assert!(room::ROOM.get(hall).read(store).await.unwrap().is_some());
+    assert_eq!(room::AFFILIATIONS.all(hall).read(store).await.unwrap()[0].0.as_str(), "v@localhost");
+    let history = archive::HISTORY.page(hall, Page { limit: 9, ..Page::default() });
+    assert_eq!(history.read(store).await.unwrap().len(), 1);
+    let token = muster_proto::invitations::Token::parse("c6779bf460a269182c279e51", "localhost").unwrap();
+    let records = new.records().await;
+    assert!(records.iter().any(|(table, record)| table == "invitations" && record.contains(&token.id)));
+    assert_eq!(records.len(), 28);
+}
+
 #[tokio::test]
 async fn the_tokens_of_an_older_backup_are_restored_as_digests() {
     use muster_proto::invitations::Token;
