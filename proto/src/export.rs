@@ -191,7 +191,7 @@ fn settings(name: &str, node: &Node) -> impl Iterator<Item = Element> + use<> {
         |element, jid: &str, value: &str| el(element, ns::PUBSUB_OWNER).with("jid", jid).with(element, value);
     let mut form = node.config.form();
     // Labels and options take most of the form, and an empty value is no value.
-    form.fields.retain(|field| field.values.iter().any(|value| !value.is_empty()));
+    form.fields.retain(|field| !field.is_empty());
     form.fields.iter_mut().for_each(|field| (field.label, field.options) = (None, vec![]));
     let members = node.members.iter().map(|(jid, role)| entry("affiliation", jid.as_str(), role.name()));
     let subscribers = node.subscribers.iter().map(|(jid, state)| {

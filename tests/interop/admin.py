@@ -71,7 +71,7 @@ async def scene(folder, ports):
     while (message := await asyncio.wait_for(romeo.inbox.get(), WAIT))["type"] != "error":
         pass
     assert "policy-violation" in str(message), message
-    await admin.command("edit-blacklist")
+    await admin.command("edit-blacklist", blacklistjids=[])
     romeo.send_message(juliet.boundjid.bare, "allowed", mtype="chat")
     await juliet.hears("allowed")
     print("the blacklist holds at all nodes")

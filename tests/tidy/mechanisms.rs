@@ -12,10 +12,11 @@ const MECHANISMS: &[(&str, &[&str], &str)] = &[
     ("RequestMessage::", &["actors/src/requests/", "actors/src/entity_requests.rs"], "a `Request`"),
     (".expect_response(", &["actors/src/requests/", "actors/src/entity_requests.rs"], "`Requests::ask`"),
     ("NodeMessage::Request(", &["actors/src/transport/"], "`Requests::ask`"),
-
     // Steps.
 
     // Small tools.
+    ("field.values.first()", &[], "the readers of `Form`, or `Field::first`"),
+    ("field.values[0]", &[], "the readers of `Form`, or `Field::first`"),
     ("PoisonError", &[], "the locks of parking_lot"),
     // Older builds.
     ("Since::<8>", &[], "no mark, because no release is older"),

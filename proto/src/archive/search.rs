@@ -159,24 +159,23 @@ impl ArchiveQuery {
             return Err(invalid_value("FORM_TYPE", form.form_type().unwrap_or_default()));
         }
         let time = |field: &Field| {
-            let text = field.values.first().map(String::as_str).unwrap_or_default();
-            datetime::parse(text).ok_or_else(|| invalid_value(&field.var, text))
+            datetime::parse(field.first()).ok_or_else(|| invalid_value(&field.var, field.first()))
         };
-        for field in form.fields.iter().filter(|field| field.values.iter().any(|value| !value.is_empty())) {
+        for field in form.fields.iter().filter(|field| !field.is_empty()) {
             match field.var.as_str() {
                 "FORM_TYPE" => {}
-                "with" => self.with = form.jids("with")?.pop(),
+                "with" => self.with = form.jids("with")?.unwrap_or_default().pop(),
                 FULL_TEXT if env.options.archive_search => {
-                    self.words = Some(full_text::search(&field.values[0])?.into())
+                    self.words = Some(full_text::search(field.first())?.into())
                 }
                 "start" => self.after(time(field)?.0.saturating_mul(1_000).saturating_sub(1)),
                 // Some clients drop the fraction of a second. Without it the whole second is meant, so that they miss nothing.
                 "end" => {
-                    let rest = if field.values[0].contains('.') { 1 } else { 1_000 };
+                    let rest = if field.first().contains('.') { 1 } else { 1_000 };
                     self.before(time(field)?.0.saturating_add(rest).saturating_mul(1_000));
                 }
-                "after-id" => self.read_id(IdUse::After, &field.values[0], env)?,
-                "before-id" => self.read_id(IdUse::Before, &field.values[0], env)?,
+                "after-id" => self.read_id(IdUse::After, field.first(), env)?,
+                "before-id" => self.read_id(IdUse::Before, field.first(), env)?,
                 "ids" => {
                     if field.values.len() > PAGE_MAX {
                         return Err(invalid_value("ids", &format!("more than {PAGE_MAX}")));

@@ -55,7 +55,7 @@ pub(super) fn form_in(message: &Stanza) -> Option<Form> {
 /// Acts on an owner's answer; returns `false` if the message is not such an answer.
 pub(super) fn handle_answer<C: NodeContainer>(cx: &mut Cx<'_, '_, C>, message: &Stanza) -> bool {
     let Some(form) = form_in(message) else { return false };
-    let (Some(name), Ok(jids)) = (form.value("pubsub#node"), form.jids("pubsub#subscriber_jid")) else {
+    let (Some(name), Ok(Some(jids))) = (form.value("pubsub#node"), form.jids("pubsub#subscriber_jid")) else {
         return true;
     };
     let (Ok(Some(is_allowed)), [jid], Some(from)) = (form.boolean("pubsub#allow"), &jids[..], &message.from)

@@ -346,7 +346,7 @@ impl Config {
             let text = format!("{var} can have {VALUES_MAX} values of {TEXT_CHARS_MAX} characters.");
             return Err(Condition::NotAcceptable.text(text));
         }
-        let text = field.values.first().map(String::as_str).unwrap_or_default();
+        let text = field.first();
         if let Some((_, _, place)) = TEXTS.iter().find(|(known, ..)| *known == name) {
             *place(self) = text.to_owned();
             return Ok(true);
@@ -357,7 +357,7 @@ impl Config {
         };
         match name {
             "roster_groups_allowed" => self.groups = list(field),
-            "contact" => self.contacts = form.jids(var)?.iter().map(Jid::to_string).collect(),
+            "contact" => self.contacts = form.jids(var)?.iter().flatten().map(Jid::to_string).collect(),
             "language" => self.language = text.to_owned(),
             _ if text.is_empty() => {}
             "access_model" => self.access = value(&ACCESS, var, text)?,
@@ -451,10 +451,8 @@ impl Config {
 
     /// The values of the fields that `is_shown` selects by name, for readers of the node.
     pub(super) fn values(&self, form_type: &str, is_shown: impl Fn(&str) -> bool) -> Form {
-        let is_shown = |field: &Field| {
-            field.var.strip_prefix("pubsub#").is_some_and(&is_shown)
-                && field.values.iter().any(|it| !it.is_empty())
-        };
+        let is_shown =
+            |field: &Field| field.var.strip_prefix("pubsub#").is_some_and(&is_shown) && !field.is_empty();
         let fields = self.form().fields.into_iter().filter(is_shown);
         fields.fold(Form::new(FormKind::Result, form_type), |form, field| {
             form.field(Field { options: vec![], label: None, ..field })

@@ -270,8 +270,8 @@ impl Config {
             form.boolean(&format!("muc#roomconfig_{name}")).map(|value| value.unwrap_or(old))
         };
         let password = text("roomsecret", self.password.as_deref().unwrap_or_default())?;
-        // Some clients send the password without the switch.
-        let has_password = flag("passwordprotectedroom", self.password.is_some() || !password.is_empty())?;
+        // Some clients set or empty the password without the switch.
+        let has_password = flag("passwordprotectedroom", !password.is_empty())?;
         if has_password && password.is_empty() {
             let text = "A room that asks for a password needs one. Please enter it.";
             return Err(Condition::NotAcceptable.text(text));
@@ -313,7 +313,7 @@ impl Config {
 
     /// An empty list changes nothing. Some clients send an empty list for a field that they do not know.
     fn presence_broadcast_in(&self, form: &Form) -> Vec<Role> {
-        let named = form.values("muc#roomconfig_presencebroadcast");
+        let named = form.values("muc#roomconfig_presencebroadcast").unwrap_or_default();
         let is_named = |role: &Role| named.iter().any(|name| name == role.name());
         let roles: Vec<_> = Role::OF_OCCUPANTS.into_iter().filter(is_named).collect();
         if roles.is_empty() { self.presence_broadcast.clone() } else { roles }
@@ -333,7 +333,7 @@ impl Config {
     fn history_max_in(&self, form: &Form, limits: &Limits) -> Result<usize, StanzaError> {
         // Other servers use the second name.
         let names = ["muc#maxhistoryfetch", "muc#roomconfig_historylength"];
-        let Some((name, value)) = names.iter().find_map(|name| Some((*name, form.value(name)?))) else {
+        let Some((name, value)) = names.iter().find_map(|name| Some((*name, form.filled(name)?))) else {
             return Ok(self.history_max);
         };
         let number = value.trim().parse::<usize>().map_err(|_| invalid_value(name, value))?;

@@ -140,10 +140,8 @@ impl Room {
         let mut items = Vec::new();
         let mut named = BTreeSet::new();
         for (var, affiliation) in [(OWNERS, Affiliation::Owner), (ADMINS, Affiliation::Admin)] {
-            if form.get(var).is_none() {
-                continue;
-            }
-            let wanted: BTreeSet<_> = form.jids(var)?.into_iter().map(Jid::into_bare).collect();
+            let Some(wanted) = form.jids(var)? else { continue };
+            let wanted: BTreeSet<_> = wanted.into_iter().map(Jid::into_bare).collect();
             let change = |user: &BareJid, affiliation| Item::Affiliation {
                 user: user.clone(),
                 affiliation,

@@ -63,12 +63,13 @@ impl Room {
             let var = &field.var;
             let value = match field.kind {
                 Some(FieldKind::Boolean) => form.boolean(var)?.map(|yes| if yes { "1" } else { "0" }),
-                _ => form.get(var).map(|_| form.value(var).unwrap_or_default()),
+                Some(FieldKind::ListSingle) => form.filled(var),
+                _ => form.value(var),
             };
             let Some(value) = value else { continue };
             let is_offered = field.options.is_empty() || field.options.iter().any(|(it, _)| it == value);
             let values = if IN_CONFIG.contains(&var.as_str()) { &mut config.settings.0 } else { &mut new.0 };
-            if value == field.values.first().map_or("", String::as_str) {
+            if value.is_empty() || value == field.first() {
                 values.remove(var);
             } else if value.len() <= TEXT_BYTES_MAX && is_offered && is_valid(value) {
                 values.insert(var.clone(), value.to_owned());

@@ -1,4 +1,8 @@
 //! Data forms (XEP-0004) with the `FORM_TYPE` field of XEP-0068.
+//!
+//! All submitted forms follow one rule. An omitted field keeps its setting (§3.5), and each reader of [`Form`] returns `None` for it.
+//! An empty field clears a text or a list (§3.6). `<field/>` and `<field><value/></field>` are both empty.
+//! A boolean, a choice or a number cannot be empty, so [`Form::boolean`] and [`Form::filled`] read an empty field as omitted.
 
 use jid::Jid;
 use minidom::Element;
@@ -122,7 +126,7 @@ impl Form {
 
     /// The value of `FORM_TYPE`.
     pub fn form_type(&self) -> Option<&str> {
-        self.value("FORM_TYPE")
+        self.filled("FORM_TYPE")
     }
 
     /// The field with this name.
@@ -130,14 +134,19 @@ impl Form {
         self.fields.iter().find(|field| field.var == var)
     }
 
-    /// The first value of a field.
+    /// The text of a field, which can be empty. `None`: the field is omitted.
     pub fn value(&self, var: &str) -> Option<&str> {
-        self.values(var).first().map(String::as_str)
+        self.get(var).map(Field::first)
     }
 
-    /// All values of a field. Empty if the field is absent.
-    pub fn values(&self, var: &str) -> &[String] {
-        self.get(var).map_or(&[], |field| &field.values)
+    /// The value of a field that cannot be empty. `None`: the field is omitted or empty.
+    pub fn filled(&self, var: &str) -> Option<&str> {
+        self.value(var).filter(|text| !text.is_empty())
+    }
+
+    /// All values of a field. `None`: the field is omitted.
+    pub fn values(&self, var: &str) -> Option<&[String]> {
+        self.get(var).map(|field| if field.is_empty() { &[] } else { &field.values[..] })
     }
 
     /// A boolean value; `None` if the field is absent or empty.
@@ -145,21 +154,22 @@ impl Form {
     /// # Errors
     /// `bad-request` if the value is not a boolean.
     pub fn boolean(&self, var: &str) -> Result<Option<bool>, StanzaError> {
-        match self.value(var) {
-            None | Some("") => Ok(None),
+        match self.filled(var) {
+            None => Ok(None),
             Some("1" | "true") => Ok(Some(true)),
             Some("0" | "false") => Ok(Some(false)),
             Some(other) => Err(invalid_value(var, other)),
         }
     }
 
-    /// All addresses of a field.
+    /// All addresses of a field. `None`: the field is omitted.
     ///
     /// # Errors
     /// `jid-malformed` if a value is not an address.
-    pub fn jids(&self, var: &str) -> Result<Vec<Jid>, StanzaError> {
-        let texts = self.values(var).iter().map(|text| text.trim()).filter(|text| !text.is_empty());
-        Ok(texts.map(Jid::new).collect::<Result<_, _>>()?)
+    pub fn jids(&self, var: &str) -> Result<Option<Vec<Jid>>, StanzaError> {
+        let Some(values) = self.values(var) else { return Ok(None) };
+        let texts = values.iter().map(|text| text.trim()).filter(|text| !text.is_empty());
+        Ok(Some(texts.map(Jid::new).collect::<Result<_, _>>()?))
     }
 }
 
@@ -200,6 +210,16 @@ impl Field {
     /// A choice of any number of values.
     pub fn choices(var: impl Into<String>, options: &[(&str, &str)]) -> Self {
         Self { kind: Some(FieldKind::ListMulti), ..Self::choice(var, options) }
+    }
+
+    /// The first value, or the empty text.
+    pub fn first(&self) -> &str {
+        self.values.first().map_or("", String::as_str)
+    }
+
+    /// Whether the field has no values, or only empty ones.
+    pub fn is_empty(&self) -> bool {
+        self.values.iter().all(String::is_empty)
     }
 
     /// Sets the label.
@@ -338,7 +358,7 @@ mod tests {
         assert_eq!(read.form_type(), Some("urn:example"));
         assert_eq!(read.boolean("public"), Ok(Some(true)));
         assert_eq!(read.boolean("absent"), Ok(None));
-        assert_eq!(read.jids("jids").unwrap(), [Jid::new("a@b").unwrap(), Jid::new("c@d").unwrap()]);
+        assert_eq!(read.jids("jids").unwrap().unwrap(), [Jid::new("a@b").unwrap(), Jid::new("c@d").unwrap()]);
     }
 
     #[test]
@@ -348,7 +368,17 @@ mod tests {
         )
         .unwrap();
         assert_eq!((form.kind, form.form_type()), (FormKind::Submit, None));
-        assert_eq!(form.values("a"), ["1", "2"]);
+        assert_eq!(form.values("a").unwrap(), ["1", "2"]);
+    }
+
+    #[test]
+    fn an_empty_field_differs_from_an_omitted_one() {
+        for field in [Field::text("a"), Field::text("a").value("")] {
+            let form = Form::new(FormKind::Submit, "x").field(field);
+            let read = |var| (form.value(var), form.values(var), form.jids(var).unwrap(), form.filled(var));
+            assert_eq!(read("a"), (Some(""), Some(&[][..]), Some(vec![]), None));
+            assert_eq!(read("b"), (None, None, None, None));
+        }
     }
 
     #[test]
@@ -363,7 +393,7 @@ mod tests {
     fn a_value_that_is_not_of_its_kind_is_refused() {
         let form = Form::new(FormKind::Submit, "x").field(Field::text("b").value("maybe"));
         assert_eq!(form.boolean("b").unwrap_err().condition, Condition::BadRequest);
-        assert_eq!(form.jids("b").unwrap().len(), 1);
+        assert_eq!(form.jids("b").unwrap().unwrap().len(), 1);
         let form = Form::new(FormKind::Submit, "x").field(Field::text("j").value("@@"));
         assert_eq!(form.jids("j").unwrap_err().condition, Condition::JidMalformed);
     }

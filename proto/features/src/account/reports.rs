@@ -166,7 +166,7 @@ fn forward_to_origin(domain: &mut Host, reported: Jid, report: Element, step: &m
 fn abuse_contact(info: &Element, options: &Options) -> Option<Jid> {
     let forms = info.children().filter_map(|form| Form::parse(form).ok());
     let form = forms.into_iter().find(|form| form.form_type() == Some(ns::SERVER_INFO))?;
-    let addresses = form.values("abuse-addresses").iter().filter_map(|uri| uri.strip_prefix("xmpp:"));
+    let addresses = form.values("abuse-addresses")?.iter().filter_map(|uri| uri.strip_prefix("xmpp:"));
     let mut jids = addresses.filter_map(|address| Jid::new(address.split('?').next()?).ok());
     jids.find(|jid| options.host(jid.domain().as_str()).is_none())
 }

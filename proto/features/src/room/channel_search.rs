@@ -201,7 +201,7 @@ fn search(cx: &mut Cx<'_, '_, impl Responder>, iq: &Stanza) -> Result<IqAnswer, 
     };
     let page = Page::parse(element.get_child("set", ns::RSM))?;
     let fault = |error: StanzaError, name| error.detail(name, ns::CHANNEL_SEARCH_ERROR);
-    if asked.value("key").is_some_and(|key| ORDERS.iter().all(|(known, _)| *known != key)) {
+    if asked.filled("key").is_some_and(|key| ORDERS.iter().all(|(known, _)| *known != key)) {
         let error = Condition::FeatureNotImplemented
             .text("Rooms cannot be sorted by this.")
             .of_type(ErrorType::Modify);
@@ -224,8 +224,8 @@ fn search(cx: &mut Cx<'_, '_, impl Responder>, iq: &Stanza) -> Result<IqAnswer, 
     let min_users =
         asked.value("min_users").map(str::trim).filter(|min_users| !min_users.is_empty()).unwrap_or("0");
     let occupants_min = min_users.parse().map_err(|_| invalid_value("min_users", min_users))?;
-    let by_occupants = asked.value("key") == Some(ORDERS[1].0);
-    let types = asked.values("types");
+    let by_occupants = asked.filled("key") == Some(ORDERS[1].0);
+    let types = asked.values("types").unwrap_or_default();
     let result = |found: &[PublicRoom], set: Element, _: bool| {
         el("result", ns::CHANNEL_SEARCH).children_of(found.iter().map(item)).child(set)
     };

@@ -285,7 +285,7 @@ fn parse_form(step: &str, form: &Form, room_hats: &RoomHats) -> Result<HatChange
     if step == "destroy" {
         return Ok(HatChange::Destroyed(uri));
     }
-    let user = form.jids("hats#jid")?.into_iter().next();
+    let user = form.jids("hats#jid")?.into_iter().flatten().next();
     let user = user.ok_or_else(|| Condition::BadRequest.text("The form names no user."))?.into_bare();
     if step == "unassign" {
         return Ok(HatChange::Unassigned(user, uri));

@@ -35,14 +35,14 @@ fn password_field(var: &str, label: &str) -> Field {
 
 /// The one account that a form names.
 pub(super) fn account_in(call: &Call, form: &Form) -> Result<BareJid, StanzaError> {
-    let jids = form.jids("accountjid").map_err(|_| bad_request("bad-payload"))?;
+    let jids = form.jids("accountjid").map_err(|_| bad_request("bad-payload"))?.unwrap_or_default();
     let [jid] = &jids[..] else { return Err(bad_request("bad-payload").text("accountjid is missing")) };
     call.account(jid)
 }
 
 /// The addresses that a form names: at least one.
 fn jids_in(form: &Form) -> Result<Vec<Jid>, StanzaError> {
-    let jids = form.jids("accountjids").map_err(|_| bad_request("bad-payload"))?;
+    let jids = form.jids("accountjids").map_err(|_| bad_request("bad-payload"))?.unwrap_or_default();
     if jids.is_empty() { Err(bad_request("bad-payload").text("accountjids is missing")) } else { Ok(jids) }
 }
 
@@ -57,9 +57,9 @@ pub(super) fn accounts_in(call: &Call, form: &Form) -> Result<Vec<BareJid>, Stan
 
 /// The password in a form. If the form has `password-verify`, both values must be equal.
 fn password_in(form: &Form) -> Result<Box<str>, StanzaError> {
-    let password = form.value("password").filter(|password| !password.is_empty());
+    let password = form.filled("password");
     let password = password.ok_or_else(|| bad_request("bad-payload").text("password is missing"))?;
-    if form.get("password-verify").is_some() && form.value("password-verify") != Some(password) {
+    if form.value("password-verify").is_some_and(|again| again != password) {
         return Err(bad_request("bad-payload").text("The passwords differ."));
     }
     registration::check(password, 1)?;

@@ -209,7 +209,7 @@ fn authorize(
     form: &Form,
     env: &Env<'_>,
 ) -> Result<(), StanzaError> {
-    let named = ACCOUNT_FIELDS.into_iter().flat_map(|var| form.jids(var).unwrap_or_default());
+    let named = ACCOUNT_FIELDS.into_iter().flat_map(|var| form.jids(var).ok().flatten().unwrap_or_default());
     for account in named.filter_map(|jid| call.account(&jid).ok()) {
         let (principal, target) = (Principal::Client(requester), Target::Address(&account));
         if !env.options.allows(principal, scope, target) {

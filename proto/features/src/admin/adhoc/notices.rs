@@ -43,7 +43,7 @@ notices! {
 
 /// The lines of a field as one text.
 fn text(form: &Form, var: &str) -> Result<String, StanzaError> {
-    let text = form.values(var).join("\n");
+    let text = form.values(var).unwrap_or_default().join("\n");
     match text.trim() {
         "" => Err(bad_request("bad-payload").text(format!("{var} is missing"))),
         _ if text.len() > NOTICE_BYTES_MAX => {

@@ -64,7 +64,7 @@ pub(super) fn list_form(title: &str) -> Form {
 
 /// The number of items that the submitted form asks for. It is limited, because the list is sent as one stanza.
 pub(super) fn max_items(form: &Form) -> Result<usize, StanzaError> {
-    let Some(number) = form.value("max_items").filter(|it| !matches!(*it, "" | "none")) else {
+    let Some(number) = form.filled("max_items").filter(|it| *it != "none") else {
         return Ok(LIST_MAX);
     };
     Ok(LIST_MAX

@@ -110,6 +110,10 @@ impl<M: Responder> Command<M> for EditList {
         let jids = form
             .jids(self.var)
             .map_err(|_| bad_request("bad-payload").text("One entry is not a valid address."))?;
+        let Some(jids) = jids else {
+            call.warn("The form has no list, so nothing was changed.", cx.step);
+            return Ok(());
+        };
         if jids.len() > LIST_MAX {
             return Err(bad_request("bad-payload").text(format!("The list may have {LIST_MAX} entries.")));
         }

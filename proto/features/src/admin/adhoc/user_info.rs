@@ -155,7 +155,10 @@ impl<M: Responder> Command<M> for Statistics {
     }
 
     fn run(&self, cx: &mut Cx<'_, '_, M>, call: Call, form: &Form) -> Result<(), StanzaError> {
-        let named = ACCOUNT_FIELDS.into_iter().flat_map(|var| form.values(var)).filter(|jid| !jid.is_empty());
+        let named = ACCOUNT_FIELDS
+            .into_iter()
+            .flat_map(|var| form.values(var).unwrap_or_default())
+            .filter(|jid| !jid.is_empty());
         let named =
             named.map(|jid| call.account(&jid::Jid::new(jid).map_err(|_| bad_request("bad-payload"))?));
         let mut named = named.collect::<Result<BTreeSet<_>, _>>()?;

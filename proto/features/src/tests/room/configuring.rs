@@ -14,7 +14,7 @@ fn an_owner_gets_the_form_with_what_is_true() {
     assert_eq!(form.form_type(), Some(ns::MUC_ROOMCONFIG));
     assert_eq!(form.value("muc#roomconfig_roomname"), Some("Cave"));
     assert_eq!(form.value("muc#roomconfig_maxusers"), Some("10"));
-    assert_eq!(form.values("muc#roomconfig_roomowners"), ["crone1@shakespeare.lit"]);
+    assert_eq!(form.values("muc#roomconfig_roomowners").unwrap(), ["crone1@shakespeare.lit"]);
     assert_eq!(scene.asks(HAG, "get", GET), "iq error forbidden");
     assert_eq!(scene.configures(HAG, &[]), "iq error forbidden");
 }
@@ -156,4 +156,21 @@ fn each_occupant_is_notified_when_a_room_is_destroyed() {
     assert!(scene.world.room(ROOM).is_none());
     scene.says(HAG, &join("third"));
     assert!(scene.hears(HAG)[0].ends_with("110 201"), "the address is free again");
+}
+
+#[test]
+fn an_emptied_text_is_cleared_and_an_omitted_one_stays() {
+    for name in ["roomname", "roomdesc", "lang", "roomsecret"] {
+        for empty in ["", "<value/>"] {
+            let var = format!("muc#roomconfig_{name}");
+            let mut scene = Scene::open(&[(&var, "cauldron")]);
+            assert_eq!(scene.configures(CRONE, &[("muc#maxhistoryfetch", "")]), "result q");
+            assert!(scene.asks(CRONE, "get", GET).contains("cauldron"), "{name}");
+            let form =
+                format!("<x xmlns='{}' type='submit'><field var='{var}'>{empty}</field></x>", ns::DATA);
+            let query = format!("<query xmlns='{}'>{form}</query>", ns::MUC_OWNER);
+            assert_eq!(scene.asks(CRONE, "set", &query), "result q");
+            assert!(!scene.asks(CRONE, "get", GET).contains("cauldron"), "{name}");
+        }
+    }
 }

@@ -114,7 +114,7 @@ fn an_account_is_added_once() {
     );
     let listed = command(&office.runs(LIST, &[("max_items", &["25"])]));
     let form = Form::inside(&listed).unwrap().expect("a form");
-    assert_eq!(form.values("registereduserjids"), [TYBALT]);
+    assert_eq!(form.values("registereduserjids").unwrap(), [TYBALT]);
 }
 
 #[test]
@@ -304,7 +304,7 @@ fn a_disabled_account_is_listed_and_closed_until_it_is_enabled() {
     };
     let listed = |office: &mut AdminFixture| {
         let listed = command(&office.runs(DISABLED, &[("max_items", &["25"])]));
-        Form::inside(&listed).unwrap().expect("a form").values("disableduserjids").to_vec()
+        Form::inside(&listed).unwrap().expect("a form").values("disableduserjids").unwrap().to_vec()
     };
     assert_eq!(note(&office.runs(DISABLE, &[("accountjids", &[TYBALT])])).0, "info");
     assert!(office.world.ended(tybalt).is_some() && is_disabled(&office));

@@ -35,7 +35,7 @@ fn everybody_gets_the_message_of_the_day_once() {
     office.world.says(phone, "<presence/>");
     assert!(office.told(phone).is_empty());
     let asked = command(&office.says(office.admin, &format!("node='{ADMIN}edit-motd'"), ""));
-    assert_eq!(Form::inside(&asked).unwrap().unwrap().values("motd"), ["The ball", "is tonight."]);
+    assert_eq!(Form::inside(&asked).unwrap().unwrap().values("motd").unwrap(), ["The ball", "is tonight."]);
     office.says(office.admin, &format!("node='{ADMIN}delete-motd'"), "");
     let nurse = office.world.bind("nurse@capulet.lit/hall");
     office.world.says(nurse, "<presence/>");
@@ -69,7 +69,7 @@ fn online_users_are_listed_and_get_announcements() {
     assert_eq!(office.number("get-idle-users-num", "idleusersnum"), "1");
     let listed = command(&office.runs(&format!("{ADMIN}get-active-users"), &[("max_items", &["25"])]));
     let form = Form::inside(&listed).unwrap().unwrap();
-    assert_eq!(form.values("activeuserjids"), ["admin@capulet.lit", "juliet@capulet.lit"]);
+    assert_eq!(form.values("activeuserjids").unwrap(), ["admin@capulet.lit", "juliet@capulet.lit"]);
     office.told(juliet);
     office.sets("announce", "announcement", &["Supper."]);
     assert_eq!(office.told(juliet), ["Supper."]);
@@ -79,6 +79,8 @@ fn online_users_are_listed_and_get_announcements() {
 fn the_blacklist_blocks_stanzas() {
     let mut office = AdminFixture::new();
     office.sets("edit-blacklist", "blacklistjids", &["montague.lit", "tybalt@capulet.lit"]);
+    // A form that omits the list keeps it.
+    assert_eq!(note(&office.runs(&format!("{ADMIN}edit-blacklist"), &[])).0, "warn");
     let juliet = office.world.enter("juliet@capulet.lit/balcony");
     let romeo = office.world.enter("romeo@montague.lit/orchard");
     let tybalt = office.world.enter("tybalt@capulet.lit/street");
@@ -115,7 +117,7 @@ fn the_last_login_and_the_clients_of_an_account_are_reported() {
     let juliet = office.world.enter("juliet@capulet.lit/balcony");
     let told = |office: &mut AdminFixture, node: &str, var: &str, field: &str| {
         let answer = command(&office.runs(&format!("{ADMIN}{node}"), &[(var, &["juliet@capulet.lit"])]));
-        Form::inside(&answer).unwrap().expect("a form").values(field).to_vec()
+        Form::inside(&answer).unwrap().expect("a form").values(field).unwrap().to_vec()
     };
     let at = muster_proto::datetime::stamp(office.world.now);
     assert_eq!(
