@@ -1,21 +1,19 @@
 //! State that all actors of a node share. Actors call it directly, so no single actor handles all stanzas.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use arc_swap::ArcSwap;
 use jid::{BareJid, Jid};
-use muster_cluster::{Cluster, Member, Role, Slot, Table, simulation};
+use muster_cluster::{Cluster, Role, Slot, Table, simulation};
 use muster_proto::hooks::Features;
 use muster_proto::machine::{Env, Timestamp};
 use muster_proto::options::Options;
 
 use crate::accounts::AccountProviders;
-use crate::admin_lists::{OnlineIndex, PeerErrors};
 use crate::connection::fence::Fence;
 use crate::connection::registry::SocketRegistry;
-use crate::diagnostics::{LoginHistory, Tracer};
+use crate::diagnostics::Diagnostics;
 use crate::entity::Backpressure;
 use crate::entity::panic_guard::PanicGuard;
 use crate::executor::Executor;
@@ -23,11 +21,9 @@ use crate::federation::Dialer;
 use crate::groups::GroupReloads;
 use crate::handover::Handovers;
 use crate::kinds::{KindSpec, Kinds};
-use crate::overload::login_admission::{LoginAdmission, WAITING_MAX};
-use crate::overload::pacer::Pacer;
-use crate::overload::rate_limits::RateLimits;
+use crate::membership::Membership;
+use crate::overload::Overload;
 use crate::poison::Quarantine;
-use crate::push_failures::PushFailures;
 use crate::redacted::Redacted;
 use crate::replication::repair::ReplicaRepair;
 use crate::requests::Requests;
@@ -65,30 +61,18 @@ pub struct NodeContext {
     pub site_logs: crate::site::logs::SiteLogs,
     /// Messages that rooms have produced and not sent yet.
     pub backpressure: Backpressure,
-    /// The credit for bursts of clients and for busy rooms.
-    pub pacer: Pacer,
     /// Addresses whose entities panicked.
     pub panic_guard: PanicGuard,
     /// Inputs that have ended processes.
     pub quarantine: Quarantine,
-    /// Limits for connections and login attempts.
-    pub rate_limits: RateLimits,
-    /// App servers to which push notifications fail.
-    pub push_failures: PushFailures,
-    /// The accounts of this node that have a session.
-    pub online: OnlineIndex,
-    /// The last errors of connections to other servers and components.
-    pub peer_errors: PeerErrors,
-    /// Recent logins and failures.
-    pub logins: LoginHistory,
-    /// The traces of addresses.
-    pub tracer: Tracer,
     /// The requests between nodes and between sites.
-    pub requests: Requests,
-    /// Limits for concurrent logins.
-    pub login_admission: Arc<LoginAdmission>,
-    /// The memory of the entities of each domain that has a quota.
-    pub memory_by_domain: crate::entity::memory::MemoryByDomain,
+    pub requests: Arc<Requests>,
+    /// The members of the cluster, and their slots.
+    pub membership: Arc<Membership>,
+    /// The limits for connections, logins and bursts.
+    pub overload: Overload,
+    /// The records for administrators.
+    pub diagnostics: Arc<Diagnostics>,
     /// Whether the node is about to drain: it is not ready, and still takes connections.
     pub leaving: AtomicBool,
     /// Whether new connections are refused.
@@ -117,10 +101,6 @@ pub struct NodeContext {
     pub repair: ReplicaRepair,
     /// Whether all slots have arrived and all nodes had their replicas, at least once since the start.
     pub settled: AtomicBool,
-    table: ArcSwap<Table>,
-    /// See [`NodeContext::is_alone`].
-    alone: AtomicBool,
-    me: AtomicU64,
     cluster: OnceLock<Cluster<NodeMessage>>,
     log_jids: bool,
 }
@@ -152,59 +132,52 @@ impl NodeContext {
     pub fn new(parts: ContextParts) -> Arc<Self> {
         let idle_time_max = Duration::from_secs(parts.options.limits.idle_seconds_max);
         let sockets = SocketRegistry::new(&parts.executors, idle_time_max);
-        let rate_limits = RateLimits::new(parts.options.limits.clone(), parts.executors.len());
-        let login_admission = LoginAdmission::new(parts.options.limits.logins_at_once_max, WAITING_MAX);
         let panic_guard = PanicGuard::new((!parts.log_jids).then(|| parts.options.sasl_secret.clone()));
-        let context = Arc::new_cyclic(|context: &Weak<Self>| Self {
-            options: parts.options,
-            features: parts.features,
-            storage: parts.storage,
-            store_outage: StoreOutage::default(),
-            providers: parts.providers,
-            kinds: Kinds::new(parts.more_kinds, &parts.executors),
-            sockets,
-            dialer: OnceLock::new(),
-            site_links: Default::default(),
-            handovers: Handovers::default(),
-            deliveries: Deliveries::new(parts.executors[0].clone()),
-            site_logs: Default::default(),
-            backpressure: Backpressure::default(),
-            pacer: Pacer::new(parts.executors.len()),
-            panic_guard,
-            quarantine: Quarantine::default(),
-            login_admission,
-            memory_by_domain: Default::default(),
-            rate_limits,
-            online: OnlineIndex::default(),
-            peer_errors: PeerErrors::default(),
-            push_failures: PushFailures::default(),
-            logins: LoginHistory::default(),
-            tracer: Tracer::default(),
-            requests: Requests::new(context.clone(), parts.executors.clone()),
-            leaving: AtomicBool::new(false),
-            draining: AtomicBool::new(false),
-            fence: Fence::new(parts.fenced_time_max),
-            executors: parts.executors,
-            settings_outdated: Arc::default(),
-            group_reloads: GroupReloads::default(),
-            copy_requests: Default::default(),
-            site_calls: Default::default(),
-            file_deleter: OnceLock::new(),
-            administrator_removals: OnceLock::new(),
-            homes: Default::default(),
-            site_repairs: Default::default(),
-            repair: ReplicaRepair::new(parts.copies_min),
-            settled: AtomicBool::new(false),
-            table: ArcSwap::from_pointee(Table::default()),
-            alone: AtomicBool::new(true),
-            me: AtomicU64::new(0),
-            cluster: OnceLock::new(),
-            log_jids: parts.log_jids,
+        let context = Arc::new_cyclic(|context: &Weak<Self>| {
+            let membership = Arc::new(Membership::default());
+            let requests =
+                Arc::new(Requests::new(context.clone(), membership.clone(), parts.executors.clone()));
+            Self {
+                overload: Overload::new(&parts.options.limits, &parts.executors, &membership, &requests),
+                diagnostics: Diagnostics::new(&membership, &requests),
+                membership,
+                requests,
+                options: parts.options,
+                features: parts.features,
+                storage: parts.storage,
+                store_outage: StoreOutage::default(),
+                providers: parts.providers,
+                kinds: Kinds::new(parts.more_kinds, &parts.executors),
+                sockets,
+                dialer: OnceLock::new(),
+                site_links: Default::default(),
+                handovers: Handovers::default(),
+                deliveries: Deliveries::new(parts.executors[0].clone()),
+                site_logs: Default::default(),
+                backpressure: Backpressure::default(),
+                panic_guard,
+                quarantine: Quarantine::default(),
+                leaving: AtomicBool::new(false),
+                draining: AtomicBool::new(false),
+                fence: Fence::new(parts.fenced_time_max),
+                executors: parts.executors,
+                settings_outdated: Arc::default(),
+                group_reloads: GroupReloads::default(),
+                copy_requests: Default::default(),
+                site_calls: Default::default(),
+                file_deleter: OnceLock::new(),
+                administrator_removals: OnceLock::new(),
+                homes: Default::default(),
+                site_repairs: Default::default(),
+                repair: ReplicaRepair::new(parts.copies_min),
+                settled: AtomicBool::new(false),
+                cluster: OnceLock::new(),
+                log_jids: parts.log_jids,
+            }
         });
         context.requests.register::<crate::nodes::Broadcast>(&context);
         context.requests.register::<crate::nodes::CountSessions>(&context);
         context.requests.register::<crate::groups::ReloadGroup>(&context);
-        context.requests.register::<crate::diagnostics::Update>(&context);
         crate::site::handlers::register_requests(&context);
         context
     }
@@ -218,16 +191,6 @@ impl NodeContext {
     /// The cluster.
     pub fn cluster(&self) -> Option<&Cluster<NodeMessage>> {
         self.cluster.get()
-    }
-
-    /// This node's incarnation.
-    pub fn me(&self) -> u64 {
-        self.me.load(Ordering::Acquire)
-    }
-
-    /// Sets the incarnation after the node has joined again.
-    pub fn set_me(&self, incarnation: u64) {
-        self.me.store(incarnation, Ordering::Release);
     }
 
     /// Whether this node has no lease. It must not act as an owner then.
@@ -244,49 +207,12 @@ impl NodeContext {
         self.cluster.get().is_some_and(|cluster| !cluster.holds_lease())
     }
 
-    /// The current table of owners.
-    pub fn table(&self) -> Arc<Table> {
-        self.table.load_full()
-    }
-
-    /// Replaces the table of owners.
-    pub fn set_table(&self, table: Arc<Table>) {
-        let others = |member: &Member| member.incarnation.0 != self.me();
-        self.alone.store(!table.view().members.iter().any(others), Ordering::Release);
-        self.table.store(table);
-    }
-
-    /// Whether this node is the only member, including members that are down. Then no replica is needed, and no message
-    /// can arrive twice.
-    pub fn is_alone(&self) -> bool {
-        self.alone.load(Ordering::Acquire)
-    }
-
-    /// Whether `table` is still the current table.
-    pub fn is_current_table(&self, table: &Arc<Table>) -> bool {
-        Arc::ptr_eq(table, &self.table.load())
-    }
-
-    /// The epoch of the current table.
-    pub fn epoch(&self) -> u64 {
-        self.table.load().epoch()
-    }
-
     /// The role and the slot of the entity that serves an address.
     pub fn slot_of(&self, address: &BareJid) -> (Role, Slot) {
         match self.kinds.entity_for(address, None, &self.options) {
             Some((registry, entity)) => (registry.kind.role, Slot::of(entity.as_str().as_bytes())),
             None => (Role::Sessions, Slot::of(address.as_str().as_bytes())),
         }
-    }
-
-    /// The node that keeps the replicas of a slot that this node owns, if there is one.
-    pub fn backup(&self, role: Role, slot: u16) -> Option<u64> {
-        if self.is_alone() {
-            return None;
-        }
-        let backup = self.table.load().backup(role, Slot(slot)).map(|member| member.incarnation.0);
-        backup.filter(|backup| *backup != self.me())
     }
 
     /// Time, randomness and settings for one step of a machine.
@@ -319,9 +245,65 @@ impl NodeContext {
         });
     }
 
+    /// This node's incarnation.
+    pub fn me(&self) -> u64 {
+        self.membership.me()
+    }
+
+    /// Sets the incarnation after the node has joined again.
+    pub fn set_me(&self, incarnation: u64) {
+        self.membership.set_me(incarnation)
+    }
+
+    /// The current table of owners.
+    pub fn table(&self) -> Arc<Table> {
+        self.membership.table()
+    }
+
+    /// Replaces the table of owners.
+    pub fn set_table(&self, table: Arc<Table>) {
+        self.membership.set_table(table)
+    }
+
+    /// Whether this node is the only member, including members that are down. Then no replica is needed, and no message
+    /// can arrive twice.
+    pub fn is_alone(&self) -> bool {
+        self.membership.is_alone()
+    }
+
+    /// Whether `table` is still the current table.
+    pub fn is_current_table(&self, table: &Arc<Table>) -> bool {
+        self.membership.is_current_table(table)
+    }
+
+    /// The epoch of the current table.
+    pub fn epoch(&self) -> u64 {
+        self.membership.epoch()
+    }
+
+    /// The node that keeps the replicas of a slot that this node owns, if there is one.
+    pub fn backup(&self, role: Role, slot: u16) -> Option<u64> {
+        self.membership.backup(role, slot)
+    }
+
+    /// Whether this node owns a slot by its current table.
+    pub fn owns(&self, role: Role, slot: Slot) -> bool {
+        self.membership.owns(role, slot)
+    }
+
+    /// The other members that are up.
+    pub fn others(&self) -> Vec<u64> {
+        self.membership.others()
+    }
+
+    /// Whether that node is no member any more, by the current table.
+    pub fn is_dead(&self, node: u64) -> bool {
+        self.membership.is_dead(node)
+    }
+
     /// Counts something that was dropped on purpose, by kind.
     pub fn count_dropped(&self, what: &'static str) {
-        metrics::counter!("muster_dropped_total", "what" => what).increment(1);
+        crate::metrics::count_dropped(what);
     }
 }
 

@@ -7,16 +7,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use jid::{BareJid, Jid};
-use muster_cluster::hash64;
-use muster_proto::session::Order;
-use muster_proto::stanza::{Stanza, Trace};
+use jid::Jid;
+use muster_proto::stanza::Stanza;
 use tokio::sync::oneshot;
 
 use crate::context::NodeContext;
-use crate::replication::completion::{Completion, DeliveryContext, IdempotencyKey};
-use crate::requests::{NodeLinks, RequestError, RequestMessage, Requests};
-use crate::system::System;
+use crate::replication::completion::{Completion, DeliveryContext};
+use crate::requests::{NodeLinks, RequestError, RequestMessage};
 
 /// The time limit for an answer.
 const RESPONSE_TIME_MAX: Duration = Duration::from_secs(10);
@@ -27,7 +24,7 @@ fn response(id: u64, stanza: &Stanza) -> RequestMessage {
     RequestMessage::Response(id, Ok(String::from_utf8_lossy(&stanza.to_xml()).into()))
 }
 
-fn parse_response(xml: &str) -> Result<Stanza, RequestError> {
+pub(crate) fn parse_response(xml: &str) -> Result<Stanza, RequestError> {
     Stanza::parse(xml.as_bytes()).map_err(|_| RequestError::Failed("the response is no stanza".into()))
 }
 
@@ -51,7 +48,7 @@ impl NodeContext {
         Ok(())
     }
 
-    /// Whether the stanza refuses a message of [`System::send`]. An occupant's error goes to its room and does not count.
+    /// Whether the stanza refuses a message of [`crate::System::send`]. An occupant's error goes to its room and does not count.
     pub(crate) fn is_awaited_refusal(&self, stanza: &Stanza) -> bool {
         stanza.trace.is_awaited()
             && stanza.is_answer()
@@ -82,61 +79,6 @@ impl NodeContext {
             sent.ok_or(RequestError::Unreachable)?;
             parse_response(&pending.wait(RESPONSE_TIME_MAX).await?)
         }
-    }
-}
-
-impl System {
-    /// The requests between nodes and between sites.
-    pub fn requests(&self) -> &Requests {
-        &self.context().requests
-    }
-
-    /// Sends a request in the name of the server, and returns the answer.
-    ///
-    /// # Errors
-    /// There is no answer.
-    pub async fn request(&self, request: Stanza) -> Result<Stanza, RequestError> {
-        self.context().request_entity(request).await
-    }
-
-    /// Sends a message from a hosted domain or a local account, and waits until it is replicated, stored or refused.
-    /// Returns the error of a refusal. A message with the same key is accepted once within ten minutes, whichever nodes
-    /// send it. A refusal does not use up the key.
-    ///
-    /// # Errors
-    /// It is not known whether the message was accepted.
-    pub async fn send(&self, mut message: Stanza, key: Option<&str>) -> Result<Option<Stanza>, RequestError> {
-        let context = self.context();
-        let mut pending = context.requests.expect_response();
-        message.trace = Trace(pending.id);
-        let key = key.map(|key| IdempotencyKey::single(hash64(key.as_bytes())));
-        until_safe(|completion| context.route(message, DeliveryContext::new(completion, key))).await?;
-        // A node reports a refusal before it confirms the message, and links keep the order.
-        pending.response.try_recv().ok().map(|xml| parse_response(&xml?)).transpose()
-    }
-
-    /// Sends an order to the session of an account, and waits until its owner has carried it out.
-    ///
-    /// # Errors
-    /// It is not known whether the order was carried out.
-    pub async fn order(&self, account: &BareJid, order: Order) -> Result<(), RequestError> {
-        self.context().order_until_safe(account, order).await
-    }
-
-    /// Checks an attempt to log in over HTTP against the limits for clients. Returns its delay; `None`: too many
-    /// attempts have failed.
-    pub fn login_attempt(&self, address: std::net::IpAddr, account: Option<&BareJid>) -> Option<Duration> {
-        self.context().rate_limits.attempt(address, account).ok()
-    }
-
-    /// The password of an attempt could not be checked, so the attempt does not count against the rate limits.
-    pub fn login_undecided(&self, address: std::net::IpAddr, account: Option<&BareJid>) {
-        self.context().rate_limits.refund(address, account);
-    }
-
-    /// The account has logged in from this address.
-    pub fn login_succeeded(&self, address: std::net::IpAddr, account: &BareJid) {
-        self.context().rate_limits.succeeded(address, account);
     }
 }
 

@@ -1,7 +1,6 @@
 //! Connections, sessions and rooms as supervised actors. Decisions are made in `proto`.
 
 mod accounts;
-mod admin_lists;
 mod connection;
 mod context;
 pub mod diagnostics;
@@ -17,12 +16,11 @@ pub mod json;
 pub mod key_derivation;
 mod kinds;
 mod lists;
+mod membership;
 mod metrics;
 mod nodes;
 mod overload;
 mod poison;
-mod push_failures;
-mod queued_messages;
 mod redacted;
 mod registration;
 mod replication;
@@ -45,19 +43,18 @@ pub use accounts::{
     AccountProviders, AccountService, AccountSource, Accounts, CacheLimits, CodeFlow, FileDeleter,
     StoredAccounts, TokenVerifier,
 };
-pub use admin_lists::{OnlineAccount, PageRange, PeerError, PeerStatus};
 pub use connection::AcceptedStream;
 pub use connection::certificate_selection::select_certificates;
 pub use connection::listener::{ClientListener, ListenerTls};
 pub use context::now;
+pub use diagnostics::connections::{OnlineAccount, PageRange, PeerError, PeerStatus};
+pub use diagnostics::push_failures::FailingAppServer;
 pub use federation::Federation;
 pub use federation::name_servers::NameServers;
 pub use kinds::{EntityInput, EntityKind, KindId, KindSpec};
 pub use muster_storage::{self as storage, redis_stream};
 pub use overload::rate_limits::{Admission, network};
 pub use overload::{FairPermit, FairSemaphore, KeyedSemaphore, Permit};
-pub use push_failures::FailingAppServer;
-pub use queued_messages::keep_longest;
 pub use site::SiteError;
 pub use site::administration::{SiteCall, is_moving};
 pub use site::links::{LinkReport, LinkState};
@@ -65,4 +62,5 @@ pub use site::reads::LIST_TIME_MAX;
 pub use site::table::{SiteTableError, read_site_table, recovery_proof};
 pub use site::tls::{SiteJoinRequest, SiteTls};
 pub use status::{NodeStatus, RingSample, RingStatus, Status};
+pub use system::queued_messages::keep_longest;
 pub use system::{Setup, StartError, System};

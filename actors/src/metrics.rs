@@ -88,7 +88,7 @@ const OVER_BUDGET: &str = "muster_over_budget_total";
 pub fn describe() {
     crate::storage::measured::describe();
     crate::federation::peer_metrics::describe();
-    crate::push_failures::describe();
+    crate::diagnostics::push_failures::describe();
     crate::site::links::describe();
     crate::site::log_metrics::describe();
     for &(name, help) in GAUGES {
@@ -181,6 +181,11 @@ pub fn gauges(context: &NodeContext, load: Load) {
     gauge!("muster_under_replicated_slots").set(load.lacking as f64);
     gauge!("muster_slots_arriving").set(context.handovers.arriving_count() as f64);
     gauge!("muster_slots_leaving").set(context.handovers.leaving_count() as f64);
-    gauge!("muster_logins_waiting").set(context.login_admission.waiting() as f64);
+    gauge!("muster_logins_waiting").set(context.overload.login_admission.waiting() as f64);
     gauge!("muster_epoch").set(context.epoch() as f64);
+}
+
+/// Counts something that was dropped on purpose, by kind.
+pub fn count_dropped(what: &'static str) {
+    counter!("muster_dropped_total", "what" => what).increment(1);
 }

@@ -50,7 +50,7 @@ impl NodeContext {
         // An administrator may invite a whole school, which has one address.
         let from =
             from.filter(|_| !registrant.invitation.as_ref().is_some_and(|token| self.is_official(token)));
-        if let Some(peer) = from.filter(|peer| !self.rate_limits.register(*peer)) {
+        if let Some(peer) = from.filter(|peer| !self.overload.rate_limits.register(*peer)) {
             metrics::counter!("muster_registrations_refused_total").increment(1);
             tracing::info!(%peer, "too many accounts were registered from one address");
             let text = "Too many accounts were created from your address. Please try again tomorrow.";
@@ -58,7 +58,7 @@ impl NodeContext {
         }
         let made = self.create_account(registrant).await;
         if let (Err(_), Some(peer)) = (&made, from) {
-            self.rate_limits.refund_registration(peer);
+            self.overload.rate_limits.refund_registration(peer);
         }
         made
     }

@@ -92,7 +92,7 @@ impl NodeContext {
         delivery: &DeliveryContext,
     ) {
         if let Some(error) = stanza.error(error) {
-            self.tracer.refused_by_node(stanza, &error);
+            self.diagnostics.tracer.refused_by_node(stanza, &error);
             self.route(error, delivery.for_effect(REFUSED, 0));
         }
     }

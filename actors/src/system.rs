@@ -1,8 +1,12 @@
 //! Starts and stops the actors of a node.
 
+mod connections;
+mod diagnostics;
 mod domains;
 mod leaving;
 mod members;
+pub(crate) mod queued_messages;
+mod requests;
 mod restart;
 mod sites;
 mod status;
@@ -228,7 +232,7 @@ impl System {
     /// Accepts a connection of a simulation.
     pub fn connect(&self, pipe: Box<dyn Pipe>, listener: &Arc<ClientListener>) {
         let peer = std::net::IpAddr::from([127, 0, 0, 1]);
-        let Some((admission, _)) = self.context.rate_limits.admit(peer, false) else { return };
+        let Some((admission, _)) = self.context.overload.rate_limits.admit(peer, false) else { return };
         if !self.context.draining.load(Ordering::Relaxed) {
             let listener = listener.clone();
             let transport = AcceptedStream::Simulated(pipe);
@@ -241,7 +245,7 @@ impl System {
     /// Admits a connection from this address, with the time for which it must wait. `None`: the address has too many
     /// connections.
     pub fn admit(&self, peer: SocketAddr, listener: &ClientListener) -> Option<(Admission, Duration)> {
-        let admitted = self.context.rate_limits.admit(peer.ip(), listener.rate_limited);
+        let admitted = self.context.overload.rate_limits.admit(peer.ip(), listener.rate_limited);
         if admitted.is_none() {
             metrics::connection_refused();
         }
@@ -280,7 +284,7 @@ impl System {
 
     /// Counts a new connection against `limits.logins_per_second_max`. Returns the time for which it must wait.
     pub fn accept_delay(&self) -> Duration {
-        self.context.rate_limits.accept_delay(muster_cluster::clock::now())
+        self.context.overload.rate_limits.accept_delay(muster_cluster::clock::now())
     }
 
     /// The domains and limits.
@@ -397,7 +401,7 @@ impl System {
         let mut tables = self.cluster.watch();
         loop {
             let table = tables.borrow_and_update().clone();
-            self.context.share_traces(&table);
+            self.context.diagnostics.share_traces(&table);
             self.context.apply_table(table);
             // Only members are told of a change, and a node that died may have told only some of them.
             self.context.settings_outdated.all();
@@ -443,7 +447,7 @@ impl System {
     fn discard_state(&self, why: &str) {
         self.context.kinds.iter().for_each(|registry| registry.discard_all());
         self.context.deliveries.clear();
-        self.context.logins.clear();
+        self.context.diagnostics.logins.clear();
         self.context.handovers.clear();
         self.context.kinds.iter().for_each(|registry| registry.replicas.clear());
         let why = StreamError::with_text(StreamCondition::SystemShutdown, why);
@@ -467,7 +471,7 @@ impl System {
             // Missing replicas are reported for the new view after all entities have applied it.
             let load = Load { epoch: before, ..self.load() };
             before = self.context.epoch();
-            self.context.login_admission.expire(tokio::time::Instant::now());
+            self.context.overload.login_admission.expire(tokio::time::Instant::now());
             metrics::gauges(&self.context, load);
             self.cluster.report_load(load);
         }

@@ -10,7 +10,11 @@ const MECHANISMS: &[(&str, &[&str], &str)] = &[
 
     // Requests.
     ("RequestMessage::", &["actors/src/requests/", "actors/src/entity_requests.rs"], "a `Request`"),
-    (".expect_response(", &["actors/src/requests/", "actors/src/entity_requests.rs"], "`Requests::ask`"),
+    (
+        ".expect_response(",
+        &["actors/src/requests/", "actors/src/entity_requests.rs", "actors/src/system/requests.rs"],
+        "`Requests::ask`",
+    ),
     ("NodeMessage::Request(", &["actors/src/transport/"], "`Requests::ask`"),
     // Steps.
 

@@ -190,7 +190,7 @@ impl AccountEnvironment for AccountService {
         }
         changed.await?;
         if let (true, Process::Node(context)) = (is_removal, &self.process) {
-            context.erase_logins(address);
+            context.diagnostics.erase_logins(address);
         }
         Ok(())
     }

@@ -13,7 +13,7 @@ impl Socket {
     /// The attempt counts against the address before the check, because a client can leave after the error challenge.
     pub(super) fn verify_bearer(&mut self, check: BearerCheck, ctx: &mut Context<Self>) {
         let is_counted = self.listener.rate_limited && !check.token.is_empty();
-        let wait = match is_counted.then(|| self.context.rate_limits.attempt(self.peer(), None)) {
+        let wait = match is_counted.then(|| self.context.overload.rate_limits.attempt(self.peer(), None)) {
             None => Duration::ZERO,
             Some(Ok(wait)) => wait,
             Some(Err(_)) => {
@@ -33,7 +33,7 @@ impl Socket {
         ctx.spawn(verdict.into_actor(self).map(move |verdict, socket, ctx| {
             let Ok(verdict) = verdict else { return };
             if is_counted && !matches!(verdict.outcome, Err(BearerError::Invalid(_))) {
-                socket.context.rate_limits.refund(socket.peer(), None);
+                socket.context.overload.rate_limits.refund(socket.peer(), None);
             }
             if let Ok((account, found)) = &verdict.outcome {
                 socket.note_credentials(revision, account.clone(), found);

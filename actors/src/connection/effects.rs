@@ -153,7 +153,9 @@ impl Socket {
             (_, CloseReason::Failed(error)) if error.condition == StreamCondition::SystemShutdown => return,
             (_, CloseReason::Failed(error)) => error.to_string(),
         };
-        self.stream.account().inspect(|domain| self.context.record_peer_error(domain.as_str(), &why));
+        self.stream.account().inspect(|domain| {
+            self.context.diagnostics.peer_errors.record(&self.context.options, domain.as_str(), &why)
+        });
     }
 
     /// The account for a log line, if one has logged in.
@@ -164,7 +166,7 @@ impl Socket {
     fn on_logged_in(&mut self, account: &BareJid, method: LoginMethod) {
         metrics::counter!("muster_logins_total").increment(1);
         if self.take_attempt().as_ref() == Some(account) {
-            self.context.rate_limits.succeeded(self.peer(), account);
+            self.context.overload.rate_limits.succeeded(self.peer(), account);
         }
         self.record_login(account, method);
     }
@@ -176,7 +178,11 @@ impl Socket {
         let (mechanism, reason) = (&*method.mechanism, limit.unwrap_or(&*refusal.reason));
         tracing::info!(peer = %self.peer(), jid, mechanism, reason, %stream, "login failed");
         if let (Profile::Component, Some(domain)) = (self.listener.profile, account) {
-            self.context.record_peer_error(domain.as_str(), &format!("{reason} (from {})", self.peer()));
+            self.context.diagnostics.peer_errors.record(
+                &self.context.options,
+                domain.as_str(),
+                &format!("{reason} (from {})", self.peer()),
+            );
         }
         self.record_login_failure(account, &method, reason);
         // Only failures that can be password guesses count against the address and the account.
@@ -191,9 +197,9 @@ impl Socket {
         let is_counted = self.listener.rate_limited && mechanism != Mechanism::OAuthBearer.name();
         match (self.take_attempt(), is_judged && is_counted) {
             // The refund goes to the account that was charged. The client can name another account in the failed attempt.
-            (Some(charged), false) => self.context.rate_limits.refund(self.peer(), Some(&charged)),
+            (Some(charged), false) => self.context.overload.rate_limits.refund(self.peer(), Some(&charged)),
             // The login failed before the account was looked up.
-            (None, true) => drop(self.context.rate_limits.attempt(self.peer(), account)),
+            (None, true) => drop(self.context.overload.rate_limits.attempt(self.peer(), account)),
             (Some(_), true) | (None, false) => {}
         }
     }
@@ -204,7 +210,7 @@ impl Socket {
         if !self.listener.rate_limited {
             return self.fetch_keys(account, ctx);
         }
-        match self.context.rate_limits.attempt(self.peer(), Some(&account)) {
+        match self.context.overload.rate_limits.attempt(self.peer(), Some(&account)) {
             Ok(wait) => {
                 self.note_attempt(account.clone());
                 if wait.is_zero() {
@@ -273,7 +279,12 @@ impl Socket {
         ctx: &mut Context<Self>,
         then: impl FnOnce(&mut Self, &mut Context<Self>) + 'static,
     ) -> bool {
-        match self.context.login_admission.acquire(self.stream.domain().unwrap_or_default(), priority) {
+        match self
+            .context
+            .overload
+            .login_admission
+            .acquire(self.stream.domain().unwrap_or_default(), priority)
+        {
             AdmissionResult::Now(permit) => {
                 self.set_login_permit(Some(permit));
                 then(self, ctx);
@@ -302,7 +313,7 @@ impl Socket {
     /// Refuses a registration or an invitation if the address is over its rate limit, and returns whether it did. Every attempt
     /// counts as a failed login, so no client can register many accounts or try many tokens.
     fn throttle_registration(&mut self, ctx: &mut Context<Self>) -> bool {
-        let attempt = || self.context.rate_limits.attempt(self.peer(), None);
+        let attempt = || self.context.overload.rate_limits.attempt(self.peer(), None);
         let is_refused = self.listener.rate_limited && attempt() != Ok(Duration::ZERO);
         if is_refused {
             let text = "Too many attempts. Please try again in a minute.";

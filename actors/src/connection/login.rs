@@ -72,7 +72,7 @@ impl Socket {
     pub(super) fn admits_component(&self) -> bool {
         let is_limited = self.listener.rate_limited && self.listener.profile == Profile::Component;
         let Some(domain) = self.stream.account().filter(|_| is_limited) else { return true };
-        let limits = &self.context.rate_limits;
+        let limits = &self.context.overload.rate_limits;
         limits.attempt(self.peer(), Some(domain)).map(|_| limits.succeeded(self.peer(), domain)).is_ok()
     }
 

@@ -89,6 +89,6 @@ impl Socket {
         };
         let (mechanism, client) = (&*method.mechanism, method.software.as_deref());
         let attempt = LoginAttempt { account, address: self.peer(), transport, mechanism, client };
-        self.context.record_login(&attempt, result);
+        self.context.diagnostics.record_login(&self.context.options, &attempt, result);
     }
 }

@@ -42,7 +42,7 @@ impl Socket {
                 && self.unsent_bytes() >= self.context.options.limits.unsent_bytes_max / 2,
             needs_read_credit: !has_unparsed && self.sid.is_some() && self.io.is_readable(cx),
         };
-        let wait = self.gate.check(status, &self.context, |admitted| {
+        let wait = self.gate.check(status, &self.context.overload.pacer, |admitted| {
             ctx.spawn(fut::wrap_future::<_, Self>(admitted).map(|(), socket, _| {
                 socket.gate.admit();
                 socket.wake();

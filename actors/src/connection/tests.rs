@@ -168,7 +168,7 @@ async fn an_unknown_mechanism_gives_no_further_guess() {
         client.set_nonblocking(true).unwrap();
         let mut client = TcpStream::from_std(client).unwrap();
         let (peer, romeo) = (client.local_addr().unwrap().ip(), "romeo@capulet.lit".parse().unwrap());
-        let use_up = || while context.rate_limits.attempt(peer, Some(&romeo)).is_ok() {};
+        let use_up = || while context.overload.rate_limits.attempt(peer, Some(&romeo)).is_ok() {};
         let header = header.replace("to=", &format!("from='{named}@capulet.lit' to="));
         client.write_all(header.as_bytes()).await.unwrap();
         hears(&mut client, "</stream:features>").await;
@@ -228,7 +228,7 @@ fn clients_are_not_silent_while_their_data_is_unread() {
 fn logins_that_wait_for_the_server_have_more_time() {
     actix::System::new().block_on(async {
         let context = context(Limits { login_seconds_max: 1, ..Limits::default() }).await;
-        let inside = || match context.login_admission.acquire("", LoginPriority::Authenticate) {
+        let inside = || match context.overload.login_admission.acquire("", LoginPriority::Authenticate) {
             AdmissionResult::Now(permit) => Some(permit),
             AdmissionResult::Later(_) | AdmissionResult::Full => None,
         };

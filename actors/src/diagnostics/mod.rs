@@ -3,25 +3,29 @@
 //! Both are in the memory of the nodes, so they work while the store is unavailable. The node that answers an administrator
 //! collects the parts of all nodes.
 
+pub(crate) mod connections;
 mod logins;
 mod observation;
+pub(crate) mod push_failures;
 mod trace;
 
-use std::collections::HashMap;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use jid::BareJid;
 use muster_cluster::{State, Table};
+use muster_proto::options::Options;
 use muster_proto::site::SiteId;
 use serde::{Deserialize, Serialize};
 
-use crate::context::{NodeContext, now};
-use crate::requests::Request;
-use crate::system::System;
+use crate::membership::Membership;
+use crate::now;
+use crate::requests::{Request, Requests};
+use connections::{OnlineIndex, PeerErrors};
 pub use logins::{LoginAttempt, LoginCopy, LoginHistory, LoginRecord, LoginResult, RATE_LIMITED};
 pub(crate) use observation::Observation;
 pub use observation::Peer;
+use push_failures::PushFailures;
 pub use trace::{TooManyTraces, Trace, TraceDirection, TraceEvent, TraceOutcome, TracePage, Tracer};
 
 /// The interval at which a node copies logins and repeats its traces.
@@ -33,7 +37,7 @@ const TEXT_CHARS_MAX: usize = 160;
 
 /// A message to another node.
 #[derive(Serialize, Deserialize)]
-pub(crate) enum Update {
+enum Update {
     /// The traces that the sender knows.
     Traces(Vec<Trace>),
     /// Records for the receiver to keep.
@@ -44,18 +48,18 @@ pub(crate) enum Update {
 
 impl Request for Update {
     const NAME: &'static str = "diagnostics";
-    type State = NodeContext;
+    type State = Diagnostics;
     type Response = ();
 
-    fn on_arrival(&self, context: &Arc<NodeContext>) {
+    fn on_arrival(&self, diagnostics: &Arc<Diagnostics>) {
         match self {
-            Self::Traces(traces) => context.tracer.merge(traces.clone(), now()),
-            Self::Logins(copies) => context.logins.merge(copies.clone()),
-            Self::Removed(account) => context.logins.erase(account),
+            Self::Traces(traces) => diagnostics.tracer.merge(traces.clone(), now()),
+            Self::Logins(copies) => diagnostics.logins.merge(copies.clone()),
+            Self::Removed(account) => diagnostics.logins.erase(account),
         }
     }
 
-    async fn answer(self, _: Arc<NodeContext>, _: SiteId) -> Result<(), String> {
+    async fn answer(self, _: Arc<Diagnostics>, _: SiteId) -> Result<(), String> {
         Ok(())
     }
 }
@@ -71,7 +75,57 @@ fn printable(text: &str) -> String {
     }
 }
 
-impl NodeContext {
+/// The records that a node keeps for administrators.
+pub struct Diagnostics {
+    /// Recent logins and failures.
+    pub logins: LoginHistory,
+    /// The traces of addresses.
+    pub tracer: Tracer,
+    /// The accounts of this node that have a session.
+    pub online: OnlineIndex,
+    /// The last errors of connections to other servers and components.
+    pub peer_errors: PeerErrors,
+    /// App servers to which push notifications fail.
+    pub push_failures: PushFailures,
+    membership: Arc<Membership>,
+    requests: Arc<Requests>,
+}
+
+impl Diagnostics {
+    pub(crate) fn new(membership: &Arc<Membership>, requests: &Arc<Requests>) -> Arc<Self> {
+        let diagnostics = Arc::new(Self {
+            logins: LoginHistory::default(),
+            tracer: Tracer::default(),
+            online: OnlineIndex::default(),
+            peer_errors: PeerErrors::default(),
+            push_failures: PushFailures::default(),
+            membership: membership.clone(),
+            requests: requests.clone(),
+        });
+        requests.register::<Update>(&diagnostics);
+        diagnostics
+    }
+
+    /// Copies logins, and expires logins and traces. Never ends.
+    pub(crate) async fn run(&self, options: &Options) {
+        let mut known = Vec::new();
+        for tick in (0..EXPIRY_TICKS).cycle() {
+            tokio::time::sleep(TICK).await;
+            self.end_traces(options);
+            self.share_traces(&self.membership.table());
+            let successors = self.successors();
+            if successors != known {
+                // The node with the other copy of a record may be gone.
+                self.logins.copy_again();
+                known = successors;
+            }
+            self.copy_logins(&known);
+            if tick == 0 {
+                self.logins.expire(now());
+            }
+        }
+    }
+
     /// Sends the traces to the members of a view. Links keep the order, so a new node has them before its first entity.
     pub fn share_traces(&self, table: &Table) {
         let traces = self.tracer.all();
@@ -80,24 +134,24 @@ impl NodeContext {
         }
         let update = Update::Traces(traces);
         let members = table.view().members.iter().filter(|member| member.state != State::Down);
-        for node in members.map(|member| member.incarnation.0).filter(|node| *node != self.me()) {
+        for node in members.map(|member| member.incarnation.0).filter(|node| *node != self.membership.me()) {
             // The next tick repeats the message.
             drop(self.requests.tell(node, &update));
         }
     }
 
     /// Ends the traces that have expired, and those of inactive domains.
-    fn end_traces(&self) {
+    fn end_traces(&self, options: &Options) {
         let is_inactive = |trace: &Trace| {
-            trace.jid.rsplit('@').next().is_some_and(|domain| self.options.unavailability(domain).is_some())
+            trace.jid.rsplit('@').next().is_some_and(|domain| options.unavailability(domain).is_some())
         };
         let (ended, now) = (self.tracer.all().into_iter().filter(is_inactive), now());
         self.tracer.merge(ended.map(|trace| Trace { until: now.0, stopped: true, ..trace }).collect(), now);
     }
 
     /// Adds an attempt to the login history, if it names an account of a hosted domain.
-    pub fn record_login(&self, attempt: &LoginAttempt<'_>, result: LoginResult<'_>) {
-        if self.is_account(attempt.account) {
+    pub fn record_login(&self, options: &Options, attempt: &LoginAttempt<'_>, result: LoginResult<'_>) {
+        if attempt.account.node().is_some() && options.domain(attempt.account.domain().as_str()).is_some() {
             self.logins.record(attempt, result, now());
         }
     }
@@ -108,7 +162,7 @@ impl NodeContext {
             return;
         }
         self.logins.erase(account.as_str());
-        for node in self.others() {
+        for node in self.membership.others() {
             // A node that cannot be reached leaves the cluster, and then forgets all logins.
             drop(self.requests.tell(node, &Update::Removed(account.to_string())));
         }
@@ -116,13 +170,13 @@ impl NodeContext {
 
     /// The other members in the order of their names, beginning after this node.
     fn successors(&self) -> Vec<u64> {
-        let table = self.table();
+        let table = self.membership.table();
         let members = table.view().members.iter().filter(|member| member.state != State::Down);
         let mut members: Vec<_> = members.map(|it| (it.node.to_string(), it.incarnation.0)).collect();
         members.sort();
-        let own = members.iter().position(|(_, node)| *node == self.me()).unwrap_or_default();
+        let own = members.iter().position(|(_, node)| *node == self.membership.me()).unwrap_or_default();
         members.rotate_left(own);
-        members.into_iter().map(|(_, node)| node).filter(|node| *node != self.me()).collect()
+        members.into_iter().map(|(_, node)| node).filter(|node| *node != self.membership.me()).collect()
     }
 
     /// Copies records to the first successor that takes them.
@@ -131,85 +185,9 @@ impl NodeContext {
         if !copies.is_empty() && !successors.is_empty() {
             let update = Update::Logins(copies);
             if !successors.iter().any(|node| self.requests.tell(*node, &update).is_ok()) {
-                self.count_dropped("diagnostics");
+                crate::metrics::count_dropped("diagnostics");
             }
         }
-    }
-}
-
-/// Copies logins, and expires logins and traces, while the node runs.
-async fn run(context: Weak<NodeContext>) {
-    let mut known = Vec::new();
-    for tick in (0..EXPIRY_TICKS).cycle() {
-        tokio::time::sleep(TICK).await;
-        let Some(context) = context.upgrade() else { return };
-        context.end_traces();
-        context.share_traces(&context.table());
-        let successors = context.successors();
-        if successors != known {
-            // The node with the other copy of a record may be gone.
-            context.logins.copy_again();
-            known = successors;
-        }
-        context.copy_logins(&known);
-        if tick == 0 {
-            context.logins.expire(now());
-        }
-    }
-}
-
-impl System {
-    /// Starts the login history of the node with this name, and the expiry of traces. With 0 days no login is recorded.
-    pub fn start_diagnostics(&self, node: &str, login_days: u16) {
-        self.context().logins.turn_on(node, login_days);
-        actix_rt::spawn(run(Arc::downgrade(self.context())));
-    }
-
-    /// This node's part of the login history.
-    pub fn logins(&self) -> &LoginHistory {
-        &self.context().logins
-    }
-
-    /// Adds an attempt that did not come over XMPP to the login history.
-    pub fn record_login(&self, attempt: &LoginAttempt<'_>, result: LoginResult<'_>) {
-        self.context().record_login(attempt, result);
-    }
-
-    /// The traces that run, and those that have ended recently.
-    pub fn traces(&self) -> Vec<Trace> {
-        self.context().tracer.all()
-    }
-
-    /// Starts a trace, and waits until the other nodes have it. `who` has [`Trace::who`] and [`Trace::tenant`].
-    ///
-    /// # Errors
-    /// Too many traces run.
-    pub async fn start_trace(
-        &self,
-        jid: &BareJid,
-        who: (&str, Option<&str>),
-        time: Duration,
-    ) -> Result<Trace, TooManyTraces> {
-        let trace = self.context().tracer.start(jid, who, time, now())?;
-        self.publish_traces().await;
-        Ok(trace)
-    }
-
-    /// Ends a trace on all nodes. Its events stay readable for some minutes.
-    pub async fn stop_trace(&self, trace: Trace) {
-        let now = now();
-        self.context().tracer.merge(vec![Trace { until: now.0, stopped: true, ..trace }], now);
-        self.publish_traces().await;
-    }
-
-    /// The events of a trace that this node has recorded. `positions` has the reader's position in each node's buffer.
-    pub fn trace_page(&self, id: &str, positions: &HashMap<u32, u64>) -> Option<TracePage> {
-        self.context().tracer.page(id, positions)
-    }
-
-    async fn publish_traces(&self) {
-        self.context().share_traces(&self.context().table());
-        self.context().await_nodes().await;
     }
 }
 

@@ -129,7 +129,7 @@ impl Observation {
         input: Option<&Input>,
     ) -> Option<Box<Self>> {
         let stanza = input.and_then(crate::entity::input::stanza);
-        let mut observation = Self::new(&context.tracer, entity.clone(), stanza.cloned());
+        let mut observation = Self::new(&context.diagnostics.tracer, entity.clone(), stanza.cloned());
         if stanza.is_some_and(|stanza| !observation.is_traced(stanza)) {
             return None;
         }

@@ -12,10 +12,10 @@ use muster_proto::machine::{Effect, Machine};
 use muster_proto::stanza::{Condition, Stanza};
 use tokio::time::Instant;
 
-use super::fair_queue::FairQueue;
 use super::{Call, EntityActor, EntityKind, State, input};
 use crate::context::NodeContext;
 use crate::entity::mailbox::Envelope;
+use crate::overload::fair_queue::FairQueue;
 
 /// Interval at which a room checks the load of the links again.
 const CONGESTION_CHECK_INTERVAL: Duration = Duration::from_millis(20);
@@ -117,7 +117,7 @@ impl<M: EntityKind> EntityActor<M> {
         postponed.copies += effects.iter().map(copies).sum::<usize>();
         if postponed.copies >= COPIES_AT_ONCE && !postponed.is_waiting {
             let cost = std::mem::take(&mut postponed.copies) / COPIES_PER_UNIT;
-            if let Some(admitted) = self.context.pace(cost) {
+            if let Some(admitted) = self.context.overload.pacer.pace(cost) {
                 self.wait_for(admitted, ctx);
             }
         }

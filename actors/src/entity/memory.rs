@@ -2,15 +2,13 @@
 //!
 //! An entity is measured some time after a step, so a stanza pays for no measurement. Other domains are not measured.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use actix::{AsyncContext, Context};
 use jid::BareJid;
-use muster_cluster::map::HashMap;
 use muster_proto::session::{Input, SessionRequest};
-use parking_lot::Mutex;
 
 use super::{EntityActor, EntityKind, State, input};
 use crate::context::NodeContext;
@@ -21,9 +19,6 @@ const DELAY: Duration = Duration::from_secs(1);
 const ENTITY_BYTES: usize = 4 * 1024;
 /// The memory of a client's connection, in bytes.
 const CLIENT_BYTES: usize = 16 * 1024;
-
-/// The bytes of each domain at this node.
-pub type MemoryByDomain = Mutex<HashMap<String, Weak<AtomicU64>>>;
 
 /// The part of one entity in the bytes of its domain.
 pub(super) struct MemoryShare {
@@ -37,10 +32,7 @@ impl MemoryShare {
     pub(super) fn new(context: &NodeContext, address: &BareJid) -> Option<Box<Self>> {
         let (domain, _) = context.options.domains.find(address.domain().as_str())?;
         domain.quota.memory_bytes_max?;
-        let mut all = context.memory_by_domain.lock();
-        let entry = all.entry(domain.name.clone()).or_default();
-        let total = entry.upgrade().unwrap_or_default();
-        *entry = Arc::downgrade(&total);
+        let total = context.overload.memory_of(&domain.name);
         Some(Box::new(Self { total, bytes: 0, is_timer_set: false }))
     }
 

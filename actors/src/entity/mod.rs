@@ -8,7 +8,6 @@ mod backpressure;
 pub(crate) mod call;
 mod client_inputs;
 mod effects;
-pub(crate) mod fair_queue;
 mod handover;
 mod home;
 mod idle;
@@ -364,7 +363,7 @@ impl<M: EntityKind> EntityActor<M> {
         }
         out.budget_excess.iter().for_each(|excess| crate::metrics::over_budget(&context, excess));
         out.expired.iter().for_each(|expired| crate::metrics::archive_expired(&context, expired));
-        out.pushes.iter().for_each(|report| context.push_failures.record(report, now));
+        out.pushes.iter().for_each(|report| context.diagnostics.push_failures.record(report, now));
         if delivery.arrival.is_some() {
             if out.changed {
                 self.dedup_until = Some(Instant::now() + Duration::from_secs(SILENT_SECONDS));

@@ -23,7 +23,11 @@ impl<M: EntityKind> EntityActor<M> {
             self.context.kinds.of::<M>().recount_sessions(before, now);
         }
         if before.sessions != now.sessions {
-            self.context.online.recount(&self.address, before.sessions as usize, now.sessions as usize);
+            self.context.diagnostics.online.recount(
+                &self.address,
+                before.sessions as usize,
+                now.sessions as usize,
+            );
         }
     }
 }

@@ -13,7 +13,7 @@ impl<M: EntityKind> EntityActor<M> {
     #[inline]
     pub(super) fn observe(&self, input: Option<&Input>) -> Option<Box<Observation>> {
         match &self.state {
-            State::Ready(machine) if self.context.tracer.is_on() => {
+            State::Ready(machine) if self.context.diagnostics.tracer.is_on() => {
                 Observation::begin(&self.context, &self.address, machine.as_ref(), input)
             }
             _ => None,

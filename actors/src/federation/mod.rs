@@ -238,7 +238,7 @@ impl NodeContext {
         listener: &Arc<ClientListener>,
         attempt: Attempt,
     ) {
-        let Some((admission, _)) = self.rate_limits.admit(peer.ip(), false) else { return };
+        let Some((admission, _)) = self.overload.rate_limits.admit(peer.ip(), false) else { return };
         let (listener, attempt) = (listener.clone(), Some(Box::new(attempt)));
         self.sockets.open(self, Connection { transport, listener, admission, attempt });
     }
@@ -287,7 +287,7 @@ impl Attempt {
             peer_metrics::failed(to);
             // Anybody can send a dialback key for any domain, and could displace the errors that concern our users.
             if let ResultReceiver::Domain = self.receiver {
-                self.context.record_peer_error(to, why);
+                self.context.diagnostics.peer_errors.record(&self.context.options, to, why);
             }
             tracing::info!(%from, to, why, "another server could not be reached");
         }

@@ -118,17 +118,6 @@ pub(super) fn current_source() -> Option<MessageSource> {
 }
 
 impl NodeContext {
-    /// Whether this node owns a slot by its current table.
-    pub fn owns(&self, role: Role, slot: Slot) -> bool {
-        self.table().owner(role, slot).is_some_and(|owner| owner.incarnation.0 == self.me())
-    }
-
-    /// The other members that are up.
-    pub fn others(&self) -> Vec<u64> {
-        let is_there = |member: &&Member| member.state != State::Down && member.incarnation.0 != self.me();
-        self.table().view().members.iter().filter(is_there).map(|member| member.incarnation.0).collect()
-    }
-
     /// Reports to all nodes that this node has applied a view, after every arbiter has finished its work under the previous
     /// one.
     pub(super) fn send_view_ack(self: &Arc<Self>, epoch: u64) {

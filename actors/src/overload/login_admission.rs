@@ -16,7 +16,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::{KeyedSemaphore, Permit};
-use crate::entity::fair_queue::FairQueue;
+use crate::overload::fair_queue::FairQueue;
 
 /// The maximum time for which a login holds a permit, because a dead owner does not answer.
 const HOLD_MAX: Duration = Duration::from_secs(2);

@@ -6,12 +6,13 @@
 //! | [`KeyedSemaphore`] | concurrent use, in total and for each key |
 //! | [`FairSemaphore`] | the same with a queue, in which domains take turns |
 //! | [`EvictionOrder`](eviction::EvictionOrder) | the share of a domain in a full table |
-//! | [`Pacer`](pacer::Pacer) | work to the rate at which queues stay short |
+//! | [`Pacer`] | work to the rate at which queues stay short |
 //! | [`ReadGate`](read_gate::ReadGate) | the reads of one socket |
 //!
 //! [`rate_limits`] applies the first two to IP addresses. [`login_admission`] and [`handshakes`] order the work of logins.
 
 pub mod eviction;
+pub(crate) mod fair_queue;
 pub mod handshakes;
 pub mod login_admission;
 pub mod pacer;
@@ -19,4 +20,54 @@ pub mod rate_limits;
 pub mod read_gate;
 mod semaphore;
 
+use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, Weak};
+
+use muster_cluster::map::HashMap;
+use muster_proto::options::Limits;
+use parking_lot::Mutex;
+
+use crate::executor::Executor;
+use crate::membership::Membership;
+use crate::requests::Requests;
+use login_admission::{LoginAdmission, WAITING_MAX};
+use pacer::Pacer;
+use rate_limits::RateLimits;
 pub use semaphore::{FairPermit, FairSemaphore, KeyedSemaphore, Permit};
+
+/// The overload state that the actors of a node share.
+pub struct Overload {
+    /// The credit for bursts of clients and for busy rooms.
+    pub pacer: Arc<Pacer>,
+    /// Limits for connections and login attempts.
+    pub rate_limits: RateLimits,
+    /// Limits for concurrent logins.
+    pub login_admission: Arc<LoginAdmission>,
+    /// The memory of the entities of each domain that has a quota.
+    memory_by_domain: Mutex<HashMap<String, Weak<AtomicU64>>>,
+}
+
+impl Overload {
+    pub(crate) fn new(
+        limits: &Limits,
+        executors: &[Executor],
+        membership: &Arc<Membership>,
+        requests: &Arc<Requests>,
+    ) -> Self {
+        Self {
+            pacer: Arc::new(Pacer::new(executors.to_vec(), membership.clone(), requests.clone())),
+            rate_limits: RateLimits::new(limits.clone(), executors.len()),
+            login_admission: LoginAdmission::new(limits.logins_at_once_max, WAITING_MAX),
+            memory_by_domain: Mutex::default(),
+        }
+    }
+
+    /// The counter of the bytes that the entities of a domain use at this node.
+    pub(crate) fn memory_of(&self, domain: &str) -> Arc<AtomicU64> {
+        let mut all = self.memory_by_domain.lock();
+        let entry = all.entry(domain.to_owned()).or_default();
+        let total = entry.upgrade().unwrap_or_default();
+        *entry = Arc::downgrade(&total);
+        total
+    }
+}

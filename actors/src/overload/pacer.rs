@@ -16,13 +16,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use muster_cluster::{Incarnation, simulation};
+use muster_cluster::simulation;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
-use crate::context::NodeContext;
 use crate::executor::Executor;
+use crate::membership::Membership;
+use crate::requests::Requests;
 
 /// How the credit of a class of work follows the delay.
 #[derive(Clone, Copy)]
@@ -113,22 +114,24 @@ impl Round {
 }
 
 /// The credit of a node for bulk work.
-pub struct Pacer(Mutex<BulkRound>);
+pub struct Pacer {
+    bulk: Mutex<BulkRound>,
+    executors: Vec<Executor>,
+    membership: Arc<Membership>,
+    requests: Arc<Requests>,
+}
 
 struct BulkRound {
     round: Round,
     began: Instant,
 }
 
-impl Pacer {
-    /// The pacer of a node with this number of actor threads.
-    pub fn new(threads: usize) -> Self {
-        let round = Round::new(WorkClass { credit_max: BULK.credit_max * threads, ..BULK }, CREDIT_INITIAL);
-        Self(Mutex::new(BulkRound { round, began: Instant::now() }))
-    }
-}
-
 impl BulkRound {
+    fn new(threads: usize) -> Self {
+        let round = Round::new(WorkClass { credit_max: BULK.credit_max * threads, ..BULK }, CREDIT_INITIAL);
+        Self { round, began: Instant::now() }
+    }
+
     /// Replaces old credit first, because the next burst may cost more for each stanza than the last one did.
     fn acquire(&mut self, cost: usize, now: Instant) -> Option<oneshot::Receiver<()>> {
         let lifetimes = now.duration_since(self.began).as_millis() / CREDIT_LIFETIME.as_millis();
@@ -147,10 +150,18 @@ impl BulkRound {
     }
 }
 
-impl NodeContext {
+impl Pacer {
+    pub(super) fn new(
+        executors: Vec<Executor>,
+        membership: Arc<Membership>,
+        requests: Arc<Requests>,
+    ) -> Self {
+        Self { bulk: Mutex::new(BulkRound::new(executors.len())), executors, membership, requests }
+    }
+
     /// Takes credit for bulk work. `None`: the caller may continue at once. Otherwise it waits for the future.
     pub fn pace(self: &Arc<Self>, cost: usize) -> Option<impl Future<Output = ()> + use<>> {
-        let mut bulk = self.pacer.0.lock();
+        let mut bulk = self.bulk.lock();
         let admitted = bulk.acquire(cost, Instant::now())?;
         if !std::mem::replace(&mut bulk.round.is_running, true) {
             actix_rt::spawn(self.clone().run_bulk_rounds());
@@ -186,29 +197,21 @@ impl NodeContext {
     /// Runs rounds until no producer waits.
     async fn run_bulk_rounds(self: Arc<Self>) {
         loop {
-            let mut nodes = self.others();
+            let mut nodes = self.membership.others();
             while nodes.len() > NODES_MAX {
                 nodes.swap_remove(simulation::random() as usize % nodes.len());
             }
-            nodes.push(self.me());
-            let delays = join_all(nodes.into_iter().map(|node| self.queueing_delay(node))).await;
+            nodes.push(self.membership.me());
+            let delays =
+                join_all(nodes.into_iter().map(|node| self.requests.queueing_delay(node, DELAY_MAX))).await;
             let delay = delays.into_iter().max().unwrap_or_default();
             if delay > BULK.delay_target {
                 metrics::counter!("muster_bursts_slowed_total").increment(1);
             }
-            if !self.pacer.0.lock().next(delay, Instant::now()) {
+            if !self.bulk.lock().next(delay, Instant::now()) {
                 return;
             }
         }
-    }
-
-    /// The time that a barrier to a node spends in queues. The distance to the node does not count.
-    async fn queueing_delay(self: &Arc<Self>, node: u64) -> Duration {
-        let rtt = self.cluster().and_then(|cluster| cluster.rtt(Incarnation(node))).unwrap_or_default();
-        // The additional half covers jitter.
-        let (distance, since) = (rtt * 3 / 2, Instant::now());
-        drop(self.requests.barrier(node, distance + DELAY_MAX).await);
-        since.elapsed().saturating_sub(distance)
     }
 }
 
@@ -236,7 +239,7 @@ mod tests {
     #[test]
     fn credit_follows_the_delay_and_expires() {
         let pacer = Pacer::new(2);
-        let round = &mut *pacer.0.lock();
+        let round = &mut *bulk.lock();
         let now = round.began;
         assert_eq!(spend(round, now), CREDIT_INITIAL);
         (0..30).for_each(|_| assert!(!round.next(Duration::ZERO, now)));
@@ -252,7 +255,7 @@ mod tests {
     #[test]
     fn each_round_admits_the_next_producer_whatever_its_cost() {
         let pacer = Pacer::new(1);
-        let round = &mut *pacer.0.lock();
+        let round = &mut *bulk.lock();
         let now = round.began;
         spend(round, now);
         let mut producers = [1_000, 1, 1].map(|cost| round.acquire(cost, now + WAIT_MAX).unwrap());

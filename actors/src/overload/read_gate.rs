@@ -8,7 +8,7 @@ use std::time::Duration;
 use metrics::{Counter, counter};
 use muster_proto::token_bucket::{Rate, TokenBucket};
 
-use crate::context::NodeContext;
+use super::pacer::Pacer;
 
 /// Why a socket takes no input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -85,7 +85,7 @@ impl ReadGate {
     pub fn check(
         &mut self,
         socket: SocketStatus,
-        context: &Arc<NodeContext>,
+        pacer: &Arc<Pacer>,
         spawn: impl FnOnce(Pin<Box<dyn Future<Output = ()>>>),
     ) -> Option<WaitReason> {
         let reads = !socket.has_unparsed;
@@ -94,7 +94,7 @@ impl ReadGate {
             () if reads && socket.awaits_login => Some(WaitReason::Login),
             () if socket.is_window_full => Some(WaitReason::SessionBacklog),
             () if reads && socket.is_output_full => Some(WaitReason::SlowReader),
-            () => self.take_credit(reads && socket.needs_read_credit, context, spawn),
+            () => self.take_credit(reads && socket.needs_read_credit, pacer, spawn),
         };
         if let Some(reason) = reason.filter(|_| reason != self.last) {
             static WAITS: LazyLock<[Counter; LABELS.len()]> =
@@ -108,7 +108,7 @@ impl ReadGate {
     fn take_credit(
         &mut self,
         needs_read_credit: bool,
-        context: &Arc<NodeContext>,
+        pacer: &Arc<Pacer>,
         spawn: impl FnOnce(Pin<Box<dyn Future<Output = ()>>>),
     ) -> Option<WaitReason> {
         match self.credit {
@@ -116,7 +116,7 @@ impl ReadGate {
             Credit::AwaitsRead => return Some(WaitReason::NodeOverload),
             Credit::HasRead | Credit::Free => {}
             Credit::NeedsBulk => {
-                if let Some(admitted) = context.pace(1) {
+                if let Some(admitted) = pacer.pace(1) {
                     self.credit = Credit::AwaitsBulk;
                     spawn(Box::pin(admitted));
                     return Some(WaitReason::Burst);
@@ -124,7 +124,7 @@ impl ReadGate {
             }
         }
         let has_read_credit = std::mem::take(&mut self.credit) == Credit::HasRead;
-        let admitted = (needs_read_credit && !has_read_credit).then(|| context.pace_read())??;
+        let admitted = (needs_read_credit && !has_read_credit).then(|| pacer.pace_read())??;
         self.credit = Credit::AwaitsRead;
         spawn(Box::pin(admitted));
         Some(WaitReason::NodeOverload)
@@ -200,7 +200,7 @@ mod tests {
     #[actix::test]
     async fn the_gate_names_the_reason_of_each_wait() {
         let context = testing::context(Features::new(vec![]), Limits::default()).await;
-        let check = |gate: &mut ReadGate, socket| gate.check(socket, &context, drop);
+        let check = |gate: &mut ReadGate, socket| gate.check(socket, &context.overload.pacer, drop);
         let (gate, idle) = (&mut ReadGate::default(), SocketStatus::default());
         let batch = SocketStatus { has_unparsed: true, is_output_full: true, ..idle };
         for (socket, reason) in [
@@ -215,7 +215,7 @@ mod tests {
         gate.resume();
 
         // No barrier runs, because this test does not yield. Credit does not expire while a producer waits.
-        while context.pace(1).is_none() {}
+        while context.overload.pacer.pace(1).is_none() {}
         let session = SocketStatus { needs_read_credit: true, ..idle };
         assert_eq!(check(gate, session), None, "an ordinary read does not wait for bulk credit");
         gate.note_burst();

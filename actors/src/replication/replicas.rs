@@ -161,11 +161,6 @@ fn slot_of(address: &BareJid) -> u16 {
 }
 
 impl NodeContext {
-    /// Whether that node is no member any more, by the current table.
-    pub fn is_dead(&self, node: u64) -> bool {
-        self.table().member_of(Incarnation(node)).is_none_or(|member| member.state == State::Down)
-    }
-
     /// Turns replicas of dead owners into entities, before any message is routed to them here. `wanted` gets the role,
     /// the owner and the slot of each replica.
     pub fn promote(self: &Arc<Self>, wanted: impl Fn(Role, u64, u16) -> bool) -> Vec<(KindId, BareJid)> {

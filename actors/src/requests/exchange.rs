@@ -34,9 +34,9 @@ pub enum RequestMessage {
 
 /// The links that carry requests.
 pub(crate) trait NodeLinks: Send + Sync {
-    /// This node, and then the other running members.
-    fn nodes(&self) -> Vec<u64>;
-    /// The site of these nodes.
+    /// The round-trip time of the link to a node. It is zero without a link.
+    fn rtt(&self, node: u64) -> Duration;
+    /// The site of this node.
     fn site(&self) -> SiteId;
     /// Passes a message to [`Requests::receive`] of a node, at once if it is this node.
     fn deliver(&self, to: u64, message: RequestMessage) -> Result<(), RequestError>;
@@ -98,7 +98,7 @@ impl Requests {
         &self,
         request: &R,
     ) -> impl Future<Output = Vec<Result<R::Response, RequestError>>> + use<R> {
-        self.ask_each(self.links().map(|links| links.nodes()).unwrap_or_default(), request)
+        self.ask_each([self.membership.me()].into_iter().chain(self.membership.others()).collect(), request)
     }
 
     /// Sends a request to which the node sends no response. That node counts a failure.
@@ -122,6 +122,15 @@ impl Requests {
             sent?;
             pending.wait(time_max).await.map(drop)
         }
+    }
+
+    /// The time that a barrier to a node spends in queues, up to `delay_max`. The distance to the node does not count.
+    pub(crate) async fn queueing_delay(&self, node: u64, delay_max: Duration) -> Duration {
+        let rtt = self.links().map(|links| links.rtt(node)).unwrap_or_default();
+        // The additional half covers jitter.
+        let (distance, since) = (rtt * 3 / 2, tokio::time::Instant::now());
+        drop(self.barrier(node, distance + delay_max).await);
+        since.elapsed().saturating_sub(distance)
     }
 
     /// Reserves an id. It is unpredictable, so that no client can forge the response to a stanza.

@@ -22,6 +22,7 @@ use serde_json::Value;
 use tokio::sync::Semaphore;
 
 use crate::executor::Executor;
+use crate::membership::Membership;
 pub(crate) use exchange::{NodeLinks, RequestMessage};
 
 /// The number of requests of nodes that this node answers at once. Further ones get [`RequestError::Busy`].
@@ -121,6 +122,7 @@ struct Handler {
 /// The requests that this node answers, and those for whose responses it waits.
 pub struct Requests {
     links: Weak<dyn NodeLinks>,
+    membership: Arc<Membership>,
     executors: Vec<Executor>,
     handlers: RwLock<BTreeMap<&'static str, Handler>>,
     pending: exchange::PendingTable,
@@ -128,9 +130,13 @@ pub struct Requests {
 }
 
 impl Requests {
-    pub(crate) fn new(links: Weak<dyn NodeLinks>, executors: Vec<Executor>) -> Self {
+    pub(crate) fn new(
+        links: Weak<dyn NodeLinks>,
+        membership: Arc<Membership>,
+        executors: Vec<Executor>,
+    ) -> Self {
         let answers = Arc::new(Semaphore::new(ANSWERS_MAX));
-        Self { links, executors, handlers: RwLock::default(), pending: Arc::default(), answers }
+        Self { links, membership, executors, handlers: RwLock::default(), pending: Arc::default(), answers }
     }
 
     /// Answers a request for as long as the caller keeps `state` alive. The first thread of the actors answers nodes.

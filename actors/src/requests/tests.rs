@@ -44,7 +44,7 @@ fn with_node(test: impl AsyncFnOnce(&Requests, u64, Arc<AtomicU32>)) {
         let features = muster_proto::hooks::Features::new(vec![]);
         let (context, sum) = (crate::testing::context(features, Default::default()).await, Arc::default());
         context.requests.register::<Add>(&sum);
-        test(&context.requests, context.requests.links().unwrap().nodes()[0], sum).await;
+        test(&context.requests, context.membership.me(), sum).await;
         assert!(context.requests.pending.lock().is_empty());
     });
 }

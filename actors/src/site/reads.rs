@@ -8,7 +8,6 @@ use futures_util::future::{LocalBoxFuture, join, join_all};
 use muster_proto::machine::Read;
 use muster_proto::site::SiteId;
 use muster_proto::site::reads::{Gathered, ReplyPart};
-use muster_proto::site::trust::Senders;
 use muster_proto::store::{Reply, StoreError};
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;

@@ -1,9 +1,10 @@
 //! Receives the messages of other nodes, each on one arbiter, and passes them on at once.
 
 use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
 
 use jid::BareJid;
-use muster_cluster::{Body, BodyError, Inbox, Lsn, Peer, Slot, Unreadable};
+use muster_cluster::{Body, BodyError, Inbox, Incarnation, Lsn, Peer, Slot, Unreadable};
 use muster_proto::site::SiteId;
 
 use crate::context::NodeContext;
@@ -57,8 +58,8 @@ impl Inbox<NodeMessage> for Dispatcher {
 }
 
 impl NodeLinks for NodeContext {
-    fn nodes(&self) -> Vec<u64> {
-        [self.me()].into_iter().chain(self.others()).collect()
+    fn rtt(&self, node: u64) -> Duration {
+        self.cluster().and_then(|cluster| cluster.rtt(Incarnation(node))).unwrap_or_default()
     }
 
     fn site(&self) -> SiteId {

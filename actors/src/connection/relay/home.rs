@@ -56,7 +56,8 @@ impl NodeContext {
                 return;
             }
             // The visited site has delayed the connection already.
-            let Some((admission, _)) = context.rate_limits.admit(client.address, client.is_rate_limited)
+            let Some((admission, _)) =
+                context.overload.rate_limits.admit(client.address, client.is_rate_limited)
             else {
                 return crate::metrics::connection_refused();
             };

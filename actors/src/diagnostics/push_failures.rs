@@ -8,8 +8,6 @@ use muster_proto::push::{PushFailure, PushOutcome, PushReport};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use crate::System;
-
 /// The number of remembered app servers. Users choose the names, so the server with the fewest failures is evicted.
 const SERVERS_MAX: usize = 32;
 /// An app server is forgotten this long after its last failure, in milliseconds.
@@ -87,7 +85,7 @@ impl PushFailures {
         servers.insert(domain.to_string(), FailingAppServer { reason, failures, at: now });
     }
 
-    fn recent(&self, now: Timestamp) -> BTreeMap<String, FailingAppServer> {
+    pub(crate) fn recent(&self, now: Timestamp) -> BTreeMap<String, FailingAppServer> {
         let mut servers = self.0.lock().clone();
         servers.retain(|_, server| server.is_recent(now));
         servers
@@ -97,13 +95,6 @@ impl PushFailures {
 impl FailingAppServer {
     fn is_recent(&self, now: Timestamp) -> bool {
         now.0 < self.at.0 + MEMORY_MILLIS
-    }
-}
-
-impl System {
-    /// The app servers to which notifications of this node have failed in the last hour, by domain.
-    pub fn failing_app_servers(&self) -> BTreeMap<String, FailingAppServer> {
-        self.context().push_failures.recent(crate::now())
     }
 }
 

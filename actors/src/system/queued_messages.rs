@@ -4,7 +4,7 @@ use muster_proto::session::{QueuedMessages, Session};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 
-use crate::admin_lists::INSPECT_TIME_MAX;
+use super::connections::INSPECT_TIME_MAX;
 use crate::context::now;
 use crate::system::System;
 

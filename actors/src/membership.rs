@@ -1,0 +1,86 @@
+//! The table of owners by which this node acts, and the place of this node in it. Nodes are named by their incarnations.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use arc_swap::ArcSwap;
+use muster_cluster::{Member, Role, Slot, State, Table};
+
+/// The members of the cluster and their slots, as this node has applied them.
+pub struct Membership {
+    table: ArcSwap<Table>,
+    /// See [`Membership::is_alone`].
+    alone: AtomicBool,
+    me: AtomicU64,
+}
+
+impl Default for Membership {
+    fn default() -> Self {
+        Self { table: ArcSwap::default(), alone: AtomicBool::new(true), me: AtomicU64::new(0) }
+    }
+}
+
+impl Membership {
+    /// This node's incarnation.
+    pub fn me(&self) -> u64 {
+        self.me.load(Ordering::Acquire)
+    }
+
+    /// Sets the incarnation after the node has joined again.
+    pub fn set_me(&self, incarnation: u64) {
+        self.me.store(incarnation, Ordering::Release);
+    }
+
+    /// The current table of owners.
+    pub fn table(&self) -> Arc<Table> {
+        self.table.load_full()
+    }
+
+    /// Replaces the table of owners.
+    pub fn set_table(&self, table: Arc<Table>) {
+        let others = |member: &Member| member.incarnation.0 != self.me();
+        self.alone.store(!table.view().members.iter().any(others), Ordering::Release);
+        self.table.store(table);
+    }
+
+    /// Whether this node is the only member, including members that are down. Then no replica is needed, and no message
+    /// can arrive twice.
+    pub fn is_alone(&self) -> bool {
+        self.alone.load(Ordering::Acquire)
+    }
+
+    /// Whether `table` is still the current table.
+    pub fn is_current_table(&self, table: &Arc<Table>) -> bool {
+        Arc::ptr_eq(table, &self.table.load())
+    }
+
+    /// The epoch of the current table.
+    pub fn epoch(&self) -> u64 {
+        self.table.load().epoch()
+    }
+
+    /// The node that keeps the replicas of a slot that this node owns, if there is one.
+    pub fn backup(&self, role: Role, slot: u16) -> Option<u64> {
+        if self.is_alone() {
+            return None;
+        }
+        let backup = self.table.load().backup(role, Slot(slot)).map(|member| member.incarnation.0);
+        backup.filter(|backup| *backup != self.me())
+    }
+
+    /// Whether this node owns a slot by its current table.
+    pub fn owns(&self, role: Role, slot: Slot) -> bool {
+        self.table().owner(role, slot).is_some_and(|owner| owner.incarnation.0 == self.me())
+    }
+
+    /// The other members that are up.
+    pub fn others(&self) -> Vec<u64> {
+        let is_there = |member: &&Member| member.state != State::Down && member.incarnation.0 != self.me();
+        self.table().view().members.iter().filter(is_there).map(|member| member.incarnation.0).collect()
+    }
+
+    /// Whether that node is no member any more, by the current table.
+    pub fn is_dead(&self, node: u64) -> bool {
+        self.table().member_of(Incarnation(node)).is_none_or(|member| member.state == State::Down)
+    }
+}

@@ -1,0 +1,72 @@
+//! The login history, the traces and the failing app servers of this node, for administrators.
+
+use std::collections::{BTreeMap, HashMap};
+use std::time::Duration;
+
+use jid::BareJid;
+
+use super::System;
+use crate::diagnostics::push_failures::FailingAppServer;
+use crate::diagnostics::{LoginAttempt, LoginHistory, LoginResult, TooManyTraces, Trace, TracePage};
+use crate::now;
+
+impl System {
+    /// Starts the login history of the node with this name, and the expiry of traces. With 0 days no login is recorded.
+    pub fn start_diagnostics(&self, node: &str, login_days: u16) {
+        self.context.diagnostics.logins.turn_on(node, login_days);
+        let context = self.context.clone();
+        actix_rt::spawn(async move { context.diagnostics.run(&context.options).await });
+    }
+
+    /// This node's part of the login history.
+    pub fn logins(&self) -> &LoginHistory {
+        &self.context.diagnostics.logins
+    }
+
+    /// Adds an attempt that did not come over XMPP to the login history.
+    pub fn record_login(&self, attempt: &LoginAttempt<'_>, result: LoginResult<'_>) {
+        self.context.diagnostics.record_login(&self.context.options, attempt, result);
+    }
+
+    /// The traces that run, and those that have ended recently.
+    pub fn traces(&self) -> Vec<Trace> {
+        self.context.diagnostics.tracer.all()
+    }
+
+    /// Starts a trace, and waits until the other nodes have it. `who` has [`Trace::who`] and [`Trace::tenant`].
+    ///
+    /// # Errors
+    /// Too many traces run.
+    pub async fn start_trace(
+        &self,
+        jid: &BareJid,
+        who: (&str, Option<&str>),
+        time: Duration,
+    ) -> Result<Trace, TooManyTraces> {
+        let trace = self.context.diagnostics.tracer.start(jid, who, time, now())?;
+        self.publish_traces().await;
+        Ok(trace)
+    }
+
+    /// Ends a trace on all nodes. Its events stay readable for some minutes.
+    pub async fn stop_trace(&self, trace: Trace) {
+        let now = now();
+        self.context.diagnostics.tracer.merge(vec![Trace { until: now.0, stopped: true, ..trace }], now);
+        self.publish_traces().await;
+    }
+
+    /// The events of a trace that this node has recorded. `positions` has the reader's position in each node's buffer.
+    pub fn trace_page(&self, id: &str, positions: &HashMap<u32, u64>) -> Option<TracePage> {
+        self.context.diagnostics.tracer.page(id, positions)
+    }
+
+    async fn publish_traces(&self) {
+        self.context.diagnostics.share_traces(&self.context.table());
+        self.context.await_nodes().await;
+    }
+
+    /// The app servers to which notifications of this node have failed in the last hour, by domain.
+    pub fn failing_app_servers(&self) -> BTreeMap<String, FailingAppServer> {
+        self.context.diagnostics.push_failures.recent(now())
+    }
+}
