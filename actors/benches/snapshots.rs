@@ -31,7 +31,7 @@ fn stanza(name: &str, bytes: usize) -> Stanza {
 
 /// An account with so many contacts and clients; each client has so many messages of this size to acknowledge.
 fn account(contacts: usize, name_bytes: usize, clients: u64, messages: usize, bytes: usize) -> Session {
-    let mut session = Session::new(BareJid::new("juliet@capulet.example").unwrap(), vec![]);
+    let mut session = Session::new(BareJid::new("juliet@capulet.example").unwrap());
     for number in 0..contacts {
         let item = roster::Item {
             name: Some("n".repeat(name_bytes)),
@@ -72,7 +72,7 @@ fn account(contacts: usize, name_bytes: usize, clients: u64, messages: usize, by
 
 /// A room with so many occupants, whose presences have this size.
 fn room(occupants: usize, bytes: usize) -> Room {
-    let mut room = Room::new(BareJid::new("coven@conference.capulet.example").unwrap(), vec![]);
+    let mut room = Room::new(BareJid::new("coven@conference.capulet.example").unwrap());
     for number in 0..occupants {
         let user = FullJid::new(&format!("witch-{number}@montague.example/cave")).unwrap();
         room.apply(room::Change::Entered(Occupant {

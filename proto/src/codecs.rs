@@ -1,9 +1,12 @@
 //! The stored forms of XML values.
 
+use std::fmt::Display;
+
 use minidom::Element;
 
 use crate::stanza::Stanza;
 use crate::store::Codec;
+use crate::store::catalogue::Table;
 use crate::xml::{parse, writer};
 
 /// A whole stanza with its namespace.
@@ -24,4 +27,16 @@ pub fn to_xml(element: &Element) -> Vec<u8> {
     let mut bytes = vec![];
     writer::element(element, "", &mut bytes);
     bytes
+}
+
+/// Parses an element that was read as bytes. `None`: it is damaged, which is reported.
+///
+/// A reader of many values parses them one by one, because a tree takes many times the memory of its XML.
+pub fn element(table: &Table, owner: impl AsRef<str>, field: impl Display, xml: &[u8]) -> Option<Element> {
+    parse(xml).ok_or_else(|| table.report_damage(owner.as_ref(), &field.to_string())).ok()
+}
+
+/// As [`element`], for a stanza.
+pub fn stanza(table: &Table, owner: impl AsRef<str>, field: impl Display, xml: &[u8]) -> Option<Stanza> {
+    Stanza::parse(xml).map_err(|_| table.report_damage(owner.as_ref(), &field.to_string())).ok()
 }

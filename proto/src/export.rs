@@ -6,28 +6,52 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use jid::BareJid;
 use minidom::Element;
 
-use crate::archive;
 use crate::hooks::States;
 use crate::machine::Timestamp;
 use crate::ns;
-use crate::pubsub::{Node, Nodes, Subscription};
+use crate::profile::{PRIVATE, VCARD};
+use crate::pubsub::{Node, Nodes, PUBSUB, Subscription, content_field, parse_payload};
 use crate::sasl::{Credentials, Hash};
+use crate::session::offline::OFFLINE;
 use crate::session::roster;
-use crate::store::{Collection, collection};
-use crate::xml::{self, Build, el, writer};
+use crate::session::roster::{REQUESTS, ROSTER};
+use crate::store::{Store, StoreError};
+use crate::xml::{Build, el, writer};
+use crate::{archive, codecs};
 
-/// Stored fields by collection. A document is one field without a name.
-pub type Stored = HashMap<Collection, Vec<(String, Vec<u8>)>>;
+/// The stored data of an account, except its keys and its messages.
+pub struct Stored {
+    /// The account.
+    pub account: BareJid,
+    /// The contacts.
+    pub roster: Vec<(BareJid, roster::Item)>,
+    /// The fields of [`PRIVATE`], as XML.
+    pub private: Vec<(String, Vec<u8>)>,
+    /// The vCard.
+    pub vcard: Option<Element>,
+    /// The states of features.
+    pub states: States,
+    requests: Vec<(BareJid, Vec<u8>)>,
+    payloads: Vec<(String, Vec<u8>)>,
+}
 
-/// The collections that [`contents`] needs.
-pub const COLLECTIONS: [Collection; 6] = [
-    collection::ROSTER,
-    collection::REQUESTS,
-    collection::PRIVATE,
-    collection::VCARD,
-    collection::FEATURES,
-    collection::PUBSUB,
-];
+impl Stored {
+    /// Reads the data.
+    ///
+    /// # Errors
+    /// The store failed, or the state of a feature is damaged.
+    pub async fn read(store: &impl Store, account: &BareJid) -> Result<Self, StoreError> {
+        Ok(Self {
+            account: account.clone(),
+            roster: ROSTER.all(account).read(store).await?,
+            private: PRIVATE.raw().all(account).read(store).await?,
+            vcard: VCARD.get(account).read(store).await?,
+            states: States::select(account).read(store).await?,
+            requests: REQUESTS.raw().all(account).read(store).await?,
+            payloads: PUBSUB.raw().all(account).read(store).await?,
+        })
+    }
+}
 
 /// The beginning and the end of the document (§4).
 pub const DOCUMENT: [&[u8]; 2] =
@@ -87,36 +111,33 @@ pub const WAITING: [&[u8]; 2] = [b"<offline-messages>\n", b"</offline-messages>\
 pub const ARCHIVE: [&[u8]; 2] = [b"<archive xmlns='urn:xmpp:pie:0#mam'>\n", b"</archive>\n"];
 
 /// Everything except messages: contacts, subscription requests, private XML, the vCard, personal events, and `more`.
-pub fn contents(mut stored: Stored, nodes: &PersonalNodes, more: Option<Element>) -> Vec<u8> {
-    let mut take = |collection| stored.remove(collection).unwrap_or_default();
-    let contact = |(jid, json): (String, Vec<u8>)| {
-        let item = serde_json::from_slice(&json).ok()?;
-        Some(roster::element(&BareJid::new(&jid).ok()?, Some(&item)))
-    };
-    let contacts = take(collection::ROSTER).into_iter().filter_map(contact);
+pub fn contents(stored: Stored, nodes: &PersonalNodes, more: Option<Element>) -> Vec<u8> {
+    let Stored { account, roster, private, vcard, requests, .. } = &stored;
+    let contacts = roster.iter().map(|(jid, item)| roster::element(jid, Some(item)));
+    let requests = requests.iter().filter_map(|(jid, xml)| codecs::element(&REQUESTS, account, jid, xml));
     let parts = vec![el("query", ns::ROSTER).children_of(contacts)];
-    let parts = parts.into_iter().chain(elements(take(collection::REQUESTS)));
+    let parts = parts.into_iter().chain(requests);
     let mut out: Vec<u8> = parts.flat_map(|part| line(&part, ns::PIE)).collect();
-    let private = take(collection::PRIVATE);
     // An empty element ends the import of ejabberd.
     if !private.is_empty() {
-        writer::list(&el("query", ns::PRIVATE), ns::PIE, elements(private), &mut out);
+        let private = private.iter().filter_map(|(name, xml)| codecs::element(&PRIVATE, account, name, xml));
+        writer::list(&el("query", ns::PRIVATE), ns::PIE, private, &mut out);
         out.push(b'\n');
     }
-    out.extend(elements(take(collection::VCARD)).flat_map(|vcard| line(&vcard, ns::PIE)));
-    out.extend(more.iter().flat_map(|element| line(element, ns::PIE)));
+    out.extend(vcard.iter().chain(&more).flat_map(|element| line(element, ns::PIE)));
     nodes.write(&mut out);
     out
 }
 
 /// A waiting message.
-pub fn waiting(xml: &[u8]) -> Vec<u8> {
-    xml::parse(xml).map(|message| line(&message, ns::PIE)).unwrap_or_default()
+pub fn waiting(account: &BareJid, id: u64, xml: &[u8]) -> Vec<u8> {
+    codecs::element(&OFFLINE, account, id, xml).map(|message| line(&message, ns::PIE)).unwrap_or_default()
 }
 
 /// A message of the archive.
-pub fn archived(id: u64, xml: &[u8]) -> Vec<u8> {
-    line(&archive::result(None, id, crate::xml::parse(xml)), "urn:xmpp:pie:0#mam")
+pub fn archived(account: &BareJid, id: u64, xml: &[u8]) -> Vec<u8> {
+    let message = codecs::element(&archive::ARCHIVE, account, id, xml);
+    line(&archive::result(None, id, message), "urn:xmpp:pie:0#mam")
 }
 
 fn line(element: &Element, inherited: &str) -> Vec<u8> {
@@ -126,12 +147,9 @@ fn line(element: &Element, inherited: &str) -> Vec<u8> {
     out
 }
 
-fn elements(fields: Vec<(String, Vec<u8>)>) -> impl Iterator<Item = Element> {
-    fields.into_iter().filter_map(|(_, xml)| xml::parse(&xml))
-}
-
 /// The personal eventing nodes of an account, with the content of their items.
 pub struct PersonalNodes {
+    account: BareJid,
     nodes: Nodes,
     contents: HashMap<String, Vec<u8>>,
     now: Timestamp,
@@ -140,9 +158,8 @@ pub struct PersonalNodes {
 impl PersonalNodes {
     /// Reads the nodes, and takes the content of their items. Items that have expired by `now` count as missing.
     pub fn take(stored: &mut Stored, now: Timestamp) -> Self {
-        let states = States::read(stored.get(collection::FEATURES).cloned().unwrap_or_default());
-        let contents = stored.remove(collection::PUBSUB).into_iter().flatten().collect();
-        Self { nodes: states.get::<Nodes>().cloned().unwrap_or_default(), contents, now }
+        let nodes = stored.states.get::<Nodes>().cloned().unwrap_or_default();
+        Self { account: stored.account.clone(), nodes, contents: stored.payloads.drain(..).collect(), now }
     }
 
     /// A node.
@@ -152,7 +169,7 @@ impl PersonalNodes {
 
     /// The payload of an item.
     pub fn payload(&self, node: &str, id: &str) -> Option<Element> {
-        xml::parse(self.contents.get(&format!("{node}\n{id}"))?)
+        parse_payload(&self.account, node, id, self.contents.get(&content_field(node, id))?)
     }
 
     /// The payload of the newest item of a node.

@@ -10,7 +10,6 @@ use crate::hooks::{
 use crate::machine::{Machine, Step, Timestamp};
 use crate::pubsub;
 use crate::stanza::{Condition, Kind, MessageType, PresenceType, Stanza};
-use crate::store::{Query, Reply};
 
 /// How often the removal of a remote account repeats its query while the store is unavailable.
 const QUERY_RETRIES_MAX: u32 = 20;
@@ -38,11 +37,7 @@ impl Machine for Host {
     type Input = Stanza;
     type Change = Change;
 
-    fn load(_: &BareJid) -> Vec<Query> {
-        vec![]
-    }
-
-    fn new(address: BareJid, _: Vec<Reply>) -> Self {
+    fn new(address: BareJid) -> Self {
         Self {
             address,
             transient: Transient::default(),

@@ -64,10 +64,25 @@ pub trait Machine: Serialize + DeserializeOwned + Sized + 'static {
     const IS_ACCOUNT: bool = false;
 
     /// The queries to the store before the first input. Consecutive queries with the same owner are one request.
-    fn load(address: &BareJid) -> Vec<Query>;
+    fn load(_address: &BareJid) -> Vec<Query> {
+        vec![]
+    }
 
-    /// Builds the machine from the answers to [`Machine::load`], in the same order.
-    fn new(address: BareJid, replies: Vec<Reply>) -> Self;
+    /// A machine without stored data.
+    fn new(address: BareJid) -> Self;
+
+    /// Fills a new machine with the answers to [`Machine::load`], in the same order.
+    ///
+    /// # Errors
+    /// A value is damaged. The caller refuses all inputs, except those for which [`Machine::is_removal`] holds.
+    fn restore(&mut self, _replies: Vec<Reply>) -> Result<(), StoreError> {
+        Ok(())
+    }
+
+    /// Whether the input erases the stored data, and its sender has that right whatever is stored.
+    fn is_removal(&self, _input: &Self::Input, _env: &Env<'_>) -> bool {
+        false
+    }
 
     /// Handles one input.
     fn handle(&mut self, input: Self::Input, step: &mut Step<'_, Self>);
@@ -208,7 +223,7 @@ pub enum Effect<M: Machine> {
     Socket(SocketId, ToSocket),
     /// Query the store or the provider of accounts. Replies arrive in order.
     Query(Read, OnReply<M>),
-    /// Write to the store for a request. Continues with [`Reply::Done`], or with an error for the requester.
+    /// Write to the store for a request. The continuation reports a failure to the requester.
     Store(Vec<Write>, OnReply<M>),
     /// Write to the store for an accepted input. The write is repeated until it succeeds.
     Persist(Vec<Write>, Option<OnPersisted<M>>),
@@ -358,11 +373,13 @@ impl<'a, M: Machine> Step<'a, M> {
     }
 
     /// Queries the store or the provider of accounts, and continues with `then`.
-    pub fn query<F>(&mut self, query: impl Into<Read>, then: F)
+    pub fn query<T: 'static, F>(&mut self, select: Select<T, impl Into<Read>>, then: F)
     where
-        F: FnOnce(&mut M, Result<Reply, StoreError>, &mut Step<'_, M>) + Send + 'static,
+        F: FnOnce(&mut M, Result<T, StoreError>, &mut Step<'_, M>) + Send + 'static,
     {
-        self.out.effects.push(Effect::Query(query.into(), Box::new(then)));
+        let Select { query, decode } = select;
+        let then: OnReply<M> = Box::new(|machine, reply, step| then(machine, reply.and_then(decode), step));
+        self.out.effects.push(Effect::Query(query.into(), then));
     }
 
     /// Writes the data of an accepted input. The write cannot fail: it is repeated until the store has it, also by the
@@ -384,9 +401,10 @@ impl<'a, M: Machine> Step<'a, M> {
     /// the requester. All other writes use [`Step::persist`].
     pub fn store<F>(&mut self, writes: Vec<Write>, then: F)
     where
-        F: FnOnce(&mut M, Result<Reply, StoreError>, &mut Step<'_, M>) + Send + 'static,
+        F: FnOnce(&mut M, Result<(), StoreError>, &mut Step<'_, M>) + Send + 'static,
     {
-        self.out.effects.push(Effect::Store(writes, Box::new(then)));
+        let then: OnReply<M> = Box::new(|machine, reply, step| then(machine, reply.map(drop), step));
+        self.out.effects.push(Effect::Store(writes, then));
     }
 
     /// Broadcasts a message to all nodes, and continues with `then`: see [`OnBroadcast`].
@@ -412,6 +430,11 @@ impl<'a, M: Machine> Step<'a, M> {
     {
         self.out.effects.push(Effect::DeriveKeys(password.into(), Box::new(then)));
     }
+}
+
+/// The answers to [`Machine::load`] as an array. Another number of answers is an error.
+pub(crate) fn answers<const N: usize>(replies: Vec<Reply>) -> Result<[Reply; N], StoreError> {
+    replies.try_into().map_err(|_| StoreError::Failed("the replies do not fit the queries".into()))
 }
 
 /// The error for a client when the store has failed: it should try again.

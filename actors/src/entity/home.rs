@@ -148,7 +148,7 @@ impl<M: EntityKind> EntityActor<M> {
         let mut step = Step::new(self.context.env());
         step.out.is_unrecorded = true;
         let exists = self.context.panic_guard.guard(self.address.as_str(), || {
-            let mut machine = M::new(self.address.clone(), vec![]);
+            let mut machine = M::new(self.address.clone());
             super::handle(&mut machine, input.clone(), &mut step);
             machine.exists()
         });

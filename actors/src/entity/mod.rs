@@ -203,15 +203,27 @@ impl<M: EntityKind> EntityActor<M> {
     }
 
     fn loaded(&mut self, replies: Result<Vec<Reply>, StoreError>, ctx: &mut Context<Self>) {
-        let State::Loading(envelopes) = std::mem::replace(&mut self.state, State::Gone) else { return };
+        let State::Loading(mut envelopes) = std::mem::replace(&mut self.state, State::Gone) else { return };
         match replies {
             Ok(replies) => {
-                let machine = self.span("load").in_scope(|| {
-                    self.context
-                        .panic_guard
-                        .guard(self.address.as_str(), || M::new(self.address.clone(), replies))
+                let mut machine = M::new(self.address.clone());
+                let restored = self.span("load").in_scope(|| {
+                    self.context.panic_guard.guard(self.address.as_str(), || machine.restore(replies))
                 });
-                if let Ok(machine) = machine {
+                // An administrator can remove an entity with a damaged value.
+                if let Ok(Err(_)) = restored {
+                    let is_refused = |envelope: &Envelope<Call>| match &envelope.body {
+                        Call::Input(input, _) => M::Input::from_input(input.clone())
+                            .is_none_or(|input| !machine.is_removal(&input, &self.context.env())),
+                        call => !matches!(call, Call::Leave(_)),
+                    };
+                    let (refused, kept) = envelopes.into_iter().partition(is_refused);
+                    self.refuse_all(refused, Condition::InternalServerError);
+                    envelopes = kept;
+                }
+                if restored.is_ok_and(|restored| {
+                    restored.is_ok() || envelopes.iter().any(|it| matches!(it.body, Call::Input(..)))
+                }) {
                     self.state = State::Ready(Box::new(machine));
                     envelopes.into_iter().for_each(|envelope| self.receive(envelope, ctx));
                     return self.after_step(ctx);

@@ -1,5 +1,6 @@
 //! Tests of entities: a panic loses only one step, and a repeated input is handled once and acknowledged only when safe.
 
+mod damage;
 mod loading;
 
 use std::sync::Arc;
@@ -9,9 +10,10 @@ use std::time::Duration;
 use muster_proto::hooks::{Feature, Features, Filter, Hooks, RoomFilter, Spec, Verdict};
 use muster_proto::machine::SocketId;
 use muster_proto::options::Limits;
+use muster_proto::session::offline::OFFLINE;
 use muster_proto::session::{Input, Session, SessionRequest};
 use muster_proto::stanza::{Condition, Kind, MessageType, PresenceType, Stanza};
-use muster_proto::store::{Key, Query, Reply, collection};
+use muster_proto::store::{Codec, Select};
 use parking_lot::Mutex;
 use tokio::io::AsyncReadExt;
 
@@ -57,9 +59,9 @@ fn says(context: &Arc<NodeContext>, xml: &str) {
 }
 
 /// Waits until the store gives the expected answer.
-async fn stored(context: &Arc<NodeContext>, query: Query, is: impl Fn(&Reply) -> bool) {
+async fn stored<T>(context: &Arc<NodeContext>, select: impl Fn() -> Select<T>, is: impl Fn(T) -> bool) {
     let inspect = async {
-        while !is(&context.storage.query(query.clone()).await.unwrap()) {
+        while !is(select().read(&context.storage).await.unwrap()) {
             tokio::task::yield_now().await;
         }
     };
@@ -74,8 +76,8 @@ fn a_session_that_panics_goes_on_with_the_next_stanza() {
             let to = "to='juliet@capulet.lit' from='romeo@capulet.lit/a' type='chat'";
             says(&context, &format!("<message {to} id='{id}'><body>Hist!</body></message>"));
         }
-        let kept = Query::Count(Key::new(collection::OFFLINE, "juliet@capulet.lit"));
-        stored(&context, kept, |reply| *reply == Reply::Count(1)).await;
+        let kept = || OFFLINE.count("juliet@capulet.lit");
+        stored(&context, kept, |count| count == 1).await;
         assert!(!context.panic_guard.is_over_budget("juliet@capulet.lit"));
     });
 }
@@ -146,8 +148,8 @@ fn a_room_that_panics_keeps_its_occupants() {
                     <field var='muc#roomconfig_persistentroom'><value>1</value></field></x>";
         let query = format!("<query xmlns='http://jabber.org/protocol/muc#owner'>{form}</query>");
         says(&context, &format!("<iq {romeo} to='{ROOM}' type='set' id='c'>{query}</iq>"));
-        let room = Query::Document(Key::new(collection::ROOM, ROOM));
-        stored(&context, room.clone(), |reply| matches!(reply, Reply::Document(Some(_)))).await;
+        let room = || muster_proto::room::ROOM.with(Codec::TEXT).get(ROOM);
+        stored(&context, room, |json| json.is_some()).await;
 
         clumsy.store(true, Ordering::Relaxed);
         let info = "<query xmlns='http://jabber.org/protocol/disco#info'/>";
@@ -157,10 +159,7 @@ fn a_room_that_panics_keeps_its_occupants() {
             &context,
             &format!("<message {romeo} to='{ROOM}' type='groupchat'><subject>Still here</subject></message>"),
         );
-        let has_subject = |reply: &Reply| match reply {
-            Reply::Document(Some(bytes)) => String::from_utf8_lossy(bytes).contains("Still here"),
-            _ => false,
-        };
+        let has_subject = |json: Option<String>| json.is_some_and(|json| json.contains("Still here"));
         stored(&context, room, has_subject).await;
     });
 }
@@ -180,10 +179,10 @@ fn a_repeated_input_is_confirmed_after_the_first_copy() {
                 DeliveryContext::new(completion, Some(IdempotencyKey::new(7, 1, 1))),
             );
         }
-        let kept = Query::Count(Key::new(collection::OFFLINE, "juliet@capulet.lit"));
-        stored(&context, kept.clone(), |_| safe.lock().len() == 2).await;
+        let kept = || OFFLINE.count("juliet@capulet.lit");
+        stored(&context, kept, |_| safe.lock().len() == 2).await;
         assert_eq!(*safe.lock(), ["first", "again"]);
-        stored(&context, kept, |reply| *reply == Reply::Count(1)).await;
+        stored(&context, kept, |count| count == 1).await;
     });
 }
 

@@ -228,7 +228,7 @@ pub(super) fn session_changes() -> Vec<session::Change> {
 
 /// A session after all sample changes.
 pub(super) fn session() -> Session {
-    let mut session = Session::new(bare(JULIET), vec![]);
+    let mut session = Session::new(bare(JULIET));
     session_changes().into_iter().for_each(|change| session.apply(change));
     session
 }
@@ -275,7 +275,7 @@ pub(super) fn room_changes() -> Vec<room::Change> {
 
 /// A room after all sample changes.
 pub(super) fn room() -> Room {
-    let mut room = Room::new(bare(ROOM), vec![]);
+    let mut room = Room::new(bare(ROOM));
     room_changes().into_iter().for_each(|change| room.apply(change));
     room
 }
@@ -397,7 +397,7 @@ pub(super) fn routed() -> Vec<RoutedMessage> {
 pub(super) fn of_kind<M: EntityKind>(address: &str, changes: Vec<M::Change>) -> Vec<Record> {
     let (epoch, lsn, kind, body) = (12, 300, M::ID, DecodedBody::default);
     let address = BareJid::new(address).unwrap();
-    let mut machine = M::new(address.clone(), vec![]);
+    let mut machine = M::new(address.clone());
     let mut all = Vec::new();
     for (index, change) in changes.into_iter().enumerate() {
         machine.apply(change.clone());

@@ -200,7 +200,7 @@ fn a_pending_effect_is_repeated_until_its_limit_and_then_refused() {
             let mut journal = DeliveryJournal::default();
             journal.add_pending(&[Effect::<Session>::Route(message(ROMEO, "effect"))], now());
             (1..deaths).for_each(|_| journal.count_death());
-            let machine = Box::new(Session::new(juliet.clone(), vec![]));
+            let machine = Box::new(Session::new(juliet.clone()));
             let replica = EntitySnapshot { machine, journal, old_holders: vec![] };
             context.kinds.of::<Session>().inherit(&context, slot(juliet.as_str()).0, &juliet, replica);
             context.resume_pending(&[(Session::ID, juliet)]);

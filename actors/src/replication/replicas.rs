@@ -258,7 +258,7 @@ mod tests {
     fn a_replica_takes_the_next_change_and_no_later_one() {
         let (replicas, panic_guard) = (Replicas::default(), PanicGuard::new(None));
         let address = BareJid::new("juliet@capulet.lit").unwrap();
-        let machine = Box::new(Session::new(address.clone(), vec![]));
+        let machine = Box::new(Session::new(address.clone()));
         replicas.insert(
             1,
             (1, 5),
@@ -287,7 +287,7 @@ mod tests {
         let replicas = Replicas::default();
         for name in ["romeo@montague.lit", "juliet@capulet.lit"] {
             let address = BareJid::new(name).unwrap();
-            let machine = Box::new(Session::new(address.clone(), vec![]));
+            let machine = Box::new(Session::new(address.clone()));
             let snapshot =
                 EntitySnapshot { machine, journal: DeliveryJournal::default(), old_holders: vec![] };
             replicas.insert(1, (1, 1), address, snapshot);

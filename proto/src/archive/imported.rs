@@ -1,6 +1,6 @@
 //! Messages that came from another server keep the ids and times that clients know.
 //!
-//! Such an entry has its old id in its `<stanza-id/>`. [`collection::ARCHIVE_IDS`] leads from that id to the entry.
+//! Such an entry has its old id in its `<stanza-id/>`. [`ARCHIVE_IDS`] leads from that id to the entry.
 
 use jid::BareJid;
 use minidom::Element;
@@ -8,7 +8,7 @@ use minidom::Element;
 use super::{remove_forged, time_of};
 use crate::machine::Timestamp;
 use crate::stanza::Stanza;
-use crate::store::{Key, collection};
+use crate::store::Codec;
 use crate::xml::{Build, el};
 use crate::{datetime, ns};
 
@@ -23,29 +23,13 @@ pub const ID_BYTES_MAX: usize = 256;
 /// The attribute of `<stanza-id/>` with the time of a message whose entry has another time.
 const STAMP: &str = "stamp";
 
-const ID_AND_DIGEST: crate::store::Codec<(u64, u64)> = crate::store::Codec {
+const ID_AND_DIGEST: Codec<(u64, u64)> = Codec {
     encode: |(id, digest)| format!("{id} {digest:x}").into_bytes(),
     decode: |value| {
         let (id, digest) = str::from_utf8(&value).ok()?.split_once(' ')?;
         Some((id.parse().ok()?, u64::from_str_radix(digest, 16).ok()?))
     },
 };
-
-/// The key of the index of old ids.
-pub fn index(owner: &str) -> Key {
-    Key::new(collection::ARCHIVE_IDS, owner)
-}
-
-/// The value in the index: the id of the entry, and a digest of the message as the old server had it.
-pub fn index_value(id: u64, digest: u64) -> Vec<u8> {
-    format!("{id} {digest:x}").into_bytes()
-}
-
-/// Reads an [`index_value`].
-pub fn read_index_value(value: &[u8]) -> Option<(u64, u64)> {
-    let (id, digest) = str::from_utf8(value).ok()?.split_once(' ')?;
-    Some((id.parse().ok()?, u64::from_str_radix(digest, 16).ok()?))
-}
 
 /// Gives the message of the entry `id` the id and the time that clients know.
 pub fn mark(message: &mut Stanza, archive: &BareJid, id: u64, old_id: &str, time: Timestamp) {

@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use crate::machine::{Env, Machine, Step, Timestamp};
 use crate::ns;
 use crate::stanza::{Facts, Stanza, StanzaError};
-use crate::store::{Query, Reply, StoreError};
+use crate::store::{Log, Select, StoreError};
 
 pub use full_text::search_words;
 pub use metadata::{metadata, metadata_element};
@@ -57,15 +57,21 @@ pub enum Preference {
 
 /// A machine that has an archive.
 pub trait Archiving: Machine {
+    /// The table of the archive. Readers parse only the entries that they return.
+    fn log() -> Log<Vec<u8>>;
+
+    /// The owner of the archive.
+    fn archive_owner(&self) -> &BareJid;
+
     /// Sends a result to the requester: a client of the account, or a user who can read the room.
     fn send_result(&mut self, result: Stanza, step: &mut Step<'_, Self>);
 
     /// Reads entries of the archive and continues with `then`. An archive that is not in the store answers at once.
-    fn read<F>(&mut self, query: Query, step: &mut Step<'_, Self>, then: F)
+    fn read<T: 'static, F>(&mut self, select: Select<T>, step: &mut Step<'_, Self>, then: F)
     where
-        F: FnOnce(&mut Self, Result<Reply, StoreError>, &mut Step<'_, Self>) + Send + 'static,
+        F: FnOnce(&mut Self, Result<T, StoreError>, &mut Step<'_, Self>) + Send + 'static,
     {
-        step.query(query, then);
+        step.query(select, then);
     }
 
     /// Checks at the end of a query that its sender still has access.

@@ -1,14 +1,14 @@
 //! The two owners of archives: rooms and accounts.
 
-use jid::Jid;
+use jid::{BareJid, Jid};
 use minidom::Element;
 
-use super::{Archiving, LongSearch};
+use super::{ARCHIVE, Archiving, HISTORY, LongSearch};
 use crate::machine::{Env, Step};
 use crate::room::Room;
 use crate::session::Session;
 use crate::stanza::{Stanza, StanzaError};
-use crate::store::{Query, Reply, StoreError};
+use crate::store::{Log, Select, StoreError};
 
 /// The cost of a read from an archive, in points of `limits.work_per_minute_max`.
 const READING_POINTS: u64 = 10;
@@ -25,17 +25,25 @@ pub fn reading_points(bytes: usize) -> u64 {
 struct RetentionCheck(bool);
 
 impl Archiving for Room {
+    fn log() -> Log<Vec<u8>> {
+        HISTORY.raw()
+    }
+
+    fn archive_owner(&self) -> &BareJid {
+        &self.address
+    }
+
     fn send_result(&mut self, result: Stanza, step: &mut Step<'_, Self>) {
         step.route(result);
     }
 
-    fn read<F>(&mut self, query: Query, step: &mut Step<'_, Self>, then: F)
+    fn read<T: 'static, F>(&mut self, select: Select<T>, step: &mut Step<'_, Self>, then: F)
     where
-        F: FnOnce(&mut Self, Result<Reply, StoreError>, &mut Step<'_, Self>) + Send + 'static,
+        F: FnOnce(&mut Self, Result<T, StoreError>, &mut Step<'_, Self>) + Send + 'static,
     {
-        match self.query_in_memory(&query) {
-            Some(reply) => then(self, Ok(reply), step),
-            None => step.query(query, then),
+        match self.query_in_memory(&select.query) {
+            Some(reply) => then(self, (select.decode)(reply), step),
+            None => step.query(select, then),
         }
     }
 
@@ -61,6 +69,14 @@ impl Archiving for Room {
 }
 
 impl Archiving for Session {
+    fn log() -> Log<Vec<u8>> {
+        ARCHIVE.raw()
+    }
+
+    fn archive_owner(&self) -> &BareJid {
+        &self.address
+    }
+
     fn send_result(&mut self, result: Stanza, step: &mut Step<'_, Self>) {
         let requester = self.resources.iter().find(|client| result.to.as_ref() == Some(&client.jid));
         if let Some(sid) = requester.map(|client| client.sid) {

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::{Archiving, DAY, next_id};
 use crate::machine::{ExpiredEntries, Step};
 use crate::options::Options;
-use crate::store::{Key, Page, Query, Reply, Size, Write, collection};
+use crate::store::{Key, Page, Size};
 
 crate::store::table! {
     /// The size of an archive. A check counts a missing size again.
@@ -79,16 +79,6 @@ pub struct StoredSize {
 }
 
 impl StoredSize {
-    /// Where the size of an archive is stored.
-    pub fn key(archive: &Key) -> Key {
-        Key::new(collection::ARCHIVE_SIZE, archive.owner.clone())
-    }
-
-    /// Parses the stored document. A missing or damaged document gives the default.
-    pub fn read(document: Option<&[u8]>) -> Self {
-        document.and_then(|json| serde_json::from_slice(json).ok()).unwrap_or_default()
-    }
-
     /// Whether the entry with this id was counted.
     pub(super) fn includes(&self, id: u64) -> bool {
         id <= self.last
@@ -97,10 +87,6 @@ impl StoredSize {
     /// Whether the counted entries are too many or too large. The newest entry alone never is.
     pub(super) fn exceeds(&self, limits: Limits) -> bool {
         self.entries > 1 && (self.entries > limits.entries_max || self.bytes > limits.bytes_max)
-    }
-
-    fn write(&self, archive: &Key) -> Write {
-        Write::Put(Self::key(archive), serde_json::to_vec(self).expect("numbers are plain data"))
     }
 
     fn add(&mut self, newer: Size) {
@@ -151,31 +137,26 @@ struct Excess {
 
 /// Removes the oldest entries of an archive that exceeds a limit. `id` is that of the newest message, and `last` that of the message
 /// before it.
-pub fn enforce_limits<M: Archiving>(
-    machine: &mut M,
-    archive: Key,
-    last: u64,
-    id: u64,
-    step: &mut Step<'_, M>,
-) {
+pub fn enforce_limits<M: Archiving>(machine: &mut M, last: u64, id: u64, step: &mut Step<'_, M>) {
     // Ids follow the clock, so their last digits are not evenly distributed. The upper bits of this product are.
     let is_chosen = id.wrapping_mul(0x9e37_79b9_7f4a_7c15) < u64::MAX / CHECKED_EVERY;
     if is_chosen || id / DAY != last / DAY {
-        check_limits(machine, archive, step);
+        check_limits(machine, step);
     }
 }
 
 /// Begins a check of the archive, unless one is in progress.
-pub(crate) fn check_limits<M: Archiving>(machine: &mut M, archive: Key, step: &mut Step<'_, M>) {
+pub(crate) fn check_limits<M: Archiving>(machine: &mut M, step: &mut Step<'_, M>) {
     let limits = Limits::of(step.options);
     if !limits.is_any() || std::mem::replace(machine.retention_check_running(), true) {
         return;
     }
     let oldest = limits.oldest(next_id(0, step.now));
-    let check = Check { archive, oldest, limits, size: StoredSize::default(), steps_left: STEPS_MAX };
-    step.query(Query::Document(StoredSize::key(&check.archive)), move |machine, reply, step| match reply {
-        Ok(Reply::Document(document)) => {
-            Check { size: StoredSize::read(document.as_deref()), ..check }.count(machine, step);
+    let archive = M::log().key(machine.archive_owner());
+    step.query(ARCHIVE_SIZE.get(&archive.owner), move |machine, size, step| match size {
+        Ok(size) => {
+            let size = size.unwrap_or_default();
+            Check { archive, oldest, limits, size, steps_left: STEPS_MAX }.count(machine, step);
         }
         _ => *machine.retention_check_running() = false,
     });
@@ -188,8 +169,8 @@ impl Check {
             return self.end(machine, step);
         }
         let page = Page { after: Some(self.size.last), limit: COUNTED_MAX, ..Page::default() };
-        step.query(Query::Size(self.archive.clone(), page), move |machine, reply, step| {
-            let Ok(Reply::Size(newer)) = reply else { return *machine.retention_check_running() = false };
+        step.query(M::log().size(&self.archive.owner, page), move |machine, reply, step| {
+            let Ok(newer) = reply else { return *machine.retention_check_running() = false };
             self.size.add(newer);
             match newer.entries < COUNTED_MAX as u64 {
                 true => self.shrink(machine, step),
@@ -231,8 +212,8 @@ impl Check {
     fn measure<M: Archiving>(mut self, excess: Excess, step: &mut Step<'_, M>) {
         let limit = usize::try_from(excess.entries).unwrap_or(usize::MAX);
         let page = Page { before: Some(excess.before), limit, ..Page::default() };
-        step.query(Query::Size(self.archive.clone(), page), move |machine, reply, step| {
-            let Ok(Reply::Size(oldest)) = reply else { return *machine.retention_check_running() = false };
+        step.query(M::log().size(&self.archive.owner, page), move |machine, reply, step| {
+            let Ok(oldest) = reply else { return *machine.retention_check_running() = false };
             if oldest.first != self.size.first {
                 // Other entries were removed meanwhile, for example by the operator.
                 self.size.reset();
@@ -247,11 +228,14 @@ impl Check {
 
     fn remove<M: Archiving>(mut self, oldest: Size, step: &mut Step<'_, M>) {
         let next = Page { after: Some(oldest.last), limit: 1, ..Page::default() };
-        step.query(Query::Size(self.archive.clone(), next), move |machine, reply, step| {
-            let Ok(Reply::Size(next)) = reply else { return *machine.retention_check_running() = false };
+        step.query(M::log().size(&self.archive.owner, next), move |machine, reply, step| {
+            let Ok(next) = reply else { return *machine.retention_check_running() = false };
             let is_first_time = self.size.removed == 0;
             self.size.remove(oldest, next.first);
-            let writes = vec![Write::Trim(self.archive.clone(), oldest.last), self.size.write(&self.archive)];
+            let writes = vec![
+                M::log().trim(&self.archive.owner, oldest.last),
+                ARCHIVE_SIZE.put(&self.archive.owner, &self.size),
+            ];
             step.persist_then(writes, move |machine, step| {
                 step.out.expired =
                     Some(ExpiredEntries { archive: self.archive.clone(), size: oldest, is_first_time });
@@ -266,6 +250,6 @@ impl Check {
     /// Keeps the size for the next check.
     fn end<M: Archiving>(self, machine: &mut M, step: &mut Step<'_, M>) {
         *machine.retention_check_running() = false;
-        step.persist(vec![self.size.write(&self.archive)]);
+        step.persist(vec![ARCHIVE_SIZE.put(&self.archive.owner, &self.size)]);
     }
 }

@@ -7,14 +7,14 @@ use jid::Jid;
 use minidom::Element;
 
 use super::with::{is_author, is_with};
-use super::{Archiving, conversation, full_text, imported, is_possible_id, time_of};
+use super::{Archiving, HISTORY, conversation, full_text, imported, is_possible_id, time_of};
 use crate::form::{Field, FieldKind, Form, FormKind, invalid_value};
 use crate::hooks::AddressKind;
 use crate::machine::{Env, Step, Timestamp, store_error};
 use crate::stanza::{Condition, ErrorType, Facts, Kind, MessageType, Stanza, StanzaError};
-use crate::store::{Key, Page, Query, Reply, Search, collection};
+use crate::store::{Key, Page, Search};
 use crate::xml::{Build, el};
-use crate::{datetime, ns};
+use crate::{codecs, datetime, ns};
 
 /// The maximum number of messages on one page.
 const PAGE_MAX: usize = 100;
@@ -117,14 +117,14 @@ impl ArchiveQuery {
     /// # Errors
     /// `bad-request` for malformed queries, `item-not-found` for an id that cannot exist, `feature-not-implemented` for
     /// an unknown field.
-    pub fn parse(iq: &Stanza, key: Key, env: &Env<'_>) -> Result<Self, StanzaError> {
+    pub fn parse<M: Archiving>(iq: &Stanza, machine: &M, env: &Env<'_>) -> Result<Self, StanzaError> {
         let query = iq.child("query", ns::MAM).ok_or(Condition::BadRequest)?;
         let queryid = query.attr("queryid").map(ToOwned::to_owned);
         if queryid.as_ref().is_some_and(|id| id.len() > QUERY_ID_BYTES_MAX) {
             return Err(Condition::BadRequest.text(format!("A queryid can have {QUERY_ID_BYTES_MAX} bytes.")));
         }
         let mut search = Self {
-            key,
+            key: M::log().key(machine.archive_owner()),
             iq: iq.clone(),
             queryid,
             with: None,
@@ -245,19 +245,16 @@ impl ArchiveQuery {
 
     /// Looks old ids up, and continues the query. An id that the index lacks must be the id of an entry.
     fn resolve_old_ids<M: Archiving>(mut self, machine: &mut M, step: &mut Step<'_, M>) {
-        let names = self.old_ids.iter().map(|(_, id)| id.clone()).collect();
-        let query = Query::Fields(imported::index(&self.key.owner), names);
+        let query = imported::ARCHIVE_IDS.get_many(&self.key.owner, self.old_ids.iter().map(|(_, id)| id));
         machine.read(query, step, move |machine, reply, step| {
             let index = match reply {
-                Ok(Reply::Map(fields)) => BTreeMap::from_iter(fields),
-                Ok(_) => BTreeMap::new(),
+                Ok(fields) => BTreeMap::from_iter(fields),
                 Err(error) => return step.refuse(&self.iq, store_error(&error)),
             };
             for (purpose, text) in std::mem::take(&mut self.old_ids) {
-                let indexed = index.get(&text).and_then(|value| imported::read_index_value(value));
                 let number =
                     || text.parse().ok().filter(|id| *id < 1 << 53).inspect(|id| self.require_id(*id));
-                let Some(id) = indexed.map(|(id, _)| id).or_else(number) else {
+                let Some(id) = index.get(&text).map(|(id, _)| *id).or_else(number) else {
                     return step.refuse(&self.iq, unknown_id(&text));
                 };
                 self.use_id(purpose, id);
@@ -291,8 +288,8 @@ impl ArchiveQuery {
         };
         // Entries that the query names by id must exist (§4.1.3, §4.3.2).
         let page = Page { after: id.checked_sub(1), limit: 1, ..Page::default() };
-        machine.read(Query::Page(self.key.clone(), page), step, move |machine, reply, step| match reply {
-            Ok(Reply::Page(mut entries)) if entries.first().is_some_and(|(found, _)| *found == id) => {
+        machine.read(M::log().page(&self.key.owner, page), step, move |machine, reply, step| match reply {
+            Ok(mut entries) if entries.first().is_some_and(|(found, _)| *found == id) => {
                 if self.ids.contains(&id) {
                     self.found.append(&mut entries);
                 }
@@ -309,7 +306,7 @@ impl ArchiveQuery {
         found.retain(|(id, xml)| {
             let is_within =
                 self.after.is_none_or(|after| *id > after) && self.before.is_none_or(|before| *id < before);
-            is_within && self.matches(xml, machine, step)
+            is_within && self.matches(*id, xml, machine, step)
         });
         if self.max == 0 {
             return step.route(self.count_result(found.len() as u64));
@@ -325,7 +322,7 @@ impl ArchiveQuery {
     }
 
     fn is_of_room(&self) -> bool {
-        self.key.collection == collection::HISTORY
+        self.key.collection == HISTORY.name
     }
 
     /// Whether entries have to be examined one by one.
@@ -334,16 +331,16 @@ impl ArchiveQuery {
     }
 
     /// The archived message as the requester may see it.
-    fn visible(&self, xml: &[u8], machine: &impl Archiving, env: &Env<'_>) -> Option<Element> {
-        let mut message = crate::xml::parse(xml)?;
+    fn visible<M: Archiving>(&self, id: u64, xml: &[u8], machine: &M, env: &Env<'_>) -> Option<Element> {
+        let mut message = codecs::element(&M::log(), &self.key.owner, id, xml)?;
         machine.redact(&self.iq, &mut message, env);
         Some(message)
     }
 
     /// In a room, a real address matches only the messages whose author the requester may see (§4.1.1).
-    fn matches(&self, xml: &[u8], machine: &impl Archiving, env: &Env<'_>) -> bool {
+    fn matches(&self, id: u64, xml: &[u8], machine: &impl Archiving, env: &Env<'_>) -> bool {
         let is_with = |with: &Jid| match self.is_of_room() && with.to_bare().as_str() != &*self.key.owner {
-            true => self.visible(xml, machine, env).is_some_and(|message| is_author(&message, with)),
+            true => self.visible(id, xml, machine, env).is_some_and(|message| is_author(&message, with)),
             false => is_with(xml, with, &self.key),
         };
         self.with.as_ref().is_none_or(is_with) && self.words.as_ref().is_none_or(|words| words.matches(xml))
@@ -351,9 +348,8 @@ impl ArchiveQuery {
 
     /// A query with a maximum of 0 asks only for the number of messages (XEP-0059 §2.7).
     fn count_all<M: Archiving>(self, machine: &mut M, step: &mut Step<'_, M>) {
-        machine.read(Query::Count(self.key.clone()), step, move |_, reply, step| match reply {
-            Ok(Reply::Count(count)) => step.route(self.count_result(count)),
-            Ok(_) => step.refuse(&self.iq, Condition::InternalServerError),
+        machine.read(M::log().count(&self.key.owner), step, move |_, reply, step| match reply {
+            Ok(count) => step.route(self.count_result(count)),
             Err(error) => step.refuse(&self.iq, store_error(&error)),
         });
     }
@@ -368,18 +364,17 @@ impl ArchiveQuery {
         let reads_many = self.is_sparse || self.max == 0;
         let limit = if reads_many { self.chunk } else { self.max + 1 - self.found.len() };
         let page = Page { after: self.after, before: self.before, limit, newest: self.backwards };
-        let key = self.key.clone();
+        let (log, owner) = (M::log(), &self.key.owner);
         let query = match (&self.words, &self.with) {
-            (Some(words), _) => Query::Search(key, page, words.clone()),
+            (Some(words), _) => log.search(owner, page, words.clone()),
             (_, Some(with)) if !self.is_of_room() => {
-                Query::Tagged(key, page, conversation::with(with.to_bare().as_str()))
+                log.tagged(owner, page, conversation::with(with.to_bare().as_str()))
             }
-            _ => Query::Page(key, page),
+            _ => log.page(owner, page),
         };
         machine.read(query, step, move |machine, reply, step| {
             let mut entries = match reply {
-                Ok(Reply::Page(entries)) => entries,
-                Ok(_) => return step.refuse(&self.iq, Condition::InternalServerError),
+                Ok(entries) => entries,
                 Err(error) => return step.refuse(&self.iq, store_error(&error)),
             };
             let bytes = entries.iter().map(|(_, xml)| xml.len()).sum::<usize>();
@@ -394,7 +389,7 @@ impl ArchiveQuery {
                     true => self.before = Some(id),
                     false => self.after = Some(id),
                 }
-                if !self.matches(&xml, machine, step) {
+                if !self.matches(id, &xml, machine, step) {
                     self.is_sparse = true;
                     continue;
                 }
@@ -447,7 +442,7 @@ impl ArchiveQuery {
         }
         let (mut results, mut ids) = (vec![], vec![]);
         for (id, xml) in std::mem::take(&mut self.found) {
-            let mut message = self.visible(&xml, machine, step);
+            let mut message = self.visible(id, &xml, machine, step);
             let (id, at) = imported::identify(id, message.as_mut(), &self.key.owner);
             results.push(self.result(&id, at, message));
             ids.push(id);

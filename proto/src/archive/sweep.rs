@@ -10,13 +10,14 @@ use jid::BareJid;
 use serde::{Deserialize, Serialize};
 
 use super::retention::Limits;
-use super::{DAY, StoredSize, next_id};
+use super::{ARCHIVE, ARCHIVE_SIZE, DAY, HISTORY, StoredSize, next_id};
 use crate::accounts::{AccountEnvironment, AccountQuery, Message, Selection, files};
 use crate::machine::Read;
 use crate::options::{HostKind, Options};
+use crate::room::ROOMS;
 use crate::session::Order;
 use crate::site::Location;
-use crate::store::{FieldRange, Key, Page, Query, Reply, Size, StoreError, Write, collection};
+use crate::store::{FieldRange, Log, Page, Query, Reply, StoreError};
 
 crate::store::table! {
     /// The last pass over a domain or a conference domain.
@@ -65,9 +66,7 @@ pub async fn step(
     if kind != HostKind::Users && (kind != HostKind::Rooms || !limits.is_any()) {
         return Ok(false);
     }
-    let key = Key::new(collection::ARCHIVE_SWEEP, name);
-    let stored = document(host, key.clone()).await?;
-    let stored: Option<Progress> = stored.and_then(|json| serde_json::from_slice(&json).ok());
+    let stored = ARCHIVE_SWEEP.get(name).read(host).await?;
     let is_current =
         |last: &Progress| last.limits == limits && (last.after.is_some() || now.abs_diff(last.started) < DAY);
     let mut progress =
@@ -76,16 +75,16 @@ pub async fn step(
     let range = FieldRange { after, limit: STEP, ..FieldRange::default() };
     let list = match kind {
         HostKind::Users => AccountQuery::List(name.to_owned(), Selection::All, range).into(),
-        _ => Query::Names(Key::new(collection::ROOMS, name), range).into(),
+        _ => Query::Names(ROOMS.key(name), range).into(),
     };
-    let Reply::Map(mut page) = read(list).await? else { return Ok(false) };
+    let mut page = read(list).await?.into_map()?;
     for some in page.chunks(AT_ONCE) {
         let addresses = some.iter().filter_map(|(address, _)| BareJid::stored(address).ok());
         examine(host, addresses, kind).await?;
         host.sleep(some.iter().map(|_| PAUSE).sum()).await;
     }
     progress.after = (page.len() >= STEP).then(|| page.pop()).flatten().map(|(last, _)| last);
-    host.write(vec![Write::Put(key, serde_json::to_vec(&progress).expect("it is plain data"))]).await?;
+    host.write(vec![ARCHIVE_SWEEP.put(name, &progress)]).await?;
     Ok(progress.after.is_some())
 }
 
@@ -103,10 +102,10 @@ async fn examine(
     for (account, _) in open.iter().filter(|_| is_account) {
         files::forget_expired(host, account).await?;
     }
-    let log = if is_account { collection::ARCHIVE } else { collection::HISTORY };
+    let log = if is_account { ARCHIVE } else { HISTORY };
     for _ in 0..CHECKS_MAX {
         for (address, previous) in std::mem::take(&mut open) {
-            let state = state_if_due(host, &Key::new(log, address.as_str())).await?;
+            let state = state_if_due(host, log, &address).await?;
             // An owner that is overloaded makes no progress. The next pass tries again.
             if state.is_some() && state != previous {
                 open.push((address, state));
@@ -126,28 +125,22 @@ async fn examine(
 /// The oldest id and the stored size of an archive that needs a check.
 async fn state_if_due(
     host: &impl AccountEnvironment,
-    archive: &Key,
+    log: Log<crate::Stanza>,
+    owner: &BareJid,
 ) -> Result<Option<(u64, StoredSize)>, StoreError> {
     let (limits, now) = (Limits::of(host.options()), next_id(0, host.now()));
     let end = async |newest| {
-        let reply =
-            host.query(Query::Size(archive.clone(), Page { limit: 1, newest, ..Page::default() })).await?;
-        let Reply::Size(Size { entries: 1.., first, .. }) = reply else { return Ok(None) };
-        Ok::<_, StoreError>(Some(first))
+        let size = log.size(owner, Page { limit: 1, newest, ..Page::default() }).read(host).await?;
+        Ok::<_, StoreError>((size.entries > 0).then_some(size.first))
     };
     let Some(first) = (if limits.is_any() { end(false).await? } else { None }) else { return Ok(None) };
     let is_old = first < limits.oldest(now);
     if !is_old && !limits.has_size() {
         return Ok(None);
     }
-    let size = StoredSize::read(document(host, StoredSize::key(archive)).await?.as_deref());
+    let size = ARCHIVE_SIZE.get(owner).read(host).await?.unwrap_or_default();
     // The messages of an archive in use cause their own checks.
     let is_uncounted = |last: u64| last < now.saturating_sub(DAY) && !size.includes(last);
     let is_due = is_old || size.exceeds(limits) || end(true).await?.is_some_and(is_uncounted);
     Ok(is_due.then_some((first, size)))
-}
-
-async fn document(host: &impl AccountEnvironment, key: Key) -> Result<Option<Vec<u8>>, StoreError> {
-    let Reply::Document(document) = host.query(Query::Document(key)).await? else { return Ok(None) };
-    Ok(document)
 }

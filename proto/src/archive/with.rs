@@ -3,9 +3,9 @@
 use jid::Jid;
 use minidom::Element;
 
-use super::conversation;
+use super::{ARCHIVE, conversation};
 use crate::ns;
-use crate::store::{Key, collection};
+use crate::store::Key;
 
 /// A bare address matches all its resources.
 fn matches(address: &str, with: &Jid) -> bool {
@@ -19,7 +19,7 @@ fn matches(address: &str, with: &Jid) -> bool {
 /// room have no receiver, and all are from the room.
 pub(super) fn is_with(xml: &[u8], with: &Jid, archive: &Key) -> bool {
     let names = |name| matches(&conversation::attribute(xml, name).unwrap_or_default(), with);
-    match with.as_str() == &*archive.owner && archive.collection == collection::ARCHIVE {
+    match with.as_str() == &*archive.owner && archive.collection == ARCHIVE.name {
         true => names("from") && names("to"),
         false => names("from") || names("to"),
     }

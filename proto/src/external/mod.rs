@@ -15,7 +15,6 @@ use crate::machine::{Machine, SocketId, Step, Timestamp};
 use crate::session::{Input, Order, SessionRequest};
 use crate::sm_queue::{self, Detached, PendingInbound, SmQueue, UnackedStanza};
 use crate::stanza::{Stanza, StanzaError};
-use crate::store::{Query, Reply};
 
 pub(crate) use connections::refuse;
 
@@ -144,11 +143,7 @@ impl<P: Protocol> Machine for ExternalDomain<P> {
     type Input = Input;
     type Change = Change<P>;
 
-    fn load(_: &BareJid) -> Vec<Query> {
-        vec![]
-    }
-
-    fn new(address: BareJid, _: Vec<Reply>) -> Self {
+    fn new(address: BareJid) -> Self {
         Self {
             address,
             connections: vec![],

@@ -15,7 +15,7 @@ use crate::machine::{Machine, Step, store_error};
 use crate::options::HostKind;
 use crate::session::{Change, Session};
 use crate::stanza::{Condition, Stanza, StanzaError};
-use crate::store::{Key, Write, collection};
+use crate::store::Write;
 
 pub use budgets::Budgets;
 pub use event::{Event, HookPoint};
@@ -194,11 +194,7 @@ impl Cx<'_, '_> {
         let new = self.session.features.json(S::NAME);
         // A small change of a large state writes all of it.
         self.session.charge_writing(new.as_ref().map_or(0, String::len), self.step);
-        let key = Key::new(collection::FEATURES, self.session.address.as_str());
-        let write = match &new {
-            Some(json) => Write::SetField(key, S::NAME.to_owned(), json.clone().into_bytes()),
-            None => Write::RemoveField(key, S::NAME.to_owned()),
-        };
+        let write = FEATURES.set_or_remove(&self.session.address, S::NAME, new.as_ref());
         (!self.session.anonymous).then_some((write, new))
     }
 }

@@ -8,11 +8,14 @@ use std::collections::{BTreeMap, HashMap};
 use std::fmt::Debug;
 use std::sync::LazyLock;
 
+use jid::BareJid;
 use parking_lot::RwLock;
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::machine::Timestamp;
+use crate::store::catalogue::Damaged;
+use crate::store::{Query, Select, StoreError, Write};
 
 crate::store::table! {
     /// The JSON of each stored [`State`], by its name.
@@ -31,6 +34,9 @@ pub trait State:
     /// The name of the state, on links and in the store. It never changes.
     const NAME: &'static str;
 
+    /// What a damaged value of the state does to the load of its owner. `Skip` suits a state whose loss grants nothing.
+    const DAMAGED: Damaged = Damaged::Fail;
+
     /// Applies a change. No other code changes the state.
     fn apply(&mut self, change: Self::Change);
 
@@ -41,10 +47,10 @@ pub trait State:
     }
 
     /// Builds the state from fields that the feature itself writes to
-    /// [`collection::FEATURES`](crate::store::collection::FEATURES). With such fields, a change of a large state writes
-    /// little. The stored name is [`State::NAME`], a line feed and the name given here.
-    fn from_fields(_fields: &[(&str, &str)]) -> Self {
-        Self::default()
+    /// [`FEATURES`]. With such fields, a change of a large state writes
+    /// little. The stored name is [`State::NAME`], a line feed and the name given here. `None`: a field is damaged.
+    fn from_fields(_fields: &[(&str, &str)]) -> Option<Self> {
+        Some(Self::default())
     }
 }
 
@@ -178,7 +184,7 @@ impl States {
     }
 
     /// The JSON of the state with this name; `None` for the default state.
-    pub(crate) fn json(&self, name: &str) -> Option<String> {
+    pub fn json(&self, name: &str) -> Option<String> {
         Some(self.0.iter().find(|entry| entry.name() == name)?.json())
     }
 
@@ -194,16 +200,42 @@ impl States {
         changed.json(&change.name)
     }
 
-    /// Reads stored state: names and JSON.
-    pub(crate) fn read(fields: Vec<(String, Vec<u8>)>) -> Self {
-        let text = |(name, json): &'_ (String, Vec<u8>)| -> Option<(Box<str>, Box<str>)> {
-            Some((name.as_str().into(), std::str::from_utf8(json).ok()?.into()))
+    /// The stored states of an owner.
+    pub(crate) fn select(owner: &BareJid) -> Select<Self> {
+        let owner = owner.clone();
+        Select::new(Query::Map(FEATURES.key(&owner)), move |reply| {
+            let mut states = Self::default();
+            states.restore(owner.as_str(), reply.into_map()?).map(|()| states)
+        })
+    }
+
+    /// Reads the fields of [`FEATURES`]. After an error, the states that are not damaged are still present.
+    pub(crate) fn restore(&mut self, owner: &str, fields: Vec<(String, Vec<u8>)>) -> Result<(), StoreError> {
+        let mut result = Ok(());
+        let mut report = |name: &str| {
+            let error = FEATURES.report_damage(owner, name);
+            if kind_of_field(name).is_none_or(|kind| kind.damaged == Damaged::Fail) {
+                result = Err(error);
+            }
         };
-        Self::collect(&fields.iter().filter_map(text).collect::<Vec<_>>())
+        let text = |(name, json): (String, Vec<u8>)| {
+            let json = String::from_utf8(json).map_err(|_| report(&name)).ok()?;
+            Some((name, json))
+        };
+        *self = Self::collect(&fields.into_iter().filter_map(text).collect::<Vec<_>>());
+        let is_damaged =
+            |entry: &mut Entry| matches!(entry, Entry::Unknown(name, _) if kind_of_field(name).is_some());
+        self.0.extract_if(.., is_damaged).for_each(|entry| report(entry.name()));
+        result
+    }
+
+    /// The write of the state with this name.
+    pub(crate) fn write(&self, owner: &BareJid, name: &str) -> Write {
+        FEATURES.set_or_remove(owner, name, self.json(name).as_ref())
     }
 
     /// Builds states from names and JSON. The fields of a known state are merged; those of an unknown state stay unchanged.
-    fn collect(all: &[(Box<str>, Box<str>)]) -> Self {
+    fn collect(all: &[(String, String)]) -> Self {
         let mut entries = vec![];
         let mut parts: BTreeMap<&str, Vec<(&str, &str)>> = BTreeMap::new();
         for (name, json) in all {
@@ -212,8 +244,16 @@ impl States {
                 None => entries.push(Entry::read(name, json)),
             }
         }
-        let whole = |(state, fields): (&str, Vec<_>)| Some(Entry::Known((kind(state)?.from_fields)(&fields)));
-        entries.extend(parts.into_iter().filter_map(whole));
+        for (state, mut fields) in parts {
+            let Some(StateKind { from_fields, .. }) = kind(state) else { continue };
+            let whole = from_fields(&fields).or_else(|| {
+                for (field, json) in fields.extract_if(.., |field| from_fields(&[*field]).is_none()) {
+                    entries.push(Entry::Unknown(format!("{state}\n{field}").into(), json.into()));
+                }
+                from_fields(&fields)
+            });
+            entries.extend(whole.map(Entry::Known));
+        }
         Self(entries)
     }
 }
@@ -260,7 +300,7 @@ impl Serialize for States {
 
 impl<'de> Deserialize<'de> for States {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let all = Vec::<(Box<str>, Box<str>)>::deserialize(deserializer)?;
+        let all = Vec::<(String, String)>::deserialize(deserializer)?;
         Ok(Self::collect(&all))
     }
 }
@@ -328,7 +368,7 @@ impl PartialEq for Box<dyn AnyState> {
 }
 
 /// [`State::from_fields`] of any feature.
-type FromFields = fn(&[(&str, &str)]) -> Box<dyn AnyState>;
+type FromFields = fn(&[(&str, &str)]) -> Option<Box<dyn AnyState>>;
 
 /// The constructors of a state type.
 #[derive(Clone, Copy)]
@@ -338,6 +378,7 @@ pub(crate) struct StateKind {
     read: fn(&str) -> Option<Box<dyn AnyState>>,
     decode: fn(&str) -> Option<Decoded>,
     from_fields: FromFields,
+    damaged: Damaged,
 }
 
 impl StateKind {
@@ -347,7 +388,8 @@ impl StateKind {
             default: || Box::new(S::default()),
             read: |json| Some(Box::new(serde_json::from_str::<S>(json).ok()?)),
             decode: |json| Some(Decoded(Some(Box::new(serde_json::from_str::<S::Change>(json).ok()?)))),
-            from_fields: |fields| Box::new(S::from_fields(fields)),
+            from_fields: |fields| Some(Box::new(S::from_fields(fields)?)),
+            damaged: S::DAMAGED,
         }
     }
 }
@@ -361,6 +403,10 @@ static KINDS: LazyLock<RwLock<HashMap<&'static str, StateKind>>> = LazyLock::new
 /// Adds a state type to the table. A node does this for all its features before it decodes any state.
 pub(super) fn register<S: State>() {
     KINDS.write().insert(S::NAME, StateKind::of::<S>());
+}
+
+fn kind_of_field(field: &str) -> Option<StateKind> {
+    kind(field.split('\n').next()?)
 }
 
 fn kind(name: &str) -> Option<StateKind> {

@@ -208,7 +208,8 @@ impl State for Unregistered {
 #[test]
 fn state_of_an_unknown_feature_is_carried_along_and_its_changes_are_not_understood() {
     let stored = vec![("later".to_owned(), br#"{"new":[1,2]}"#.to_vec())];
-    let states = States::read(stored);
+    let mut states = States::default();
+    states.restore("a@b", stored).unwrap();
     let sent = serde_json::to_string(&states).unwrap();
     let taken: States = serde_json::from_str(&sent).unwrap();
     assert_eq!(taken.json("later").as_deref(), Some(r#"{"new":[1,2]}"#));

@@ -6,16 +6,16 @@ use minidom::Element;
 
 use super::config::{Access, Config, WhenFull};
 use super::container::NodeContainer;
-use super::nodes::{Change, Item, LAST_BYTES_MAX, Node, Nodes, content_location};
+use super::nodes::{Change, Item, LAST_BYTES_MAX, Node, Nodes};
 use super::notify::{self, Notifications};
 use super::quota::{fits, fits_others};
 use super::rights::error;
-use super::{last, removal, watch};
+use super::{PUBSUB, content_field, last, removal, watch};
+use crate::codecs::to_xml;
 use crate::hooks::{Cx, NodeChange, NodeHooks};
 use crate::machine::{Step, Timestamp, store_error};
 use crate::stanza::{Condition, StanzaError};
 use crate::store::Write;
-use crate::xml::writer;
 
 /// Items that are published to a node, and items that are retracted from it, at once.
 #[derive(Default)]
@@ -57,12 +57,10 @@ fn add_items(
     let mut writes = vec![];
     let first = node.items.last().map_or(0, |item| item.at + 1).max(now);
     for (at, (id, payload)) in (first..).zip(published) {
-        let mut bytes = vec![];
-        payload.iter().for_each(|payload| writer::element(payload, "", &mut bytes));
+        let bytes = payload.as_ref().map(to_xml).unwrap_or_default();
         change.added.push(Item { id: id.clone(), bytes: bytes.len(), at, by: by.clone() });
         change.last = String::from_utf8(bytes.clone()).ok();
-        let (key, field) = content_location(owner, &change.node, &id);
-        writes.push(Write::SetField(key, field, bytes));
+        writes.push(PUBSUB.raw().set(owner, &content_field(&change.node, &id), &bytes));
     }
     if change.added.is_empty() && node.items.last().is_some_and(|last| !change.removed.contains(&last.id)) {
         change.last.clone_from(&node.last);

@@ -5,13 +5,13 @@ use minidom::Element;
 
 use super::index::Entries;
 use super::nodes::{Change, Item, LAST_BYTES_MAX, Subscription};
-use super::{Access, Config, ITEMS_MAX, Node, Nodes, content_location, requests};
+use super::{Access, Config, ITEMS_MAX, Node, Nodes, PUBSUB, content_field, requests};
 use crate::accounts::references;
+use crate::codecs::to_xml;
 use crate::form::{Field, Form, FormKind};
 use crate::hooks::State;
 use crate::options::Options;
 use crate::store::Write;
-use crate::xml::writer;
 use crate::{Jid, ns};
 
 pub use super::nodes::Affiliation;
@@ -87,14 +87,12 @@ impl ImportedNode {
         };
         let mut writes = vec![];
         for ImportedItem { id, at, by, payload } in &self.items {
-            let mut bytes = vec![];
-            payload.iter().for_each(|payload| writer::element(payload, "", &mut bytes));
+            let bytes = payload.as_ref().map(to_xml).unwrap_or_default();
             let at = change.added.last().map_or(*at, |before| (before.at + 1).max(*at));
             change.added.push(Item { id: id.clone(), bytes: bytes.len(), at, by: by.clone() });
             let is_kept = keeps_last && bytes.len() <= LAST_BYTES_MAX;
             change.last = is_kept.then(|| String::from_utf8_lossy(&bytes).into_owned());
-            let (key, field) = content_location(owner, name, id);
-            writes.push(Write::SetField(key, field, bytes));
+            writes.push(PUBSUB.raw().set(owner, &content_field(name, id), &bytes));
         }
         writes.extend(change.writes(owner).into_iter().filter(|write| matches!(write, Write::SetField(..))));
         if self.config.creator.is_some() {

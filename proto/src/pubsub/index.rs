@@ -12,7 +12,7 @@ use super::nodes::{Affiliation, Change, Node, Nodes, StorageUsage, Subscription}
 use super::origins::Origins;
 use crate::hooks::State;
 use crate::options::Options;
-use crate::store::{Collection, FieldRange, Key, Query, Reply, Write, collection};
+use crate::store::{Collection, FieldRange, Key, Map, Query, Write};
 
 crate::store::table! {
     /// The nodes of a service.
@@ -29,7 +29,7 @@ crate::store::table! {
 /// The number of origins that the usage of one node names. The others only count in the totals.
 const ORIGINS_MAX: usize = 8;
 
-/// A node in [`collection::PUBSUB_NODES`].
+/// A node in [`PUBSUB_NODES`].
 #[derive(Serialize, Deserialize)]
 pub struct Listing {
     pub(super) node: String,
@@ -40,7 +40,7 @@ pub struct Listing {
     pub(super) needs_presence: bool,
 }
 
-/// The relation of a user to a node, in [`collection::PUBSUB_MEMBERSHIPS`]. It is empty if the user has only published items.
+/// The relation of a user to a node, in [`PUBSUB_MEMBERSHIPS`]. It is empty if the user has only published items.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Membership {
@@ -48,7 +48,7 @@ pub struct Membership {
     pub(super) subscriptions: BTreeMap<Jid, Subscription>,
 }
 
-/// The storage that one node takes, in [`collection::PUBSUB_USAGE`], or the sum for several nodes.
+/// The storage that one node takes, in [`PUBSUB_USAGE`], or the sum for several nodes.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Usage {
@@ -74,15 +74,10 @@ impl Usage {
     }
 
     /// Sums the usage of a creator at the service of the entity `node`, without that node.
-    pub(super) fn without(node: &BareJid, reply: Reply) -> Self {
-        let Reply::Map(fields) = reply else { return Self::default() };
-        let is_counted = |field: &str| {
-            field != node.as_str()
-                && field.split_once('@').is_some_and(|(_, service)| service == node.domain().as_str())
-        };
+    pub(super) fn without(node: &BareJid, all: Vec<(BareJid, Self)>) -> Self {
         let mut total = Self::default();
-        for (_, json) in fields.iter().filter(|(field, _)| is_counted(field)) {
-            let one: Self = serde_json::from_slice(json).unwrap_or_default();
+        for (_, one) in all.into_iter().filter(|(other, _)| other != node && other.domain() == node.domain())
+        {
             total.used.add(&one.used);
             for (origin, (memory, stored)) in one.origins {
                 let sum = total.origins.entry(origin).or_default();
@@ -125,10 +120,10 @@ impl Entries {
             access: config.access,
             needs_presence,
         };
-        entries.add(collection::PUBSUB_NODES, address.domain().as_str(), &listing);
+        entries.add(PUBSUB_NODES, address.domain().as_str(), &listing);
         if let Some(creator) = &config.creator {
             let usage = Usage::of(node, nodes.used_by(Some(creator)), origins, options);
-            entries.add(collection::PUBSUB_USAGE, creator.as_str(), &usage);
+            entries.add(PUBSUB_USAGE, creator.as_str(), &usage);
         }
         let publishers = node.items.iter().filter_map(|item| item.by.as_ref());
         let publishers: BTreeSet<_> =
@@ -140,15 +135,14 @@ impl Entries {
             let subscriptions: BTreeMap<_, _> = own.map(|(jid, state)| (jid.clone(), state)).collect();
             if affiliation.is_some() || !subscriptions.is_empty() || publishers.contains(user) {
                 let membership = Membership { affiliation: affiliation.unwrap_or_default(), subscriptions };
-                entries.add(collection::PUBSUB_MEMBERSHIPS, user.as_str(), &membership);
+                entries.add(PUBSUB_MEMBERSHIPS, user.as_str(), &membership);
             }
         }
         entries
     }
 
-    fn add(&mut self, collection: Collection, owner: &str, value: &impl Serialize) {
-        let json = serde_json::to_vec(value).expect("an entry is plain data");
-        self.0.insert((collection, owner.to_owned()), json);
+    fn add<V: 'static>(&mut self, table: Map<BareJid, V>, owner: &str, value: &V) {
+        self.0.insert((table.name, owner.to_owned()), table.encode(value));
     }
 
     /// The writes that set or remove the entries under these keys.

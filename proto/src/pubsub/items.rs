@@ -6,17 +6,17 @@ use jid::Jid;
 use minidom::Element;
 
 use super::container::NodeContainer;
-use super::nodes::{Item, content_location};
+use super::nodes::Item;
 use super::requests::{not_found, sender};
 use super::rights::may_read;
+use super::{PUBSUB, content_field, parse_payload};
 use crate::form::invalid_value;
 use crate::hooks::{Cx, IqAnswer};
 use crate::machine::{Env, Step, store_error};
 use crate::ns;
 use crate::options::RemoteKind;
 use crate::stanza::{Condition, Stanza, StanzaError};
-use crate::store::{Query, Reply};
-use crate::xml::{self, Build, el, writer};
+use crate::xml::{Build, el, writer};
 
 /// The maximum bytes of content in one answer. A larger item is returned alone.
 const PAGE_BYTES_MAX: usize = 512 * 1024;
@@ -126,13 +126,21 @@ fn fits_page(max: usize, bytes_max: usize) -> impl FnMut(&&Item) -> bool {
 }
 
 /// Items with their stored XML. Trees are built one at a time, because a tree takes many times the memory of its XML.
-#[derive(Default)]
-pub struct Contents(Vec<(Item, Vec<u8>)>);
+pub struct Contents {
+    owner: jid::BareJid,
+    node: String,
+    items: Vec<(Item, Vec<u8>)>,
+}
 
 impl Contents {
     /// The `<item/>` elements.
     pub fn elements(&self) -> impl Iterator<Item = Element> {
-        self.0.iter().map(|(item, content)| element(item, content))
+        self.items.iter().map(|(item, content)| {
+            el("item", ns::PUBSUB)
+                .with("id", item.id.clone())
+                .with_some("publisher", item.by.as_ref().map(|by| by.as_str()))
+                .children_of(parse_payload(&self.owner, &self.node, &item.id, content))
+        })
     }
 }
 
@@ -143,33 +151,22 @@ pub fn contents<C: NodeContainer>(
     items: Vec<Item>,
     then: impl FnOnce(&mut C, Result<Contents, StanzaError>, &mut Step<'_, C>) + Send + 'static,
 ) {
+    let empty = Contents { owner: cx.session.key_owner().clone(), node: node.to_owned(), items: vec![] };
     if items.is_empty() {
-        return then(cx.session, Ok(Contents::default()), cx.step);
+        return then(cx.session, Ok(empty), cx.step);
     }
-    let (key, _) = content_location(cx.session.key_owner(), node, "");
-    let field = |item: &Item| content_location(cx.session.key_owner(), node, &item.id).1;
     let config = cx.session.node(node).map(|node| &node.config);
     let shown = |item: Item| {
         let by = config.and_then(|config| config.publisher(item.by.as_ref(), cx.session.address())).cloned();
         Item { by, ..item }
     };
-    let items: Vec<_> = items.into_iter().map(|item| (field(&item), shown(item))).collect();
-    let fields = items.iter().map(|(field, _)| field.clone()).collect();
-    cx.step.query(Query::Fields(key, fields), move |session, reply, step| {
-        let found = reply.map_err(|error| store_error(&error)).map(|reply| {
-            let Reply::Map(found) = reply else { return Contents::default() };
-            let mut found: BTreeMap<_, _> = found.into_iter().collect();
-            Contents(
-                items.into_iter().filter_map(|(field, item)| Some((item, found.remove(&field)?))).collect(),
-            )
+    let items: Vec<_> = items.into_iter().map(|item| (content_field(node, &item.id), shown(item))).collect();
+    let select = PUBSUB.raw().get_many(&empty.owner, items.iter().map(|(field, _)| field));
+    cx.step.query(select, move |session, found, step| {
+        let found = found.map_err(|error| store_error(&error)).map(BTreeMap::from_iter).map(|mut found| {
+            let items = items.into_iter().filter_map(|(field, item)| Some((item, found.remove(&field)?)));
+            Contents { items: items.collect(), ..empty }
         });
         then(session, found, step);
     });
-}
-
-fn element(item: &Item, content: &[u8]) -> Element {
-    el("item", ns::PUBSUB)
-        .with("id", item.id.clone())
-        .with_some("publisher", item.by.as_ref().map(|by| by.as_str()))
-        .children_of(xml::parse(content))
 }

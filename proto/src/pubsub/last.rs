@@ -17,15 +17,15 @@ use serde::{Deserialize, Serialize};
 
 use super::config::SendLast;
 use super::container::NodeContainer;
-use super::nodes::{Item, Node, Nodes, content_location};
+use super::nodes::{Item, Node, Nodes};
 use super::rights::{is_subscribed, may_be_notified, may_read_as};
-use super::{notify, remote};
+use super::{PUBSUB, content_field, notify, parse_payload, remote};
 use crate::hooks::{Cx, Event, State, Verdict};
 use crate::machine::{Env, Step, Timestamp};
 use crate::session::Session;
 use crate::stanza::{Kind, PresenceType, Stanza};
-use crate::store::{Query, Reply, StoreError};
-use crate::xml::{self, Build, el};
+use crate::store::StoreError;
+use crate::xml::{Build, el};
 use crate::{datetime, ns};
 
 /// The child of the probe of a client that has come online.
@@ -263,16 +263,12 @@ fn send_stored<C: NodeContainer>(
 ) {
     let field = |(name, _): &(String, u64)| {
         let item = session.node(name)?.items.last()?;
-        Some(content_location(session.key_owner(), name, &item.id).1)
+        Some(content_field(name, &item.id))
     };
-    let query = Query::Fields(
-        content_location(session.key_owner(), "", "").0,
-        stored.iter().filter_map(field).collect(),
-    );
+    let query = PUBSUB.raw().get_many(session.key_owner(), stored.iter().filter_map(field));
     step.query(query, move |session, reply, step| {
         let found = match reply {
-            Ok(Reply::Map(found)) => BTreeMap::from_iter(found),
-            Ok(_) => return,
+            Ok(found) => BTreeMap::from_iter(found),
             Err(StoreError::Unavailable(_)) if retries > 0 => {
                 return send_stored(session, stored, to, basis, retries - 1, step);
             }
@@ -281,7 +277,7 @@ fn send_stored<C: NodeContainer>(
         let event_of = |(name, at): &(String, u64)| {
             // The reader has been notified of an item that was published during the query.
             let (node, item) = sendable_item(session, name, &to, step).filter(|(_, item)| item.at <= *at)?;
-            let payload = found.get(&content_location(session.key_owner(), name, &item.id).1)?;
+            let payload = found.get(&content_field(name, &item.id))?;
             Some(event(session, name, node, item, payload))
         };
         let events = stored.iter().filter_map(event_of).collect();
@@ -290,7 +286,8 @@ fn send_stored<C: NodeContainer>(
 }
 
 fn event<C: NodeContainer>(session: &C, name: &str, node: &Node, item: &Item, payload: &[u8]) -> Stanza {
-    let payload = node.config.payloads.then(|| xml::parse(payload)).flatten();
+    let payload =
+        node.config.payloads.then(|| parse_payload(session.key_owner(), name, &item.id, payload)).flatten();
     let publisher = node.config.publisher(item.by.as_ref(), session.address());
     let delay = el("delay", ns::DELAY).with("stamp", datetime::stamp(Timestamp(item.at)));
     notify::message(session, &node.config, &notify::item(name, Some(&item.id), publisher, payload))

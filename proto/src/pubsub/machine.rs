@@ -13,16 +13,17 @@ use super::index::{self, Entries, Usage};
 use super::nodes::{Change, Node, Nodes};
 use super::origins::Origins;
 use super::quota::event_rate;
-use super::{approval, ownership, removal, service, watch};
-use crate::accounts::{AccountQuery, records, references};
-use crate::hooks::{AccountOrService, AddressKind, Cx, FeatureChange, IqAnswer, States};
-use crate::machine::{BudgetExcess, Env, Machine, Step, Timestamp, store_error};
+use super::{PUBSUB, PUBSUB_NODES, PUBSUB_USAGE, approval, ownership, removal, service, watch};
+use crate::accounts::{AccountQuery, references};
+use crate::authorization::Requester;
+use crate::hooks::{AccountOrService, AddressKind, Cx, FEATURES, FeatureChange, IqAnswer, States};
+use crate::machine::{BudgetExcess, Env, Machine, Step, Timestamp, answers, store_error};
 use crate::ns;
 use crate::options::{HostKind, Options};
 use crate::sasl::Hash;
 use crate::session::{Input, Order};
 use crate::stanza::{Condition, IqType, Kind, MessageType, Stanza, StanzaError};
-use crate::store::{Key, Query, Reply, StoreError, Write, collection};
+use crate::store::{Key, Query, Reply, StoreError, Write};
 use crate::token_bucket::TokenBucket;
 
 /// A node reads the usage of its creator again after this time, in milliseconds.
@@ -49,6 +50,8 @@ pub struct PubsubNode {
 /// The state that is not replicated.
 #[derive(Clone, Debug, Default)]
 struct Transient {
+    /// A stored value is damaged, so the node only accepts its deletion by an administrator.
+    is_damaged: bool,
     /// The number of inputs that wait for the store.
     waiting: usize,
     /// A creator, the time of the query, and the storage that the other nodes of that creator take.
@@ -158,37 +161,58 @@ impl PubsubNode {
         let is_transfer = creator.is_some_and(|creator| *creator != payer);
         if is_transfer {
             let unknown = Condition::NotAcceptable.text(format!("{payer} has no account on this server."));
-            step.query(AccountQuery::Exists(payer.clone()), |node, reply, _| {
+            step.query(AccountQuery::exists(&payer), |node, reply, _| {
                 node.transient.refusal = match reply {
-                    Ok(reply) => (!records::exists(&reply)).then_some(unknown),
+                    Ok(exists) => (!exists).then_some(unknown),
                     Err(error) => Some(store_error(&error)),
                 };
             });
         }
         self.transient.waiting += 1;
-        step.query(
-            Query::Map(Key::new(collection::PUBSUB_USAGE, payer.as_str())),
-            move |node, reply, step| {
-                node.transient.waiting -= 1;
-                if let Some(error) = node.transient.refusal.take() {
-                    return step.refuse(&stanza, error);
+        step.query(PUBSUB_USAGE.all(&payer), move |node, reply, step| {
+            node.transient.waiting -= 1;
+            if let Some(error) = node.transient.refusal.take() {
+                return step.refuse(&stanza, error);
+            }
+            match reply {
+                Ok(reply) => {
+                    node.transient.usage = Some((payer, step.now, Usage::without(&node.entity, reply)))
                 }
-                match reply {
-                    Ok(reply) => {
-                        node.transient.usage = Some((payer, step.now, Usage::without(&node.entity, reply)))
+                // A write waits longer for the store than a query does. So an existing node continues with the usage
+                // that it knows, and a short outage refuses nothing.
+                Err(StoreError::Unavailable(_)) if node.nodes().is_some() && !is_transfer => {
+                    if node.transient.usage.as_ref().is_none_or(|(creator, ..)| *creator != payer) {
+                        node.transient.usage = Some((payer, Timestamp(0), Usage::default()));
                     }
-                    // A write waits longer for the store than a query does. So an existing node continues with the usage
-                    // that it knows, and a short outage refuses nothing.
-                    Err(StoreError::Unavailable(_)) if node.nodes().is_some() && !is_transfer => {
-                        if node.transient.usage.as_ref().is_none_or(|(creator, ..)| *creator != payer) {
-                            node.transient.usage = Some((payer, Timestamp(0), Usage::default()));
-                        }
-                    }
-                    Err(error) => return step.refuse(&stanza, store_error(&error)),
                 }
-                node.serve(&stanza, step);
-            },
-        );
+                Err(error) => return step.refuse(&stanza, store_error(&error)),
+            }
+            node.serve(&stanza, step);
+        });
+    }
+
+    /// Erases a damaged node without notifications, because its subscribers can be wrong.
+    fn handle_damaged(&mut self, input: Input, step: &mut Step<'_, Self>) {
+        let is_removal = self.is_removal(&input, step);
+        let Input::Stanza(iq) = input else { return };
+        if !is_removal {
+            return step.refuse(&iq, Condition::InternalServerError);
+        }
+        let entity = &self.entity;
+        let mut writes = Entries::default().writes(entity, Entries::all(entity, self.nodes(), step.options));
+        writes.extend([
+            FEATURES.clear(entity),
+            PUBSUB.clear(entity),
+            PUBSUB_NODES.remove(&self.service, entity),
+        ]);
+        step.store(writes, move |node, written, step| match written {
+            Ok(()) => {
+                node.commit(FeatureChange::replace::<Nodes>(None), step);
+                node.transient.is_damaged = false;
+                step.route(iq.result(None));
+            }
+            Err(error) => step.refuse(&iq, store_error(&error)),
+        });
     }
 
     /// Continues after all earlier inputs. The answers of the store keep the order of the queries.
@@ -201,7 +225,7 @@ impl PubsubNode {
             return then(self, step);
         }
         self.transient.waiting += 1;
-        let cheap = Query::Field(Key::new(collection::FEATURES, self.entity.as_str()), String::new());
+        let cheap = FEATURES.get(&self.entity, "");
         step.query(cheap, move |node, _, step| {
             node.transient.waiting -= 1;
             then(node, step);
@@ -248,17 +272,34 @@ impl Machine for PubsubNode {
     type Change = FeatureChange;
 
     fn load(address: &BareJid) -> Vec<Query> {
-        vec![Query::Map(Key::new(collection::FEATURES, address.as_str()))]
+        vec![Query::Map(FEATURES.key(address.as_str()))]
     }
 
-    fn new(address: BareJid, replies: Vec<Reply>) -> Self {
-        let mut maps =
-            replies.into_iter().map(|reply| if let Reply::Map(fields) = reply { fields } else { vec![] });
-        let state = States::read(maps.next().unwrap_or_default());
-        Self { service: address.to_domain(), entity: address, state, transient: Transient::default() }
+    fn new(address: BareJid) -> Self {
+        let (state, transient) = Default::default();
+        Self { service: address.to_domain(), entity: address, state, transient }
+    }
+
+    fn restore(&mut self, replies: Vec<Reply>) -> Result<(), StoreError> {
+        let [fields] = answers(replies)?;
+        self.state
+            .restore(self.entity.as_str(), fields.into_map()?)
+            .inspect_err(|_| self.transient.is_damaged = true)
+    }
+
+    fn is_removal(&self, input: &Input, env: &Env<'_>) -> bool {
+        let Input::Stanza(iq @ Stanza { from: Some(from), kind: Kind::Iq(IqType::Set), .. }) = input else {
+            return false;
+        };
+        (env.options.is_host_address(from)
+            || env.options.administers(&Requester::of(from), self.service.as_str()))
+            && iq.child("pubsub", ns::PUBSUB_OWNER).is_some_and(|it| it.has_child("delete", ns::PUBSUB_OWNER))
     }
 
     fn handle(&mut self, input: Input, step: &mut Step<'_, Self>) {
+        if self.transient.is_damaged {
+            return self.handle_damaged(input, step);
+        }
         let is_large =
             self.only_node().is_some_and(|node| node.subscribers.len() > RELOADED_SUBSCRIPTIONS_MAX);
         self.transient.resident_until = is_large.then_some(Timestamp(step.now.0 + RESIDENT_MS));

@@ -43,7 +43,7 @@ pub use self::discovery::{info, items_of, visible};
 pub use self::edit::{Edit, edit};
 pub use self::index::{PUBSUB_MEMBERSHIPS, PUBSUB_NODES, PUBSUB_USAGE};
 pub use self::machine::PubsubNode;
-pub use self::nodes::{ITEMS_MAX, Node, Nodes, PUBSUB, Subscription, content_location};
+pub use self::nodes::{ITEMS_MAX, Node, Nodes, PUBSUB, Subscription, content_field, parse_payload};
 pub use self::notify::notify_own_clients;
 pub(crate) use self::removal::{forget, unindex};
 

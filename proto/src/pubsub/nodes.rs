@@ -9,9 +9,9 @@ use jid::{BareJid, Jid};
 use serde::{Deserialize, Serialize};
 
 use super::config::{Config, SendLast};
-use crate::hooks::State;
-use crate::ns;
-use crate::store::{Key, Write, collection};
+use crate::hooks::{FEATURES, State};
+use crate::store::Write;
+use crate::{codecs, ns};
 
 crate::store::table! {
     /// The payloads of published items. A field is the node, a line feed and the id of the item.
@@ -193,13 +193,11 @@ impl State for Nodes {
         self.nodes.insert(name, node);
     }
 
-    fn from_fields(fields: &[(&str, &str)]) -> Self {
+    fn from_fields(fields: &[(&str, &str)]) -> Option<Self> {
         let mut nodes = BTreeMap::<String, Node>::new();
         for (field, json) in fields {
-            let Some((name, entry)) = field.split_once('\n') else { continue };
-            if nodes.entry(name.to_owned()).or_default().read(entry, json).is_err() {
-                tracing::warn!(entry, "an entry of a node cannot be read");
-            }
+            let (name, entry) = field.split_once('\n')?;
+            nodes.entry(name.to_owned()).or_default().read(entry, json).ok()?;
         }
         let mut all = Self::default();
         for (name, mut node) in nodes {
@@ -208,7 +206,7 @@ impl State for Nodes {
             all.count(&name, &node, None, true);
             all.nodes.insert(name, node);
         }
-        all
+        Some(all)
     }
 }
 
@@ -293,9 +291,14 @@ fn field(node: &str, kind: char, name: &str) -> String {
     format!("{}\n{node}\n{kind}{name}", Nodes::NAME)
 }
 
-/// The key and the field of an item's content in the store.
-pub fn content_location(owner: &BareJid, node: &str, id: &str) -> (Key, String) {
-    (Key::new(collection::PUBSUB, owner.as_str()), format!("{node}\n{id}"))
+/// The field of an item in [`PUBSUB`].
+pub fn content_field(node: &str, id: &str) -> String {
+    format!("{node}\n{id}")
+}
+
+/// Parses the stored payload of an item. `None`: the item has none, or it is damaged.
+pub fn parse_payload(owner: &BareJid, node: &str, id: &str, xml: &[u8]) -> Option<minidom::Element> {
+    (!xml.is_empty()).then(|| codecs::element(&PUBSUB, owner, format_args!("{node}\n{id}"), xml))?
 }
 
 /// The approximate size of a subscription in memory, in bytes.
@@ -345,13 +348,8 @@ impl Change {
         fn json<T: Serialize>(value: &T) -> String {
             serde_json::to_string(value).expect("an entry is plain data")
         }
-        let key = Key::new(collection::FEATURES, owner.as_str());
         let write = |kind: char, name: &str, value: Option<String>| {
-            let field = field(&self.node, kind, name);
-            match value {
-                Some(value) => Write::SetField(key.clone(), field, value.into_bytes()),
-                None => Write::RemoveField(key.clone(), field),
-            }
+            FEATURES.set_or_remove(owner, &field(&self.node, kind, name), value.as_ref())
         };
         let mut writes = vec![];
         if self.config.is_some() || self.is_deleted {
@@ -369,8 +367,7 @@ impl Change {
             .extend(silent.map(|(jid, silent)| write('o', jid.as_str(), silent.then(|| "true".to_owned()))));
         for id in &self.removed {
             writes.push(write('i', id, None));
-            let (key, field) = content_location(owner, &self.node, id);
-            writes.push(Write::RemoveField(key, field));
+            writes.push(PUBSUB.remove(owner, &content_field(&self.node, id)));
         }
         writes.extend(self.added.iter().map(|item| write('i', &item.id, Some(json(item)))));
         if !self.removed.is_empty() || !self.added.is_empty() {
@@ -412,7 +409,7 @@ impl Node {
     }
 
     fn read(&mut self, entry: &str, json: &str) -> Result<(), serde_json::Error> {
-        let (kind, name) = entry.split_at(entry.len().min(1));
+        let (kind, name) = entry.split_at_checked(1).unwrap_or_default();
         match kind {
             "c" => self.config = serde_json::from_str(json)?,
             "i" => self.items.push(serde_json::from_str(json)?),

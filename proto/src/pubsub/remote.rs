@@ -12,11 +12,12 @@ use super::caps::{self, Caps};
 use super::config::SendLast;
 use super::container::NodeContainer;
 use super::last;
-use crate::hooks::{Cx, Event, Responder, State};
+use crate::hooks::{Cx, Event, FEATURES, Responder, State};
 use crate::machine::Env;
 use crate::session::Session;
 use crate::stanza::{Facts, IqType, Kind, PresenceType, Stanza};
-use crate::store::{Key, Write, collection};
+use crate::store::Codec;
+use crate::store::catalogue::Damaged;
 use crate::write_queue::QueueState;
 
 /// The recorded clients of one contact. A further client replaces the oldest.
@@ -85,6 +86,7 @@ pub enum Change {
 impl State for RemoteClients {
     type Change = Change;
     const NAME: &'static str = "remote-clients";
+    const DAMAGED: Damaged = Damaged::Skip;
 
     fn apply(&mut self, change: Change) {
         match change {
@@ -93,10 +95,12 @@ impl State for RemoteClients {
         }
     }
 
-    fn from_fields(fields: &[(&str, &str)]) -> Self {
+    fn from_fields(fields: &[(&str, &str)]) -> Option<Self> {
         let mut state = Self::default();
-        fields.iter().filter_map(|(_, json)| serde_json::from_str(json).ok()).for_each(|it| state.apply(it));
-        state
+        for (_, json) in fields {
+            state.apply(serde_json::from_str(json).ok()?);
+        }
+        Some(state)
     }
 }
 
@@ -154,12 +158,10 @@ fn commit(cx: &mut Cx<'_, '_>, change: &Change) {
     if cx.session.anonymous || cx.step.queue != QueueState::Normal {
         return;
     }
-    let key = Key::new(collection::FEATURES, cx.session.address.as_str());
     let field = format!("{}\n{name}", RemoteClients::NAME);
-    cx.step.persist(vec![match exists {
-        true => Write::SetField(key, field, serde_json::to_vec(change).expect("a change is plain data")),
-        false => Write::RemoveField(key, field),
-    }]);
+    let write =
+        FEATURES.with(Codec::JSON).set_or_remove(&cx.session.address, &field, exists.then_some(change));
+    cx.step.persist(vec![write]);
 }
 
 fn set(cx: &mut Cx<'_, '_>, jid: &Jid, client: Option<Client>) {

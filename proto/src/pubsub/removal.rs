@@ -9,7 +9,7 @@ use super::last::RETRIES_MAX;
 use super::nodes::{Change, Item, Node, Nodes};
 use super::notify::{self, Notifications};
 use super::ownership;
-use crate::accounts::{AccountQuery, records, references};
+use crate::accounts::{AccountQuery, references};
 use crate::hooks::{AddressKind, Cx};
 use crate::machine::Step;
 use crate::options::Options;
@@ -57,9 +57,11 @@ pub(crate) fn forget<C: NodeContainer>(cx: &mut Cx<'_, '_, C>, user: &BareJid) {
 ///
 /// A removal closes the account first and reads the indexes afterwards. So either the removal finds the node, or this check fails.
 pub(super) fn check_creator<C: NodeContainer>(creator: BareJid, retries: u32, step: &mut Step<'_, C>) {
-    step.query(AccountQuery::Exists(creator.clone()), move |session, reply, step| match reply {
-        Ok(reply) if records::exists(&reply) => {}
-        Ok(_) => forget(&mut Cx { address_kind: AddressKind::PubSub, session, sid: None, step }, &creator),
+    step.query(AccountQuery::exists(&creator), move |session, reply, step| match reply {
+        Ok(true) => {}
+        Ok(false) => {
+            forget(&mut Cx { address_kind: AddressKind::PubSub, session, sid: None, step }, &creator)
+        }
         Err(_) if retries > 0 => check_creator(creator, retries - 1, step),
         Err(error) => tracing::warn!(%error, "the account of the creator of a node cannot be read"),
     });

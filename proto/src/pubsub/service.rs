@@ -2,7 +2,7 @@
 //!
 //! The session or host that gets such a request answers it from the indexes in the store. So no entity holds a whole service.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use data_encoding::HEXLOWER;
 use jid::BareJid;
@@ -14,7 +14,7 @@ use super::items::page_bytes_max;
 use super::machine::PubsubNode;
 use super::nodes::{Affiliation, Change, Nodes};
 use super::requests::{self, sender};
-use super::{discovery, owner};
+use super::{PUBSUB_MEMBERSHIPS, PUBSUB_NODES, discovery, owner};
 use crate::authorization::Requester;
 use crate::disco;
 use crate::form::invalid_value;
@@ -24,15 +24,13 @@ use crate::ns;
 use crate::sasl::Hash;
 use crate::session::Order;
 use crate::stanza::{Condition, ErrorType, IqType, Kind, Stanza, StanzaError};
-use crate::store::{FieldRange, Key, Query, Reply, StoreError, collection};
+use crate::store::{FieldRange, Select, StoreError};
 use crate::xml::{Build, el};
 
 /// The number of nodes that one answer considers. The next page has the following nodes (XEP-0059).
 pub const PAGE_NODES_MAX: usize = 1_000;
 /// The attribute of a `<create/>` whose node name the server has chosen.
 pub(super) const INSTANT: &str = "instant";
-
-type Fields = Vec<(String, Vec<u8>)>;
 
 /// Answers a request to a service that names no node.
 ///
@@ -55,7 +53,7 @@ pub fn answer(cx: &mut Cx<'_, '_, impl Machine>, iq: &Stanza) -> Result<IqAnswer
             cx.step.options.administers(&Requester::of(sender(iq)?), service.as_str())
         }
         (false, Some("subscriptions")) => false,
-        _ => return apply_rules(&mut PubsubNode::new(service, vec![]).cx(&mut Step::new(cx.step.env)), iq),
+        _ => return apply_rules(&mut PubsubNode::new(service).cx(&mut Step::new(cx.step.env)), iq),
     };
     let set = payload.get_child("set", ns::RSM);
     let text = |name| set.and_then(|set| set.get_child(name, ns::RSM)).map(Element::text);
@@ -66,7 +64,10 @@ pub fn answer(cx: &mut Cx<'_, '_, impl Machine>, iq: &Stanza) -> Result<IqAnswer
     let names =
         FieldRange { after: text("after").unwrap_or_default(), limit: limit + 1, ..FieldRange::default() };
     let list = NodeListRequest { iq: iq.clone(), service, user, limit, is_paged: set.is_some() };
-    let page = Query::Names(if lists_all { list.listings() } else { list.memberships() }, names);
+    let page = match lists_all {
+        true => PUBSUB_NODES.names(&list.service, names),
+        false => PUBSUB_MEMBERSHIPS.names(&list.user, names),
+    };
     list.read(page, cx.step);
     Ok(IqAnswer::Deferred)
 }
@@ -112,17 +113,15 @@ pub(super) fn create_instant(iq: &Stanza, pubsub: &Element, name: &str) -> Stanz
 pub(crate) fn forget_sender(presence: Stanza, retries: u32, step: &mut Step<'_, impl Machine>) {
     let (Some(from), Some(to)) = (&presence.from, &presence.to) else { return };
     let (user, service) = (from.to_bare(), to.to_domain());
-    step.query(Query::Map(Key::new(collection::PUBSUB_MEMBERSHIPS, user.as_str())), move |_, reply, step| {
+    step.query(PUBSUB_MEMBERSHIPS.all_names(&user), move |_, reply, step| {
         let nodes = match reply {
-            Ok(Reply::Map(nodes)) => nodes,
-            Ok(_) => return,
+            Ok(nodes) => nodes,
             Err(StoreError::Unavailable(_)) if retries > 0 => {
                 return forget_sender(presence, retries - 1, step);
             }
             Err(error) => return step.refuse(&presence, store_error(&error)),
         };
-        let nodes = nodes.iter().filter_map(|(node, _)| BareJid::stored(node).ok());
-        let here = nodes.filter(|node| node.domain() == service.domain());
+        let here = nodes.into_iter().filter(|node| node.domain() == service.domain());
         step.out.effects.extend(here.map(|node| Effect::Order(node, Order::Forget(user.clone()))));
     });
 }
@@ -139,41 +138,30 @@ struct NodeListRequest {
 }
 
 impl NodeListRequest {
-    fn listings(&self) -> Key {
-        Key::new(collection::PUBSUB_NODES, self.service.as_str())
-    }
-
-    fn memberships(&self) -> Key {
-        Key::new(collection::PUBSUB_MEMBERSHIPS, self.user.as_str())
-    }
-
-    fn ask<M: Machine>(
+    fn ask<M: Machine, T: 'static>(
         self,
-        query: Query,
+        query: Select<T>,
         step: &mut Step<'_, M>,
-        then: impl FnOnce(Self, Fields, &mut Step<'_, M>) + Send + 'static,
+        then: impl FnOnce(Self, T, &mut Step<'_, M>) + Send + 'static,
     ) {
         step.query(query, move |_, reply, step| match reply {
-            Ok(Reply::Map(fields)) => then(self, fields, step),
-            Ok(_) => then(self, vec![], step),
+            Ok(found) => then(self, found, step),
             Err(error) => step.refuse(&self.iq, store_error(&error)),
         });
     }
 
     /// Reads the names that `page` selects, and then their listings and the user's memberships.
-    fn read(self, page: Query, step: &mut Step<'_, impl Machine>) {
-        self.ask(page, step, |list, names, step| {
-            list.read_entries(names.into_iter().map(|(name, _)| name).collect(), step);
-        });
+    fn read(self, page: Select<Vec<BareJid>>, step: &mut Step<'_, impl Machine>) {
+        self.ask(page, step, |list, names, step| list.read_entries(names, step));
     }
 
-    fn read_entries(self, names: BTreeSet<String>, step: &mut Step<'_, impl Machine>) {
+    fn read_entries(self, names: Vec<BareJid>, step: &mut Step<'_, impl Machine>) {
         if names.is_empty() {
             return self.finish(&names, vec![], vec![], step);
         }
-        let listings = Query::Fields(self.listings(), names.clone());
+        let listings = PUBSUB_NODES.get_many(&self.service, &names);
         self.ask(listings, step, move |list, listings, step| {
-            let memberships = Query::Fields(list.memberships(), names.clone());
+            let memberships = PUBSUB_MEMBERSHIPS.get_many(&list.user, &names);
             list.ask(memberships, step, move |list, memberships, step| {
                 list.finish(&names, listings, memberships, step);
             });
@@ -183,24 +171,28 @@ impl NodeListRequest {
     /// Builds a read-only machine with the part of each node that concerns the user. The common rules answer from it.
     fn finish(
         self,
-        names: &BTreeSet<String>,
-        listings: Fields,
-        memberships: Fields,
+        names: &[BareJid],
+        listings: Vec<(BareJid, Listing)>,
+        memberships: Vec<(BareJid, Membership)>,
         step: &mut Step<'_, impl Machine>,
     ) {
-        let (listings, memberships) = (BTreeMap::from_iter(listings), BTreeMap::from_iter(memberships));
-        let mut view = PubsubNode::new(self.service.clone(), vec![]);
+        let (mut listings, mut memberships) =
+            (BTreeMap::from_iter(listings), BTreeMap::from_iter(memberships));
+        let mut view = PubsubNode::new(self.service.clone());
         let (mut page, mut bytes, bytes_max) = (vec![], 0, page_bytes_max(&self.user, step));
         for name in names.iter().take(self.limit) {
             if bytes >= bytes_max {
                 break;
             }
             page.push(name.as_str());
-            let (Some(listing), membership) = (listings.get(name), memberships.get(name)) else { continue };
-            bytes += listing.len() + membership.map_or(0, Vec::len) + self.service.as_str().len();
-            if let Some(change) = self.partial_node(listing, membership) {
-                view.apply(FeatureChange::new::<Nodes>(&change));
-            }
+            let (Some(listing), membership) = (listings.remove(name), memberships.remove(name)) else {
+                continue;
+            };
+            bytes += PUBSUB_NODES.encode(&listing).len() + self.service.as_str().len();
+            bytes += membership.as_ref().map_or(0, |it| PUBSUB_MEMBERSHIPS.encode(it).len());
+            view.apply(FeatureChange::new::<Nodes>(
+                &self.partial_node(listing, membership.unwrap_or_default()),
+            ));
         }
         match apply_rules(&mut view.cx(&mut Step::new(step.env)), &self.iq) {
             Ok(IqAnswer::Result(Some(result))) => {
@@ -216,16 +208,15 @@ impl NodeListRequest {
         }
     }
 
-    fn partial_node(&self, listing: &[u8], membership: Option<&Vec<u8>>) -> Option<Change> {
-        let Listing { node, title, access, .. } = serde_json::from_slice(listing).ok()?;
-        let Membership { affiliation, subscriptions } =
-            membership.and_then(|json| serde_json::from_slice(json).ok()).unwrap_or_default();
-        Some(Change {
+    fn partial_node(&self, listing: Listing, membership: Membership) -> Change {
+        let (Listing { node, title, access, .. }, Membership { affiliation, subscriptions }) =
+            (listing, membership);
+        Change {
             node,
             config: Some(Config { title, access, ..Config::default() }),
             members: vec![(self.user.clone(), (affiliation != Affiliation::None).then_some(affiliation))],
             subscribers: subscriptions.into_iter().map(|(jid, state)| (jid, Some(state))).collect(),
             ..Change::default()
-        })
+        }
     }
 }

@@ -13,13 +13,12 @@ use super::container::NodeContainer;
 use super::edit::{Edit, edit};
 use super::index::Listing;
 use super::nodes::{Node, Nodes};
-use super::{approval, last, remote};
+use super::{PUBSUB_MEMBERSHIPS, PUBSUB_NODES, approval, last, remote};
 use crate::accounts::references;
 use crate::hooks::{Cx, Event, State, Verdict};
 use crate::machine::{Machine, Step};
 use crate::ns;
 use crate::stanza::{Facts, Kind, MessageType, PresenceType, Stanza};
-use crate::store::{Key, Query, Reply, collection};
 use crate::xml::{Build, el};
 
 /// The number of nodes to which one account reports. A further node replaces the oldest.
@@ -155,25 +154,19 @@ pub fn remote_presence(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
 pub(crate) fn at_service(presence: &Stanza, step: &mut Step<'_, impl Machine>) {
     let (Some(from), Some(to)) = (presence.from.clone(), &presence.to) else { return };
     let state = if presence.kind == Kind::Presence(PresenceType::Available) { ONLINE } else { OFFLINE };
-    let memberships = Key::new(collection::PUBSUB_MEMBERSHIPS, from.to_bare().as_str());
+    let memberships = PUBSUB_MEMBERSHIPS.all_names(from.to_bare());
     let service = to.to_domain();
-    step.query(Query::Map(memberships), move |_, reply, step| {
-        let Ok(Reply::Map(nodes)) = reply else { return };
+    step.query(memberships, move |_, reply, step| {
+        let Ok(nodes) = reply else { return };
         if nodes.is_empty() {
             return;
         }
-        let key = Key::new(collection::PUBSUB_NODES, service.as_str());
-        step.query(
-            Query::Fields(key, nodes.into_iter().map(|(node, _)| node).collect()),
-            move |_, reply, step| {
-                let Ok(Reply::Map(found)) = reply else { return };
-                let listings =
-                    found.iter().filter_map(|(_, json)| serde_json::from_slice::<Listing>(json).ok());
-                for listing in listings.filter(|listing| listing.needs_presence) {
-                    step.route(notice(state, &listing.node, &from, &service));
-                }
-            },
-        );
+        step.query(PUBSUB_NODES.get_many(&service, nodes), move |_, reply, step| {
+            let Ok(found) = reply else { return };
+            for (_, listing) in found.iter().filter(|(_, listing)| listing.needs_presence) {
+                step.route(notice(state, &listing.node, &from, &service));
+            }
+        });
     });
 }
 

@@ -10,10 +10,11 @@ use super::anonymity::hide_stamps_in;
 use super::broadcast::deliver;
 use super::history::HistoryEntry;
 use super::{Change, Room, Subject};
+use crate::archive::HISTORY;
 use crate::authorization::Requester;
 use crate::machine::{Env, Machine, Step, store_error};
 use crate::stanza::{Condition, Facts, Stanza, StanzaError};
-use crate::store::{Page, Query, Reply, Write};
+use crate::store::Page;
 use crate::xml::writer;
 use crate::{archive, ns};
 
@@ -111,9 +112,9 @@ impl Room {
         }
         // The secret key distinguishes this room from a later room with the same address.
         let identity = self.digest(b"");
-        step.query(Query::Page(self.history_key(), page), move |room, reply, step| {
+        step.query(HISTORY.raw().page(&self.address, page), move |room, reply, step| {
             let entries = match reply {
-                Ok(Reply::Page(entries)) if room.digest(b"") == identity => Ok(entries),
+                Ok(entries) if room.digest(b"") == identity => Ok(entries),
                 Ok(_) => Err(no_such_message()),
                 Err(error) => Err(store_error(&error)),
             };
@@ -124,7 +125,7 @@ impl Room {
     /// Replaces messages in the history and in the archive. If one of them has set the subject, the room has no subject afterwards.
     pub fn replace(&mut self, messages: Vec<(u64, Stanza)>, step: &mut Step<'_, Self>) {
         if self.config.persistent && !messages.is_empty() {
-            let write = |(id, new): &(u64, Stanza)| Write::Append(self.history_key(), *id, new.to_xml());
+            let write = |(id, new): &(u64, Stanza)| HISTORY.append(&self.address, *id, new);
             step.persist(messages.iter().map(write).collect());
         }
         let ids =
@@ -144,7 +145,7 @@ impl Room {
 
     /// Removes the messages that were archived while the store removed the archive. A later room must not inherit them.
     pub(super) fn remove_late_messages(&self, step: &mut Step<'_, Self>) {
-        step.persist(vec![Write::Trim(self.history_key(), self.history.last_id())]);
+        step.persist(vec![HISTORY.trim(&self.address, self.history.last_id())]);
     }
 }
 

@@ -34,7 +34,7 @@ mod tests {
 
     #[test]
     fn a_long_backlog_is_slowed_down_after_a_burst() {
-        let mut room = Room::new("ball@conference.capulet.lit".parse().unwrap(), vec![]);
+        let mut room = Room::new("ball@conference.capulet.lit".parse().unwrap());
         let (options, features) = (&crate::testing::options(), &Features::new(vec![]));
         let (now, queue) = (Timestamp(1_000_000), Default::default());
         let env = Env { now, random: 1, options, features, queue, arrival: None };

@@ -11,13 +11,13 @@ use super::anonymity::hide_stamps;
 use super::archived::{Entries, remove_author};
 use super::message::changes_subject;
 use super::{Change, Room};
-use crate::archive::{self, Preference};
+use crate::archive::{self, HISTORY, Preference};
 use crate::classify::classify;
 use crate::machine::{Machine, Step, Timestamp};
 use crate::stanza::Stanza;
-use crate::store::{Key, Page, Query, Reply, Write, collection};
+use crate::store::{Page, Query, Reply};
 use crate::xml::{Build, el};
-use crate::{datetime, ns};
+use crate::{codecs, datetime, ns};
 
 /// The number of removed messages that can remain in the store until they are deleted together.
 const SURPLUS_MAX: usize = 16;
@@ -81,10 +81,10 @@ impl HistoryRequest {
 
 impl History {
     /// Builds the history from the log of the store.
-    pub(super) fn load(entries: Vec<(u64, Vec<u8>)>) -> Self {
+    pub(super) fn load(room: &str, entries: Vec<(u64, Vec<u8>)>) -> Self {
         let mut history = Self { last_id: entries.last().map_or(0, |(id, _)| *id), ..Self::default() };
         let read = |(id, xml): (u64, Vec<u8>)| {
-            let stanza = Stanza::parse(&xml).ok()?;
+            let stanza = codecs::stanza(&HISTORY, room, id, &xml)?;
             Some(HistoryEntry { id, at: archive::time_of(id), stanza })
         };
         history.messages = entries.into_iter().filter_map(read).collect();
@@ -179,15 +179,11 @@ pub(super) fn delay(room: &BareJid, at: Timestamp) -> Element {
 }
 
 impl Room {
-    /// The key of the archive of the room.
-    pub fn history_key(&self) -> Key {
-        Key::new(collection::HISTORY, self.address.as_str())
-    }
-
     /// The answer to a query of the archive if the room is temporary: it has its recent messages, and nothing in the store.
     pub(crate) fn query_in_memory(&self, query: &Query) -> Option<Reply> {
         (!self.config.persistent).then(|| match query {
             Query::Page(_, page) | Query::Search(_, page, _) => Reply::Page(self.history.page(page)),
+            Query::Fields(..) => Reply::Map(vec![]),
             _ => Reply::Count(self.history.messages.len() as u64),
         })
     }
@@ -199,9 +195,8 @@ impl Room {
         }
         let message = &self.with_author(message);
         if self.config.persistent {
-            let (archive, last) = (self.history_key(), self.history.last_id());
-            step.persist(vec![Write::Append(archive.clone(), id, message.to_xml())]);
-            archive::enforce_limits(self, archive, last, id, step);
+            step.persist(vec![HISTORY.append(&self.address, id, message)]);
+            archive::enforce_limits(self, self.history.last_id(), id, step);
         }
         let entry = HistoryEntry { id, at: archive::time_of(id), stanza: message.clone() };
         self.commit(Change::MessageAdded(entry), step);
@@ -211,8 +206,7 @@ impl Room {
     /// Removes the oldest messages of an archive that exceeds a limit.
     pub(super) fn check_archive(&mut self, step: &mut Step<'_, Self>) {
         if self.exists && self.config.persistent {
-            let archive = self.history_key();
-            archive::check_limits(self, archive, step);
+            archive::check_limits(self, step);
         }
     }
 
@@ -229,7 +223,7 @@ impl Room {
         // The archive keeps messages that new occupants no longer get.
         if self.config.persistent && step.options.archive == Preference::Never {
             let kept = self.history.messages.front().map_or(self.history.last_id + 1, |entry| entry.id);
-            step.persist(vec![Write::Trim(self.history_key(), kept.saturating_sub(1))]);
+            step.persist(vec![HISTORY.trim(&self.address, kept.saturating_sub(1))]);
         }
         self.commit(Change::Trimmed, step);
     }

@@ -24,7 +24,7 @@ pub struct ImportedRoom(Room);
 impl ImportedRoom {
     /// A room with the default configuration. `key` is its secret, from which occupant ids are derived.
     pub fn new(address: BareJid, key: &str) -> Self {
-        let mut room = Room::new(address, vec![]);
+        let mut room = Room::new(address);
         room.features.apply(FeatureChange::new::<RoomKey>(&RoomKey(key.to_owned())));
         Self(room)
     }

@@ -20,6 +20,7 @@ use crate::machine::{Machine, Step};
 use crate::ns;
 use crate::stanza::{PresenceType, Stanza};
 use crate::store::Write;
+use crate::store::catalogue::Damaged;
 
 /// The kept sessions, by real address. Each is in the room, so the limit of occupants bounds them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,6 +37,7 @@ pub(super) struct KeptSession {
 impl State for KeptSessions {
     type Change = (FullJid, Option<KeptSession>);
     const NAME: &'static str = "kept-sessions";
+    const DAMAGED: Damaged = Damaged::Skip;
 
     fn apply(&mut self, (jid, session): Self::Change) {
         match session {
@@ -44,9 +46,9 @@ impl State for KeptSessions {
         };
     }
 
-    fn from_fields(fields: &[(&str, &str)]) -> Self {
+    fn from_fields(fields: &[(&str, &str)]) -> Option<Self> {
         let read = |(jid, json): &(&str, &str)| Some((jid.parse().ok()?, serde_json::from_str(json).ok()?));
-        Self(fields.iter().filter_map(read).collect())
+        fields.iter().map(read).collect::<Option<_>>().map(Self)
     }
 }
 

@@ -62,7 +62,7 @@ use crate::machine::{Machine, Step, Timestamp};
 use crate::ns;
 use crate::session::LostAddresses;
 use crate::stanza::{IqType, Kind, Stanza};
-use crate::store::{Query, Reply};
+use crate::store::{Query, Reply, StoreError};
 use crate::write_queue::{self, QueueState};
 use affiliations::{Affiliation, Affiliations, Entry, Role};
 use config::Config;
@@ -204,8 +204,8 @@ impl Machine for Room {
         persist::queries(address)
     }
 
-    fn new(address: BareJid, replies: Vec<Reply>) -> Self {
-        let mut room = Self {
+    fn new(address: BareJid) -> Self {
+        Self {
             address,
             exists: false,
             locked: false,
@@ -224,9 +224,15 @@ impl Machine for Room {
             transient: Transient::default(),
             budget: budget::Budget::default(),
             granted: shared_groups::Granted::default(),
-        };
-        room.restore(replies);
-        room
+        }
+    }
+
+    fn restore(&mut self, replies: Vec<Reply>) -> Result<(), StoreError> {
+        self.read_stored(replies).inspect_err(|_| self.close_damaged())
+    }
+
+    fn is_removal(&self, input: &Input, env: &Env<'_>) -> bool {
+        matches!(input, Input::Stanza(iq) if self.is_destruction_by_admin(iq, env))
     }
 
     fn handle(&mut self, input: Input, step: &mut Step<'_, Self>) {
@@ -318,6 +324,10 @@ impl Machine for Room {
 impl Room {
     /// Handles a stanza, at once or after an answer of the store.
     fn handle_stanza(&mut self, mut stanza: Stanza, step: &mut Step<'_, Self>) {
+        self.writing.is_damaged &= self.exists;
+        if self.writing.is_damaged && !self.is_destruction_by_admin(&stanza, step) {
+            return step.refuse(&stanza, Condition::InternalServerError);
+        }
         // A temporary room stores no messages.
         if write_queue::refuses(step.queue, &stanza)
             && (self.config.persistent || step.queue == QueueState::Overfull)

@@ -13,11 +13,16 @@ use super::history::History;
 use super::invite::Invitations;
 use super::kept_sessions::KeptSessions;
 use super::{Room, Subject};
+use crate::archive::HISTORY;
 use crate::authorization::Requester;
-use crate::hooks::{State, States};
-use crate::machine::{Env, Step, Timestamp};
+use crate::codecs;
+use crate::hooks::{FEATURES, State};
+use crate::imported::IMPORTED;
+use crate::machine::{Env, Step, Timestamp, answers};
+use crate::profile::VCARD;
 use crate::stanza::{Condition, Stanza, StanzaError};
-use crate::store::{Key, Page, Query, Reply, StoreError, Write, collection};
+use crate::store::catalogue::{self, Owner, Removal};
+use crate::store::{Page, Query, Reply, Select, StoreError, Write};
 
 crate::store::table! {
     /// The configuration and the subject of a persistent room.
@@ -49,7 +54,7 @@ const LISTED_CHARS_MAX: usize = 300;
 /// The number of log entries that are read on loading, independent of the configuration.
 const LOADED_MAX: usize = 1_000;
 
-/// An entry in the list of rooms ([`collection::ROOMS`]), stored as JSON. All persistent rooms and all public
+/// An entry in the list of rooms ([`ROOMS`]), stored as JSON. All persistent rooms and all public
 /// temporary rooms have one.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -101,6 +106,8 @@ pub(super) struct PendingStoreRequests {
     stays_temporary: bool,
     /// A check of the archive's limits is in progress.
     checking: bool,
+    /// A stored value is damaged, so the room only accepts its destruction by an administrator.
+    pub(super) is_damaged: bool,
 }
 
 impl Listing {
@@ -115,16 +122,6 @@ impl Listing {
             is_open: !config.members_only && config.password.is_none(),
             is_anonymous: config.whois == Whois::Moderators,
         }
-    }
-
-    /// The stored form.
-    pub fn to_json(&self) -> Vec<u8> {
-        json(self)
-    }
-
-    /// Reads the stored form. A damaged entry is not listed.
-    pub fn from_json(bytes: &[u8]) -> Self {
-        serde_json::from_slice(bytes).unwrap_or_default()
     }
 }
 
@@ -144,47 +141,51 @@ impl PendingStoreRequests {
 
 /// The queries to the store before the first input.
 pub(super) fn queries(address: &BareJid) -> Vec<Query> {
-    let key = |collection| Key::new(collection, address.as_str());
     let page = Page { limit: LOADED_MAX, newest: true, ..Page::default() };
     vec![
-        Query::Document(key(collection::ROOM)),
-        Query::Map(key(collection::AFFILIATIONS)),
-        Query::Page(key(collection::HISTORY), page),
-        Query::Map(key(collection::FEATURES)),
-        Query::Field(room_list(address), address.to_string()),
+        Query::Document(ROOM.key(address)),
+        Query::Map(AFFILIATIONS.key(address)),
+        Query::Page(HISTORY.key(address), page),
+        Query::Map(FEATURES.key(address)),
+        Query::Field(ROOMS.key(address.domain().as_str()), address.to_string()),
     ]
 }
 
 impl Room {
     /// Restores the room from the store. Without a document the room does not exist, whatever else is stored.
-    pub(super) fn restore(&mut self, replies: Vec<Reply>) {
-        self.writing.has_stale_listing =
-            matches!(replies.as_slice(), [Reply::Document(None), .., Reply::Document(Some(_))]);
-        let mut replies = replies.into_iter();
-        let Some(Reply::Document(Some(bytes))) = replies.next() else { return };
-        let Ok(document) = serde_json::from_slice::<StoredRoom>(&bytes) else {
-            tracing::error!("the stored configuration cannot be read: the room is closed");
-            self.exists = true;
-            self.config = Config { members_only: true, persistent: true, ..Config::default() };
-            return;
+    pub(super) fn read_stored(&mut self, replies: Vec<Reply>) -> Result<(), StoreError> {
+        let ([document, affiliations, history, states, listing], owner) =
+            (answers(replies)?, self.address.as_str());
+        let Some(document) = ROOM.decode(owner, document).transpose() else {
+            self.writing.has_stale_listing = listing.into_document()?.is_some();
+            return Ok(());
         };
-        self.exists = true;
-        self.config = document.config;
+        // The destruction of a damaged room needs all that is readable, to update the tables of its users.
+        let states = self.features.restore(owner, states.into_map()?);
+        self.affiliations = AFFILIATIONS.decode(owner, affiliations)?.into_iter().collect();
+        let document = states.and(document)?;
+        (self.exists, self.config, self.invitations) = (true, document.config, document.invitations);
         self.subject = Subject {
-            message: document.subject.and_then(|xml| Stanza::parse(xml.as_bytes()).ok()),
+            message: document.subject.and_then(|xml| codecs::stanza(&ROOM, owner, "", xml.as_bytes())),
             at: document.subject_at.map(Timestamp),
         };
-        self.invitations = document.invitations;
-        if let Some(Reply::Map(fields)) = replies.next() {
-            self.affiliations = affiliations(fields);
-        }
-        if let Some(Reply::Page(entries)) = replies.next() {
-            self.history = History::load(entries);
-            self.history.shrink(self.config.history_max);
-        }
-        if let Some(Reply::Map(states)) = replies.next() {
-            self.features = States::read(states);
-        }
+        self.history = History::load(owner, history.into_page()?);
+        self.history.shrink(self.config.history_max);
+        Ok(())
+    }
+
+    /// Closes a room with a damaged value. The configuration also closes its replicas.
+    pub(super) fn close_damaged(&mut self) {
+        (self.exists, self.writing.is_damaged) = (true, true);
+        self.config = Config { members_only: true, persistent: true, ..Config::default() };
+        self.affiliations.values_mut().for_each(|entry| *entry = Entry::default());
+    }
+
+    /// Whether an administrator of the service asks to destroy the room.
+    pub(super) fn is_destruction_by_admin(&self, iq: &Stanza, env: &Env<'_>) -> bool {
+        iq.kind == Kind::Iq(IqType::Set)
+            && iq.from.as_ref().is_some_and(|from| self.is_service_admin(&Requester::of(from), env))
+            && iq.child("query", ns::MUC_OWNER).is_some_and(|query| query.has_child("destroy", ns::MUC_OWNER))
     }
 
     /// Writes, and continues when the store has written. If the write fails, the request is refused. Later changes wait
@@ -221,12 +222,12 @@ impl Room {
     /// Asks the store before a change, and continues with the answer. Later changes wait meanwhile.
     pub(super) fn query_before_change<F>(
         &mut self,
-        query: Query,
+        query: Select<u64>,
         request: Stanza,
         step: &mut Step<'_, Self>,
         then: F,
     ) where
-        F: FnOnce(&mut Self, Result<Reply, StoreError>, Stanza, &mut Step<'_, Self>) + Send + 'static,
+        F: FnOnce(&mut Self, Result<u64, StoreError>, Stanza, &mut Step<'_, Self>) + Send + 'static,
     {
         self.writing.busy = true;
         self.writing.pending += 1;
@@ -243,9 +244,9 @@ impl Room {
     }
 
     /// Sends a query to the store without blocking later changes.
-    pub(super) fn query_in_background<F>(&mut self, query: Query, step: &mut Step<'_, Self>, then: F)
+    pub(super) fn query_in_background<F>(&mut self, query: Select<u64>, step: &mut Step<'_, Self>, then: F)
     where
-        F: FnOnce(&mut Self, Result<Reply, StoreError>, &mut Step<'_, Self>) + Send + 'static,
+        F: FnOnce(&mut Self, Result<u64, StoreError>, &mut Step<'_, Self>) + Send + 'static,
     {
         self.writing.pending += 1;
         step.query(query, |room, reply, step| {
@@ -325,31 +326,20 @@ impl Room {
             #[cfg(feature = "next-version")]
             steps: self.steps,
         };
-        Write::Put(Key::new(collection::ROOM, self.address.as_str()), json(&document))
+        ROOM.put(&self.address, &document)
     }
 
     /// The write of the state of one feature.
     pub(super) fn feature_write(&self, name: &str, json: Option<String>) -> Write {
-        let key = Key::new(collection::FEATURES, self.address.as_str());
-        match json {
-            Some(json) => Write::SetField(key, name.to_owned(), json.into_bytes()),
-            None => Write::RemoveField(key, name.to_owned()),
-        }
+        FEATURES.set_or_remove(&self.address, name, json.as_ref())
     }
 
     /// The writes of one affiliation: to the list of the room and to the memberships of the user.
     pub(super) fn entry_writes(&self, user: &BareJid, entry: Option<&Entry>) -> [Write; 2] {
-        let key = Key::new(collection::AFFILIATIONS, self.address.as_str());
-        let rooms = Key::new(collection::MEMBERSHIPS, user.as_str());
+        let is_member = entry.is_some_and(|entry| entry.affiliation > Affiliation::None);
         [
-            match entry {
-                Some(entry) => Write::SetField(key, user.to_string(), json(entry)),
-                None => Write::RemoveField(key, user.to_string()),
-            },
-            match entry.is_some_and(|entry| entry.affiliation > Affiliation::None) {
-                true => Write::SetField(rooms, self.address.to_string(), vec![]),
-                false => Write::RemoveField(rooms, self.address.to_string()),
-            },
+            AFFILIATIONS.set_or_remove(&self.address, user, entry),
+            MEMBERSHIPS.set_or_remove(user, &self.address, is_member.then_some(&())),
         ]
     }
 
@@ -368,39 +358,33 @@ impl Room {
 
     /// The writes that store the recent messages.
     pub(super) fn history_writes(&self) -> impl Iterator<Item = Write> {
-        self.history.iter().map(|entry| Write::Append(self.history_key(), entry.id, entry.stanza.to_xml()))
+        self.history.iter().map(|entry| HISTORY.append(&self.address, entry.id, &entry.stanza))
     }
 
     /// The writes that remove the whole room.
     pub(super) fn remove_all_writes(&self, env: &Env<'_>) -> Vec<Write> {
-        let key = |collection| Key::new(collection, self.address.as_str());
-        let mut writes = vec![
-            Write::Remove(key(collection::ROOM)),
-            Write::Remove(key(collection::AFFILIATIONS)),
-            Write::Remove(key(collection::HISTORY)),
-            Write::Remove(key(collection::ARCHIVE_SIZE)),
-            Write::Remove(key(collection::ARCHIVE_IDS)),
-            Write::Remove(key(collection::SITE_ARCHIVED)),
-            Write::RemoveField(key(collection::IMPORTED), crate::imported::DATA_SECTION.to_owned()),
-            Write::Remove(key(collection::FEATURES)),
-            self.unlisting(),
-        ];
+        // The avatar of a room that becomes temporary moves to memory first. The record of an import outlives the room.
+        let tables = catalogue::all().filter(|table| {
+            matches!(table.owner, Owner::Room | Owner::Address)
+                && table.removal != Removal::Keep
+                && ![VCARD.name, IMPORTED.name].contains(&table.name)
+        });
+        let mut writes = Vec::from_iter(tables.map(|table| Write::Remove(table.key(&self.address))));
+        writes.extend([IMPORTED.remove(&self.address, crate::imported::DATA_SECTION), self.unlisting()]);
         writes.extend(self.quota_release_write());
         writes.extend(env.options.name_check(&self.address, env.now));
-        writes.extend(self.affiliations.keys().map(|user| {
-            Write::RemoveField(Key::new(collection::MEMBERSHIPS, user.as_str()), self.address.to_string())
-        }));
+        writes.extend(self.affiliations.keys().map(|user| MEMBERSHIPS.remove(user, &self.address)));
         writes
     }
 
     /// The write of the listing.
     pub(super) fn listing(&self, config: &Config) -> Write {
-        Write::SetField(room_list(&self.address), self.address.to_string(), Listing::of(config).to_json())
+        ROOMS.set(self.address.domain().as_str(), &self.address, &Listing::of(config))
     }
 
     /// The write that removes the listing.
     pub(super) fn unlisting(&self) -> Write {
-        Write::RemoveField(room_list(&self.address), self.address.to_string())
+        ROOMS.remove(self.address.domain().as_str(), &self.address)
     }
 
     /// Adds a temporary room to the list of rooms, or removes it: it is listed while it is public and open.
@@ -425,17 +409,6 @@ impl Room {
     }
 }
 
-fn room_list(address: &jid::BareJid) -> Key {
-    Key::new(collection::ROOMS, address.domain().as_str())
-}
-
-fn affiliations(fields: Vec<(String, Vec<u8>)>) -> Affiliations {
-    fields
-        .into_iter()
-        .filter_map(|(user, json)| Some((BareJid::stored(&user).ok()?, serde_json::from_slice(&json).ok()?)))
-        .collect()
-}
-
 /// The answer to a request that failed because of the store.
 pub(super) fn refusal(error: &StoreError) -> StanzaError {
     match error {
@@ -444,8 +417,4 @@ pub(super) fn refusal(error: &StoreError) -> StanzaError {
             Condition::InternalServerError.text("The server could not store this change.")
         }
     }
-}
-
-fn json<T: Serialize>(value: &T) -> Vec<u8> {
-    serde_json::to_vec(value).expect("plain structures are always JSON")
 }

@@ -7,12 +7,12 @@ use jid::BareJid;
 use serde::{Deserialize, Serialize};
 
 use super::affiliations::Affiliation;
-use super::{Room, persist};
+use super::{ROOMS, Room, persist};
 use crate::authorization::Requester;
 use crate::hooks::State;
 use crate::machine::{Env, Step};
 use crate::stanza::{Condition, Stanza, StanzaError};
-use crate::store::{Key, Query, Reply, Write, collection};
+use crate::store::Write;
 
 crate::store::table! {
     /// The persistent rooms that count for an account. Rooms write it.
@@ -53,9 +53,9 @@ impl Room {
         let Some(rooms_max) = self.domain_rooms_max(step).filter(|_| !self.is_listed()) else {
             return then(self, request, step);
         };
-        let count = Query::Count(Key::new(collection::ROOMS, self.address.domain().as_str()));
+        let count = ROOMS.count(self.address.domain().as_str());
         self.query_before_change(count, request, step, move |room, reply, request, step| match reply {
-            Ok(Reply::Count(count)) if count >= rooms_max => {
+            Ok(count) if count >= rooms_max => {
                 let text = format!(
                     "{} has reached its quota of {rooms_max} rooms. \
                      Please destroy a room that is not needed any more, or ask your administrator.",
@@ -83,10 +83,10 @@ impl Room {
         }
         let user = payer(user, step);
         self.query_before_change(
-            Query::Count(rooms_of(&user)),
+            PERSISTENT_ROOMS.count(&user),
             request,
             step,
-            move |room, reply, request, step| match reply.map(|reply| is_used_up(&reply, step)) {
+            move |room, reply, request, step| match reply.map(|count| is_used_up(count, step)) {
                 Ok(false) => {
                     room.change_state::<QuotaOwner>(&Some(user), step);
                     then(room, request, step);
@@ -102,8 +102,8 @@ impl Room {
         if !step.options.rooms.persistent || self.is_service_admin(creator, step) {
             return;
         }
-        self.query_in_background(Query::Count(rooms_of(&payer(creator, step))), step, |room, reply, step| {
-            room.stays_temporary(reply.is_ok_and(|reply| is_used_up(&reply, step)));
+        self.query_in_background(PERSISTENT_ROOMS.count(payer(creator, step)), step, |room, reply, step| {
+            room.stays_temporary(reply.is_ok_and(|count| is_used_up(count, step)));
         });
     }
 
@@ -127,14 +127,12 @@ impl Room {
 
     /// The write that counts this room.
     pub(super) fn quota_write(&self) -> Option<Write> {
-        let key = rooms_of(self.features.get::<QuotaOwner>()?.0.as_ref()?);
-        Some(Write::SetField(key, self.address.to_string(), vec![]))
+        Some(PERSISTENT_ROOMS.set(self.features.get::<QuotaOwner>()?.0.as_ref()?, &self.address, &()))
     }
 
     /// The write after which this room does not count any more.
     pub(super) fn quota_release_write(&self) -> Option<Write> {
-        let key = rooms_of(self.features.get::<QuotaOwner>()?.0.as_ref()?);
-        Some(Write::RemoveField(key, self.address.to_string()))
+        Some(PERSISTENT_ROOMS.remove(self.features.get::<QuotaOwner>()?.0.as_ref()?, &self.address))
     }
 }
 
@@ -143,12 +141,8 @@ fn payer(user: &BareJid, env: &Env<'_>) -> BareJid {
     BareJid::new(env.options.quota_key(user)).unwrap_or_else(|_| user.to_domain())
 }
 
-fn rooms_of(user: &BareJid) -> Key {
-    Key::new(collection::PERSISTENT_ROOMS, user.as_str())
-}
-
-fn is_used_up(reply: &Reply, env: &Env<'_>) -> bool {
-    matches!(reply, Reply::Count(count) if *count >= env.options.limits.persistent_rooms_max as u64)
+fn is_used_up(count: u64, env: &Env<'_>) -> bool {
+    count >= env.options.limits.persistent_rooms_max as u64
 }
 
 fn too_many(env: &Env<'_>) -> StanzaError {

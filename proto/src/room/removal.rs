@@ -8,7 +8,7 @@ use crate::accounts::references;
 use crate::hooks::RoomEvent;
 use crate::machine::{Effect, Step};
 use crate::stanza::Stanza;
-use crate::store::{Write, collection};
+use crate::store::Write;
 
 impl Room {
     /// Handles the notice that its sender was removed.
@@ -49,7 +49,7 @@ impl Room {
             Change::Destroyed if !self.config.persistent => all(false).collect(),
             _ => return,
         };
-        let is_reference = |write: &Write| write.key().collection == collection::REFERENCES;
+        let is_reference = |write: &Write| write.key().collection == references::REFERENCES.name;
         match step.out.effects.last_mut() {
             _ if writes.is_empty() => {}
             // A request with many affiliations causes one batch.

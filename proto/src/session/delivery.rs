@@ -2,7 +2,7 @@
 
 use super::hidden_presence::is_hidden_from;
 use super::{Change, Resource, Session};
-use crate::accounts::{AccountQuery, records};
+use crate::accounts::AccountQuery;
 use crate::classify::classify;
 use crate::hooks::{AddressKind, Cx, Event, Filter, Responder, Verdict};
 use crate::machine::{Machine, Step, store_error};
@@ -119,10 +119,10 @@ impl Session {
             return self.handle_inbound(stanza, step);
         }
         // The account may have been created after this machine was loaded.
-        step.query(AccountQuery::Exists(self.address.clone()), move |session, reply, step| match reply {
-            Ok(reply) => {
-                if records::exists(&reply) && !session.exists {
-                    session.created(reply, step);
+        step.query(AccountQuery::state(&self.address), move |session, reply, step| match reply {
+            Ok(credentials) => {
+                if let Some(credentials) = credentials.filter(|_| !session.exists) {
+                    session.created(&credentials, step);
                 }
                 session.handle_inbound(stanza, step);
             }

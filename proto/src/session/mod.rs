@@ -38,15 +38,17 @@ use jid::{BareJid, Jid};
 use serde::{Deserialize, Serialize};
 
 use crate::accounts::Revocation;
-use crate::accounts::records;
+use crate::archive::ARCHIVE;
 use crate::hooks::state::StateKind;
-use crate::hooks::{Event, FeatureChange, States};
-use crate::machine::{Machine, SocketId, Step, Timestamp};
+use crate::hooks::{Event, FEATURES, FeatureChange, States};
+use crate::machine::{Machine, SocketId, Step, Timestamp, answers};
 use crate::pubsub::Nodes;
 use crate::remote_domain::Direction;
+use crate::session::offline::OFFLINE;
+use crate::session::roster::{REQUESTS, ROSTER};
 use crate::sm_queue::{Detached, SmQueue, UnackedStanza};
 use crate::stanza::{Stanza, StanzaError};
-use crate::store::{Key, Page, Query, Reply, collection};
+use crate::store::{Page, Query, Reply, StoreError};
 
 pub use negotiation::manage;
 pub use offline::Offline;
@@ -313,50 +315,56 @@ impl Machine for Session {
     const IS_ACCOUNT: bool = true;
 
     fn load(address: &BareJid) -> Vec<Query> {
-        let key = |collection| Key::new(collection, address.as_str());
         let newest = Page { limit: 1, newest: true, ..Page::default() };
         vec![
-            Query::Map(key(collection::ROSTER)),
-            Query::Map(key(collection::REQUESTS)),
-            Query::Count(key(collection::OFFLINE)),
-            Query::Page(key(collection::OFFLINE), newest.clone()),
-            Query::Page(key(collection::ARCHIVE), newest),
-            Query::Map(key(collection::FEATURES)),
+            Query::Map(ROSTER.key(address)),
+            Query::Map(REQUESTS.key(address)),
+            Query::Count(OFFLINE.key(address)),
+            Query::Page(OFFLINE.key(address), newest.clone()),
+            Query::Page(ARCHIVE.key(address), newest),
+            Query::Map(FEATURES.key(address)),
         ]
     }
 
-    fn new(address: BareJid, replies: Vec<Reply>) -> Self {
-        let mut replies = replies.into_iter();
-        let mut next = || replies.next().unwrap_or(Reply::Done);
-        let credentials = next();
-        let exists = records::exists(&credentials);
-        let (roster, requests) = (Roster::read(next()), roster::read_requests(next()));
-        let offline = Offline::read(&next(), &next());
-        let last_archive_id = offline::newest_id(&next());
-        let mut features = match next() {
-            Reply::Map(fields) => States::read(fields),
-            _ => States::default(),
-        };
-        removal::generation(credentials).into_iter().for_each(|change| features.apply(change));
+    fn new(address: BareJid) -> Self {
         let mut transient = TransientState::default();
         transient.is_just_loaded = true;
         Self {
             address,
-            exists,
+            exists: false,
             anonymous: false,
             resources: vec![],
-            roster,
-            requests,
-            offline,
+            roster: Roster::default(),
+            requests: BTreeMap::new(),
+            offline: Offline::default(),
             sid_last: 0,
             expired: vec![],
             last_shared_number: 0,
-            last_archive_id,
-            features,
+            last_archive_id: 0,
+            features: States::default(),
             #[cfg(feature = "next-version")]
             steps: 0,
             transient,
         }
+    }
+
+    fn restore(&mut self, replies: Vec<Reply>) -> Result<(), StoreError> {
+        let [account, roster, requests, waiting, offline, archive, states] = answers(replies)?;
+        let (owner, credentials) =
+            (self.address.as_str(), crate::accounts::stored::account(&self.address, &account));
+        let newest_id = |page: Reply| page.into_page().map(|entries| entries.last().map_or(0, |(id, _)| *id));
+        self.exists = credentials.is_some();
+        self.roster = ROSTER.decode(owner, roster)?.into_iter().collect();
+        self.requests.extend(REQUESTS.decode(owner, requests)?);
+        (self.offline.count, self.offline.id_last) = (waiting.into_count()?, newest_id(offline)?);
+        self.last_archive_id = newest_id(archive)?;
+        self.features.restore(owner, states.into_map()?)?;
+        credentials.iter().filter_map(removal::generation).for_each(|change| self.features.apply(change));
+        Ok(())
+    }
+
+    fn is_removal(&self, input: &Input, _: &Env<'_>) -> bool {
+        matches!(input, Input::Order(Order::Remove))
     }
 
     fn handle(&mut self, input: Input, step: &mut Step<'_, Self>) {
@@ -390,10 +398,7 @@ impl Machine for Session {
             Input::Order(Order::EndStreams) => self.end_streams(step),
             Input::Order(Order::EndResource(name)) => self.end_resource(&name, step),
             Input::Shutdown => self.end_if_inactive(step),
-            Input::Order(Order::CheckArchive) if self.exists => {
-                let archive = Key::new(collection::ARCHIVE, self.address.as_str());
-                crate::archive::check_limits(self, archive, step);
-            }
+            Input::Order(Order::CheckArchive) if self.exists => crate::archive::check_limits(self, step),
             Input::Order(Order::Unreachable(_) | Order::Log(_) | Order::CheckArchive) => {}
             #[cfg(feature = "next-version")]
             Input::Order(Order::Steps(_)) => {}

@@ -6,10 +6,11 @@ use serde::{Deserialize, Serialize};
 
 use super::resources::BindRequest;
 use super::{Session, SmEvent};
+use crate::archive::ARCHIVE;
 use crate::hooks::{AddressKind, Cx, FeatureChange, State};
 use crate::machine::{Machine, SocketId, Step, ToSocket};
 use crate::stanza::Condition;
-use crate::store::{Key, Page, Query, Reply, collection};
+use crate::store::Page;
 use crate::stream::StreamError;
 use crate::stream::error::StreamCondition;
 use crate::stream::management::{enabled, failed, parse_enable};
@@ -37,12 +38,8 @@ impl Session {
             return self.bind(socket, request, step);
         }
         let oldest = Page { limit: 1, ..Page::default() };
-        let key = Key::new(collection::ARCHIVE, self.address.as_str());
-        step.query(Query::Page(key, oldest), move |session, reply, step| {
-            let oldest = match reply {
-                Ok(Reply::Page(entries)) => entries.first().map(|(id, _)| *id),
-                _ => None,
-            };
+        step.query(ARCHIVE.raw().page(&self.address, oldest), move |session, entries, step| {
+            let oldest = entries.ok().and_then(|entries| Some(entries.first()?.0));
             session.bind(socket, BindRequest { oldest, ..request }, step);
         });
     }

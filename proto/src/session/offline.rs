@@ -10,7 +10,6 @@ use crate::classify::classify;
 use crate::hooks::Event;
 use crate::machine::{Machine, Step, Timestamp};
 use crate::stanza::{Condition, Facts, Stanza};
-use crate::store::{Key, Reply, Write, collection};
 use crate::xml::{Build, el};
 use crate::{archive, datetime, ns};
 
@@ -19,10 +18,10 @@ crate::store::table! {
     pub OFFLINE: Log<Stanza> = "offline", crate::codecs::STANZA,
     owner: Account, removal: Retire, moved: Yes, readers: None, damaged: Skip;
     /// The accounts with messages in [`OFFLINE`].
-    pub WAITING: Map<jid::BareJid, ()> = "waiting", Codec::EMPTY,
+    pub WAITING: Map<BareJid, ()> = "waiting", Codec::EMPTY,
     owner: Domain, removal: Erase, moved: Yes, readers: None, damaged: Skip;
     /// The accounts with devices that stay in rooms.
-    pub SLEEPING: Map<jid::BareJid, ()> = "sleeping", Codec::EMPTY,
+    pub SLEEPING: Map<BareJid, ()> = "sleeping", Codec::EMPTY,
     owner: Domain, removal: Keep, moved: Yes, readers: None, damaged: Skip
 }
 
@@ -42,12 +41,6 @@ pub struct Offline {
 }
 
 impl Offline {
-    /// Reads the number of messages and the newest id.
-    pub(super) fn read(count: &Reply, newest: &Reply) -> Self {
-        let count = if let Reply::Count(count) = count { *count } else { 0 };
-        Self { count, id_last: self::newest_id(newest), ..Self::default() }
-    }
-
     /// Marks this number of messages, up to this id, as sent.
     pub(super) fn mark_sent(&mut self, count: u64, id: u64) {
         self.count = self.count.saturating_sub(count);
@@ -82,19 +75,6 @@ impl Offline {
     }
 }
 
-/// The key of the index of accounts with offline messages in this domain. Administrators read it.
-pub(crate) fn waiting_index_key(address: &BareJid) -> Key {
-    Key::new(collection::WAITING, address.domain().as_str())
-}
-
-/// The id of the newest entry of a log; 0 if it is empty.
-pub(super) fn newest_id(page: &Reply) -> u64 {
-    match page {
-        Reply::Page(entries) => entries.last().map_or(0, |(id, _)| *id),
-        _ => 0,
-    }
-}
-
 impl Session {
     /// Stores a message for an absent user.
     pub(super) fn store_offline(&mut self, mut stanza: Stanza, step: &mut Step<'_, Self>) {
@@ -118,9 +98,9 @@ impl Session {
             stanza.push(&delay(domain.as_str(), step.now, Some("Offline Storage")));
         }
         let id = (step.now.0 * 1_000).max(self.offline.id_last + 1);
-        let mut writes = vec![Write::Append(self.offline_key(), id, stanza.to_xml())];
+        let mut writes = vec![OFFLINE.append(&self.address, id, &stanza)];
         if self.offline.is_empty() {
-            writes.push(Write::SetField(waiting_index_key(&self.address), self.address.to_string(), vec![]));
+            writes.push(WAITING.set(domain.as_str(), &self.address, &()));
         }
         writes.extend(self.count_sender(&stanza, step));
         self.commit(Change::OfflineStored(id), step);
@@ -140,10 +120,6 @@ impl Session {
         if is_new {
             self.notify_features(None, &Event::StoredOffline(message, id), step);
         }
-    }
-
-    pub(super) fn offline_key(&self) -> Key {
-        Key::new(collection::OFFLINE, self.address.as_str())
     }
 }
 

@@ -6,13 +6,13 @@
 use std::collections::VecDeque;
 
 use super::negotiation::ReadsArchive;
-use super::offline::waiting_index_key;
 use super::{Change, Session};
-use crate::archive;
 use crate::machine::{Env, Machine, Step, Timestamp, ToSocket};
+use crate::session::offline::{OFFLINE, WAITING};
 use crate::stanza::Stanza;
-use crate::store::{Page, Query, Reply, Write};
+use crate::store::Page;
 use crate::write_queue::QueueState;
+use crate::{archive, codecs};
 
 /// The maximum number of messages in one read from the store.
 const PAGE_MESSAGES_MAX: usize = 100;
@@ -102,8 +102,8 @@ impl Session {
         }
         let page =
             Page { after: Some(after), limit: self.transient.delivery.page_messages(), ..Page::default() };
-        step.query(Query::Page(self.offline_key(), page), move |session, reply, step| {
-            let Ok(Reply::Page(messages)) = reply else { return session.page_failed(step) };
+        step.query(OFFLINE.raw().page(&self.address, page), move |session, reply, step| {
+            let Ok(messages) = reply else { return session.page_failed(step) };
             session.page_read(after, &messages, first, until, step);
         });
     }
@@ -167,7 +167,7 @@ impl Session {
         let delivered = delivery.unwritten.len() - delivery.unwritten_after(self.offline.last_sent).len();
         for (id, message) in delivery.unwritten.split_off(delivered) {
             self.commit(Change::OfflineBypassed, step);
-            step.persist(vec![Write::RemoveEntry(self.offline_key(), id)]);
+            step.persist(vec![OFFLINE.remove(&self.address, id)]);
             self.with_shared_delivery(step, |session, step| {
                 readers.iter().for_each(|sid| session.deliver(*sid, message.clone(), step));
             });
@@ -221,7 +221,7 @@ impl Session {
         self.transient.delivery.message_bytes = (bytes / messages.len()).max(1);
         let all = self.message_receivers();
         for (id, text) in messages {
-            let Ok(message) = Stanza::parse(text) else { continue };
+            let Some(message) = codecs::stanza(&OFFLINE, &self.address, id, text) else { continue };
             self.transient.delivery.id = *id;
             self.with_shared_delivery(step, |session, step| {
                 for sid in if *id <= until { first } else { &all } {
@@ -275,9 +275,9 @@ impl Session {
         }
         let confirmed = self.offline.confirmed;
         if confirmed > confirmed_before {
-            let mut writes = vec![Write::Trim(self.offline_key(), confirmed)];
+            let mut writes = vec![OFFLINE.trim(&self.address, confirmed)];
             if self.offline.is_empty() {
-                writes.push(Write::RemoveField(waiting_index_key(&self.address), self.address.to_string()));
+                writes.push(WAITING.remove(self.address.domain().as_str(), &self.address));
             }
             step.persist(writes);
         }

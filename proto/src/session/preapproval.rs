@@ -5,11 +5,10 @@ use jid::BareJid;
 use super::Session;
 use super::subscription::State;
 use crate::accounts::Operation;
-use crate::invitations::{Invitation, Token};
+use crate::invitations::{INVITATIONS, Invitation, Token};
 use crate::machine::{Env, Step};
 use crate::ns;
 use crate::stanza::{PresenceType, Stanza};
-use crate::store::{Query, Reply};
 
 impl Session {
     /// The token in a subscription request, if it belongs to an invitation of this account.
@@ -32,12 +31,8 @@ impl Session {
     ) {
         let children = stanza.children();
         stanza.set_children(children.iter().filter(|child| !child.is("preauth", ns::PARS)));
-        step.query(Query::Field(token.key(), token.id.clone()), move |session, reply, step| {
-            let found = match reply {
-                Ok(Reply::Document(Some(json))) => Invitation::read(&json),
-                _ => None,
-            };
-            match found.filter(|invitation| invitation.admits(&contact, step.now)) {
+        step.query(INVITATIONS.get(&token.owner, &token.id), move |session, found, step| {
+            match found.ok().flatten().filter(|invitation| invitation.admits(&contact, step.now)) {
                 Some(invitation) if session.fits_roster(&contact, step) => {
                     if invitation.used_by.is_some() {
                         return session.subscribe_mutually(contact, step);

@@ -9,11 +9,11 @@ use crate::accounts::{Revocation, references};
 use crate::hooks::{Cx, Event, FeatureChange, State, States};
 use crate::machine::{Effect, Machine, SocketId, Step, ToSocket};
 use crate::pubsub::{self, Nodes};
+use crate::sasl::Credentials;
 use crate::stanza::{PresenceType, Stanza};
-use crate::store::{Key, Query, Reply, collection};
 use crate::stream::error::{StreamCondition, StreamError};
 
-/// The generation of an account: see [`crate::sasl::Credentials::generation`].
+/// The generation of an account: see [`Credentials::generation`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Generation(pub u64);
 
@@ -26,29 +26,26 @@ impl State for Generation {
     }
 }
 
-/// The change that gives a session its generation. `credentials` is the answer to [`crate::accounts::AccountQuery::Exists`].
-pub(super) fn generation(credentials: Reply) -> Option<FeatureChange> {
-    Some(FeatureChange::new::<Generation>(&records::credentials(credentials).ok()??.generation?))
+/// The change that gives a session its generation.
+pub(super) fn generation(credentials: &Credentials) -> Option<FeatureChange> {
+    Some(FeatureChange::new::<Generation>(&credentials.generation?))
 }
 
 impl Session {
-    /// The account was created after this machine was loaded. `credentials` is the answer to [`crate::accounts::AccountQuery::Exists`].
-    pub(super) fn created(&mut self, credentials: Reply, step: &mut Step<'_, Self>) {
+    /// The account was created after this machine was loaded.
+    pub(super) fn created(&mut self, credentials: &Credentials, step: &mut Step<'_, Self>) {
         self.commit(Change::Exists, step);
         if let Some(change) = generation(credentials) {
             self.commit(Change::Feature(change), step);
         }
         // An account from a directory is created with the nodes of its profile.
-        step.query(
-            Query::Map(Key::new(collection::FEATURES, self.address.as_str())),
-            |session, reply, step| {
-                if let (Ok(Reply::Map(fields)), None) = (reply, session.features.get::<Nodes>())
-                    && let Some(nodes) = States::read(fields).json(Nodes::NAME)
-                {
-                    session.commit(Change::Feature(FeatureChange::replace::<Nodes>(Some(nodes))), step);
-                }
-            },
-        );
+        step.query(States::select(&self.address), |session, states, step| {
+            if let (Ok(states), None) = (states, session.features.get::<Nodes>())
+                && let Some(nodes) = states.json(Nodes::NAME)
+            {
+                session.commit(Change::Feature(FeatureChange::replace::<Nodes>(Some(nodes))), step);
+            }
+        });
     }
 
     /// Ends all streams, so that the clients have to log in again.

@@ -11,7 +11,6 @@ use crate::machine::{Env, Machine, SocketId, Step, ToSocket, store_error};
 use crate::pubsub::Nodes;
 use crate::sm_queue::{SmQueue, is_ahead};
 use crate::stanza::{Condition, Stanza, StanzaError};
-use crate::store::Reply;
 use crate::stream::error::{StreamCondition, StreamError};
 use crate::write_queue::QueueState;
 
@@ -174,9 +173,9 @@ impl Session {
             };
         }
         // The client has logged in, so the account may have been created after this machine was loaded.
-        step.query(AccountQuery::Exists(self.address.clone()), move |session, reply, step| match reply {
-            Ok(reply @ Reply::Document(Some(_))) => {
-                session.created(reply, step);
+        step.query(AccountQuery::state(&self.address), move |session, reply, step| match reply {
+            Ok(Some(credentials)) => {
+                session.created(&credentials, step);
                 session.bind(socket, request, step);
             }
             Ok(_) => {

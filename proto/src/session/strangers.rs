@@ -9,7 +9,7 @@ use super::{Change, Session};
 use crate::hooks::{FeatureChange, State};
 use crate::machine::{Env, Machine, Step};
 use crate::stanza::Stanza;
-use crate::store::{Key, Write, collection};
+use crate::store::Write;
 
 /// Bytes of the subscription requests that wait for the user's answer; each login brings them again. Requests for a full
 /// roster fit.
@@ -90,11 +90,7 @@ impl Session {
             Some(self.origin_with_share(message, step)?.to_owned())
         };
         self.commit(Change::Feature(FeatureChange::new::<OfflineSenders>(&change)), step);
-        let (key, name) = (Key::new(collection::FEATURES, self.address.as_str()), OfflineSenders::NAME);
-        Some(match self.features.json(name) {
-            Some(json) => Write::SetField(key, name.to_owned(), json.into_bytes()),
-            None => Write::RemoveField(key, name.to_owned()),
-        })
+        Some(self.features.write(&self.address, OfflineSenders::NAME))
     }
 
     /// The origin of a message, unless it has used up its share of the offline store.

@@ -40,9 +40,9 @@ const READABLE: [Collection; 14] = [
 
 /// The merged answer of all sites.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Gathered {
+pub struct Gathered<T = Reply> {
     /// Maps are united, and counts are added.
-    pub reply: Reply,
+    pub reply: T,
     /// The names of the sites whose part is missing.
     pub unanswered: Vec<String>,
 }
@@ -165,15 +165,17 @@ impl From<Reply> for Gathered {
 
 impl<M: Machine> Step<'_, M> {
     /// Reads a list of all sites, or the data of an account at its home. Without sites this is [`Step::query`].
-    pub fn gather<F>(&mut self, read: impl Into<Read>, options: &Options, then: F)
+    pub fn gather<T: 'static, F>(&mut self, select: Select<T, impl Into<Read>>, then: F)
     where
-        F: FnOnce(&mut M, Result<Gathered, StoreError>, &mut Step<'_, M>) + Send + 'static,
+        F: FnOnce(&mut M, Result<Gathered<T>, StoreError>, &mut Step<'_, M>) + Send + 'static,
     {
-        let (read, then): (Read, OnGathered<M>) = (read.into(), Box::new(then));
-        if options.sites.is_enabled() {
-            return self.out.effects.push(Effect::Gather(Box::new(read), then));
+        if !self.options.sites.is_enabled() {
+            return self.query(select.map(|reply| Gathered { reply, unanswered: vec![] }), then);
         }
-        self.query(read, |machine, reply, step| then(machine, reply.map(Gathered::from), step));
+        let Select { query, decode } = select;
+        let decode = |all: Gathered| Ok(Gathered { reply: decode(all.reply)?, unanswered: all.unanswered });
+        let then: OnGathered<M> = Box::new(|machine, all, step| then(machine, all.and_then(decode), step));
+        self.out.effects.push(Effect::Gather(Box::new(query.into()), then));
     }
 }
 

@@ -21,6 +21,7 @@ pub use self::fixtures::{enable_sites, options, stanza};
 pub use self::managed::SmCounts;
 use self::replicated::Replicated;
 pub use self::store::{MemoryStore, QueryCost};
+use crate::accounts::stored::CREDENTIALS;
 use crate::hooks::{Feature, Features};
 use crate::host::Host;
 use crate::machine::{
@@ -32,7 +33,7 @@ use crate::pubsub::PubsubNode;
 use crate::room::{self, Room};
 use crate::session::{self, LostAddresses, Order, Session};
 use crate::stanza::{Kind, PresenceType, Stanza, StanzaError};
-use crate::store::{Reply, StoreError, Write, collection};
+use crate::store::{Reply, StoreError, Write};
 use crate::stream::StreamError;
 use crate::write_queue::QueueState;
 
@@ -148,8 +149,8 @@ impl World {
 
     /// Makes an account, if there is none.
     pub fn account(&mut self, jid: &str) {
-        if !self.store.has(collection::CREDENTIALS, jid) {
-            self.store.put(collection::CREDENTIALS, jid, b"{}");
+        if !self.store.has(CREDENTIALS.name, jid) {
+            self.store.put(CREDENTIALS.name, jid, b"{}");
         }
     }
 

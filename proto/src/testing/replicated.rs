@@ -14,7 +14,8 @@ pub(super) struct Replicated<M: Machine> {
 
 impl<M: Machine> Replicated<M> {
     pub(super) fn new(address: BareJid, replies: Vec<Reply>) -> Self {
-        let machine = M::new(address, replies);
+        let mut machine = M::new(address);
+        machine.restore(replies).expect("only tests of entities store values that prevent a load");
         let replica = snapshot(&machine);
         Self { machine, replica }
     }

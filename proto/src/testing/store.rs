@@ -10,7 +10,8 @@ use crate::accounts::stored;
 use crate::lists::ListReader;
 use crate::lists::index::{self, ListWriter};
 use crate::machine::{Read, Timestamp};
-use crate::store::{Collection, Key, Page, Query, Reply, Size, StoreError, Write};
+use crate::store::catalogue::Table;
+use crate::store::{Collection, Key, Page, Query, Reply, Select, Size, StoreError, Write};
 
 /// A store in memory.
 #[derive(Clone, Debug, Default)]
@@ -247,6 +248,16 @@ impl MemoryStore {
     /// Sets a document.
     pub fn put(&mut self, collection: Collection, owner: &str, value: &[u8]) {
         self.write_one(&Write::Put(Key::new(collection, owner), value.to_vec()));
+    }
+
+    /// Sets the stored bytes of a field.
+    pub fn set_field(&mut self, table: &Table, owner: &str, field: &str, value: impl Into<Vec<u8>>) {
+        self.write_one(&Write::SetField(table.key(owner), field.to_owned(), value.into()));
+    }
+
+    /// Runs a typed query. Panics if the query fails.
+    pub fn select<T>(&self, select: Select<T>) -> T {
+        Self::query(self, &select.query).and_then(select.decode).expect("the query succeeds")
     }
 
     /// Whether anything is stored there.

@@ -3,12 +3,13 @@
 use std::fmt::Display;
 use std::marker::PhantomData;
 use std::ops::Deref;
+use std::sync::Arc;
 
 use jid::BareJid;
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::catalogue::{Damaged, Table};
-use crate::{FieldRange, Key, Page, Query, Reply, Size, StoreError, Write};
+use crate::{FieldRange, Key, Page, Query, Reply, Search, Size, StoreError, Write};
 
 type Result<T, E = StoreError> = std::result::Result<T, E>;
 
@@ -163,6 +164,11 @@ impl<S: 'static, V: 'static> Typed<S, V> {
         Typed::new(self.table, codec)
     }
 
+    /// The same table with its stored bytes, for a reader that decodes on demand.
+    pub const fn raw(self) -> Typed<S, Vec<u8>> {
+        self.with(Codec::BYTES)
+    }
+
     /// Removes the whole record of an owner.
     pub fn clear(self, owner: impl AsRef<str>) -> Write {
         Write::Remove(self.key(owner))
@@ -171,6 +177,11 @@ impl<S: 'static, V: 'static> Typed<S, V> {
     /// The number of fields or entries.
     pub fn count(self, owner: impl AsRef<str>) -> Select<u64> {
         Select::new(Query::Count(self.key(owner)), Reply::into_count)
+    }
+
+    /// The stored bytes of a value.
+    pub fn encode(self, value: &V) -> Vec<u8> {
+        (self.encode)(value)
     }
 
     /// Decodes one value. `None`: it is damaged, and the table skips such values.
@@ -344,6 +355,16 @@ impl<V: 'static> Log<V> {
     /// Some entries with their ids. Skipped entries shorten the result, so a reader of many pages uses [`Typed::decode_value`].
     pub fn page(self, owner: impl AsRef<str>, page: Page) -> Select<Vec<(u64, V)>> {
         self.select(Query::Page(self.key(owner), page), Self::decode)
+    }
+
+    /// Some entries with a tag: see [`Query::Tagged`].
+    pub fn tagged(self, owner: impl AsRef<str>, page: Page, tag: u32) -> Select<Vec<(u64, V)>> {
+        self.select(Query::Tagged(self.key(owner), page, tag), Self::decode)
+    }
+
+    /// Some entries that can match a search: see [`Query::Search`].
+    pub fn search(self, owner: impl AsRef<str>, page: Page, search: Arc<Search>) -> Select<Vec<(u64, V)>> {
+        self.select(Query::Search(self.key(owner), page, search), Self::decode)
     }
 
     /// The size of some entries: see [`Query::Size`].

@@ -7,12 +7,14 @@ use std::time::Duration;
 use async_trait::async_trait;
 use jid::BareJid;
 use muster_cluster::{Role, Slot, State, ViewRegister};
+use muster_proto::accounts::stored::CREDENTIALS;
 use muster_proto::hooks::{Feature, Features, Filter, Hooks, Spec, Verdict};
 use muster_proto::machine::Machine;
 use muster_proto::options::Limits;
 use muster_proto::session::Session;
+use muster_proto::session::roster::ROSTER;
 use muster_proto::stanza::{Kind, PresenceType, Stanza};
-use muster_proto::store::{Key, Query, Reply, Write, collection};
+use muster_proto::store::{Query, Reply, Write};
 use parking_lot::Mutex;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
@@ -130,10 +132,10 @@ impl Node {
         let node = Self::start().await;
         let item = |owner: &str, contact: &str| {
             let both = br#"{"to":true,"from":true}"#.to_vec();
-            Write::SetField(Key::new(collection::ROSTER, owner), contact.to_owned(), both)
+            Write::SetField(ROSTER.key(owner), contact.to_owned(), both)
         };
         let writes = (0..count).map(contact).flat_map(|contact| {
-            let account = Write::Put(Key::new(collection::CREDENTIALS, contact.as_str()), b"{}".to_vec());
+            let account = Write::Put(CREDENTIALS.key(contact.as_str()), b"{}".to_vec());
             [account, item(ROMEO, &contact), item(&contact, ROMEO)]
         });
         node.write(writes.collect()).await;
@@ -253,7 +255,8 @@ fn bare(address: &str) -> BareJid {
 
 /// Juliet's slot, and her account as it comes from another node.
 fn juliet_from_another_node() -> (u16, EntitySnapshot) {
-    let machine = Box::new(Session::new(bare(JULIET), vec![Reply::Document(Some(b"{}".to_vec()))]));
+    let mut machine = Box::new(Session::new(bare(JULIET)));
+    machine.apply(muster_proto::session::Change::Exists);
     let snapshot = EntitySnapshot { machine, journal: DeliveryJournal::default(), old_holders: vec![] };
     (Slot::of(JULIET.as_bytes()).0, snapshot)
 }

@@ -6,7 +6,7 @@ mod copies;
 
 use jid::Jid;
 use minidom::Element;
-use muster_proto::archive::{self, ArchiveQuery, Preference};
+use muster_proto::archive::{self, ARCHIVE, ArchiveQuery, Preference};
 use muster_proto::classify::classify;
 use muster_proto::hooks::{
     AddressKind, Cx, Event, Feature, Filter, HookPoint, Hooks, IqAnswer, RoomCx, Spec, State, Verdict,
@@ -16,7 +16,6 @@ use muster_proto::ns;
 use muster_proto::session::delivery::{DeliveryDecision, decide_delivery};
 use muster_proto::session::{Change, Session};
 use muster_proto::stanza::{Condition, IqType, Kind, Stanza, StanzaError};
-use muster_proto::store::{Key, Write, collection};
 use muster_proto::xml::{Build, el};
 use serde::{Deserialize, Serialize};
 
@@ -94,10 +93,6 @@ impl Feature for ArchivePreferences {
     }
 }
 
-fn key(session: &Session) -> Key {
-    Key::new(collection::ARCHIVE, session.address.as_str())
-}
-
 /// Strangers do not learn whether the account exists.
 fn require_owner(cx: &Cx<'_, '_>, iq: &Stanza) -> Result<(), StanzaError> {
     if is_own(cx, iq) {
@@ -108,26 +103,26 @@ fn require_owner(cx: &Cx<'_, '_>, iq: &Stanza) -> Result<(), StanzaError> {
 
 fn metadata(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
     require_owner(cx, iq)?;
-    archive::metadata(cx.session, key(cx.session), iq.clone(), cx.step);
+    archive::metadata(cx.session, iq.clone(), cx.step);
     Ok(IqAnswer::Deferred)
 }
 
 fn room_metadata(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
     cx.room.may_read(iq, cx.step)?;
-    archive::metadata(cx.room, cx.room.history_key(), iq.clone(), cx.step);
+    archive::metadata(cx.room, iq.clone(), cx.step);
     Ok(IqAnswer::Deferred)
 }
 
 fn room_search(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
     cx.room.may_read(iq, cx.step)?;
     cx.room.may_search(iq, cx.step)?;
-    ArchiveQuery::parse(iq, cx.room.history_key(), cx.step)?.run(cx.room, cx.step);
+    ArchiveQuery::parse(iq, cx.room, cx.step)?.run(cx.room, cx.step);
     Ok(IqAnswer::Deferred)
 }
 
 fn search(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
     require_owner(cx, iq)?;
-    ArchiveQuery::parse(iq, key(cx.session), cx.step)?.run(cx.session, cx.step);
+    ArchiveQuery::parse(iq, cx.session, cx.step)?.run(cx.session, cx.step);
     Ok(IqAnswer::Deferred)
 }
 
@@ -188,11 +183,11 @@ fn on_sent(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
 
 fn store(cx: &mut Cx<'_, '_>, id: u64, message: &Stanza) {
     let last = cx.session.last_archive_id;
-    let write = Write::Append(key(cx.session), id, message.to_xml());
+    let write = ARCHIVE.append(&cx.session.address, id, message);
     cx.commit(Change::Archived(id));
     cx.session.note_archived(id);
     cx.step.persist(vec![write]);
-    archive::enforce_limits(cx.session, key(cx.session), last, id, cx.step);
+    archive::enforce_limits(cx.session, last, id, cx.step);
 }
 
 /// XEP-0441 §2: the lists take precedence over the default.

@@ -7,17 +7,19 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jid::{BareJid, Jid};
 use minidom::Element;
+use muster_proto::codecs::to_xml;
 use muster_proto::export::PersonalNodes;
 use muster_proto::hooks::{
     AddressKind, Cx, Feature, Handler, HookPoint, Hooks, IqAnswer, NodeChange, NodeHooks, Spec,
 };
 use muster_proto::ns;
+use muster_proto::profile::PRIVATE;
 use muster_proto::pubsub::{self, Config, Edit, requests};
 use muster_proto::stanza::{Condition, IqType, Kind, Stanza, StanzaError};
-use muster_proto::store::{Query, Write};
+use muster_proto::store::Write;
 use muster_proto::xml::{Build, el};
 
-use super::conversion::{self, Snapshot, Source, node, to_xml, with_children};
+use super::conversion::{self, Snapshot, Source, node, with_children};
 use super::private;
 use crate::is_own;
 use crate::server::interests;
@@ -30,10 +32,8 @@ const CHILDREN: [&str; 2] = ["nick", "password"];
 /// Bytes of bookmarks that are read for one point of `limits.work_per_minute_max`.
 const BYTES_PER_POINT: usize = 64 * 1024;
 
-const SOURCE: Source = Source {
-    document: |account| Query::Field(private::key(account.as_str()), private::field(&empty())),
-    nodes: &[ns::BOOKMARKS],
-};
+const SOURCE: Source =
+    Source { document: |account| PRIVATE.get(account, &private::field(&empty())), nodes: &[ns::BOOKMARKS] };
 
 /// XEP-0402.
 pub struct Bookmarks;
@@ -72,11 +72,7 @@ pub(super) fn is_storage(element: &Element) -> bool {
 
 /// The write that stores the element of older clients.
 pub(super) fn document(account: &BareJid, storage: &Element) -> Write {
-    let (key, field) = (private::key(account.as_str()), private::field(storage));
-    match storage.children().next() {
-        Some(_) => Write::SetField(key, field, to_xml(storage)),
-        None => Write::RemoveField(key, field),
-    }
+    PRIVATE.set_or_remove(account, &private::field(storage), storage.children().next().map(|_| storage))
 }
 
 /// The room of a child of `<storage/>`. `None`: the child is something else, for example the bookmark of a web page.
@@ -341,7 +337,7 @@ fn on_change(cx: &mut Cx<'_, '_>, change: NodeChange) {
 #[cfg(test)]
 mod tests {
     use muster_proto::ns;
-    use muster_proto::store::{Key, Write, collection};
+    use muster_proto::profile::PRIVATE;
 
     use crate::testing::{Client, World};
 
@@ -437,9 +433,8 @@ mod tests {
         let mut world = crate::testing::new_world();
         let stored =
             format!("<storage xmlns='storage:bookmarks'><conference jid='{ROOM}' name='Hall'/></storage>");
-        let key = Key::new(collection::PRIVATE, "juliet@capulet.lit");
         let field = "storage storage:bookmarks".to_owned();
-        world.store.write(&[Write::SetField(key, field, stored.into_bytes())]).unwrap();
+        world.store.set_field(&PRIVATE, "juliet@capulet.lit", &field, stored);
         let juliet = world.enter("juliet@capulet.lit/balcony");
         let found = asks(&mut world, juliet, "get", &pubsub("<items node='urn:xmpp:bookmarks:1'/>"));
         assert!(found.contains(&format!("<item id='{ROOM}'><conference")), "{found}");

@@ -8,7 +8,6 @@ use muster_proto::sasl::device_passwords;
 use muster_proto::sasl::tokens::{self, ClientTokens, device_id};
 use muster_proto::session::{Resource, Session};
 use muster_proto::stanza::{Condition, Stanza, StanzaError};
-use muster_proto::store::{Query, Reply};
 use muster_proto::xml::{Build, el};
 use muster_proto::{datetime, ns};
 
@@ -34,13 +33,6 @@ impl Feature for ClientAccess {
     }
 }
 
-/// The tokens of all clients, by the name of the client.
-fn read(reply: Reply) -> Vec<(String, ClientTokens)> {
-    let Reply::Map(fields) = reply else { return vec![] };
-    let read = |(name, json): (String, Vec<u8>)| Some((name, serde_json::from_slice(&json).ok()?));
-    fields.into_iter().filter_map(read).collect()
-}
-
 /// Whether a session belongs to the client of these tokens.
 fn is_of(client: &Resource, name: &str, session: &Session, env: &Env<'_>) -> bool {
     let id = device_id(session.address.as_str(), name, &env.options.sasl_secret.current());
@@ -52,10 +44,9 @@ fn list(cx: &mut Cx<'_, '_>, iq: &Stanza) -> IqAnswer {
         return IqAnswer::Error(Condition::ServiceUnavailable.into());
     }
     let iq = iq.clone();
-    let all = Query::Map(tokens::key(cx.session.address.as_str()));
-    cx.step.query(all, move |session, reply, step| match reply {
-        Ok(reply) => {
-            let clients = clients(session, &read(reply), step);
+    cx.step.query(tokens::TOKENS.all(&cx.session.address), move |session, reply, step| match reply {
+        Ok(tokens) => {
+            let clients = clients(session, &tokens, step);
             step.route(iq.result(Some(&el("clients", ns::CLIENT_ACCESS).children_of(clients))));
         }
         Err(error) => step.refuse(&iq, store_error(&error)),

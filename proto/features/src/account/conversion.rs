@@ -13,11 +13,11 @@ use jid::{BareJid, Jid};
 use minidom::Element;
 use muster_proto::hooks::Cx;
 use muster_proto::machine::store_error;
-use muster_proto::pubsub::{self, Access, Config, Edit, Node, Nodes};
+use muster_proto::pubsub::{self, Access, Config, Edit, Node, Nodes, PUBSUB, content_field, parse_payload};
 use muster_proto::session::Session;
 use muster_proto::stanza::{Condition, ErrorType, StanzaError};
-use muster_proto::store::{Query, Reply, Write};
-use muster_proto::xml::{self, Build, writer};
+use muster_proto::store::{Select, Write};
+use muster_proto::xml::Build;
 
 /// A read is repeated if the data changes meanwhile. After this number of attempts the request is refused.
 const ATTEMPTS_MAX: usize = 64;
@@ -70,13 +70,14 @@ pub(super) type ItemName = (&'static str, String);
 #[derive(Clone, Copy)]
 pub(super) struct Source {
     /// The query for its document.
-    pub(super) document: fn(&BareJid) -> Query,
+    pub(super) document: fn(&BareJid) -> Select<Option<Element>>,
     /// Its nodes.
     pub(super) nodes: &'static [&'static str],
 }
 
 /// A document and the content of items, all from the same moment as the nodes in memory.
 pub(super) struct Snapshot {
+    account: BareJid,
     pub(super) document: Option<Element>,
     payloads: BTreeMap<ItemName, Vec<u8>>,
 }
@@ -84,7 +85,7 @@ pub(super) struct Snapshot {
 impl Snapshot {
     /// The payload of an item. Trees are built on demand, because a tree takes many times the memory of its XML.
     pub(super) fn payload(&self, node: &'static str, id: &str) -> Option<Element> {
-        xml::parse(self.payloads.get(&(node, id.to_owned()))?)
+        parse_payload(&self.account, node, id, self.payloads.get(&(node, id.to_owned()))?)
     }
 
     /// The payload of the newest item of a node.
@@ -124,12 +125,11 @@ where
     F: FnOnce(&mut Cx<'_, '_>, Result<Snapshot, StanzaError>) + Send + 'static,
 {
     let (before, account) = (revision(cx.session, source), cx.session.address.clone());
-    let field = |item: ItemName| (pubsub::content_location(&account, item.0, &item.1).1, item);
+    let field = |item: ItemName| (content_field(item.0, &item.1), item);
     let mut items: BTreeMap<_, _> = select(cx).into_iter().map(field).collect();
     let contents = Arc::new(OnceLock::new());
     if !items.is_empty() {
-        let query =
-            Query::Fields(pubsub::content_location(&account, "", "").0, items.keys().cloned().collect());
+        let query = PUBSUB.raw().get_many(&account, items.keys());
         let contents = contents.clone();
         cx.step.query(query, move |_, reply, _| drop(contents.set(reply)));
     }
@@ -139,7 +139,7 @@ where
         let contents = Arc::into_inner(contents).and_then(OnceLock::into_inner);
         let (document, contents) = match (document, contents.transpose()) {
             (Err(error), _) | (_, Err(error)) => return then(cx, Err(store_error(&error))),
-            (Ok(document), Ok(contents)) => (document, contents),
+            (Ok(document), Ok(contents)) => (document, contents.unwrap_or_default()),
         };
         if revision(cx.session, source) != before {
             let text = "This data is changing too fast. Please try again.";
@@ -148,10 +148,8 @@ where
                 false => then(cx, Err(Condition::ResourceConstraint.text(text).of_type(ErrorType::Wait))),
             };
         }
-        let contents = if let Some(Reply::Map(contents)) = contents { contents } else { vec![] };
         let payloads = contents.into_iter().filter_map(|(field, xml)| Some((items.remove(&field)?, xml)));
-        let document = if let Reply::Document(Some(stored)) = document { xml::parse(&stored) } else { None };
-        then(cx, Ok(Snapshot { document, payloads: payloads.collect() }));
+        then(cx, Ok(Snapshot { account, document, payloads: payloads.collect() }));
     });
 }
 
@@ -225,13 +223,6 @@ pub(super) fn with_children(element: &Element, children: impl IntoIterator<Item 
     let mut new = Element::bare(element.name(), element.ns());
     new.attrs_mut().clone_from(element.attrs());
     new.children_of(children)
-}
-
-/// Serializes an element for the store.
-pub(super) fn to_xml(element: &Element) -> Vec<u8> {
-    let mut bytes = vec![];
-    writer::element(element, "", &mut bytes);
-    bytes
 }
 
 #[cfg(test)]

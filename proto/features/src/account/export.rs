@@ -1,15 +1,17 @@
 //! The data of features in an export (XEP-0227): the old formats of profiles and bookmarks, and the block list.
 
 use minidom::Element;
+use muster_proto::codecs;
+use muster_proto::codecs::to_xml;
 use muster_proto::export::{self, PersonalNodes, Stored};
-use muster_proto::hooks::State;
+use muster_proto::hooks::{FEATURES, State};
 use muster_proto::machine::Timestamp;
+use muster_proto::profile::PRIVATE;
 use muster_proto::pubsub::Access;
-use muster_proto::store::collection;
-use muster_proto::xml::{self, Build, el};
+use muster_proto::store::Codec;
+use muster_proto::xml::{Build, el};
 
 use super::blocking::Blocked;
-use super::conversion::to_xml;
 use super::{bookmarks, private, vcard};
 
 const PRIVACY: &str = "jabber:iq:privacy";
@@ -31,23 +33,21 @@ pub fn contents(mut stored: Stored, receiver: Receiver, now: Timestamp) -> Vec<u
     let may_read = |name: &str| {
         receiver == Receiver::User || nodes.get(name).is_none_or(|node| node.config.access == Access::Open)
     };
-    let mut replace = |collection, name: &str, view: &dyn Fn(Option<Element>) -> Option<Element>| {
-        let fields = stored.entry(collection).or_default();
-        let document = fields.iter().position(|(field, _)| field == name).map(|index| fields.remove(index).1);
-        fields.extend(view(document.and_then(|it| xml::parse(&it))).map(|it| (name.to_owned(), to_xml(&it))));
-    };
-    replace(collection::VCARD, "", &|document| vcard::exported(document, &nodes, &may_read));
-    replace(collection::PRIVATE, &private::field(&bookmarks::empty()), &|document| {
-        bookmarks::exported(document, &nodes)
-    });
+    stored.vcard = vcard::exported(stored.vcard.take(), &nodes, &may_read);
+    let field = private::field(&bookmarks::empty());
+    let document = stored.private.extract_if(.., |(name, _)| *name == field).next();
+    let document = document.and_then(|(_, xml)| codecs::element(&PRIVATE, &stored.account, &field, &xml));
+    stored.private.extend(bookmarks::exported(document, &nodes).map(|storage| (field, to_xml(&storage))));
     let blocked = privacy_list(&stored);
     export::contents(stored, &nodes, blocked)
 }
 
 /// The block list as the default privacy list (XEP-0227 §4.8, XEP-0191 §5).
 fn privacy_list(stored: &Stored) -> Option<Element> {
-    let (_, json) = stored.get(collection::FEATURES)?.iter().find(|(name, _)| name == Blocked::NAME)?;
-    let blocked = serde_json::from_slice::<Vec<String>>(json).ok().filter(|all| !all.is_empty())?;
+    // A command without a node has not registered the type of this state.
+    let (table, json) = (FEATURES.with(Codec::<Vec<String>>::JSON), stored.states.json(Blocked::NAME)?);
+    let blocked = table.decode_value(stored.account.as_str(), &Blocked::NAME, json.into()).ok()?;
+    let blocked = blocked.filter(|all| !all.is_empty())?;
     let items = blocked.into_iter().zip(1_u32..).map(|(jid, order)| {
         el("item", PRIVACY)
             .with("type", "jid")

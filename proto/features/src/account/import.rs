@@ -7,18 +7,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use jid::{BareJid, Jid};
 use minidom::Element;
 use muster_proto::archive::Preference;
-use muster_proto::hooks::State;
+use muster_proto::codecs::to_xml;
+use muster_proto::hooks::{FEATURES, State};
 use muster_proto::ns;
 use muster_proto::options::Options;
+use muster_proto::profile::{PRIVATE, VCARD};
 use muster_proto::pubsub::import::{ImportedItem, ImportedNode, is_name};
 use muster_proto::pubsub::{Access, Config, ITEMS_MAX};
-use muster_proto::store::{Key, Write, collection};
+use muster_proto::store::{Codec, Write};
 use muster_proto::xml::el;
 
 use super::archive::Preferences;
 use super::avatars::Picture;
 use super::blocking::{Blocked, Change};
-use super::conversion::{to_xml, with_children};
+use super::conversion::with_children;
 use super::{bookmarks, private, vcard, vcard4};
 use crate::server::user_search;
 
@@ -27,8 +29,7 @@ pub type ImportedNodes = BTreeMap<String, ImportedNode>;
 
 /// The write of the state of a feature.
 pub(crate) fn state_write<S: State>(owner: &BareJid, state: &S) -> Write {
-    let json = serde_json::to_vec(state).expect("a feature's state is plain data");
-    Write::SetField(Key::new(collection::FEATURES, owner.as_str()), S::NAME.to_owned(), json)
+    FEATURES.with(Codec::JSON).set(owner, S::NAME, state)
 }
 
 /// The write of a block list (XEP-0191).
@@ -51,7 +52,7 @@ pub fn preferences(
 /// The name and the write of an element of private XML (XEP-0049). `None`: the element is for [`bookmarks()`].
 pub fn private_xml(account: &BareJid, element: &Element) -> Option<(String, Write)> {
     let field = Some(private::field(element)).filter(|_| !bookmarks::is_storage(element))?;
-    Some((field.clone(), Write::SetField(private::key(account.as_str()), field, to_xml(element))))
+    Some((field.clone(), PRIVATE.set(account, &field, element)))
 }
 
 fn newest<'a>(nodes: &'a ImportedNodes, name: &str) -> Option<&'a Element> {
@@ -120,6 +121,6 @@ pub fn profile(
     let public = newest(nodes, ns::VCARD4_NODE).filter(|_| is_public);
     let public = public.map(|published| vcard4::merge(&vcard::empty(), published));
     let listed = public.and_then(|public| user_search::search_entry_write(account, &public, options));
-    let document = text.map(|text| Write::Put(vcard::key(account), to_xml(&text)));
+    let document = text.map(|text| VCARD.put(account, &text));
     document.into_iter().chain(listed.filter(|write| matches!(write, Write::SetField(..)))).collect()
 }

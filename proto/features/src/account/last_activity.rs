@@ -9,6 +9,7 @@ use muster_proto::machine::Timestamp;
 use muster_proto::ns;
 use muster_proto::session::Session;
 use muster_proto::stanza::{Condition, IqType, Stanza};
+use muster_proto::store::catalogue::Damaged;
 use muster_proto::xml::{Build, el};
 use serde::{Deserialize, Serialize};
 
@@ -39,6 +40,7 @@ impl LastLogout {
 impl State for LastLogout {
     type Change = Self;
     const NAME: &'static str = "last";
+    const DAMAGED: Damaged = Damaged::Skip;
 
     fn apply(&mut self, logout: Self) {
         *self = logout;
@@ -109,7 +111,7 @@ fn on_unavailable(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
 #[cfg(test)]
 mod tests {
     use muster_proto::machine::Timestamp;
-    use muster_proto::store::{Key, Write, collection};
+    use muster_proto::session::roster::ROSTER;
 
     use crate::testing::{Client, World};
 
@@ -121,9 +123,8 @@ mod tests {
     #[test]
     fn a_contact_learns_when_the_user_left_and_what_they_said() {
         let mut world = crate::testing::new_world();
-        let roster = Key::new(collection::ROSTER, "juliet@capulet.lit");
         let item = br#"{"from":true}"#.to_vec();
-        world.store.write(&[Write::SetField(roster, "romeo@montague.lit".into(), item)]).unwrap();
+        world.store.set_field(&ROSTER, "juliet@capulet.lit", "romeo@montague.lit", item);
         let romeo = world.enter("romeo@montague.lit/orchard");
         let juliet = world.enter("juliet@capulet.lit/balcony");
         assert!(asks(&mut world, romeo, "juliet@capulet.lit").contains("seconds='0'"));

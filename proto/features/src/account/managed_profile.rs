@@ -10,13 +10,14 @@ use muster_proto::hooks::{Cx, IqAnswer};
 use muster_proto::machine::Timestamp;
 use muster_proto::ns;
 use muster_proto::options::Options;
+use muster_proto::profile::VCARD;
 use muster_proto::pubsub::{Access, Edit};
 use muster_proto::stanza::{Condition, IqType, Stanza, StanzaError};
 use muster_proto::store::Write;
 use muster_proto::xml::{Build, el};
 
 use super::avatars::{self, Picture};
-use super::conversion::{self, Snapshot, has_text, to_xml};
+use super::conversion::{self, Snapshot, has_text};
 use super::{vcard, vcard4};
 use crate::server::user_search;
 
@@ -159,6 +160,6 @@ fn changes(cx: &Cx<'_, '_>, snapshot: &Snapshot, fields: &Element) -> (Vec<Edit>
         let payload = el("nick", ns::NICK).text_of(nick.as_deref().unwrap_or_default());
         edits.push(conversion::replacement(cx, ns::NICK, payload));
     }
-    let document = Write::Put(vcard::key(&cx.session.address), to_xml(&text));
+    let document = VCARD.put(&cx.session.address, &text);
     (edits, [document].into_iter().chain(vcard::search_entry_write(cx, Some(text), nick)).collect())
 }

@@ -4,13 +4,13 @@ use minidom::Element;
 use muster_proto::hooks::{AddressKind, Cx, Feature, Hooks, IqAnswer, Spec};
 use muster_proto::machine::{Step, store_error};
 use muster_proto::ns;
+use muster_proto::profile::PRIVATE;
 use muster_proto::session::Session;
 use muster_proto::stanza::{Condition, ErrorType, Stanza, StanzaError};
-use muster_proto::store::{Key, Query, Reply, Write, collection};
+use muster_proto::store::Write;
 use muster_proto::xml::{Build, el};
 
 use super::bookmarks;
-use super::conversion::to_xml;
 use crate::is_own;
 
 /// The maximum number of elements of one account. Together with the stanza size limit, it limits the stored bytes.
@@ -59,13 +59,9 @@ fn read(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
         return Ok(bookmarks::read(cx, iq, |storage| el("query", ns::PRIVATE).child(storage)));
     }
     let (wanted, iq) = (wanted.clone(), iq.clone());
-    let query = Query::Field(key(cx.session.address.as_str()), field(&wanted));
+    let query = PRIVATE.get(&cx.session.address, &field(&wanted));
     cx.step.query(query, move |_, reply, step| match reply {
-        Ok(reply) => {
-            let stored = match reply {
-                Reply::Document(Some(bytes)) => muster_proto::xml::parse(&bytes),
-                _ => None,
-            };
+        Ok(stored) => {
             let content = stored.unwrap_or_else(|| Element::bare(wanted.name(), wanted.ns()));
             step.route(iq.result(Some(&el("query", ns::PRIVATE).child(content))));
         }
@@ -86,20 +82,19 @@ fn write(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
     if let (Some(storage), []) = (&storage, &children[..]) {
         return Ok(bookmarks::write(cx, iq, storage.clone(), None));
     }
-    let key = key(cx.session.address.as_str());
-    let writes = children.iter().map(|child| Write::SetField(key.clone(), field(child), to_xml(child)));
+    let writes = children.iter().map(|child| PRIVATE.set(&cx.session.address, &field(child), child));
     let (writes, first, iq) = (writes.collect::<Vec<_>>(), field(children[0]), iq.clone());
     let before = *written(cx.session);
-    cx.step.query(Query::Count(key.clone()), move |session, reply, step| match reply {
+    cx.step.query(PRIVATE.count(&cx.session.address), move |session, reply, step| match reply {
         // The store answers in order, so this count does not include writes that were requested later.
-        Ok(Reply::Count(count)) if count + *written(session) - before + writes.len() as u64 <= FIELDS_MAX => {
+        Ok(count) if count + *written(session) - before + writes.len() as u64 <= FIELDS_MAX => {
             *written(session) += writes.len() as u64;
             store(writes, storage, iq, step);
         }
         // An account at its limit may still replace existing elements.
         Ok(_) if writes.len() == 1 => {
-            step.query(Query::Field(key, first), move |_, reply, step| match reply {
-                Ok(Reply::Document(Some(_))) => store(writes, storage, iq, step),
+            step.query(PRIVATE.contains(&session.address, &first), move |_, reply, step| match reply {
+                Ok(true) => store(writes, storage, iq, step),
                 Ok(_) => step.refuse(&iq, too_many()),
                 Err(error) => step.refuse(&iq, store_error(&error)),
             })
@@ -124,10 +119,6 @@ fn store(writes: Vec<Write>, storage: Option<Element>, iq: Stanza, step: &mut St
 fn too_many() -> StanzaError {
     let text = format!("An account may store {FIELDS_MAX} kinds of element.");
     StanzaError::from(Condition::ResourceConstraint).text(text)
-}
-
-pub(crate) fn key(account: &str) -> Key {
-    Key::new(collection::PRIVATE, account)
 }
 
 /// The field name of an element. It is unambiguous, because a namespace has no spaces.

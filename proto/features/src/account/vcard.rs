@@ -4,22 +4,24 @@
 use bytes::Bytes;
 use jid::BareJid;
 use minidom::Element;
+use muster_proto::codecs::to_xml;
 use muster_proto::export::PersonalNodes;
 use muster_proto::hooks::{AddressKind, Cx, Feature, Hooks, IqAnswer, NodeChange, NodeHooks, Spec};
 use muster_proto::ns;
+use muster_proto::profile::VCARD;
 use muster_proto::pubsub::{Edit, Node};
 use muster_proto::stanza::{Condition, Facts, Payload, Stanza, StanzaError};
-use muster_proto::store::{Key, Query, Write, collection};
+use muster_proto::store::Write;
 use muster_proto::xml::{Build, el};
 
 use super::avatars::{self, Picture};
-use super::conversion::{self, ItemName, Reader, Snapshot, Source, has_text, node, to_xml, with_children};
+use super::conversion::{self, ItemName, Reader, Snapshot, Source, has_text, node, with_children};
 use super::{managed_profile, vcard4};
 use crate::is_own;
 use crate::server::user_search;
 
 pub(super) const SOURCE: Source = Source {
-    document: |account| Query::Document(key(account)),
+    document: |account| VCARD.get(account),
     nodes: &[ns::VCARD4_NODE, ns::NICK, ns::AVATAR_DATA, ns::AVATAR_METADATA],
 };
 
@@ -41,10 +43,6 @@ impl Feature for Vcard {
         });
         hooks.node(ns::NICK, NodeHooks { changed: Some(nickname_changed), ..NodeHooks::default() });
     }
-}
-
-pub(super) fn key(account: &BareJid) -> Key {
-    Key::new(collection::VCARD, account.as_str())
 }
 
 pub(super) fn empty() -> Element {
@@ -194,7 +192,7 @@ fn write(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
         let mut edits: Vec<_> =
             vcard4::edit(cx, &snapshot, &text, is_empty).into_iter().chain(nick_edit).collect();
         edits.extend(picture.map_or_else(|| avatars::removal(cx, is_empty), |picture| picture.edits(cx)));
-        let document = Write::Put(key(&cx.session.address), to_xml(&text));
+        let document = VCARD.put(&cx.session.address, &text);
         let writes = [document].into_iter().chain(search_entry_write(cx, Some(text), nick)).collect();
         conversion::save(cx, edits, writes, move |cx, saved| match saved {
             Ok(()) => cx.step.route(iq.result(None)),
@@ -247,7 +245,7 @@ fn nickname_changed(cx: &mut Cx<'_, '_>, change: NodeChange) {
 pub(super) fn refresh(cx: &mut Cx<'_, '_>, obsolete: Obsolete) {
     conversion::read(cx, SOURCE, text_items, move |cx, snapshot| {
         let Ok(snapshot) = snapshot else { return };
-        let (nick, key) = (nickname(cx, &snapshot), key(&cx.session.address));
+        let nick = nickname(cx, &snapshot);
         let mut edit = None;
         let profile = profile(cx, &snapshot).map(|profile| match obsolete {
             Obsolete::Picture => without_picture(&profile),
@@ -260,8 +258,8 @@ pub(super) fn refresh(cx: &mut Cx<'_, '_>, obsolete: Obsolete) {
         });
         let is_stale = snapshot.document.is_some() && snapshot.document != profile;
         let document = is_stale.then(|| match &profile {
-            Some(profile) => Write::Put(key, to_xml(profile)),
-            None => Write::Remove(key),
+            Some(profile) => VCARD.put(&cx.session.address, profile),
+            None => VCARD.clear(&cx.session.address),
         });
         let writes = document.into_iter().chain(search_entry_write(cx, profile, nick)).collect();
         conversion::update(cx, edit, writes);

@@ -6,13 +6,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use minidom::Element;
+use muster_proto::codecs::to_xml;
 use muster_proto::hooks::{Cx, Feature, Hooks, NodeHooks, Spec};
 use muster_proto::ns;
+use muster_proto::profile::VCARD;
 use muster_proto::pubsub::Edit;
-use muster_proto::store::Write;
 use muster_proto::xml::{Build, el};
 
-use super::conversion::{self, Snapshot, has_text, to_xml, with_children};
+use super::conversion::{self, Snapshot, has_text, with_children};
 use super::vcard::{self, Obsolete};
 use crate::server::user_search;
 
@@ -30,7 +31,7 @@ impl Feature for Vcard4 {
                 user_search::search_entry_write(&session.address, &merge(&vcard::empty(), new), env.options)
             }),
             // Without the node, the document would be public.
-            deleted: Some(|account| Write::Remove(vcard::key(account))),
+            deleted: Some(|account| VCARD.clear(account)),
             changed: Some(|cx, _| vcard::refresh(cx, Obsolete::Fields)),
             last_item: None,
         };

@@ -139,12 +139,12 @@ fn answer<M: Responder>(
         limit: page.max + 1,
     };
     let iq = iq.clone();
-    cx.step.gather(search.clone(), cx.step.options, move |responder, gathered, step| {
+    cx.step.gather(search.select(), move |responder, gathered, step| {
         let Gathered { reply, unanswered } = match gathered {
             Ok(gathered) => gathered,
             Err(error) => return step.refuse(&iq, store_error(&error)),
         };
-        let Matches { entries, is_whole, is_cut, records } = search.matches(reply);
+        let Matches { entries, is_whole, is_cut, records } = reply;
         if let Some((session, step)) = responder.account_mut(step) {
             session.charge_work((records / RECORDS_PER_POINT) as u64, step);
         }
@@ -259,7 +259,9 @@ fn item(room: &PublicRoom) -> Element {
 
 #[cfg(test)]
 mod tests {
-    use muster_proto::store::{Key, collection};
+
+    use muster_proto::room::ROOMS;
+    use muster_proto::store::Write;
 
     use super::*;
     use crate::testing::World;
@@ -272,12 +274,12 @@ mod tests {
 
     fn rooms(count: usize, name: &str) -> World {
         let mut world = crate::testing::new_world();
-        let list = || Key::new(collection::ROOMS, "conference.capulet.lit");
+        let list = || ROOMS.key("conference.capulet.lit");
         for number in 0..count {
             let listing =
                 Listing { name: name.to_owned(), public: true, is_open: true, ..Listing::default() };
             let field = format!("r{number:03}@conference.capulet.lit");
-            let write = muster_proto::store::Write::SetField(list(), field, listing.to_json());
+            let write = Write::SetField(list(), field, muster_proto::room::ROOMS.encode(&listing));
             world.store.write(&[write]).unwrap();
         }
         world

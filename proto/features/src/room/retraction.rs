@@ -10,15 +10,15 @@ use std::time::Duration;
 
 use jid::{BareJid, Jid};
 use minidom::Element;
-use muster_proto::archive::{attribute, conversation};
+use muster_proto::archive::{ARCHIVE, attribute, conversation};
 use muster_proto::hooks::{AddressKind, Cx, Event, Feature, Filter, HookPoint, Hooks, Spec, Verdict};
 use muster_proto::machine::{Step, Timestamp};
 use muster_proto::session::Session;
 use muster_proto::stanza::{Facts, Kind, MessageType, Stanza};
-use muster_proto::store::{Key, Page, Query, Reply, Write, collection};
+use muster_proto::store::Page;
 use muster_proto::token_bucket::{Rate, TokenBucket};
 use muster_proto::xml::{Build, el};
-use muster_proto::{datetime, ns};
+use muster_proto::{codecs, datetime, ns};
 
 use crate::is_own;
 
@@ -106,7 +106,6 @@ fn retract_in_archive(cx: &mut Cx<'_, '_>, message: &Stanza) {
         return;
     };
     let search = Search {
-        key: Key::new(collection::ARCHIVE, cx.session.address.as_str()),
         id,
         from,
         retraction: message.clone(),
@@ -126,7 +125,6 @@ fn retract_in_archive(cx: &mut Cx<'_, '_>, message: &Stanza) {
 
 /// The search for a message by the `id` that its author gave it, and for its other versions (XEP-0308).
 struct Search {
-    key: Key,
     /// The id of the oldest version that is known.
     id: String,
     /// The corrections that were read, newest first: the id in the archive, the corrected id, and the tombstone.
@@ -157,9 +155,11 @@ impl Search {
             return self.finish(None, &mut Cx::of_account(session, step));
         }
         let page = Page { before: self.before, limit: PAGE_SIZE, newest: true, ..Page::default() };
-        let conversation = conversation::between(&self.key.owner, self.from.as_str(), self.to.as_str());
-        step.query(Query::Tagged(self.key.clone(), page, conversation), move |session, reply, step| {
-            let Ok(Reply::Page(entries)) = reply else {
+        let conversation =
+            conversation::between(session.address.as_str(), self.from.as_str(), self.to.as_str());
+        let entries = ARCHIVE.raw().tagged(&session.address, page, conversation);
+        step.query(entries, move |session, reply, step| {
+            let Ok(entries) = reply else {
                 // The search is repeated when the earlier writes are stored, because then the store is available again.
                 self.retries += 1;
                 if self.retries <= RETRIES_MAX {
@@ -171,7 +171,8 @@ impl Search {
                 let is_named = attribute(xml, "id").is_some_and(|id| id == self.id);
                 let is_relevant =
                     (is_named || memchr::memmem::find(xml, b"replace").is_some()) && self.is_of_author(xml);
-                let Some(old) = is_relevant.then(|| Stanza::parse(xml).ok()).flatten() else { continue };
+                let old = is_relevant.then(|| codecs::stanza(&ARCHIVE, &session.address, id, xml));
+                let Some(old) = old.flatten() else { continue };
                 if self.is_of_contact && self.is_of_other_occupant(&old) {
                     continue;
                 }
@@ -212,7 +213,7 @@ impl Search {
         if !tombstones.is_empty() {
             in_accounts::remember(cx, &self.retraction, names.iter().map(String::as_str));
             cx.step.persist(
-                tombstones.iter().map(|(id, it)| Write::Append(self.key.clone(), *id, it.to_xml())).collect(),
+                tombstones.iter().map(|(id, it)| ARCHIVE.append(&cx.session.address, *id, it)).collect(),
             );
         }
     }

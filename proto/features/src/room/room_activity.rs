@@ -16,9 +16,9 @@ use muster_proto::machine::{Env, Step, store_error};
 use muster_proto::ns;
 use muster_proto::pubsub::Nodes;
 use muster_proto::room::affiliations::Affiliation;
-use muster_proto::room::{Room, deliver};
+use muster_proto::room::{MEMBERSHIPS, Room, deliver};
 use muster_proto::stanza::{Condition, IqType, Kind, MessageType, PresenceType, Stanza};
-use muster_proto::store::{Key, Query, Reply, collection};
+use muster_proto::store::catalogue::Damaged;
 use muster_proto::xml::{Build, el};
 use serde::{Deserialize, Serialize};
 
@@ -77,6 +77,7 @@ impl State for Subscribed {
 impl State for Watchers {
     type Change = Change;
     const NAME: &'static str = "activity";
+    const DAMAGED: Damaged = Damaged::Skip;
 
     fn apply(&mut self, change: Change) {
         match change {
@@ -93,11 +94,11 @@ impl State for Watchers {
         }
     }
 
-    fn from_fields(fields: &[(&str, &str)]) -> Self {
+    fn from_fields(fields: &[(&str, &str)]) -> Option<Self> {
         let read = |(user, json): &(&str, &str)| {
             Some((BareJid::stored(user).ok()?, serde_json::from_str(json).ok()?))
         };
-        Self(fields.iter().filter_map(read).collect())
+        fields.iter().map(read).collect::<Option<_>>().map(Self)
     }
 }
 
@@ -163,19 +164,16 @@ fn presence(cx: &mut Cx<'_, '_>, stanza: &Stanza) {
 
 /// Registers a client with the rooms of its user.
 fn register(cx: &mut Cx<'_, '_>, stanza: &Stanza) {
-    let rooms = Key::new(collection::MEMBERSHIPS, cx.session.address.as_str());
     let stanza = stanza.clone();
-    cx.step.query(Query::Map(rooms), move |session, reply, step| {
+    cx.step.query(MEMBERSHIPS.all_names(&cx.session.address), move |session, reply, step| {
         let rooms = match reply {
-            Ok(Reply::Map(rooms)) => rooms,
-            Ok(_) => return,
+            Ok(rooms) => rooms,
             Err(error) => return step.refuse(&stanza, store_error(&error)),
         };
         let (Some(from), Some(service)) = (&stanza.from, &stanza.to) else { return };
         let client = from.resource().map(|resource| resource.as_str().to_owned());
         let payload = el("watch", ns::RAI).with_some("client", client);
-        let rooms = rooms.iter().filter_map(|(room, _)| BareJid::stored(room).ok());
-        let mut here: Vec<_> = rooms.filter(|room| room.domain() == service.domain()).collect();
+        let mut here: Vec<_> = rooms.into_iter().filter(|room| room.domain() == service.domain()).collect();
         if here.len() > ROOMS_MAX {
             // Strangers can grant memberships, but only the user adds bookmarks.
             let node = session.features.get::<Nodes>().and_then(|nodes| nodes.get(ns::BOOKMARKS));
@@ -382,9 +380,8 @@ mod tests {
     fn other_memberships_do_not_displace_a_bookmarked_room() {
         let (mut world, juliet, romeo) = world();
         for number in 0..ROOMS_MAX {
-            let key = Key::new(collection::MEMBERSHIPS, "romeo@montague.lit");
             let room = format!("a{number}@conference.capulet.lit");
-            world.store.write(&[muster_proto::store::Write::SetField(key, room, vec![])]).unwrap();
+            world.store.set_field(&MEMBERSHIPS, "romeo@montague.lit", &room, vec![]);
         }
         let item = format!("<item id='{ROOM}'><conference xmlns='{}'/></item>", ns::BOOKMARKS);
         let publish = format!("<publish node='{}'>{item}</publish>", ns::BOOKMARKS);

@@ -5,21 +5,22 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use data_encoding::HEXLOWER;
 use minidom::Element;
 use muster_proto::authorization::Requester;
+use muster_proto::codecs::to_xml;
 use muster_proto::form::{Field, FieldKind};
 use muster_proto::hooks::{
     AddressKind, Feature, Hooks, IqAnswer, RelayRule, RoomCx, RoomEvent, RoomHookPoint, Spec, State,
 };
 use muster_proto::machine::store_error;
 use muster_proto::ns;
+use muster_proto::profile::VCARD;
 use muster_proto::room::Room;
 use muster_proto::room::affiliations::Affiliation;
 use muster_proto::stanza::{Condition, IqType, Stanza, StanzaError};
-use muster_proto::store::{Key, Query, Reply, Write, collection};
-use muster_proto::xml::{Build, el, parse, writer};
+use muster_proto::store::catalogue::Damaged;
+use muster_proto::store::{Codec, Write};
+use muster_proto::xml::{Build, el, parse};
 use serde::{Deserialize, Serialize};
 use sha1::{Digest, Sha1};
-
-use crate::account::vcard;
 
 /// Pictures in one vCard: the same one in several formats (§5.1).
 const PHOTOS_MAX: usize = 4;
@@ -34,6 +35,7 @@ pub struct Hashes(Vec<String>);
 impl State for Hashes {
     type Change = Self;
     const NAME: &'static str = "avatar";
+    const DAMAGED: Damaged = Damaged::Skip;
 
     fn apply(&mut self, hashes: Self) {
         *self = hashes;
@@ -69,7 +71,7 @@ impl Feature for RoomAvatar {
         hooks.on_room(RoomHookPoint::Configured, relocate);
         hooks.on_room(RoomHookPoint::Destroying, |cx, _| {
             if is_stored(cx.room) {
-                cx.step.persist(vec![Write::Remove(key(cx.room))]);
+                cx.step.persist(vec![VCARD.clear(&cx.room.address)]);
             }
         });
         hooks.room_relay(ns::VCARD, "vCard", RelayRule { is_for_account: true, anonymous: picture_only });
@@ -98,22 +100,22 @@ fn relocate(RoomCx { room, step, .. }: &mut RoomCx<'_, '_>, event: &RoomEvent<'_
     let was_persistent = matches!(event, RoomEvent::Configured(old) if old.persistent);
     match (room.is_persistent(), room.features.get::<TemporaryVcard>()) {
         (true, Some(TemporaryVcard(vcard))) => {
-            step.persist(vec![Write::Put(key(room), vcard.clone().into_bytes())]);
+            step.persist(vec![VCARD.with(Codec::TEXT).put(&room.address, vcard)]);
             room.persist_state::<TemporaryVcard>(&TemporaryVcard::default(), step);
         }
         (false, _) if was_persistent => {
             let hashes = room.features.get::<Hashes>().cloned();
-            step.query(Query::Document(key(room)), move |room, reply, step| {
-                let (Ok(Reply::Document(Some(vcard))), false) = (reply, room.is_persistent()) else { return };
+            step.query(VCARD.get(&room.address), move |room, reply, step| {
+                let (Ok(Some(vcard)), false) = (reply, room.is_persistent()) else { return };
                 if room.features.get::<Hashes>() == hashes.as_ref()
                     && room.features.get::<TemporaryVcard>().is_none()
                 {
                     room.change_state::<TemporaryVcard>(
-                        &TemporaryVcard(String::from_utf8_lossy(&vcard).into_owned()),
+                        &TemporaryVcard(String::from_utf8_lossy(&to_xml(&vcard)).into_owned()),
                         step,
                     );
                 }
-                step.persist(vec![Write::Remove(key(room))]);
+                step.persist(vec![VCARD.clear(&room.address)]);
             });
         }
         _ => {}
@@ -127,10 +129,6 @@ fn info_field(room: &Room, _: bool) -> Option<Field> {
     Some(field.values(hashes.0.iter()))
 }
 
-fn key(room: &Room) -> Key {
-    Key::new(collection::VCARD, room.address.as_str())
-}
-
 fn read(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> IqAnswer {
     if !iq.from.as_ref().is_some_and(|from| cx.room.shows_description(&Requester::of(from), cx.step)) {
         return IqAnswer::Error(Condition::Forbidden.text("You may not see the picture of this room."));
@@ -141,8 +139,8 @@ fn read(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> IqAnswer {
         return IqAnswer::Result(parse(xml.as_bytes()));
     }
     let iq = iq.clone();
-    cx.step.query(Query::Document(key(cx.room)), move |_, reply, step| match reply {
-        Ok(Reply::Document(Some(stored))) => step.route(vcard::result(&iq, stored.into())),
+    cx.step.query(VCARD.get(&cx.room.address), move |_, reply, step| match reply {
+        Ok(Some(stored)) => step.route(iq.result(Some(&stored))),
         Ok(_) => step.refuse(&iq, none()),
         Err(error) => step.refuse(&iq, store_error(&error)),
     });
@@ -156,8 +154,7 @@ fn write(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> 
     }
     let vcard = iq.child("vCard", ns::VCARD).ok_or(Condition::BadRequest)?;
     let hashes = hashes(&vcard)?;
-    let mut bytes = Vec::with_capacity(iq.inner.len() + 64);
-    writer::element(&vcard, "", &mut bytes);
+    let bytes = to_xml(&vcard);
     let max = cx.step.options.limits.vcard_bytes_max;
     if bytes.len() > max {
         let text = format!("The picture is too large: {max} bytes are possible, as text (base64).");
@@ -165,8 +162,8 @@ fn write(cx: &mut RoomCx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> 
     }
     let is_empty = vcard.children().next().is_none();
     let (writes, unstored) = match (is_empty, cx.room.is_persistent()) {
-        (true, _) => (Vec::from_iter(is_stored(cx.room).then(|| Write::Remove(key(cx.room)))), vec![]),
-        (false, true) => (vec![Write::Put(key(cx.room), bytes)], vec![]),
+        (true, _) => (Vec::from_iter(is_stored(cx.room).then(|| VCARD.clear(&cx.room.address))), vec![]),
+        (false, true) => (vec![VCARD.put(&cx.room.address, &vcard)], vec![]),
         (false, false) => (vec![], bytes),
     };
     let unstored = TemporaryVcard(String::from_utf8_lossy(&unstored).into_owned());
@@ -204,11 +201,9 @@ fn hashes(vcard: &Element) -> Result<Hashes, StanzaError> {
 /// # Errors
 /// The vCard has too many pictures, or one that is not base64.
 pub fn import_writes(room: &Room, vcard: &Element) -> Result<Vec<Write>, StanzaError> {
-    let mut bytes = vec![];
-    writer::element(vcard, "", &mut bytes);
     let hashes = Some(hashes(vcard)?).filter(|hashes| !hashes.0.is_empty());
     let state = hashes.map(|hashes| crate::account::import::state_write(&room.address, &hashes));
-    Ok([Write::Put(key(room), bytes)].into_iter().chain(state).collect())
+    Ok([VCARD.put(&room.address, vcard)].into_iter().chain(state).collect())
 }
 
 #[cfg(test)]

@@ -12,6 +12,7 @@ use muster_proto::pubsub::caps::Caps;
 use muster_proto::pubsub::{SendLast, last, notify, remote};
 use muster_proto::session::{ProbeScope, Resource, Session};
 use muster_proto::stanza::{Facts, IqType, Kind, PresenceType, Stanza};
+use muster_proto::store::catalogue::Damaged;
 use serde::{Deserialize, Serialize};
 
 /// Capabilities that are cached for one account.
@@ -42,6 +43,7 @@ impl State for CapsCache {
     /// A new entry.
     type Change = (String, Vec<String>);
     const NAME: &'static str = "capabilities";
+    const DAMAGED: Damaged = Damaged::Skip;
 
     fn apply(&mut self, entry: Self::Change) {
         self.0.retain(|(id, _)| *id != entry.0);

@@ -11,12 +11,14 @@ use muster_proto::accounts::files;
 use muster_proto::datetime;
 use muster_proto::disco::Info;
 use muster_proto::form::{Field, Form, FormKind};
-use muster_proto::hooks::{AddressKind, Cx, Feature, Handler, Hooks, IqAnswer, Responder, Spec, State};
+use muster_proto::hooks::{
+    AddressKind, Cx, FEATURES, Feature, Handler, Hooks, IqAnswer, Responder, Spec, State,
+};
 use muster_proto::host::Host;
 use muster_proto::machine::{Machine, Step, Timestamp, store_error};
 use muster_proto::ns;
 use muster_proto::stanza::{Condition, IqType, Stanza, StanzaError};
-use muster_proto::store::{Key, Query, Reply, Write, collection};
+use muster_proto::store::Codec;
 use muster_proto::upload::{Slot, Upload, UploadRequest, day};
 use muster_proto::xml::{Build, el};
 use serde::{Deserialize, Serialize};
@@ -136,11 +138,10 @@ fn for_component(cx: &mut Cx<'_, '_, Host>, iq: &Stanza) -> Result<IqAnswer, Sta
     let upload = cx.step.options.upload.clone().ok_or(Condition::ServiceUnavailable)?;
     let component = iq.from.as_ref().and_then(|from| cx.step.options.component(from.domain().as_str()));
     let field = format!("{} {}", UploadUsage::NAME, component.ok_or_else(forbidden)?.name);
-    let (key, iq) = (Key::new(collection::FEATURES, cx.session.address.as_str()), iq.clone());
-    cx.step.query(Query::Field(key.clone(), field.clone()), move |host, reply, step| {
+    let (table, iq) = (FEATURES.with(Codec::<UploadUsage>::JSON), iq.clone());
+    cx.step.query(table.get(&cx.session.address, &field), move |host, reply, step| {
         let stored = match reply {
-            Ok(Reply::Document(Some(json))) => serde_json::from_slice(&json).unwrap_or_default(),
-            Ok(_) => UploadUsage::default(),
+            Ok(stored) => stored.unwrap_or_default(),
             Err(error) => return step.refuse(&iq, store_error(&error)),
         };
         let usage = host.transient.value::<ComponentUsage>().0.entry(field.clone()).or_insert(stored);
@@ -150,8 +151,7 @@ fn for_component(cx: &mut Cx<'_, '_, Host>, iq: &Stanza) -> Result<IqAnswer, Sta
             Err(error) => return step.refuse(&iq, error),
         };
         usage.apply(given);
-        let json = serde_json::to_vec(usage).expect("a usage is plain data");
-        step.store(vec![Write::SetField(key, field, json)], move |_, reply, step| match reply {
+        step.store(vec![table.set(&host.address, &field, usage)], move |_, reply, step| match reply {
             Ok(_) => step.route(iq.result(Some(&element(&slot)))),
             Err(error) => step.refuse(&iq, store_error(&error)),
         });

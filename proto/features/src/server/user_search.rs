@@ -11,13 +11,14 @@ use muster_proto::archive::search_words;
 use muster_proto::form::Form;
 use muster_proto::hooks::{AddressKind, Cx, Feature, Hooks, IqAnswer, Responder, Spec};
 use muster_proto::lists::{self, Filter, Matches, has_word};
-use muster_proto::machine::{Read, Step, store_error};
+use muster_proto::machine::{Step, store_error};
 use muster_proto::ns;
 use muster_proto::options::Options;
+use muster_proto::profile::USER_SEARCH;
 use muster_proto::session::Session;
 use muster_proto::site::reads::{Gathered, unanswered_elements};
 use muster_proto::stanza::{Condition, ErrorType, IqType, Kind, Stanza, StanzaError};
-use muster_proto::store::{FieldRange, Key, Reply, Write, collection};
+use muster_proto::store::{Codec, FieldRange, Write};
 use muster_proto::xml::{Build, el};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -98,22 +99,11 @@ impl Feature for UserSearch {
     }
 }
 
-/// The key of the list of users of a domain.
-fn user_list(domain: &str) -> Key {
-    Key::new(collection::DIRECTORY, domain)
-}
-
 /// The write that puts the public part of a user's vCard into the list of users.
 pub(crate) fn search_entry_write(account: &BareJid, vcard: &Element, options: &Options) -> Option<Write> {
     let domain = options.domain(account.domain().as_str()).filter(|domain| domain.search)?;
-    let (entry, account) = (Entry::of(vcard), account.to_string());
-    Some(match entry == Entry::default() {
-        true => Write::RemoveField(user_list(&domain.name), account),
-        false => {
-            let json = serde_json::to_vec(&entry).expect("an entry is text");
-            Write::SetField(user_list(&domain.name), account, json)
-        }
-    })
+    let entry = Some(Entry::of(vcard)).filter(|entry| *entry != Entry::default());
+    Some(USER_SEARCH.with(Codec::JSON).set_or_remove(&domain.name, account, entry.as_ref()))
 }
 
 fn handle_search(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
@@ -143,9 +133,9 @@ fn handle_search(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaErr
     let words = wanted.iter().map(|(name, text)| ((*name).to_owned(), text.clone())).collect();
     let (owner, filter) = (domain.name.clone(), Filter::Users(words));
     let read = lists::Search { owner, filter, after: String::new(), is_backwards: false, limit: RESULTS_MAX };
-    cx.step.gather(read.clone(), cx.step.options, move |session, gathered, step| match gathered {
+    cx.step.gather(read.select(), move |session, gathered, step| match gathered {
         Ok(Gathered { reply, unanswered }) => {
-            let Matches { entries, is_cut, records, .. } = read.matches(reply);
+            let Matches { entries, is_cut, records, .. } = reply;
             let candidates = entries.iter().filter_map(|(_, entry)| BareJid::new(&entry.address).ok());
             let candidates = Vec::from_iter(candidates.take(RESULTS_MAX)).into_iter();
             let points = (records / RECORDS_PER_POINT) as u64 + candidates.len() as u64 * CHECK_POINTS;
@@ -239,9 +229,9 @@ impl Search {
         let names = FieldRange { prefix, limit: RESULTS_MAX, ..FieldRange::default() };
         let domain = session.address.domain().to_string();
         let [all, disabled] = [Selection::All, Selection::Disabled]
-            .map(|selection| Read::Accounts(AccountQuery::List(domain.clone(), selection, names.clone())));
-        step.gather(all, step.options, move |_, named, step| match named {
-            Ok(named) => step.gather(disabled, step.options, move |_, disabled, step| match disabled {
+            .map(|selection| AccountQuery::list(&domain, selection, names.clone()));
+        step.gather(all, move |_, named, step| match named {
+            Ok(named) => step.gather(disabled, move |_, disabled, step| match disabled {
                 Ok(disabled) => {
                     self.unanswered.extend([named.unanswered, disabled.unanswered].concat());
                     self.found = with_names(std::mem::take(&mut self.found), named.reply, disabled.reply);
@@ -265,9 +255,12 @@ impl Search {
 }
 
 /// Adds the enabled accounts whose names begin as requested.
-fn with_names(mut found: Vec<(String, Entry)>, named: Reply, disabled: Reply) -> Vec<(String, Entry)> {
-    let (Reply::Map(named), Reply::Map(disabled)) = (named, disabled) else { return found };
-    for (account, _) in named.into_iter().filter(|field| !disabled.contains(field)) {
+fn with_names(
+    mut found: Vec<(String, Entry)>,
+    named: Vec<String>,
+    disabled: Vec<String>,
+) -> Vec<(String, Entry)> {
+    for account in named.into_iter().filter(|field| !disabled.contains(field)) {
         if found.len() < RESULTS_MAX && !found.iter().any(|(known, _)| *known == account) {
             found.push((account, Entry::default()));
         }
@@ -316,6 +309,8 @@ fn result(found: &[(String, Entry)], has_form: bool) -> Element {
 
 #[cfg(test)]
 mod tests {
+    use muster_proto::accounts::stored::ACCOUNTS;
+
     use super::*;
     use crate::testing::World;
 
@@ -338,8 +333,7 @@ mod tests {
         let form = "<x xmlns='jabber:x:data' type='submit'><field var='last'><value>cap</value></field></x>";
         assert!(search(&mut world, nurse, form).contains("<value>juliet@capulet.lit</value>"));
         assert!(!search(&mut world, nurse, "<nick>tyb</nick>").contains("juliet"));
-        let accounts = Key::new(collection::ACCOUNTS, "capulet.lit");
-        world.store.write(&[Write::SetField(accounts, "nurse@capulet.lit".into(), vec![])]).unwrap();
+        world.store.set_field(&ACCOUNTS, "capulet.lit", "nurse@capulet.lit", vec![]);
         assert!(
             search(&mut world, juliet, "<nick>nur</nick>").contains("jid='nurse@capulet.lit'"),
             "no vCard"

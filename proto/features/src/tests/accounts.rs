@@ -6,13 +6,15 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use jid::BareJid;
+use muster_proto::accounts::REVOCATIONS;
 use muster_proto::accounts::*;
 use muster_proto::groups::{self, Group, GroupId, Role};
 use muster_proto::invitations::{Invitation, Token};
 use muster_proto::machine::Timestamp;
 use muster_proto::ns;
+use muster_proto::runtime_settings::SETTINGS;
 use muster_proto::sasl::{Credentials, External, Source};
-use muster_proto::store::{Key, Write, collection};
+use muster_proto::store::Write;
 use muster_proto::upload::Upload;
 
 use crate::testing::accounts::finish;
@@ -171,7 +173,7 @@ fn a_revocation_ends_sessions_push_and_invitations_also_after_a_refused_order() 
         }
         assert!(world.ended(phone).is_some() && traces(&world, "phone").is_empty(), "{operation:?}");
         assert_eq!((world.ended(desk).is_none(), traces(&world, "desk").len()), (*kept > 0, *kept));
-        assert!(!world.store.has(collection::REVOCATIONS, "capulet.lit"));
+        assert!(!world.store.has(REVOCATIONS.name, "capulet.lit"));
     }
 }
 
@@ -229,7 +231,7 @@ fn world_with_rights() -> World {
     for step in ["create", "assign"] {
         sets(&mut world, romeo, &hats, &command(&format!("urn:xmpp:hats:commands:{step}"), &hat));
     }
-    let (settings, admins) = (Key::new(collection::SETTINGS, "capulet.lit"), format!("[\"{JULIET}\"]"));
+    let (settings, admins) = (SETTINGS.key("capulet.lit"), format!("[\"{JULIET}\"]"));
     world.options.runtime_settings.set("capulet.lit", "admins", Some(&admins));
     world.store.write(&[Write::SetField(settings, "admins".into(), admins.into())]).unwrap();
     world

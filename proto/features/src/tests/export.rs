@@ -1,8 +1,10 @@
 //! Accounts as files (XEP-0227).
 
+use muster_proto::archive::ARCHIVE;
+use muster_proto::profile::VCARD;
 use muster_proto::export::*;
 use muster_proto::machine::Timestamp;
-use muster_proto::store::{Key, Page, Query, Reply, collection};
+use muster_proto::store::{Key, Page, Query, Reply};
 use muster_proto::{BareJid, ns, xml};
 
 use crate::account::export::{Receiver, contents};
@@ -10,7 +12,7 @@ use crate::testing::World;
 
 fn stored(world: &World, account: &str) -> Stored {
     let query = |name| match name {
-        collection::VCARD => Query::Document(Key::new(name, account)),
+        VCARD.name => Query::Document(Key::new(name, account)),
         _ => Query::Map(Key::new(name, account)),
     };
     let fields = |name| match world.store.query(&query(name)).unwrap() {
@@ -41,7 +43,7 @@ fn an_account_is_written_as_xep_0227_says() {
     let mut document = [DOCUMENT[0], &host[0], &user[0]].concat();
     document.extend(contents(stored(&world, "romeo@montague.lit"), Receiver::User, Timestamp(0)));
     let Reply::Page(messages) =
-        ask(Query::Page(key(collection::ARCHIVE), Page { limit: 9, ..Page::default() }))
+        ask(Query::Page(key(ARCHIVE.name), Page { limit: 9, ..Page::default() }))
     else {
         panic!("no page")
     };

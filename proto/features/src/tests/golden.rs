@@ -5,11 +5,11 @@
 
 use std::path::{Path, PathBuf};
 
+use muster_proto::accounts::stored::CREDENTIALS;
 use muster_proto::accounts::{Change, records, stored};
 use muster_proto::ns;
 use muster_proto::sasl::Credentials;
-use muster_proto::store::Reply;
-use muster_proto::store::{Key, Write, collection};
+use muster_proto::store::{Key, Write};
 use muster_proto::wire::NEXT;
 
 use crate::testing::{Client, World};
@@ -28,7 +28,7 @@ fn world() -> World {
     let mut world = crate::testing::new_world();
     let credentials = Credentials::derive("r0m30", std::array::from_fn(|at| at as u8), 16).unwrap();
     let juliet = JULIET.parse().unwrap();
-    let account = stored::writes(&juliet, Change::Create(&credentials), Reply::Done).unwrap();
+    let account = stored::writes(&juliet, Change::Create(&credentials), None).unwrap();
     world.store.write(&[records::creation_writes(&juliet), account].concat()).unwrap();
     let romeo = world.enter("romeo@montague.lit/orchard");
     let juliet = world.enter("juliet@capulet.lit/balcony");
@@ -84,7 +84,7 @@ fn read(text: &str) -> World {
         let [collection, owner, name, value] = line.split('\t').collect::<Vec<_>>()[..] else {
             panic!("four fields: {line}");
         };
-        let collection = collection::ALL.iter().copied().find(|known| *known == collection).unwrap();
+        let collection = muster_proto::store::catalogue::find(collection).unwrap().name;
         let (key, value) = (Key::new(collection, owner), value.as_bytes().to_vec());
         let write = match (name, name.parse()) {
             ("", _) => Write::Put(key, value),
@@ -190,7 +190,7 @@ fn stores_on_file_and_of_a_later_version_are_read() {
     for text in (0..NEXT).filter_map(|version| std::fs::read_to_string(file(version)).ok()) {
         holds(read(&text));
         holds(read(&later(&text)));
-        let credentials = text.lines().find(|line| line.starts_with(collection::CREDENTIALS)).unwrap();
+        let credentials = text.lines().find(|line| line.starts_with(CREDENTIALS.name)).unwrap();
         let credentials = later(credentials);
         let json = credentials.rsplit('\t').next().unwrap();
         assert!(serde_json::from_str::<Credentials>(json).is_ok());

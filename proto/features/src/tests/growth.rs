@@ -1,9 +1,11 @@
 //! A request makes the same queries, and reads the same records and bytes, in a larger service.
 
+use muster_proto::hooks::FEATURES;
 use muster_proto::ns;
+use muster_proto::profile::USER_SEARCH;
 use muster_proto::pubsub::PubsubNode;
 use muster_proto::room::Listing;
-use muster_proto::store::{Key, Write, collection};
+use muster_proto::store::{Key, Write};
 use muster_proto::testing::QueryCost;
 
 use crate::testing::{Client, World};
@@ -52,9 +54,12 @@ fn lists_and_searches_of_rooms() {
         let mut world = crate::testing::new_world();
         let room = |number| {
             let name = format!("Hall {}", if number == 777 { "topic-777" } else { "" });
-            (format!("r{number:05}@{ROOMS}"), Listing { name, public: true, ..Listing::default() }.to_json())
+            (
+                format!("r{number:05}@{ROOMS}"),
+                muster_proto::room::ROOMS.encode(&Listing { name, public: true, ..Listing::default() }),
+            )
         };
-        fill(&mut world, &Key::new(collection::ROOMS, ROOMS), (0..size).map(room));
+        fill(&mut world, &muster_proto::room::ROOMS.key(ROOMS), (0..size).map(room));
         let juliet = world.enter("juliet@capulet.lit/balcony");
         requests.each_ref().map(|(request, expected)| {
             let (answer, cost) = asks(&mut world, juliet, "get", ROOMS, request);
@@ -78,7 +83,7 @@ fn searches_of_users() {
         world.says(juliet, &format!("<iq id='v' type='set'>{vcard}</iq>"));
         let user =
             |number| (format!("u{number:05}@capulet.lit"), br#"{"first":"Al","last":"Capulet"}"#.into());
-        fill(&mut world, &Key::new(collection::DIRECTORY, "capulet.lit"), (0..size).map(user));
+        fill(&mut world, &USER_SEARCH.key("capulet.lit"), (0..size).map(user));
         ["<first>jul</first>", "<last>capulet</last>", "<first>j</first><last>of capu</last>"].map(|fields| {
             let request = format!("<query xmlns='{}'>{fields}</query>", ns::SEARCH);
             let (answer, cost) = asks(&mut world, nurse, "set", "capulet.lit", &request);
@@ -100,7 +105,7 @@ fn node_of(creator: &str, subscribers: usize) -> (World, [Client; 2]) {
         PUBSUB,
         &format!("<pubsub xmlns='{}'><create node='n'/></pubsub>", ns::PUBSUB),
     );
-    let key = Key::new(collection::FEATURES, PubsubNode::address_of(PUBSUB, "n").unwrap().as_str());
+    let key = FEATURES.key(PubsubNode::address_of(PUBSUB, "n").unwrap().as_str());
     let field = |number| format!("pubsub\nn\nsu{number:05}@capulet.lit");
     let write = |number| Write::SetField(key.clone(), field(number), b"\"subscribed\"".into());
     world.store.persist(&Vec::from_iter((0..subscribers).map(write)));

@@ -3,12 +3,13 @@
 use std::sync::Arc;
 
 use jid::BareJid;
+use muster_proto::accounts::stored::CREDENTIALS;
 use muster_proto::federation::{Federation, Rules};
 use muster_proto::ns;
 use muster_proto::options::Component;
 use muster_proto::remote_domain::Direction;
-use muster_proto::room::Listing;
-use muster_proto::store::{Key, Write, collection};
+use muster_proto::room::{Listing, ROOMS};
+use muster_proto::store::Write;
 use muster_proto::upload::Upload;
 
 use crate::testing::{Client, World};
@@ -93,9 +94,12 @@ fn each_host_gives_a_remote_user_and_a_component_the_same_answers() {
             let juliet = world.enter("juliet@capulet.lit/balcony");
             let create = format!("<pubsub xmlns='{}'><create node='news'/></pubsub>", ns::PUBSUB);
             world.says(juliet, &format!("<iq type='set' id='c' to='{}'>{create}</iq>", HOSTS[2]));
-            let (rooms, hall) = (Key::new(collection::ROOMS, HOSTS[1]), format!("hall@{}", HOSTS[1]));
+            let (rooms, hall) = (ROOMS.key(HOSTS[1]), format!("hall@{}", HOSTS[1]));
             let listing = Listing { public: true, ..Listing::default() };
-            world.store.write(&[Write::SetField(rooms, hall, listing.to_json())]).unwrap();
+            world
+                .store
+                .write(&[Write::SetField(rooms, hall, muster_proto::room::ROOMS.encode(&listing))])
+                .unwrap();
             for sender in [(server, REMOTE_USER), (component, GATEWAY)] {
                 let answer = ask(&mut world, sender, host, (name, kind, payload));
                 let is_right = answer.contains(part) && answer.is_empty() == part.is_empty();
@@ -118,7 +122,7 @@ fn an_administrator_at_another_server_runs_commands() {
     let command = format!("<command xmlns='{}' node='{}#add-user'>{form}</command>", ns::COMMANDS, ns::ADMIN);
     let answer = ask(&mut world, (server, REMOTE_USER), HOSTS[0], ("iq", "set", &command));
     assert!(answer.contains("The account was added."), "{answer}");
-    assert!(world.store.has(collection::CREDENTIALS, "tybalt@capulet.lit"));
+    assert!(world.store.has(CREDENTIALS.name, "tybalt@capulet.lit"));
 
     // Clients ask for the form first, and return it with the session id.
     for (node, expected) in [("user-stats", "rostersize"), ("get-user-lastlogin", "never")] {

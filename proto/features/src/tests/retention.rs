@@ -1,7 +1,10 @@
 //! The limits of archives.
 
+use muster_proto::accounts::files::UPLOADS;
+use muster_proto::accounts::stored::{ACCOUNTS, CREDENTIALS};
 use muster_proto::accounts::{AccountEnvironment, stored};
 use muster_proto::archive::*;
+use muster_proto::archive::{ARCHIVE, ARCHIVE_SIZE, HISTORY};
 use muster_proto::machine::{Read, Timestamp};
 use muster_proto::options::{HostKind, Options};
 use muster_proto::store::*;
@@ -13,14 +16,12 @@ const ROMEO: &str = "romeo@montague.lit";
 const ROOM: &str = "garden@conference.montague.lit";
 
 fn archive() -> Key {
-    Key::new(collection::ARCHIVE, ROMEO)
+    ARCHIVE.key(ROMEO)
 }
 
 fn page(world: &World, archive: Key, limit: usize) -> Vec<(u64, Vec<u8>)> {
-    match world.store.query(&Query::Page(archive, Page { limit, newest: true, ..Page::default() })).unwrap() {
-        Reply::Page(entries) => entries,
-        other => panic!("{other:?}"),
-    }
+    let page = Page { limit, newest: true, ..Page::default() };
+    world.store.query(&Query::Page(archive, page)).unwrap().into_page().unwrap()
 }
 
 fn entries(world: &World, archive: Key) -> Vec<(u64, Vec<u8>)> {
@@ -32,10 +33,7 @@ fn bytes(entries: &[(u64, Vec<u8>)]) -> u64 {
 }
 
 fn measured(world: &World, archive: &Key) -> StoredSize {
-    match world.store.query(&Query::Document(StoredSize::key(archive))).unwrap() {
-        Reply::Document(document) => StoredSize::read(document.as_deref()),
-        other => panic!("{other:?}"),
-    }
+    world.store.select(ARCHIVE_SIZE.get(&archive.owner)).unwrap_or_default()
 }
 
 /// Sends a message with this number. Returns whether the archive was checked.
@@ -169,7 +167,7 @@ fn rooms_have_the_same_limits() {
         world.says(romeo, &format!("<message to='{ROOM}' type='groupchat'><body>{number}</body></message>"));
         world.hears(romeo);
     }
-    let archive = Key::new(collection::HISTORY, ROOM);
+    let archive = HISTORY.key(ROOM);
     let kept = entries(&world, archive.clone());
     assert!((9_000..=10_000).contains(&bytes(&kept)), "{}", bytes(&kept));
     assert_eq!(measured(&world, &archive).removed, 101 - kept.len() as u64);
@@ -177,7 +175,7 @@ fn rooms_have_the_same_limits() {
         romeo,
         &format!("<iq id='d' type='set' to='{ROOM}'><query xmlns='{OWNER}'><destroy/></query></iq>"),
     );
-    assert!(!world.store.has(collection::ARCHIVE_SIZE, ROOM));
+    assert!(!world.store.has(ARCHIVE_SIZE.name, ROOM));
 }
 
 /// Runs one step of the pass over the accounts or rooms of `montague.lit`, as a node does that knows nothing of earlier steps.
@@ -194,12 +192,11 @@ fn sweep_step(world: &mut World, kind: HostKind) -> Result<bool, StoreError> {
 
 /// Adds an account that is not in memory. Its archive has entries with these ids.
 fn add_idle_account(world: &mut World, address: &str, ids: impl IntoIterator<Item = u64>) -> Key {
-    let credentials = world.store.query(&Query::Document(Key::new(collection::CREDENTIALS, ROMEO)));
-    let Ok(Reply::Document(Some(credentials))) = credentials else { panic!("Romeo has no account") };
-    world.store.put(collection::CREDENTIALS, address, &credentials);
-    let archive = Key::new(collection::ARCHIVE, address);
+    let credentials = world.store.select(CREDENTIALS.raw().get(ROMEO)).unwrap();
+    world.store.put(CREDENTIALS.name, address, &credentials);
+    let archive = ARCHIVE.key(address);
     let entry = |id| Write::Append(archive.clone(), id, b"<message xmlns='jabber:client'/>".to_vec());
-    let listed = Write::SetField(Key::new(collection::ACCOUNTS, "montague.lit"), address.into(), vec![]);
+    let listed = Write::SetField(ACCOUNTS.key("montague.lit"), address.into(), vec![]);
     world.store.write(&ids.into_iter().map(entry).chain([listed]).collect::<Vec<_>>()).unwrap();
     archive
 }
@@ -250,7 +247,7 @@ fn a_silent_room_loses_its_old_messages() {
         world.now.0 += 20 * DAY / 1_000;
     }
     assert_eq!(sweep_step(&mut world, HostKind::Rooms), Ok(false));
-    assert_eq!(entries(&world, Key::new(collection::HISTORY, ROOM)).len(), 1);
+    assert_eq!(entries(&world, HISTORY.key(ROOM)).len(), 1);
     let juliet = world.enter("juliet@capulet.lit/balcony");
     world.says(
         juliet,
@@ -275,7 +272,7 @@ fn a_pass_removes_expired_files_from_the_index_of_uploads() {
     world.enter("romeo@montague.lit/orchard");
     world.now = Timestamp(40 * DAY / 1_000);
     let archive = add_idle_account(&mut world, "idle@montague.lit", [1]);
-    let index = Key::new(collection::UPLOADS, "idle@montague.lit");
+    let index = UPLOADS.key("idle@montague.lit");
     world
         .store
         .write(&[1, 10 * DAY - 1, 10 * DAY].map(|id| Write::Append(index.clone(), id, vec![])))

@@ -12,7 +12,6 @@ use jid::BareJid;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-pub(super) use persist::read_requests;
 pub(crate) use query::element;
 pub use shared::{ListUpdate, with_shared_contacts};
 use shared::{SharedContacts, Unreplicated, merge};
@@ -159,11 +158,6 @@ impl Item {
         const ITEM_BYTES: usize = 128;
         let groups: usize = self.groups.iter().map(|group| group.len() + size_of::<String>()).sum();
         ITEM_BYTES + self.name.as_ref().map_or(0, String::len) + groups
-    }
-
-    /// The stored form.
-    pub(crate) fn to_json(&self) -> Vec<u8> {
-        serde_json::to_vec(self).expect("an item is text and flags")
     }
 
     fn digest(&self, contact: &BareJid) -> u64 {

@@ -2,17 +2,16 @@
 //! it cannot be stored.
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
 
 use jid::BareJid;
 
-use super::{Item, Roster};
+use super::{Item, REQUESTS, ROSTER, Roster};
 use crate::accounts::references;
 use crate::hooks::Event;
 use crate::machine::{Machine, Step, store_error};
 use crate::session::{Change, Session};
 use crate::stanza::{Stanza, StanzaError};
-use crate::store::{Key, Reply, Write, collection};
+use crate::store::Write;
 
 impl Session {
     /// Changes the item and the subscription request of a contact because of an accepted stanza.
@@ -63,8 +62,7 @@ impl Session {
     ) -> Option<Vec<Write>> {
         let mut writes = vec![];
         if old.0 != new.0 {
-            let value = new.0.as_ref().map(Item::to_json);
-            writes.push(field(collection::ROSTER, &self.address, contact, value));
+            writes.push(ROSTER.set_or_remove(&self.address, contact, new.0.as_ref()));
             if old.0.is_some() != new.0.is_some() && references::is_local(contact, step.options) {
                 writes.push(references::write(contact, &self.address, references::CONTACT, new.0.is_some()));
             }
@@ -74,8 +72,7 @@ impl Session {
             self.push_roster_item(contact, step);
         }
         if old.1 != new.1 {
-            let value = new.1.as_ref().map(Stanza::to_xml);
-            writes.push(field(collection::REQUESTS, &self.address, contact, value));
+            writes.push(REQUESTS.set_or_remove(&self.address, contact, new.1.as_ref()));
             self.commit(Change::Request(contact.clone(), new.1.clone()), step);
         }
         (!writes.is_empty() && !self.anonymous).then_some(writes)
@@ -102,45 +99,12 @@ impl Session {
 /// The stored data of a contact.
 type StoredContact = (Option<Item>, Option<Stanza>);
 
-fn field(
-    collection: crate::store::Collection,
-    owner: &BareJid,
-    contact: &BareJid,
-    value: Option<Vec<u8>>,
-) -> Write {
-    let key = Key::new(collection, owner.as_str());
-    match value {
-        Some(value) => Write::SetField(key, contact.to_string(), value),
-        None => Write::RemoveField(key, contact.to_string()),
-    }
-}
-
-impl Roster {
-    /// Reads the roster from the store.
-    pub(in crate::session) fn read(reply: Reply) -> Self {
+impl FromIterator<(BareJid, Item)> for Roster {
+    fn from_iter<I: IntoIterator<Item = (BareJid, Item)>>(items: I) -> Self {
         let mut roster = Self::default();
-        for (contact, value) in fields(reply) {
-            let (Ok(contact), Ok(item)) = (BareJid::stored(&contact), serde_json::from_slice(&value)) else {
-                tracing::error!("a stored roster item cannot be read");
-                continue;
-            };
+        for (contact, item) in items {
             roster.set(&contact, Some(item));
         }
         roster
-    }
-}
-
-/// Reads the pending subscription requests from the store.
-pub(in crate::session) fn read_requests(reply: Reply) -> BTreeMap<BareJid, Stanza> {
-    let read = |(contact, value): (String, Vec<u8>)| {
-        Some((BareJid::stored(&contact).ok()?, Stanza::parse(&value).ok()?))
-    };
-    fields(reply).into_iter().filter_map(read).collect()
-}
-
-fn fields(reply: Reply) -> Vec<(String, Vec<u8>)> {
-    match reply {
-        Reply::Map(fields) => fields,
-        _ => vec![],
     }
 }

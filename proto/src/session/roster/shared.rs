@@ -8,7 +8,6 @@ use serde::{Deserialize, Serialize};
 
 use super::{Item, Roster};
 use crate::groups::{MemberList, Patch};
-use crate::store::Reply;
 
 /// The groups whose members are contacts of an account.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -84,13 +83,13 @@ pub(super) fn merge(personal: Option<&Item>, shared: Option<Item>) -> Option<Cow
 
 /// Adds the members of the [visible](crate::groups::LiveGroups::visible) groups to the fields of its stored roster, for a report or an export.
 pub fn with_shared_contacts(
-    stored: Vec<(String, Vec<u8>)>,
+    stored: Vec<(BareJid, Item)>,
     account: &BareJid,
     lists: Vec<MemberList>,
-) -> Vec<(String, Vec<u8>)> {
-    let mut roster = Roster::read(Reply::Map(stored));
+) -> Vec<(BareJid, Item)> {
+    let mut roster = Roster::from_iter(stored);
     roster.share_offline(account, lists);
-    roster.iter().map(|(contact, item)| (contact.to_string(), item.to_json())).collect()
+    roster.iter().map(|(contact, item)| (BareJid::clone(&contact), Item::clone(&item))).collect()
 }
 
 impl Roster {

@@ -4,7 +4,6 @@ use muster_actors::{EntityKind, KindId, KindSpec};
 use muster_proto::machine::{Machine, Step};
 use muster_proto::options::Options;
 use muster_proto::stanza::MessageType;
-use muster_proto::store::{Query, Reply};
 use muster_proto::{BareJid, Jid, Stanza};
 use serde::{Deserialize, Serialize};
 
@@ -25,11 +24,7 @@ impl Machine for Counter {
     type Input = Stanza;
     type Change = u32;
 
-    fn load(_: &BareJid) -> Vec<Query> {
-        vec![]
-    }
-
-    fn new(_: BareJid, _: Vec<Reply>) -> Self {
+    fn new(_: BareJid) -> Self {
         Self(0)
     }
 

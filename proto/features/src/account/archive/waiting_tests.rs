@@ -1,7 +1,9 @@
 //! The archive together with the offline store, and with several clients.
 
+use muster_proto::archive::ARCHIVE;
 use muster_proto::session::SessionRequest;
-use muster_proto::store::{Page, Query, Reply};
+use muster_proto::session::offline::OFFLINE;
+use muster_proto::store::{Log, Page};
 
 use super::*;
 use crate::testing::{Client, World, new_world};
@@ -18,17 +20,17 @@ fn bodies(world: &mut World, client: Client) -> Vec<String> {
     world.hears(client).iter().filter_map(|stanza| stanza.child_text("body")).collect()
 }
 
-fn entries(world: &World, log: muster_proto::store::Collection) -> Vec<(u64, String)> {
-    let query = Query::Page(Key::new(log, JULIET), Page { limit: 100_000, ..Page::default() });
-    let Ok(Reply::Page(entries)) = world.store.query(&query) else { panic!("no page") };
-    entries
+fn entries(world: &World, log: Log<muster_proto::Stanza>) -> Vec<(u64, String)> {
+    world
+        .store
+        .select(log.raw().page(JULIET, Page { limit: 100_000, ..Page::default() }))
         .into_iter()
         .map(|(id, xml)| (id, Stanza::parse(&xml).unwrap().child_text("body").unwrap()))
         .collect()
 }
 
 fn archived(world: &World) -> Vec<String> {
-    entries(world, collection::ARCHIVE).into_iter().map(|(_, body)| body).collect()
+    entries(world, ARCHIVE).into_iter().map(|(_, body)| body).collect()
 }
 
 fn bind_2(world: &mut World) -> Client {
@@ -51,7 +53,7 @@ fn a_full_offline_store_refuses_only_messages_that_the_archive_does_not_take() {
     chat(&mut world, "5", &format!("<stanza-id xmlns='{}' by='{JULIET}' id='1'/>", ns::SID));
     assert_eq!(world.outside.len(), 2, "the sender gets errors");
     assert_eq!(archived(&world), ["1", "2", "3"]);
-    assert_eq!(entries(&world, collection::OFFLINE).len(), 1);
+    assert_eq!(entries(&world, OFFLINE).len(), 1);
 }
 
 #[test]
@@ -69,11 +71,11 @@ fn bind_2_omits_only_the_stored_messages_that_the_archive_has() {
     let foreign = "<stanza-id xmlns='urn:xmpp:sid:0' by='gateway.example' id='1'/>";
     let fleeting = format!("{foreign}<no-permanent-store xmlns='urn:xmpp:hints'/>");
     let trim: fn(&mut World) = |world| {
-        let id = entries(world, collection::ARCHIVE)[1].0;
-        world.store.write(&[Write::Trim(Key::new(collection::ARCHIVE, JULIET), id)]).unwrap();
+        let id = entries(world, ARCHIVE)[1].0;
+        world.store.write(&[ARCHIVE.trim(JULIET, id)]).unwrap();
     };
     let erase: fn(&mut World) = |world| {
-        world.store.write(&[Write::Remove(Key::new(collection::ARCHIVE, JULIET))]).unwrap();
+        world.store.write(&[ARCHIVE.clear(JULIET)]).unwrap();
     };
     let expire: fn(&mut World) = |world| {
         world.options.archive_days_max = 1;
@@ -102,7 +104,7 @@ fn bind_2_omits_only_the_stored_messages_that_the_archive_has() {
         world.says(phone, "<presence/>");
         assert_eq!(bodies(&mut world, phone), expected);
         world.acks(phone, world.counted(phone).unwrap().received);
-        assert!(!world.store.has(collection::OFFLINE, JULIET), "the store is empty after {expected:?}");
+        assert!(!world.store.has(OFFLINE.name, JULIET), "the store is empty after {expected:?}");
     }
 }
 

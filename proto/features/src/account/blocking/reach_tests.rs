@@ -1,6 +1,8 @@
 //! Each way by which Romeo reaches Juliet, in each state in which his stanza can wait for her.
 
 use muster_proto::session::SmEvent;
+use muster_proto::session::offline::OFFLINE;
+use muster_proto::session::roster::ROSTER;
 
 use super::tests::{asks, verona};
 use super::*;
@@ -122,7 +124,7 @@ fn no_stored_or_rerouted_message_is_delivered() {
             world.says(desk, "<presence/>");
             world.wait(700);
             assert_eq!(is_reached(&mut world, desk), !blocks, "{way}");
-            assert!(!world.store.has(muster_proto::store::collection::OFFLINE, JULIET));
+            assert!(!world.store.has(OFFLINE.name, JULIET));
         }
     }
 }
@@ -309,12 +311,12 @@ fn unblocking_restores_presence_in_both_directions() {
 
 #[test]
 fn unblocking_a_domain_restores_the_presence_of_many_contacts() {
-    use muster_proto::store::{Key, Write, collection};
+    use muster_proto::store::Write;
 
     let mut world = crate::testing::new_world();
     world.account(JULIET);
     for number in 0..=PROBES_MAX {
-        let (roster, item) = (Key::new(collection::ROSTER, JULIET), br#"{"to":true}"#.to_vec());
+        let (roster, item) = (ROSTER.key(JULIET), br#"{"to":true}"#.to_vec());
         world.store.write(&[Write::SetField(roster, format!("{number}@far.lit"), item)]).unwrap();
     }
     let juliet = world.bind("juliet@capulet.lit/balcony");

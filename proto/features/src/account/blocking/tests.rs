@@ -1,4 +1,4 @@
-use muster_proto::store::{Key, Write, collection};
+use muster_proto::session::roster::ROSTER;
 
 use super::*;
 use crate::testing::{Client, World};
@@ -12,9 +12,8 @@ pub(super) fn verona() -> (World, Client, Client) {
         [("juliet@capulet.lit", "romeo@montague.lit"), ("romeo@montague.lit", "juliet@capulet.lit")]
     {
         world.account(user);
-        let roster = Key::new(collection::ROSTER, user);
         let item = br#"{"to":true,"from":true}"#.to_vec();
-        world.store.write(&[Write::SetField(roster, contact.into(), item)]).unwrap();
+        world.store.set_field(&ROSTER, user, contact, item);
     }
     let juliet = world.enter("juliet@capulet.lit/balcony");
     let romeo = world.enter("romeo@montague.lit/orchard");

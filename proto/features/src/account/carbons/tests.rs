@@ -1,4 +1,4 @@
-use muster_proto::store::{Key, Query, Reply, collection};
+use muster_proto::archive::ARCHIVE;
 
 use super::*;
 use crate::testing::{Client, World, options, stanza};
@@ -194,7 +194,6 @@ fn a_call_rings_everywhere_until_one_device_takes_it_and_is_archived() {
     let heard = world.hears_xml(phone);
     assert!(heard.len() == 1 && heard[0].contains("<sent") && heard[0].contains("<proceed"), "{heard:?}");
     for account in ["juliet@capulet.lit", "romeo@montague.lit"] {
-        let archive = Query::Count(Key::new(collection::ARCHIVE, account));
-        assert_eq!(world.store.query(&archive), Ok(Reply::Count(2)), "{account}");
+        assert_eq!(world.store.select(ARCHIVE.count(account)), 2, "{account}");
     }
 }

@@ -1,5 +1,6 @@
+use muster_proto::accounts::stored::{ACCOUNTS, CREDENTIALS};
+use muster_proto::session::roster::ROSTER;
 use muster_proto::stanza::PresenceType;
-use muster_proto::store::{Key, Query, Reply, Write, collection};
 
 use crate::testing::{Client, World, is_presence, stanza};
 
@@ -17,10 +18,7 @@ fn asks(world: &mut World, client: Client, kind: &str, content: &str) -> String 
 }
 
 fn credentials(world: &World) -> Option<Vec<u8>> {
-    match world.store.query(&Query::Document(Key::new(collection::CREDENTIALS, JULIET))) {
-        Ok(Reply::Document(found)) => found,
-        other => panic!("{other:?}"),
-    }
+    world.store.select(CREDENTIALS.raw().get(JULIET))
 }
 
 #[test]
@@ -76,9 +74,8 @@ fn users_change_only_their_own_password_and_not_to_an_empty_one() {
 #[test]
 fn an_account_is_removed_with_all_that_belongs_to_it() {
     let mut world = crate::testing::new_world();
-    let roster = Key::new(collection::ROSTER, JULIET);
     let item = br#"{"to":true,"from":true}"#.to_vec();
-    world.store.write(&[Write::SetField(roster, "nurse@elsewhere.lit".into(), item)]).unwrap();
+    world.store.set_field(&ROSTER, JULIET, "nurse@elsewhere.lit", item);
     let juliet = world.enter("juliet@capulet.lit/balcony");
     let chamber = world.enter("juliet@capulet.lit/chamber");
     world.says(juliet, "<iq id='v' type='set'><vCard xmlns='vcard-temp'><FN>Juliet</FN></vCard></iq>");
@@ -88,10 +85,11 @@ fn an_account_is_removed_with_all_that_belongs_to_it() {
     let heard = asks(&mut world, juliet, "set", "<remove/>");
     assert!(heard.contains("type='result'"), "{heard}");
     assert!(world.ended(juliet).is_some() && world.ended(chamber).is_some());
-    for collection in collection::OF_ACCOUNT {
-        assert!(!world.store.has(collection, JULIET), "{collection}");
+    for write in muster_proto::accounts::records::erasure_writes(&JULIET.parse().unwrap()) {
+        assert!(!world.store.has(write.key().collection, JULIET), "{write:?}");
     }
-    assert!(!world.store.has(collection::ACCOUNTS, "capulet.lit"));
+    assert!(!world.store.has(CREDENTIALS.name, JULIET));
+    assert!(!world.store.has(ACCOUNTS.name, "capulet.lit"));
     for kind in [PresenceType::Unsubscribe, PresenceType::Unsubscribed] {
         let told = |presence: &muster_proto::Stanza| {
             is_presence(presence, kind) && presence.to == stanza("<presence to='nurse@elsewhere.lit'/>").to
@@ -118,5 +116,5 @@ fn users_register_only_themselves() {
         world.says(juliet, &format!("<iq id='r' type='set' to='{to}'>{query}</iq>"));
         assert!(world.hears_xml(juliet)[0].contains(condition), "{to}");
     }
-    assert!(world.store.has(collection::CREDENTIALS, "romeo@montague.lit"));
+    assert!(world.store.has(CREDENTIALS.name, "romeo@montague.lit"));
 }

@@ -2,9 +2,11 @@
 
 use std::sync::Arc;
 
+use muster_proto::accounts::stored::CREDENTIALS;
+use muster_proto::profile::PRIVATE;
 use muster_proto::sasl::Credentials;
+use muster_proto::session::offline::SLEEPING;
 use muster_proto::session::{Input, Order};
-use muster_proto::store::collection::{CREDENTIALS, SLEEPING};
 
 use super::tests::*;
 use super::*;
@@ -87,12 +89,12 @@ fn a_phone_that_has_left_does_not_return_with_a_restart() {
     for (name, end) in ends {
         let (mut scene, phone) = joined(PRIVATE);
         scene.world.wait(5);
-        assert!(scene.world.store.has(SLEEPING, "capulet.lit"));
+        assert!(scene.world.store.has(SLEEPING.name, "capulet.lit"));
         end(&mut scene, phone);
         scene.world.wait(5);
         restart(&mut scene);
         assert_eq!((scene.occupants().len(), scene.say("Jul")), (0, 0), "{name}");
-        assert!(!scene.world.store.has(SLEEPING, "capulet.lit"), "{name}");
+        assert!(!scene.world.store.has(SLEEPING.name, "capulet.lit"), "{name}");
     }
 }
 
@@ -102,7 +104,7 @@ fn a_phone_that_wakes_after_a_restart_has_its_occupant_id_and_the_whole_room() {
         let mut scene = Scene::new(&[("persistentroom", "1")]);
         let credentials =
             Credentials { generation: Some(7), ..Credentials::derive("r0m30", [7; 32], 1).unwrap() };
-        scene.world.store.put(CREDENTIALS, JULIET, &serde_json::to_vec(&credentials).unwrap());
+        scene.world.store.put(CREDENTIALS.name, JULIET, &serde_json::to_vec(&credentials).unwrap());
         let phone = scene.phone(PHONE);
         assert!(occupant_id::generation(scene.world.session(JULIET).unwrap()).is_some());
         scene.join(phone, HALL, "Jul");

@@ -4,11 +4,11 @@
 //! would become. Local rooms store these occupants too.
 
 use jid::BareJid;
-use muster_proto::hooks::{Cx, State};
+use muster_proto::hooks::{Cx, FEATURES, State};
 use muster_proto::machine::Timestamp;
 use muster_proto::ns;
+use muster_proto::session::offline::SLEEPING;
 use muster_proto::stanza::{IqType, Stanza};
-use muster_proto::store::{Key, Write, collection};
 use muster_proto::xml::{Build, el};
 use serde::{Deserialize, Serialize};
 
@@ -59,15 +59,16 @@ pub(super) fn write(cx: &mut Cx<'_, '_>) {
     let clients = session.resources.iter().filter_map(|client| Sleeper::of(session, client, cx.step.now));
     let all = sleepers(session).iter().cloned().chain(clients);
     let all = Sleepers(all.map(|sleeper| Sleeper { schedule: Schedule::default(), ..sleeper }).collect());
-    let (key, name) = (Key::new(collection::FEATURES, session.address.as_str()), Sleepers::NAME.to_owned());
-    let (index, account) =
-        (Key::new(collection::SLEEPING, session.address.domain().as_str()), session.address.to_string());
+    let account = session.address.clone();
+    let domain = account.domain().as_str();
     if all.0.is_empty() {
-        return cx.step.persist(vec![Write::RemoveField(key, name), Write::RemoveField(index, account)]);
+        return cx
+            .step
+            .persist(vec![FEATURES.remove(&account, Sleepers::NAME), SLEEPING.remove(domain, &account)]);
     }
-    let json = serde_json::to_vec(&all).expect("a sleeper is plain data");
+    let json = serde_json::to_string(&all).expect("a sleeper is plain data");
     cx.session.charge_work((json.len() / BYTES_PER_POINT) as u64, cx.step);
-    cx.step.persist(vec![Write::SetField(key, name, json), Write::SetField(index, account, vec![])]);
+    cx.step.persist(vec![FEATURES.set(&account, Sleepers::NAME, &json), SLEEPING.set(domain, &account, &())]);
 }
 
 /// Asks a room to keep this client through a restart, if the room is local.

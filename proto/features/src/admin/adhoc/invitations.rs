@@ -7,13 +7,13 @@ use muster_proto::datetime;
 use muster_proto::form::{Field, Form, FormKind};
 use muster_proto::hooks::{Cx, Responder};
 use muster_proto::invitations::{
-    self, Invitation, LIFETIME, OPEN_MAX, OPEN_OF_ADMIN_MAX, Reservation, Token,
+    INVITATIONS, Invitation, LIFETIME, OPEN_MAX, OPEN_OF_ADMIN_MAX, RESERVATIONS, Token,
 };
 use muster_proto::machine::{Env, Step, Timestamp};
 use muster_proto::options::{Domain, Inviters};
 use muster_proto::sasl::Hash;
 use muster_proto::stanza::StanzaError;
-use muster_proto::store::{Query, Reply, Write};
+use muster_proto::store::Write;
 
 use super::call::Call;
 use super::{Command, bad_request};
@@ -104,26 +104,21 @@ impl<M: Responder> Command<M> for CreateAccount {
             |error| bad_request("bad-payload").text(format!("This cannot be a user name: {error}."));
         let name = BareJid::of(username, call.domain()).map_err(refusal)?;
         let invitation = Invitation { name: Some(name.to_string()), ..invitation };
-        let reserved = Query::Field(invitations::reservations(call.domain()), name.to_string());
-        cx.step.query(AccountQuery::Exists(name.clone()), move |_, found, step| {
-            step.query(reserved, move |session, reserved, step| {
-                let is_reserved = |json: &[u8]| {
-                    serde_json::from_slice::<Reservation>(json).is_ok_and(|it| it.expires > step.now)
-                };
-                match (found, reserved) {
-                    (Err(error), _) | (_, Err(error)) => call.store_failed(&error, step),
-                    (Ok(Reply::Document(Some(_))), _) => call.fail(&format!("{name} exists already."), step),
-                    (_, Ok(Reply::Document(Some(json)))) if is_reserved(&json) => {
-                        call.fail(&format!("{name} is reserved by another invitation."), step);
-                    }
-                    _ if step.options.sites.is_enabled() => {
-                        step.operate(name, Operation::ClaimName, |session, claimed, step| match claimed {
-                            Ok(()) => create(session.address(), step, call, invitation),
-                            Err(error) => call.fail(&error.to_string(), step),
-                        });
-                    }
-                    _ => create(session.address(), step, call, invitation),
+        let reserved = RESERVATIONS.get(call.domain(), &name);
+        cx.step.query(AccountQuery::exists(&name), move |_, found, step| {
+            step.query(reserved, move |session, reserved, step| match (found, reserved) {
+                (Err(error), _) | (_, Err(error)) => call.store_failed(&error, step),
+                (Ok(true), _) => call.fail(&format!("{name} exists already."), step),
+                (_, Ok(Some(reservation))) if reservation.expires > step.now => {
+                    call.fail(&format!("{name} is reserved by another invitation."), step);
                 }
+                _ if step.options.sites.is_enabled() => {
+                    step.operate(name, Operation::ClaimName, |session, claimed, step| match claimed {
+                        Ok(()) => create(session.address(), step, call, invitation),
+                        Err(error) => call.fail(&error.to_string(), step),
+                    });
+                }
+                _ => create(session.address(), step, call, invitation),
             });
         });
         Ok(())
@@ -142,19 +137,16 @@ fn create(owner: &BareJid, step: &mut Step<'_, impl Responder>, call: Call, invi
     let token = Token::new(owner.clone(), random(step, owner));
     let resource = call.resource().map(str::to_owned);
     let invitation = Invitation { expires: Timestamp(step.now.0 + LIFETIME), resource, ..invitation };
-    step.query(Query::Map(token.key()), move |session, reply, step| {
+    step.query(INVITATIONS.all(owner), move |session, reply, step| {
         let fields = match reply {
-            Ok(Reply::Map(fields)) => fields,
-            Ok(_) => vec![],
+            Ok(fields) => fields,
             Err(error) => return call.store_failed(&error, step),
         };
         // The access of the client may have been revoked during the query.
         if call.resource().and_then(|name| session.account()?.resource_named(name)).is_none() {
             return call.fail("Your session has ended. Please log in again.", step);
         }
-        let has_ended =
-            |json: &[u8]| Invitation::read(json).is_none_or(|invitation| invitation.expires <= step.now);
-        let (old, open): (Vec<_>, Vec<_>) = fields.into_iter().partition(|(_, json)| has_ended(json));
+        let (old, open): (Vec<_>, Vec<_>) = fields.into_iter().partition(|(_, it)| it.expires <= step.now);
         let is_admin = call.requester().is_some_and(|it| step.options.administers(&it, call.domain()));
         let max = if is_admin { OPEN_OF_ADMIN_MAX } else { OPEN_MAX };
         if open.len() >= max {
@@ -163,7 +155,7 @@ fn create(owner: &BareJid, step: &mut Step<'_, impl Responder>, call: Call, invi
             return call.fail(&text, step);
         }
         let mut writes = invitation.creation_writes(&token);
-        writes.extend(old.into_iter().map(|(id, _)| Write::RemoveField(token.key(), id)));
+        writes.extend(old.into_iter().map(|(id, _)| INVITATIONS.remove(&token.owner, &id)));
         store(call, token, invitation, writes, step);
     });
 }

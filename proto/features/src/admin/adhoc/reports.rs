@@ -9,9 +9,10 @@ use muster_proto::machine::{Env, Read};
 use muster_proto::ns;
 use muster_proto::options::Domain;
 use muster_proto::runtime_settings::LIST_MAX;
+use muster_proto::session::roster::ROSTER;
 use muster_proto::session::{Item, roster};
 use muster_proto::stanza::StanzaError;
-use muster_proto::store::{FieldRange, Key, Query, Reply, StoreError, collection};
+use muster_proto::store::{FieldRange, Select};
 use muster_proto::xml::{Build, el};
 
 use super::call::Call;
@@ -76,19 +77,10 @@ fn result() -> Form {
 }
 
 /// Queries the stores of the sites, and completes the command with the result of `show`. `show` returns `None` for an unexpected type of reply.
-fn report(
-    cx: &mut Cx<'_, '_, impl Responder>,
-    call: Call,
-    query: impl Into<Read>,
-    show: impl FnOnce(Reply) -> Option<Element> + Send + 'static,
-) {
-    let read: Read = query.into();
-    cx.step.gather(read, cx.step.options, move |_, gathered, step| {
-        let unexpected = || StoreError::Failed("unexpected type of reply".into());
-        match gathered.and_then(|all| Ok((show(all.reply).ok_or_else(unexpected)?, all.unanswered))) {
-            Ok((result, unanswered)) => call.report_of_sites(result, &unanswered, step),
-            Err(error) => call.store_failed(&error, step),
-        }
+fn report(cx: &mut Cx<'_, '_, impl Responder>, call: Call, form: Select<Element, impl Into<Read>>) {
+    cx.step.gather(form, move |_, gathered, step| match gathered {
+        Ok(all) => call.report_of_sites(all.reply, &all.unanswered, step),
+        Err(error) => call.store_failed(&error, step),
     });
 }
 
@@ -106,24 +98,16 @@ impl<M: Responder> Command<M> for StoredAccounts {
     }
 
     fn run(&self, cx: &mut Cx<'_, '_, M>, call: Call, form: &Form) -> Result<(), StanzaError> {
-        let domain = call.domain().to_owned();
         let names = FieldRange { limit: max_items(form)?, ..FieldRange::default() };
-        let (field, query) = match self.lists {
-            true => (
-                Field::new(FieldKind::TextMulti, self.var),
-                AccountQuery::List(domain, self.selection, names),
+        let (kind, values) = match self.lists {
+            true => (FieldKind::TextMulti, AccountQuery::list(call.domain(), self.selection, names)),
+            false => (
+                FieldKind::TextSingle,
+                AccountQuery::count(call.domain(), self.selection).map(|count| vec![count.to_string()]),
             ),
-            false => (Field::text(self.var), AccountQuery::Count(domain, self.selection)),
         };
-        let field = field.label(self.label);
-        report(cx, call, query, move |reply| {
-            let field = match reply {
-                Reply::Count(count) => field.value(count.to_string()),
-                Reply::Map(accounts) => field.values(accounts.into_iter().map(|(jid, _)| jid)),
-                _ => return None,
-            };
-            Some(result().field(field).to_element())
-        });
+        let field = Field::new(kind, self.var).label(self.label);
+        report(cx, call, values.map(|values| result().field(field.values(values)).to_element()));
         Ok(())
     }
 }
@@ -152,24 +136,22 @@ impl<M: Responder> Command<M> for ShowRoster {
         let [account] = &accounts[..] else {
             return Err(bad_request("bad-payload").text("One roster at a time."));
         };
-        let (roster, account) = (Key::new(collection::ROSTER, account.as_str()), account.clone());
+        let (roster, account) = (ROSTER.all(account), account.clone());
         call.require_reachable(&account, cx.step)?;
         let lists = cx.step.options.groups.visible(&account, cx.step.options);
-        report(cx, call, Query::Map(roster), move |reply| {
-            let Reply::Map(fields) = reply else { return None };
-            let fields = roster::with_shared_contacts(fields, &account, lists);
-            let items = fields.iter().filter_map(|(jid, json)| item(jid, json));
+        let form = roster.map(move |contacts| {
+            let items = roster::with_shared_contacts(contacts, &account, lists).into_iter().map(item);
             let field = Field::new(FieldKind::JidMulti, "accountjids").value(account.as_str());
             let query = el("query", ns::ROSTER).children_of(items);
-            Some(result().field(field).to_element().child(query))
+            result().field(field).to_element().child(query)
         });
+        report(cx, call, form);
         Ok(())
     }
 }
 
 /// A roster item as RFC 6121 §2.1.2 writes it; `None` if it cannot be read.
-fn item(jid: &str, json: &[u8]) -> Option<Element> {
-    let item: Item = serde_json::from_slice(json).ok()?;
+fn item((jid, item): (jid::BareJid, Item)) -> Element {
     let subscription = match (item.to, item.from) {
         (true, true) => "both",
         (true, false) => "to",
@@ -177,9 +159,9 @@ fn item(jid: &str, json: &[u8]) -> Option<Element> {
         (false, false) => "none",
     };
     let element = el("item", ns::ROSTER)
-        .with("jid", jid)
+        .with("jid", jid.as_str())
         .with_some("name", item.name)
         .with("subscription", subscription)
         .with_some("ask", item.ask.then_some("subscribe"));
-    Some(element.children_of(item.groups.into_iter().map(|group| el("group", ns::ROSTER).text_of(group))))
+    element.children_of(item.groups.into_iter().map(|group| el("group", ns::ROSTER).text_of(group)))
 }

@@ -8,11 +8,12 @@ use muster_proto::authorization::Scope;
 use muster_proto::datetime;
 use muster_proto::form::{Field, FieldKind, Form, FormKind};
 use muster_proto::hooks::{Cx, IqAnswer, Responder};
-use muster_proto::machine::{Env, Read, Step};
+use muster_proto::machine::{Env, Step};
 use muster_proto::ns;
 use muster_proto::options::Domain;
+use muster_proto::session::offline::OFFLINE;
+use muster_proto::session::roster::ROSTER;
 use muster_proto::stanza::{Condition, IqType, Kind, Stanza, StanzaError};
-use muster_proto::store::{Key, Query, Reply, collection};
 use muster_proto::xml::{Build, el};
 
 use super::call::Call;
@@ -166,18 +167,16 @@ impl<M: Responder> Command<M> for Statistics {
         let account =
             account.ok_or_else(|| bad_request("bad-payload").text("Please name exactly one account."))?;
         call.require_reachable(&account, cx.step)?;
-        let count = |name| Read::Store(Query::Count(Key::new(name, account.as_str())));
-        let (contacts, waiting) = (count(collection::ROSTER), count(collection::OFFLINE));
+        let (contacts, waiting) = (ROSTER.count(&account), OFFLINE.count(&account));
         query_account(&account.clone(), cx.session, cx.step, move |info, _, step| {
             let Some(info) = info else { return call.fail(&format!("{account} does not exist."), step) };
-            step.gather(contacts, step.options, move |_, contacts, step| {
-                step.gather(waiting, step.options, move |_, waiting, step| {
+            step.gather(contacts, move |_, contacts, step| {
+                step.gather(waiting, move |_, waiting, step| {
                     match (contacts.map(|it| it.reply), waiting.map(|it| it.reply)) {
-                        (Ok(Reply::Count(contacts)), Ok(Reply::Count(waiting))) => {
+                        (Ok(contacts), Ok(waiting)) => {
                             call.report(report(contacts, waiting, info), step);
                         }
                         (Err(error), _) | (_, Err(error)) => call.store_failed(&error, step),
-                        _ => call.fail("The store is unavailable.", step),
                     }
                 });
             });

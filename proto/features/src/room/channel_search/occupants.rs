@@ -5,7 +5,8 @@ use std::time::Duration;
 use muster_proto::hooks::{Hooks, RoomCx, RoomEvent, RoomHookPoint, State};
 use muster_proto::lists::Occupants;
 use muster_proto::machine::Timestamp;
-use muster_proto::store::{Key, QueueState, Write, collection};
+use muster_proto::room::ROOM_OCCUPANTS;
+use muster_proto::store::QueueState;
 use muster_proto::token_bucket::{Rate, TokenBucket};
 use serde::{Deserialize, Serialize};
 
@@ -53,10 +54,9 @@ fn write(RoomCx { room, step }: &mut RoomCx<'_, '_>, event: &RoomEvent<'_>) {
     if matches!(event, RoomEvent::Timer) && waiting == old.next || occupants == 0 && old.next.is_none() {
         return;
     }
-    let key = Key::new(collection::ROOM_OCCUPANTS, room.address.domain().as_str());
-    let field = room.address.to_string();
+    let service = room.address.domain().as_str();
     if occupants == 0 {
-        step.persist(vec![Write::RemoveField(key, field)]);
+        step.persist(vec![ROOM_OCCUPANTS.remove(service, &room.address)]);
         // A room that became persistent has stored the schedule with its other state.
         return room.persist_state::<Schedule>(&Schedule::default(), step);
     }
@@ -64,9 +64,8 @@ fn write(RoomCx { room, step }: &mut RoomCx<'_, '_>, event: &RoomEvent<'_>) {
     let mut new = old;
     // Users must not wait for an unavailable store when they enter.
     if step.queue == QueueState::Normal && new.writes.take(1, &WRITES, Duration::from_millis(now.0)) {
-        let json = serde_json::to_vec(&Occupants { occupants, until: after(VALID_MS) })
-            .expect("numbers are plain data");
-        step.persist(vec![Write::SetField(key, field, json)]);
+        let count = Occupants { occupants, until: after(VALID_MS) };
+        step.persist(vec![ROOM_OCCUPANTS.set(service, &room.address, &count)]);
         new.next = Some(after(VALID_MS / 2));
     } else {
         new.next = waiting.into_iter().chain([after(DELAY_MS)]).min();

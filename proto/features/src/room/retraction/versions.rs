@@ -8,15 +8,15 @@ use std::collections::{BTreeMap, VecDeque};
 use jid::Jid;
 use memchr::memmem;
 use minidom::Element;
-use muster_proto::archive::{imported, reading_points};
+use muster_proto::archive::{HISTORY, imported, reading_points};
 use muster_proto::hooks::RoomCx;
 use muster_proto::machine::store_error;
-use muster_proto::ns;
 use muster_proto::room::Room;
 use muster_proto::room::archived::{Entries, no_such_message};
 use muster_proto::stanza::{Stanza, StanzaError};
-use muster_proto::store::{Page, Query, Reply};
+use muster_proto::store::Page;
 use muster_proto::xml::{Build, el};
+use muster_proto::{codecs, ns};
 
 /// The namespace of corrections.
 const CORRECT: &str = "urn:xmpp:message-correct:0";
@@ -125,14 +125,12 @@ pub fn find(
         return find_entry(cx, id, target, then);
     }
     // An imported message has the id that the old server gave it.
-    let query = Query::Field(imported::index(cx.room.address.as_str()), target.id.clone());
+    let query = imported::ARCHIVE_IDS.get(&cx.room.address, &target.id);
     cx.step.query(query, move |room, reply, step| {
         let cx = &mut RoomCx { room, step };
         match reply {
-            Ok(Reply::Document(Some(value))) => {
-                find_entry(cx, imported::read_index_value(&value).map(|(id, _)| id), target, then);
-            }
-            Ok(_) => then(cx, Err(no_such_message())),
+            Ok(Some((id, _))) => find_entry(cx, Some(id), target, then),
+            Ok(None) => then(cx, Err(no_such_message())),
             Err(error) => then(cx, Err(store_error(&error))),
         }
     });
@@ -148,7 +146,8 @@ fn find_entry(
     let start = move |cx: &mut RoomCx<'_, '_>, entries: Result<Entries, StanzaError>| {
         let named = entries.and_then(|mut entries| {
             let entry = entries.pop().filter(|(found, _)| Some(*found) == id);
-            let archived = entry.and_then(|(id, xml)| Some((id, muster_proto::xml::parse(&xml)?)));
+            let archived = entry
+                .and_then(|(id, xml)| Some((id, codecs::element(&HISTORY, &cx.room.address, id, &xml)?)));
             let is_allowed =
                 |(_, message): &(u64, Element)| target.author.as_ref().is_none_or(|it| it == author(message));
             archived.or_else(|| by_own_id(cx.room, &target)).filter(is_allowed).ok_or_else(no_such_message)
@@ -242,7 +241,8 @@ impl Search {
             room.charge_reading(Some(&self.requester), reading_points(bytes), step);
             let may_be_own =
                 entries.iter().filter(|(_, xml)| memmem::find(xml, self.author.as_bytes()).is_some());
-            let parsed = may_be_own.filter_map(|(id, xml)| Some((*id, muster_proto::xml::parse(xml)?)));
+            let parsed = may_be_own
+                .filter_map(|(id, xml)| Some((*id, codecs::element(&HISTORY, &room.address, id, xml)?)));
             let own = parsed.filter(|(_, message)| author(message) == self.author);
             let own: Vec<_> = own.map(|(id, message)| Version::of(room, id, &message)).collect();
             match (is_older, entries.first()) {

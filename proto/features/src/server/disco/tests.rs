@@ -1,5 +1,6 @@
+use muster_proto::room::ROOMS;
+use muster_proto::session::roster::ROSTER;
 use muster_proto::store::Write;
-use muster_proto::store::{Key, collection};
 
 use super::*;
 use crate::testing::{Client, World};
@@ -102,8 +103,7 @@ fn a_stranger_cannot_tell_an_account_from_none() {
 fn a_subscriber_sees_the_account() {
     let mut world = crate::testing::new_world();
     let item = br#"{"to":true,"from":true}"#.to_vec();
-    let roster = Key::new(collection::ROSTER, "juliet@capulet.lit");
-    world.store.write(&[Write::SetField(roster, "romeo@montague.lit".into(), item)]).unwrap();
+    world.store.set_field(&ROSTER, "juliet@capulet.lit", "romeo@montague.lit", item);
     world.enter("juliet@capulet.lit/balcony");
     let romeo = world.enter("romeo@montague.lit/orchard");
     let info = asks(&mut world, romeo, "info", "juliet@capulet.lit", "");
@@ -115,7 +115,7 @@ fn a_subscriber_sees_the_account() {
 #[test]
 fn the_room_service_lists_public_rooms() {
     let mut world = crate::testing::new_world();
-    let list = Key::new(collection::ROOMS, "conference.capulet.lit");
+    let list = ROOMS.key("conference.capulet.lit");
     let rooms = [
         ("hall@conference.capulet.lit", r#"{"name":"The Hall","public":true}"#),
         ("cellar@conference.capulet.lit", r#"{"name":"The Cellar","public":false}"#),

@@ -2,14 +2,14 @@
 //!
 //! A domain of the configuration file without this quota counts nothing.
 
-use muster_proto::hooks::{Cx, IqAnswer, Responder, State};
+use muster_proto::hooks::{Cx, FEATURES, IqAnswer, Responder, State};
 use muster_proto::host::Host;
 use muster_proto::machine::{Step, Timestamp, store_error};
 use muster_proto::ns;
 use muster_proto::options::Domain;
 use muster_proto::session::Session;
 use muster_proto::stanza::{Condition, IqType, Stanza, StanzaError};
-use muster_proto::store::{Key, Query, Reply, Write, collection};
+use muster_proto::store::{Codec, Select};
 use muster_proto::upload::{Upload, day};
 use muster_proto::xml::{Build, el};
 
@@ -22,28 +22,9 @@ pub(super) const REQUEST: &str = "upload";
 #[derive(Clone, Debug, Default)]
 struct Unwritten(UploadUsage, usize);
 
-fn key(domain: &str) -> Key {
-    Key::new(collection::FEATURES, domain)
-}
-
 /// Whether the uploads of a domain are counted.
 pub fn is_counted(domain: &Domain) -> bool {
     domain.is_stored || domain.quota.upload_bytes_max.is_some()
-}
-
-/// The query for the usage of a domain.
-pub fn query(domain: &str) -> Query {
-    Query::Field(key(domain), UploadUsage::NAME.to_owned())
-}
-
-/// The bytes of the files that have not expired. `reply` is the answer to [`query`].
-pub fn used_bytes(reply: &Reply, upload: &Upload, now: Timestamp) -> u64 {
-    read(reply).sum_since(day(now).saturating_sub(upload.days_max))
-}
-
-fn read(reply: &Reply) -> UploadUsage {
-    let Reply::Document(Some(json)) = reply else { return UploadUsage::default() };
-    serde_json::from_slice(json).unwrap_or_default()
 }
 
 impl UploadUsage {
@@ -83,10 +64,10 @@ pub(super) fn count(cx: &mut Cx<'_, '_, Host>, iq: &Stanza) -> Result<IqAnswer, 
     let bytes: u64 = request.attr("bytes").and_then(|text| text.parse().ok()).ok_or(Condition::BadRequest)?;
     let days_max = cx.step.options.upload.as_ref().ok_or(Condition::ServiceUnavailable)?.days_max;
     let (is_refund, iq) = (request.attr("refund").is_some(), iq.clone());
-    cx.step.query(query(&name), move |host, reply, step| {
+    cx.step.query(stored_usage(&name), move |host, reply, step| {
         let Unwritten(usage, writes) = host.transient.value::<Unwritten>();
         match reply {
-            Ok(reply) if *writes == 0 => *usage = read(&reply),
+            Ok(reply) if *writes == 0 => *usage = reply,
             Ok(_) => {}
             Err(error) => return step.refuse(&iq, store_error(&error)),
         }
@@ -101,8 +82,7 @@ pub(super) fn count(cx: &mut Cx<'_, '_, Host>, iq: &Stanza) -> Result<IqAnswer, 
             _ => usage.apply(slot),
         }
         *writes += 1;
-        let json = serde_json::to_vec(usage).expect("a usage is plain data");
-        let write = Write::SetField(key(&name), UploadUsage::NAME.to_owned(), json);
+        let write = FEATURES.with(Codec::JSON).set(&name, UploadUsage::NAME, &*usage);
         step.store(vec![write], move |host, reply, step| {
             host.transient.value::<Unwritten>().1 -= 1;
             match reply {
@@ -120,4 +100,14 @@ fn exceeded(domain: &str, quota: u64, days_max: u64) -> StanzaError {
          Please try again later, or ask your administrator.",
         size(quota)
     ))
+}
+
+/// The bytes of a domain's uploads that have not expired.
+pub fn used_bytes(domain: &str, upload: &Upload, now: Timestamp) -> Select<u64> {
+    let since = day(now).saturating_sub(upload.days_max);
+    stored_usage(domain).map(move |usage| usage.sum_since(since))
+}
+
+fn stored_usage(domain: &str) -> Select<UploadUsage> {
+    FEATURES.with(Codec::JSON).get(domain, UploadUsage::NAME).map(Option::unwrap_or_default)
 }

@@ -1,7 +1,7 @@
 //! Members of a group as contacts.
 
 use muster_proto::ns;
-use muster_proto::store::collection;
+use muster_proto::session::roster::ROSTER;
 
 use super::*;
 
@@ -28,7 +28,7 @@ fn members_get_each_other_at_once_and_lose_each_other_at_once() {
     assert_has(&news, &["name='NURSE'", "<group>House</group>", "from='nurse@capulet.lit/r'"]);
     assert!(!answer(&mut world, juliet, &get(version(&news))).contains("<query"), "the version is current");
     assert_has(&heard(&mut world, nurse), &["subscription='both'", "from='juliet@capulet.lit/r'"]);
-    assert!(!world.store.has(collection::ROSTER, "juliet@capulet.lit"));
+    assert!(!world.store.has(ROSTER.name, "juliet@capulet.lit"));
 
     remove(&mut world, "House", "nurse");
     for client in [juliet, nurse] {

@@ -5,9 +5,8 @@ use std::task::{Context, Waker};
 
 use muster_proto::accounts::{self, Operation};
 use muster_proto::authorization::{Principal, Scope, Target};
-use muster_proto::groups::{GroupError, Role};
+use muster_proto::groups::{ACCOUNT_GROUPS, GROUP_CHANGES, GroupError, Role};
 use muster_proto::site::SiteId;
-use muster_proto::store::collection;
 
 use super::*;
 
@@ -50,7 +49,7 @@ fn a_new_account_inherits_no_group() {
     let juliet = online(&mut world, "juliet");
     world.operate(&bare("nurse"), Operation::Remove).unwrap();
     assert_has(&heard(&mut world, juliet), &["subscription='remove'"]);
-    assert!(!world.store.has(collection::ACCOUNT_GROUPS, "nurse@capulet.lit"));
+    assert!(!world.store.has(ACCOUNT_GROUPS.name, "nurse@capulet.lit"));
     let nurse = online(&mut world, "nurse");
     assert!(roster(&mut world, nurse).is_empty() && roster(&mut world, juliet).is_empty());
 }
@@ -85,7 +84,7 @@ fn after_an_interruption_at_any_step_rosters_follow_the_store() {
             contacts.iter().map(|line| line.split(' ').next().unwrap()).eq(&others),
             "{steps}: {contacts:?}"
         );
-        assert!(!world.store.has(collection::GROUP_CHANGES, "capulet.lit"));
+        assert!(!world.store.has(GROUP_CHANGES.name, "capulet.lit"));
     }
 }
 

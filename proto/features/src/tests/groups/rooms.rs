@@ -1,7 +1,7 @@
 //! The rooms that a group grants, and their bookmarks.
 
 use muster_proto::ns;
-use muster_proto::store::{Key, Write, collection};
+use muster_proto::profile::PRIVATE;
 
 use super::*;
 
@@ -105,8 +105,7 @@ fn the_bookmark_comes_and_goes_and_leaves_others_alone() {
     let mut world = house(&["juliet"]);
     let stored =
         format!("<storage xmlns='storage:bookmarks'><conference jid='{TOMB}' name='Mine'/></storage>");
-    let key = Key::new(collection::PRIVATE, "juliet@capulet.lit");
-    world.store.persist(&[Write::SetField(key, "storage storage:bookmarks".into(), stored.into_bytes())]);
+    world.store.set_field(&PRIVATE, "juliet@capulet.lit", "storage storage:bookmarks", stored);
     grant(&mut world, &[HALL, TOMB]);
     let juliet = online(&mut world, "juliet");
     assert_has(&bookmarks(&mut world, juliet), &[HALL, "autojoin='true'", "name='Mine'"]);

@@ -1,6 +1,6 @@
 //! The archive of a room over the whole life of the room (XEP-0313 §6.1.2).
 
-use muster_proto::store::collection;
+use muster_proto::profile::VCARD;
 
 use super::*;
 
@@ -112,7 +112,7 @@ fn a_picture_stays_with_its_room_and_ends_with_it() {
                     .asks(HAG, "get", &format!("<query xmlns='{}'/>", ns::DISCO_INFO))
                     .contains("avatarhash")
             );
-            assert_eq!(scene.world.store.has(collection::VCARD, ROOM), *kind == PERSISTENT, "{kinds:?}");
+            assert_eq!(scene.world.store.has(VCARD.name, ROOM), *kind == PERSISTENT, "{kinds:?}");
         }
         scene.asks(CRONE, "set", &format!("<query xmlns='{}'><destroy/></query>", ns::MUC_OWNER));
         scene.enter(HAG, "third");

@@ -1,5 +1,7 @@
 //! XEP-0045 §10.1: a new room is locked, and how it opens.
 
+use muster_proto::room::ROOMS;
+
 use super::*;
 
 const FORM: &str = "<query xmlns='http://jabber.org/protocol/muc#owner'/>";
@@ -102,10 +104,7 @@ fn a_client_that_does_not_ask_for_the_form_gets_an_instant_room() {
     scene.world.wait(1);
     scene.deliver();
     assert_eq!(scene.hears(CRONE), [""; 0]);
-    assert!(
-        scene.world.store.has(muster_proto::store::collection::ROOMS, "conference.montague.lit"),
-        "it can be found"
-    );
+    assert!(scene.world.store.has(ROOMS.name, "conference.montague.lit"), "it can be found");
     assert!(is_open(&mut scene));
     scene.forget();
     assert_eq!(

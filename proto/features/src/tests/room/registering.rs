@@ -1,5 +1,7 @@
 //! XEP-0045 §7.10, and rooms that the operator wants to begin in another way.
 
+use muster_proto::room::MEMBERSHIPS;
+
 use super::*;
 
 fn query(inner: &str) -> String {
@@ -57,7 +59,7 @@ fn new_rooms_begin_as_the_operator_wants() {
     assert!(form.contains("var='muc#roomconfig_persistentroom'><value>1</value>"), "{form}");
     assert_eq!(scene.configures(CRONE, &[]), "result q");
     scene.says(CRONE, "<presence to='{room}/first' type='unavailable'/>");
-    assert!(scene.world.store.has(muster_proto::store::collection::ROOM, ROOM));
+    assert!(scene.world.store.has(muster_proto::room::ROOM.name, ROOM));
     scene.enter(HAG, "third");
     assert_eq!(scene.configures(CRONE, &[]), "result q", "it knows its owner");
 }
@@ -85,7 +87,7 @@ fn a_deleted_account_leaves_nothing_to_the_next_of_that_name() {
     }
     assert!(!scene.asks(CRONE, "get", &list("admin")).contains(romeo));
     assert!(scene.asks(CRONE, "get", &list("outcast")).contains(tybalt), "a ban stays");
-    assert!(!scene.world.store.has(muster_proto::store::collection::MEMBERSHIPS, romeo));
+    assert!(!scene.world.store.has(MEMBERSHIPS.name, romeo));
 }
 
 #[test]

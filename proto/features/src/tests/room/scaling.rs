@@ -36,7 +36,7 @@ fn at(now: Timestamp, act: impl FnOnce(&mut Step<'_, Room>)) -> Out<Room> {
 }
 
 fn crowd() -> Room {
-    let mut room = Room::new(ROOM.parse().unwrap(), vec![]);
+    let mut room = Room::new(ROOM.parse().unwrap());
     for number in 0..CROWD {
         step(&mut room, &join(&format!("u{number}"), &format!("n{number}")));
         if number == 0 {

@@ -1,7 +1,7 @@
 //! State that outlives a room, and inputs that wait for the store.
 
-use muster_proto::room::Listing;
-use muster_proto::store::{Key, Query, Reply, Write, collection};
+use muster_proto::archive::HISTORY;
+use muster_proto::room::{Listing, ROOMS};
 
 use super::*;
 
@@ -60,7 +60,7 @@ fn a_room_that_becomes_temporary_or_is_destroyed_leaves_nothing_behind() {
     for destroy in [false, true] {
         let mut scene = Scene::open(&[PERSISTENT]);
         scene.says(CRONE, "<message to='{room}' type='groupchat'><body>x</body></message>");
-        assert!(scene.world.store.has(collection::ROOM, ROOM));
+        assert!(scene.world.store.has(muster_proto::room::ROOM.name, ROOM));
         if destroy {
             let destroy = format!("<query xmlns='{}'><destroy/></query>", ns::MUC_OWNER);
             assert_eq!(scene.asks(CRONE, "set", &destroy), "result q");
@@ -68,7 +68,7 @@ fn a_room_that_becomes_temporary_or_is_destroyed_leaves_nothing_behind() {
             assert_eq!(scene.configures(CRONE, &[("muc#roomconfig_persistentroom", "0")]), "result q");
             leave(&mut scene);
         }
-        assert!(!scene.world.store.has(collection::ROOM, ROOM));
+        assert!(!scene.world.store.has(muster_proto::room::ROOM.name, ROOM));
         scene.says(HAG, &join("third"));
         assert_eq!(scene.hears(HAG)[0], format!("+third owner/moderator {HAG} 110 201"));
     }
@@ -112,12 +112,9 @@ fn a_subject_set_during_a_change_is_not_lost() {
 #[test]
 fn public_rooms_are_listed_as_long_as_they_are_there() {
     let mut scene = Scene::default();
-    let key = Key::new(collection::ROOMS, "conference.montague.lit");
-    let listed =
-        |scene: &Scene| match scene.world.store.query(&Query::Field(key.clone(), ROOM.into())).unwrap() {
-            Reply::Document(json) => json.map(|json| Listing::from_json(&json)),
-            other => panic!("{other:?}"),
-        };
+    let listed = |scene: &Scene| {
+        scene.world.store.select(ROOMS.get("conference.montague.lit", &ROOM.parse().unwrap()))
+    };
     let listing = |name: &str, public| {
         Some(Listing { name: name.into(), public, is_open: true, is_anonymous: true, ..Listing::default() })
     };
@@ -140,12 +137,15 @@ fn public_rooms_are_listed_as_long_as_they_are_there() {
 #[test]
 fn a_room_that_died_with_its_node_is_listed_until_somebody_asks() {
     let mut scene = Scene::default();
-    let key = Key::new(collection::ROOMS, "conference.montague.lit");
-    let listing = Listing { name: "Cave".into(), public: true, ..Listing::default() }.to_json();
-    scene.world.store.write(&[Write::SetField(key.clone(), ROOM.into(), listing)]).unwrap();
+    let listing = Listing { name: "Cave".into(), public: true, ..Listing::default() };
+    scene
+        .world
+        .store
+        .write(&[ROOMS.set("conference.montague.lit", &ROOM.parse().unwrap(), &listing)])
+        .unwrap();
     let info = "<query xmlns='http://jabber.org/protocol/disco#info'/>";
     assert_eq!(scene.asks(HAG, "get", info), "iq error item-not-found");
-    assert_eq!(scene.world.store.query(&Query::Count(key)), Ok(Reply::Count(0)));
+    assert_eq!(scene.world.store.select(ROOMS.count("conference.montague.lit")), 0);
 }
 
 #[test]
@@ -178,14 +178,6 @@ fn without_an_archive_the_log_in_the_store_is_bounded() {
     for _ in 0..100 {
         scene.says(CRONE, "<message to='{room}' type='groupchat'><body>x</body></message>");
     }
-    let key = Key::new(collection::HISTORY, ROOM);
-    let Ok(Reply::Count(count)) = scene.world.store.query(&Query::Count(key)) else { panic!() };
+    let count = scene.world.store.select(HISTORY.count(ROOM));
     assert!((5..=5 + 16).contains(&count), "{count}");
-}
-
-#[test]
-fn the_listing_can_be_read() {
-    let listing = Listing { name: "Cave".into(), public: true, ..Listing::default() };
-    assert_eq!(Listing::from_json(&listing.to_json()), listing);
-    assert_eq!(Listing::from_json(b"nonsense"), Listing::default());
 }

@@ -37,7 +37,7 @@ fn persistent_rooms_of_another_server_count_together() {
             &invented(number),
             &format!("<message to='{room}' type='groupchat'><body>Hi</body></message>"),
         );
-        assert_eq!(scene.world.store.has(muster_proto::store::collection::ROOM, &room), number == 0);
+        assert_eq!(scene.world.store.has(muster_proto::room::ROOM.name, &room), number == 0);
     }
 }
 

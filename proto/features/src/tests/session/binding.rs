@@ -1,6 +1,7 @@
 //! Binding and unbinding of resources (RFC 6120 §7).
 
 use muster_proto::BareJid;
+use muster_proto::session::roster::ROSTER;
 use muster_proto::stream::error::StreamCondition;
 
 use super::*;
@@ -72,7 +73,7 @@ fn without_an_account_nothing_is_bound_but_an_anonymous_user_needs_none() {
             .roster
             .is_to(&BareJid::new("juliet@capulet.lit").unwrap())
     );
-    assert!(!world.store.has(muster_proto::store::collection::ROSTER, "romeo@montague.lit"));
+    assert!(!world.store.has(ROSTER.name, "romeo@montague.lit"));
     world.leaves(anonymous);
     assert!(world.session("romeo@montague.lit").is_none());
     let stranger = world.connect(&romeo(), None, false);

@@ -1,8 +1,9 @@
 //! Limits for the cost that one account causes for others.
 
 use muster_proto::machine::ToSocket;
+use muster_proto::session::roster::ROSTER;
 use muster_proto::stanza::{Condition, IqType, Kind, MessageType};
-use muster_proto::store::{Key, Write, collection};
+use muster_proto::store::Write;
 use muster_proto::stream::error::StreamCondition;
 
 use super::{JULIET, ROMEO, condition, hears, refusal};
@@ -146,7 +147,7 @@ fn large_answers_are_paid_by_the_client_that_asks() {
 fn what_goes_to_many_contacts_costs_its_size_for_each() {
     let mut world = crate::testing::new_world();
     world.options.limits.work_per_minute_max = 6_000;
-    let roster = Key::new(collection::ROSTER, "romeo@montague.lit");
+    let roster = ROSTER.key("romeo@montague.lit");
     let contact = |number| {
         Write::SetField(roster.clone(), format!("c{number}@denmark.lit"), br#"{"from":true}"#.to_vec())
     };

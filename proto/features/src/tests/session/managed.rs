@@ -1,8 +1,8 @@
 //! Managed clients (XEP-0198) lose no stanza when they lose their connection.
 
 use muster_proto::machine::{Resumption, SocketId, ToSocket};
+use muster_proto::session::offline::OFFLINE;
 use muster_proto::session::{Input, SmEvent};
-use muster_proto::store::collection::OFFLINE;
 use muster_proto::stream::StreamCondition;
 
 use super::*;
@@ -91,7 +91,7 @@ fn impossible_acknowledgements_end_the_stream() {
         (StreamCondition::UndefinedCondition, Some((2, 1)))
     );
     assert_eq!(hears(&mut world, romeo), [format!("presence unavailable {JULIET}")]);
-    assert!(world.store.has(OFFLINE, "juliet@capulet.lit"));
+    assert!(world.store.has(OFFLINE.name, "juliet@capulet.lit"));
     let again = world.resumes("juliet@capulet.lit", &id, 1);
     assert_eq!(world.resumed(again), Some(Err(None)));
 
@@ -170,7 +170,7 @@ fn closing_the_stream_ends_the_session() {
     world.acks(juliet, 1);
     world.closes(juliet);
     assert_eq!(hears(&mut world, romeo), [format!("presence unavailable {JULIET}")]);
-    assert!(!world.store.has(OFFLINE, "juliet@capulet.lit"), "acknowledged is acknowledged");
+    assert!(!world.store.has(OFFLINE.name, "juliet@capulet.lit"), "acknowledged is acknowledged");
     assert!(world.session("juliet@capulet.lit").is_none(), "nothing is left of it");
     let again = world.resumes("juliet@capulet.lit", &id, 0);
     assert_eq!(world.resumed(again), Some(Err(None)));
@@ -261,7 +261,7 @@ fn copies_are_not_doubled_and_the_last_one_is_not_lost() {
         "juliet@capulet.lit",
         Input::Order(muster_proto::session::Order::EndResource("phone".into())),
     );
-    assert!(!world.store.has(OFFLINE, "juliet@capulet.lit"), "the balcony may still come back");
+    assert!(!world.store.has(OFFLINE.name, "juliet@capulet.lit"), "the balcony may still come back");
     world.wait(661);
     let chamber = world.bind("juliet@capulet.lit/chamber");
     world.says(chamber, "<presence/>");
@@ -277,7 +277,7 @@ fn a_copy_that_nobody_acknowledged_becomes_the_message_again() {
     world.enables(phone, true, None);
     write(&mut world, romeo, JULIET, "one");
     world.closes(juliet);
-    assert!(!world.store.has(OFFLINE, "juliet@capulet.lit"), "the phone may have it");
+    assert!(!world.store.has(OFFLINE.name, "juliet@capulet.lit"), "the phone may have it");
     world.leaves(phone);
     world.wait(661);
     let chamber = world.bind("juliet@capulet.lit/chamber");
@@ -395,7 +395,7 @@ fn a_client_may_be_managed_and_not_resume() {
     write(&mut world, romeo, JULIET, "one");
     world.leaves(juliet);
     assert_eq!(hears(&mut world, romeo), [format!("presence unavailable {JULIET}")]);
-    assert!(world.store.has(OFFLINE, "juliet@capulet.lit"), "what it did not acknowledge waits");
+    assert!(world.store.has(OFFLINE.name, "juliet@capulet.lit"), "what it did not acknowledge waits");
     world.takes(romeo);
     world.handle_sm_event(romeo, SmEvent::Enable { resume: true, max: Some(60) });
     world.handle_sm_event(romeo, SmEvent::Enable { resume: true, max: None });

@@ -1,8 +1,8 @@
 //! Messages for offline users are stored (XEP-0160).
 
 use muster_proto::session::SessionRequest;
+use muster_proto::session::offline::OFFLINE;
 use muster_proto::stanza::{Facts, PresenceType};
-use muster_proto::store::collection::OFFLINE;
 
 use super::*;
 
@@ -37,7 +37,7 @@ fn messages_wait_in_order_and_are_heard_once_with_their_time() {
     world.says(juliet, "<presence type='unavailable'/>");
     world.says(juliet, "<presence/>");
     assert_eq!(bodies(&mut world, juliet), [""; 0]);
-    assert!(!world.store.has(OFFLINE, "juliet@capulet.lit"));
+    assert!(!world.store.has(OFFLINE.name, "juliet@capulet.lit"));
 }
 
 #[test]
@@ -66,7 +66,7 @@ fn messages_without_later_use_are_not_stored() {
     ] {
         world.says(romeo, message);
     }
-    assert!(!world.store.has(OFFLINE, "juliet@capulet.lit"));
+    assert!(!world.store.has(OFFLINE.name, "juliet@capulet.lit"));
     assert_eq!(hears(&mut world, romeo), [""; 0]);
     world.says(romeo, "<message to='juliet@capulet.lit' type='groupchat'><body>x</body></message>");
     assert_eq!(refusal(&mut world, romeo), Condition::ServiceUnavailable);
@@ -262,7 +262,7 @@ fn a_client_gets_what_waits_as_it_reads_and_what_it_did_not_read_waits_on() {
     let juliet = world.bind(JULIET);
     world.says(juliet, "<presence/>");
     assert_eq!(bodies(&mut world, juliet), all);
-    assert!(!world.store.has(OFFLINE, "juliet@capulet.lit"));
+    assert!(!world.store.has(OFFLINE.name, "juliet@capulet.lit"));
 }
 
 #[test]
@@ -281,12 +281,12 @@ fn a_managed_client_gets_what_waits_as_it_acknowledges_and_another_one_gets_the_
     world.acks(phone, count - 3);
     heard.extend(bodies(&mut world, phone));
     let safe = heard.len() - usize::try_from(world.counted(phone).unwrap().received - count).unwrap() - 3;
-    assert!(safe > 8 && world.store.has(OFFLINE, "juliet@capulet.lit"));
+    assert!(safe > 8 && world.store.has(OFFLINE.name, "juliet@capulet.lit"));
     world.closes(phone);
     let desktop = world.bind("juliet@capulet.lit/chamber");
     world.says(desktop, "<presence/>");
     assert_eq!(bodies(&mut world, desktop), all[safe..]);
-    assert!(!world.store.has(OFFLINE, "juliet@capulet.lit"));
+    assert!(!world.store.has(OFFLINE.name, "juliet@capulet.lit"));
 }
 
 #[test]

@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 
 use muster_proto::machine::ToSocket;
 use muster_proto::ns;
+use muster_proto::session::roster::ROSTER;
 use muster_proto::session::{Input, Order, REPORT_ID, SmEvent};
 use muster_proto::stanza::{Facts, Kind, PresenceType};
-use muster_proto::store::{Key, Write, collection};
+use muster_proto::store::Write;
 
 use super::{JULIET, ROMEO, hears};
 use crate::testing::{Client, World};
@@ -15,7 +16,7 @@ const CONTACTS: usize = 500;
 
 /// Romeo is bound and subscribed to many contacts on another server.
 fn popular(world: &mut World) -> Client {
-    let roster = Key::new(collection::ROSTER, "romeo@montague.lit");
+    let roster = ROSTER.key("romeo@montague.lit");
     let contact = |number| {
         Write::SetField(roster.clone(), format!("c{number}@denmark.lit"), br#"{"to":true}"#.to_vec())
     };

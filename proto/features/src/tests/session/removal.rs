@@ -2,8 +2,9 @@
 
 use muster_proto::BareJid;
 use muster_proto::accounts::Operation;
+use muster_proto::accounts::stored::CREDENTIALS;
+use muster_proto::session::roster::{REQUESTS, ROSTER};
 use muster_proto::session::{Input, Order};
-use muster_proto::store::collection;
 use muster_proto::stream::error::StreamCondition;
 
 use super::*;
@@ -23,7 +24,7 @@ fn a_removed_account_is_forgotten_and_its_contacts_are_told() {
     let contact = BareJid::new("romeo@montague.lit").unwrap();
     let item = world.session("juliet@capulet.lit").unwrap().roster.personal(&contact).cloned().unwrap();
     assert!(!item.to && !item.from);
-    for collection in [collection::CREDENTIALS, collection::ROSTER, collection::REQUESTS] {
+    for collection in [CREDENTIALS.name, ROSTER.name, REQUESTS.name] {
         assert!(!world.store.has(collection, "romeo@montague.lit"), "{collection}");
     }
     world.says(juliet, "<message to='romeo@montague.lit'><body>Wherefore?</body></message>");
@@ -31,7 +32,7 @@ fn a_removed_account_is_forgotten_and_its_contacts_are_told() {
     // The account is made again before the order arrives.
     world.account("romeo@montague.lit");
     world.session_input("romeo@montague.lit", Input::Order(Order::Remove));
-    assert!(world.store.has(collection::CREDENTIALS, "romeo@montague.lit"));
+    assert!(world.store.has(CREDENTIALS.name, "romeo@montague.lit"));
 }
 
 #[test]

@@ -34,7 +34,7 @@ fn with_env(run: impl FnOnce(&mut Step<'_, Session>)) -> Out<Session> {
 
 /// Juliet's session, with one client.
 fn juliet() -> Session {
-    let mut session = Session::new(BareJid::new("juliet@capulet.lit").unwrap(), vec![]);
+    let mut session = Session::new(BareJid::new("juliet@capulet.lit").unwrap());
     let socket = SocketId { node: 1, number: 1 };
     let request = SessionRequest::Bind { resource: Some("balcony".into()), anonymous: true, inline: None };
     step(&mut session, Input::Login { socket, request, instead_of: None });
@@ -82,7 +82,7 @@ fn a_socket_that_outlives_its_owner_gets_what_it_did_not_write() {
 
 #[test]
 fn delayed_requests_do_not_affect_newer_sessions() {
-    let mut session = Session::new(BareJid::new("juliet@capulet.lit").unwrap(), vec![]);
+    let mut session = Session::new(BareJid::new("juliet@capulet.lit").unwrap());
     let (late, socket) = (SocketId { node: 1, number: 1 }, SocketId { node: 2, number: 7 });
     let bind = || SessionRequest::Bind { resource: Some("balcony".into()), anonymous: true, inline: None };
     step(&mut session, Input::Login { socket, request: bind(), instead_of: None });

@@ -2,7 +2,9 @@
 
 use muster_proto::BareJid;
 use muster_proto::ns;
+use muster_proto::session::roster::ROSTER;
 use muster_proto::session::subscription::State;
+use muster_proto::store::Write;
 use proptest::prelude::*;
 
 use super::*;
@@ -153,8 +155,8 @@ fn a_probe_mends_a_subscription_that_only_one_side_remembers() {
     let (romeo, juliet) = lovers(&mut world);
     world.leaves(romeo);
     world.leaves(juliet);
-    let key = muster_proto::store::Key::new(muster_proto::store::collection::ROSTER, "juliet@capulet.lit");
-    world.store.write(&[muster_proto::store::Write::Remove(key)]).unwrap();
+    let key = ROSTER.key("juliet@capulet.lit");
+    world.store.write(&[Write::Remove(key)]).unwrap();
     let romeo = world.bind(ROMEO);
     world.says(romeo, "<presence/>");
     assert!(story(&mut world, romeo).contains(&"presence unsubscribed juliet@capulet.lit".to_owned()));

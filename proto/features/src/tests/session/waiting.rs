@@ -1,8 +1,8 @@
 //! Messages that wait, as administrators see them.
 
 use muster_proto::session::QueuedMessages;
+use muster_proto::session::offline::WAITING;
 use muster_proto::stanza::Facts;
-use muster_proto::store::collection::WAITING;
 
 use super::*;
 
@@ -43,7 +43,7 @@ fn accounts_with_stored_messages_are_listed_until_a_client_has_them() {
     let mut world = crate::testing::new_world();
     let romeo = world.enter("romeo@montague.lit/orchard");
     world.account("juliet@capulet.lit");
-    let listed = |world: &World| world.store.has(WAITING, "capulet.lit");
+    let listed = |world: &World| world.store.has(WAITING.name, "capulet.lit");
     for body in ["one", "two"] {
         world.says(
             romeo,

@@ -1,7 +1,8 @@
 //! Bookmarks in private XML, in one item, and in one item each.
 
+use muster_proto::hooks::FEATURES;
 use muster_proto::pubsub::{Access, Nodes};
-use muster_proto::store::{Key, Write, collection};
+use muster_proto::store::Write;
 
 use super::*;
 
@@ -106,7 +107,7 @@ fn stored_and_replicated_nodes_become_private() {
     assert!(it.world.session(JULIET).is_none());
     let field = |name: &str, value: &str| {
         let name = format!("pubsub\n{}\n{name}", ns::BOOKMARKS);
-        Write::SetField(Key::new(collection::FEATURES, JULIET), name, value.into())
+        Write::SetField(FEATURES.key(JULIET), name, value.into())
     };
     let subscriber = format!("s{}", Stranger.account());
     let stored =

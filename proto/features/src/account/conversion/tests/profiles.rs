@@ -1,6 +1,7 @@
 //! vcard-temp, vCard4, nicknames and avatars.
 
-use muster_proto::store::{Key, Write, collection};
+use muster_proto::profile::{USER_SEARCH, VCARD};
+use muster_proto::store::Write;
 
 use super::*;
 
@@ -246,8 +247,8 @@ fn stored_copies_are_not_shown() {
     }
     let entry = br#"{"email":"rose@verona.lit"}"#.to_vec();
     let copies = [
-        Write::Put(Key::new(collection::VCARD, JULIET), vcard(&format!("{}{PHOTO}", profile.field)).into()),
-        Write::SetField(Key::new(collection::DIRECTORY, "capulet.lit"), JULIET.into(), entry),
+        Write::Put(VCARD.key(JULIET), vcard(&format!("{}{PHOTO}", profile.field)).into()),
+        Write::SetField(USER_SEARCH.key("capulet.lit"), JULIET.into(), entry),
     ];
     it.world.store.write(&copies).unwrap();
     it.check(&profile, Some("presence"), "copy");

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use muster_proto::hooks::FEATURES;
 use muster_proto::ns;
 use muster_proto::pubsub::quota::NODES_MAX;
 
@@ -74,7 +75,7 @@ fn a_right_that_was_stored_without_its_index_is_removed() {
     let [(mut whole, first), (mut world, second)] = [(); 2].map(|()| world_with_busy_node(&[]));
     assert!(owns(&mut whole, first, "set", SERVICE, &grant).contains("type='result'"));
     let mut of_node = whole.store.writes();
-    of_node.retain(|write| write.key().collection == muster_proto::store::collection::FEATURES);
+    of_node.retain(|write| write.key().collection == FEATURES.name);
     world.store.persist(&of_node);
     let right = format!("\nm{ROMEO}");
     assert!(is_stored(&world, &right));

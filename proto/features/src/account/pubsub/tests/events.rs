@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use muster_proto::disco::Info;
 use muster_proto::ns;
+use muster_proto::session::roster::ROSTER;
 use muster_proto::stanza::Stanza;
 
 use super::*;
@@ -80,10 +81,7 @@ fn scene() -> (World, Client) {
     let mut world = new_world();
     for (user, contact) in [(JULIET, ROMEO), (ROMEO, JULIET), (JULIET, PARIS)] {
         let item = br#"{"to":true,"from":true}"#.to_vec();
-        world
-            .store
-            .write(&[Write::SetField(Key::new(collection::ROSTER, user), contact.into(), item)])
-            .unwrap();
+        world.store.write(&[Write::SetField(ROSTER.key(user), contact.into(), item)]).unwrap();
     }
     let juliet = world.enter(JULIET);
     puts(&mut world, juliet, "", "a/1", &[]);

@@ -2,6 +2,7 @@
 
 use muster_proto::accounts::Operation;
 use muster_proto::ns;
+use muster_proto::pubsub::PUBSUB_USAGE;
 use muster_proto::pubsub::quota::NODES_MAX;
 
 use super::events::{JULIET, ROMEO, announces, events, puts};
@@ -241,7 +242,7 @@ fn affiliates(world: &mut World, by: Client, place: &str, changes: &[(&str, &str
 }
 
 fn counts_against(world: &World, account: &str) -> bool {
-    let key = Key::new(collection::PUBSUB_USAGE, account);
+    let key = PUBSUB_USAGE.key(account);
     world.store.writes().iter().any(|write| *write.key() == key)
 }
 

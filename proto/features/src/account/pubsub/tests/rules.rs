@@ -1,5 +1,7 @@
 //! Conditions for nodes of accounts and services: failures of the store, pages, expiry, limits.
 
+use muster_proto::pubsub::PUBSUB;
+
 use super::*;
 
 #[test]
@@ -60,8 +62,7 @@ fn items_expire() {
     let found = asks(&mut world, juliet, "get", "", &items());
     assert!(found.contains("'new'") && !found.contains("'old'"), "{found}");
     asks(&mut world, juliet, "set", "", &publish("next"));
-    let stored =
-        world.store.writes().into_iter().filter(|write| write.key().collection == collection::PUBSUB);
+    let stored = world.store.writes().into_iter().filter(|write| write.key().collection == PUBSUB.name);
     assert_eq!(stored.count(), 2, "expired items are removed from the store");
 }
 

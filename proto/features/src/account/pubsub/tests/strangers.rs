@@ -1,5 +1,6 @@
 //! Subscriptions and items of strangers do not use the quota or the budget of a node's owner.
 
+use muster_proto::hooks::FEATURES;
 use muster_proto::ns;
 use muster_proto::pubsub::PubsubNode;
 
@@ -26,8 +27,7 @@ fn fill(world: &mut World, place: &str, servers: &[&str]) {
     for server in servers {
         for number in 0..64 {
             let field = format!("pubsub\n{NODE}\ns{}", long_jid(&format!("d{number}.{server}")));
-            let write =
-                Write::SetField(Key::new(collection::FEATURES, &*place), field, b"\"subscribed\"".to_vec());
+            let write = Write::SetField(FEATURES.key(&*place), field, b"\"subscribed\"".to_vec());
             world.store.write(&[write]).unwrap();
         }
     }

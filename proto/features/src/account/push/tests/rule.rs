@@ -2,7 +2,7 @@
 
 use muster_proto::events::{self, EventKind, Events, QUEUES, Receiver};
 use muster_proto::session::{Input, Order};
-use muster_proto::store::{Query, Reply};
+use muster_proto::store::Query;
 use serde_json::{Value, json};
 
 use super::*;
@@ -161,11 +161,9 @@ fn a_flood_is_delayed_and_does_not_delay_the_call_of_a_contact() {
 
 /// The client and the reason of each event in the queues.
 fn events(world: &World) -> Vec<Value> {
-    let fields =
-        (0..QUEUES).flat_map(|number| match world.store.query(&Query::Map(events::queue("app", number))) {
-            Ok(Reply::Map(fields)) => fields,
-            other => panic!("{other:?}"),
-        });
+    let fields = (0..QUEUES).flat_map(|number| {
+        world.store.query(&Query::Map(events::queue("app", number))).unwrap().into_map().unwrap()
+    });
     let summary = |(_, event): (String, Vec<u8>)| {
         let event: Value = serde_json::from_slice(&event).unwrap();
         let common = ["event", "address", "kind", "from", "id"].map(|name| event[name].as_str().unwrap());

@@ -4,9 +4,10 @@ mod invitations;
 mod service;
 
 use minidom::Element;
+use muster_proto::accounts::stored::CREDENTIALS;
 use muster_proto::machine::Timestamp;
 use muster_proto::session::Session;
-use muster_proto::store::{Key, Query, Reply, Write, collection};
+use muster_proto::store::{Key, Query, Reply, Write};
 
 use super::*;
 use crate::testing::{Client, World};
@@ -91,10 +92,7 @@ fn conditions(answer: &Stanza) -> Vec<String> {
 }
 
 fn credentials(world: &World, jid: &str) -> Option<Vec<u8>> {
-    match world.store.query(&Query::Document(Key::new(collection::CREDENTIALS, jid))) {
-        Ok(Reply::Document(found)) => found,
-        other => panic!("{other:?}"),
-    }
+    world.store.select(CREDENTIALS.raw().get(jid))
 }
 
 const TYBALT: &str = "tybalt@capulet.lit";
@@ -137,9 +135,8 @@ fn a_form_that_is_wrong_is_refused_and_may_be_tried_again() {
 #[test]
 fn accounts_are_deleted_with_their_streams_and_subscriptions() {
     let mut office = AdminFixture::new();
-    let roster = Key::new(collection::ROSTER, TYBALT);
     let item = br#"{"to":true,"from":true}"#.to_vec();
-    office.world.store.write(&[Write::SetField(roster, "page@elsewhere.lit".into(), item)]).unwrap();
+    office.world.store.set_field(&muster_proto::session::roster::ROSTER, TYBALT, "page@elsewhere.lit", item);
     let tybalt = office.world.enter("tybalt@capulet.lit/street");
     office.world.account("sampson@capulet.lit");
     office.world.outside.clear();
@@ -149,7 +146,7 @@ fn accounts_are_deleted_with_their_streams_and_subscriptions() {
     for jid in [TYBALT, "sampson@capulet.lit"] {
         assert!(credentials(&office.world, jid).is_none(), "{jid}");
     }
-    assert!(!office.world.store.has(collection::ROSTER, TYBALT));
+    assert!(!office.world.store.has(muster_proto::session::roster::ROSTER.name, TYBALT));
     assert!(office.world.outside.len() >= 2, "the page is unsubscribed both ways");
     let (kind, text) = note(&office.runs(DELETE, &[("accountjids", &[TYBALT])]));
     assert_eq!((kind.as_str(), text.as_str()), ("error", "tybalt@capulet.lit does not exist."));
@@ -198,9 +195,8 @@ fn one_of_several_sessions_is_ended() {
 #[test]
 fn a_roster_is_shown() {
     let mut office = AdminFixture::new();
-    let roster = Key::new(collection::ROSTER, TYBALT);
     let item = br#"{"name":"Page","groups":["Servants"],"to":true}"#.to_vec();
-    office.world.store.write(&[Write::SetField(roster, "page@capulet.lit".into(), item)]).unwrap();
+    office.world.store.set_field(&muster_proto::session::roster::ROSTER, TYBALT, "page@capulet.lit", item);
     let answer = command(&office.runs(ROSTER, &[("accountjids", &[TYBALT])]));
     let form = answer.get_child("x", ns::DATA).expect("a form");
     let item = form.get_child("query", ns::ROSTER).and_then(|query| query.get_child("item", ns::ROSTER));
