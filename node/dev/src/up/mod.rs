@@ -15,7 +15,6 @@ mod server;
 mod sites;
 
 use std::path::PathBuf;
-use std::time::Duration;
 
 use anyhow::{Result, anyhow, bail};
 use clap::{Args, ValueEnum};
@@ -127,7 +126,7 @@ pub fn up(server: &dyn Server, up: &Up) -> Result<()> {
         let mut hup = signal(SignalKind::hangup())?;
         let mut nodes = Nodes::default();
         let started = tokio::select! {
-            started = start(up, &plans, &mut nodes) => started,
+            started = start(server, up, &plans, &mut nodes) => started,
             _ = term.recv() => Err(anyhow!("stopped")),
             _ = int.recv() => Err(anyhow!("stopped")),
             _ = hup.recv() => Err(anyhow!("stopped")),
