@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use arc_swap::ArcSwap;
-use muster_cluster::{Member, Role, Slot, State, Table};
+use muster_cluster::{Incarnation, Member, Role, Slot, State, Table};
 
 /// The members of the cluster and their slots, as this node has applied them.
 pub struct Membership {

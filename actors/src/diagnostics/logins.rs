@@ -253,7 +253,7 @@ pub struct LoginHistory {
 }
 
 impl LoginHistory {
-    pub(super) fn turn_on(&self, node: &str, days: u16) {
+    pub(crate) fn turn_on(&self, node: &str, days: u16) {
         if days > 0 {
             self.settings.get_or_init(|| (node.to_owned(), u64::from(days) * DAY_MILLIS));
         }

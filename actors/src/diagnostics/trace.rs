@@ -184,11 +184,11 @@ impl Tracer {
         self.running.load_full()
     }
 
-    pub(super) fn all(&self) -> Vec<Trace> {
+    pub(crate) fn all(&self) -> Vec<Trace> {
         self.all.lock().iter().map(|(trace, _)| trace.clone()).collect()
     }
 
-    pub(super) fn start(
+    pub(crate) fn start(
         &self,
         jid: &BareJid,
         (who, tenant): (&str, Option<&str>),
@@ -219,7 +219,7 @@ impl Tracer {
     }
 
     /// Adds traces, and ends those that have expired. The end of a trace wins over an older message about it.
-    pub(super) fn merge(&self, traces: Vec<Trace>, now: Timestamp) {
+    pub(crate) fn merge(&self, traces: Vec<Trace>, now: Timestamp) {
         self.update(&mut self.all.lock(), traces, now);
     }
 
@@ -254,7 +254,7 @@ impl Tracer {
     }
 
     /// `None`: this node does not know the trace.
-    pub(super) fn page(&self, id: &str, positions: &HashMap<u32, u64>) -> Option<TracePage> {
+    pub(crate) fn page(&self, id: &str, positions: &HashMap<u32, u64>) -> Option<TracePage> {
         let buffer = self.all.lock().iter().find(|(trace, _)| trace.id == id)?.1.clone();
         let (replaced, all) = &*buffer.events.lock();
         let (position, end) = (positions.get(&buffer.number).copied(), replaced + all.len() as u64);

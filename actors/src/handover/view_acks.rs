@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use jid::BareJid;
 use muster_cluster::map::{HashMap, HashSet};
-use muster_cluster::{Member, Role, Slot, State};
+use muster_cluster::{Role, Slot};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use jid::BareJid;
 use muster_cluster::map::{HashMap, HashSet};
-use muster_cluster::{Incarnation, Role, Slot, State};
+use muster_cluster::{Role, Slot};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 

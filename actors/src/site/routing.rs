@@ -130,7 +130,7 @@ impl NodeContext {
         };
         self.count_refused_entry(site, refusal);
         if let Some(error) = content.error(class, refusal.error(site, &self.options)) {
-            content.stanza().inspect(|stanza| self.tracer.refused_by_node(stanza, &error));
+            content.stanza().inspect(|stanza| self.diagnostics.tracer.refused_by_node(stanza, &error));
             self.route(error, delivery.for_effect(REFUSED, 0));
         }
         delivery.completion.settle();

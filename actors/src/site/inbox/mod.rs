@@ -321,7 +321,8 @@ impl InboxTask {
                 let copies = weight * COPIES_PER_ENTRY + entry.content.receivers().len();
                 paced = (paced.0 + weight, paced.1 + copies);
                 if paced.0 >= PACED_ENTRIES
-                    && let Some(admitted) = self.context.pace(std::mem::take(&mut paced).1 / COPIES_PER_UNIT)
+                    && let Some(admitted) =
+                        self.context.overload.pacer.pace(std::mem::take(&mut paced).1 / COPIES_PER_UNIT)
                 {
                     admitted.await;
                 }
