@@ -19,6 +19,10 @@ const MECHANISMS: &[(&str, &[&str], &str)] = &[
     // Steps.
 
     // Small tools.
+    ("ureq::", &["node/src/runtime/http_client/"], "`runtime::http_client`"),
+    ("HttpServer::new", &["node/src/http/server.rs"], "`http::server`"),
+    ("HttpService::build", &["node/src/http/server.rs"], "`http::server`"),
+    ("struct SiteToken", &[], "`JoinToken` with a `Purpose`"),
     ("field.values.first()", &[], "the readers of `Form`, or `Field::first`"),
     ("field.values[0]", &[], "the readers of `Form`, or `Field::first`"),
     ("PoisonError", &[], "the locks of parking_lot"),

@@ -11,7 +11,7 @@ use super::secret::{self, read_secret, trimmed};
 use super::sections::Sections;
 
 /// The maximum number of accepted keys. A datagram that cannot be decrypted costs one attempt for each.
-pub(super) const ACCEPTED_MAX: usize = 15;
+const ACCEPTED_MAX: usize = 15;
 /// The minimum length of the secret of `[auth]`, in bytes.
 pub(super) const AUTH_BYTES_MIN: usize = 16;
 /// The prefix of a value that is not printable.
@@ -36,48 +36,22 @@ impl KeyFile {
     }
 
     pub(crate) fn parse(bytes: Vec<u8>) -> Result<Self, String> {
-        let text = std::str::from_utf8(&bytes).unwrap_or_default();
-        let is_entry =
-            |line: &str| ["use ", "accept ", "auth "].iter().any(|word| line.trim().starts_with(word));
-        let file = if text.lines().any(is_entry) {
-            Self::parse_lines(text)?
-        } else {
-            let key = Secret(trimmed(bytes));
-            Self { primary: key.clone(), accepted: Vec::new(), auth: Some(key) }
-        };
-        if let Some(short) = file.keys().find(|key| key.0.len() < Keyring::KEY_BYTES_MIN) {
-            return Err(format!(
-                "has a key of {} bytes, fewer than {}",
-                short.0.len(),
-                Keyring::KEY_BYTES_MIN
-            ));
-        }
-        if file.accepted.len() > ACCEPTED_MAX {
-            return Err(format!(
-                "has more than {ACCEPTED_MAX} lines \"accept\"; remove keys that no node uses"
-            ));
-        }
-        file.auth.as_ref().map(|secret| ServerSecret::parse(&secret.0)).transpose()?;
-        Ok(file)
-    }
-
-    fn parse_lines(text: &str) -> Result<Self, String> {
-        let (mut primary, mut accepted, mut auth) = (None, Vec::new(), Vec::new());
-        for (index, line) in text.lines().map(str::trim).enumerate() {
-            match line.split_once(' ').map(|(word, value)| (word, decode(value.trim()))) {
-                _ if line.is_empty() || line.starts_with('#') => {}
-                Some(("use", Some(key))) if primary.is_none() => primary = Some(key),
-                Some(("accept", Some(key))) => accepted.push(key),
-                Some(("auth", Some(line))) => auth.push(line.0),
-                _ => return Err(format!("has an invalid or repeated entry in line {}", index + 1)),
+        let mut auth = Vec::new();
+        let mut accepted = match entries(&bytes, &["use ", "accept ", "auth "]) {
+            Some(text) => parse_ring(text, |word, line| (word == "auth").then(|| auth.push(line.0)))?,
+            None => {
+                auth.push(trimmed(bytes));
+                vec![Secret(auth[0].clone())]
             }
-        }
+        };
+        check_lengths(&accepted, Keyring::KEY_BYTES_MIN)?;
         let joined = auth.join(&b'\n');
         if auth.len() > 1 && ServerSecret::entries(&joined).is_none() {
             return Err("has a repeated entry \"auth\"".into());
         }
         let auth = (!auth.is_empty()).then_some(Secret(joined));
-        Ok(Self { primary: primary.ok_or("has no line \"use KEY\"")?, accepted, auth })
+        auth.as_ref().map(|secret| ServerSecret::parse(&secret.0)).transpose()?;
+        Ok(Self { primary: accepted.remove(0), accepted, auth })
     }
 
     /// All keys, the primary one first.
@@ -91,15 +65,12 @@ impl KeyFile {
 
     /// The content of the file.
     pub(crate) fn text(&self) -> String {
-        let accepted = self.accepted.iter().map(|key| ("accept", key));
-        let entries = [("use", &self.primary)].into_iter().chain(accepted);
         let auth = self
             .auth
             .as_ref()
             .map(|secret| ServerSecret::entries(&secret.0).map_or_else(|| encode(secret), str::to_owned));
         let auth = auth.iter().flat_map(|text| text.lines()).filter(|line| !line.trim().is_empty());
-        let keys = entries.map(|(word, value)| format!("{word} {}\n", encode(value)));
-        keys.chain(auth.map(|line| format!("auth {line}\n"))).collect()
+        ring_lines(self.keys()).chain(auth.map(|line| format!("auth {line}\n"))).collect()
     }
 }
 
@@ -130,6 +101,46 @@ pub(super) fn check(sections: &Sections, errors: &mut ConfigErrors) {
     }
 }
 
+/// The text of a file in which a line begins with one of these words. `None`: the file is one key.
+pub(super) fn entries<'a>(bytes: &'a [u8], words: &[&str]) -> Option<&'a str> {
+    let is_entry = |line: &str| words.iter().any(|word| line.trim().starts_with(word));
+    std::str::from_utf8(bytes).ok().filter(|text| text.lines().any(is_entry))
+}
+
+/// Returns the key in use, followed by the accepted ones. `other` takes each further entry, or refuses it with `None`.
+pub(super) fn parse_ring(
+    text: &str,
+    mut other: impl FnMut(&str, Secret) -> Option<()>,
+) -> Result<Vec<Secret>, String> {
+    let (mut used, mut keys) = (None, Vec::new());
+    for (index, line) in text.lines().map(str::trim).enumerate() {
+        match line.split_once(' ').and_then(|(word, value)| Some((word, decode(value.trim())?))) {
+            _ if line.is_empty() || line.starts_with('#') => {}
+            Some(("use", key)) if used.is_none() => used = Some(key),
+            Some(("accept", key)) => keys.push(key),
+            entry => entry
+                .and_then(|(word, value)| other(word, value))
+                .ok_or_else(|| format!("has an invalid or repeated entry in line {}", index + 1))?,
+        }
+    }
+    if keys.len() > ACCEPTED_MAX {
+        return Err(format!("has more than {ACCEPTED_MAX} lines \"accept\"; remove keys that no node uses"));
+    }
+    keys.insert(0, used.ok_or("has no line \"use KEY\"")?);
+    Ok(keys)
+}
+
+/// The lines that [`parse_ring`] reads.
+pub(super) fn ring_lines<'a>(keys: impl Iterator<Item = &'a Secret>) -> impl Iterator<Item = String> {
+    let words = ["use"].into_iter().chain(std::iter::repeat("accept"));
+    words.zip(keys).map(|(word, key)| format!("{word} {}\n", encode(key)))
+}
+
+pub(super) fn check_lengths(keys: &[Secret], bytes_min: usize) -> Result<(), String> {
+    let short = keys.iter().map(|key| key.0.len()).find(|bytes| *bytes < bytes_min);
+    short.map_or(Ok(()), |bytes| Err(format!("has a key of {bytes} bytes, fewer than {bytes_min}")))
+}
+
 pub(super) fn encode(value: &Secret) -> String {
     let is_printable = value.0.iter().all(u8::is_ascii_graphic) && !value.0.starts_with(ENCODED.as_bytes());
     match is_printable {
@@ -138,7 +149,7 @@ pub(super) fn encode(value: &Secret) -> String {
     }
 }
 
-pub(super) fn decode(value: &str) -> Option<Secret> {
+fn decode(value: &str) -> Option<Secret> {
     match value.strip_prefix(ENCODED) {
         Some(encoded) => BASE64.decode(encoded.as_bytes()).ok().map(Secret),
         None => Some(Secret(value.into())),

@@ -10,9 +10,8 @@ use serde::{Deserialize, Serialize};
 use super::config::Access;
 use super::nodes::{Affiliation, Change, Node, Nodes, StorageUsage, Subscription};
 use super::origins::Origins;
-use crate::hooks::State;
 use crate::options::Options;
-use crate::store::{Collection, FieldRange, Key, Query, Reply, Write, collection};
+use crate::store::{Collection, Key, Reply, Write, collection};
 
 crate::store::table! {
     /// The nodes of a service.

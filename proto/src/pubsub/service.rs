@@ -9,7 +9,7 @@ use jid::BareJid;
 use minidom::Element;
 
 use super::config::Config;
-use super::index::{self, Listing, Membership};
+use super::index::{Listing, Membership};
 use super::items::page_bytes_max;
 use super::machine::PubsubNode;
 use super::nodes::{Affiliation, Change, Nodes};
@@ -23,7 +23,7 @@ use crate::machine::{Effect, Machine, Step, store_error};
 use crate::ns;
 use crate::sasl::Hash;
 use crate::session::Order;
-use crate::stanza::{Condition, ErrorType, IqType, Kind, Stanza, StanzaError};
+use crate::stanza::{Condition, IqType, Kind, Stanza, StanzaError};
 use crate::store::{FieldRange, Key, Query, Reply, StoreError, collection};
 use crate::xml::{Build, el};
 

@@ -7,7 +7,7 @@ use super::{Change, Session};
 use crate::accounts::records;
 use crate::accounts::{Revocation, references};
 use crate::hooks::{Cx, Event, FeatureChange, State, States};
-use crate::machine::{Effect, Machine, SocketId, Step, ToSocket};
+use crate::machine::{Machine, SocketId, Step, ToSocket};
 use crate::pubsub::{self, Nodes};
 use crate::stanza::{PresenceType, Stanza};
 use crate::store::{Key, Query, Reply, collection};

@@ -2,7 +2,7 @@
 //!
 //! All submitted forms follow one rule. An omitted field keeps its setting (§3.5), and each reader of [`Form`] returns `None` for it.
 //! An empty field clears a text or a list (§3.6). `<field/>` and `<field><value/></field>` are both empty.
-//! A boolean, a choice or a number cannot be empty, so [`Form::boolean`] and [`Form::filled`] read an empty field as omitted.
+//! A boolean or a choice cannot be empty, so [`Form::boolean`] and [`Form::filled`] read an empty field as omitted.
 
 use jid::Jid;
 use minidom::Element;

@@ -153,8 +153,8 @@ impl Visit {
         // The account is read first. So a password that changes after the check of the session also stops the change.
         let found = self.system.providers().exists(&token.account).await?;
         let validity = self.shared.admin.sessions.check(self.system.providers(), &token, now()).await?;
-        let is_valid =
-            validity != Validity::Ended && api::require_active(&self.system, &token.account).is_ok();
+        let is_valid = validity != Validity::Ended
+            && self.system.options().unavailability(token.account.domain().as_str()).is_none();
         Ok(found.filter(|_| is_valid).map(|found| (token, found)))
     }
 

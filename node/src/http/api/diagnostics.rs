@@ -79,7 +79,7 @@ pub(super) async fn start(
     if !(1..=SECONDS_MAX).contains(&seconds) {
         return Err(ApiError::bad_request(format!("a trace can run for 1 to {SECONDS_MAX} seconds")));
     }
-    super::domains::require_active(&shared, jid.domain().as_str())?;
+    super::domains::require_active(shared.options(), jid.domain().as_str(), StatusCode::CONFLICT)?;
     let started =
         system.start_trace(&jid, (caller.name(), caller.tenant()), Duration::from_secs(seconds)).await;
     let trace = started.map_err(|error| ApiError::new(StatusCode::CONFLICT, error.to_string()))?;

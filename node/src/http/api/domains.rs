@@ -9,7 +9,7 @@ use muster_proto::authorization::{Scope, Target};
 use muster_proto::domains::DomainState;
 use muster_proto::lists::ListQuery;
 use muster_proto::machine::Read;
-use muster_proto::options::Domain;
+use muster_proto::options::{Domain, Options};
 use muster_proto::store::{Key, Reply, collection};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
@@ -136,9 +136,9 @@ fn require_all_scopes(caller: &Caller, shared: &Shared) -> Result<(), ApiError> 
     Scope::ALL.iter().all(has).then_some(()).ok_or_else(|| caller.forbidden(why))
 }
 
-/// Refuses a request that needs the memory or the work of the nodes for a domain that is suspended.
-pub(super) fn require_active(shared: &Shared, name: &str) -> Result<(), ApiError> {
-    shared.options().unavailability(name).map_or(Ok(()), |why| Err(ApiError::new(StatusCode::CONFLICT, why)))
+/// Refuses a request with `status` if the domain is suspended.
+pub(super) fn require_active(options: &Options, domain: &str, status: StatusCode) -> Result<(), ApiError> {
+    options.unavailability(domain).map_or(Ok(()), |why| Err(ApiError::new(status, why)))
 }
 
 fn listed(domain: &Domain) -> ListedDomain {

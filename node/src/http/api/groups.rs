@@ -270,7 +270,7 @@ pub(super) async fn list(
 ) -> ApiResult<GroupPage> {
     let system = system(&shared)?;
     let domain = hosted(&caller, &system, &domain)?;
-    super::domains::require_active(&shared, &domain)?;
+    super::domains::require_active(shared.options(), &domain, StatusCode::CONFLICT)?;
     let mut found =
         system.options().groups.search(&domain, &search.prefix, &search.after, search.limit() + 1);
     let next = search.cut(&mut found, |(id, ..)| id.clone());

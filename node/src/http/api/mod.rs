@@ -50,9 +50,7 @@ pub use accounts::NewAccount;
 pub(super) use error::ApiError;
 pub use error::Refusal;
 pub(crate) use messages::SentMessages;
-pub(super) use sessions::{
-    authenticate, begin_session, end_session, log_in_here, require_active, session_cookie,
-};
+pub(super) use sessions::{authenticate, begin_session, end_session, log_in_here, session_cookie};
 
 /// The path of the API.
 pub(crate) const PATH: &str = "/api/v1";

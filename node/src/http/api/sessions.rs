@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::caller::{Caller, Credential};
+use super::domains::require_active;
 use super::error::ApiError;
 use super::{ApiResult, Done, Scope};
 use crate::admin::rpc::{self, query_all};
@@ -160,7 +161,7 @@ pub(crate) async fn begin_session(
     site: Option<SiteId>,
 ) -> Result<SessionToken, ApiError> {
     let (system, account) = (shared.system().ok_or_else(ApiError::starting)?, attempt.account);
-    require_active(&system, account)?;
+    require_active(system.options(), account.domain().as_str(), StatusCode::FORBIDDEN)?;
     let token = SessionToken::new(account.clone()).through(site);
     let caller =
         Caller::new(Credential::Session(token.clone()), None, Scope::Read, shared.access.options.clone());
@@ -200,7 +201,7 @@ pub(crate) async fn authenticate(
     site: Option<SiteId>,
 ) -> Result<Credentials, ApiError> {
     let (account, peer) = (attempt.account, attempt.address);
-    require_active(system, account)?;
+    require_active(system.options(), account.domain().as_str(), StatusCode::FORBIDDEN)?;
     let record = |reason: &str, exists| system.record_login(attempt, LoginResult::Failed { reason, exists });
     let wait = system.login_attempt(peer, Some(account)).ok_or_else(|| {
         record(RATE_LIMITED, false);
@@ -223,12 +224,6 @@ pub(crate) async fn authenticate(
     })?;
     system.login_succeeded(peer, account);
     Ok(credentials)
-}
-
-/// Refuses an account whose domain is suspended.
-pub(crate) fn require_active(system: &System, account: &BareJid) -> Result<(), ApiError> {
-    let refusal = system.options().unavailability(account.domain().as_str());
-    refusal.map_or(Ok(()), |why| Err(ApiError::new(StatusCode::FORBIDDEN, why)))
 }
 
 fn wrong_credentials() -> ApiError {
