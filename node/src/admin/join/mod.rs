@@ -1,9 +1,9 @@
 //! Gives a new machine the credentials and the settings of the cluster, in exchange for a single-use token.
 //!
 //! The machine connects to the link listener of any node and sends a preamble. The node answers with one byte, and TLS begins.
-//! Then both exchange JSON: [`Hello`], [`Offer`], [`Claim`], [`Grant`]. Only the claim uses up the token.
+//! Then both exchange JSON: [`Proof`], [`Offer`], [`Claim`], [`Grant`]. Only the claim uses up the token.
 
-mod ledger;
+pub(crate) mod ledger;
 pub(crate) mod server;
 pub(crate) mod token;
 
@@ -19,7 +19,7 @@ use tokio::net::TcpStream;
 use tokio_openssl::SslStream;
 
 use crate::config::WrittenSettings;
-pub(crate) use ledger::{MINUTES_DEFAULT, create_token};
+pub(crate) use server::{MINUTES_DEFAULT, create_token};
 
 /// The answer to the preamble: TLS follows.
 pub(crate) const READY: u8 = b'+';
@@ -28,9 +28,9 @@ pub(crate) const RATE_LIMITED: u8 = b'L';
 /// The answer to the preamble: the node has no usable certificate authority.
 pub(crate) const UNAVAILABLE: u8 = b'U';
 
-/// Proves that the machine has a token.
-#[derive(Serialize, Deserialize)]
-pub(crate) struct Hello {
+/// Proves that the sender has a token.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Proof {
     /// The expiry of the token, in seconds since 1970.
     pub(crate) expires: u64,
     pub(crate) secret: [u8; token::SECRET_BYTES],

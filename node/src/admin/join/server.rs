@@ -13,6 +13,7 @@ use muster_cluster::{JOIN_PREAMBLE, NodeId, State};
 use muster_proto::audit;
 use muster_proto::token_bucket::{Rate, TokenBucket};
 use openssl::pkey::PKey;
+use openssl::sha::sha256;
 use openssl::ssl::{Ssl, SslAcceptor, SslMethod};
 use openssl::x509::X509;
 use serde::Serialize;
@@ -22,11 +23,17 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::time::timeout;
 use tokio_openssl::SslStream;
 
-use super::{Claim, Grant, Hello, Offer, RATE_LIMITED, READY, UNAVAILABLE, ledger, receive, send};
+use super::ledger::TokenRecord;
+use super::token::{JoinToken, Purpose};
+use super::{Claim, Grant, Offer, Proof, RATE_LIMITED, READY, UNAVAILABLE, receive, send};
 use crate::admin::AdminState;
 use crate::config::{Config, Store};
 use crate::runtime::credentials::{Credentials, authority, files};
 
+/// The default lifetime of a token, in minutes.
+pub(crate) const MINUTES_DEFAULT: u64 = 15;
+/// The maximum number of addresses in a token.
+const ADDRESSES_MAX: usize = 3;
 /// The maximum number of concurrent attempts, and of connections that wait for this task.
 const CONCURRENT_MAX: usize = 32;
 /// The rate limit for attempts from one address.
@@ -46,6 +53,36 @@ type Fallible<T> = Result<T, Box<dyn Error>>;
 
 /// Connections that the link listener has passed on.
 type Requests = mpsc::Receiver<std::net::TcpStream>;
+
+/// Creates a token for a node that is valid for so many minutes.
+pub(crate) async fn create_token(
+    system: &System,
+    credentials: &Credentials,
+    minutes: u64,
+) -> Result<JoinToken, String> {
+    let proof = Proof::new(minutes)?;
+    let authority = credentials.authority().and_then(|authority| Ok(authority.certificate.to_der()?));
+    let fingerprint = sha256(&authority.map_err(|error| error.to_string())?);
+    let mut members: Vec<_> = system.members().into_iter().map(|seen| seen.member).collect();
+    members.retain(|member| member.state == State::Up);
+    members.sort_by_key(|member| member.node.as_str() != credentials.config.node.id);
+    let addresses: Vec<_> =
+        members.iter().filter_map(|member| Some(member.link?.to_string())).take(ADDRESSES_MAX).collect();
+    if addresses.is_empty() {
+        return Err("no node is up yet. Wait until `muster cluster status` shows one".to_owned());
+    }
+    let record = TokenRecord::of(system, Some(credentials), &proof, None);
+    record.issue(None).await?;
+    audit!(
+        system.options(),
+        None,
+        "API token",
+        token = record.short_id(),
+        minutes,
+        "a join token was created"
+    );
+    Ok(JoinToken { purpose: Purpose::Node, proof, fingerprint, addresses })
+}
 
 /// Gives the administrators' state the credentials of the node, and returns the connections for [`serve`].
 pub(crate) fn attach(config: &Config, cluster: &mut muster_cluster::Config, state: &AdminState) -> Requests {
@@ -95,12 +132,12 @@ struct Attempt {
 
 impl Attempt {
     async fn run(&self, tcp: std::net::TcpStream) -> Fallible<()> {
-        let (mut stream, hello) =
+        let (mut stream, proof) =
             timeout(HELLO_TIME_MAX, self.handshake(TcpStream::from_std(tcp)?)).await??;
-        timeout(JOIN_TIME_MAX, self.exchange(&mut stream, &hello)).await?
+        timeout(JOIN_TIME_MAX, self.exchange(&mut stream, &proof)).await?
     }
 
-    async fn handshake(&self, mut tcp: TcpStream) -> Fallible<(SslStream<TcpStream>, Hello)> {
+    async fn handshake(&self, mut tcp: TcpStream) -> Fallible<(SslStream<TcpStream>, Proof)> {
         let mut preamble = [0; JOIN_PREAMBLE.len()];
         tcp.read_exact(&mut preamble).await?;
         if preamble != JOIN_PREAMBLE {
@@ -110,8 +147,8 @@ impl Attempt {
         tcp.write_u8(if session.is_ok() { READY } else { UNAVAILABLE }).await?;
         let mut stream = SslStream::new(session?, tcp)?;
         Pin::new(&mut stream).accept().await?;
-        let hello = receive(&mut stream, REQUEST_BYTES_MAX).await?;
-        Ok((stream, hello))
+        let proof = receive(&mut stream, REQUEST_BYTES_MAX).await?;
+        Ok((stream, proof))
     }
 
     /// TLS 1.3 with the certificate of this node. The chain has the certificate authority, whose fingerprint is in the token.
@@ -126,12 +163,13 @@ impl Attempt {
         Ok(Ssl::new(acceptor.build().context())?)
     }
 
-    async fn exchange(&self, stream: &mut SslStream<TcpStream>, hello: &Hello) -> Fallible<()> {
-        let (id, storage) = (ledger::token_id(&self.credentials.keyring, hello)?, self.system.storage());
-        let (token, peer) = (ledger::short(&id), self.peer);
+    async fn exchange(&self, stream: &mut SslStream<TcpStream>, proof: &Proof) -> Fallible<()> {
+        // Each use reads the key again, because a rotation can revoke the token meanwhile.
+        let record = || TokenRecord::of(&self.system, Some(&self.credentials), proof, None);
+        let (token, peer) = (record().short_id().to_owned(), self.peer);
         let mut marker = UploadMarker(None);
         let offer = async {
-            ledger::check(&*storage, &id, hello.expires).await?;
+            record().check().await?;
             self.offer(&mut marker)
         };
         answer(stream, offer.await).await?;
@@ -140,12 +178,7 @@ impl Attempt {
             .map_err(|_| format!("it has read the settings and left; the token {token} stays valid"))?;
         let grant = async {
             let grant = self.grant(&claim)?;
-            if ledger::token_id(&self.credentials.keyring, hello)? != id {
-                return Err(
-                    "a rotation has revoked the token. `muster cluster invite` prints a new one".into()
-                );
-            }
-            ledger::spend(&*storage, &id, hello.expires, &claim).await?;
+            record().spend(&claim.node, claim.link).await?;
             audit!(self.system.options(), None, "join token", %peer, token, member = claim.node, "a machine got the credentials of the cluster");
             Ok(grant)
         };

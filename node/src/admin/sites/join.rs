@@ -1,18 +1,23 @@
 //! Both sides of `muster site join`. The new site sends its token and a public key, and gets a certificate and the table.
 
+use std::sync::Arc;
+
 use muster_actors::{SiteJoinRequest, System};
 use muster_proto::site::greeting::SiteProfile;
 use muster_proto::site::homes::HomeCounts;
-use muster_proto::site::{SiteId, SiteTable};
+use muster_proto::site::{Site, SiteId, SiteTable};
 use muster_proto::store::{Key, Query, Reply, collection};
 use openssl::pkey::PKey;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::token::{SiteToken, TokenRecord};
 use super::{
     EXAMPLES_MAX, check_new_site, check_nodes, describe, local_names, next_serial, of_primary, stored_table,
+    token_record,
 };
+use crate::admin::AdminState;
+use crate::admin::join::Proof;
+use crate::admin::join::token::{JoinToken, Purpose};
 use crate::admin::users::Users;
 use crate::runtime::certificates::now;
 use crate::runtime::credentials::PemPair;
@@ -26,7 +31,7 @@ const ADMINISTRATORS_MAX: usize = 16;
 #[derive(Serialize, Deserialize)]
 struct Application {
     name: String,
-    secret: Vec<u8>,
+    proof: Proof,
     profile: SiteProfile,
     /// The table of a site that joins again for a new certificate.
     table: Option<SiteTable>,
@@ -44,35 +49,35 @@ struct Grant {
 }
 
 /// Answers the requests of joining clusters, one at a time.
-pub(super) async fn serve(system: System) {
+pub(super) async fn serve(system: System, state: Arc<AdminState>) {
     let mut requests = system.site_join_requests();
     while let Some(SiteJoinRequest { body, reply }) = requests.recv().await {
-        drop(reply.send(answer(&system, body).await));
+        drop(reply.send(answer(&system, &state, body).await));
     }
 }
 
-async fn answer(system: &System, body: Value) -> Result<Value, String> {
+async fn answer(system: &System, state: &AdminState, body: Value) -> Result<Value, String> {
     let application: Application = serde_json::from_value(body)
         .map_err(|_| "the primary site cannot read the request. Run the same version at both sites")?;
-    let storage = system.storage();
-    let (mut record, stored) = TokenRecord::find(&*storage, &application.name, &application.secret).await?;
+    let record = token_record(system, state, &application.proof, &application.name);
+    let site = record.check().await?.ok_or("the stored token names no site")?;
     let table = of_primary(stored_table(system).await?)?;
-    if let Err(why) = check_application(system, &table, &record, &application).await {
+    if let Err(why) = check_application(system, &table, &site, &application).await {
         tracing::warn!(site = application.name, "a cluster with a valid token was refused: {why}");
         return Err(why);
     }
     let Some(public_key) = &application.public_key else { return Ok(Value::Null) };
     let existing = table.find(&application.name);
-    let serial = next_serial(table.sites.iter().max_by_key(|site| site.certificate).unwrap_or(&record.site));
+    let serial = next_serial(table.sites.iter().max_by_key(|site| site.certificate).unwrap_or(&site));
     let credentials = SiteCredentials::load(system).await?;
     let key = PKey::public_key_from_pem(public_key.as_bytes()).map_err(describe)?;
     let certificate = credentials.signer()?.sign_site(&application.name, &key, serial);
     let certificate = text(certificate.and_then(|certificate| certificate.to_pem()).map_err(describe)?);
-    record.consume(&*storage, stored).await?;
+    record.spend(&application.name, None).await?;
     let mut me = SiteId::PRIMARY;
     let mut change = |table| {
         let mut table = of_primary(table)?;
-        me = table.find(&application.name).map_or_else(|| table.add(record.site.clone()), Ok)?;
+        me = table.find(&application.name).map_or_else(|| table.add(site.clone()), Ok)?;
         table.change(me, |site| {
             site.certificate = serial;
             // An empty store replaces the earlier one, as in a recovery.
@@ -92,7 +97,7 @@ async fn answer(system: &System, body: Value) -> Result<Value, String> {
 async fn check_application(
     system: &System,
     table: &SiteTable,
-    record: &TokenRecord,
+    site: &Site,
     application: &Application,
 ) -> Result<(), String> {
     let name = &application.name;
@@ -101,7 +106,7 @@ async fn check_application(
         .check(table.name(table.me), &application.profile, name)
         .map_err(|refusal| refusal.text)?;
     match (table.find(name), &application.table) {
-        (None, None) => check_new_site(system, table, &record.site).await,
+        (None, None) => check_new_site(system, table, site).await,
         (Some(id), None) => match system.options().sites.homes().counts(id) {
             HomeCounts { accounts: 0, rooms: 0 } => Ok(()),
             HomeCounts { accounts, rooms } => Err(format!(
@@ -125,17 +130,20 @@ pub(crate) async fn join(
     config: &crate::config::Sites,
     token: &str,
 ) -> Result<Vec<String>, String> {
-    let token: SiteToken = token.parse()?;
+    let token: JoinToken = token.parse()?;
+    let Purpose::Site { name, primary } = &token.purpose else {
+        return Err("this token is for a node. Use it with `muster join`".into());
+    };
     check_nodes(system)?;
     let table = stored_table(system).await?;
     let administrators = if table.is_none() { unused_administrators(system).await? } else { Vec::new() };
-    let addresses = config.addresses.get(&token.primary).unwrap_or(&token.addresses);
+    let addresses = config.addresses.get(primary).unwrap_or(&token.addresses);
     let apply = async |public_key| {
-        let (name, secret, profile) = (token.name.clone(), token.secret.to_vec(), system.site_profile());
-        let application = Application { name, secret, profile, table: table.clone(), public_key };
+        let (name, proof, profile) = (name.clone(), token.proof, system.site_profile());
+        let application = Application { name, proof, profile, table: table.clone(), public_key };
         SiteJoinRequest::send(
             addresses,
-            &token.certificate,
+            &token.fingerprint,
             serde_json::to_value(application).map_err(describe)?,
         )
         .await
@@ -148,9 +156,8 @@ pub(crate) async fn join(
     let Grant { table: granted, authority, certificate, serial } =
         serde_json::from_value(grant).map_err(describe)?;
     let own = PemPair { certificate, key: text(key.private_key_to_pem_pkcs8().map_err(describe)?) };
-    let again = |error: String| {
-        format!("{error}. Run `muster site add {}` at the primary site, and join again", token.name)
-    };
+    let again =
+        |error: String| format!("{error}. Run `muster site add {name}` at the primary site, and join again");
     SiteCredentials { authority, authority_key: None, own, serial, next: None }
         .store(system)
         .await

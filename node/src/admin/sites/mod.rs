@@ -3,7 +3,6 @@
 pub(crate) mod join;
 pub(crate) mod rotation;
 pub(crate) mod status;
-mod token;
 
 use std::fmt::Display;
 use std::sync::Arc;
@@ -22,16 +21,17 @@ use openssl::x509::X509;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::admin::AdminState;
+use crate::admin::join::Proof;
+use crate::admin::join::ledger::{self, TokenRecord};
+use crate::admin::join::token::{JoinToken, Purpose};
 use crate::config::Config;
 use crate::runtime::certificates::now;
 use crate::runtime::domains::StoredDomains;
-use crate::runtime::sites::SiteRuntime;
 use crate::runtime::sites::credentials::SiteCredentials;
-use token::{SiteToken, TokenRecord};
 
-/// The default and the maximum lifetime of a token, in minutes.
+/// The default lifetime of a token, in minutes.
 pub(crate) const MINUTES_DEFAULT: u64 = 60;
-const MINUTES_MAX: u64 = 24 * 60;
 /// The number of addresses that an error names.
 const EXAMPLES_MAX: usize = 5;
 const NO_SITE: &str = "this cluster is no site yet. To make it the primary site, run: \
@@ -78,10 +78,10 @@ fn describe(error: impl Display) -> String {
 }
 
 /// Starts the tasks of a site. Ends the node, and returns the reason, when the site must stop.
-pub(crate) async fn run(system: &System, config: &Config, runtime: &Arc<SiteRuntime>) -> String {
-    runtime.start(system, config);
+pub(crate) async fn run(system: &System, config: &Config, state: &Arc<AdminState>) -> String {
+    state.site.start(system, config);
     if system.options().sites.is_primary() {
-        actix_rt::spawn(join::serve(system.clone()));
+        actix_rt::spawn(join::serve(system.clone(), state.clone()));
     }
     let reason = system.site_stopped().await;
     system.storage().close().await;
@@ -147,11 +147,12 @@ pub(crate) async fn init(system: &System, description: &SiteDescription) -> Resu
 }
 
 /// Creates the token for a site, and returns it with its expiry. An existing site gets its new addresses at once.
-pub(crate) async fn add(system: &System, description: &SiteDescription) -> Result<(String, u64), String> {
-    let minutes = description.minutes.unwrap_or(MINUTES_DEFAULT);
-    if !(1..=MINUTES_MAX).contains(&minutes) {
-        return Err(format!("the lifetime of a token must be 1 to {MINUTES_MAX} minutes"));
-    }
+pub(crate) async fn add(
+    system: &System,
+    state: &AdminState,
+    description: &SiteDescription,
+) -> Result<(String, u64), String> {
+    let proof = Proof::new(description.minutes.unwrap_or(MINUTES_DEFAULT))?;
     let table = of_primary(stored_table(system).await?)?;
     let id = table.find(&description.name);
     let entry = description.entry(id.and_then(|id| table.get(id)))?;
@@ -172,16 +173,18 @@ pub(crate) async fn add(system: &System, description: &SiteDescription) -> Resul
     let credentials = SiteCredentials::load(system).await?;
     let digest = X509::from_pem(credentials.own.certificate.as_bytes())
         .and_then(|it| it.digest(MessageDigest::sha256()));
-    let token = SiteToken {
-        certificate: digest.map_err(describe)?[..].try_into().map_err(describe)?,
-        secret: rand::random(),
-        name: entry.name.clone(),
-        primary: table.name(SiteId::PRIMARY).to_owned(),
+    let token = JoinToken {
+        fingerprint: digest.map_err(describe)?[..].try_into().map_err(describe)?,
+        proof,
+        purpose: Purpose::Site { name: entry.name.clone(), primary: table.name(SiteId::PRIMARY).into() },
         addresses: table.own().map(|site| site.addresses.clone()).unwrap_or_default(),
     };
-    let expires = now() + minutes * 60;
-    TokenRecord::issue(&*system.storage(), entry, &token.secret, expires).await?;
-    Ok((token.to_string(), expires))
+    token_record(system, state, &proof, &entry.name).issue(Some(&entry)).await?;
+    Ok((token.to_string(), proof.expires))
+}
+
+fn token_record(system: &System, state: &AdminState, proof: &Proof, site: &str) -> TokenRecord {
+    TokenRecord::of(system, state.credentials.get().map(Arc::as_ref), proof, Some(site))
 }
 
 /// Checks that the prefix of a new site is free.
@@ -284,7 +287,7 @@ pub(crate) async fn remove(
         ));
     }
     let backlog_entries = system.site_backlog(id).await.entries;
-    TokenRecord::revoke(&*system.storage(), name).await?;
+    ledger::revoke(&*system.storage(), name).await?;
     let mut change = |table| {
         let mut table = of_primary(table)?;
         table.change(id, |site| site.is_removed = true);

@@ -41,7 +41,7 @@ impl Connection {
         let runtime =
             tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(to_failure)?;
         let mut problems = String::new();
-        for peer in token.addresses.iter().copied() {
+        for peer in token.addresses.iter().filter_map(|address| address.parse().ok()) {
             let attempt = runtime.block_on(async { timeout(CONNECT_TIME_MAX, connect(peer, token)).await });
             match attempt
                 .unwrap_or_else(|_| Err("no answer. Check that the firewall allows this TCP port".into()))
@@ -83,13 +83,13 @@ async fn connect(
         Ok(READY) => {}
         Ok(RATE_LIMITED) => return Err("too many attempts. Try again in a minute".into()),
         Ok(UNAVAILABLE) => return Err("this node cannot issue certificates. Its log has the reason".into()),
-        _ => return Err("this is not a node, or it is busy, or it runs an older version".into()),
+        _ => return Err("this is not a node, or it is busy".into()),
     }
     let mut context = SslContext::builder(SslMethod::tls_client())?;
     context.set_min_proto_version(Some(SslVersion::TLS1_3))?;
     let mut stream = SslStream::new(Ssl::new(&context.build())?, tcp)?;
     Pin::new(&mut stream).connect().await?;
-    if !is_certified(stream.ssl(), &token.authority) {
+    if !is_certified(stream.ssl(), &token.fingerprint) {
         let why = "its certificate is not from the certificate authority that the token names. Either the certificates \
                    were rotated after `muster cluster invite`, or another machine intercepts the connection";
         return Err(why.into());

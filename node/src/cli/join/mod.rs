@@ -18,8 +18,8 @@ use super::init::files::{NewFile, Transaction};
 use super::owner::Owner;
 use super::user::with_store;
 use super::{Failure, to_failure};
-use crate::admin::join::token::JoinToken;
-use crate::admin::join::{Claim, Grant, Hello, Offer};
+use crate::admin::join::token::{JoinToken, Purpose};
+use crate::admin::join::{Claim, Grant, Offer};
 use crate::config::{Config, KeyFile};
 use crate::runtime::credentials::files::{self, PUBLIC, SECRET};
 use crate::runtime::credentials::{PemPair, authority};
@@ -76,7 +76,10 @@ impl Join {
         if text == "-" {
             text = std::io::stdin().lines().next().transpose().map_err(to_failure)?.unwrap_or_default();
         }
-        text.parse().map_err(to_failure)
+        match text.parse().map_err(to_failure)? {
+            token @ JoinToken { purpose: Purpose::Node, .. } => Ok(token),
+            _ => Err(to_failure("this token is for a site. Use it with `muster site join`")),
+        }
     }
 }
 
@@ -126,7 +129,7 @@ pub(super) fn run(options: &Join) -> Result<(), Failure> {
 /// Connects to a node, and shows the token without using it up.
 fn connect(token: &JoinToken) -> Result<(Connection, Offer), Failure> {
     let mut connection = Connection::open(token)?;
-    let offer = connection.request(&Hello { expires: token.expires, secret: token.secret })?;
+    let offer = connection.request(&token.proof)?;
     Ok((connection, offer))
 }
 

@@ -119,7 +119,7 @@ async fn wait_for_homes(system: &System, command_receiver: &mut CommandReceiver)
 async fn run_site(system: &System, config: &Config, shared: &Arc<Shared>) -> String {
     drop(system.watch_site_table().wait_for(Option::is_some).await);
     actix_rt::spawn(http::forwarding::serve(system.site_calls(), system.clone(), shared.clone()));
-    crate::admin::sites::run(system, config, &shared.admin.site).await
+    crate::admin::sites::run(system, config, &shared.admin).await
 }
 
 /// Answers the requests of the administration, until the result is dropped.

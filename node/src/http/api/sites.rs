@@ -72,7 +72,8 @@ pub(super) async fn add(
     shared: Data<Shared>,
     site: Json<SiteDescription>,
 ) -> Created<IssuedSiteToken> {
-    let (token, expires) = sites::add(&authorised(&caller, &shared)?, &site).await.map_err(conflict)?;
+    let (token, expires) =
+        sites::add(&authorised(&caller, &shared)?, &shared.admin, &site).await.map_err(conflict)?;
     Ok(WithStatus(IssuedSiteToken { token, expires }))
 }
 
