@@ -1,7 +1,6 @@
 //! vCards (XEP-0054): one XML document per account. It is a view of the vCard4 (XEP-0292), the nickname (XEP-0172) and the avatar
 //! (XEP-0084), and a reader gets the parts that these nodes allow. See [`super::conversion`].
 
-use bytes::Bytes;
 use jid::BareJid;
 use minidom::Element;
 use muster_proto::codecs::to_xml;
@@ -10,7 +9,7 @@ use muster_proto::hooks::{AddressKind, Cx, Feature, Hooks, IqAnswer, NodeChange,
 use muster_proto::ns;
 use muster_proto::profile::VCARD;
 use muster_proto::pubsub::{Edit, Node};
-use muster_proto::stanza::{Condition, Facts, Payload, Stanza, StanzaError};
+use muster_proto::stanza::{Condition, Stanza, StanzaError};
 use muster_proto::store::Write;
 use muster_proto::xml::{Build, el};
 
@@ -156,15 +155,6 @@ fn read(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError> {
         }
     });
     Ok(IqAnswer::Deferred)
-}
-
-/// The stored document is spliced into the answer: it need not be parsed again.
-pub(crate) fn result(iq: &Stanza, stored: Bytes) -> Stanza {
-    let mut result = iq.result(None);
-    result.inner = stored;
-    result.facts = Facts::OTHER;
-    result.payload = Some(Payload { ns: ns::VCARD.into(), name: "vCard".into() });
-    result
 }
 
 /// Replaces the vCard (§3.2). A vCard without any text deletes the whole profile, also what only newer formats can express.

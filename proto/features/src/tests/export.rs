@@ -1,26 +1,15 @@
 //! Accounts as files (XEP-0227).
 
-use muster_proto::archive::ARCHIVE;
-use muster_proto::profile::VCARD;
 use muster_proto::export::*;
 use muster_proto::machine::Timestamp;
-use muster_proto::store::{Key, Page, Query, Reply};
-use muster_proto::{BareJid, ns, xml};
+use muster_proto::store::Page;
+use muster_proto::{BareJid, archive, ns, xml};
 
 use crate::account::export::{Receiver, contents};
 use crate::testing::World;
 
 fn stored(world: &World, account: &str) -> Stored {
-    let query = |name| match name {
-        VCARD.name => Query::Document(Key::new(name, account)),
-        _ => Query::Map(Key::new(name, account)),
-    };
-    let fields = |name| match world.store.query(&query(name)).unwrap() {
-        Reply::Document(Some(document)) => vec![(String::new(), document)],
-        Reply::Map(fields) => fields,
-        other => panic!("{other:?}"),
-    };
-    COLLECTIONS.into_iter().map(|name| (name, fields(name))).collect()
+    muster_proto::testing::finish(Stored::read(&world.store, &account.parse().unwrap())).unwrap()
 }
 
 #[test]
@@ -37,18 +26,14 @@ fn an_account_is_written_as_xep_0227_says() {
         world.says(romeo, &format!("<iq type='set' id='i'>{iq}</iq>"));
     }
     world.says(romeo, "<message to='juliet@capulet.lit' type='chat'><body>Ay &lt;me&gt;</body></message>");
-    let ask = |query| world.store.query(&query).unwrap();
-    let key = |name| Key::new(name, "romeo@montague.lit");
-    let [host, user] = [host("montague.lit"), user(&BareJid::new("romeo@montague.lit").unwrap())];
+    let account = BareJid::new("romeo@montague.lit").unwrap();
+    let [host, user] = [host("montague.lit"), user(&account)];
     let mut document = [DOCUMENT[0], &host[0], &user[0]].concat();
     document.extend(contents(stored(&world, "romeo@montague.lit"), Receiver::User, Timestamp(0)));
-    let Reply::Page(messages) =
-        ask(Query::Page(key(ARCHIVE.name), Page { limit: 9, ..Page::default() }))
-    else {
-        panic!("no page")
-    };
+    let messages =
+        world.store.select(archive::ARCHIVE.raw().page(&account, Page { limit: 9, ..Page::default() }));
     document.extend_from_slice(ARCHIVE[0]);
-    messages.iter().for_each(|(id, xml)| document.extend(archived(*id, xml)));
+    messages.iter().for_each(|(id, xml)| document.extend(archived(&account, *id, xml)));
     document.extend_from_slice(ARCHIVE[1]);
     document.extend([&user[1], &host[1], DOCUMENT[1]].concat());
     let text = String::from_utf8(document.clone()).unwrap();

@@ -3,6 +3,7 @@
 mod binding;
 mod budget;
 mod component;
+mod damage;
 mod managed;
 mod messages;
 mod negotiation;
