@@ -238,8 +238,7 @@ mod tests {
 
     #[test]
     fn credit_follows_the_delay_and_expires() {
-        let pacer = Pacer::new(2);
-        let round = &mut *bulk.lock();
+        let round = &mut BulkRound::new(2);
         let now = round.began;
         assert_eq!(spend(round, now), CREDIT_INITIAL);
         (0..30).for_each(|_| assert!(!round.next(Duration::ZERO, now)));
@@ -254,8 +253,7 @@ mod tests {
 
     #[test]
     fn each_round_admits_the_next_producer_whatever_its_cost() {
-        let pacer = Pacer::new(1);
-        let round = &mut *bulk.lock();
+        let round = &mut BulkRound::new(1);
         let now = round.began;
         spend(round, now);
         let mut producers = [1_000, 1, 1].map(|cost| round.acquire(cost, now + WAIT_MAX).unwrap());
