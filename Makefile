@@ -490,7 +490,7 @@ endif
 
 .PHONY: bench
 bench: $(if $(MUSTER),,build) needs-postgres needs-peers ## Measure Muster beside a bare relay and PEERS="ejabberd prosody"; CASES=real-use,chat RUNS=3 TIME=1.2 USERS=200 IDLE=2000 ARCHIVE=100000 HOSTED=100 MUSTER=
-	cargo build --release --locked -p muster-chaos
+	cargo build --release --locked -p muster-bench
 	@$(TARGET)/release/muster-bench compare --muster $(or $(MUSTER),$(RELEASE)) --runs $(RUNS) --seconds $(TIME) --users $(or $(USERS),200) --idle $(IDLE) \
 	  --archive $(ARCHIVE) --domains $(HOSTED) $(if $(CASES),--cases $(CASES)) $(addprefix --servers ,$(BENCH_SERVERS))
 
@@ -550,12 +550,12 @@ bench-growth: $(if $(MUSTER),,build) ## Lists, searches and subscriptions with S
 
 .PHONY: bench-sites
 bench-sites: needs-redis $(if $(MUSTER),,build) ## Latency, throughput and memory of two sites beside their aims; MUSTER= names the binary, OTHER= an older one to compare with
-	cargo build --release --locked -p muster-chaos --bin muster-bench
+	cargo build --release --locked -p muster-bench
 	@$(TARGET)/release/muster-bench sites --muster $(or $(MUSTER),$(RELEASE)) $(if $(OTHER),--other $(OTHER))
 
 .PHONY: bench-million
 bench-million: build ## Hold N=1020000 sessions in one domain, messages flowing for MINUTES=5, then kill a node
-	cargo build --release --locked -p muster-chaos
+	cargo build --release --locked -p muster-bench
 	@$(TARGET)/release/muster-bench million --muster $(RELEASE) --sessions $(N) --minutes $(MINUTES) --rate $(RATE)
 
 CARGO_DENY := $(or $(shell command -v cargo-deny),$(TOOLS)/bin/cargo-deny)

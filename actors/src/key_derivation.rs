@@ -109,15 +109,3 @@ fn a_login_that_waits_does_no_work_after_a_suspension() {
     give_turn.send(()).unwrap();
     assert!(login.now_or_never().unwrap().is_err());
 }
-
-/// Prints the figure of `docs/storage.md`.
-#[test]
-#[ignore = "measures; proves nothing"]
-fn cost() {
-    const COUNT: u32 = 300;
-    let start = std::time::Instant::now();
-    for _ in 0..COUNT {
-        derive("wherefore art thou", sasl::ITERATIONS).unwrap();
-    }
-    println!("keys of one password: {:.2?}", start.elapsed() / COUNT);
-}

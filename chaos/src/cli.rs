@@ -7,8 +7,8 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 use clap::{Args, Parser, Subcommand};
+use muster_testbed::Store;
 
-use crate::testbed::Store;
 use crate::trial::{self, Plan, TrialPaths};
 use crate::{faults, invariants, self_test, traffic, verdict};
 

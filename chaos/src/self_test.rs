@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use anyhow::Context;
+use muster_testbed::Store;
 
-use crate::testbed::Store;
 use crate::trial::{self, Plan, TrialPaths};
 use crate::verdict;
 

@@ -26,22 +26,11 @@ use std::os::unix::fs::PermissionsExt;
 use std::time::{Duration, Instant};
 
 use muster::{Config, Node, Running};
+use muster_kit::client::Client;
+use muster_kit::{eventually, free_address, free_port};
 use serde_json::{Value, json};
 
 const PATIENCE: Duration = Duration::from_secs(60);
-
-/// Repeats a check until it gives a value. Its error describes what it has seen.
-fn eventually<T>(mut check: impl FnMut() -> Result<T, String>) -> T {
-    let start = Instant::now();
-    loop {
-        match check() {
-            Ok(value) => return value,
-            Err(seen) => assert!(start.elapsed() < PATIENCE, "{seen}"),
-        }
-        // The API has a rate limit.
-        std::thread::sleep(Duration::from_millis(25));
-    }
-}
 
 struct Api {
     running: Option<Running>,
@@ -71,7 +60,7 @@ impl Api {
 
     fn with_environment(sections: &str, environment: &[(String, String)]) -> Self {
         let folder = tempfile::tempdir().unwrap();
-        let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+        let address = free_address();
         let tokens = folder.path().join("tokens");
         std::fs::write(&tokens, "grafana read 0123456789abcdef\n").unwrap();
         std::fs::set_permissions(&tokens, std::fs::Permissions::from_mode(0o600)).unwrap();

@@ -11,6 +11,9 @@ use std::time::{Duration, Instant};
 
 use muster::config::Kind;
 use muster::{Command, Config, Node};
+use muster_kit::client::Client;
+use muster_kit::client::pipe::Tls;
+use muster_kit::{free_address, wait_until};
 use openssl::pkey::PKey;
 use openssl::ssl::{SslConnector, SslMethod, SslStream, SslVerifyMode};
 use openssl::x509::X509;
@@ -68,15 +71,13 @@ fn write(folder: &Path, name: &str, text: &str) {
 }
 
 fn config(folder: &Path) -> Config {
-    // Held until it is written down; a test is over before another program could want it.
-    let free = || TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let text = format!(
         "[node]\ndata = \"data\"\n[storage]\npath = \"db\"\n[[domain]]\nname = \"capulet.lit\"\n\
          [[listener]]\nkind = \"client\"\naddress = \"{}\"\ntls = \"direct\"\n\
          [[listener]]\nkind = \"http\"\naddress = \"{}\"\n\
          [tls]\ncertificate = \"tls.crt\"\nkey = \"tls.key\"\nclient_ca = \"ca.pem\"\nreload_seconds = 1\n",
-        free(),
-        free()
+        free_address(),
+        free_address()
     );
     std::fs::write(folder.join("muster.toml"), text).unwrap();
     Config::load(&folder.join("muster.toml")).unwrap()
@@ -101,26 +102,8 @@ fn served(address: SocketAddr) -> X509 {
 
 /// Logs in with EXTERNAL. Returns the offered mechanisms and the result.
 fn external(address: SocketAddr, certificate: Option<&(String, String)>) -> (bool, bool) {
-    let mut stream = connect(address, certificate);
-    let mut talk = |say: &str, until: &[&str]| {
-        stream.write_all(say.as_bytes()).unwrap();
-        let mut heard = String::new();
-        while !until.iter().any(|end| heard.contains(end)) {
-            let mut bytes = [0; 4096];
-            let count = stream.read(&mut bytes).unwrap();
-            assert!(count > 0, "the stream ended: {heard}");
-            heard.push_str(std::str::from_utf8(&bytes[..count]).unwrap());
-        }
-        heard
-    };
-    let features = talk(
-        "<stream:stream xmlns='jabber:client' xmlns:stream='http://etherx.jabber.org/streams' to='capulet.lit' version='1.0'>",
-        &["</stream:features>"],
-    );
-    let answer = talk(
-        "<auth xmlns='urn:ietf:params:xml:ns:xmpp-sasl' mechanism='EXTERNAL'>=</auth>",
-        &["<success", "</failure>"],
-    );
+    let mut client = Client::new(Box::new(Tls(connect(address, certificate))), Default::default());
+    let (features, answer) = (client.features("to='capulet.lit'"), client.sasl("EXTERNAL", ""));
     (features.contains("EXTERNAL"), answer.contains("<success"))
 }
 
@@ -136,13 +119,7 @@ fn a_certificate_is_taken_up_on_sighup_and_on_change_and_a_wrong_one_is_not() {
     assert!(running.wait_until_ready(Duration::from_secs(20)));
     let address = running.addresses(Kind::Client)[0];
     assert_eq!(served(address), first);
-    let comes = |certificate: &X509| {
-        let deadline = Instant::now() + Duration::from_secs(20);
-        while served(address) != *certificate {
-            assert!(Instant::now() < deadline, "the certificate is not taken up");
-            std::thread::sleep(Duration::from_millis(20));
-        }
-    };
+    let comes = |certificate: &X509| wait_until(|| served(address) == *certificate);
 
     let second = x509(authority.server(folder.path()));
     running.send(Command::Reload);

@@ -8,11 +8,12 @@ use std::time::Duration;
 
 use muster::config::Kind;
 use muster::{Config, Node};
+use muster_kit::free_address;
 
 #[test]
 fn a_store_that_nobody_has_used_is_reachable() {
     let folder = tempfile::tempdir().unwrap();
-    let free = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let free = free_address();
     let text = format!(
         "[node]\ndata = {:?}\n[[domain]]\nname = \"localhost\"\n[storage]\npath = {:?}\n\
          [[listener]]\nkind = \"http\"\naddress = \"{free}\"\n",
@@ -35,14 +36,13 @@ fn a_store_that_nobody_has_used_is_reachable() {
 #[test]
 fn probes_are_answered_whatever_else_is_connected() {
     let folder = tempfile::tempdir().unwrap();
-    let free = || TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let text = format!(
         "[node]\ndata = {:?}\n[[domain]]\nname = \"localhost\"\n[storage]\npath = {:?}\n\
          [[listener]]\nkind = \"http\"\naddress = \"{}\"\n[[listener]]\nkind = \"health\"\naddress = \"{}\"\n",
         folder.path(),
         folder.path().join("db"),
-        free(),
-        free()
+        free_address(),
+        free_address()
     );
     let config = Config::parse(&folder.path().join("muster.toml"), &text, &[]).unwrap();
     let running = Node::start(config).unwrap();

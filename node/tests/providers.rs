@@ -13,6 +13,7 @@ use jid::BareJid;
 use muster::config::Kind;
 use muster::{Config, Node, Running};
 use muster_actors::Accounts;
+use muster_kit::client::Client;
 use muster_proto::accounts::Selection;
 use muster_proto::sasl::Credentials;
 use muster_proto::store::{FieldRange, StoreError};
@@ -75,79 +76,51 @@ fn start(data: &std::path::Path, directory: Arc<Directory>) -> Running {
     running
 }
 
-struct Client(TcpStream);
+/// Opens a stream with these attributes. Returns its features, too.
+fn open(node: &Running, attributes: &str) -> (Client, String) {
+    let mut client = Client::connect(node.addresses(Kind::Client)[0]);
+    let features = client.features(attributes);
+    (client, features)
+}
 
-impl Client {
-    fn connect(node: &Running) -> Self {
-        let tcp = TcpStream::connect(node.addresses(Kind::Client)[0]).unwrap();
-        tcp.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
-        Self(tcp)
-    }
+/// Connects and tries PLAIN. Returns the answer, too.
+fn authenticate(node: &Running, user: &str, password: &str) -> (Client, String) {
+    let mut client = open(node, &format!("to='{DOMAIN}'")).0;
+    let answer = client.sasl("PLAIN", &format!("\0{user}\0{password}"));
+    (client, answer)
+}
 
-    /// Sends text, and reads until the answer contains one of `ends`.
-    fn ask(&mut self, text: &str, ends: &[&str]) -> String {
-        self.0.write_all(text.as_bytes()).unwrap();
-        let mut heard = String::new();
-        while !ends.iter().any(|end| heard.contains(end)) {
-            let mut bytes = [0; 4096];
-            let count = self.0.read(&mut bytes).unwrap();
-            assert!(count > 0, "the stream ended after {heard}");
-            heard += &String::from_utf8_lossy(&bytes[..count]);
-        }
-        heard
-    }
+fn log_in(node: &Running, user: &str) -> Client {
+    let (mut client, answer) = authenticate(node, user, PASSWORD);
+    assert!(answer.contains("<success"), "{answer}");
+    client.features(&format!("to='{DOMAIN}'"));
+    assert!(set(&mut client, "<bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'/>").contains("<jid>"));
+    client
+}
 
-    /// Opens a stream with these attributes, and returns its features.
-    fn open(&mut self, attributes: &str) -> String {
-        let namespaces = "xmlns='jabber:client' xmlns:stream='http://etherx.jabber.org/streams'";
-        self.ask(&format!("<stream:stream {namespaces} version='1.0' {attributes}>"), &["</stream:features>"])
-    }
-
-    /// Connects and tries PLAIN. Returns the answer, too.
-    fn authenticate(node: &Running, user: &str, password: &str) -> (Self, String) {
-        let mut client = Self::connect(node);
-        client.open(&format!("to='{DOMAIN}'"));
-        let message = STANDARD.encode(format!("\0{user}\0{password}"));
-        let auth =
-            format!("<auth xmlns='urn:ietf:params:xml:ns:xmpp-sasl' mechanism='PLAIN'>{message}</auth>");
-        let answer = client.ask(&auth, &["<success", "</failure>"]);
-        (client, answer)
-    }
-
-    fn log_in(node: &Running, user: &str) -> Self {
-        let (mut client, answer) = Self::authenticate(node, user, PASSWORD);
-        assert!(answer.contains("<success"), "{answer}");
-        client.open(&format!("to='{DOMAIN}'"));
-        assert!(client.set("<bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'/>").contains("<jid>"));
-        client
-    }
-
-    fn set(&mut self, payload: &str) -> String {
-        self.ask(
-            &format!("<iq type='set' id='1' to='{DOMAIN}'>{payload}</iq>"),
-            &["</iq>", "type='result'/>"],
-        )
-    }
+fn set(client: &mut Client, payload: &str) -> String {
+    client.ask(&format!("<iq type='set' id='1' to='{DOMAIN}'>{payload}</iq>"), &["</iq>", "type='result'/>"])
 }
 
 #[test]
 fn users_of_a_directory_log_in_with_plain_and_exchange_messages() {
     let data = tempfile::tempdir().unwrap();
     let node = start(data.path(), Arc::default());
-    assert!(Client::connect(&node).open("to='capulet.lit'").contains(">SCRAM-SHA-256<"));
+    assert!(open(&node, "to='capulet.lit'").1.contains(">SCRAM-SHA-256<"));
     for from in ["", "from='juliet@company.example'", "from='paris@company.example'"] {
-        let features = Client::connect(&node).open(&format!("to='{DOMAIN}' {from}"));
+        let features = open(&node, &format!("to='{DOMAIN}' {from}")).1;
         assert!(features.contains(">PLAIN<") && !features.contains("SCRAM"), "{features}");
     }
     for (user, password) in [("juliet", "wrong"), ("paris", PASSWORD)] {
-        assert!(Client::authenticate(&node, user, password).1.contains("<not-authorized"), "{user}");
+        assert!(authenticate(&node, user, password).1.contains("<not-authorized"), "{user}");
     }
-    let mut juliet = Client::log_in(&node, "juliet");
+    let mut juliet = log_in(&node, "juliet");
     let message = |to: &str| format!("<message type='chat' to='{to}@{DOMAIN}'><body>Hello</body></message>");
     assert!(juliet.ask(&(message("romeo") + &message("paris")), &["</message>"]).contains("from='paris@"));
-    Client::log_in(&node, "romeo").ask("<presence/>", &["<body>Hello</body>"]);
+    log_in(&node, "romeo").ask("<presence/>", &["<body>Hello</body>"]);
     let node = "http://jabber.org/protocol/admin#get-registered-users-num";
-    let count = juliet.set(&format!("<command xmlns='http://jabber.org/protocol/commands' node='{node}'/>"));
+    let count =
+        set(&mut juliet, &format!("<command xmlns='http://jabber.org/protocol/commands' node='{node}'/>"));
     assert!(count.contains("<value>2</value>"), "{count}");
 }
 
@@ -155,28 +128,27 @@ fn users_of_a_directory_log_in_with_plain_and_exchange_messages() {
 fn an_unavailable_directory_causes_a_temporary_failure() {
     let (data, directory) = (tempfile::tempdir().unwrap(), Arc::<Directory>::default());
     let node = start(data.path(), directory.clone());
-    Client::log_in(&node, "juliet");
+    log_in(&node, "juliet");
     directory.is_unavailable.store(true, Ordering::SeqCst);
     // The cache has Juliet's account, so her login fails at the check of the password.
     for user in ["juliet", "romeo"] {
-        assert!(Client::authenticate(&node, user, PASSWORD).1.contains("<temporary-auth-failure"), "{user}");
+        assert!(authenticate(&node, user, PASSWORD).1.contains("<temporary-auth-failure"), "{user}");
     }
     directory.is_unavailable.store(false, Ordering::SeqCst);
-    Client::log_in(&node, "romeo");
+    log_in(&node, "romeo");
 }
 
 #[test]
 fn a_read_only_directory_refuses_changes() {
     let data = tempfile::tempdir().unwrap();
     let node = start(data.path(), Arc::default());
-    let mut unknown = Client::connect(&node);
-    unknown.open(&format!("to='{DOMAIN}'"));
+    let unknown = open(&node, &format!("to='{DOMAIN}'")).0;
     let fields = |user| format!("<username>{user}</username><password>a long new password</password>");
-    let juliet = || Client::log_in(&node, "juliet");
+    let juliet = || log_in(&node, "juliet");
     for (mut client, content) in
         [(unknown, fields("paris")), (juliet(), fields("juliet")), (juliet(), "<remove/>".into())]
     {
-        let answer = client.set(&format!("<query xmlns='jabber:iq:register'>{content}</query>"));
+        let answer = set(&mut client, &format!("<query xmlns='jabber:iq:register'>{content}</query>"));
         assert!(answer.contains("<not-allowed") && answer.contains("managed in another system"), "{answer}");
     }
     juliet();

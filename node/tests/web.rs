@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use muster::config::Kind;
 use muster::{Config, Node, Running};
+use muster_kit::free_address;
 use openssl::ssl::{SslConnector, SslMethod, SslStream, SslVerifyMode};
 
 const OPEN: &str = "<open xmlns='urn:ietf:params:xml:ns:xmpp-framing' to='capulet.lit' version='1.0'/>";
@@ -31,8 +32,6 @@ fn write_certificate(folder: &std::path::Path) {
 /// A node with an HTTP listener in the clear, and one with TLS.
 fn node(folder: &std::path::Path) -> (Running, SocketAddr, SocketAddr) {
     write_certificate(folder);
-    // Held until it is written down; a test is over before another program could want it.
-    let free = || TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let text = format!(
         "[node]\ndata = \"data\"\n[storage]\npath = \"db\"\n[[domain]]\nname = \"capulet.lit\"\nanonymous = true\n\
          [[listener]]\nkind = \"http\"\naddress = \"{}\"\nthreads = 2\norigins = [\"https://friar.example\"]\n\
@@ -42,10 +41,10 @@ fn node(folder: &std::path::Path) -> (Running, SocketAddr, SocketAddr) {
          [[listener]]\nkind = \"upload\"\naddress = \"{}\"\nconnections_max = 64\ntls = \"direct\"\n\
          [upload]\nstore = \"directory\"\ndirectory = \"files\"\nurl = \"https://capulet.lit\"\n\
          [tls]\ncertificate = \"tls.crt\"\nkey = \"tls.key\"\n",
-        free(),
-        free(),
-        free(),
-        free()
+        free_address(),
+        free_address(),
+        free_address(),
+        free_address()
     );
     let running = Node::start(Config::parse(&folder.join("muster.toml"), &text, &[]).unwrap()).unwrap();
     assert!(running.wait_until_ready(Duration::from_secs(20)));

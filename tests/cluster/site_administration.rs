@@ -1,8 +1,8 @@
 //! The API and the pages of two sites.
 
 use muster::config::Kind;
+use muster_kit::poll_until;
 use muster_tests::stage::Nodes;
-use muster_tests::stage::sites::poll_until;
 use serde_json::{Value, json};
 
 const ROMEO: &str = "romeo@capulet.lit";

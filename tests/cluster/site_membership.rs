@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use muster::{Node, Running};
-use muster_tests::client::LocalpartSuffix;
+use muster_kit::client::LocalpartSuffix;
+use muster_kit::poll_until;
 use muster_tests::stage::Nodes;
-use muster_tests::stage::sites::{SiteNodes, poll_until};
+use muster_tests::stage::sites::SiteNodes;
 use serde_json::{Value, json};
 
 #[track_caller]

@@ -1,9 +1,9 @@
 //! A room and an account move between two sites, through the admin API.
 
+use muster_kit::poll_until;
 use muster_tests::Stage;
 use muster_tests::setup::{gather, listen_for};
 use muster_tests::stage::Nodes;
-use muster_tests::stage::sites::poll_until;
 use serde_json::{Value, json};
 
 use super::UserPair;

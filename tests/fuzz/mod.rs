@@ -9,10 +9,11 @@ mod rng;
 
 use std::time::{Duration, Instant};
 
+use muster_kit::client::{Client, StreamEvent};
 use muster_proto::Jid;
 use muster_proto::form::Form;
-use muster_tests::client::{Client, StreamEvent};
 use muster_tests::{Player, Stage};
+
 use rng::Rng;
 
 /// Tries seeds until the time is over.

@@ -1,6 +1,6 @@
 //! Login (RFC 6120 §6, RFC 5802, RFC 7677).
 
-use muster_tests::client::login::Outcome;
+use muster_kit::client::login::Outcome;
 use muster_tests::stage::PASSWORD;
 use muster_tests::{Player, Stage, on_every_stage};
 

@@ -1,10 +1,10 @@
 //! TLS by STARTTLS (RFC 6120 §5) and from the first byte (XEP-0368), and login that is bound to it or made by a certificate.
 
+use muster_kit::client::login::Outcome;
+use muster_kit::client::pipe::Tcp;
+use muster_kit::client::{Client, PATIENCE};
 use muster_proto::Element;
 use muster_tests::Stage;
-use muster_tests::client::login::Outcome;
-use muster_tests::client::pipe::Tcp;
-use muster_tests::client::{Client, PATIENCE};
 use muster_tests::stage::certificates::Certificate;
 use muster_tests::stage::{ListenerKind, Nodes, PASSWORD};
 

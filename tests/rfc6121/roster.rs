@@ -140,7 +140,7 @@ on_every_stage! {
     }
 
     fn versioning_is_announced(stage: &mut Stage) {
-        use muster_tests::client::login::Outcome;
+        use muster_kit::client::login::Outcome;
         use muster_tests::stage::PASSWORD;
         stage.account("juliet@capulet.lit");
         let visitor = stage.visit();

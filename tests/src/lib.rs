@@ -4,7 +4,6 @@
 //! A scene uses the server as clients do: through connections. Sent and received XML is compared as trees by the rules
 //! of [`pattern`].
 
-pub mod client;
 pub mod pattern;
 pub mod player;
 pub mod setup;

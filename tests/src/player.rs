@@ -4,9 +4,9 @@ use std::cell::RefCell;
 use std::collections::{HashSet, VecDeque};
 use std::rc::Rc;
 
+use muster_kit::client::{Client, PATIENCE, StreamEvent};
 use muster_proto::{Element, Jid, ns};
 
-use crate::client::{Client, PATIENCE, StreamEvent};
 use crate::pattern;
 use crate::stage::SceneState;
 

@@ -12,7 +12,6 @@ const MECHANISMS: &[(&str, &[&str], &str)] = &[
     ("RequestMessage::", &["actors/src/requests/", "actors/src/entity_requests.rs"], "a `Request`"),
     (".expect_response(", &["actors/src/requests/", "actors/src/entity_requests.rs"], "`Requests::ask`"),
     ("NodeMessage::Request(", &["actors/src/transport/"], "`Requests::ask`"),
-
     // Steps.
 
     // Small tools.

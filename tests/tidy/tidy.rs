@@ -200,7 +200,7 @@ const ARROWS: &[(&str, &[&str], &[&str])] = &[
     ("node/dev", &[], &["actix", "actix-rt"]),
     ("node/directory/ldap", &[], &["actix", "actix-rt", "minidom"]),
     ("node/directory/sync", &["muster-proto", "muster-features", "muster-ldap"], IO),
-    ("tests", &["muster", "muster-features", "muster-proto"], &[]),
+    ("tests", &["muster", "muster-kit", "muster-features", "muster-proto"], &[]),
     (
         "tests/simulation",
         &["muster-proto", "muster-features", "muster-cluster", "muster-actors"],
@@ -208,7 +208,10 @@ const ARROWS: &[(&str, &[&str], &[&str])] = &[
     ),
     ("tests/mutation", &[], &[]),
     ("tests/tidy", &[], &[]),
-    ("chaos", &["muster-xml", "muster-store", "muster-dev"], &[]),
+    ("tests/kit", &["muster-xml", "muster-dev"], &[]),
+    ("tests/testbed", &["muster-xml", "muster-dev"], &[]),
+    ("tests/bench", &["muster-xml", "muster-store", "muster-dev", "muster-testbed"], &[]),
+    ("chaos", &["muster-testbed"], &[]),
 ];
 
 #[test]

@@ -1,6 +1,6 @@
 //! Administration by commands (XEP-0133 over XEP-0050).
 
-use muster_tests::client::login::Outcome;
+use muster_kit::client::login::Outcome;
 use muster_tests::{Player, Stage, on_every_stage};
 
 const COMMANDS: &str = "http://jabber.org/protocol/commands";

@@ -1,6 +1,6 @@
 //! Users create, change and remove their own accounts (XEP-0077).
 
-use muster_tests::client::login::Outcome;
+use muster_kit::client::login::Outcome;
 use muster_tests::setup::befriend;
 use muster_tests::stage::PASSWORD;
 use muster_tests::{Stage, on_every_stage};

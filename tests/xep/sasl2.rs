@@ -3,8 +3,8 @@
 //! In the cluster each connection goes to the next node, so another node checks a token or resumes a session.
 
 use base64::{Engine, engine::general_purpose::STANDARD};
+use muster_kit::client::scram::Scram;
 use muster_proto::Element;
-use muster_tests::client::scram::Scram;
 use muster_tests::setup::chat;
 use muster_tests::stage::PASSWORD;
 use muster_tests::{Player, Stage, on_every_stage};

@@ -2,10 +2,6 @@
 
 #![allow(clippy::unwrap_used)] // nobody depends on it
 
-#[allow(dead_code)] // the tests use the rest
-#[path = "../src/redis/tests/fixture.rs"]
-mod fixture;
-
 use std::fs;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -91,9 +87,11 @@ async fn sqlite(synchronous: Synchronous) {
 }
 
 async fn redis(fsync: &str) {
-    let server = fixture::Server::start(&[&format!("appendfsync {fsync}")]);
-    let config = Config { kind: Kind::Redis, addresses: vec![server.address()], ..Config::default() };
-    measure_store(&format!("Redis {fsync}"), &[open(&config).await.unwrap()], Some(server.pid())).await;
+    let mut server = muster_dev::redis::Redis::temporary(&format!("appendfsync {fsync}")).unwrap();
+    server.start().unwrap();
+    let config =
+        Config { kind: Kind::Redis, addresses: vec![server.address.to_string()], ..Config::default() };
+    measure_store(&format!("Redis {fsync}"), &[open(&config).await.unwrap()], server.pid()).await;
 }
 
 #[tokio::main(flavor = "current_thread")]

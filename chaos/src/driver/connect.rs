@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use muster_testbed::client::{ClientId, Clients};
 use rand::Rng;
 
 use super::session::{SessionState, WrongCount};
 use super::{ANSWER_TIMEOUT, ASK_EVERY, ASK_IDLE, TrafficDriver};
-use crate::client::{ClientId, Clients};
 use crate::history::{Disconnection, FailedResumption, SessionRecord, Violation};
 
 /// The pause after a failed attempt, in milliseconds.

@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use memchr::memmem::find;
+use muster_testbed::body::{MessageTemplate, StampReader};
+use muster_testbed::client::{ClientId, Clients};
 
 use super::session::{Session, SessionState};
-use crate::client::{ClientId, Clients};
 use crate::history::{
     History, Kind, Message, MessageId, ReceivedMessage, SessionId, SharedHistory, Violation,
 };
 use crate::invariants::POISON_CONTAINED;
-use crate::load::body::{MessageTemplate, StampReader};
 
 /// The access of traffic to all clients and to the history during one call.
 pub(crate) struct TrafficContext<'a> {
@@ -120,9 +120,9 @@ impl TrafficContext<'_> {
     /// Records a received message or error. Returns the id if it is a delivered message of this run.
     pub(crate) fn receive(&mut self, id: ClientId, stanza: &[u8]) -> Option<MessageId> {
         let session = self.sessions[id].id?;
-        let refused = crate::client::attribute(stanza, "type").as_deref() == Some("error");
+        let refused = muster_testbed::client::attribute(stanza, "type").as_deref() == Some("error");
         let message = if refused {
-            crate::client::attribute(stanza, "id")?.strip_prefix('m')?.parse().ok()?
+            muster_testbed::client::attribute(stanza, "id")?.strip_prefix('m')?.parse().ok()?
         } else {
             usize::try_from(self.reader.read(stanza)?.1).ok()?
         };
@@ -141,7 +141,7 @@ impl TrafficContext<'_> {
         }
         found.arrived_at.get_or_insert(at);
         let archive_id =
-            find(stanza, b"<stanza-id").and_then(|at| crate::client::attribute(&stanza[at..], "id"));
+            find(stanza, b"<stanza-id").and_then(|at| muster_testbed::client::attribute(&stanza[at..], "id"));
         history.archive_ids.extend(archive_id.map(|id| (message, id)));
         history.receipts.push(ReceivedMessage { message, session, at });
         Some(message)

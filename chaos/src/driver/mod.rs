@@ -15,10 +15,10 @@ use rand::rngs::StdRng;
 pub(crate) use context::TrafficContext;
 use session::{Session, SessionState};
 
-use crate::client::{ClientId, Clients, Load};
 use crate::history::{Kind, Message, Placement, SharedHistory};
-use crate::load::body::StampReader;
 use crate::traffic::Traffic;
+use muster_testbed::body::StampReader;
+use muster_testbed::client::{ClientId, Clients, Load};
 
 const TICK: Duration = Duration::from_millis(10);
 /// A client leaves a server that does not answer a request for an acknowledgement within this time.
@@ -244,7 +244,7 @@ impl Load for TrafficDriver {
             return;
         }
         self.sessions[id].asked_at = None;
-        if let Some(h) = crate::client::attribute(element, "h").and_then(|h| h.parse().ok()) {
+        if let Some(h) = muster_testbed::client::attribute(element, "h").and_then(|h| h.parse().ok()) {
             self.handled(id, h);
         }
     }

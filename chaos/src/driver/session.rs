@@ -3,7 +3,8 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use crate::client::ResumeState;
+use muster_testbed::client::ResumeState;
+
 use crate::history::{MessageId, SessionId};
 
 /// The state of a session.

@@ -1,7 +1,8 @@
 //! The two clusters do not reach each other. Connections between them are black holes.
 
+use muster_testbed::network::LinkState;
+
 use super::{Fault, Injection};
-use crate::testbed::network::LinkState;
 
 pub(super) const APART: Fault = Fault {
     name: "apart",
@@ -13,10 +14,10 @@ pub(super) const APART: Fault = Fault {
 
 fn injection(injection: &mut Injection<'_>) -> anyhow::Result<()> {
     injection.step(format!("nothing passes to {}", injection.testbed.config.domain));
-    injection.testbed.balancer.iter().for_each(|balancer| balancer.set(LinkState::Held));
+    injection.testbed.balancer.iter().for_each(|balancer| balancer.hold(true));
     injection.wait_fault_duration()?;
     injection.step("it does again");
-    injection.testbed.balancer.iter().for_each(|balancer| balancer.set(LinkState::Open));
+    injection.testbed.balancer.iter().for_each(|balancer| balancer.hold(false));
     injection.healed();
     Ok(())
 }

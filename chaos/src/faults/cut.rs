@@ -1,7 +1,8 @@
 //! The link between two nodes is cut. Both still reach all other nodes.
 
+use muster_testbed::network::LinkState;
+
 use super::{Fault, Injection};
-use crate::testbed::network::LinkState;
 
 pub(super) const CUT: Fault = Fault {
     name: "cut",

@@ -3,11 +3,11 @@
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
+use muster_testbed::{DIRECTORY_SERVERS, Directory};
 use rand::Rng;
 
 use super::{Fault, Injection};
 use crate::invariants::DIRECTORY_LOGINS;
-use crate::testbed::{DIRECTORY_SERVERS, Directory};
 
 /// The names of these faults begin with this text. A run with one of them keeps its accounts in a directory.
 pub(crate) const PREFIX: &str = "directory-";

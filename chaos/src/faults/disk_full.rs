@@ -1,8 +1,9 @@
 //! A full disk: a limit on the size of files that the nodes may write (setrlimit(2), RLIMIT_FSIZE). Logs are limited as
 //! well, as on a shared disk.
 
+use muster_testbed::Store;
+
 use super::{Fault, Injection};
-use crate::testbed::Store;
 
 pub(super) const DISK_FULL: Fault = Fault {
     name: "disk-full",

@@ -3,13 +3,13 @@
 use std::sync::MutexGuard;
 use std::time::Duration;
 
+use muster_testbed::client::Accounts;
+use muster_testbed::interrupt;
+use muster_testbed::{DOMAIN, SITE_NAMES, Testbed};
 use rand::Rng;
 use rand::rngs::StdRng;
 
-use crate::client::Accounts;
 use crate::history::{History, Incident, SharedHistory, Step, Violation};
-use crate::interrupt;
-use crate::testbed::{DOMAIN, SITE_NAMES, Testbed};
 
 /// Time limit for the cluster to recover.
 const RECOVERY_TIME_MAX: Duration = Duration::from_secs(60);

@@ -1,7 +1,8 @@
 //! A node is cut off from all other nodes, links and gossip. Clients and the store still reach it.
 
+use muster_testbed::network::LinkState;
+
 use super::{Fault, Injection};
-use crate::testbed::network::LinkState;
 
 pub(super) const ISOLATE: Fault = Fault {
     name: "isolate",

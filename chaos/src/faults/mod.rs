@@ -34,7 +34,7 @@ pub use injection::{Injection, RunSettings};
 pub(crate) use poison::POISON;
 pub(crate) use sites::{OUTBOX_FULL, SMALL_OUTBOX};
 
-use crate::testbed::{Store, TestbedConfig};
+use muster_testbed::{Store, TestbedConfig};
 
 /// A fault.
 pub struct Fault {

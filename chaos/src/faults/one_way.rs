@@ -1,9 +1,9 @@
 //! Messages between a node and the others pass in one direction only.
 
+use muster_testbed::network::LinkState;
 use rand::Rng;
 
 use super::{Fault, Injection};
-use crate::testbed::network::LinkState;
 
 pub(super) const ONE_WAY: Fault = Fault {
     name: "one-way",

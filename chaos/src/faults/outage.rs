@@ -1,7 +1,8 @@
 //! Outages of the store that outlast the timeouts of the server, alone and with the death of nodes.
 
+use muster_testbed::Store;
+
 use super::{Fault, Injection, crash, crash_all, disk_full, store_killed, store_locked};
-use crate::testbed::Store;
 
 const STORES: &[Store] = &[Store::Sqlite, Store::Redis, Store::RedisCluster, Store::Postgres];
 

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use muster_testbed::network::LinkState;
 use rand::Rng;
 
 use super::{Fault, Injection};
-use crate::testbed::network::LinkState;
 
 pub(super) const SLOW: Fault = Fault {
     name: "slow",

@@ -1,10 +1,11 @@
 //! A Redis master dies with acknowledged writes that its replica never received, and the replica is promoted.
 
+use muster_testbed::Store;
+use muster_testbed::StoreServer;
 use rand::Rng;
 
 use super::takeover::{Takeover, server_of};
 use super::{Fault, Injection};
-use crate::testbed::Store;
 
 /// How long the replica is suspended before the master dies. Writes of this time are lost.
 const LAG: std::ops::Range<f64> = 1.0..3.0;

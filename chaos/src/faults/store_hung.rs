@@ -1,9 +1,10 @@
 //! A Redis master is suspended until its replica is promoted. When it continues, it still answers as
 //! a master for a while.
 
+use muster_testbed::Store;
+
 use super::takeover::{Takeover, server_of};
 use super::{Fault, Injection};
-use crate::testbed::Store;
 
 pub(super) const STORE_HUNG: Fault = Fault {
     name: "store-hung",

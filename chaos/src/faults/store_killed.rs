@@ -1,7 +1,8 @@
 //! The server of the store is killed and started again with its data.
 
+use muster_testbed::Store;
+
 use super::{Fault, Injection};
-use crate::testbed::Store;
 
 pub(super) const STORE_KILLED: Fault = Fault {
     name: "store-killed",

@@ -1,10 +1,10 @@
 //! Another process holds the write lock of the SQLite file. Reads succeed, and writes wait.
 
 use anyhow::Context;
+use muster_testbed::Store;
 use rusqlite::{Connection, TransactionBehavior};
 
 use super::{Fault, Injection};
-use crate::testbed::Store;
 
 pub(super) const STORE_LOCKED: Fault = Fault {
     name: "store-locked",

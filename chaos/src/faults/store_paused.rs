@@ -1,7 +1,8 @@
 //! The server of the store is suspended: it accepts connections and does not answer.
 
+use muster_testbed::Store;
+
 use super::{Fault, Injection};
-use crate::testbed::Store;
 
 pub(super) const STORE_PAUSED: Fault = Fault {
     name: "store-paused",

@@ -1,10 +1,10 @@
 //! The primary of PostgreSQL dies, and its standby is promoted.
 
 use anyhow::Context;
+use muster_testbed::{Store, StoreServer};
 use rand::Rng;
 
 use super::{Fault, Injection};
-use crate::testbed::{Store, StoreServer};
 
 /// The time until the standby is promoted, in seconds.
 const NOTICED: std::ops::Range<f64> = 0.5..6.0;

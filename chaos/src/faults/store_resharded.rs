@@ -3,10 +3,10 @@
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, ensure};
+use muster_testbed::Store;
 
 use super::takeover::{Takeover, group_of};
 use super::{Fault, Injection};
-use crate::testbed::Store;
 
 /// The hash slots that move, of 16,384.
 const HASH_SLOTS: usize = 1_000;

@@ -3,10 +3,10 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
+use muster_testbed::{Redis, RedisGroup, partner};
 use rand::Rng;
 
 use super::Injection;
-use crate::testbed::{Redis, RedisGroup, partner};
 
 /// How long the new master has no replica.
 const ALONE: std::ops::Range<f64> = 1.0..5.0;

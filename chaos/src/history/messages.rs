@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use muster_testbed::client::ClientId;
 use serde::Serialize;
 
 use super::{History, SessionId};
-use crate::client::ClientId;
 
 /// The index of a message in the history.
 pub type MessageId = usize;

@@ -17,8 +17,8 @@ use serde::Serialize;
 pub use sessions::{Disconnection, FailedResumption, SessionId, SessionRecord};
 pub use sites::{Crossing, Hold, Movable, Placement, Rollback, SiteHistory};
 
-use crate::client::ClientId;
-use crate::testbed::Commit;
+use muster_testbed::Commit;
+use muster_testbed::client::ClientId;
 
 /// Everything that is known of a run.
 #[derive(Debug, Default, Serialize)]

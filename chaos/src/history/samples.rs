@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
+use muster_testbed::Member;
 use serde::Serialize;
-
-use crate::testbed::Member;
 
 /// The state of all nodes at one time.
 #[derive(Clone, Debug, Serialize)]

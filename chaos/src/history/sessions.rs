@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
+use muster_testbed::client::ClientId;
 use serde::Serialize;
-
-use crate::client::ClientId;
 
 /// The index of a session in the history.
 pub type SessionId = usize;

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
+use muster_testbed::SITE_NAMES;
+use muster_testbed::client::ClientId;
 use serde::Serialize;
 
 use super::{FailedResumption, History, Incident, Kind, Message, SessionId};
-use crate::client::ClientId;
-use crate::testbed::SITE_NAMES;
 
 /// A message can be in a queue in memory for this time before a fault. It includes the absence of a receiver that is mostly offline.
 const IN_FLIGHT: Duration = Duration::from_secs(15);

@@ -76,7 +76,7 @@ mod tests {
     use super::*;
     use crate::history::{Incident, NodeSample};
     use crate::invariants::testing::terms;
-    use crate::testbed::Member;
+    use muster_testbed::Member;
 
     fn at(seconds: u64, epochs: [u64; 2]) -> Sample {
         let member = |node: &str| Member { node: node.into(), incarnation: 1, state: "up".into() };

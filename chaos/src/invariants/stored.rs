@@ -2,8 +2,9 @@
 
 use std::collections::HashMap;
 
+use muster_testbed::client::ClientId;
+
 use super::{Invariant, RunConditions, recorded_violations};
-use crate::client::ClientId;
 use crate::history::{Change, History};
 
 pub(super) const ROSTERS: Invariant = Invariant {

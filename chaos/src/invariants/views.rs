@@ -64,7 +64,7 @@ mod tests {
     use super::*;
     use crate::history::{NodeSample, Sample};
     use crate::invariants::testing::terms;
-    use crate::testbed::Member;
+    use muster_testbed::Member;
     use std::time::Duration;
 
     fn seen(epoch: u64, state: &str) -> Option<NodeSample> {

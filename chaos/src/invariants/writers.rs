@@ -40,7 +40,7 @@ fn check(history: &History, _: &RunConditions) -> Vec<String> {
 mod tests {
     use super::*;
     use crate::invariants::testing::terms;
-    use crate::testbed::Commit;
+    use muster_testbed::Commit;
 
     fn found(writes: &[(usize, u64)]) -> usize {
         let write = |(second, (node, epoch)): (usize, &(usize, u64))| Commit {

@@ -1,7 +1,8 @@
 //! Abusive clients that send requests as fast as they can. The history lists them, so invariants can tell them from ordinary users.
 
+use muster_testbed::client::ClientId;
+
 use super::{Size, Traffic};
-use crate::client::ClientId;
 use crate::driver::TrafficContext;
 use crate::history::History;
 

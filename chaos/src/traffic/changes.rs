@@ -3,8 +3,9 @@
 
 use std::time::Duration;
 
+use muster_testbed::client::{ClientId, attribute};
+
 use super::{Size, Traffic};
-use crate::client::{ClientId, attribute};
 use crate::driver::TrafficContext;
 use crate::history::{Change, History, Placement};
 

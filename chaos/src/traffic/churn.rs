@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use muster_testbed::client::ClientId;
+
 use super::{Size, Traffic};
-use crate::client::ClientId;
 use crate::driver::TrafficContext;
 use crate::history::LoginAttempt;
 

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use muster_testbed::client::{ClientId, attribute};
+
 use super::{Size, Traffic};
-use crate::client::{ClientId, attribute};
 use crate::driver::TrafficContext;
 use crate::history::Placement;
 use crate::invariants::STATE_KEPT;

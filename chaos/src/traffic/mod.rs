@@ -13,7 +13,8 @@ mod tokens;
 
 use std::time::Duration;
 
-use crate::client::ClientId;
+use muster_testbed::client::ClientId;
+
 use crate::driver::TrafficContext;
 use crate::history::{History, Placement};
 

@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
+use muster_testbed::body::MessageTemplate;
+use muster_testbed::client::ClientId;
+
 use super::{Size, Traffic};
-use crate::client::ClientId;
 use crate::driver::TrafficContext;
 use crate::history::{Kind, Placement};
-use crate::load::body::MessageTemplate;
 
 const PAIRS: usize = 8;
 /// The interval between two messages of a client.

@@ -3,11 +3,12 @@
 
 use std::time::Duration;
 
+use muster_testbed::body::MessageTemplate;
+use muster_testbed::client::{ClientId, attribute};
+
 use super::{Size, Traffic};
-use crate::client::{ClientId, attribute};
 use crate::driver::TrafficContext;
 use crate::history::{History, Kind, Placement};
-use crate::load::body::MessageTemplate;
 
 const PHONES: usize = 2;
 const EVERY: Duration = Duration::from_millis(900);

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use memchr::memmem::find;
+use muster_testbed::body::MessageTemplate;
+use muster_testbed::client::{ClientId, attribute};
 
 use super::{Size, Traffic};
-use crate::client::{ClientId, attribute};
 use crate::driver::TrafficContext;
 use crate::history::{Kind, Poison, Target};
-use crate::load::body::MessageTemplate;
 
 const EVERY: Duration = Duration::from_secs(1);
 const MESSAGE_BYTES: usize = 220;

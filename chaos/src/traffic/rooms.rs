@@ -5,13 +5,14 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use muster_testbed::SITE_NAMES;
+use muster_testbed::body::MessageTemplate;
+use muster_testbed::client::{ClientId, attribute};
+
 use super::{Size, Traffic};
-use crate::client::{ClientId, attribute};
 use crate::driver::TrafficContext;
 use crate::history::{FinalRoomState, History, Kind, Placement};
 use crate::invariants::STATE_KEPT;
-use crate::load::body::MessageTemplate;
-use crate::testbed::SITE_NAMES;
 
 const ROOMS: usize = 3;
 /// The occupants of a room that talk.

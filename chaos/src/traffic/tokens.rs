@@ -9,9 +9,9 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use base64::{Engine, engine::general_purpose::STANDARD};
+use muster_testbed::client::{ClientId, attribute, hmac_sha256, plain};
 
 use super::{Size, Traffic};
-use crate::client::{ClientId, attribute, hmac_sha256, plain};
 use crate::driver::TrafficContext;
 use crate::history::{History, Placement, SharedHistory, TokenLogins, Violation};
 use crate::invariants::{STATE_KEPT, TOKENS};

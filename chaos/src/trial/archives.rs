@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
 
-use crate::client::{ClientId, Clients, attribute};
+use muster_testbed::body;
+use muster_testbed::client::{ClientId, Clients, attribute};
+
 use crate::history::{Archive, FinalState, History, MessageId, Movable};
-use crate::load::body;
 
 /// Reads one archive, one query at a time.
 pub(super) struct ArchiveReader {

@@ -8,12 +8,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use muster_testbed::client::{ClientSettings, Engine, Security, Targets};
 use serde_json::json;
 
 use super::probes::ProbeClients;
 use super::readers::Readers;
 use super::{Plan, accounts_of, settings, traffic_of};
-use crate::client::{ClientSettings, Engine, Security, Targets};
 use crate::driver::{Signals, TrafficDriver};
 use crate::history::{History, SharedHistory};
 

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use crate::client::Accounts;
+use muster_testbed::client::Accounts;
+use muster_testbed::{Balancer, DOMAIN, Peer, REMOTE_DOMAIN, Testbed, TestbedConfig};
+
 use crate::history::SharedHistory;
-use crate::testbed::{Balancer, DOMAIN, Peer, REMOTE_DOMAIN, Testbed, TestbedConfig};
 
 /// Starts the configured cluster and a second one, each with the other as its peer.
 pub(super) fn start(

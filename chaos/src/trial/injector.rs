@@ -7,16 +7,16 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
+use muster_testbed::Testbed;
+use muster_testbed::client::Accounts;
+use muster_testbed::interrupt;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 use super::Plan;
-use crate::client::Accounts;
 use crate::driver::Signals;
 use crate::faults::{self, Fault, Injection, RunSettings};
 use crate::history::SharedHistory;
-use crate::interrupt;
-use crate::testbed::Testbed;
 
 /// The pause before each fault, in seconds.
 const CALM: std::ops::Range<f64> = 3.0..8.0;

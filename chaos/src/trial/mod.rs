@@ -15,20 +15,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
+use muster_testbed::client::{
+    Accounts, ClientSettings, Engine, Mechanism, Purpose, RemoteAccounts, Security, Targets,
+};
+use muster_testbed::interrupt;
+use muster_testbed::{DOMAIN, REMOTE_DOMAIN, SITE_NAMES, Store, Testbed, TestbedConfig};
+use serde::{Deserialize, Serialize};
+
+use crate::driver::{Signals, TrafficDriver};
+use crate::history::{History, SharedHistory, Violation};
+use crate::traffic::{self, Size, Traffic};
 use monitor::Monitor;
 use population::Population;
 use probes::ProbeClients;
 use readers::Readers;
-use serde::{Deserialize, Serialize};
-
-use crate::client::{
-    Accounts, ClientSettings, Engine, Mechanism, Purpose, RemoteAccounts, Security, Targets,
-};
-use crate::driver::{Signals, TrafficDriver};
-use crate::history::{History, SharedHistory, Violation};
-use crate::interrupt;
-use crate::testbed::{DOMAIN, REMOTE_DOMAIN, SITE_NAMES, Store, Testbed, TestbedConfig};
-use crate::traffic::{self, Size, Traffic};
 
 /// The time limit for a node to stop.
 const END_TIME_MAX: Duration = Duration::from_secs(40);

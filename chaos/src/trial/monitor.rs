@@ -6,8 +6,9 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use muster_testbed::{Metrics, StatusClient, Testbed};
+
 use crate::history::{NodeSample, Sample, SharedHistory};
-use crate::testbed::{Metrics, StatusClient, Testbed};
 
 const EVERY: Duration = Duration::from_millis(250);
 /// A run with sites has more nodes, and observes each less often.

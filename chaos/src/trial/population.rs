@@ -3,11 +3,12 @@
 use std::ops::Range;
 use std::time::Duration;
 
+use muster_testbed::Testbed;
+use muster_testbed::client::ClientId;
+
 use super::{Plan, sites};
-use crate::client::ClientId;
 use crate::driver::TrafficDriver;
 use crate::history::{History, Movable, Placement, SiteHistory};
-use crate::testbed::Testbed;
 
 /// The accounts of the traffic, then one new user for each node, one absent user, and the spare accounts of faults.
 pub(super) struct Population {

@@ -3,7 +3,8 @@
 
 use std::time::Duration;
 
-use crate::client::{ClientId, Clients, Load, attribute};
+use muster_testbed::client::{ClientId, Clients, Load, attribute};
+
 use crate::history::History;
 
 const TICK: Duration = Duration::from_millis(20);

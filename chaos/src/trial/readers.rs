@@ -4,10 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Duration;
 
+use muster_testbed::body;
+use muster_testbed::client::{ClientId, Clients, Load, attribute};
+
 use super::archives::ArchiveReader;
-use crate::client::{ClientId, Clients, Load, attribute};
 use crate::history::History;
-use crate::load::body;
 use crate::traffic::changes;
 
 const TICK: Duration = Duration::from_millis(20);

@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::client::{Accounts, scram_keys};
+use muster_testbed::client::{Accounts, scram_keys};
+use muster_testbed::{DOMAIN, Testbed, TestbedConfig, Wan, join_sites, round_trip, wait_until_linked};
+
 use crate::history::{History, Kind, Placement};
-use crate::testbed::{DOMAIN, Testbed, TestbedConfig, Wan, join_sites, round_trip, wait_until_linked};
 
 /// Spare accounts for the faults: at each site, and at the last site, whose accounts fill its outbox.
 const SPARE_ACCOUNTS: usize = 2;

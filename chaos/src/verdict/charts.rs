@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use muster_testbed::SITE_NAMES;
+use muster_testbed::chart::{Axis, Band, COLOURS, Canvas, Mark, Plot, Scale, stacked};
+
 use super::figures::{FaultImpact, availability};
-use crate::chart::{Axis, Band, COLOURS, Canvas, Mark, Plot, Scale, stacked};
 use crate::history::{History, Kind, NodeSample};
-use crate::testbed::SITE_NAMES;
 
 const WIDTH: f64 = 960.0;
 /// The number of columns of the histogram. Each bound is [`FACTOR`] times the previous one.

@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
+use muster_testbed::{SITE_NAMES, round_trip};
+
 use super::Finding;
 use super::figures::{FaultImpact, availability, quantile};
 use crate::history::{Disconnection, History, Incident, Message, SiteHistory};
-use crate::testbed::{SITE_NAMES, round_trip};
 use crate::trial::Plan;
 
 /// Violations of one invariant that are shown.

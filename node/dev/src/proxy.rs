@@ -1,16 +1,17 @@
-//! The process that carries the links between the sites of a development cluster. It delays all bytes, and holds them during a cut.
+//! A TCP proxy that delays, holds and counts bytes. It carries the links between sites in `muster up` and in tests.
 //!
-//! A cut resets nothing: bytes stop, and continue afterwards.
+//! A cut resets nothing: bytes stop, and continue afterwards. A delay does not limit the throughput.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::{Result, anyhow};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, mpsc, watch};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::network::{Link, Network};
 
@@ -21,77 +22,100 @@ const READ_BYTES: usize = 64 * 1024;
 const FLIGHT_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// The same limit in reads.
 const FLIGHT_READS_MAX: usize = 65_536;
+/// A site has given up a new connection after this time.
+pub const SITE_CONNECT_TIME_MAX: Duration = Duration::from_secs(15);
 
-/// The delay and the state of one link.
+/// One direction of a link. Its clones share their state.
+#[derive(Clone, Default)]
+pub struct Direction {
+    /// The delay of each byte.
+    pub delay: watch::Sender<Duration>,
+    /// Whether all bytes are held.
+    pub is_cut: watch::Sender<bool>,
+    /// The number of bytes that have passed.
+    pub bytes: Arc<AtomicU64>,
+}
+
+/// The settings of a proxy.
 #[derive(Clone)]
-struct Line {
-    delay: Duration,
-    is_cut: watch::Receiver<bool>,
+pub struct Proxy {
+    /// The direction to the targets, and the direction back.
+    pub directions: [Direction; 2],
+    /// The delay of a new connection.
+    pub handshake: Duration,
+    /// A connection that is opened during a cut is closed after this time.
+    pub connect_time_max: Duration,
 }
 
 /// Carries the links of the network in the working directory, until the process is stopped.
 pub fn run() -> Result<()> {
     let network = Network(".".into());
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(async {
+    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
         let mut switches = Vec::new();
-        for link in network.layout()?.links {
-            let listener = TcpListener::bind(link.listen).await;
-            let listener = listener.map_err(|error| anyhow!("{}: {error}", link.listen))?;
-            let (switch, is_cut) = watch::channel(false);
-            let line = Line { delay: Duration::from_millis(link.round_trip_ms) / 2, is_cut };
-            tokio::spawn(line.accept(listener, link.targets.clone()));
-            switches.push((link, switch));
+        for Link { from, to, listen, targets, round_trip_ms } in network.layout()?.links {
+            let listener = TcpListener::bind(listen).await.map_err(|error| anyhow!("{listen}: {error}"))?;
+            // The handshake of TCP takes one round trip.
+            let (both, handshake) = (Direction::default(), Duration::from_millis(round_trip_ms));
+            both.delay.send_replace(handshake / 2);
+            switches.push((from, to, both.is_cut.clone()));
+            let proxy = Proxy {
+                directions: [both.clone(), both],
+                handshake,
+                connect_time_max: SITE_CONNECT_TIME_MAX,
+            };
+            tokio::spawn(proxy.serve(listener, move || targets.clone()));
         }
         loop {
             let cuts = network.cuts();
-            for (Link { from, to, .. }, switch) in &switches {
-                let is_cut = cuts.iter().any(|pair| pair.contains(from) && pair.contains(to));
-                switch.send_if_modified(|was_cut| std::mem::replace(was_cut, is_cut) != is_cut);
+            for (from, to, is_cut) in &switches {
+                is_cut.send_replace(cuts.iter().any(|pair| pair.contains(from) && pair.contains(to)));
             }
             sleep(POLL_TIME).await;
         }
     })
 }
 
-impl Line {
-    async fn wait_until_healed(&mut self) {
-        // The sender lives as long as the process.
-        let _ = self.is_cut.wait_for(|is_cut| !is_cut).await;
-    }
-
-    /// Spreads the connections over the nodes. During a cut they wait in the kernel, which limits their number.
-    async fn accept(mut self, listener: TcpListener, mut targets: Vec<SocketAddr>) {
-        loop {
-            self.wait_until_healed().await;
+impl Proxy {
+    /// Joins each connection with the next target that accepts it. `targets` is called once for each connection.
+    pub async fn serve(self, listener: TcpListener, targets: impl Fn() -> Vec<SocketAddr>) {
+        for turn in 0.. {
             match listener.accept().await {
-                Ok((near, _)) => drop(tokio::spawn(self.clone().connect(near, targets.clone()))),
+                Ok((near, _)) => drop(tokio::spawn(self.clone().connect(near, targets(), turn))),
                 Err(_) => sleep(POLL_TIME).await,
             }
-            let step = targets.len().min(1);
-            targets.rotate_left(step);
         }
     }
 
-    async fn connect(mut self, mut near: TcpStream, targets: Vec<SocketAddr>) {
-        // The handshake of TCP takes one round trip.
-        sleep(self.delay * 2).await;
-        self.wait_until_healed().await;
-        let Ok(mut far) = TcpStream::connect(&targets[..]).await else { return };
-        if near.set_nodelay(true).and(far.set_nodelay(true)).is_ok() {
-            let ((from_near, to_near), (from_far, to_far)) = (near.split(), far.split());
-            tokio::join!(self.clone().carry(from_near, to_far), self.carry(from_far, to_near));
-        }
+    async fn connect(self, mut near: TcpStream, mut targets: Vec<SocketAddr>, turn: usize) -> Option<()> {
+        let ([forward, back], first) = (self.directions, turn.checked_rem(targets.len())?);
+        targets.rotate_left(first);
+        sleep(self.handshake).await;
+        let healed = async { tokio::join!(forward.wait_until_healed(), back.wait_until_healed()) };
+        timeout(self.connect_time_max, healed).await.ok()?;
+        let mut far = TcpStream::connect(&targets[..]).await.ok()?;
+        near.set_nodelay(true).and(far.set_nodelay(true)).ok()?;
+        let ((from_near, to_near), (from_far, to_far)) = (near.split(), far.split());
+        tokio::join!(forward.carry(from_near, to_far), back.carry(from_far, to_near));
+        Some(())
+    }
+}
+
+impl Direction {
+    async fn wait_until_healed(&self) {
+        // The wait cannot fail, because `self` has a sender.
+        let _ = self.is_cut.subscribe().wait_for(|is_cut| !is_cut).await;
     }
 
     /// Copies one direction. The end of the input is delayed and held like a byte.
-    async fn carry(mut self, mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) {
+    async fn carry(self, mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) {
         let (flight, mut arrivals) = mpsc::channel(FLIGHT_READS_MAX);
-        let (room, delay) = (Arc::new(Semaphore::new(FLIGHT_BYTES_MAX)), self.delay);
+        let room = Arc::new(Semaphore::new(FLIGHT_BYTES_MAX));
         let read = async {
             let mut buffer = vec![0; READ_BYTES];
             loop {
                 let count = from.read(&mut buffer).await.unwrap_or(0);
+                self.wait_until_healed().await;
+                let delay = *self.delay.borrow();
                 let permit = room.clone().acquire_many_owned(u32::try_from(count).unwrap_or(0)).await;
                 let sent = flight.send((Instant::now() + delay, buffer[..count].to_vec(), permit)).await;
                 if sent.is_err() || count == 0 {
@@ -108,6 +132,7 @@ impl Line {
                 if bytes.is_empty() || to.write_all(&bytes).await.is_err() {
                     break;
                 }
+                self.bytes.fetch_add(bytes.len() as u64, Ordering::Relaxed);
             }
             // The other side may be gone already.
             let _ = to.shutdown().await;
@@ -124,8 +149,9 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_line_delays_megabytes_once_and_holds_bytes_and_their_end_during_a_cut() {
-        let (switch, is_cut) = watch::channel(false);
-        let line = Line { delay: Duration::from_millis(40), is_cut };
+        let line = Direction::default();
+        let switch = line.is_cut.clone();
+        line.delay.send_replace(Duration::from_millis(40));
         let ((mut sender, from), (to, mut receiver)) = (duplex(READ_BYTES), duplex(READ_BYTES));
         tokio::spawn(line.carry(from, to));
         let (start, mut bytes) = (Instant::now(), vec![7; 4 * 1024 * 1024]);

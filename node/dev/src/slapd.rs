@@ -4,13 +4,15 @@
 
 use std::fs::{self, DirBuilder, OpenOptions};
 use std::io::{self, Write};
-use std::net::{Ipv4Addr, TcpListener, TcpStream};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::process::{Command, Stdio};
 
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
+
+use crate::child::Process;
+use crate::free_address;
 
 /// The root of the tree. Users are below `ou=users`, and groups below `ou=groups`.
 pub const BASE: &str = "dc=example,dc=org";
@@ -18,9 +20,6 @@ pub const BASE: &str = "dc=example,dc=org";
 pub const ADMIN: &str = "cn=admin,dc=example,dc=org";
 /// The service account. Searches of other accounts end after 500 entries.
 pub const SERVICE_ACCOUNT: &str = "cn=muster,dc=example,dc=org";
-
-/// The timeout for the start of a server.
-const START_TIME_MAX: Duration = Duration::from_secs(30);
 
 /// The entries that every directory begins with. The password policy lets `pwdAccountLockedTime` disable a user.
 const SKELETON: &str = "\
@@ -67,10 +66,9 @@ impl Ports {
     /// # Errors
     /// No port is free.
     pub fn free(servers: usize) -> io::Result<Vec<Self>> {
-        let listeners = (0..servers * 2).map(|_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0)));
-        let listeners = listeners.collect::<io::Result<Vec<_>>>()?;
-        let port = |listener: &TcpListener| listener.local_addr().map(|address| address.port());
-        listeners.chunks(2).map(|pair| Ok(Self { ldap: port(&pair[0])?, ldaps: port(&pair[1])? })).collect()
+        (0..servers)
+            .map(|_| Ok(Self { ldap: free_address()?.port(), ldaps: free_address()?.port() }))
+            .collect()
     }
 }
 
@@ -79,16 +77,6 @@ impl Ports {
 pub struct Slapd {
     directory: PathBuf,
     ports: Vec<Ports>,
-}
-
-/// A running server. Dropping it kills the process.
-pub struct Process(pub Child);
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
 }
 
 impl Slapd {
@@ -156,26 +144,19 @@ impl Slapd {
         Ok(command)
     }
 
-    /// Whether a server accepts connections.
-    pub fn is_listening(&self, index: usize) -> bool {
-        TcpStream::connect((Ipv4Addr::LOCALHOST, self.ports[index].ldaps)).is_ok()
+    /// The address of a server for TLS.
+    pub fn address(&self, index: usize) -> SocketAddr {
+        (Ipv4Addr::LOCALHOST, self.ports[index].ldaps).into()
     }
 
     /// Starts a server, and blocks until it accepts connections.
     ///
     /// # Errors
     /// The server did not start. The error has its log.
-    pub fn start(&self, index: usize) -> io::Result<Process> {
-        let path = self.file(&format!("slapd-{index}.log"));
-        let log = OpenOptions::new().create(true).append(true).open(&path)?;
-        let mut process = Process(self.command(index)?.stdin(Stdio::null()).stderr(log).spawn()?);
-        let deadline = Instant::now() + START_TIME_MAX;
-        while !self.is_listening(index) {
-            if process.0.try_wait()?.is_some() || Instant::now() > deadline {
-                return Err(io::Error::other(format!("slapd did not start: {}", fs::read_to_string(&path)?)));
-            }
-            std::thread::sleep(Duration::from_millis(10));
-        }
+    pub fn start(&self, index: usize) -> anyhow::Result<Process> {
+        let log = self.file(&format!("slapd-{index}.log"));
+        let mut process = Process::start(self.command(index)?, &log)?;
+        process.wait_until_listening(self.address(index), &log)?;
         Ok(process)
     }
 

@@ -26,7 +26,8 @@ const STORE_TIME_MAX: Duration = Duration::from_secs(20);
 
 /// Runs the command. An error in the configuration keeps its exit code.
 pub(super) fn run(options: &up::Up) -> Result<(), Failure> {
-    up::up(&ThisProgram, options).map_err(|error| error.downcast().map_or_else(to_failure, Failure::Config))
+    let with_causes = |error| to_failure(format!("{error:#}"));
+    up::up(&ThisProgram, options).map_err(|error| error.downcast().map_or_else(with_causes, Failure::Config))
 }
 
 struct ThisProgram;

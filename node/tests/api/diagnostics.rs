@@ -34,10 +34,6 @@ resources_max = 2
 failures_per_account_max = 3
 "#;
 
-fn free_port() -> String {
-    TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port().to_string()
-}
-
 /// The files that the nodes of a cluster share, and their addresses for gossip.
 pub(super) struct Cluster(tempfile::TempDir, [SocketAddr; 3]);
 
@@ -60,8 +56,7 @@ impl Cluster {
             write(&format!("{node}.key"), &key.serialize_pem());
         }
         write("secret", &PASSWORD.repeat(4));
-        let reserved = [(); 3].map(|()| UdpSocket::bind("127.0.0.1:0").unwrap());
-        Self(directory, reserved.each_ref().map(|socket| socket.local_addr().unwrap()))
+        Self(directory, [(); 3].map(|()| free_address()))
     }
 
     pub(super) fn start(&self, number: usize) -> Api {
@@ -77,86 +72,50 @@ impl Cluster {
             self.1[number],
             free_port(),
             self.1.map(|address| address.to_string()),
-            SETTINGS.replace("CLIENT", &free_port()),
+            SETTINGS.replace("CLIENT", &free_port().to_string()),
         );
         let environment = [("MUSTER_NODE__ID", node), ("MUSTER_STORAGE__PATH", format!("{at}/db"))];
         Api::with_environment(&sections, &environment.map(|(name, value)| (name.to_owned(), value)))
     }
 }
 
-/// A connection of a client or a component.
-pub(super) struct Peer(TcpStream, String);
-
-impl Peer {
-    pub(super) fn open(node: &Api, kind: Kind, domain: &str) -> Self {
-        let socket = TcpStream::connect(node.running.as_ref().unwrap().addresses(kind)[0]).unwrap();
-        socket.set_read_timeout(Some(PATIENCE)).unwrap();
-        let mut peer = Self(socket, String::new());
-        let ns = if kind == Kind::Client { "jabber:client" } else { "jabber:component:accept" };
-        let stream = "xmlns:stream='http://etherx.jabber.org/streams' version='1.0'";
-        peer.send(&format!("<stream:stream xmlns='{ns}' {stream} to='{domain}'>"));
-        peer
+impl Api {
+    /// Opens the stream of a client.
+    pub(super) fn connect(&self, domain: &str) -> Client {
+        let mut client = Client::connect(self.running.as_ref().unwrap().addresses(Kind::Client)[0]);
+        client.features(&format!("to='{domain}'"));
+        client
     }
 
     /// Logs in by SASL2 with further requests, and waits for the answer.
-    pub(super) fn authenticate(node: &Api, jid: &str, mechanism: &str, password: &str, more: &str) -> Self {
+    pub(super) fn authenticate(&self, jid: &str, mechanism: &str, password: &str, more: &str) -> Client {
         let (user, domain) = jid.split_once('@').unwrap();
-        let (mut client, message) = (Self::open(node, Kind::Client, domain), format!("\0{user}\0{password}"));
-        client.until("</stream:features>");
-        client.send(&format!(
-            "<authenticate xmlns='urn:xmpp:sasl:2' mechanism='{mechanism}'>\
-             <initial-response>{}</initial-response>{more}</authenticate>",
-            STANDARD.encode(message)
-        ));
+        let mut client = self.connect(domain);
+        client.say_sasl2(mechanism, format!("\0{user}\0{password}").as_bytes(), more);
         client.until("urn:xmpp:sasl:2");
         client
     }
 
-    pub(super) fn bind(node: &Api, jid: &str, resource: &str) -> Self {
-        let mut client = Self::authenticate(node, jid, "PLAIN", PASSWORD, "");
-        let bind =
-            format!("<bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'><resource>{resource}</resource></bind>");
-        client.request("", &bind);
+    pub(super) fn bind(&self, jid: &str, resource: &str) -> Client {
+        let mut client = self.authenticate(jid, "PLAIN", PASSWORD, "");
+        client.request(
+            "",
+            &format!("<bind xmlns='{}'><resource>{resource}</resource></bind>", muster_proto::ns::BIND),
+        );
         client
     }
 
-    fn component(node: &Api) -> Self {
-        let mut component = Self::open(node, Kind::Component, COMPONENT);
-        component.until(" id='");
-        let proof = format!("{}{}", component.until("'"), PASSWORD.repeat(4));
-        let proof = data_encoding::HEXLOWER.encode(&openssl::sha::sha1(proof.as_bytes()));
-        component.send(&format!("<handshake>{proof}</handshake>"));
+    fn component(&self) -> Client {
+        let address = self.running.as_ref().unwrap().addresses(Kind::Component)[0];
+        let mut component = Client::component(address, COMPONENT, &PASSWORD.repeat(4));
         component.until("<handshake");
         component
     }
+}
 
-    pub(super) fn send(&mut self, xml: &str) {
-        self.0.write_all(xml.as_bytes()).unwrap();
-    }
-
-    pub(super) fn request(&mut self, attributes: &str, payload: &str) {
-        self.send(&format!("<iq type='set' id='request' {attributes}>{payload}</iq>"));
-        self.until("id='request'");
-    }
-
-    pub(super) fn message(&mut self, to: &str, id: &str) {
-        let kind = if to == HALL { "groupchat" } else { "chat" };
-        self.send(&format!("<message type='{kind}' to='{to}' id='{id}'><body>{SECRET}</body></message>"));
-    }
-
-    /// Reads up to a text, and returns what precedes it.
-    pub(super) fn until(&mut self, text: &str) -> String {
-        loop {
-            if let Some((before, after)) = self.1.clone().split_once(text) {
-                self.1 = after.to_owned();
-                return before.to_owned();
-            }
-            let mut bytes = [0; 4096];
-            let count = self.0.read(&mut bytes).unwrap_or_default();
-            assert!(count > 0, "{text} has not come: {}", self.1);
-            self.1.push_str(&String::from_utf8_lossy(&bytes[..count]));
-        }
-    }
+pub(super) fn message(to: &str, id: &str) -> String {
+    let kind = if to == HALL { "groupchat" } else { "chat" };
+    format!("<message type='{kind}' to='{to}' id='{id}'><body>{SECRET}</body></message>")
 }
 
 impl Api {
@@ -225,33 +184,33 @@ impl Reader {
 
 /// Causes each outcome. Juliet and Romeo are connected to different nodes.
 fn cause_outcomes(nodes: &[Api], trace: &mut Reader) {
-    let (mut romeo, mut bot) = (Peer::bind(&nodes[0], ROMEO, "orchard"), Peer::component(&nodes[1]));
-    romeo.message(JULIET, "offline");
+    let (mut romeo, mut bot) = (nodes[0].bind(ROMEO, "orchard"), nodes[1].component());
+    romeo.say(&message(JULIET, "offline"));
     trace.expect(&nodes[2], &["offline", "stored_offline"]);
-    let mut juliet = Peer::bind(&nodes[1], JULIET, "phone");
-    juliet.send("<enable xmlns='urn:xmpp:sm:3' resume='true'/>");
-    juliet.send(&format!("<presence><status>{SECRET}</status></presence>"));
+    let mut juliet = nodes[1].bind(JULIET, "phone");
+    juliet.say("<enable xmlns='urn:xmpp:sm:3' resume='true'/>");
+    juliet.say(&format!("<presence><status>{SECRET}</status></presence>"));
     let received = juliet.until("id='offline'");
     let count: usize = ["<presence", "<message"].iter().map(|tag| received.matches(tag).count()).sum();
-    juliet.send(&format!("<a xmlns='urn:xmpp:sm:3' h='{count}'/>"));
+    juliet.say(&format!("<a xmlns='urn:xmpp:sm:3' h='{count}'/>"));
     juliet.request("", &format!("<enable xmlns='urn:xmpp:push:0' jid='{COMPONENT}' node='{SECRET}'/>"));
     for (to, id) in [("nobody@capulet.lit", "unknown"), ("tybalt@mantua.lit", "remote")] {
-        juliet.message(to, id);
+        juliet.say(&message(to, id));
         juliet.until(&format!("id='{id}'"));
     }
-    juliet.message(COMPONENT, "bot");
+    juliet.say(&message(COMPONENT, "bot"));
     bot.until("id='bot'");
     let error =
         format!("<forbidden xmlns='{0}'/><text xmlns='{0}'>{SECRET}</text>", muster_proto::ns::STANZAS);
     let head = format!("type='error' id='bot' from='{COMPONENT}' to='{JULIET}/phone'");
-    bot.send(&format!("<message {head}><error type='auth'>{error}</error></message>"));
+    bot.say(&format!("<message {head}><error type='auth'>{error}</error></message>"));
     juliet.until("id='bot'");
     nodes[0].does("POST", "/rooms", "/rooms", json!({ "jid": HALL }));
-    juliet.send(&format!("<presence to='{HALL}/J'><x xmlns='{}'/></presence>", muster_proto::ns::MUC));
-    juliet.message(HALL, "feast&#x9b;");
+    juliet.say(&format!("<presence to='{HALL}/J'><x xmlns='{}'/></presence>", muster_proto::ns::MUC));
+    juliet.say(&message(HALL, "feast&#x9b;"));
     juliet.until("id='feast");
     juliet.request("", &format!("<block xmlns='urn:xmpp:blocking'><item jid='{ROMEO}'/></block>"));
-    romeo.message(JULIET, "unwelcome");
+    romeo.say(&message(JULIET, "unwelcome"));
     romeo.until("id='unwelcome'");
     juliet.request("", "<unblock xmlns='urn:xmpp:blocking'/>");
     drop(juliet);
@@ -259,8 +218,8 @@ fn cause_outcomes(nodes: &[Api], trace: &mut Reader) {
         let account = nodes[0].does("GET", "/accounts/{jid}", &format!("/accounts/{JULIET}"), Value::Null);
         account["clients"][0]["resumable_until"].as_u64().ok_or(account.to_string())
     });
-    romeo.message(JULIET, "asleep");
-    romeo.send(&format!(
+    romeo.say(&message(JULIET, "asleep"));
+    romeo.say(&format!(
         "<message type='headline' to='{JULIET}/gone' id='news'><body>{SECRET}</body></message>"
     ));
     trace.expect(&nodes[2], &["news", "not_delivered"]);
@@ -302,7 +261,7 @@ fn traces_and_logins_cover_a_cluster_and_survive_its_changes() {
 
     let owner = nodes[0].owner(JULIET);
     let index = usize::from(owner.as_bytes()[5] - b'0');
-    Peer::authenticate(&nodes[index], ROMEO, "PLAIN", "wrong", "");
+    nodes[index].authenticate(ROMEO, "PLAIN", "wrong", "");
     let successor = nodes[(index + 1) % 3].running.as_ref().unwrap().system().unwrap();
     let has_copy = || successor.logins().of(ROMEO).iter().any(|record| record.failure.is_some());
     eventually(|| has_copy().then_some(()).ok_or("the failure was not copied".to_owned()));
@@ -330,7 +289,7 @@ fn traces_and_logins_cover_a_cluster_and_survive_its_changes() {
 
 #[test]
 fn each_failed_login_has_its_reason_also_after_a_restart_and_without_the_store() {
-    let mut api = Api::with(&SETTINGS.replace("CLIENT", &free_port()));
+    let mut api = Api::with(&SETTINGS.replace("CLIENT", &free_port().to_string()));
     api.add_users();
     api.does("PATCH", "/accounts/{jid}", &format!("/accounts/{ROMEO}"), json!({ "enabled": false }));
     let agent = "<user-agent id='1'><software>Gajim</software><device>laptop</device></user-agent>";
@@ -345,19 +304,19 @@ fn each_failed_login_has_its_reason_also_after_a_restart_and_without_the_store()
         (ROMEO, "PLAIN", PASSWORD, "", "the account is disabled"),
         ("julia@capulet.lit", "PLAIN", PASSWORD, "", "there is no such account"),
     ] {
-        Peer::authenticate(&api, jid, mechanism, password, more);
+        api.authenticate(jid, mechanism, password, more);
         api.expect_login(jid, &[expected, mechanism, "127.0.0.1", "TCP without TLS"]);
     }
-    let mut client = Peer::open(&api, Kind::Client, "capulet.lit");
+    let mut client = api.connect("capulet.lit");
     let proof = format!("<initial-response>{}</initial-response>", STANDARD.encode("juliet\0proof"));
-    client.send(&format!(
+    client.say(&format!(
         "<authenticate xmlns='urn:xmpp:sasl:2' mechanism='HT-SHA-256-NONE'>{proof}{token}</authenticate>"
     ));
     api.expect_login(JULIET, &["the token was revoked", "Gajim"]);
-    let clients = ["one", "two", "three"].map(|resource| Peer::bind(&api, JULIET, resource));
+    let clients = ["one", "two", "three"].map(|resource| api.bind(JULIET, resource));
     api.expect_login(JULIET, &["too many devices"]);
     api.expect_login(JULIET, &["two"]);
-    (0..4).for_each(|_| drop(Peer::authenticate(&api, "tybalt@capulet.lit", "PLAIN", "wrong", "")));
+    (0..4).for_each(|_| drop(api.authenticate("tybalt@capulet.lit", "PLAIN", "wrong", "")));
     api.expect_login("tybalt@capulet.lit", &["rate limit"]);
     for (jid, password, expected) in
         [(ADMIN, "wrong", "the password is wrong"), (JULIET, PASSWORD, "the account is not an admin")]
@@ -372,13 +331,13 @@ fn each_failed_login_has_its_reason_also_after_a_restart_and_without_the_store()
     assert_eq!(api.logins(JULIET).len(), before.len());
     let storage = api.running.as_ref().unwrap().system().unwrap().storage();
     actix_rt::Runtime::new().unwrap().block_on(storage.close());
-    Peer::authenticate(&api, "nurse@capulet.lit", "PLAIN", PASSWORD, "");
+    api.authenticate("nurse@capulet.lit", "PLAIN", PASSWORD, "");
     api.expect_login("nurse@capulet.lit", &["the store is unavailable"]);
 }
 
 #[test]
 fn a_trace_is_bounded_and_shows_the_administrator_of_a_domain_no_other_domain() {
-    let api = Api::with(&SETTINGS.replace("CLIENT", &free_port()));
+    let api = Api::with(&SETTINGS.replace("CLIENT", &free_port().to_string()));
     api.add_users();
     let Answer(_, session, cookie) =
         api.call("POST", "/session", &[], &json!({ "jid": ADMIN, "password": PASSWORD }));
@@ -393,8 +352,8 @@ fn a_trace_is_bounded_and_shows_the_administrator_of_a_domain_no_other_domain() 
     };
     let (own, brief, mut all) = (start(JULIET, 600), start(JULIET, 1), api.trace(JULIET));
     assert_eq!(api.call("GET", &all.path, &admin, &Value::Null).0, 403);
-    let mut juliet = Peer::bind(&api, JULIET, "phone");
-    juliet.message(ROMEO, "letter");
+    let mut juliet = api.bind(JULIET, "phone");
+    juliet.say(&message(ROMEO, "letter"));
     all.expect(&api, &["letter", "stored_offline"]);
     let seen = read(&own)["events"].as_array().unwrap().clone();
     assert!(
@@ -410,10 +369,10 @@ fn a_trace_is_bounded_and_shows_the_administrator_of_a_domain_no_other_domain() 
     let ping =
         format!("<iq type='get' id='p' to='capulet.lit'><ping xmlns='{}'/></iq>", muster_proto::ns::PING);
     for _ in 0..11 {
-        juliet.send(&ping.repeat(100));
+        juliet.say(&ping.repeat(100));
         juliet.request("", "<unblock xmlns='urn:xmpp:blocking'/>");
     }
-    juliet.message(ROMEO, "last");
+    juliet.say(&message(ROMEO, "last"));
     all.expect(&api, &["last", "stored_offline"]);
     assert!(all.lost >= 200, "{}", all.lost);
 }

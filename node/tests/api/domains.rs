@@ -5,7 +5,7 @@ use muster_proto::ns;
 use muster_proto::store::{Key, Query, Reply, collection};
 use openssl::ssl::{SslConnector, SslMethod, SslVerifyMode};
 
-use super::diagnostics::{Cluster, Peer};
+use super::diagnostics::{Cluster, message};
 use super::roles::PASSWORD;
 use super::*;
 
@@ -40,13 +40,9 @@ impl Api {
     }
 }
 
-fn join(client: &mut Peer, room: &str) {
-    client.send(&format!("<presence to='{room}/me'><x xmlns='{}'/></presence>", ns::MUC));
-}
-
 /// Sends a request, and returns the attributes of its answer.
-fn ask(client: &mut Peer, kind: &str, to: &str, payload: &str) -> String {
-    client.send(&format!("<iq type='{kind}' id='ask' to='{to}'>{payload}</iq>"));
+fn ask(client: &mut Client, kind: &str, to: &str, payload: &str) -> String {
+    client.say(&format!("<iq type='{kind}' id='ask' to='{to}'>{payload}</iq>"));
     let before = client.until("id='ask'");
     format!("{}{}", before.rsplit('<').next().unwrap(), client.until(">"))
 }
@@ -60,27 +56,27 @@ fn a_domain_is_added_suspended_and_erased_on_three_nodes_of_which_one_dies() {
     second.add(JULIET);
     // This node has missed the change.
     let third = cluster.start(2);
-    let (mut prince, mut juliet) = (Peer::bind(&third, PRINCE, "a"), Peer::bind(&first, JULIET, "a"));
+    let (mut prince, mut juliet) = (third.bind(PRINCE, "a"), first.bind(JULIET, "a"));
     third.does("POST", "/rooms", "/rooms", json!({ "jid": SQUARE, "owner": JULIET }));
     let create = format!("<pubsub xmlns='{}'><create node='news'/></pubsub>", ns::PUBSUB);
     assert!(ask(&mut juliet, "set", "pubsub.verona.example", &create).contains("result"));
-    join(&mut juliet, SQUARE);
+    juliet.join(SQUARE, "me");
     juliet.until("<subject");
-    prince.message(&format!("{JULIET}/a"), "greeting");
+    prince.say(&message(&format!("{JULIET}/a"), "greeting"));
     juliet.until("greeting");
 
     assert_eq!(second.outcome("POST /domains/verona.example/suspend").0, 200);
     prince.until("is suspended");
     juliet.until("code='332'");
-    Peer::authenticate(&first, PRINCE, "PLAIN", PASSWORD, "").until("is suspended");
-    juliet.message(PRINCE, "refused");
+    first.authenticate(PRINCE, "PLAIN", PASSWORD, "").until("is suspended");
+    juliet.say(&message(PRINCE, "refused"));
     juliet.until("is suspended");
-    join(&mut juliet, SQUARE);
+    juliet.join(SQUARE, "me");
     juliet.until("is suspended");
     ask(&mut juliet, "get", VERONA, &format!("<query xmlns='{}'/>", ns::DISCO_ITEMS));
     juliet.until("is suspended");
     assert_eq!(third.outcome("POST /domains/verona.example/resume").0, 200);
-    let mut prince = Peer::bind(&second, PRINCE, "a");
+    let mut prince = second.bind(PRINCE, "a");
 
     let group = json!({ "id": "guests", "rooms": [SQUARE] });
     first.does("POST", "/groups/{domain}", "/groups/capulet.lit", group);
@@ -112,13 +108,12 @@ fn a_domain_is_added_suspended_and_erased_on_three_nodes_of_which_one_dies() {
         assert_eq!(nodes[0].stored(Query::Count(key.clone())), Reply::Count(0), "{key:?}");
     }
     nodes[0].add(PRINCE);
-    Peer::bind(&nodes[1], PRINCE, "a");
+    nodes[1].bind(PRINCE, "a");
 }
 
 /// A node with uploads and the domain. Its second client listener has TLS.
 fn start(settings: Value) -> (Api, tempfile::TempDir) {
-    let [plain, direct, upload] =
-        [(); 3].map(|()| TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap());
+    let [plain, direct, upload] = [(); 3].map(|()| free_address());
     let (files, (chain, key)) = (tempfile::tempdir().unwrap(), certificate("capulet.lit"));
     let pem = files.path().join("pem");
     std::fs::write(&pem, chain + &key).unwrap();
@@ -148,13 +143,13 @@ fn quotas_hold_for_every_way_of_creation() {
     let (api, _files) = start(json!({ "quota": quota, "registration": true }));
     let lines: String = (0..8).map(|number| format!("user{number}@{VERONA} {PASSWORD}\n")).collect();
     api.is_refused(&format!("POST /accounts/import {lines}"), 409, "quota of 3 accounts");
-    let mut stranger = Peer::open(&api, Kind::Client, VERONA);
+    let mut stranger = api.connect(VERONA);
     let account = format!("<username>paris</username><password>{PASSWORD}</password>");
     stranger.request("", &format!("<query xmlns='{}'>{account}</query>", ns::REGISTER));
     stranger.until("quota of 3 accounts");
 
-    let mut prince = Peer::bind(&api, PRINCE, "a");
-    join(&mut prince, SQUARE);
+    let mut prince = api.bind(PRINCE, "a");
+    prince.join(SQUARE, "me");
     let persistent = "<field var='muc#roomconfig_persistentroom'><value>1</value></field>";
     let form = format!(
         "<query xmlns='{}'><x xmlns='{}' type='submit'>{persistent}</x></query>",
@@ -163,14 +158,14 @@ fn quotas_hold_for_every_way_of_creation() {
     );
     prince.until("code='201'");
     assert!(ask(&mut prince, "set", SQUARE, &form).contains("result"));
-    join(&mut prince, "crypt@conference.verona.example");
+    prince.join("crypt@conference.verona.example", "me");
     prince.until("quota of 1 rooms");
     api.is_refused(r#"POST /rooms {"jid":"crypt@conference.verona.example"}"#, 400, "quota of 1 rooms");
     let guards = json!({ "id": "guards", "rooms": ["tower@conference.verona.example"] });
     api.does("POST", "/groups/{domain}", "/groups/verona.example", guards);
     let members = json!({ "add": [{ "jid": PRINCE }] });
     api.does("POST", "/groups/{domain}/{id}/members", "/groups/verona.example/guards/members", members);
-    join(&mut prince, "tower@conference.verona.example");
+    prince.join("tower@conference.verona.example", "me");
     prince.until("quota of 1 rooms");
 
     let slot = |size| format!("<request xmlns='{}' filename='a' size='{size}'/>", ns::HTTP_UPLOAD);
@@ -224,9 +219,9 @@ fn a_domain_has_its_own_certificate_chat_provider_and_administrators() {
             "{text}"
         );
     }
-    Peer::authenticate(&api, "paris@verona.example", "PLAIN", PASSWORD, "").until("temporary-auth-failure");
+    api.authenticate("paris@verona.example", "PLAIN", PASSWORD, "").until("temporary-auth-failure");
     api.set_domain(json!({ "accounts": null }));
-    Peer::authenticate(&api, "paris@verona.example", "PLAIN", PASSWORD, "").until("not-authorized");
+    api.authenticate("paris@verona.example", "PLAIN", PASSWORD, "").until("not-authorized");
 
     let presented = |name: &str| {
         let mut connector = SslConnector::builder(SslMethod::tls_client()).unwrap();

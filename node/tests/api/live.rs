@@ -10,66 +10,23 @@ use super::*;
 
 const HALL: &str = "hall@conference.capulet.lit";
 
-/// An XMPP connection without TLS.
-struct Peer(TcpStream);
-
-impl Peer {
-    fn open(address: SocketAddr, namespace: &str, domain: &str) -> Self {
-        let mut peer = Self(TcpStream::connect(address).unwrap());
-        peer.0.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
-        peer.begin(namespace, domain);
-        peer
-    }
-
-    fn begin(&mut self, namespace: &str, domain: &str) {
-        let stream = "http://etherx.jabber.org/streams";
-        self.send(&format!(
-            "<stream:stream xmlns='{namespace}' xmlns:stream='{stream}' to='{domain}' version='1.0'>"
-        ));
-    }
-
-    fn send(&mut self, xml: &str) {
-        self.0.write_all(xml.as_bytes()).unwrap();
-    }
-
-    /// Reads up to the end of `text`, and returns all that it has read.
-    fn expect(&mut self, text: &str) -> String {
-        let (mut read, mut byte) = (Vec::new(), [0]);
-        while !read.ends_with(text.as_bytes()) {
-            assert!(self.0.read_exact(&mut byte).is_ok(), "no {text} in {}", String::from_utf8_lossy(&read));
-            read.push(byte[0]);
-        }
-        String::from_utf8(read).unwrap()
-    }
-
-    /// Logs in. An address without a name is a guest.
-    fn log_in(address: SocketAddr, jid: &str) -> Self {
-        let (name, domain) = jid.split_once('@').unwrap();
-        let mut client = Self::open(address, "jabber:client", domain);
-        let (mechanism, data) = match name {
-            "" => ("ANONYMOUS", "=".to_owned()),
-            name => ("PLAIN", STANDARD.encode(format!("\0{name}\0secret"))),
-        };
-        client.send(&format!(
-            "<auth xmlns='urn:ietf:params:xml:ns:xmpp-sasl' mechanism='{mechanism}'>{data}</auth>"
-        ));
-        client.expect("<success");
-        client.begin("jabber:client", domain);
-        client.send("<iq type='set' id='b'><bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'/></iq>");
-        client.expect("</iq>");
-        client
-    }
-
-    fn join(&mut self, nick: &str) {
-        self.send(&format!(
-            "<presence to='{HALL}/{nick}'><x xmlns='http://jabber.org/protocol/muc'/></presence>"
-        ));
-    }
+/// Logs in. An address without a name is a guest.
+fn log_in(api: &Api, jid: &str) -> Client {
+    let (name, domain) = jid.split_once('@').unwrap();
+    let mut client = api.connect(domain);
+    let answer = match name {
+        "" => client.sasl("ANONYMOUS", ""),
+        name => client.sasl("PLAIN", &format!("\0{name}\0secret")),
+    };
+    assert!(answer.contains("<success"), "{answer}");
+    client.features(&format!("to='{domain}'"));
+    client.request("", "<bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'/>");
+    client
 }
 
 /// A node with two domains and these accounts, and the address of its listener of this kind.
 fn start(kind: &str, more: &str, accounts: &[&str]) -> (Api, SocketAddr) {
-    let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let address = free_address();
     let api = Api::with(&format!(
         "[[listener]]\nkind = \"{kind}\"\naddress = \"{address}\"\ntls = \"none\"\n[auth]\niterations = 4096\n\
          [[domain]]\nname = \"capulet.lit\"\nanonymous = true\n\
@@ -108,8 +65,8 @@ fn column(list: &Value, name: &str) -> Value {
 #[test]
 fn online_accounts_are_paged_searched_and_disconnected() {
     let (juliet, nurse, romeo) = ("juliet@capulet.lit", "nurse@capulet.lit", "romeo@montague.lit");
-    let (api, address) = start("client", "", &[juliet, nurse, romeo, "tybalt@capulet.lit"]);
-    let mut clients = [juliet, juliet, nurse, romeo].map(|jid| Peer::log_in(address, jid));
+    let (api, _) = start("client", "", &[juliet, nurse, romeo, "tybalt@capulet.lit"]);
+    let mut clients = [juliet, juliet, nurse, romeo].map(|jid| log_in(&api, jid));
     let all = api.until("/online", |page| column(&page["accounts"], "sessions") == json!([2, 1, 1]));
     assert!(
         all["total"] == 3
@@ -131,13 +88,13 @@ fn online_accounts_are_paged_searched_and_disconnected() {
     let own = api.call("GET", "/online", &[("cookie", cookie.split(';').next().unwrap())], &Value::Null).1;
     assert_eq!((column(&own["accounts"], "jid"), &own["total"]), (json!([romeo]), &json!(1)));
 
-    let mut guest = Peer::log_in(address, "@capulet.lit");
+    let mut guest = log_in(&api, "@capulet.lit");
     let page = api.until("/online", |page| page["total"] == 4);
     let listed =
         page["accounts"].as_array().unwrap().iter().find(|account| account["guest"] == true).unwrap();
     for (jid, client) in [(listed["jid"].as_str().unwrap(), &mut guest), (juliet, &mut clients[0])] {
         api.does("DELETE", "/accounts/{jid}/sessions", &format!("/accounts/{jid}/sessions"), Value::Null);
-        client.expect("</stream:stream>");
+        client.until("</stream:stream>");
     }
     api.until("/online", |page| {
         column(&page["accounts"], "jid") == json!([nurse, romeo]) && page["total"] == 2
@@ -169,19 +126,19 @@ fn the_configuration_of_a_room_is_changed_and_its_password_stays_secret() {
 #[test]
 fn occupants_are_kicked_and_banned() {
     let tybalt = "tybalt@capulet.lit";
-    let (api, address) = start("client", "", &[tybalt]);
+    let (api, _) = start("client", "", &[tybalt]);
     api.does("POST", "/rooms", "/rooms", json!({ "jid": HALL, "owner": "capulet@capulet.lit" }));
-    let mut client = Peer::log_in(address, tybalt);
+    let mut client = log_in(&api, tybalt);
     let kick = || json!({ "nick": "..", "role": "none", "reason": "Peace" });
     let ban = json!({ "jid": tybalt, "affiliation": "outcast", "reason": "Peace" });
     for (path, body, code) in [("roles", kick(), "307"), ("affiliations", ban.clone(), "301")] {
-        client.join("..");
-        client.expect("<subject");
+        client.join(HALL, "..");
+        client.until("<subject");
         api.hall("POST", path, body);
-        assert!(client.expect("</presence>").contains(&format!("code='{code}'")));
+        assert!(client.until("</presence>").contains(&format!("code='{code}'")));
     }
-    client.join("Prince of Cats");
-    client.expect("<forbidden");
+    client.join(HALL, "Prince of Cats");
+    client.until("<forbidden");
     assert_eq!(api.hall_status("POST", "roles", kick()), 404);
     assert_eq!(
         api.hall("GET", "affiliations?affiliation=outcast", Value::Null)["affiliations"],
@@ -191,8 +148,8 @@ fn occupants_are_kicked_and_banned() {
     let remove = |jid| json!({ "jid": jid, "affiliation": "none" });
     assert_eq!(api.hall_status("POST", "affiliations", remove("capulet@capulet.lit")), 409, "the last owner");
     api.hall("POST", "affiliations", remove(tybalt));
-    client.join("Prince of Cats");
-    client.expect("<subject");
+    client.join(HALL, "Prince of Cats");
+    client.until("<subject");
 }
 
 #[test]
@@ -206,12 +163,8 @@ fn a_component_is_listed_with_its_state_queue_and_last_error() {
         |state: &str| api.until("/components", |page| page["peers"][0]["state"] == state)["peers"][0].take();
     assert_eq!(listed("disconnected")["error"], Value::Null);
     let connect = |secret: &str, answer: &str| {
-        let mut peer = Peer::open(address, "jabber:component:accept", "bot.capulet.lit");
-        peer.expect(" id='");
-        let proof = format!("{}{secret}", peer.expect("'").trim_end_matches('\''));
-        let proof = data_encoding::HEXLOWER.encode(&openssl::sha::sha1(proof.as_bytes()));
-        peer.send(&format!("<handshake>{proof}</handshake>"));
-        peer.expect(answer);
+        let mut peer = Client::component(address, "bot.capulet.lit", secret);
+        peer.until(answer);
         peer
     };
     connect("wrong", "not-authorized");

@@ -18,17 +18,11 @@ fn the_health_page_advises_to_turn_federation_on() {
     let storage = api.running.as_ref().unwrap().system().unwrap().storage();
     actix_rt::Runtime::new().unwrap().block_on(storage.write(batch)).unwrap();
     api.does("POST", "/messages", "/messages", json!({ "to": "juliet@capulet.lit", "body": "Good morrow" }));
-    let start = Instant::now();
-    let warning = loop {
+    let warning = eventually(|| {
         let health = api.does("GET", "/cluster/health", "/cluster/health", Value::Null);
         let mut warnings = health["warnings"].as_array().unwrap().iter().map(Value::to_string);
-        if let Some(warning) = warnings.find(|warning| warning.contains("push.example")) {
-            break warning;
-        }
-        assert!(start.elapsed() < Duration::from_secs(60), "{health}");
-        // The API has a rate limit.
-        std::thread::sleep(Duration::from_millis(50));
-    };
+        warnings.find(|warning| warning.contains("push.example")).ok_or(health.to_string())
+    });
     assert!(warning.contains("federation is off") && warning.contains("Turn federation on"), "{warning}");
     api.running.unwrap().stop().unwrap();
 }

@@ -14,7 +14,6 @@ use openssl::rsa::Rsa;
 use openssl::x509::X509;
 use openssl::x509::extension::SubjectAlternativeName;
 
-use super::diagnostics::Peer;
 use super::*;
 
 const DOMAIN: &str = "a.test";
@@ -135,7 +134,7 @@ struct Tenant(Api, Vec<(&'static str, String)>);
 
 impl Tenant {
     fn new(sections: &str) -> Self {
-        let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+        let address = free_address();
         let api = Api::with(&format!(
             "[[listener]]\nkind = 'client'\naddress = '{address}'\ntls = 'none'\n[auth]\niterations = 4096\n\
              [limits]\nroom_affiliations_max = 4\n[[domain]]\nname = 'capulet.lit'\n{sections}"
@@ -163,7 +162,7 @@ impl Tenant {
     }
 
     /// Calls a route, or runs a command with these fields. The error is the answer.
-    fn run(&self, client: &mut Peer, operation: &str, body: &Value) -> Result<(), String> {
+    fn run(&self, client: &mut Client, operation: &str, body: &Value) -> Result<(), String> {
         if operation.contains(' ') {
             let Answer(status, answer, _) = self.call(operation, body);
             return (status < 300).then_some(()).ok_or(answer.to_string());
@@ -245,7 +244,7 @@ fn each_limit_permits_its_maximum_and_refuses_more() {
         ["accounts", "rooms", "upload_bytes", "group_bytes"].iter().all(|it| defaults[it]["max"].is_u64())
     );
     tenant.set(json!({ "quota": { "accounts_max": 4, "rooms_max": 4, "group_bytes_max": 300_000 } }));
-    let mut client = Peer::bind(&tenant.0, BOSS, "desk");
+    let mut client = tenant.0.bind(BOSS, "desk");
     let rows = SIZES.iter().map(|row| (row, row.1)).chain(NUMBERS.iter().map(|row| (row, 1)));
     for ((operation, max, refusal, request), first) in rows {
         for size in first..=max + 1 {
@@ -267,9 +266,9 @@ fn each_operation_of_an_administrator_is_in_the_tables_and_in_the_manual() {
         let routes = methods.map(|method| format!("{} {path}", method.to_uppercase()));
         open.extend(routes.filter(|route| path != "/session" && tenant.call(route, &json!({})).0 != 403));
     }
-    let mut client = Peer::bind(&tenant.0, BOSS, "desk");
+    let mut client = tenant.0.bind(BOSS, "desk");
     let query = format!("<query xmlns='{}' node='{}'/>", ns::DISCO_ITEMS, ns::COMMANDS);
-    client.send(&format!("<iq type='get' id='list' to='{DOMAIN}'>{query}</iq>"));
+    client.say(&format!("<iq type='get' id='list' to='{DOMAIN}'>{query}</iq>"));
     client.until("<item ");
     let list = client.until("</iq>");
     let commands = list.split('#').skip(1).map(|rest| rest.split('\'').next().unwrap().to_owned());
@@ -369,8 +368,8 @@ fn a_domain_without_memory_gets_no_session_until_its_queues_shrink() {
     tenant.0.add(other);
     tenant.set(json!({ "quota": { "memory_bytes_max": 150_000 } }));
     let binds = |jid| {
-        let mut client = Peer::authenticate(&tenant.0, jid, "PLAIN", super::roles::PASSWORD, "");
-        client.send("<iq type='set' id='b'><bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'/></iq>");
+        let mut client = tenant.0.authenticate(jid, "PLAIN", super::roles::PASSWORD, "");
+        client.say("<iq type='set' id='b'><bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'/></iq>");
         !client.until("</iq>").contains("no capacity")
     };
     let becomes = |expected| {
@@ -379,17 +378,14 @@ fn a_domain_without_memory_gets_no_session_until_its_queues_shrink() {
             assert!(std::time::Instant::now() < deadline, "a session was expected: {expected}");
         }
     };
-    let mut user = Peer::bind(&tenant.0, USER, "phone");
-    user.send("<enable xmlns='urn:xmpp:sm:3' resume='true'/>");
+    let mut user = tenant.0.bind(USER, "phone");
+    user.say("<enable xmlns='urn:xmpp:sm:3' resume='true'/>");
     user.until("<enabled");
     assert!(binds(BOSS));
-    user.send(&format!(
-        "<message type='headline' to='{USER}/phone'><body>{}</body></message>",
-        text(160_000)
-    ));
+    user.say(&format!("<message type='headline' to='{USER}/phone'><body>{}</body></message>", text(160_000)));
     user.until("</message>");
     becomes(false);
     assert!(binds(other));
-    user.send("<a xmlns='urn:xmpp:sm:3' h='1'/>");
+    user.say("<a xmlns='urn:xmpp:sm:3' h='1'/>");
     becomes(true);
 }

@@ -10,10 +10,11 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use muster::config::Kind;
 use muster::{Node, Running};
+use muster_kit::client::Client;
 use muster_proto::sasl::Hash;
 
 use super::Scene;
-use super::directory::{Client, between, request_token};
+use super::directory::{between, request_token};
 
 pub(super) const SECRET: &str = "a secret of more than thirty-two bytes";
 const BIND: &str = "<bind xmlns='urn:xmpp:bind:0'/>";
@@ -45,12 +46,9 @@ impl Server {
     }
 
     fn authenticate(&self, mechanism: &str, message: &[u8], inline: &str) -> (Client, String) {
-        let mut client = Client(TcpStream::connect(self.node.addresses(Kind::Client)[0]).unwrap());
-        client.0.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
-        let header = "<stream:stream to='capulet.lit' version='1.0' xmlns='jabber:client' \
-                      xmlns:stream='http://etherx.jabber.org/streams'>";
-        client.ask(header, &["</stream:features>"]);
-        let answer = client.authenticate(mechanism, message, inline);
+        let mut client = Client::connect(self.node.addresses(Kind::Client)[0]);
+        client.features("to='capulet.lit'");
+        let answer = client.sasl2(mechanism, message, inline);
         (client, answer)
     }
 
@@ -166,8 +164,7 @@ fn a_device_password_has_fewer_rights_and_ends_alone() {
 
     let (mut client, answer) = server.plain("nurse", &phone, &(request_token() + BIND), "bound");
     assert!(
-        client
-            .register("<username>nurse</username><password>a new password</password>")
+        register(&mut client, "<username>nurse</username><password>a new password</password>")
             .contains("<not-allowed")
     );
     let command = "<command xmlns='http://jabber.org/protocol/commands' node='http://jabber.org/protocol/admin#add-user'/>";
@@ -185,14 +182,14 @@ fn a_device_password_has_fewer_rights_and_ends_alone() {
     other.ask("<iq type='get' id='alive'><ping xmlns='urn:xmpp:ping'/></iq>", &["id='alive'"]);
 
     let mut owner = server.plain("nurse", "well a day", BIND, "bound").0;
-    owner.register("<username>nurse</username><password>a new password</password>");
+    register(&mut owner, "<username>nurse</username><password>a new password</password>");
     other.ask("", &["<not-authorized"]);
     server.plain("nurse", &tablet, "", "not-authorized");
     assert_eq!(create("late").0, 401);
 }
 
 /// Ends its process.
-pub(super) struct Service(pub(super) Child);
+struct Service(Child);
 
 impl Drop for Service {
     fn drop(&mut self) {

@@ -3,16 +3,10 @@
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use muster_dev::child::Process;
+use muster_kit::eventually;
+
 use super::Scene;
-
-/// Ends the process, also if the test fails.
-struct Process(Child);
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        let _ = self.0.kill().and_then(|()| self.0.wait());
-    }
-}
 
 /// Prometheus computes no increase for the first value of a series, so an alert would miss the first event.
 #[test]
@@ -20,18 +14,13 @@ fn every_documented_counter_exists_from_the_start() {
     let scene = Scene::new("");
     let url = format!("http://{}/metrics", scene.config().admin_listener().unwrap().address);
     let mut serve = Command::new(env!("CARGO_BIN_EXE_muster"));
-    serve.arg("serve").arg("--config").arg(&scene.config).stdout(Stdio::null()).stderr(Stdio::null());
-    let _process = Process(serve.spawn().unwrap());
+    serve.arg("serve").arg("--config").arg(&scene.config);
+    let _process = Process::start(serve, scene.file("log", "").as_ref()).unwrap();
     let agent: ureq::Agent = ureq::Agent::config_builder().proxy(None).build().into();
-    let start = Instant::now();
-    let text = loop {
+    let text = eventually(|| {
         let text = agent.get(&url).call().ok().and_then(|mut answer| answer.body_mut().read_to_string().ok());
-        if let Some(text) = text.filter(|text| text.contains("\nmuster_ready 1")) {
-            break text;
-        }
-        assert!(start.elapsed() < Duration::from_secs(60), "the node is not ready");
-        std::thread::sleep(Duration::from_millis(20));
-    };
+        text.filter(|text| text.contains("\nmuster_ready 1")).ok_or("the node is not ready".into())
+    });
     let rows = include_str!("../../../docs/metrics.md").lines().filter(|row| row.contains("| counter |"));
     let documented: Vec<_> = rows.filter_map(|row| row.split('`').nth(1)).collect();
     assert!(documented.len() > 40);

@@ -10,10 +10,12 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use muster::config::Kind;
 use muster::{Node, Running};
-use muster_dev::slapd::{self, Ports, Process, Slapd};
+use muster_dev::child::Process;
+use muster_dev::slapd::{self, Ports, Slapd};
+use muster_kit::client::Client;
 use muster_proto::sasl::Hash;
 use openssl::hash::MessageDigest;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 
 use super::Scene;
 
@@ -72,20 +74,15 @@ impl Company {
 
     /// Opens a stream whose header names the user.
     fn connect(&self, user: &str) -> (Client, String) {
-        let mut client = Client(TcpStream::connect(self.node.addresses(Kind::Client)[0]).unwrap());
-        client.0.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
-        let header = format!(
-            "<stream:stream to='capulet.lit' from='{user}@capulet.lit' version='1.0' xmlns='jabber:client' \
-             xmlns:stream='http://etherx.jabber.org/streams'>"
-        );
-        let features = client.ask(&header, &["</stream:features>"]);
+        let mut client = Client::connect(self.node.addresses(Kind::Client)[0]);
+        let features = client.features(&format!("to='capulet.lit' from='{user}@capulet.lit'"));
         (client, features)
     }
 
     /// Tries PLAIN, and returns the answer.
     fn plain(&self, user: &str, password: &str, inline: &str) -> (Client, String) {
         let mut client = self.connect(user).0;
-        let answer = client.authenticate("PLAIN", format!("\0{user}\0{password}").as_bytes(), inline);
+        let answer = client.sasl2("PLAIN", format!("\0{user}\0{password}").as_bytes(), inline);
         (client, answer)
     }
 
@@ -99,12 +96,12 @@ impl Company {
     fn token(&self, user: &str, token: &str, inline: &str) -> (Client, String) {
         let mut client = self.connect(user).0;
         let proof = [user.as_bytes(), &[0], &Hash::Sha256.hmac(token.as_bytes(), b"Initiator")].concat();
-        let answer = client.authenticate(TOKEN, &proof, &format!("<fast xmlns='urn:xmpp:fast:0'/>{inline}"));
+        let answer = client.sasl2(TOKEN, &proof, &format!("<fast xmlns='urn:xmpp:fast:0'/>{inline}"));
         (client, answer)
     }
 
     fn scram(&self, user: &str, inline: &str) -> String {
-        self.connect(user).0.scram(user, inline)
+        scram(&mut self.connect(user).0, user, inline)
     }
 
     fn test(&self, arguments: &[&str], input: &str) -> (bool, String) {
@@ -113,55 +110,30 @@ impl Company {
     }
 }
 
-pub(super) struct Client(pub(super) TcpStream);
-
-impl Client {
-    /// Sends text, and reads until the answer contains one of `ends`.
-    pub(super) fn ask(&mut self, text: &str, ends: &[&str]) -> String {
-        self.0.write_all(text.as_bytes()).unwrap();
-        let (mut heard, mut bytes) = (String::new(), [0; 8192]);
-        while !ends.iter().any(|end| heard.contains(end)) {
-            let count = self.0.read(&mut bytes).unwrap();
-            assert!(count > 0, "the stream ended after {heard}");
-            heard += &String::from_utf8_lossy(&bytes[..count]);
-        }
-        heard
+/// Tries SCRAM with juliet's keys, and returns the answer.
+pub(super) fn scram(client: &mut Client, user: &str, inline: &str) -> String {
+    let first = format!("n={user},r=nonce");
+    let answer = client.sasl2("SCRAM-SHA-256", format!("n,,{first}").as_bytes(), inline);
+    if !answer.contains("<challenge") {
+        return answer;
     }
+    let challenge = String::from_utf8(STANDARD.decode(between(&answer, "'>", "<")).unwrap()).unwrap();
+    let (last, [key, _]) = (format!("c=biws,r={}", between(&challenge, "r=", ",")), scram_keys());
+    let signature =
+        Hash::Sha256.hmac(&openssl::sha::sha256(&key), format!("{first},{challenge},{last}").as_bytes());
+    let proof: Vec<u8> = key.iter().zip(signature).map(|(key, signature)| key ^ signature).collect();
+    let response = STANDARD.encode(format!("{last},p={}", STANDARD.encode(proof)));
+    client.ask(
+        &format!("<response xmlns='urn:xmpp:sasl:2'>{response}</response>"),
+        &["</success>", "</failure>"],
+    )
+}
 
-    pub(super) fn authenticate(&mut self, mechanism: &str, initial: &[u8], inline: &str) -> String {
-        let request = format!(
-            "<authenticate xmlns='urn:xmpp:sasl:2' mechanism='{mechanism}'><initial-response>{}</initial-response>\
-             <user-agent id='phone'/>{inline}</authenticate>",
-            STANDARD.encode(initial)
-        );
-        self.ask(&request, &["</success>", "</failure>", "</challenge>"])
-    }
-
-    /// Tries SCRAM with juliet's keys, and returns the answer.
-    pub(super) fn scram(&mut self, user: &str, inline: &str) -> String {
-        let first = format!("n={user},r=nonce");
-        let answer = self.authenticate("SCRAM-SHA-256", format!("n,,{first}").as_bytes(), inline);
-        if !answer.contains("<challenge") {
-            return answer;
-        }
-        let challenge = String::from_utf8(STANDARD.decode(between(&answer, "'>", "<")).unwrap()).unwrap();
-        let (last, [key, _]) = (format!("c=biws,r={}", between(&challenge, "r=", ",")), scram_keys());
-        let signature =
-            Hash::Sha256.hmac(&openssl::sha::sha256(&key), format!("{first},{challenge},{last}").as_bytes());
-        let proof: Vec<u8> = key.iter().zip(signature).map(|(key, signature)| key ^ signature).collect();
-        let response = STANDARD.encode(format!("{last},p={}", STANDARD.encode(proof)));
-        self.ask(
-            &format!("<response xmlns='urn:xmpp:sasl:2'>{response}</response>"),
-            &["</success>", "</failure>"],
-        )
-    }
-
-    pub(super) fn register(&mut self, content: &str) -> String {
-        self.ask(
-            &format!("<iq type='set' id='r'><query xmlns='jabber:iq:register'>{content}</query></iq>"),
-            &["</iq>", "type='result'"],
-        )
-    }
+pub(super) fn register(client: &mut Client, content: &str) -> String {
+    client.ask(
+        &format!("<iq type='set' id='r'><query xmlns='jabber:iq:register'>{content}</query></iq>"),
+        &["</iq>", "type='result'"],
+    )
 }
 
 pub(super) fn between<'a>(text: &'a str, start: &str, end: &str) -> &'a str {
@@ -196,11 +168,11 @@ fn users_of_the_directory_log_in_beside_local_accounts() {
     }
 
     let fields = |user| format!("<username>{user}</username><password>a long new password</password>");
-    assert!(company.connect("juliet").0.register(&fields("juliet")).contains("<conflict"));
-    assert!(company.connect("peter").0.register(&fields("peter")).contains("type='result'"));
+    assert!(register(&mut company.connect("juliet").0, &fields("juliet")).contains("<conflict"));
+    assert!(register(&mut company.connect("peter").0, &fields("peter")).contains("type='result'"));
     let mut romeo = company.plain("romeo", "rosaline", "<bind xmlns='urn:xmpp:bind:0'/>").0;
     for change in [fields("romeo"), "<remove/>".to_owned()] {
-        let answer = romeo.register(&change);
+        let answer = register(&mut romeo, &change);
         assert!(answer.contains("<not-allowed") && answer.contains("managed in another system"), "{answer}");
     }
     for command in ["password", "reset-link"] {
@@ -249,7 +221,7 @@ fn logins_survive_one_server_and_sessions_survive_all() {
     // The second server learns of a new user by replication.
     company.slapd.modify(0, &slapd::user("paris", "Count Paris", "county")).unwrap();
     assert!((0..600).any(|_| company.test(&["paris"], "").0), "both servers have paris");
-    kill_process(Pid::from_child(&company.servers[0].0), Signal::STOP).unwrap();
+    company.servers[0].signal(Signal::STOP).unwrap();
     company.expect("paris", "county", "success");
     company.servers.remove(0);
     company.expect("romeo", "rosaline", "success");

@@ -23,7 +23,7 @@ fn domains_are_managed_through_a_node_and_known_without_one() {
         scene.refuses(&["domain", "remove", "mantua.example"], "yes\n").1.contains("nothing was removed")
     );
     scene.says(&["domain", "remove", "mantua.example"], "mantua.example\n");
-    membership::eventually(|| !scene.says(&["domain", "list"], "").contains("mantua"));
+    wait_until(|| !scene.says(&["domain", "list"], "").contains("mantua"));
     running.stop().unwrap();
 
     scene.says(&["user", "add", "prince@verona.example"], "escalus\n");

@@ -133,7 +133,7 @@ fn a_conflict_or_an_error_leaves_the_directory_as_it_was() {
 #[test]
 fn a_store_that_does_not_answer_leaves_no_files() {
     let scene = Scene::empty();
-    let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
+    let address = free_address().to_string();
     let options = ["--domain=capulet.lit", "--name=a", "--advertise=127.0.0.1"];
     assert!(init(scene.folder.path(), &options).1.contains("--postgres"));
     let certificate = rcgen::generate_simple_self_signed(["capulet.lit".to_owned()]).unwrap();

@@ -8,13 +8,7 @@ use muster::Running;
 use openssl::ssl::{SslAcceptor, SslConnector, SslFiletype, SslMethod, SslVerifyMode};
 use openssl::x509::X509;
 
-use super::membership::eventually;
 use super::*;
-
-pub(super) fn free_port() -> u16 {
-    let ports = std::iter::repeat_with(|| TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap());
-    ports.into_iter().find(|address| UdpSocket::bind(address).is_ok()).unwrap().port()
-}
 
 impl Scene {
     /// A server with a component and uploads, which `muster cluster create` has made the first node of a cluster.
@@ -131,7 +125,7 @@ fn an_impostor_with_the_public_certificates_does_not_get_the_token() {
         let _running = a.run();
         a.invite()
     };
-    eventually(|| TcpListener::bind(a.link()).is_ok());
+    wait_until(|| TcpListener::bind(a.link()).is_ok());
     let (listener, forged) =
         (TcpListener::bind(a.link()).unwrap(), rcgen::generate_simple_self_signed(["a".into()]).unwrap());
     let mut acceptor = SslAcceptor::mozilla_modern_v5(SslMethod::tls()).unwrap();
@@ -196,5 +190,5 @@ fn any_node_invites_and_rotates_and_a_node_that_was_down_rejoins() {
             .iter()
             .all(|seen| seen.gossip.as_ref().is_some_and(|report| report.alive))
     };
-    eventually(|| [&first, &second, &third].into_iter().all(hears_all));
+    wait_until(|| [&first, &second, &third].into_iter().all(hears_all));
 }

@@ -8,10 +8,13 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use muster_dev::child::Process;
+use muster_kit::client::Client;
+use muster_kit::{eventually, free_address};
 
 use super::Scene;
-use super::account_services::{SECRET, Service, sign};
-use super::directory::{Client, between, request_token, stored_keys};
+use super::account_services::{SECRET, sign};
+use super::directory::{between, request_token, scram, stored_keys};
 
 /// Starts an account service that knows every name, and an OpenID provider with a forged line in a URL.
 fn start_service() -> String {
@@ -50,7 +53,7 @@ fn start_service() -> String {
 
 /// A node in a process of its own. The domain `vérone.lit` has the hostile provider.
 struct Server {
-    _process: Service,
+    _process: Process,
     scene: Scene,
     http: SocketAddr,
     xmpp: SocketAddr,
@@ -58,8 +61,7 @@ struct Server {
 
 impl Server {
     fn start() -> Self {
-        let (url, port) = (start_service(), TcpListener::bind("127.0.0.1:0").unwrap());
-        let xmpp = port.local_addr().unwrap();
+        let (url, xmpp) = (start_service(), free_address());
         let scene = Scene::new(&format!(
             r#"serves = ["chat", "health"]
             [[listener]]
@@ -80,19 +82,15 @@ impl Server {
             accounts.oidc = {{ issuer = "{url}/hostile", client_id = "muster" }}
             "#
         ));
-        drop(port);
         std::fs::set_permissions(scene.file("secret", SECRET), std::fs::Permissions::from_mode(0o600))
             .unwrap();
-        let log = std::fs::File::create(scene.file("log", "")).unwrap();
         let mut command = Command::new(env!("CARGO_BIN_EXE_muster"));
-        let _process =
-            Service(command.args(["serve", "--config"]).arg(&scene.config).stderr(log).spawn().unwrap());
+        command.args(["serve", "--config"]).arg(&scene.config);
+        let _process = Process::start(command, scene.file("log", "").as_ref()).unwrap();
         let server = Self { _process, http: scene.config().listeners[0].address, xmpp, scene };
-        let is_ready = (0..1_200).any(|_| {
-            std::thread::sleep(Duration::from_millis(50));
-            server.get("/ready", "").is_ok_and(|response| response.status() == 200)
+        eventually(|| {
+            server.get("/ready", "").ok().filter(|it| it.status() == 200).ok_or_else(|| server.log())
         });
-        assert!(is_ready, "{}", server.log());
         server
     }
 
@@ -124,18 +122,13 @@ impl Server {
     }
 
     fn connect(&self) -> Client {
-        let mut client = Client(TcpStream::connect(self.xmpp).unwrap());
-        client.0.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
-        let header = "<stream:stream to='capulet.lit' version='1.0' xmlns='jabber:client' \
-                      xmlns:stream='http://etherx.jabber.org/streams'>";
-        client.ask(header, &["</stream:features>"]);
+        let mut client = Client::connect(self.xmpp);
+        client.features("to='capulet.lit'");
         client
     }
 
     fn accepts(&self, user: &str, password: &str) -> bool {
-        self.connect()
-            .authenticate("PLAIN", format!("\0{user}\0{password}").as_bytes(), "")
-            .contains("<success")
+        self.connect().sasl2("PLAIN", format!("\0{user}\0{password}").as_bytes(), "").contains("<success")
     }
 }
 
@@ -181,8 +174,8 @@ fn a_name_alone_opens_no_account_with_a_role() {
 #[test]
 fn scram_creates_an_account_only_after_the_proof() {
     let server = Server::start();
-    assert!(server.connect().authenticate("SCRAM-SHA-256", b"n,,n=romeo,r=r", "").contains("<challenge"));
-    assert!(server.connect().scram("juliet", "<bind xmlns='urn:xmpp:bind:0'/>").contains("<bound"));
+    assert!(server.connect().sasl2("SCRAM-SHA-256", b"n,,n=romeo,r=r", "").contains("<challenge"));
+    assert!(scram(&mut server.connect(), "juliet", "<bind xmlns='urn:xmpp:bind:0'/>").contains("<bound"));
     let accounts = server.scene.says(&["user", "list"], "");
     assert!(accounts.contains("juliet@") && !accounts.contains("romeo@"), "{accounts}");
 }
@@ -199,7 +192,7 @@ fn the_most_verbose_log_has_no_secret() {
     );
     assert!(!server.accepts("paris", "mandrake") && !server.accepts("paris", &jwt));
     assert_eq!(server.sign_on("capulet.lit", "capulet.lit"), 403);
-    let answer = server.connect().scram("juliet", &request_token());
+    let answer = scram(&mut server.connect(), "juliet", &request_token());
     let api_token = std::fs::read_to_string(server.scene.folder.path().join("data/admin-token")).unwrap();
     let (log, keys, plain) = (server.log(), stored_keys(), STANDARD.encode("\0nurse\0wormwood"));
     let generated =

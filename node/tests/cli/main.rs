@@ -23,6 +23,7 @@ use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
 use muster::{Config, Node};
+use muster_kit::{free_address, free_port, wait_until};
 
 struct Scene {
     folder: tempfile::TempDir,
@@ -33,7 +34,7 @@ impl Scene {
     fn new(more: &str) -> Self {
         let folder = tempfile::tempdir().unwrap();
         // Held until it is written down; a scene is over before another program could want it.
-        let http = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+        let http = free_address();
         let text = format!(
             "[node]\ndata = \"data\"\n[storage]\npath = \"db\"\n[[domain]]\nname = \"capulet.lit\"\n\
              [[listener]]\nkind = \"http\"\naddress = \"{http}\"\n{more}"

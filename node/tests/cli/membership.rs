@@ -38,8 +38,8 @@ impl Scene {
 fn members<const N: usize>(ids: [&str; N]) -> [Scene; N] {
     let issued = rcgen::generate_simple_self_signed(["muster".to_owned()]).unwrap();
     ids.map(|id| {
-        let link = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-        let gossip = UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+        let link = free_address();
+        let gossip = free_address();
         let scene = Scene::new(&format!(
             "[[listener]]\nkind = \"link\"\naddress = \"{link}\"\n[[listener]]\nkind = \"gossip\"\naddress = \"{gossip}\"\n\
              [cluster]\nkey_file = \"key\"\nca = \"crt\"\ncertificate = \"crt\"\nkey = \"key\"\n"
@@ -50,14 +50,6 @@ fn members<const N: usize>(ids: [&str; N]) -> [Scene; N] {
         std::fs::set_permissions(key, std::fs::Permissions::from_mode(0o600)).unwrap();
         scene
     })
-}
-
-pub(super) fn eventually(condition: impl Fn() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
-    while !condition() {
-        assert!(Instant::now() < deadline);
-        std::thread::sleep(Duration::from_millis(50));
-    }
 }
 
 #[test]
@@ -96,7 +88,7 @@ fn a_node_on_a_restored_store_names_the_command_that_repairs_it() {
     running.kill();
     let running = Node::start(new.config()).unwrap();
     let reason = || running.system()?.is_ready().err();
-    eventually(|| reason().is_some_and(|why| why.contains("muster cluster recover")));
+    wait_until(|| reason().is_some_and(|why| why.contains("muster cluster recover")));
     assert!(new.says(&["cluster", "recover"], "").contains("old was removed"));
     assert!(running.wait_until_ready(PATIENCE));
 }
@@ -109,7 +101,7 @@ fn a_cluster_refuses_a_stand_alone_node_and_removes_a_stopped_member() {
     Scene::new("").on_store_of(&a).is_refused("no link and gossip listeners");
     assert!(a.refuses(&["node", "remove", "node-b"], "").1.contains("is not down"));
     leaves.stop().unwrap();
-    eventually(|| a.says(&["cluster", "status"], "").contains("muster node remove node-b"));
+    wait_until(|| a.says(&["cluster", "status"], "").contains("muster node remove node-b"));
     let advice = a.says(&["node", "remove", "node-b"], "");
     assert!(advice.contains("cluster.ca") && advice.contains("rotate-secret --revoke-tokens"), "{advice}");
     assert!(!a.says(&["cluster", "status"], "").contains("node-b"));

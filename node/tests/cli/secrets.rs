@@ -2,8 +2,6 @@
 
 use std::os::unix::fs::PermissionsExt;
 
-use super::join::free_port;
-use super::membership::eventually;
 use super::*;
 
 const OLD: &str = "the-first-secret-of-the-server";
@@ -72,15 +70,15 @@ fn a_node_follows_the_files_of_its_secrets() {
 
     ["secret", "shared", "data/admin-token"].iter().for_each(|name| scene.secret(name, NEW));
     scene.edit("first-id", "second-id");
-    eventually(|| bucket.access_key.current() == ("second-id".into(), NEW.into()));
+    wait_until(|| bucket.access_key.current() == ("second-id".into(), NEW.into()));
     let shared = [options.components[0].secret.clone(), options.calls.unwrap().secret.clone().unwrap()];
-    eventually(|| shared.iter().all(|secret| secret.current() == NEW.as_bytes()));
+    wait_until(|| shared.iter().all(|secret| secret.current() == NEW.as_bytes()));
     assert!(scene.refuses(&["cluster", "reseal"], "").1.contains("lacks the server secret in use"));
 
     scene.secret("secret", &format!("use {NEW}\naccept {OLD}\nlogin {OLD}\n"));
     scene.says(&["cluster", "reseal"], "");
     scene.secret("secret", &format!("use {NEW}\nlogin {OLD}\n"));
-    eventually(|| *options.server_secret.accepted() == [NEW.as_bytes()]);
+    wait_until(|| *options.server_secret.accepted() == [NEW.as_bytes()]);
     assert_eq!(options.sasl_secret.current(), login_key);
     running.stop().unwrap();
     let _running = scene.run();
@@ -93,7 +91,7 @@ fn the_primary_site_rotates_the_secrets_of_all_sites() {
     let [a, b] = addresses.each_ref().map(|it| Scene::with_secret(&format!("[sites]\nlisten = \"{it}\"\n")));
     let (first, second) = (a.run(), b.run());
     // A command fails until the link is up.
-    let succeeds = |scene: &Scene, words: &[&str]| eventually(|| scene.muster(words, "").status.success());
+    let succeeds = |scene: &Scene, words: &[&str]| wait_until(|| scene.muster(words, "").status.success());
     a.add_sealed_domain();
     a.says(&["site", "init", "a", "--address", &addresses[0]], "");
     succeeds(&b, &["site", "join", &a.says(&["site", "add", "b", "--address", &addresses[1]], "")]);

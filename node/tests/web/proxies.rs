@@ -16,7 +16,7 @@ fn node_with(folder: &std::path::Path, listeners: &[(&str, &str)]) -> Running {
         text += "[upload]\nstore = \"directory\"\ndirectory = \"files\"\nurl = \"https://capulet.lit\"\n";
     }
     for (kind, more) in listeners {
-        let free = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+        let free = free_address();
         text += &format!("[[listener]]\nkind = \"{kind}\"\naddress = \"{free}\"\n{more}\n");
     }
     let running = Node::start(Config::parse(&folder.join("muster.toml"), &text, &[]).unwrap()).unwrap();

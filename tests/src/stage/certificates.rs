@@ -2,14 +2,13 @@
 
 use std::path::Path;
 
+use muster_kit::client::mask::DOMAINS;
 use openssl::ssl::{SslConnector, SslMethod, SslVerifyMode};
 use openssl::x509::X509;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     OtherNameValue, SanType,
 };
-
-use crate::client::mask::DOMAINS;
 
 /// `id-on-xmppAddr` (RFC 6120 §13.7.1.4).
 const XMPP_ADDR: [u64; 9] = [1, 3, 6, 1, 5, 5, 7, 8, 5];

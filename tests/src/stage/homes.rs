@@ -4,10 +4,10 @@ use std::collections::HashMap;
 use std::sync::OnceLock;
 
 use muster::Running;
+use muster_kit::client::Pipe;
 
 use super::sites::SiteNodes;
 use super::{Nodes, NodesBackend, SharedGroup, StageBackend};
-use crate::client::Pipe;
 
 /// The number of nodes of each site.
 const NODES: [usize; 2] = [2, 1];

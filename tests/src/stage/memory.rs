@@ -5,6 +5,8 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Instant;
 
+use muster_kit::client::mask::DOMAINS;
+use muster_kit::client::{Pipe, Received};
 use muster_proto::BareJid;
 use muster_proto::accounts::{records, stored};
 use muster_proto::hooks::Features;
@@ -18,8 +20,6 @@ use muster_proto::stream::{Channel, Effect, Input, Registrant, Stream, Timeout, 
 use muster_proto::testing::{self, World};
 
 use super::{PASSWORD, StageBackend};
-use crate::client::mask::DOMAINS;
-use crate::client::{Pipe, Received};
 
 /// The domains of every stage. Only the last permits anonymous logins and registration.
 pub fn options() -> Options {

@@ -11,11 +11,11 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use muster_kit::client::{Client, LocalpartSuffix, Pipe};
 use muster_proto::accounts::AccountEnvironment;
 use muster_proto::groups::{self, Group, GroupId, Member};
 use muster_proto::{BareJid, Jid};
 
-use crate::client::{Client, LocalpartSuffix, Pipe};
 use crate::pattern;
 use crate::player::Player;
 use crate::transcript::Transcript;

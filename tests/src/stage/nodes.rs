@@ -11,13 +11,13 @@ use std::time::{Duration, Instant};
 
 use muster::config::Kind;
 use muster::{Config, Node, Running};
+use muster_kit::client::mask::DOMAINS;
+use muster_kit::client::pipe::Tcp;
+use muster_kit::client::{LocalpartSuffix, Pipe};
 use parking_lot::Mutex;
 
 use super::certificates::Authority;
 use super::{PASSWORD, StageBackend};
-use crate::client::mask::DOMAINS;
-use crate::client::pipe::Tcp;
-use crate::client::{LocalpartSuffix, Pipe};
 
 /// How long nodes may take to find each other.
 const START_TIME_MAX: Duration = Duration::from_secs(60);

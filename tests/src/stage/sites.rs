@@ -7,6 +7,7 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use muster::Running;
+use muster_kit::poll_until;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
@@ -14,8 +15,6 @@ use super::Nodes;
 
 /// The names of the sites. The first one is the primary site.
 pub const SITE_NAMES: [&str; 3] = ["verona", "mantua", "padua"];
-/// The time limit for a site to reach a state. A link is down after 15 seconds.
-const STATE_TIME_MAX: Duration = Duration::from_secs(60);
 /// The address of each site in the table. The nodes use the proxies in its place.
 const UNUSED_ADDRESS: &str = "127.0.0.1:9";
 
@@ -147,23 +146,6 @@ impl SiteNodes {
     pub fn wait_for_link(&self, from: usize, to: usize, state: &str) -> Value {
         let what = format!("the link from {} is {state}", SITE_NAMES[from]);
         poll_until(&what, || self.status(from, to), |status| status["link"] == state)
-    }
-}
-
-/// Reads a state until it is the expected one, and returns that state.
-///
-/// # Panics
-/// The state is not reached within a minute.
-#[track_caller]
-pub fn poll_until<T: Debug>(what: &str, read: impl Fn() -> T, is_expected: impl Fn(&T) -> bool) -> T {
-    let deadline = Instant::now() + STATE_TIME_MAX;
-    loop {
-        let state = read();
-        if is_expected(&state) {
-            return state;
-        }
-        assert!(Instant::now() < deadline, "this did not happen: {what}. The last state: {state:?}");
-        std::thread::sleep(Duration::from_millis(20));
     }
 }
 

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use anyhow::{bail, ensure};
+use muster_testbed::client::BlockingClient;
+use muster_testbed::{DOMAIN, SITE_NAMES};
 
 use super::{Fault, Injection, large_message, large_number};
-use crate::client::BlockingClient;
 use crate::history::Crossing;
-use crate::testbed::{DOMAIN, SITE_NAMES};
 
 const MESSAGES: usize = 16;
 const MESSAGE_BYTES: usize = 16 * 1024;

@@ -2,10 +2,10 @@
 
 use std::ops::Range;
 
+use muster_testbed::SITE_NAMES;
 use rand::Rng;
 
 use super::{Fault, Injection, LONG, SHORT};
-use crate::testbed::SITE_NAMES;
 
 pub(super) const SHORT_CUT: Fault = Fault {
     name: "site-short-cut",

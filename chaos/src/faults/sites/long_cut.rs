@@ -1,7 +1,8 @@
 //! A long cut, in which large messages fill an outbox. The memory of its site must not follow.
 
+use muster_testbed::measure::Processes;
+
 use super::{Fault, Injection, large_message};
-use crate::measure::Processes;
 
 /// Each spare account of the last site sends this number of messages of this size, which is below its default rate limit.
 const ROUNDS: usize = 60;

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use muster_testbed::{SITE_NAMES, Store};
+
 use super::{Fault, Injection};
 use crate::history::Rollback;
 use crate::invariants::RECOVERY;
-use crate::testbed::{SITE_NAMES, Store};
 
 /// The lost site. The loads keep their tokens and phones at other sites, because a rollback may lose their last changes.
 const LOST: usize = 1;

@@ -18,10 +18,10 @@ use rand::Rng;
 pub(crate) use outbox_full::{OUTBOX_FULL, SMALL_OUTBOX};
 
 use super::{Fault, Injection};
-use crate::client::BlockingClient;
 use crate::history::{Hold, SiteHistory};
 use crate::invariants::SITES_CONVERGE;
-use crate::testbed::{SITE_NAMES, Testbed, Wan, why_not_linked, why_registries_differ};
+use muster_testbed::client::BlockingClient;
+use muster_testbed::{SITE_NAMES, Testbed, Wan, why_not_linked, why_registries_differ};
 
 /// The names of these faults begin with this text. They need a run with sites.
 pub(super) const PREFIX: &str = "site-";
@@ -231,5 +231,5 @@ fn large_message(to: &str, kind: &str, number: usize, bytes: usize) -> String {
 
 /// The number of a [`large_message`], or of the error that answers it.
 fn large_number(stanza: &str) -> Option<usize> {
-    crate::client::attribute(stanza.as_bytes(), "id")?.strip_prefix("large-")?.parse().ok()
+    muster_testbed::client::attribute(stanza.as_bytes(), "id")?.strip_prefix("large-")?.parse().ok()
 }

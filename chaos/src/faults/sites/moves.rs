@@ -4,13 +4,13 @@ use std::process::{Child, Stdio};
 use std::time::Duration;
 
 use anyhow::Context;
+use muster_testbed::SITE_NAMES;
 use rand::Rng;
 use rand::seq::IndexedRandom;
 
 use super::{Fault, Injection};
 use crate::history::Movable;
 use crate::invariants::ONE_HOME;
-use crate::testbed::SITE_NAMES;
 
 /// The time limit for a move.
 const MOVE_TIME_MAX: Duration = Duration::from_secs(120);

@@ -2,8 +2,9 @@
 
 use std::time::{Duration, Instant};
 
+use muster_testbed::client::BlockingClient;
+
 use super::{Fault, Injection, LONG, large_message, large_number};
-use crate::client::BlockingClient;
 use crate::invariants::DELIVERED_ACROSS_SITES;
 
 /// The environment variable that gives all nodes a small outbox.

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use muster_testbed::client::BlockingClient;
+use muster_testbed::{DOMAIN, SITE_NAMES};
 use rand::Rng;
 
 use super::{Fault, Injection};
-use crate::client::BlockingClient;
 use crate::invariants::ONE_HOME;
-use crate::testbed::{DOMAIN, SITE_NAMES};
 
 /// The time limit for the record of a new account to reach all sites.
 const RECORD_TIME_MAX: Duration = Duration::from_secs(30);

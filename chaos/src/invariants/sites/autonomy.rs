@@ -1,8 +1,9 @@
 //! A site works while it is cut off.
 
+use muster_testbed::SITE_NAMES;
+
 use super::{Invariant, RunConditions, delay, holds, messages_in};
 use crate::history::{History, Hold, Kind, SiteHistory};
-use crate::testbed::SITE_NAMES;
 
 pub(super) const WORKS_ALONE: Invariant = Invariant {
     name: "cut-off-site-works",

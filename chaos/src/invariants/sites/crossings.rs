@@ -1,8 +1,9 @@
 //! A message crosses each link at most once, and a local conversation stays at its site.
 
+use muster_testbed::SITE_NAMES;
+
 use super::{Invariant, RunConditions};
 use crate::history::{Crossing, History};
-use crate::testbed::SITE_NAMES;
 
 pub(super) const ONCE: Invariant = Invariant {
     name: "crosses-once",

@@ -1,8 +1,9 @@
 //! An unreachable site costs the other sites neither memory nor time.
 
+use muster_testbed::SITE_NAMES;
+
 use super::{Invariant, RunConditions, delay, holds, messages_in};
 use crate::history::History;
-use crate::testbed::SITE_NAMES;
 
 pub(super) const CONTAINED: Invariant = Invariant {
     name: "unreachable-site-costs-nothing",

@@ -2,7 +2,6 @@
 
 use std::fmt::Write as _;
 use std::io::Write as _;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
@@ -27,13 +26,8 @@ pub(super) fn create_files(server: &dyn Server, plan: &Plan) -> Result<()> {
     Ok(())
 }
 
-/// A free port on loopback. Another program can take it before it is used.
-pub(super) fn free_address() -> Result<SocketAddr> {
-    TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).and_then(|free| free.local_addr()).map_err(Into::into)
-}
-
 /// Writes a file that only this user can read.
-pub(super) fn write_secret(path: &Path, content: &[u8]) -> Result<()> {
+pub(crate) fn write_secret(path: &Path, content: &[u8]) -> Result<()> {
     write(path, content, 0o600)
 }
 

@@ -1,8 +1,6 @@
 //! A private OpenLDAP server, with its data in the cluster's directory. It has romeo and juliet in one group.
 
-use std::time::{Duration, Instant};
-
-use anyhow::{Result, bail};
+use anyhow::Result;
 
 use super::accounts::Passwords;
 use super::files::write_public;
@@ -14,8 +12,6 @@ use crate::processes::DEMO_USERS;
 use crate::shell;
 use crate::slapd::{self, Slapd};
 
-/// The timeout for the start of the server.
-const START_TIME_MAX: Duration = Duration::from_secs(30);
 /// The full name and the `entryUUID` of each of [`DEMO_USERS`].
 const ENTRIES: [(&str, &str); 2] = [
     ("Romeo Montague", "00000000-0000-4000-8000-000000000001"),
@@ -62,14 +58,7 @@ pub(super) async fn start(
 ) -> Result<()> {
     let directory = plan.root.join("ldap");
     nodes.spawn("slapd", &directory, slapd.command(0)?)?;
-    let deadline = Instant::now() + START_TIME_MAX;
-    while !slapd.is_listening(0) {
-        nodes.check()?;
-        if Instant::now() > deadline {
-            bail!("slapd does not answer; see {}", directory.join("log").display());
-        }
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    nodes.wait_until_listening(slapd.address(0), &directory).await?;
     for name in DEMO_USERS.into_iter().filter(|name| passwords.is_new(&format!("{name}@{}", plan.domain))) {
         let (dn, password) = (slapd::user_dn(name), passwords.of(plan, name));
         let change =

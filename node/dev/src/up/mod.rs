@@ -4,15 +4,14 @@ mod accounts;
 mod certificates;
 mod components;
 mod demo;
-mod files;
+pub(crate) mod files;
 mod ldap;
 mod nodes;
 mod plan;
-mod postgres;
-mod redis;
 mod report;
 mod server;
 mod sites;
+mod stores;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -127,7 +126,7 @@ pub fn up(server: &dyn Server, up: &Up) -> Result<()> {
         let mut hup = signal(SignalKind::hangup())?;
         let mut nodes = Nodes::default();
         let started = tokio::select! {
-            started = start(up, &plans, &mut nodes) => started,
+            started = start(server, up, &plans, &mut nodes) => started,
             _ = term.recv() => Err(anyhow!("stopped")),
             _ = int.recv() => Err(anyhow!("stopped")),
             _ = hup.recv() => Err(anyhow!("stopped")),
@@ -181,8 +180,8 @@ async fn start(server: &dyn Server, up: &Up, plans: &[Plan], nodes: &mut Nodes) 
     for plan in plans {
         storages.push(match up.store {
             Store::Sqlite => SQLITE.to_owned(),
-            Store::Redis => redis::start(plan, nodes).await?,
-            Store::Postgres => postgres::start(plan, nodes).await?,
+            Store::Redis => stores::start_redis(plan, nodes).await?,
+            Store::Postgres => stores::start_postgres(plan, nodes).await?,
         });
     }
     sites::start_network(plans, nodes)?;

@@ -1,5 +1,6 @@
 //! The processes that `muster up` starts and watches.
 
+use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 use std::time::{Duration, Instant};
@@ -47,6 +48,19 @@ impl Nodes {
         let child = spawn(directory, command);
         let child = child.map_err(|error| anyhow!("{name} could not be started: {error}"))?;
         self.0.push(Process { name: name.to_owned(), directory: directory.to_path_buf(), child });
+        Ok(())
+    }
+
+    /// Waits until the server of this directory accepts connections.
+    pub(super) async fn wait_until_listening(&mut self, address: SocketAddr, directory: &Path) -> Result<()> {
+        let deadline = Instant::now() + crate::START_TIME_MAX;
+        while TcpStream::connect(address).is_err() {
+            self.check()?;
+            if Instant::now() > deadline {
+                bail!("no server answers on {address}; see {}", directory.join("log").display());
+            }
+            tokio::time::sleep(crate::RETRY_INTERVAL).await;
+        }
         Ok(())
     }
 

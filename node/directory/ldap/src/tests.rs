@@ -3,8 +3,9 @@
 use std::time::{Duration, SystemTime};
 
 use jid::BareJid;
-use muster_dev::slapd::{self, BASE, Ports, Process, Slapd};
-use rustix::process::{Pid, Signal, kill_process};
+use muster_dev::child::Process;
+use muster_dev::slapd::{self, BASE, Ports, Slapd};
+use rustix::process::Signal;
 use tempfile::TempDir;
 
 use crate::{Directory, Dn, Error, Lookup, Member, Refusal, Settings, Unusable, UserQuery};
@@ -107,7 +108,7 @@ async fn a_killed_or_frozen_server_fails_no_login() {
         }
     };
     many().await;
-    kill_process(Pid::from_child(&servers[0].0), Signal::STOP).unwrap();
+    servers[0].signal(Signal::STOP).unwrap();
     many().await;
     assert!(!directory.servers[0].is_up());
 

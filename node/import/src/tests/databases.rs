@@ -5,6 +5,9 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::process::{Child, Stdio};
 use std::time::Duration;
 
+use muster_dev::child::Process;
+use muster_dev::postgres::Postgres;
+
 use super::*;
 
 /// The server that wrote a dump, and the archive that it had the data from.
@@ -40,22 +43,20 @@ fn dumps_of_postgres_and_mariadb() {
     }
 }
 
-/// A database server with a certificate for `localhost`.
+/// The files of a database server, with a certificate for `localhost`.
 struct Server {
     directory: TempDir,
     port: u16,
     /// The user that runs the programs if the test runs as root.
     user: Option<&'static str>,
-    process: Option<Child>,
 }
 
 impl Server {
-    fn new(user: &'static str) -> Self {
-        let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+    fn new(user: &'static str, port: u16) -> Self {
         let directory = directory(&[("password", "s3cret\n")]);
         let user = (directory.path().metadata().unwrap().uid() == 0).then_some(user);
         fs::set_permissions(directory.path(), fs::Permissions::from_mode(0o777)).unwrap();
-        let server = Self { directory, port, user, process: None };
+        let server = Self { directory, port, user };
         run(&mut server.command(
             "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=localhost \
              -addext subjectAltName=DNS:localhost -keyout HERE/key.pem -out HERE/certificate.pem",
@@ -68,8 +69,7 @@ impl Server {
         let switch =
             self.user.map(|user| format!("setpriv --reuid={user} --regid=$(id -g {user}) --clear-groups"));
         let line = format!("exec {} {line}", switch.unwrap_or_default());
-        let line =
-            format!("PATH=$(printf %s: /usr/lib/postgresql/*/bin)$PATH:/usr/sbin; {}", self.expand(&line));
+        let line = format!("PATH=$PATH:/usr/sbin; {}", self.expand(&line));
         let mut command = Command::new("sh");
         command.args(["-c", &line]).current_dir(self.directory.path());
         command
@@ -77,16 +77,6 @@ impl Server {
 
     fn expand(&self, text: &str) -> String {
         text.replace("PORT", &self.port.to_string()).replace("HERE", self.directory.path().to_str().unwrap())
-    }
-
-    fn start(&mut self, line: &str, probe: &str) {
-        self.process = Some(self.command(line).stderr(Stdio::null()).spawn().unwrap());
-        let start = std::time::Instant::now();
-        while !self.command(probe).output().unwrap().status.success() {
-            assert!(start.elapsed() < Duration::from_secs(120), "{line} does not answer");
-            assert!(self.process.as_mut().unwrap().try_wait().unwrap().is_none(), "{line} has ended");
-            std::thread::sleep(Duration::from_millis(50));
-        }
     }
 
     /// Reads both databases with TLS, as a user that can only select. Then tries wrong settings.
@@ -113,37 +103,29 @@ impl Server {
     }
 }
 
-impl Drop for Server {
-    fn drop(&mut self) {
-        if let Some(mut process) = self.process.take() {
-            run(Command::new("sh").args(["-c", &format!("kill {} || true", process.id())]));
-            process.wait().unwrap();
-        }
-    }
-}
-
 #[test]
 fn postgres_by_url() {
-    let mut server = Server::new("postgres");
-    run(&mut server.command(
-        "initdb -D data -U admin --auth-local=trust --auth-host=scram-sha-256 --no-sync --locale=C -E UTF8",
-    ));
-    server.start(
-        "postgres -D data -F -k HERE -h 127.0.0.1 -p PORT -l --ssl_cert_file=HERE/certificate.pem --ssl_key_file=HERE/key.pem",
-        "pg_isready -h HERE -p PORT",
-    );
+    let mut postgres = Postgres::temporary().unwrap();
+    let server = Server::new("postgres", postgres.address.port());
+    postgres.create(&["--no-sync"]).unwrap();
+    let rules = "host all muster all trust\nhost all all all scram-sha-256\n";
+    fs::write(postgres.data().join("pg_hba.conf"), rules).unwrap();
+    let tls = "fsync = off\nssl = on\nssl_cert_file = 'HERE/certificate.pem'\nssl_key_file = 'HERE/key.pem'";
+    postgres.configure(&server.expand(tls)).unwrap();
+    postgres.start().unwrap();
     let client = |program: &str, rest: &str| {
-        run(&mut server.command(&format!("{program} -h HERE -p PORT -U admin {rest}")))
+        let arguments = server.expand(&format!("-h 127.0.0.1 -p PORT -U muster {rest}"));
+        postgres.execute(program, &Vec::from_iter(arguments.split(' '))).unwrap()
     };
-    client("psql", "-c \"CREATE USER reader PASSWORD 's3cret' IN ROLE pg_read_all_data\" postgres");
+    postgres.query("CREATE USER reader PASSWORD 's3cret' IN ROLE pg_read_all_data").unwrap();
     for (name, _) in CASES {
         dump(&format!("{name}-postgres"), server.directory.path());
         client("createdb", name);
-        client("psql", &format!("-v ON_ERROR_STOP=1 -1 -f {name}-postgres {name}"));
+        client("psql", &format!("-v ON_ERROR_STOP=1 -1 -f HERE/{name}-postgres {name}"));
     }
     server.check("postgres");
     for ((name, case), option) in CASES.into_iter().zip(["--column-inserts", "--rows-per-insert=50"]) {
-        client("pg_dump", &format!("{option} -f inserts {name}"));
+        client("pg_dump", &format!("{option} -f HERE/inserts {name}"));
         check(&server.expand("HERE/inserts"), case);
     }
 }
@@ -151,14 +133,15 @@ fn postgres_by_url() {
 #[test]
 #[ignore = "needs MariaDB: make test-import-mariadb"]
 fn mariadb_by_url() {
-    let mut server = Server::new("nobody");
+    let server = Server::new("nobody", muster_kit::free_port());
     run(&mut server.command("mariadb-install-db --no-defaults --datadir=HERE/data --skip-test-db --auth-root-authentication-method=normal"));
     let client = "mariadb --no-defaults -S HERE/socket -u root";
-    server.start(
+    let command = server.command(
         "mariadbd --no-defaults --datadir=HERE/data --socket=HERE/socket --bind-address=127.0.0.1 --port=PORT \
          --ssl-cert=HERE/certificate.pem --ssl-key=HERE/key.pem",
-        &format!("{client} -e ''"),
-    );
+);
+    let _process = Process::start(command, &server.directory.path().join("log")).unwrap();
+    muster_kit::wait_until(|| server.command(&format!("{client} -e ''")).output().unwrap().status.success());
     run(&mut server
         .command(&format!("{client} -e \"GRANT SELECT ON *.* TO reader@localhost IDENTIFIED BY 's3cret'\"")));
     for (name, _) in CASES {

@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 use muster_store::{Key, Query, Reply, StoreError, Write, collection};
 use tokio_postgres::Client;
 
-use super::fixture::Server;
+use super::{Postgres, start_server};
 use super::{config, connect, number, open, put};
 use crate::contract::{self, StoreUnderTest, document, map};
 use crate::{Batch, BatchId, Config, Retry, RetryingStorage, Storage, slots};
@@ -30,7 +30,7 @@ fn archives(count: usize) -> Vec<Key> {
 
 #[test]
 fn a_group_of_writes_is_one_statement_and_so_is_a_group_of_queries() {
-    let server = Server::start();
+    let server = start_server();
     contract::run(async {
         let store = open(&Config { connections: 1, timeout_ms: 60_000, ..config(&server) }).await;
         store.write(put("first@x", "1")).await.unwrap();
@@ -74,7 +74,7 @@ fn message(archive: &Key) -> Batch {
 
 #[test]
 fn collected_messages_share_a_transaction_and_pass_no_earlier_query() {
-    let server = Server::start();
+    let server = start_server();
     contract::run(async {
         let backend = open(&Config { timeout_ms: 60_000, ..config(&server) }).await;
         let store =
@@ -105,7 +105,7 @@ fn collected_messages_share_a_transaction_and_pass_no_earlier_query() {
 
 #[test]
 fn each_batch_of_a_group_has_its_own_outcome() {
-    let server = Server::start();
+    let server = start_server();
     contract::run(async {
         let store = open(&Config { connections: 1, timeout_ms: 60_000, ..config(&server) }).await;
         let (client, keys) = (connect(&server).await, archives(15));
@@ -141,7 +141,7 @@ fn each_batch_of_a_group_has_its_own_outcome() {
 
 #[test]
 fn a_write_that_waits_behind_a_newer_owner_is_stale() {
-    let server = Server::start();
+    let server = start_server();
     contract::run(async {
         let config = Config { timeout_ms: 60_000, ..config(&server) };
         let (old, new, client) = (open(&config).await, open(&config).await, connect(&server).await);
@@ -162,7 +162,7 @@ fn a_write_that_waits_behind_a_newer_owner_is_stale() {
 
 #[test]
 fn a_newer_owner_waits_for_a_write_that_has_passed_the_fence() {
-    let server = Server::start();
+    let server = start_server();
     contract::run(async {
         let config = Config { timeout_ms: 60_000, ..config(&server) };
         let (old, new, client) = (open(&config).await, open(&config).await, connect(&server).await);
@@ -180,7 +180,7 @@ fn a_newer_owner_waits_for_a_write_that_has_passed_the_fence() {
 
 #[test]
 fn a_batch_is_written_once_although_attempts_overlap_and_connections_are_lost() {
-    let server = Server::start();
+    let server = start_server();
     contract::run(async {
         let config = Config { timeout_ms: 60_000, ..config(&server) };
         let (stores, client) = ([open(&config).await, open(&config).await], connect(&server).await);
@@ -203,7 +203,7 @@ fn a_batch_is_written_once_although_attempts_overlap_and_connections_are_lost() 
 
 #[test]
 fn a_write_fails_if_its_commit_fails() {
-    let server = Server::start();
+    let server = start_server();
     contract::run(async {
         let store = open(&config(&server)).await;
         let unique = "ALTER TABLE documents ADD UNIQUE (value) DEFERRABLE INITIALLY DEFERRED";
@@ -215,7 +215,7 @@ fn a_write_fails_if_its_commit_fails() {
 
 #[test]
 fn nodes_that_write_the_same_records_in_opposite_orders_do_not_deadlock() {
-    let server = Server::start();
+    let server = start_server();
     contract::run(async {
         let config = Config { timeout_ms: 60_000, ..config(&server) };
         let write = async |node: usize| {
@@ -238,5 +238,5 @@ fn nodes_that_write_the_same_records_in_opposite_orders_do_not_deadlock() {
         };
         join_all((0..3).map(write)).await;
     });
-    assert!(!server.log().contains("deadlock"), "{}", server.log());
+    assert!(!server.output().contains("deadlock"), "{}", server.output());
 }

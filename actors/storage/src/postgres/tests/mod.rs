@@ -1,25 +1,33 @@
 //! The store against real PostgreSQL servers: the contract, restarts, and failover to a standby.
 
 mod concurrency;
-mod fixture;
 mod tables;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use muster_dev::postgres::Postgres;
 use muster_store::{Query, StoreError, Write};
+use rustix::process::Signal;
 use tokio_postgres::Client;
 
 use crate::contract::{self, StoreUnderTest, all, document, log};
 use crate::{Backend, Batch, BatchId, Config, StartError, slots};
-use fixture::Server;
 
-fn config(server: &Server) -> Config {
+fn start_server() -> Postgres {
+    let mut server = Postgres::temporary().unwrap();
+    server
+        .start_empty("fsync = off\nmax_connections = 50\nshared_preload_libraries = pg_stat_statements")
+        .unwrap();
+    server
+}
+
+fn config(server: &Postgres) -> Config {
     Config { kind: crate::Kind::Postgres, url: server.url(), indexes_archives: true, ..Config::default() }
 }
 
 /// A connection for the statements of a test.
-async fn connect(server: &Server) -> Client {
+async fn connect(server: &Postgres) -> Client {
     super::Server::new(&config(server)).unwrap().connect().await.unwrap()
 }
 
@@ -45,13 +53,13 @@ async fn until_reachable(store: &Arc<dyn Backend>) {
 
 #[test]
 fn postgres_holds_the_contract() {
-    let server = Server::start();
+    let server = start_server();
     contract::run(async { contract::backend_holds(open(&config(&server)).await).await });
 }
 
 #[test]
 fn searches_use_an_index_that_loses_the_words_of_removed_messages() {
-    let server = Server::start();
+    let server = start_server();
     contract::run(async {
         let client = connect(&server).await;
         let store = crate::CompressedArchives::new(open(&config(&server)).await, true);
@@ -62,7 +70,7 @@ fn searches_use_an_index_that_loses_the_words_of_removed_messages() {
 
 #[test]
 fn a_search_without_an_index_fails_alone() {
-    let server = Server::start();
+    let server = start_server();
     contract::run(async {
         let store = open(&Config { indexes_archives: false, ..config(&server) }).await;
         let (archive, search) = (contract::search::archive("a@x"), contract::search::search("lark"));
@@ -75,7 +83,7 @@ fn a_search_without_an_index_fails_alone() {
 
 #[test]
 fn a_scan_shows_one_snapshot_and_fails_with_its_server() {
-    let mut server = Server::start();
+    let mut server = start_server();
     let config = config(&server);
     contract::run(async {
         assert!(contract::scan::records(&config, || ()).await.is_empty());
@@ -83,7 +91,7 @@ fn a_scan_shows_one_snapshot_and_fails_with_its_server() {
         contract::scan::shows_a_snapshot(&config).await;
         let mut running = Some(&mut server);
         let mut kill = |_: crate::Record<'_>| {
-            running.take().into_iter().for_each(Server::kill);
+            running.take().into_iter().for_each(|server| server.stop(Signal::QUIT).unwrap());
             std::ops::ControlFlow::Continue(())
         };
         assert!(matches!(crate::scan(&config, &mut kill).await, Err(crate::ScanError::Interrupted(_))));
@@ -92,7 +100,7 @@ fn a_scan_shows_one_snapshot_and_fails_with_its_server() {
 
 #[test]
 fn several_nodes_create_the_tables_at_once() {
-    let server = Server::start();
+    let server = start_server();
     contract::run(async {
         let config = config(&server);
         let opened = futures_util::future::join_all((0..4).map(|_| super::open(&config))).await;
@@ -107,7 +115,7 @@ fn several_nodes_create_the_tables_at_once() {
 
 #[test]
 fn a_stale_batch_that_is_repeated_stays_stale() {
-    let server = Server::start();
+    let server = start_server();
     contract::run(async {
         let store = open(&config(&server)).await;
         let slot = slots::slot(&document("a@x"));
@@ -131,15 +139,15 @@ fn a_stale_batch_that_is_repeated_stays_stale() {
 
 #[test]
 fn a_killed_server_is_found_again_and_has_everything() {
-    let mut server = Server::start();
+    let mut server = start_server();
     contract::run(async {
         let store = open(&Config { timeout_ms: 1_000, ..config(&server) }).await;
         for n in 0..50 {
             store.write(Batch::unfenced(vec![Write::Append(log("a@x"), n, vec![1])])).await.unwrap();
         }
-        server.kill();
+        server.stop(Signal::QUIT).unwrap();
         assert!(matches!(store.write(put("a@x", "1")).await, Err(StoreError::Unavailable(_))));
-        server.resume();
+        server.start().unwrap();
         until_reachable(&store).await;
         assert_eq!(store.write(put("a@x", "2")).await, Ok(()));
         assert_eq!(StoreUnderTest(store).page("a@x", all()).await.len(), 50);
@@ -148,16 +156,21 @@ fn a_killed_server_is_found_again_and_has_everything() {
 
 #[test]
 fn a_standby_takes_over_with_all_acknowledged_writes() {
-    let mut primary = Server::start();
-    let standby = primary.standby();
+    let mut primary = start_server();
+    let mut standby = Postgres::temporary().unwrap();
+    standby.start_as_standby(&mut primary).unwrap();
     contract::run(async {
-        let url = format!("postgres://muster@127.0.0.1:{},127.0.0.1:{}/postgres", primary.port, standby.port);
+        let url = format!(
+            "postgres://muster@127.0.0.1:{},127.0.0.1:{}/postgres",
+            primary.address.port(),
+            standby.address.port()
+        );
         let store = open(&Config { url, timeout_ms: 2_000, ..Config::default() }).await;
         for n in 0..50 {
             store.write(Batch::unfenced(vec![Write::Append(log("a@x"), n, vec![1])])).await.unwrap();
         }
-        primary.kill();
-        standby.promote();
+        primary.stop(Signal::QUIT).unwrap();
+        standby.promote().unwrap();
         until_reachable(&store).await;
         let until = Instant::now() + Duration::from_secs(20);
         while store.write(put("a@x", "2")).await != Ok(()) {
@@ -170,11 +183,14 @@ fn a_standby_takes_over_with_all_acknowledged_writes() {
 
 #[test]
 fn a_silent_server_does_not_hide_the_primary() {
-    let primary = Server::start();
+    let primary = start_server();
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     contract::run(async {
-        let url =
-            format!("postgres://muster@{},127.0.0.1:{}/postgres", silent.local_addr().unwrap(), primary.port);
+        let url = format!(
+            "postgres://muster@{},127.0.0.1:{}/postgres",
+            silent.local_addr().unwrap(),
+            primary.address.port()
+        );
         let store = open(&Config { url, timeout_ms: 500, ..Config::default() }).await;
         let until = Instant::now() + Duration::from_secs(60);
         while store.write(put("a@x", "1")).await != Ok(()) {

@@ -7,7 +7,7 @@ use tokio_postgres::Client;
 
 use super::super::maintenance;
 use super::super::partitions::DAY;
-use super::fixture::Server;
+use super::{Postgres, start_server};
 use super::{config, connect, number, open, put};
 use crate::contract::{self, StoreUnderTest, all, document, external};
 use crate::{Batch, Record};
@@ -21,7 +21,7 @@ fn archive() -> Key {
     Key::new(collection::ARCHIVE, "a@x")
 }
 
-async fn maintain(server: &Server) -> Result<(), tokio_postgres::Error> {
+async fn maintain(server: &Postgres) -> Result<(), tokio_postgres::Error> {
     maintenance::run(&super::super::Server::new(&config(server)).unwrap()).await
 }
 
@@ -33,7 +33,7 @@ async fn old_partitions(client: &Client) -> Vec<String> {
 
 #[test]
 fn tables_with_an_older_layout_are_refused() {
-    let server = Server::start();
+    let server = start_server();
     contract::run(async {
         let (config, client) = (config(&server), connect(&server).await);
         let older = "CREATE TABLE register AS SELECT 'schema' AS key, 1::BIGINT AS epoch";
@@ -48,7 +48,7 @@ fn tables_with_an_older_layout_are_refused() {
 
 #[test]
 fn partitions_are_created_for_any_id_and_dropped_when_they_are_empty() {
-    let server = Server::start();
+    let server = start_server();
     contract::run(async {
         let (store, client) = (StoreUnderTest(open(&config(&server)).await), connect(&server).await);
         let ahead = "SELECT count(to_regclass('archives_' || to_char(day AT TIME ZONE 'UTC', 'YYYY')))
@@ -94,7 +94,7 @@ fn partitions_are_created_for_any_id_and_dropped_when_they_are_empty() {
 
 #[test]
 fn only_the_batch_ids_of_silent_writers_are_deleted() {
-    let server = Server::start();
+    let server = start_server();
     contract::run(async {
         let (_store, client) = (open(&config(&server)).await, connect(&server).await);
         let marks = "INSERT INTO marks VALUES (1, 10, 1, now() - interval '61 minutes'), (1, 20, 1, now() - interval '59 minutes'),
@@ -107,7 +107,7 @@ fn only_the_batch_ids_of_silent_writers_are_deleted() {
 
 #[test]
 fn the_contract_refuses_a_database_that_is_in_use() {
-    let server = Server::start();
+    let server = start_server();
     contract::run(async {
         let (config, client) = (config(&server), connect(&server).await);
         client.batch_execute("CREATE TABLE documents (title TEXT)").await.unwrap();

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
+use muster_kit::wait_until;
 use muster_store::{StoreError, Write};
 use redis::Value;
 
@@ -27,9 +28,10 @@ fn start() -> Vec<Fixture> {
         server.command(&["CLUSTER", "ADDSLOTSRANGE", first, last]).unwrap();
     }
     for other in &servers[1..] {
-        servers[0].command(&["CLUSTER", "MEET", "127.0.0.1", &other.port.to_string()]).unwrap();
+        servers[0]
+            .command(&["CLUSTER", "MEET", "127.0.0.1", &other.redis.address.port().to_string()])
+            .unwrap();
     }
-    let until = Instant::now() + Duration::from_secs(20);
     let whole = |server: &Fixture| match server.command(&["CLUSTER", "INFO"]) {
         Ok(Value::BulkString(text)) => {
             let text = String::from_utf8(text).unwrap();
@@ -37,10 +39,7 @@ fn start() -> Vec<Fixture> {
         }
         _ => false,
     };
-    while !servers.iter().all(whole) {
-        assert!(Instant::now() < until, "the cluster does not come together");
-        std::thread::sleep(Duration::from_millis(50));
-    }
+    wait_until(|| servers.iter().all(whole));
     servers
 }
 
@@ -81,7 +80,7 @@ fn one_address_finds_a_cluster_and_a_failed_server_blocks_no_other() {
         for n in 0..200 {
             store.write(put(&format!("{n}@x"), "1")).await.unwrap();
         }
-        servers[2].kill();
+        servers[2].redis.kill();
         // The first round detects the failure. Later requests are refused at once, or served as if nothing had
         // happened.
         for round in 0..3 {
@@ -131,14 +130,6 @@ fn a_stale_batch_touches_no_other_server() {
     });
 }
 
-fn wait_until(what: &str, mut is_done: impl FnMut() -> bool) {
-    let until = Instant::now() + Duration::from_secs(60);
-    while !is_done() {
-        assert!(Instant::now() < until, "{what}");
-        std::thread::sleep(Duration::from_millis(50));
-    }
-}
-
 fn text(server: &Fixture, words: &[&str]) -> String {
     redis::from_redis_value(server.command(words).unwrap()).unwrap()
 }
@@ -147,13 +138,11 @@ fn text(server: &Fixture, words: &[&str]) -> String {
 fn detached_replica(servers: &[Fixture]) -> Fixture {
     let replica = Fixture::start(&SETTINGS);
     for server in servers {
-        replica.command(&["CLUSTER", "MEET", "127.0.0.1", &server.port.to_string()]).unwrap();
+        replica.command(&["CLUSTER", "MEET", "127.0.0.1", &server.redis.address.port().to_string()]).unwrap();
     }
     let master = text(&servers[0], &["CLUSTER", "MYID"]);
-    wait_until("the replica does not know its master", || {
-        replica.command(&["CLUSTER", "REPLICATE", &master]).is_ok()
-    });
-    wait_until("the replica is not linked and known", || {
+    wait_until(|| replica.command(&["CLUSTER", "REPLICATE", &master]).is_ok());
+    wait_until(|| {
         text(&replica, &["INFO", "replication"]).contains("master_link_status:up")
             && servers.iter().all(|server| text(server, &["CLUSTER", "NODES"]).contains("slave"))
     });
@@ -194,7 +183,7 @@ fn writes_survive(fail_over: impl FnOnce(&Fixture, &Fixture)) {
 fn writes_are_repeated_after_a_failover_that_breaks_no_connection() {
     writes_survive(|master, replica| {
         replica.command(&["CLUSTER", "FAILOVER", "FORCE"]).unwrap();
-        wait_until("the master is not replaced", || !is_master(master));
+        wait_until(|| !is_master(master));
     });
 }
 
@@ -202,7 +191,7 @@ fn writes_are_repeated_after_a_failover_that_breaks_no_connection() {
 fn a_master_that_stays_silent_is_left_for_its_replica() {
     writes_survive(|master, replica| {
         signal(master, "-STOP");
-        wait_until("the replica does not take over", || is_master(replica));
+        wait_until(|| is_master(replica));
     });
 }
 

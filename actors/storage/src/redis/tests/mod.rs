@@ -73,7 +73,7 @@ fn acknowledged_writes_survive_a_restart_of_redis() {
             store.write(Batch::unfenced(vec![Write::Append(log("a@x"), n, vec![1])])).await.unwrap();
         }
         store.write(Batch::fenced(7, 5, vec![])).await.unwrap();
-        server.kill();
+        server.redis.kill();
         // Requests that are made while Redis restarts are served afterwards, so no caller notices a quick restart.
         let (query, write) = (StoreUnderTest(store.clone()), store.write(put("b@x", "x")));
         server.resume();
@@ -90,7 +90,7 @@ fn an_outage_is_answered_in_time_and_ends_by_itself() {
         let store = open(&Config { timeout_ms: 1_000, ..config(&server) }).await;
         store.write(put("a@x", "1")).await.unwrap();
         assert!(store.is_reachable());
-        server.kill();
+        server.redis.kill();
 
         let waiting: Vec<_> = (0..1_000).map(|n| store.write(put(&format!("{n}@x"), "2"))).collect();
         for outcome in futures_util::future::join_all(waiting).await {
@@ -180,7 +180,7 @@ fn closing_serves_earlier_requests() {
 fn a_new_connection_uses_a_replaced_password() {
     let server = Fixture::start(&[]);
     server.command(&["CONFIG", "SET", "requirepass", "new"]).unwrap();
-    let file = server.folder().join("password");
+    let file = server.redis.directory.join("password");
     fs::write(&file, "old").unwrap();
     contract::run(async {
         let client =
@@ -195,7 +195,7 @@ fn a_new_connection_uses_a_replaced_password() {
 fn a_password_comes_from_a_file() {
     let server = Fixture::start(&[]);
     server.command(&["CONFIG", "SET", "requirepass", "wherefore"]).unwrap();
-    let file = server.folder().join("password");
+    let file = server.redis.directory.join("password");
     contract::run(async {
         fs::write(&file, "wherefore\n").unwrap();
         let with = Config { password_file: Some(file.clone()), ..config(&server) };
@@ -205,7 +205,7 @@ fn a_password_comes_from_a_file() {
         fs::write(&file, "hast thou").unwrap();
         let wrong = refusal(&with).await;
         assert!(matches!(wrong, StartError::RedisLoginRefused(_)), "{wrong}");
-        let missing = Config { password_file: Some(server.folder().join("no")), ..config(&server) };
+        let missing = Config { password_file: Some(server.redis.directory.join("no")), ..config(&server) };
         assert!(matches!(refusal(&missing).await, StartError::Password { .. }));
     });
 }

@@ -74,7 +74,7 @@ fn redis_killed_and_started_again_under_load_loses_and_doubles_nothing() {
         let written = load(&store, async {
             for _ in 0..2 {
                 wait(300).await;
-                server.kill();
+                server.redis.kill();
                 // Longer than an attempt may take: the writes are tried again.
                 wait(1_500).await;
                 server.resume();
@@ -90,7 +90,13 @@ fn redis_killed_and_started_again_under_load_loses_and_doubles_nothing() {
 fn redis_stopped_and_woken_under_load_does_nothing_twice_and_nothing_late() {
     let server = Fixture::start(&[]);
     let signal = |name: &str| {
-        assert!(Command::new("kill").args([name, &server.pid().to_string()]).status().unwrap().success());
+        assert!(
+            Command::new("kill")
+                .args([name, &server.redis.pid().unwrap().to_string()])
+                .status()
+                .unwrap()
+                .success()
+        );
     };
     contract::run(async {
         let store = retrying(&Config { timeout_ms: 300, ..config(&server) }).await;
@@ -122,7 +128,7 @@ fn acknowledged_writes_that_redis_lost_are_repeated() {
             server.command(&["SAVE"]).unwrap();
             wait(300).await;
             assert_eq!(store.write(fence(7)).await, Ok(()));
-            server.kill();
+            server.redis.kill();
             server.resume();
             wait(300).await;
         })
@@ -133,7 +139,7 @@ fn acknowledged_writes_that_redis_lost_are_repeated() {
         server.command(&["FLUSHALL"]).unwrap();
         server.command(&["SAVE"]).unwrap();
         assert_eq!(store.write(put("quiet@x", "1")).await, Ok(()));
-        server.kill();
+        server.redis.kill();
         server.resume();
         let until = Instant::now() + Duration::from_secs(10);
         let key = format!("m:{{{}}}:test-document:quiet@x", slots::slot(&document("quiet@x")));

@@ -7,8 +7,8 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use muster_kit::wait_until;
 use muster_store::Write;
-
 use redis::Value;
 
 use super::super::super::Topology;
@@ -20,23 +20,18 @@ use crate::{Batch, RetryingStorage, Storage, slots};
 /// A master, a replica that has what the master has, and a sentinel that knows both.
 fn verona() -> (Fixture, Fixture, Fixture) {
     let master = Fixture::start(&[]);
-    let replica = Fixture::start(&[&format!("replicaof 127.0.0.1 {}", master.port)]);
-    let sentinel = Fixture::sentinel(&[
-        &format!("sentinel monitor verona 127.0.0.1 {} 1", master.port),
+    let replica = Fixture::start(&[&format!("replicaof 127.0.0.1 {}", master.redis.address.port())]);
+    let sentinel = Fixture::start(&[
+        &format!("sentinel monitor verona 127.0.0.1 {} 1", master.redis.address.port()),
         "sentinel down-after-milliseconds verona 500",
         "sentinel failover-timeout verona 3000",
     ]);
-    let until = Instant::now() + Duration::from_secs(30);
     let text = |server: &Fixture, words: &[&str]| match server.command(words) {
         Ok(Value::BulkString(text)) => String::from_utf8_lossy(&text).into_owned(),
         other => format!("{other:?}"),
     };
-    while !text(&replica, &["INFO", "replication"]).contains("master_link_status:up")
-        || !text(&sentinel, &["INFO", "sentinel"]).contains("slaves=1")
-    {
-        assert!(Instant::now() < until, "replica and sentinel do not find their master");
-        std::thread::sleep(Duration::from_millis(50));
-    }
+    wait_until(|| text(&replica, &["INFO", "replication"]).contains("master_link_status:up"));
+    wait_until(|| text(&sentinel, &["INFO", "sentinel"]).contains("slaves=1"));
     (master, replica, sentinel)
 }
 
@@ -61,7 +56,7 @@ fn writes_that_a_promoted_replica_lacks_are_repeated() {
             let batch = Batch::unfenced(vec![Write::Append(log(&format!("{}@x", n % 5)), n, vec![7; size])]);
             assert_eq!(store.write(batch).await, Ok(()), "the master acknowledges");
         }
-        master.kill();
+        master.redis.kill();
         signal(&replica, "-CONT");
         assert_eq!(store.write(put("a@x", "after")).await, Ok(()));
         assert!(is_master(&replica));
@@ -131,7 +126,7 @@ fn the_master_is_found_by_its_sentinel_and_found_again_after_a_fail_over() {
         let careful = open(&config).await;
         careful.write(put("a@x", "1")).await.unwrap();
         let store = open(&Config { replicas_min: 0, ..config }).await;
-        master.kill();
+        master.redis.kill();
         let until = Instant::now() + Duration::from_secs(30);
         while store.write(put("a@x", "2")).await.is_err() {
             assert!(Instant::now() < until, "the replica does not take over");

@@ -1,5 +1,6 @@
 //! Tests with a Redis server whose certificate is signed by a private certificate authority.
 
+use muster_kit::free_port;
 use openssl::asn1::Asn1Time;
 use openssl::bn::BigNum;
 use openssl::ec::{EcGroup, EcKey};
@@ -9,7 +10,6 @@ use openssl::pkey::{PKey, Private};
 use openssl::x509::extension::{BasicConstraints, SubjectAlternativeName};
 use openssl::x509::{X509, X509Builder, X509Name};
 
-use super::fixture::free_port;
 use super::*;
 
 fn key() -> PKey<Private> {

@@ -1,0 +1,8 @@
+//! Benchmarks: loads for any XMPP server, and the comparisons that `muster-bench` makes with them.
+
+pub mod baseline;
+pub mod compare;
+pub mod load;
+pub mod million;
+mod nodes;
+pub mod site_bench;

@@ -1,0 +1,336 @@
+//! Real use: users with a phone and a desktop, contacts, rooms, OMEMO keys and archives. All devices log in. Then the users send
+//! chat messages and room messages, each at a low rate and near saturation.
+
+mod devices;
+mod ledger;
+mod population;
+mod stanzas;
+
+use std::time::Duration;
+
+use anyhow::bail;
+use muster_testbed::client::{
+    ClientId, ClientSettings, Clients, Engine, Load, Mechanism, Purpose, Security, SourceAddresses, Targets,
+};
+use muster_testbed::measure::{Processes, SequenceErrors, own_cpu};
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+
+use super::Report;
+use devices::{Devices, send_message};
+use ledger::Ledger;
+pub use population::Population;
+use population::{desktop, phone};
+use stanzas::Script;
+
+/// The devices that run a script at the same time.
+const CONCURRENCY: usize = 4;
+/// The time without a stanza after which a phase is over. The server finishes deferred writes in this time.
+const QUIET_TIME: Duration = Duration::from_secs(1);
+/// The time without a stanza after which the load stops waiting for an answer or a delivery.
+const STALL_TIME_MAX: Duration = Duration::from_secs(60);
+const POLL_TIME_MAX: Duration = Duration::from_millis(100);
+
+/// The position of each phase in [`Report::phases`].
+pub mod phase {
+    /// The logins of all devices after a start of the server.
+    pub const LOGIN: usize = 0;
+    /// 40 chat messages a second.
+    pub const CHAT_LOW: usize = 1;
+    /// As many chat messages in flight as there are users.
+    pub const CHAT_HIGH: usize = 2;
+    /// 20 room messages a second.
+    pub const ROOM_LOW: usize = 3;
+    /// As many room messages in flight as there are rooms.
+    pub const ROOM_HIGH: usize = 4;
+}
+
+/// The counters of a store at one time.
+#[derive(Clone, Copy, Debug)]
+pub struct StoreUsage {
+    /// The SQL statements so far, if the database counts them.
+    pub statements: Option<u64>,
+    /// The size of all data, in bytes.
+    pub bytes: u64,
+}
+
+/// The sources of the figures.
+pub struct Meters<'a> {
+    /// The processes of the server.
+    pub server: Processes,
+    /// The processes of its database server, if it has one.
+    pub database: Processes,
+    /// Reads the counters of the store.
+    pub store: &'a dyn Fn() -> anyhow::Result<StoreUsage>,
+}
+
+/// The rule for when the next message is due.
+#[derive(Clone, Copy)]
+enum Schedule {
+    PerSecond(f64),
+    InFlight(usize),
+}
+
+/// Sends the message with this number, which was due at this time.
+type SendMessage = fn(&mut Devices<'_>, &mut StdRng, usize, Duration, &mut Clients);
+
+/// The clients of a population.
+pub struct RealUse<'a> {
+    engine: Engine,
+    devices: Devices<'a>,
+    rng: StdRng,
+    /// The messages of all phases so far.
+    sent: usize,
+}
+
+impl<'a> RealUse<'a> {
+    /// Creates disconnected devices. They use STARTTLS, SCRAM and resumable sessions, and each account has its own IP address.
+    ///
+    /// # Errors
+    /// A target is not on this machine.
+    pub fn new(population: &'a Population, targets: &[std::net::SocketAddr]) -> anyhow::Result<Self> {
+        let settings = ClientSettings {
+            accounts: population.accounts.clone(),
+            security: Security::Starttls,
+            mechanism: Mechanism::ScramSha1,
+            managed: true,
+            resumes: true,
+            // The devices request an acknowledgement after each message themselves.
+            ack_request_interval: u32::MAX,
+            purpose: Purpose::Session,
+            pipelines: false,
+        };
+        let targets = Targets { sources: SourceAddresses::PerAccount, ..Targets::of(targets) };
+        let engine = Engine::new(&targets, settings, 2 * population.users)?;
+        Ok(Self { engine, devices: Devices::new(population), rng: StdRng::seed_from_u64(1), sent: 0 })
+    }
+
+    /// Gives the empty accounts their keys, avatars, rooms and contacts.
+    ///
+    /// # Errors
+    /// The server refuses a request or does not answer.
+    pub fn prepare(mut self) -> anyhow::Result<()> {
+        self.play_on_phones(stanzas::first_use)?;
+        for round in 0..3 {
+            self.play_on_phones(|population, id| stanzas::subscriptions(population, id, round))?;
+            self.wait_until_quiet()?;
+        }
+        self.engine.close();
+        match self.devices.why {
+            Some(why) => {
+                bail!("{} requests for the first use of the accounts failed: {why}", self.devices.failed)
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// Runs all phases on a newly started server with prepared accounts.
+    ///
+    /// # Errors
+    /// The store cannot be read, or the run was interrupted. Failures of the server are in the report.
+    pub fn run(mut self, meters: &Meters<'_>) -> anyhow::Result<Report> {
+        let (users, rooms) = (self.devices.population.users, self.devices.population.rooms.len());
+        let before = meters.server.memory();
+        let mut latency_ms = None;
+        let login = self.measure("login", 2 * users, meters, |load| {
+            load.play((0..users).map(phone).chain((0..users).map(desktop)), stanzas::login)?;
+            latency_ms = Some(load.devices.script_times.percentiles());
+            Ok(())
+        })?;
+        let mut phases = vec![Report { latency_ms, ..login }];
+        let plans: [(_, _, _, SendMessage); 4] = [
+            ("chat-low", 3 * users, Schedule::PerSecond(40.0), send_chat),
+            ("chat-high", 10 * users, Schedule::InFlight(users), send_chat),
+            ("room-low", users, Schedule::PerSecond(20.0), send_to_room),
+            ("room-high", 5 * users, Schedule::InFlight(rooms), send_to_room),
+        ];
+        let mut faults = SequenceErrors::default();
+        for (name, count, schedule, send) in plans {
+            let phase = self.measure(name, count, meters, |load| load.send(count, schedule, send))?;
+            let (found, latency) = (self.devices.ledger.faults(), self.devices.ledger.latency());
+            faults.lost += found.lost;
+            faults.doubled += found.doubled;
+            faults.reordered += found.reordered;
+            phases.push(Report { faults: Some(found), latency_ms: Some(latency), ..phase });
+        }
+        self.engine.close();
+        Ok(Report {
+            load: "real-use".into(),
+            clients: 2 * users,
+            units: phases.iter().map(|phase| phase.units).sum(),
+            faults: Some(faults),
+            before: Some(before),
+            memory: meters.server.memory(),
+            failed: self.devices.failed,
+            why: self.devices.why,
+            phases,
+            ..Report::default()
+        })
+    }
+
+    /// Measures a phase. Its cost includes the stanzas that were held back for phones, and the quiet time at its end.
+    fn measure(
+        &mut self,
+        name: &str,
+        units: usize,
+        meters: &Meters<'_>,
+        work: impl FnOnce(&mut Self) -> anyhow::Result<()>,
+    ) -> anyhow::Result<Report> {
+        let cpu = || [meters.server.cpu(), meters.database.cpu(), own_cpu()];
+        // Reading the store costs CPU time, so it happens outside of the measurement.
+        let (store_before, cpu_before, received) = ((meters.store)()?, cpu(), self.devices.received);
+        let started_at = std::time::Instant::now();
+        work(self)?;
+        let seconds = started_at.elapsed().as_secs_f64();
+        self.play_on_phones(stanzas::wake)?;
+        self.wait_until_quiet()?;
+        let (cpu_after, all_seconds, store) = (cpu(), started_at.elapsed().as_secs_f64(), (meters.store)()?);
+        let [server, database, own] =
+            [0, 1, 2].map(|at| cpu_after[at].saturating_sub(cpu_before[at]).as_secs_f64());
+        let each = |total: f64| total / units as f64;
+        let statements = store.statements.zip(store_before.statements);
+        Ok(Report {
+            load: name.into(),
+            clients: 2 * self.devices.population.users,
+            seconds,
+            units: units as u64,
+            per_second: units as f64 / seconds,
+            server_cpu_us: each((server + database) * 1e6),
+            database_cpu_us: (!meters.database.is_empty()).then(|| each(database * 1e6)),
+            own_cpu_us: each(own * 1e6),
+            server_cores: (server + database) / all_seconds,
+            statements: statements.map(|(after, before)| each(after.saturating_sub(before) as f64)),
+            stanzas: Some(each((self.devices.received - received) as f64)),
+            stored_bytes: Some(each(store.bytes.saturating_sub(store_before.bytes) as f64)),
+            memory: meters.server.memory(),
+            ..Report::default()
+        })
+    }
+
+    /// Sends messages, and waits until the desktops have received them.
+    fn send(&mut self, count: usize, schedule: Schedule, send: SendMessage) -> anyhow::Result<()> {
+        let Self { engine, devices, rng, sent } = self;
+        devices.ledger = Ledger::default();
+        let (first, mut started_at) = (*sent, None);
+        drive(engine, devices, |devices, clients, _| {
+            let now = clients.now();
+            let started_at = *started_at.get_or_insert(now);
+            while *sent < first + count {
+                let due_at = match schedule {
+                    Schedule::PerSecond(rate) => {
+                        started_at + Duration::from_secs_f64((*sent - first) as f64 / rate)
+                    }
+                    Schedule::InFlight(most) if devices.ledger.in_flight < most => now,
+                    Schedule::InFlight(_) => break,
+                };
+                if due_at > now {
+                    return Some(due_at.saturating_sub(now));
+                }
+                send(devices, rng, *sent, due_at, clients);
+                *sent += 1;
+            }
+            (devices.ledger.in_flight > 0).then_some(POLL_TIME_MAX)
+        })
+    }
+
+    /// Runs a script on each of these devices, a few at a time.
+    fn play(
+        &mut self,
+        mut waiting: impl Iterator<Item = ClientId>,
+        script: impl Fn(&Population, ClientId) -> Script,
+    ) -> anyhow::Result<()> {
+        drive(&mut self.engine, &mut self.devices, |devices, clients, _| {
+            while devices.running < CONCURRENCY
+                && let Some(id) = waiting.next()
+            {
+                devices.start(id, script(devices.population, id), clients);
+            }
+            (devices.running > 0).then_some(POLL_TIME_MAX)
+        })
+    }
+
+    fn play_on_phones(&mut self, script: impl Fn(&Population, ClientId) -> Script) -> anyhow::Result<()> {
+        self.play((0..self.devices.population.users).map(phone), script)
+    }
+
+    fn wait_until_quiet(&mut self) -> anyhow::Result<()> {
+        drive(&mut self.engine, &mut self.devices, |_, _, quiet| QUIET_TIME.checked_sub(quiet))
+    }
+}
+
+/// A random user types, and sends a message to a random contact.
+fn send_chat(
+    devices: &mut Devices<'_>,
+    rng: &mut StdRng,
+    number: usize,
+    due_at: Duration,
+    clients: &mut Clients,
+) {
+    let population = devices.population;
+    let sender = rng.random_range(0..population.users);
+    let contacts = population.contacts(sender);
+    let receiver = contacts[rng.random_range(0..contacts.len())];
+    let to = population.accounts.bare(receiver);
+    devices.ledger.expect_chat(number, sender, receiver, due_at);
+    clients.send(desktop(sender), stanzas::typing(&to, number).as_bytes());
+    send_message(desktop(sender), &stanzas::chat(&to, number), clients);
+}
+
+/// A random member sends a message to a random room.
+fn send_to_room(
+    devices: &mut Devices<'_>,
+    rng: &mut StdRng,
+    number: usize,
+    due_at: Duration,
+    clients: &mut Clients,
+) {
+    let population = devices.population;
+    let room = rng.random_range(0..population.rooms.len());
+    let members = &population.rooms[room];
+    let sender = members[rng.random_range(0..members.len())];
+    devices.ledger.expect_room(number, sender, room, members, due_at);
+    send_message(desktop(sender), &stanzas::groupchat(&population.room(room), number), clients);
+}
+
+/// Polls until `step` returns `None` or the server stalls. `step` gets the time since the last stanza, and returns the longest wait.
+fn drive<'a>(
+    engine: &mut Engine,
+    devices: &mut Devices<'a>,
+    step: impl FnMut(&mut Devices<'a>, &mut Clients, Duration) -> Option<Duration>,
+) -> anyhow::Result<()> {
+    engine.run(&mut Stage { devices, step, last_stanza_at: None })
+}
+
+/// A part of a run as a load of the engine.
+struct Stage<'s, 'a, F> {
+    devices: &'s mut Devices<'a>,
+    step: F,
+    last_stanza_at: Option<Duration>,
+}
+
+impl<'a, F: FnMut(&mut Devices<'a>, &mut Clients, Duration) -> Option<Duration>> Load for Stage<'_, 'a, F> {
+    fn ready(&mut self, id: ClientId, clients: &mut Clients) {
+        self.devices.ready(id, clients);
+    }
+
+    fn stanza(&mut self, id: ClientId, stanza: &[u8], clients: &mut Clients) {
+        self.last_stanza_at = Some(clients.now());
+        self.devices.receive(id, stanza, clients);
+    }
+
+    fn lost(&mut self, id: ClientId, why: &str, _: &mut Clients) {
+        self.devices.lost(id, why);
+    }
+
+    fn tick(&mut self, clients: &mut Clients) -> Option<Duration> {
+        let now = clients.now();
+        let quiet = now.saturating_sub(*self.last_stanza_at.get_or_insert(now));
+        if quiet > STALL_TIME_MAX {
+            self.devices.abandon_scripts();
+            self.devices
+                .fail(&format!("an answer or a delivery is missing after {} s", STALL_TIME_MAX.as_secs()));
+            return None;
+        }
+        (self.step)(self.devices, clients, quiet)
+    }
+}

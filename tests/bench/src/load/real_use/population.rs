@@ -1,0 +1,115 @@
+//! The users of the load: their devices, their contacts and their rooms.
+
+use anyhow::ensure;
+use muster_testbed::client::{Account, Accounts, ClientId};
+use rand::SeedableRng;
+use rand::rngs::StdRng;
+use rand::seq::SliceRandom;
+
+const CONTACTS: usize = 50;
+/// The rooms of each user.
+pub(super) const ROOMS: usize = 5;
+/// The users in each room.
+const MEMBERS: usize = 20;
+
+/// Users with a phone and a desktop each. User p has the account p, the phone 2p and the desktop 2p + 1.
+#[derive(Clone, Debug)]
+pub struct Population {
+    pub(super) accounts: Accounts,
+    /// The address of the service for rooms.
+    conference: String,
+    /// The members of each room. The first one is its owner.
+    pub(super) rooms: Vec<Vec<usize>>,
+    pub(super) users: usize,
+}
+
+impl Population {
+    /// Users with 50 contacts and five rooms of 20. Fewer users have as many contacts and members as is possible.
+    ///
+    /// # Errors
+    /// The number is below four, or the users do not fill their rooms.
+    pub fn new(accounts: Accounts, conference: String, users: usize) -> anyhow::Result<Self> {
+        let fills_rooms = (4..MEMBERS).contains(&users) || users > 0 && users.is_multiple_of(MEMBERS);
+        ensure!(
+            fills_rooms,
+            "the number of users must be at least 4, and from {MEMBERS} on a multiple of {MEMBERS}"
+        );
+        let (mut order, mut rng): (Vec<_>, _) = ((0..users).collect(), StdRng::seed_from_u64(1));
+        let mut rooms = Vec::new();
+        for _ in 0..ROOMS {
+            order.shuffle(&mut rng);
+            rooms.extend(order.chunks(MEMBERS).map(<[usize]>::to_vec));
+        }
+        Ok(Self { accounts, conference, rooms, users })
+    }
+
+    /// The number of users, and so of accounts.
+    #[must_use]
+    pub fn users(&self) -> usize {
+        self.users
+    }
+
+    /// The contacts of a user: the neighbours in a ring of all users, in turn a later and an earlier one.
+    pub(super) fn contacts(&self, user: usize) -> Vec<usize> {
+        let both_sides =
+            |distance| [(user + distance) % self.users, (user + self.users - distance) % self.users];
+        (1..=CONTACTS.min(self.users - 1) / 2).flat_map(both_sides).collect()
+    }
+
+    /// The numbers of a user's rooms.
+    pub(super) fn rooms_of(&self, user: usize) -> Vec<usize> {
+        (0..self.rooms.len()).filter(|room| self.rooms[*room].contains(&user)).collect()
+    }
+
+    /// The address of a room.
+    pub(super) fn room(&self, room: usize) -> String {
+        format!("room{room}@{}", self.conference)
+    }
+
+    /// The account and the resource of a device.
+    pub(super) fn account(&self, device: ClientId) -> Account {
+        Account { resource: application(device).into(), ..self.accounts.account(device / 2) }
+    }
+}
+
+pub(super) fn phone(user: usize) -> ClientId {
+    2 * user
+}
+
+pub(super) fn desktop(user: usize) -> ClientId {
+    2 * user + 1
+}
+
+pub(super) fn is_phone(device: ClientId) -> bool {
+    device.is_multiple_of(2)
+}
+
+/// The name of a device's program, which is also its resource.
+pub(super) fn application(device: ClientId) -> &'static str {
+    if is_phone(device) { "phone" } else { "desktop" }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn contacts_are_mutual_and_every_user_has_five_full_rooms() {
+        for (users, contacts, members) in [(4, 2, 4), (20, 18, 20), (200, 50, 20)] {
+            let population = Population::new(Accounts::default(), String::new(), users).unwrap();
+            assert!(population.rooms.iter().all(|room| room.len() == members));
+            for user in 0..users {
+                let known: std::collections::BTreeSet<_> = population.contacts(user).into_iter().collect();
+                assert_eq!((known.len(), population.rooms_of(user).len()), (contacts, ROOMS));
+                assert!(
+                    known.iter().all(|other| *other != user && population.contacts(*other).contains(&user))
+                );
+            }
+        }
+        assert!(
+            [0, 3, 30]
+                .iter()
+                .all(|users| Population::new(Accounts::default(), String::new(), *users).is_err())
+        );
+    }
+}

@@ -1,0 +1,278 @@
+//! The stanzas of a device: scripts for the first use of an account and for a login, messages, and answers.
+
+use base64::{Engine, engine::general_purpose::STANDARD};
+use data_encoding::HEXLOWER;
+use muster_testbed::client::{ClientId, attribute};
+use openssl::sha::sha1;
+
+use super::ledger::Part;
+use super::population::{Population, ROOMS, application, is_phone};
+
+const PUBSUB: &str = "http://jabber.org/protocol/pubsub";
+const MUC: &str = "http://jabber.org/protocol/muc";
+const INFO: &str = "http://jabber.org/protocol/disco#info";
+const OMEMO: &str = "eu.siacs.conversations.axolotl";
+const BOOKMARKS: &str = "urn:xmpp:bookmarks:1";
+const MARKERS: &str = "urn:xmpp:chat-markers:0";
+const STORE: &str = "<store xmlns='urn:xmpp:hints'/>";
+const INACTIVE: &str = "<inactive xmlns='urn:xmpp:csi:0'/>";
+const AVATAR_BYTES: usize = 6_000;
+/// The features of both programs, in the order in which XEP-0115 §5.1 hashes them.
+const FEATURES: [&str; 8] = [
+    "eu.siacs.conversations.axolotl.devicelist+notify",
+    INFO,
+    MUC,
+    "http://jabber.org/protocol/nick+notify",
+    "urn:xmpp:avatar:metadata+notify",
+    "urn:xmpp:bookmarks:1+notify",
+    MARKERS,
+    "urn:xmpp:receipts",
+];
+
+/// An element that a device sends.
+pub(super) enum Action {
+    /// A stanza without an answer.
+    Stanza(String),
+    /// An element that stream management does not count.
+    Nonza(&'static str),
+    /// An IQ with this type, address and payload. An empty address is the device's own account.
+    Request { kind: &'static str, to: String, payload: String, expected: Option<Expected> },
+    /// The presence that joins a room. The answer is the occupant's own presence.
+    Join { room: String, presence: String },
+}
+
+/// A text that an answer must contain, and the number of its occurrences.
+pub(super) type Expected = (&'static str, usize);
+
+/// The steps of a device. A device sends all actions of a step together, and then waits for their answers.
+pub(super) type Script = Vec<Vec<Action>>;
+
+fn request(kind: &'static str, to: &str, payload: String) -> Action {
+    Action::Request { kind, to: to.into(), payload, expected: None }
+}
+
+fn query(to: &str, namespace: &str) -> Action {
+    request("get", to, format!("<query xmlns='{namespace}'/>"))
+}
+
+fn ping(population: &Population) -> Action {
+    request("get", &population.accounts.domain, "<ping xmlns='urn:xmpp:ping'/>".into())
+}
+
+fn pubsub(inner: &str) -> String {
+    format!("<pubsub xmlns='{PUBSUB}'>{inner}</pubsub>")
+}
+
+fn form(kind: &str, fields: &[(&str, &str)]) -> String {
+    let field = |(name, value): &(&str, &str)| format!("<field var='{name}'><value>{value}</value></field>");
+    let fields: Vec<_> = fields.iter().map(field).collect();
+    format!(
+        "<x xmlns='jabber:x:data' type='submit'><field var='FORM_TYPE' type='hidden'><value>{kind}</value></field>{}</x>",
+        fields.concat()
+    )
+}
+
+fn publish(node: &str, item: &str, content: &str, options: &str) -> Action {
+    request(
+        "set",
+        "",
+        pubsub(&format!("<publish node='{node}'><item id='{item}'>{content}</item></publish>{options}")),
+    )
+}
+
+/// Random bytes in base64, which compress as badly as keys do.
+fn noise(bytes: usize) -> String {
+    STANDARD.encode((0..bytes).map(|_| rand::random()).collect::<Vec<u8>>())
+}
+
+/// The capabilities of a device (XEP-0115).
+fn capabilities(device: ClientId) -> String {
+    let text = format!("client/pc//{}<{}<", application(device), FEATURES.join("<"));
+    let version = STANDARD.encode(sha1(text.as_bytes()));
+    format!(
+        "<c xmlns='http://jabber.org/protocol/caps' hash='sha-1' node='https://bench.example' ver='{version}'/>"
+    )
+}
+
+fn join(population: &Population, device: ClientId, room: usize, capabilities: &str) -> Action {
+    let (room, nick) = (population.room(room), population.account(device).name);
+    let presence = format!(
+        "<presence to='{room}/{nick}'><x xmlns='{MUC}'><history maxstanzas='0'/></x>{capabilities}</presence>"
+    );
+    Action::Join { room, presence }
+}
+
+/// Reads the newest 20 messages of an archive.
+fn catch_up(archive: &str) -> Action {
+    let page = "<set xmlns='http://jabber.org/protocol/rsm'><max>20</max><before/></set>";
+    request("set", archive, format!("<query xmlns='urn:xmpp:mam:2'>{page}</query>"))
+}
+
+/// Publishes OMEMO keys, an avatar, a nickname and bookmarks, and creates the user's own rooms.
+pub(super) fn first_use(population: &Population, device: ClientId) -> Script {
+    let (user, name) = (device / 2, population.account(device).name);
+    let public = form(&format!("{PUBSUB}#publish-options"), &[("pubsub#access_model", "open")]);
+    let public = format!("<publish-options>{public}</publish-options>");
+    let mut actions = Vec::new();
+    for number in 1..=2 {
+        let key = |id| format!("<preKeyPublic preKeyId='{id}'>{}</preKeyPublic>", noise(42));
+        let keys: Vec<_> = (0..100).map(key).collect();
+        let bundle = format!("<bundle xmlns='{OMEMO}'><prekeys>{}</prekeys></bundle>", keys.concat());
+        actions.push(publish(&format!("{OMEMO}.bundles:{number}"), "current", &bundle, &public));
+    }
+    let devices = format!("<list xmlns='{OMEMO}'><device id='1'/><device id='2'/></list>");
+    actions.push(publish(&format!("{OMEMO}.devicelist"), "current", &devices, &public));
+
+    let picture: Vec<u8> = (0..AVATAR_BYTES).map(|_| rand::random()).collect();
+    let hash = HEXLOWER.encode(&sha1(&picture));
+    let info = format!("<info id='{hash}' bytes='{AVATAR_BYTES}' type='image/png'/>");
+    for (element, node, item, content) in [
+        ("data", "urn:xmpp:avatar:data", hash.as_str(), &STANDARD.encode(&picture)),
+        ("metadata", "urn:xmpp:avatar:metadata", &hash, &info),
+        ("nick", "http://jabber.org/protocol/nick", "current", &name),
+    ] {
+        actions.push(publish(node, item, &format!("<{element} xmlns='{node}'>{content}</{element}>"), ""));
+    }
+
+    // ejabberd 23.01 does not accept these settings as options of a publication.
+    let private = [
+        ("pubsub#access_model", "whitelist"),
+        ("pubsub#max_items", "max"),
+        ("pubsub#send_last_published_item", "never"),
+    ];
+    let private = form(&format!("{PUBSUB}#node_config"), &private);
+    actions.push(request(
+        "set",
+        "",
+        pubsub(&format!("<create node='{BOOKMARKS}'/><configure>{private}</configure>")),
+    ));
+    let bookmark =
+        format!("<conference xmlns='{BOOKMARKS}' autojoin='true'><nick>{name}</nick></conference>");
+    let settings = [("muc#roomconfig_persistentroom", "1"), ("muc#roomconfig_whois", "anyone")];
+    let settings =
+        format!("<query xmlns='{MUC}#owner'>{}</query>", form(&format!("{MUC}#roomconfig"), &settings));
+    for room in population.rooms_of(user) {
+        actions.push(publish(BOOKMARKS, &population.room(room), &bookmark, ""));
+        if population.rooms[room][0] == user {
+            actions.push(join(population, device, room, ""));
+            actions.push(request("set", &population.room(room), settings.clone()));
+        }
+    }
+    actions.into_iter().map(|action| vec![action]).collect()
+}
+
+/// One of the three rounds in which users become contacts: a request, its approval with a request in return, and the second
+/// approval. Only one of two users acts in a round, because ejabberd can lose one of two concurrent changes of a roster item.
+pub(super) fn subscriptions(population: &Population, device: ClientId, round: usize) -> Script {
+    let kinds: &[&str] = [&["subscribe"][..], &["subscribed", "subscribe"], &["subscribed"]][round];
+    let mut actions = Vec::new();
+    for contact in population.contacts(device / 2).into_iter().skip(round % 2).step_by(2) {
+        let to = population.accounts.bare(contact);
+        actions
+            .extend(kinds.iter().map(|kind| Action::Stanza(format!("<presence type='{kind}' to='{to}'/>"))));
+    }
+    actions.push(ping(population));
+    vec![actions]
+}
+
+/// The requests of a client after it has bound its resource.
+pub(super) fn login(population: &Population, device: ClientId) -> Script {
+    let (user, domain) = (device / 2, &population.accounts.domain);
+    let (rooms, capabilities) = (population.rooms_of(user), capabilities(device));
+    let checked = |payload, expected| Action::Request { kind: "get", to: String::new(), payload, expected };
+    let session = vec![
+        checked(
+            "<query xmlns='jabber:iq:roster' ver=''/>".into(),
+            Some(("both", population.contacts(user).len())),
+        ),
+        checked(pubsub(&format!("<items node='{BOOKMARKS}'/>")), Some(("<conference", ROOMS))),
+        query(domain, INFO),
+        query(&population.accounts.bare(user), INFO),
+        query(domain, "http://jabber.org/protocol/disco#items"),
+        request("get", "", "<blocklist xmlns='urn:xmpp:blocking'/>".into()),
+        request("set", "", "<enable xmlns='urn:xmpp:carbons:2'/>".into()),
+    ];
+    let mut online = vec![
+        Action::Stanza(format!("<presence>{capabilities}</presence>")),
+        catch_up(""),
+        checked(pubsub(&format!("<items node='{OMEMO}.bundles:1'/>")), Some(("<bundle", 1))),
+    ];
+    online.extend(rooms.iter().map(|room| query(&population.room(*room), INFO)));
+    vec![
+        session,
+        online,
+        rooms.iter().map(|room| join(population, device, *room, &capabilities)).collect(),
+        rooms.iter().map(|room| catch_up(&population.room(*room))).collect(),
+        is_phone(device).then_some(Action::Nonza(INACTIVE)).into_iter().collect(),
+    ]
+}
+
+/// Makes a phone active for a moment, so that it gets the stanzas that the server has held back (XEP-0352).
+pub(super) fn wake(population: &Population, _: ClientId) -> Script {
+    vec![
+        vec![Action::Nonza("<active xmlns='urn:xmpp:csi:0'/>"), ping(population)],
+        vec![Action::Nonza(INACTIVE)],
+    ]
+}
+
+/// The answer to a request of the server: the features of the device, or an empty result.
+pub(super) fn answer(device: ClientId, request: &str) -> String {
+    let payload = request.find("<query").filter(|_| request.contains(INFO)).map_or_else(String::new, |at| {
+        let node = attribute(&request.as_bytes()[at..], "node").unwrap_or_default();
+        let features = FEATURES.map(|feature| format!("<feature var='{feature}'/>")).concat();
+        let name = application(device);
+        format!("<query xmlns='{INFO}' node='{node}'><identity category='client' type='pc' name='{name}'/>{features}</query>")
+    });
+    let id = attribute(request.as_bytes(), "id").unwrap_or_default();
+    let to = attribute(request.as_bytes(), "from").map_or_else(String::new, |from| format!(" to='{from}'"));
+    format!("<iq type='result' id='{id}'{to}>{payload}</iq>")
+}
+
+fn message(kind: &str, to: &str, number: usize, more: &str) -> String {
+    let id = Part::Body.id(number);
+    format!(
+        "<message type='{kind}' to='{to}' id='{id}'><body>Number {number}: shall we meet at the station at eight?</body>\
+         <origin-id xmlns='urn:xmpp:sid:0' id='{id}'/><markable xmlns='{MARKERS}'/>{more}</message>"
+    )
+}
+
+pub(super) fn typing(to: &str, number: usize) -> String {
+    let id = Part::Typing.id(number);
+    format!(
+        "<message type='chat' to='{to}' id='{id}'><composing xmlns='http://jabber.org/protocol/chatstates'/></message>"
+    )
+}
+
+/// A chat message that is encrypted for three devices.
+pub(super) fn chat(to: &str, number: usize) -> String {
+    let keys = [0, 1, 2].map(|device| format!("<key rid='{device}'>{}</key>", noise(98))).concat();
+    let more = format!(
+        "<request xmlns='urn:xmpp:receipts'/><encrypted xmlns='{OMEMO}'><header sid='1'>{keys}<iv>{}</iv></header>\
+         <payload>{}</payload></encrypted>{STORE}",
+        noise(12),
+        noise(60)
+    );
+    message("chat", to, number, &more)
+}
+
+pub(super) fn groupchat(room: &str, number: usize) -> String {
+    message("groupchat", room, number, "")
+}
+
+/// The receipt and the marker for a chat message.
+pub(super) fn confirmations(to: &str, number: usize) -> [String; 2] {
+    [(Part::Receipt, "received", "urn:xmpp:receipts"), (Part::Marker, "displayed", MARKERS)].map(
+        |(part, element, namespace)| {
+            let (id, body) = (part.id(number), Part::Body.id(number));
+            format!("<message type='chat' to='{to}' id='{id}'><{element} xmlns='{namespace}' id='{body}'/>{STORE}</message>")
+        },
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_features_are_in_the_order_of_their_hash() {
+        assert!(super::FEATURES.is_sorted());
+    }
+}

@@ -1,0 +1,105 @@
+//! One client with blocking calls, for faults that send a few stanzas themselves.
+
+use std::collections::VecDeque;
+use std::io::{Read, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, ensure};
+
+use super::{Frame, Framer, plain};
+
+/// The timeout of each call. It only detects a hang.
+const ANSWER_TIME_MAX: Duration = Duration::from_secs(45);
+
+/// A session without stream management, on an unencrypted connection.
+pub struct BlockingClient {
+    /// Its full address.
+    pub address: String,
+    stream: TcpStream,
+    framer: Framer,
+    received: VecDeque<String>,
+}
+
+impl BlockingClient {
+    /// Logs in and binds a resource. The error has the server's answer.
+    pub fn log_in(node: SocketAddr, account: &str, password: &str) -> anyhow::Result<Self> {
+        let (user, domain) = account.split_once('@').context("an account needs a local part")?;
+        let stream = TcpStream::connect(node)?;
+        stream.set_nodelay(true)?;
+        stream.set_write_timeout(Some(ANSWER_TIME_MAX))?;
+        let address = format!("{account}/probe");
+        let mut client = Self { address, stream, framer: Framer::default(), received: VecDeque::new() };
+        let header = format!(
+            "<stream:stream to='{domain}' version='1.0' xmlns='jabber:client' xmlns:stream='http://etherx.jabber.org/streams'>"
+        );
+        let credentials = plain(user, password);
+        client.send(&format!(
+            "{header}<auth xmlns='urn:ietf:params:xml:ns:xmpp-sasl' mechanism='PLAIN'>{credentials}</auth>"
+        ))?;
+        let answer = client.expect(|element| !element.starts_with("<stream:features"))?;
+        ensure!(answer.starts_with("<success"), "the login of {account} got {answer}");
+        client.framer = Framer::default();
+        let bind = "<bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'><resource>probe</resource></bind>";
+        client.send(&format!("{header}<iq type='set' id='bind'>{bind}</iq>"))?;
+        let answer = client.expect(|element| element.starts_with("<iq"))?;
+        ensure!(answer.contains("type='result'"), "{account} could not bind a resource: {answer}");
+        Ok(client)
+    }
+
+    /// Writes XML.
+    pub fn send(&mut self, xml: &str) -> anyhow::Result<()> {
+        self.stream.write_all(xml.as_bytes()).with_context(|| format!("{} cannot write", self.address))
+    }
+
+    /// Asks to enter a room.
+    pub fn enter(&mut self, room: &str, nick: &str) -> anyhow::Result<()> {
+        self.send(&format!(
+            "<presence to='{room}/{nick}'><x xmlns='http://jabber.org/protocol/muc'/></presence>"
+        ))
+    }
+
+    /// Waits for the answer to [`Self::enter`]: the own presence, or an error.
+    pub fn entered(&mut self) -> anyhow::Result<String> {
+        let is_answer = |stanza: &str| stanza.contains("code='110'") || stanza.contains("type='error'");
+        self.expect(|stanza| stanza.starts_with("<presence") && is_answer(stanza))
+    }
+
+    /// Returns the next element that matches, and drops those before it.
+    pub fn expect(&mut self, matches: impl Fn(&str) -> bool) -> anyhow::Result<String> {
+        let deadline = Instant::now() + ANSWER_TIME_MAX;
+        loop {
+            let element = self.next(deadline)?.with_context(|| format!("{} got no answer", self.address))?;
+            if matches(&element) {
+                return Ok(element);
+            }
+        }
+    }
+
+    /// The next element, if one arrives before the deadline.
+    pub fn next(&mut self, deadline: Instant) -> anyhow::Result<Option<String>> {
+        let mut buffer = [0; 16 * 1024];
+        while self.received.is_empty() {
+            let left = deadline.saturating_duration_since(Instant::now());
+            self.stream.set_read_timeout(Some(left.max(Duration::from_millis(1))))?;
+            let length = match self.stream.read(&mut buffer) {
+                Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => return Ok(None),
+                read => read?,
+            };
+            ensure!(length > 0, "the connection of {} was closed", self.address);
+            self.framer.feed(&buffer[..length], |frame| {
+                if let Frame::Stanza(element) = frame {
+                    self.received.push_back(String::from_utf8_lossy(element).into_owned());
+                }
+            });
+        }
+        Ok(self.received.pop_front())
+    }
+}
+
+impl Drop for BlockingClient {
+    fn drop(&mut self) {
+        // The server may have closed the connection already.
+        let _ = self.stream.write_all(b"</stream:stream>");
+    }
+}

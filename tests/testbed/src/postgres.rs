@@ -1,0 +1,94 @@
+//! PostgreSQL for the harness: a primary and its standby. Acknowledged writes survive the death of each.
+
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+
+use muster_dev::postgres::Postgres;
+use rustix::process::Signal;
+use tempfile::TempDir;
+use toml::{Table, Value};
+
+use super::StoreServer;
+
+/// A primary and its standby. Their data is in the directory for temporary files, which their own user can read.
+pub(crate) struct PostgresPair {
+    primary: Postgres,
+    standby: Postgres,
+    is_paused: bool,
+    _directory: TempDir,
+}
+
+impl PostgresPair {
+    /// Starts both servers. Their log is in `testbed`.
+    pub(crate) fn start(testbed: &Path) -> anyhow::Result<Self> {
+        let directory = tempfile::tempdir()?;
+        std::fs::set_permissions(&directory, Permissions::from_mode(0o755))?;
+        let server = |name| {
+            let mut server = Postgres::at(&directory.path().join(name))?;
+            server.log = testbed.join("postgres.log");
+            anyhow::Ok(server)
+        };
+        let (mut primary, mut standby) = (server("a")?, server("b")?);
+        primary.start_empty("")?;
+        standby.start_as_standby(&mut primary)?;
+        Ok(Self { primary, standby, is_paused: false, _directory: directory })
+    }
+
+    /// The `[storage]` section of the nodes.
+    pub(super) fn storage(&self) -> Table {
+        let mut storage = Table::new();
+        storage.insert("kind".into(), Value::String("postgres".into()));
+        let hosts = format!("{},{}", self.primary.address, self.standby.address);
+        storage.insert("url".into(), Value::String(format!("postgres://muster@{hosts}/postgres")));
+        storage
+    }
+}
+
+impl StoreServer for PostgresPair {
+    fn kill(&mut self) -> anyhow::Result<()> {
+        self.is_paused = false;
+        self.primary.stop(Signal::KILL)
+    }
+
+    fn pause(&mut self) -> anyhow::Result<()> {
+        self.is_paused = true;
+        self.primary.signal_all(Signal::STOP)
+    }
+
+    fn heal(&mut self) -> anyhow::Result<()> {
+        if std::mem::take(&mut self.is_paused) {
+            return self.primary.signal_all(Signal::CONT);
+        }
+        self.primary.run()
+    }
+
+    fn promote(&mut self) -> anyhow::Result<()> {
+        self.standby.promote()?;
+        std::mem::swap(&mut self.primary, &mut self.standby);
+        Ok(())
+    }
+
+    fn add_standby(&mut self) -> anyhow::Result<()> {
+        self.standby.start_as_standby(&mut self.primary)
+    }
+
+    fn detach_standby(&mut self) -> anyhow::Result<()> {
+        self.primary.configure("synchronous_standby_names = ''")?;
+        self.standby.stop(Signal::KILL)
+    }
+
+    fn swap_with_standby(&mut self) -> anyhow::Result<()> {
+        self.kill()?;
+        self.standby.start()?;
+        if self.standby.data().join("standby.signal").exists() {
+            return self.promote();
+        }
+        std::mem::swap(&mut self.primary, &mut self.standby);
+        Ok(())
+    }
+
+    fn data(&self) -> PathBuf {
+        self.primary.data()
+    }
+}
