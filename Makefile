@@ -207,7 +207,7 @@ test-units: needs web needs-ldap needs-redis needs-postgres
 .PHONY: test-integration
 test-integration: quick needs-ldap needs-redis needs-postgres needs-pebble
 	SEEDS=100 $(TEST) $(OPTIMISED) --test '*' --no-fail-fast
-	tests/certificates.py $(QUICK) first
+	tests/system/certificates.py $(QUICK) first
 
 .PHONY: test-simulation
 test-simulation: needs web
@@ -283,7 +283,7 @@ test-bare: ## Follow the README in minimal roots of DEBIAN="bookworm trixie", as
 .PHONY: test-limits
 test-limits: quick ## 5,000 contacts, 500 rooms and 2,000 occupants with default limits, on one node and on three; CASES="contacts rooms occupants"
 	$(call need,command -v python3,python3)
-	for nodes in 1 3; do tests/limits.py $(QUICK) var/limits $$nodes $(CASES) || exit; done
+	for nodes in 1 3; do tests/system/limits.py $(QUICK) var/limits $$nodes $(CASES) || exit; done
 
 .PHONY: test-import-mariadb
 test-import-mariadb: needs web ## Read the data of Prosody and ejabberd from a real MariaDB, with TLS
@@ -293,7 +293,7 @@ test-import-mariadb: needs web ## Read the data of Prosody and ejabberd from a r
 .PHONY: test-acme
 test-acme: $(if $(MUSTER),,quick) needs-redis needs-pebble ## Certificates against pebble on one node and three, and `muster doctor` with coturn; MUSTER= names another binary
 	$(call need,command -v turnserver,coturn,coturn)
-	tests/certificates.py $(or $(MUSTER),$(QUICK))
+	tests/system/certificates.py $(or $(MUSTER),$(QUICK))
 
 .PHONY: test-clients
 test-clients: test-interop test-browser
@@ -324,18 +324,18 @@ test-browser: quick ## The dashboard and the web chat in Chromium, while nodes a
 .PHONY: test-sites
 test-sites: needs-ldap $(if $(MUSTER),,quick) ## Three sites in Chromium and with travelling clients, and two with LDAP, components, push, federation and files; MUSTER= names another binary
 	$(call need,command -v chromium && command -v python3,chromium python3)
-	python3 -B tests/site_features.py $(or $(MUSTER),$(QUICK))
+	python3 -B tests/system/site_features.py $(or $(MUSTER),$(QUICK))
 	tests/interop/sites $(or $(MUSTER),$(QUICK))
 
 .PHONY: test-monitoring
 test-monitoring: $(if $(MUSTER),,quick) ## The alert rules and the Grafana dashboard, against a Prometheus that scrapes three nodes; MUSTER= names another binary
 	$(call need,command -v prometheus && command -v promtool && command -v python3,prometheus python3)
-	tests/monitoring.py $(or $(MUSTER),$(QUICK)) $(TARGET)/monitoring
+	tests/system/monitoring.py $(or $(MUSTER),$(QUICK)) $(TARGET)/monitoring
 
 .PHONY: test-site-recovery
 test-site-recovery: $(if $(MUSTER),,quick) ## A lost site continues on a PostgreSQL standby, and the primary site on a backup; MUSTER= names another binary
 	$(call need,ls /usr/lib/postgresql/*/bin/pg_basebackup && command -v python3,postgresql python3)
-	python3 -B tests/site_recovery.py $(or $(MUSTER),$(QUICK))
+	python3 -B tests/system/site_recovery.py $(or $(MUSTER),$(QUICK))
 
 .PHONY: test-gajim
 test-gajim: web $(if $(MUSTER),,quick) ## Gajim and the web chat exchange OMEMO messages and pictures while a node is killed; MUSTER= names another binary
@@ -541,12 +541,12 @@ bench-store: needs needs-redis ## Measure writes and queries of SQLite and Redis
 .PHONY: bench-directory
 bench-directory: needs-ldap $(if $(MUSTER),,build) ## Synchronise USERS (100000) in GROUPS (2000) from slapd, with photos of PHOTO_BYTES (0); MUSTER=
 	$(call need,command -v python3 && command -v openssl,python3 openssl)
-	tests/directory_bench.py $(or $(MUSTER),$(RELEASE)) var/bench-directory $(or $(USERS),100000) $(or $(GROUPS),2000) $(PHOTO_BYTES)
+	tests/system/directory_bench.py $(or $(MUSTER),$(RELEASE)) var/bench-directory $(or $(USERS),100000) $(or $(GROUPS),2000) $(PHOTO_BYTES)
 
 .PHONY: bench-growth
 bench-growth: $(if $(MUSTER),,build) ## Lists, searches and subscriptions with SIZES (20000 200000 1000000) accounts; MUSTER=
 	$(call need,command -v python3,python3)
-	tests/growth_bench.py $(or $(MUSTER),$(RELEASE)) var/bench-growth $(SIZES)
+	tests/system/growth_bench.py $(or $(MUSTER),$(RELEASE)) var/bench-growth $(SIZES)
 
 .PHONY: bench-sites
 bench-sites: needs-redis $(if $(MUSTER),,build) ## Latency, throughput and memory of two sites beside their aims; MUSTER= names the binary, OTHER= an older one to compare with
