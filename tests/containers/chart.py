@@ -14,7 +14,8 @@ from pathlib import Path
 
 import kubernetes_validate
 import yaml
-from steps import HERE, SOURCES, expect, run
+from kit import run
+from steps import HERE, SOURCES, expect
 
 MUSTER = Path(sys.argv[1]).resolve()
 TEMPLATE = ['helm', 'template', 'muster', SOURCES / 'k8s/chart', '--set', 'domain=chat.example.org']

@@ -12,7 +12,8 @@ import os
 import secrets
 import sys
 
-from steps import HANG_SECONDS, HERE, PASSWORD, SOURCES, USERS, Chat, accounts, expect, members, run, until
+from kit import run
+from steps import HANG_SECONDS, HERE, PASSWORD, SOURCES, USERS, Chat, accounts, expect, members, until
 
 IMAGE, OPTIONS = sys.argv[1], sys.argv[2:]
 NAMESPACE, DOMAIN, TIMEOUT = f'muster-test-{secrets.token_hex(3)}', 'chat.example.org', f'--timeout={HANG_SECONDS}s'
@@ -134,7 +135,7 @@ print(f'context {run("kubectl", "config", "current-context").strip()}, namespace
 kubectl('create', 'namespace', NAMESPACE)
 try:
     main()
-except SystemExit:
+except (SystemExit, Exception):
     print(kubectl('get', 'pods', check=False), kubectl('logs', NODES, '--prefix', '--tail=20', check=False), file=sys.stderr)
     raise
 finally:

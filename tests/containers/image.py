@@ -12,7 +12,8 @@ import tempfile
 import urllib.request
 from pathlib import Path
 
-from steps import HERE, PASSWORD, USERS, Chat, accounts, expect, members, run, until
+from kit import run
+from steps import HERE, PASSWORD, USERS, Chat, accounts, expect, members, until
 
 ARCHIVE, SBOM = sys.argv[1:]
 CONFIG = '''

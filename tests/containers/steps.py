@@ -1,34 +1,18 @@
 """The functions that the tests of the image and of the chart share."""
+import functools
 import json
 import secrets
-import subprocess
 import sys
-import time
 from pathlib import Path
+
+import kit
 
 HERE = Path(__file__).resolve().parent
 SOURCES = HERE.parents[1]
 USERS, PASSWORD = 6, secrets.token_hex(12)
 # The time limit of each wait. It only detects a hang.
 HANG_SECONDS = 600
-
-
-def run(*command, input=None, check=True, **options):
-    """The output of a command. A failure ends the test, or gives an empty text if it is expected."""
-    done = subprocess.run(list(map(str, command)), input=input, text=True, capture_output=True, timeout=2 * HANG_SECONDS, **options)
-    if done.returncode and check:
-        sys.exit(f'FAILED: {" ".join(map(str, command))}\n{done.stdout}{done.stderr}')
-    return '' if done.returncode else done.stdout
-
-
-def until(what, condition):
-    """Waits until the condition gives a value, and returns it."""
-    deadline = time.monotonic() + HANG_SECONDS
-    while not (value := condition()):
-        if time.monotonic() > deadline:
-            sys.exit(f'FAILED: this did not happen: {what}')
-        time.sleep(2)
-    return value
+until = functools.partial(kit.until, seconds=HANG_SECONDS, interval=2)
 
 
 def expect(what, actual, expected):

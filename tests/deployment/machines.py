@@ -10,8 +10,9 @@ import re
 import shutil
 import signal
 import subprocess
-import time
 from pathlib import Path
+
+from kit import until
 
 DEPLOY = Path(__file__).resolve().parents[2] / "node/deploy"
 SITE = dict(re.findall(r"^(\w+)=(.*)$", (DEPLOY / "site.env").read_text(), re.M))
@@ -51,16 +52,13 @@ def shell(command):
     return subprocess.run(command, shell=True, check=True, stdout=subprocess.PIPE, text=True).stdout
 
 
-def until(what, condition, seconds=180):
-    """Waits for a condition, and returns its value. The time limit only detects a hang."""
-    end = time.monotonic() + seconds
-    while not (value := condition()):
+def supervise_until(what, condition, seconds=180):
+    """Waits for a condition and returns its value. The machines restart their programs meanwhile."""
+    def supervise():
         for machine in Machine.booted:
             machine.supervise()
-        if time.monotonic() > end:
-            raise TimeoutError(f"waited {seconds} s for: {what}")
-        time.sleep(0.5)
-    return value
+
+    return until(what, lambda: condition() or supervise(), seconds, 0.5)
 
 
 class Machine:
@@ -201,12 +199,12 @@ class Deployment:
     def start(self):
         for machine in self.all("lb", "db"):
             machine.start()
-        until("a primary and two standbys", self.has_database)
-        until("one active load balancer", self.has_balancer, 30)
+        supervise_until("a primary and two standbys", self.has_database)
+        supervise_until("one active load balancer", self.has_balancer, 30)
         for machine in self.all("files", "core", "edge"):
             machine.start()
         self.wait_until_whole()
-        until("the bucket", lambda: "muster\tsize" in self.machines["files1"].run("/mnt/create-bucket"))
+        supervise_until("the bucket", lambda: "muster\tsize" in self.machines["files1"].run("/mnt/create-bucket"))
 
     def balancer(self, active=True):
         return next(lb for lb in self.all("lb") if (f"{SITE['PUBLIC_ADDRESS']}/" in lb.run("ip address")) == active)
@@ -250,8 +248,8 @@ class Deployment:
 
     def wait_until_whole(self):
         """Waits until every part has its redundancy again."""
-        until("a primary and two standbys", self.has_database)
-        until("three machines with files", self.has_files)
+        supervise_until("a primary and two standbys", self.has_database)
+        supervise_until("three machines with files", self.has_files)
         for node in self.all("core", "edge"):
-            until(f"{node.name} to be ready", lambda: self.is_ready(node))
-        until("one active load balancer", self.has_balancer)
+            supervise_until(f"{node.name} to be ready", lambda: self.is_ready(node))
+        supervise_until("one active load balancer", self.has_balancer)

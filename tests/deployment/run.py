@@ -13,7 +13,7 @@ import sys
 import time
 from pathlib import Path
 
-from machines import DOMAIN, SITE, USER_ADDRESS, Deployment, until
+from machines import DOMAIN, SITE, USER_ADDRESS, Deployment, supervise_until
 from probes import ACCOUNTS, INTERVAL, PASSWORD, Probes
 
 # A message that takes longer to arrive, or to be acknowledged, counts as an outage for its whole delay.
@@ -50,16 +50,16 @@ def upgrade(site):
             (node.root / "bin/muster").unlink()
             shutil.copy(program, node.root / "bin/muster")
         node.start()
-        until(f"{node.name} to be ready", lambda: site.is_ready(node))
+        supervise_until(f"{node.name} to be ready", lambda: site.is_ready(node))
         if node.role == "edge":
             uses = "curl -s --unix-socket /run/haproxy.sock telnet://haproxy <<E\nshow servers state edges\nE"
-            until(f"HAProxy to use {node.name}", lambda: f"{node.address} 2 " in site.balancer().run(uses))
+            supervise_until(f"HAProxy to use {node.name}", lambda: f"{node.address} 2 " in site.balancer().run(uses))
 
 
 def switchover(site):
     old, new = primary(site), site.database("sync_standby")
     old.run(f"{PATRONICTL} switchover --force --leader {old.name} --candidate {new.name}", "postgres", check=True)
-    until("the new primary", lambda: site.has_database() and primary(site) is new)
+    supervise_until("the new primary", lambda: site.has_database() and primary(site) is new)
 
 
 # The name, the line in the report, and the action. The part stays broken until the service has returned.
@@ -94,7 +94,7 @@ def restart_patroni(machine):
 
 def wait_for_service(probes):
     moment = time.time()
-    until("logins and uploads", lambda: probes.have_succeeded_since(moment, STABLE_SECONDS), 300)
+    supervise_until("logins and uploads", lambda: probes.have_succeeded_since(moment, STABLE_SECONDS), 300)
 
 
 def inject(site, probes, name, action):
@@ -125,7 +125,7 @@ def check_addresses(site, probes):
         probes.log_in("probe0", "wrong").close()
     except ConnectionError:
         pass
-    until("the address of the user in the log", lambda: count() > before, 20)
+    supervise_until("the address of the user in the log", lambda: count() > before, 20)
     assert probes.web.open(f"https://{DOMAIN}/.well-known/host-meta", timeout=20).status == 200
 
 
@@ -136,7 +136,7 @@ def check_nginx(site, probes):
     lb.stop("haproxy")
     lb.run(f"sed -i 's/{SITE['PUBLIC_ADDRESS']}/127.0.0.1/g' /etc/haproxy/haproxy.cfg && cp /mnt/nginx.conf /etc/nginx/", check=True)
     lb.start("haproxy", "nginx")
-    until("a login and an upload through nginx", lambda: probes.probe().upload)
+    supervise_until("a login and an upload through nginx", lambda: probes.probe().upload)
     check_addresses(site, probes)
 
 
@@ -195,7 +195,7 @@ def main(muster, chaos, weed, out):
     (core.root / "files/accounts").write_text(accounts)
     core.run("muster user import /mnt/accounts --config /etc/muster/muster.toml", check=True)
     probes = Probes(site.certificates)
-    until("the first upload", lambda: probes.probe().upload)
+    supervise_until("the first upload", lambda: probes.probe().upload)
     check_addresses(site, probes)
     print(file=users.stdin)
 
@@ -213,7 +213,7 @@ def main(muster, chaos, weed, out):
     for node in site.all("core", "edge"):
         node.start()
     site.wait_until_whole()
-    until("a login after the restart", lambda: probes.probe().upload)
+    supervise_until("a login after the restart", lambda: probes.probe().upload)
     print(file=users.stdin)
     has_held = users.wait() == 0
     report(out, periods, probes)

@@ -20,7 +20,8 @@ from pathlib import Path
 HERE = Path(__file__).resolve().parent
 sys.path.insert(0, str(HERE.parent / "interop"))
 import check
-from servers import Site, free_ports, run, stop, until
+from kit import Postgres, free_port, run, stop, until
+from servers import Servers
 
 EXPECTED = json.loads((HERE / "expected.json").read_text(encoding="utf-8"))
 ADA, BRUNO, LOBBY = "ada@harbour.example", "bruno@harbour.example", "lobby@conference.harbour.example"
@@ -31,12 +32,12 @@ SNOW = "snow☃@harbour.example"
 class Server:
     """The configuration of a node with both domains, and an unpacked archive."""
 
-    def __init__(self, site, name, archive):
-        self.site, self.dir, self.case = site, site.dir / name, EXPECTED[archive]
+    def __init__(self, servers, name, archive):
+        self.servers, self.dir, self.case = servers, servers.dir / name, EXPECTED[archive]
         with tarfile.open(HERE / f"{archive}.tar.gz") as packed:
             packed.extractall(self.dir / "old")
         self.source, self.config = self.dir / "old" / archive, self.dir / "muster.toml"
-        self.port, self.http = free_ports(2)
+        self.port, self.http = free_port(), free_port()
         self.config.write_text(f"""
 [node]
 data = "data"
@@ -63,7 +64,7 @@ serves = ["health", "admin", "upload"]
 """)
 
     def command(self, *arguments):
-        return [str(word) for word in (self.site.binary, *arguments, "--config", self.config)]
+        return [str(word) for word in (self.servers.binary, *arguments, "--config", self.config)]
 
     def imports(self, *options):
         return run(*self.command("import", self.source, *options))
@@ -78,7 +79,7 @@ serves = ["health", "admin", "upload"]
 
     @contextlib.contextmanager
     def running(self):
-        node = self.site.serve(self.config)
+        node = self.servers.serve(self.config)
         yield
         stop(node)
 
@@ -91,9 +92,9 @@ serves = ["health", "admin", "upload"]
         assert not check.compare(case, asyncio.run(check.observe(case, port or self.port, self.http)))
 
 
-def archive(site, name):
+def archive(servers, name):
     """A dry run and a second run write nothing, and clients see what they saw on the old server."""
-    server = Server(site, name, name)
+    server = Server(servers, name, name)
     files = lambda: {path: path.read_bytes() for path in server.dir.rglob("*") if path.is_file()}
     before = files()
     assert SNOW in server.imports("--dry-run") and files() == before
@@ -144,9 +145,9 @@ async def logins_and_old_ids(server):
     await ada.disconnect()
 
 
-def changes(site):
+def changes(servers):
     """Both servers change data between two runs."""
-    server = Server(site, "changes", "prosody-files")
+    server = Server(servers, "changes", "prosody-files")
     old = server.source / "harbour%2eexample"
     run(*server.command("user", "add", "pest@harbour.example"), input="native-password\n")
     assert "no import created" in server.imports()
@@ -199,9 +200,9 @@ def changes(site):
         until("the files of removed accounts are deleted", lambda: not any(opens(url) for url in server.case["uploads"]))
 
 
-def names(site):
+def names(servers):
     """Another user of a name inherits nothing, and a source without a service removes no room."""
-    server = Server(site, "names", "prosody-files")
+    server = Server(servers, "names", "prosody-files")
     add = lambda jid: run(*server.command("user", "add", jid), input="native-password\n")
     files = lambda: [path for path in (server.dir / "files").rglob("*") if path.is_file() and "99999" in path.parts]
     (server.source / "harbour%2eexample/accounts/sleeper.dat").unlink()
@@ -231,15 +232,15 @@ def names(site):
     assert "no import created" not in server.imports() and not files()
 
 
-def interruption(site):
+def interruption(servers):
     """An import that is killed while it writes continues to the same result. A second import meanwhile is refused."""
-    whole, killed = (Server(site, name, "prosody-files") for name in ("whole", "killed"))
+    whole, killed = (Server(servers, name, "prosody-files") for name in ("whole", "killed"))
     for server in (whole, killed):
         archives = server.source / "harbour%2eexample/archive"
         one = (archives / "ada.list").read_bytes()
         (archives / "ada.list").write_bytes(b"".join(one.replace(b'["key"] = "', b'["key"] = "%d' % copy) for copy in range(2000)))
     whole.imports()
-    process = site.spawn("import", *killed.command("import", killed.source))
+    process = servers.spawn("import", *killed.command("import", killed.source))
 
     def has_messages():
         with contextlib.suppress(sqlite3.Error):
@@ -255,23 +256,24 @@ def interruption(site):
     assert messages(killed) == messages(whole)
 
 
-def cluster(site):
+def cluster(servers):
     """The imported data moves from SQLite to three nodes on PostgreSQL, as docs/backup.md describes."""
-    server = Server(site, "cluster", "prosody-sqlite")
+    server = Server(servers, "cluster", "prosody-sqlite")
     server.imports()
-    config, backup = server.config, site.dir / "muster.backup"
-    site.muster(config, "backup", backup)
-    text = config.read_text().replace('path = "muster.db"', f'kind = "postgres"\nurl = "{site.postgres()}"')
+    config, backup = server.config, servers.dir / "muster.backup"
+    servers.muster(config, "backup", backup)
+    database = Postgres(servers.dir / "postgres")
+    text = config.read_text().replace('path = "muster.db"', f'kind = "postgres"\nurl = "{database.url}"')
     config.write_text(text.replace("/files", "/restored-files", 1))
-    site.muster(config, "restore", backup)
-    link, gossip = free_ports(2)
-    site.muster(config, "cluster", "create", "--advertise", "127.0.0.1", "--link-port", link, "--gossip-port", gossip)
-    nodes = [site.serve(config)]
+    servers.muster(config, "restore", backup)
+    link, gossip = free_port(), free_port()
+    servers.muster(config, "cluster", "create", "--advertise", "127.0.0.1", "--link-port", link, "--gossip-port", gossip)
+    nodes = [servers.serve(config)]
     for name in ("second", "third"):
-        token, ports = site.muster(config, "cluster", "invite").strip(), free_ports(config.read_text().count("[[listener]]"))
+        token, ports = servers.muster(config, "cluster", "invite").strip(), [free_port() for _ in range(config.read_text().count("[[listener]]"))]
         addresses = [f"--set=listener.{index}.address=127.0.0.1:{port}" for index, port in enumerate(ports)]
-        run(site.binary, "join", token, "--dir", site.dir / name, "--name", name, *addresses)
-        nodes.append(site.serve(site.dir / name / "muster.toml"))
+        run(servers.binary, "join", token, "--dir", servers.dir / name, "--name", name, *addresses)
+        nodes.append(servers.serve(servers.dir / name / "muster.toml"))
     assert server.fails("import", server.source)[0] == 75
     server.compare(ports[0])
     for node in nodes:
@@ -285,5 +287,5 @@ if __name__ == "__main__":
     scenarios = {scenario.__name__: scenario for scenario in (changes, names, interruption, cluster)}
     for name in sys.argv[2:] or [*EXPECTED, *scenarios]:
         print(f"== {name}", flush=True)
-        with Site(sys.argv[1]) as site:
-            scenarios[name](site) if name in scenarios else archive(site, name)
+        with Servers(sys.argv[1]) as servers:
+            scenarios[name](servers) if name in scenarios else archive(servers, name)

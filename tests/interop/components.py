@@ -13,6 +13,7 @@ from pathlib import Path
 
 from balance import spread
 from programs import restart, runs
+from kit import until_async
 from slix import WAIT, Client
 
 MESSAGES = 1_000
@@ -20,12 +21,6 @@ MESSAGES = 1_000
 RUN = str(os.getpid())
 DOMAIN = "bot.localhost"
 PEOPLE = ("romeo", "juliet", "admin")
-
-
-async def until(is_so, seconds=4 * WAIT):
-    async with asyncio.timeout(seconds):
-        while not is_so():
-            await asyncio.sleep(0.05)
 
 
 class Person(Client):
@@ -70,7 +65,7 @@ async def scene(muster, folder, base):
         command = (sys.executable, Path(__file__).with_name("bot.py"), DOMAIN, secret, str(base + 90), file)
         with open(folder.parent / "bots.log", "ab") as log:
             bots.append(await asyncio.create_subprocess_exec(*command, stderr=log))
-        await until(lambda: len(chosen) > number)
+        await until_async(lambda: len(chosen) > number)
 
     owner = await owner_of(muster, folder)
     # The people's own node lives: how clients return is the subject of other tests.
@@ -112,7 +107,7 @@ async def talk(people, bots, start, kill_node, kill_owner):
     await asyncio.gather(*faults)
     wanted = set(range(MESSAGES))
     with contextlib.suppress(TimeoutError):
-        await until(lambda: all(wanted <= {*person.heard, *person.refused} for person in people))
+        await until_async(lambda: all(wanted <= {*person.heard, *person.refused} for person in people))
     for person in people:
         first = list(dict.fromkeys(person.heard))
         missing = sorted(wanted - {*person.heard, *person.refused})

@@ -10,12 +10,11 @@ import os
 import platform
 import re
 import shutil
-import socket
-import ssl
 import sys
 from pathlib import Path
 
-from servers import DOMAIN, IS_ROOT, WAIT, Site, free_ports, listens, run, stop, until
+from kit import IS_ROOT, Stream, free_port, listens, run, stop, until
+from servers import DOMAIN, Servers
 
 JULIET, ROMEO, NURSE = (f"{name}@{DOMAIN}" for name in ("juliet", "romeo", "nurse"))
 PASSWORD = "wherefore art thou"
@@ -27,29 +26,13 @@ PHOTO = base64.b64encode(hashlib.sha512(b"rose").digest()[:45]).decode()
 class Client:
     """A client that sends XML as text. `heard` has all that it has received since the login, with single quotes."""
 
-    def __init__(self, site, port, jid):
-        self.socket, self.heard, self.count = socket.create_connection(("127.0.0.1", port), WAIT), "", 0
-        header = f"<stream:stream xmlns='jabber:client' xmlns:stream='http://etherx.jabber.org/streams' to='{DOMAIN}' version='1.0'>"
-        plain = base64.b64encode(f"\0{jid.split('@')[0]}\0{PASSWORD}".encode()).decode()
-        self.send(header, "</stream:features>")
-        self.send("<starttls xmlns='urn:ietf:params:xml:ns:xmpp-tls'/>", "<proceed[^>]*>")
-        self.socket = ssl.create_default_context(cafile=site.certificate).wrap_socket(self.socket, server_hostname=DOMAIN)
-        self.send(header, "</stream:features>")
-        answer = self.send(f"<auth xmlns='urn:ietf:params:xml:ns:xmpp-sasl' mechanism='PLAIN'>{plain}</auth>", "<success[^>]*>|</failure>")
-        assert "<success" in answer, answer
-        self.send(header, "</stream:features>")
-        self.iq("set", "<bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'/>")
+    def __init__(self, servers, port, jid):
+        self.stream, self.heard, self.count = Stream(port), "", 0
+        self.stream.log_in(jid.split("@")[0], DOMAIN, PASSWORD, servers.certificate)
 
     def send(self, xml, expected=""):
-        """Sends XML, and returns the text that arrives until it matches `expected`."""
-        self.socket.sendall(xml.encode())
-        received = b""
-        while not re.search(expected, text := received.decode(errors="replace").replace('"', "'"), re.S):
-            try:
-                received += (more := self.socket.recv(65536))
-            except TimeoutError:
-                raise AssertionError(f"timeout: {expected} is not in {text}") from None
-            assert more, f"the connection ended after {text}"
+        """Sends XML, and returns the text that arrives until it matches `expected`, with any quotes."""
+        text = self.stream.exchange(xml, "(?s)(%s).*" % expected.replace("'", "['\"]")).replace('"', "'")
         self.heard += text
         return text
 
@@ -72,8 +55,8 @@ class Client:
         return self.iq("get", f"<pubsub xmlns='{PUBSUB}'><items node='{node}'/></pubsub>", to)
 
 
-def fill(site, port):
-    juliet, romeo = Client(site, port, JULIET), Client(site, port, ROMEO)
+def fill(servers, port):
+    juliet, romeo = Client(servers, port, JULIET), Client(servers, port, ROMEO)
     juliet.set(f"<query xmlns='jabber:iq:roster'><item jid='{NURSE}' name='Nurse &amp; Co'><group>Household</group></item></query>")
     juliet.set(f"<vCard xmlns='vcard-temp'><FN>Juliet Capulet</FN><PHOTO><TYPE>image/png</TYPE><BINVAL>{PHOTO}</BINVAL></PHOTO></vCard>")
     juliet.set("<query xmlns='jabber:iq:private'><note xmlns='urn:example:notes'>poison</note></query>")
@@ -85,8 +68,8 @@ def fill(site, port):
     until("the message is archived", lambda: "Ay " in juliet.iq("set", "<query xmlns='urn:xmpp:mam:2'/>"))
 
 
-def check(site, port, server, lacks=()):
-    juliet, romeo = Client(site, port, JULIET), Client(site, port, ROMEO)
+def check(servers, port, server, lacks=()):
+    juliet, romeo = Client(servers, port, JULIET), Client(servers, port, ROMEO)
     roster = juliet.iq("get", "<query xmlns='jabber:iq:roster'/>")
     private = lambda element: juliet.iq("get", f"<query xmlns='jabber:iq:private'>{element}</query>")
     checks = {
@@ -104,62 +87,62 @@ def check(site, port, server, lacks=()):
     print(f"{server}: password,", ", ".join(name for name in [*checks, "request", "offline message"] if name not in lacks))
 
 
-def prosody(site, config, port):
-    data = site.dir / "prosody"
-    site.muster(config, "export", data)
+def prosody(servers, config, port):
+    data = servers.dir / "prosody"
+    servers.muster(config, "export", data)
     # The migrator has no option for its data directory.
-    migrator = site.dir / "prosody-migrator"
+    migrator = servers.dir / "prosody-migrator"
     migrator.write_text(re.sub("CFG_DATADIR='.*'", f"CFG_DATADIR='{data}'", Path(shutil.which("prosody-migrator")).read_text()))
     migrator.chmod(0o755)
     if IS_ROOT:
         run("chown", "-R", "prosody", data)
     log = run(migrator, "--keep-going", "--config", data / "migrator.cfg.lua")
     assert "Error migrating data for user" not in log, log
-    server = site.prosody(data, port)
-    check(site, port, "Prosody", lacks=("block list", "offline message"))
+    server = servers.prosody(data, port)
+    check(servers, port, "Prosody", lacks=("block list", "offline message"))
     stop(server)
 
 
-def ejabberd(site, config, port):
-    export, done = site.dir / "ejabberd.xml", site.dir / "imported"
-    site.muster(config, "export", "--ejabberd", export)
-    (site.dir / "ejabberd.yml").write_text(f"""
+def ejabberd(servers, config, port):
+    export, done = servers.dir / "ejabberd.xml", servers.dir / "imported"
+    servers.muster(config, "export", "--ejabberd", export)
+    (servers.dir / "ejabberd.yml").write_text(f"""
         hosts: [{DOMAIN}]
-        certfiles: ["{site.certificate}", "{site.key}"]
+        certfiles: ["{servers.certificate}", "{servers.key}"]
         acme: {{ auto: false }}
         auth_password_format: scram
         listen: [{{ port: {port}, ip: "127.0.0.1", module: ejabberd_c2s, starttls: true }}]
         modules: {{ mod_blocking: {{}}, mod_offline: {{}}, mod_privacy: {{}}, mod_private: {{}}, mod_roster: {{}}, mod_vcard: {{}} }}
     """)
-    paths = {"ERL_LIBS": f"/usr/lib/{platform.machine()}-linux-gnu", "HOME": site.dir,
-             "EJABBERD_CONFIG_PATH": site.dir / "ejabberd.yml", "EJABBERD_LOG_PATH": site.dir / "ejabberd-server.log"}
+    paths = {"ERL_LIBS": f"/usr/lib/{platform.machine()}-linux-gnu", "HOME": servers.dir,
+             "EJABBERD_CONFIG_PATH": servers.dir / "ejabberd.yml", "EJABBERD_LOG_PATH": servers.dir / "ejabberd-server.log"}
     # `ejabberdctl import_piefxis` calls this function.
     script = f'file:write_file("{done}", io_lib:format("~p", [ejabberd_piefxis:import_file(<<"{export}">>)])).'
-    server = site.spawn("ejabberd", "erl", "-noinput", "-mnesia", "dir", f'"{site.dir}/mnesia"', "-s", "ejabberd", "-eval", script,
+    server = servers.spawn("ejabberd", "erl", "-noinput", "-mnesia", "dir", f'"{servers.dir}/mnesia"', "-s", "ejabberd", "-eval", script,
                         env={**os.environ, **paths})
     until("ejabberd has imported", lambda: server.poll() is not None or done.exists() and done.read_text() and listens(port))
     assert done.read_text() == "ok", done.read_text()
-    check(site, port, "ejabberd", lacks=("PEP", "archive"))
+    check(servers, port, "ejabberd", lacks=("PEP", "archive"))
     stop(server)
 
 
-def muster(site, config, port):
+def muster(servers, config, port):
     for name in ("export", "export.xml"):
-        site.muster(config, "export", site.dir / name)
-        target = site.init(f"from-{name}", port)
-        site.muster(target, "import", site.dir / name)
-        node = site.serve(target)
-        check(site, port, f"Muster, from {name}")
+        servers.muster(config, "export", servers.dir / name)
+        target = servers.init(f"from-{name}", port)
+        servers.muster(target, "import", servers.dir / name)
+        node = servers.serve(target)
+        check(servers, port, f"Muster, from {name}")
         stop(node)
 
 
-with Site(sys.argv[1]) as site:
-    old, new = free_ports(2)
-    config = site.init("muster", old)
-    site.muster(config, "user", "import", "-", input=f"{JULIET} {PASSWORD}\n{ROMEO} {PASSWORD}\n")
-    site.serve(config)
-    fill(site, old)
+with Servers(sys.argv[1]) as servers:
+    old, new = free_port(), free_port()
+    config = servers.init("muster", old)
+    servers.muster(config, "user", "import", "-", input=f"{JULIET} {PASSWORD}\n{ROMEO} {PASSWORD}\n")
+    servers.serve(config)
+    fill(servers, old)
     for server in (prosody, ejabberd, muster):
         if server.__name__ in sys.argv[2:] or not sys.argv[2:]:
-            server(site, config, new)
+            server(servers, config, new)
 print("export: passed")

@@ -13,6 +13,7 @@ import sys
 from pathlib import Path
 
 from balance import spread
+from kit import until_async
 from slix import WAIT, Client
 
 CHANNEL = "#verona"
@@ -27,7 +28,7 @@ class Nurse:
         self.heard, self.came = [], asyncio.Event()
         self.say("NICK Nurse", "USER nurse 0 * :Nurse", f"JOIN {CHANNEL}")
         self.reading = asyncio.create_task(self.read())
-        await until(lambda: any(f"366 Nurse {CHANNEL}" in line for line in self.heard))
+        await until_async(lambda: any(f"366 Nurse {CHANNEL}" in line for line in self.heard))
 
     def say(self, *lines):
         self.writer.write("".join(f"{line}\r\n" for line in lines).encode())
@@ -44,12 +45,6 @@ class Nurse:
         return [line.split(start, 1)[1] for line in self.heard if start in line]
 
 
-async def until(is_so, seconds=3 * WAIT):
-    async with asyncio.timeout(seconds):
-        while not is_so():
-            await asyncio.sleep(0.05)
-
-
 async def scene(folder, base, irc):
     cluster = folder / "muster"
     chosen = []
@@ -58,7 +53,7 @@ async def scene(folder, base, irc):
     with open(folder / "biboumi.log", "wb") as log:
         biboumi = await asyncio.create_subprocess_exec("biboumi", folder / "biboumi.cfg", stdout=log, stderr=log)
     try:
-        await until(lambda: chosen)
+        await until_async(lambda: chosen)
         # biboumi lets a user say ten things at once and then one each second.
         with contextlib.closing(sqlite3.connect(folder / "biboumi.sqlite", timeout=WAIT)) as settings, settings:
             columns = "owner_, server_, ports_, tlsports_, throttlelimit_"
@@ -99,7 +94,7 @@ async def channel(cluster, base, irc, chosen):
         await asyncio.sleep(0.05)
     nurse.say(f"PRIVMSG {CHANNEL} :Good night")
     sent = [str(number) for number in range(MESSAGES)]
-    await until(lambda: "Good night" in heard and set(nurse.texts()) == set(sent))
+    await until_async(lambda: "Good night" in heard and set(nurse.texts()) == set(sent))
     # What was on its way to biboumi may come twice, and what was on its way from it may be lost: XEP-0114 has no acknowledgements.
     first = list(dict.fromkeys(nurse.texts()))
     assert first == sent, f"to the channel: {first}"

@@ -15,21 +15,22 @@ import sys
 import threading
 from pathlib import Path
 
-from servers import DOMAIN, WAIT, Site, free_ports, run, stop, until
+from kit import HANG_SECONDS, Postgres, free_port, run, stop, until
+from servers import DOMAIN, Servers
 
 PASSWORD = "wherefore art thou"
 
 
 class Gajim:
-    def __init__(self, site, name, port):
-        self.site, self.name, self.jid, self.port = site, name, f"{name}@{DOMAIN}", port
+    def __init__(self, servers, name, port):
+        self.servers, self.name, self.jid, self.port = servers, name, f"{name}@{DOMAIN}", port
         self.events, self.expected = [], []
 
     def start(self, **secrets):
-        home, logins = self.site.dir / self.name, self.logins()
+        home, logins = self.servers.dir / self.name, self.logins()
         settings = {"HOME": home, "GIO_USE_NETWORK_MONITOR": "base", "NO_AT_BRIDGE": "1", "no_proxy": "*", **secrets}
         driver = Path(__file__).resolve().with_name("gajim_driver.py")
-        self.process = self.site.spawn(self.name, "dbus-run-session", "/usr/bin/python3", driver, home, self.site.certificate, self.jid,
+        self.process = self.servers.spawn(self.name, "dbus-run-session", "/usr/bin/python3", driver, home, self.servers.certificate, self.jid,
                                        self.port, env={**os.environ, **settings}, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
         lines = self.process.stdout
         threading.Thread(target=lambda: [self.events.append(json.loads(line)) for line in lines if line.startswith("{")], daemon=True).start()
@@ -53,7 +54,7 @@ class Gajim:
 
     def quit(self):
         self.order("quit")
-        self.process.wait(WAIT)
+        self.process.wait(HANG_SECONDS)
 
     def send(self, other, text):
         other.expected.append(text)
@@ -91,43 +92,43 @@ def move(place, change_servers):
 
 def to_muster():
     stop(prosody)
-    site.muster(config, "import", data)
-    return site.serve(config)
+    servers.muster(config, "import", data)
+    return servers.serve(config)
 
 
 def to_cluster():
     """The steps of "From SQLite to PostgreSQL" in docs/backup.md."""
-    url, backup = site.postgres(), site.dir / "muster.backup"
+    url, backup = Postgres(servers.dir / "postgres").url, servers.dir / "muster.backup"
     stop(node)
-    site.muster(config, "backup", backup)
+    servers.muster(config, "backup", backup)
     config.write_text(re.sub(r"\[storage\]\n.*\n", f'[storage]\nkind = "postgres"\nurl = "{url}"\n', config.read_text()))
-    site.muster(config, "restore", backup)
-    link, gossip = free_ports(2)
-    site.muster(config, "cluster", "create", "--advertise", "127.0.0.1", "--link-port", link, "--gossip-port", gossip)
-    site.serve(config)
+    servers.muster(config, "restore", backup)
+    link, gossip = free_port(), free_port()
+    servers.muster(config, "cluster", "create", "--advertise", "127.0.0.1", "--link-port", link, "--gossip-port", gossip)
+    servers.serve(config)
     for name in ("second", "third"):
-        token = site.muster(config, "cluster", "invite").strip()
+        token = servers.muster(config, "cluster", "invite").strip()
         count = config.read_text().count("[[listener]]")
-        addresses = [f"--set=listener.{index}.address=127.0.0.1:{free}" for index, free in enumerate(free_ports(count))]
-        run(site.binary, "join", token, "--dir", site.dir / name, "--name", name, *addresses)
-        site.serve(site.dir / name / "muster.toml")
-    nodes = json.loads(site.muster(config, "cluster", "status", "--json"))["nodes"]
+        addresses = [f"--set=listener.{index}.address=127.0.0.1:{free_port()}" for index in range(count)]
+        run(servers.binary, "join", token, "--dir", servers.dir / name, "--name", name, *addresses)
+        servers.serve(servers.dir / name / "muster.toml")
+    nodes = json.loads(servers.muster(config, "cluster", "status", "--json"))["nodes"]
     assert [it["member"]["state"] for it in nodes] == ["up"] * 3, nodes
 
 
-with Site(sys.argv[1]) as site:
-    [port], data = free_ports(1), site.dir / "prosody"
+with Servers(sys.argv[1]) as servers:
+    port, data = free_port(), servers.dir / "prosody"
     rosters = data / DOMAIN.replace(".", "%2e") / "roster"
     rosters.mkdir(parents=True)
     for name, contact in (("romeo", "juliet"), ("juliet", "romeo")):
         item = f'["{contact}@{DOMAIN}"] = {{ ["subscription"] = "both"; ["groups"] = {{}} }}'
         (rosters / f"{name}.dat").write_text(f"return {{ {item} }};")
-    prosody = site.prosody(data, port, [("romeo", PASSWORD), ("juliet", PASSWORD)])
-    romeo, juliet = Gajim(site, "romeo", port), Gajim(site, "juliet", port)
+    prosody = servers.prosody(data, port, [("romeo", PASSWORD), ("juliet", PASSWORD)])
+    romeo, juliet = Gajim(servers, "romeo", port), Gajim(servers, "juliet", port)
     for gajim in (romeo, juliet):
         gajim.start(PASSWORD=PASSWORD)
     chat("on Prosody")
-    config = site.init("muster", port)
+    config = servers.init("muster", port)
     node = move("on Muster with SQLite", to_muster)
     move("on three nodes with PostgreSQL", to_cluster)
     for gajim in (romeo, juliet):

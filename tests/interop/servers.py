@@ -1,50 +1,16 @@
-"""Muster, Prosody and PostgreSQL for the tests that move data between servers. Each process ends with the test."""
+"""Muster and Prosody for the tests that move data between servers. Each process ends with the test."""
 
-import contextlib
-import os
 import shutil
-import socket
-import subprocess
 import tempfile
-import time
 import tomllib
-import urllib.request
 from pathlib import Path
 
+from kit import HTTP, IS_ROOT, end_processes, free_port, listens, run, spawn, stop, until
+
 DOMAIN = "verona.example"
-WAIT = 120
-IS_ROOT = os.geteuid() == 0
 
 
-def until(what, is_true):
-    end = time.monotonic() + WAIT
-    while not is_true():
-        assert time.monotonic() < end, f"timeout: {what}"
-        time.sleep(0.1)
-
-
-def run(*command, **options):
-    done = subprocess.run([str(word) for word in command], capture_output=True, text=True, **options)
-    assert done.returncode == 0, f"{command}: {done.stdout}{done.stderr}"
-    return done.stdout
-
-
-def listens(port):
-    with socket.socket() as probe:
-        return probe.connect_ex(("127.0.0.1", port)) == 0
-
-
-def free_ports(count):
-    with contextlib.ExitStack() as stack:
-        return [stack.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1] for _ in range(count)]
-
-
-def stop(process):
-    process.terminate()
-    process.wait(WAIT)
-
-
-class Site:
+class Servers:
     """A temporary directory, a certificate for the domain, and the processes of a test. A failed test leaves the directory."""
 
     def __init__(self, muster):
@@ -52,7 +18,6 @@ class Site:
         # Prosody's migrator and PostgreSQL give up root, so other users must reach the directory.
         self.dir = Path(tempfile.mkdtemp(prefix="muster-"))
         self.dir.chmod(0o755)
-        self.processes = []
         self.certificate, self.key = self.dir / "tls.crt", self.dir / "tls.key"
         run("openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-days", "30", "-subj", f"/CN={DOMAIN}",
             "-addext", f"subjectAltName=DNS:{DOMAIN},DNS:*.{DOMAIN}", "-keyout", self.key, "-out", self.certificate)
@@ -61,20 +26,16 @@ class Site:
         return self
 
     def __exit__(self, failure, *_):
-        for process in reversed(self.processes):
-            stop(process)
+        end_processes(stop)
         print(f"logs: {self.dir}") if failure else shutil.rmtree(self.dir)
 
     def spawn(self, name, *command, **options):
-        log = open(self.dir / f"{name}.log", "a")
-        options = {"stdout": log, "stderr": log, "cwd": self.dir, **options}
-        self.processes.append(subprocess.Popen([str(word) for word in command], **options))
-        return self.processes[-1]
+        return spawn(name, *command, **{"cwd": self.dir, **options})
 
     def init(self, name, client_port):
         """Runs `muster init`, and returns the configuration file."""
         names = ["https", "dashboard", "client-tls", "server", "server-tls", "admin"]
-        ports = [f"--{name}-port={port}" for name, port in zip(names, free_ports(len(names)))]
+        ports = [f"--{name}-port={free_port()}" for name in names]
         run(self.binary, "init", "--domain", DOMAIN, "--dir", self.dir / name, "--listen", "127.0.0.1",
             "--certificate", self.certificate, "--key", self.key, f"--client-port={client_port}", *ports)
         config = self.dir / name / "muster.toml"
@@ -95,8 +56,7 @@ class Site:
 
         def is_ready():
             assert node.poll() is None, f"the node of {config} has ended"
-            with contextlib.suppress(OSError):
-                return urllib.request.build_opener(urllib.request.ProxyHandler({})).open(f"http://{address}/ready")
+            return HTTP.open(f"http://{address}/ready")
 
         until(f"the node of {config} is ready", is_ready)
         return node
@@ -124,17 +84,3 @@ class Site:
         prosody = self.spawn("prosody", "prosody", "--config", config, "-F")
         until("Prosody listens", lambda: listens(port))
         return prosody
-
-    def postgres(self):
-        """Starts an empty PostgreSQL server, and returns its URL."""
-        programs = max(Path("/usr/lib/postgresql").glob("*/bin/initdb")).parent
-        data, [port] = self.dir / "postgres", free_ports(1)
-        user = {"user": "postgres", "group": "postgres"} if IS_ROOT else {}
-        data.mkdir()
-        if IS_ROOT:
-            shutil.chown(data, **user)
-        run(programs / "initdb", "-D", data, "-U", "muster", "-A", "trust", "--no-sync", "--locale=C", cwd=data, **user)
-        self.spawn("postgres", programs / "postgres", "-D", data, "-h", "127.0.0.1", "-p", port, "-k", "", **user)
-        probe = [programs / "pg_isready", "-q", "-h", "127.0.0.1", "-p", str(port)]
-        until("PostgreSQL is ready", lambda: subprocess.run(probe).returncode == 0)
-        return f"postgres://muster@127.0.0.1:{port}/postgres"

@@ -15,31 +15,20 @@ import ssl
 import struct
 import subprocess
 import sys
-import tempfile
 import threading
-import time
 import traceback
 import urllib.request
 from pathlib import Path
 
+from kit import HANG_SECONDS, free_port, kill, spawn, test_directory, until
+
 MUSTER = str(Path(sys.argv[1]).resolve())
-# This time without the expected state counts as a hang.
-HANG_SECONDS = 120
 DOMAIN = 'capulet.lit'
 SERVICES = ['', 'conference.', 'pubsub.', 'upload.']
 NAMES = 'dns acme management client direct server https http component admin link gossip redis turn turns peer'.split()
 # The A record of each name, and the SRV record (host, port) of each service.
 RECORDS = {}
-PROCESSES = []
-
-
-def free_ports():
-    with contextlib.ExitStack() as stack:
-        sockets = [stack.enter_context(socket.create_server(('', 0))) for _ in NAMES]
-        return {name: bound.getsockname()[1] for name, bound in zip(NAMES, sockets)}
-
-
-PORT = free_ports()
+PORT = {name: free_port() for name in NAMES}
 
 
 def dns_answer(query):
@@ -65,30 +54,6 @@ def publish(domain, address='127.0.0.1', services=SERVICES):
     RECORDS.update({service + domain: address for service in services})
 
 
-def until(what, probe):
-    """Waits until the probe returns a true value, and returns it."""
-    deadline, last = time.monotonic() + HANG_SECONDS, None
-    while time.monotonic() < deadline:
-        try:
-            if value := probe():
-                return value
-        except OSError as error:
-            last = error
-        time.sleep(0.2)
-    raise AssertionError(f'this did not happen: {what}' + (f'; the last error: {last!r}' if last else ''))
-
-
-def spawn(name, *command, **environment):
-    with open(f'{name}.log', 'a') as log:
-        PROCESSES.append(subprocess.Popen(command, stdout=log, stderr=log, env={**os.environ, **environment}))
-    return PROCESSES[-1]
-
-
-def kill(process):
-    process.kill()
-    process.wait()
-
-
 def issue(file, *names, key='ec'):
     """Creates FILE.crt and FILE.key. The file `ca` signs all others."""
     signed = ['-CA', 'ca.crt', '-CAkey', 'ca.key', '-addext', 'basicConstraints=CA:FALSE', '-addext',
@@ -106,7 +71,7 @@ def start_pebble(seconds=90 * 86400):
         'listenAddress': f'127.0.0.1:{PORT["acme"]}', 'managementListenAddress': f'127.0.0.1:{PORT["management"]}',
         'certificate': 'pebble.crt', 'privateKey': 'pebble.key', 'httpPort': PORT['http'], 'tlsPort': 1,
         'certificateValidityPeriod': seconds, 'domainBlocklist': ['blocked.lit']}}))
-    process = spawn('pebble', 'pebble', '-config', 'pebble.json', '-dnsserver', f'127.0.0.1:{PORT["dns"]}', PEBBLE_VA_NOSLEEP='1')
+    process = spawn('pebble', 'pebble', '-config', 'pebble.json', '-dnsserver', f'127.0.0.1:{PORT["dns"]}', env={**os.environ, 'PEBBLE_VA_NOSLEEP': '1'})
     url, context = f'https://localhost:{PORT["management"]}/roots/0', ssl.create_default_context(cafile='ca.crt')
     root = until('pebble starts', lambda: urllib.request.urlopen(url, context=context).read())
     with open('trusted.pem', 'ab') as trusted:
@@ -390,8 +355,7 @@ def main():
     for case in [first, failures, rotation, cluster, hosted, federation, doctor]:
         if sys.argv[2:] and case.__name__ not in sys.argv[2:]:
             continue
-        with tempfile.TemporaryDirectory() as directory:
-            os.chdir(directory)
+        with test_directory():
             RECORDS.clear()
             Path('trusted.pem').write_text(ssl.DER_cert_to_PEM_cert(issue('ca')))
             for secret in ('auth.secret', 'cluster.key'):
@@ -399,13 +363,8 @@ def main():
             try:
                 case()
             except BaseException:
-                for log in sorted(Path().glob('*.log')):
-                    print(f'--- {log}', *log.read_text().splitlines()[-25:], sep='\n')
                 traceback.print_exc()
                 sys.exit(f'certificates.py: failed: {case.__name__}')
-            finally:
-                while PROCESSES:
-                    kill(PROCESSES.pop())
         print(f'ok: {case.__doc__}', flush=True)
 
 

@@ -11,26 +11,16 @@ import json
 import os
 import re
 import shutil
-import socket
-import subprocess
 import sys
 import time
-import urllib.request
 from pathlib import Path
+
+from kit import LONG_HANG_SECONDS, admin_request, free_port, run, spawn, until
 
 MUSTER, DIRECTORY = Path(sys.argv[1]).resolve(), Path(sys.argv[2]).resolve()
 USERS, GROUPS, PHOTO_BYTES = int(sys.argv[3]), int(sys.argv[4]), int((sys.argv[5:] or [0])[0])
 BASE, PASSWORD = 'dc=example,dc=org', os.urandom(16).hex()
-# This time without the expected state counts as a hang.
-HANG_SECONDS = 1200
-ENVIRONMENT = {**os.environ, 'PATH': os.environ['PATH'] + ':/usr/sbin', 'LDAPTLS_CACERT': str(DIRECTORY / 'server.pem')}
-
-
-def free_port():
-    with socket.create_server(('127.0.0.1', 0)) as listener:
-        return listener.getsockname()[1]
-
-
+os.environ.update(PATH=os.environ['PATH'] + ':/usr/sbin', LDAPTLS_CACERT=str(DIRECTORY / 'server.pem'))
 LDAP, HTTP = f'ldaps://127.0.0.1:{free_port()}', f'127.0.0.1:{free_port()}'
 SLAPD_CONF = ''.join(f'include /etc/ldap/schema/{name}.schema\n' for name in ('core', 'cosine', 'inetorgperson', 'nis')) + f'''
 moduleload /usr/lib/ldap/back_mdb.so
@@ -66,10 +56,6 @@ ca_file = "server.pem"
 '''
 
 
-def run(*command, **options):
-    subprocess.run(command, cwd=DIRECTORY, env=ENVIRONMENT, check=True, stdout=subprocess.DEVNULL, text=True, **options)
-
-
 def entries():
     yield f'dn: {BASE}\nobjectClass: domain\ndc: example\n\n'
     for n in range(USERS):
@@ -84,25 +70,21 @@ def entries():
 def prepare():
     shutil.rmtree(DIRECTORY, ignore_errors=True)
     (DIRECTORY / 'ldap').mkdir(parents=True)
+    os.chdir(DIRECTORY)
     os.umask(0o077)
     for name, text in {'slapd.conf': SLAPD_CONF, 'muster.toml': MUSTER_TOML, 'password': PASSWORD}.items():
         (DIRECTORY / name).write_text(text)
     with open(DIRECTORY / 'entries.ldif', 'w') as file:
         file.writelines(entries())
     run('openssl', 'req', '-x509', '-newkey', 'rsa:2048', '-nodes', '-keyout', 'server.key', '-out', 'server.pem', '-subj', '/CN=ldap',
-        '-addext', 'subjectAltName=IP:127.0.0.1', stderr=subprocess.DEVNULL)
+        '-addext', 'subjectAltName=IP:127.0.0.1')
     # An AppArmor profile can confine the installed program to the files of the system's server.
-    shutil.copy(shutil.which('slapd', path=ENVIRONMENT['PATH']), DIRECTORY)
+    shutil.copy(shutil.which('slapd'), DIRECTORY)
     run('./slapd', '-T', 'add', '-q', '-f', 'slapd.conf', '-l', 'entries.ldif')
 
 
-def start(*command):
-    return subprocess.Popen(command, cwd=DIRECTORY, stdout=open(DIRECTORY / f'{Path(command[0]).name}.log', 'w'), stderr=subprocess.STDOUT)
-
-
 def get(path):
-    headers = {'Authorization': 'Bearer ' + (DIRECTORY / 'data/admin-token').read_text().strip()}
-    return urllib.request.build_opener(urllib.request.ProxyHandler({})).open(urllib.request.Request(f'http://{HTTP}{path}', headers=headers)).read()
+    return admin_request(f'http://{HTTP}{path}', 'data')
 
 
 def metric(name):
@@ -113,22 +95,16 @@ def report():
     return json.loads(get('/api/v1/directories/localhost'))['report']
 
 
-def until(is_reached):
-    """Returns the seconds until a condition holds."""
+def seconds_until(is_reached):
     begin = time.monotonic()
-    while time.monotonic() < begin + HANG_SECONDS and node.poll() is None:
-        try:
-            if is_reached():
-                return time.monotonic() - begin
-        except OSError:
-            pass
-        time.sleep(0.25)
-    sys.exit(f'the expected state was not reached; see the logs in {DIRECTORY}')
+    until('the expected state', lambda: node.poll() is not None or is_reached(), LONG_HANG_SECONDS, 0.25)
+    assert node.poll() is None, f'the node has ended; see the logs in {DIRECTORY}'
+    return time.monotonic() - begin
 
 
 def after_passes(count):
     goal = metric('muster_directory_passes_total') + count
-    return until(lambda: metric('muster_directory_passes_total') >= goal)
+    return seconds_until(lambda: metric('muster_directory_passes_total') >= goal)
 
 
 def measure():
@@ -136,7 +112,7 @@ def measure():
     cpu, writes = lambda: metric('process_cpu_seconds_total'), lambda: metric('muster_storage_seconds_count{op="write"}')
     peak = lambda: int(re.search(r'VmHWM:\s+(\d+)', Path(f'/proc/{node.pid}/status').read_text())[1]) * 1024 / 1e6
     is_complete = lambda it: (it['users'], it['groups'], it['is_behind'], it['error'], it['skipped_count']) == (USERS, GROUPS, False, None, 0)
-    seconds = until(lambda: is_complete(report()))
+    seconds = seconds_until(lambda: is_complete(report()))
     first = cpu()
     print(f'{USERS} users in {GROUPS} groups: {seconds:.1f} s, {first:.1f} s of CPU, {peak():.0f} MB at most', flush=True)
 
@@ -148,16 +124,12 @@ def measure():
 
     # The user is removed just after a pass, which is the worst time.
     run('ldapdelete', '-x', '-H', LDAP, '-D', f'cn=admin,{BASE}', '-y', 'password', f'uid=user0,{BASE}')
-    seconds = until(lambda: json.loads(get('/api/v1/accounts/user0@localhost'))['enabled'] is False)
+    seconds = seconds_until(lambda: json.loads(get('/api/v1/accounts/user0@localhost'))['enabled'] is False)
     print(f'a removed user lost access after {seconds:.1f} s; {peak():.0f} MB at most in the whole run')
     return first < 60 and peak() < 200 and written == 0 and seconds < 60
 
 
 prepare()
-slapd, node = start('./slapd', '-d', 'none', '-f', 'slapd.conf', '-h', LDAP), start(MUSTER, 'serve', '--config', 'muster.toml')
-try:
-    sys.exit(0 if measure() else 'a figure is beyond its limit')
-finally:
-    for process in node, slapd:
-        process.kill()
-        process.wait()
+spawn('slapd', './slapd', '-d', 'none', '-f', 'slapd.conf', '-h', LDAP)
+node = spawn('muster', MUSTER, 'serve', '--config', 'muster.toml')
+sys.exit(0 if measure() else 'a figure is beyond its limit')

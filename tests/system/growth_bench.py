@@ -7,20 +7,17 @@ A service has a tenth as many rooms as accounts, and as many subscribers of one 
 The script writes the lists into the store directly. So the node must build its indexes, which is measured too.
 The run fails if a request is refused, or if it needs more than twice the CPU at the last size than at the one before.
 """
-import base64
 import hashlib
 import json
 import os
-import re
 import shutil
-import socket
 import sqlite3
 import statistics
-import subprocess
 import sys
 import time
-import urllib.request
 from pathlib import Path
+
+from kit import LONG_HANG_SECONDS, Stream, admin_request, free_port, spawn, stop, until
 
 MUSTER, DIRECTORY = Path(sys.argv[1]).resolve(), Path(sys.argv[2]).resolve()
 SIZES = [int(size) for size in sys.argv[3:]] or [20_000, 200_000, 1_000_000]
@@ -30,15 +27,6 @@ PUBSUB_NS, RSM = 'http://jabber.org/protocol/pubsub', 'http://jabber.org/protoco
 REPETITIONS, SECONDS_MAX = 100, 1
 # Smaller differences in CPU are noise, in milliseconds.
 NOISE = 0.3
-# This time without the expected state counts as a hang.
-HANG_SECONDS = 1200
-
-
-def free_port():
-    with socket.create_server(('127.0.0.1', 0)) as listener:
-        return listener.getsockname()[1]
-
-
 CLIENT_PORT, HTTP = free_port(), f'127.0.0.1:{free_port()}'
 MUSTER_TOML = f'''
 [node]
@@ -68,24 +56,10 @@ class Refused(Exception):
     """The answer to a request lacks the expected text."""
 
 
-class Client:
+class Client(Stream):
     def __init__(self, name):
-        self.socket, self.input = socket.create_connection(('127.0.0.1', CLIENT_PORT), HANG_SECONDS), ''
-        self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        header = "<stream:stream xmlns='jabber:client' xmlns:stream='http://etherx.jabber.org/streams' to='localhost' version='1.0'>"
-        secret = base64.b64encode(f'\0{name}\0{PASSWORD}'.encode()).decode()
-        self.exchange(header, '</stream:features>')
-        self.exchange(f"<auth xmlns='urn:ietf:params:xml:ns:xmpp-sasl' mechanism='PLAIN'>{secret}</auth>", '<success[^>]*>')
-        self.exchange(header, '</stream:features>')
-        self.ask('set', '', "<bind xmlns='urn:ietf:params:xml:ns:xmpp-bind'/>")
-
-    def exchange(self, text, end):
-        """Sends a text, and returns the input up to a pattern."""
-        self.socket.sendall(text.encode())
-        while not (found := re.search(end, self.input)):
-            self.input += (self.socket.recv(1 << 20) or sys.exit(f'the stream has ended: {self.input[-500:]}')).decode()
-        answer, self.input = self.input[:found.end()], self.input[found.end():]
-        return answer
+        super().__init__(CLIENT_PORT, LONG_HANG_SECONDS)
+        self.log_in(name, 'localhost', PASSWORD)
 
     def ask(self, kind, to, payload, expected="type='result'"):
         answer = self.exchange(f"<iq type='{kind}' id='q' {to and f'to={to!r}'}>{payload}</iq>", '</iq>|<iq [^>]*/>')
@@ -94,28 +68,18 @@ class Client:
 
 
 def api(path, body=None):
-    headers = {'Authorization': 'Bearer ' + (DIRECTORY / 'data/admin-token').read_text().strip(), 'Content-Type': 'application/json'}
-    request = urllib.request.Request(f'http://{HTTP}/api/v1{path}', body and json.dumps(body).encode(), headers)
-    return urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request).read()
+    return admin_request(f'http://{HTTP}/api/v1{path}', DIRECTORY / 'data', body)
 
 
 class Node:
     def __enter__(self):
-        log = open(DIRECTORY / 'muster.log', 'a')
-        self.process = subprocess.Popen([MUSTER, 'serve', '--config', 'muster.toml'], cwd=DIRECTORY, stdout=log, stderr=log)
-        begin = time.monotonic()
-        while self.process.poll() is None and time.monotonic() < begin + HANG_SECONDS:
-            try:
-                api('/accounts?limit=1')
-                return self
-            except OSError:
-                time.sleep(0.1)
-        self.__exit__()
-        sys.exit(f'the node does not start; see the log in {DIRECTORY}')
+        self.process = spawn('muster', MUSTER, 'serve', '--config', 'muster.toml', cwd=DIRECTORY)
+        until('the node starts', lambda: self.process.poll() is not None or api('/accounts?limit=1'), LONG_HANG_SECONDS)
+        assert self.process.poll() is None, f'the node does not start; see the log in {DIRECTORY}'
+        return self
 
     def __exit__(self, *_):
-        self.process.terminate()
-        self.process.wait()
+        stop(self.process)
 
     def cpu(self):
         """The CPU time of all threads, in seconds. Linux derives the id of this clock from that of the process."""
@@ -124,7 +88,7 @@ class Node:
     def wait_until_idle(self):
         """Returns the seconds until the node uses less than 2 % of a core."""
         begin = time.monotonic()
-        while time.monotonic() < begin + HANG_SECONDS:
+        while time.monotonic() < begin + LONG_HANG_SECONDS:
             since, before = time.monotonic(), self.cpu()
             time.sleep(2)
             if self.cpu() - before < 0.04:

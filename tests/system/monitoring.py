@@ -11,13 +11,14 @@ import shutil
 import signal
 import subprocess
 import sys
-import time
 import urllib.error
 import urllib.parse
 import urllib.request
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parent.parent
+from kit import HTTP, until
+
+ROOT = Path(__file__).resolve().parents[2]
 FILES = ROOT / "node/monitoring"
 MUSTER, DIR = Path(sys.argv[1]).resolve(), Path(sys.argv[2]).resolve()
 PORT = int(os.environ.get("PORT", 17222))
@@ -27,7 +28,17 @@ PROMETHEUS = f"127.0.0.1:{PORT + 8}"
 VARIABLES = {"$job": "muster", "$instance": ".*", "$__rate_interval": "1m"}
 # Only nodes that get their certificates by ACME, or that have a directory or a standby, have these gauges.
 OPTIONAL = {"muster_certificate_renewal_failures", "muster_directory_server_up", "muster_site_standby_lag_seconds"}
-HTTP = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+
+
+def expect_none(what, missing):
+    """Waits until `missing` returns nothing."""
+    def is_complete():
+        if left := missing():
+            raise RuntimeError(left)
+        return True
+
+    until(what, is_complete, 180, 1)
+    print(what)
 
 
 def get(url):
@@ -50,21 +61,6 @@ def query(expression):
             raise
         sys.exit(f"{expression}: {error.read().decode()}")
     return [value for value in values if math.isfinite(value)]
-
-
-def until(what, missing):
-    """Waits until `missing` returns nothing."""
-    deadline = time.monotonic() + 180
-    while True:
-        try:
-            left = missing()
-        except OSError as error:
-            left = error
-        if not left:
-            return print(what)
-        if time.monotonic() > deadline:
-            sys.exit(f"not true: {what}: {left}")
-        time.sleep(1)
 
 
 def check_files():
@@ -93,7 +89,7 @@ def check_dashboard():
     # Latencies exist only for requests that the store has served.
     add = [MUSTER, "user", "add", "nurse@localhost", "--config", DIR / "cluster/site-0/node-0/muster.toml"]
     subprocess.run(add, input=b"correct horse battery\n", check=True)
-    until(f"all {len(queries)} queries of the dashboard return data", lambda: [one for one in queries if not query(one)])
+    expect_none(f"all {len(queries)} queries of the dashboard return data", lambda: [one for one in queries if not query(one)])
     for variable in dashboard["templating"]["list"][1:]:
         selector, label = re.fullmatch(r"label_values\((.*), (\w+)\)", variable["query"]).groups()
         assert query(f'count by ({label}) ({selector}) and on ({label}) {{{label}!=""}}'), variable["name"]
@@ -107,23 +103,23 @@ def change_link(action):
 
 def check_alerts():
     rules = lambda: [rule for group in api("rules")["groups"] for rule in group["rules"]]
-    until("Prometheus evaluates all rules", lambda: [rule for rule in rules() if rule["health"] != "ok"])
+    expect_none("Prometheus evaluates all rules", lambda: [rule for rule in rules() if rule["health"] != "ok"])
     selectors = set()
     for rule in rules():
         assert rule["annotations"].keys() == {"summary", "description"} and rule["labels"]["severity"], rule
         selectors.update(re.findall(r"\b(?:muster_|process_|up\b)\w*(?:{[^}]*})?", rule["query"]))
-    until(f"all {len(selectors)} selectors of the rules match series", lambda: [one for one in selectors - OPTIONAL if not query(one)])
+    expect_none(f"all {len(selectors)} selectors of the rules match series", lambda: [one for one in selectors - OPTIONAL if not query(one)])
     # A busy test machine stalls processes and slows the store.
     active = lambda: {alert["labels"]["alertname"] for alert in api("alerts")["alerts"]} - {"MusterNodeStalled", "MusterStoreSlow"}
-    until("a healthy cluster has no alert, not even a pending one", active)
+    expect_none("a healthy cluster has no alert, not even a pending one", active)
     change_link("cut")
-    until("a cut makes MusterSiteLinkDown pending, and no other alert", lambda: active() ^ {"MusterSiteLinkDown"})
+    expect_none("a cut makes MusterSiteLinkDown pending, and no other alert", lambda: active() ^ {"MusterSiteLinkDown"})
     change_link("heal")
-    until("the alert ends with the cut", active)
+    expect_none("the alert ends with the cut", active)
     os.kill(int((DIR / "cluster/site-0/node-2/pid").read_text()), signal.SIGKILL)
-    until("the death of a node makes its two alerts pending, and no other", lambda: active() ^ {"MusterNodeDown", "MusterMemberDown"})
+    expect_none("the death of a node makes its two alerts pending, and no other", lambda: active() ^ {"MusterNodeDown", "MusterMemberDown"})
     fired = lambda: [alert["annotations"]["summary"] for alert in api("alerts")["alerts"] if alert["state"] == "firing"]
-    until("MusterNodeDown fires and names the node", lambda: f"The node {NODES[2]} does not answer." not in fired())
+    expect_none("MusterNodeDown fires and names the node", lambda: f"The node {NODES[2]} does not answer." not in fired())
 
 
 check_files()
@@ -135,7 +131,7 @@ try:
     for node in NODES:
         subprocess.run(["promtool", "check", "metrics"], input=get(f"http://{node}/metrics"), check=True)
     print("promtool accepts the metrics of all nodes")
-    until("Prometheus scrapes three ready nodes", lambda: query("muster_ready") != [1, 1, 1])
+    expect_none("Prometheus scrapes three ready nodes", lambda: query("muster_ready") != [1, 1, 1])
     check_dashboard()
     check_alerts()
 finally:

@@ -18,7 +18,7 @@ import urllib.error
 import urllib.request
 from pathlib import Path
 
-from site_nodes import DOMAIN, HANG_SECONDS, MUSTER, PASSWORD, PROCESSES, Client, Node, Stream, free_port, linked, refusal, run, run_test, spawn, until
+from kit import DOMAIN, HANG_SECONDS, PASSWORD, PROCESSES, Client, Node, Stream, free_port, linked, refusal, run, spawn, test_directory, until
 
 OTHER = 'padua.lit'
 # The component of Verona, that of Mantua, and the app server of Padua.
@@ -143,7 +143,7 @@ def upload(client, site, content):
 
 
 def move_through_a_restart(asked, name, site):
-    command = [MUSTER, 'site', 'move', f'{name}@{DOMAIN}', site, '--config', str(asked.file)]
+    command = [Node.program, 'site', 'move', f'{name}@{DOMAIN}', site, '--config', str(asked.file)]
     PROCESSES.append(move := subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True))
     first = move.stdout.readline()
     move.send_signal(signal.SIGSTOP)
@@ -252,7 +252,7 @@ def start_directory(places):
 
 
 def change_directory(ldif):
-    return run('ldapmodify', '-a', '-x', '-H', LDAP_URL, '-D', f'cn=admin,{BASE}', '-w', SECRET, stdin=ldif)
+    return run('ldapmodify', '-a', '-x', '-H', LDAP_URL, '-D', f'cn=admin,{BASE}', '-w', SECRET, input=ldif)
 
 
 def directory(verona, mantua):
@@ -301,4 +301,6 @@ def main():
     directory(verona, mantua)
 
 
-run_test(main)
+with test_directory():
+    main()
+print('passed')

@@ -5,45 +5,12 @@ A site on PostgreSQL continues on its promoted standby, and the primary site on 
 
 Usage: site_recovery.py MUSTER
 """
-import glob
 import os
 import secrets
-import shutil
 import time
 from pathlib import Path
 
-from site_nodes import DOMAIN, HANG_SECONDS, PASSWORD, Client, Node, free_port, linked, refusal, run, run_test, spawn, until
-
-POSTGRES = Path(max(glob.glob('/usr/lib/postgresql/*/bin')))
-# PostgreSQL does not run as root.
-AS_POSTGRES = ['setpriv', '--reuid=postgres', '--regid=postgres', '--clear-groups', '--'] if os.getuid() == 0 else []
-
-
-class Database:
-    """A PostgreSQL server, or the standby of another one."""
-
-    def __init__(self, name, primary=None):
-        self.name, self.port, self.data = name, free_port(), Path('postgres', name).resolve()
-        if primary:
-            self.tool('pg_basebackup', '-h', '127.0.0.1', '-p', primary.port, '-U', 'muster', '-c', 'fast', '-RNC', '-S', name)
-        else:
-            self.tool('initdb', '-U', 'muster', '-A', 'trust', '--locale=C', '-E', 'UTF8', '-N')
-        self.storage = f'kind = "postgres"\nurl = "postgres://muster@127.0.0.1:{self.port}/postgres"'
-        self.start()
-
-    def tool(self, name, *arguments):
-        return run(*AS_POSTGRES, POSTGRES / name, '-D', self.data, *arguments)
-
-    def start(self):
-        self.process = spawn(self.name, *AS_POSTGRES, POSTGRES / 'postgres', '-D', self.data, '-h', '127.0.0.1', '-p', self.port, '-k', '')
-        until(f'the database {self.name} runs', lambda: self.query('SELECT 1'))
-
-    def stop(self):
-        self.tool('pg_ctl', 'stop', '-m', 'immediate')
-        self.process.wait()
-
-    def query(self, sql):
-        return run(POSTGRES / 'psql', '-h', '127.0.0.1', '-p', self.port, '-U', 'muster', '-Atc', sql, 'postgres').strip()
+from kit import DOMAIN, HANG_SECONDS, PASSWORD, Client, Node, Postgres, linked, refusal, test_directory, until
 
 
 def expect_stop(node):
@@ -148,13 +115,12 @@ def recover_from_backup(old, mantua):
 
 def main():
     os.chmod('.', 0o755)
-    os.mkdir('postgres')
-    if AS_POSTGRES:
-        shutil.chown('postgres', 'postgres')
-    database = Database('database')
-    standby = Database('standby', database)
+    database = Postgres('database')
+    standby = Postgres('standby', database)
     verona, mantua = set_up(database)
     recover_from_backup(verona, recover_from_standby(verona, mantua, database, standby))
 
 
-run_test(main)
+with test_directory():
+    main()
+print('passed')

@@ -1,7 +1,5 @@
 //! The two clusters do not reach each other. Connections between them are black holes.
 
-use muster_testbed::network::LinkState;
-
 use super::{Fault, Injection};
 
 pub(super) const APART: Fault = Fault {

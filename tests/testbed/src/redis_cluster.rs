@@ -1,6 +1,5 @@
 //! A Redis Cluster of three masters, each with one replica.
 
-use std::net::{Ipv4Addr, TcpListener};
 use std::path::Path;
 
 use toml::{Table, Value};

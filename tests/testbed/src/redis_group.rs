@@ -1,7 +1,7 @@
 //! Redis servers in pairs of a master and its replica. Sentinels or a Redis Cluster promote a replica when its master fails.
 
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::anyhow;
 

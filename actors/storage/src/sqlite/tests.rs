@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 
 use futures_util::FutureExt;
 use futures_util::future::join_all;
-use muster_store::{Key, Page, Query, Write, collection};
+use muster_store::{Key, Query, Write, collection};
 
 use super::*;
 use crate::Retry;

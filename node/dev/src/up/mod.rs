@@ -14,7 +14,6 @@ mod sites;
 mod stores;
 
 use std::path::PathBuf;
-use std::time::Duration;
 
 use anyhow::{Result, anyhow, bail};
 use clap::{Args, ValueEnum};

@@ -1,9 +1,6 @@
 //! The dumps of `tests/import/make-dumps.sh`, as files and in real database servers.
 
-use std::net::TcpListener;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
-use std::process::{Child, Stdio};
-use std::time::Duration;
 
 use muster_dev::child::Process;
 use muster_dev::postgres::Postgres;

@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 use muster_store::{Key, Query, Reply, StoreError, Write, collection};
 use tokio_postgres::Client;
 
-use super::{Postgres, start_server};
+use super::start_server;
 use super::{config, connect, number, open, put};
 use crate::contract::{self, StoreUnderTest, document, map};
 use crate::{Batch, BatchId, Config, Retry, RetryingStorage, Storage, slots};
