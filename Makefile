@@ -41,7 +41,7 @@ need = @$(if $(3),SERVICES="$(3)") tests/need "$(1)" $(2)
 
 .PHONY: help
 help: ## Show this
-	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 12
+	@grep -hE '^[a-z-]+:.*##' Makefile | sed -E 's/:.*## /\t/' | expand -t 17
 	@echo "Variables of up: NODES=$(NODES) SITES=$(SITES) STORE=sqlite|redis|postgres DIRECTORY=ldap DOMAIN=$(DOMAIN) DIR=$(DIR) PORT=$(PORT) PLAINTEXT=1 DETACH=1 \
 	  COMPONENTS=\"gateway bot\" PEERS=other.example=127.0.0.1:6229"
 
@@ -115,16 +115,9 @@ release: audit ## Build archive, Debian package, image, chart and SHA256SUMS in 
 	$(MAKE) --no-print-directory archive deb image chart
 	cd $(DIST) && sha256sum muster* >SHA256SUMS
 
-.PHONY: test-package
-test-package: deb ## Follow docs/install.md in a clean Debian under systemd-nspawn, then upgrade and purge; needs root. MUSTER= names another binary
-	$(call need,command -v debootstrap && command -v systemd-nspawn && command -v pebble && command -v dnsmasq && command -v ip && command -v curl \
-	  && command -v chromium && dpkg -s lua-unbound,debootstrap systemd-container pebble dnsmasq-base iproute2 curl chromium lua-unbound)
-	$(call need,command -v prosody,prosody,prosody)
-	tests/interop/install browser
-	$(SUDO) env DEBIAN_MIRROR=$(DEBIAN_MIRROR) tests/package/run $(DEB) $(TARGET)/package $(TARGET)/browser/node_modules
-
+# Gather the files of the chat for browsers.
 .PHONY: web
-web: $(WEB)/chat/chat.html.gz ## Gather the files of the chat for browsers
+web: $(WEB)/chat/chat.html.gz
 
 $(WEB)/chat/chat.html.gz: $(wildcard node/web/*.* node/web/chat/*)
 	$(call need,command -v node && command -v npm,nodejs npm ca-certificates)
@@ -171,6 +164,10 @@ test: ## Run all tests except the separate ones in docs/testing.md
 .PHONY: test-fast
 test-fast: ## The same without long simulations, chaos, and the clients of other projects
 	@tests/run check-format test-units test-integration
+
+.PHONY: test-long
+test-long: $(addprefix long-,$(T)) ## Run the separate test or benchmark T, or list them without T; MUSTER= names another binary
+	@$(if $(T),true,sed -nE 's/^long-([a-z-]+):.*## /\1\t/p' tests/long.mk | sort | expand -t 18)
 
 .PHONY: t
 t: needs needs-ldap web ## Run the unit tests and in-memory scenes whose names contain T, without lints: make t T=blocking
@@ -230,70 +227,11 @@ test-chaos: $(if $(BUILT),,test-programs) quick needs-redis
 	$(UNTIMED) --muster $(QUICK) --out $(TARGET)/chaos/outage $(EACH_ONCE) --fault outage-crash,crash-all
 	$(SMALL_SITES) --muster $(QUICK) --out $(TARGET)/chaos/sites --fault site-cut-crash --outage-seconds 6 --load pairs,rooms,churn
 
+# Upgrade and downgrade a real cluster, and play SEEDS (20) histories with two versions.
 .PHONY: test-upgrades
-test-upgrades: $(if $(BUILT),,test-programs next-version) ## Upgrade and downgrade a real cluster, and play SEEDS (20) histories with two versions
+test-upgrades: $(if $(BUILT),,test-programs next-version)
 	$(UNTIMED) --muster $(QUICK) --other $(TARGET)/debug/muster-next --fault upgrade --out $(TARGET)/chaos/upgrade --seed 1 --minutes 0.1
 	SEEDS=$(SEEDS) $(TEST) $(NEXT_VERSION) --test upgrades
-
-OUTAGE_SECONDS ?= 600
-OUTAGES := store-outage,outage-crash,outage-crash-all,crash-all$(if $(filter sqlite,$(STORE)),$(,)disk-outage)
-
-.PHONY: test-outages
-test-outages: harness $(if $(filter redis% postgres,$(STORE)),needs-$(STORE:-cluster=)) ## Outages of STORE for OUTAGE_SECONDS (600) each, with and without deaths of nodes
-	$(CHAOS) run --muster $(QUICK) --out var/outages $(EACH_ONCE) --store $(STORE) --fault $(OUTAGES) --outage-seconds $(OUTAGE_SECONDS)
-
-.PHONY: test-store
-test-store: needs ## The storage contract against your server: URL=postgres://… (an empty database) or redis://HOST:PORT; PASSWORD_FILE= TLS=1 CA=
-	STORE_URL='$(URL)' STORE_PASSWORD_FILE='$(abspath $(PASSWORD_FILE))' STORE_TLS='$(TLS)' STORE_CA='$(abspath $(CA))' \
-		cargo test --locked -p muster-storage --lib -- --ignored contract::external
-
-SITE_FAULTS := site-short-cut,site-cut,site-one-way,site-pair-cut,site-flap,site-long-cut,site-cut-crash,site-cut-restart,site-death
-SITE_FAULTS := $(SITE_FAULTS),site-move,site-move-crash,site-same-name,site-calm,upgrade
-
-.PHONY: test-site-faults
-test-site-faults: test-programs next-version $(if $(filter postgres,$(STORE)),needs-postgres) ## Each fault between three sites once, and servers whose sites are broken on purpose; STORE=sqlite|postgres
-	$(SMALL_SITES) --muster $(QUICK) --store $(STORE) --out var/site-faults/each --fault $(SITE_FAULTS) --other $(TARGET)/debug/muster-next
-	$(SMALL_SITES) --muster $(QUICK) --store $(STORE) --out var/site-faults/outbox-full --fault site-outbox-full
-	$(SMALL_SITES) --muster $(QUICK) --store $(STORE) --out var/site-faults/loss --fault site-loss
-	$(CHAOS) prove --sites --muster $(TARGET)/debug/muster-sabotaged --out var/site-faults/prove
-
-.PHONY: test-directory-faults
-test-directory-faults: harness needs-ldap ## Kill and suspend the servers of an LDAP directory under load; MUSTER= names another binary
-	$(CHAOS) run --muster $(or $(MUSTER),$(QUICK)) --out var/directory-faults $(EACH_ONCE) --fault directory-killed,directory-paused,directory-lost
-
-WEED := $(TOOLS)/seaweedfs/bin/weed
-# Debian has no package of SeaweedFS, so it comes from conda-forge.
-$(WEED):
-	@micromamba create -q -y -p $(abspath $(TOOLS))/seaweedfs -c conda-forge --override-channels seaweedfs=4.18 || \
-	  { echo "please install micromamba, or name the program of SeaweedFS: WEED=path" >&2; exit 1; }
-
-DEPLOYMENT_PACKAGES := haproxy keepalived nginx libnginx-mod-stream etcd-server patroni python3-etcd curl gettext-base iproute2 openssl
-
-.PHONY: test-deployment
-test-deployment: $(if $(MUSTER),,quick) needs-postgres $(WEED) ## Break each part of the reference deployment under load, as root; FAULTS= UPGRADE_TO= MUSTER=
-	$(call need,dpkg -s $(DEPLOYMENT_PACKAGES),$(DEPLOYMENT_PACKAGES))
-	$(BUILD) $(OPTIMISED) --bin muster-chaos
-	$(SUDO) env FAULTS=$(FAULTS) UPGRADE_TO=$(UPGRADE_TO) python3 -B tests/deployment/run.py $(or $(MUSTER),$(QUICK)) $(CHAOS) $(WEED) var/deployment
-
-.PHONY: test-bare
-test-bare: ## Follow the README in minimal roots of DEBIAN="bookworm trixie", as root and with sudo; needs root
-	$(call need,command -v debootstrap && command -v unshare,debootstrap debian-archive-keyring util-linux)
-	$(SUDO) env DEBIAN_MIRROR=$(DEBIAN_MIRROR) tests/bare "$$(rustc --print sysroot)" $(TARGET)/bare $(or $(DEBIAN),bookworm trixie)
-
-.PHONY: test-limits
-test-limits: quick ## 5,000 contacts, 500 rooms and 2,000 occupants with default limits, on one node and on three; CASES="contacts rooms occupants"
-	$(call need,command -v python3,python3)
-	for nodes in 1 3; do tests/system/limits.py $(QUICK) var/limits $$nodes $(CASES) || exit; done
-
-.PHONY: test-import-mariadb
-test-import-mariadb: needs web ## Read the data of Prosody and ejabberd from a real MariaDB, with TLS
-	$(call need,ls /usr/sbin/mariadbd && command -v mariadb-install-db && command -v openssl,mariadb-server openssl,mariadb)
-	$(TEST) $(PLAIN) --lib -- --ignored mariadb_by_url
-
-.PHONY: test-acme
-test-acme: $(if $(MUSTER),,quick) needs-redis needs-pebble ## Certificates against pebble on one node and three, and `muster doctor` with coturn; MUSTER= names another binary
-	$(call need,command -v turnserver,coturn,coturn)
-	tests/system/certificates.py $(or $(MUSTER),$(QUICK))
 
 .PHONY: test-clients
 test-clients: test-interop test-browser
@@ -306,67 +244,16 @@ test-interop: quick
 # The test of the import uses the Python environment of test-interop.
 MIGRATION = $(TARGET)/interop/venv/bin/python -B tests/import/migration.py $(or $(MUSTER),$(QUICK))
 
-.PHONY: test-import
-test-import: needs-postgres $(if $(MUSTER),,quick) ## Import six data sets of Prosody and ejabberd, and move one to three nodes on PostgreSQL
-	tests/interop/run /dev/null none
-	$(MIGRATION)
-
-.PHONY: bench-import
-bench-import: $(if $(MUSTER),,build) ## Import ACCOUNTS=100000 with MESSAGES=10000000 from FORMAT=prosody-files, twice
-	@mkdir -p $(TARGET)
-	python3 -B tests/import/benchmark.py $(or $(MUSTER),$(RELEASE)) --directory $(TARGET) \
-	  --format $(or $(FORMAT),prosody-files) --accounts $(or $(ACCOUNTS),100000) --messages $(or $(MESSAGES),10000000)
-
+# The dashboard and the web chat in Chromium, while nodes are killed.
 .PHONY: test-browser
-test-browser: quick ## The dashboard and the web chat in Chromium, while nodes are killed
+test-browser: quick
 	tests/interop/browser $(QUICK)
-
-.PHONY: test-sites
-test-sites: needs-ldap $(if $(MUSTER),,quick) ## Three sites in Chromium and with travelling clients, and two with LDAP, components, push, federation and files; MUSTER= names another binary
-	$(call need,command -v chromium && command -v python3,chromium python3)
-	python3 -B tests/system/site_features.py $(or $(MUSTER),$(QUICK))
-	tests/interop/sites $(or $(MUSTER),$(QUICK))
-
-.PHONY: test-monitoring
-test-monitoring: $(if $(MUSTER),,quick) ## The alert rules and the Grafana dashboard, against a Prometheus that scrapes three nodes; MUSTER= names another binary
-	$(call need,command -v prometheus && command -v promtool && command -v python3,prometheus python3)
-	tests/system/monitoring.py $(or $(MUSTER),$(QUICK)) $(TARGET)/monitoring
-
-.PHONY: test-site-recovery
-test-site-recovery: $(if $(MUSTER),,quick) ## A lost site continues on a PostgreSQL standby, and the primary site on a backup; MUSTER= names another binary
-	$(call need,ls /usr/lib/postgresql/*/bin/pg_basebackup && command -v python3,postgresql python3)
-	python3 -B tests/system/site_recovery.py $(or $(MUSTER),$(QUICK))
-
-.PHONY: test-gajim
-test-gajim: web $(if $(MUSTER),,quick) ## Gajim and the web chat exchange OMEMO messages and pictures while a node is killed; MUSTER= names another binary
-	$(call need,command -v chromium && command -v xvfb-run && command -v xauth && command -v dbus-run-session && dpkg -s gajim-omemo,chromium xvfb xauth dbus gajim gajim-omemo)
-	OMEMO=$(OMEMO) tests/interop/gajim $(or $(MUSTER),$(QUICK))
-
-.PHONY: test-moving
-test-moving: $(if $(MUSTER),,quick) ## Two Gajims with OMEMO move from Prosody to Muster, and from SQLite to three nodes on PostgreSQL
-	$(call need,command -v xvfb-run && command -v xauth && command -v dbus-run-session && dpkg -s gajim-omemo,xvfb xauth dbus gajim gajim-omemo)
-	$(call need,command -v prosody && ls /usr/lib/postgresql/*/bin/initdb,prosody postgresql,prosody postgresql)
-	xvfb-run --auto-servernum python3 -B tests/interop/moving.py $(or $(MUSTER),$(QUICK))
-
-.PHONY: test-export
-test-export: $(if $(MUSTER),,quick) ## Prosody, ejabberd and Muster import the output of `muster export`
-	$(call need,command -v prosody-migrator && dpkg -s ejabberd,prosody ejabberd,prosody ejabberd)
-	python3 -B tests/interop/export.py $(or $(MUSTER),$(QUICK))
-
-.PHONY: test-gajim-directory
-test-gajim-directory: needs-ldap $(if $(MUSTER),,quick) ## Gajim shows a new colleague after one ldapmodify; MUSTER= names another binary
-	$(call need,command -v xvfb-run && command -v xauth && command -v dbus-run-session && command -v gajim,xvfb xauth dbus gajim)
-	xvfb-run --auto-servernum dbus-run-session tests/interop/gajim_directory.py $(or $(MUSTER),$(QUICK)) $(TARGET)/gajim-directory
 
 # In thousands, or one of them aloud with what its nodes log.
 .PHONY: simulate
 simulate: needs web ## Play SEEDS (2000) histories of a whole cluster from FIRST (0), or replay one: SEED=n. SITES=3: histories of three sites
 	$(if $(SEED),SEED=$(SEED)) $(if $(SEEDS),SEEDS=$(SEEDS)) $(if $(FIRST),FIRST=$(FIRST)) \
 	  SITES=$(SITES) $(TEST) $(if $(SEED),$(PLAIN),$(OPTIMISED)) --test seeds every_history -- --nocapture
-
-.PHONY: test-site-steps
-test-site-steps: needs web ## Kill each simulated node and site at every step of a delivery, a grant and a move
-	STEPS=all $(TEST) $(OPTIMISED) --test seeds -- sites::steps sites::moves
 
 .PHONY: fuzz
 fuzz: needs web ## Try random words for SECONDS (60) for each kind
@@ -451,22 +338,6 @@ chart: needs-helm ## Package the Helm chart in target/dist
 plain-manifests: needs-helm ## Generate k8s/base from the chart
 	$(WITH_HELM) k8s/generate
 
-.PHONY: test-image
-test-image: image ## Run the image read-only with podman, and chat through it; MUSTER= names another binary
-	$(call need,command -v podman && command -v crun && command -v ip && command -v openssl,podman crun iproute2 openssl)
-	$(SUDO) unshare --net --mount python3 -B tests/containers/image.py $(IMAGE_ARCHIVE) $(IMAGE_ARCHIVE:.oci.tar=.cdx.json)
-
-.PHONY: test-chart
-test-chart: needs-helm manifests $(if $(MUSTER),,quick) ## Render the chart with several sets of values, and check the results; MUSTER=
-	$(WITH_HELM) $(TOOLS)/kubernetes/bin/python -B tests/containers/chart.py $(or $(MUSTER),$(QUICK))
-
-IMAGE ?= localhost/muster:$(VERSION)
-
-.PHONY: test-kubernetes
-test-kubernetes: needs-helm ## Install, scale, upgrade and roll back in the cluster of KUBECONFIG while users chat; IMAGE= HELM_OPTIONS=
-	$(call need,command -v kubectl && command -v python3,kubernetes-client python3)
-	$(WITH_HELM) python3 -B tests/containers/cluster.py $(IMAGE) $(HELM_OPTIONS)
-
 PEERS ?=
 RUNS  ?= 3
 TIME  ?= 1.2
@@ -517,13 +388,6 @@ build-older:
 	git archive $(UPGRADE_FROM) | tar -xm -C $(OLDER)/source
 	CARGO_TARGET_DIR=$(abspath $(OLDER))/target $(MAKE) -C $(OLDER)/source quick
 
-N    ?= 1020000
-RATE ?= 16000
-
-.PHONY: bench-parts
-bench-parts: needs ## Measure what is hot by itself: parse, splice, write, envelope, ring, decision, slot log
-	cargo bench --locked -p muster-proto -p muster-cluster -p muster-actors
-
 COUNTS_DIR := $(abspath $(TARGET))/counts
 CALLGRIND  := valgrind -q --tool=callgrind --collect-atstart=no --toggle-collect=*::meter::poll_nodes --dump-before=*::meter::dump_profile
 
@@ -533,30 +397,6 @@ bench-counts: needs web ## Compare instructions, allocations, frames and store r
 	rm -rf $(COUNTS_DIR) && mkdir -p $(COUNTS_DIR)
 	COUNTS=$(COUNTS) CALLGRIND_OUT=$(COUNTS_DIR)/out RUSTC_WORKSPACE_WRAPPER= $(TEST) --config .cargo/optimised.toml --test counts \
 	  --config "target.'cfg(all())'.runner = '$(CALLGRIND) --callgrind-out-file=$(COUNTS_DIR)/out'" -- --nocapture
-
-.PHONY: bench-store
-bench-store: needs needs-redis ## Measure writes and queries of SQLite and Redis; STORE_DIR= names the disk (/var/tmp)
-	STORE_DIR=$(or $(STORE_DIR),/var/tmp) cargo bench --locked -p muster-storage --bench requests
-
-.PHONY: bench-directory
-bench-directory: needs-ldap $(if $(MUSTER),,build) ## Synchronise USERS (100000) in GROUPS (2000) from slapd, with photos of PHOTO_BYTES (0); MUSTER=
-	$(call need,command -v python3 && command -v openssl,python3 openssl)
-	tests/system/directory_bench.py $(or $(MUSTER),$(RELEASE)) var/bench-directory $(or $(USERS),100000) $(or $(GROUPS),2000) $(PHOTO_BYTES)
-
-.PHONY: bench-growth
-bench-growth: $(if $(MUSTER),,build) ## Lists, searches and subscriptions with SIZES (20000 200000 1000000) accounts; MUSTER=
-	$(call need,command -v python3,python3)
-	tests/system/growth_bench.py $(or $(MUSTER),$(RELEASE)) var/bench-growth $(SIZES)
-
-.PHONY: bench-sites
-bench-sites: needs-redis $(if $(MUSTER),,build) ## Latency, throughput and memory of two sites beside their aims; MUSTER= names the binary, OTHER= an older one to compare with
-	cargo build --release --locked -p muster-bench
-	@$(TARGET)/release/muster-bench sites --muster $(or $(MUSTER),$(RELEASE)) $(if $(OTHER),--other $(OTHER))
-
-.PHONY: bench-million
-bench-million: build ## Hold N=1020000 sessions in one domain, messages flowing for MINUTES=5, then kill a node
-	cargo build --release --locked -p muster-bench
-	@$(TARGET)/release/muster-bench million --muster $(RELEASE) --sessions $(N) --minutes $(MINUTES) --rate $(RATE)
 
 CARGO_DENY := $(or $(shell command -v cargo-deny),$(TOOLS)/bin/cargo-deny)
 $(TOOLS)/bin/cargo-deny:
@@ -568,3 +408,5 @@ LOCAL_ADVISORIES = GIT_CONFIG_COUNT=1 GIT_CONFIG_KEY_0=url.$(abspath $(ADVISORIE
 .PHONY: audit
 audit: needs $(CARGO_DENY) ## Check the dependencies for advisories, licences and bans; ADVISORIES= names a local clone of RustSec's advisory-db
 	$(if $(ADVISORIES),$(LOCAL_ADVISORIES)) $(CARGO_DENY) check
+
+include tests/long.mk

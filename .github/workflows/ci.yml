@@ -60,7 +60,7 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - run: rustup update stable
-      - run: make test-bare DEBIAN=${{ matrix.debian }}
+      - run: make test-long T=bare DEBIAN=${{ matrix.debian }}
 
   containers:
     runs-on: ubuntu-latest
@@ -69,8 +69,8 @@ jobs:
       - uses: actions/checkout@v4
       - uses: azure/setup-helm@v4
       - run: rustup update stable
-      - run: make test-chart
-      - run: make test-image MUSTER=target/quick/muster
+      - run: make test-long T=chart
+      - run: make test-long T=image MUSTER=target/quick/muster
 
   oldest-rust:
     runs-on: ubuntu-latest

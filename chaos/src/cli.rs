@@ -28,7 +28,7 @@ enum Command {
     Replay(Replay),
     /// Check that each server that is broken on purpose is caught. The server must have the build feature `sabotage`
     Prove(Prove),
-    /// Put load on a cluster that another program starts and breaks, and check all invariants. `make test-deployment` uses it
+    /// Put load on a cluster that another program starts and breaks, and check all invariants. `make test-long T=deployment` uses it
     Attach(Attach),
     /// List all faults, loads and invariants
     List,

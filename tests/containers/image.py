@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Runs the image with podman: read-only, without capabilities, as its own user. Users chat through it, and a browser's files are fetched.
 
-Usage: image.py ARCHIVE SBOM   (as root, in a network and mount namespace of its own: see `make test-image`)
+Usage: image.py ARCHIVE SBOM   (as root, in a network and mount namespace of its own: see `make test-long T=image`)
 """
 import json
 import os

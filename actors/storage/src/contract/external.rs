@@ -1,4 +1,4 @@
-//! The contract against a server of the operator: `make test-store URL=…`.
+//! The contract against a server of the operator: `make test-long T=store URL=…`.
 
 use std::env;
 use std::ops::ControlFlow;
@@ -29,10 +29,10 @@ pub(crate) async fn open_if_unused(config: &Config) -> Result<Arc<dyn Backend>, 
 }
 
 #[test]
-#[ignore = "needs STORE_URL; `make test-store` runs it"]
+#[ignore = "needs STORE_URL; `make test-long T=store` runs it"]
 fn the_store_at_a_url_holds_the_contract() {
     let setting = |name| env::var(name).ok().filter(|value| !value.is_empty());
-    let url = setting("STORE_URL").expect("name the server: make test-store URL=postgres://…");
+    let url = setting("STORE_URL").expect("name the server: make test-long T=store URL=postgres://…");
     let mut config = Config {
         kind: Kind::Postgres,
         url: url.clone(),

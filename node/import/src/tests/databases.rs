@@ -128,7 +128,7 @@ fn postgres_by_url() {
 }
 
 #[test]
-#[ignore = "needs MariaDB: make test-import-mariadb"]
+#[ignore = "needs MariaDB: make test-long T=import-mariadb"]
 fn mariadb_by_url() {
     let server = Server::new("nobody", muster_kit::free_port());
     run(&mut server.command("mariadb-install-db --no-defaults --datadir=HERE/data --skip-test-db --auth-root-authentication-method=normal"));

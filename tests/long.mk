@@ -1,0 +1,168 @@
+# The tests and benchmarks that `make test` leaves out. `make test-long T=NAME` runs the target long-NAME.
+
+.PHONY: long-package
+long-package: deb ## Follow docs/install.md in a clean Debian under systemd-nspawn, then upgrade and purge; needs root.
+	$(call need,command -v debootstrap && command -v systemd-nspawn && command -v pebble && command -v dnsmasq && command -v ip && command -v curl \
+	  && command -v chromium && dpkg -s lua-unbound,debootstrap systemd-container pebble dnsmasq-base iproute2 curl chromium lua-unbound)
+	$(call need,command -v prosody,prosody,prosody)
+	tests/interop/install browser
+	$(SUDO) env DEBIAN_MIRROR=$(DEBIAN_MIRROR) tests/package/run $(DEB) $(TARGET)/package $(TARGET)/browser/node_modules
+
+OUTAGE_SECONDS ?= 600
+OUTAGES := store-outage,outage-crash,outage-crash-all,crash-all$(if $(filter sqlite,$(STORE)),$(,)disk-outage)
+
+.PHONY: long-outages
+long-outages: harness $(if $(filter redis% postgres,$(STORE)),needs-$(STORE:-cluster=)) ## Outages of STORE for OUTAGE_SECONDS (600) each, with and without deaths of nodes
+	$(CHAOS) run --muster $(QUICK) --out var/outages $(EACH_ONCE) --store $(STORE) --fault $(OUTAGES) --outage-seconds $(OUTAGE_SECONDS)
+
+.PHONY: long-store
+long-store: needs ## The storage contract against your server: URL=postgres://… (an empty database) or redis://HOST:PORT; PASSWORD_FILE= TLS=1 CA=
+	STORE_URL='$(URL)' STORE_PASSWORD_FILE='$(abspath $(PASSWORD_FILE))' STORE_TLS='$(TLS)' STORE_CA='$(abspath $(CA))' \
+		cargo test --locked -p muster-storage --lib -- --ignored contract::external
+
+SITE_FAULTS := site-short-cut,site-cut,site-one-way,site-pair-cut,site-flap,site-long-cut,site-cut-crash,site-cut-restart,site-death
+SITE_FAULTS := $(SITE_FAULTS),site-move,site-move-crash,site-same-name,site-calm,upgrade
+
+.PHONY: long-site-faults
+long-site-faults: test-programs next-version $(if $(filter postgres,$(STORE)),needs-postgres) ## Each fault between three sites once, and servers whose sites are broken on purpose; STORE=sqlite|postgres
+	$(SMALL_SITES) --muster $(QUICK) --store $(STORE) --out var/site-faults/each --fault $(SITE_FAULTS) --other $(TARGET)/debug/muster-next
+	$(SMALL_SITES) --muster $(QUICK) --store $(STORE) --out var/site-faults/outbox-full --fault site-outbox-full
+	$(SMALL_SITES) --muster $(QUICK) --store $(STORE) --out var/site-faults/loss --fault site-loss
+	$(CHAOS) prove --sites --muster $(TARGET)/debug/muster-sabotaged --out var/site-faults/prove
+
+.PHONY: long-directory-faults
+long-directory-faults: harness needs-ldap ## Kill and suspend the servers of an LDAP directory under load
+	$(CHAOS) run --muster $(or $(MUSTER),$(QUICK)) --out var/directory-faults $(EACH_ONCE) --fault directory-killed,directory-paused,directory-lost
+
+WEED := $(TOOLS)/seaweedfs/bin/weed
+# Debian has no package of SeaweedFS, so it comes from conda-forge.
+$(WEED):
+	@micromamba create -q -y -p $(abspath $(TOOLS))/seaweedfs -c conda-forge --override-channels seaweedfs=4.18 || \
+	  { echo "please install micromamba, or name the program of SeaweedFS: WEED=path" >&2; exit 1; }
+
+DEPLOYMENT_PACKAGES := haproxy keepalived nginx libnginx-mod-stream etcd-server patroni python3-etcd curl gettext-base iproute2 openssl
+
+.PHONY: long-deployment
+long-deployment: $(if $(MUSTER),,quick) needs-postgres $(WEED) ## Break each part of the reference deployment under load, as root; FAULTS= UPGRADE_TO=
+	$(call need,dpkg -s $(DEPLOYMENT_PACKAGES),$(DEPLOYMENT_PACKAGES))
+	$(BUILD) $(OPTIMISED) --bin muster-chaos
+	$(SUDO) env FAULTS=$(FAULTS) UPGRADE_TO=$(UPGRADE_TO) python3 -B tests/deployment/run.py $(or $(MUSTER),$(QUICK)) $(CHAOS) $(WEED) var/deployment
+
+.PHONY: long-bare
+long-bare: ## Follow the README in minimal roots of DEBIAN="bookworm trixie", as root and with sudo; needs root
+	$(call need,command -v debootstrap && command -v unshare,debootstrap debian-archive-keyring util-linux)
+	$(SUDO) env DEBIAN_MIRROR=$(DEBIAN_MIRROR) tests/bare "$$(rustc --print sysroot)" $(TARGET)/bare $(or $(DEBIAN),bookworm trixie)
+
+.PHONY: long-limits
+long-limits: quick ## 5,000 contacts, 500 rooms and 2,000 occupants with default limits, on one node and on three; CASES="contacts rooms occupants"
+	$(call need,command -v python3,python3)
+	for nodes in 1 3; do tests/system/limits.py $(QUICK) var/limits $$nodes $(CASES) || exit; done
+
+.PHONY: long-import-mariadb
+long-import-mariadb: needs web ## Read the data of Prosody and ejabberd from a real MariaDB, with TLS
+	$(call need,ls /usr/sbin/mariadbd && command -v mariadb-install-db && command -v openssl,mariadb-server openssl,mariadb)
+	$(TEST) $(PLAIN) --lib -- --ignored mariadb_by_url
+
+.PHONY: long-acme
+long-acme: $(if $(MUSTER),,quick) needs-redis needs-pebble ## Certificates against pebble on one node and three, and `muster doctor` with coturn
+	$(call need,command -v turnserver,coturn,coturn)
+	tests/system/certificates.py $(or $(MUSTER),$(QUICK))
+
+.PHONY: long-import
+long-import: needs-postgres $(if $(MUSTER),,quick) ## Import six data sets of Prosody and ejabberd, and move one to three nodes on PostgreSQL
+	tests/interop/run /dev/null none
+	$(MIGRATION)
+
+.PHONY: long-bench-import
+long-bench-import: $(if $(MUSTER),,build) ## Import ACCOUNTS=100000 with MESSAGES=10000000 from FORMAT=prosody-files, twice
+	@mkdir -p $(TARGET)
+	python3 -B tests/import/benchmark.py $(or $(MUSTER),$(RELEASE)) --directory $(TARGET) \
+	  --format $(or $(FORMAT),prosody-files) --accounts $(or $(ACCOUNTS),100000) --messages $(or $(MESSAGES),10000000)
+
+.PHONY: long-sites
+long-sites: needs-ldap $(if $(MUSTER),,quick) ## Three sites in Chromium and with travelling clients, and two with LDAP, components, push, federation and files
+	$(call need,command -v chromium && command -v python3,chromium python3)
+	python3 -B tests/system/site_features.py $(or $(MUSTER),$(QUICK))
+	tests/interop/sites $(or $(MUSTER),$(QUICK))
+
+.PHONY: long-monitoring
+long-monitoring: $(if $(MUSTER),,quick) ## The alert rules and the Grafana dashboard, against a Prometheus that scrapes three nodes
+	$(call need,command -v prometheus && command -v promtool && command -v python3,prometheus python3)
+	tests/system/monitoring.py $(or $(MUSTER),$(QUICK)) $(TARGET)/monitoring
+
+.PHONY: long-site-recovery
+long-site-recovery: $(if $(MUSTER),,quick) ## A lost site continues on a PostgreSQL standby, and the primary site on a backup
+	$(call need,ls /usr/lib/postgresql/*/bin/pg_basebackup && command -v python3,postgresql python3)
+	python3 -B tests/system/site_recovery.py $(or $(MUSTER),$(QUICK))
+
+.PHONY: long-gajim
+long-gajim: web $(if $(MUSTER),,quick) ## Gajim and the web chat exchange OMEMO messages and pictures while a node is killed
+	$(call need,command -v chromium && command -v xvfb-run && command -v xauth && command -v dbus-run-session && dpkg -s gajim-omemo,chromium xvfb xauth dbus gajim gajim-omemo)
+	OMEMO=$(OMEMO) tests/interop/gajim $(or $(MUSTER),$(QUICK))
+
+.PHONY: long-moving
+long-moving: $(if $(MUSTER),,quick) ## Two Gajims with OMEMO move from Prosody to Muster, and from SQLite to three nodes on PostgreSQL
+	$(call need,command -v xvfb-run && command -v xauth && command -v dbus-run-session && dpkg -s gajim-omemo,xvfb xauth dbus gajim gajim-omemo)
+	$(call need,command -v prosody && ls /usr/lib/postgresql/*/bin/initdb,prosody postgresql,prosody postgresql)
+	xvfb-run --auto-servernum python3 -B tests/interop/moving.py $(or $(MUSTER),$(QUICK))
+
+.PHONY: long-export
+long-export: $(if $(MUSTER),,quick) ## Prosody, ejabberd and Muster import the output of `muster export`
+	$(call need,command -v prosody-migrator && dpkg -s ejabberd,prosody ejabberd,prosody ejabberd)
+	python3 -B tests/interop/export.py $(or $(MUSTER),$(QUICK))
+
+.PHONY: long-gajim-directory
+long-gajim-directory: needs-ldap $(if $(MUSTER),,quick) ## Gajim shows a new colleague after one ldapmodify
+	$(call need,command -v xvfb-run && command -v xauth && command -v dbus-run-session && command -v gajim,xvfb xauth dbus gajim)
+	xvfb-run --auto-servernum dbus-run-session tests/interop/gajim_directory.py $(or $(MUSTER),$(QUICK)) $(TARGET)/gajim-directory
+
+.PHONY: long-site-steps
+long-site-steps: needs web ## Kill each simulated node and site at every step of a delivery, a grant and a move
+	STEPS=all $(TEST) $(OPTIMISED) --test seeds -- sites::steps sites::moves
+
+.PHONY: long-image
+long-image: image ## Run the image read-only with podman, and chat through it
+	$(call need,command -v podman && command -v crun && command -v ip && command -v openssl,podman crun iproute2 openssl)
+	$(SUDO) unshare --net --mount python3 -B tests/containers/image.py $(IMAGE_ARCHIVE) $(IMAGE_ARCHIVE:.oci.tar=.cdx.json)
+
+.PHONY: long-chart
+long-chart: needs-helm manifests $(if $(MUSTER),,quick) ## Render the chart with several sets of values, and check the results
+	$(WITH_HELM) $(TOOLS)/kubernetes/bin/python -B tests/containers/chart.py $(or $(MUSTER),$(QUICK))
+
+IMAGE ?= localhost/muster:$(VERSION)
+
+.PHONY: long-kubernetes
+long-kubernetes: needs-helm ## Install, scale, upgrade and roll back in the cluster of KUBECONFIG while users chat; IMAGE= HELM_OPTIONS=
+	$(call need,command -v kubectl && command -v python3,kubernetes-client python3)
+	$(WITH_HELM) python3 -B tests/containers/cluster.py $(IMAGE) $(HELM_OPTIONS)
+
+N    ?= 1020000
+RATE ?= 16000
+
+.PHONY: long-bench-parts
+long-bench-parts: needs ## Measure what is hot by itself: parse, splice, write, envelope, ring, decision, slot log
+	cargo bench --locked -p muster-proto -p muster-cluster -p muster-actors
+
+.PHONY: long-bench-store
+long-bench-store: needs needs-redis ## Measure writes and queries of SQLite and Redis; STORE_DIR= names the disk (/var/tmp)
+	STORE_DIR=$(or $(STORE_DIR),/var/tmp) cargo bench --locked -p muster-storage --bench requests
+
+.PHONY: long-bench-directory
+long-bench-directory: needs-ldap $(if $(MUSTER),,build) ## Synchronise USERS (100000) in GROUPS (2000) from slapd, with photos of PHOTO_BYTES (0)
+	$(call need,command -v python3 && command -v openssl,python3 openssl)
+	tests/system/directory_bench.py $(or $(MUSTER),$(RELEASE)) var/bench-directory $(or $(USERS),100000) $(or $(GROUPS),2000) $(PHOTO_BYTES)
+
+.PHONY: long-bench-growth
+long-bench-growth: $(if $(MUSTER),,build) ## Lists, searches and subscriptions with SIZES (20000 200000 1000000) accounts
+	$(call need,command -v python3,python3)
+	tests/system/growth_bench.py $(or $(MUSTER),$(RELEASE)) var/bench-growth $(SIZES)
+
+.PHONY: long-bench-sites
+long-bench-sites: needs-redis $(if $(MUSTER),,build) ## Latency, throughput and memory of two sites beside their aims; MUSTER= names the binary, OTHER= an older one to compare with
+	cargo build --release --locked -p muster-bench
+	@$(TARGET)/release/muster-bench sites --muster $(or $(MUSTER),$(RELEASE)) $(if $(OTHER),--other $(OTHER))
+
+.PHONY: long-bench-million
+long-bench-million: build ## Hold N=1020000 sessions in one domain, messages flowing for MINUTES=5, then kill a node
+	cargo build --release --locked -p muster-bench
+	@$(TARGET)/release/muster-bench million --muster $(RELEASE) --sessions $(N) --minutes $(MINUTES) --rate $(RATE)
