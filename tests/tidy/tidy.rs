@@ -4,6 +4,7 @@
 
 mod core_names;
 mod mechanisms;
+mod test_kit;
 
 use std::path::{Path, PathBuf};
 
@@ -393,7 +394,7 @@ fn every_feature_is_in_the_list() {
 const RETIRED_NAMES: &str = "What Which Who Whose Where Of By \
     Came Census Chance Circumstances Door Familiar Fate Faults Gift Greetings Guesser Lane Life Moment Numbers \
     Obituary Owed Past Place Reign Remedy Said Seat Shelf Shelves Stay Tail Ticket TokenWish UnderWay Untold \
-    Wardrobe Way Wish Wishes";
+    Wardrobe Way Wish Wishes AccountHost";
 
 /// The name of the type that a line declares, if the name is retired or has a suffix without meaning.
 fn unclear_name(line: &str) -> Option<&str> {

@@ -2,6 +2,7 @@
 //! a master for a while.
 
 use muster_testbed::Store;
+use muster_testbed::StoreServer;
 
 use super::takeover::{Takeover, server_of};
 use super::{Fault, Injection};

@@ -191,7 +191,7 @@ fn postgres(database: &Postgres, fresh: bool) -> anyhow::Result<String> {
     Ok(format!(
         "{REAL_USE_MODULES}auth_method: sql\ndefault_db: sql\nsql_type: pgsql\nsql_server: \"127.0.0.1\"\nsql_port: {}\n\
          sql_database: postgres\nsql_username: muster\n",
-        database.address().port()
+        database.address.port()
     ))
 }
 

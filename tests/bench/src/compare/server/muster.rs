@@ -28,7 +28,7 @@ pub(super) fn start(
     database: Option<&Postgres>,
     fresh: bool,
 ) -> anyhow::Result<Server> {
-    let url = database.map(|database| format!("postgres://muster@{}/postgres", database.address()));
+    let url = database.map(|database| format!("postgres://muster@{}/postgres", database.address));
     let mut settings = match kind {
         _ if kind.is_for_real_use() => vec![ADDRESS_LIMITS],
         Kind::MusterMam => vec![WORK],
