@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use jid::{BareJid, Jid};
 use muster_cluster::hash64;
-use muster_proto::session::Order;
+use muster_proto::machine::Order;
 use muster_proto::stanza::{Stanza, Trace};
 use tokio::sync::oneshot;
 

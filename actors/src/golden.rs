@@ -14,9 +14,9 @@ use std::path::{Path, PathBuf};
 
 use data_encoding::HEXLOWER;
 use muster_cluster::{Message, bench};
-use muster_proto::machine::ToSocket;
+use muster_proto::machine::{Input, Order, SessionRequest, ToSocket};
 use muster_proto::room::{self, Room};
-use muster_proto::session::{self, Input, Order, Session, SessionRequest, SmEvent};
+use muster_proto::session::{self, Session, SmEvent};
 use muster_proto::stanza::{Condition, ErrorType, IqType, Kind, MessageType, PresenceType};
 use muster_proto::store;
 use muster_proto::stream::StreamCondition;

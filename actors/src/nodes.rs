@@ -7,8 +7,9 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use muster_proto::machine;
 use muster_proto::runtime_settings::{NodeBroadcast, OnlineUsers};
-use muster_proto::session::{self, Session};
+use muster_proto::session::Session;
 use muster_proto::site::SiteId;
 use muster_proto::stanza::Stanza;
 use muster_proto::store::{Key, Query, Reply, collection};
@@ -77,7 +78,7 @@ impl Request for Broadcast {
                 context.kinds.of::<Session>().call_each(|address| {
                     let message = || message.clone().with_to(address.clone());
                     (address.domain().as_str() == &**domain)
-                        .then(|| Call::Input(session::Input::Stanza(message()), DeliveryContext::default()))
+                        .then(|| Call::Input(machine::Input::Stanza(message()), DeliveryContext::default()))
                 });
             }
             Self::Changed(domain, name, json) => {

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use jid::{BareJid, Jid};
 use muster_cluster::map::HashMap;
 use muster_cluster::{Incarnation, SendError, Slot, Table};
-use muster_proto::machine::{SocketId, ToSocket};
+use muster_proto::machine::{Input, Order, SocketId, ToSocket};
 use muster_proto::remote_domain::RemoteDomain;
-use muster_proto::session::{Input, Order, Session};
+use muster_proto::session::Session;
 use muster_proto::site::Location;
 use muster_proto::site::entry::Content;
 use muster_proto::stanza::{Condition, Stanza, StanzaError};
@@ -230,7 +230,7 @@ impl NodeContext {
         let address = address.clone();
         let message = match input {
             // This node keeps these until the owner confirms them.
-            Input::Stanza(_) | Input::Order(_) | Input::Closed { .. } => {
+            Input::Stanza(_) | Input::Order(_) | Input::Outbox(_) | Input::Closed { .. } => {
                 let routed = RoutedMessage::Input(kind, address, input);
                 return self.deliver_or_refuse(owner, table, routed, delivery);
             }

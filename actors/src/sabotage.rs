@@ -1,7 +1,7 @@
 //! Ways to break a server on purpose, for `muster-chaos prove`, which must detect each of them. They exist only in builds with
 //! the feature `sabotage`, which no release has. In other builds each check is `false` at compile time.
 
-use muster_proto::session::Input;
+use muster_proto::machine::Input;
 
 use crate::entity::input::{self, ClientInput};
 

@@ -55,7 +55,7 @@ impl Machine for Host {
         let Some(address_kind) = step.options.host(self.address.as_str()).map(AddressKind::from) else {
             return step.refuse(&stanza, step.options.refusal(self.address.as_str()));
         };
-        let mut cx = Cx { address_kind, session: self, sid: None, step };
+        let mut cx = Cx::new(address_kind, self, None, step);
         match stanza.kind {
             Kind::Iq(_) if stanza.is_answer() => self.handle_response(&stanza, step),
             Kind::Iq(_) if !hooks::is_well_formed(&stanza) => step.refuse(&stanza, Condition::BadRequest),

@@ -3,38 +3,29 @@
 //! A change is an entry in the log of the slot. Only [`Machine::apply`] changes the state, so a replica that applies
 //! the same changes has the same state. The caller performs the effects after the changes are committed.
 
+mod ask;
+mod input;
+mod socket;
+
 use std::ops::Deref;
 
 use jid::{BareJid, Jid};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use crate::accounts::{AccountQuery, Operation, Outcome};
 use crate::hooks::Features;
-use crate::lists::ListQuery;
 use crate::options::Options;
 use crate::push::PushReport;
-use crate::runtime_settings::{NodeBroadcast, OnlineUsers};
-use crate::sasl::Credentials;
-use crate::session::Order;
-use crate::site::Arrival;
-use crate::site::reads::OnGathered;
 use crate::stanza::{Condition, ErrorType, Stanza, StanzaError};
 use crate::store::{Key, Query, Reply, Size, StoreError, Write};
-use crate::stream::StreamError;
 use crate::write_queue::QueueState;
+
+pub use ask::{Answer, Ask, Read, ReplyTo};
+pub use input::{Arrival, Input, LostAddresses, Order, SessionRequest, Unreachable};
+pub use socket::{Connect, Resumption, SocketId, ToSocket};
 
 /// Milliseconds since 1970-01-01 UTC.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Timestamp(pub u64);
-
-/// A connection on any node of the cluster.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct SocketId {
-    /// The incarnation of the node: unique in the cluster for all time.
-    pub node: u64,
-    /// The number of the connection on that node.
-    pub number: u64,
-}
 
 /// The environment of a step: time, random numbers and settings.
 #[derive(Clone, Copy)]
@@ -59,9 +50,6 @@ pub trait Machine: Serialize + DeserializeOwned + Sized + 'static {
     type Input: Send + 'static;
     /// An entry of its log.
     type Change: Clone + Serialize + DeserializeOwned + Send + 'static;
-
-    /// Whether the answer to [`AccountQuery::Exists`] precedes the answers to [`Machine::load`].
-    const IS_ACCOUNT: bool = false;
 
     /// The queries to the store before the first input. Consecutive queries with the same owner are one request.
     fn load(address: &BareJid) -> Vec<Query>;
@@ -94,29 +82,6 @@ pub trait Machine: Serialize + DeserializeOwned + Sized + 'static {
     fn commit(&mut self, change: Self::Change, step: &mut Step<'_, Self>) {
         step.record(&change);
         self.apply(change);
-    }
-}
-
-/// A query for the store or for the provider of accounts.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Read {
-    /// For the store.
-    Store(Query),
-    /// For the provider of the domain's accounts.
-    Accounts(AccountQuery),
-    /// For a list of a domain in the store, and its index.
-    List(ListQuery),
-}
-
-impl From<Query> for Read {
-    fn from(query: Query) -> Self {
-        Self::Store(query)
-    }
-}
-
-impl From<AccountQuery> for Read {
-    fn from(query: AccountQuery) -> Self {
-        Self::Accounts(query)
     }
 }
 
@@ -180,18 +145,12 @@ pub struct BudgetExcess {
     pub is_logged: bool,
 }
 
+/// Continues in a later step, with an answer of type `A`.
+pub type Then<M, A> = Box<dyn FnOnce(&mut M, A, &mut Step<'_, M>) + Send>;
 /// Continues with an answer of the store.
-pub type OnReply<M> = Box<dyn FnOnce(&mut M, Result<Reply, StoreError>, &mut Step<'_, M>) + Send>;
+pub type OnReply<M> = Then<M, Result<Reply, StoreError>>;
 /// Continues after the store has written.
-pub type OnPersisted<M> = Box<dyn FnOnce(&mut M, (), &mut Step<'_, M>) + Send>;
-/// Continues with the keys of a password.
-pub type OnDerived<M> = Box<dyn FnOnce(&mut M, Credentials, &mut Step<'_, M>) + Send>;
-/// Continues with the numbers of connected users from all nodes.
-pub type OnCounted<M> = Box<dyn FnOnce(&mut M, OnlineUsers, &mut Step<'_, M>) + Send>;
-/// Continues after a message to all nodes, with the number of nodes that have not confirmed it in time.
-pub type OnBroadcast<M> = Box<dyn FnOnce(&mut M, usize, &mut Step<'_, M>) + Send>;
-/// Continues with the result of an operation on an account.
-pub type OnAccountOperation<M> = Box<dyn FnOnce(&mut M, Outcome, &mut Step<'_, M>) + Send>;
+pub type OnPersisted<M> = Then<M, ()>;
 
 /// An effect: work for the caller.
 pub enum Effect<M: Machine> {
@@ -212,103 +171,12 @@ pub enum Effect<M: Machine> {
     Store(Vec<Write>, OnReply<M>),
     /// Write to the store for an accepted input. The write is repeated until it succeeds.
     Persist(Vec<Write>, Option<OnPersisted<M>>),
-    /// Derive keys from a password, on a thread for slow work.
-    DeriveKeys(Box<str>, OnDerived<M>),
-    /// Send an order to the session of another account.
+    /// Ask the node: see [`Step::ask`].
+    Ask(Box<Ask>, Then<M, Answer>),
+    /// Send an order to another entity.
     Order(BareJid, Order),
-    /// Run an operation at the site that has its data.
-    Operate(BareJid, Box<Operation>, OnAccountOperation<M>),
-    /// Broadcast a message to the nodes of all sites. Continues after the nodes have handled it.
-    Broadcast(NodeBroadcast, OnBroadcast<M>),
-    /// Count the accounts of a domain that are online, on all nodes.
-    CountOnlineUsers(Box<str>, OnCounted<M>),
-    /// Read from the stores of several sites: see [`Step::gather`].
-    Gather(Box<Read>, OnGathered<M>),
     /// Connect to another server. The machine of the remote domain gets either the connection or [`Order::Unreachable`].
     Connect(Connect),
-}
-
-/// A request for a connection to another server.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Connect {
-    /// The local domain.
-    pub from: Box<str>,
-    /// The remote domain.
-    pub to: BareJid,
-    /// A connection was lost a moment ago, so this one is delayed.
-    pub is_reconnect: bool,
-}
-
-/// A message of an owner to a connection.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum ToSocket {
-    /// Write this stanza to the client.
-    Stanza(Stanza),
-    /// The resource is bound.
-    Bound {
-        /// The number of the session. All later inputs of the client contain it.
-        sid: u64,
-        /// The full JID.
-        jid: jid::FullJid,
-        /// The result of the requests that the client sent with its login: `<bound/>` as text (XEP-0386).
-        inline: Option<Box<str>>,
-    },
-    /// The resource could not be bound.
-    Refused(StanzaError),
-    /// End the stream.
-    End(StreamError),
-    /// This number of the client's stanzas has been handled, so that the connection can read more.
-    Handled(u64),
-    /// The stream is managed from now on (XEP-0198).
-    Enabled {
-        /// The id for resumption, if the stream can be resumed.
-        id: Option<String>,
-        /// The time limit for resumption, in seconds.
-        max: u32,
-    },
-    /// The stream is not managed.
-    NotEnabled(Condition),
-    /// The session continues on this connection.
-    Resumed(Box<Resumption>),
-    /// The session cannot be resumed. Contains the number of handled stanzas if it is still known.
-    NotResumed(Option<u32>),
-    /// This number of stanzas of the managed client has been handled.
-    Ack(u32),
-    /// Write this stanza to the managed client. A gap in the numbers shows that a message was lost.
-    SmStanza(u32, Stanza),
-    /// End the connection. The client can resume its session.
-    Interrupt(StreamError),
-    /// A stanza of the managed client was lost inside the cluster. Repeat all unhandled stanzas, starting with this
-    /// number.
-    Repeat(u32),
-    /// Another connection holds the requested session. Repeat the request if this connection still exists.
-    HeldBy(SocketId),
-    /// Stored messages up to this id were sent. Tell the session when they are written to the socket. A managed client
-    /// is asked for an acknowledgement instead.
-    ReportWritten(u64),
-    /// The account is over its budget: read nothing from the client for this number of milliseconds.
-    SlowDown(u32),
-    /// The session has received this number of the client's stanzas, but they wait for the store. The connection keeps
-    /// them and reads more.
-    Received(u64),
-    /// See [`crate::next`].
-    #[cfg(feature = "next-version")]
-    Steps(#[serde(with = "crate::wire::VariantSince::<{ crate::wire::NEXT }>")] u64),
-}
-
-/// The state with which a managed stream continues (XEP-0198 §5).
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Resumption {
-    /// The number of the session.
-    pub sid: u64,
-    /// The full JID.
-    pub jid: jid::FullJid,
-    /// The number of handled stanzas of the client.
-    pub handled: u32,
-    /// The client has the server's stanzas up to this number. The others follow.
-    pub sent: u32,
-    /// The size of those stanzas, in bytes.
-    pub bytes: usize,
 }
 
 impl<M: Machine> Default for Out<M> {
@@ -387,30 +255,6 @@ impl<'a, M: Machine> Step<'a, M> {
         F: FnOnce(&mut M, Result<Reply, StoreError>, &mut Step<'_, M>) + Send + 'static,
     {
         self.out.effects.push(Effect::Store(writes, Box::new(then)));
-    }
-
-    /// Broadcasts a message to all nodes, and continues with `then`: see [`OnBroadcast`].
-    pub fn broadcast<F>(&mut self, what: NodeBroadcast, then: F)
-    where
-        F: FnOnce(&mut M, usize, &mut Step<'_, M>) + Send + 'static,
-    {
-        self.out.effects.push(Effect::Broadcast(what, Box::new(then)));
-    }
-
-    /// Runs an operation on an account, and continues with `then`.
-    pub fn operate<F>(&mut self, account: BareJid, operation: Operation, then: F)
-    where
-        F: FnOnce(&mut M, Outcome, &mut Step<'_, M>) + Send + 'static,
-    {
-        self.out.effects.push(Effect::Operate(account, Box::new(operation), Box::new(then)));
-    }
-
-    /// Derives keys from a password, and continues with `then`.
-    pub fn derive_keys<F>(&mut self, password: impl Into<Box<str>>, then: F)
-    where
-        F: FnOnce(&mut M, Credentials, &mut Step<'_, M>) + Send + 'static,
-    {
-        self.out.effects.push(Effect::DeriveKeys(password.into(), Box::new(then)));
     }
 }
 

@@ -6,9 +6,9 @@ use jid::Jid;
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize};
 
-use crate::machine::{Effect, Env, Machine, Step, ToSocket};
+use crate::machine::{Effect, Env, Machine, Order, Step, ToSocket};
 use crate::room::{self, Room};
-use crate::session::{self, Order, Session};
+use crate::session::{self, Session};
 use crate::wire::{NEXT, version};
 
 /// A number that sometimes cannot be decoded after it has crossed a link, as if two nodes disagreed about its format.

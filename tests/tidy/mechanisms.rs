@@ -12,9 +12,10 @@ const MECHANISMS: &[(&str, &[&str], &str)] = &[
     ("RequestMessage::", &["actors/src/requests/", "actors/src/entity_requests.rs"], "a `Request`"),
     (".expect_response(", &["actors/src/requests/", "actors/src/entity_requests.rs"], "`Requests::ask`"),
     ("NodeMessage::Request(", &["actors/src/transport/"], "`Requests::ask`"),
-
     // Steps.
-
+    ("&mut Out<", &["actors/src/entity/"], "`Step`"),
+    ("&Env<'_>, step:", &[], "`Step`, which contains the environment"),
+    ("Effect::Ask(Box", &["proto/src/machine/ask.rs"], "`Step::ask`"),
     // Small tools.
     ("PoisonError", &[], "the locks of parking_lot"),
     // Older builds.
@@ -51,4 +52,12 @@ fn each_job_has_one_mechanism() {
         faults.extend(others.map(|(name, _)| format!("{name}: {word}: use {mechanism}")));
     }
     assert_none(faults);
+}
+
+#[test]
+fn the_interface_of_machines_names_no_machine() {
+    let (_, text) = sources().into_iter().find(|(name, _)| name == "proto/src/machine.rs").unwrap();
+    let named =
+        ["session::", "room::", "site::", "accounts::"].into_iter().filter(|path| text.contains(path));
+    assert_none(named.map(|path| format!("proto/src/machine.rs names {path}")).collect::<Vec<_>>());
 }

@@ -7,8 +7,9 @@ use jid::BareJid;
 use muster_cluster::Slot;
 use muster_proto::accounts::registration::no_invitation;
 use muster_proto::invitations::Token;
+use muster_proto::machine::SessionRequest;
 use muster_proto::sasl::{Failure, Mechanism, Refusal};
-use muster_proto::session::{SessionRequest, SmEvent};
+use muster_proto::session::SmEvent;
 use muster_proto::stanza::{Condition, Stanza, Trace};
 use muster_proto::store::StoreError;
 use muster_proto::stream::{

@@ -5,8 +5,8 @@
 
 use actix::{ActorFutureExt, AsyncContext, Context, SpawnHandle, WrapFuture};
 use jid::BareJid;
+use muster_proto::machine::SessionRequest;
 use muster_proto::sasl::{Credentials, External, Failure, PasswordCheck, Refusal, tokens};
-use muster_proto::session::SessionRequest;
 use muster_proto::store::{Query, Reply, StoreError};
 use muster_proto::stream::{Input, Profile, StreamCondition, StreamError};
 

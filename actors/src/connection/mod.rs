@@ -29,8 +29,7 @@ use std::time::Duration;
 
 use actix::{Actor, ActorContext, AsyncContext, Context, Handler};
 use muster_cluster::Slot;
-use muster_proto::machine::SocketId;
-use muster_proto::session::Input as SessionInput;
+use muster_proto::machine::{Input as SessionInput, SocketId};
 use muster_proto::stream::{Channel, CloseReason, Framing, Input, Profile, Stream, StreamError, Timeout};
 
 use crate::connection::backlog::Backlog;

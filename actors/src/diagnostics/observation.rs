@@ -7,11 +7,11 @@ use std::sync::Arc;
 
 use jid::{BareJid, FullJid, Jid};
 use muster_proto::external::Connection;
-use muster_proto::machine::{Effect, Out, SocketId, ToSocket};
+use muster_proto::machine::{Effect, Input, Out, SessionRequest, SocketId, ToSocket};
 use muster_proto::ns;
 use muster_proto::push::{PushOutcome, PushReport};
 use muster_proto::session::stream_management::parse_resumption_id;
-use muster_proto::session::{Input, Resource, SessionRequest, SmEvent};
+use muster_proto::session::{Resource, SmEvent};
 use muster_proto::sm_queue::SmQueue;
 use muster_proto::stanza::{Condition, IqType, Kind, Stanza};
 use muster_proto::store::{Write, collection};

@@ -4,7 +4,7 @@ use std::any::Any;
 use std::sync::Arc;
 
 use muster_cluster::{Encoded, Lsn};
-use muster_proto::session::Input;
+use muster_proto::machine::Input;
 use muster_proto::stanza::Condition;
 
 use crate::replication::completion::DeliveryContext;

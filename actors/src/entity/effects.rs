@@ -1,15 +1,19 @@
 //! Performs the effects of an entity's machine after its changes are committed.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
+use futures_util::future::LocalBoxFuture;
+use jid::BareJid;
 use muster_cluster::{hash64, simulation};
-use muster_proto::machine::{Effect, OnReply, Step};
+use muster_proto::machine::{Answer, Ask, Effect, OnReply, ReplyTo};
 use muster_proto::stanza::{Kind, MessageType};
 use muster_proto::store::{Reply, StoreError};
 
 use super::writes::AfterWrite;
 use super::{Call, EntityActor, EntityKind, RELEASE_RETRY, State, UncommittedEffects, backpressure};
+use crate::context::NodeContext;
 use crate::key_derivation;
 use crate::replication::completion::{Completion, DeliveryContext, IdempotencyKey};
 use crate::replication::journal::{Item, PendingEffects};
@@ -37,6 +41,43 @@ impl EffectNumbering {
 /// Whether the effect sends a message that its receiver may store.
 fn is_message<M: EntityKind>(effect: &Effect<M>) -> bool {
     matches!(effect, Effect::Route(stanza) if matches!(stanza.kind, Kind::Message(MessageType::Chat | MessageType::Normal)))
+}
+
+/// Starts the work that the entity at `address` asks for. `None`: the work has failed, and the log has the reason.
+fn answer(
+    ask: Ask,
+    address: &BareJid,
+    context: &Arc<NodeContext>,
+) -> LocalBoxFuture<'static, Option<Answer>> {
+    fn reply<A: Send + 'static>(
+        to: ReplyTo<A>,
+        value: impl Future<Output = A> + 'static,
+    ) -> LocalBoxFuture<'static, Option<Answer>> {
+        Box::pin(async { Some(to.answer(value.await)) })
+    }
+
+    match ask {
+        Ask::Operate(account, operation, to) => {
+            reply(to, context.clone().run_operation(address.clone(), account, operation))
+        }
+        Ask::Broadcast(what, to) => reply(to, context.broadcast_to_sites(what)),
+        Ask::CountOnlineUsers(domain, to) => reply(to, context.online_users_of_sites(domain)),
+        Ask::Gather(read, to) => reply(to, context.clone().gather(read)),
+        Ask::DeriveKeys(password, to) => {
+            let rounds = context.options.sasl_iterations;
+            let derive = move || key_derivation::derive(&password, rounds);
+            let derived = key_derivation::offload(address.domain().as_str(), derive);
+            Box::pin(async {
+                match derived.await {
+                    Ok(Ok(credentials)) => return Some(to.answer(credentials)),
+                    // Machines check a password before they request its keys.
+                    Ok(Err(error)) => tracing::error!(%error, "a password could not be turned into keys"),
+                    Err(error) => tracing::error!(%error, "a key derivation did not finish"),
+                }
+                None
+            })
+        }
+    }
 }
 
 impl<M: EntityKind> EntityActor<M> {
@@ -148,19 +189,6 @@ impl<M: EntityKind> EntityActor<M> {
             Effect::Order(account, order) => return self.context.order(&account, order, effect_delivery),
             Effect::Socket(socket, message) => self.context.send_to_socket(socket, message),
             Effect::Connect(connect) => self.context.connect_to_server(connect),
-            Effect::Broadcast(what, then) => {
-                self.continue_after(self.context.broadcast_to_sites(what), then, delivery, ctx)
-            }
-            Effect::Operate(account, operation, then) => {
-                let outcome = self.context.clone().run_operation(self.address.clone(), account, *operation);
-                self.continue_after(outcome, then, delivery, ctx)
-            }
-            Effect::CountOnlineUsers(domain, then) => {
-                self.continue_after(self.context.online_users_of_sites(domain), then, delivery, ctx)
-            }
-            Effect::Gather(read, then) => {
-                self.continue_after(self.context.clone().gather(*read), then, delivery, ctx)
-            }
             Effect::Query(query, then) => {
                 let answer = self.context.read_for_entity(query);
                 self.continue_in_order(answer, then, Completion::default(), delivery.for_reply(), ctx);
@@ -177,45 +205,19 @@ impl<M: EntityKind> EntityActor<M> {
                 let bytes = std::mem::take(held_bytes);
                 return self.persist(writes, bytes, effect_delivery.completion, next, ctx);
             }
-            Effect::DeriveKeys(password, then) => {
+            Effect::Ask(ask, then) => {
                 self.open_requests += 1;
-                let delivery = delivery.for_reply();
-                let rounds = self.context.options.sasl_iterations;
-                let derived = key_derivation::offload(self.address.domain().as_str(), move || {
-                    key_derivation::derive(&password, rounds)
-                });
-                ctx.spawn(derived.into_actor(self).map(move |credentials, owner, ctx| {
+                let (answer, delivery) = (answer(*ask, &self.address, &self.context), delivery.for_reply());
+                ctx.spawn(answer.into_actor(self).map(move |answer, owner, ctx| {
                     owner.open_requests -= 1;
-                    match credentials {
-                        Ok(Ok(credentials)) => {
-                            owner.step(ctx, delivery, |machine, step| then(machine, credentials, step));
-                        }
-                        // Machines check a password before they request its keys.
-                        Ok(Err(error)) => tracing::error!(%error, "a password could not be turned into keys"),
-                        Err(error) => tracing::error!(%error, "a key derivation did not finish"),
+                    if let Some(answer) = answer {
+                        owner.step(ctx, delivery, |machine, step| then(machine, answer, step));
                     }
                     owner.after_step(ctx);
                 }));
             }
         }
         effect_delivery.completion.settle();
-    }
-
-    /// Runs a step with the result of the future, as soon as that is ready.
-    fn continue_after<A>(
-        &mut self,
-        answer: impl Future<Output = A> + 'static,
-        then: impl FnOnce(&mut M, A, &mut Step<'_, M>) + 'static,
-        delivery: &DeliveryContext,
-        ctx: &mut Context<Self>,
-    ) {
-        self.open_requests += 1;
-        let delivery = delivery.for_reply();
-        ctx.spawn(answer.into_actor(self).map(move |answer, owner, ctx| {
-            owner.open_requests -= 1;
-            owner.step(ctx, delivery, |machine, step| then(machine, answer, step));
-            owner.after_step(ctx);
-        }));
     }
 
     /// Runs a step with an answer of the store, after the answers to all earlier requests.

@@ -6,8 +6,7 @@ use std::collections::VecDeque;
 
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
 use futures_util::future::try_join_all;
-use muster_proto::machine::{Effect, Step};
-use muster_proto::session::Input;
+use muster_proto::machine::{Effect, Input, Step};
 use muster_proto::stanza::Condition;
 use tokio::sync::oneshot;
 

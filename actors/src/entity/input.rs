@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use jid::BareJid;
-use muster_proto::machine::ToSocket;
-use muster_proto::session::{Input, Order, SessionRequest, SmEvent};
+use muster_proto::machine::{Input, Order, SessionRequest, ToSocket};
+use muster_proto::session::SmEvent;
 use muster_proto::stanza::{Condition, Facts, Kind, MessageType, Stanza};
 use muster_proto::stream::{StreamCondition, StreamError};
 
@@ -64,7 +64,7 @@ pub fn stanza(input: &Input) -> Option<&Stanza> {
         Input::SmEvent { event: SmEvent::Stanza(_, stanza), .. } => Some(stanza),
         Input::Login { .. } | Input::SmEvent { .. } | Input::Closed { .. } | Input::Shutdown => None,
         Input::Reattach { .. } | Input::NodeLost(_) | Input::AddressesLost(_) | Input::Order(_) => None,
-        Input::GroupsChanged | Input::Repair(_) => None,
+        Input::GroupsChanged | Input::Repair(_) | Input::Outbox(_) => None,
     }
 }
 
@@ -99,6 +99,7 @@ pub fn fingerprint(address: &BareJid, input: &Input) -> Option<Fingerprint> {
         Input::Reattach { sid, socket, .. } => Fingerprint::of_event(address, &(sid, socket)),
         Input::Closed { socket, .. } => Fingerprint::of_event(address, socket),
         Input::Order(order) => Fingerprint::of_event(address, order),
+        Input::Outbox(input) => Fingerprint::of_event(address, input),
         Input::NodeLost(_) | Input::AddressesLost(_) | Input::Shutdown => return None,
         Input::GroupsChanged | Input::Repair(_) => return None,
     })
@@ -141,7 +142,7 @@ impl NodeContext {
     /// Refuses an input on behalf of an owner that cannot take it.
     pub fn refuse(self: &Arc<Self>, input: Input, condition: Condition, delivery: DeliveryContext) {
         metrics::counter!("muster_refused_total", "condition" => condition.name()).increment(1);
-        if let Input::Order(Order::Log(input)) = input {
+        if let Input::Outbox(input) = input {
             return self.refuse_log_input(*input, delivery);
         }
         self.report_refusal(input, condition, &delivery);
@@ -169,7 +170,7 @@ impl NodeContext {
                     Some(_) => self.send_to_socket(socket, too_busy()),
                 }
             }
-            Input::Order(Order::Log(input)) => self.report_log_refusal(&input, delivery),
+            Input::Outbox(input) => self.report_log_refusal(&input, delivery),
             // The next acknowledgement includes this one.
             Input::SmEvent { event: SmEvent::Acked(_), .. } => {}
             // A stanza that was not handled must not be counted. The client resumes and repeats it.

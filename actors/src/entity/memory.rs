@@ -9,7 +9,7 @@ use std::time::Duration;
 use actix::{AsyncContext, Context};
 use jid::BareJid;
 use muster_cluster::map::HashMap;
-use muster_proto::session::{Input, SessionRequest};
+use muster_proto::machine::{Input, SessionRequest};
 use parking_lot::Mutex;
 
 use super::{EntityActor, EntityKind, State, input};

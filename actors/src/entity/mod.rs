@@ -36,8 +36,7 @@ use tokio::time::Instant;
 use actix::{Actor, ActorContext, AsyncContext, Context, Handler, SpawnHandle};
 use jid::BareJid;
 use muster_cluster::{Lsn, hash64};
-use muster_proto::machine::{Effect, Env, Out, Step, Timestamp};
-use muster_proto::session::Input;
+use muster_proto::machine::{Effect, Env, Input, Out, Step, Timestamp};
 use muster_proto::stanza::Condition;
 use muster_proto::store::{Reply, StoreError};
 

@@ -7,7 +7,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use jid::BareJid;
 use muster_cluster::hash64;
 use muster_cluster::map::HashMap;
-use muster_proto::session::{Input, Order, Session, Unloaded};
+use muster_proto::machine::Input;
+use muster_proto::session::{Session, Unloaded};
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::context::NodeContext;
@@ -97,7 +98,7 @@ impl EntityRegistry {
                 };
                 if context.store_outage.is_recent() { bound + OUTAGE_MAILBOX_MAX } else { bound }
             }
-            Call::Input(Input::Order(Order::Log(_)), _) if !has_waited => MAILBOX_MAX + OUTAGE_MAILBOX_MAX,
+            Call::Input(Input::Outbox(_), _) if !has_waited => MAILBOX_MAX + OUTAGE_MAILBOX_MAX,
             _ => usize::MAX,
         };
         match actors.get(address) {

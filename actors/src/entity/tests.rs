@@ -7,9 +7,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use muster_proto::hooks::{Feature, Features, Filter, Hooks, RoomFilter, Spec, Verdict};
-use muster_proto::machine::SocketId;
+use muster_proto::machine::{Input, SessionRequest, SocketId};
 use muster_proto::options::Limits;
-use muster_proto::session::{Input, Session, SessionRequest};
+use muster_proto::session::Session;
 use muster_proto::stanza::{Condition, Kind, MessageType, PresenceType, Stanza};
 use muster_proto::store::{Key, Query, Reply, collection};
 use parking_lot::Mutex;

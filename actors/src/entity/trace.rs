@@ -1,8 +1,7 @@
 //! Shows the steps of an entity to the traces of administrators: see [`crate::diagnostics`].
 
 use actix::Context;
-use muster_proto::machine::Step;
-use muster_proto::session::Input;
+use muster_proto::machine::{Input, Step};
 
 use super::{EntityActor, EntityKind, State};
 use crate::diagnostics::Observation;

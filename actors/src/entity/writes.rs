@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use actix::{AsyncContext, Context};
 use muster_proto::machine::{Effect, OnPersisted, OnReply};
-use muster_proto::session::Order;
 use muster_proto::stanza::{IqType, Kind};
 use muster_proto::store::{Reply, StoreError, Write};
 use muster_proto::write_queue::QueueState;
@@ -94,7 +93,7 @@ impl<M: EntityKind> EntityActor<M> {
         }
         let own = self.context.storage.queue_state();
         if self.writes.as_ref().is_some_and(|writes| writes.is_rejected)
-            && (input::stanza(input).is_some() || matches!(input, Input::Order(Order::Log(_))))
+            && (input::stanza(input).is_some() || matches!(input, Input::Outbox(_)))
         {
             return QueueState::Overfull;
         }

@@ -6,7 +6,9 @@ use muster_proto::external::{self, Protocol};
 use muster_proto::groups::{Member, MemberList};
 use muster_proto::hooks::{FeatureChange, States};
 use muster_proto::host::Host;
-use muster_proto::machine::{Machine, Resumption, SocketId, Timestamp, ToSocket};
+use muster_proto::machine::{
+    self, Input, Machine, Order, Resumption, SessionRequest, SocketId, Timestamp, ToSocket,
+};
 use muster_proto::pubsub::{Nodes, PubsubNode};
 use muster_proto::remote_domain::{Direction, RemoteDomain};
 use muster_proto::room::affiliations::{Affiliation, Entry, Role};
@@ -17,7 +19,7 @@ use muster_proto::room::{self, Room, Subject};
 use muster_proto::session::resources::Resource;
 use muster_proto::session::roster::ListUpdate;
 use muster_proto::session::stream_management::ExpiredResource;
-use muster_proto::session::{self, Input, Order, Session, SessionRequest, SmEvent, roster};
+use muster_proto::session::{self, Session, SmEvent, roster};
 use muster_proto::sm_queue::{Detached, SmQueue, UnackedStanza};
 use muster_proto::stanza::{Condition, Stanza};
 use muster_proto::store::{Key, Write, collection};
@@ -113,7 +115,7 @@ pub(super) fn orders() -> Vec<Order> {
         Order::Remove,
         Order::EndStreams,
         Order::EndResource("balcony".into()),
-        Order::Unreachable(session::Unreachable { from: "capulet.lit".into(), error }),
+        Order::Unreachable(machine::Unreachable { from: "capulet.lit".into(), error }),
         Order::Revoke(muster_proto::accounts::Revocation {
             device: Some("phone".into()),
             except: Some(5),
@@ -121,7 +123,6 @@ pub(super) fn orders() -> Vec<Order> {
         }),
         Order::Forget(bare(JULIET)),
         Order::LogOut("phone".into()),
-        Order::Log(Box::new(super::site_logs::append())),
         Order::Relocate,
         Order::CheckArchive,
     ]
@@ -214,7 +215,7 @@ pub(super) fn session_changes() -> Vec<session::Change> {
         Change::OfflineRequeued(0),
         Change::OfflineSent(1, 1_700_000_000_000_000),
         Change::OfflineBypassed,
-        Change::Refused,
+        Change::InputRecorded,
         Change::Archived(1_700_000_000_000_002),
         from_json(json!({ "Feature": blocks() })),
         from_json(json!({ "ClientFeature": [2, unknown()] })),
@@ -269,7 +270,7 @@ pub(super) fn room_changes() -> Vec<room::Change> {
         from_json(json!({ "Invited": invitation("nurse@capulet.lit") })),
         from_json(json!({ "InvitationClosed": invitation("nurse@capulet.lit") })),
         Change::Replaced(HistoryEntry { id: 1_700_000_000_000_000, at: AT, stanza: message() }),
-        Change::Refused(()),
+        Change::InputRecorded,
     ]
 }
 
@@ -293,7 +294,7 @@ fn external_changes<P: Protocol>(state: P, changes: [P::Change; 2]) -> Vec<exter
         Change::Acked(3, 1),
         Change::InboundHandled(3, 4),
         Change::Detached(3, Detached { until: AT, sent: 2 }),
-        Change::Refused,
+        Change::InputRecorded,
     ];
     all.extend(changes.map(|change| Change::State(3, change)));
     all
@@ -380,6 +381,7 @@ pub(super) fn mails() -> Vec<Input> {
         Input::Closed { socket: SOCKET, resumable: true },
         Input::Stanza(message()),
         Input::Order(Order::Remove),
+        Input::Outbox(Box::new(super::site_logs::append())),
         Input::Reattach { sid: 1, socket: SOCKET, last_written: Some(3) },
     ]);
     mails

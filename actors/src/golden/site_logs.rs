@@ -1,11 +1,11 @@
 //! The records of the logs between sites.
 
-use muster_proto::machine::Timestamp;
-use muster_proto::session::{Input, Session};
+use muster_proto::machine::{Arrival, Input, Timestamp};
+use muster_proto::session::Session;
 use muster_proto::site::entry::Class;
 use muster_proto::site::link::Cursor;
 use muster_proto::site::outbox::{self, Append, Change, Outbox, Segment};
-use muster_proto::site::{Arrival, Partition, SiteId};
+use muster_proto::site::{Partition, SiteId};
 use muster_proto::{BareJid, wire};
 use serde_json::{from_value, json};
 
@@ -37,7 +37,7 @@ pub(super) fn records() -> Vec<Record> {
         Change::Log(from_value(log).unwrap()),
         Change::Began(Segment { producer: 77, first: 10 }),
         Change::Appended { number: 10, at: Timestamp(4), class: Class::Request, sender: 5, bytes: 300 },
-        Change::Refused,
+        Change::InputRecorded,
         Change::Confirmed(8),
         Change::Requests(from_value(json!({ "after": 9, "last": 10, "due": 6 })).unwrap()),
     ];

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use jid::BareJid;
 use muster_cluster::map::HashSet;
 use muster_cluster::{Member, Role, Slot, State, View, hash64};
-use muster_proto::session::{Input, LostAddresses};
+use muster_proto::machine::{Input, LostAddresses};
 use serde::{Deserialize, Serialize};
 
 use super::{SlotKey, TableDiff};

@@ -25,7 +25,7 @@ use std::time::Duration;
 use jid::BareJid;
 use muster_cluster::map::{HashMap, HashSet};
 use muster_cluster::{Incarnation, Role, Slot, Table, View};
-use muster_proto::session::Input;
+use muster_proto::machine::Input;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 

@@ -20,12 +20,12 @@ use muster_cluster::{Body, BodyError, Role};
 use muster_proto::component::Component;
 use muster_proto::hooks::Features;
 use muster_proto::host::Host;
-use muster_proto::machine::{Env, Machine, Step};
+use muster_proto::machine::{Env, Input, Machine, Step};
 use muster_proto::options::Options;
 use muster_proto::pubsub::PubsubNode;
 use muster_proto::remote_domain::RemoteDomain;
 use muster_proto::room::Room;
-use muster_proto::session::{Input, Session};
+use muster_proto::session::Session;
 use muster_proto::site::outbox::Outbox;
 use muster_proto::stanza::Stanza;
 use serde::{Deserialize, Serialize};
@@ -67,6 +67,8 @@ pub trait EntityKind: Machine<Input: EntityInput> + Clone + Send + Unpin {
     const NAME: &'static str;
     /// The role whose nodes own these entities. A kind with connections needs the default.
     const ROLE: Role = Role::Sessions;
+    /// Whether the entity is an account. The answer of its provider then precedes the answers to [`Machine::load`].
+    const IS_ACCOUNT: bool = false;
     /// Whether one input can cause many messages. Such an entity postpones its inputs while links are loaded.
     const FANS_OUT: bool = false;
     /// Whether the home registry has a record for each entity. A site loads such an entity only if it is the home.

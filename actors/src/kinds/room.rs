@@ -4,10 +4,9 @@ use std::time::Duration;
 
 use jid::{BareJid, Jid};
 use muster_cluster::Role;
-use muster_proto::machine::Env;
+use muster_proto::machine::{Env, Input, Order};
 use muster_proto::options::Options;
 use muster_proto::room::{self, Room};
-use muster_proto::session::{Input, Order};
 use muster_proto::stanza::Stanza;
 
 use super::{EntityInput, EntityKind, KindId};

@@ -15,6 +15,7 @@ use crate::diagnostics::Peer;
 impl EntityKind for Session {
     const ID: KindId = KindId(0);
     const NAME: &'static str = "session";
+    const IS_ACCOUNT: bool = true;
     const HAS_HOME: bool = true;
 
     fn entity_for(to: &Jid, _: Option<&Stanza>, options: &Options) -> Option<BareJid> {

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use jid::{BareJid, Jid};
+use muster_proto::machine::Input;
 use muster_proto::options::Options;
-use muster_proto::session::{Input, Order};
 use muster_proto::site::outbox::{self, Outbox};
 use muster_proto::stanza::Stanza;
 
@@ -27,6 +27,6 @@ impl EntityKind for Outbox {
 
 impl EntityInput for outbox::Input {
     fn from_input(input: Input) -> Option<Self> {
-        if let Input::Order(Order::Log(input)) = input { Some(*input) } else { None }
+        if let Input::Outbox(input) = input { Some(*input) } else { None }
     }
 }

@@ -9,8 +9,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use jid::Jid;
 use muster_cluster::hash64;
-use muster_proto::machine::SocketId;
-use muster_proto::site::Arrival;
+use muster_proto::machine::{Arrival, SocketId};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 

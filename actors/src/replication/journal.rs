@@ -3,8 +3,7 @@
 use std::collections::VecDeque;
 
 use jid::{BareJid, Jid};
-use muster_proto::machine::{Effect, Machine, Timestamp};
-use muster_proto::session::Order;
+use muster_proto::machine::{Effect, Machine, Order, Timestamp};
 use muster_proto::sm_queue::is_ahead;
 use muster_proto::stanza::{Facts, Stanza};
 use muster_proto::store::Write;
@@ -107,13 +106,7 @@ impl Item {
             Effect::Fanout { stanza, to } => Self::Fanout(stanza.clone(), to.clone()),
             Effect::Order(account, order) => Self::Order(account.clone(), order.clone()),
             Effect::Store(writes, _) | Effect::Persist(writes, _) => Self::Store(writes.clone()),
-            Effect::Socket(..) | Effect::Query(..) | Effect::DeriveKeys(..) | Effect::Connect(_) => {
-                return None;
-            }
-            Effect::Broadcast(..)
-            | Effect::Operate(..)
-            | Effect::Gather(..)
-            | Effect::CountOnlineUsers(..) => return None,
+            Effect::Socket(..) | Effect::Query(..) | Effect::Ask(..) | Effect::Connect(_) => return None,
         })
     }
 
@@ -127,11 +120,7 @@ impl Item {
             | Effect::Query(..)
             | Effect::Store(..)
             | Effect::Persist(..)
-            | Effect::DeriveKeys(..)
-            | Effect::Broadcast(..)
-            | Effect::Operate(..)
-            | Effect::Gather(..)
-            | Effect::CountOnlineUsers(..)
+            | Effect::Ask(..)
             | Effect::Connect(_) => None,
         }
     }

@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use jid::BareJid;
 use muster_cluster::Slot;
-use muster_proto::machine::Timestamp;
+use muster_proto::machine::{Input, LostAddresses, Timestamp};
 use muster_proto::room::Room;
-use muster_proto::session::{Input, LostAddresses, Session};
+use muster_proto::session::Session;
 use muster_proto::site::repair::{Repair, RepairStep};
 use muster_proto::site::trust::Senders;
 use muster_proto::site::{Partition, Site, SiteId};

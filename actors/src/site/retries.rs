@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use jid::BareJid;
 use muster_cluster::simulation;
-use muster_proto::session::Order;
+use muster_proto::machine::Order;
 use muster_proto::site::Location;
 use muster_proto::site::entry::{CONTENT_BYTES_MAX, Refusal};
 use muster_proto::site::outbox::Append;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use jid::Jid;
 use muster_cluster::{Slot, hash64};
-use muster_proto::session::{Input, Order};
+use muster_proto::machine::Input;
 use muster_proto::site::entry::{CONTENT_BYTES_MAX, Class, Content, Refusal};
 use muster_proto::site::outbox::{self, Append, Outbox};
 use muster_proto::site::{Location, Partition, SiteId};
@@ -186,5 +186,5 @@ impl NodeContext {
 
 /// The call that brings an input to an outbox.
 pub(super) fn outbox_call(input: outbox::Input, delivery: DeliveryContext) -> Call {
-    Call::Input(Input::Order(Order::Log(Box::new(input))), delivery)
+    Call::Input(Input::Outbox(Box::new(input)), delivery)
 }

@@ -2,8 +2,9 @@
 
 use jid::{BareJid, Jid};
 use muster_proto::domains::DomainState;
+use muster_proto::machine::Input;
 use muster_proto::room::Room;
-use muster_proto::session::{Input, Session};
+use muster_proto::session::Session;
 
 use super::System;
 use crate::entity::Call;

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use jid::{BareJid, Jid};
 use muster_proto::component::Component;
+use muster_proto::machine::Input;
 use muster_proto::remote_domain::RemoteDomain;
 use muster_proto::room::Room;
-use muster_proto::session::Input;
 use muster_proto::stanza::{IqType, Stanza};
 use muster_proto::store::{FieldRange, Key, Query, Reply, collection};
 use tokio::sync::mpsc;

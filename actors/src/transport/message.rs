@@ -2,9 +2,7 @@
 
 use jid::BareJid;
 use muster_cluster::{Message, Role};
-use muster_proto::machine::{SocketId, ToSocket};
-use muster_proto::session::Input;
-use muster_proto::site::Arrival;
+use muster_proto::machine::{Arrival, Input, SocketId, ToSocket};
 use muster_proto::wire;
 use muster_proto::write_queue::QueueState;
 use serde::{Deserialize, Serialize};
@@ -213,7 +211,9 @@ impl NodeMessage {
     pub fn is_new_work(&self) -> bool {
         match self {
             // An order has no sender who could be told of a refusal.
-            Self::Delivery { routed: RoutedMessage::Input(_, _, Input::Order(_)), .. } => false,
+            Self::Delivery {
+                routed: RoutedMessage::Input(_, _, Input::Order(_) | Input::Outbox(_)), ..
+            } => false,
             Self::Delivery { attempt, routed, .. } => {
                 *attempt == Attempt::First && !matches!(routed, RoutedMessage::Fanout(..))
             }

@@ -9,9 +9,9 @@ use serde::{Deserialize, Serialize};
 use super::records;
 use super::{AccountEnvironment, AccountError, Change, Message, Outcome, Pages, fields, value};
 use crate::invitations::{Invitation, Token};
-use crate::machine::Timestamp;
+use crate::machine::{Order, Timestamp};
 use crate::sasl::{Credentials, tokens};
-use crate::session::{Order, Resource};
+use crate::session::Resource;
 use crate::store::{Key, Query, StoreError, Write, collection};
 
 /// The number of attempts to change credentials that other operations change at the same time.

@@ -38,11 +38,10 @@ pub use self::removal::{
 pub use self::retirement::retired_address;
 use crate::groups::{self, GroupId};
 use crate::invitations::Token;
-use crate::machine::{Timestamp, store_error};
+use crate::machine::{Order, Timestamp, store_error};
 use crate::options::Options;
 use crate::runtime_settings::NodeBroadcast;
 use crate::sasl::Credentials;
-use crate::session::Order;
 use crate::site::{Location, SiteId};
 use crate::stanza::{Condition, Stanza, StanzaError};
 use crate::store::{FieldRange, Key, Query, Reply, StoreError, Write};

@@ -12,10 +12,9 @@ use super::{
 };
 use super::{Operation, records, rights};
 use crate::groups;
-use crate::machine::Timestamp;
+use crate::machine::{Order, Timestamp};
 use crate::options::HostKind;
 use crate::sasl::{Credentials, Hash};
-use crate::session::Order;
 use crate::site::Location;
 use crate::site::homes::HomeState;
 use crate::stanza::{PresenceType, Stanza};

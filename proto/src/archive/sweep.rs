@@ -12,9 +12,8 @@ use serde::{Deserialize, Serialize};
 use super::retention::Limits;
 use super::{DAY, StoredSize, next_id};
 use crate::accounts::{AccountEnvironment, AccountQuery, Message, Selection, files};
-use crate::machine::Read;
+use crate::machine::{Order, Read};
 use crate::options::{HostKind, Options};
-use crate::session::Order;
 use crate::site::Location;
 use crate::store::{FieldRange, Key, Page, Query, Reply, Size, StoreError, Write, collection};
 

@@ -9,9 +9,8 @@ use jid::{BareJid, Jid};
 use serde::{Deserialize, Serialize};
 
 use crate::external::{Change, Connection, ExternalDomain, Protocol, refuse};
-use crate::machine::{Env, Machine, SocketId, Step, ToSocket};
+use crate::machine::{Env, Machine, SessionRequest, SocketId, Step, ToSocket};
 use crate::options::Unconfirmed;
-use crate::session::SessionRequest;
 use crate::stanza::{Condition, ErrorType, Stanza, StanzaError};
 use requests::Requests;
 pub use requests::{Request, RequestChange};

@@ -62,7 +62,9 @@ impl<P: Protocol> ExternalDomain<P> {
         {
             return;
         }
-        if let Err(error) = write_queue::check(&stanza, step.queue, || self.commit(Change::Refused, step)) {
+        if let Err(error) =
+            write_queue::check(&stanza, step.queue, || self.commit(Change::InputRecorded, step))
+        {
             return step.refuse(&stanza, error);
         }
         if let Some(to) = stanza.to.as_ref().and_then(|to| step.options.respelled(to)) {

@@ -11,8 +11,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::hooks::Budgets;
-use crate::machine::{Machine, SocketId, Step, Timestamp};
-use crate::session::{Input, Order, SessionRequest};
+use crate::machine::{Input, Machine, Order, SessionRequest, SocketId, Step, Timestamp};
 use crate::sm_queue::{self, Detached, PendingInbound, SmQueue, UnackedStanza};
 use crate::stanza::{Stanza, StanzaError};
 use crate::store::{Query, Reply};
@@ -137,7 +136,7 @@ pub enum Change<P: Protocol> {
     /// The state that the protocol adds has changed.
     State(u64, P::Change),
     /// A stanza was refused. The change only replicates its idempotency key.
-    Refused,
+    InputRecorded,
 }
 
 impl<P: Protocol> Machine for ExternalDomain<P> {
@@ -175,7 +174,8 @@ impl<P: Protocol> Machine for ExternalDomain<P> {
             Input::NodeLost(node) => self.handle_lost_sockets(|lost| lost.node == node, step),
             Input::Stanza(stanza) => P::send(self, stanza, step),
             Input::Order(order) => P::handle_order(self, order, step),
-            Input::AddressesLost(_) | Input::Shutdown | Input::GroupsChanged | Input::Repair(_) => {}
+            Input::AddressesLost(_) | Input::Shutdown | Input::GroupsChanged => {}
+            Input::Repair(_) | Input::Outbox(_) => {}
         }
         while let Some(sid) = self.overflowing.pop() {
             self.expire(sid, step);
@@ -212,7 +212,7 @@ impl<P: Protocol> Machine for ExternalDomain<P> {
                 self.change(sid, |connection| connection.queue.set_inbound_handled(number))
             }
             Change::State(sid, change) => self.change(sid, |connection| connection.state.apply(change)),
-            Change::Refused => {}
+            Change::InputRecorded => {}
         }
     }
 

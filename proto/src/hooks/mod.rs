@@ -105,6 +105,17 @@ impl<E: Into<StanzaError>> From<Result<Self, E>> for IqAnswer {
     }
 }
 
+/// The facts about one message at an account. They pass from its filters to the hooks of [`Event::Sent`] or [`Event::Delivered`].
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Delivery {
+    /// The id of the message in the account's archive, if it was archived.
+    pub archive_id: Option<u64>,
+    /// Whether the message was returned to its sender.
+    pub is_refused: bool,
+    /// Whether the sender has already sent the message to another client of the account.
+    pub is_later_copy: bool,
+}
+
 /// The context of a hook at an account. With another `M`, the context at a host or at a node of a service.
 pub struct Cx<'a, 'e, M: Machine = Session> {
     /// The kind of address that the stanza was sent to.
@@ -114,14 +125,28 @@ pub struct Cx<'a, 'e, M: Machine = Session> {
     pub session: &'a mut M,
     /// The client of this account that sends or receives; `None` if the stanza comes from elsewhere.
     pub sid: Option<u64>,
+    /// The facts about the stanza that the hook handles.
+    pub delivery: Delivery,
     /// The time, the settings, and the changes and effects so far.
     pub step: &'a mut Step<'e, M>,
+}
+
+impl<'a, 'e, M: Machine> Cx<'a, 'e, M> {
+    /// The context for the hooks of one stanza or event.
+    pub fn new(
+        address_kind: AddressKind,
+        session: &'a mut M,
+        sid: Option<u64>,
+        step: &'a mut Step<'e, M>,
+    ) -> Self {
+        Self { address_kind, session, sid, delivery: Delivery::default(), step }
+    }
 }
 
 impl<'a, 'e> Cx<'a, 'e> {
     /// The context for actions of the account itself, and for answers of the store.
     pub fn of_account(session: &'a mut Session, step: &'a mut Step<'e, Session>) -> Self {
-        Self { address_kind: AddressKind::Account, session, sid: None, step }
+        Self::new(AddressKind::Account, session, None, step)
     }
 }
 

@@ -106,7 +106,7 @@ impl<'e, M: AccountOrService> Cx<'_, 'e, M> {
     /// The same context with access to the account. `None`: the machine is no session.
     pub fn as_account(&mut self) -> Option<Cx<'_, 'e>> {
         let (session, step) = self.session.account_mut(self.step)?;
-        Some(Cx { address_kind: self.address_kind, session, sid: self.sid, step })
+        Some(Cx { address_kind: self.address_kind, session, sid: self.sid, delivery: self.delivery, step })
     }
 }
 

@@ -120,10 +120,10 @@ fn every_hook_is_called() {
     world.leaves(juliet);
     world.resumes("juliet@capulet.lit", &id.unwrap(), 0);
     world.closes(romeo);
-    let revoke = crate::session::Order::Revoke(Default::default());
-    world.session_input("juliet@capulet.lit", crate::session::Input::Order(revoke));
-    let logout = crate::session::Order::EndStreams;
-    world.session_input("juliet@capulet.lit", crate::session::Input::Order(logout));
+    let revoke = crate::machine::Order::Revoke(Default::default());
+    world.session_input("juliet@capulet.lit", crate::machine::Input::Order(revoke));
+    let logout = crate::machine::Order::EndStreams;
+    world.session_input("juliet@capulet.lit", crate::machine::Input::Order(logout));
     let declared = 15 + 4 + 2 + 8 + 2;
     let seen = seen.lock();
     assert_eq!(seen.len(), declared, "some hooks are never called; these are: {seen:?}");

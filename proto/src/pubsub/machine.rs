@@ -16,11 +16,10 @@ use super::quota::event_rate;
 use super::{approval, ownership, removal, service, watch};
 use crate::accounts::{AccountQuery, records, references};
 use crate::hooks::{AccountOrService, AddressKind, Cx, FeatureChange, IqAnswer, States};
-use crate::machine::{BudgetExcess, Env, Machine, Step, Timestamp, store_error};
+use crate::machine::{BudgetExcess, Env, Input, Machine, Order, Step, Timestamp, store_error};
 use crate::ns;
 use crate::options::{HostKind, Options};
 use crate::sasl::Hash;
-use crate::session::{Input, Order};
 use crate::stanza::{Condition, IqType, Kind, MessageType, Stanza, StanzaError};
 use crate::store::{Key, Query, Reply, StoreError, Write, collection};
 use crate::token_bucket::TokenBucket;
@@ -122,7 +121,7 @@ impl PubsubNode {
 
     /// The context for the rules of publish-subscribe.
     pub(super) fn cx<'a, 'e>(&'a mut self, step: &'a mut Step<'e, Self>) -> Cx<'a, 'e, Self> {
-        Cx { address_kind: AddressKind::PubSub, session: self, sid: None, step }
+        Cx::new(AddressKind::PubSub, self, None, step)
     }
 
     /// The account whose quota a request can use: the creator of the node, its successor, or the sender if there is no node yet.

@@ -59,7 +59,7 @@ pub(crate) fn forget<C: NodeContainer>(cx: &mut Cx<'_, '_, C>, user: &BareJid) {
 pub(super) fn check_creator<C: NodeContainer>(creator: BareJid, retries: u32, step: &mut Step<'_, C>) {
     step.query(AccountQuery::Exists(creator.clone()), move |session, reply, step| match reply {
         Ok(reply) if records::exists(&reply) => {}
-        Ok(_) => forget(&mut Cx { address_kind: AddressKind::PubSub, session, sid: None, step }, &creator),
+        Ok(_) => forget(&mut Cx::new(AddressKind::PubSub, session, None, step), &creator),
         Err(_) if retries > 0 => check_creator(creator, retries - 1, step),
         Err(error) => tracing::warn!(%error, "the account of the creator of a node cannot be read"),
     });

@@ -10,10 +10,11 @@ use jid::BareJid;
 use serde::{Deserialize, Serialize};
 
 use crate::external::{Change, Connection, ExternalDomain, Protocol, refuse};
-use crate::machine::{Connect, Effect, Env, Machine, SocketId, Step, Timestamp, ToSocket};
+use crate::machine::{
+    Connect, Effect, Env, Machine, Order, SessionRequest, SocketId, Step, Timestamp, ToSocket, Unreachable,
+};
 use crate::options::RemoteKind;
 use crate::session::budget::Budget;
-use crate::session::{Order, SessionRequest, Unreachable};
 use crate::stanza::{Condition, Stanza, StanzaError};
 use crate::stream::error::{StreamCondition, StreamError};
 

@@ -225,12 +225,8 @@ pub(super) fn traced(trace: Trace, effects: &mut [Effect<Room>]) {
             | Effect::Query(..)
             | Effect::Store(..)
             | Effect::Persist(..)
-            | Effect::DeriveKeys(..)
+            | Effect::Ask(..)
             | Effect::Order(..)
-            | Effect::Broadcast(..)
-            | Effect::Operate(..)
-            | Effect::Gather(..)
-            | Effect::CountOnlineUsers(..)
             | Effect::Connect(_) => {}
         }
     }

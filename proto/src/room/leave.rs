@@ -10,10 +10,9 @@ use super::pending_broadcasts::OccupantUpdate;
 use super::{Change, Room};
 use crate::accounts::references::is_local;
 use crate::hooks::RoomEvent;
-use crate::machine::{Machine, Step};
+use crate::machine::{LostAddresses, Machine, Step};
 use crate::ns;
 use crate::options::Options;
-use crate::session::LostAddresses;
 use crate::stanza::Stanza;
 use crate::xml::{Build, el};
 

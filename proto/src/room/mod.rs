@@ -58,9 +58,8 @@ use crate::hooks::state::StateKind;
 use crate::hooks::{
     FeatureChange, IqAnswer, RoomCx, RoomEvent, RoomFilter, States, Transient, UNANSWERED, Verdict,
 };
-use crate::machine::{Machine, Step, Timestamp};
+use crate::machine::{LostAddresses, Machine, Step, Timestamp};
 use crate::ns;
-use crate::session::LostAddresses;
 use crate::stanza::{IqType, Kind, Stanza};
 use crate::store::{Query, Reply};
 use crate::write_queue::{self, QueueState};
@@ -176,7 +175,7 @@ pub enum Change {
     /// A message in the history was replaced by a tombstone.
     Replaced(HistoryEntry),
     /// A stanza was refused. The change only replicates its idempotency key.
-    Refused(()),
+    InputRecorded,
     /// See [`crate::next`].
     #[cfg(feature = "next-version")]
     Steps(#[serde(with = "crate::wire::VariantSince::<{ crate::wire::NEXT }>")] crate::next::Fragile),
@@ -280,7 +279,7 @@ impl Machine for Room {
             Change::Invited(invitation) => self.invitations.open(invitation),
             Change::InvitationClosed(invitation) => self.invitations.close(&invitation),
             Change::Replaced(past) => self.history.replace(past),
-            Change::Refused(()) => {}
+            Change::InputRecorded => {}
             #[cfg(feature = "next-version")]
             Change::Steps(steps) => self.steps = steps.0,
         }
@@ -322,7 +321,7 @@ impl Room {
         if write_queue::refuses(step.queue, &stanza)
             && (self.config.persistent || step.queue == QueueState::Overfull)
         {
-            self.commit(Change::Refused(()), step);
+            self.commit(Change::InputRecorded, step);
             return step.refuse(&stanza, write_queue::refusal());
         }
         self.unlist_lost_room(step);

@@ -71,7 +71,7 @@ impl Session {
             Change::OfflineRequeued(id) => self.offline.requeue(id),
             Change::Removed => self.reset(),
             // The change only makes sure that both replicas have seen the message.
-            Change::Refused => {}
+            Change::InputRecorded => {}
             #[cfg(feature = "next-version")]
             Change::Steps(steps) => self.steps = steps.0,
         }

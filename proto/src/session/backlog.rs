@@ -103,10 +103,10 @@ impl Session {
 mod tests {
     use super::*;
     use crate::hooks::Features;
-    use crate::machine::{Effect, Machine, Timestamp};
-    use crate::session::{Input, SmEvent};
+    use crate::machine::{Arrival, Effect, Input, Machine, Timestamp};
+    use crate::session::SmEvent;
     use crate::site::link::Cursor;
-    use crate::site::{Arrival, Partition, SiteId};
+    use crate::site::{Partition, SiteId};
     use crate::testing::{World, options, stanza};
 
     #[test]

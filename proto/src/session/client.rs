@@ -63,7 +63,9 @@ impl Session {
             let text = "A request needs an id and a payload.";
             return self.bounce(sid, &stanza, Condition::BadRequest.text(text), step);
         }
-        if let Err(error) = write_queue::check(&stanza, step.queue, || self.commit(Change::Refused, step)) {
+        if let Err(error) =
+            write_queue::check(&stanza, step.queue, || self.commit(Change::InputRecorded, step))
+        {
             return self.bounce(sid, &stanza, error, step);
         }
         let address_kind = self.address_kind(stanza.to.as_ref(), step);
@@ -74,7 +76,7 @@ impl Session {
         if let Err(error) = charged.and_then(|()| self.restrict_guest(&mut stanza, step)) {
             return self.bounce(sid, &stanza, error, step);
         }
-        let mut cx = Cx { address_kind, session: self, sid: Some(sid), step };
+        let mut cx = Cx::new(address_kind, self, Some(sid), step);
         match cx.step.features.filter(Filter::FromClient, &mut cx, &mut stanza) {
             Verdict::Pass => cx.step.features.run_hooks(&mut cx, &Event::Sent(&stanza)),
             Verdict::Drop => return,
@@ -108,7 +110,7 @@ impl Session {
     pub fn send_as_account(&mut self, message: Stanza, step: &mut Step<'_, Self>) {
         let (address_kind, destination) =
             (self.address_kind(message.to.as_ref(), step), self.destination(message.to.as_ref(), step));
-        let mut cx = Cx { address_kind, session: self, sid: None, step };
+        let mut cx = Cx::new(address_kind, self, None, step);
         cx.step.features.run_hooks(&mut cx, &Event::Sent(&message));
         match destination {
             Destination::Own => self.handle_inbound(message, step),

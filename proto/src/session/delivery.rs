@@ -4,7 +4,7 @@ use super::hidden_presence::is_hidden_from;
 use super::{Change, Resource, Session};
 use crate::accounts::{AccountQuery, records};
 use crate::classify::classify;
-use crate::hooks::{AddressKind, Cx, Event, Filter, Responder, Verdict};
+use crate::hooks::{AddressKind, Cx, Delivery, Event, Filter, Responder, Verdict};
 use crate::machine::{Machine, Step, store_error};
 use crate::ns;
 use crate::stanza::{Condition, ErrorType, IqType, Kind, MessageType, PresenceType, Stanza, StanzaError};
@@ -158,15 +158,14 @@ impl Session {
             let error = Condition::ResourceConstraint.text(text).of_type(ErrorType::Wait);
             return self.refuse_message(&stanza, error, step);
         }
-        self.transient.is_later_copy = false;
         let sid = self.sid_of_sender(&stanza);
-        let mut cx = Cx { address_kind: AddressKind::Account, session: self, sid, step };
+        let mut cx = Cx::new(AddressKind::Account, self, sid, step);
         match cx.step.features.filter(Filter::ToAccount, &mut cx, &mut stanza) {
             Verdict::Pass => {}
             Verdict::Drop => return,
             Verdict::Refuse(error) => return step.refuse(&stanza, error),
         }
-        self.transient.is_refused = false;
+        let delivery = cx.delivery;
         let resource = stanza.to.as_ref().and_then(|to| to.resource()).map(|resource| resource.as_str());
         let delivered = match decide_delivery(stanza.kind, self.exists, resource, &self.resources) {
             DeliveryDecision::Deliver(sids) => {
@@ -178,7 +177,7 @@ impl Session {
                 if stanza.kind == Kind::Message(MessageType::Groupchat)
                     && (step.queue != QueueState::Normal || sids.iter().any(is_in_no_room))
                 {
-                    self.commit(Change::Refused, step);
+                    self.commit(Change::InputRecorded, step);
                 }
                 sids.iter().for_each(|sid| self.track_nickname(*sid, &stanza, step));
                 if step.options.sites.is_enabled() && !self.track_presence(&sids, &stanza, step) {
@@ -186,51 +185,48 @@ impl Session {
                 }
                 self.deliver_to_sessions(sids, &stanza, step)
             }
-            DeliveryDecision::StoreOffline => {
-                self.store_offline(stanza.clone(), step);
-                vec![]
-            }
+            DeliveryDecision::StoreOffline => self.store_offline(stanza.clone(), step).then(Vec::new),
             DeliveryDecision::Refuse(_) if matches!(stanza.kind, Kind::Message(_)) => {
                 self.refuse_message(&stanza, recipient_unavailable(), step);
-                vec![]
+                None
             }
             DeliveryDecision::Refuse(condition) => {
                 step.refuse(&stanza, condition);
-                vec![]
+                Some(vec![])
             }
             DeliveryDecision::Drop => {
                 self.handle_response(&stanza, step);
-                vec![]
+                Some(vec![])
             }
             DeliveryDecision::Server => {
                 self.serve(&stanza, step);
-                vec![]
+                Some(vec![])
             }
         };
-        let mut cx = Cx { address_kind: AddressKind::Account, session: self, sid, step };
-        cx.step.features.run_hooks(&mut cx, &Event::Delivered(&stanza, &delivered));
+        let mut cx = Cx::new(AddressKind::Account, self, sid, step);
+        cx.delivery = Delivery { is_refused: delivered.is_none(), ..delivery };
+        cx.step.features.run_hooks(&mut cx, &Event::Delivered(&stanza, &delivered.unwrap_or_default()));
     }
 
     /// Refuses a message that no client received. The `by` attribute names the account, so that a room can distinguish
     /// this error from an error of the client.
     pub(super) fn refuse_message(&mut self, message: &Stanza, error: StanzaError, step: &mut Step<'_, Self>) {
-        self.transient.is_refused = true;
         // If this owner dies, the next owner must not deliver the message to a later session.
         if self.exists {
-            self.commit(Change::Refused, step);
+            self.commit(Change::InputRecorded, step);
         }
         if let Some(error) = message.error_by(&self.address, error) {
             step.route(error);
         }
     }
 
-    /// Delivers a stanza to sessions. Returns the sessions that received it.
+    /// Delivers a stanza to sessions. Returns the sessions that received it, or `None` if it was refused.
     pub(super) fn deliver_to_sessions(
         &mut self,
         sids: Vec<u64>,
         stanza: &Stanza,
         step: &mut Step<'_, Self>,
-    ) -> Vec<u64> {
+    ) -> Option<Vec<u64>> {
         let is_message = matches!(stanza.kind, Kind::Message(_));
         // Stored messages are still there although a reader is available: the former owner died during their delivery.
         if is_message && self.transient.delivery.retry_at.is_none() {
@@ -243,8 +239,7 @@ impl Session {
         let must_wait = self.has_older_messages(step) || is_backlog && self.has_slow_reader(&sids, step);
         let queues = must_wait && classify(stanza).is_for_offline_store() && sids == self.message_receivers();
         if queues && (is_backlog || self.fits_offline_store(stanza, step)) {
-            self.store_offline(stanza.clone(), step);
-            return vec![];
+            return self.store_offline(stanza.clone(), step).then(Vec::new);
         }
         for sid in &sids {
             self.deliver(*sid, stanza.clone(), step);
@@ -253,7 +248,7 @@ impl Session {
         if is_message {
             self.deliver_offline(step);
         }
-        sids
+        Some(sids)
     }
 
     /// Handles a stanza for the account: answers requests, updates subscriptions and answers probes.
@@ -275,7 +270,7 @@ impl Session {
         };
         self.charge_answer(&stanza, step);
         self.transient.windows.note(sid, &stanza, step.now);
-        let mut cx = Cx { address_kind: AddressKind::Account, session: self, sid: Some(sid), step };
+        let mut cx = Cx::new(AddressKind::Account, self, Some(sid), step);
         // This refusal concerns one client only, so the sender is not told.
         if !is_hidden && cx.step.features.filter(Filter::ToClient, &mut cx, &mut stanza) == Verdict::Pass {
             self.write(sid, stanza, step);

@@ -3,9 +3,9 @@
 
 use jid::Jid;
 
-use super::{Change, LostAddresses, Resource, Session};
+use super::{Change, Resource, Session};
 use crate::classify::classify;
-use crate::machine::{Env, Machine, Step};
+use crate::machine::{Env, LostAddresses, Machine, Step};
 use crate::stanza::{Condition, Kind, PresenceType, Stanza};
 use crate::{ns, room};
 

@@ -12,8 +12,7 @@ use crate::stanza::{Condition, Stanza};
 impl Session {
     /// Informs the features about an event, which can concern one client.
     pub(super) fn notify_features(&mut self, sid: Option<u64>, event: &Event<'_>, step: &mut Step<'_, Self>) {
-        step.features
-            .run_hooks(&mut Cx { address_kind: AddressKind::Account, session: self, sid, step }, event);
+        step.features.run_hooks(&mut Cx::new(AddressKind::Account, self, sid, step), event);
     }
 
     /// Answers an IQ to `place`. Results and errors are ignored.
@@ -28,7 +27,7 @@ impl Session {
             return step.refuse(iq, error);
         }
         let sid = self.sid_of_sender(iq);
-        let mut cx = Cx { address_kind, session: self, sid, step };
+        let mut cx = Cx::new(address_kind, self, sid, step);
         let intercepted = cx.step.features.intercept(&mut cx, iq);
         let is_roster =
             address_kind == AddressKind::Account && *payload.ns == *ns::ROSTER && *payload.name == *"query";

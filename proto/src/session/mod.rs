@@ -37,15 +37,13 @@ use std::collections::BTreeMap;
 use jid::{BareJid, Jid};
 use serde::{Deserialize, Serialize};
 
-use crate::accounts::Revocation;
 use crate::accounts::records;
 use crate::hooks::state::StateKind;
 use crate::hooks::{Event, FeatureChange, States};
-use crate::machine::{Machine, SocketId, Step, Timestamp};
+use crate::machine::{Input, Machine, Order, SocketId, Step, Timestamp};
 use crate::pubsub::Nodes;
-use crate::remote_domain::Direction;
 use crate::sm_queue::{Detached, SmQueue, UnackedStanza};
-use crate::stanza::{Stanza, StanzaError};
+use crate::stanza::Stanza;
 use crate::store::{Key, Page, Query, Reply, collection};
 
 pub use negotiation::manage;
@@ -96,137 +94,6 @@ pub struct Session {
     pub(crate) transient: TransientState,
 }
 
-/// The request of an authenticated connection for a session.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub enum SessionRequest {
-    /// A request for a new resource.
-    Bind {
-        /// The resource that the client asked for; the server chooses if `None`.
-        resource: Option<String>,
-        /// The client has logged in by SASL ANONYMOUS: the account ends with the session.
-        anonymous: bool,
-        /// Further requests of the client: its `<bind/>` as text (XEP-0386).
-        inline: Option<Box<str>>,
-    },
-    /// A request to resume a session (XEP-0198 §5).
-    Resume {
-        /// The id from [`ToSocket::Enabled`](crate::machine::ToSocket::Enabled).
-        id: String,
-        /// The client has handled our stanzas up to this number.
-        h: u32,
-    },
-    /// A request of another server's connection, to its [`RemoteDomain`](crate::remote_domain::RemoteDomain).
-    Server(Direction),
-    /// A request of a component's connection, to its [`Component`](crate::component::Component).
-    Component,
-}
-
-/// An input of an entity. A new variant goes before those that never cross links, because serde numbers these differently.
-#[derive(Clone, Serialize, Deserialize)]
-pub enum Input {
-    /// A socket has logged in and wants a session.
-    Login {
-        /// The connection.
-        socket: SocketId,
-        /// The session.
-        request: SessionRequest,
-        /// Another connection holds the requested session. The requesting connection was informed and has confirmed
-        /// that it still exists ([`ToSocket::HeldBy`](crate::machine::ToSocket::HeldBy)).
-        instead_of: Option<SocketId>,
-    },
-    /// A client of this account sent a stanza. `from` is not set yet.
-    Client {
-        /// The session.
-        sid: u64,
-        /// The stanza.
-        stanza: Stanza,
-    },
-    /// An event of stream management (XEP-0198) or client state.
-    SmEvent {
-        /// The session.
-        sid: u64,
-        /// The connection.
-        socket: SocketId,
-        /// The event.
-        event: SmEvent,
-    },
-    /// The owner of this account has died, but the connection has not. It continues with the new owner.
-    Reattach {
-        /// The session.
-        sid: u64,
-        /// The connection.
-        socket: SocketId,
-        /// The number of the last stanza that the connection has written, if its stream is managed.
-        last_written: Option<u32>,
-    },
-    /// A connection is closed.
-    Closed {
-        /// The connection.
-        socket: SocketId,
-        /// Whether the client may resume its session.
-        resumable: bool,
-    },
-    /// A stanza has arrived for this account or one of its resources.
-    Stanza(Stanza),
-    /// An order of an administrator, or of another account's session.
-    Order(Order),
-    /// All connections of this node are lost.
-    #[serde(skip)]
-    NodeLost(u64),
-    /// The sessions of these accounts, and these rooms, were lost with their nodes.
-    #[serde(skip)]
-    AddressesLost(LostAddresses),
-    /// The last node of the cluster stops, or the domain has become inactive.
-    #[serde(skip)]
-    Shutdown,
-    /// The node has read a change of the shared groups that can concern this entity.
-    #[serde(skip)]
-    GroupsChanged,
-    /// A step of the repair after a cut from another site.
-    #[serde(skip)]
-    Repair(crate::site::repair::Repair),
-}
-
-/// Tells whether the session of an account, or a room, is lost.
-pub type LostAddresses = std::sync::Arc<dyn Fn(&BareJid) -> bool + Send + Sync>;
-
-/// Orders for an entity.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Order {
-    /// The account was removed: close every stream and forget it.
-    Remove,
-    /// Close every stream with `<not-authorized/>`.
-    EndStreams,
-    /// Close the stream of this resource, if it is bound.
-    EndResource(Box<str>),
-    /// The server of this remote domain cannot be reached.
-    Unreachable(Unreachable),
-    /// Clients have lost their access: end their sessions and their push registrations.
-    Revoke(Revocation),
-    /// This other account was removed: remove it from the roster and from all nodes.
-    Forget(BareJid),
-    /// This device has invalidated its token to log out (XEP-0484 §3.6): end its push registrations.
-    LogOut(String),
-    /// An input for the outbox of a log to another site.
-    Log(Box<crate::site::outbox::Input>),
-    /// The account moves to another site: end all sessions, so that the clients log in there.
-    Relocate,
-    /// The archive of the account or room can exceed a limit: remove its oldest messages.
-    CheckArchive,
-    /// See [`crate::next`].
-    #[cfg(feature = "next-version")]
-    Steps(#[serde(with = "crate::wire::VariantSince::<{ crate::wire::NEXT }>")] u64),
-}
-
-/// Why a remote domain cannot be reached.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Unreachable {
-    /// The hosted domain that tried to connect.
-    pub from: Box<str>,
-    /// The error for the senders of waiting stanzas.
-    pub error: StanzaError,
-}
-
 /// Records of a session's log. Variants are only appended.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Change {
@@ -273,7 +140,7 @@ pub enum Change {
     /// The account was removed.
     Removed,
     /// A message was refused, or reached a client that did not expect it. The change only replicates its idempotency key.
-    Refused,
+    InputRecorded,
     /// A message was archived under this id.
     Archived(u64),
     /// The state of a feature for the account has changed.
@@ -310,7 +177,6 @@ pub(crate) fn state_kinds() -> Vec<StateKind> {
 impl Machine for Session {
     type Input = Input;
     type Change = Change;
-    const IS_ACCOUNT: bool = true;
 
     fn load(address: &BareJid) -> Vec<Query> {
         let key = |collection| Key::new(collection, address.as_str());
@@ -362,7 +228,6 @@ impl Machine for Session {
     fn handle(&mut self, input: Input, step: &mut Step<'_, Self>) {
         let first = step.out.effects.len();
         self.transient.share = None;
-        self.transient.archived = None;
         self.notice_groups(step);
         let is_stanza_of_client =
             matches!(input, Input::Client { .. } | Input::SmEvent { event: SmEvent::Stanza(..), .. });
@@ -394,7 +259,7 @@ impl Machine for Session {
                 let archive = Key::new(collection::ARCHIVE, self.address.as_str());
                 crate::archive::check_limits(self, archive, step);
             }
-            Input::Order(Order::Unreachable(_) | Order::Log(_) | Order::CheckArchive) => {}
+            Input::Order(Order::Unreachable(_) | Order::CheckArchive) | Input::Outbox(_) => {}
             #[cfg(feature = "next-version")]
             Input::Order(Order::Steps(_)) => {}
         }

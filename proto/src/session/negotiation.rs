@@ -61,7 +61,7 @@ impl Session {
         let mut bound = el("bound", ns::BIND2).children_of(is_known.then(|| archive::metadata_element(ends)));
         let requests = xml::parse(requests.as_bytes());
         for request in requests.iter().flat_map(Element::children) {
-            let mut cx = Cx { address_kind: AddressKind::Account, session: self, sid: Some(sid), step };
+            let mut cx = Cx::new(AddressKind::Account, self, Some(sid), step);
             bound = bound.children_of(cx.step.features.handle_inline_bind(&mut cx, request));
         }
         if let Some((first, last)) = ends {

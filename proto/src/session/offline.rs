@@ -96,15 +96,15 @@ pub(super) fn newest_id(page: &Reply) -> u64 {
 }
 
 impl Session {
-    /// Stores a message for an absent user.
-    pub(super) fn store_offline(&mut self, mut stanza: Stanza, step: &mut Step<'_, Self>) {
+    /// Stores a message for an absent user. Returns `false` if the message was refused.
+    pub(super) fn store_offline(&mut self, mut stanza: Stanza, step: &mut Step<'_, Self>) -> bool {
         let class = classify(&stanza);
         if !class.is_for_offline_store() {
             // A lost chat state needs no error. The sender of any other message is told (RFC 6121 §8.5.2.2.1).
             if !class.may_be_discarded() {
                 self.refuse_message(&stanza, recipient_unavailable(), step);
             }
-            return;
+            return class.may_be_discarded();
         }
         let domain = self.address.domain();
         // A message that returns from a disconnected client has a time stamp already.
@@ -129,17 +129,21 @@ impl Session {
         }
         self.transient.delivery.unwritten.push_back((id, stanza));
         step.persist_then(writes, move |session, step| session.offline_written(id, step));
+        true
     }
 
     /// The offline store is full. An archived message is accepted, because the user finds it in the archive.
-    fn overflow(&mut self, message: &Stanza, is_new: bool, step: &mut Step<'_, Self>) {
+    /// Returns `false` if the message was refused.
+    fn overflow(&mut self, message: &Stanza, is_new: bool, step: &mut Step<'_, Self>) -> bool {
         let Some(id) = archive::id_in(message, &self.address) else {
             let text = "This message was not delivered: the recipient is offline, and has too many offline messages.";
-            return self.refuse_message(message, Condition::ServiceUnavailable.text(text), step);
+            self.refuse_message(message, Condition::ServiceUnavailable.text(text), step);
+            return false;
         };
         if is_new {
             self.notify_features(None, &Event::StoredOffline(message, id), step);
         }
+        true
     }
 
     pub(super) fn offline_key(&self) -> Key {

@@ -27,7 +27,7 @@ const UNREADABLE_MILLIS_MAX: u64 = 20_000;
 
 /// The state of a delivery. It is not replicated: another owner determines it again.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Delivery {
+pub(super) struct OfflineDelivery {
     /// A delivery is in progress: newer messages wait behind it.
     is_active: bool,
     /// The next page is taken from `unwritten` at the end of this step.
@@ -50,7 +50,7 @@ pub(super) struct Delivery {
     pub(super) id: u64,
 }
 
-impl Delivery {
+impl OfflineDelivery {
     /// The time of the next query after a failed one.
     pub(super) fn timer(&self) -> Option<Timestamp> {
         self.retry_at.filter(|_| !self.is_active)

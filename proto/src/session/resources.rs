@@ -4,10 +4,10 @@ use jid::{FullJid, Jid};
 use serde::{Deserialize, Serialize};
 
 use super::pacing::belongs_to;
-use super::{Change, Session, SessionRequest, stream_management};
+use super::{Change, Session, stream_management};
 use crate::accounts::AccountQuery;
 use crate::hooks::{Event, States};
-use crate::machine::{Env, Machine, SocketId, Step, ToSocket, store_error};
+use crate::machine::{Env, Machine, SessionRequest, SocketId, Step, ToSocket, store_error};
 use crate::pubsub::Nodes;
 use crate::sm_queue::{SmQueue, is_ahead};
 use crate::stanza::{Condition, Stanza, StanzaError};

@@ -4,13 +4,13 @@
 use super::Session;
 use super::budget::Budget;
 use super::daily_quota::UnstoredUsage;
-use super::offline_delivery::Delivery;
+use super::offline_delivery::OfflineDelivery;
 use super::pacing::Windows;
 use super::shared_groups::GroupProgress;
 use super::unacked::SharedDelivery;
 use crate::archive;
 use crate::hooks::{Requests, Transient};
-use crate::machine::{Effect, Step, Timestamp};
+use crate::machine::{Effect, Step, Then, Timestamp};
 use crate::stanza::Stanza;
 
 /// Operations in progress. They are not part of the account's state, so replicas do not have them.
@@ -25,7 +25,7 @@ pub(crate) struct TransientState {
     /// The usage of the daily quota that is not stored yet.
     pub(super) unstored: UnstoredUsage,
     /// The delivery of stored messages.
-    pub(super) delivery: Delivery,
+    pub(super) delivery: OfflineDelivery,
     /// The open probes, joins and queries of clients.
     pub(super) windows: Windows,
     /// The progress in following the shared groups.
@@ -34,12 +34,6 @@ pub(crate) struct TransientState {
     pub(super) share: Option<SharedDelivery>,
     /// Sessions whose queue exceeds its limit. They end with this step.
     pub(super) overflowing: Vec<u64>,
-    /// The id of the current message in the account's archive.
-    pub(super) archived: Option<u64>,
-    /// Whether the current message was refused.
-    pub(super) is_refused: bool,
-    /// Whether the current message is a copy of one that another client already got.
-    pub(super) is_later_copy: bool,
     /// Whether the machine comes from the store and has not finished its first input. The load began after that input was sent.
     pub(super) is_just_loaded: bool,
     /// The state of features that is not replicated.
@@ -57,9 +51,6 @@ impl Session {
         self.transient.event_last
     }
 }
-
-/// The continuation of an answer: [`crate::machine::OnReply`] or [`crate::machine::OnDerived`].
-type Continuation<A> = Box<dyn FnOnce(&mut Session, A, &mut Step<'_, Session>) + Send>;
 
 impl TransientState {
     /// Whether messages may be in the process of being stored.
@@ -81,31 +72,6 @@ impl Session {
         &mut self.transient.features
     }
 
-    /// The id of the current message in the account's archive, if it was archived.
-    pub fn just_archived(&self) -> Option<u64> {
-        self.transient.archived
-    }
-
-    /// Whether the message of [`Event::Delivered`](crate::hooks::Event::Delivered) was returned to its sender.
-    pub fn just_refused(&self) -> bool {
-        self.transient.is_refused
-    }
-
-    /// Whether the sender has already sent the current message to another client of the account.
-    pub fn is_later_copy(&self) -> bool {
-        self.transient.is_later_copy
-    }
-
-    /// Records that the sender has already sent the current message to another client of the account.
-    pub fn note_later_copy(&mut self) {
-        self.transient.is_later_copy = true;
-    }
-
-    /// Stores the id of the current message in the archive.
-    pub fn note_archived(&mut self, id: u64) {
-        self.transient.archived = Some(id);
-    }
-
     /// Ends a step whose effects start at index `first`: charges broadcasts, delivers local answers and counts pending queries.
     pub(super) fn finish_step(&mut self, first: usize, step: &mut Step<'_, Self>) {
         self.deliver_unwritten(step);
@@ -115,13 +81,7 @@ impl Session {
             Effect::Route(stanza) => self.sid_of_answered(stanza).is_none(),
             Effect::Fanout { .. } | Effect::Socket(..) | Effect::Order(..) | Effect::Connect(_) => true,
             Effect::Persist(_, then) => then.is_none(),
-            Effect::Query(..)
-            | Effect::Store(..)
-            | Effect::DeriveKeys(..)
-            | Effect::Broadcast(..)
-            | Effect::Operate(..)
-            | Effect::Gather(..)
-            | Effect::CountOnlineUsers(..) => false,
+            Effect::Query(..) | Effect::Store(..) | Effect::Ask(..) => false,
         };
         if step.out.effects[first..].iter().all(is_plain) {
             return;
@@ -138,13 +98,7 @@ impl Session {
                 Effect::Query(query, then) => Effect::Query(query, self.counted(then)),
                 Effect::Store(writes, then) => Effect::Store(writes, self.counted(then)),
                 Effect::Persist(writes, then) => Effect::Persist(writes, then.map(|then| self.counted(then))),
-                Effect::DeriveKeys(password, then) => Effect::DeriveKeys(password, self.counted(then)),
-                Effect::Broadcast(what, then) => Effect::Broadcast(what, self.counted(then)),
-                Effect::Operate(account, what, then) => Effect::Operate(account, what, self.counted(then)),
-                Effect::Gather(read, then) => Effect::Gather(read, self.counted(then)),
-                Effect::CountOnlineUsers(domain, then) => {
-                    Effect::CountOnlineUsers(domain, self.counted(then))
-                }
+                Effect::Ask(ask, then) => Effect::Ask(ask, self.counted(then)),
                 effect @ (Effect::Fanout { .. }
                 | Effect::Socket(..)
                 | Effect::Order(..)
@@ -162,7 +116,7 @@ impl Session {
     }
 
     /// Counts a query until it is answered, and ends the step that the answer causes.
-    fn counted<A: 'static>(&mut self, then: Continuation<A>) -> Continuation<A> {
+    fn counted<A: 'static>(&mut self, then: Then<Self, A>) -> Then<Self, A> {
         self.transient.pending_queries += 1;
         Box::new(move |session, answer, step| {
             session.transient.pending_queries = session.transient.pending_queries.saturating_sub(1);

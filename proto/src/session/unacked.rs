@@ -185,7 +185,7 @@ impl Session {
                     session.deliver_to_sessions(sids, &stanza, step)
                 });
             }
-            DeliveryDecision::StoreOffline => self.store_offline(stanza, step),
+            DeliveryDecision::StoreOffline => _ = self.store_offline(stanza, step),
             DeliveryDecision::Refuse(_) => self.refuse_message(&stanza, recipient_unavailable(), step),
             DeliveryDecision::Drop | DeliveryDecision::Server => {}
         }

@@ -9,9 +9,8 @@ use jid::{BareJid, Jid};
 use serde::{Deserialize, Serialize};
 
 use super::SiteId;
-use crate::machine::Timestamp;
+use crate::machine::{Order, Timestamp};
 use crate::options::Options;
-use crate::session::Order;
 use crate::stanza::{Condition, ErrorType, Facts, Kind, MessageType, PresenceType, Stanza, StanzaError};
 use crate::store::{Key, Write, collection};
 use crate::xml::{Build, el};
@@ -273,9 +272,7 @@ impl Content {
 
     /// Reads the content of an entry. `None`: it is damaged, or only a newer version knows it.
     pub fn decode(json: &[u8]) -> Option<Self> {
-        let content = serde_json::from_slice(json).ok()?;
-        // An outbox takes orders only from its own site.
-        (!matches!(content, Self::Order { order: Order::Log(_), .. })).then_some(content)
+        serde_json::from_slice(json).ok()
     }
 
     /// The stanza, if the content has one.

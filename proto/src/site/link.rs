@@ -64,21 +64,6 @@ impl Cursor {
     }
 }
 
-/// The entry that has brought an input from another site.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Arrival {
-    /// The sending site.
-    pub site: SiteId,
-    /// The partition.
-    pub partition: Partition,
-    /// The id of the entry.
-    pub cursor: Cursor,
-    /// When the entry was written, by the clock of this site.
-    pub written_at: Timestamp,
-    /// The entry has waited, so many more can follow faster than their senders wrote them.
-    pub is_backlog: bool,
-}
-
 /// A frame of an inbox, as JSON.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]

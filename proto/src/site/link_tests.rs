@@ -5,10 +5,10 @@ use std::time::Duration;
 use super::entry::{Class, Content, Header};
 use super::inbox::{self, Inbox, OVERDUE_AFTER, OVERTAKE_AFTER, Received};
 use super::link::{Batch, Cursor, TransitTime};
-use super::{Arrival, Partition, Site, SiteId, SiteTable, receipts};
-use crate::machine::{Effect, Timestamp};
+use super::{Partition, Site, SiteId, SiteTable, receipts};
+use crate::machine::{Arrival, Effect, Timestamp};
 use crate::options::Options;
-use crate::session::{Order, Session};
+use crate::session::Session;
 use crate::stanza::Trace;
 use crate::store::{Key, Query, Reply, Write, collection};
 use crate::testing::{MemoryStore, options, stanza};
@@ -69,9 +69,7 @@ fn the_format_of_entries_is_fixed_and_tolerates_additions() {
     let newer = newer.replace(r#""class":"message""#, r#""class":"new""#);
     let (header, content) = Header::split(newer.as_bytes()).unwrap();
     assert_eq!((header.class, Content::decode(content)), (Class::Reserved, Some(chat("a"))));
-    let order = Order::Log(Box::new(super::outbox::Input::Confirmed(9)));
-    let forged = Content::Order { to: super::outbox::address(TOKYO, Partition(0)), order }.encode();
-    for bad in [&json.replace("</body>", ""), &json.replace("juliet@", "@"), r#"{"new":1}"#, "", &forged] {
+    for bad in [&json.replace("</body>", ""), &json.replace("juliet@", "@"), r#"{"new":1}"#, ""] {
         assert_eq!(Content::decode(bad.as_bytes()), None, "{bad}");
     }
 }

@@ -26,7 +26,7 @@ use arc_swap::ArcSwapOption;
 use serde::{Deserialize, Serialize};
 
 pub use self::homes::{HomeRegistry, Location};
-pub use self::link::{Arrival, LinkLimits};
+pub use self::link::LinkLimits;
 pub use self::table::{Site, SiteTable};
 
 /// The maximum number of sites, including removed ones.

@@ -11,7 +11,7 @@ use super::SiteId;
 use super::homes::HomeRecord;
 use super::trust::Senders;
 use crate::accounts::AccountQuery;
-use crate::machine::{Effect, Machine, Read, Step};
+use crate::machine::{Ask, Machine, Read, Step};
 use crate::ns;
 use crate::options::Options;
 use crate::store::{Collection, Query, Reply, StoreError, collection};
@@ -46,9 +46,6 @@ pub struct Gathered {
     /// The names of the sites whose part is missing.
     pub unanswered: Vec<String>,
 }
-
-/// Continues with the answer of all sites. Only a failure of the own store, or of the one site that has the data, is an error.
-pub type OnGathered<M> = Box<dyn FnOnce(&mut M, Result<Gathered, StoreError>, &mut Step<'_, M>) + Send>;
 
 /// A [`Reply`] on a link between sites. Values are in base64.
 #[derive(Debug, Serialize, Deserialize)]
@@ -169,9 +166,8 @@ impl<M: Machine> Step<'_, M> {
     where
         F: FnOnce(&mut M, Result<Gathered, StoreError>, &mut Step<'_, M>) + Send + 'static,
     {
-        let (read, then): (Read, OnGathered<M>) = (read.into(), Box::new(then));
         if options.sites.is_enabled() {
-            return self.out.effects.push(Effect::Gather(Box::new(read), then));
+            return self.ask(|to| Ask::Gather(read.into(), to), then);
         }
         self.query(read, |machine, reply, step| then(machine, reply.map(Gathered::from), step));
     }

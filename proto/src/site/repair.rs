@@ -10,9 +10,8 @@
 use jid::Jid;
 
 use super::{Location, SiteId};
-use crate::machine::{Env, Timestamp};
+use crate::machine::{Env, LostAddresses, Timestamp};
 use crate::options::Options;
-use crate::session::LostAddresses;
 use crate::stanza::{Kind, PresenceType, Stanza};
 
 /// The time in which another site must repeat the presence of a doubted client, in milliseconds.

@@ -7,8 +7,8 @@ use jid::{BareJid, Jid};
 use super::SiteId;
 use super::entry::{Content, is_account};
 use super::homes::{HomeEntry, HomeState};
+use crate::machine::Order;
 use crate::options::{HostKind, Options};
-use crate::session::Order;
 use crate::stanza::{IqType, Kind, MessageType, PresenceType, Stanza};
 
 /// The sites that may send a request or a notice. The primary site may send everything.
@@ -103,7 +103,7 @@ impl Options {
         match content {
             _ if self.trusts(from) => true,
             Content::Notice { .. } | Content::Empty => true,
-            Content::Order { order: Order::Remove | Order::Log(_), .. } => false,
+            Content::Order { order: Order::Remove, .. } => false,
             Content::Order { to, .. } => has_moved(to) && !self.has_role(to),
             Content::Stanza(stanza) | Content::Fanout { stanza, .. } => {
                 stanza.from.as_ref().is_some_and(|sender| self.home(sender) == from)

@@ -4,10 +4,9 @@ use jid::{BareJid, FullJid, Jid};
 
 use super::framing::{Framing, Output};
 use super::{Effect, Peer, Profile, State, Stream, StreamCondition, StreamError, websocket};
-use crate::machine::Env;
+use crate::machine::{Env, SessionRequest};
 use crate::ns;
 use crate::sasl::device_passwords;
-use crate::session::SessionRequest;
 use crate::stanza::{Condition, ErrorType, IqType, Kind, Stanza, StanzaError};
 use crate::xml::{Build, el};
 

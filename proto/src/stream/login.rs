@@ -10,7 +10,7 @@ use super::framing::Output;
 use super::inline::InlineRequests;
 use super::relay::with_initial_response;
 use super::{AuthenticatedClient, Channel, Effect, Input, Peer, State, Stream, StreamCondition, StreamError};
-use crate::machine::Env;
+use crate::machine::{Env, SessionRequest};
 use crate::ns;
 use crate::options::Domain;
 use crate::sasl::bearer::BearerError;
@@ -18,7 +18,6 @@ use crate::sasl::device_passwords::VISITING;
 use crate::sasl::upgrade::Upgrade;
 use crate::sasl::verifier::{Verifier, VerifierQuery, WantedVerifier};
 use crate::sasl::{Credentials, Exchange, Failure, Mechanism, Refusal, SaslContext, Step, account_named};
-use crate::session::SessionRequest;
 use crate::xml::{Build, el};
 
 /// How a client has tried to log in.

@@ -39,13 +39,13 @@ pub use muster_xml::stream::Profile;
 pub use register::Registrant;
 
 use crate::invitations::Token;
-use crate::machine::Resumption;
+use crate::machine::{Resumption, SessionRequest};
 use crate::sasl::bearer::{BearerCheck, BearerVerdict};
 use crate::sasl::tokens::ClientTokens;
 use crate::sasl::upgrade::NewKeys;
 use crate::sasl::verifier::{Verifier, VerifierQuery};
 use crate::sasl::{Credentials, Derivation, Derived, PasswordCheck, Refusal};
-use crate::session::{SessionRequest, SmEvent};
+use crate::session::SmEvent;
 use crate::stanza::{Condition, Kind, Stanza, StanzaError};
 use crate::store::StoreError;
 use crate::xml::reader::Reader;
@@ -156,7 +156,7 @@ pub enum Effect {
         tokens: Option<ClientTokens>,
     },
     /// Send an order to the session of this account.
-    Order(BareJid, crate::session::Order),
+    Order(BareJid, crate::machine::Order),
     /// Add keys to the stored credentials, unless the password has changed ([`NewKeys::add_to`]). Answer with
     /// [`Input::KeysSaved`].
     SaveKeys {

@@ -12,7 +12,7 @@ use super::store::MemoryStore;
 use super::{Event, World};
 use crate::accounts::{AccountEnvironment, Change, Message, Operation, Outcome, stored};
 use crate::groups::{self, Affected, GroupId};
-use crate::machine::Timestamp;
+use crate::machine::{Input, Timestamp};
 use crate::options::Options;
 use crate::sasl::Credentials;
 use crate::site::SiteId;
@@ -53,7 +53,7 @@ impl World {
             None => finish(groups::reload_all(&self.host(), &mut affected)),
         };
         let accounts = affected.accounts().into_iter().filter(|it| self.sessions.contains_key(*it));
-        self.events.extend(accounts.map(|it| Event::Session(it.clone(), session::Input::GroupsChanged)));
+        self.events.extend(accounts.map(|it| Event::Session(it.clone(), Input::GroupsChanged)));
         let rooms = affected.rooms.iter().filter(|it| self.rooms.contains_key(*it));
         self.events.extend(rooms.map(|it| Event::Room(it.clone(), room::Input::GroupsChanged)));
         self.run();

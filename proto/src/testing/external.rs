@@ -7,9 +7,8 @@ use jid::BareJid;
 use super::{Client, Replicated, World, counted, env, load};
 use crate::component::Component;
 use crate::external::{ExternalDomain, Protocol};
-use crate::machine::{Effect, Machine, Timestamp};
+use crate::machine::{Effect, Input, Machine, SessionRequest, Timestamp};
 use crate::remote_domain::{Direction, RemoteDomain};
-use crate::session::{Input, SessionRequest};
 
 type Machines<M> = BTreeMap<BareJid, Replicated<M>>;
 

@@ -5,7 +5,7 @@ use std::iter::repeat;
 use jid::BareJid;
 
 use super::{Client, Event, Socket, World};
-use crate::machine::{Machine, Resumption, SocketId, Timestamp, ToSocket};
+use crate::machine::{self, Machine, Resumption, SocketId, Timestamp, ToSocket};
 use crate::pubsub::PubsubNode;
 use crate::session::{self, SmEvent};
 
@@ -52,7 +52,7 @@ impl World {
     /// A client that has just logged in requests to resume a session; see [`World::resumed`] for the result.
     pub fn resumes(&mut self, account: &str, id: &str, h: u32) -> Client {
         let account = BareJid::new(account).expect("the test's JID is valid");
-        self.request_session(&account, session::SessionRequest::Resume { id: id.to_owned(), h })
+        self.request_session(&account, machine::SessionRequest::Resume { id: id.to_owned(), h })
     }
 
     /// The result of the resumption. The error contains the number of handled stanzas if it is known.
@@ -66,7 +66,7 @@ impl World {
         let (Some(account), Some((sid, _))) = (socket.address.clone(), &socket.bound) else {
             panic!("{client:?} is not bound");
         };
-        let input = session::Input::SmEvent { sid: *sid, socket: client.socket(), event };
+        let input = machine::Input::SmEvent { sid: *sid, socket: client.socket(), event };
         self.run_event(Event::Session(account, input));
     }
 
@@ -98,7 +98,7 @@ impl World {
                 let (Some(account), Some(request)) = (socket.address.clone(), socket.request.clone()) else {
                     return;
                 };
-                let input = session::Input::Login { socket: socket_id, request, instead_of: Some(*holder) };
+                let input = machine::Input::Login { socket: socket_id, request, instead_of: Some(*holder) };
                 return self.events.push_back(Event::Session(account, input));
             }
             // The client reads at once. A managed client acknowledges when the test requests it.
@@ -109,7 +109,7 @@ impl World {
                 };
                 if !socket.is_slow {
                     let event = session::SmEvent::Written(*id);
-                    let input = session::Input::SmEvent { sid: *sid, socket: socket_id, event };
+                    let input = machine::Input::SmEvent { sid: *sid, socket: socket_id, event };
                     return self.events.push_back(Event::Session(account.clone(), input));
                 }
             }

@@ -13,6 +13,7 @@ mod services;
 mod steps;
 mod store;
 
+use std::any::TypeId;
 use std::collections::{BTreeMap, VecDeque};
 
 use jid::{BareJid, FullJid, Jid};
@@ -24,13 +25,13 @@ pub use self::store::{MemoryStore, QueryCost};
 use crate::hooks::{Feature, Features};
 use crate::host::Host;
 use crate::machine::{
-    Connect, Effect, Env, Machine, OnDerived, OnPersisted, OnReply, Resumption, SocketId, Step, Timestamp,
-    ToSocket,
+    self, Connect, Effect, Env, LostAddresses, Machine, OnPersisted, OnReply, Order, Resumption, SocketId,
+    Step, Timestamp, ToSocket,
 };
 use crate::options::Options;
 use crate::pubsub::PubsubNode;
 use crate::room::{self, Room};
-use crate::session::{self, LostAddresses, Order, Session};
+use crate::session::{self, Session};
 use crate::stanza::{Kind, PresenceType, Stanza, StanzaError};
 use crate::store::{Reply, StoreError, Write, collection};
 use crate::stream::StreamError;
@@ -75,7 +76,7 @@ pub struct World {
 struct Socket {
     address: Option<BareJid>,
     /// The request that opened its session.
-    request: Option<session::SessionRequest>,
+    request: Option<machine::SessionRequest>,
     bound: Option<(u64, FullJid)>,
     inbox: Vec<ToSocket>,
     counted: Option<SmCounts>,
@@ -88,7 +89,7 @@ struct Socket {
 
 /// The next event.
 enum Event {
-    Session(BareJid, session::Input),
+    Session(BareJid, machine::Input),
     Room(BareJid, room::Input),
     Service(Box<dyn FnOnce(&mut World) + Send>),
     SessionTimer(BareJid),
@@ -99,12 +100,11 @@ enum Event {
     RoomPersisted(BareJid, OnPersisted<Room>),
     RoomThen(BareJid, OnReply<Room>, Result<Reply, StoreError>),
     SessionStep(BareJid, services::Continuation<Session>),
-    RoomDerived(BareJid, OnDerived<Room>, Box<str>),
 }
 
 /// The session and the number of a managed client's stanza.
-fn counted(input: &session::Input) -> Option<(u64, u32)> {
-    let session::Input::SmEvent { sid, event, .. } = input else { return None };
+fn counted(input: &machine::Input) -> Option<(u64, u32)> {
+    let machine::Input::SmEvent { sid, event, .. } = input else { return None };
     let (session::SmEvent::Stanza(number, _) | session::SmEvent::Answered(number, _)) = event else {
         return None;
     };
@@ -174,7 +174,7 @@ impl World {
     /// Requests a resource; see [`World::refused`] for a refusal.
     pub fn connect(&mut self, account: &BareJid, resource: Option<&str>, anonymous: bool) -> Client {
         let resource = resource.map(ToOwned::to_owned);
-        self.request_session(account, session::SessionRequest::Bind { resource, anonymous, inline: None })
+        self.request_session(account, machine::SessionRequest::Bind { resource, anonymous, inline: None })
     }
 
     /// The client sends a stanza.
@@ -193,7 +193,7 @@ impl World {
             let word = session::SmEvent::Stanza(counted.sent, stanza);
             return self.handle_sm_event(client, word);
         }
-        let input = session::Input::Client { sid: *sid, stanza };
+        let input = machine::Input::Client { sid: *sid, stanza };
         self.run_event(Event::Session(account, input));
     }
 
@@ -232,7 +232,7 @@ impl World {
     fn close(&mut self, client: Client, resumable: bool) {
         let socket = &mut self.sockets[client.0];
         if let (Some(account), Some(_)) = (socket.address.clone(), socket.bound.take()) {
-            let input = session::Input::Closed { socket: client.socket(), resumable };
+            let input = machine::Input::Closed { socket: client.socket(), resumable };
             self.run_event(Event::Session(account, input));
         }
     }
@@ -265,7 +265,7 @@ impl World {
     }
 
     /// Passes an input to the session of an account.
-    pub fn session_input(&mut self, account: &str, input: session::Input) {
+    pub fn session_input(&mut self, account: &str, input: machine::Input) {
         self.run_event(Event::Session(BareJid::new(account).expect("the test's JID is valid"), input));
     }
 
@@ -286,7 +286,7 @@ impl World {
         self.lose_silently(&*lost);
         for address in self.sessions.keys() {
             self.events
-                .push_back(Event::Session(address.clone(), session::Input::AddressesLost(lost.clone())));
+                .push_back(Event::Session(address.clone(), machine::Input::AddressesLost(lost.clone())));
         }
         for address in self.rooms.keys() {
             self.events.push_back(Event::Room(address.clone(), room::Input::AddressesLost(lost.clone())));
@@ -353,7 +353,7 @@ impl World {
         self.answers.as_mut().unwrap_or(&mut self.events).push_back(event);
     }
 
-    fn pubsub_input(&mut self, node: BareJid, input: session::Input) {
+    fn pubsub_input(&mut self, node: BareJid, input: machine::Input) {
         self.events.push_back(services::event(
             |world| &mut world.pubsub_nodes,
             &node,
@@ -364,12 +364,12 @@ impl World {
 
     fn order(&mut self, account: BareJid, order: Order) {
         if let Some(node) = PubsubNode::entity_for(&account, None, &self.options) {
-            return self.pubsub_input(node, session::Input::Order(order));
+            return self.pubsub_input(node, machine::Input::Order(order));
         }
         if order == Order::CheckArchive && self.options.conference(account.domain().as_str()).is_some() {
             return self.events.push_back(Event::Room(account, room::Input::CheckArchive));
         }
-        self.events.push_back(Event::Session(account, session::Input::Order(order)));
+        self.events.push_back(Event::Session(account, machine::Input::Order(order)));
     }
 
     fn fanout(&mut self, stanza: &Stanza, to: Vec<Jid>) {
@@ -383,7 +383,7 @@ impl World {
         assert!(stanza.from.is_some(), "a routed stanza says who sent it: {stanza:?}");
         let Some(to) = stanza.to.clone() else { panic!("a routed stanza says where it goes: {stanza:?}") };
         if let Some(node) = PubsubNode::entity_for(&to, Some(&stanza), &self.options) {
-            return self.pubsub_input(node, session::Input::Stanza(stanza));
+            return self.pubsub_input(node, machine::Input::Stanza(stanza));
         }
         let domain = to.domain().as_str();
         if self.options.is_host_address(&to) {
@@ -398,18 +398,18 @@ impl World {
         } else if to.node().is_some() && self.options.conference(domain).is_some() {
             self.events.push_back(Event::Room(to.to_bare(), room::Input::Stanza(stanza)));
         } else if self.options.remote(domain).is_some() {
-            self.events.push_back(Event::Session(to.to_domain(), session::Input::Stanza(stanza)));
+            self.events.push_back(Event::Session(to.to_domain(), machine::Input::Stanza(stanza)));
         } else {
             self.outside.push(stanza);
         }
     }
 
     /// A client that has just logged in requests a session.
-    pub fn request_session(&mut self, account: &BareJid, request: session::SessionRequest) -> Client {
+    pub fn request_session(&mut self, account: &BareJid, request: machine::SessionRequest) -> Client {
         let client = Client(self.sockets.len());
         let address = Some(account.clone());
         self.sockets.push(Socket { address, request: Some(request.clone()), ..Socket::default() });
-        let input = session::Input::Login { socket: client.socket(), request, instead_of: None };
+        let input = machine::Input::Login { socket: client.socket(), request, instead_of: None };
         self.run_event(Event::Session(account.clone(), input));
         client
     }
@@ -429,7 +429,8 @@ fn env<'a>(random: &mut u64, now: Timestamp, options: &'a Options, features: &'a
 }
 
 fn load<M: Machine>(store: &MemoryStore, address: &BareJid) -> Replicated<M> {
-    let account = M::IS_ACCOUNT.then(|| crate::accounts::stored::look_up(address));
+    let is_account = TypeId::of::<M>() == TypeId::of::<Session>();
+    let account = is_account.then(|| crate::accounts::stored::look_up(address));
     let queries = account.into_iter().chain(M::load(address));
     let replies = queries.map(|query| store.query(&query)).collect::<Result<Vec<_>, _>>();
     Replicated::new(

@@ -2,23 +2,25 @@
 
 use jid::BareJid;
 
-use super::services::Continuation;
-use super::{Event, Replicated, World};
-use crate::machine::Step;
+use super::{Event, Replicated, World, derive};
+use crate::machine::{Answer, Ask, Input};
 use crate::runtime_settings::{NodeBroadcast, OnlineUsers};
-use crate::session::{Input, Session, Unloaded};
+use crate::session::Unloaded;
 use crate::stanza::Stanza;
 
 impl World {
-    /// Gives a session an answer after the events that are waiting.
-    pub(super) fn continue_with<A: Send + 'static>(
-        &mut self,
-        address: &BareJid,
-        then: impl FnOnce(&mut Session, A, &mut Step<'_, Session>) + Send + 'static,
-        answer: A,
-    ) {
-        let run: Continuation<Session> = Box::new(|session, step| then(session, answer, step));
-        self.events.push_back(Event::SessionStep(address.clone(), run));
+    /// Does the work that a machine asks for.
+    pub(super) fn ask(&mut self, ask: Ask) -> Answer {
+        match ask {
+            Ask::DeriveKeys(password, to) => to.answer(derive(&password)),
+            Ask::Operate(account, operation, to) => to.answer(self.operate(&account, operation)),
+            Ask::Broadcast(what, to) => {
+                self.broadcast(what);
+                to.answer(0)
+            }
+            Ask::CountOnlineUsers(domain, to) => to.answer(self.online_users(&domain)),
+            Ask::Gather(read, to) => to.answer(self.store.read(read).map(Into::into)),
+        }
     }
 
     /// Passes a stanza to an account. As on a node, some stanzas do not load it.

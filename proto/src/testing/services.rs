@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use jid::BareJid;
 
-use super::{Event, Replicated, World, derive, env, load};
+use super::{Event, Replicated, World, env, load};
 use crate::machine::{Effect, Machine, Step};
 
 /// Selects the machines of one kind.
@@ -49,22 +49,9 @@ impl World {
                     self.store.persist(&writes);
                     then.into_iter().for_each(|then| self.answer(event(table, address, then, ())));
                 }
-                Effect::DeriveKeys(password, then) => {
-                    self.answer(event(table, address, then, derive(&password)))
-                }
-                Effect::Operate(account, operation, then) => {
-                    let outcome = self.operate(&account, *operation);
-                    self.answer(event(table, address, then, outcome));
-                }
-                Effect::Broadcast(what, then) => {
-                    self.broadcast(what);
-                    self.answer(event(table, address, then, 0));
-                }
-                Effect::Gather(read, then) => {
-                    self.answer(event(table, address, then, self.store.read(*read).map(Into::into)))
-                }
-                Effect::CountOnlineUsers(domain, then) => {
-                    self.answer(event(table, address, then, self.online_users(&domain)))
+                Effect::Ask(ask, then) => {
+                    let answer = self.ask(*ask);
+                    self.answer(event(table, address, then, answer));
                 }
                 Effect::Socket(..) | Effect::Connect(_) => panic!("a service has no connections"),
             }

@@ -53,10 +53,6 @@ impl World {
             Event::RoomThen(address, then, answer) => {
                 self.room_step(address, |machine, step| then(machine, answer, step));
             }
-            Event::RoomDerived(address, then, password) => {
-                let credentials = derive(&password);
-                self.room_step(address, |machine, step| then(machine, credentials, step));
-            }
         }
     }
 
@@ -79,27 +75,17 @@ impl World {
                 Effect::Persist(writes, then) => {
                     self.write(Event::SessionPersist(address.clone(), writes, then))
                 }
-                Effect::DeriveKeys(password, then) => self.continue_with(&address, then, derive(&password)),
+                Effect::Ask(ask, then) => {
+                    let answer = self.ask(*ask);
+                    let run: services::Continuation<Session> =
+                        Box::new(|session, step| then(session, answer, step));
+                    self.events.push_back(Event::SessionStep(address.clone(), run));
+                }
                 Effect::Route(stanza) => self.route(stanza),
                 Effect::Fanout { stanza, to } => self.fanout(&stanza, to),
                 Effect::Socket(socket, what) => self.send_to_socket(socket, what),
                 Effect::Order(account, order) => self.order(account, order),
                 Effect::Connect(connect) => self.connects.push(connect),
-                Effect::Broadcast(what, then) => {
-                    self.broadcast(what);
-                    self.continue_with(&address, then, 0);
-                }
-                Effect::Operate(account, operation, then) => {
-                    let outcome = self.operate(&account, *operation);
-                    self.continue_with(&address, then, outcome);
-                }
-                Effect::Gather(read, then) => {
-                    let gathered = self.store.read(*read).map(Into::into);
-                    self.continue_with(&address, then, gathered);
-                }
-                Effect::CountOnlineUsers(domain, then) => {
-                    self.continue_with(&address, then, self.online_users(&domain))
-                }
             }
         }
     }
@@ -124,20 +110,12 @@ impl World {
                     then.into_iter()
                         .for_each(|then| self.answer(Event::RoomPersisted(address.clone(), then)));
                 }
-                Effect::DeriveKeys(password, then) => {
-                    self.events.push_back(Event::RoomDerived(address.clone(), then, password));
-                }
                 Effect::Route(stanza) => self.route(stanza),
                 Effect::Fanout { stanza, to } => self.fanout(&stanza, to),
                 Effect::Socket(socket, what) => self.send_to_socket(socket, what),
                 Effect::Order(account, order) => self.order(account, order),
                 Effect::Connect(connect) => self.connects.push(connect),
-                Effect::Broadcast(..)
-                | Effect::Operate(..)
-                | Effect::Gather(..)
-                | Effect::CountOnlineUsers(..) => {
-                    panic!("not for rooms")
-                }
+                Effect::Ask(..) => panic!("not for rooms"),
             }
         }
     }

@@ -8,10 +8,9 @@ use std::time::Instant;
 use muster_proto::BareJid;
 use muster_proto::accounts::{records, stored};
 use muster_proto::hooks::Features;
-use muster_proto::machine::{Env, ToSocket};
+use muster_proto::machine::{self, Env, SessionRequest, ToSocket};
 use muster_proto::options::{Domain, Inviters, Limits, Options};
 use muster_proto::sasl::{Credentials, tokens};
-use muster_proto::session::{self, SessionRequest};
 use muster_proto::stanza::Condition;
 use muster_proto::store::{Query, Reply, collection};
 use muster_proto::stream::{Channel, Effect, Input, Registrant, Stream, Timeout, WriteOutcome};
@@ -188,7 +187,7 @@ impl Machines {
                 let saved = self.world.store.write(&writes).map(drop);
                 self.feed(number, Input::TokensSaved(saved));
             }
-            Effect::Order(to, order) => self.world.session_input(to.as_str(), session::Input::Order(order)),
+            Effect::Order(to, order) => self.world.session_input(to.as_str(), machine::Input::Order(order)),
             Effect::SaveKeys { .. } | Effect::FetchKeys(_) | Effect::VerifyPassword(_) => unreachable!(),
             Effect::Claim(_) | Effect::FindVerifier(..) | Effect::Relay(_) => unreachable!(),
             Effect::Derive(derivation) => self.feed(number, Input::Derived(derivation.run())),

@@ -164,7 +164,7 @@ fn on_incoming(cx: &mut Cx<'_, '_>, message: &mut Stanza) -> Verdict {
     } else {
         // The change replicates the idempotency key of the copy, as the change for a new entry does.
         cx.commit(Change::Archived(cx.session.last_archive_id));
-        cx.session.note_later_copy();
+        cx.delivery.is_later_copy = true;
     }
     Verdict::Pass
 }
@@ -190,7 +190,7 @@ fn store(cx: &mut Cx<'_, '_>, id: u64, message: &Stanza) {
     let last = cx.session.last_archive_id;
     let write = Write::Append(key(cx.session), id, message.to_xml());
     cx.commit(Change::Archived(id));
-    cx.session.note_archived(id);
+    cx.delivery.archive_id = Some(id);
     cx.step.persist(vec![write]);
     archive::enforce_limits(cx.session, key(cx.session), last, id, cx.step);
 }

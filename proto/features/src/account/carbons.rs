@@ -145,7 +145,7 @@ fn copy(cx: &mut Cx<'_, '_>, message: &Stanza, recipients: &[u64], side: Directi
     let mut carbon = Stanza::new(message.kind).with_from(cx.session.address.clone());
     carbon.trace = message.trace;
     carbon.facts = Facts::CARBON;
-    carbon.inner = match (side, cx.session.just_archived()) {
+    carbon.inner = match (side, cx.delivery.archive_id) {
         // Only the user may see the id in the user's archive (XEP-0313 §3).
         (Direction::Sent, id @ Some(_)) => {
             let mut message = message.clone();

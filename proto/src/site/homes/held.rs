@@ -5,8 +5,7 @@
 use jid::BareJid;
 use serde::{Deserialize, Serialize};
 
-use crate::machine::{Machine, Step, Timestamp};
-use crate::session::Input;
+use crate::machine::{Input, Machine, Step, Timestamp};
 use crate::site::entry::{Class, Content};
 use crate::stanza::{Condition, ErrorType, StanzaError};
 use crate::store::{Key, Page, Query, Reply, Size, Write, collection};

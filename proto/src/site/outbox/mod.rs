@@ -160,7 +160,7 @@ pub enum Change {
         bytes: u64,
     },
     /// An entry was refused. The change only replicates its idempotency key.
-    Refused,
+    InputRecorded,
     /// The other site has all entries up to this number.
     Confirmed(u64),
     /// The positions in the log have changed.
@@ -240,7 +240,7 @@ impl Machine for Outbox {
                     self.requests.get_or_insert(first).last = number;
                 }
             }
-            Change::Refused => {}
+            Change::InputRecorded => {}
             Change::Confirmed(number) => {
                 self.log.confirm(number);
                 self.release();
@@ -346,7 +346,7 @@ impl Outbox {
     }
 
     fn refuse(&mut self, append: &Append, refusal: Refusal, step: &mut Step<'_, Self>) {
-        self.commit(Change::Refused, step);
+        self.commit(Change::InputRecorded, step);
         self.progress.events.push(Event::Refused(refusal));
         append.error(refusal, step.options).into_iter().for_each(|error| step.route(error));
         if append.class.needs_repair() && !self.log.lost_slots.contains(&append.slot) {

@@ -15,12 +15,11 @@ use super::framing::Output;
 use super::{
     AuthenticatedClient, Channel, CloseReason, Effect, Peer, State, Stream, StreamCondition, StreamError,
 };
-use crate::machine::Env;
+use crate::machine::{Env, SessionRequest};
 use crate::ns;
 use crate::options::{Options, RemoteKind};
 use crate::remote_domain::Direction;
 use crate::sasl::Hash;
-use crate::session::SessionRequest;
 use crate::xml::el;
 use crate::xml::reader::Header;
 

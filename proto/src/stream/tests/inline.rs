@@ -224,7 +224,7 @@ fn a_client_gets_a_token_logs_in_with_it_and_ends_it() {
     assert!(matches!(scene.next(), Effect::LoggedIn(..)));
     assert!(matches!(scene.next(), Effect::SaveTokens { tokens: None, .. }));
     scene.answers(Input::TokensSaved(Ok(())));
-    assert!(matches!(scene.next(), Effect::Order(_, crate::session::Order::LogOut(_))));
+    assert!(matches!(scene.next(), Effect::Order(_, crate::machine::Order::LogOut(_))));
     let mut scene = uses_token("another", &stored, "");
     assert_eq!(
         scene.fails_to_log_in().2,

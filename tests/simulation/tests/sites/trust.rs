@@ -3,7 +3,7 @@
 use muster_actors::System;
 use muster_proto::BareJid;
 use muster_proto::accounts::{AccountEnvironment, Operation};
-use muster_proto::session::Order;
+use muster_proto::machine::Order;
 use muster_proto::site::{Site, SiteTable};
 use muster_proto::stanza::Stanza;
 use muster_proto::store::{Key, Query, Write, collection};

@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use futures_util::future::{join_all, try_join_all};
 use jid::BareJid;
+use muster_proto::machine::Order;
 use muster_proto::room::Room;
-use muster_proto::session::{Order, Session};
+use muster_proto::session::Session;
 use muster_proto::site::homes::moves::{Move, MoveStep};
 use muster_proto::site::homes::stored::{Decision, StoredHome};
 use muster_proto::site::homes::{HomeEntry, HomeRecord, HomeState};
@@ -288,7 +289,7 @@ impl NodeContext {
                 return Ok(None);
             }
             if !entry.is_room {
-                let order = muster_proto::session::Input::Order(Order::Relocate);
+                let order = muster_proto::machine::Input::Order(Order::Relocate);
                 registry.call_if_running(slot, address, Call::Input(order, DeliveryContext::default()));
             }
             let (answer, answered) = oneshot::channel();

@@ -1,6 +1,6 @@
 //! The archive together with the offline store, and with several clients.
 
-use muster_proto::session::SessionRequest;
+use muster_proto::machine::SessionRequest;
 use muster_proto::store::{Page, Query, Reply};
 
 use super::*;

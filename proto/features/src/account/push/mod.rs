@@ -211,9 +211,9 @@ fn on_stanza(cx: &mut Cx<'_, '_>, stanza: &Stanza, recipients: &[u64]) {
     if !has_receivers && !has_registrations(cx.session) {
         return;
     }
-    let is_for_all = is_for_all_devices(cx.session, stanza, recipients);
+    let is_for_all = is_for_all_devices(cx, stanza, recipients);
     // The first copy of a message has already notified all devices that are absent or asleep.
-    let is_repeated = is_for_all && matches!(stanza.kind, Kind::Message(_)) && cx.session.is_later_copy();
+    let is_repeated = is_for_all && matches!(stanza.kind, Kind::Message(_)) && cx.delivery.is_later_copy;
     let is_for_all = is_for_all && !is_repeated;
     if recipients.is_empty() && !is_for_all {
         return;
@@ -248,19 +248,19 @@ fn on_stanza(cx: &mut Cx<'_, '_>, stanza: &Stanza, recipients: &[u64]) {
 }
 
 /// Whether devices that did not get a stanza can get it later: as a carbon copy, from the archive or from the offline store.
-fn is_for_all_devices(session: &Session, stanza: &Stanza, recipients: &[u64]) -> bool {
+fn is_for_all_devices(cx: &Cx<'_, '_>, stanza: &Stanza, recipients: &[u64]) -> bool {
     let facts = stanza.facts;
     match stanza.kind {
         Kind::Presence(_) => true,
         Kind::Message(MessageType::Normal | MessageType::Chat) if recipients.is_empty() => {
-            !session.just_refused()
+            !cx.delivery.is_refused
         }
         Kind::Message(MessageType::Normal | MessageType::Chat) => {
             // A room sends a private message to each client of the occupant (XEP-0045 §7.5).
             let is_from_occupant =
                 [&stanza.from, &stanza.to].iter().all(|jid| jid.as_ref().is_some_and(Jid::is_full))
                     && (facts.contains(Facts::MUC_USER)
-                        || session.relation(stanza.from.as_ref()) == Relation::Room);
+                        || cx.session.relation(stanza.from.as_ref()) == Relation::Room);
             !is_from_occupant
                 && (facts.may_be_archived() || !facts.intersects(Facts::PRIVATE | Facts::NO_COPY))
         }

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use muster_proto::machine::{Input, Order};
 use muster_proto::sasl::Credentials;
-use muster_proto::session::{Input, Order};
 use muster_proto::store::collection::{CREDENTIALS, SLEEPING};
 
 use super::tests::*;

@@ -1,7 +1,7 @@
 //! Checks between a room and a device of another site.
 
+use muster_proto::machine::Input;
 use muster_proto::room;
-use muster_proto::session::Input;
 use muster_proto::site::SiteId;
 use muster_proto::site::homes::{HomeRecord, HomeState};
 use muster_proto::site::repair::{Repair, RepairStep};

@@ -1,5 +1,6 @@
 use muster_proto::accounts::Revocation;
-use muster_proto::session::{Input, Order, SessionRequest, SmEvent};
+use muster_proto::machine::{Input, Order, SessionRequest};
+use muster_proto::session::SmEvent;
 use muster_proto::xml::Build;
 
 use super::*;

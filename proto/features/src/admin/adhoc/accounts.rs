@@ -5,9 +5,8 @@ use muster_proto::accounts::Operation;
 use muster_proto::accounts::registration;
 use muster_proto::form::{Field, FieldKind, Form};
 use muster_proto::hooks::{Cx, Responder};
-use muster_proto::machine::{Effect, Env};
+use muster_proto::machine::{Effect, Env, Order};
 use muster_proto::options::Domain;
-use muster_proto::session::Order;
 use muster_proto::stanza::StanzaError;
 
 use super::call::Call;

@@ -2,7 +2,7 @@
 
 use muster_proto::form::{Field, FieldKind, Form};
 use muster_proto::hooks::{Cx, Responder};
-use muster_proto::machine::Env;
+use muster_proto::machine::{Ask, Env};
 use muster_proto::options::Domain;
 use muster_proto::runtime_settings::{NOTICE_BYTES_MAX, NodeBroadcast, Notice};
 use muster_proto::stanza::StanzaError;
@@ -71,12 +71,10 @@ impl<M: Responder> Command<M> for Announce {
     fn run(&self, cx: &mut Cx<'_, '_, M>, call: Call, form: &Form) -> Result<(), StanzaError> {
         let domain = call.domain();
         let message = notices::message(domain, "Announcement", &text(form, "announcement")?);
-        cx.step.broadcast(NodeBroadcast::Announce(domain.into(), message), move |_, unconfirmed, step| {
-            match unconfirmed {
-                0 => call.complete("The announcement was sent.", step),
-                _ => call
-                    .warn("Not all nodes have confirmed the announcement. Some users may not get it.", step),
-            }
+        let announce = |to| Ask::Broadcast(NodeBroadcast::Announce(domain.into(), message), to);
+        cx.step.ask(announce, move |_, unconfirmed, step| match unconfirmed {
+            0 => call.complete("The announcement was sent.", step),
+            _ => call.warn("Not all nodes have confirmed the announcement. Some users may not get it.", step),
         });
         Ok(())
     }

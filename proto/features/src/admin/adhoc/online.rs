@@ -2,7 +2,7 @@
 
 use muster_proto::form::{Field, FieldKind, Form, FormKind};
 use muster_proto::hooks::{Cx, Responder};
-use muster_proto::machine::{Effect, Env, Step};
+use muster_proto::machine::{Ask, Env};
 use muster_proto::ns;
 use muster_proto::options::Domain;
 use muster_proto::runtime_settings::OnlineUsers;
@@ -93,12 +93,12 @@ impl<M: Responder> Command<M> for Online {
         let max = max_items(form)?;
         let this = *self;
         let domain = call.domain().into();
-        let then = Box::new(move |_: &mut M, mut users: OnlineUsers, step: &mut Step<'_, M>| {
+        let count = |to| Ask::CountOnlineUsers(domain, to);
+        cx.step.ask(count, move |_, mut users, step| {
             let unanswered = std::mem::take(&mut users.unanswered);
             let result = Form::new(FormKind::Result, ns::ADMIN).field(this.field(users, max));
             call.report_of_sites(result.to_element(), &unanswered, step);
         });
-        cx.step.out.effects.push(Effect::CountOnlineUsers(domain, then));
         Ok(())
     }
 }

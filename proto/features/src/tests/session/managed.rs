@@ -1,7 +1,7 @@
 //! Managed clients (XEP-0198) lose no stanza when they lose their connection.
 
-use muster_proto::machine::{Resumption, SocketId, ToSocket};
-use muster_proto::session::{Input, SmEvent};
+use muster_proto::machine::{Input, Resumption, SocketId, ToSocket};
+use muster_proto::session::SmEvent;
 use muster_proto::store::collection::OFFLINE;
 use muster_proto::stream::StreamCondition;
 
@@ -259,7 +259,7 @@ fn copies_are_not_doubled_and_the_last_one_is_not_lost() {
     // The phone's session ends first, then the balcony's.
     world.session_input(
         "juliet@capulet.lit",
-        Input::Order(muster_proto::session::Order::EndResource("phone".into())),
+        Input::Order(muster_proto::machine::Order::EndResource("phone".into())),
     );
     assert!(!world.store.has(OFFLINE, "juliet@capulet.lit"), "the balcony may still come back");
     world.wait(661);

@@ -1,7 +1,6 @@
 //! Binding a resource and enabling its features in one step (XEP-0386).
 
-use muster_proto::machine::ToSocket;
-use muster_proto::session::SessionRequest;
+use muster_proto::machine::{SessionRequest, ToSocket};
 
 use super::*;
 

@@ -1,6 +1,6 @@
 //! Messages for offline users are stored (XEP-0160).
 
-use muster_proto::session::SessionRequest;
+use muster_proto::machine::SessionRequest;
 use muster_proto::stanza::{Facts, PresenceType};
 use muster_proto::store::collection::OFFLINE;
 

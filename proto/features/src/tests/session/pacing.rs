@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use muster_proto::machine::ToSocket;
+use muster_proto::machine::{Input, Order, ToSocket};
 use muster_proto::ns;
-use muster_proto::session::{Input, Order, REPORT_ID, SmEvent};
+use muster_proto::session::{REPORT_ID, SmEvent};
 use muster_proto::stanza::{Facts, Kind, PresenceType};
 use muster_proto::store::{Key, Write, collection};
 

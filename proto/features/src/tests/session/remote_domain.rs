@@ -1,9 +1,8 @@
 //! A domain that another server serves: connections are made when they are needed, and waiting stanzas are not lost.
 
 use muster_proto::federation::{Federation, Peer, Rule, Rules};
-use muster_proto::machine::ToSocket;
+use muster_proto::machine::{Input, Order, ToSocket, Unreachable};
 use muster_proto::remote_domain::Direction::{self, Bidirectional, Inbound, Outbound};
-use muster_proto::session::{Input, Order, Unreachable};
 use muster_proto::stream::error::StreamCondition;
 
 use super::*;

@@ -2,7 +2,7 @@
 
 use muster_proto::BareJid;
 use muster_proto::accounts::Operation;
-use muster_proto::session::{Input, Order};
+use muster_proto::machine::{Input, Order};
 use muster_proto::store::collection;
 use muster_proto::stream::error::StreamCondition;
 

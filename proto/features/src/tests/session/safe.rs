@@ -2,8 +2,10 @@
 
 use jid::BareJid;
 use muster_proto::hooks::Features;
-use muster_proto::machine::{Effect, Env, Machine, Out, SocketId, Step, Timestamp, ToSocket};
-use muster_proto::session::{Change, Input, Session, SessionRequest, SmEvent};
+use muster_proto::machine::{
+    Effect, Env, Input, Machine, Out, SessionRequest, SocketId, Step, Timestamp, ToSocket,
+};
+use muster_proto::session::{Change, Session, SmEvent};
 use muster_proto::stanza::MessageType;
 use muster_proto::store::{Query, Reply, StoreError};
 
@@ -114,7 +116,7 @@ fn refused_messages_for_an_ended_session_are_remembered() {
         let from = "cave@conference.capulet.lit/romeo";
         let xml = format!("<message type='{kind}' from='{from}' to='juliet@capulet.lit/gone'/>");
         let out = step(&mut session, Input::Stanza(crate::testing::stanza(&xml)));
-        assert_eq!(out.changes, [Change::Refused]);
+        assert_eq!(out.changes, [Change::InputRecorded]);
         let answers = |effect: &Effect<Session>| matches!(effect, Effect::Route(error) if error.kind == Kind::Message(MessageType::Error));
         assert!(out.effects.len() == 1 && out.effects.iter().all(answers), "{kind}");
     }

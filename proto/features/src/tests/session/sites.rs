@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use muster_proto::session::Input;
+use muster_proto::machine::Input;
 use muster_proto::site::SiteId;
 use muster_proto::site::repair::{Repair, RepairStep};
 

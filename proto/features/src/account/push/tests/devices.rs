@@ -1,7 +1,7 @@
 //! A registration belongs to a device.
 
 use muster_proto::accounts::Revocation;
-use muster_proto::session::{Input, Order};
+use muster_proto::machine::{Input, Order};
 
 use super::super::registrations::REGISTRATIONS_MAX;
 use super::*;

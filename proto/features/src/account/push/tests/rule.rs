@@ -1,7 +1,7 @@
 //! Which stanzas cause a notification, and when.
 
 use muster_proto::events::{self, EventKind, Events, QUEUES, Receiver};
-use muster_proto::session::{Input, Order};
+use muster_proto::machine::{Input, Order};
 use muster_proto::store::{Query, Reply};
 use serde_json::{Value, json};
 

@@ -1,0 +1,97 @@
+//! The questions of a machine to its node. The answer to each question starts another step.
+
+use std::any::Any;
+use std::marker::PhantomData;
+
+use jid::BareJid;
+use serde::{Deserialize, Serialize};
+
+use super::{Effect, Machine, Step, Then};
+use crate::accounts::{AccountQuery, Operation, Outcome};
+use crate::lists::ListQuery;
+use crate::runtime_settings::{NodeBroadcast, OnlineUsers};
+use crate::sasl::Credentials;
+use crate::site::reads::Gathered;
+use crate::store::{Query, StoreError};
+
+/// A query for the store or for the provider of accounts.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Read {
+    /// For the store.
+    Store(Query),
+    /// For the provider of the domain's accounts.
+    Accounts(AccountQuery),
+    /// For a list of a domain in the store, and its index.
+    List(ListQuery),
+}
+
+impl From<Query> for Read {
+    fn from(query: Query) -> Self {
+        Self::Store(query)
+    }
+}
+
+impl From<AccountQuery> for Read {
+    fn from(query: AccountQuery) -> Self {
+        Self::Accounts(query)
+    }
+}
+
+/// Work for the node, with the type of its answer. Answers arrive in any order, and a new owner does not repeat the work.
+pub enum Ask {
+    /// Derive keys from a password, on a thread for slow work.
+    DeriveKeys(Box<str>, ReplyTo<Credentials>),
+    /// Run an operation on an account, at the site that has its data.
+    Operate(BareJid, Operation, ReplyTo<Outcome>),
+    /// Broadcast a message to the nodes of all sites. The answer is the number of nodes that have not confirmed it in time.
+    Broadcast(NodeBroadcast, ReplyTo<usize>),
+    /// Count the accounts of a domain that are online, on all nodes.
+    CountOnlineUsers(Box<str>, ReplyTo<OnlineUsers>),
+    /// Read from the stores of several sites. Only a failure of the own store, or of the one site that has the data, is an error.
+    Gather(Read, ReplyTo<Result<Gathered, StoreError>>),
+}
+
+/// The only source of an [`Answer`]. It makes the compiler check that an [`Ask`] gets a value of type `A`.
+pub struct ReplyTo<A>(PhantomData<A>);
+
+/// The value for the continuation of an [`Ask`].
+pub struct Answer(Box<dyn Any + Send>);
+
+impl<A: Send + 'static> ReplyTo<A> {
+    /// Answers the question.
+    pub fn answer(self, value: A) -> Answer {
+        Answer(Box::new(value))
+    }
+}
+
+impl<M: Machine> Step<'_, M> {
+    /// Asks the node, and continues with its answer.
+    ///
+    /// # Panics
+    /// The continuation panics if the node passes the answer to another kind of question.
+    pub fn ask<A: 'static, F>(&mut self, ask: impl FnOnce(ReplyTo<A>) -> Ask, then: F)
+    where
+        F: FnOnce(&mut M, A, &mut Step<'_, M>) + Send + 'static,
+    {
+        let then: Then<M, Answer> = Box::new(|machine, Answer(value), step| {
+            then(machine, *value.downcast().expect("the answer comes from this question"), step);
+        });
+        self.out.effects.push(Effect::Ask(Box::new(ask(ReplyTo(PhantomData))), then));
+    }
+
+    /// Runs an operation on an account, and continues with `then`.
+    pub fn operate<F>(&mut self, account: BareJid, operation: Operation, then: F)
+    where
+        F: FnOnce(&mut M, Outcome, &mut Step<'_, M>) + Send + 'static,
+    {
+        self.ask(|to| Ask::Operate(account, operation, to), then);
+    }
+
+    /// Derives keys from a password, and continues with `then`.
+    pub fn derive_keys<F>(&mut self, password: impl Into<Box<str>>, then: F)
+    where
+        F: FnOnce(&mut M, Credentials, &mut Step<'_, M>) + Send + 'static,
+    {
+        self.ask(|to| Ask::DeriveKeys(password.into(), to), then);
+    }
+}

@@ -1,0 +1,158 @@
+//! The inputs that the cluster brings to entities. Each kind of entity handles those that concern it.
+
+use jid::BareJid;
+use serde::{Deserialize, Serialize};
+
+use super::{SocketId, Timestamp};
+use crate::accounts::Revocation;
+use crate::remote_domain::Direction;
+use crate::session::SmEvent;
+use crate::site::link::Cursor;
+use crate::site::{Partition, SiteId};
+use crate::stanza::{Stanza, StanzaError};
+
+/// An input of an entity. A new variant goes before those that never cross links, because serde numbers these differently.
+#[derive(Clone, Serialize, Deserialize)]
+pub enum Input {
+    /// A socket has logged in and wants a session.
+    Login {
+        /// The connection.
+        socket: SocketId,
+        /// The session.
+        request: SessionRequest,
+        /// Another connection holds the requested session. The requesting connection was informed and has confirmed
+        /// that it still exists ([`ToSocket::HeldBy`](crate::machine::ToSocket::HeldBy)).
+        instead_of: Option<SocketId>,
+    },
+    /// A client of this account sent a stanza. `from` is not set yet.
+    Client {
+        /// The session.
+        sid: u64,
+        /// The stanza.
+        stanza: Stanza,
+    },
+    /// An event of stream management (XEP-0198) or client state.
+    SmEvent {
+        /// The session.
+        sid: u64,
+        /// The connection.
+        socket: SocketId,
+        /// The event.
+        event: SmEvent,
+    },
+    /// The owner of this account has died, but the connection has not. It continues with the new owner.
+    Reattach {
+        /// The session.
+        sid: u64,
+        /// The connection.
+        socket: SocketId,
+        /// The number of the last stanza that the connection has written, if its stream is managed.
+        last_written: Option<u32>,
+    },
+    /// A connection is closed.
+    Closed {
+        /// The connection.
+        socket: SocketId,
+        /// Whether the client may resume its session.
+        resumable: bool,
+    },
+    /// A stanza has arrived for this entity.
+    Stanza(Stanza),
+    /// An order of an administrator, or of another account's session.
+    Order(Order),
+    /// An input for the outbox of a log to another site.
+    Outbox(Box<crate::site::outbox::Input>),
+    /// All connections of this node are lost.
+    #[serde(skip)]
+    NodeLost(u64),
+    /// The sessions of these accounts, and these rooms, were lost with their nodes.
+    #[serde(skip)]
+    AddressesLost(LostAddresses),
+    /// The last node of the cluster stops, or the domain has become inactive.
+    #[serde(skip)]
+    Shutdown,
+    /// The node has read a change of the shared groups that can concern this entity.
+    #[serde(skip)]
+    GroupsChanged,
+    /// A step of the repair after a cut from another site.
+    #[serde(skip)]
+    Repair(crate::site::repair::Repair),
+}
+
+/// The request of an authenticated connection for a session.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum SessionRequest {
+    /// A request for a new resource.
+    Bind {
+        /// The resource that the client asked for; the server chooses if `None`.
+        resource: Option<String>,
+        /// The client has logged in by SASL ANONYMOUS: the account ends with the session.
+        anonymous: bool,
+        /// Further requests of the client: its `<bind/>` as text (XEP-0386).
+        inline: Option<Box<str>>,
+    },
+    /// A request to resume a session (XEP-0198 §5).
+    Resume {
+        /// The id from [`ToSocket::Enabled`](crate::machine::ToSocket::Enabled).
+        id: String,
+        /// The client has handled our stanzas up to this number.
+        h: u32,
+    },
+    /// A request of another server's connection, to its [`RemoteDomain`](crate::remote_domain::RemoteDomain).
+    Server(Direction),
+    /// A request of a component's connection, to its [`Component`](crate::component::Component).
+    Component,
+}
+
+/// Tells whether the session of an account, or a room, is lost.
+pub type LostAddresses = std::sync::Arc<dyn Fn(&BareJid) -> bool + Send + Sync>;
+
+/// Orders for an entity.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Order {
+    /// The account was removed: close every stream and forget it.
+    Remove,
+    /// Close every stream with `<not-authorized/>`.
+    EndStreams,
+    /// Close the stream of this resource, if it is bound.
+    EndResource(Box<str>),
+    /// The server of this remote domain cannot be reached.
+    Unreachable(Unreachable),
+    /// Clients have lost their access: end their sessions and their push registrations.
+    Revoke(Revocation),
+    /// This other account was removed: remove it from the roster and from all nodes.
+    Forget(BareJid),
+    /// This device has invalidated its token to log out (XEP-0484 §3.6): end its push registrations.
+    LogOut(String),
+    /// The account moves to another site: end all sessions, so that the clients log in there.
+    Relocate,
+    /// The archive of the account or room can exceed a limit: remove its oldest messages.
+    CheckArchive,
+    /// See [`crate::next`].
+    #[cfg(feature = "next-version")]
+    Steps(#[serde(with = "crate::wire::VariantSince::<{ crate::wire::NEXT }>")] u64),
+}
+
+/// Why a remote domain cannot be reached.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Unreachable {
+    /// The hosted domain that tried to connect.
+    pub from: Box<str>,
+    /// The error for the senders of waiting stanzas.
+    pub error: StanzaError,
+}
+
+/// The entry that has brought an input from another site.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Arrival {
+    /// The sending site.
+    pub site: SiteId,
+    /// The partition.
+    pub partition: Partition,
+    /// The id of the entry.
+    pub cursor: Cursor,
+    /// When the entry was written, by the clock of this site.
+    pub written_at: Timestamp,
+    /// The entry has waited, so many more can follow faster than their senders wrote them.
+    pub is_backlog: bool,
+}

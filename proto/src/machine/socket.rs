@@ -1,0 +1,99 @@
+//! Connections, and the messages that entities send to them.
+
+use jid::BareJid;
+use serde::{Deserialize, Serialize};
+
+use crate::stanza::{Condition, Stanza, StanzaError};
+use crate::stream::StreamError;
+
+/// A connection on any node of the cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct SocketId {
+    /// The incarnation of the node: unique in the cluster for all time.
+    pub node: u64,
+    /// The number of the connection on that node.
+    pub number: u64,
+}
+
+/// A request for a connection to another server.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Connect {
+    /// The local domain.
+    pub from: Box<str>,
+    /// The remote domain.
+    pub to: BareJid,
+    /// A connection was lost a moment ago, so this one is delayed.
+    pub is_reconnect: bool,
+}
+
+/// A message of an owner to a connection.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ToSocket {
+    /// Write this stanza to the client.
+    Stanza(Stanza),
+    /// The resource is bound.
+    Bound {
+        /// The number of the session. All later inputs of the client contain it.
+        sid: u64,
+        /// The full JID.
+        jid: jid::FullJid,
+        /// The result of the requests that the client sent with its login: `<bound/>` as text (XEP-0386).
+        inline: Option<Box<str>>,
+    },
+    /// The resource could not be bound.
+    Refused(StanzaError),
+    /// End the stream.
+    End(StreamError),
+    /// This number of the client's stanzas has been handled, so that the connection can read more.
+    Handled(u64),
+    /// The stream is managed from now on (XEP-0198).
+    Enabled {
+        /// The id for resumption, if the stream can be resumed.
+        id: Option<String>,
+        /// The time limit for resumption, in seconds.
+        max: u32,
+    },
+    /// The stream is not managed.
+    NotEnabled(Condition),
+    /// The session continues on this connection.
+    Resumed(Box<Resumption>),
+    /// The session cannot be resumed. Contains the number of handled stanzas if it is still known.
+    NotResumed(Option<u32>),
+    /// This number of stanzas of the managed client has been handled.
+    Ack(u32),
+    /// Write this stanza to the managed client. A gap in the numbers shows that a message was lost.
+    SmStanza(u32, Stanza),
+    /// End the connection. The client can resume its session.
+    Interrupt(StreamError),
+    /// A stanza of the managed client was lost inside the cluster. Repeat all unhandled stanzas, starting with this
+    /// number.
+    Repeat(u32),
+    /// Another connection holds the requested session. Repeat the request if this connection still exists.
+    HeldBy(SocketId),
+    /// Stored messages up to this id were sent. Tell the session when they are written to the socket. A managed client
+    /// is asked for an acknowledgement instead.
+    ReportWritten(u64),
+    /// The account is over its budget: read nothing from the client for this number of milliseconds.
+    SlowDown(u32),
+    /// The session has received this number of the client's stanzas, but they wait for the store. The connection keeps
+    /// them and reads more.
+    Received(u64),
+    /// See [`crate::next`].
+    #[cfg(feature = "next-version")]
+    Steps(#[serde(with = "crate::wire::VariantSince::<{ crate::wire::NEXT }>")] u64),
+}
+
+/// The state with which a managed stream continues (XEP-0198 §5).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Resumption {
+    /// The number of the session.
+    pub sid: u64,
+    /// The full JID.
+    pub jid: jid::FullJid,
+    /// The number of handled stanzas of the client.
+    pub handled: u32,
+    /// The client has the server's stanzas up to this number. The others follow.
+    pub sent: u32,
+    /// The size of those stanzas, in bytes.
+    pub bytes: usize,
+}
