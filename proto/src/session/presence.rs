@@ -6,7 +6,7 @@ use super::subscription::Verb;
 use super::{Change, ProbeScope, Resource, Session};
 use crate::classify::classify;
 use crate::hooks::{Cx, Event, Filter};
-use crate::machine::{Effect, Env, Machine, Step};
+use crate::machine::{Effect, Env, LostAddresses, Machine, Step};
 use crate::site::repair::is_check;
 use crate::stanza::{Condition, Kind, PresenceType, Stanza};
 
@@ -165,7 +165,7 @@ impl Session {
     }
 
     /// The sessions of these contacts ended with their node, so the contacts are unavailable.
-    pub(super) fn contacts_lost(&mut self, lost: &super::LostAddresses, step: &mut Step<'_, Self>) {
+    pub(super) fn contacts_lost(&mut self, lost: &LostAddresses, step: &mut Step<'_, Self>) {
         let gone: Vec<_> =
             self.roster.addresses(None, |item| item.to).into_iter().filter(|it| lost(it)).cloned().collect();
         for contact in gone {

@@ -3,9 +3,9 @@
 //! A journal is in memory, so it recognises no repeated entry after a restart of the whole site. Therefore an account or a room
 //! stores the id of the entry in the batch that stores its message. It keeps one id for each site and partition.
 
-use super::link::{Arrival, Cursor};
+use super::link::Cursor;
 use super::{Partition, SiteId};
-use crate::machine::{Effect, Machine};
+use crate::machine::{Arrival, Effect, Machine};
 use crate::store::{Collection, Key, Query, Reply, Write, collection};
 
 fn field(site: SiteId, partition: Partition) -> String {

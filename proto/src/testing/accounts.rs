@@ -14,11 +14,11 @@ use crate::accounts::{AccountEnvironment, Change, Message, Operation, Outcome, s
 use crate::groups::{self, Affected, GroupId};
 use crate::machine::{Input, Timestamp};
 use crate::options::Options;
+use crate::room;
 use crate::sasl::Credentials;
 use crate::site::SiteId;
 use crate::store::{Query, Reply, StoreError, Write};
 use crate::upload::FileLocation;
-use crate::{room, session};
 
 /// A host that yields before each request to the store, so that tests can interleave and interrupt operations.
 pub struct TestHost<'a> {
