@@ -17,6 +17,8 @@ const MECHANISMS: &[(&str, &[&str], &str)] = &[
     ("&Env<'_>, step:", &[], "`Step`, which contains the environment"),
     ("Effect::Ask(Box", &["proto/src/machine/ask.rs"], "`Step::ask`"),
     // Small tools.
+    ("field.values.first()", &[], "the readers of `Form`, or `Field::first`"),
+    ("field.values[0]", &[], "the readers of `Form`, or `Field::first`"),
     ("PoisonError", &[], "the locks of parking_lot"),
     // Older builds.
     ("Since::<8>", &[], "no mark, because no release is older"),
