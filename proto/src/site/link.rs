@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::{PARTITIONS, Partition, SiteId};
+use super::PARTITIONS;
 use crate::machine::Timestamp;
 
 /// The bytes that an outbox sends without a confirmation: about 7,000 chat messages.

@@ -71,7 +71,8 @@ impl<M: Responder> Command<M> for Announce {
     fn run(&self, cx: &mut Cx<'_, '_, M>, call: Call, form: &Form) -> Result<(), StanzaError> {
         let domain = call.domain();
         let message = notices::message(domain, "Announcement", &text(form, "announcement")?);
-        let announce = |to| Ask::Broadcast(NodeBroadcast::Announce(domain.into(), message), to);
+        let announcement = NodeBroadcast::Announce(domain.into(), message);
+        let announce = |to| Ask::Broadcast(announcement, to);
         cx.step.ask(announce, move |_, unconfirmed, step| match unconfirmed {
             0 => call.complete("The announcement was sent.", step),
             _ => call.warn("Not all nodes have confirmed the announcement. Some users may not get it.", step),
