@@ -10,13 +10,21 @@ const MECHANISMS: &[(&str, &[&str], &str)] = &[
 
     // Requests.
     ("RequestMessage::", &["actors/src/requests/", "actors/src/entity_requests.rs"], "a `Request`"),
-    (".expect_response(", &["actors/src/requests/", "actors/src/entity_requests.rs"], "`Requests::ask`"),
+    (
+        ".expect_response(",
+        &["actors/src/requests/", "actors/src/entity_requests.rs", "actors/src/system/requests.rs"],
+        "`Requests::ask`",
+    ),
     ("NodeMessage::Request(", &["actors/src/transport/"], "`Requests::ask`"),
     // Steps.
     ("&mut Out<", &["actors/src/entity/"], "`Step`"),
     ("&Env<'_>, step:", &[], "`Step`, which contains the environment"),
     ("Effect::Ask(Box", &["proto/src/machine/ask.rs"], "`Step::ask`"),
     // Small tools.
+    ("ureq::", &["node/src/runtime/http_client/"], "`runtime::http_client`"),
+    ("HttpServer::new", &["node/src/http/server.rs"], "`http::server`"),
+    ("HttpService::build", &["node/src/http/server.rs"], "`http::server`"),
+    ("struct SiteToken", &[], "`JoinToken` with a `Purpose`"),
     ("field.values.first()", &[], "the readers of `Form`, or `Field::first`"),
     ("field.values[0]", &[], "the readers of `Form`, or `Field::first`"),
     ("PoisonError", &[], "the locks of parking_lot"),

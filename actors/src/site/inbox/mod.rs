@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use futures_util::future::{join_all, try_join_all};
+use futures_util::future::try_join_all;
 use jid::Jid;
 use muster_cluster::map::HashMap;
 use muster_cluster::{Role, Slot};
@@ -321,7 +321,8 @@ impl InboxTask {
                 let copies = weight * COPIES_PER_ENTRY + entry.content.receivers().len();
                 paced = (paced.0 + weight, paced.1 + copies);
                 if paced.0 >= PACED_ENTRIES
-                    && let Some(admitted) = self.context.pace(std::mem::take(&mut paced).1 / COPIES_PER_UNIT)
+                    && let Some(admitted) =
+                        self.context.overload.pacer.pace(std::mem::take(&mut paced).1 / COPIES_PER_UNIT)
                 {
                     admitted.await;
                 }
