@@ -8,6 +8,7 @@ use muster_cluster::{Incarnation, Member, NodeId, Roles, State, Table, View};
 use muster_proto::hooks::Features;
 use muster_proto::machine::SocketId;
 use muster_proto::options::{Domain, Limits, Options};
+use muster_proto::registries::Registries;
 use muster_proto::sasl::Credentials;
 use muster_proto::site::{Site, SiteId, SiteTable};
 use muster_proto::store::{Key, Write, collection};
@@ -59,7 +60,7 @@ pub async fn context_with_store(
         ..Domain::default()
     };
     let context = NodeContext::new(ContextParts {
-        options: Options { domains: vec![domain].into(), limits, ..Options::default() },
+        options: Options { registries: Registries::new(vec![domain].into()), limits, ..Options::default() },
         features,
         more_kinds: vec![],
         providers: crate::AccountProviders::of_store(storage.clone()),

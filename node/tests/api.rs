@@ -101,7 +101,7 @@ impl Api {
         self.running.take().unwrap().stop().unwrap();
         // A new process knows only the domains of its file.
         let configured = self.config.options.domains.configured();
-        self.config.options.domains = configured.map(|domain| (*domain).clone()).collect();
+        self.config.options.registries.domains = configured.map(|domain| (*domain).clone()).collect();
         let running = self.running.insert(Node::start(self.config.clone()).unwrap());
         assert!(running.wait_until_ready(Duration::from_secs(20)));
         self.token = format!("Bearer {}", std::fs::read_to_string(self.config.admin_token_file()).unwrap());

@@ -1,6 +1,6 @@
 //! The audit log. Each line names the credential that has caused it, and the site from which the request came.
 
-use crate::options::Options;
+use crate::registries::Registries;
 use crate::site::SiteId;
 
 /// The credential of a client that has all rights of its account.
@@ -20,7 +20,7 @@ macro_rules! audit {
     };
 }
 
-impl Options {
+impl Registries {
     /// The name of a site, or of this site for `None`. A cluster without sites has the name `local`.
     pub fn site_name(&self, site: impl Into<Option<SiteId>>) -> String {
         let table = self.sites.table();

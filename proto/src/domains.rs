@@ -11,7 +11,8 @@ use foldhash::fast::FixedState;
 use jid::{BareJid, Jid};
 use serde::{Deserialize, Serialize};
 
-use crate::options::{Domain, HostKind, Options};
+use crate::options::{Domain, HostKind};
+use crate::registries::Registries;
 use crate::stanza::{Condition, Kind, PresenceType, Stanza, StanzaError};
 
 /// The stage of a domain's life. A domain of the configuration file is always active.
@@ -91,7 +92,7 @@ impl Domain {
     }
 }
 
-impl Options {
+impl Registries {
     /// Why the domain or service of this name serves no user. `None`: it is active, or not hosted here.
     pub fn unavailability(&self, name: &str) -> Option<String> {
         self.domains.has_inactive().then(|| self.domains.find(name)?.0.unavailability())?

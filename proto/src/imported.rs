@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use jid::{BareJid, Jid};
 use serde::{Deserialize, Serialize};
 
-use crate::options::Options;
+use crate::registries::Registries;
 use crate::sasl::{Hash, Keys};
 use crate::store::{Key, Query, Reply, Write, collection};
 
@@ -99,7 +99,7 @@ impl Imported {
     }
 }
 
-impl Options {
+impl Registries {
     /// The address of an account or a room in the spelling of its domain, if that differs. ASCII names cost no lookup.
     pub(crate) fn respelled(&self, address: &Jid) -> Option<Jid> {
         address.node().filter(|name| !name.as_str().is_ascii())?;

@@ -29,6 +29,7 @@ pub mod options;
 pub mod profile;
 pub mod pubsub;
 pub mod push;
+pub mod registries;
 pub mod remote_domain;
 pub mod room;
 pub mod runtime_settings;

@@ -1,6 +1,7 @@
 //! The settings that the state machines need: domains and limits. Every limit is finite.
 
 use std::collections::BTreeMap;
+use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,27 +11,26 @@ use serde::{Deserialize, Serialize};
 
 use crate::archive::Preference;
 use crate::authorization::ClusterRoles;
-use crate::domains::{DomainRef, DomainState, Domains, Quota};
+use crate::domains::{DomainState, Quota};
 use crate::federation::{Federation, parent_domain};
-use crate::groups::LiveGroups;
 use crate::machine::Timestamp;
+use crate::registries::Registries;
 use crate::room::config::Defaults;
-use crate::runtime_settings::LiveSettings;
 use crate::secret::LiveSecret;
-use crate::site::{LinkLimits, Sites};
+use crate::site::LinkLimits;
 use crate::stanza::{Condition, StanzaError};
 use crate::stun_turn::CallServers;
 use crate::upload::Upload;
 
 /// The part of the configuration that the state machines need.
+///
+/// It dereferences to the [`Registries`], because the rules for rights, homes and routes read both.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// The domains that this cluster hosts.
-    pub domains: Domains,
+    /// The data that changes while the server runs.
+    pub registries: Registries,
     /// Accounts with rights in the whole cluster.
     pub roles: ClusterRoles,
-    /// The shared groups, which change while the server runs.
-    pub groups: LiveGroups,
     /// Resource limits and rate limits.
     pub limits: Limits,
     /// The secret that all nodes and sites share. Keys that seal or sign are derived from it: see [`crate::secret::derive`].
@@ -65,18 +65,21 @@ pub struct Options {
     pub links: LinkLimits,
     /// The rules for communication with other servers.
     pub federation: Federation,
-    /// Settings that administrators change while the server runs.
-    pub runtime_settings: LiveSettings,
-    /// The other sites and the homes of addresses, which change while the server runs.
-    pub sites: Sites,
+}
+
+impl Deref for Options {
+    type Target = Registries;
+
+    fn deref(&self) -> &Registries {
+        &self.registries
+    }
 }
 
 impl Default for Options {
     fn default() -> Self {
         Self {
-            domains: Domains::default(),
+            registries: Registries::default(),
             roles: ClusterRoles::default(),
-            groups: LiveGroups::default(),
             limits: Limits::default(),
             server_secret: Vec::new().into(),
             sasl_secret: LiveSecret::default(),
@@ -94,8 +97,6 @@ impl Default for Options {
             components: Vec::new(),
             links: LinkLimits::default(),
             federation: Federation::default(),
-            runtime_settings: LiveSettings::default(),
-            sites: Sites::default(),
         }
     }
 }
@@ -393,27 +394,6 @@ impl Limits {
 }
 
 impl Options {
-    /// The kind of a name, if it is hosted here.
-    pub fn host(&self, name: &str) -> Option<HostKind> {
-        self.domains.find(name).map(|(_, kind)| kind)
-    }
-
-    /// Whether the address is a hosted domain or service, without a local part. Clients and other servers cannot have such an
-    /// address.
-    pub fn is_host_address(&self, jid: &Jid) -> bool {
-        jid.node().is_none() && self.host(jid.domain().as_str()).is_some()
-    }
-
-    /// The domain of this name.
-    pub fn domain(&self, name: &str) -> Option<DomainRef> {
-        self.domains.find(name).and_then(|(domain, kind)| (kind == HostKind::Users).then_some(domain))
-    }
-
-    /// The domain whose conference service has this name.
-    pub fn conference(&self, name: &str) -> Option<DomainRef> {
-        self.domains.find(name).and_then(|(domain, kind)| (kind == HostKind::Rooms).then_some(domain))
-    }
-
     /// The component with this domain name.
     pub fn component(&self, name: &str) -> Option<&Component> {
         self.components.iter().find(|component| component.name == name)

@@ -62,6 +62,7 @@ pub(crate) use written::WrittenSettings;
 use muster_actors::storage::Config as Storage;
 use muster_proto::federation::Federation as Federated;
 use muster_proto::options::{Limits, Options};
+use muster_proto::registries::Registries;
 
 /// The validated configuration of a node.
 #[derive(Clone, Debug)]
@@ -185,7 +186,7 @@ impl Config {
             written,
             node: sections.node,
             options: Options {
-                domains: domains.into(),
+                registries: Registries::new(domains.into()),
                 roles: sections.admin.roles(),
                 limits: sections.limits,
                 sasl_iterations: sections.auth.iterations,

@@ -1,13 +1,13 @@
 //! Answers to requests of the server itself. Every site serves the hosted domains, so the id of such a request names the asking site.
 
 use super::SiteId;
-use crate::options::Options;
+use crate::registries::Registries;
 use crate::stanza::{Kind, Stanza};
 
 /// Precedes the number of the site in an id.
 const SEPARATOR: &str = "-site-";
 
-impl Options {
+impl Registries {
     /// The id for a request from a hosted domain or service.
     pub fn host_request_id(&self, id: String) -> String {
         if self.sites.is_enabled() { format!("{id}{SEPARATOR}{}", self.sites.me().0) } else { id }

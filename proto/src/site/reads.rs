@@ -14,6 +14,7 @@ use crate::accounts::AccountQuery;
 use crate::machine::{Ask, Machine, Read, Step};
 use crate::ns;
 use crate::options::Options;
+use crate::registries::Registries;
 use crate::store::{Collection, Query, Reply, StoreError, collection};
 use crate::xml::{Build, el};
 
@@ -173,7 +174,7 @@ impl<M: Machine> Step<'_, M> {
     }
 }
 
-impl Options {
+impl Registries {
     /// The record of an account or a room that some site has.
     pub fn home_record(&self, address: &BareJid) -> Option<HomeRecord> {
         let table = self.sites.is_enabled().then(|| self.sites.table())??;

@@ -3,6 +3,7 @@
 use jid::BareJid;
 
 use crate::options::{Domain, Limits, Options};
+use crate::registries::Registries;
 use crate::site::{Site, SiteId, SiteTable};
 use crate::stanza::Stanza;
 
@@ -17,7 +18,7 @@ pub fn options() -> Options {
         ..Domain::default()
     };
     Options {
-        domains: vec![domain("montague.lit"), domain("capulet.lit")].into(),
+        registries: Registries::new(vec![domain("montague.lit"), domain("capulet.lit")].into()),
         limits: Limits::default(),
         ..Options::default()
     }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use muster_actors::{ClientListener, KindSpec, ListenerTls, Status, System, storage};
 use muster_cluster::{Config, Limits, Roles, simulation};
 use muster_proto::options::Options;
-use muster_proto::runtime_settings::LiveSettings;
+use muster_proto::registries::Registries;
 use muster_proto::stream::Profile;
 use muster_proto::wire::{VERSION, VersionGuard};
 use parking_lot::Mutex;
@@ -171,9 +171,7 @@ impl Nodes {
             Config { limits, roles, messages: version, ..Config::stand_alone(environment::name(place)) };
         // Clones of the options share the settings of administrators; real nodes do not.
         let options = Options {
-            runtime_settings: LiveSettings::default(),
-            groups: Default::default(),
-            sites: Default::default(),
+            registries: Registries::new(all.setting.options.domains.clone()),
             ..all.setting.options.clone()
         };
         let system = System::simulate(

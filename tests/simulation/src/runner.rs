@@ -14,6 +14,7 @@ use muster_actors::storage::{self, Batch};
 use muster_cluster::Limits;
 use muster_proto::BareJid;
 use muster_proto::options::{Domain, Options};
+use muster_proto::registries::Registries;
 use muster_proto::sasl::Credentials;
 use muster_proto::store::{Key, Write, collection};
 use muster_proto::wire::VERSION;
@@ -187,7 +188,7 @@ pub(crate) fn options() -> Options {
     let pubsub = format!("pubsub.{DOMAIN}");
     let admins = BareJid::new(&format!("u0@{DOMAIN}")).into_iter().collect();
     let domain = Domain { name: DOMAIN.into(), conference, pubsub, admins, ..Domain::default() };
-    let mut options = Options { domains: vec![domain].into(), ..Options::default() };
+    let mut options = Options { registries: Registries::new(vec![domain].into()), ..Options::default() };
     external::configure(&mut options);
     options
 }

@@ -10,6 +10,7 @@ use muster_proto::accounts::{records, stored};
 use muster_proto::hooks::Features;
 use muster_proto::machine::{self, Env, SessionRequest, ToSocket};
 use muster_proto::options::{Domain, Inviters, Limits, Options};
+use muster_proto::registries::Registries;
 use muster_proto::sasl::{Credentials, tokens};
 use muster_proto::stanza::Condition;
 use muster_proto::store::{Query, Reply, collection};
@@ -32,7 +33,11 @@ pub fn options() -> Options {
         invitations: Inviters::Admins,
         ..Domain::default()
     };
-    Options { domains: DOMAINS.iter().map(domain).collect(), limits: Limits::default(), ..Options::default() }
+    Options {
+        registries: Registries::new(DOMAINS.iter().map(domain).collect()),
+        limits: Limits::default(),
+        ..Options::default()
+    }
 }
 
 /// The back end in memory.

@@ -3,6 +3,7 @@
 use muster_proto::accounts::single_sign_on::Identity;
 use muster_proto::accounts::{AccountEnvironment, Change};
 use muster_proto::options::{Domain, Options};
+use muster_proto::registries::Registries;
 use muster_proto::sasl::bearer::BearerError;
 use muster_proto::store::Write;
 use parking_lot::Mutex;
@@ -109,7 +110,7 @@ async fn no_source_creates_or_claims_an_account_that_the_settings_name() {
             ..Domain::default()
         };
         let domains = vec![domain(DOMAIN, "lord"), domain("montague.lit", "neighbour")].into();
-        let mut options = Options { domains, ..Options::default() };
+        let mut options = Options { registries: Registries::new(domains), ..Options::default() };
         (options.roles.admins, options.roles.viewers) =
             (vec![jid("root"), jid("imported")], vec![jid("viewer")]);
         let (host, _) = host(kind, options);
@@ -126,7 +127,8 @@ async fn no_source_creates_or_claims_an_account_that_the_settings_name() {
 #[tokio::test]
 async fn an_administrator_needs_a_subject_that_was_bound_before_the_role() {
     let domains = vec![Domain { name: DOMAIN.into(), ..Domain::default() }].into();
-    let (host, _) = host(Source::Http, Options { domains, ..Options::default() });
+    let (host, _) =
+        host(Source::Http, Options { registries: Registries::new(domains), ..Options::default() });
     let admits = async |name, subject: Option<&str>| {
         let user =
             Identity { account: jid(name), source: Source::Http, id: None, subject: subject.map(Into::into) };

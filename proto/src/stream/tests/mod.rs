@@ -19,6 +19,7 @@ use crate::hooks::Features;
 use crate::machine::{Env, Timestamp};
 use crate::ns;
 use crate::options::{Domain, Options};
+use crate::registries::Registries;
 use crate::sasl::Hash;
 
 const HEADER: &str = "<?xml version='1.0'?><stream:stream xmlns='jabber:client' to='capulet.lit' version='1.0' \
@@ -72,7 +73,7 @@ impl Scene {
         let domains = vec![domain("capulet.lit", false), domain("masks.lit", true)];
         Self {
             stream: Stream::new(channel, [7; 16]),
-            options: Options { domains: domains.into(), ..Options::default() },
+            options: Options { registries: Registries::new(domains.into()), ..Options::default() },
             features: Features::new(vec![]),
             effects: vec![],
         }

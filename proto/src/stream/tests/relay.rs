@@ -236,7 +236,7 @@ fn a_bearer_token_without_a_name_is_relayed_when_its_account_is_known() {
     let mut journey = Journey::on(Channel::Plain);
     let mut with_tokens = domain("capulet.lit", false);
     with_tokens.provider.bearer = BearerSupport::OAuthBearer;
-    journey.visited.options.domains = vec![with_tokens].into();
+    journey.visited.options.registries.domains = vec![with_tokens].into();
     journey.says(HEADER);
     journey.says(&auth("OAUTHBEARER", "n,,\u{1}auth=Bearer t\u{1}\u{1}"));
     assert!(matches!(journey.others[..], [(VISITED, Effect::VerifyBearer(_))]));

@@ -21,7 +21,7 @@ impl Side {
     fn new(domain_name: &str, stream: Stream) -> Self {
         let mut scene = Scene::on(Channel::Clear);
         scene.stream = stream;
-        scene.options.domains = vec![domain(domain_name, false)].into();
+        scene.options.registries.domains = vec![domain(domain_name, false)].into();
         scene.options.server_secret = vec![domain_name.len() as u8; 32].into();
         scene.options.federation =
             Federation::new(Rules { dns: true, deny: vec!["evil.lit".into()], ..Rules::default() });

@@ -1,0 +1,50 @@
+//! The data that changes while the server runs, and of which each node keeps a copy in memory.
+
+use jid::Jid;
+
+use crate::domains::{DomainRef, Domains};
+use crate::groups::LiveGroups;
+use crate::options::HostKind;
+use crate::runtime_settings::LiveSettings;
+use crate::site::Sites;
+
+/// This node's copies of stored data. Clones share them.
+#[derive(Clone, Debug, Default)]
+pub struct Registries {
+    /// The domains that this cluster hosts.
+    pub domains: Domains,
+    /// The shared groups.
+    pub groups: LiveGroups,
+    /// The settings that administrators change while the server runs.
+    pub runtime_settings: LiveSettings,
+    /// The other sites and the homes of addresses.
+    pub sites: Sites,
+}
+
+impl Registries {
+    /// Registries that contain only these domains.
+    pub fn new(domains: Domains) -> Self {
+        Self { domains, ..Self::default() }
+    }
+
+    /// The kind of a name, if it is hosted here.
+    pub fn host(&self, name: &str) -> Option<HostKind> {
+        self.domains.find(name).map(|(_, kind)| kind)
+    }
+
+    /// Whether the address is a hosted domain or service, without a local part. Clients and other servers cannot have such an
+    /// address.
+    pub fn is_host_address(&self, jid: &Jid) -> bool {
+        jid.node().is_none() && self.host(jid.domain().as_str()).is_some()
+    }
+
+    /// The domain of this name.
+    pub fn domain(&self, name: &str) -> Option<DomainRef> {
+        self.domains.find(name).and_then(|(domain, kind)| (kind == HostKind::Users).then_some(domain))
+    }
+
+    /// The domain whose conference service has this name.
+    pub fn conference(&self, name: &str) -> Option<DomainRef> {
+        self.domains.find(name).and_then(|(domain, kind)| (kind == HostKind::Rooms).then_some(domain))
+    }
+}
