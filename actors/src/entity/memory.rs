@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use actix::{AsyncContext, Context};
 use jid::BareJid;
-use muster_proto::session::{Input, SessionRequest};
+use muster_proto::machine::{Input, SessionRequest};
 
 use super::{EntityActor, EntityKind, State, input};
 use crate::context::NodeContext;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use jid::Jid;
 use muster_cluster::{Slot, hash64};
-use muster_proto::session::{Input, Order};
+use muster_proto::machine::Input;
 use muster_proto::site::entry::{CONTENT_BYTES_MAX, Class, Content, Refusal};
 use muster_proto::site::outbox::{self, Append, Outbox};
 use muster_proto::site::{Location, Partition, SiteId};
@@ -130,7 +130,7 @@ impl NodeContext {
         };
         self.count_refused_entry(site, refusal);
         if let Some(error) = content.error(class, refusal.error(site, &self.options)) {
-            content.stanza().inspect(|stanza| self.tracer.refused_by_node(stanza, &error));
+            content.stanza().inspect(|stanza| self.diagnostics.tracer.refused_by_node(stanza, &error));
             self.route(error, delivery.for_effect(REFUSED, 0));
         }
         delivery.completion.settle();
@@ -186,5 +186,5 @@ impl NodeContext {
 
 /// The call that brings an input to an outbox.
 pub(super) fn outbox_call(input: outbox::Input, delivery: DeliveryContext) -> Call {
-    Call::Input(Input::Order(Order::Log(Box::new(input))), delivery)
+    Call::Input(Input::Outbox(Box::new(input)), delivery)
 }

@@ -14,11 +14,11 @@ use futures_util::future::try_join_all;
 use jid::Jid;
 use muster_cluster::map::HashMap;
 use muster_cluster::{Role, Slot};
-use muster_proto::machine::Timestamp;
+use muster_proto::machine::{Arrival, Timestamp};
 use muster_proto::site::entry::{self, BACKLOG_AGE_MIN, Content, REQUEST_AGE_MAX, Refusal};
 use muster_proto::site::inbox::{self, Inbox, OVERTAKE_AFTER, Received};
 use muster_proto::site::link::{Confirmation, Cursor, FRAME_BYTES_MAX, TransitTime};
-use muster_proto::site::{Arrival, PARTITIONS, Partition, SiteId, receipts};
+use muster_proto::site::{PARTITIONS, Partition, SiteId, receipts};
 use muster_proto::stanza::{Kind, MessageType};
 use muster_proto::store::{Query, Write};
 use muster_proto::write_queue::QueueState;
@@ -321,7 +321,8 @@ impl InboxTask {
                 let copies = weight * COPIES_PER_ENTRY + entry.content.receivers().len();
                 paced = (paced.0 + weight, paced.1 + copies);
                 if paced.0 >= PACED_ENTRIES
-                    && let Some(admitted) = self.context.pace(std::mem::take(&mut paced).1 / COPIES_PER_UNIT)
+                    && let Some(admitted) =
+                        self.context.overload.pacer.pace(std::mem::take(&mut paced).1 / COPIES_PER_UNIT)
                 {
                     admitted.await;
                 }
