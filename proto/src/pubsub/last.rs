@@ -136,8 +136,15 @@ pub fn answer_probe(cx: &mut Cx<'_, '_>, event: &Event<'_>) {
     if remote::is_remote(from, cx.step) {
         return remote::probed(cx, from);
     }
-    if let Some(wanted) = requested(probe, AT_LOGIN) {
-        to_client(cx, from, &wanted, SendLast::OnPresence);
+    match requested(probe, AT_LOGIN) {
+        Some(wanted) => to_client(cx, from, &wanted, SendLast::OnPresence),
+        // A probe after the end of a block names no nodes. The session of its sender filters the items.
+        None if from.is_full() => {
+            let is_small = |_: &str, node: &Node| node.last.is_some() && !is_subscribed(node, from);
+            let names = select(cx.session, SendLast::OnPresence, is_small);
+            send(cx.session, names, from, Basis::Interest, cx.step);
+        }
+        None => {}
     }
 }
 

@@ -325,6 +325,14 @@ fn a_new_contact_and_a_new_subscriber_get_the_last_items() {
 }
 
 #[test]
+fn a_plain_probe_gets_the_items_in_memory() {
+    let (mut world, _) = scene();
+    let (romeo, _) = logs_in(&mut world, "romeo@montague.lit/orchard", &["a"]);
+    world.arrives(&format!("<presence type='probe' from='{ROMEO}/orchard' to='{JULIET}'/>"));
+    assert_eq!(events(&mut world, romeo), "a/1*");
+}
+
+#[test]
 fn a_remote_contact_gets_a_plain_probe_at_login() {
     let (mut world, _) = scene();
     logs_in(&mut world, JULIET, &["a"]);

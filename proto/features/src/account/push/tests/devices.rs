@@ -85,7 +85,7 @@ fn a_full_list_gives_up_only_a_device_that_was_unused_for_a_month() {
 }
 
 #[test]
-fn a_registration_of_the_previous_version_is_read() {
+fn a_registration_without_optional_fields_is_read() {
     let stored = r#"[{"number":7,"service":"push.example","node":"n","options":null,"failures":3,"resource":"phone"}]"#;
     assert!(serde_json::from_str::<super::super::registrations::Registrations>(stored).is_ok());
 }
