@@ -2,7 +2,7 @@
 //! describes them.
 
 mod create;
-pub(super) mod files;
+pub(crate) mod files;
 mod format;
 mod restore;
 mod secret;

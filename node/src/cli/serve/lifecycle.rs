@@ -46,12 +46,12 @@ pub(crate) async fn run(
     let certificates = &shared.certificates;
     actix_rt::spawn(certificates.clone().report());
     let clients = ClientListeners::bind(&config, certificates)?;
-    let bound = bind_http(&config, certificates)?;
+    let pages = bind_http(&config, certificates)?;
     let mut addresses = clients.addresses();
-    addresses.extend(bound.iter().filter_map(|(_, socket)| Some((Kind::Http, socket.local_addr().ok()?))));
-    let mut listeners: Vec<_> = bound.iter().map(|(listener, _)| listener.sockets.clone()).collect();
+    addresses.extend(pages.iter().filter_map(|(_, socket)| Some((Kind::Http, socket.local_addr().ok()?))));
+    let mut listeners: Vec<_> = pages.iter().map(|(listener, _)| listener.sockets.clone()).collect();
     let socket = config.admin.socket.as_deref().map(listen::bind_unix).transpose()?;
-    let http_servers = http::serve(bound, socket, &shared).map_err(StartError::Thread)?;
+    let http_servers = http::serve(pages, socket, &shared).map_err(StartError::Thread)?;
     let probes = bind_all(&config, Kind::Health)?;
     addresses.extend(probes.iter().filter_map(|socket| Some((Kind::Health, socket.local_addr().ok()?))));
     let _probes = http::probes::serve(probes, &shared).map_err(StartError::Thread)?;
