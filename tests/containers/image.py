@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Runs the image with podman: read-only, without capabilities, as its own user. Users chat through it, and a browser's files are fetched.
 
-Usage: image.py ARCHIVE SBOM   (as root, in a network and mount namespace of its own: see `make test-image`)
+Usage: image.py ARCHIVE SBOM   (as root, in a network and mount namespace of its own: see `make test-long T=image`)
 """
 import json
 import os
@@ -12,7 +12,8 @@ import tempfile
 import urllib.request
 from pathlib import Path
 
-from steps import HERE, PASSWORD, USERS, Chat, accounts, expect, members, run, until
+from kit import run
+from steps import HERE, PASSWORD, USERS, Chat, accounts, expect, members, until
 
 ARCHIVE, SBOM = sys.argv[1:]
 CONFIG = '''

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::{PARTITIONS, Partition, SiteId};
+use super::PARTITIONS;
 use crate::machine::Timestamp;
 
 /// The bytes that an outbox sends without a confirmation: about 7,000 chat messages.
@@ -62,21 +62,6 @@ impl Cursor {
     pub fn covers(self, entry: Self) -> bool {
         self.producer == entry.producer && self.number >= entry.number
     }
-}
-
-/// The entry that has brought an input from another site.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Arrival {
-    /// The sending site.
-    pub site: SiteId,
-    /// The partition.
-    pub partition: Partition,
-    /// The id of the entry.
-    pub cursor: Cursor,
-    /// When the entry was written, by the clock of this site.
-    pub written_at: Timestamp,
-    /// The entry has waited, so many more can follow faster than their senders wrote them.
-    pub is_backlog: bool,
 }
 
 /// A frame of an inbox, as JSON.
