@@ -54,7 +54,7 @@ pub use service::Service;
 pub(crate) use settings::without_secrets;
 pub use settings::{Setting, Source};
 pub use sites::Sites;
-pub(crate) use stored_domain::FILE_SUFFIX;
+pub(crate) use stored_domain::{FILE_SUFFIX, source_has_file, sources_from_json};
 pub use upload::{Store, Upload};
 pub(crate) use urls::is_confidential;
 pub(crate) use written::WrittenSettings;

@@ -86,23 +86,23 @@ impl Config {
     }
 }
 
-impl AccountSources {
-    /// Reads and checks the table `accounts`.
-    ///
-    /// # Errors
-    /// All errors of the table and its files, each with its fix.
-    pub(crate) fn from_json(table: Value) -> Result<Self, String> {
-        let sources: Self = serde_json::from_value(table).map_err(|error| format!("accounts: {error}"))?;
-        let mut errors = ConfigErrors::new(Path::new(""));
-        sources.check(&format!("{PATH}.accounts"), &mut errors);
-        describe(errors).map(|()| sources)
-    }
+/// Reads and checks the table `accounts`.
+///
+/// # Errors
+/// All errors of the table and its files, each with its fix.
+pub(crate) fn sources_from_json(table: Value) -> Result<AccountSources, String> {
+    let sources: AccountSources =
+        serde_json::from_value(table).map_err(|error| format!("accounts: {error}"))?;
+    let mut errors = ConfigErrors::new(Path::new(""));
+    sources.check(&format!("{PATH}.accounts"), &mut errors);
+    describe(errors).map(|()| sources)
+}
 
-    /// Whether the table of a source has a file for this key. For example, `ldap` has `password_file`.
-    pub(crate) fn has_file(source: &str, key: &str) -> bool {
-        let read = serde_json::from_value::<Self>(json!({ source: { format!("{key}{FILE_SUFFIX}"): "" } }));
-        !read.is_err_and(|error| error.to_string().starts_with("unknown field"))
-    }
+/// Whether the table of a source has a file for this key. For example, `ldap` has `password_file`.
+pub(crate) fn source_has_file(source: &str, key: &str) -> bool {
+    let read =
+        serde_json::from_value::<AccountSources>(json!({ source: { format!("{key}{FILE_SUFFIX}"): "" } }));
+    !read.is_err_and(|error| error.to_string().starts_with("unknown field"))
 }
 
 /// The errors as one text. The API takes the content of a file under the key without its suffix.

@@ -8,10 +8,10 @@ use std::sync::Arc;
 
 use actix_http::{BoxedPayloadStream, Payload, Request};
 use actix_service::{ServiceExt, ServiceFactory, boxed, map_config};
-use actix_web::body::{self, BoxBody, MessageBody};
+use actix_web::body::{BoxBody, MessageBody};
 use actix_web::dev::{AppConfig, ServiceRequest, ServiceResponse};
 use actix_web::http::StatusCode;
-use actix_web::http::header::{HOST, HeaderName, HeaderValue, USER_AGENT};
+use actix_web::http::header::{HOST, USER_AGENT};
 use actix_web::middleware::{Next, from_fn};
 use actix_web::web::{self, Bytes, Data};
 use actix_web::{App, Error, HttpMessage, HttpRequest, HttpResponse, Route};
@@ -31,7 +31,7 @@ use super::sso;
 use super::state::Shared;
 use crate::admin::rpc::{self, query_all};
 use crate::admin::sessions::SessionToken;
-use crate::admin::site_calls::{Call, HttpCall, HttpReply, KnownCaller, Origin, other_home};
+use crate::admin::site_calls::{Call, HttpCall, HttpReply, KnownCaller, Origin, header_text, other_home};
 use crate::admin::{rotation, sites};
 
 /// The maximum size of the body of a forwarded request, in bytes.
@@ -92,35 +92,9 @@ pub(super) fn call(request: &HttpRequest, body: String, caller: Option<KnownCall
     Call::Http(origin(request), HttpCall { method: request.method().to_string(), uri, headers, body, caller })
 }
 
-fn header_text((name, value): (&HeaderName, &HeaderValue)) -> Option<(String, String)> {
-    Some((name.to_string(), value.to_str().ok()?.to_owned()))
-}
-
 /// Sends a call whose result is an HTTP response. Fails with status 503 if the site cannot be reached.
 pub(super) async fn send(system: &System, site: SiteId, call: &Call) -> Result<HttpReply, ApiError> {
     call.send(&system.accounts(), site).await.map_err(ApiError::unavailable)
-}
-
-impl HttpReply {
-    pub(super) async fn of(response: HttpResponse) -> Self {
-        let (status, headers) =
-            (response.status().as_u16(), response.headers().iter().filter_map(header_text).collect());
-        let body = body::to_bytes(response.into_body()).await.unwrap_or_default();
-        Self { status, headers, body: String::from_utf8_lossy(&body).into_owned() }
-    }
-
-    pub(super) fn into_response(self) -> HttpResponse {
-        let mut response =
-            HttpResponse::build(StatusCode::from_u16(self.status).unwrap_or(StatusCode::BAD_GATEWAY));
-        // Another site must run no script in this origin. A browser applies all policies of a response.
-        response.append_header(("content-security-policy", "script-src 'self'"));
-        for (name, value) in self.headers {
-            if !(name.eq_ignore_ascii_case("content-type") && value.to_ascii_lowercase().contains("script")) {
-                response.append_header((name, value));
-            }
-        }
-        response.insert_header(("x-content-type-options", "nosniff")).body(self.body)
-    }
 }
 
 /// Finds the account of a request for a page, from the request and its body.

@@ -3,7 +3,7 @@
 use super::bearer::BearerSupport;
 use super::credentials::Hash;
 use crate::options::Domain;
-use crate::stream::{Channel, TlsInfo};
+use crate::stream::Channel;
 
 /// A SASL mechanism.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -104,22 +104,5 @@ impl Mechanism {
             Channel::Plain => matches!(self, Self::External | Self::Scram { bound: true, .. }),
             Channel::Tls(_) => false,
         }
-    }
-}
-
-impl TlsInfo {
-    /// The accounts of this domain that the client's certificate names.
-    pub fn identities_at(&self, domain: &str) -> Vec<&jid::BareJid> {
-        self.client_identities
-            .iter()
-            .filter(|jid| jid.node().is_some() && jid.domain().as_str() == domain)
-            .collect()
-    }
-
-    /// The channel bindings by their registered names (XEP-0440), best first.
-    pub fn bindings(&self) -> impl Iterator<Item = (&'static str, &[u8])> {
-        let exporter = self.exporter.as_deref().map(|data| ("tls-exporter", data));
-        let end_point = self.server_end_point.as_deref().map(|data| ("tls-server-end-point", data));
-        exporter.into_iter().chain(end_point)
     }
 }

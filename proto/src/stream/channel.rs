@@ -34,3 +34,20 @@ pub struct TlsInfo {
     /// The host names in the verified certificate of the other side.
     pub server_names: Vec<String>,
 }
+
+impl TlsInfo {
+    /// The accounts of this domain that the client's certificate names.
+    pub fn identities_at(&self, domain: &str) -> Vec<&BareJid> {
+        self.client_identities
+            .iter()
+            .filter(|jid| jid.node().is_some() && jid.domain().as_str() == domain)
+            .collect()
+    }
+
+    /// The channel bindings by their registered names (XEP-0440), best first.
+    pub fn bindings(&self) -> impl Iterator<Item = (&'static str, &[u8])> {
+        let exporter = self.exporter.as_deref().map(|data| ("tls-exporter", data));
+        let end_point = self.server_end_point.as_deref().map(|data| ("tls-server-end-point", data));
+        exporter.into_iter().chain(end_point)
+    }
+}

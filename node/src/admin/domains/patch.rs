@@ -3,7 +3,7 @@
 use serde_json::{Map, Value};
 
 use super::DomainError::{self, Conflict, Invalid};
-use crate::config::{AccountSources, FILE_SUFFIX};
+use crate::config::{FILE_SUFFIX, source_has_file};
 use crate::runtime::certificates::{Certificate, now};
 use crate::runtime::domains::{CERTIFICATE, DomainRecord, StoredDomains};
 
@@ -73,7 +73,7 @@ fn take_secrets(
                 );
                 return Err(Invalid(why));
             }
-            match AccountSources::has_file(source, &key).then(|| table.remove(&key)).flatten() {
+            match source_has_file(source, &key).then(|| table.remove(&key)).flatten() {
                 None => {}
                 Some(Value::Null) => drop(record.secrets.remove(&purpose)),
                 Some(Value::String(secret)) => {

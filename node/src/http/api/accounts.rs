@@ -296,7 +296,7 @@ pub(super) async fn import(
                 // The query can name another site.
                 call.uri = request.path().to_owned();
             }
-            forwarding::send(&system, site, &call).await?.into_result()?;
+            ApiError::check_reply(forwarding::send(&system, site, &call).await?)?;
         }
     }
     Ok(Json(ImportResult { added }))

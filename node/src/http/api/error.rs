@@ -59,16 +59,16 @@ impl ApiError {
     }
 }
 
-impl HttpReply {
+impl ApiError {
     /// The body of a successful response of another site, or its error.
-    pub(super) fn into_result(self) -> Result<String, ApiError> {
-        let status = StatusCode::from_u16(self.status).unwrap_or(StatusCode::BAD_GATEWAY);
+    pub(super) fn check_reply(reply: HttpReply) -> Result<String, Self> {
+        let status = StatusCode::from_u16(reply.status).unwrap_or(StatusCode::BAD_GATEWAY);
         if status.is_success() {
-            return Ok(self.body);
+            return Ok(reply.body);
         }
         let Refusal { error, totp } =
-            serde_json::from_str(&self.body).unwrap_or(Refusal { error: self.body, totp: None });
-        Err(ApiError { status, error, totp })
+            serde_json::from_str(&reply.body).unwrap_or(Refusal { error: reply.body, totp: None });
+        Err(Self { status, error, totp })
     }
 }
 

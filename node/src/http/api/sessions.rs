@@ -127,7 +127,7 @@ pub(super) async fn log_in(
         Some(home) => {
             let reply =
                 forwarding::send(&system, home, &Call::LogIn(origin, account, password, code)).await?;
-            SessionToken::parse(&reply.into_result()?).ok_or_else(wrong_credentials)?
+            SessionToken::parse(&ApiError::check_reply(reply)?).ok_or_else(wrong_credentials)?
         }
     };
     let cookie = session_cookie(&token, &listener);

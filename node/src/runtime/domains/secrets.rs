@@ -15,7 +15,7 @@ use muster_proto::store::StoreError;
 use serde_json::Value;
 
 use super::{DomainRecord, StoredDomains};
-use crate::config::{AccountSources, Config, FILE_SUFFIX};
+use crate::config::{AccountSources, Config, FILE_SUFFIX, sources_from_json};
 use crate::runtime::certificates::Certificates;
 use crate::runtime::data_dir::write_private;
 use crate::runtime::secrets::load_server_secret;
@@ -121,7 +121,7 @@ impl StoredDomains {
             }
             settings.insert(format!("{key}{FILE_SUFFIX}"), file.to_string_lossy().into());
         }
-        AccountSources::from_json(table)
+        sources_from_json(table)
     }
 
     /// Checks the sources of a record that is not stored yet. The caller is the only one that changes domains.
