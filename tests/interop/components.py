@@ -14,7 +14,7 @@ from pathlib import Path
 from balance import spread
 from programs import restart, runs
 from kit import until_async
-from slix import WAIT, Client
+from slix import Client
 
 MESSAGES = 1_000
 # What an earlier run has left does not count.
