@@ -91,7 +91,7 @@ pub struct FileLocation {
 
 /// The two addresses of a slot.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Slot {
+pub struct UploadSlot {
     /// The URL for the upload.
     pub put: String,
     /// The URL for downloads.
@@ -102,7 +102,7 @@ pub struct Slot {
 
 impl Upload {
     /// Makes a slot. `unique` differs between any two slots.
-    pub fn slot(&self, name: &str, request: &UploadRequest, unique: &str, now: Timestamp) -> Slot {
+    pub fn slot(&self, name: &str, request: &UploadRequest, unique: &str, now: Timestamp) -> UploadSlot {
         let mut id = Hash::Sha256.hmac(&self.secret.current(), format!("id\n{unique}").as_bytes());
         id.truncate(ID_BYTES);
         let name = file_name(name, request.media_type.as_deref());
@@ -112,7 +112,7 @@ impl Upload {
             Some(bucket) => bucket.upload_url(&location, request, SLOT_SECONDS, now),
             None => format!("{get}?{}", self.signed_query(&location, request, now.0 / 1_000 + SLOT_SECONDS)),
         };
-        Slot { put, get, location }
+        UploadSlot { put, get, location }
     }
 
     /// The upload that the server has agreed to, from the query of the upload's address. `None`: the signature is

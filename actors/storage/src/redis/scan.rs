@@ -27,7 +27,7 @@ struct Reader {
 #[derive(PartialEq, Eq)]
 struct Master {
     /// One of its hash slots. `None`: it is the only server.
-    slot: Option<u16>,
+    hash_slot: Option<u16>,
     /// Changes with its process and with its hash slots.
     state: String,
 }
@@ -58,7 +58,7 @@ pub(crate) async fn scan(config: &Config, visit: Visitor<'_>) -> Result<ControlF
         loop {
             let mut command = cmd("SCAN");
             command.arg(cursor).arg("MATCH").arg(&pattern).arg("COUNT").arg(PAGE);
-            let (next, keys): (u64, Vec<String>) = reader.run(&command, master.slot).await?;
+            let (next, keys): (u64, Vec<String>) = reader.run(&command, master.hash_slot).await?;
             let keys: Vec<_> = keys.iter().filter_map(|key| Some((key, names(key, &start)?))).collect();
             for keys in keys.chunks(KEYS_AT_ONCE) {
                 let pages = try_join_all(keys.iter().map(|(key, _)| reader.first_page(key))).await?;
@@ -89,13 +89,13 @@ fn names<'a>(key: &'a str, start: &str) -> Option<(&'a str, &'a str)> {
 
 impl Reader {
     /// Runs a command on the master of this hash slot, or on the server that has its key.
-    async fn run<T: FromRedisValue>(&self, command: &Cmd, slot: Option<u16>) -> Result<T, ScanError> {
+    async fn run<T: FromRedisValue>(&self, command: &Cmd, hash_slot: Option<u16>) -> Result<T, ScanError> {
         let answer = async {
-            match (&self.link, slot) {
+            match (&self.link, hash_slot) {
                 (Link::Single(connection), _) => command.query_async(&mut connection.clone()).await,
                 (Link::Cluster(connection), None) => command.query_async(&mut connection.clone()).await,
-                (Link::Cluster(connection), Some(slot)) => {
-                    let master = SingleNodeRoutingInfo::SpecificNode(Route::new(slot, SlotAddr::Master));
+                (Link::Cluster(connection), Some(hash_slot)) => {
+                    let master = SingleNodeRoutingInfo::SpecificNode(Route::new(hash_slot, SlotAddr::Master));
                     let routing = RoutingInfo::SingleNode(master);
                     connection.clone().route_command(command.clone(), routing).await?.extract_error()
                 }
@@ -109,12 +109,12 @@ impl Reader {
     /// The masters, which together serve every hash slot.
     async fn masters(&self) -> Result<Vec<Master>, ScanError> {
         if let Link::Single(_) = self.link {
-            return Ok(vec![Master { slot: None, state: String::new() }]);
+            return Ok(vec![Master { hash_slot: None, state: String::new() }]);
         }
         let (mut masters, mut is_served) = (Vec::new(), vec![false; HASH_SLOTS]);
         while let Some(index) = is_served.iter().position(|is_served| !is_served) {
-            let slot = u16::try_from(index).ok();
-            let nodes: String = self.run(cmd("CLUSTER").arg("NODES"), slot).await?;
+            let hash_slot = u16::try_from(index).ok();
+            let nodes: String = self.run(cmd("CLUSTER").arg("NODES"), hash_slot).await?;
             let own = nodes.lines().find(|line| line.contains("myself,master")).unwrap_or_default();
             // The ninth and later words are slots, ranges of slots, and migrations in brackets.
             let ranges: Vec<_> = own.split(' ').skip(8).collect();
@@ -129,9 +129,9 @@ impl Reader {
             if !is_served[index] {
                 return Err(failed(format!("no master of the Redis Cluster serves the hash slot {index}")));
             }
-            let info: String = self.run(cmd("INFO").arg("server"), slot).await?;
+            let info: String = self.run(cmd("INFO").arg("server"), hash_slot).await?;
             let process = info.lines().find(|line| line.starts_with("run_id:")).unwrap_or_default();
-            masters.push(Master { slot, state: format!("{process} {ranges:?}") });
+            masters.push(Master { hash_slot, state: format!("{process} {ranges:?}") });
         }
         Ok(masters)
     }

@@ -5,7 +5,7 @@ use std::io;
 use futures_util::future::{join, join_all};
 use muster_actors::{System, now};
 use muster_cluster::State;
-use muster_proto::upload::{FileLocation, Slot, Upload, UploadRequest};
+use muster_proto::upload::{FileLocation, Upload, UploadRequest, UploadSlot};
 use serde::{Deserialize, Serialize};
 use url::Url;
 
@@ -54,7 +54,7 @@ pub(super) async fn check(run: &Run<'_>) {
     };
     let content = format!("{:032x}", rand::random::<u128>());
     let request = UploadRequest { bytes: content.len() as u64, media_type: None };
-    let Slot { put, get, location } = upload.slot(FILE_NAME, &request, &content, now());
+    let UploadSlot { put, get, location } = upload.slot(FILE_NAME, &request, &content, now());
     let file = TestFile { put, get, content };
     let own = listener(run.config).filter(|_| upload.bucket.is_none());
     let (way, fix) = match (&upload.bucket, own) {

@@ -17,7 +17,7 @@ use muster_proto::machine::{Machine, Step, Timestamp, store_error};
 use muster_proto::ns;
 use muster_proto::stanza::{Condition, IqType, Stanza, StanzaError};
 use muster_proto::store::{Key, Query, Reply, Write, collection};
-use muster_proto::upload::{Slot, Upload, UploadRequest, day};
+use muster_proto::upload::{Upload, UploadRequest, UploadSlot, day};
 use muster_proto::xml::{Build, el};
 use serde::{Deserialize, Serialize};
 
@@ -37,7 +37,7 @@ struct ComponentUsage(BTreeMap<String, UploadUsage>);
 
 /// A slot was granted.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub struct SlotGranted {
+pub struct UploadSlotGranted {
     /// The day.
     day: u64,
     bytes: u64,
@@ -46,10 +46,10 @@ pub struct SlotGranted {
 }
 
 impl State for UploadUsage {
-    type Change = SlotGranted;
+    type Change = UploadSlotGranted;
     const NAME: &'static str = "uploaded";
 
-    fn apply(&mut self, granted: SlotGranted) {
+    fn apply(&mut self, granted: UploadSlotGranted) {
         self.0.retain(|(day, _)| *day >= granted.since);
         match self.0.iter_mut().find(|(day, _)| *day == granted.day) {
             Some((_, sum)) => *sum += granted.bytes,
@@ -115,13 +115,16 @@ fn for_account(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<IqAnswer, StanzaError
     Ok(IqAnswer::Deferred)
 }
 
-fn grant_to_account(cx: &mut Cx<'_, '_>, iq: &Stanza) -> Result<Option<(Slot, SlotGranted)>, StanzaError> {
+fn grant_to_account(
+    cx: &mut Cx<'_, '_>,
+    iq: &Stanza,
+) -> Result<Option<(UploadSlot, UploadSlotGranted)>, StanzaError> {
     let upload = cx.step.options.upload.as_deref().ok_or(Condition::ServiceUnavailable)?;
     grant(iq, upload, cx.session.features.get::<UploadUsage>(), upload.account_bytes_max, cx.step)
 }
 
 /// Counts a slot for the account, and then answers with it.
-fn save(cx: &mut Cx<'_, '_>, iq: &Stanza, slot: Slot, granted: SlotGranted) {
+fn save(cx: &mut Cx<'_, '_>, iq: &Stanza, slot: UploadSlot, granted: UploadSlotGranted) {
     let iq = iq.clone();
     let id = cx.session.next_event(cx.step.now);
     let writes = files::record(&cx.session.address, id, &slot.location, granted.since);
@@ -166,7 +169,7 @@ fn grant(
     usage: Option<&UploadUsage>,
     quota: u64,
     step: &mut Step<'_, impl Machine>,
-) -> Result<Option<(Slot, SlotGranted)>, StanzaError> {
+) -> Result<Option<(UploadSlot, UploadSlotGranted)>, StanzaError> {
     let request = iq.child("request", ns::HTTP_UPLOAD).ok_or(Condition::BadRequest)?;
     let bytes = request.attr("size").and_then(|size| size.parse::<u64>().ok()).filter(|bytes| *bytes > 0);
     let (Some(name), Some(bytes), Some(from)) = (request.attr("filename"), bytes, &iq.from) else {
@@ -179,7 +182,8 @@ fn grant(
     }
     let today = day(step.now);
     let since = today.saturating_sub(upload.days_max);
-    let granted = SlotGranted { day: today, bytes: bytes.max(upload.account_bytes_max / SLOTS_MAX), since };
+    let granted =
+        UploadSlotGranted { day: today, bytes: bytes.max(upload.account_bytes_max / SLOTS_MAX), since };
     let refusal = match bytes > upload.file_bytes_max {
         true => Some(too_large(upload.file_bytes_max)),
         false => usage
@@ -195,13 +199,13 @@ fn grant(
     Ok(Some((upload.slot(name, &UploadRequest { bytes, media_type }, &unique, step.now), granted)))
 }
 
-fn element(slot: &Slot) -> Element {
+fn element(slot: &UploadSlot) -> Element {
     let url = |name: &'static str, url: &str| el(name, ns::HTTP_UPLOAD).with("url", url);
     el("slot", ns::HTTP_UPLOAD).child(url("put", &slot.put)).child(url("get", &slot.get))
 }
 
 /// The time at which the slot fits into the quota. `None`: it fits now.
-fn retry_time(usage: &UploadUsage, slot: &SlotGranted, quota: u64, days_max: u64) -> Option<Timestamp> {
+fn retry_time(usage: &UploadUsage, slot: &UploadSlotGranted, quota: u64, days_max: u64) -> Option<Timestamp> {
     let mut days: Vec<_> = usage.0.iter().filter(|(day, _)| *day >= slot.since).collect();
     days.sort_unstable();
     let mut sum = days.iter().map(|(_, sum)| sum).sum::<u64>().saturating_add(slot.bytes);

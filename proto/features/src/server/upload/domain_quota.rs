@@ -13,7 +13,7 @@ use muster_proto::store::{Key, Query, Reply, Write, collection};
 use muster_proto::upload::{Upload, day};
 use muster_proto::xml::{Build, el};
 
-use super::{SlotGranted, UploadUsage, size};
+use super::{UploadSlotGranted, UploadUsage, size};
 
 /// The element of a request from a session to the host. It has the attribute `bytes`, and perhaps `refund`.
 pub(super) const REQUEST: &str = "upload";
@@ -90,7 +90,8 @@ pub(super) fn count(cx: &mut Cx<'_, '_, Host>, iq: &Stanza) -> Result<IqAnswer, 
             Ok(_) => {}
             Err(error) => return step.refuse(&iq, store_error(&error)),
         }
-        let slot = SlotGranted { day: day(step.now), bytes, since: day(step.now).saturating_sub(days_max) };
+        let slot =
+            UploadSlotGranted { day: day(step.now), bytes, since: day(step.now).saturating_sub(days_max) };
         match step.options.domain(&name).and_then(|domain| domain.quota.upload_bytes_max) {
             _ if is_refund => {
                 usage.0.iter_mut().last().into_iter().for_each(|(_, sum)| *sum -= bytes.min(*sum))
