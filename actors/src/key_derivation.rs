@@ -6,7 +6,7 @@ use std::thread::available_parallelism;
 
 use jid::BareJid;
 use muster_cluster::simulation;
-use muster_proto::options::Options;
+use muster_proto::registries::Registries;
 use muster_proto::sasl::{self, Credentials, Failure, PasswordError, Refusal};
 use muster_proto::store::StoreError;
 use tokio::task::{JoinError, spawn_blocking};
@@ -46,12 +46,12 @@ pub async fn is_password(
 
 /// Runs the work of a login, unless its domain is suspended meanwhile. A derivation that waits then gives up its turn.
 pub(crate) async fn while_active<T>(
-    options: &Options,
+    registries: &Registries,
     domain: &str,
     work: impl Future<Output = T>,
 ) -> Result<T, Refusal> {
     let mut work = std::pin::pin!(work);
-    std::future::poll_fn(|cx| match options.unavailability(domain) {
+    std::future::poll_fn(|cx| match registries.unavailability(domain) {
         Some(why) => Poll::Ready(Err(Failure::AccountDisabled.because(why))),
         None => work.as_mut().poll(cx).map(Ok),
     })

@@ -44,12 +44,12 @@ pub(crate) fn session(session: &mut Session, step: &mut Step<'_, Session>) {
         return;
     }
     session.commit(session::Change::Steps(Fragile(session.steps + 1)), step);
-    let steps = session.steps;
+    let (steps, options) = (session.steps, step.options);
     let mut orders = Vec::new();
     for effect in &mut step.out.effects {
         if let Effect::Route(stanza) = effect {
             stanza.steps = steps;
-            let to = stanza.to.as_ref().filter(|to| step.options.domain(to.domain().as_str()).is_some());
+            let to = stanza.to.as_ref().filter(|to| options.domain(to.domain().as_str()).is_some());
             orders.extend(to.filter(|to| to.node().is_some()).map(Jid::to_bare));
         }
     }

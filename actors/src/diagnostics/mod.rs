@@ -15,6 +15,7 @@ use std::time::Duration;
 use jid::BareJid;
 use muster_cluster::{State, Table};
 use muster_proto::options::Options;
+use muster_proto::registries::Registries;
 use muster_proto::site::SiteId;
 use serde::{Deserialize, Serialize};
 
@@ -141,17 +142,18 @@ impl Diagnostics {
     }
 
     /// Ends the traces that have expired, and those of inactive domains.
-    fn end_traces(&self, options: &Options) {
+    fn end_traces(&self, registries: &Registries) {
         let is_inactive = |trace: &Trace| {
-            trace.jid.rsplit('@').next().is_some_and(|domain| options.unavailability(domain).is_some())
+            trace.jid.rsplit('@').next().is_some_and(|domain| registries.unavailability(domain).is_some())
         };
         let (ended, now) = (self.tracer.all().into_iter().filter(is_inactive), now());
         self.tracer.merge(ended.map(|trace| Trace { until: now.0, stopped: true, ..trace }).collect(), now);
     }
 
     /// Adds an attempt to the login history, if it names an account of a hosted domain.
-    pub fn record_login(&self, options: &Options, attempt: &LoginAttempt<'_>, result: LoginResult<'_>) {
-        if attempt.account.node().is_some() && options.domain(attempt.account.domain().as_str()).is_some() {
+    pub fn record_login(&self, registries: &Registries, attempt: &LoginAttempt<'_>, result: LoginResult<'_>) {
+        if attempt.account.node().is_some() && registries.domain(attempt.account.domain().as_str()).is_some()
+        {
             self.logins.record(attempt, result, now());
         }
     }

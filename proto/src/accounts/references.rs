@@ -5,7 +5,7 @@
 
 use jid::BareJid;
 
-use crate::options::Options;
+use crate::registries::Registries;
 use crate::store::{Key, Write, collection};
 
 /// The roster of the holder has the account.
@@ -18,8 +18,8 @@ pub(super) fn key(account: &BareJid) -> Key {
 }
 
 /// Whether an account of a hosted domain can have this address.
-pub fn is_local(address: &BareJid, options: &Options) -> bool {
-    address.node().is_some() && options.domain(address.domain().as_str()).is_some()
+pub fn is_local(address: &BareJid, registries: &Registries) -> bool {
+    address.node().is_some() && registries.domain(address.domain().as_str()).is_some()
 }
 
 /// The write that adds or removes a reference.

@@ -7,6 +7,7 @@ use jid::Jid;
 
 use crate::options::Options;
 use crate::pubsub::last;
+use crate::registries::Registries;
 use crate::stanza::{Facts, Kind, MessageType, PresenceType, Stanza};
 
 /// A probe that needs only presence does not load an offline member of a group with more members than this.
@@ -59,8 +60,8 @@ fn share_large_group(from: &Jid, to: &Jid, options: &Options) -> bool {
 }
 
 /// A sender on the blacklist of the domain gets an error. The absence of that error would reveal that the user is offline.
-fn is_blacklisted(from: &Jid, to: &Jid, options: &Options) -> bool {
-    let settings = &options.runtime_settings;
+fn is_blacklisted(from: &Jid, to: &Jid, registries: &Registries) -> bool {
+    let settings = &registries.runtime_settings;
     settings.has_lists()
         && settings.for_domain(to.domain().as_str()).blocked.contains(from.to_bare().as_str())
 }

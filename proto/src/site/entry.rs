@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::SiteId;
 use crate::machine::{Order, Timestamp};
 use crate::options::Options;
+use crate::registries::Registries;
 use crate::stanza::{Condition, ErrorType, Facts, Kind, MessageType, PresenceType, Stanza, StanzaError};
 use crate::store::{Key, Write, collection};
 use crate::xml::{Build, el};
@@ -178,8 +179,8 @@ impl Refusal {
     }
 
     /// The error for the sender of an entry for that site. Its type is always `wait`, so a room keeps the occupant.
-    pub fn error(self, site: SiteId, options: &Options) -> StanzaError {
-        let table = options.sites.table();
+    pub fn error(self, site: SiteId, registries: &Registries) -> StanzaError {
+        let table = registries.sites.table();
         let site = table.as_ref().map_or("unknown", |table| table.name(site));
         let text = match self {
             Self::Down => format!("The site {site} cannot be reached now. Please try again later."),
@@ -213,12 +214,12 @@ impl Refusal {
     }
 }
 
-fn is_room(address: &Jid, options: &Options) -> bool {
-    address.node().is_some() && options.conference(address.domain().as_str()).is_some()
+fn is_room(address: &Jid, registries: &Registries) -> bool {
+    address.node().is_some() && registries.conference(address.domain().as_str()).is_some()
 }
 
-pub(super) fn is_account(address: &Jid, options: &Options) -> bool {
-    address.node().is_some() && options.domain(address.domain().as_str()).is_some()
+pub(super) fn is_account(address: &Jid, registries: &Registries) -> bool {
+    address.node().is_some() && registries.domain(address.domain().as_str()).is_some()
 }
 
 /// Whether the stanza is a request that waits at most [`REQUEST_AGE_MAX`].
@@ -234,7 +235,7 @@ pub fn is_urgent_request(stanza: &Stanza, options: &Options) -> bool {
 impl Class {
     /// The class of a stanza for this receiver.
     pub fn of(stanza: &Stanza, to: &Jid, options: &Options) -> Self {
-        let is_from = |is_kind: fn(&Jid, &Options) -> bool| {
+        let is_from = |is_kind: fn(&Jid, &Registries) -> bool| {
             stanza.from.as_ref().is_some_and(|from| is_kind(from, options))
         };
         match stanza.kind {

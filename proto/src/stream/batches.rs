@@ -1,6 +1,6 @@
 //! Parsing in batches. One read can contain a thousand small stanzas, and each can cause hundreds of copies.
 
-use super::framing::Output;
+use super::framing::StreamStep;
 use super::{Effect, State, Stream};
 use crate::session::SmEvent;
 use crate::stanza::Kind;
@@ -44,12 +44,12 @@ impl Stream {
     }
 
     /// Whether a step must end after it has parsed this number of bytes.
-    pub(super) fn is_batch_full(&self, bytes: usize, out: &Output<'_>) -> bool {
+    pub(super) fn is_batch_full(&self, bytes: usize, step: &StreamStep<'_>) -> bool {
         let is_full = match self.batching {
             Batching::Nothing => false,
-            Batching::All => out.effects().len() >= BATCH || bytes >= BATCH_BYTES,
+            Batching::All => step.effects().len() >= BATCH || bytes >= BATCH_BYTES,
             Batching::AllButMessages => {
-                out.effects().iter().filter(|effect| !is_message(effect)).count() >= BATCH
+                step.effects().iter().filter(|effect| !is_message(effect)).count() >= BATCH
             }
         };
         is_full && matches!(self.state, State::Open(_))

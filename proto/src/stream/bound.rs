@@ -2,7 +2,7 @@
 
 use jid::{BareJid, FullJid, Jid};
 
-use super::framing::{Framing, Output};
+use super::framing::{Framing, StreamStep};
 use super::{Effect, Peer, Profile, State, Stream, StreamCondition, StreamError, websocket};
 use crate::machine::{Env, SessionRequest};
 use crate::ns;
@@ -15,27 +15,26 @@ impl Stream {
     pub(super) fn handle_unbound_stanza(
         &mut self,
         stanza: Stanza,
-        env: &Env<'_>,
-        out: &mut Output<'_>,
+        step: &mut StreamStep<'_>,
     ) -> Result<State, StreamError> {
         let (Peer::LoggedIn(user), true) = (self.peer.clone(), is_bind(&stanza)) else {
             return Err(StreamCondition::NotAuthorized.into());
         };
         if self.is_resumption_only() {
             let text = "Your password cannot be checked now, so you can only resume a session. Please connect again later.";
-            out.answer_error(&stanza, Condition::ResourceConstraint.text(text).of_type(ErrorType::Wait));
+            step.answer_error(&stanza, Condition::ResourceConstraint.text(text).of_type(ErrorType::Wait));
             return Ok(State::Unbound);
         }
         match resource(&stanza, &user.account) {
             Ok(resource) => {
                 // The server can override the requested resource (RFC 6120 §7.7.1).
-                let resource = self.resource_for(resource, env);
+                let resource = self.resource_for(resource, step);
                 let anonymous = user.anonymous;
-                out.push(Effect::RequestSession(SessionRequest::Bind { resource, anonymous, inline: None }));
+                step.push(Effect::RequestSession(SessionRequest::Bind { resource, anonymous, inline: None }));
                 Ok(State::Binding(Box::new(stanza)))
             }
             Err(error) => {
-                out.answer_error(&stanza, error);
+                step.answer_error(&stanza, error);
                 Ok(State::Unbound)
             }
         }
@@ -53,11 +52,11 @@ impl Stream {
     }
 
     /// Answers the bind request with the client's address.
-    pub(super) fn finish_bind(&mut self, iq: &Stanza, jid: FullJid, out: &mut Output<'_>) -> State {
+    pub(super) fn finish_bind(&mut self, iq: &Stanza, jid: FullJid, step: &mut StreamStep<'_>) -> State {
         let name = el("jid", ns::BIND).text_of(jid.as_str());
         let mut answer = iq.result(Some(&el("bind", ns::BIND).child(name)));
         (answer.to, answer.from) = (None, None);
-        out.stanza(&answer);
+        step.stanza(&answer);
         State::Open(jid)
     }
 
@@ -75,23 +74,23 @@ impl Stream {
         &mut self,
         jid: FullJid,
         mut stanza: Stanza,
-        out: &mut Output<'_>,
+        step: &mut StreamStep<'_>,
     ) -> Result<State, StreamError> {
         self.check_from(&jid, &stanza)?;
         stanza.from = None;
         if self.take_keepalive_answer(&stanza) {
-            self.answer(None, &jid, out);
+            self.answer(None, &jid, step);
         } else if is_bind(&stanza) {
             // One resource for each stream (RFC 6120 §7.6.2.2).
-            self.answer(stanza.error(Condition::NotAllowed), &jid, out);
+            self.answer(stanza.error(Condition::NotAllowed), &jid, step);
         } else if is_session(&stanza) {
-            self.answer(Some(stanza.result(None)), &jid, out);
+            self.answer(Some(stanza.result(None)), &jid, step);
         } else {
             // RFC 6120 §8.1.5.
             if stanza.lang.is_none() && self.lang.is_some() {
                 stanza.lang.clone_from(&self.lang);
             }
-            self.forward(stanza, out);
+            self.forward(stanza, step);
         }
         Ok(State::Open(jid))
     }
@@ -100,11 +99,10 @@ impl Stream {
     pub(super) fn handle_idle_timeout(
         &mut self,
         state: State,
-        env: &Env<'_>,
-        out: &mut Output<'_>,
+        step: &mut StreamStep<'_>,
     ) -> Result<State, StreamError> {
         if self.profile == Profile::Server {
-            return Ok(self.server_idle(state, out));
+            return Ok(self.server_idle(state, step));
         }
         // A BOSH session notices by itself that its client is gone (XEP-0124 §10).
         if self.framing() == Framing::Elements {
@@ -115,11 +113,11 @@ impl Stream {
             return Err(StreamError::with_text(StreamCondition::ConnectionTimeout, "no answer to a ping"));
         }
         if self.framing() == Framing::WebSocket {
-            out.write(|_, bytes| websocket::write_ping(bytes));
+            step.write(|_, bytes| websocket::write_ping(bytes));
             self.awaits_keepalive = true;
             return Ok(State::Open(jid));
         }
-        if self.request_ack(out) {
+        if self.request_ack(step) {
             self.awaits_keepalive = true;
             return Ok(State::Open(jid));
         }
@@ -128,9 +126,9 @@ impl Stream {
         let mut ping = Stanza::iq(IqType::Get, &id, Some(&el("ping", ns::PING)));
         (ping.to, ping.from) = match self.is_client() {
             true => (Some(jid.clone().into()), Some(jid.to_domain().into())),
-            false => (Some(jid.to_domain().into()), own_domain(env)),
+            false => (Some(jid.to_domain().into()), own_domain(step)),
         };
-        out.stanza(&ping);
+        step.stanza(&ping);
         (self.is_pinged, self.awaits_keepalive) = (true, true);
         Ok(State::Open(jid))
     }

@@ -9,7 +9,7 @@ use memchr::memmem;
 use sha1::{Digest, Sha1};
 use subtle::ConstantTimeEq;
 
-use super::framing::{Framing, Output};
+use super::framing::{Framing, StreamStep};
 use super::management::SmCounters;
 use super::{AuthenticatedClient, Effect, Peer, Profile, State, Stream, StreamCondition, StreamError};
 use crate::machine::{Env, Resumption, SessionRequest};
@@ -28,14 +28,13 @@ impl Stream {
     pub(super) fn component_opened(
         &mut self,
         header: &Header,
-        env: &Env<'_>,
-        out: &mut Output<'_>,
+        step: &mut StreamStep<'_>,
     ) -> Result<State, StreamError> {
         let domain = header.to.as_deref().and_then(|to| BareJid::new(to).ok());
-        let known = domain.filter(|domain| env.options.component(domain.as_str()).is_some());
+        let known = domain.filter(|domain| step.options.component(domain.as_str()).is_some());
         let domain = known.ok_or(StreamCondition::HostUnknown)?;
         self.domain = Some(domain.as_str().into());
-        self.write_header(None, env, out);
+        self.write_header(None, step);
         Ok(State::AwaitingHandshake(domain))
     }
 
@@ -44,19 +43,19 @@ impl Stream {
         &mut self,
         domain: BareJid,
         received: &str,
-        env: &Env<'_>,
-        out: &mut Output<'_>,
+        step: &mut StreamStep<'_>,
     ) -> Result<State, StreamError> {
-        let secret = env.options.component(domain.as_str()).map(|component| component.secret.current());
+        let secret = step.options.component(domain.as_str()).map(|component| component.secret.current());
         let expected = handshake(&self.id(), secret.as_deref().unwrap_or_default());
         let is_right = expected.as_bytes().ct_eq(received.trim().to_ascii_lowercase().as_bytes());
         if secret.is_none() || !bool::from(is_right) {
             let refusal = Failure::NotAuthorized.because("the secret of the component is wrong");
             let method = super::LoginMethod { mechanism: "handshake".into(), software: None };
-            out.push(Effect::LoginFailed { account: Some(domain), method, refusal });
+            step.push(Effect::LoginFailed { account: Some(domain), method, refusal });
             return Err(StreamCondition::NotAuthorized.into());
         }
-        if let (Location::At(home), Some(table)) = (env.options.location(&domain), env.options.sites.table())
+        if let (Location::At(home), Some(table)) =
+            (step.options.location(&domain), step.options.sites.table())
         {
             let text = format!(
                 "{domain} belongs to the site {}; please connect to a node of that site",
@@ -64,23 +63,23 @@ impl Stream {
             );
             return Err(StreamError::with_text(StreamCondition::HostUnknown, text));
         }
-        self.raise_size_limit(env);
+        self.raise_size_limit(step);
         self.peer = Peer::LoggedIn(AuthenticatedClient { account: domain, anonymous: false });
-        out.push(Effect::RequestSession(SessionRequest::Component));
+        step.push(Effect::RequestSession(SessionRequest::Component));
         Ok(State::AwaitingDomain)
     }
 
     /// The machine of the domain has accepted the connection.
-    pub(super) fn joined(&mut self, resumption: Resumption, env: &Env<'_>, out: &mut Output<'_>) -> State {
+    pub(super) fn joined(&mut self, resumption: Resumption, step: &mut StreamStep<'_>) -> State {
         match self.profile {
-            Profile::Component => out.write(|_, bytes| bytes.extend_from_slice(b"<handshake/>")),
-            Profile::Server => self.server_joined(out),
+            Profile::Component => step.write(|_, bytes| bytes.extend_from_slice(b"<handshake/>")),
+            Profile::Server => self.server_joined(step),
             Profile::Client => {}
         }
         self.sm_counters =
-            Some(Box::new(SmCounters::joined(&resumption, self.is_acknowledged(), self.egress(env))));
+            Some(Box::new(SmCounters::joined(&resumption, self.is_acknowledged(), self.egress(step))));
         if self.profile == Profile::Component {
-            self.begin_pings(env, out);
+            self.begin_pings(step);
         }
         State::Open(resumption.jid)
     }
@@ -90,20 +89,19 @@ impl Stream {
         &mut self,
         jid: FullJid,
         mut stanza: Stanza,
-        env: &Env<'_>,
-        out: &mut Output<'_>,
+        step: &mut StreamStep<'_>,
     ) -> Result<State, StreamError> {
         match self.profile {
-            Profile::Server => self.check_server_stanza(&jid, &stanza, env)?,
+            Profile::Server => self.check_server_stanza(&jid, &stanza, step)?,
             Profile::Component | Profile::Client => self.check_from(&jid, &stanza)?,
         }
         stanza.from.get_or_insert_with(|| jid.to_domain().into());
-        if self.take_ping_reply(&stanza, out) || self.take_keepalive_answer(&stanza) {
+        if self.take_ping_reply(&stanza, step) || self.take_keepalive_answer(&stanza) {
             // The answer to a ping is not routed.
         } else if stanza.to.is_none() {
-            self.answer(stanza.error(Condition::BadRequest.text("This stanza has no `to`.")), &jid, out);
+            self.answer(stanza.error(Condition::BadRequest.text("This stanza has no `to`.")), &jid, step);
         } else {
-            self.forward(stanza, out);
+            self.forward(stanza, step);
         }
         Ok(State::Open(jid))
     }

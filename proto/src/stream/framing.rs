@@ -1,10 +1,13 @@
 //! The framing of a stream: one XML document (RFC 6120 §4), one WebSocket message for each element (RFC 7395), or a sequence
 //! of elements for a BOSH session (XEP-0206).
 
+use std::ops::Deref;
+
 use minidom::Element;
 use serde::{Deserialize, Serialize};
 
 use super::{Effect, websocket};
+use crate::machine::Env;
 use crate::ns;
 use crate::stanza::{Stanza, StanzaError};
 use crate::xml::writer;
@@ -31,15 +34,15 @@ impl Framing {
     pub fn stanza(self, stanza: &Stanza, out: &mut Vec<u8>) {
         match self {
             Self::Document => stanza.write(out),
-            Self::WebSocket | Self::Elements => self.enclose(out, |out| stanza.write_whole(out)),
+            Self::WebSocket | Self::Elements => self.enclose(out, |step| stanza.write_whole(step)),
         }
     }
 
     /// Writes an element that is no stanza.
     pub fn element(self, element: &Element, out: &mut Vec<u8>) {
-        self.enclose(out, |out| {
+        self.enclose(out, |step| {
             let inherited = if self == Self::Document { ns::CLIENT } else { "" };
-            writer::element(element, inherited, out);
+            writer::element(element, inherited, step);
         });
     }
 
@@ -57,38 +60,38 @@ impl Framing {
 
     /// Writes `<stream:features/>` or `<stream:error/>`. `write` writes the children.
     pub(super) fn stream_element(self, name: &str, out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
-        self.enclose(out, |out| {
-            out.extend_from_slice(b"<stream:");
-            out.extend_from_slice(name.as_bytes());
+        self.enclose(out, |step| {
+            step.extend_from_slice(b"<stream:");
+            step.extend_from_slice(name.as_bytes());
             if self != Self::Document {
-                writer::attribute("xmlns:stream", ns::STREAM, out);
+                writer::attribute("xmlns:stream", ns::STREAM, step);
             }
-            out.push(b'>');
-            write(out);
-            out.extend_from_slice(b"</stream:");
-            out.extend_from_slice(name.as_bytes());
-            out.push(b'>');
+            step.push(b'>');
+            write(step);
+            step.extend_from_slice(b"</stream:");
+            step.extend_from_slice(name.as_bytes());
+            step.push(b'>');
         });
     }
 
     /// Writes the server's header. `content` is the namespace of stanzas, and `attributes` are common to all framings.
     pub(super) fn open(self, content: &str, attributes: &[(&str, &str)], out: &mut Vec<u8>) {
-        self.enclose(out, |out| {
+        self.enclose(out, |step| {
             match self {
                 Self::Document => {
-                    out.extend_from_slice(b"<?xml version='1.0'?><stream:stream");
-                    writer::attribute("xmlns", content, out);
-                    writer::attribute("xmlns:stream", ns::STREAM, out);
+                    step.extend_from_slice(b"<?xml version='1.0'?><stream:stream");
+                    writer::attribute("xmlns", content, step);
+                    writer::attribute("xmlns:stream", ns::STREAM, step);
                 }
                 Self::WebSocket | Self::Elements => {
-                    out.extend_from_slice(b"<open");
-                    writer::attribute("xmlns", ns::FRAMING, out);
+                    step.extend_from_slice(b"<open");
+                    writer::attribute("xmlns", ns::FRAMING, step);
                 }
             }
             for (name, value) in attributes {
-                writer::attribute(name, value, out);
+                writer::attribute(name, value, step);
             }
-            out.extend_from_slice(if self == Self::Document { b">" } else { b"/>" });
+            step.extend_from_slice(if self == Self::Document { b">" } else { b"/>" });
         });
     }
 
@@ -105,15 +108,24 @@ impl Framing {
     }
 }
 
-/// The output of a step: written bytes and effects, in order.
-pub(super) struct Output<'a> {
+/// One step of a stream: its environment, and the written bytes and effects in order. It dereferences to its [`Env`].
+pub(super) struct StreamStep<'a> {
+    env: &'a Env<'a>,
     pub(super) framing: Framing,
     effects: &'a mut Vec<Effect>,
 }
 
-impl<'a> Output<'a> {
-    pub(super) fn new(framing: Framing, effects: &'a mut Vec<Effect>) -> Self {
-        Self { framing, effects }
+impl<'a> Deref for StreamStep<'a> {
+    type Target = Env<'a>;
+
+    fn deref(&self) -> &Env<'a> {
+        self.env
+    }
+}
+
+impl<'a> StreamStep<'a> {
+    pub(super) fn new(env: &'a Env<'a>, framing: Framing, effects: &'a mut Vec<Effect>) -> Self {
+        Self { env, framing, effects }
     }
 
     /// Appends an effect.

@@ -3,7 +3,7 @@
 use jid::{BareJid, Jid};
 use minidom::Element;
 
-use super::framing::Output;
+use super::framing::StreamStep;
 use super::relay::RelayEffect;
 use super::{Channel, ClaimedAccount, Effect, Peer, Profile, State, Stream, StreamCondition, StreamError};
 use crate::machine::Env;
@@ -25,23 +25,22 @@ impl Stream {
         &mut self,
         state: State,
         header: Header,
-        env: &Env<'_>,
-        out: &mut Output<'_>,
+        step: &mut StreamStep<'_>,
     ) -> Result<State, StreamError> {
         check_names(&header, self.profile.content())?;
         match self.profile {
             Profile::Client => {}
-            Profile::Component => return self.component_opened(&header, env, out),
-            Profile::Server => return self.server_opened(state, &header, env, out),
+            Profile::Component => return self.component_opened(&header, step),
+            Profile::Server => return self.server_opened(state, &header, step),
         }
-        let domain = domain(&header, env)?;
+        let domain = domain(&header, step)?;
         if self.domain.as_ref().is_some_and(|before| **before != *domain) {
             // The client would be logged in at a domain where its account does not exist.
             return Err(StreamCondition::ImproperAddressing.into());
         }
         self.domain = Some(domain.into());
         let from = header.from.as_deref().and_then(|from| Jid::new(from).ok()).map(|from| from.to_bare());
-        let from = from.map(|from| env.options.canonical(from));
+        let from = from.map(|from| step.options.canonical(from));
         self.lang = header.lang.filter(|lang| is_language(lang)).map(Into::into);
         let next = match state {
             State::Opening if self.channel == Channel::Clear => State::AwaitingStartTls,
@@ -61,15 +60,15 @@ impl Stream {
         if let (State::Unauthenticated, Some(account)) = (&next, from.clone().filter(is_ours)) {
             // The offered mechanisms depend on the account. The answer serves the login, too. The header leaves together with
             // the features, in one write.
-            out.push(match env.options.location(&account) {
+            step.push(match step.options.location(&account) {
                 Location::Here => Effect::Lookup(account.clone()),
                 Location::At(home) => Effect::Relay(RelayEffect::FindHashes(home, account.clone())),
-                Location::Moving => return Ok(self.handle_home_hashes(account, None, env, out)),
+                Location::Moving => return Ok(self.handle_home_hashes(account, None, step)),
             });
             return Ok(State::LookingUpAccount(Box::new(account)));
         }
-        self.write_header(from.as_ref(), env, out);
-        Ok(self.send_features(next, env, out))
+        self.write_header(from.as_ref(), step);
+        Ok(self.send_features(next, step))
     }
 
     /// Continues after the lookup of the account that the client named in its header.
@@ -77,10 +76,9 @@ impl Stream {
         &mut self,
         account: BareJid,
         found: Result<Option<Credentials>, StoreError>,
-        env: &Env<'_>,
-        out: &mut Output<'_>,
+        step: &mut StreamStep<'_>,
     ) -> State {
-        self.write_header(Some(&account), env, out);
+        self.write_header(Some(&account), step);
         if let Ok(found) = found {
             let (hashes, credentials) = (offered_hashes(found.as_ref()), Some(found));
             self.peer = Peer::Named(Box::new(ClaimedAccount {
@@ -90,7 +88,7 @@ impl Stream {
                 is_offer_guessed: false,
             }));
         }
-        self.send_features(State::Unauthenticated, env, out)
+        self.send_features(State::Unauthenticated, step)
     }
 
     /// Continues after the home of the named account was asked. Without an answer the offer is complete, because a client
@@ -99,28 +97,27 @@ impl Stream {
         &mut self,
         account: BareJid,
         hashes: Option<Vec<Hash>>,
-        env: &Env<'_>,
-        out: &mut Output<'_>,
+        step: &mut StreamStep<'_>,
     ) -> State {
-        self.write_header(Some(&account), env, out);
+        self.write_header(Some(&account), step);
         let (is_offer_guessed, hashes) = (hashes.is_none(), hashes.unwrap_or_else(|| Hash::ALL.into()));
         self.peer =
             Peer::Named(Box::new(ClaimedAccount { account, hashes, credentials: None, is_offer_guessed }));
-        self.send_features(State::Unauthenticated, env, out)
+        self.send_features(State::Unauthenticated, step)
     }
 
     /// Writes the stream features for this state.
-    pub(super) fn send_features(&self, state: State, env: &Env<'_>, out: &mut Output<'_>) -> State {
-        write_features(&self.features(&state, env), out);
+    pub(super) fn send_features(&self, state: State, step: &mut StreamStep<'_>) -> State {
+        write_features(&self.features(&state, step), step);
         state
     }
 
     /// Writes the server's header.
-    pub(super) fn write_header(&mut self, to: Option<&BareJid>, env: &Env<'_>, out: &mut Output<'_>) {
-        let id = self.nonces.generate(env);
+    pub(super) fn write_header(&mut self, to: Option<&BareJid>, step: &mut StreamStep<'_>) {
+        let id = self.nonces.generate(step);
         let number = u128::from_str_radix(&id, 16).expect("32 hexadecimal digits are 128 bits");
         self.id = number.to_be_bytes();
-        let first = env.options.domains.first();
+        let first = step.options.domains.first();
         let first = first.as_ref().map(|domain| domain.name.as_str());
         // The header repeats the client's language only if the server has texts in it (RFC 6120 §4.7.4).
         let lang =
@@ -137,7 +134,7 @@ impl Stream {
         ];
         let attributes: Vec<_> =
             attributes.into_iter().filter_map(|(name, value)| Some((name, value?))).collect();
-        out.write(|framing, bytes| framing.open(self.profile.content(), &attributes, bytes));
+        step.write(|framing, bytes| framing.open(self.profile.content(), &attributes, bytes));
         self.is_header_sent = true;
     }
 }
@@ -150,8 +147,8 @@ pub fn offered_hashes(found: Option<&Credentials>) -> Vec<Hash> {
 }
 
 /// Writes `<stream:features/>`.
-pub(super) fn write_features(features: &[Element], out: &mut Output<'_>) {
-    out.write(|framing, bytes| {
+pub(super) fn write_features(features: &[Element], step: &mut StreamStep<'_>) {
+    step.write(|framing, bytes| {
         framing.stream_element("features", bytes, |bytes| {
             features.iter().for_each(|feature| writer::element(feature, ns::CLIENT, bytes));
         });

@@ -4,7 +4,7 @@
 use jid::{BareJid, FullJid};
 use minidom::Element;
 
-use super::framing::Output;
+use super::framing::StreamStep;
 use super::management::{SmCounters, failed};
 use super::{Effect, Input, Peer, State, Stream, StreamCondition, StreamError};
 use crate::datetime;
@@ -92,35 +92,34 @@ impl Stream {
         mut requests: Box<InlineRequests>,
         exchange: Exchange,
         data: Option<String>,
-        env: &Env<'_>,
-        out: &mut Output<'_>,
+        step: &mut StreamStep<'_>,
     ) -> State {
-        self.raise_size_limit(env);
+        self.raise_size_limit(step);
         let data = data.map(|data| el("additional-data", ns::SASL2).text_of(data));
         requests.answers.splice(0..0, data);
-        let (mut request, nonce) = (std::mem::take(&mut requests.token), self.nonces.generate(env));
+        let (mut request, nonce) = (std::mem::take(&mut requests.token), self.nonces.generate(step));
         requests.invalidates = request.invalidate;
         let has_token = request.request.is_some() || matches!(exchange.mechanism(), Mechanism::Token(_));
         if let (Peer::LoggedIn(user), Some(client), true) = (&self.peer, requests.client(), has_token) {
             self.presented_tokens.get_or_insert_default().device =
-                Some(device_id(user.account.as_str(), &client, &env.options.sasl_secret.current()));
+                Some(device_id(user.account.as_str(), &client, &step.options.sasl_secret.current()));
         }
         // A branch could use a new token at the home, with all roles.
         if self.restriction() == Some(device_passwords::VISITING) {
             request.request = None;
             if !request.invalidate {
-                return self.next_inline_request(requests, env, out);
+                return self.next_inline_request(requests, step);
             }
         }
-        let (stored, given) = exchange.renew_tokens(request, nonce, env.now, env.options.token_days_max);
+        let (stored, given) = exchange.renew_tokens(request, nonce, step.now, step.options.token_days_max);
         if let (Some(tokens), Some(client), Some(account)) = (stored, requests.client(), self.account()) {
             requests.new_token = given.map(|(token, expires)| {
                 el("token", ns::FAST).with("expiry", datetime::stamp(expires)).with("token", token)
             });
-            out.push(Effect::SaveTokens { account: account.clone(), client, tokens });
+            step.push(Effect::SaveTokens { account: account.clone(), client, tokens });
             return State::SavingTokens(requests);
         }
-        self.next_inline_request(requests, env, out)
+        self.next_inline_request(requests, step)
     }
 
     /// Continues after the tokens were written. If the write has failed, the client gets no new token.
@@ -128,15 +127,14 @@ impl Stream {
         &mut self,
         mut requests: Box<InlineRequests>,
         saved: Result<(), StoreError>,
-        env: &Env<'_>,
-        out: &mut Output<'_>,
+        step: &mut StreamStep<'_>,
     ) -> Result<State, StreamError> {
         let given = requests.new_token.take();
         match saved {
             Ok(()) if requests.invalidates && given.is_none() => {
                 let device = self.presented_tokens.as_ref().and_then(|shown| shown.device.clone());
                 if let Some((account, device)) = self.account().zip(device) {
-                    out.push(Effect::Order(account.clone(), Order::LogOut(device)));
+                    step.push(Effect::Order(account.clone(), Order::LogOut(device)));
                 }
             }
             Ok(()) => requests.answers.extend(given),
@@ -146,30 +144,25 @@ impl Stream {
             }
             Err(_) => {}
         }
-        Ok(self.next_inline_request(requests, env, out))
+        Ok(self.next_inline_request(requests, step))
     }
 
     /// Handles the next request. A resumed session has a resource already (XEP-0386 §3.2).
-    fn next_inline_request(
-        &mut self,
-        requests: Box<InlineRequests>,
-        env: &Env<'_>,
-        out: &mut Output<'_>,
-    ) -> State {
+    fn next_inline_request(&mut self, requests: Box<InlineRequests>, step: &mut StreamStep<'_>) -> State {
         let Peer::LoggedIn(user) = self.peer.clone() else { return State::Closed };
         if let Some((id, h)) = &requests.resume {
-            out.push(self.resumption_request(id, *h));
+            step.push(self.resumption_request(id, *h));
             return State::AwaitingSession(requests);
         }
         let (Some(bind), false) = (&requests.bind, self.is_resumption_only()) else {
-            write_success(user.account.as_str(), requests.answers, out);
-            return self.send_features(State::Unbound, env, out);
+            write_success(user.account.as_str(), requests.answers, step);
+            return self.send_features(State::Unbound, step);
         };
-        let resource = self.resource(&user.account, bind, requests.agent.as_deref(), env);
+        let resource = self.resource(&user.account, bind, requests.agent.as_deref(), step);
         let mut request = Vec::new();
         writer::element(bind, ns::CLIENT, &mut request);
         let inline = String::from_utf8(request).ok().map(Into::into);
-        out.push(Effect::RequestSession(SessionRequest::Bind {
+        step.push(Effect::RequestSession(SessionRequest::Bind {
             resource: Some(resource),
             anonymous: user.anonymous,
             inline,
@@ -182,25 +175,24 @@ impl Stream {
         &mut self,
         mut requests: Box<InlineRequests>,
         input: Input<'_>,
-        env: &Env<'_>,
-        out: &mut Output<'_>,
+        step: &mut StreamStep<'_>,
     ) -> State {
         match input {
-            Input::Resumed(resumption) => self.finish_inline_resume(requests, resumption, out),
+            Input::Resumed(resumption) => self.finish_inline_resume(requests, resumption, step),
             Input::NotResumed(h) => {
                 requests.resume = None;
                 requests.answers.push(failed(h, Condition::ItemNotFound));
-                self.next_inline_request(requests, env, out)
+                self.next_inline_request(requests, step)
             }
             Input::Bound(jid, answer) => {
                 let answer = answer.and_then(|answer| xml::parse(answer.as_bytes()));
-                self.finish_inline_bind(requests, jid, answer, env, out)
+                self.finish_inline_bind(requests, jid, answer, step)
             }
             // The client may still ask for another resource.
             Input::Refused(_) => {
                 let account = self.account().map(ToString::to_string).unwrap_or_default();
-                write_success(&account, requests.answers, out);
-                self.send_features(State::Unbound, env, out)
+                write_success(&account, requests.answers, step);
+                self.send_features(State::Unbound, step)
             }
             _ => State::AwaitingSession(requests),
         }
@@ -211,13 +203,13 @@ impl Stream {
         &mut self,
         mut requests: Box<InlineRequests>,
         resumption: Resumption,
-        out: &mut Output<'_>,
+        step: &mut StreamStep<'_>,
     ) -> State {
         self.presented_tokens = None;
         let (previd, _) = requests.resume.take().unwrap_or_default();
         let (jid, resumed) = self.restore_counters(previd, resumption);
         requests.answers.push(resumed);
-        write_success(jid.as_str(), requests.answers, out);
+        write_success(jid.as_str(), requests.answers, step);
         State::Open(jid)
     }
 
@@ -226,8 +218,7 @@ impl Stream {
         mut requests: Box<InlineRequests>,
         jid: FullJid,
         answer: Option<Element>,
-        env: &Env<'_>,
-        out: &mut Output<'_>,
+        step: &mut StreamStep<'_>,
     ) -> State {
         self.presented_tokens = None;
         let answer = answer.unwrap_or_else(|| el("bound", ns::BIND2));
@@ -235,8 +226,8 @@ impl Stream {
             self.sm_counters = Some(Box::new(SmCounters::default()));
         }
         requests.answers.push(answer);
-        write_success(jid.as_str(), requests.answers, out);
-        self.send_features(State::Open(jid), env, out)
+        write_success(jid.as_str(), requests.answers, step);
+        self.send_features(State::Open(jid), step)
     }
 
     /// The name of a resource (XEP-0386 §3.2.1). A client with a stable id always gets the same name.
@@ -251,12 +242,12 @@ impl Stream {
 }
 
 /// Writes `<success/>` with this address and the answers to the inline requests.
-fn write_success(address: &str, answers: Vec<Element>, out: &mut Output<'_>) {
+fn write_success(address: &str, answers: Vec<Element>, step: &mut StreamStep<'_>) {
     let (mut before, mut after) = (vec![], vec![]);
     for answer in answers {
         if answer.ns() == ns::SASL2 { before.push(answer) } else { after.push(answer) }
     }
     let identifier = el("authorization-identifier", ns::SASL2).text_of(address);
     let success = el("success", ns::SASL2).children_of(before).child(identifier).children_of(after);
-    out.element(&success);
+    step.element(&success);
 }

@@ -6,7 +6,7 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use jid::BareJid;
 use minidom::Element;
 
-use super::framing::Output;
+use super::framing::StreamStep;
 use super::inline::InlineRequests;
 use super::relay::with_initial_response;
 use super::{AuthenticatedClient, Channel, Effect, Input, Peer, State, Stream, StreamCondition, StreamError};
@@ -121,16 +121,15 @@ impl Stream {
         mut login: Box<LoginState>,
         account: BareJid,
         wanted: WantedVerifier,
-        env: &Env<'_>,
-        out: &mut Output<'_>,
+        step: &mut StreamStep<'_>,
     ) -> Result<State, StreamError> {
         let requests = login.requests.as_ref();
         let session = requests.and_then(|requests| Some(requests.resume.as_ref()?.0.clone()));
         if session.is_none() && requests.is_some_and(|requests| requests.bind.is_some()) {
-            let step = login.exchange.handle_verifier(None);
-            return self.perform_sasl_step(login, step, env, out);
+            let next = login.exchange.handle_verifier(None);
+            return self.perform_sasl_step(login, next, step);
         }
-        Ok(wait_for(Effect::FindVerifier(account, Box::new(VerifierQuery { wanted, session })), login, out))
+        Ok(wait_for(Effect::FindVerifier(account, Box::new(VerifierQuery { wanted, session })), login, step))
     }
 
     /// Handles an element of SASL or SASL2.
@@ -138,28 +137,27 @@ impl Stream {
         &mut self,
         state: State,
         element: &Element,
-        env: &Env<'_>,
-        out: &mut Output<'_>,
+        step: &mut StreamStep<'_>,
     ) -> Result<State, StreamError> {
         let ns = if element.ns() == ns::SASL2 { ns::SASL2 } else { ns::SASL };
         let begins = element.name() == if ns == ns::SASL2 { "authenticate" } else { "auth" };
         let mut begun = None;
         let failure = match (state, element.name()) {
             (State::AwaitingStartTls, _) if begins => Failure::EncryptionRequired,
-            (State::Unauthenticated, _) if begins && self.unavailability(env).is_some() => {
+            (State::Unauthenticated, _) if begins && self.unavailability(step).is_some() => {
                 Failure::AccountDisabled
             }
-            (State::Unauthenticated, _) if begins => match self.start_login(element, env) {
-                Ok((login, step)) => return self.route_login(login, step, Cow::Borrowed(element), env, out),
+            (State::Unauthenticated, _) if begins => match self.start_login(element, step) {
+                Ok((login, next)) => return self.route_login(login, next, Cow::Borrowed(element), step),
                 Err(failure) => failure,
             },
             (State::AwaitingSaslResponse(mut login), "response") if login.ns() == ns => match decode(element)
             {
                 Ok(message) => {
-                    let step = login.exchange.respond(&message.unwrap_or_default());
+                    let next = login.exchange.respond(&message.unwrap_or_default());
                     return match login.begin.take().map(|begin| with_initial_response(*begin, element)) {
-                        Some(begin) => self.route_login(login, step, Cow::Owned(begin), env, out),
-                        None => self.perform_sasl_step(login, step, env, out),
+                        Some(begin) => self.route_login(login, next, Cow::Owned(begin), step),
+                        None => self.perform_sasl_step(login, next, step),
                     };
                 }
                 Err(failure) => {
@@ -186,7 +184,7 @@ impl Stream {
                 .flatten()
                 .and_then(|message| account_named(&message, self.domain.as_deref().unwrap_or_default())),
         };
-        self.refuse_login(ns, failure.into(), method, account, env, out)
+        self.refuse_login(ns, failure.into(), method, account, step)
     }
 
     /// Why the domain of the stream accepts no logins.
@@ -222,8 +220,8 @@ impl Stream {
             now: env.now,
             imported: env.options.runtime_settings.for_domain(&domain.name).imported.clone(),
         };
-        let (exchange, step) = Exchange::start(mechanism, initial.as_deref(), at);
-        Ok((Box::new(LoginState { exchange, requests, begin: None }), step))
+        let (exchange, next) = Exchange::start(mechanism, initial.as_deref(), at);
+        Ok((Box::new(LoginState { exchange, requests, begin: None }), next))
     }
 
     fn choose_mechanism(&self, name: &str, domain: &Domain, env: &Env<'_>) -> Result<Mechanism, Failure> {
@@ -248,67 +246,67 @@ impl Stream {
         &mut self,
         mut login: Box<LoginState>,
         input: Input<'_>,
-        env: &Env<'_>,
-        out: &mut Output<'_>,
+        step: &mut StreamStep<'_>,
     ) -> Result<State, StreamError> {
-        let step = match input {
+        let next = match input {
             Input::Credentials(found) => login.exchange.handle_credentials(found),
-            Input::Tokens(found) => login.exchange.handle_tokens(found, env.now),
+            Input::Tokens(found) => login.exchange.handle_tokens(found, step.now),
             Input::Derived(derived) => login.exchange.handle_derived(derived),
             Input::PasswordVerified(verdict) => login.exchange.handle_verified(verdict),
             Input::Verifier(found) => login.exchange.handle_verifier(found.map(|found| *found)),
             Input::BearerVerified(verdict) => match (&verdict.outcome, &login.begin) {
                 (Err(BearerError::OtherHome(account)), Some(begin)) => {
-                    return self.relay_login(&login, account.clone(), begin, env, out);
+                    return self.relay_login(&login, account.clone(), begin, step);
                 }
                 _ => login.exchange.handle_bearer(*verdict),
             },
             _ => return Ok(State::CheckingCredentials(login)),
         };
-        self.perform_sasl_step(login, step, env, out)
+        self.perform_sasl_step(login, next, step)
     }
 
     /// Performs the next step of an exchange.
     pub(super) fn perform_sasl_step(
         &mut self,
         mut login: Box<LoginState>,
-        step: Step,
-        env: &Env<'_>,
-        out: &mut Output<'_>,
+        next: Step,
+        step: &mut StreamStep<'_>,
     ) -> Result<State, StreamError> {
         let ns = login.ns();
-        match step {
+        match next {
             Step::Challenge(data) => {
-                out.element(&el("challenge", ns).text_of(STANDARD.encode(data)));
+                step.element(&el("challenge", ns).text_of(STANDARD.encode(data)));
                 Ok(State::AwaitingSaslResponse(login))
             }
             Step::Lookup(account) => match self.take_cached_credentials(&account) {
                 Some(found) => {
-                    let step = login.exchange.handle_credentials(Ok(found));
-                    self.perform_sasl_step(login, step, env, out)
+                    let next = login.exchange.handle_credentials(Ok(found));
+                    self.perform_sasl_step(login, next, step)
                 }
-                None => Ok(wait_for(Effect::Lookup(account), login, out)),
+                None => Ok(wait_for(Effect::Lookup(account), login, step)),
             },
-            Step::FetchKeys(account) => Ok(wait_for(Effect::FetchKeys(account), login, out)),
-            Step::Claim(account) => Ok(wait_for(Effect::Claim(account), login, out)),
-            Step::Tokens(account, client) => Ok(wait_for(Effect::FindTokens { account, client }, login, out)),
-            Step::Derive(derivation) => Ok(wait_for(Effect::Derive(derivation), login, out)),
-            Step::Verify(check) => Ok(wait_for(Effect::VerifyPassword(check), login, out)),
-            Step::VerifyBearer(check) => Ok(wait_for(Effect::VerifyBearer(check), login, out)),
-            Step::FindVerifier(account, wanted) => self.find_verifier(login, account, wanted, env, out),
+            Step::FetchKeys(account) => Ok(wait_for(Effect::FetchKeys(account), login, step)),
+            Step::Claim(account) => Ok(wait_for(Effect::Claim(account), login, step)),
+            Step::Tokens(account, client) => {
+                Ok(wait_for(Effect::FindTokens { account, client }, login, step))
+            }
+            Step::Derive(derivation) => Ok(wait_for(Effect::Derive(derivation), login, step)),
+            Step::Verify(check) => Ok(wait_for(Effect::VerifyPassword(check), login, step)),
+            Step::VerifyBearer(check) => Ok(wait_for(Effect::VerifyBearer(check), login, step)),
+            Step::FindVerifier(account, wanted) => self.find_verifier(login, account, wanted, step),
             Step::Success { account, anonymous, data } => {
                 let data = data.map(|data| STANDARD.encode(data));
                 if matches!(&self.peer, Peer::Relayed(it) if it.is_of_branch)
-                    && env.options.has_role(&account)
+                    && step.options.has_role(&account)
                 {
                     // With an upgrade, the branch could replace the keys.
                     self.presented_tokens.get_or_insert_default().is_visiting = true;
                 } else if let Some(upgrade) = login.take_upgrade() {
-                    return Ok(Self::start_task(login, upgrade, data, out));
+                    return Ok(Self::start_task(login, upgrade, data, step));
                 }
-                out.push(Effect::LoggedIn(account.clone(), login.method()));
+                step.push(Effect::LoggedIn(account.clone(), login.method()));
                 if let Some(keys) = login.exchange.take_new_keys() {
-                    out.push(Effect::SaveKeys { account: account.clone(), keys });
+                    step.push(Effect::SaveKeys { account: account.clone(), keys });
                 }
                 self.note_login(&mut login.exchange);
                 self.peer = Peer::LoggedIn(AuthenticatedClient { account, anonymous });
@@ -316,15 +314,13 @@ impl Stream {
                     *tls_info = None;
                 }
                 if let Some(requests) = login.requests {
-                    return Ok(self.start_inline_requests(requests, login.exchange, data, env, out));
+                    return Ok(self.start_inline_requests(requests, login.exchange, data, step));
                 }
-                out.element(&el("success", ns).text_of(data.unwrap_or_default()));
+                step.element(&el("success", ns).text_of(data.unwrap_or_default()));
                 self.restart();
                 Ok(State::Reopening)
             }
-            Step::Failure(refusal, account) => {
-                self.refuse_login(ns, refusal, login.method(), account, env, out)
-            }
+            Step::Failure(refusal, account) => self.refuse_login(ns, refusal, login.method(), account, step),
         }
     }
 
@@ -344,18 +340,17 @@ impl Stream {
         refusal: Refusal,
         method: LoginMethod,
         account: Option<BareJid>,
-        env: &Env<'_>,
-        out: &mut Output<'_>,
+        step: &mut StreamStep<'_>,
     ) -> Result<State, StreamError> {
         if let Peer::Named(named) = &mut self.peer {
             // The next attempt needs its own lookup, which counts against the limits.
             named.credentials = None;
         }
         let failure = refusal.failure;
-        out.push(Effect::LoginFailed { account, method, refusal });
-        let text = self.unavailability(env).map(|text| el("text", ns).text_of(text.as_str()));
-        out.element(&el("failure", ns).child(Element::bare(failure.name(), ns::SASL)).children_of(text));
-        self.count_failure(env)
+        step.push(Effect::LoginFailed { account, method, refusal });
+        let text = self.unavailability(step).map(|text| el("text", ns).text_of(text.as_str()));
+        step.element(&el("failure", ns).child(Element::bare(failure.name(), ns::SASL)).children_of(text));
+        self.count_failure(step)
     }
 
     /// Returns the state for the next attempt, unless too many have failed.
@@ -369,8 +364,8 @@ impl Stream {
 }
 
 /// Requests a lookup or a check, and waits for its answer.
-fn wait_for(effect: Effect, login: Box<LoginState>, out: &mut Output<'_>) -> State {
-    out.push(effect);
+fn wait_for(effect: Effect, login: Box<LoginState>, step: &mut StreamStep<'_>) -> State {
+    step.push(effect);
     State::CheckingCredentials(login)
 }
 

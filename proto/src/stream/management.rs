@@ -6,11 +6,11 @@ use std::io::Write as _;
 use jid::FullJid;
 use minidom::Element;
 
-use super::framing::Output;
+use super::framing::StreamStep;
 use super::oversize::Egress;
 use super::pings::Pings;
 use super::{Effect, Framing, Input, Profile, State, Stream, StreamCondition, StreamError};
-use crate::machine::{Env, Resumption};
+use crate::machine::Resumption;
 use crate::ns;
 use crate::session::SmEvent;
 use crate::sm_queue::is_ahead;
@@ -119,9 +119,9 @@ impl SmCounters {
         }
     }
 
-    fn handle_ack_element(&mut self, ack: AckElement, out: &mut Output<'_>) {
+    fn handle_ack_element(&mut self, ack: AckElement, step: &mut StreamStep<'_>) {
         let AckElement::Ack(h) = ack else {
-            return out.push(Effect::SmEvent(SmEvent::AckRequested(self.received)));
+            return step.push(Effect::SmEvent(SmEvent::AckRequested(self.received)));
         };
         if let Some(egress) = &mut self.egress {
             self.base = self.base.wrapping_add(egress.acknowledge(h.wrapping_add(self.base)));
@@ -129,7 +129,7 @@ impl SmCounters {
         let h = h.wrapping_add(self.base);
         if h != self.acked {
             self.acked = h;
-            out.push(Effect::SmEvent(SmEvent::Acked(h)));
+            step.push(Effect::SmEvent(SmEvent::Acked(h)));
         }
     }
 }
@@ -140,38 +140,38 @@ impl Stream {
         &mut self,
         state: State,
         element: &Element,
-        out: &mut Output<'_>,
+        step: &mut StreamStep<'_>,
     ) -> Result<State, StreamError> {
         match (state, element.name(), &mut self.sm_counters) {
             (State::Open(jid), "enable", None) => match parse_enable(element) {
                 Some(word) => {
-                    out.push(Effect::SmEvent(word));
+                    step.push(Effect::SmEvent(word));
                     Ok(State::Enabling(jid))
                 }
-                None => Ok(refuse(State::Open(jid), Condition::BadRequest, out)),
+                None => Ok(refuse(State::Open(jid), Condition::BadRequest, step)),
             },
             // §3: at most one attempt.
             (State::Open(..), "enable", Some(_)) => {
-                write_failed(None, Condition::UnexpectedRequest, out);
+                write_failed(None, Condition::UnexpectedRequest, step);
                 let why = "stream management is enabled already";
                 Err(StreamError::with_text(StreamCondition::PolicyViolation, why))
             }
-            (State::Unbound, "resume", _) => Ok(self.resume(element, out)),
+            (State::Unbound, "resume", _) => Ok(self.resume(element, step)),
             (state @ State::Open(..), "r", Some(counters)) => {
-                counters.handle_ack_element(AckElement::Request, out);
+                counters.handle_ack_element(AckElement::Request, step);
                 Ok(state)
             }
             (state @ State::Open(..), "a", Some(counters)) => match h(element) {
                 Some(h) => {
-                    counters.handle_ack_element(AckElement::Ack(h), out);
+                    counters.handle_ack_element(AckElement::Ack(h), step);
                     Ok(state)
                 }
-                None => Ok(refuse(state, Condition::BadRequest, out)),
+                None => Ok(refuse(state, Condition::BadRequest, step)),
             },
             // §3: before login or bind; acknowledgements without stream management; resumption after binding a
             // resource.
             (state, "enable" | "resume" | "a" | "r", _) => {
-                Ok(refuse(state, Condition::UnexpectedRequest, out))
+                Ok(refuse(state, Condition::UnexpectedRequest, step))
             }
             _ => Err(StreamCondition::UnsupportedStanzaType.into()),
         }
@@ -179,14 +179,14 @@ impl Stream {
 
     /// Consumes `<r/>` or `<a/>` in its usual spelling without the XML parser. These elements are frequent, and parsing one
     /// costs half as much as a stanza.
-    pub(super) fn take_ack_element(&mut self, bytes: &mut &[u8], out: &mut Output<'_>) -> bool {
+    pub(super) fn take_ack_element(&mut self, bytes: &mut &[u8], step: &mut StreamStep<'_>) -> bool {
         let (State::Open(_), Some(counters)) = (&self.state, &mut self.sm_counters) else { return false };
         if counters.is_unacknowledged {
             return false;
         }
         let is_between = self.reader.as_ref().is_some_and(Reader::is_between_stanzas);
         let Some((ack, rest)) = parse_ack_element(bytes).filter(|_| is_between) else { return false };
-        counters.handle_ack_element(ack, out);
+        counters.handle_ack_element(ack, step);
         *bytes = rest;
         true
     }
@@ -196,21 +196,20 @@ impl Stream {
         &mut self,
         state: State,
         input: Input<'_>,
-        env: &Env<'_>,
-        out: &mut Output<'_>,
+        step: &mut StreamStep<'_>,
     ) -> State {
         match (state, input) {
-            (State::Enabling(jid), Input::Enabled { id, max }) => self.enabled(jid, id, max, out),
-            (State::Enabling(jid), Input::NotEnabled(condition)) => refuse(State::Open(jid), condition, out),
-            (State::AwaitingDomain, Input::Resumed(resumption)) => self.joined(resumption, env, out),
-            (State::Resuming(id), Input::Resumed(resumption)) => self.resumed(id, resumption, out),
+            (State::Enabling(jid), Input::Enabled { id, max }) => self.enabled(jid, id, max, step),
+            (State::Enabling(jid), Input::NotEnabled(condition)) => refuse(State::Open(jid), condition, step),
+            (State::AwaitingDomain, Input::Resumed(resumption)) => self.joined(resumption, step),
+            (State::Resuming(id), Input::Resumed(resumption)) => self.resumed(id, resumption, step),
             (State::Resuming(_), Input::NotResumed(h)) => {
                 // §5: the client may bind a resource now.
-                write_failed(h, Condition::ItemNotFound, out);
+                write_failed(h, Condition::ItemNotFound, step);
                 State::Unbound
             }
             (state, Input::Timeout(_)) if self.needs_ack_request() => {
-                self.request_ack(out);
+                self.request_ack(step);
                 state
             }
             // The input is outdated.
@@ -219,25 +218,25 @@ impl Stream {
     }
 
     /// Confirms `<enable/>` and starts counting.
-    fn enabled(&mut self, jid: FullJid, id: Option<String>, max: u32, out: &mut Output<'_>) -> State {
-        out.element(&enabled(id, max));
+    fn enabled(&mut self, jid: FullJid, id: Option<String>, max: u32, step: &mut StreamStep<'_>) -> State {
+        step.element(&enabled(id, max));
         self.sm_counters = Some(Box::default());
         State::Open(jid)
     }
 
     /// Handles `<resume/>` (§5).
-    fn resume(&self, element: &Element, out: &mut Output<'_>) -> State {
+    fn resume(&self, element: &Element, step: &mut StreamStep<'_>) -> State {
         let Some((id, h)) = parse_resume(element) else {
-            return refuse(State::Unbound, Condition::BadRequest, out);
+            return refuse(State::Unbound, Condition::BadRequest, step);
         };
-        out.push(self.resumption_request(&id, h));
+        step.push(self.resumption_request(&id, h));
         State::Resuming(id)
     }
 
     /// The session continues on this connection.
-    fn resumed(&mut self, previd: String, resumption: Resumption, out: &mut Output<'_>) -> State {
+    fn resumed(&mut self, previd: String, resumption: Resumption, step: &mut StreamStep<'_>) -> State {
         let (jid, resumed) = self.restore_counters(previd, resumption);
-        out.element(&resumed);
+        step.element(&resumed);
         State::Open(jid)
     }
 
@@ -273,15 +272,15 @@ impl Stream {
     }
 
     /// Passes a stanza of the peer to its session, with a number if the stream is managed.
-    pub(super) fn forward(&mut self, stanza: Stanza, out: &mut Output<'_>) {
-        out.push(match self.count() {
+    pub(super) fn forward(&mut self, stanza: Stanza, step: &mut StreamStep<'_>) {
+        step.push(match self.count() {
             Some(number) => Effect::SmEvent(SmEvent::Stanza(number, stanza)),
             None => Effect::Stanza(stanza),
         });
     }
 
     /// The stream itself answers a stanza. Counted stanzas must pass the session, in both directions.
-    pub(super) fn answer(&mut self, answer: Option<Stanza>, jid: &FullJid, out: &mut Output<'_>) {
+    pub(super) fn answer(&mut self, answer: Option<Stanza>, jid: &FullJid, step: &mut StreamStep<'_>) {
         let number = match (self.profile, &mut self.sm_counters) {
             // The session chooses the connection to another server, so it needs the answer also without stream management.
             (Profile::Server, Some(counters)) => Some(counters.count()),
@@ -289,19 +288,19 @@ impl Stream {
         };
         let to_client = |answer: Stanza| if self.is_client() { answer.with_to(jid.clone()) } else { answer };
         match (number, answer.map(to_client)) {
-            (Some(number), answer) => out.push(Effect::SmEvent(SmEvent::Answered(number, answer))),
-            (None, Some(answer)) => out.stanza(&answer),
+            (Some(number), answer) => step.push(Effect::SmEvent(SmEvent::Answered(number, answer))),
+            (None, Some(answer)) => step.stanza(&answer),
             (None, None) => {}
         }
     }
 
     /// Asks a managed client for an acknowledgement, perhaps only to check the connection. Returns whether the client
     /// is managed.
-    pub(super) fn request_ack(&mut self, out: &mut Output<'_>) -> bool {
+    pub(super) fn request_ack(&mut self, step: &mut StreamStep<'_>) -> bool {
         let Some(counters) = self.sm_counters.as_mut().filter(|counters| counters.peer_confirms()) else {
             return false;
         };
-        out.write(|framing, bytes| framing.enclose(bytes, |bytes| counters.write_ack_request(bytes)));
+        step.write(|framing, bytes| framing.enclose(bytes, |bytes| counters.write_ack_request(bytes)));
         true
     }
 
@@ -443,14 +442,14 @@ fn h(element: &Element) -> Option<u32> {
     element.attr("h")?.trim().parse().ok()
 }
 
-fn refuse(state: State, condition: Condition, out: &mut Output<'_>) -> State {
-    write_failed(None, condition, out);
+fn refuse(state: State, condition: Condition, step: &mut StreamStep<'_>) -> State {
+    write_failed(None, condition, step);
     state
 }
 
 /// The request of the client failed (§6).
-fn write_failed(h: Option<u32>, condition: Condition, out: &mut Output<'_>) {
-    out.element(&failed(h, condition));
+fn write_failed(h: Option<u32>, condition: Condition, step: &mut StreamStep<'_>) {
+    step.element(&failed(h, condition));
 }
 
 /// Builds `<failed/>`, with the number of the client's handled stanzas if it is known.

@@ -4,10 +4,9 @@ use std::cell::Cell;
 
 use minidom::Element;
 
-use super::framing::Output;
+use super::framing::StreamStep;
 use super::websocket::{self, Decoder, Piece};
 use super::{CloseReason, Effect, State, Stream, StreamCondition, StreamError};
-use crate::machine::Env;
 use crate::ns;
 use crate::xml::reader::Header;
 
@@ -32,21 +31,21 @@ impl Stream {
     }
 
     /// Consumes `bytes` until a part of a message or a control frame is decoded.
-    pub(super) fn receive_frame(&mut self, bytes: &mut &[u8], env: &Env<'_>, out: &mut Output<'_>) {
+    pub(super) fn receive_frame(&mut self, bytes: &mut &[u8], step: &mut StreamStep<'_>) {
         let Some(messages) = &mut self.messages else { return };
         let mut text = TEXT_BUFFER.take();
         text.clear();
         let done = match messages.frames.read(bytes, &mut text) {
             Ok(None) => Ok(()),
-            Ok(Some(Piece::Text { is_last })) => self.receive_text(&text, is_last, env, out),
+            Ok(Some(Piece::Text { is_last })) => self.receive_text(&text, is_last, step),
             Ok(Some(Piece::Ping(ping))) => {
-                out.write(|_, bytes| websocket::write_pong(&ping, bytes));
+                step.write(|_, bytes| websocket::write_pong(&ping, bytes));
                 Ok(())
             }
             // §3.6: the stream ends with the WebSocket. A managed client may resume its session.
             Ok(Some(Piece::Close)) => {
-                out.write(|_, bytes| websocket::write_close(bytes));
-                out.push(Effect::Close(CloseReason::Lost));
+                step.write(|_, bytes| websocket::write_close(bytes));
+                step.push(Effect::Close(CloseReason::Lost));
                 self.state = State::Closed;
                 Ok(())
             }
@@ -54,7 +53,7 @@ impl Stream {
         };
         TEXT_BUFFER.set(text);
         if let Err(error) = done {
-            self.fail(error, env, out);
+            self.fail(error, step);
         }
     }
 
@@ -63,8 +62,7 @@ impl Stream {
         &mut self,
         mut text: &[u8],
         is_last: bool,
-        env: &Env<'_>,
-        out: &mut Output<'_>,
+        step: &mut StreamStep<'_>,
     ) -> Result<(), StreamError> {
         while let (Some(messages), Some(first)) = (&mut self.messages, text.first()) {
             // §3.3.3.
@@ -77,7 +75,7 @@ impl Stream {
                     false => return Err(bad_format("a WebSocket message must hold one element only")),
                 }
             }
-            let is_complete = self.advance(&mut text, env, out);
+            let is_complete = self.advance(&mut text, step);
             if self.is_closed() {
                 return Ok(());
             }

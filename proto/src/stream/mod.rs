@@ -309,7 +309,7 @@ enum State {
     /// The machine of the external domain must accept the authenticated connection.
     AwaitingDomain,
     /// Two servers negotiate TLS and authenticate.
-    Server(server::Step),
+    Server(server::Phase),
     /// The stream has ended.
     Closed,
 }
@@ -423,7 +423,7 @@ impl Stream {
                 | State::Resuming(..)
                 | State::Enabling(..)
                 | State::AwaitingDomain
-                | State::Server(server::Step::Verifying(_))
+                | State::Server(server::Phase::Verifying(_))
         )
     }
 

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use jid::{FullJid, Jid};
 use minidom::Element;
 
-use super::framing::Output;
+use super::framing::StreamStep;
 use super::{Profile, State, Stream, StreamError, WriteOutcome};
 use crate::machine::Env;
 use crate::ns;
@@ -90,16 +90,15 @@ impl Stream {
         jid: FullJid,
         stanza: Stanza,
         excess: &StreamError,
-        env: &Env<'_>,
-        out: &mut Output<'_>,
+        step: &mut StreamStep<'_>,
     ) -> Result<State, StreamError> {
         let error = refusal("The server", excess);
         match (stanza.is_answer(), self.is_client()) {
-            (true, true) => self.handle_client_stanza(jid, failed_answer(&stanza, &error), out),
+            (true, true) => self.handle_client_stanza(jid, failed_answer(&stanza, &error), step),
             (true, false) if stanza.to.is_some() => {
-                self.remote_stanza(jid, failed_answer(&stanza, &error), env, out)
+                self.remote_stanza(jid, failed_answer(&stanza, &error), step)
             }
-            _ => self.refuse_stanza(jid, stanza, error, env, out),
+            _ => self.refuse_stanza(jid, stanza, error, step),
         }
     }
 
@@ -109,8 +108,7 @@ impl Stream {
         jid: FullJid,
         mut stanza: Stanza,
         error: StanzaError,
-        env: &Env<'_>,
-        out: &mut Output<'_>,
+        step: &mut StreamStep<'_>,
     ) -> Result<State, StreamError> {
         self.check_from(&jid, &stanza)?;
         let is_server = self.profile == Profile::Server;
@@ -119,8 +117,8 @@ impl Stream {
             stanza = without_content(&stanza);
             stanza.to = self.domain.as_deref().and_then(|domain| Jid::stored(domain).ok());
         }
-        let is_addressed = !is_server || self.check_server_stanza(&jid, &stanza, env).is_ok();
-        self.answer(stanza.error(error).filter(|_| is_addressed), &jid, out);
+        let is_addressed = !is_server || self.check_server_stanza(&jid, &stanza, step).is_ok();
+        self.answer(stanza.error(error).filter(|_| is_addressed), &jid, step);
         Ok(State::Open(jid))
     }
 }

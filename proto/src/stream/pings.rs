@@ -6,8 +6,7 @@
 use std::io::Write as _;
 
 use super::Stream;
-use super::framing::Output;
-use crate::machine::Env;
+use super::framing::StreamStep;
 use crate::ns;
 use crate::session::SmEvent;
 use crate::sm_queue::is_ahead;
@@ -41,19 +40,19 @@ impl Pings {
 
 impl Stream {
     /// Sends the first ping, which shows whether the component answers pings.
-    pub(super) fn begin_pings(&mut self, env: &Env<'_>, out: &mut Output<'_>) {
+    pub(super) fn begin_pings(&mut self, step: &mut StreamStep<'_>) {
         let (Some(counters), Some(to), Some(own)) =
-            (&mut self.sm_counters, &self.domain, env.options.domains.first())
+            (&mut self.sm_counters, &self.domain, step.options.domains.first())
         else {
             return;
         };
         let pings = Pings { from: own.name.as_str().into(), to: to.clone(), are_answered: false };
-        out.write(|_, bytes| pings.write(counters.written, bytes));
+        step.write(|_, bytes| pings.write(counters.written, bytes));
         counters.pings = Some(Box::new(pings));
     }
 
     /// Whether the stanza answers such a ping. An error is an answer, too.
-    pub(super) fn take_ping_reply(&mut self, stanza: &Stanza, out: &mut Output<'_>) -> bool {
+    pub(super) fn take_ping_reply(&mut self, stanza: &Stanza, step: &mut StreamStep<'_>) -> bool {
         let Some(counters) = &mut self.sm_counters else { return false };
         let Some(pings) = &mut counters.pings else { return false };
         let is_answer = matches!(stanza.kind, Kind::Iq(IqType::Result | IqType::Error))
@@ -63,7 +62,7 @@ impl Stream {
         pings.are_answered = true;
         if is_ahead(number, counters.acked) && !is_ahead(number, counters.written) {
             counters.acked = number;
-            out.push(super::Effect::SmEvent(SmEvent::Acked(number)));
+            step.push(super::Effect::SmEvent(SmEvent::Acked(number)));
         }
         true
     }

@@ -3,7 +3,7 @@
 use jid::BareJid;
 use minidom::Element;
 
-use super::framing::Output;
+use super::framing::StreamStep;
 use super::{Effect, State, Stream, StreamCondition, StreamError};
 use crate::accounts::registration::{check, no_invitation, value};
 use crate::form::Form;
@@ -49,10 +49,9 @@ impl Stream {
         &mut self,
         state: State,
         iq: Stanza,
-        env: &Env<'_>,
-        out: &mut Output<'_>,
+        step: &mut StreamStep<'_>,
     ) -> Result<State, StreamError> {
-        let domain = self.domain.as_deref().and_then(|name| env.options.domain(name));
+        let domain = self.domain.as_deref().and_then(|name| step.options.domain(name));
         let is_open = |domain: &&Domain| domain.registration || domain.invitations != Inviters::Nobody;
         let (State::Unauthenticated, Some(domain), Some(payload)) =
             (&state, domain.as_deref().filter(is_open), &iq.payload)
@@ -65,10 +64,10 @@ impl Stream {
                 let text = preauth.as_ref().and_then(|preauth| preauth.attr("token")).unwrap_or_default();
                 match Token::parse(text, &domain.name) {
                     Some(token) => {
-                        out.push(Effect::CheckInvitation(token));
+                        step.push(Effect::CheckInvitation(token));
                         return Ok(State::Registering(Box::new(without_content(iq))));
                     }
-                    None => out.answer_error(&iq, no_invitation()),
+                    None => step.answer_error(&iq, no_invitation()),
                 }
                 Ok(state)
             }
@@ -77,25 +76,25 @@ impl Stream {
             {
                 let text =
                     "You need an invitation to create an account here. Please ask a user of this server.";
-                out.answer_error(&without_content(iq), Condition::NotAllowed.text(text));
+                step.answer_error(&without_content(iq), Condition::NotAllowed.text(text));
                 Ok(state)
             }
             (Kind::Iq(IqType::Get), ns::REGISTER) => {
                 let text = "Choose a user name and a password.";
                 let fields = ["username", "password"].map(|name| el(name, ns::REGISTER));
                 let query = el("query", ns::REGISTER).child(el("instructions", ns::REGISTER).text_of(text));
-                out.stanza(&iq.result(Some(&query.children_of(fields))));
+                step.stanza(&iq.result(Some(&query.children_of(fields))));
                 Ok(state)
             }
             (Kind::Iq(IqType::Set), ns::REGISTER) => {
-                match parse_registration(&iq, domain).and_then(|request| check_not_reserved(request, env)) {
+                match parse_registration(&iq, domain).and_then(|request| check_not_reserved(request, step)) {
                     Ok((account, password)) => {
                         let invitation = self.invitation().cloned();
-                        out.push(Effect::Register(Registrant { account, password, invitation }));
+                        step.push(Effect::Register(Registrant { account, password, invitation }));
                         Ok(State::Registering(Box::new(without_content(iq))))
                     }
                     Err(error) => {
-                        out.answer_error(&without_content(iq), error);
+                        step.answer_error(&without_content(iq), error);
                         Ok(state)
                     }
                 }
@@ -109,14 +108,14 @@ impl Stream {
         &mut self,
         iq: &Stanza,
         found: Result<Token, StanzaError>,
-        out: &mut Output<'_>,
+        step: &mut StreamStep<'_>,
     ) -> State {
         match found {
             Ok(token) => {
                 self.presented_tokens.get_or_insert_default().invitation = Some(token);
-                out.stanza(&iq.result(None));
+                step.stanza(&iq.result(None));
             }
-            Err(error) => out.answer_error(iq, error),
+            Err(error) => step.answer_error(iq, error),
         }
         State::Unauthenticated
     }
@@ -126,14 +125,14 @@ impl Stream {
         &mut self,
         iq: &Stanza,
         result: Result<(), StanzaError>,
-        out: &mut Output<'_>,
+        step: &mut StreamStep<'_>,
     ) -> State {
         match result {
             Ok(()) => {
                 self.presented_tokens = None;
-                out.stanza(&iq.result(None));
+                step.stanza(&iq.result(None));
             }
-            Err(error) => out.answer_error(iq, error),
+            Err(error) => step.answer_error(iq, error),
         }
         State::Unauthenticated
     }

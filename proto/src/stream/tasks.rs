@@ -4,10 +4,9 @@
 use base64::{Engine, engine::general_purpose::STANDARD};
 use minidom::Element;
 
-use super::framing::Output;
+use super::framing::StreamStep;
 use super::login::{LoginMethod, LoginState, decode};
 use super::{Effect, State, Stream, StreamCondition, StreamError};
-use crate::machine::Env;
 use crate::ns;
 use crate::sasl::upgrade::{NewKeys, TASK, Upgrade};
 use crate::sasl::{Failure, Step};
@@ -39,13 +38,13 @@ impl Stream {
         login: Box<LoginState>,
         upgrade: Upgrade,
         data: Option<String>,
-        out: &mut Output<'_>,
+        step: &mut StreamStep<'_>,
     ) -> State {
         let data = data.map(|data| el("additional-data", ns::SASL2).text_of(data));
         let tasks = el("tasks", ns::SASL2).child(el("task", ns::SASL2).text_of(TASK));
         let text = "Your account gets keys for a stronger login.";
         let text = el("text", ns::SASL2).text_of(text);
-        out.element(&el("continue", ns::SASL2).children_of(data).child(tasks).child(text));
+        step.element(&el("continue", ns::SASL2).children_of(data).child(tasks).child(text));
         State::RunningTask(Box::new(Task { login, upgrade, is_started: false }))
     }
 
@@ -54,15 +53,14 @@ impl Stream {
         &mut self,
         mut task: Box<Task>,
         element: &Element,
-        env: &Env<'_>,
-        out: &mut Output<'_>,
+        step: &mut StreamStep<'_>,
     ) -> Result<State, StreamError> {
         let failure = match (element.name(), task.is_started) {
             ("next", false) if element.attr("task") == Some(TASK) => {
                 let Upgrade { salt, iterations, .. } = &task.upgrade;
                 let salt_element = el("salt", ns::SCRAM_UPGRADE).with("iterations", iterations.to_string());
                 let salt = salt_element.text_of(STANDARD.encode(salt));
-                out.element(&el("task-data", ns::SASL2).child(salt));
+                step.element(&el("task-data", ns::SASL2).child(salt));
                 task.is_started = true;
                 return Ok(State::RunningTask(task));
             }
@@ -71,7 +69,7 @@ impl Stream {
                     let Some(account) = task.login.exchange.account().cloned() else {
                         return Ok(State::Closed);
                     };
-                    out.push(Effect::SaveKeys { account, keys });
+                    step.push(Effect::SaveKeys { account, keys });
                     return Ok(State::SavingKeys(task.login));
                 }
                 Err(failure) => failure,
@@ -83,7 +81,7 @@ impl Stream {
         };
         let account = task.login.exchange.account().cloned();
         let method = LoginMethod { mechanism: TASK.to_owned(), ..task.login.method() };
-        self.refuse_login(ns::SASL2, failure.into(), method, account, env, out)
+        self.refuse_login(ns::SASL2, failure.into(), method, account, step)
     }
 
     /// Continues after the keys were written. `Ok(false)`: the password has changed during the login. If the store is
@@ -92,18 +90,17 @@ impl Stream {
         &mut self,
         login: Box<LoginState>,
         saved: Result<bool, StoreError>,
-        env: &Env<'_>,
-        out: &mut Output<'_>,
+        step: &mut StreamStep<'_>,
     ) -> Result<State, StreamError> {
         let Some(account) = login.exchange.account().cloned() else { return Ok(State::Closed) };
-        let step = match saved {
+        let next = match saved {
             Ok(true) | Err(_) => Step::Success { account, anonymous: false, data: None },
             Ok(false) => {
                 let why = "the password has changed during the login";
                 Step::Failure(Failure::NotAuthorized.because(why), Some(account))
             }
         };
-        self.perform_sasl_step(login, step, env, out)
+        self.perform_sasl_step(login, next, step)
     }
 }
 

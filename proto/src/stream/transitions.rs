@@ -2,9 +2,9 @@
 
 use minidom::Element;
 
-use super::framing::{Framing, Output};
+use super::framing::{Framing, StreamStep};
 use super::relay::{self, RelayFrame};
-use super::server::Step;
+use super::server::Phase;
 use super::{
     Channel, CloseReason, Effect, Input, Peer, Profile, State, Stream, StreamCondition, StreamError, Timeout,
     messages,
@@ -18,13 +18,13 @@ impl Stream {
     /// Handles one input, and appends the effects to `out` in order.
     pub fn handle(&mut self, input: Input<'_>, env: &Env<'_>, out: &mut Vec<Effect>) {
         let is_relayed_login = matches!(self.peer, Peer::Relayed(_));
-        self.handle_input(input, env, &mut Output::new(self.framing(), out));
+        self.handle_input(input, &mut StreamStep::new(env, self.framing(), out));
         if is_relayed_login {
             self.answer_visited_site(out);
         }
     }
 
-    fn handle_input(&mut self, input: Input<'_>, env: &Env<'_>, out: &mut Output<'_>) {
+    fn handle_input(&mut self, input: Input<'_>, step: &mut StreamStep<'_>) {
         // Consumed by each step: an error leaves the stream closed.
         let state = std::mem::replace(&mut self.state, State::Closed);
         let securing = matches!(state, State::TlsHandshake);
@@ -33,36 +33,36 @@ impl Stream {
             (state, Input::Bytes(bytes)) => {
                 self.state = state;
                 if !self.has_unparsed() {
-                    return self.receive(bytes, env, out);
+                    return self.receive(bytes, step);
                 }
                 let mut all = std::mem::take(&mut self.pending);
                 all.extend_from_slice(bytes);
-                return self.receive(&all, env, out);
+                return self.receive(&all, step);
             }
             (state @ (State::Relayed | State::RelayEnding), input) => {
-                Ok(relay::handle_relayed_input(state, input, out))
+                Ok(relay::handle_relayed_input(state, input, step))
             }
-            (_, Input::PeerClosed) => return out.push(Effect::Close(CloseReason::Lost)),
+            (_, Input::PeerClosed) => return step.push(Effect::Close(CloseReason::Lost)),
             // Clear text must not follow <proceed/>.
             (State::TlsHandshake, Input::End(error)) => {
-                return out.push(Effect::Close(CloseReason::Failed(error)));
+                return step.push(Effect::Close(CloseReason::Failed(error)));
             }
             // A closed stream cannot be resumed (XEP-0198 §7), so Gajim would forget its session and leave its rooms.
             (_, Input::End(error)) if self.skips_stream_close(&error) => {
-                return out.push(Effect::Close(CloseReason::Failed(error)));
+                return step.push(Effect::Close(CloseReason::Failed(error)));
             }
-            (state, input) => self.step(state, input, env, out),
+            (state, input) => self.step(state, input, step),
         };
         match next {
             Ok(state) => {
                 self.state = state;
                 if !self.awaits_handshake() {
                     let pending = std::mem::take(&mut self.pending);
-                    self.receive(&pending, env, out);
+                    self.receive(&pending, step);
                 }
             }
-            Err(error) if securing => out.push(Effect::Close(CloseReason::Failed(error))),
-            Err(error) => self.fail(error, env, out),
+            Err(error) if securing => step.push(Effect::Close(CloseReason::Failed(error))),
+            Err(error) => self.fail(error, step),
         }
     }
 
@@ -71,8 +71,7 @@ impl Stream {
         &mut self,
         state: State,
         input: Input<'_>,
-        env: &Env<'_>,
-        out: &mut Output<'_>,
+        step: &mut StreamStep<'_>,
     ) -> Result<State, StreamError> {
         match (state, input) {
             (_, Input::End(error)) => Err(error),
@@ -80,45 +79,41 @@ impl Stream {
             (_, Input::Timeout(Timeout::Login)) => {
                 Err(StreamError::with_text(StreamCondition::ConnectionTimeout, "the login has timed out"))
             }
-            (state, Input::Timeout(Timeout::Idle)) => self.handle_idle_timeout(state, env, out),
+            (state, Input::Timeout(Timeout::Idle)) => self.handle_idle_timeout(state, step),
             (State::TlsHandshake, Input::Encrypted(tls_info)) => {
                 self.channel = Channel::tls(tls_info);
                 self.restart();
-                self.open_outgoing(env, out);
+                self.open_outgoing(step);
                 Ok(State::Opening)
             }
             (State::LookingUpAccount(account), Input::Credentials(found)) => {
-                Ok(self.handle_header_lookup(*account, found, env, out))
+                Ok(self.handle_header_lookup(*account, found, step))
             }
             (State::LookingUpAccount(account), Input::Hashes(hashes)) => {
-                Ok(self.handle_home_hashes(*account, hashes, env, out))
+                Ok(self.handle_home_hashes(*account, hashes, step))
             }
             (state @ (State::AwaitingHome(_) | State::AwaitingRelayedResponse(_)), input) => {
-                self.handle_home_answer(state, input, env, out)
+                self.handle_home_answer(state, input, step)
             }
             (state, Input::Relay(RelayFrame::Login(element))) => {
-                self.handle_relayed_element(state, &element, env, out)
+                self.handle_relayed_element(state, &element, step)
             }
             (state, Input::Connected) => {
-                self.open_outgoing(env, out);
+                self.open_outgoing(step);
                 Ok(state)
             }
-            (State::Server(Step::Verifying(claim)), Input::Verified(verdict)) => {
-                self.handle_claim_verdict(*claim, verdict, env, out)
+            (State::Server(Phase::Verifying(claim)), Input::Verified(verdict)) => {
+                self.handle_claim_verdict(*claim, verdict, step)
             }
-            (State::CheckingCredentials(login), input) => {
-                self.handle_credentials_input(login, input, env, out)
-            }
-            (State::SavingKeys(login), Input::KeysSaved(saved)) => {
-                self.handle_keys_saved(login, saved, env, out)
-            }
+            (State::CheckingCredentials(login), input) => self.handle_credentials_input(login, input, step),
+            (State::SavingKeys(login), Input::KeysSaved(saved)) => self.handle_keys_saved(login, saved, step),
             (State::SavingTokens(requests), Input::TokensSaved(saved)) => {
-                self.handle_tokens_saved(requests, saved, env, out)
+                self.handle_tokens_saved(requests, saved, step)
             }
             (State::AwaitingSession(requests), input) => {
-                Ok(self.handle_session_answer(requests, input, env, out))
+                Ok(self.handle_session_answer(requests, input, step))
             }
-            (state, input) => self.step_request(state, input, env, out),
+            (state, input) => self.step_request(state, input, step),
         }
     }
 
@@ -127,19 +122,18 @@ impl Stream {
         &mut self,
         state: State,
         input: Input<'_>,
-        env: &Env<'_>,
-        out: &mut Output<'_>,
+        step: &mut StreamStep<'_>,
     ) -> Result<State, StreamError> {
         match (state, input) {
             (State::Registering(iq), Input::Registered(result)) => {
-                Ok(self.handle_registered(&iq, result, out))
+                Ok(self.handle_registered(&iq, result, step))
             }
             (State::Registering(iq), Input::InvitationChecked(found)) => {
-                Ok(self.handle_invitation_checked(&iq, found, out))
+                Ok(self.handle_invitation_checked(&iq, found, step))
             }
-            (State::Binding(iq), Input::Bound(jid, _)) => Ok(self.finish_bind(&iq, jid, out)),
+            (State::Binding(iq), Input::Bound(jid, _)) => Ok(self.finish_bind(&iq, jid, step)),
             (State::Binding(iq), Input::Refused(error)) => {
-                out.answer_error(&iq, error);
+                step.answer_error(&iq, error);
                 Ok(State::Unbound)
             }
             (State::AwaitingDomain, Input::Refused(error)) => Err(super::component::refused(error)),
@@ -150,7 +144,7 @@ impl Stream {
                 | Input::Resumed(_)
                 | Input::NotResumed(_)
                 | Input::Timeout(Timeout::Ack)),
-            ) => Ok(self.handle_sm_input(state, input, env, out)),
+            ) => Ok(self.handle_sm_input(state, input, step)),
             // An answer that comes too late, as after an abort. The caller has handled the first five inputs.
             (
                 state,
@@ -181,47 +175,47 @@ impl Stream {
     }
 
     /// Reads bytes as far as they can be used now, and keeps the rest.
-    fn receive(&mut self, bytes: &[u8], env: &Env<'_>, out: &mut Output<'_>) {
+    fn receive(&mut self, bytes: &[u8], step: &mut StreamStep<'_>) {
         self.awaits_keepalive &= bytes.is_empty();
         let bytes = self.hold_early_bytes(bytes);
         let mut rest = &*bytes;
-        while self.wants_bytes() && !rest.is_empty() && !self.is_batch_full(bytes.len() - rest.len(), out) {
+        while self.wants_bytes() && !rest.is_empty() && !self.is_batch_full(bytes.len() - rest.len(), step) {
             match self.framing() {
-                _ if self.relay_bytes(&mut rest, out) => {}
-                Framing::Document | Framing::Elements => drop(self.advance(&mut rest, env, out)),
-                Framing::WebSocket => self.receive_frame(&mut rest, env, out),
+                _ if self.relay_bytes(&mut rest, step) => {}
+                Framing::Document | Framing::Elements => drop(self.advance(&mut rest, step)),
+                Framing::WebSocket => self.receive_frame(&mut rest, step),
             }
         }
         match self.state {
             // Unencrypted bytes after <starttls/> may come from an attacker (RFC 6120 §5.4.3.3).
             State::TlsHandshake | State::Closed => self.pending = Vec::new(),
-            _ if !self.is_batch_full(bytes.len() - rest.len(), out)
-                && self.pending.len() + rest.len() > env.options.limits.stanza_bytes_max =>
+            _ if !self.is_batch_full(bytes.len() - rest.len(), step)
+                && self.pending.len() + rest.len() > step.options.limits.stanza_bytes_max =>
             {
-                self.fail(StreamCondition::PolicyViolation.into(), env, out);
+                self.fail(StreamCondition::PolicyViolation.into(), step);
             }
             _ => self.pending.extend_from_slice(rest),
         }
     }
 
     /// Parses `bytes` up to the next XML event, and handles the event. Returns whether there was one.
-    pub(super) fn advance(&mut self, bytes: &mut &[u8], env: &Env<'_>, out: &mut Output<'_>) -> bool {
-        if self.take_ack_element(bytes, out) {
+    pub(super) fn advance(&mut self, bytes: &mut &[u8], step: &mut StreamStep<'_>) -> bool {
+        if self.take_ack_element(bytes, step) {
             return true;
         }
-        let mut reader = self.reader.take().unwrap_or_else(|| self.new_reader(env));
+        let mut reader = self.reader.take().unwrap_or_else(|| self.new_reader(step));
         let event = reader.read(bytes);
         self.reader = Some(reader);
         let state = std::mem::replace(&mut self.state, State::Closed);
         let is_complete = matches!(event, Ok(Some(_)));
         let next = match event {
-            Ok(Some(event)) => self.event(state, event, env, out),
+            Ok(Some(event)) => self.event(state, event, step),
             Ok(None) => Ok(state),
             Err(error) => Err(error),
         };
         match next {
             Ok(state) => self.state = state,
-            Err(error) => self.fail(error, env, out),
+            Err(error) => self.fail(error, step),
         }
         is_complete
     }
@@ -247,44 +241,38 @@ impl Stream {
         reader
     }
 
-    fn event(
-        &mut self,
-        state: State,
-        event: Event,
-        env: &Env<'_>,
-        out: &mut Output<'_>,
-    ) -> Result<State, StreamError> {
+    fn event(&mut self, state: State, event: Event, step: &mut StreamStep<'_>) -> Result<State, StreamError> {
         match (state, event) {
-            (state, Event::Header(header)) => self.handle_header(state, header, env, out),
-            (_, Event::End) => Ok(out.end(CloseReason::Closed)),
+            (state, Event::Header(header)) => self.handle_header(state, header, step),
+            (_, Event::End) => Ok(step.end(CloseReason::Closed)),
             (State::Open(jid), Event::Stanza(stanza)) if self.is_client() => {
-                self.handle_client_stanza(jid, stanza, out)
+                self.handle_client_stanza(jid, stanza, step)
             }
-            (State::Open(jid), Event::Stanza(stanza)) => self.remote_stanza(jid, stanza, env, out),
+            (State::Open(jid), Event::Stanza(stanza)) => self.remote_stanza(jid, stanza, step),
             (State::Open(jid), Event::Malformed(stanza, error)) => {
-                self.refuse_stanza(jid, stanza, error, env, out)
+                self.refuse_stanza(jid, stanza, error, step)
             }
             (State::Open(jid), Event::TooLarge(stanza, bytes, excess)) => {
                 let reason = excess.text.clone().unwrap_or_default();
-                out.push(Effect::TooLarge { kind: stanza.kind, bytes, reason });
-                self.too_large(jid, stanza, &excess, env, out)
+                step.push(Effect::TooLarge { kind: stanza.kind, bytes, reason });
+                self.too_large(jid, stanza, &excess, step)
             }
-            (State::Unbound, Event::Stanza(stanza)) => self.handle_unbound_stanza(stanza, env, out),
+            (State::Unbound, Event::Stanza(stanza)) => self.handle_unbound_stanza(stanza, step),
             (State::Unbound, Event::Malformed(stanza, error)) if super::bound::is_bind(&stanza) => {
-                out.answer_error(&stanza, error);
+                step.answer_error(&stanza, error);
                 Ok(State::Unbound)
             }
             (state @ State::Unauthenticated, Event::Stanza(stanza)) => {
-                self.handle_unauthenticated_stanza(state, stanza, env, out)
+                self.handle_unauthenticated_stanza(state, stanza, step)
             }
             (State::AwaitingHandshake(domain), Event::Stanza(stanza)) => {
-                self.buffer_before_handshake(domain, &stanza, env)
+                self.buffer_before_handshake(domain, &stanza, step)
             }
             // RFC 6120 §4.9.3.12: only after login and bind.
             (_, Event::Stanza(_) | Event::Malformed(..) | Event::TooLarge(..)) => {
                 Err(StreamCondition::NotAuthorized.into())
             }
-            (state, Event::Nonza(element)) => self.nonza(state, &element, env, out),
+            (state, Event::Nonza(element)) => self.nonza(state, &element, step),
         }
     }
 
@@ -292,17 +280,16 @@ impl Stream {
         &mut self,
         state: State,
         element: &Element,
-        env: &Env<'_>,
-        out: &mut Output<'_>,
+        step: &mut StreamStep<'_>,
     ) -> Result<State, StreamError> {
         if self.profile == Profile::Server {
-            return self.server_nonza(state, element, env, out);
+            return self.server_nonza(state, element, step);
         }
         match (state, element.name(), &*element.ns()) {
             (state, name @ ("open" | "close"), namespace) if self.framing() != Framing::Document => {
                 match (name, namespace) {
-                    ("open", ns::FRAMING) => self.handle_header(state, messages::header(element), env, out),
-                    (_, ns::FRAMING) => Ok(out.end(CloseReason::Closed)),
+                    ("open", ns::FRAMING) => self.handle_header(state, messages::header(element), step),
+                    (_, ns::FRAMING) => Ok(step.end(CloseReason::Closed)),
                     // RFC 7395 §3.3.2.
                     _ => Err(StreamCondition::InvalidNamespace.into()),
                 }
@@ -312,33 +299,33 @@ impl Stream {
                 Err(StreamError::with_text(StreamCondition::BadFormat, "a stream begins with <open/>"))
             }
             // The client reports a stream error and disconnects (RFC 6120 §4.9.1.1).
-            (_, "error", ns::STREAM) => Ok(out.end(CloseReason::Closed)),
+            (_, "error", ns::STREAM) => Ok(step.end(CloseReason::Closed)),
             (State::AwaitingStartTls, "starttls", ns::TLS) => {
-                out.element(&Element::bare("proceed", ns::TLS));
-                out.push(Effect::StartTls);
+                step.element(&Element::bare("proceed", ns::TLS));
+                step.push(Effect::StartTls);
                 Ok(State::TlsHandshake)
             }
             (_, "starttls", ns::TLS) => {
-                out.element(&Element::bare("failure", ns::TLS));
-                Ok(out.end(CloseReason::Failed(StreamCondition::UnsupportedFeature.into())))
+                step.element(&Element::bare("failure", ns::TLS));
+                Ok(step.end(CloseReason::Failed(StreamCondition::UnsupportedFeature.into())))
             }
             (State::AwaitingHandshake(domain), "handshake", _) => {
-                self.check_handshake(domain, &element.text(), env, out)
+                self.check_handshake(domain, &element.text(), step)
             }
             (
                 state @ (State::AwaitingStartTls | State::Unauthenticated | State::AwaitingSaslResponse(_)),
                 _,
                 ns::SASL | ns::SASL2,
-            ) => self.sasl(state, element, env, out),
+            ) => self.sasl(state, element, step),
             (State::AwaitingRelayedResponse(login), _, ns::SASL | ns::SASL2) => {
-                Ok(relay::pass_on(login, element, out))
+                Ok(relay::pass_on(login, element, step))
             }
-            (State::RunningTask(task), _, ns::SASL2) => self.handle_task_element(task, element, env, out),
+            (State::RunningTask(task), _, ns::SASL2) => self.handle_task_element(task, element, step),
             (state @ State::Open(..), what @ ("active" | "inactive"), ns::CSI) if self.is_client() => {
-                out.push(Effect::SmEvent(SmEvent::Active(what == "active")));
+                step.push(Effect::SmEvent(SmEvent::Active(what == "active")));
                 Ok(state)
             }
-            (state, _, ns::SM) if self.is_client() => self.handle_sm_element(state, element, out),
+            (state, _, ns::SM) if self.is_client() => self.handle_sm_element(state, element, step),
             _ => Err(StreamCondition::UnsupportedStanzaType.into()),
         }
     }
@@ -350,14 +337,14 @@ impl Stream {
     }
 
     /// Ends the stream with an error. Writes the server's header first if necessary (RFC 6120 §4.9.1.2).
-    pub(super) fn fail(&mut self, error: StreamError, env: &Env<'_>, out: &mut Output<'_>) {
+    pub(super) fn fail(&mut self, error: StreamError, step: &mut StreamStep<'_>) {
         if !self.is_header_sent {
-            self.write_header(None, env, out);
+            self.write_header(None, step);
         }
-        out.write(|framing, bytes| {
+        step.write(|framing, bytes| {
             framing.stream_element("error", bytes, |bytes| error.write_content(bytes))
         });
-        self.state = out.end(CloseReason::Failed(error));
+        self.state = step.end(CloseReason::Failed(error));
         (self.pending, self.reader) = (Vec::new(), None);
     }
 }

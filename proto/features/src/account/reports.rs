@@ -13,7 +13,7 @@ use muster_proto::hooks::{AddressKind, Feature, FeatureChange, Hooks, Responder,
 use muster_proto::host::Host;
 use muster_proto::machine::{Machine, Step};
 use muster_proto::ns;
-use muster_proto::options::Options;
+use muster_proto::registries::Registries;
 use muster_proto::session::{Change, Session};
 use muster_proto::stanza::{Condition, ErrorType, IqType, Kind, MessageType, Stanza};
 use muster_proto::token_bucket::Rate;
@@ -163,12 +163,12 @@ fn forward_to_origin(domain: &mut Host, reported: Jid, report: Element, step: &m
 
 /// The contact address for abuse that a server announces. Local addresses are ignored, so a remote server cannot cause messages
 /// to them.
-fn abuse_contact(info: &Element, options: &Options) -> Option<Jid> {
+fn abuse_contact(info: &Element, registries: &Registries) -> Option<Jid> {
     let forms = info.children().filter_map(|form| Form::parse(form).ok());
     let form = forms.into_iter().find(|form| form.form_type() == Some(ns::SERVER_INFO))?;
     let addresses = form.values("abuse-addresses")?.iter().filter_map(|uri| uri.strip_prefix("xmpp:"));
     let mut jids = addresses.filter_map(|address| Jid::new(address.split('?').next()?).ok());
-    jids.find(|jid| options.host(jid.domain().as_str()).is_none())
+    jids.find(|jid| registries.host(jid.domain().as_str()).is_none())
 }
 
 fn to_admins<M: Responder>(sender: &M, message: &Stanza, step: &mut Step<'_, M>) {

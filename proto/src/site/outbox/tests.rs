@@ -157,7 +157,7 @@ fn an_entry_can_be_sent_only_after_the_store_has_it() {
             Input::Append(Append { site: TOKYO, partition, class, slot: 0, sender: 1, content }),
             step,
         );
-        held = std::mem::take(&mut step.step.out.effects);
+        held = std::mem::take(&mut step.out.effects);
     });
     assert!(fixture.outbox.take_events().is_empty());
     assert_eq!(fixture.status().written, 0);
@@ -168,7 +168,7 @@ fn an_entry_can_be_sent_only_after_the_store_has_it() {
     assert_eq!(successor.outbox.status(), None);
     successor.step(|outbox, step| outbox.on_takeover(0, step));
     assert_eq!(successor.status().written, PRODUCER_GAP);
-    fixture.step(|_, step| step.step.out.effects = held);
+    fixture.step(|_, step| step.out.effects = held);
     let events = fixture.outbox.take_events();
     assert!(matches!(events[..], [Event::Written { previous: 0, number: PRODUCER_GAP, .. }]), "{events:?}");
 }

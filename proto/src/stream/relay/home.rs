@@ -3,7 +3,7 @@
 use super::{RelayEffect, RelayFrame, RelayedStream};
 use crate::machine::Env;
 use crate::site::SiteId;
-use crate::stream::framing::Output;
+use crate::stream::framing::StreamStep;
 use crate::stream::{Channel, Effect, Peer, State, Stream, StreamCondition, StreamError};
 use crate::xml;
 use crate::xml::reader::Event;
@@ -51,14 +51,13 @@ impl Stream {
         &mut self,
         state: State,
         element: &str,
-        env: &Env<'_>,
-        out: &mut Output<'_>,
+        step: &mut StreamStep<'_>,
     ) -> Result<State, StreamError> {
         let (Peer::Relayed(login), Some(element)) = (&mut self.peer, xml::parse(element.as_bytes())) else {
             return Err(StreamCondition::BadFormat.into());
         };
         login.is_answer_due = true;
-        self.nonza(state, &element, env, out)
+        self.nonza(state, &element, step)
     }
 
     /// Tells the visited site how a step of a relayed login has ended.

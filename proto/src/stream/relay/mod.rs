@@ -13,7 +13,7 @@ use minidom::Element;
 
 pub use self::frame::{BadFrame, DATA_BYTES_MAX, FRAME_BYTES_MAX, RelayFrame, RelayedClient, RelayedStream};
 pub(super) use self::home::RelayedLogin;
-use super::framing::Output;
+use super::framing::StreamStep;
 use super::login::{LoginMethod, LoginState};
 use super::{Channel, CloseReason, Effect, Framing, Input, Peer, State, Stream, StreamError};
 use crate::machine::Env;
@@ -48,8 +48,8 @@ pub(super) struct RemoteLogin {
     account: BareJid,
 }
 
-fn send(frame: RelayFrame, out: &mut Output<'_>) {
-    out.push(Effect::Relay(RelayEffect::Send(frame)));
+fn send(frame: RelayFrame, step: &mut StreamStep<'_>) {
+    step.push(Effect::Relay(RelayEffect::Send(frame)));
 }
 
 fn login_frame(element: &Element) -> RelayFrame {
@@ -69,16 +69,16 @@ pub(super) fn with_initial_response(mut begin: Element, response: &Element) -> E
 }
 
 /// Passes on a further element of a login.
-pub(super) fn pass_on(login: Box<RemoteLogin>, element: &Element, out: &mut Output<'_>) -> State {
-    send(login_frame(element), out);
+pub(super) fn pass_on(login: Box<RemoteLogin>, element: &Element, step: &mut StreamStep<'_>) -> State {
+    send(login_frame(element), step);
     State::AwaitingHome(login)
 }
 
 /// Handles any input except bytes, after the home has taken over.
-pub(super) fn handle_relayed_input(state: State, input: Input<'_>, out: &mut Output<'_>) -> State {
+pub(super) fn handle_relayed_input(state: State, input: Input<'_>, step: &mut StreamStep<'_>) -> State {
     let last = match (&state, input) {
         (_, Input::RelayLost(_)) => {
-            out.push(Effect::Close(CloseReason::Lost));
+            step.push(Effect::Close(CloseReason::Lost));
             return State::Closed;
         }
         (State::Relayed, Input::End(error)) => RelayFrame::End(error),
@@ -86,7 +86,7 @@ pub(super) fn handle_relayed_input(state: State, input: Input<'_>, out: &mut Out
         // The home runs the timers.
         _ => return state,
     };
-    send(last, out);
+    send(last, step);
     State::RelayEnding
 }
 
@@ -97,10 +97,10 @@ impl Stream {
     }
 
     /// Passes on all bytes if the home has taken over. The last WebSocket message of the login ends here first.
-    pub(super) fn relay_bytes(&self, bytes: &mut &[u8], out: &mut Output<'_>) -> bool {
+    pub(super) fn relay_bytes(&self, bytes: &mut &[u8], step: &mut StreamStep<'_>) -> bool {
         let relays = matches!(self.state, State::Relayed) && !self.is_in_message();
         if relays {
-            send(RelayFrame::Data(std::mem::take(bytes).to_vec()), out);
+            send(RelayFrame::Data(std::mem::take(bytes).to_vec()), step);
         }
         relays
     }
@@ -109,24 +109,23 @@ impl Stream {
     pub(super) fn route_login(
         &mut self,
         mut login: Box<LoginState>,
-        step: Step,
+        next: Step,
         begin: Cow<'_, Element>,
-        env: &Env<'_>,
-        out: &mut Output<'_>,
+        step: &mut StreamStep<'_>,
     ) -> Result<State, StreamError> {
-        match &step {
+        match &next {
             Step::Lookup(account) | Step::VerifyBearer(BearerCheck { account: Some(account), .. })
-                if env.options.location(account) != Location::Here =>
+                if step.options.location(account) != Location::Here =>
             {
-                return self.relay_login(&login, account.clone(), &begin, env, out);
+                return self.relay_login(&login, account.clone(), &begin, step);
             }
             // The client's response or its token will name the account.
-            Step::Challenge(_) | Step::VerifyBearer(_) if env.options.sites.is_enabled() => {
+            Step::Challenge(_) | Step::VerifyBearer(_) if step.options.sites.is_enabled() => {
                 login.begin = Some(Box::new(begin.into_owned()));
             }
             _ => {}
         }
-        self.perform_sasl_step(login, step, env, out)
+        self.perform_sasl_step(login, next, step)
     }
 
     /// Passes a login to the home of its account. Every obstacle is temporary, because a client discards its token after
@@ -136,24 +135,23 @@ impl Stream {
         login: &LoginState,
         account: BareJid,
         begin: &Element,
-        env: &Env<'_>,
-        out: &mut Output<'_>,
+        step: &mut StreamStep<'_>,
     ) -> Result<State, StreamError> {
         let login = Box::new(RemoteLogin { ns: login.ns(), method: login.method(), account });
         let is_offer_guessed = matches!(&self.peer, Peer::Named(named) if named.is_offer_guessed && named.account == login.account);
-        let why = match (env.options.location(&login.account), &self.peer) {
+        let why = match (step.options.location(&login.account), &self.peer) {
             (Location::Moving | Location::Here, _) => "the account moves to another site",
             (_, Peer::Relayed(_)) => "the sites disagree about the home of the account",
-            (Location::At(home), _) if is_offer_guessed || env.options.sites.is_down(home) => {
+            (Location::At(home), _) if is_offer_guessed || step.options.sites.is_down(home) => {
                 "the home site of the account cannot be reached"
             }
             (Location::At(home), _) => {
-                let stream = Box::new(self.to_relayed(env));
-                out.push(Effect::Relay(RelayEffect::Connect(home, stream, login_frame(begin))));
+                let stream = Box::new(self.to_relayed(step));
+                step.push(Effect::Relay(RelayEffect::Connect(home, stream, login_frame(begin))));
                 return Ok(State::AwaitingHome(login));
             }
         };
-        self.refuse_remote_login(*login, why.into(), env, out)
+        self.refuse_remote_login(*login, why.into(), step)
     }
 
     fn to_relayed(&self, env: &Env<'_>) -> RelayedStream {
@@ -182,8 +180,7 @@ impl Stream {
         &mut self,
         state: State,
         input: Input<'_>,
-        env: &Env<'_>,
-        out: &mut Output<'_>,
+        step: &mut StreamStep<'_>,
     ) -> Result<State, StreamError> {
         match (state, input) {
             (State::AwaitingHome(login), Input::Relay(RelayFrame::Continue)) => {
@@ -191,11 +188,11 @@ impl Stream {
             }
             // The home has written, logged and counted the failure.
             (State::AwaitingHome(_), Input::Relay(RelayFrame::Failed)) => {
-                out.push(Effect::Relay(RelayEffect::Disconnect));
-                self.count_failure(env)
+                step.push(Effect::Relay(RelayEffect::Disconnect));
+                self.count_failure(step)
             }
             (_, Input::Relay(RelayFrame::TakenOver)) => {
-                out.push(Effect::Relay(RelayEffect::TakenOver));
+                step.push(Effect::Relay(RelayEffect::TakenOver));
                 (self.reader, self.peer) = (None, Peer::Unknown);
                 if let Channel::Tls(tls_info) = &mut self.channel {
                     *tls_info = None;
@@ -203,7 +200,7 @@ impl Stream {
                 Ok(State::Relayed)
             }
             (State::AwaitingHome(login), Input::RelayLost(why)) => {
-                self.refuse_remote_login(*login, why.into(), env, out)
+                self.refuse_remote_login(*login, why.into(), step)
             }
             // A client whose turn it is learns of a loss after its response.
             (state, _) => Ok(state),
@@ -214,10 +211,9 @@ impl Stream {
         &mut self,
         login: RemoteLogin,
         why: Cow<'static, str>,
-        env: &Env<'_>,
-        out: &mut Output<'_>,
+        step: &mut StreamStep<'_>,
     ) -> Result<State, StreamError> {
         let refusal = Failure::TemporaryAuthFailure.because(why);
-        self.refuse_login(login.ns, refusal, login.method, Some(login.account), env, out)
+        self.refuse_login(login.ns, refusal, login.method, Some(login.account), step)
     }
 }

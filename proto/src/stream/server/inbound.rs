@@ -4,9 +4,11 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use minidom::Element;
 use subtle::ConstantTimeEq;
 
-use super::super::framing::Output;
+use super::super::framing::StreamStep;
 use super::super::{Channel, Effect, Peer, State, Stream, StreamCondition, StreamError, oversize};
-use super::{DialbackClaim, Step, dialback_key, is_federated, is_served, may_be_bidirectional, parse_domain};
+use super::{
+    DialbackClaim, Phase, dialback_key, is_federated, is_served, may_be_bidirectional, parse_domain,
+};
 use crate::machine::Env;
 use crate::ns;
 use crate::stanza::Condition;
@@ -19,47 +21,46 @@ impl Stream {
         &mut self,
         state: State,
         header: &Header,
-        env: &Env<'_>,
-        out: &mut Output<'_>,
+        step: &mut StreamStep<'_>,
     ) -> Result<State, StreamError> {
         let to = parse_domain(header.to.as_deref()).ok_or(StreamCondition::ImproperAddressing)?;
-        if !is_served(env.options, to.as_str()) {
+        if !is_served(step.options, to.as_str()) {
             return Err(StreamCondition::HostUnknown.into());
         }
         self.domain = Some(to.as_str().into());
         let peer = parse_domain(header.from.as_deref());
-        if peer.as_ref().is_some_and(|peer| !is_federated(env.options, peer)) {
+        if peer.as_ref().is_some_and(|peer| !is_federated(step.options, peer)) {
             let why = "this server does not federate with yours";
             return Err(StreamError::with_text(StreamCondition::PolicyViolation, why));
         }
-        self.write_header(peer.as_ref(), env, out);
+        self.write_header(peer.as_ref(), step);
         let mut features = vec![];
         let next = match (state, self.account().cloned(), &self.channel) {
             // The other server has authenticated with its certificate.
             (State::Reopening, Some(account), _) => {
-                features.extend([el("sm", ns::SM), oversize::announcement(env)]);
-                super::super::header::write_features(&features, out);
-                return Ok(self.request_server_session(account, to.as_str(), env, out));
+                features.extend([el("sm", ns::SM), oversize::announcement(step)]);
+                super::super::header::write_features(&features, step);
+                return Ok(self.request_server_session(account, to.as_str(), step));
             }
             (_, _, Channel::Clear) => {
                 features.push(el("starttls", ns::TLS).child(el("required", ns::TLS)));
-                Step::Unauthenticated
+                Phase::Unauthenticated
             }
             _ => {
                 if peer.as_ref().is_some_and(|peer| self.has_certificate_for(peer)) {
                     let external = el("mechanism", ns::SASL).text_of("EXTERNAL");
                     features.push(el("mechanisms", ns::SASL).child(external));
                 }
-                features.extend(may_be_bidirectional(env.options).then(|| el("bidi", ns::BIDI_FEATURE)));
+                features.extend(may_be_bidirectional(step.options).then(|| el("bidi", ns::BIDI_FEATURE)));
                 // XEP-0220 §2.4.2.
                 features.push(el("dialback", ns::DIALBACK_FEATURE).child(el("errors", ns::DIALBACK_FEATURE)));
                 // No further features follow a dialback.
-                features.push(oversize::announcement(env));
-                Step::Unauthenticated
+                features.push(oversize::announcement(step));
+                Phase::Unauthenticated
             }
         };
         self.server().peer = peer;
-        super::super::header::write_features(&features, out);
+        super::super::header::write_features(&features, step);
         Ok(State::Server(next))
     }
 
@@ -68,46 +69,45 @@ impl Stream {
         &mut self,
         state: State,
         element: &Element,
-        env: &Env<'_>,
-        out: &mut Output<'_>,
+        step: &mut StreamStep<'_>,
     ) -> Result<State, StreamError> {
         let is_clear = self.channel == Channel::Clear;
         match (state, element.name(), &*element.ns()) {
-            (State::Server(Step::Unauthenticated), "starttls", ns::TLS) if is_clear => {
-                out.element(&el("proceed", ns::TLS));
-                out.push(Effect::StartTls);
+            (State::Server(Phase::Unauthenticated), "starttls", ns::TLS) if is_clear => {
+                step.element(&el("proceed", ns::TLS));
+                step.push(Effect::StartTls);
                 Ok(State::TlsHandshake)
             }
             _ if is_clear => {
                 Err(StreamError::with_text(StreamCondition::PolicyViolation, "this server requires TLS"))
             }
             // XEP-0288 §2.2: the other server announces this before it authenticates.
-            (state @ State::Server(Step::Unauthenticated), "bidi", ns::BIDI) => {
+            (state @ State::Server(Phase::Unauthenticated), "bidi", ns::BIDI) => {
                 self.server().is_bidirectional = true;
                 self.server().bytes_max = oversize::announced(element);
                 Ok(state)
             }
-            (State::Server(Step::Unauthenticated), "auth", ns::SASL) => {
-                self.handle_sasl_external(element, env, out)
+            (State::Server(Phase::Unauthenticated), "auth", ns::SASL) => {
+                self.handle_sasl_external(element, step)
             }
-            (State::Server(Step::Unauthenticated), "result", ns::DIALBACK) => {
-                self.handle_claim(element, env, out)
+            (State::Server(Phase::Unauthenticated), "result", ns::DIALBACK) => {
+                self.handle_claim(element, step)
             }
             (State::Open(jid), "result", ns::DIALBACK) => {
                 // The other server is authenticated already, and addresses another local domain.
-                let claim = self.parse_claim(element, env).ok_or(StreamCondition::ImproperAddressing)?;
-                match claim.from.as_str() == jid.domain().as_str() && is_served(env.options, &claim.to) {
-                    true => write_result(&claim, "valid", out),
-                    false => write_error(&claim, Condition::NotAllowed, out),
+                let claim = self.parse_claim(element, step).ok_or(StreamCondition::ImproperAddressing)?;
+                match claim.from.as_str() == jid.domain().as_str() && is_served(step.options, &claim.to) {
+                    true => write_result(&claim, "valid", step),
+                    false => write_error(&claim, Condition::NotAllowed, step),
                 }
                 Ok(State::Open(jid))
             }
             (state, "verify", ns::DIALBACK) => {
-                self.verify_own_key(element, env, out)?;
+                self.verify_own_key(element, step)?;
                 Ok(state)
             }
             (State::Open(jid), "enable", ns::SM) => {
-                out.element(&el("enabled", ns::SM));
+                step.element(&el("enabled", ns::SM));
                 self.enable_acks();
                 Ok(State::Open(jid))
             }
@@ -119,8 +119,7 @@ impl Stream {
     fn handle_sasl_external(
         &mut self,
         element: &Element,
-        env: &Env<'_>,
-        out: &mut Output<'_>,
+        step: &mut StreamStep<'_>,
     ) -> Result<State, StreamError> {
         let text = element.text();
         let named = STANDARD.decode(text.trim()).ok().and_then(|name| String::from_utf8(name).ok());
@@ -129,12 +128,12 @@ impl Stream {
             Some(name) => parse_domain(Some(&name)),
             None => self.server().peer.clone(),
         };
-        let peer = peer.filter(|peer| self.has_certificate_for(peer) && is_federated(env.options, peer));
+        let peer = peer.filter(|peer| self.has_certificate_for(peer) && is_federated(step.options, peer));
         let (Some(peer), Some("EXTERNAL")) = (peer, element.attr("mechanism")) else {
-            out.element(&el("failure", ns::SASL).child(el("not-authorized", ns::SASL)));
-            return self.count_auth_failure(env);
+            step.element(&el("failure", ns::SASL).child(el("not-authorized", ns::SASL)));
+            return self.count_auth_failure(step);
         };
-        out.element(&el("success", ns::SASL));
+        step.element(&el("success", ns::SASL));
         self.peer = Peer::LoggedIn(super::AuthenticatedClient { account: peer, anonymous: false });
         self.restart();
         Ok(State::Reopening)
@@ -145,7 +144,7 @@ impl Stream {
         self.failures += 1;
         match self.failures >= env.options.limits.login_attempts_max {
             true => Err(StreamError::with_text(StreamCondition::PolicyViolation, "too many failed attempts")),
-            false => Ok(State::Server(Step::Unauthenticated)),
+            false => Ok(State::Server(Phase::Unauthenticated)),
         }
     }
 
@@ -162,25 +161,20 @@ impl Stream {
     }
 
     /// Handles a dialback key. The authoritative server of the claimed domain must confirm it (XEP-0220 §2.2).
-    fn handle_claim(
-        &mut self,
-        element: &Element,
-        env: &Env<'_>,
-        out: &mut Output<'_>,
-    ) -> Result<State, StreamError> {
-        let claim = self.parse_claim(element, env).ok_or(StreamCondition::ImproperAddressing)?;
+    fn handle_claim(&mut self, element: &Element, step: &mut StreamStep<'_>) -> Result<State, StreamError> {
+        let claim = self.parse_claim(element, step).ok_or(StreamCondition::ImproperAddressing)?;
         let refusal = match () {
-            () if !is_served(env.options, &claim.to) => Condition::ItemNotFound,
-            () if !is_federated(env.options, &claim.from) => Condition::NotAllowed,
+            () if !is_served(step.options, &claim.to) => Condition::ItemNotFound,
+            () if !is_federated(step.options, &claim.from) => Condition::NotAllowed,
             // A valid certificate makes the verification unnecessary (XEP-0344 §2.1).
-            () if self.has_certificate_for(&claim.from) => return Ok(self.accept_claim(claim, env, out)),
+            () if self.has_certificate_for(&claim.from) => return Ok(self.accept_claim(claim, step)),
             () => {
-                out.push(Effect::VerifyDialback(claim.clone()));
-                return Ok(State::Server(Step::Verifying(Box::new(claim))));
+                step.push(Effect::VerifyDialback(claim.clone()));
+                return Ok(State::Server(Phase::Verifying(Box::new(claim))));
             }
         };
-        write_error(&claim, refusal, out);
-        self.count_auth_failure(env)
+        write_error(&claim, refusal, step);
+        self.count_auth_failure(step)
     }
 
     /// Handles the result of [`Effect::VerifyDialback`]. `Err`: the claim could not be verified.
@@ -188,67 +182,61 @@ impl Stream {
         &mut self,
         claim: DialbackClaim,
         verdict: Result<bool, Condition>,
-        env: &Env<'_>,
-        out: &mut Output<'_>,
+        step: &mut StreamStep<'_>,
     ) -> Result<State, StreamError> {
         match verdict {
-            Ok(true) => Ok(self.accept_claim(claim, env, out)),
+            Ok(true) => Ok(self.accept_claim(claim, step)),
             Ok(false) => {
-                write_result(&claim, "invalid", out);
+                write_result(&claim, "invalid", step);
                 Err(StreamError::with_text(StreamCondition::NotAuthorized, "the key is not valid"))
             }
             Err(why) => {
-                write_error(&claim, why, out);
-                self.count_auth_failure(env)
+                write_error(&claim, why, step);
+                self.count_auth_failure(step)
             }
         }
     }
 
-    fn accept_claim(&mut self, claim: DialbackClaim, env: &Env<'_>, out: &mut Output<'_>) -> State {
+    fn accept_claim(&mut self, claim: DialbackClaim, step: &mut StreamStep<'_>) -> State {
         let (from, to) = (claim.from.clone(), claim.to.clone());
         self.server().claim = Some(claim);
-        self.request_server_session(from, &to, env, out)
+        self.request_server_session(from, &to, step)
     }
 
     /// Answers a request to verify a key of this server (XEP-0220 §2.3). Every node can verify it.
-    fn verify_own_key(
-        &self,
-        element: &Element,
-        env: &Env<'_>,
-        out: &mut Output<'_>,
-    ) -> Result<(), StreamError> {
+    fn verify_own_key(&self, element: &Element, step: &mut StreamStep<'_>) -> Result<(), StreamError> {
         let (from, to) = (parse_domain(element.attr("from")), parse_domain(element.attr("to")));
         let (Some(from), Some(to), Some(id)) = (from, to, element.attr("id")) else {
             return Err(StreamCondition::ImproperAddressing.into());
         };
-        let is_valid = env.options.server_secret.accepted().iter().any(|secret| {
+        let is_valid = step.options.server_secret.accepted().iter().any(|secret| {
             let expected = dialback_key(secret, from.as_str(), to.as_str(), id);
             expected.as_bytes().ct_eq(element.text().trim().as_bytes()).into()
         });
-        let verdict = if is_valid && is_served(env.options, to.as_str()) { "valid" } else { "invalid" };
+        let verdict = if is_valid && is_served(step.options, to.as_str()) { "valid" } else { "invalid" };
         write(
             "verify",
             &[("from", to.as_str()), ("to", from.as_str()), ("id", id), ("type", verdict)],
             "",
-            out,
+            step,
         );
         Ok(())
     }
 }
 
 /// Writes the result of a claim.
-pub(super) fn write_result(claim: &DialbackClaim, verdict: &str, out: &mut Output<'_>) {
-    write("result", &[("from", &claim.to), ("to", claim.from.as_str()), ("type", verdict)], "", out);
+pub(super) fn write_result(claim: &DialbackClaim, verdict: &str, step: &mut StreamStep<'_>) {
+    write("result", &[("from", &claim.to), ("to", claim.from.as_str()), ("type", verdict)], "", step);
 }
 
-fn write_error(claim: &DialbackClaim, condition: Condition, out: &mut Output<'_>) {
+fn write_error(claim: &DialbackClaim, condition: Condition, step: &mut StreamStep<'_>) {
     let error = format!("<error type='cancel'><{} xmlns='{}'/></error>", condition.name(), ns::STANZAS);
-    write("result", &[("from", &claim.to), ("to", claim.from.as_str()), ("type", "error")], &error, out);
+    write("result", &[("from", &claim.to), ("to", claim.from.as_str()), ("type", "error")], &error, step);
 }
 
 /// Writes a dialback element. Old servers recognise it only by the prefix `db` (XEP-0220 §2.1).
-pub(super) fn write(name: &str, attributes: &[(&str, &str)], content: &str, out: &mut Output<'_>) {
-    out.write(|_, bytes| {
+pub(super) fn write(name: &str, attributes: &[(&str, &str)], content: &str, step: &mut StreamStep<'_>) {
+    step.write(|_, bytes| {
         bytes.extend_from_slice(format!("<db:{name}").as_bytes());
         attributes.iter().for_each(|(name, value)| writer::attribute(name, value, bytes));
         bytes.extend_from_slice(format!(">{content}</db:{name}>").as_bytes());

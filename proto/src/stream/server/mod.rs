@@ -11,7 +11,7 @@ use data_encoding::HEXLOWER;
 use jid::{BareJid, FullJid, dns_name};
 use minidom::Element;
 
-use super::framing::Output;
+use super::framing::StreamStep;
 use super::{
     AuthenticatedClient, Channel, CloseReason, Effect, Peer, State, Stream, StreamCondition, StreamError,
 };
@@ -77,7 +77,7 @@ pub(super) struct Server {
 
 /// The state of the negotiation.
 #[derive(Debug)]
-pub(super) enum Step {
+pub(super) enum Phase {
     /// The peer must authenticate its domain.
     Unauthenticated,
     /// The authoritative server of the claimed domain is verifying the key.
@@ -115,8 +115,7 @@ impl Stream {
         &mut self,
         state: State,
         header: &Header,
-        env: &Env<'_>,
-        out: &mut Output<'_>,
+        step: &mut StreamStep<'_>,
     ) -> Result<State, StreamError> {
         // Without a version there is neither TLS nor SASL (RFC 6120 §4.7.5).
         if header.version.as_deref().is_none_or(|version| version.starts_with("0.")) {
@@ -124,9 +123,9 @@ impl Stream {
         }
         if self.is_outgoing() {
             self.server().peer_id = header.id.as_deref().unwrap_or_default().into();
-            return Ok(State::Server(Step::Features));
+            return Ok(State::Server(Phase::Features));
         }
-        self.handle_inbound_header(state, header, env, out)
+        self.handle_inbound_header(state, header, step)
     }
 
     /// Handles an element from another server that is not a stanza.
@@ -134,8 +133,7 @@ impl Stream {
         &mut self,
         state: State,
         element: &Element,
-        env: &Env<'_>,
-        out: &mut Output<'_>,
+        step: &mut StreamStep<'_>,
     ) -> Result<State, StreamError> {
         if element.is("error", ns::STREAM) {
             let condition = element.children().find(|child| child.name() != "text").map_or("", Element::name);
@@ -144,21 +142,21 @@ impl Stream {
                 text.chars().filter(|char| !char.is_control()).take(REASON_CHARS_MAX).collect();
             let why = format!("the other server says: {condition} {text}");
             let error = StreamError::with_text(StreamCondition::RemoteConnectionFailed, why);
-            return Ok(out.end(CloseReason::Failed(error)));
+            return Ok(step.end(CloseReason::Failed(error)));
         }
         match (&state, element.name(), &*element.ns()) {
-            (State::Open(_), "a" | "r", ns::SM) => self.handle_sm_element(state, element, out),
-            _ if self.is_outgoing() => self.handle_outgoing_nonza(state, element, env, out),
-            _ => self.handle_inbound_nonza(state, element, env, out),
+            (State::Open(_), "a" | "r", ns::SM) => self.handle_sm_element(state, element, step),
+            _ if self.is_outgoing() => self.handle_outgoing_nonza(state, element, step),
+            _ => self.handle_inbound_nonza(state, element, step),
         }
     }
 
     /// Handles the idle timeout. An outgoing stream is closed if it wrote no stanza since the previous timeout.
-    pub(super) fn server_idle(&mut self, state: State, out: &mut Output<'_>) -> State {
+    pub(super) fn server_idle(&mut self, state: State, step: &mut StreamStep<'_>) -> State {
         let wrote = self.last_written().unwrap_or_default();
         let before = std::mem::replace(&mut self.server().written_at_last_idle, wrote);
         match state {
-            State::Open(_) if self.is_outgoing() && before == wrote => out.end(CloseReason::Closed),
+            State::Open(_) if self.is_outgoing() && before == wrote => step.end(CloseReason::Closed),
             state => state,
         }
     }
@@ -168,27 +166,26 @@ impl Stream {
         &mut self,
         domain: BareJid,
         local_domain: &str,
-        env: &Env<'_>,
-        out: &mut Output<'_>,
+        step: &mut StreamStep<'_>,
     ) -> State {
-        self.raise_size_limit(env);
+        self.raise_size_limit(step);
         self.peer = Peer::LoggedIn(AuthenticatedClient { account: domain, anonymous: false });
         if let Channel::Tls(tls_info) = &mut self.channel {
             *tls_info = None;
         }
-        out.push(Effect::RequestSession(SessionRequest::Server(self.direction(local_domain))));
+        step.push(Effect::RequestSession(SessionRequest::Server(self.direction(local_domain))));
         State::AwaitingDomain
     }
 
     /// The machine of the domain has accepted the connection. Writes the dialback result, and enables stream management if it
     /// was offered.
-    pub(super) fn server_joined(&mut self, out: &mut Output<'_>) {
+    pub(super) fn server_joined(&mut self, step: &mut StreamStep<'_>) {
         let server = self.server();
         if let Some(claim) = server.claim.take() {
-            inbound::write_result(&claim, "valid", out);
+            inbound::write_result(&claim, "valid", step);
         }
         if server.acknowledges {
-            out.element(&el("enable", ns::SM));
+            step.element(&el("enable", ns::SM));
         }
     }
 
