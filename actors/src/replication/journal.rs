@@ -381,7 +381,7 @@ mod tests {
         assert!(owner.is_settled() && !copy.is_settled());
         assert!(
             owner
-                .add_pending(&[Effect::<Session>::Query(query().into(), Box::new(|_, _, _, _| {}))], NOW)
+                .add_pending(&[Effect::<Session>::Query(query().into(), Box::new(|_, _, _| {}))], NOW)
                 .is_none()
         );
     }
