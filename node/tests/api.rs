@@ -23,14 +23,12 @@ mod tenants;
 
 use std::net::{SocketAddr, TcpListener};
 use std::os::unix::fs::PermissionsExt;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use muster::{Config, Node, Running};
 use muster_kit::client::Client;
 use muster_kit::{eventually, free_address, free_port};
 use serde_json::{Value, json};
-
-const PATIENCE: Duration = Duration::from_secs(60);
 
 struct Api {
     running: Option<Running>,

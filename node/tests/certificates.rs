@@ -3,11 +3,11 @@
 #![allow(clippy::unwrap_used)] // all of it is a test
 
 use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpStream};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::{Command as Program, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use muster::config::Kind;
 use muster::{Command, Config, Node};

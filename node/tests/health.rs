@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used)] // all of it is a test
 
 use std::io::{Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpStream;
 use std::time::Duration;
 
 use muster::config::Kind;

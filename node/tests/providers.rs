@@ -2,13 +2,11 @@
 
 #![allow(clippy::unwrap_used)] // all of it is a test
 
-use std::io::{Read, Write};
-use std::net::TcpStream;
+use std::io::Read;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use base64::{Engine, engine::general_purpose::STANDARD};
 use jid::BareJid;
 use muster::config::Kind;
 use muster::{Config, Node, Running};

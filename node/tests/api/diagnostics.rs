@@ -1,8 +1,5 @@
 //! The login history and traces, with real clients on three nodes.
 
-use std::io::{Read, Write};
-use std::net::{TcpStream, UdpSocket};
-
 use base64::{Engine, engine::general_purpose::STANDARD};
 use muster::config::Kind;
 

@@ -1,10 +1,6 @@
 //! The routes that show and change connected clients: online accounts, occupants of rooms, and components.
 
 use std::io::{Read, Write};
-use std::net::TcpStream;
-
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 
 use super::*;
 

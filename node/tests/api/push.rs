@@ -1,7 +1,5 @@
 //! Push notifications that cannot be delivered.
 
-use std::time::Instant;
-
 use muster_actors::storage::Batch;
 use muster_proto::store::{Key, Write, collection};
 

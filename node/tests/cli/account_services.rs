@@ -1,7 +1,6 @@
 //! Logins with a JWT and at the manual's example of an account service, and device passwords from the account page.
 
 use std::io::{BufRead, BufReader, Write};
-use std::net::TcpStream;
 use std::os::unix::fs::PermissionsExt;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -14,7 +13,7 @@ use muster_kit::client::Client;
 use muster_proto::sasl::Hash;
 
 use super::Scene;
-use super::directory::{between, request_token};
+use super::directory::{between, register, request_token};
 
 pub(super) const SECRET: &str = "a secret of more than thirty-two bytes";
 const BIND: &str = "<bind xmlns='urn:xmpp:bind:0'/>";

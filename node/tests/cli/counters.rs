@@ -1,7 +1,6 @@
 //! The counters of a new process.
 
-use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::process::Command;
 
 use muster_dev::child::Process;
 use muster_kit::eventually;

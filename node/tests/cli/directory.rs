@@ -2,8 +2,6 @@
 
 mod synchronisation;
 
-use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::time::Duration;
 
 use base64::Engine;

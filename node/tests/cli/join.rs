@@ -1,7 +1,7 @@
 //! From a stand-alone server to three nodes: tokens, `muster join`, and the rotation of keys and certificates.
 
 use std::io::Read;
-use std::net::{TcpStream, UdpSocket};
+use std::net::TcpStream;
 use std::os::unix::fs::PermissionsExt;
 
 use muster::Running;

@@ -1,8 +1,6 @@
 //! Nodes on the wrong store, recovery after a restore, the removal of nodes, and the secret of a single server.
 
-use std::net::UdpSocket;
 use std::os::unix::fs::PermissionsExt;
-use std::time::Instant;
 
 use muster::Running;
 

@@ -1,10 +1,8 @@
 //! Sites in this process. Each has its own SQLite file, and joins through the admin API. Proxies carry and cut the links.
 
 use std::collections::BTreeMap;
-use std::fmt::Debug;
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Weak};
-use std::time::{Duration, Instant};
 
 use muster::Running;
 use muster_kit::poll_until;
