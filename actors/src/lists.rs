@@ -5,14 +5,14 @@ use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
 use futures_util::future::join;
-use muster_proto::lists::ListReader;
+
 use muster_proto::lists::index::{self, ListWriter};
 use muster_proto::machine::Timestamp;
-use muster_proto::store::{Key, Query, Reply, StoreError, Write};
+use muster_proto::store::Key;
 use tokio::time::{Instant, sleep};
 
 use crate::accounts::AccountProviders;
-use crate::storage::Batch;
+
 use crate::system::System;
 
 /// The time in which writes are collected for one update.
@@ -29,17 +29,7 @@ const FIELDS_PER_SECOND: u64 = 20_000;
 /// The lists that need a check.
 type DueLists = RefCell<HashSet<Key>>;
 
-impl ListReader for AccountProviders {
-    fn query(&self, query: Query) -> impl Future<Output = Result<Reply, StoreError>> + Send {
-        self.storage().query(query)
-    }
-}
-
 impl ListWriter for AccountProviders {
-    async fn write(&self, writes: Vec<Write>) -> Result<(), StoreError> {
-        self.storage().write(Batch::unfenced(writes)).await
-    }
-
     fn now(&self) -> Timestamp {
         crate::now()
     }

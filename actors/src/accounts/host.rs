@@ -14,7 +14,7 @@ use muster_proto::machine::{Read, Timestamp};
 use muster_proto::options::Options;
 use muster_proto::sasl::Credentials;
 use muster_proto::site::{SiteId, SiteTable};
-use muster_proto::store::{Query, Reply, StoreError, Write};
+use muster_proto::store::{Query, Reply, Store, StoreError, Write};
 use muster_proto::upload::FileLocation;
 use serde_json::Value;
 use tokio::sync::{mpsc, oneshot};
@@ -135,6 +135,16 @@ impl System {
     }
 }
 
+impl Store for AccountHost {
+    async fn query(&self, query: Query) -> Result<Reply, StoreError> {
+        self.providers.storage().query(query).await
+    }
+
+    async fn write(&self, writes: Vec<Write>) -> Result<(), StoreError> {
+        self.providers.write(writes).await
+    }
+}
+
 impl AccountEnvironment for AccountHost {
     fn options(&self) -> &Options {
         match &self.process {
@@ -153,14 +163,6 @@ impl AccountEnvironment for AccountHost {
 
     async fn sleep(&self, time: Duration) {
         tokio::time::sleep(time).await;
-    }
-
-    async fn query(&self, query: Query) -> Result<Reply, StoreError> {
-        self.providers.storage().query(query).await
-    }
-
-    async fn write(&self, writes: Vec<Write>) -> Result<(), StoreError> {
-        self.providers.write(writes).await
     }
 
     async fn exists(&self, address: &BareJid) -> Result<Option<Credentials>, StoreError> {

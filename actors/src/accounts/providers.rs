@@ -9,8 +9,8 @@ use jid::BareJid;
 use muster_proto::accounts::{AccountError, AccountQuery, Capabilities, Change, Outcome, Selection, stored};
 use muster_proto::lists;
 use muster_proto::machine::Read;
-use muster_proto::sasl::Credentials;
-use muster_proto::store::{FieldRange, Query, Reply, StoreError, Write, collection};
+use muster_proto::sasl::{Credentials, tokens::TOKENS};
+use muster_proto::store::{FieldRange, Query, Reply, Store, StoreError, Write};
 use parking_lot::RwLock;
 
 use super::Accounts;
@@ -177,9 +177,9 @@ impl AccountProviders {
         }
     }
 
-    /// The exact number of accounts as [`Reply::Count`]. [`AccountQuery::Count`] can be outdated, so a quota must not use it.
-    pub(super) async fn count(&self, domain: &str, selection: Selection) -> Result<Reply, StoreError> {
-        Ok(Reply::Count(self.provider_of(domain).count(domain, selection).await?))
+    /// The exact number of accounts. [`AccountQuery::Count`] can be outdated, so a quota must not use it.
+    pub(super) async fn count(&self, domain: &str, selection: Selection) -> Result<u64, StoreError> {
+        self.provider_of(domain).count(domain, selection).await
     }
 
     async fn answer(&self, query: AccountQuery) -> Result<Reply, StoreError> {
@@ -190,9 +190,9 @@ impl AccountProviders {
                 Reply::Map(addresses.into_iter().map(|address| (address, vec![])).collect())
             }
             AccountQuery::Count(domain, selection) => {
-                match lists::stored_count(self, &stored::list(&domain, selection)).await? {
+                match lists::stored_count(self, &stored::list(selection).key(&domain)).await? {
                     Some(count) => Reply::Count(count),
-                    None => self.count(&domain, selection).await?,
+                    None => Reply::Count(self.count(&domain, selection).await?),
                 }
             }
         })
@@ -225,12 +225,18 @@ impl AccountProviders {
         }
         Ok(())
     }
+}
 
-    /// Writes other data of accounts to the store. Logins in progress notice a token that this revokes (XEP-0484).
-    pub(crate) async fn write(&self, writes: Vec<Write>) -> Result<(), StoreError> {
+impl Store for AccountProviders {
+    fn query(&self, query: Query) -> impl Future<Output = Result<Reply, StoreError>> {
+        self.storage().query(query)
+    }
+
+    /// Logins in progress notice a token that this revokes (XEP-0484).
+    async fn write(&self, writes: Vec<Write>) -> Result<(), StoreError> {
         let mut invalidations = Vec::new();
         for write in &writes {
-            if matches!(write, Write::RemoveField(key, _) if key.collection == collection::TOKENS) {
+            if matches!(write, Write::RemoveField(key, _) if key.collection == TOKENS.name) {
                 invalidations.push(self.cache.invalidate(&write.key().owner));
             }
         }

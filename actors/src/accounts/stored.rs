@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use jid::BareJid;
-use muster_proto::accounts::{AccountQuery, Change, Outcome, Selection, records, stored};
+use muster_proto::accounts::{Change, Outcome, Selection, records, stored};
 use muster_proto::sasl::upgrade::NewKeys;
 use muster_proto::sasl::{self, Credentials, Hash};
 use muster_proto::store::{FieldRange, Query, Reply, StoreError, Write};
@@ -13,7 +13,7 @@ use muster_proto::store::{FieldRange, Query, Reply, StoreError, Write};
 use super::sources::common_hashes;
 use super::{AccountSource, Accounts};
 use crate::key_derivation;
-use crate::storage::{Batch, Storage};
+use crate::storage::Storage;
 
 /// The accounts in a store: local ones, and those that mirror the users of sources.
 pub struct StoredAccounts(pub(super) Arc<dyn Storage>, Vec<Arc<dyn AccountSource>>);
@@ -39,12 +39,11 @@ impl StoredAccounts {
     ) -> Result<(Option<Credentials>, Vec<Reply>), StoreError> {
         queries.push(stored::look_up(address));
         let mut replies = self.0.query_all(queries).await?;
-        Ok((replies.pop().as_ref().and_then(stored::account), replies))
+        Ok((replies.pop().and_then(|reply| stored::account(address, &reply)), replies))
     }
 
     pub(super) async fn apply(&self, address: &BareJid, change: Change<'_>, related: Vec<Write>) -> Outcome {
-        let write = |writes| self.0.write(Batch::unfenced(writes));
-        stored::apply(address, change, related, |query| self.0.query(query), write).await
+        stored::apply(&*self.0, address, change, related).await
     }
 }
 
@@ -67,11 +66,11 @@ impl Accounts for StoredAccounts {
     }
 
     async fn exists(&self, address: &BareJid) -> Result<Option<Credentials>, StoreError> {
-        Ok(stored::account(&self.0.query(stored::look_up(address)).await?))
+        Ok(stored::account(address, &self.0.query(stored::look_up(address)).await?))
     }
 
     async fn scram_keys(&self, address: &BareJid) -> Result<Option<Credentials>, StoreError> {
-        records::credentials(self.0.query(stored::look_up(address)).await?)
+        records::credentials(address, self.0.query(stored::look_up(address)).await?)
     }
 
     async fn verify_password(&self, address: &BareJid, password: &str) -> Result<bool, StoreError> {
@@ -85,14 +84,11 @@ impl Accounts for StoredAccounts {
         selection: Selection,
         names: FieldRange,
     ) -> Result<Vec<String>, StoreError> {
-        let query = stored::query(AccountQuery::List(domain.to_owned(), selection, names));
-        let Reply::Map(fields) = self.0.query(query).await? else { return Ok(vec![]) };
-        Ok(fields.into_iter().map(|(address, _)| address).collect())
+        stored::list(selection).names(domain, names).read(&*self.0).await
     }
 
     async fn count(&self, domain: &str, selection: Selection) -> Result<u64, StoreError> {
-        let query = stored::query(AccountQuery::Count(domain.to_owned(), selection));
-        Ok(if let Reply::Count(count) = self.0.query(query).await? { count } else { 0 })
+        stored::list(selection).count(domain).read(&*self.0).await
     }
 
     async fn create(&self, address: &BareJid, new: &Credentials, related: &mut Vec<Write>) -> Outcome {

@@ -7,12 +7,18 @@ use jid::{BareJid, Jid};
 use serde::{Deserialize, Serialize};
 
 use super::records;
-use super::{AccountEnvironment, AccountError, Change, Message, Outcome, Pages, fields, value};
+use super::{AccountEnvironment, AccountError, Change, Message, Outcome, PAGE_SIZE};
 use crate::invitations::{Invitation, Token};
 use crate::machine::Timestamp;
 use crate::sasl::{Credentials, tokens};
 use crate::session::{Order, Resource};
-use crate::store::{Key, Query, StoreError, Write, collection};
+use crate::store::{Codec, StoreError, Write, table};
+
+table! {
+    /// The revocations that no session has confirmed, by address and device.
+    pub REVOCATIONS: Map<str, Revocation> = "revocations", Codec::JSON,
+    owner: Domain, removal: Keep, moved: No, readers: None, damaged: Skip;
+}
 
 /// The number of attempts to change credentials that other operations change at the same time.
 pub(super) const ATTEMPTS_MAX: usize = 8;
@@ -43,7 +49,7 @@ impl Revocation {
 
     /// The write that removes the record.
     pub(crate) fn confirmation(&self, account: &BareJid) -> Write {
-        Write::RemoveField(revocations_key(account.domain().as_str()), self.field(account))
+        REVOCATIONS.remove(account.domain().as_str(), &self.field(account))
     }
 
     fn field(&self, account: &BareJid) -> String {
@@ -55,9 +61,7 @@ impl Revocation {
         host: &impl AccountEnvironment,
         account: &BareJid,
     ) -> Result<bool, StoreError> {
-        Ok(value(host, Query::Field(revocations_key(account.domain().as_str()), self.field(account)))
-            .await?
-            .is_some())
+        REVOCATIONS.contains(account.domain().as_str(), &self.field(account)).read(host).await
     }
 
     /// The writes that record the revocation and remove the invitations.
@@ -68,8 +72,7 @@ impl Revocation {
     ) -> Result<Vec<Write>, StoreError> {
         let mut writes = self.invitation_writes(host, account).await?;
         let record = Self { until: Some(host.now()), ..self.clone() };
-        let json = serde_json::to_vec(&record).expect("a revocation is plain data");
-        writes.push(Write::SetField(revocations_key(account.domain().as_str()), self.field(account), json));
+        writes.push(REVOCATIONS.set(account.domain().as_str(), &self.field(account), &record));
         Ok(writes)
     }
 
@@ -79,26 +82,25 @@ impl Revocation {
         host: &impl AccountEnvironment,
         account: &BareJid,
     ) -> Result<Vec<Write>, StoreError> {
-        let removal = |(token, json): (Token, Vec<u8>)| {
-            let mut invitation = Invitation::read(&json).filter(|it| it.used_by.is_none())?;
+        let removal = |(token, invitation): (Token, Invitation)| {
+            let mut invitation = Some(invitation).filter(|it| it.used_by.is_none())?;
             // Another invitation may have reserved the name of an expired invitation.
             invitation.name.take_if(|_| invitation.expires <= host.now());
             self.covers(invitation.resource.as_deref()).then(|| invitation.removal_writes(&token))
         };
-        let stored = fields(host, Query::Map(Key::new(collection::INVITATIONS, account.as_str()))).await?;
-        let own = stored.into_iter().map(|(id, json)| (Token::stored(account.clone(), id), json));
+        let stored = INVITATIONS.all(account).read(host).await?;
+        let own = stored.into_iter().map(|(id, invitation)| (Token::stored(account.clone(), id), invitation));
         let mut writes: Vec<_> = own.filter_map(removal).flatten().collect();
         if self.device.is_some() {
             return Ok(writes);
         }
-        let issued = Key::new(collection::ISSUED_INVITATIONS, account.as_str());
-        for (field, _) in fields(host, Query::Map(issued.clone())).await? {
+        for field in ISSUED_INVITATIONS.all_names(account).read(host).await? {
             if let Some(token) = Token::from_path(&field)
-                && let Some(json) = value(host, Query::Field(token.key(), token.id.clone())).await?
+                && let Some(invitation) = INVITATIONS.get(&token.owner, &token.id).read(host).await?
             {
-                writes.extend(removal((token, json)).into_iter().flatten());
+                writes.extend(removal((token, invitation)).into_iter().flatten());
             }
-            writes.push(Write::RemoveField(issued.clone(), field));
+            writes.push(ISSUED_INVITATIONS.remove(account, &field));
         }
         Ok(writes)
     }
@@ -121,10 +123,6 @@ impl Revocation {
         }
         is_handled.then_some(()).ok_or(AccountError::Unconfirmed)
     }
-}
-
-fn revocations_key(domain: &str) -> Key {
-    Key::new(collection::REVOCATIONS, domain)
 }
 
 pub(super) async fn set_password(
@@ -158,7 +156,7 @@ pub(super) async fn set_enabled(host: &impl AccountEnvironment, address: &BareJi
     let revocation = Revocation::default();
     for _ in 0..ATTEMPTS_MAX {
         let mut writes = if enabled { vec![] } else { revocation.writes(host, address).await? };
-        writes.push(Write::Remove(records::dashboard_sessions(address)));
+        writes.push(records::DASHBOARD_SESSIONS.clear(address));
         match host.change(address, Change::Disable(!enabled), writes).await {
             Ok(()) if !enabled => return revocation.enforce(host, address).await,
             Err(AccountError::Busy) => {}
@@ -176,20 +174,25 @@ pub(super) async fn revoke_device(
 ) -> Outcome {
     let revocation = Revocation { device: Some(device), ..Revocation::default() };
     let mut writes = revocation.writes(host, address).await?;
-    writes.push(Write::RemoveField(tokens::key(address.as_str()), client));
+    writes.push(tokens::TOKENS.remove(address, &client));
     host.write(writes).await?;
     revocation.enforce(host, address).await
 }
 
 /// Repeats the revocations that no session has confirmed.
 pub(super) async fn resume(host: &impl AccountEnvironment, domain: &str) -> Result<(), StoreError> {
+    let mut pages = REVOCATIONS.with(Codec::BYTES).pages(domain, PAGE_SIZE);
     let order = |(name, json): (String, Vec<u8>)| {
-        let revocation = serde_json::from_slice(&json).ok()?;
-        Some(Message::Order(Jid::stored(&name).ok()?.into_bare(), Order::Revoke(revocation)))
+        let address = Jid::stored(&name).ok()?;
+        // A damaged record revokes all access of its device or account.
+        let all = || Revocation {
+            device: address.resource().map(|it| it.as_str().into()),
+            ..Revocation::default()
+        };
+        let revocation = REVOCATIONS.decode_value(domain, &name, json).ok()?.unwrap_or_else(all);
+        Some(Message::Order(address.into_bare(), Order::Revoke(revocation)))
     };
-    let mut pages = Pages::of(revocations_key(domain));
-    while let Some(names) = pages.next(host).await? {
-        let page = fields(host, Query::Fields(revocations_key(domain), names.into_iter().collect())).await?;
+    while let Some(page) = pages.next(host).await? {
         host.deliver(page.into_iter().filter_map(order).collect()).await;
     }
     Ok(())

@@ -4,14 +4,14 @@ use jid::BareJid;
 
 use super::lock::Lock;
 use super::records;
-use super::{AccountEnvironment, AccountError, Change, Outcome, references, removal, value};
+use super::{AccountEnvironment, AccountError, Change, Outcome, references, removal};
 use crate::groups::invited;
 use crate::imported::Imported;
 use crate::invitations::{GRACE, Invitation, Token};
 use crate::machine::Timestamp;
 use crate::sasl::Credentials;
 use crate::session::Item;
-use crate::store::{Key, Query, Write, collection};
+use crate::store::Write;
 
 /// Creates an account together with further writes.
 pub(super) async fn create(
@@ -61,8 +61,8 @@ pub async fn invitation(
     token: &Token,
     at: Timestamp,
 ) -> Result<Invitation, AccountError> {
-    let stored = value(host, Query::Field(token.key(), token.id.clone())).await?;
-    let open = stored.and_then(|json| Invitation::read(&json)).filter(|invitation| invitation.is_open(at));
+    let stored = INVITATIONS.get(&token.owner, &token.id).read(host).await?;
+    let open = stored.filter(|invitation| invitation.is_open(at));
     if open.is_some() && token.owner.node().is_some() {
         let owner = host.exists(&token.owner).await?;
         owner.filter(|owner| !owner.disabled).ok_or(AccountError::NoInvitation)?;
@@ -115,8 +115,7 @@ pub async fn create_invited(
     if is_contact {
         // The newcomer requests the presence of the inviting user, and approves the opposite request.
         let item = Item { ask: true, approved: true, ..Item::default() };
-        let roster = Key::new(collection::ROSTER, address.as_str());
-        writes.push(Write::SetField(roster, token.owner.to_string(), item.to_json()));
+        writes.push(ROSTER.set(address, &token.owner, &item));
         writes.push(references::write(&token.owner, address, references::CONTACT, true));
     }
     writes.extend(invited::record(address, &invitation.groups));

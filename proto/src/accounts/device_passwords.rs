@@ -3,11 +3,10 @@
 use jid::BareJid;
 
 use super::access::ATTEMPTS_MAX;
-use super::{AccountEnvironment, AccountError, Change, Outcome, Revocation, fields};
+use super::{AccountEnvironment, AccountError, Change, Outcome, Revocation};
 use crate::sasl::Credentials;
 use crate::sasl::device_passwords::{DEVICE_PASSWORDS_MAX, DevicePassword, EXPIRING_MAX};
-use crate::sasl::tokens::{self, ClientTokens};
-use crate::store::{Query, Write};
+use crate::sasl::tokens::TOKENS;
 
 /// Adds a device password. `seen` is the account as it was before its user was authenticated.
 ///
@@ -48,18 +47,15 @@ pub async fn add(
 /// See [`AccountError`].
 pub async fn revoke(host: &impl AccountEnvironment, address: &BareJid, id: &str) -> Outcome {
     let revocation = Revocation { device: Some(id.to_owned()), ..Revocation::default() };
-    let key = || tokens::key(address.as_str());
-    let is_of_device = |json: &[u8]| {
-        serde_json::from_slice::<ClientTokens>(json).is_ok_and(|it| it.device_password.as_deref() == Some(id))
-    };
+
     for _ in 0..ATTEMPTS_MAX {
         let old = host.exists(address).await?.ok_or(AccountError::Unknown)?;
         let mut new = old.clone();
         new.devices.retain(|device| device.id != id);
         let mut writes = revocation.writes(host, address).await?;
-        let clients =
-            fields(host, Query::Map(key())).await?.into_iter().filter(|(_, json)| is_of_device(json));
-        writes.extend(clients.map(|(client, _)| Write::RemoveField(key(), client)));
+        let mut clients = TOKENS.all(address).read(host).await?;
+        clients.retain(|(_, tokens)| tokens.device_password.as_deref() == Some(id));
+        writes.extend(clients.iter().map(|(client, _)| TOKENS.remove(address, client)));
         match host.change(address, Change::SetLogins(&new, &old), writes).await {
             Ok(()) => return revocation.enforce(host, address).await,
             Err(AccountError::Busy) => {}

@@ -1,15 +1,21 @@
 //! Locks in the store. They serialise operations on one name across nodes and processes.
 
-use super::{AccountEnvironment, AccountError, RETRY_DELAY, value};
+use super::{AccountEnvironment, AccountError, RETRY_DELAY};
 use crate::machine::Timestamp;
-use crate::store::{Key, Query, Write, collection};
+use crate::store::{Key, Write, table};
+
+table! {
+    /// The lock of a name: its expiry and a random number.
+    pub LOCK: Document<(Timestamp, u64)> = "lock", Codec::JSON,
+    owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Skip;
+}
 
 /// A lock expires after this time, because its holder may have died. In milliseconds.
 const LIFETIME: u64 = 60_000;
 /// The number of attempts to take a lock: about five seconds.
 const ATTEMPTS_MAX: usize = 100;
 
-/// A held lock. Its document has the time of expiry and a random number.
+/// A held lock.
 pub(crate) struct Lock {
     key: Key,
     expires: Timestamp,
@@ -29,17 +35,16 @@ impl Lock {
 
     /// Takes the lock of this name without waiting.
     pub(crate) async fn try_take(host: &impl AccountEnvironment, name: &str) -> Result<Self, AccountError> {
-        let key = Key::new(collection::LOCK, name);
-        let found = value(host, Query::Document(key.clone())).await?;
-        let holder = found.as_deref().and_then(|json| serde_json::from_slice::<(Timestamp, u64)>(json).ok());
-        if holder.is_some_and(|(expires, _)| expires > host.now()) {
-            return Err(AccountError::Busy);
-        }
-        let expires = Timestamp(host.now().0 + LIFETIME);
-        let own = format!("[{},{}]", expires.0, host.random()).into_bytes();
-        host.write(vec![Write::swap(key.clone(), found, own.clone())]).await?;
-        let is_held = value(host, Query::Document(key.clone())).await? == Some(own);
-        is_held.then_some(Self { key, expires }).ok_or(AccountError::Busy)
+        let mut expires = host.now();
+        let take = |holder: Option<&(Timestamp, u64)>| {
+            if holder.is_some_and(|(expires, _)| *expires > host.now()) {
+                return Err(AccountError::Busy);
+            }
+            expires = Timestamp(host.now().0 + LIFETIME);
+            Ok(Some((expires, host.random())))
+        };
+        LOCK.update(host, name, take).await?;
+        Ok(Self { key: LOCK.key(name), expires })
     }
 
     /// Fails after half of the lifetime, so that a step that begins now ends before the lock expires.

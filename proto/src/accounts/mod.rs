@@ -27,14 +27,15 @@ use std::time::Duration;
 use jid::BareJid;
 use serde::{Deserialize, Serialize};
 
-pub use self::access::Revocation;
+pub use self::access::{REVOCATIONS, Revocation};
 pub use self::creation::{create_invited, invitation, register};
 pub(crate) use self::lock::Lock;
-pub use self::lock::with_lock;
+pub use self::lock::{LOCK, with_lock};
 pub use self::provider::{AccountQuery, Capabilities, Change, Selection};
 pub use self::quota::within_quota;
 pub use self::removal::{
-    forget_lost, forget_removed, is_being_forgotten, is_recorded as is_being_removed, remove_lost, removed_at,
+    REMOVALS, forget_lost, forget_removed, is_being_forgotten, is_recorded as is_being_removed, remove_lost,
+    removed_at,
 };
 pub use self::retirement::retired_address;
 use crate::groups::{self, GroupId};
@@ -46,7 +47,7 @@ use crate::sasl::Credentials;
 use crate::session::Order;
 use crate::site::{Location, SiteId};
 use crate::stanza::{Condition, Stanza, StanzaError};
-use crate::store::{FieldRange, Key, Query, Reply, StoreError, Write};
+use crate::store::{Query, Reply, Store, StoreError, Write};
 use crate::upload::FileLocation;
 
 /// The number of entries that an operation reads and handles at once.
@@ -55,7 +56,7 @@ const PAGE_SIZE: usize = 256;
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// The environment of an operation: a node, or the command line with a store.
-pub trait AccountEnvironment {
+pub trait AccountEnvironment: Store {
     /// The settings.
     fn options(&self) -> &Options;
     /// The current time.
@@ -64,10 +65,6 @@ pub trait AccountEnvironment {
     fn random(&self) -> u64;
     /// Waits for this time.
     fn sleep(&self, time: Duration) -> impl Future<Output = ()>;
-    /// Queries the store.
-    fn query(&self, query: Query) -> impl Future<Output = Result<Reply, StoreError>>;
-    /// Writes one batch without a fencing token.
-    fn write(&self, writes: Vec<Write>) -> impl Future<Output = Result<(), StoreError>>;
     /// The account, if its provider has it. The credentials can lack keys that the account has.
     fn exists(&self, address: &BareJid) -> impl Future<Output = Result<Option<Credentials>, StoreError>>;
     /// Lets the provider make a change, and stores the `related` writes. The store as a provider does both in one batch.
@@ -323,40 +320,4 @@ pub async fn resume(host: &impl AccountEnvironment, domain: &str) -> Result<(), 
     groups::resume(host, domain).await?;
     removal::resume(host, domain).await?;
     files::delete_due(host, domain).await
-}
-
-/// The value of a document or a field.
-pub(crate) async fn value(
-    host: &impl AccountEnvironment,
-    query: Query,
-) -> Result<Option<Vec<u8>>, StoreError> {
-    Ok(if let Reply::Document(value) = host.query(query).await? { value } else { None })
-}
-
-/// The fields of a map.
-pub(crate) async fn fields(
-    host: &impl AccountEnvironment,
-    query: Query,
-) -> Result<Vec<(String, Vec<u8>)>, StoreError> {
-    Ok(if let Reply::Map(fields) = host.query(query).await? { fields } else { vec![] })
-}
-
-/// Reads the field names of a map page by page.
-struct Pages {
-    key: Key,
-    after: String,
-}
-
-impl Pages {
-    fn of(key: Key) -> Self {
-        Self { key, after: String::new() }
-    }
-
-    async fn next(&mut self, host: &impl AccountEnvironment) -> Result<Option<Vec<String>>, StoreError> {
-        let wanted = FieldRange { after: self.after.clone(), limit: PAGE_SIZE, ..FieldRange::default() };
-        let page = fields(host, Query::Names(self.key.clone(), wanted)).await?;
-        let Some((last, _)) = page.last() else { return Ok(None) };
-        self.after.clone_from(last);
-        Ok(Some(page.into_iter().map(|(name, _)| name).collect()))
-    }
 }

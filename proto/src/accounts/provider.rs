@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use crate::sasl::bearer::BearerSupport;
 use crate::sasl::upgrade::NewKeys;
 use crate::sasl::{Credentials, Hash};
-use crate::store::FieldRange;
+use crate::store::{FieldRange, Select};
 
 /// The abilities of a provider. The default describes the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,6 +59,37 @@ pub enum AccountQuery {
     List(String, Selection, FieldRange),
     /// The number of accounts in this domain. The answer is a `Count`.
     Count(String, Selection),
+}
+
+impl AccountQuery {
+    /// Whether the account exists.
+    pub fn exists(address: &BareJid) -> Select<bool, Self> {
+        Select::new(Self::Exists(address.clone()), |reply| Ok(super::records::exists(&reply)))
+    }
+
+    /// The credentials of the account without its keys, if it exists.
+    pub fn state(address: &BareJid) -> Select<Option<Credentials>, Self> {
+        Select {
+            query: Self::Exists(address.clone()),
+            decode: super::stored::CREDENTIALS.get(address).decode,
+        }
+    }
+
+    /// Addresses of accounts in a domain.
+    pub fn list(
+        domain: impl Into<String>,
+        selection: Selection,
+        names: FieldRange,
+    ) -> Select<Vec<String>, Self> {
+        Select::new(Self::List(domain.into(), selection, names), |reply| {
+            super::stored::ACCOUNTS.decode_names("", reply)
+        })
+    }
+
+    /// The number of accounts in a domain.
+    pub fn count(domain: impl Into<String>, selection: Selection) -> Select<u64, Self> {
+        Select::new(Self::Count(domain.into(), selection), |reply| reply.into_count())
+    }
 }
 
 /// A change of one account.

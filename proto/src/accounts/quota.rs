@@ -4,7 +4,7 @@ use jid::BareJid;
 
 use super::{AccountEnvironment, AccountError, Outcome, with_lock};
 use crate::domains::DomainState;
-use crate::store::{Reply, StoreError};
+use crate::store::StoreError;
 
 /// Runs the creation of an account if its domain can have one more. A lock keeps simultaneous creations within the quota.
 /// `count` asks the provider for the number of accounts. It runs only under that lock.
@@ -14,7 +14,7 @@ use crate::store::{Reply, StoreError};
 pub async fn within_quota(
     host: &impl AccountEnvironment,
     address: &BareJid,
-    count: impl Future<Output = Result<Reply, StoreError>>,
+    count: impl Future<Output = Result<u64, StoreError>>,
     creation: impl Future<Output = Outcome>,
 ) -> Outcome {
     let name = address.domain().as_str();
@@ -27,7 +27,7 @@ pub async fn within_quota(
     let Some(accounts_max) = accounts_max else { return creation.await };
     let counted = async {
         match count.await? {
-            Reply::Count(count) if count >= accounts_max => Err(AccountError::Domain(format!(
+            count if count >= accounts_max => Err(AccountError::Domain(format!(
                 "{name} has reached its quota of {accounts_max} accounts. \
                  An administrator must remove an account or raise the quota."
             ))),

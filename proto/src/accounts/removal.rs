@@ -6,9 +6,10 @@ use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use jid::BareJid;
 
 use super::lock::Lock;
+use super::references::REFERENCES;
 use super::{
-    AccountEnvironment, AccountError, Change, Message, Outcome, Pages, RETRY_DELAY, Revocation, fields,
-    files, mirror, pubsub_upgrade, references, value,
+    AccountEnvironment, AccountError, Change, Message, Outcome, PAGE_SIZE, RETRY_DELAY, Revocation, files,
+    mirror, pubsub_upgrade, references,
 };
 use super::{Operation, records, rights};
 use crate::groups;
@@ -19,7 +20,16 @@ use crate::session::Order;
 use crate::site::Location;
 use crate::site::homes::HomeState;
 use crate::stanza::{PresenceType, Stanza};
-use crate::store::{Key, Query, StoreError, Write, collection};
+use crate::store::{Map, StoreError, Write, table};
+
+table! {
+    /// The accounts whose removal is not complete. An account of another site has the version of its home record.
+    pub REMOVALS: Map<str, u64> = "removals", Codec::JSON,
+    owner: Domain, removal: Keep, moved: No, readers: None, damaged: Skip;
+    /// The time of a removal in milliseconds since 1970, by the hash of the address.
+    pub TOMBSTONE: Document<u64> = "tombstone", Codec::JSON,
+    owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Fail;
+}
 
 /// How often a holder is notified before the removal is left to [`resume`].
 const ATTEMPTS_MAX: usize = 4;
@@ -28,20 +38,12 @@ const POSSIBLE_REFERENCE: &str = "possible";
 /// Ends the record of a removal at another site. This site only removes the rights of that account.
 const ELSEWHERE: &str = "\nelsewhere";
 
-fn removals_key(domain: &str) -> Key {
-    Key::new(collection::REMOVALS, domain)
-}
-
 fn record_write(address: &BareJid) -> Write {
-    Write::SetField(removals_key(address.domain().as_str()), address.to_string(), vec![])
+    REMOVALS.table.name_set().set(address.domain().as_str(), address.as_str(), &())
 }
 
-fn tombstone(address: &BareJid) -> Key {
-    Key::new(collection::TOMBSTONE, URL_SAFE_NO_PAD.encode(Hash::Sha256.digest(address.as_str().as_bytes())))
-}
-
-fn tombstone_write(address: &BareJid, removed_at: Timestamp) -> Write {
-    Write::Put(tombstone(address), removed_at.0.to_string().into_bytes())
+fn tombstone(address: &BareJid) -> String {
+    URL_SAFE_NO_PAD.encode(Hash::Sha256.digest(address.as_str().as_bytes()))
 }
 
 /// When the previous account of this name was removed, in milliseconds since 1970.
@@ -52,8 +54,7 @@ pub async fn removed_at(
     host: &impl AccountEnvironment,
     address: &BareJid,
 ) -> Result<Option<u64>, StoreError> {
-    let stored = value(host, Query::Document(tombstone(address))).await?;
-    Ok(stored.and_then(|json| serde_json::from_slice(&json).ok()))
+    TOMBSTONE.get(tombstone(address)).read(host).await
 }
 
 pub(super) async fn close(host: &impl AccountEnvironment, address: &BareJid) -> Outcome {
@@ -92,9 +93,7 @@ pub(super) async fn record_and_close(
 /// # Errors
 /// The store failed.
 pub async fn is_recorded(host: &impl AccountEnvironment, address: &BareJid) -> Result<bool, StoreError> {
-    Ok(value(host, Query::Field(removals_key(address.domain().as_str()), address.to_string()))
-        .await?
-        .is_some())
+    REMOVALS.contains(address.domain().as_str(), address.as_str()).read(host).await
 }
 
 /// Purges a closed account. [`resume`] notifies the holders that do not confirm now.
@@ -136,8 +135,8 @@ pub async fn remove_lost(host: &impl AccountEnvironment, address: &BareJid) -> O
 
 /// Continues all recorded removals of a domain.
 pub(super) async fn resume(host: &impl AccountEnvironment, domain: &str) -> Result<(), StoreError> {
-    let mut pages = Pages::of(removals_key(domain));
-    while let Some(names) = pages.next(host).await? {
+    let mut pages = REMOVALS.pages(domain, PAGE_SIZE);
+    while let Some(names) = pages.next_names(host).await? {
         for name in &names {
             let Ok(address) = BareJid::stored(name.trim_end_matches(ELSEWHERE)) else { continue };
             let lock = match Lock::try_take(host, address.as_str()).await {
@@ -160,20 +159,19 @@ pub(super) async fn resume(host: &impl AccountEnvironment, domain: &str) -> Resu
 
 /// Removes the data that a node does not need to complete the removal later.
 async fn erase_without_cluster(host: &impl AccountEnvironment, address: &BareJid) -> Outcome {
-    const NEEDED: [&str; 3] = [collection::ROSTER, collection::REQUESTS, collection::FEATURES];
+    let needed = [ROSTER.name, REQUESTS.name, FEATURES.name];
     if host.exists(address).await?.is_some() {
         return Ok(());
     }
     groups::leave_all(host, address).await?;
     files::discard(host, address).await?;
     let mut writes = Revocation::default().invitation_writes(host, address).await?;
-    writes.extend(records::erasure_writes(address).filter(|write| !NEEDED.contains(&write.key().collection)));
+    writes.extend(records::erasure_writes(address).filter(|write| !needed.contains(&write.key().collection)));
     Ok(host.write(writes).await?)
 }
 
 /// Completes the removal of an account, if one is recorded. Every step can be repeated.
 pub(super) async fn complete(host: &impl AccountEnvironment, address: &BareJid, lock: &Lock) -> Outcome {
-    let records = removals_key(address.domain().as_str());
     if !is_recorded(host, address).await? {
         return Ok(());
     }
@@ -212,9 +210,9 @@ pub(super) async fn complete(host: &impl AccountEnvironment, address: &BareJid, 
     writes.extend(records::erasure_writes(address));
     writes.push(Revocation::default().confirmation(address));
     writes.extend(options.name_check(address, host.now()));
-    writes.push(tombstone_write(address, removed_at));
+    writes.push(TOMBSTONE.put(tombstone(address), &removed_at.0));
     host.change(address, Change::Remove, writes).await?;
-    Ok(host.write(vec![Write::RemoveField(records, address.to_string())]).await?)
+    Ok(host.write(vec![REMOVALS.remove(address.domain().as_str(), address.as_str())]).await?)
 }
 
 /// Removes the rights that an account of another site has here. `resume` notifies the holders that do not confirm now.
@@ -229,9 +227,8 @@ pub async fn forget_removed(
     removed_at: Timestamp,
     version: u64,
 ) -> Result<(), StoreError> {
-    let (key, field) = elsewhere_field(address);
-    let record = Write::SetField(key, field, version.to_string().into_bytes());
-    host.write(vec![tombstone_write(address, removed_at), record]).await?;
+    let record = REMOVALS.set(address.domain().as_str(), &elsewhere_field(address), &version);
+    host.write(vec![TOMBSTONE.put(tombstone(address), &removed_at.0), record]).await?;
     let Ok(lock) = Lock::try_take(host, address.as_str()).await else { return Ok(()) };
     if let Err(error) = complete_elsewhere(host, address, &lock).await {
         tracing::warn!(?error, "the rights of a removed account of another site will be removed later");
@@ -262,19 +259,20 @@ pub async fn is_being_forgotten(
     host: &impl AccountEnvironment,
     address: &BareJid,
 ) -> Result<bool, StoreError> {
-    let (key, field) = elsewhere_field(address);
-    Ok(value(host, Query::Field(key, field)).await?.is_some())
+    REMOVALS.contains(address.domain().as_str(), &elsewhere_field(address)).read(host).await
 }
 
-fn elsewhere_field(address: &BareJid) -> (Key, String) {
-    (removals_key(address.domain().as_str()), format!("{address}{ELSEWHERE}"))
+fn elsewhere_field(address: &BareJid) -> String {
+    format!("{address}{ELSEWHERE}")
 }
 
 async fn complete_elsewhere(host: &impl AccountEnvironment, address: &BareJid, lock: &Lock) -> Outcome {
-    let (key, field) = elsewhere_field(address);
-    let Some(stored) = value(host, Query::Field(key.clone(), field.clone())).await? else { return Ok(()) };
-    let version = serde_json::from_slice::<u64>(&stored).unwrap_or(u64::MAX);
-    let record = Write::RemoveField(key, field);
+    if !is_being_forgotten(host, address).await? {
+        return Ok(());
+    }
+    let (domain, field) = (address.domain().as_str(), elsewhere_field(address));
+    let version = REMOVALS.get(domain, &field).read(host).await?.unwrap_or(u64::MAX);
+    let record = REMOVALS.remove(domain, &field);
     // A replayed log can bring the notice after a new account has taken the name, at any site.
     let known = host.options().sites.homes().get(address.as_str());
     let is_taken = known.is_some_and(|it| it.state != HomeState::Removed && it.version > version);
@@ -283,14 +281,14 @@ async fn complete_elsewhere(host: &impl AccountEnvironment, address: &BareJid, l
     }
     // An account that has moved has left its files here.
     files::discard(host, address).await?;
-    let rooms = Key::new(collection::PERSISTENT_ROOMS, address.as_str());
+    let rooms = PERSISTENT_ROOMS.table.name_set();
     // A room that counts for the account need not list it any more.
     let is_complete =
         notify_all(host, address, rooms, lock).await? & notify_holders(host, address, lock).await?;
     if !is_complete {
         return Err(AccountError::NotPurged);
     }
-    Ok(host.write(vec![Write::Remove(Key::new(collection::PUBSUB_USAGE, address.as_str())), record]).await?)
+    Ok(host.write(vec![PUBSUB_USAGE.clear(address), record]).await?)
 }
 
 /// Notifies the holders in the indexes of this store. Returns whether all have confirmed.
@@ -300,8 +298,8 @@ async fn notify_holders(
     lock: &Lock,
 ) -> Result<bool, AccountError> {
     let mut is_complete = true;
-    for name in [collection::MEMBERSHIPS, collection::PUBSUB_MEMBERSHIPS, collection::REFERENCES] {
-        is_complete &= notify_all(host, address, Key::new(name, address.as_str()), lock).await?;
+    for index in [MEMBERSHIPS.table, PUBSUB_MEMBERSHIPS.table, REFERENCES.table] {
+        is_complete &= notify_all(host, address, index.name_set(), lock).await?;
     }
     Ok(is_complete)
 }
@@ -315,9 +313,8 @@ async fn preparation_writes(
     writes.extend(Revocation::default().invitation_writes(host, address).await?);
     // Contacts wrote no references before version 5 of the records.
     let mut holders = vec![];
-    for name in [collection::ROSTER, collection::REQUESTS, collection::PERSISTENT_ROOMS] {
-        let stored = fields(host, Query::Map(Key::new(name, address.as_str()))).await?;
-        holders.extend(stored.into_iter().map(|(holder, _)| holder));
+    for table in [ROSTER.table, REQUESTS.table, PERSISTENT_ROOMS.table] {
+        holders.extend(table.name_set().all_names(address).read(host).await?);
     }
     let holders = holders.iter().filter_map(|holder| BareJid::stored(holder).ok());
     writes.extend(holders.map(|holder| references::write(address, &holder, POSSIBLE_REFERENCE, true)));
@@ -328,19 +325,19 @@ async fn preparation_writes(
 async fn notify_all(
     host: &impl AccountEnvironment,
     address: &BareJid,
-    index: Key,
+    index: Map<str, ()>,
     lock: &Lock,
 ) -> Result<bool, AccountError> {
     let holder = |name: &String| name.split('\n').next().unwrap_or_default().to_owned();
-    let (mut pages, mut is_complete) = (Pages::of(index.clone()), true);
-    while let Some(names) = pages.next(host).await? {
+    let (mut pages, mut is_complete) = (index.pages(address, PAGE_SIZE), true);
+    while let Some(names) = pages.next_names(host).await? {
         if !host.has_cluster() {
             return Ok(false);
         }
         let open = notify(host, address, names.iter().map(holder).collect(), lock).await?;
         is_complete &= open.is_empty();
         let confirmed = names.into_iter().filter(|name| !open.contains(&holder(name)));
-        let writes: Vec<_> = confirmed.map(|name| Write::RemoveField(index.clone(), name)).collect();
+        let writes: Vec<_> = confirmed.map(|name| index.remove(address, &name)).collect();
         if !writes.is_empty() {
             host.write(writes).await?;
         }
@@ -370,7 +367,7 @@ async fn notify(
         if open.is_empty() {
             break;
         }
-        let request = |holder: &String| Write::SetField(references::key(address), holder.clone(), vec![]);
+        let request = |holder: &String| REFERENCES.set(address, holder, &());
         match attempt {
             0 => host.write(open.iter().map(request).collect()).await?,
             _ => host.sleep(RETRY_DELAY).await,
@@ -379,7 +376,7 @@ async fn notify(
         if !host.deliver(open.iter().filter_map(|holder| notice(host, address, holder)).collect()).await {
             return Err(AccountError::Unconfirmed);
         }
-        let left = fields(host, Query::Fields(references::key(address), open)).await?;
+        let left = REFERENCES.get_many(address, open).read(host).await?;
         open = left.into_iter().map(|(holder, _)| holder).collect();
     }
     Ok(open)

@@ -7,17 +7,13 @@
 use data_encoding::HEXLOWER;
 use jid::BareJid;
 
+use super::files::UPLOADS;
 use super::lock::Lock;
-use super::{
-    AccountEnvironment, AccountError, Change, Outcome, PAGE_SIZE, Pages, fields, mirror, removal, value,
-};
+use super::{AccountEnvironment, AccountError, Change, Outcome, PAGE_SIZE, mirror, removal};
 use crate::sasl::{Credentials, External, ExternalState, Hash};
-use crate::store::{Collection, Key, Page, Query, Reply, Write, collection};
+use crate::store::catalogue::{self, Removal, Shape, Table};
+use crate::store::{Document, Log, Map, Page};
 
-const DOCUMENTS: [Collection; 2] = [collection::VCARD, collection::ARCHIVE_SIZE];
-const MAPS: [Collection; 5] =
-    [collection::ROSTER, collection::REQUESTS, collection::PRIVATE, collection::FEATURES, collection::PUBSUB];
-const LOGS: [Collection; 3] = [collection::ARCHIVE, collection::OFFLINE, collection::UPLOADS];
 /// The characters of a name that its retired address keeps.
 const NAME_CHARS_MAX: usize = 200;
 
@@ -53,7 +49,7 @@ pub(super) async fn retire(host: &impl AccountEnvironment, address: &BareJid, id
         }
         copy(host, address, &target, &lock).await?;
         // The purge deletes the files that this index names.
-        host.write(vec![Write::Remove(Key::new(collection::UPLOADS, address.as_str()))]).await?;
+        host.write(vec![UPLOADS.clear(address)]).await?;
         removal::record_and_close(host, address, &old).await?;
         // Messages can have arrived during the copy.
         copy_logs(host, address, &target, &lock).await
@@ -63,21 +59,24 @@ pub(super) async fn retire(host: &impl AccountEnvironment, address: &BareJid, id
     retired
 }
 
+fn retired_tables(shape: Shape) -> impl Iterator<Item = &'static Table> {
+    catalogue::all().filter(move |table| table.removal == Removal::Retire && table.shape == shape)
+}
+
 async fn copy(host: &impl AccountEnvironment, from: &BareJid, to: &BareJid, lock: &Lock) -> Outcome {
-    let keys = |name| (Key::new(name, from.as_str()), Key::new(name, to.as_str()));
     copy_logs(host, from, to, lock).await?;
-    for (from, to) in DOCUMENTS.map(keys) {
-        if let Some(document) = value(host, Query::Document(from)).await? {
-            host.write(vec![Write::Put(to, document)]).await?;
+    for table in retired_tables(Shape::Document) {
+        let table: Document<_> = table.raw();
+        if let Some(document) = table.get(from).read(host).await? {
+            host.write(vec![table.put(to, &document)]).await?;
         }
     }
-    for (from, to) in MAPS.map(keys) {
-        let mut pages = Pages::of(from.clone());
-        while let Some(names) = pages.next(host).await? {
-            let page = fields(host, Query::Fields(from.clone(), names.into_iter().collect())).await?;
+    for table in retired_tables(Shape::Map) {
+        let table: Map<str, _> = table.raw();
+        let mut pages = table.pages(from, PAGE_SIZE);
+        while let Some(page) = pages.next(host).await? {
             lock.check(host)?;
-            let writes = page.into_iter().map(|(name, value)| Write::SetField(to.clone(), name, value));
-            host.write(writes.collect()).await?;
+            host.write(page.iter().map(|(name, value)| table.set(to, name, value)).collect()).await?;
         }
     }
     lock.check(host)
@@ -85,20 +84,17 @@ async fn copy(host: &impl AccountEnvironment, from: &BareJid, to: &BareJid, lock
 
 /// Copies the entries that are newer than the newest entry of the copy.
 async fn copy_logs(host: &impl AccountEnvironment, from: &BareJid, to: &BareJid, lock: &Lock) -> Outcome {
-    let read = async |key: &Key, page| match host.query(Query::Page(key.clone(), page)).await? {
-        Reply::Page(entries) => Ok::<_, AccountError>(entries),
-        _ => Ok(vec![]),
-    };
-    for (from, to) in LOGS.map(|name| (Key::new(name, from.as_str()), Key::new(name, to.as_str()))) {
-        let newest = read(&to, Page { limit: 1, newest: true, ..Page::default() }).await?;
+    for table in retired_tables(Shape::Log).chain([UPLOADS.table]) {
+        let table: Log<_> = table.raw();
+        let newest = table.page(to, Page { limit: 1, newest: true, ..Page::default() }).read(host).await?;
         let mut after = newest.last().map(|(id, _)| *id);
         loop {
-            let entries = read(&from, Page { after, limit: PAGE_SIZE, ..Page::default() }).await?;
+            let entries =
+                table.page(from, Page { after, limit: PAGE_SIZE, ..Page::default() }).read(host).await?;
             let Some((last, _)) = entries.last() else { break };
             after = Some(*last);
             lock.check(host)?;
-            let writes = entries.into_iter().map(|(id, entry)| Write::Append(to.clone(), id, entry));
-            host.write(writes.collect()).await?;
+            host.write(entries.iter().map(|(id, entry)| table.append(to, *id, entry)).collect()).await?;
         }
     }
     Ok(())

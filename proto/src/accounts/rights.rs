@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use jid::BareJid;
 
 use super::lock::Lock;
-use super::{AccountEnvironment, AccountError, Message, Outcome, value};
+use super::{AccountEnvironment, AccountError, Message, Outcome};
 use crate::groups;
 use crate::runtime_settings::NodeBroadcast;
-use crate::store::{Key, Query, StoreError, Write, collection};
+use crate::store::{Codec, StoreError};
 
 /// Stores or removes a field of the settings of a domain, and tells the nodes of all sites.
 pub(super) async fn configure(
@@ -17,11 +17,7 @@ pub(super) async fn configure(
     field: &str,
     json: Option<String>,
 ) -> Outcome {
-    let key = Key::new(collection::SETTINGS, domain);
-    let write = match &json {
-        Some(json) => Write::SetField(key, field.to_owned(), json.clone().into_bytes()),
-        None => Write::RemoveField(key, field.to_owned()),
-    };
+    let write = SETTINGS.with(Codec::TEXT).set_or_remove(domain, field, json.as_ref());
     host.write(vec![write]).await?;
     let changed = NodeBroadcast::Changed(domain.into(), field.into(), json.map(Into::into));
     host.deliver(vec![Message::Broadcast(changed)]).await.then_some(()).ok_or(AccountError::Unconfirmed)
@@ -59,9 +55,8 @@ pub(super) async fn revoke_roles(
 async fn remove_administrator(host: &impl AccountEnvironment, address: &BareJid, domain: &str) -> Outcome {
     const FIELD: &str = "admins";
     let others = async || {
-        let stored = Query::Field(Key::new(collection::SETTINGS, domain), FIELD.into());
-        let stored = value(host, stored).await?.unwrap_or_default();
-        let mut admins: BTreeSet<String> = serde_json::from_slice(&stored).unwrap_or_default();
+        let mut admins: BTreeSet<String> =
+            SETTINGS.with(Codec::JSON).get(domain, FIELD).read(host).await?.unwrap_or_default();
         Ok::<_, StoreError>(admins.remove(address.as_str()).then(|| serde_json::json!(admins).to_string()))
     };
     if others().await?.is_none() {

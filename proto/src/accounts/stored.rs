@@ -6,53 +6,66 @@ use jid::BareJid;
 
 use super::{AccountError, AccountQuery, Change, Outcome, Selection};
 use crate::sasl::{Credentials, External};
-use crate::store::{Key, Query, Reply, StoreError, Write, collection};
+use crate::store::{Map, Query, Reply, Store, StoreError, Write, table};
+
+table! {
+    /// An account exists while it has credentials. Only its provider removes them.
+    pub CREDENTIALS: Document<Credentials> = "credentials", Codec::JSON,
+    owner: Account, removal: Keep, moved: Last, readers: None, damaged: Fail;
+    /// The addresses of the accounts.
+    pub ACCOUNTS: Map<str, ()> = "accounts", Codec::EMPTY,
+    owner: Domain, removal: Keep, moved: Last, readers: None, damaged: Fail;
+    /// The addresses of the disabled accounts.
+    pub DISABLED: Map<str, ()> = "disabled", Codec::EMPTY,
+    owner: Domain, removal: Keep, moved: Last, readers: None, damaged: Fail;
+}
 
 /// The query of the store that answers a query about accounts.
 pub fn query(query: AccountQuery) -> Query {
     match query {
         AccountQuery::Exists(address) => look_up(&address),
-        AccountQuery::List(domain, selection, names) => Query::Names(list(&domain, selection), names),
-        AccountQuery::Count(domain, selection) => Query::Count(list(&domain, selection)),
+        AccountQuery::List(domain, selection, names) => list(selection).names(domain, names).query,
+        AccountQuery::Count(domain, selection) => list(selection).count(domain).query,
     }
 }
 
 /// The query for the credentials of an account.
 pub fn look_up(address: &BareJid) -> Query {
-    Query::Document(key(address))
+    Query::Document(CREDENTIALS.key(address))
 }
 
-/// Reads the answer to [`look_up`]. An account with damaged credentials exists and has no keys.
-pub fn account(reply: &Reply) -> Option<Credentials> {
-    let Reply::Document(Some(json)) = reply else { return None };
-    Some(serde_json::from_slice(json).unwrap_or_default())
+/// Reads the answer to [`look_up`]. An account with damaged credentials exists, is disabled and has no keys.
+pub fn account(address: &BareJid, reply: &Reply) -> Option<Credentials> {
+    reply.document().map(|json| decode(address, json))
+}
+
+fn decode(address: &BareJid, json: &[u8]) -> Credentials {
+    serde_json::from_slice(json).unwrap_or_else(|_| {
+        CREDENTIALS.report_damage(address.as_str(), "");
+        Credentials { disabled: true, ..Credentials::default() }
+    })
 }
 
 /// Makes a change by compare-and-set, in one batch with the `related` writes.
 ///
 /// # Errors
 /// The account exists or does not exist, another change came between ([`AccountError::Busy`]), or the store failed.
-pub async fn apply<Q, W>(
+pub async fn apply(
+    store: &(impl Store + ?Sized),
     address: &BareJid,
     change: Change<'_>,
     mut related: Vec<Write>,
-    query: impl Fn(Query) -> Q,
-    write: impl Fn(Vec<Write>) -> W,
-) -> Outcome
-where
-    Q: Future<Output = Result<Reply, StoreError>>,
-    W: Future<Output = Result<(), StoreError>>,
-{
+) -> Outcome {
     let before = match change {
-        Change::Remove => Reply::Document(None),
-        _ => query(look_up(address)).await?,
+        Change::Remove => None,
+        _ => store.query(look_up(address)).await?.into_document()?,
     };
     related.extend(writes(address, change, before)?);
-    write(related).await?;
+    store.write(related).await?;
     if matches!(change, Change::Remove | Change::AddKeys(_)) {
         return Ok(());
     }
-    match (change, account(&query(look_up(address)).await?)) {
+    match (change, account(address, &store.query(look_up(address)).await?)) {
         (Change::Create(new) | Change::SetPassword(new, _), Some(after))
             if after.fingerprint() == new.fingerprint() =>
         {
@@ -71,22 +84,24 @@ where
     }
 }
 
-/// The writes of a change. `before` is the answer to [`look_up`].
+/// The writes of a change. `stored` are the present credentials.
 ///
 /// # Errors
 /// The change does not apply to the account as it is stored.
-pub fn writes(address: &BareJid, change: Change<'_>, before: Reply) -> Result<Vec<Write>, AccountError> {
-    let entry = |selection, is_listed| {
-        let (list, name) = (list(address.domain().as_str(), selection), address.to_string());
-        if is_listed { Write::SetField(list, name, vec![]) } else { Write::RemoveField(list, name) }
+pub fn writes(
+    address: &BareJid,
+    change: Change<'_>,
+    stored: Option<Vec<u8>>,
+) -> Result<Vec<Write>, AccountError> {
+    let entry = |selection, is_listed: bool| {
+        list(selection).set_or_remove(address.domain().as_str(), address.as_str(), is_listed.then_some(&()))
     };
     let to_json = |credentials: &Credentials| serde_json::to_vec(credentials).expect("keys are plain data");
-    let old = account(&before).unwrap_or_default();
-    let stored = if let Reply::Document(stored) = before { stored } else { None };
+    let old = stored.as_ref().map(|json| decode(address, json)).unwrap_or_default();
     let (json, mut writes) = match (change, &stored) {
         (Change::Remove, _) => {
             let entries = [Selection::All, Selection::Disabled].map(|selection| entry(selection, false));
-            return Ok([Write::Remove(key(address))].into_iter().chain(entries).collect());
+            return Ok([CREDENTIALS.clear(address)].into_iter().chain(entries).collect());
         }
         (Change::Create(new), None) => {
             (to_json(new), vec![entry(Selection::All, true), entry(Selection::Disabled, false)])
@@ -121,7 +136,7 @@ pub fn writes(address: &BareJid, change: Change<'_>, before: Reply) -> Result<Ve
             (with_state(stored, disabled).ok_or_else(damaged)?, vec![entry(Selection::Disabled, disabled)])
         }
     };
-    writes.push(Write::swap(key(address), stored, json));
+    writes.push(Write::swap(CREDENTIALS.key(address), stored, json));
     Ok(writes)
 }
 
@@ -141,14 +156,10 @@ fn with_logins(stored: &[u8], new: &Credentials) -> Option<Vec<u8>> {
     serde_json::to_vec(&credentials).ok()
 }
 
-fn key(address: &BareJid) -> Key {
-    Key::new(collection::CREDENTIALS, address.as_str())
-}
-
 /// The map that lists these accounts of a domain.
-pub fn list(domain: &str, selection: Selection) -> Key {
+pub fn list(selection: Selection) -> Map<str, ()> {
     match selection {
-        Selection::All => Key::new(collection::ACCOUNTS, domain),
-        Selection::Disabled => Key::new(collection::DISABLED, domain),
+        Selection::All => ACCOUNTS,
+        Selection::Disabled => DISABLED,
     }
 }

@@ -7,10 +7,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jid::BareJid;
 
-use super::stored::{self, account_key, domains_key, groups_key, members_key, revisions_key};
+use super::stored::{
+    self, ACCOUNT_GROUPS, GROUP_CHANGES, GROUP_DOMAINS, GROUP_MEMBERS, GROUP_REVISIONS, GROUPS,
+};
 use super::{GROUPS_MAX, Group, GroupError, GroupId, Member, clean_name, invited, quota};
-use crate::accounts::{AccountEnvironment, Lock, Message, fields};
-use crate::store::{FieldRange, Key, Query, Reply, StoreError, Write, collection};
+use crate::accounts::stored::ACCOUNTS;
+use crate::accounts::{AccountEnvironment, Lock, Message};
+use crate::store::{Codec, FieldRange, StoreError, Write};
 
 /// The number of members in one query or one batch of writes.
 const BATCH_SIZE: usize = 512;
@@ -30,7 +33,7 @@ pub struct MemberChanges {
     pub unknown: Vec<BareJid>,
 }
 
-/// An operation on one group, with its record in [`collection::GROUP_CHANGES`].
+/// An operation on one group, with its record in [`GROUP_CHANGES`].
 struct Operation<'a, H> {
     host: &'a H,
     id: &'a GroupId,
@@ -38,10 +41,6 @@ struct Operation<'a, H> {
     record: Option<String>,
     /// The bytes of the changed members before and after the operation. The copy of the node does not count them yet.
     bytes: (usize, usize),
-}
-
-fn records_key(domain: &str) -> Key {
-    Key::new(collection::GROUP_CHANGES, domain)
 }
 
 impl<'a, H: AccountEnvironment> Operation<'a, H> {
@@ -52,43 +51,41 @@ impl<'a, H: AccountEnvironment> Operation<'a, H> {
     /// Writes the record together with writes that no node reads.
     async fn record(&mut self, mut writes: Vec<Write>) -> Result<(), StoreError> {
         let field = self.record.get_or_insert_with(|| format!("{}\n{:x}", self.id.id, self.host.random()));
-        let now = self.host.now().0.to_string().into_bytes();
-        writes.push(Write::SetField(records_key(&self.id.domain), field.clone(), now));
+        writes.push(GROUP_CHANGES.set(&self.id.domain, field, &self.host.now().0));
         self.host.write(writes).await
     }
 
     /// Publishes the changes of this operation. Without any, it publishes those of an interrupted attempt.
     async fn finish(self) -> Result<(), StoreError> {
-        let key = records_key(&self.id.domain);
         let Some(record) = self.record else {
             let range = FieldRange { prefix: format!("{}\n", self.id.id), limit: 1, ..FieldRange::default() };
-            let is_open = !fields(self.host, Query::Names(key, range)).await?.is_empty();
+            let is_open = !GROUP_CHANGES.names(&self.id.domain, range).read(self.host).await?.is_empty();
             return if is_open { publish(self.host, self.id).await } else { Ok(()) };
         };
         publish(self.host, self.id).await?;
-        self.host.write(vec![Write::RemoveField(key, record)]).await
+        self.host.write(vec![GROUP_CHANGES.remove(&self.id.domain, &record)]).await
     }
 
     /// Adds or renames at most [`BATCH_SIZE`] members.
     async fn add(&mut self, members: &[&Member], changes: &mut MemberChanges) -> Result<(), GroupError> {
-        let (host, key) = (self.host, members_key(self.id));
-        let addresses = members.iter().map(|member| member.address.to_string()).collect();
-        let known = BTreeMap::from_iter(stored::some_fields(host, key.clone(), addresses).await?);
+        let (host, owner) = (self.host, self.id.to_string());
+        let addresses = members.iter().map(|member| &member.address);
+        let known = BTreeMap::from_iter(GROUP_MEMBERS.get_many(&owner, addresses).read(host).await?);
         let mut new: Vec<_> =
-            members.iter().map(|it| &it.address).filter(|it| !known.contains_key(it.as_str())).collect();
+            members.iter().map(|it| &it.address).filter(|it| !known.contains_key(*it)).collect();
         let unknown = missing_accounts(host, &self.id.domain, &new).await?;
         new.retain(|address| !unknown.contains(address));
-        let nameless =
-            members.iter().filter(|it| it.name.is_none() && !known.contains_key(it.address.as_str()));
+        let nameless = members.iter().filter(|it| it.name.is_none() && !known.contains_key(&it.address));
         let public = public_names(host, &self.id.domain, nameless.map(|it| &it.address).collect()).await?;
         let mut writes = vec![];
         for Member { address, name } in members.iter().copied().filter(|it| !unknown.contains(&it.address)) {
-            let name = name.as_ref().or(public.get(address.as_str())).map(|it| clean_name(it).into_bytes());
-            if known.get(address.as_str()).is_none_or(|old| name.as_ref().is_some_and(|name| name != old)) {
-                let (address, name) = (address.to_string(), name.unwrap_or_default());
-                self.bytes.0 += known.get(&address).map_or(0, |old| quota::member_bytes(&address, old));
-                self.bytes.1 += quota::member_bytes(&address, &name);
-                writes.push(Write::SetField(key.clone(), address, name));
+            let name = name.as_ref().or(public.get(address.as_str())).map(|it| clean_name(it));
+            if known.get(address).is_none_or(|old| name.as_ref().is_some_and(|name| name != old)) {
+                let name = name.unwrap_or_default();
+                self.bytes.0 +=
+                    known.get(address).map_or(0, |old| quota::member_bytes(address.as_str(), old.as_bytes()));
+                self.bytes.1 += quota::member_bytes(address.as_str(), name.as_bytes());
+                writes.push(GROUP_MEMBERS.set(&owner, address, &name));
             }
         }
         changes.unknown.extend(unknown);
@@ -99,7 +96,7 @@ impl<'a, H: AccountEnvironment> Operation<'a, H> {
         changes.added += new.len();
         changes.renamed += writes.len() - new.len();
         // The index comes first, so the removal of an account finds every membership.
-        let index = |address: &&BareJid| Write::SetField(account_key(address), self.id.id.clone(), vec![]);
+        let index = |address: &&BareJid| ACCOUNT_GROUPS.set(address, &self.id.id, &());
         self.record(new.iter().map(index).collect()).await?;
         host.write(writes).await?;
         // An account that was removed meanwhile may have left its groups already.
@@ -109,34 +106,31 @@ impl<'a, H: AccountEnvironment> Operation<'a, H> {
 
     /// Removes at most [`BATCH_SIZE`] members. Returns the number of addresses that were members.
     async fn remove(&mut self, addresses: &[BareJid]) -> Result<usize, StoreError> {
-        let names = addresses.iter().map(ToString::to_string).collect();
-        let known = stored::some_fields(self.host, members_key(self.id), names).await?;
+        let owner = self.id.to_string();
+        let known = GROUP_MEMBERS.with(Codec::BYTES).get_many(&owner, addresses).read(self.host).await?;
         if known.is_empty() {
             return Ok(0);
         }
-        self.bytes.0 += known.iter().map(|(address, name)| quota::member_bytes(address, name)).sum::<usize>();
+        self.bytes.0 +=
+            known.iter().map(|(address, name)| quota::member_bytes(address.as_str(), name)).sum::<usize>();
         self.record(vec![]).await?;
-        let member = |(address, _): &(String, _)| Write::RemoveField(members_key(self.id), address.clone());
-        self.host.write(known.iter().map(member).collect()).await?;
-        self.host.write(known.iter().map(|(address, _)| unindexing(self.id, address)).collect()).await?;
+        self.host
+            .write(known.iter().map(|(address, _)| GROUP_MEMBERS.remove(&owner, address)).collect())
+            .await?;
+        self.host
+            .write(known.iter().map(|(address, _)| ACCOUNT_GROUPS.remove(address, &self.id.id)).collect())
+            .await?;
         Ok(known.len())
     }
-}
-
-fn unindexing(id: &GroupId, account: &str) -> Write {
-    Write::RemoveField(Key::new(collection::ACCOUNT_GROUPS, account), id.id.clone())
 }
 
 /// Gives the group and its domain new revisions, and waits until the nodes have read the group. A node that misses the message
 /// notices the revisions.
 async fn publish(host: &impl AccountEnvironment, id: &GroupId) -> Result<(), StoreError> {
     let revision = format!("{:x}-{:x}", host.now().0, host.random()).into_bytes();
-    let of_group = match stored::get(host, id).await? {
-        Some(_) => Write::SetField(revisions_key(&id.domain), id.id.clone(), revision.clone()),
-        None => Write::RemoveField(revisions_key(&id.domain), id.id.clone()),
-    };
-    host.write(vec![of_group]).await?;
-    host.write(vec![Write::SetField(domains_key(), id.domain.clone(), revision)]).await?;
+    let of_group = stored::get(host, id).await?.map(|_| &revision);
+    host.write(vec![GROUP_REVISIONS.set_or_remove(&id.domain, &id.id, of_group)]).await?;
+    host.write(vec![GROUP_DOMAINS.set("cluster", &id.domain, &revision)]).await?;
     host.deliver(vec![Message::GroupChanged(id.clone())]).await;
     Ok(())
 }
@@ -147,7 +141,7 @@ async fn missing_accounts(
     domain: &str,
     addresses: &[&BareJid],
 ) -> Result<Vec<BareJid>, StoreError> {
-    let listed = stored::entries_of(host, (collection::ACCOUNTS, domain), addresses.iter().copied()).await?;
+    let listed = ACCOUNTS.get_many(domain, addresses).read(host).await?;
     let (listed, mut missing) = (BTreeMap::from_iter(listed), vec![]);
     for address in addresses.iter().copied().filter(|address| !listed.contains_key(address.as_str())) {
         let is_elsewhere = host.options().foreign_home(address).is_some();
@@ -164,10 +158,9 @@ async fn public_names(
     domain: &str,
     addresses: Vec<&BareJid>,
 ) -> Result<BTreeMap<String, String>, StoreError> {
-    let name = |(address, json): (String, Vec<u8>)| {
-        let entry: serde_json::Value = serde_json::from_slice(&json).ok()?;
-        let part = |name: &str| entry.get(name).and_then(serde_json::Value::as_str).unwrap_or_default();
-        Some((address, format!("{} {}", part("first"), part("last"))))
+    let name = |(address, entry): (String, BTreeMap<String, String>)| {
+        let part = |name| entry.get(name).map_or("", String::as_str);
+        (address, format!("{} {}", part("first"), part("last")))
     };
     let mut by_home = BTreeMap::<_, BTreeSet<_>>::new();
     for address in addresses {
@@ -175,18 +168,16 @@ async fn public_names(
     }
     let mut entries = vec![];
     for (home, addresses) in by_home {
-        let query = Query::Fields(Key::new(collection::DIRECTORY, domain), addresses);
-        match home {
-            None => entries.extend(fields(host, query).await?),
+        let select = DIRECTORY.table.name_set().with(Codec::JSON).get_many(domain, addresses);
+        entries.extend(match home {
+            None => select.read(host).await?,
             // A member whose home does not answer has no name.
             Some(home) => {
-                if let Ok(Reply::Map(found)) = host.query_site(home, query).await {
-                    entries.extend(found);
-                }
+                host.query_site(home, select.query).await.and_then(select.decode).unwrap_or_default()
             }
-        }
+        });
     }
-    Ok(entries.into_iter().filter_map(name).collect())
+    Ok(entries.into_iter().map(name).collect())
 }
 
 /// Refuses a change of the copy that another site than the primary one keeps.
@@ -202,11 +193,11 @@ fn lock_name(id: &GroupId) -> String {
 
 /// Removes the members of a group that does not exist. The caller holds its lock.
 async fn purge(host: &impl AccountEnvironment, id: &GroupId) -> Result<(), StoreError> {
-    let members = fields(host, Query::Map(members_key(id))).await?;
+    let members = GROUP_MEMBERS.all_names(id.to_string()).read(host).await?;
     for batch in members.chunks(BATCH_SIZE) {
-        host.write(batch.iter().map(|(address, _)| unindexing(id, address)).collect()).await?;
+        host.write(batch.iter().map(|address| ACCOUNT_GROUPS.remove(address, &id.id)).collect()).await?;
     }
-    if members.is_empty() { Ok(()) } else { host.write(vec![Write::Remove(members_key(id))]).await }
+    if members.is_empty() { Ok(()) } else { host.write(vec![GROUP_MEMBERS.clear(id.to_string())]).await }
 }
 
 /// Creates a group or replaces its settings. Returns whether anything changed.
@@ -249,10 +240,10 @@ pub async fn unlink(host: &impl AccountEnvironment, id: &GroupId) -> Result<(), 
 /// # Errors
 /// As [`remove`].
 pub async fn remove_all(host: &impl AccountEnvironment, domain: &str) -> Result<(), GroupError> {
-    for (id, _) in fields(host, Query::Map(groups_key(domain))).await? {
+    for id in GROUPS.all_names(domain).read(host).await? {
         remove(host, &GroupId::new(domain, id)).await?;
     }
-    Ok(host.write(vec![Write::RemoveField(domains_key(), domain.to_owned())]).await?)
+    Ok(host.write(vec![GROUP_DOMAINS.remove("cluster", domain)]).await?)
 }
 
 async fn replace(
@@ -271,9 +262,8 @@ async fn replace(
     quota::check(host, &id.domain, bytes(old.as_ref()), bytes(new))?;
     let lock = Lock::take(host, &lock_name(id)).await?;
     let written = async {
-        let key = groups_key(&id.domain);
         if new.is_some() && stored::get(host, id).await?.is_none() {
-            if stored::count(host, key.clone()).await? >= GROUPS_MAX {
+            if GROUPS.count(&id.domain).read(host).await? >= GROUPS_MAX {
                 return Err(GroupError::Invalid(format!("A domain may have {GROUPS_MAX} groups.")));
             }
             // A new group inherits no member of an earlier group with this id.
@@ -281,12 +271,11 @@ async fn replace(
         }
         operation.record(vec![]).await?;
         lock.check(host)?;
-        let Some(group) = new else {
-            host.write(vec![Write::RemoveField(key, id.id.clone())]).await?;
-            return Ok(purge(host, id).await?);
-        };
-        let json = serde_json::to_vec(group).expect("a group is plain data");
-        Ok(host.write(vec![Write::SetField(key, id.id.clone(), json)]).await?)
+        host.write(vec![GROUPS.set_or_remove(&id.domain, &id.id, new)]).await?;
+        if new.is_none() {
+            purge(host, id).await?;
+        }
+        Ok(())
     }
     .await;
     lock.release(host).await;
@@ -338,17 +327,15 @@ pub async fn set_members(
     id: &GroupId,
     members: &[Member],
 ) -> Result<MemberChanges, GroupError> {
-    let mut others = BTreeMap::from_iter(fields(host, Query::Map(members_key(id))).await?);
-    let is_stored = |member: &Member, old: Vec<u8>| {
-        member.name.as_ref().is_none_or(|name| name.as_bytes() == old.as_slice())
-    };
+    let mut others = BTreeMap::from_iter(GROUP_MEMBERS.all(id.to_string()).read(host).await?);
+    let is_stored = |member: &Member, old: String| member.name.as_ref().is_none_or(|name| *name == old);
     let mut add = vec![];
     for member in members {
-        if !others.remove(member.address.as_str()).is_some_and(|old| is_stored(member, old)) {
+        if !others.remove(&member.address).is_some_and(|old| is_stored(member, old)) {
             add.push(member.clone());
         }
     }
-    let remove: Vec<_> = others.keys().filter_map(|address| BareJid::stored(address).ok()).collect();
+    let remove: Vec<_> = others.into_keys().collect();
     change_members(host, id, &add, &remove).await
 }
 
@@ -357,26 +344,26 @@ pub(crate) async fn leave_all(host: &impl AccountEnvironment, account: &BareJid)
     if !host.options().sites.is_primary() {
         return Ok(());
     }
-    let index = fields(host, Query::Map(account_key(account))).await?;
-    for (id, _) in &index {
+    let index = ACCOUNT_GROUPS.all_names(account).read(host).await?;
+    for id in &index {
         let id = GroupId::new(account.domain().as_str(), id);
         let mut operation = Operation::new(host, &id);
         operation.remove(std::slice::from_ref(account)).await?;
         operation.finish().await?;
     }
-    if index.is_empty() { Ok(()) } else { host.write(vec![Write::Remove(account_key(account))]).await }
+    if index.is_empty() { Ok(()) } else { host.write(vec![ACCOUNT_GROUPS.clear(account)]).await }
 }
 
 /// Publishes the groups of a domain with a recorded operation, and completes removals of groups.
 pub(crate) async fn resume(host: &impl AccountEnvironment, domain: &str) -> Result<(), StoreError> {
     let mut records = vec![];
-    for (field, value) in fields(host, Query::Map(records_key(domain))).await? {
+    for (field, value) in GROUP_CHANGES.with(Codec::BYTES).all(domain).read(host).await? {
         match invited::read(&field, &value) {
             Some((account, groups)) => invited::join(host, &account, &groups).await?,
-            None => records.push((field, value)),
+            None => records.push((GROUP_CHANGES.decode_value(domain, &field, value)?, field)),
         }
     }
-    let ids: BTreeSet<_> = records.iter().filter_map(|(field, _)| field.split('\n').next()).collect();
+    let ids: BTreeSet<_> = records.iter().filter_map(|(_, field)| field.split('\n').next()).collect();
     for id in ids.into_iter().map(|id| GroupId::new(domain, id)).collect::<Vec<_>>() {
         publish(host, &id).await?;
         if stored::get(host, &id).await?.is_none()
@@ -391,10 +378,7 @@ pub(crate) async fn resume(host: &impl AccountEnvironment, domain: &str) -> Resu
         }
     }
     // A newer record can belong to an operation that still writes.
-    let has_ended = |time: &[u8]| {
-        serde_json::from_slice::<u64>(time).unwrap_or_default().saturating_add(RECORD_LIFETIME) < host.now().0
-    };
-    let ended = records.into_iter().filter(|(_, time)| has_ended(time));
-    let writes: Vec<_> = ended.map(|(field, _)| Write::RemoveField(records_key(domain), field)).collect();
+    records.retain(|(time, _)| time.is_none_or(|time| time.saturating_add(RECORD_LIFETIME) < host.now().0));
+    let writes: Vec<_> = records.iter().map(|(_, field)| GROUP_CHANGES.remove(domain, field)).collect();
     if writes.is_empty() { Ok(()) } else { host.write(writes).await }
 }

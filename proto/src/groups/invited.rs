@@ -6,19 +6,15 @@ use std::collections::BTreeSet;
 
 use jid::BareJid;
 
-use super::{Group, GroupError, GroupId, change_members, get};
+use super::{GROUP_CHANGES, Group, GroupError, GroupId, change_members, get};
 use crate::accounts::AccountEnvironment;
-use crate::store::{Key, StoreError, Write, collection};
+use crate::store::{Codec, StoreError, Write};
 
 impl Group {
     /// Whether an invitation can add a user. Nobody may gain a role by a link, and a directory sets the members of its groups.
     pub fn takes_invited_users(&self) -> bool {
         self.role.is_none() && !self.is_from_directory
     }
-}
-
-fn key(account: &BareJid) -> Key {
-    Key::new(collection::GROUP_CHANGES, account.domain().as_str())
 }
 
 /// The field of the record. The other records of this map begin with the id of a group, which is not empty.
@@ -28,13 +24,15 @@ fn field(account: &BareJid) -> String {
 
 /// The write that records the groups of a new account.
 pub(crate) fn record(account: &BareJid, groups: &BTreeSet<String>) -> Option<Write> {
-    let json = serde_json::to_vec(groups).expect("ids are text");
-    (!groups.is_empty()).then(|| Write::SetField(key(account), field(account), json))
+    (!groups.is_empty())
+        .then(|| GROUP_CHANGES.with(Codec::JSON).set(account.domain().as_str(), &field(account), groups))
 }
 
-/// Reads a field of [`collection::GROUP_CHANGES`], if [`record`] has written it.
+/// Reads a field of [`GROUP_CHANGES`], if [`record`] has written it.
 pub(super) fn read(field: &str, json: &[u8]) -> Option<(BareJid, BTreeSet<String>)> {
-    Some((BareJid::stored(field.strip_prefix('\n')?).ok()?, serde_json::from_slice(json).ok()?))
+    let account = BareJid::stored(field.strip_prefix('\n')?).ok()?;
+    let groups = GROUP_CHANGES.with(Codec::JSON).decode_value(account.domain().as_str(), &field, json.into());
+    Some((account, groups.ok()??))
 }
 
 /// Lets the account join the groups, and removes the record. Only the primary site changes groups.
@@ -51,7 +49,7 @@ pub(crate) async fn join(
     } else {
         tracing::warn!("an invitation has moved away from the primary site, so its user joins no groups");
     }
-    host.write(vec![Write::RemoveField(key(account), field(account))]).await
+    host.write(vec![GROUP_CHANGES.remove(account.domain().as_str(), &field(account))]).await
 }
 
 /// Adds the account to those of the groups that still take invited users.

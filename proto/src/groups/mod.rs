@@ -23,7 +23,10 @@ pub use self::live::{Affected, LiveGroups, Totals};
 pub use self::member_list::{MemberList, Patch};
 pub use self::quota::GROUP_BYTES;
 pub use self::reload::{reload, reload_all};
-pub use self::stored::{count_members, get, list, members, of_account};
+pub use self::stored::{
+    ACCOUNT_GROUPS, GROUP_CHANGES, GROUP_DOMAINS, GROUP_MEMBERS, GROUP_REVISIONS, GROUPS, count_members, get,
+    list, members, of_account,
+};
 use crate::accounts::AccountError;
 use crate::authorization::{Principal, Scope, Target};
 use crate::options::Options;

@@ -5,11 +5,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::live::Loaded;
-use super::stored::{self, domains_key, members_key, read_member, revisions_key};
+use super::stored::{self, GROUP_DOMAINS, GROUP_MEMBERS, GROUP_REVISIONS, read_member};
 use super::{Affected, GroupId, MemberList};
-use crate::accounts::{AccountEnvironment, fields, value};
+use crate::accounts::AccountEnvironment;
 use crate::domains::DomainState;
-use crate::store::{Query, StoreError};
+use crate::store::StoreError;
 
 /// Reads one group. Adds the accounts and rooms that must hear of its changes to `affected`.
 ///
@@ -36,15 +36,15 @@ async fn read(
     affected: &mut Affected,
 ) -> Result<(), StoreError> {
     let live = &host.options().groups;
-    let revision = value(host, Query::Field(revisions_key(&id.domain), id.id.clone())).await?;
+    let revision = GROUP_REVISIONS.get(&id.domain, &id.id).read(host).await?;
     let Some((revision, group)) = revision.zip(stored::get(host, id).await?) else {
         live.set(id, None, affected);
         return Ok(());
     };
-    let members = fields(host, Query::Map(members_key(id))).await?;
+    let members = GROUP_MEMBERS.all(id.to_string()).read(host).await?;
     // The members of a new group must not get the role of a removed group with the same id.
     if stored::get(host, id).await?.as_ref() == Some(&group) {
-        let members = live.shared(members.into_iter().filter_map(read_member));
+        let members = live.shared(members.into_iter().map(read_member));
         let list = MemberList::new(id.id.clone(), group.name.clone(), members);
         live.set(id, Some(Loaded { revision, group, list }), affected);
     }
@@ -57,11 +57,11 @@ async fn read(
 /// The store failed. `affected` covers the groups that were read before.
 pub async fn reload_all(host: &impl AccountEnvironment, affected: &mut Affected) -> Result<(), StoreError> {
     let live = &host.options().groups;
-    let mut domains = BTreeMap::from_iter(fields(host, Query::Map(domains_key())).await?);
+    let mut domains = BTreeMap::from_iter(GROUP_DOMAINS.all("cluster").read(host).await?);
     domains.retain(|domain, _| is_kept(host, domain));
     for domain in differing(&live.domain_revisions(), &domains) {
         let revision = domains.remove(&domain);
-        let stored = BTreeMap::from_iter(fields(host, Query::Map(revisions_key(&domain))).await?);
+        let stored = BTreeMap::from_iter(GROUP_REVISIONS.all(&domain).read(host).await?);
         let stored = if revision.is_some() { stored } else { BTreeMap::new() };
         for id in differing(&live.revisions(&domain), &stored) {
             match stored.contains_key(&id) {

@@ -1,44 +1,40 @@
-//! The keys of groups in the store, and the operations that only read.
+//! The tables of groups, and the operations that only read.
 
 use jid::BareJid;
 
 use super::{Group, GroupId, Member};
-use crate::accounts::{AccountEnvironment, fields, value};
-use crate::store::{Collection, FieldRange, Key, Query, Reply, StoreError, collection};
+use crate::accounts::AccountEnvironment;
+use crate::store::{Codec, StoreError, table};
 
-pub(super) fn groups_key(domain: &str) -> Key {
-    Key::new(collection::GROUPS, domain)
+table! {
+    /// The groups of a domain, by id.
+    pub GROUPS: Map<str, Group> = "groups", Codec::JSON,
+    owner: Domain, removal: Keep, moved: No, readers: All, damaged: Skip;
+    /// The members of a group with their names. The owner is the [`GroupId`].
+    pub GROUP_MEMBERS: Map<BareJid, String> = "group-members", Codec::TEXT,
+    owner: Domain, removal: Keep, moved: No, readers: All, damaged: Skip;
+    /// The ids of the groups that can have the account as a member.
+    pub ACCOUNT_GROUPS: Map<str, ()> = "account-groups", Codec::EMPTY,
+    owner: Account, removal: Keep, moved: No, readers: None, damaged: Fail;
+    /// For each group of a domain, a value that differs after each change.
+    pub GROUP_REVISIONS: Map<str, Vec<u8>> = "group-revisions", Codec::BYTES,
+    owner: Domain, removal: Keep, moved: No, readers: All, damaged: Fail;
+    /// The same for each domain with groups.
+    pub GROUP_DOMAINS: Map<str, Vec<u8>> = "group-domains", Codec::BYTES,
+    owner: Cluster, removal: Keep, moved: No, readers: All, damaged: Fail;
+    /// Unfinished operations with their times in milliseconds. Each field is an id, a line feed and a random number.
+    pub GROUP_CHANGES: Map<str, u64> = "group-changes", Codec::JSON,
+    owner: Domain, removal: Keep, moved: No, readers: None, damaged: Skip;
 }
 
-pub(super) fn members_key(id: &GroupId) -> Key {
-    Key::new(collection::GROUP_MEMBERS, id.to_string())
-}
-
-pub(super) fn account_key(account: &BareJid) -> Key {
-    Key::new(collection::ACCOUNT_GROUPS, account.as_str())
-}
-
-/// The revisions of the groups of a domain.
-pub(super) fn revisions_key(domain: &str) -> Key {
-    Key::new(collection::GROUP_REVISIONS, domain)
-}
-
-/// The revisions of all domains that have groups.
-pub(super) fn domains_key() -> Key {
-    Key::new(collection::GROUP_DOMAINS, "cluster")
-}
-
-pub(super) fn read_member((address, name): (String, Vec<u8>)) -> Option<Member> {
-    let name = String::from_utf8(name).ok().filter(|name| !name.is_empty());
-    Some(Member { address: BareJid::stored(&address).ok()?, name })
+pub(super) fn read_member((address, name): (BareJid, String)) -> Member {
+    Member { address, name: Some(name).filter(|name| !name.is_empty()) }
 }
 
 /// A damaged group grants nothing. An administrator can replace or remove it.
-fn read_group(id: &str, json: &[u8]) -> Group {
-    serde_json::from_slice(json).unwrap_or_else(|error| {
-        tracing::error!(%error, id, "a stored group cannot be read and grants nothing");
-        Group { members_see_each_other: false, ..Group::named(id) }
-    })
+fn read_group(id: &GroupId, json: Vec<u8>) -> Group {
+    let group = GROUPS.decode_value(&id.domain, &id.id, json).ok().flatten();
+    group.unwrap_or_else(|| Group { members_see_each_other: false, ..Group::named(&id.id) })
 }
 
 /// The settings of a group, if it exists.
@@ -46,8 +42,8 @@ fn read_group(id: &str, json: &[u8]) -> Group {
 /// # Errors
 /// The store failed.
 pub async fn get(host: &impl AccountEnvironment, id: &GroupId) -> Result<Option<Group>, StoreError> {
-    let stored = value(host, Query::Field(groups_key(&id.domain), id.id.clone())).await?;
-    Ok(stored.map(|json| read_group(&id.id, &json)))
+    let stored = GROUPS.with(Codec::BYTES).get(&id.domain, &id.id).read(host).await?;
+    Ok(stored.map(|json| read_group(id, json)))
 }
 
 /// Up to `limit` groups of a domain whose ids follow `after`, in the order of their ids. An empty `after` gives the first page.
@@ -60,8 +56,10 @@ pub async fn list(
     after: &str,
     limit: usize,
 ) -> Result<Vec<(GroupId, Group)>, StoreError> {
-    let read = |(id, json): (String, Vec<u8>)| (GroupId::new(domain, &id), read_group(&id, &json));
-    Ok(page(host, groups_key(domain), after, limit).await?.into_iter().map(read).collect())
+    let page = GROUPS.with(Codec::BYTES).pages(domain, limit).after(after).next(host).await?;
+    let read =
+        |(id, json): (String, _)| (GroupId::new(domain, &id), read_group(&GroupId::new(domain, id), json));
+    Ok(page.into_iter().flatten().map(read).collect())
 }
 
 /// Up to `limit` members whose addresses follow `after`, in the order of their addresses. An empty `after` gives the first page.
@@ -74,7 +72,8 @@ pub async fn members(
     after: &str,
     limit: usize,
 ) -> Result<Vec<Member>, StoreError> {
-    Ok(page(host, members_key(id), after, limit).await?.into_iter().filter_map(read_member).collect())
+    let page = GROUP_MEMBERS.pages(id.to_string(), limit).after(after).next(host).await?;
+    Ok(page.into_iter().flatten().map(read_member).collect())
 }
 
 /// The number of members of a group.
@@ -82,7 +81,7 @@ pub async fn members(
 /// # Errors
 /// The store failed.
 pub async fn count_members(host: &impl AccountEnvironment, id: &GroupId) -> Result<u64, StoreError> {
-    count(host, members_key(id)).await
+    GROUP_MEMBERS.count(id.to_string()).read(host).await
 }
 
 /// The groups of an account, in the order of their ids.
@@ -95,45 +94,13 @@ pub async fn of_account(
 ) -> Result<Vec<GroupId>, StoreError> {
     let mut groups = vec![];
     // After an interrupted change the index can name further groups.
-    for (id, _) in fields(host, Query::Map(account_key(account))).await? {
+    for id in ACCOUNT_GROUPS.all_names(account).read(host).await? {
         let id = GroupId::new(account.domain().as_str(), id);
-        if value(host, Query::Field(members_key(&id), account.to_string())).await?.is_some()
+        if GROUP_MEMBERS.contains(id.to_string(), account).read(host).await?
             && get(host, &id).await?.is_some()
         {
             groups.push(id);
         }
     }
     Ok(groups)
-}
-
-pub(super) async fn count(host: &impl AccountEnvironment, key: Key) -> Result<u64, StoreError> {
-    Ok(if let Reply::Count(count) = host.query(Query::Count(key)).await? { count } else { 0 })
-}
-
-/// The entries that these accounts have in a map of their domain.
-pub(super) async fn entries_of(
-    host: &impl AccountEnvironment,
-    (collection, domain): (Collection, &str),
-    accounts: impl Iterator<Item = &BareJid>,
-) -> Result<Vec<(String, Vec<u8>)>, StoreError> {
-    some_fields(host, Key::new(collection, domain), accounts.map(ToString::to_string).collect()).await
-}
-
-pub(super) async fn some_fields(
-    host: &impl AccountEnvironment,
-    key: Key,
-    names: std::collections::BTreeSet<String>,
-) -> Result<Vec<(String, Vec<u8>)>, StoreError> {
-    if names.is_empty() { Ok(vec![]) } else { fields(host, Query::Fields(key, names)).await }
-}
-
-async fn page(
-    host: &impl AccountEnvironment,
-    key: Key,
-    after: &str,
-    limit: usize,
-) -> Result<Vec<(String, Vec<u8>)>, StoreError> {
-    let range = FieldRange { after: after.to_owned(), limit, ..FieldRange::default() };
-    let names = fields(host, Query::Names(key.clone(), range)).await?;
-    some_fields(host, key, names.into_iter().map(|(name, _)| name).collect()).await
 }

@@ -7,9 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{COUNTED_MAX, ListReader, entries, fields, names, state, state_key};
+use super::{COUNTED_MAX, LIST_ENTRIES, LIST_STATE, LIST_TERMS, entries, names, stored_count};
 use crate::machine::Timestamp;
-use crate::store::{Collection, FieldRange, Key, Query, Reply, StoreError, Write, collection};
+use crate::store::{Codec, FieldRange, Key, Query, Store, StoreError, Write, collection};
 
 /// A searchable list with more fields than this gets an index.
 const UNINDEXED_MAX: u64 = 1_000;
@@ -19,16 +19,14 @@ const PAGE_SIZE: usize = 256;
 const BATCH_WRITES_MAX: usize = 512;
 /// An entry that keeps changing is written this many times. The writer of its last change updates it again.
 const ROUNDS_MAX: usize = 8;
-/// The field of [`collection::LIST_STATE`] with the [`IndexState`].
+/// The field of [`LIST_STATE`] with the [`IndexState`].
 const INDEX: &str = "index";
 
 /// The terms of some entries, by address.
 type Terms = BTreeMap<String, BTreeSet<String>>;
 
 /// The store of a node that maintains indexes.
-pub trait ListWriter: ListReader {
-    /// Writes one batch without a fencing token.
-    fn write(&self, writes: Vec<Write>) -> impl Future<Output = Result<(), StoreError>>;
+pub trait ListWriter: Store {
     /// The current time.
     fn now(&self) -> Timestamp;
     /// Waits between two pages, so that requests of clients come first.
@@ -55,34 +53,30 @@ pub struct Recount {
 
 /// The list that a write to this map changes. The numbers of occupants belong to the list of rooms.
 pub fn list_of(map: &Key) -> Key {
-    let is_number = map.collection == collection::ROOM_OCCUPANTS;
-    Key::new(if is_number { collection::ROOMS } else { map.collection }, map.owner.clone())
+    let is_number = map.collection == ROOM_OCCUPANTS.name;
+    Key::new(if is_number { ROOMS.name } else { map.collection }, map.owner.clone())
 }
 
 /// The lists of a domain with this name and this conference domain.
 pub fn lists_of(domain: &str, conference: &str) -> impl Iterator<Item = Key> {
-    let lists = collection::LISTS.into_iter().filter(|name| *name != collection::ROOM_OCCUPANTS);
-    lists.map(move |name| Key::new(name, if name == collection::ROOMS { conference } else { domain }))
+    let lists = collection::LISTS.into_iter().filter(|name| *name != ROOM_OCCUPANTS.name);
+    lists.map(move |name| Key::new(name, if name == ROOMS.name { conference } else { domain }))
 }
 
 fn is_searchable(list: &Key) -> bool {
-    [collection::DIRECTORY, collection::ROOMS].contains(&list.collection)
+    [DIRECTORY.name, ROOMS.name].contains(&list.collection)
 }
 
-fn part(name: Collection, list: &Key) -> Key {
-    Key::new(name, list.owner.clone())
-}
-
-fn json(value: &impl Serialize) -> Vec<u8> {
-    serde_json::to_vec(value).expect("the index has plain data")
-}
-
-async fn index_state(store: &impl ListReader, list: &Key) -> Result<Option<IndexState>, StoreError> {
-    if is_searchable(list) { state(store, &list.owner, INDEX).await } else { Ok(None) }
+async fn index_state(store: &impl Store, list: &Key) -> Result<Option<IndexState>, StoreError> {
+    if is_searchable(list) {
+        LIST_STATE.with(Codec::JSON).get(&list.owner, INDEX).read(store).await
+    } else {
+        Ok(None)
+    }
 }
 
 /// Whether searches can use the index of a list.
-pub(super) async fn is_complete(store: &impl ListReader, list: &Key) -> Result<bool, StoreError> {
+pub(super) async fn is_complete(store: &impl Store, list: &Key) -> Result<bool, StoreError> {
     Ok(index_state(store, list).await? == Some(IndexState::Complete))
 }
 
@@ -91,16 +85,10 @@ pub(super) async fn is_complete(store: &impl ListReader, list: &Key) -> Result<b
 /// # Errors
 /// The store failed.
 pub async fn recount(store: &impl ListWriter, list: &Key) -> Result<Recount, StoreError> {
-    let reply = store.query(Query::Count(list.clone())).await?;
-    let count = if let Reply::Count(count) = reply { count } else { 0 };
+    let count = store.query(Query::Count(list.clone())).await?.into_count()?;
     let wanted = Some(count).filter(|count| *count > COUNTED_MAX);
-    if wanted != state(store, &list.owner, list.collection).await? {
-        let (key, name) = (state_key(&list.owner), list.collection.to_owned());
-        let write = match wanted {
-            Some(count) => Write::SetField(key, name, json(&count)),
-            None => Write::RemoveField(key, name),
-        };
-        store.write(vec![write]).await?;
+    if wanted != stored_count(store, list).await? {
+        store.write(vec![LIST_STATE.set_or_remove(&list.owner, list.collection, wanted.as_ref())]).await?;
     }
     let needs_index = is_searchable(list) && count > UNINDEXED_MAX;
     Ok(Recount { count, lacks_index: needs_index && index_state(store, list).await?.is_none() })
@@ -111,7 +99,7 @@ pub async fn recount(store: &impl ListWriter, list: &Key) -> Result<Recount, Sto
 /// # Errors
 /// The store failed. The next call continues the work.
 pub async fn check(store: &impl ListWriter, list: &Key) -> Result<(), StoreError> {
-    let set = |new: IndexState| vec![Write::SetField(state_key(&list.owner), INDEX.to_owned(), json(&new))];
+    let set = |new: IndexState| vec![LIST_STATE.with(Codec::JSON).set(&list.owner, INDEX, &new)];
     if recount(store, list).await?.lacks_index {
         store.write(set(IndexState::Building)).await?;
     }
@@ -122,7 +110,7 @@ pub async fn check(store: &impl ListWriter, list: &Key) -> Result<(), StoreError
     loop {
         let range = FieldRange { after, limit: PAGE_SIZE, ..FieldRange::default() };
         let listed = names(store, list.clone(), range.clone(), false).await?;
-        let indexed = names(store, part(collection::LIST_ENTRIES, list), range, false).await?;
+        let indexed = LIST_ENTRIES.names(&list.owner, range).read(store).await?;
         let both = BTreeSet::from_iter(listed.into_iter().chain(indexed));
         let page = BTreeSet::from_iter(both.into_iter().take(PAGE_SIZE));
         let Some(last) = page.last() else { break };
@@ -163,10 +151,7 @@ async fn update_page(
 ) -> Result<(), StoreError> {
     let (mut written, none) = (Terms::new(), BTreeSet::new());
     for _ in 0..ROUNDS_MAX {
-        let query = Query::Fields(part(collection::LIST_ENTRIES, list), addresses.clone());
-        let parse =
-            |(address, json): (_, Vec<u8>)| (address, serde_json::from_slice(&json).unwrap_or_default());
-        let indexed: Terms = fields(store, query).await?.into_iter().map(parse).collect();
+        let indexed = Terms::from_iter(LIST_ENTRIES.get_many(&list.owner, &addresses).read(store).await?);
         let listed = entries::read(store, list, Some(&addresses), Some(store.now())).await?;
         let mut writes = vec![];
         for address in std::mem::take(&mut addresses) {
@@ -201,12 +186,8 @@ fn replacement(
     certain: &BTreeSet<String>,
     new: &BTreeSet<String>,
 ) -> Vec<Write> {
-    let (terms, entries) = (part(collection::LIST_TERMS, list), part(collection::LIST_ENTRIES, list));
-    let remove = |term| Write::RemoveField(terms.clone(), format!("{term}{address}"));
-    let add = |term| Write::SetField(terms.clone(), format!("{term}{address}"), vec![]);
-    let entry = match new.is_empty() {
-        true => Write::RemoveField(entries, address.to_owned()),
-        false => Write::SetField(entries, address.to_owned(), json(new)),
-    };
+    let remove = |term| LIST_TERMS.remove(&list.owner, &format!("{term}{address}"));
+    let add = |term| LIST_TERMS.set(&list.owner, &format!("{term}{address}"), &());
+    let entry = LIST_ENTRIES.set_or_remove(&list.owner, address, Some(new).filter(|new| !new.is_empty()));
     possible.difference(new).map(remove).chain(new.difference(certain).map(add)).chain([entry]).collect()
 }

@@ -1,6 +1,6 @@
 //! Searches and counts in the lists of a domain, at a cost that does not depend on their length.
 //!
-//! Accounts and rooms write only the lists ([`collection::LISTS`]). The nodes derive an index and a count from each long list
+//! Accounts and rooms write only the lists ([`crate::store::collection::LISTS`]). The nodes derive an index and a count from each long list
 //! ([`index`]). A short list has neither, and is read whole. The index only yields candidates: a [`Search`] checks each in the list.
 
 mod entries;
@@ -10,20 +10,28 @@ mod search;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 pub use self::entries::{Entry, Occupants, has_word};
 pub use self::search::{Filter, Matches, RoomFilter, Search};
-use crate::store::{FieldRange, Key, Query, Reply, StoreError, collection};
+use crate::store::{FieldRange, Key, Query, Reply, Select, Store, StoreError, table};
+
+table! {
+    /// The size of each long list by its name, and the state of the search index.
+    pub LIST_STATE: Map<str, u64> = "list-state", Codec::JSON,
+    owner: Domain, removal: Keep, moved: No, readers: None, damaged: Skip;
+    /// The search index. Each field is a term and an address.
+    pub LIST_TERMS: Map<str, ()> = "list-terms", Codec::EMPTY,
+    owner: Domain, removal: Keep, moved: No, readers: None, damaged: Skip;
+    /// The terms of each address in the index.
+    pub LIST_ENTRIES: Map<str, BTreeSet<String>> = "list-entries", Codec::JSON,
+    owner: Domain, removal: Keep, moved: No, readers: None, damaged: Skip;
+}
 
 /// A list with more fields than this gets a stored count.
 const COUNTED_MAX: u64 = 10_000;
-
-/// The queries of a store.
-pub trait ListReader: Sync {
-    /// Answers a query.
-    fn query(&self, query: Query) -> impl Future<Output = Result<Reply, StoreError>> + Send;
-}
 
 /// A question about a list that takes several queries of the store.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,11 +43,16 @@ pub enum ListQuery {
 }
 
 impl ListQuery {
+    /// See [`ListQuery::Count`].
+    pub fn count(list: Key) -> Select<u64, Self> {
+        Select::new(Self::Count(list), Reply::into_count)
+    }
+
     /// Answers the question from one store.
     ///
     /// # Errors
     /// The store failed.
-    pub async fn answer(self, store: &impl ListReader) -> Result<Reply, StoreError> {
+    pub async fn answer(self, store: &impl Store) -> Result<Reply, StoreError> {
         match self {
             Self::Search(search) => search.run(store).await,
             Self::Count(list) => match stored_count(store, &list).await? {
@@ -55,34 +68,16 @@ impl ListQuery {
 ///
 /// # Errors
 /// The store failed.
-pub async fn stored_count(store: &impl ListReader, list: &Key) -> Result<Option<u64>, StoreError> {
-    state(store, &list.owner, list.collection).await
-}
-
-fn state_key(owner: &str) -> Key {
-    Key::new(collection::LIST_STATE, owner)
-}
-
-/// A field of [`collection::LIST_STATE`].
-async fn state<T: serde::de::DeserializeOwned>(
-    store: &impl ListReader,
-    owner: &str,
-    name: &str,
-) -> Result<Option<T>, StoreError> {
-    let reply = store.query(Query::Field(state_key(owner), name.to_owned())).await?;
-    Ok(if let Reply::Document(Some(json)) = reply { serde_json::from_slice(&json).ok() } else { None })
-}
-
-async fn fields(store: &impl ListReader, query: Query) -> Result<Vec<(String, Vec<u8>)>, StoreError> {
-    Ok(if let Reply::Map(fields) = store.query(query).await? { fields } else { vec![] })
+pub async fn stored_count(store: &impl Store, list: &Key) -> Result<Option<u64>, StoreError> {
+    LIST_STATE.get(&list.owner, list.collection).read(store).await
 }
 
 async fn names(
-    store: &impl ListReader,
+    store: &impl Store,
     key: Key,
     range: FieldRange,
     is_backwards: bool,
 ) -> Result<Vec<String>, StoreError> {
     let query = if is_backwards { Query::NamesBackwards(key, range) } else { Query::Names(key, range) };
-    Ok(fields(store, query).await?.into_iter().map(|(name, _)| name).collect())
+    Ok(store.query(query).await?.into_map()?.into_iter().map(|(name, _)| name).collect())
 }

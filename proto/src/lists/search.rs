@@ -9,10 +9,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::entries::{self, Entry, RANK, address_of, has_word, rank};
-use super::{ListQuery, ListReader, index, names};
+use super::{LIST_ENTRIES, LIST_TERMS, ListQuery, index, names};
 use crate::machine::{Read, Timestamp};
 use crate::room::Listing;
-use crate::store::{FieldRange, Key, Reply, StoreError, collection};
+use crate::store::{FieldRange, Key, Reply, Select, Store, StoreError};
 
 /// The number of candidates that a search checks at most.
 const CANDIDATES_MAX: usize = 5_000;
@@ -95,6 +95,11 @@ impl From<Search> for Read {
 }
 
 impl Search {
+    /// The query, with [`Search::matches`] as its decoder.
+    pub fn select(self) -> Select<Matches, Self> {
+        Select::new(self.clone(), move |reply| Ok(self.matches(reply)))
+    }
+
     /// Reads the reply of one site, or the united replies of several.
     pub fn matches(&self, reply: Reply) -> Matches {
         let (mut matches, mut cuts) = (Matches { is_whole: true, ..Matches::default() }, vec![]);
@@ -124,7 +129,7 @@ impl Search {
 
     fn list(&self) -> Key {
         let is_of_users = matches!(self.filter, Filter::Users(_));
-        Key::new(if is_of_users { collection::DIRECTORY } else { collection::ROOMS }, self.owner.as_str())
+        if is_of_users { DIRECTORY.key(&self.owner) } else { ROOMS.key(&self.owner) }
     }
 
     fn rooms(&self) -> Option<&RoomFilter> {
@@ -180,7 +185,7 @@ impl Search {
         below.is_some_and(|below| *key >= *rank(below))
     }
 
-    pub(super) async fn run(&self, store: &impl ListReader) -> Result<Reply, StoreError> {
+    pub(super) async fn run(&self, store: &impl Store) -> Result<Reply, StoreError> {
         let mut scan = Scan { search: self, store, found: BTreeMap::new(), summary: Summary::default() };
         match index::is_complete(store, &self.list()).await? {
             true => scan.use_index().await?,
@@ -201,7 +206,7 @@ struct Scan<'a, S> {
     summary: Summary,
 }
 
-impl<S: ListReader> Scan<'_, S> {
+impl<S: Store> Scan<'_, S> {
     fn is_full(&self) -> bool {
         self.found.len() >= self.search.limit
     }
@@ -263,8 +268,7 @@ impl<S: ListReader> Scan<'_, S> {
         limit: usize,
     ) -> Result<(BTreeSet<String>, bool), StoreError> {
         let range = FieldRange { prefix: condition.to_owned(), limit: limit + 1, ..FieldRange::default() };
-        let key = Key::new(collection::LIST_TERMS, self.search.owner.as_str());
-        let mut terms = names(self.store, key, range, false).await?;
+        let mut terms = LIST_TERMS.names(&self.search.owner, range).read(self.store).await?;
         self.summary.records += terms.len();
         terms.retain(|term| !term.strip_prefix(RANK).is_some_and(|key| self.search.is_too_small(key)));
         Ok((terms.iter().map(|term| address_of(term).to_owned()).collect(), terms.len() <= limit))
@@ -313,8 +317,7 @@ impl<S: ListReader> Scan<'_, S> {
     /// Checks all indexed entries that follow the cursor, until the page is full or the limit of candidates is reached.
     async fn read_in_order(&mut self) -> Result<(), StoreError> {
         let (search, by_occupants) = (self.search, self.search.by_occupants().is_some());
-        let (map, prefix) =
-            if by_occupants { (collection::LIST_TERMS, RANK) } else { (collection::LIST_ENTRIES, "") };
+        let (map, prefix) = if by_occupants { (LIST_TERMS.table, RANK) } else { (LIST_ENTRIES.table, "") };
         let (mut after, mut limit, mut checked) = (search.after.clone(), search.limit.min(CANDIDATES_MAX), 0);
         if let Some(filter) = search.by_occupants().filter(|it| search.is_backwards && it.occupants_min > 0)
             && (after.is_empty() || search.is_too_small(&after))
@@ -328,8 +331,7 @@ impl<S: ListReader> Scan<'_, S> {
             }
             let cursor = if after.is_empty() { String::new() } else { format!("{prefix}{after}") };
             let range = FieldRange { prefix: prefix.to_owned(), after: cursor, limit };
-            let page =
-                names(self.store, Key::new(map, search.owner.as_str()), range, search.is_backwards).await?;
+            let page = names(self.store, map.key(&search.owner), range, search.is_backwards).await?;
             self.summary.records += page.len();
             let mut keys = Vec::from_iter(page.iter().map(|name| name[prefix.len()..].to_owned()));
             keys.retain(|key| !(by_occupants && search.is_too_small(key)));

@@ -13,7 +13,13 @@ use super::device_passwords;
 use super::failure::{Failure, Refusal};
 use super::mechanism::Mechanism;
 use crate::machine::Timestamp;
-use crate::store::{Key, Write, collection};
+use crate::store::{Write, table};
+
+table! {
+    /// The tokens of each client, by its [`client_name`].
+    pub TOKENS: Map<str, ClientTokens> = "tokens", Codec::JSON,
+    owner: Account, removal: Erase, moved: Last, readers: None, damaged: Skip;
+}
 
 /// The number of clients of one account that can have tokens. Beyond it the client whose token expires first loses its
 /// token.
@@ -209,21 +215,13 @@ impl ClientTokens {
 
 /// The clients that lose their tokens when `client` gets one: those whose tokens have expired, and the oldest above the
 /// limit.
-pub fn outdated(stored: &[(String, Vec<u8>)], client: &str, now: Timestamp) -> Vec<String> {
-    let expires = |json: &[u8]| {
-        serde_json::from_slice::<ClientTokens>(json).map(|tokens| tokens.expires()).unwrap_or_default()
-    };
+pub fn outdated(stored: &[(String, ClientTokens)], client: &str, now: Timestamp) -> Vec<String> {
     let others = stored.iter().filter(|(name, _)| name != client);
-    let mut all: Vec<_> = others.map(|(name, json)| (expires(json), name.clone())).collect();
+    let mut all: Vec<_> = others.map(|(name, tokens)| (tokens.expires(), name.clone())).collect();
     all.sort();
     let too_many = (all.len() + 1).saturating_sub(CLIENTS_MAX);
     let is_outdated = |(at, (expires, _)): &(usize, (Timestamp, String))| *at < too_many || *expires <= now;
     all.into_iter().enumerate().filter(is_outdated).map(|(_, (_, name))| name).collect()
-}
-
-/// The key under which the tokens of an account are stored.
-pub fn key(account: &str) -> Key {
-    Key::new(collection::TOKENS, account)
 }
 
 /// The writes that store the tokens of a client. `stored` are the tokens of all clients.
@@ -231,20 +229,17 @@ pub fn writes(
     account: &str,
     client: String,
     tokens: Option<ClientTokens>,
-    stored: &[(String, Vec<u8>)],
+    stored: &[(String, ClientTokens)],
     now: Timestamp,
 ) -> Vec<Write> {
-    let Some(tokens) = tokens else { return vec![Write::RemoveField(key(account), client)] };
+    let Some(tokens) = tokens else { return vec![TOKENS.remove(account, &client)] };
     // The client may have ended its token at another node while this login was in progress.
     let is_known = stored.iter().any(|(name, _)| *name == client);
     if tokens.current.is_some() && !is_known {
         return vec![];
     }
     let gone = outdated(stored, &client, now).into_iter();
-    let json = serde_json::to_vec(&tokens).expect("tokens are plain data");
-    gone.map(|gone| Write::RemoveField(key(account), gone))
-        .chain([Write::SetField(key(account), client, json)])
-        .collect()
+    gone.map(|gone| TOKENS.remove(account, &gone)).chain([TOKENS.set(account, &client, &tokens)]).collect()
 }
 
 #[cfg(test)]
@@ -348,20 +343,20 @@ mod tests {
         let (new, token) = first(&owner);
         let mut used = new.clone();
         check(&mut used, &token, &owner, DAY).unwrap();
-        let writes = |tokens: &ClientTokens, stored: &[(String, Vec<u8>)]| {
+        let writes = |tokens: &ClientTokens, stored: &[(String, ClientTokens)]| {
             writes("juliet@capulet.lit", "phone".into(), Some(tokens.clone()), stored, Timestamp(DAY)).len()
         };
-        let stored = [("phone".to_owned(), serde_json::to_vec(&new).unwrap())];
+        let stored = [("phone".to_owned(), new.clone())];
         assert_eq!((writes(&new, &[]), writes(&used, &stored), writes(&used, &[])), (1, 1, 0));
     }
 
     #[test]
     fn few_clients_have_tokens() {
-        let json = |expires: u64| {
+        let tokens = |expires: u64| {
             let token = Token::new("1".into(), mechanism(), Timestamp(expires), 0);
-            serde_json::to_vec(&ClientTokens { new: Some(token), ..ClientTokens::default() }).unwrap()
+            ClientTokens { new: Some(token), ..ClientTokens::default() }
         };
-        let stored: Vec<_> = (0..40).map(|n| (format!("c{n}"), json(n))).collect();
+        let stored: Vec<_> = (0..40).map(|n| (format!("c{n}"), tokens(n))).collect();
         let gone = outdated(&stored, "c39", Timestamp(2));
         assert_eq!(gone, ["c0", "c1", "c2", "c3", "c4", "c5", "c6", "c7"]);
         assert_eq!(outdated(&stored[..4], "new", Timestamp(1)), ["c0", "c1"]);

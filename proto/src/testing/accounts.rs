@@ -16,7 +16,7 @@ use crate::machine::Timestamp;
 use crate::options::Options;
 use crate::sasl::Credentials;
 use crate::site::SiteId;
-use crate::store::{Query, Reply, StoreError, Write};
+use crate::store::{Query, Reply, Store, StoreError, Write};
 use crate::upload::FileLocation;
 use crate::{room, session};
 
@@ -95,6 +95,18 @@ async fn yield_once() {
     .await;
 }
 
+impl Store for TestHost<'_> {
+    async fn query(&self, query: Query) -> Result<Reply, StoreError> {
+        yield_once().await;
+        self.world.borrow().store.query(&query)
+    }
+
+    async fn write(&self, writes: Vec<Write>) -> Result<(), StoreError> {
+        yield_once().await;
+        self.world.borrow_mut().store.write(&writes).map(drop)
+    }
+}
+
 impl AccountEnvironment for TestHost<'_> {
     fn options(&self) -> &Options {
         &self.options
@@ -110,22 +122,12 @@ impl AccountEnvironment for TestHost<'_> {
 
     async fn sleep(&self, _: Duration) {}
 
-    async fn query(&self, query: Query) -> Result<Reply, StoreError> {
-        yield_once().await;
-        self.world.borrow().store.query(&query)
-    }
-
-    async fn write(&self, writes: Vec<Write>) -> Result<(), StoreError> {
-        yield_once().await;
-        self.world.borrow_mut().store.write(&writes).map(drop)
-    }
-
     async fn exists(&self, address: &BareJid) -> Result<Option<Credentials>, StoreError> {
-        Ok(stored::account(&self.query(stored::look_up(address)).await?))
+        Ok(stored::account(address, &self.query(stored::look_up(address)).await?))
     }
 
     async fn change(&self, address: &BareJid, change: Change<'_>, related: Vec<Write>) -> Outcome {
-        stored::apply(address, change, related, |query| self.query(query), |writes| self.write(writes)).await
+        stored::apply(self, address, change, related).await
     }
 
     async fn query_site(&self, _: SiteId, query: Query) -> Result<Reply, StoreError> {

@@ -227,6 +227,13 @@ pub enum Reply {
     Size(Size),
 }
 
+impl Reply {
+    /// The value of a document or a field, if it exists.
+    pub fn document(&self) -> Option<&[u8]> {
+        if let Self::Document(value) = self { value.as_deref() } else { None }
+    }
+}
+
 /// A change to the store. All are idempotent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Write {

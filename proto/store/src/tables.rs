@@ -48,7 +48,10 @@ impl<T: 'static, Q> Select<T, Q> {
 impl<T> Select<T> {
     /// Runs the query.
     pub async fn read(self, store: &(impl Store + ?Sized)) -> Result<T> {
-        (self.decode)(store.query(self.query).await?)
+        (self.decode)(match self.query {
+            Query::Fields(_, names) if names.is_empty() => Reply::Map(vec![]),
+            query => store.query(query).await?,
+        })
     }
 }
 
@@ -135,6 +138,18 @@ pub type Document<V> = Typed<(), V>;
 pub type Map<K, V> = Typed<Box<K>, V>;
 /// A table with entries for each owner. See [`Write::Append`] for their ids.
 pub type Log<V> = Typed<u64, V>;
+
+impl Table {
+    /// The table as one of undecoded values, for code that loops over the catalogue. The caller chooses the shape.
+    pub const fn raw<S: 'static>(&'static self) -> Typed<S, Vec<u8>> {
+        Typed::new(self, Codec::BYTES)
+    }
+
+    /// The table as a set of names.
+    pub const fn name_set(&'static self) -> Map<str, ()> {
+        Typed::new(self, Codec::EMPTY)
+    }
+}
 
 impl<S, V> Copy for Typed<S, V> {}
 
@@ -261,6 +276,18 @@ impl<K: Field + ?Sized, V: 'static> Map<K, V> {
         self.select(Query::Map(self.key(owner)), Self::decode)
     }
 
+    /// The names of all fields, also of those with a damaged value.
+    pub fn all_names(self, owner: impl AsRef<str>) -> Select<Vec<K::Owned>> {
+        self.select(Query::Map(self.key(owner)), Self::decode_names)
+    }
+
+    /// Whether a field exists.
+    pub fn contains(self, owner: impl AsRef<str>, field: &K) -> Select<bool> {
+        Select::new(Query::Field(self.key(owner), field.to_string()), |reply| {
+            Ok(reply.into_document()?.is_some())
+        })
+    }
+
     /// The names in a range.
     pub fn names(self, owner: impl AsRef<str>, range: FieldRange) -> Select<Vec<K::Owned>> {
         self.select(Query::Names(self.key(owner), range), Self::decode_names)
@@ -313,6 +340,12 @@ pub struct Pages<K: ?Sized, V> {
 }
 
 impl<K: Field + ?Sized, V: 'static> Pages<K, V> {
+    /// Begins after this name.
+    pub fn after(mut self, name: &str) -> Self {
+        self.range.after = name.into();
+        self
+    }
+
     /// The fields of the next page.
     pub async fn next(&mut self, store: &(impl Store + ?Sized)) -> Result<Option<Vec<(K::Owned, V)>>> {
         let Some(page) = self.advance(store).await? else { return Ok(None) };
