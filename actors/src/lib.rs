@@ -39,8 +39,9 @@ mod system;
 mod testing;
 mod transport;
 
+pub use accounts::blocking::run_blocking;
 pub use accounts::{
-    AccountHost, AccountProviders, AccountSource, Accounts, CacheLimits, CodeFlow, FileDeleter,
+    AccountProviders, AccountService, AccountSource, Accounts, CacheLimits, CodeFlow, FileDeleter,
     StoredAccounts, TokenVerifier,
 };
 pub use admin_lists::{OnlineAccount, PageRange, PeerError, PeerStatus};

@@ -2,19 +2,18 @@
 //! store.
 
 use std::collections::BTreeMap;
-use std::sync::LazyLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use jid::BareJid;
-use muster_actors::{AccountHost, System, key_derivation};
+use muster_actors::run_blocking;
+use muster_actors::{AccountService, System, key_derivation};
 use muster_proto::accounts::records;
 use muster_proto::accounts::{self, AccountEnvironment, AccountError, Operation};
 use muster_proto::options::Options;
 use muster_proto::sasl::{self, Credentials, Hash};
 use muster_proto::store::StoreError;
-use tokio::sync::Semaphore;
 
 use crate::runtime::auth_password;
 
@@ -107,7 +106,7 @@ impl UserError {
 /// The accounts of all domains.
 pub struct Users {
     /// Runs the operations.
-    pub host: AccountHost,
+    pub host: AccountService,
     /// Rounds of PBKDF2 for new passwords.
     pub iterations: u32,
 }
@@ -304,15 +303,6 @@ impl Users {
     }
 }
 
-/// Runs CPU-bound work on a blocking thread. At most one such thread runs for each core.
-pub(super) async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    static CORES: LazyLock<Semaphore> =
-        LazyLock::new(|| Semaphore::new(std::thread::available_parallelism().map_or(1, usize::from)));
-    let _core = CORES.acquire().await;
-    let done = tokio::task::spawn_blocking(work).await;
-    done.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))
-}
-
 /// Continues unfinished operations on accounts while the node runs.
 ///
 /// Each round handles the domains of the configuration file. Of the others, the owner of the name handles a part in each round,
@@ -372,7 +362,7 @@ mod tests {
         let options = muster_proto::testing::options();
         options.domains.apply([("montague.lit".to_owned(), None)]);
         let users = Users {
-            host: AccountHost::of_store(std::sync::Arc::new(Memory::default()), options, None),
+            host: AccountService::of_store(std::sync::Arc::new(Memory::default()), options, None),
             iterations: 16,
         };
         users.add("Juliet@capulet.lit", "r0m30").await.unwrap();

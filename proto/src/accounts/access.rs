@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::records;
 use super::{AccountEnvironment, AccountError, Change, Message, Outcome, PAGE_SIZE};
-use crate::invitations::{Invitation, Token};
+use crate::invitations::{INVITATIONS, ISSUED_INVITATIONS, Invitation, Token};
 use crate::machine::Timestamp;
 use crate::sasl::{Credentials, tokens};
 use crate::session::{Order, Resource};

@@ -7,10 +7,10 @@ use super::records;
 use super::{AccountEnvironment, AccountError, Change, Outcome, references, removal};
 use crate::groups::invited;
 use crate::imported::Imported;
-use crate::invitations::{GRACE, Invitation, Token};
+use crate::invitations::{GRACE, INVITATIONS, Invitation, Token};
 use crate::machine::Timestamp;
 use crate::sasl::Credentials;
-use crate::session::Item;
+use crate::session::roster::{Item, ROSTER};
 use crate::store::Write;
 
 /// Creates an account together with further writes.

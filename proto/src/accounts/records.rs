@@ -3,9 +3,12 @@
 use jid::BareJid;
 
 use super::references;
+use crate::hooks::FEATURES;
 use crate::options::Options;
+use crate::profile::USER_SEARCH;
 use crate::sasl::{Credentials, tokens};
-use crate::session::roster::Item;
+use crate::session::offline::WAITING;
+use crate::session::roster::{Item, ROSTER};
 use crate::store::catalogue::{self, Owner, Removal};
 use crate::store::{Reply, StoreError, Write, table};
 
@@ -56,9 +59,12 @@ pub fn erasure_writes(address: &BareJid) -> impl Iterator<Item = Write> {
 /// Writes that accompany the removal of the credentials. [`crate::accounts::Operation::Purge`] must follow and
 /// removes the rest.
 pub(crate) fn closing_writes(address: &BareJid) -> Vec<Write> {
-    let leaves = [WAITING.table, DIRECTORY.table]
-        .map(|list| list.name_set().remove(address.domain().as_str(), address.as_str()));
-    [DASHBOARD_SESSIONS.clear(address)].into_iter().chain(leaves).collect()
+    let domain = address.domain().as_str();
+    vec![
+        DASHBOARD_SESSIONS.clear(address),
+        WAITING.remove(domain, address),
+        USER_SEARCH.remove(domain, address),
+    ]
 }
 
 /// The writes that remove everything with which a client logs in without the password.

@@ -7,7 +7,7 @@ use jid::BareJid;
 use super::lock::Lock;
 use super::{AccountEnvironment, AccountError, Message, Outcome};
 use crate::groups;
-use crate::runtime_settings::NodeBroadcast;
+use crate::runtime_settings::{NodeBroadcast, SETTINGS};
 use crate::store::{Codec, StoreError};
 
 /// Stores or removes a field of the settings of a domain, and tells the nodes of all sites.

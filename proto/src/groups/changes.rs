@@ -13,6 +13,7 @@ use super::stored::{
 use super::{GROUPS_MAX, Group, GroupError, GroupId, Member, clean_name, invited, quota};
 use crate::accounts::stored::ACCOUNTS;
 use crate::accounts::{AccountEnvironment, Lock, Message};
+use crate::profile::USER_SEARCH;
 use crate::store::{Codec, FieldRange, StoreError, Write};
 
 /// The number of members in one query or one batch of writes.
@@ -79,7 +80,7 @@ impl<'a, H: AccountEnvironment> Operation<'a, H> {
         let public = public_names(host, &self.id.domain, nameless.map(|it| &it.address).collect()).await?;
         let mut writes = vec![];
         for Member { address, name } in members.iter().copied().filter(|it| !unknown.contains(&it.address)) {
-            let name = name.as_ref().or(public.get(address.as_str())).map(|it| clean_name(it));
+            let name = name.as_ref().or(public.get(address)).map(|it| clean_name(it));
             if known.get(address).is_none_or(|old| name.as_ref().is_some_and(|name| name != old)) {
                 let name = name.unwrap_or_default();
                 self.bytes.0 +=
@@ -157,8 +158,8 @@ async fn public_names(
     host: &impl AccountEnvironment,
     domain: &str,
     addresses: Vec<&BareJid>,
-) -> Result<BTreeMap<String, String>, StoreError> {
-    let name = |(address, entry): (String, BTreeMap<String, String>)| {
+) -> Result<BTreeMap<BareJid, String>, StoreError> {
+    let name = |(address, entry): (BareJid, BTreeMap<String, String>)| {
         let part = |name| entry.get(name).map_or("", String::as_str);
         (address, format!("{} {}", part("first"), part("last")))
     };
@@ -168,7 +169,7 @@ async fn public_names(
     }
     let mut entries = vec![];
     for (home, addresses) in by_home {
-        let select = DIRECTORY.table.name_set().with(Codec::JSON).get_many(domain, addresses);
+        let select = USER_SEARCH.get_many(domain, addresses);
         entries.extend(match home {
             None => select.read(host).await?,
             // A member whose home does not answer has no name.

@@ -9,6 +9,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{COUNTED_MAX, LIST_ENTRIES, LIST_STATE, LIST_TERMS, entries, names, stored_count};
 use crate::machine::Timestamp;
+use crate::profile::USER_SEARCH;
+use crate::room::{ROOM_OCCUPANTS, ROOMS};
 use crate::store::{Codec, FieldRange, Key, Query, Store, StoreError, Write, collection};
 
 /// A searchable list with more fields than this gets an index.
@@ -64,7 +66,7 @@ pub fn lists_of(domain: &str, conference: &str) -> impl Iterator<Item = Key> {
 }
 
 fn is_searchable(list: &Key) -> bool {
-    [DIRECTORY.name, ROOMS.name].contains(&list.collection)
+    [USER_SEARCH.name, ROOMS.name].contains(&list.collection)
 }
 
 async fn index_state(store: &impl Store, list: &Key) -> Result<Option<IndexState>, StoreError> {

@@ -11,7 +11,8 @@ use serde::{Deserialize, Serialize};
 use super::entries::{self, Entry, RANK, address_of, has_word, rank};
 use super::{LIST_ENTRIES, LIST_TERMS, ListQuery, index, names};
 use crate::machine::{Read, Timestamp};
-use crate::room::Listing;
+use crate::profile::USER_SEARCH;
+use crate::room::{Listing, ROOMS};
 use crate::store::{FieldRange, Key, Reply, Select, Store, StoreError};
 
 /// The number of candidates that a search checks at most.
@@ -129,7 +130,7 @@ impl Search {
 
     fn list(&self) -> Key {
         let is_of_users = matches!(self.filter, Filter::Users(_));
-        if is_of_users { DIRECTORY.key(&self.owner) } else { ROOMS.key(&self.owner) }
+        if is_of_users { USER_SEARCH.key(&self.owner) } else { ROOMS.key(&self.owner) }
     }
 
     fn rooms(&self) -> Option<&RoomFilter> {
@@ -151,7 +152,7 @@ impl Search {
                 .iter()
                 .all(|(name, start)| members.get(name).is_some_and(|it| has_word(it, start)));
         }
-        let Listing { public, name, description, .. } = Listing::from_json(&entry.json);
+        let Listing { public, name, description, .. } = entry.listing();
         public
             && self.rooms().is_none_or(|filter| {
                 let texts = [&name, &description, &entry.address].into_iter().zip(filter.places);

@@ -3,6 +3,7 @@
 
 use std::collections::VecDeque;
 
+use jid::BareJid;
 use serde::{Deserialize, Serialize};
 
 use super::affiliations::{Affiliation, Affiliations, Entry};
@@ -18,16 +19,37 @@ use crate::machine::{Env, Out, Timestamp};
 use crate::stanza::{Condition, Stanza, StanzaError};
 use crate::store::{Key, Page, Query, Reply, StoreError, Write, collection};
 
+crate::store::table! {
+    /// The configuration and the subject of a persistent room.
+    pub ROOM: Document<StoredRoom> = "room", Codec::JSON,
+    owner: Room, removal: Erase, moved: Yes, readers: None, damaged: Fail;
+    /// The affiliations with a room, including its bans.
+    pub AFFILIATIONS: Map<BareJid, Entry> = "affiliations", Codec::JSON,
+    owner: Room, removal: Erase, moved: Yes, readers: None, damaged: Fail;
+    /// The persistent rooms that list an account as a member or more. Rooms write it.
+    pub MEMBERSHIPS: Map<BareJid, ()> = "memberships", Codec::EMPTY,
+    owner: Account, removal: Keep, moved: Copied, readers: None, damaged: Skip;
+    /// The persistent or public rooms of a conference domain.
+    pub ROOMS: Map<BareJid, Listing> = "rooms", Codec::JSON,
+    owner: Domain, removal: Erase, moved: Yes, readers: All, damaged: Skip;
+    /// The number of occupants of each occupied open room.
+    pub ROOM_OCCUPANTS: Map<BareJid, crate::lists::Occupants> = "room-occupants", Codec::JSON,
+    owner: Domain, removal: Keep, moved: Yes, readers: All, damaged: Skip;
+    /// The state of a room with its occupants while it moves. The entries together are one JSON text.
+    pub MOVED_ROOM: Log<Vec<u8>> = "moved-room", Codec::BYTES,
+    owner: Room, removal: Keep, moved: Yes, readers: None, damaged: Fail
+}
+
 /// The number of requests that can wait for the store at a time. Further requests are refused with a request to try
 /// again later.
 const WAITING_MAX: usize = 64;
-/// Characters of a text in the directory.
+/// Characters of a text in the list of rooms.
 const LISTED_CHARS_MAX: usize = 300;
 
 /// The number of log entries that are read on loading, independent of the configuration.
 const LOADED_MAX: usize = 1_000;
 
-/// An entry in the directory of rooms ([`collection::ROOMS`]), stored as JSON. All persistent rooms and all public
+/// An entry in the list of rooms ([`collection::ROOMS`]), stored as JSON. All persistent rooms and all public
 /// temporary rooms have one.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -49,7 +71,7 @@ pub struct Listing {
 /// The document of a persistent room, as JSON.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
-struct Document {
+pub struct StoredRoom {
     config: Config,
     /// The message that set the subject, as XML.
     subject: Option<String>,
@@ -73,7 +95,7 @@ pub(super) struct PendingStoreRequests {
     stale: bool,
     /// The document is being written with a newer subject or newer invitations.
     refreshing: bool,
-    /// The directory still lists a temporary room that ended with its node.
+    /// The list of rooms still lists a temporary room that ended with its node.
     has_stale_listing: bool,
     /// The creator has too many persistent rooms, so this one does not become persistent by default.
     stays_temporary: bool,
@@ -82,7 +104,7 @@ pub(super) struct PendingStoreRequests {
 }
 
 impl Listing {
-    /// The directory entry of a room with this configuration. Long texts are shortened, because a search reads many entries.
+    /// The listing of a room with this configuration. Long texts are shortened, because a search reads many entries.
     pub(super) fn of(config: &Config) -> Self {
         let short = |text: &str| text.chars().take(LISTED_CHARS_MAX).collect();
         Self {
@@ -121,7 +143,7 @@ impl PendingStoreRequests {
 }
 
 /// The queries to the store before the first input.
-pub(super) fn queries(address: &jid::BareJid) -> Vec<Query> {
+pub(super) fn queries(address: &BareJid) -> Vec<Query> {
     let key = |collection| Key::new(collection, address.as_str());
     let page = Page { limit: LOADED_MAX, newest: true, ..Page::default() };
     vec![
@@ -129,7 +151,7 @@ pub(super) fn queries(address: &jid::BareJid) -> Vec<Query> {
         Query::Map(key(collection::AFFILIATIONS)),
         Query::Page(key(collection::HISTORY), page),
         Query::Map(key(collection::FEATURES)),
-        Query::Field(directory(address), address.to_string()),
+        Query::Field(room_list(address), address.to_string()),
     ]
 }
 
@@ -140,7 +162,7 @@ impl Room {
             matches!(replies.as_slice(), [Reply::Document(None), .., Reply::Document(Some(_))]);
         let mut replies = replies.into_iter();
         let Some(Reply::Document(Some(bytes))) = replies.next() else { return };
-        let Ok(document) = serde_json::from_slice::<Document>(&bytes) else {
+        let Ok(document) = serde_json::from_slice::<StoredRoom>(&bytes) else {
             tracing::error!("the stored configuration cannot be read: the room is closed");
             self.exists = true;
             self.config = Config { members_only: true, persistent: true, ..Config::default() };
@@ -296,7 +318,7 @@ impl Room {
             .as_ref()
             .map(|message| String::from_utf8_lossy(&message.to_xml()).into_owned());
         let subject_at = self.subject.at.map(|at| at.0);
-        let document = Document {
+        let document = StoredRoom {
             config: config.clone(),
             subject,
             subject_at,
@@ -317,7 +339,7 @@ impl Room {
     }
 
     /// The writes of one affiliation: to the list of the room and to the memberships of the user.
-    pub(super) fn entry_writes(&self, user: &jid::BareJid, entry: Option<&Entry>) -> [Write; 2] {
+    pub(super) fn entry_writes(&self, user: &BareJid, entry: Option<&Entry>) -> [Write; 2] {
         let key = Key::new(collection::AFFILIATIONS, self.address.as_str());
         let rooms = Key::new(collection::MEMBERSHIPS, user.as_str());
         [
@@ -372,17 +394,17 @@ impl Room {
         writes
     }
 
-    /// The write of the directory entry.
+    /// The write of the listing.
     pub(super) fn listing(&self, config: &Config) -> Write {
-        Write::SetField(directory(&self.address), self.address.to_string(), Listing::of(config).to_json())
+        Write::SetField(room_list(&self.address), self.address.to_string(), Listing::of(config).to_json())
     }
 
-    /// The write that removes the directory entry.
+    /// The write that removes the listing.
     pub(super) fn unlisting(&self) -> Write {
-        Write::RemoveField(directory(&self.address), self.address.to_string())
+        Write::RemoveField(room_list(&self.address), self.address.to_string())
     }
 
-    /// Adds a temporary room to the directory, or removes it: it is listed while it is public and open.
+    /// Adds a temporary room to the list of rooms, or removes it: it is listed while it is public and open.
     pub(super) fn relist(&mut self, was_listed: bool, out: &mut Out<Self>) {
         match (was_listed, self.is_listed()) {
             (_, true) => out.persist(vec![self.listing(&self.config)]),
@@ -391,12 +413,12 @@ impl Room {
         }
     }
 
-    /// Whether the directory lists this temporary room.
+    /// Whether the list of rooms lists this temporary room.
     pub(super) fn is_listed(&self) -> bool {
         self.exists && !self.locked && !self.config.persistent && self.config.public
     }
 
-    /// Removes a temporary room that ended with its node from the directory.
+    /// Removes a temporary room that ended with its node from the list of rooms.
     pub(super) fn unlist_lost_room(&mut self, out: &mut Out<Self>) {
         if std::mem::take(&mut self.writing.has_stale_listing) {
             out.persist(vec![self.unlisting()]);
@@ -404,16 +426,14 @@ impl Room {
     }
 }
 
-fn directory(address: &jid::BareJid) -> Key {
+fn room_list(address: &jid::BareJid) -> Key {
     Key::new(collection::ROOMS, address.domain().as_str())
 }
 
 fn affiliations(fields: Vec<(String, Vec<u8>)>) -> Affiliations {
     fields
         .into_iter()
-        .filter_map(|(user, json)| {
-            Some((jid::BareJid::stored(&user).ok()?, serde_json::from_slice(&json).ok()?))
-        })
+        .filter_map(|(user, json)| Some((BareJid::stored(&user).ok()?, serde_json::from_slice(&json).ok()?)))
         .collect()
 }
 

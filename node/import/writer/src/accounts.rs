@@ -1,0 +1,309 @@
+//! Accounts and their passwords.
+
+use jid::BareJid;
+use muster_actors::run_blocking;
+use muster_cluster::hash64;
+use muster_import::{Account, ScramHash};
+use muster_proto::accounts::{self, Change, records, stored};
+use muster_proto::options::HostKind;
+use muster_proto::sasl::{self, Credentials, External, Hash, Keys, Source};
+use muster_proto::store::{Query, Reply, Write};
+use serde::{Deserialize, Serialize};
+use tokio::try_join;
+
+use super::ledger::{self, CHANGED_ON_BOTH};
+use super::report::{Kind, Outcome};
+use super::target::patiently;
+use super::{Import, ImportError, Result};
+
+/// The field of the ledger with a [`Login`]. An account that has it came from an import.
+pub(super) const LOGIN: &str = "login";
+
+pub(super) const REMOVED_HERE: &str =
+    "It was removed on Muster after an earlier import, and does not come back.";
+pub(super) const EXISTS_HERE: &str = "Muster has an account of this name that no import created. It gets no data, contacts \
+    or rights of the old account. If both belong to one user, remove it with `muster user remove`, start and stop a node, \
+    and import again.";
+const BEING_REMOVED: &str =
+    "An earlier account of this name is being removed. Start and stop a node, and import again.";
+const TOO_MANY_ITERATIONS: &str =
+    "Its keys have more than a million iterations, so login attempts could overload a node.";
+const NO_PASSWORD: &str = "The source has no password for it, so probably it was deleted. If the old server used LDAP, \
+                           configure [domain.accounts] and import again.";
+
+/// The user who has a local name of the source after the import.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Successor {
+    /// The same user: the account is imported, or comes from the directory.
+    Same,
+    /// The name is free.
+    Nobody,
+    /// Muster has another account of this name.
+    Other,
+}
+
+impl Successor {
+    /// Why a name that does not keep its user gets no right.
+    pub fn reason(self) -> &'static str {
+        if self == Self::Other {
+            "Muster's account of this name is not the imported one, and must not inherit this."
+        } else {
+            "There is no such account. A later user of that name must not inherit this."
+        }
+    }
+}
+
+/// The login of an account as it was imported.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+struct Login {
+    /// A keyed digest of the password or the keys in the source.
+    source: u64,
+    /// A digest of the fingerprint of the stored keys.
+    stored: u64,
+    is_disabled: bool,
+}
+
+/// The keys as the source has them.
+fn keys_of(source: &muster_import::Credentials) -> Credentials {
+    let of = |hash| {
+        let found = source.scram.iter().find(|keys| keys.hash == hash)?.clone();
+        let muster_import::ScramKeys { salt, iterations, stored_key, server_key, .. } = found;
+        Some(Keys { salt, iterations, stored_key, server_key })
+    };
+    let (sha1, sha256, sha512) = (of(ScramHash::Sha1), of(ScramHash::Sha256), of(ScramHash::Sha512));
+    Credentials { sha1, sha256, sha512, ..Credentials::default() }
+}
+
+fn has_too_many_iterations(account: &Account) -> bool {
+    account
+        .credentials
+        .iter()
+        .flat_map(|source| &source.scram)
+        .any(|keys| keys.iterations > sasl::ITERATIONS_MAX)
+}
+
+/// The writes of a change that applies to the account as it is stored.
+fn writes_of(address: &BareJid, change: Change<'_>, before: Reply) -> Vec<Write> {
+    stored::writes(address, change, before).unwrap_or_default()
+}
+
+impl Import<'_> {
+    /// Imports an account with its contacts and its small data.
+    pub(super) async fn account(&self, mut account: Account) -> Result {
+        let address = match self.hosted(&account.address, HostKind::Users) {
+            Ok(address) if self.owner(&address).is_none() => address,
+            Ok(_) => {
+                let reason = "Another account of the source has the same address by RFC 7622.";
+                self.report.left_out(Kind::Account, 1, &account.address, reason);
+                return Ok(());
+            }
+            Err(reason) => {
+                self.report.left_out(Kind::Account, 1, &account.address, &reason);
+                return Ok(());
+            }
+        };
+        self.update_owner(&address, |_| {});
+        let (before, fields) = try_join!(
+            self.target.query(stored::look_up(&address)),
+            self.target.fields(Query::Map(ledger::key(address.as_str())))
+        )?;
+        let (current, login) = (stored::account(&before), ledger::read::<Login>(fields.get(LOGIN)));
+        let is_mirrored = current.as_ref().is_some_and(|current| current.external.is_some());
+        let is_external = is_mirrored || self.has_sources(address.domain().as_str());
+        let written = match (&current, login) {
+            _ if account.credentials.is_none() && !is_external => Err(NO_PASSWORD),
+            _ if has_too_many_iterations(&account) => Err(TOO_MANY_ITERATIONS),
+            (None, _) => self.create(&address, &account).await?,
+            (Some(current), Some(login)) => {
+                Ok(self.update(&address, &account, (current, before), login).await?)
+            }
+            (Some(current), None) if self.is_replacement(&address, current).await? => Err(REMOVED_HERE),
+            (Some(_), None) if is_mirrored && account.credentials.is_none() => Ok(self.adopt(&address)),
+            (Some(_), None) => Err(EXISTS_HERE),
+        };
+        let mut writes = match written {
+            Ok(writes) => writes,
+            Err(reason) => {
+                self.refuse(Kind::Account, &address, reason);
+                return Ok(());
+            }
+        };
+        let (units, profile) = self.account_units(&address, &mut account);
+        let profile =
+            (profile != (None, None)).then(|| self.spool.borrow_mut().push(&profile)).transpose()?;
+        let has_contacts = !account.roster.is_empty()
+            || !account.requests.is_empty()
+            || fields.contains_key(ledger::CONTACTS);
+        let contacts = has_contacts
+            .then(|| self.spool.borrow_mut().push(&(&account.roster, &account.requests)))
+            .transpose()?;
+        self.update_owner(&address, |owner| {
+            (owner.is_new, owner.profile, owner.contacts) = (current.is_none(), profile, contacts);
+            owner.has_open_nodes = profile.is_some() || fields.contains_key(ledger::NODES);
+            owner.has_open_offline = fields.contains_key(ledger::OFFLINE);
+        });
+        let section =
+            ledger::read(fields.get(ledger::DATA)).filter(|_| current.is_some()).unwrap_or_default();
+        let owner = (&address, address.as_str());
+        writes.extend(self.merge(owner, (ledger::DATA, section), units, current.is_none()).await?);
+        self.target.write(address.as_str(), writes);
+        Ok(())
+    }
+
+    /// Whether the source has a usable record of this account.
+    pub(super) fn is_in_source(&self, address: &BareJid) -> bool {
+        self.owner(address).is_some_and(|owner| owner.refusal != Some(NO_PASSWORD))
+    }
+
+    /// Finds out who has a local name. All accounts of the source must be known.
+    pub(super) async fn successor(&self, user: &BareJid) -> Result<Successor> {
+        let (refusal, domain) = (self.owner(user).map(|owner| owner.refusal), user.domain().as_str());
+        if refusal == Some(None) {
+            return Ok(Successor::Same);
+        }
+        let is_refused = self.is_in_source(user);
+        let Some(current) = stored::account(&self.target.query(stored::look_up(user)).await?) else {
+            return Ok(if !is_refused && self.has_sources(domain) {
+                Successor::Same
+            } else {
+                Successor::Nobody
+            });
+        };
+        // A domain without data in the source was another server for the old one, and may have been this one.
+        let is_foreign = !self.hosts.borrow().contains(domain);
+        let login = Query::Field(ledger::key(user.as_str()), LOGIN.to_owned());
+        let is_same = !is_refused
+            && (self.target.value(login).await?.is_some()
+                || (is_foreign || current.external.is_some())
+                    && !self.is_replacement(user, &current).await?);
+        Ok(if is_same { Successor::Same } else { Successor::Other })
+    }
+
+    /// Whether this account was created after the removal of an imported one.
+    async fn is_replacement(&self, address: &BareJid, current: &Credentials) -> Result<bool> {
+        Ok(self.listing(address).await?.is_some_and(|listing| current.generation >= Some(listing.at)))
+    }
+
+    /// The writes that create an account, or the reason against it.
+    async fn create(
+        &self,
+        address: &BareJid,
+        account: &Account,
+    ) -> Result<std::result::Result<Vec<Write>, &'static str>> {
+        let host = &self.target.host;
+        let (listing, is_being_removed, generation) = try_join!(
+            self.listing(address),
+            patiently(async || accounts::is_being_removed(host, address).await),
+            patiently(async || accounts::removed_at(host, address).await)
+        )?;
+        if listing.is_some_and(|listing| is_being_removed || generation >= Some(listing.at)) {
+            return Ok(Err(REMOVED_HERE));
+        }
+        if is_being_removed {
+            return Ok(Err(BEING_REMOVED));
+        }
+        let mut new =
+            Credentials { generation, disabled: account.is_disabled, ..self.keys(address, account).await };
+        if account.credentials.is_none() {
+            new.external = Some(External::new(Source::Ldap, ""));
+        }
+        self.adapt_rules(address, &new).await?;
+        let mut writes = vec![self.listing_write(address)];
+        if generation.is_some() {
+            writes.extend(records::erasure_writes(address));
+        }
+        writes.extend(writes_of(address, Change::Mirror(&new, None), Reply::Document(None)));
+        let (source, stored) = (self.digest(address, account), hash64(&new.fingerprint()));
+        writes.push(ledger::write(
+            address.as_str(),
+            LOGIN,
+            &Login { source, stored, is_disabled: new.disabled },
+        ));
+        self.report.count(Kind::Account, Outcome::New, 1);
+        Ok(Ok(writes))
+    }
+
+    /// The writes that give the data of a user to the account that a directory has made.
+    fn adopt(&self, address: &BareJid) -> Vec<Write> {
+        self.report.count(Kind::Account, Outcome::Changed, 1);
+        vec![self.listing_write(address), ledger::write(address.as_str(), LOGIN, &Login::default())]
+    }
+
+    /// The writes that apply a new password or state of the source. A password that was changed on Muster stays.
+    async fn update(
+        &self,
+        address: &BareJid,
+        account: &Account,
+        (current, before): (&Credentials, Reply),
+        old: Login,
+    ) -> Result<Vec<Write>> {
+        let (mut login, mut new) = (old, current.clone());
+        let source = self.digest(address, account);
+        if source != old.source && current.external.is_none() {
+            if self.has_password_of(current, account).await {
+                (login.source, login.stored) = (source, hash64(&current.fingerprint()));
+            } else if hash64(&current.fingerprint()) == old.stored {
+                let Credentials { sha1, sha256, sha512, .. } = self.keys(address, account).await;
+                new = Credentials { sha1, sha256, sha512, original: None, ..new };
+                (login.source, login.stored) = (source, hash64(&new.fingerprint()));
+                self.adapt_rules(address, &new).await?;
+            } else {
+                self.report.detail("password", address, CHANGED_ON_BOTH);
+            }
+        }
+        if account.is_disabled != old.is_disabled && current.external.is_none() {
+            (login.is_disabled, new.disabled) = (account.is_disabled, account.is_disabled);
+        }
+        let mut writes =
+            Vec::from_iter((login != old).then(|| ledger::write(address.as_str(), LOGIN, &login)));
+        if new != *current {
+            writes.extend(records::login_removals(address));
+            writes.extend(writes_of(address, Change::Mirror(&new, Some(current)), before));
+        }
+        self.report.count(
+            Kind::Account,
+            if new == *current { Outcome::Unchanged } else { Outcome::Changed },
+            1,
+        );
+        Ok(writes)
+    }
+
+    /// A keyed digest of the password or the keys in the source.
+    fn digest(&self, address: &BareJid, account: &Account) -> u64 {
+        let Some(source) = &account.credentials else { return 0 };
+        match &source.password {
+            Some(password) => {
+                hash64(&Hash::Sha256.hmac(&self.secret, format!("{address} {password}").as_bytes()))
+            }
+            None => hash64(&keys_of(source).fingerprint()),
+        }
+    }
+
+    /// Whether the stored keys belong to the password of the source.
+    async fn has_password_of(&self, current: &Credentials, account: &Account) -> bool {
+        let Some(source) = &account.credentials else { return true };
+        let Some(password) = source.password.clone() else {
+            let keys = keys_of(source);
+            return Hash::ALL
+                .into_iter()
+                .any(|hash| keys.keys(hash).is_some_and(|it| current.keys(hash) == Some(it)));
+        };
+        let (current, iterations) = (current.clone(), self.installation.iterations());
+        run_blocking(move || sasl::is_password(&password, Some(&current), iterations)).await
+    }
+
+    /// The keys of an account. Plain passwords are hashed on all cores.
+    async fn keys(&self, address: &BareJid, account: &Account) -> Credentials {
+        let Some(source) = &account.credentials else { return Credentials::default() };
+        let Some(password) = source.password.clone() else { return keys_of(source) };
+        let iterations = if self.settings.is_dry_run { 1 } else { self.installation.iterations() };
+        let derived = run_blocking(move || Credentials::derive(&password, rand::random(), iterations)).await;
+        derived.unwrap_or_else(|error| {
+            let reason =
+                format!("It cannot be used: {error}. `muster user reset-link` lets the user choose another.");
+            self.report.detail("password", address, &reason);
+            keys_of(source)
+        })
+    }
+}
