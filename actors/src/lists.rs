@@ -114,7 +114,9 @@ async fn apply_writes(store: &AccountProviders, due: &DueLists, schedule: &mut C
 
 #[cfg(test)]
 mod tests {
-    use muster_proto::store::collection;
+    use muster_proto::store::{Query, Reply, Write};
+
+    use crate::storage::Batch;
 
     use super::*;
     use crate::storage::{self, Config, Kind};
@@ -123,9 +125,9 @@ mod tests {
     async fn a_node_follows_its_own_writes() {
         let storage = storage::open(&Config { kind: Kind::Memory, ..Config::default() }).await.unwrap();
         let (store, due) = (AccountProviders::of_store(storage), DueLists::default());
-        let list = Key::new(collection::DIRECTORY, "x");
+        let list = muster_proto::profile::USER_SEARCH.key("x");
         let user = |number| Write::SetField(list.clone(), format!("u{number}@x"), br#"{"nick":"n"}"#.into());
-        let terms = async || store.query(Query::Count(Key::new(collection::LIST_TERMS, "x"))).await;
+        let terms = async || store.query(Query::Count(muster_proto::lists::LIST_TERMS.key("x"))).await;
         let follow = async || apply_writes(&store, &due, &mut CountSchedule::default()).await;
 
         store.write((0..1_001).map(user).collect()).await.unwrap();

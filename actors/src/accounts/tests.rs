@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use muster_proto::accounts::{Change, stored};
 use muster_proto::sasl::{self, Exchange, Mechanism, SaslContext, Step};
-use muster_proto::store::{Key, Query, Reply, collection};
+use muster_proto::store::{Key, Query, Reply, Store};
 use parking_lot::Mutex;
 
 use super::stored::StoredAccounts;
@@ -150,7 +150,7 @@ async fn changes_hold(providers: &AccountProviders) {
     ];
     for (number, (name, change, outcome)) in cases.into_iter().enumerate() {
         let outcome = if provider.is_read_only() { Err(AccountError::ReadOnly) } else { outcome };
-        let key = Key::new(collection::VCARD, number.to_string());
+        let key = Key::new("vcard", number.to_string());
         let related = vec![Write::Put(key.clone(), vec![1])];
         assert_eq!(providers.change(&jid(name), change, related).await, outcome, "case {number}");
         let is_written = providers.storage().query(Query::Document(key)).await != Ok(Reply::Document(None));
@@ -238,7 +238,7 @@ async fn changes_of_accounts_and_revoked_tokens_are_broadcast() {
     let hears = told.clone();
     providers.cache.on_change(move |account| hears.lock().push(account.to_owned()));
     create_and_read(&providers, "romeo").await;
-    for (collection, owner) in [(collection::ROSTER, "nurse@x"), (collection::TOKENS, "paris@x")] {
+    for (collection, owner) in [("roster", "nurse@x"), ("tokens", "paris@x")] {
         providers.write(vec![Write::RemoveField(Key::new(collection, owner), "a".into())]).await.unwrap();
     }
     providers.change(&jid("juliet"), Change::Remove, vec![]).await.unwrap();

@@ -5,31 +5,21 @@
 use jid::BareJid;
 
 use super::lock::Lock;
+use super::stored;
 use super::{AccountEnvironment, AccountError, Change, Outcome, Revocation, records, removal, retirement};
-use super::{stored, value};
 use crate::sasl::{Credentials, External, Source};
-use crate::store::{Key, Query, StoreError, Write, collection};
+use crate::store::{StoreError, Write};
 
 /// The number of attempts to change credentials that other operations change at the same time.
 const ATTEMPTS_MAX: usize = 8;
 /// An older version of an entry counts as a lagging replica for this many seconds. Then it counts as a restored backup.
 pub const LAG_SECONDS_MAX: u64 = 900;
-/// The field of [`state_key`] that exists while a mass removal waits for an administrator.
+/// The field of [`SYNC_STATE`] that exists while a mass removal waits for an administrator.
 pub const HOLD: &str = "hold";
-
-/// The key of the state of a domain's synchronisation.
-pub fn state_key(domain: &str) -> Key {
-    Key::new(collection::SYNC_STATE, domain)
-}
-
-/// The key of the accounts from a directory that have changed outside of the synchronisation.
-pub fn changes_key(domain: &str) -> Key {
-    Key::new(collection::SYNC_CHANGES, domain)
-}
 
 /// The write that makes the synchronisation read this account again, if the account is from a directory.
 pub fn change_notice(address: &BareJid, external: Option<&External>) -> Option<Write> {
-    let notice = || Write::SetField(changes_key(address.domain().as_str()), address.to_string(), vec![]);
+    let notice = || SYNC_CHANGES.set(address.domain().as_str(), address, &());
     external.filter(|external| external.source == Source::Ldap).map(|_| notice())
 }
 
@@ -47,11 +37,9 @@ pub async fn mirror(
     let known = read(host, address).await?.and_then(|found| found.external);
     if known.is_some_and(|known| {
         known.source == external.source && known.id != external.id && !known.is_unclaimed()
-    }) {
-        let hold = Query::Field(state_key(address.domain().as_str()), HOLD.to_owned());
-        if value(host, hold).await?.is_some() {
-            return Err(AccountError::Busy);
-        }
+    }) && SYNC_STATE.contains(address.domain().as_str(), HOLD).read(host).await?
+    {
+        return Err(AccountError::Busy);
     }
     let found = apply(host, address, external).await?;
     let is_same_user = found.external.as_ref().is_some_and(|stored| stored.id == external.id);
@@ -113,7 +101,7 @@ pub async fn read(
     host: &impl AccountEnvironment,
     address: &BareJid,
 ) -> Result<Option<Credentials>, StoreError> {
-    Ok(stored::account(&host.query(stored::look_up(address)).await?))
+    Ok(stored::account(address, &host.query(stored::look_up(address)).await?))
 }
 
 /// Whether no account has ever had this name. `address` has no account now.

@@ -5,7 +5,7 @@ use parking_lot::Mutex;
 use super::index::{self, ListWriter};
 use super::*;
 use crate::machine::{Read, Timestamp};
-use crate::room::Listing;
+use crate::room::{Listing, ROOM_OCCUPANTS, ROOMS};
 use crate::site::reads::SiteRead;
 use crate::store::Write;
 use crate::testing::MemoryStore;
@@ -14,12 +14,12 @@ use crate::testing::accounts::finish;
 const NOW: Timestamp = Timestamp(1_000);
 
 fn rooms() -> Key {
-    Key::new(collection::ROOMS, "c")
+    ROOMS.key("c")
 }
 
 fn room(address: &str, name: &str, public: bool) -> Write {
     let listing = Listing { name: name.to_owned(), public, ..Listing::default() };
-    Write::SetField(rooms(), address.to_owned(), listing.to_json())
+    ROOMS.set("c", &address.parse().unwrap(), &listing)
 }
 
 /// A store with rooms of which every fifth is hidden, every third is occupied, and every hundredth has a rare name.
@@ -31,11 +31,7 @@ fn store_with(numbers: impl Iterator<Item = usize>) -> MemoryStore {
         store.persist(&[room(&address, name, number % 5 != 0)]);
         if number % 3 == 0 {
             let json = serde_json::to_vec(&Occupants { occupants: 1 + number % 70, until: Timestamp(2_000) });
-            store.persist(&[Write::SetField(
-                Key::new(collection::ROOM_OCCUPANTS, "c"),
-                address,
-                json.unwrap(),
-            )]);
+            store.persist(&[Write::SetField(ROOM_OCCUPANTS.key("c"), address, json.unwrap())]);
         }
     }
     store
@@ -147,7 +143,7 @@ fn an_older_site_yields_the_same_rooms_from_its_whole_lists() {
 fn only_the_matching_users_cross_between_two_versions() {
     let (mut store, juliet) = (MemoryStore::default(), br#"{"last":"of Capulet"}"#.to_vec());
     let user =
-        |name: &str, json: Vec<u8>| Write::SetField(Key::new(collection::DIRECTORY, "x"), name.into(), json);
+        |name: &str, json: Vec<u8>| Write::SetField(crate::profile::USER_SEARCH.key("x"), name.into(), json);
     store.persist(&[user("captain@x", br#"{"first":"Captain"}"#.to_vec()), user("juliet@x", juliet.clone())]);
     let read = |SiteRead { words, .. }: SiteRead| {
         let sent = finish(older_sites::find_users(&store, "x", words));
@@ -161,7 +157,7 @@ fn only_the_matching_users_cross_between_two_versions() {
 }
 
 fn index_of(store: &MemoryStore) -> Vec<Write> {
-    let parts = [collection::LIST_TERMS, collection::LIST_ENTRIES];
+    let parts = [LIST_TERMS.name, LIST_ENTRIES.name];
     store.writes().into_iter().filter(|write| parts.contains(&write.key().collection)).collect()
 }
 
@@ -189,13 +185,11 @@ fn a_check_finds_the_changes_that_no_node_has_applied() {
 /// A store in which another node changes and indexes a room just before the first write.
 struct Overtaken(Mutex<(MemoryStore, Option<Write>)>);
 
-impl ListReader for Overtaken {
+impl Store for Overtaken {
     async fn query(&self, query: Query) -> Result<Reply, StoreError> {
         MemoryStore::query(&self.0.lock().0, &query)
     }
-}
 
-impl ListWriter for Overtaken {
     async fn write(&self, writes: Vec<Write>) -> Result<(), StoreError> {
         let (store, change) = &mut *self.0.lock();
         if let Some(change) = change.take() {
@@ -204,7 +198,9 @@ impl ListWriter for Overtaken {
         }
         store.write(&writes).map(drop)
     }
+}
 
+impl ListWriter for Overtaken {
     fn now(&self) -> Timestamp {
         NOW
     }
@@ -225,7 +221,7 @@ fn an_update_that_another_node_overtakes_leaves_a_correct_index() {
 
 #[test]
 fn a_long_list_has_the_number_of_its_last_count() {
-    let (mut store, list) = (MemoryStore::default(), Key::new(collection::ACCOUNTS, "x"));
+    let (mut store, list) = (MemoryStore::default(), crate::accounts::stored::ACCOUNTS.key("x"));
     let account = |number: u64| Write::SetField(list.clone(), number.to_string(), vec![]);
     store.persist(&Vec::from_iter((0..10_001).map(account)));
     store.check_list(&list, NOW).unwrap();

@@ -28,7 +28,9 @@ impl State for Generation {
 
 /// The change that gives a session its generation. `credentials` is the answer to [`crate::accounts::AccountQuery::Exists`].
 pub(super) fn generation(credentials: Reply) -> Option<FeatureChange> {
-    Some(FeatureChange::new::<Generation>(&records::credentials(credentials).ok()??.generation?))
+    Some(FeatureChange::new::<Generation>(
+        &crate::accounts::stored::CREDENTIALS.decode("", credentials).ok()??.generation?,
+    ))
 }
 
 impl Session {

@@ -7,10 +7,10 @@ use parking_lot::Mutex;
 
 use super::accounts::finish;
 use crate::accounts::stored;
-use crate::lists::ListReader;
+
 use crate::lists::index::{self, ListWriter};
 use crate::machine::{Read, Timestamp};
-use crate::store::{Collection, Key, Page, Query, Reply, Size, StoreError, Write};
+use crate::store::{Collection, Key, Page, Query, Reply, Size, Store, StoreError, Write};
 
 /// A store in memory.
 #[derive(Clone, Debug, Default)]
@@ -49,26 +49,33 @@ impl QueryCost {
     }
 }
 
-impl ListReader for MemoryStore {
+/// A store for searches.
+struct ReadOnly<'a>(&'a MemoryStore);
+
+impl Store for ReadOnly<'_> {
     async fn query(&self, query: Query) -> Result<Reply, StoreError> {
-        Self::query(self, &query)
+        self.0.query(&query)
+    }
+
+    async fn write(&self, _: Vec<Write>) -> Result<(), StoreError> {
+        panic!("a search writes nothing")
     }
 }
 
 /// A store for the maintenance of indexes, and the time.
 struct IndexedStore<'a>(Mutex<&'a mut MemoryStore>, Timestamp);
 
-impl ListReader for IndexedStore<'_> {
+impl Store for IndexedStore<'_> {
     async fn query(&self, query: Query) -> Result<Reply, StoreError> {
         MemoryStore::query(&self.0.lock(), &query)
+    }
+
+    async fn write(&self, writes: Vec<Write>) -> Result<(), StoreError> {
+        self.0.lock().write(&writes).map(drop)
     }
 }
 
 impl ListWriter for IndexedStore<'_> {
-    async fn write(&self, writes: Vec<Write>) -> Result<(), StoreError> {
-        self.0.lock().write(&writes).map(drop)
-    }
-
     fn now(&self) -> Timestamp {
         self.1
     }
@@ -93,7 +100,7 @@ impl MemoryStore {
         match read {
             Read::Store(query) => self.query(&query),
             Read::Accounts(query) => self.query(&stored::query(query)),
-            Read::List(query) => finish(query.answer(self)),
+            Read::List(query) => finish(query.answer(&ReadOnly(self))),
         }
     }
 

@@ -63,7 +63,9 @@ async fn the_mirror_admits_a_token_only_during_an_outage_of_its_source() {
     source.answer(Ok(None));
     assert!(matches!(host.admit(&user("juliet")).await, Err(BearerError::Invalid(_))));
 
-    host.write(vec![Write::SetField(mirror::state_key(DOMAIN), mirror::HOLD.into(), vec![1])]).await.unwrap();
+    host.write(vec![Write::SetField(mirror::SYNC_STATE.key(DOMAIN), mirror::HOLD.into(), vec![1])])
+        .await
+        .unwrap();
     source.answer(Ok(Some(External::new(Source::Ldap, "second"))));
     assert!(matches!(host.admit(&user("juliet")).await, Err(BearerError::Unavailable(_))));
 }
