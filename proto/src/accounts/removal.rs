@@ -9,7 +9,7 @@ use super::lock::Lock;
 use super::references::REFERENCES;
 use super::{
     AccountEnvironment, AccountError, Change, Message, Outcome, PAGE_SIZE, RETRY_DELAY, Revocation, files,
-    mirror, pubsub_upgrade, references,
+    mirror, references,
 };
 use super::{Operation, records, rights};
 use crate::groups;
@@ -193,8 +193,6 @@ pub(super) async fn complete(host: &impl AccountEnvironment, address: &BareJid, 
         false => host.operate(address, Operation::RevokeRights).await,
     };
     is_complete &= revoked.is_ok();
-    // Nodes in the earlier layout are in no index.
-    is_complete &= pubsub_upgrade::run(host, options.domains.configured()).await.is_ok();
     is_complete &= notify_holders(host, address, lock).await?;
     let removed_at = host.now();
     if is_complete && options.sites.is_enabled() {
@@ -315,7 +313,7 @@ async fn preparation_writes(
 ) -> Result<Vec<Write>, StoreError> {
     let mut writes = records::closing_writes(address);
     writes.extend(Revocation::default().invitation_writes(host, address).await?);
-    // Contacts wrote no references before version 5 of the records.
+    // Restored data can lack the references of contacts.
     let mut holders = vec![];
     for table in [ROSTER.table, REQUESTS.table, PERSISTENT_ROOMS.table] {
         holders.extend(table.name_set().all_names(address).read(host).await?);
