@@ -1,4 +1,4 @@
-//! Counts the memory of the entities that a node owns, for each domain that has `quota.memory_bytes_max`.
+//! Counts the memory and the waiting writes of the entities that a node owns, for each domain that has `quota.memory_bytes_max`.
 //!
 //! An entity is measured some time after a step, so a stanza pays for no measurement. Other domains are not measured.
 
@@ -10,10 +10,12 @@ use actix::{AsyncContext, Context};
 use jid::BareJid;
 use muster_cluster::map::HashMap;
 use muster_proto::session::{Input, SessionRequest};
+use muster_proto::write_queue::QueueState;
 use parking_lot::Mutex;
 
 use super::{EntityActor, EntityKind, State, input};
 use crate::context::NodeContext;
+use crate::storage::{Batch, Pending, Storage};
 
 /// The delay of a measurement. Each byte of the entity adds a microsecond, because a large entity takes long to measure.
 const DELAY: Duration = Duration::from_secs(1);
@@ -22,12 +24,33 @@ const ENTITY_BYTES: usize = 4 * 1024;
 /// The memory of a client's connection, in bytes.
 const CLIENT_BYTES: usize = 16 * 1024;
 
+/// The share of a domain in the store's queue of writes: an eighth of the default size, in bytes.
+const WRITE_BYTES_MAX: u64 = 8 << 20;
+/// Each waiting batch counts at least so many bytes, because the queue also limits their number.
+const BATCH_BYTES_MIN: u64 = 1024;
+
+/// The bytes of one domain at this node.
+#[derive(Default)]
+pub struct DomainBytes {
+    entities: AtomicU64,
+    writes: AtomicU64,
+}
+
+/// A batch that counts for its domain until it is dropped.
+struct WaitingBatch(Arc<DomainBytes>, u64);
+
+impl Drop for WaitingBatch {
+    fn drop(&mut self) {
+        self.0.writes.fetch_sub(self.1, Ordering::Relaxed);
+    }
+}
+
 /// The bytes of each domain at this node.
-pub type MemoryByDomain = Mutex<HashMap<String, Weak<AtomicU64>>>;
+pub type MemoryByDomain = Mutex<HashMap<String, Weak<DomainBytes>>>;
 
 /// The part of one entity in the bytes of its domain.
 pub(super) struct MemoryShare {
-    total: Arc<AtomicU64>,
+    total: Arc<DomainBytes>,
     bytes: u64,
     is_timer_set: bool,
 }
@@ -44,10 +67,26 @@ impl MemoryShare {
         Some(Box::new(Self { total, bytes: 0, is_timer_set: false }))
     }
 
+    /// Writes a batch, and counts it until the store answers.
+    pub(super) fn write(&self, storage: &dyn Storage, batch: Batch) -> Pending<()> {
+        let bytes = BATCH_BYTES_MIN.max(batch.bytes() as u64);
+        self.total.writes.fetch_add(bytes, Ordering::Relaxed);
+        storage.write(batch).holding(WaitingBatch(self.total.clone(), bytes))
+    }
+
+    /// The state of the domain's share in the queue of writes.
+    pub(super) fn queue_state(&self) -> QueueState {
+        match self.total.writes.load(Ordering::Relaxed) / WRITE_BYTES_MAX {
+            0 => QueueState::Normal,
+            1 => QueueState::Full,
+            _ => QueueState::Overfull,
+        }
+    }
+
     /// Returns the bytes of the domain before and after the change.
     fn set(&mut self, bytes: u64) -> (u64, u64) {
         let difference = bytes.wrapping_sub(std::mem::replace(&mut self.bytes, bytes));
-        let before = self.total.fetch_add(difference, Ordering::Relaxed);
+        let before = self.total.entities.fetch_add(difference, Ordering::Relaxed);
         (before, before.wrapping_add(difference))
     }
 }
@@ -92,7 +131,7 @@ impl<M: EntityKind> EntityActor<M> {
     /// Whether the domain has no memory left for this input. Stanzas may use twice the quota, so that existing sessions keep working.
     pub(super) fn lacks_memory_for(&self, input: &Input) -> bool {
         let Some(share) = &self.memory else { return false };
-        let total = share.total.load(Ordering::Relaxed);
+        let total = share.total.entities.load(Ordering::Relaxed);
         match input {
             Input::Login { request: SessionRequest::Bind { .. }, .. } => total > self.memory_bytes_max(),
             _ => input::stanza(input).is_some() && total / 2 > self.memory_bytes_max(),

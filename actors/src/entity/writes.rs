@@ -78,7 +78,11 @@ impl<M: EntityKind> EntityActor<M> {
         // The entity may move before this write is done. With the older epoch it cannot overwrite data of the new owner.
         let may_be_late = self.leaving.is_some() && self.context.storage.queue_state() != QueueState::Normal;
         let epoch = self.context.epoch().saturating_sub(may_be_late.into());
-        self.context.storage.write(Batch { retry, ..Batch::fenced(self.slot, epoch, writes) })
+        let batch = Batch { retry, ..Batch::fenced(self.slot, epoch, writes) };
+        match &self.memory {
+            Some(share) => share.write(&*self.context.storage, batch),
+            None => self.context.storage.write(batch),
+        }
     }
 
     /// Whether a handover waits for writes. It does not wait for a store that accepts none.
@@ -87,12 +91,13 @@ impl<M: EntityKind> EntityActor<M> {
             && self.context.storage.queue_state() == QueueState::Normal
     }
 
-    /// The worst state of the queues that an input would add to: that of this node, and that of the receiver's node.
+    /// The worst state of the queues that an input would add to: that of this node, the share of the domain in it, and that of the receiver's node.
     pub(super) fn queue_state(&self, input: &Input, is_of_client: bool) -> QueueState {
         if self.lacks_memory_for(input) {
             return QueueState::Overfull;
         }
         let own = self.context.storage.queue_state();
+        let own = self.memory.as_ref().map_or(own, |share| own.max(share.queue_state()));
         if self.writes.as_ref().is_some_and(|writes| writes.is_rejected)
             && (input::stanza(input).is_some() || matches!(input, Input::Order(Order::Log(_))))
         {

@@ -163,6 +163,12 @@ pub enum Retry {
 }
 
 impl Batch {
+    /// About how many bytes the batch keeps in memory while it waits.
+    pub fn bytes(&self) -> usize {
+        let held_bytes = if let Retry::UntilWritten { held_bytes } = self.retry { held_bytes } else { 0 };
+        64 + held_bytes + budget::bytes_of(&self.writes)
+    }
+
     /// Writes of the owner of a slot.
     pub fn fenced(slot: u16, epoch: u64, writes: Vec<Write>) -> Self {
         Self { fence: Some(FencingToken { slot, epoch }), writes, retry: Retry::UntilTimeout }

@@ -94,6 +94,19 @@ impl<T> Pending<T> {
         (move |result| answer.send(result), pending)
     }
 
+    /// Keeps a value until the answer arrives.
+    pub fn holding(self, value: impl Send + 'static) -> Self
+    where
+        T: Send + 'static,
+    {
+        let (answer, pending) = Self::channel();
+        self.then(move |result| {
+            drop(value);
+            answer.send(result)
+        });
+        pending
+    }
+
     /// Calls the observer when the answer is consumed.
     pub(super) fn observed(mut self, since: Instant, watch: Observer<T>) -> Self {
         self.observer = Some((since, watch));

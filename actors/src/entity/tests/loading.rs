@@ -33,11 +33,15 @@ const ROMEO: &str = "romeo@capulet.lit";
 const JULIET: &str = "juliet@capulet.lit";
 const PRESENCE: &str = "<presence from='romeo@capulet.lit/orchard' to='juliet@capulet.lit'/>";
 
+type HeldAnswer = Box<dyn FnOnce(Result<(), muster_proto::store::StoreError>) + Send>;
+
 /// A backend that counts its requests.
 #[derive(Default)]
 struct CountingStore {
     memory: Memory,
     requests: AtomicUsize,
+    /// While this exists, it keeps the answers to writes.
+    held: Mutex<Option<Vec<HeldAnswer>>>,
 }
 
 impl CountingStore {
@@ -84,7 +88,11 @@ impl Storage for CountingStore {
 
 impl Backend for CountingStore {
     fn write_once(&self, batch_id: BatchId, batch: Arc<Batch>) -> Pending<()> {
-        self.count().write_once(batch_id, batch)
+        let written = self.count().write_once(batch_id, batch);
+        let Some(held) = &mut *self.held.lock() else { return written };
+        let (answer, pending) = Pending::later();
+        held.push(Box::new(answer));
+        pending
     }
 }
 
@@ -285,5 +293,30 @@ fn presence_waits_for_an_account_that_is_handed_over() {
         let report = HandoverReport { from: 8, is_requested: false };
         node.context.handovers.moved(&node.context, Role::Sessions, report, &[slot]);
         node.until_presence_arrives().await;
+    });
+}
+
+#[test]
+fn a_hosted_domain_fills_only_its_share_of_the_queue_of_writes() {
+    actix::System::new().block_on(async {
+        let Node { context, store, .. } = Node::start().await;
+        context
+            .options
+            .domains
+            .update("capulet.lit", |domain| domain.quota = domain.quota.with_hosted_defaults());
+        let mut romeo = client(&context).await;
+        let share = crate::entity::memory::MemoryShare::new(&context, &JULIET.parse().unwrap()).unwrap();
+        *store.held.lock() = Some(vec![]);
+        let large = Write::Put(Key::new("vcard", JULIET), vec![0; 8 << 20]);
+        let written = share.write(&*context.storage, Batch::unfenced(vec![large]));
+        let message = b"<message type='chat' to='romeo@capulet.lit/orchard'><body>Hi</body></message>";
+        romeo.write_all(message).await.unwrap();
+        assert!(hears(&mut romeo, "</message>").await.contains("resource-constraint"));
+        assert_eq!(context.storage.queue_state(), Default::default(), "other domains can still write");
+        let held = store.held.lock().take();
+        held.into_iter().flatten().for_each(|answer| answer(Ok(())));
+        written.await.unwrap();
+        romeo.write_all(message).await.unwrap();
+        assert!(!hears(&mut romeo, "</message>").await.contains("resource-constraint"));
     });
 }

@@ -1,4 +1,4 @@
-//! Retries writes while the store is unavailable, within the limit of their [`Retry`]. A write succeeds only when the store has
+//! Retries writes while the store is unavailable, within the limit of their [`super::Retry`]. A write succeeds only when the store has
 //! confirmed it.
 //!
 //! Each slot has one batch in progress at a time, so a failed batch is repeated before later ones. Batches that wait
@@ -21,7 +21,7 @@ use muster_store::{Query, QueueState, Reply, StoreError};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
-use super::{Backend, Batch, Pending, Retry, StartError, Storage, budget, query_each};
+use super::{Backend, Batch, Pending, StartError, Storage, query_each};
 use queue::{Queue, SentRequest};
 pub(super) use report::describe;
 
@@ -237,13 +237,4 @@ fn run_timer(shared: &Weak<Shared>) {
         let Some(shared) = shared.upgrade() else { return };
         pause = if shared.tick() { TICK_INTERVALS.0 } else { TICK_INTERVALS.1 };
     }
-}
-
-/// About how many bytes a batch keeps in memory.
-fn bytes_of_batch(batch: &Batch) -> usize {
-    let held_bytes = match batch.retry {
-        Retry::UntilTimeout => 0,
-        Retry::UntilWritten { held_bytes } => held_bytes,
-    };
-    64 + held_bytes + budget::bytes_of(&batch.writes)
 }

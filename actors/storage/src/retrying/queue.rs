@@ -10,7 +10,6 @@ use tokio::time::Instant;
 
 use super::super::pending::AnswerSender;
 use super::super::{Backend, Batch, BatchId, Pending, Retry, budget, slots};
-use super::bytes_of_batch;
 use super::delay::Delay;
 use super::report::OutageReporter;
 
@@ -180,7 +179,7 @@ impl Queue {
         answer: AnswerSender<()>,
         now: Instant,
     ) -> Result<(), StoreError> {
-        let (slots, bytes) = (slots::of_batch(&batch), bytes_of_batch(&batch));
+        let (slots, bytes) = (slots::of_batch(&batch), batch.bytes());
         if slots.is_empty() {
             answer.send(Ok(()));
             return Ok(());
