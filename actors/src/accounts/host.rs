@@ -20,8 +20,8 @@ use serde_json::Value;
 use tokio::sync::{mpsc, oneshot};
 
 use super::AccountProviders;
-use crate::admin_rpc::until_safe;
 use crate::context::{NodeContext, now};
+use crate::entity_requests::until_safe;
 use crate::replication::completion::DeliveryContext;
 use crate::storage::Storage;
 use crate::system::System;
@@ -192,7 +192,7 @@ impl AccountEnvironment for AccountService {
         }
         changed.await?;
         if let (true, Process::Node(context)) = (is_removal, &self.process) {
-            context.erase_logins(address);
+            context.diagnostics.erase_logins(address);
         }
         Ok(())
     }

@@ -2,19 +2,18 @@
 //!
 //! An entity is measured some time after a step, so a stanza pays for no measurement. Other domains are not measured.
 
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use actix::{AsyncContext, Context};
 use jid::BareJid;
-use muster_cluster::map::HashMap;
 use muster_proto::session::{Input, SessionRequest};
 use muster_proto::write_queue::QueueState;
-use parking_lot::Mutex;
 
 use super::{EntityActor, EntityKind, State, input};
 use crate::context::NodeContext;
+use crate::overload::DomainBytes;
 use crate::storage::{Batch, Pending, Storage};
 
 /// The delay of a measurement. Each byte of the entity adds a microsecond, because a large entity takes long to measure.
@@ -29,13 +28,6 @@ const WRITE_BYTES_MAX: u64 = 8 << 20;
 /// Each waiting batch counts at least so many bytes, because the queue also limits their number.
 const BATCH_BYTES_MIN: u64 = 1024;
 
-/// The bytes of one domain at this node.
-#[derive(Default)]
-pub struct DomainBytes {
-    entities: AtomicU64,
-    writes: AtomicU64,
-}
-
 /// A batch that counts for its domain until it is dropped.
 struct WaitingBatch(Arc<DomainBytes>, u64);
 
@@ -44,9 +36,6 @@ impl Drop for WaitingBatch {
         self.0.writes.fetch_sub(self.1, Ordering::Relaxed);
     }
 }
-
-/// The bytes of each domain at this node.
-pub type MemoryByDomain = Mutex<HashMap<String, Weak<DomainBytes>>>;
 
 /// The part of one entity in the bytes of its domain.
 pub(super) struct MemoryShare {
@@ -60,10 +49,7 @@ impl MemoryShare {
     pub(super) fn new(context: &NodeContext, address: &BareJid) -> Option<Box<Self>> {
         let (domain, _) = context.options.domains.find(address.domain().as_str())?;
         domain.quota.memory_bytes_max?;
-        let mut all = context.memory_by_domain.lock();
-        let entry = all.entry(domain.name.clone()).or_default();
-        let total = entry.upgrade().unwrap_or_default();
-        *entry = Arc::downgrade(&total);
+        let total = context.overload.memory_of(&domain.name);
         Some(Box::new(Self { total, bytes: 0, is_timer_set: false }))
     }
 

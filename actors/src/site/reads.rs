@@ -8,14 +8,13 @@ use futures_util::future::{LocalBoxFuture, join, join_all};
 use muster_proto::machine::Read;
 use muster_proto::site::SiteId;
 use muster_proto::site::reads::{Gathered, ReplyPart};
-use muster_proto::site::trust::Senders;
 use muster_proto::store::{Reply, StoreError};
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
 use super::SiteError;
-use super::requests::SiteRequest;
 use crate::context::NodeContext;
+use crate::requests::{Request, SiteSenders};
 use crate::system::System;
 
 /// A list waits this long for another site. A site whose link is down causes no delay.
@@ -32,13 +31,11 @@ pub(super) struct ReadStore {
     after: Option<String>,
 }
 
-impl SiteRequest for ReadStore {
+impl Request for ReadStore {
     const NAME: &'static str = "read";
+    const SENDERS: SiteSenders<Self> = Some(|request| request.read.senders());
+    type State = NodeContext;
     type Response = ReplyPart;
-
-    fn senders(&self) -> Senders<'_> {
-        self.read.senders()
-    }
 
     async fn answer(self, context: Arc<NodeContext>, _: SiteId) -> Result<ReplyPart, String> {
         let refusal = || "This data is not available to other sites.".to_owned();

@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 use muster_store::{Key, Write, collection};
 
 use super::super::contract::{self, StoreUnderTest, all, document, log};
-use super::super::{BatchId, CommitDelay, Memory, slots};
+use super::super::{BatchId, CommitDelay, Memory, Retry, slots};
 use super::*;
 
 /// A store that can be told to fail.
