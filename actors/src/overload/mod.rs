@@ -72,7 +72,7 @@ impl Overload {
     }
 
     /// The counter of the bytes that the entities of a domain use at this node.
-    pub(crate) fn memory_of(&self, domain: &str) -> Arc<AtomicU64> {
+    pub(crate) fn memory_of(&self, domain: &str) -> Arc<DomainBytes> {
         let mut all = self.memory_by_domain.lock();
         let entry = all.entry(domain.to_owned()).or_default();
         let total = entry.upgrade().unwrap_or_default();
