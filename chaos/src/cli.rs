@@ -7,8 +7,8 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 use clap::{Args, Parser, Subcommand};
+use muster_testbed::Store;
 
-use crate::testbed::Store;
 use crate::trial::{self, Plan, TrialPaths};
 use crate::{faults, invariants, self_test, traffic, verdict};
 
@@ -28,7 +28,7 @@ enum Command {
     Replay(Replay),
     /// Check that each server that is broken on purpose is caught. The server must have the build feature `sabotage`
     Prove(Prove),
-    /// Put load on a cluster that another program starts and breaks, and check all invariants. `make test-deployment` uses it
+    /// Put load on a cluster that another program starts and breaks, and check all invariants. `make test-long T=deployment` uses it
     Attach(Attach),
     /// List all faults, loads and invariants
     List,

@@ -9,9 +9,9 @@ use serde::{Deserialize, Serialize};
 use super::records;
 use super::{AccountEnvironment, AccountError, Change, Message, Outcome, PAGE_SIZE};
 use crate::invitations::{INVITATIONS, ISSUED_INVITATIONS, Invitation, Token};
-use crate::machine::Timestamp;
+use crate::machine::{Order, Timestamp};
 use crate::sasl::{Credentials, tokens};
-use crate::session::{Order, Resource};
+use crate::session::Resource;
 use crate::store::{Codec, StoreError, Write, table};
 
 table! {

@@ -14,12 +14,11 @@ use super::{
 use super::{Operation, records, rights};
 use crate::groups;
 use crate::hooks::FEATURES;
-use crate::machine::Timestamp;
+use crate::machine::{Order, Timestamp};
 use crate::options::HostKind;
 use crate::pubsub::{PUBSUB_MEMBERSHIPS, PUBSUB_USAGE};
 use crate::room::{MEMBERSHIPS, PERSISTENT_ROOMS};
 use crate::sasl::{Credentials, Hash};
-use crate::session::Order;
 use crate::session::roster::{REQUESTS, ROSTER};
 use crate::site::Location;
 use crate::site::homes::HomeState;
