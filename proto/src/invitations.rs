@@ -14,8 +14,17 @@ use serde::{Deserialize, Serialize};
 use crate::machine::Timestamp;
 use crate::options::Domain;
 use crate::sasl::Hash;
-use crate::store::{Key, Write, collection};
+use crate::store::{Key, Write, collection, table};
 use crate::uri;
+
+table! {
+    /// The invitations of an account or a domain, by the digest of their token.
+    pub INVITATIONS: Map<str, Invitation> = "invitations", Codec::JSON,
+    owner: Account, removal: Erase, moved: Yes, readers: None, damaged: Skip;
+    /// The invitations that an administrator has made for other owners. Each field is the owner, a slash and the digest.
+    pub ISSUED_INVITATIONS: Map<str, Invitation> = "issued-invitations", Codec::JSON,
+    owner: Account, removal: Keep, moved: No, readers: None, damaged: Skip;
+}
 
 /// Milliseconds for which an invitation can be used.
 pub const LIFETIME: u64 = 7 * 24 * 60 * 60 * 1_000;

@@ -13,6 +13,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::machine::Timestamp;
 use crate::stanza::Stanza;
+use crate::store::table;
+
+table! {
+    /// The settings that administrators have changed at run time (XEP-0133). Each field has JSON of its own type.
+    pub SETTINGS: Map<str, String> = "settings", Codec::TEXT,
+    owner: Domain, removal: Keep, moved: No, readers: All, damaged: Fail;
+}
 
 /// Addresses in one list.
 pub const LIST_MAX: usize = 1_000;

@@ -8,7 +8,16 @@ use super::lock::Lock;
 use super::stored;
 use super::{AccountEnvironment, AccountError, Change, Outcome, Revocation, records, removal, retirement};
 use crate::sasl::{Credentials, External, Source};
-use crate::store::{StoreError, Write};
+use crate::store::{StoreError, Write, table};
+
+table! {
+    /// The state of a domain's synchronisation, and requests of administrators. Each field has JSON of its own type.
+    pub SYNC_STATE: Map<str, Vec<u8>> = "sync-state", Codec::BYTES,
+    owner: Domain, removal: Keep, moved: No, readers: None, damaged: Skip;
+    /// The accounts from a directory that have changed outside of the synchronisation.
+    pub SYNC_CHANGES: Map<BareJid, ()> = "sync-changes", Codec::EMPTY,
+    owner: Domain, removal: Keep, moved: No, readers: None, damaged: Skip;
+}
 
 /// The number of attempts to change credentials that other operations change at the same time.
 const ATTEMPTS_MAX: usize = 8;

@@ -17,7 +17,7 @@ pub(super) async fn configure(
     field: &str,
     json: Option<String>,
 ) -> Outcome {
-    let write = SETTINGS.with(Codec::TEXT).set_or_remove(domain, field, json.as_ref());
+    let write = SETTINGS.set_or_remove(domain, field, json.as_ref());
     host.write(vec![write]).await?;
     let changed = NodeBroadcast::Changed(domain.into(), field.into(), json.map(Into::into));
     host.deliver(vec![Message::Broadcast(changed)]).await.then_some(()).ok_or(AccountError::Unconfirmed)
