@@ -91,7 +91,7 @@ pub trait Storage: Send + Sync + 'static {
 }
 
 /// Its writes are not fenced.
-impl muster_store::Store for dyn Storage {
+impl muster_store::Store for dyn Storage + '_ {
     fn query(&self, query: Query) -> impl Future<Output = Result<Reply, StoreError>> {
         Storage::query(self, query)
     }
