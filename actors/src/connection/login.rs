@@ -7,7 +7,7 @@ use actix::{ActorFutureExt, AsyncContext, Context, SpawnHandle, WrapFuture};
 use jid::BareJid;
 use muster_proto::machine::SessionRequest;
 use muster_proto::sasl::{Credentials, External, Failure, PasswordCheck, Refusal, tokens};
-use muster_proto::store::{Query, Reply, StoreError};
+use muster_proto::store::StoreError;
 use muster_proto::stream::{Input, Profile, StreamCondition, StreamError};
 
 use super::{Socket, State};
@@ -155,13 +155,13 @@ impl Socket {
         };
         let (providers, address) = (self.context.providers.clone(), account.clone());
         let token = outdated.and_then(|login| login.token.clone());
-        let token = token
-            .map(|client| self.context.storage.query(Query::Field(tokens::key(account.as_str()), client)));
+        let token =
+            token.map(|client| self.context.storage.query(tokens::TOKENS.contains(account, &client).query));
         let device = self.stream.device_password().map(str::to_owned);
         let is_valid = async move {
             let stored = providers.scram_keys(&address).await?;
             let is_revoked = match token {
-                Some(token) => token.await? == Reply::Document(None),
+                Some(token) => token.await?.document().is_none(),
                 None => false,
             };
             let has_device =

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
 use jid::BareJid;
 use muster_proto::machine::Timestamp;
-use muster_proto::sasl::tokens::{self, ClientTokens};
-use muster_proto::store::{Query, Reply, StoreError};
+use muster_proto::sasl::tokens::{self, ClientTokens, TOKENS};
+use muster_proto::store::{Select, Store, StoreError};
 use muster_proto::stream::Input;
 use muster_proto::write_queue::QueueState;
 
@@ -18,9 +18,10 @@ impl Socket {
     /// Reads the tokens of a client that logs in with one.
     pub(super) fn find_tokens(&mut self, account: &BareJid, client: String, ctx: &mut Context<Self>) {
         self.note_token(Some(client.clone()));
-        let found = self.context.storage.query(Query::Field(tokens::key(account.as_str()), client));
+        let Select { query, decode } = TOKENS.get(account, &client);
+        let found = self.context.storage.query(query);
         ctx.spawn(found.into_actor(self).map(|found, socket, ctx| {
-            socket.feed(Input::Tokens(found.and_then(read)), ctx);
+            socket.feed(Input::Tokens(found.and_then(decode)), ctx);
             socket.wake();
         }));
     }
@@ -44,11 +45,6 @@ impl Socket {
     }
 }
 
-fn read(reply: Reply) -> Result<Option<ClientTokens>, StoreError> {
-    let Reply::Document(Some(json)) = reply else { return Ok(None) };
-    serde_json::from_slice(&json).map(Some).map_err(|error| StoreError::Failed(error.to_string()))
-}
-
 async fn save(
     providers: Arc<AccountProviders>,
     account: BareJid,
@@ -62,10 +58,7 @@ async fn save(
     if tokens.is_some() && storage.queue_state() != QueueState::Normal {
         return Err(StoreError::Unavailable("it accepts no writes".to_owned()));
     }
-    let stored = match storage.query(Query::Map(tokens::key(account.as_str()))).await? {
-        Reply::Map(stored) => stored,
-        _ => vec![],
-    };
+    let stored = TOKENS.all(&account).read(&*providers).await?;
     if tokens.is_none() && sabotage::is_on(sabotage::TOKENS_STAY) {
         return Ok(());
     }

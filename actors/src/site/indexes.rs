@@ -13,7 +13,7 @@ use muster_proto::accounts::{self, AccountQuery, references};
 use muster_proto::machine::{Read, Timestamp};
 use muster_proto::site::trust::Senders;
 use muster_proto::site::{Partition, SiteId};
-use muster_proto::store::{Key, Reply, StoreError, Write, collection};
+use muster_proto::store::{Key, Reply, Store, StoreError, Write, collection};
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
