@@ -11,6 +11,12 @@ use crate::registries::Registries;
 use crate::sasl::{Hash, Keys};
 use crate::store::{Key, Query, Reply, Write, collection};
 
+crate::store::table! {
+    /// Digests of what an import has written for an address. Each field is a section with its own type of JSON.
+    pub IMPORTED: Map<str, Vec<u8>> = "imported", Codec::BYTES,
+    owner: Address, removal: Erase, moved: Yes, readers: None, damaged: Fail;
+}
+
 /// The name of the field among the settings of a domain.
 const FIELD: &str = "imported";
 /// The field of [`collection::IMPORTED`] that names contacts or members. A destroyed room keeps only its other fields.

@@ -17,6 +17,12 @@ use crate::sasl::Hash;
 use crate::store::{Key, Write, collection, table};
 use crate::uri;
 
+crate::store::table! {
+    /// The addresses of a domain that invitations have reserved.
+    pub RESERVATIONS: Map<BareJid, Reservation> = "reservations", Codec::JSON,
+    owner: Domain, removal: Keep, moved: No, readers: None, damaged: Fail;
+}
+
 table! {
     /// The invitations of an account or a domain, by the digest of their token.
     pub INVITATIONS: Map<str, Invitation> = "invitations", Codec::JSON,

@@ -8,6 +8,15 @@ use super::{Partition, SiteId};
 use crate::machine::{Arrival, Effect, Machine};
 use crate::store::{Collection, Key, Query, Reply, Write, collection};
 
+crate::store::table! {
+    /// The last entry that an account has stored only among its waiting messages, for each site and partition.
+    pub SITE_RECEIVED: Map<str, Cursor> = "site-received", Codec::JSON,
+    owner: Account, removal: Erase, moved: No, readers: None, damaged: Skip;
+    /// The same for the archive of an account or a room. It is in the store of the archives.
+    pub SITE_ARCHIVED: Map<str, Cursor> = "site-archived", Codec::JSON,
+    owner: Address, removal: Erase, moved: No, readers: None, damaged: Skip;
+}
+
 fn field(site: SiteId, partition: Partition) -> String {
     format!("{}-{}", site.0, partition.0)
 }
