@@ -5,14 +5,14 @@ use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
 use futures_util::future::join;
-use muster_proto::lists::ListReader;
+
 use muster_proto::lists::index::{self, ListWriter};
 use muster_proto::machine::Timestamp;
-use muster_proto::store::{Key, Query, Reply, StoreError, Write};
+use muster_proto::store::Key;
 use tokio::time::{Instant, sleep};
 
 use crate::accounts::AccountProviders;
-use crate::storage::Batch;
+
 use crate::system::System;
 
 /// The time in which writes are collected for one update.
@@ -29,17 +29,7 @@ const FIELDS_PER_SECOND: u64 = 20_000;
 /// The lists that need a check.
 type DueLists = RefCell<HashSet<Key>>;
 
-impl ListReader for AccountProviders {
-    fn query(&self, query: Query) -> impl Future<Output = Result<Reply, StoreError>> + Send {
-        self.storage().query(query)
-    }
-}
-
 impl ListWriter for AccountProviders {
-    async fn write(&self, writes: Vec<Write>) -> Result<(), StoreError> {
-        self.storage().write(Batch::unfenced(writes)).await
-    }
-
     fn now(&self) -> Timestamp {
         crate::now()
     }
@@ -124,7 +114,9 @@ async fn apply_writes(store: &AccountProviders, due: &DueLists, schedule: &mut C
 
 #[cfg(test)]
 mod tests {
-    use muster_proto::store::collection;
+    use muster_proto::store::{Query, Reply, Write};
+
+    use crate::storage::Batch;
 
     use super::*;
     use crate::storage::{self, Config, Kind};
@@ -133,9 +125,9 @@ mod tests {
     async fn a_node_follows_its_own_writes() {
         let storage = storage::open(&Config { kind: Kind::Memory, ..Config::default() }).await.unwrap();
         let (store, due) = (AccountProviders::of_store(storage), DueLists::default());
-        let list = Key::new(collection::DIRECTORY, "x");
+        let list = muster_proto::profile::USER_SEARCH.key("x");
         let user = |number| Write::SetField(list.clone(), format!("u{number}@x"), br#"{"nick":"n"}"#.into());
-        let terms = async || store.query(Query::Count(Key::new(collection::LIST_TERMS, "x"))).await;
+        let terms = async || store.query(Query::Count(muster_proto::lists::LIST_TERMS.key("x"))).await;
         let follow = async || apply_writes(&store, &due, &mut CountSchedule::default()).await;
 
         store.write((0..1_001).map(user).collect()).await.unwrap();

@@ -40,7 +40,7 @@ impl Stored {
     ///
     /// # Errors
     /// The store failed, or the state of a feature is damaged.
-    pub async fn read(store: &impl Store, account: &BareJid) -> Result<Self, StoreError> {
+    pub async fn read(store: &(impl Store + ?Sized), account: &BareJid) -> Result<Self, StoreError> {
         Ok(Self {
             account: account.clone(),
             roster: ROSTER.all(account).read(store).await?,

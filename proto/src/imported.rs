@@ -7,9 +7,15 @@ use std::collections::BTreeSet;
 use jid::{BareJid, Jid};
 use serde::{Deserialize, Serialize};
 
-use crate::options::Options;
+use crate::registries::Registries;
 use crate::sasl::{Hash, Keys};
 use crate::store::{Key, Query, Reply, Write, collection};
+
+crate::store::table! {
+    /// Digests of what an import has written for an address. Each field is a section with its own type of JSON.
+    pub IMPORTED: Map<str, Vec<u8>> = "imported", Codec::BYTES,
+    owner: Address, removal: Erase, moved: Yes, readers: None, damaged: Fail;
+}
 
 /// The name of the field among the settings of a domain.
 const FIELD: &str = "imported";
@@ -99,7 +105,7 @@ impl Imported {
     }
 }
 
-impl Options {
+impl Registries {
     /// The address of an account or a room in the spelling of its domain, if that differs. ASCII names cost no lookup.
     pub(crate) fn respelled(&self, address: &Jid) -> Option<Jid> {
         address.node().filter(|name| !name.as_str().is_ascii())?;

@@ -17,7 +17,9 @@ const MECHANISMS: &[(&str, &[&str], &str)] = &[
     ),
     ("NodeMessage::Request(", &["actors/src/transport/"], "`Requests::ask`"),
     // Steps.
-
+    ("&mut Out<", &["actors/src/entity/"], "`Step`"),
+    ("&Env<'_>, step:", &[], "`Step`, which contains the environment"),
+    ("Effect::Ask(Box", &["proto/src/machine/ask.rs"], "`Step::ask`"),
     // Small tools.
     ("ureq::", &["node/src/runtime/http_client/"], "`runtime::http_client`"),
     ("HttpServer::new", &["node/src/http/server.rs"], "`http::server`"),
@@ -60,4 +62,12 @@ fn each_job_has_one_mechanism() {
         faults.extend(others.map(|(name, _)| format!("{name}: {word}: use {mechanism}")));
     }
     assert_none(faults);
+}
+
+#[test]
+fn the_interface_of_machines_names_no_machine() {
+    let (_, text) = sources().into_iter().find(|(name, _)| name == "proto/src/machine.rs").unwrap();
+    let named =
+        ["session::", "room::", "site::", "accounts::"].into_iter().filter(|path| text.contains(path));
+    assert_none(named.map(|path| format!("proto/src/machine.rs names {path}")).collect::<Vec<_>>());
 }

@@ -4,6 +4,7 @@
 
 mod core_names;
 mod mechanisms;
+mod test_kit;
 
 use std::path::{Path, PathBuf};
 
@@ -200,7 +201,7 @@ const ARROWS: &[(&str, &[&str], &[&str])] = &[
     ("node/dev", &[], &["actix", "actix-rt"]),
     ("node/directory/ldap", &[], &["actix", "actix-rt", "minidom"]),
     ("node/directory/sync", &["muster-proto", "muster-features", "muster-ldap"], IO),
-    ("tests", &["muster", "muster-features", "muster-proto"], &[]),
+    ("tests", &["muster", "muster-kit", "muster-features", "muster-proto"], &[]),
     (
         "tests/simulation",
         &["muster-proto", "muster-features", "muster-cluster", "muster-actors"],
@@ -208,7 +209,10 @@ const ARROWS: &[(&str, &[&str], &[&str])] = &[
     ),
     ("tests/mutation", &[], &[]),
     ("tests/tidy", &[], &[]),
-    ("chaos", &["muster-xml", "muster-store", "muster-dev"], &[]),
+    ("tests/kit", &["muster-xml", "muster-dev"], &[]),
+    ("tests/testbed", &["muster-xml", "muster-dev"], &[]),
+    ("tests/bench", &["muster-xml", "muster-store", "muster-dev", "muster-testbed"], &[]),
+    ("chaos", &["muster-testbed"], &[]),
 ];
 
 #[test]
@@ -390,7 +394,7 @@ fn every_feature_is_in_the_list() {
 const RETIRED_NAMES: &str = "What Which Who Whose Where Of By \
     Came Census Chance Circumstances Door Familiar Fate Faults Gift Greetings Guesser Lane Life Moment Numbers \
     Obituary Owed Past Place Reign Remedy Said Seat Shelf Shelves Stay Tail Ticket TokenWish UnderWay Untold \
-    Wardrobe Way Wish Wishes";
+    Wardrobe Way Wish Wishes AccountHost";
 
 /// The name of the type that a line declares, if the name is retired or has a suffix without meaning.
 fn unclear_name(line: &str) -> Option<&str> {

@@ -8,10 +8,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use muster_proto::hooks::{Feature, Features, Filter, Hooks, RoomFilter, Spec, Verdict};
-use muster_proto::machine::SocketId;
+use muster_proto::machine::{Input, SessionRequest, SocketId};
 use muster_proto::options::Limits;
+use muster_proto::session::Session;
 use muster_proto::session::offline::OFFLINE;
-use muster_proto::session::{Input, Session, SessionRequest};
 use muster_proto::stanza::{Condition, Kind, MessageType, PresenceType, Stanza};
 use muster_proto::store::{Codec, Select};
 use parking_lot::Mutex;
@@ -61,7 +61,7 @@ fn says(context: &Arc<NodeContext>, xml: &str) {
 /// Waits until the store gives the expected answer.
 async fn stored<T>(context: &Arc<NodeContext>, select: impl Fn() -> Select<T>, is: impl Fn(T) -> bool) {
     let inspect = async {
-        while !is(select().read(&context.storage).await.unwrap()) {
+        while !is(select().read(&*context.storage).await.unwrap()) {
             tokio::task::yield_now().await;
         }
     };

@@ -44,7 +44,16 @@ pub struct Overload {
     /// Limits for concurrent logins.
     pub login_admission: Arc<LoginAdmission>,
     /// The memory of the entities of each domain that has a quota.
-    memory_by_domain: Mutex<HashMap<String, Weak<AtomicU64>>>,
+    memory_by_domain: Mutex<HashMap<String, Weak<DomainBytes>>>,
+}
+
+/// The bytes of one domain at this node.
+#[derive(Default)]
+pub struct DomainBytes {
+    /// The bytes of its entities.
+    pub entities: AtomicU64,
+    /// The bytes of its writes that wait for the store.
+    pub writes: AtomicU64,
 }
 
 impl Overload {
@@ -63,7 +72,7 @@ impl Overload {
     }
 
     /// The counter of the bytes that the entities of a domain use at this node.
-    pub(crate) fn memory_of(&self, domain: &str) -> Arc<AtomicU64> {
+    pub(crate) fn memory_of(&self, domain: &str) -> Arc<DomainBytes> {
         let mut all = self.memory_by_domain.lock();
         let entry = all.entry(domain.to_owned()).or_default();
         let total = entry.upgrade().unwrap_or_default();

@@ -12,10 +12,9 @@ use serde::{Deserialize, Serialize};
 use super::retention::Limits;
 use super::{ARCHIVE, ARCHIVE_SIZE, DAY, HISTORY, StoredSize, next_id};
 use crate::accounts::{AccountEnvironment, AccountQuery, Message, Selection, files};
-use crate::machine::Read;
+use crate::machine::{Order, Read};
 use crate::options::{HostKind, Options};
 use crate::room::ROOMS;
-use crate::session::Order;
 use crate::site::Location;
 use crate::store::{FieldRange, Log, Page, Query, Reply, StoreError};
 

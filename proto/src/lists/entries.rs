@@ -6,17 +6,17 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{ListReader, fields};
 use crate::machine::Timestamp;
-use crate::room::Listing;
-use crate::store::{Key, Query, StoreError, collection};
+use crate::profile::USER_SEARCH;
+use crate::room::{Listing, ROOM_OCCUPANTS, ROOMS};
+use crate::store::{Key, Map, Store, StoreError};
 
 /// The index has this many characters of a word.
 const WORD_CHARS_MAX: usize = 32;
 /// The beginning of the terms that sort rooms by their occupants.
 pub(super) const RANK: &str = "#";
 
-/// The number of occupants of a room in [`collection::ROOM_OCCUPANTS`].
+/// The number of occupants of a room in [`ROOM_OCCUPANTS`].
 #[derive(Default, Serialize, Deserialize)]
 pub struct Occupants {
     /// The number.
@@ -77,18 +77,28 @@ pub(super) fn without_domain(text: &str) -> &str {
 
 impl Entry {
     /// The members of a user's entry. A damaged entry has none.
-    pub(super) fn members(&self) -> BTreeMap<String, String> {
-        serde_json::from_slice(&self.json).unwrap_or_default()
+    pub fn members(&self) -> BTreeMap<String, String> {
+        self.decode(USER_SEARCH)
+    }
+
+    /// The entry of a room. A damaged entry is hidden.
+    pub fn listing(&self) -> Listing {
+        self.decode(ROOMS)
+    }
+
+    fn decode<V: Default + 'static>(&self, list: Map<jid::BareJid, V>) -> V {
+        let domain = self.address.rsplit('@').next().unwrap_or_default();
+        list.decode_value(domain, &self.address, self.json.clone()).ok().flatten().unwrap_or_default()
     }
 
     /// The terms of this entry of `list`. A hidden room has none.
     pub(super) fn terms(&self, list: &Key) -> BTreeSet<String> {
         let term = |word: String| word + "\n";
-        if list.collection != collection::ROOMS {
+        if list.collection != ROOMS.name {
             let words = |(member, text): (String, String)| user_words(&member, &text.to_lowercase());
             return self.members().into_iter().flat_map(words).map(term).collect();
         }
-        let Listing { public: true, name, description, .. } = Listing::from_json(&self.json) else {
+        let Listing { public: true, name, description, .. } = self.listing() else {
             return BTreeSet::new();
         };
         let text = format!("{name} {description} {}", without_domain(&self.address)).to_lowercase();
@@ -96,37 +106,32 @@ impl Entry {
     }
 }
 
-fn selection(key: Key, addresses: Option<&BTreeSet<String>>) -> Query {
-    match addresses {
-        Some(addresses) => Query::Fields(key, addresses.clone()),
-        None => Query::Map(key),
-    }
-}
-
 /// The numbers of occupants of some rooms of a conference domain, or of all.
 pub(super) async fn read_occupants(
-    store: &impl ListReader,
+    store: &impl Store,
     service: &str,
     addresses: Option<&BTreeSet<String>>,
     now: Timestamp,
 ) -> Result<BTreeMap<String, usize>, StoreError> {
-    let stored = fields(store, selection(Key::new(collection::ROOM_OCCUPANTS, service), addresses)).await?;
-    let number = |(address, json): (String, Vec<u8>)| {
-        let Occupants { occupants, until } = serde_json::from_slice(&json).ok()?;
-        (until > now).then_some((address, occupants))
-    };
-    Ok(stored.into_iter().filter_map(number).collect())
+    let select =
+        addresses.map_or_else(|| ROOM_OCCUPANTS.all(service), |it| ROOM_OCCUPANTS.get_many(service, it));
+    let current = select.read(store).await?.into_iter().filter(|(_, it)| it.until > now);
+    Ok(current.map(|(address, it)| (address.to_string(), it.occupants)).collect())
 }
 
 /// Some entries of a list, or all, by address. With a time, rooms have their number of occupants at that time.
 pub(super) async fn read(
-    store: &impl ListReader,
+    store: &impl Store,
     list: &Key,
     addresses: Option<&BTreeSet<String>>,
     occupants_at: Option<Timestamp>,
 ) -> Result<BTreeMap<String, Entry>, StoreError> {
-    let stored = fields(store, selection(list.clone(), addresses)).await?;
-    let numbers = match occupants_at.filter(|_| list.collection == collection::ROOMS) {
+    let map: Map<str, _> = if list.collection == ROOMS.name { ROOMS.table } else { USER_SEARCH.table }.raw();
+    let stored = addresses
+        .map_or_else(|| map.all(&list.owner), |it| map.get_many(&list.owner, it))
+        .read(store)
+        .await?;
+    let numbers = match occupants_at.filter(|_| list.collection == ROOMS.name) {
         Some(now) => read_occupants(store, &list.owner, addresses, now).await?,
         None => BTreeMap::new(),
     };

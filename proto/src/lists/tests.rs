@@ -5,7 +5,7 @@ use parking_lot::Mutex;
 use super::index::{self, ListWriter};
 use super::*;
 use crate::machine::{Read, Timestamp};
-use crate::room::Listing;
+use crate::room::{Listing, ROOM_OCCUPANTS, ROOMS};
 use crate::store::Write;
 use crate::testing::MemoryStore;
 use crate::testing::accounts::finish;
@@ -13,12 +13,12 @@ use crate::testing::accounts::finish;
 const NOW: Timestamp = Timestamp(1_000);
 
 fn rooms() -> Key {
-    Key::new(collection::ROOMS, "c")
+    ROOMS.key("c")
 }
 
 fn room(address: &str, name: &str, public: bool) -> Write {
     let listing = Listing { name: name.to_owned(), public, ..Listing::default() };
-    Write::SetField(rooms(), address.to_owned(), listing.to_json())
+    ROOMS.set("c", &address.parse().unwrap(), &listing)
 }
 
 /// A store with rooms of which every fifth is hidden, every third is occupied, and every hundredth has a rare name.
@@ -30,11 +30,7 @@ fn store_with(numbers: impl Iterator<Item = usize>) -> MemoryStore {
         store.persist(&[room(&address, name, number % 5 != 0)]);
         if number % 3 == 0 {
             let json = serde_json::to_vec(&Occupants { occupants: 1 + number % 70, until: Timestamp(2_000) });
-            store.persist(&[Write::SetField(
-                Key::new(collection::ROOM_OCCUPANTS, "c"),
-                address,
-                json.unwrap(),
-            )]);
+            store.persist(&[Write::SetField(ROOM_OCCUPANTS.key("c"), address, json.unwrap())]);
         }
     }
     store
@@ -128,7 +124,7 @@ fn a_page_ends_where_one_site_has_reached_its_limit() {
 }
 
 fn index_of(store: &MemoryStore) -> Vec<Write> {
-    let parts = [collection::LIST_TERMS, collection::LIST_ENTRIES];
+    let parts = [LIST_TERMS.name, LIST_ENTRIES.name];
     store.writes().into_iter().filter(|write| parts.contains(&write.key().collection)).collect()
 }
 
@@ -156,13 +152,11 @@ fn a_check_finds_the_changes_that_no_node_has_applied() {
 /// A store in which another node changes and indexes a room just before the first write.
 struct Overtaken(Mutex<(MemoryStore, Option<Write>)>);
 
-impl ListReader for Overtaken {
+impl Store for Overtaken {
     async fn query(&self, query: Query) -> Result<Reply, StoreError> {
         MemoryStore::query(&self.0.lock().0, &query)
     }
-}
 
-impl ListWriter for Overtaken {
     async fn write(&self, writes: Vec<Write>) -> Result<(), StoreError> {
         let (store, change) = &mut *self.0.lock();
         if let Some(change) = change.take() {
@@ -171,7 +165,9 @@ impl ListWriter for Overtaken {
         }
         store.write(&writes).map(drop)
     }
+}
 
+impl ListWriter for Overtaken {
     fn now(&self) -> Timestamp {
         NOW
     }
@@ -192,7 +188,7 @@ fn an_update_that_another_node_overtakes_leaves_a_correct_index() {
 
 #[test]
 fn a_long_list_has_the_number_of_its_last_count() {
-    let (mut store, list) = (MemoryStore::default(), Key::new(collection::ACCOUNTS, "x"));
+    let (mut store, list) = (MemoryStore::default(), crate::accounts::stored::ACCOUNTS.key("x"));
     let account = |number: u64| Write::SetField(list.clone(), number.to_string(), vec![]);
     store.persist(&Vec::from_iter((0..10_001).map(account)));
     store.check_list(&list, NOW).unwrap();

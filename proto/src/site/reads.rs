@@ -11,9 +11,10 @@ use super::SiteId;
 use super::homes::HomeRecord;
 use super::trust::Senders;
 use crate::accounts::AccountQuery;
-use crate::machine::{Effect, Machine, Read, Step};
+use crate::machine::{Ask, Machine, Read, Step};
 use crate::ns;
 use crate::options::Options;
+use crate::registries::Registries;
 use crate::store::{Collection, Query, Reply, StoreError, collection};
 use crate::xml::{Build, el};
 
@@ -46,9 +47,6 @@ pub struct Gathered<T = Reply> {
     /// The names of the sites whose part is missing.
     pub unanswered: Vec<String>,
 }
-
-/// Continues with the answer of all sites. Only a failure of the own store, or of the one site that has the data, is an error.
-pub type OnGathered<M> = Box<dyn FnOnce(&mut M, Result<Gathered, StoreError>, &mut Step<'_, M>) + Send>;
 
 /// A [`Reply`] on a link between sites. Values are in base64.
 #[derive(Debug, Serialize, Deserialize)]
@@ -174,12 +172,14 @@ impl<M: Machine> Step<'_, M> {
         }
         let Select { query, decode } = select;
         let decode = |all: Gathered| Ok(Gathered { reply: decode(all.reply)?, unanswered: all.unanswered });
-        let then: OnGathered<M> = Box::new(|machine, all, step| then(machine, all.and_then(decode), step));
-        self.out.effects.push(Effect::Gather(Box::new(query.into()), then));
+        self.ask(
+            |to| Ask::Gather(query.into(), to),
+            |machine, all, step| then(machine, all.and_then(decode), step),
+        );
     }
 }
 
-impl Options {
+impl Registries {
     /// The record of an account or a room that some site has.
     pub fn home_record(&self, address: &BareJid) -> Option<HomeRecord> {
         let table = self.sites.is_enabled().then(|| self.sites.table())??;

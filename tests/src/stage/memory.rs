@@ -5,21 +5,21 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Instant;
 
+use muster_kit::client::mask::DOMAINS;
+use muster_kit::client::{Pipe, Received};
 use muster_proto::BareJid;
 use muster_proto::accounts::{records, stored};
 use muster_proto::hooks::Features;
-use muster_proto::machine::{Env, ToSocket};
+use muster_proto::machine::{self, Env, SessionRequest, ToSocket};
 use muster_proto::options::{Domain, Inviters, Limits, Options};
+use muster_proto::registries::Registries;
 use muster_proto::sasl::{Credentials, tokens};
-use muster_proto::session::{self, SessionRequest};
 use muster_proto::stanza::Condition;
 use muster_proto::store::{Query, Reply, collection};
 use muster_proto::stream::{Channel, Effect, Input, Registrant, Stream, Timeout, WriteOutcome};
 use muster_proto::testing::{self, World};
 
 use super::{PASSWORD, StageBackend};
-use crate::client::mask::DOMAINS;
-use crate::client::{Pipe, Received};
 
 /// The domains of every stage. Only the last permits anonymous logins and registration.
 pub fn options() -> Options {
@@ -33,7 +33,11 @@ pub fn options() -> Options {
         invitations: Inviters::Admins,
         ..Domain::default()
     };
-    Options { domains: DOMAINS.iter().map(domain).collect(), limits: Limits::default(), ..Options::default() }
+    Options {
+        registries: Registries::new(DOMAINS.iter().map(domain).collect()),
+        limits: Limits::default(),
+        ..Options::default()
+    }
 }
 
 /// The back end in memory.
@@ -188,7 +192,7 @@ impl Machines {
                 let saved = self.world.store.write(&writes).map(drop);
                 self.feed(number, Input::TokensSaved(saved));
             }
-            Effect::Order(to, order) => self.world.session_input(to.as_str(), session::Input::Order(order)),
+            Effect::Order(to, order) => self.world.session_input(to.as_str(), machine::Input::Order(order)),
             Effect::SaveKeys { .. } | Effect::FetchKeys(_) | Effect::VerifyPassword(_) => unreachable!(),
             Effect::Claim(_) | Effect::FindVerifier(..) | Effect::Relay(_) => unreachable!(),
             Effect::Derive(derivation) => self.feed(number, Input::Derived(derivation.run())),

@@ -1,8 +1,8 @@
 //! An entity with a damaged right refuses its inputs, and an administrator can remove it.
 
 use muster_proto::hooks::FEATURES;
+use muster_proto::machine::Order;
 use muster_proto::pubsub::PubsubNode;
-use muster_proto::session::Order;
 use muster_proto::store::{Store, Write, catalogue};
 use muster_proto::{ns, room};
 use tokio::sync::mpsc;
@@ -34,7 +34,7 @@ async fn refusing(writes: Vec<Write>, stanzas: &[&str]) -> Arc<NodeContext> {
     features.insert(0, Box::new(Recorder(sender)));
     let context = testing::context(Features::new(features), Limits::default()).await;
     let count = &catalogue::find(writes[0].key().collection).unwrap().damaged_reads;
-    Store::write(&context.storage, writes).await.unwrap();
+    Store::write(&*context.storage, writes).await.unwrap();
     for stanza in stanzas {
         let before = count.load(Ordering::Relaxed);
         says(&context, &stanza.replacen(' ', " from='romeo@capulet.lit/a' ", 1));

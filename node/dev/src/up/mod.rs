@@ -4,15 +4,14 @@ mod accounts;
 mod certificates;
 mod components;
 mod demo;
-mod files;
+pub(crate) mod files;
 mod ldap;
 mod nodes;
 mod plan;
-mod postgres;
-mod redis;
 mod report;
 mod server;
 mod sites;
+mod stores;
 
 use std::path::PathBuf;
 
@@ -180,8 +179,8 @@ async fn start(server: &dyn Server, up: &Up, plans: &[Plan], nodes: &mut Nodes) 
     for plan in plans {
         storages.push(match up.store {
             Store::Sqlite => SQLITE.to_owned(),
-            Store::Redis => redis::start(plan, nodes).await?,
-            Store::Postgres => postgres::start(plan, nodes).await?,
+            Store::Redis => stores::start_redis(plan, nodes).await?,
+            Store::Postgres => stores::start_postgres(plan, nodes).await?,
         });
     }
     sites::start_network(plans, nodes)?;

@@ -11,10 +11,9 @@ use jid::BareJid;
 use muster_actors::{PageRange, System};
 use muster_proto::accounts::AccountQuery::List;
 use muster_proto::accounts::Selection;
-use muster_proto::machine::Read;
+use muster_proto::machine::{Order, Read};
 use muster_proto::ns;
 use muster_proto::sasl::tokens::ClientTokens;
-use muster_proto::session::Order;
 use muster_proto::stanza::{IqType, Stanza};
 use muster_proto::store::{FieldRange, Key, Query as Ask, Reply, collection};
 use muster_proto::xml::el;
@@ -297,7 +296,7 @@ pub(super) async fn import(
                 // The query can name another site.
                 call.uri = request.path().to_owned();
             }
-            forwarding::send(&system, site, &call).await?.into_result()?;
+            ApiError::check_reply(forwarding::send(&system, site, &call).await?)?;
         }
     }
     Ok(Json(ImportResult { added }))

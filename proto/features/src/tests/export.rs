@@ -3,13 +3,14 @@
 use muster_proto::export::*;
 use muster_proto::machine::Timestamp;
 use muster_proto::store::Page;
+use muster_proto::testing::{ReadOnly, accounts::finish};
 use muster_proto::{BareJid, archive, ns, xml};
 
 use crate::account::export::{Receiver, contents};
 use crate::testing::World;
 
 fn stored(world: &World, account: &str) -> Stored {
-    muster_proto::testing::finish(Stored::read(&world.store, &account.parse().unwrap())).unwrap()
+    finish(Stored::read(&ReadOnly(&world.store), &account.parse().unwrap())).unwrap()
 }
 
 #[test]

@@ -5,11 +5,10 @@
 use jid::BareJid;
 use serde::{Deserialize, Serialize};
 
-use crate::machine::{Machine, Step, Timestamp};
-use crate::session::Input;
+use crate::machine::{Input, Machine, Step, Timestamp, answers};
 use crate::site::entry::{Class, Content};
 use crate::stanza::{Condition, ErrorType, StanzaError};
-use crate::store::{Key, Page, Query, Reply, Size, Write, collection};
+use crate::store::{Key, Page, Query, Reply, Select, StoreError, Write, collection};
 use crate::write_queue::{self, QueueState};
 
 /// The number of stanzas that one site holds for one address.
@@ -74,9 +73,15 @@ impl Machine for HeldStanzas {
         vec![size_query(address)]
     }
 
-    fn new(address: BareJid, replies: Vec<Reply>) -> Self {
-        let size = if let Some(Reply::Size(size)) = replies.first() { *size } else { Size::default() };
-        Self { address, last_id: size.last, size: (size.entries, size.bytes), measured_at: Timestamp(0) }
+    fn new(address: BareJid) -> Self {
+        Self { address, last_id: 0, size: (0, 0), measured_at: Timestamp(0) }
+    }
+
+    fn restore(&mut self, replies: Vec<Reply>) -> Result<(), StoreError> {
+        let [size] = answers(replies)?;
+        let size = size.into_size()?;
+        (self.last_id, self.size) = (size.last, (size.entries, size.bytes));
+        Ok(())
     }
 
     fn handle(&mut self, input: Input, step: &mut Step<'_, Self>) {
@@ -129,8 +134,8 @@ impl HeldStanzas {
         // The entries of an earlier move can be gone.
         if step.now.0 >= self.measured_at.0 + MEASURE_INTERVAL {
             self.measured_at = step.now;
-            step.query(size_query(&self.address), |held, reply, step| {
-                if let Ok(Reply::Size(size)) = reply {
+            step.query(Select::new(size_query(&self.address), Reply::into_size), |held, reply, step| {
+                if let Ok(size) = reply {
                     held.commit(Change::Measured(size.entries, size.bytes), step);
                 }
             });

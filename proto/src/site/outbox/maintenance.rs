@@ -6,7 +6,7 @@ use super::log::{Checkpoint, Log};
 use super::{Change, Event, Outbox, WaitingRequests, log_key};
 use crate::machine::{Env, Machine, Step, Timestamp};
 use crate::site::entry::{self, Class, Content, Header, REQUEST_AGE_MAX, Refusal, Totals};
-use crate::store::{Page, Query, Reply, Write};
+use crate::store::{Page, Query, Reply, Select, Write};
 
 /// The number of entries in one read of expiring entries.
 const PAGE_ENTRIES: usize = 128;
@@ -86,16 +86,19 @@ impl Outbox {
     {
         self.progress.open_queries += 1;
         let page = Page { after: Some(after), before: Some(until + 1), limit, newest: false };
-        step.query(Query::Page(log_key(&self.address()), page), move |outbox, reply, step| {
-            outbox.progress.open_queries -= 1;
-            outbox.progress.timer = None;
-            if let Ok(Reply::Page(entries)) = reply {
-                then(outbox, entries, step);
-                return outbox.schedule(step);
-            }
-            outbox.progress.is_head_current = false;
-            outbox.progress.timer = Some(Timestamp(step.now.0 + REFRESH_MILLIS));
-        });
+        step.query(
+            Select::new(Query::Page(log_key(&self.address()), page), Reply::into_page),
+            move |outbox, reply, step| {
+                outbox.progress.open_queries -= 1;
+                outbox.progress.timer = None;
+                if let Ok(entries) = reply {
+                    then(outbox, entries, step);
+                    return outbox.schedule(step);
+                }
+                outbox.progress.is_head_current = false;
+                outbox.progress.timer = Some(Timestamp(step.now.0 + REFRESH_MILLIS));
+            },
+        );
     }
 
     /// Removes the expired entries at the start of the backlog, and notes the first other one. `end` has the last number and

@@ -20,7 +20,7 @@ use super::{Partition, SiteId};
 use crate::machine::{Env, Machine, Step, Timestamp};
 use crate::options::Options;
 use crate::stanza::Stanza;
-use crate::store::{Key, Page, Query, Reply, Write, collection};
+use crate::store::{Key, Page, Query, Reply, StoreError, Write, collection};
 use crate::write_queue::QueueState;
 
 /// The number of senders whose waiting bytes are counted. A further sender replaces the one with the fewest bytes.
@@ -160,7 +160,7 @@ pub enum Change {
         bytes: u64,
     },
     /// An entry was refused. The change only replicates its idempotency key.
-    Refused,
+    InputRecorded,
     /// The other site has all entries up to this number.
     Confirmed(u64),
     /// The positions in the log have changed.
@@ -198,11 +198,17 @@ impl Machine for Outbox {
         vec![Query::Document(document_key(address)), Query::Page(log_key(address), newest)]
     }
 
-    fn new(address: BareJid, replies: Vec<Reply>) -> Self {
+    fn new(address: BareJid) -> Self {
         let (site, partition) = parse_address(&address).unwrap_or((SiteId(u8::MAX), Partition(0)));
-        let log = Log::read(&replies);
+        let log = Log::read(&[]);
         let progress = Progress { written: Some(log.last), ..Progress::default() };
         Self { site, partition, log, has_producer: false, senders: BTreeMap::new(), requests: None, progress }
+    }
+
+    fn restore(&mut self, replies: Vec<Reply>) -> Result<(), StoreError> {
+        self.log = Log::read(&replies);
+        self.progress.written = Some(self.log.last);
+        Ok(())
     }
 
     fn handle(&mut self, input: Input, step: &mut Step<'_, Self>) {
@@ -240,7 +246,7 @@ impl Machine for Outbox {
                     self.requests.get_or_insert(first).last = number;
                 }
             }
-            Change::Refused => {}
+            Change::InputRecorded => {}
             Change::Confirmed(number) => {
                 self.log.confirm(number);
                 self.release();
@@ -346,7 +352,7 @@ impl Outbox {
     }
 
     fn refuse(&mut self, append: &Append, refusal: Refusal, step: &mut Step<'_, Self>) {
-        self.commit(Change::Refused, step);
+        self.commit(Change::InputRecorded, step);
         self.progress.events.push(Event::Refused(refusal));
         append.error(refusal, step.options).into_iter().for_each(|error| step.route(error));
         if append.class.needs_repair() && !self.log.lost_slots.contains(&append.slot) {

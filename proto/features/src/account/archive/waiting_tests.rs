@@ -1,7 +1,7 @@
 //! The archive together with the offline store, and with several clients.
 
 use muster_proto::archive::ARCHIVE;
-use muster_proto::session::SessionRequest;
+use muster_proto::machine::SessionRequest;
 use muster_proto::session::offline::OFFLINE;
 use muster_proto::store::{Log, Page};
 

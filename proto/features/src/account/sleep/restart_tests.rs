@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use muster_proto::accounts::stored::CREDENTIALS;
+use muster_proto::machine::{Input, Order};
 use muster_proto::profile::PRIVATE;
 use muster_proto::sasl::Credentials;
 use muster_proto::session::offline::SLEEPING;
-use muster_proto::session::{Input, Order};
 
 use super::tests::*;
 use super::*;

@@ -3,8 +3,8 @@
 use muster_proto::BareJid;
 use muster_proto::accounts::Operation;
 use muster_proto::accounts::stored::CREDENTIALS;
+use muster_proto::machine::{Input, Order};
 use muster_proto::session::roster::{REQUESTS, ROSTER};
-use muster_proto::session::{Input, Order};
 use muster_proto::stream::error::StreamCondition;
 
 use super::*;
