@@ -16,7 +16,7 @@ use crate::hooks::Features;
 use crate::options::Options;
 use crate::push::PushReport;
 use crate::stanza::{Condition, ErrorType, Stanza, StanzaError};
-use crate::store::{Key, Query, Reply, Size, StoreError, Write};
+use crate::store::{Key, Query, Reply, Select, Size, StoreError, Write};
 use crate::write_queue::QueueState;
 
 pub use ask::{Answer, Ask, Read, ReplyTo};

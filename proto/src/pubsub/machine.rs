@@ -287,9 +287,8 @@ impl Machine for PubsubNode {
     }
 
     fn is_removal(&self, input: &Input, env: &Env<'_>) -> bool {
-        let Input::Stanza(iq @ Stanza { from: Some(from), kind: Kind::Iq(IqType::Set), .. }) = input else {
-            return false;
-        };
+        let Input::Stanza(iq) = input else { return false };
+        let (Some(from), Kind::Iq(IqType::Set)) = (&iq.from, iq.kind) else { return false };
         (env.options.is_host_address(from)
             || env.options.administers(&Requester::of(from), self.service.as_str()))
             && iq.child("pubsub", ns::PUBSUB_OWNER).is_some_and(|it| it.has_child("delete", ns::PUBSUB_OWNER))

@@ -11,7 +11,6 @@ use serde::{Deserialize, Serialize};
 use super::config::SendLast;
 use super::container::NodeContainer;
 use super::edit::{Edit, edit};
-use super::index::Listing;
 use super::nodes::{Node, Nodes};
 use super::{PUBSUB_MEMBERSHIPS, PUBSUB_NODES, approval, last, remote};
 use crate::accounts::references;

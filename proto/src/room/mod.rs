@@ -58,9 +58,9 @@ use crate::hooks::state::StateKind;
 use crate::hooks::{
     FeatureChange, IqAnswer, RoomCx, RoomEvent, RoomFilter, States, Transient, UNANSWERED, Verdict,
 };
-use crate::machine::{LostAddresses, Machine, Step, Timestamp};
+use crate::machine::{Env, LostAddresses, Machine, Step, Timestamp};
 use crate::ns;
-use crate::stanza::{IqType, Kind, Stanza};
+use crate::stanza::{Condition, IqType, Kind, Stanza};
 use crate::store::{Query, Reply, StoreError};
 use crate::write_queue::{self, QueueState};
 use affiliations::{Affiliation, Affiliations, Entry, Role};

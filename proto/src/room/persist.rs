@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use jid::BareJid;
 use serde::{Deserialize, Serialize};
 
-use super::affiliations::{Affiliation, Affiliations, Entry};
+use super::affiliations::{Affiliation, Entry};
 use super::broadcast::traced;
 use super::config::{Config, Whois};
 use super::history::History;
@@ -19,8 +19,9 @@ use crate::codecs;
 use crate::hooks::{FEATURES, State};
 use crate::imported::IMPORTED;
 use crate::machine::{Env, Step, Timestamp, answers};
+use crate::ns;
 use crate::profile::VCARD;
-use crate::stanza::{Condition, Stanza, StanzaError};
+use crate::stanza::{Condition, IqType, Kind, Stanza, StanzaError};
 use crate::store::catalogue::{self, Owner, Removal};
 use crate::store::{Page, Query, Reply, Select, StoreError, Write};
 

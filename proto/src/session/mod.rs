@@ -40,7 +40,7 @@ use serde::{Deserialize, Serialize};
 use crate::archive::ARCHIVE;
 use crate::hooks::state::StateKind;
 use crate::hooks::{Event, FEATURES, FeatureChange, States};
-use crate::machine::{Input, Machine, Order, SocketId, Step, Timestamp, answers};
+use crate::machine::{Env, Input, Machine, Order, SocketId, Step, Timestamp, answers};
 use crate::pubsub::Nodes;
 use crate::session::offline::OFFLINE;
 use crate::session::roster::{REQUESTS, ROSTER};

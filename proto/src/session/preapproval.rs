@@ -5,7 +5,7 @@ use jid::BareJid;
 use super::Session;
 use super::subscription::State;
 use crate::accounts::Operation;
-use crate::invitations::{INVITATIONS, Invitation, Token};
+use crate::invitations::{INVITATIONS, Token};
 use crate::machine::{Env, Step};
 use crate::ns;
 use crate::stanza::{PresenceType, Stanza};

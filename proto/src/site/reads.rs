@@ -13,9 +13,8 @@ use super::trust::Senders;
 use crate::accounts::AccountQuery;
 use crate::machine::{Ask, Machine, Read, Step};
 use crate::ns;
-use crate::options::Options;
 use crate::registries::Registries;
-use crate::store::{Collection, Query, Reply, StoreError, collection};
+use crate::store::{Collection, Query, Reply, Select, StoreError, collection};
 use crate::xml::{Build, el};
 
 /// A part of a map ends after this number of bytes.

@@ -66,8 +66,8 @@ impl Feature for ChannelSearch {
 }
 
 impl PublicRoom {
-    fn of((sort_key, Entry { address, json, occupants }): (String, Entry)) -> Self {
-        Self { address, listing: Listing::from_json(&json), occupants, sort_key }
+    fn of((sort_key, entry): (String, Entry)) -> Self {
+        Self { listing: entry.listing(), address: entry.address, occupants: entry.occupants, sort_key }
     }
 
     fn bytes(&self) -> usize {
