@@ -22,6 +22,7 @@ use crate::groups::GroupReloads;
 use crate::handover::Handovers;
 use crate::kinds::{KindSpec, Kinds};
 use crate::membership::Membership;
+use crate::other_sites::SiteHandle;
 use crate::overload::Overload;
 use crate::poison::Quarantine;
 use crate::redacted::Redacted;
@@ -51,14 +52,12 @@ pub struct NodeContext {
     pub sockets: SocketRegistry,
     /// How other servers are reached, if they are.
     pub(crate) dialer: OnceLock<Dialer>,
-    /// The links of this node to other sites.
-    pub(crate) site_links: crate::site::links::SiteLinks,
+    /// The other sites of the domain.
+    pub sites: SiteHandle,
     /// Slots that are moving to or from this node.
     pub handovers: Handovers,
     /// Messages to other nodes that are not confirmed yet.
     pub deliveries: Deliveries,
-    /// The connections of the outboxes and inboxes that this node runs.
-    pub site_logs: crate::site::logs::SiteLogs,
     /// Messages that rooms have produced and not sent yet.
     pub backpressure: Backpressure,
     /// Addresses whose entities panicked.
@@ -85,18 +84,10 @@ pub struct NodeContext {
     pub settings_outdated: Arc<crate::nodes::OutdatedSettings>,
     /// The shared groups that must be read again.
     pub group_reloads: GroupReloads,
-    /// The requests to copy the data of the primary site.
-    pub copy_requests: crate::site::copy::CopyRequests,
-    /// The calls of other sites to the administration API.
-    pub site_calls: crate::site::administration::SiteCalls,
     /// Deletes the files of removed accounts.
     pub file_deleter: OnceLock<crate::FileDeleter>,
     /// Removes accounts from the administrators of the stored domains.
     pub administrator_removals: OnceLock<tokio::sync::mpsc::Sender<crate::accounts::AdministratorRemoval>>,
-    /// The work on the home registry.
-    pub(crate) homes: crate::site::homes::Homes,
-    /// The repairs of presence and rooms with other sites.
-    pub(crate) site_repairs: crate::site::repair::SiteRepairs,
     /// Entities without a replica.
     pub repair: ReplicaRepair,
     /// Whether all slots have arrived and all nodes had their replicas, at least once since the start.
@@ -113,6 +104,8 @@ pub struct ContextParts {
     pub features: Features,
     /// Kinds of entities besides the built-in ones.
     pub more_kinds: Vec<KindSpec>,
+    /// The kinds that sites need.
+    pub site_kinds: &'static [KindSpec],
     /// See [`NodeContext::storage`].
     pub storage: Arc<dyn Storage>,
     /// See [`NodeContext::providers`].
@@ -138,6 +131,7 @@ impl NodeContext {
             let requests =
                 Arc::new(Requests::new(context.clone(), membership.clone(), parts.executors.clone()));
             Self {
+                sites: SiteHandle::new(parts.options.sites.clone(), requests.clone()),
                 overload: Overload::new(&parts.options.limits, &parts.executors, &membership, &requests),
                 diagnostics: Diagnostics::new(&membership, &requests),
                 membership,
@@ -147,13 +141,11 @@ impl NodeContext {
                 storage: parts.storage,
                 store_outage: StoreOutage::default(),
                 providers: parts.providers,
-                kinds: Kinds::new(parts.more_kinds, &parts.executors),
+                kinds: Kinds::new(parts.more_kinds, parts.site_kinds, &parts.executors),
                 sockets,
                 dialer: OnceLock::new(),
-                site_links: Default::default(),
                 handovers: Handovers::default(),
                 deliveries: Deliveries::new(parts.executors[0].clone()),
-                site_logs: Default::default(),
                 backpressure: Backpressure::default(),
                 panic_guard,
                 quarantine: Quarantine::default(),
@@ -163,12 +155,8 @@ impl NodeContext {
                 executors: parts.executors,
                 settings_outdated: Arc::default(),
                 group_reloads: GroupReloads::default(),
-                copy_requests: Default::default(),
-                site_calls: Default::default(),
                 file_deleter: OnceLock::new(),
                 administrator_removals: OnceLock::new(),
-                homes: Default::default(),
-                site_repairs: Default::default(),
                 repair: ReplicaRepair::new(parts.copies_min),
                 settled: AtomicBool::new(false),
                 cluster: OnceLock::new(),
@@ -178,7 +166,8 @@ impl NodeContext {
         context.requests.register::<crate::nodes::Broadcast>(&context);
         context.requests.register::<crate::nodes::CountSessions>(&context);
         context.requests.register::<crate::groups::ReloadGroup>(&context);
-        crate::site::handlers::register_requests(&context);
+        context.requests.register::<crate::across_sites::Operate>(&context);
+        context.requests.register::<crate::connection::relay::ScramHashes>(&context);
         context
     }
 

@@ -63,7 +63,7 @@ impl NodeContext {
     }
 
     /// Sends a request to an account or a room in the name of the server. The request leaves at once.
-    pub(crate) fn request_entity(
+    pub fn request_entity(
         self: &Arc<Self>,
         request: Stanza,
     ) -> impl Future<Output = Result<Stanza, RequestError>> + use<> {

@@ -94,7 +94,7 @@ impl Request for ReloadGroup {
 
 impl NodeContext {
     /// Lets all nodes read a changed group, and waits for them.
-    pub(crate) async fn announce_group(self: &Arc<Self>, id: GroupId) {
+    pub async fn announce_group(self: &Arc<Self>, id: GroupId) {
         self.requests.ask_all(&ReloadGroup(id)).await;
     }
 

@@ -1,6 +1,7 @@
 //! Connections, sessions and rooms as supervised actors. Decisions are made in `proto`.
 
 mod accounts;
+mod across_sites;
 mod connection;
 mod context;
 pub mod diagnostics;
@@ -19,6 +20,7 @@ mod lists;
 mod membership;
 mod metrics;
 mod nodes;
+pub mod other_sites;
 mod overload;
 mod poison;
 mod redacted;
@@ -26,16 +28,11 @@ mod registration;
 mod replication;
 pub mod requests;
 mod router;
-#[cfg(not(feature = "sabotage"))]
-mod sabotage;
-#[cfg(feature = "sabotage")]
 pub mod sabotage;
-mod site;
 mod status;
 mod store_outage;
 mod system;
-#[cfg(test)]
-mod testing;
+pub mod testing;
 mod transport;
 
 pub use accounts::blocking::run_blocking;
@@ -55,12 +52,20 @@ pub use kinds::{EntityInput, EntityKind, KindId, KindSpec};
 pub use muster_storage::{self as storage, redis_stream};
 pub use overload::rate_limits::{Admission, network};
 pub use overload::{FairPermit, FairSemaphore, KeyedSemaphore, Permit};
-pub use site::SiteError;
-pub use site::administration::{SiteCall, is_moving};
-pub use site::links::{LinkReport, LinkState};
-pub use site::reads::LIST_TIME_MAX;
-pub use site::table::{SiteTableError, read_site_table, recovery_proof};
-pub use site::tls::{SiteJoinRequest, SiteTls};
 pub use status::{NodeStatus, RingSample, RingStatus, Status};
 pub use system::queued_messages::keep_longest;
+pub use system::sites::SiteSupport;
 pub use system::{Setup, StartError, System};
+
+/// The inner parts of a node, for the crate that implements [`other_sites::OtherSites`].
+pub mod extension {
+    pub use crate::context::NodeContext;
+    pub use crate::entity::Call;
+    pub use crate::entity::call::Inspector;
+    pub use crate::entity::input::must_be_delivered;
+    pub use crate::entity::registry::EntityRegistry;
+    pub use crate::entity_requests::until_safe;
+    pub use crate::metrics::connection_refused;
+    pub use crate::replication::completion::{Completion, DeliveryContext, IdempotencyKey};
+    pub use crate::router::REFUSED;
+}

@@ -89,8 +89,6 @@ pub fn describe() {
     crate::storage::measured::describe();
     crate::federation::peer_metrics::describe();
     crate::diagnostics::push_failures::describe();
-    crate::site::links::describe();
-    crate::site::log_metrics::describe();
     for &(name, help) in GAUGES {
         describe_gauge!(name, Unit::Count, help);
     }

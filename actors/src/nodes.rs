@@ -21,6 +21,7 @@ use tokio::time::{Instant, timeout_at};
 use crate::context::NodeContext;
 use crate::entity::Call;
 use crate::kinds::EntityKind;
+use crate::other_sites::SiteData;
 use crate::replication::completion::DeliveryContext;
 use crate::requests::Request;
 
@@ -172,7 +173,7 @@ pub async fn follow_settings(context: Weak<NodeContext>, outdated: Arc<OutdatedS
         let is_all = outdated.is_all.swap(false, Ordering::Relaxed);
         if is_all || Instant::now() >= next_full_read {
             if is_all || context.options.sites.is_enabled() {
-                context.refresh_site_table().await;
+                context.sites.load(SiteData::TableOnce).await;
             }
             names = context.options.domains.iter().map(|domain| domain.name.clone()).collect();
             let interval = SETTINGS_INTERVAL_PER_DOMAIN * u32::try_from(names.len()).unwrap_or(u32::MAX);

@@ -9,7 +9,6 @@ use muster_proto::accounts::{self, AccountError, Operation};
 use muster_proto::audit;
 use muster_proto::invitations::{self, Invitation, Reservation, Token};
 use muster_proto::machine::store_error;
-use muster_proto::sasl::Credentials;
 use muster_proto::site::SiteId;
 use muster_proto::stanza::{Condition, PresenceType, Stanza, StanzaError};
 use muster_proto::store::{Query, Reply};
@@ -19,7 +18,6 @@ use muster_proto::{ns, xml::Build};
 use crate::context::{NodeContext, now};
 use crate::key_derivation;
 use crate::replication::completion::DeliveryContext;
-use crate::site::homes::invitations::RegisterInvited;
 
 impl NodeContext {
     /// The invitation of this token, if it can create an account now.
@@ -27,8 +25,8 @@ impl NodeContext {
     /// # Errors
     /// There is no such invitation, or the store does not answer.
     pub async fn invitation(self: &Arc<Self>, token: &Token) -> Result<Invitation, StanzaError> {
-        if self.options.sites.is_enabled() {
-            let (_, invitation) = self.find_invitation(token).await?;
+        if let Some(sites) = self.sites.others() {
+            let invitation = sites.invitation(token).await?;
             return Ok(Some(invitation).filter(|it| it.is_open(now())).ok_or(AccountError::NoInvitation)?);
         }
         Ok(accounts::invitation(&self.accounts(), token, now()).await?)
@@ -83,41 +81,43 @@ impl NodeContext {
         .await;
         let credentials =
             derived.map_err(|_| Condition::InternalServerError)?.map_err(|_| Condition::NotAcceptable)?;
-        let Some(token) = invitation.as_ref().filter(|_| self.options.sites.is_enabled()) else {
-            return self.register_here(self.options.sites.me(), &account, credentials, invitation).await;
+        let invitation = match (invitation, self.sites.others()) {
+            (Some(token), Some(sites)) => return sites.register(account, credentials, &token).await,
+            (Some(token), None) => {
+                Some((accounts::register(&self.accounts(), &account, &credentials, &token).await?, token))
+            }
+            (None, _) => {
+                Operation::Create(Box::new(credentials)).run(&self.accounts(), &account).await?;
+                None
+            }
         };
-        let (site, _) = self.find_invitation(token).await?;
-        self.ask_site(site, RegisterInvited { account, credentials, token: token.to_string() })
-            .await?
-            .map_or(Ok(()), Err)
+        self.finish_registration(self.options.sites.me(), &account, invitation);
+        Ok(())
     }
 
-    /// Creates the account of a registration at this site, which has its invitation.
-    pub(crate) async fn register_here(
+    /// Records a new account that the site `from` has requested. With `true`, the owner of the invitation becomes a contact.
+    pub fn finish_registration(
         self: &Arc<Self>,
         from: SiteId,
         account: &BareJid,
-        credentials: Credentials,
-        invitation: Option<Token>,
-    ) -> Result<(), StanzaError> {
+        invitation: Option<(bool, Token)>,
+    ) {
         let credential = if invitation.is_some() { "invitation" } else { "none" };
-        match invitation {
-            None => Operation::Create(Box::new(credentials)).run(&self.accounts(), account).await?,
-            Some(token) => {
-                if self.register_invited(account, credentials, &token).await? {
-                    let preauth = Element::bare("preauth", ns::PARS).with("token", token.to_string());
-                    let request = Stanza::presence(PresenceType::Subscribe).with_from(account.clone());
-                    self.route(request.with_to(token.owner).with(&preauth), DeliveryContext::default());
-                }
-            }
+        if let Some((true, token)) = invitation {
+            let preauth = Element::bare("preauth", ns::PARS).with("token", token.to_string());
+            let request = Stanza::presence(PresenceType::Subscribe).with_from(account.clone());
+            self.route(request.with_to(token.owner).with(&preauth), DeliveryContext::default());
         }
         let account = self.redacted(account);
         audit!(self.options, from, credential, %account, change = "register", confirmed = true, "change of an account");
         metrics::counter!("muster_registrations_total").increment(1);
-        Ok(())
     }
 
-    pub(crate) async fn check_reservation(
+    /// Checks that no other invitation has reserved the name.
+    ///
+    /// # Errors
+    /// The name is reserved, or the store has failed.
+    pub async fn check_reservation(
         &self,
         account: &BareJid,
         token: Option<&Token>,

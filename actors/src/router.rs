@@ -16,9 +16,11 @@ use muster_proto::stanza::{Condition, Stanza, StanzaError};
 use crate::context::NodeContext;
 use crate::entity::Call;
 use crate::entity::registry::EntityRegistry;
+use crate::entity_requests::until_safe;
 use crate::handover::ParkResult;
 use crate::kinds::{EntityKind, KindId};
 use crate::replication::completion::DeliveryContext;
+use crate::requests::RequestError;
 use crate::transport::deliveries::RoutedMessage;
 use crate::transport::message::NodeMessage;
 
@@ -34,7 +36,7 @@ impl NodeContext {
         let stanza = match stanza.to.as_ref().is_some_and(|to| to.node().is_none()) {
             true => {
                 if let Some(site) = self.options.asking_site(&stanza) {
-                    return self.send_to_site(site, Content::Stanza(stanza), delivery);
+                    return self.route_elsewhere(Location::At(site), Content::Stanza(stanza), delivery);
                 }
                 match self.take_response(stanza) {
                     Ok(()) => return delivery.completion.settle(),
@@ -43,24 +45,32 @@ impl NodeContext {
             }
             false => stanza,
         };
-        if self.options.sites.is_enabled() {
-            return self.route_in_order(stanza, delivery);
+        if let Some(sites) = self.sites.others() {
+            return sites.route(stanza, delivery);
         }
         self.route_here(stanza, delivery);
     }
 
     /// Routes a stanza that has waited on its way. The stanza passes those that wait behind it.
-    pub(crate) fn route_again(self: &Arc<Self>, stanza: Stanza, delivery: DeliveryContext) {
+    pub fn route_again(self: &Arc<Self>, stanza: Stanza, delivery: DeliveryContext) {
         let location = stanza.to.as_ref().map_or(Location::Here, |to| self.options.location(to));
         self.route_to(location, stanza, delivery);
     }
 
     /// Routes a stanza whose receiver has this location.
-    pub(crate) fn route_to(self: &Arc<Self>, location: Location, stanza: Stanza, delivery: DeliveryContext) {
+    pub fn route_to(self: &Arc<Self>, location: Location, stanza: Stanza, delivery: DeliveryContext) {
         if location == Location::Here || self.options.refusal_while_inactive(&stanza).is_some() {
             return self.route_here(stanza, delivery);
         }
         self.route_elsewhere(location, Content::Stanza(stanza), delivery);
+    }
+
+    fn route_elsewhere(&self, location: Location, content: Content, delivery: DeliveryContext) {
+        match self.sites.others() {
+            Some(sites) => sites.send(location, content, delivery),
+            // The node has stopped, so the sender gets no confirmation.
+            None => self.count_dropped("delivery"),
+        }
     }
 
     /// Routes a stanza to an entity of this site, whichever home its receiver has.
@@ -100,7 +110,7 @@ impl NodeContext {
     /// Routes one stanza to many accounts. Its payload crosses each link once.
     pub fn fanout(self: &Arc<Self>, stanza: Stanza, to: Vec<Jid>, delivery: DeliveryContext) {
         let to =
-            if self.options.sites.is_enabled() { self.fanout_to_sites(&stanza, to, &delivery) } else { to };
+            if let Some(sites) = self.sites.others() { sites.fanout(&stanza, to, &delivery) } else { to };
         let table = self.table();
         let mut elsewhere: HashMap<u64, Vec<Jid>> = HashMap::default();
         for receiver in to {
@@ -137,6 +147,19 @@ impl NodeContext {
             location => {
                 self.route_elsewhere(location, Content::Order { to: address.clone(), order }, delivery)
             }
+        }
+    }
+
+    /// Sends an order, and waits until it is carried out, or stored for another site.
+    pub(crate) async fn order_until_safe(
+        self: &Arc<Self>,
+        account: &BareJid,
+        order: Order,
+    ) -> Result<(), RequestError> {
+        let send = |completion| self.order(account, order, DeliveryContext::new(completion, None));
+        match self.options.location(account) {
+            Location::At(_) if self.sites.are_retries_full() => Err(RequestError::Busy),
+            _ => until_safe(send).await,
         }
     }
 

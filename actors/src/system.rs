@@ -8,7 +8,7 @@ mod members;
 pub(crate) mod queued_messages;
 mod requests;
 mod restart;
-mod sites;
+pub(crate) mod sites;
 mod status;
 
 use std::collections::HashMap;
@@ -32,6 +32,7 @@ use muster_proto::stanza::StanzaError;
 use muster_proto::stream::{Registrant, StreamCondition, StreamError};
 use tokio::time::Instant;
 
+use self::sites::SiteSupport;
 use crate::accounts::{AccountProviders, AccountSource, Accounts, CacheLimits, StoredAccounts};
 use crate::connection::fence::FENCED_TIME_MAX;
 use crate::connection::listener::ClientListener;
@@ -42,6 +43,7 @@ use crate::federation::{Dialer, Federation};
 use crate::kinds::KindSpec;
 use crate::metrics;
 use crate::nodes::follow_settings;
+use crate::other_sites::{NodeEvent, OtherSites, SiteData};
 use crate::overload::rate_limits::Admission;
 use crate::poison::follow_quarantine;
 use crate::storage::{self, Storage};
@@ -83,6 +85,8 @@ pub struct Setup {
     pub features: Vec<Box<dyn Feature>>,
     /// Additional kinds of entities. The router asks them before the built-in kinds. All nodes need the same ones.
     pub more_kinds: Vec<KindSpec>,
+    /// The code for sites. `None`: the cluster is no site, and never becomes one.
+    pub sites: Option<SiteSupport>,
 }
 
 /// Why the actors of a node could not start.
@@ -105,6 +109,7 @@ pub enum StartError {
 /// The actors of a node.
 #[derive(Clone)]
 pub struct System {
+    sites: Option<Arc<dyn OtherSites>>,
     context: Arc<NodeContext>,
     cluster: Cluster<NodeMessage>,
     arbiters: Arc<Vec<Arbiter>>,
@@ -145,7 +150,9 @@ impl System {
             (domain.name.clone(), Some(Domain { provider, ..Domain::clone(&domain) }))
         };
         setup.options.domains.apply(setup.options.domains.iter().map(with_provider));
-        sites::admit(&*storage, &setup.options.sites).await?;
+        if let Some(sites) = setup.sites {
+            (sites.admit)(&*storage, &setup.options.sites).await?;
+        }
         muster_cluster::admission::admit(&setup.cluster, &*storage.register()).await?;
         prepare(storage.clone(), providers.clone()).await;
         let arbiters =
@@ -154,6 +161,7 @@ impl System {
             options: setup.options,
             features: Features::new(setup.features),
             more_kinds: setup.more_kinds,
+            site_kinds: setup.sites.map_or(&[], |sites| sites.kinds),
             storage: storage.clone(),
             providers,
             executors: arbiters.iter().map(|arbiter| Executor::Arbiter(arbiter.handle())).collect(),
@@ -161,6 +169,7 @@ impl System {
             copies_min: setup.copies_min,
             log_jids: setup.log_jids,
         });
+        let sites = setup.sites.map(|sites| (sites.attach)(&context));
         context.quarantine.open(&setup.data);
         context.quarantine.refresh(storage.as_ref(), crate::now()).await;
         actix_rt::spawn(follow_quarantine(Arc::downgrade(&context)));
@@ -177,7 +186,8 @@ impl System {
         }
         let cluster = Cluster::start(setup.cluster, storage.register(), dispatcher, threads).await?;
         context.connect(cluster.clone());
-        Ok(Self { context, cluster, arbiters: Arc::new(arbiters), since: Instant::now() }.spawn_tasks())
+        Ok(Self { sites, context, cluster, arbiters: Arc::new(arbiters), since: Instant::now() }
+            .spawn_tasks())
     }
 
     /// As [`System::start`], for a simulation. The node runs in the caller's local task set and on its thread.
@@ -188,6 +198,7 @@ impl System {
         options: Options,
         features: Vec<Box<dyn Feature>>,
         more_kinds: Vec<KindSpec>,
+        sites: SiteSupport,
         config: muster_cluster::Config,
         storage: Arc<dyn Storage>,
         environment: Arc<dyn Environment>,
@@ -197,6 +208,7 @@ impl System {
             options,
             features: Features::new(features),
             more_kinds,
+            site_kinds: sites.kinds,
             storage: storage.clone(),
             providers: AccountProviders::new(storage.clone(), HashMap::new(), limits),
             executors: vec![Executor::Local],
@@ -205,12 +217,12 @@ impl System {
             log_jids: true,
         });
         context.dialer.get_or_init(|| Dialer::simulated(environment.clone()));
-        context.site_links.simulated.get_or_init(|| environment.clone());
+        let sites = Some((sites.attach)(&context));
         let dispatcher = Arc::new(Dispatcher::default());
         dispatcher.open(&context);
         let cluster = Cluster::simulate(config, storage.register(), dispatcher, environment)?;
         context.connect(cluster.clone());
-        Ok(Self { context, cluster, arbiters: Arc::default(), since: Instant::now() }.spawn_tasks())
+        Ok(Self { sites, context, cluster, arbiters: Arc::default(), since: Instant::now() }.spawn_tasks())
     }
 
     pub(crate) fn context(&self) -> &Arc<NodeContext> {
@@ -339,7 +351,7 @@ impl System {
         if self.context.table().owner(Role::Sessions, Slot(0)).is_none() {
             return Err("no node owns accounts yet");
         }
-        if !self.context.knows_homes() {
+        if !self.knows_homes() {
             return Err("recovering: reading the home registries of the other sites");
         }
         if !self.context.settled.load(Ordering::Relaxed) {
@@ -387,9 +399,9 @@ impl System {
 
     /// Requests slots as soon as the other nodes can be informed of the move.
     async fn join(self) {
-        self.context.load_site_table().await;
+        self.context.sites.load(SiteData::Table).await;
         self.stop_outdated_site();
-        self.context.load_homes().await;
+        self.context.sites.load(SiteData::Homes).await;
         self.context.load_groups().await;
         match self.cluster.join().await {
             Ok(()) => tracing::info!("this node is a member of the cluster; slots are moving to it"),
@@ -464,7 +476,7 @@ impl System {
             self.context.drop_unclaimed_replicas();
             self.context.report_queue_state();
             self.context.resend_unconfirmed();
-            self.context.wake_outboxes();
+            self.context.sites.notify(NodeEvent::Tick);
             self.context.update_fence();
             self.context.sockets.check_idle();
             self.context.send_missing_snapshots();

@@ -1,4 +1,5 @@
-//! Fixtures for the tests of this crate.
+//! Fixtures for the tests of this crate and of `muster-sites`.
+#![allow(clippy::unwrap_used)] // a fixture fails its test
 
 use std::net::{TcpListener, TcpStream};
 use std::sync::Arc;
@@ -10,7 +11,6 @@ use muster_proto::machine::SocketId;
 use muster_proto::options::{Domain, Limits, Options};
 use muster_proto::registries::Registries;
 use muster_proto::sasl::Credentials;
-use muster_proto::site::{Site, SiteId, SiteTable};
 use muster_proto::store::{Key, Write, collection};
 
 use crate::connection::listener::{ClientListener, ListenerTls};
@@ -48,6 +48,16 @@ pub async fn context_with_store(
     features: Features,
     limits: Limits,
 ) -> Arc<NodeContext> {
+    context_with_kinds(storage, features, limits, &[]).await
+}
+
+/// The same with the kinds of entities that sites need.
+pub async fn context_with_kinds(
+    storage: Arc<dyn Storage>,
+    features: Features,
+    limits: Limits,
+    site_kinds: &'static [crate::KindSpec],
+) -> Arc<NodeContext> {
     let credentials = Credentials::derive("r0m30", [1; 32], 16).unwrap();
     let json = serde_json::to_vec(&credentials).unwrap();
     let account = |name: &str| Write::Put(Key::new(collection::CREDENTIALS, name), json.clone());
@@ -63,6 +73,7 @@ pub async fn context_with_store(
         options: Options { registries: Registries::new(vec![domain].into()), limits, ..Options::default() },
         features,
         more_kinds: vec![],
+        site_kinds,
         providers: crate::AccountProviders::of_store(storage.clone()),
         storage,
         executors: vec![Executor::Arbiter(Arbiter::current())],
@@ -72,15 +83,6 @@ pub async fn context_with_store(
     });
     context.set_me(7);
     context.set_table(Arc::new(table(1, &[("alone", 7, State::Up)])));
-    context
-}
-
-/// As [`context`], at the first of two sites. The node has not loaded the home registry, and reaches no other site.
-pub async fn site() -> Arc<NodeContext> {
-    let context = context(Features::new(vec![]), Limits::default()).await;
-    let site = |name: &str| Site { name: name.into(), prefix: format!("{name}-"), ..Site::default() };
-    let sites = vec![site("verona"), site("mantua")];
-    context.options.sites.set_table(SiteTable { me: SiteId::PRIMARY, version: 1, sites });
     context
 }
 

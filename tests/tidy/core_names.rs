@@ -129,7 +129,8 @@ fn no_core_file_names_a_feature() {
     );
     let mut faults = Vec::new();
     for (path, text) in &all {
-        let is_core = path.starts_with("proto/src/") || path.starts_with("actors/src/");
+        let is_core =
+            ["proto/src/", "actors/src/", "actors/sites/src/"].iter().any(|it| path.starts_with(it));
         if !is_core || path.contains("test") || path.contains("golden") {
             continue;
         }

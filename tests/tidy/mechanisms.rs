@@ -16,6 +16,9 @@ const MECHANISMS: &[(&str, &[&str], &str)] = &[
         "`Requests::ask`",
     ),
     ("NodeMessage::Request(", &["actors/src/transport/"], "`Requests::ask`"),
+    // Sites.
+    (" for NodeContext", &["actors/src/"], "a type that has its own state"),
+    ("muster_actors::extension", &["actors/sites/"], "`System`"),
     // Steps.
     ("&mut Out<", &["actors/src/entity/"], "`Step`"),
     ("&Env<'_>, step:", &[], "`Step`, which contains the environment"),

@@ -171,6 +171,11 @@ const ARROWS: &[(&str, &[&str], &[&str])] = &[
     ("proto", &["muster-wire", "muster-xml", "muster-store"], IO),
     ("proto/features", &["muster-proto"], IO),
     ("cluster", &[], &["actix", "actix-rt", "jid", "minidom", "rxml", "xmpp-parsers"]),
+    (
+        "actors/sites",
+        &["muster-proto", "muster-cluster", "muster-actors"],
+        &["actix-web", "bincode", "chitchat"],
+    ),
     ("actors/storage", &["muster-store", "muster-cluster"], &["actix", "jid", "minidom"]),
     (
         "actors",
@@ -188,6 +193,7 @@ const ARROWS: &[(&str, &[&str], &[&str])] = &[
             "muster-import",
             "muster-import-writer",
             "muster-ldap",
+            "muster-sites",
             "muster-sync",
         ],
         &["chitchat", "bincode", "redis", "rusqlite", "tokio-postgres", "ldap3", "mysql"],
@@ -201,10 +207,10 @@ const ARROWS: &[(&str, &[&str], &[&str])] = &[
     ("node/dev", &[], &["actix", "actix-rt"]),
     ("node/directory/ldap", &[], &["actix", "actix-rt", "minidom"]),
     ("node/directory/sync", &["muster-proto", "muster-features", "muster-ldap"], IO),
-    ("tests", &["muster", "muster-kit", "muster-features", "muster-proto"], &[]),
+    ("tests", &["muster", "muster-sites", "muster-kit", "muster-features", "muster-proto"], &[]),
     (
         "tests/simulation",
-        &["muster-proto", "muster-features", "muster-cluster", "muster-actors"],
+        &["muster-proto", "muster-features", "muster-cluster", "muster-actors", "muster-sites"],
         &["actix", "chitchat", "bincode"],
     ),
     ("tests/mutation", &[], &[]),

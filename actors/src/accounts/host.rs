@@ -16,12 +16,12 @@ use muster_proto::sasl::Credentials;
 use muster_proto::site::{SiteId, SiteTable};
 use muster_proto::store::{Query, Reply, Store, StoreError, Write};
 use muster_proto::upload::FileLocation;
-use serde_json::Value;
 use tokio::sync::{mpsc, oneshot};
 
 use super::AccountProviders;
 use crate::context::{NodeContext, now};
 use crate::entity_requests::until_safe;
+use crate::other_sites::{NameChange, NodeEvent};
 use crate::replication::completion::DeliveryContext;
 use crate::storage::Storage;
 use crate::system::System;
@@ -56,16 +56,11 @@ impl AccountService {
         }
     }
 
-    /// Passes a call to [`System::site_calls`] at any node of a site, and waits at most two minutes for the result.
+    /// The node that runs the operations.
     ///
     /// # Errors
-    /// The site has refused the call or has not answered, or no node runs. The text is for users.
-    pub async fn call_site(&self, site: SiteId, call: Value) -> Result<Value, String> {
-        let context = self.node().map_err(|error| error.to_string())?;
-        context.call_site(site, call).await.map_err(|error| error.to_string())
-    }
-
-    fn node(&self) -> Result<&Arc<NodeContext>, StoreError> {
+    /// No node runs.
+    pub fn node(&self) -> Result<&Arc<NodeContext>, StoreError> {
         match &self.process {
             Process::Node(context) => Ok(context),
             Process::CommandLine(_) => {
@@ -199,10 +194,7 @@ impl AccountEnvironment for AccountService {
 
     async fn claim_name(&self, address: &BareJid) -> Outcome {
         match &self.process {
-            Process::Node(context) if context.options.sites.is_enabled() => {
-                Box::pin(context.claim_account(address)).await
-            }
-            Process::Node(_) => Ok(()),
+            Process::Node(context) => context.sites.change_name(address, NameChange::Claim).await,
             Process::CommandLine(_) => match self.query(Query::Document(SiteTable::key())).await? {
                 Reply::Document(Some(_)) => Err(AccountError::Site(
                     "This store belongs to a site. Only a running node can ask whether the name is free."
@@ -215,15 +207,14 @@ impl AccountEnvironment for AccountService {
 
     async fn release_name(&self, address: &BareJid) {
         if let Process::Node(context) = &self.process
-            && context.options.sites.is_enabled()
-            && let Err(error) = Box::pin(context.release_account(address)).await
+            && let Err(error) = context.sites.change_name(address, NameChange::Release).await
         {
             tracing::info!(%error, "the name of a removed account is released later");
         }
     }
 
     async fn query_site(&self, site: SiteId, query: Query) -> Result<Reply, StoreError> {
-        self.node()?.read_at(site, &Read::Store(query)).await
+        Ok(self.node()?.sites.required()?.read(Some(site), Read::Store(query)).await?.reply)
     }
 
     async fn operate(&self, account: &BareJid, operation: Operation) -> Outcome {
@@ -250,13 +241,15 @@ impl AccountEnvironment for AccountService {
                 Message::Barrier => context.await_nodes().await,
                 Message::Broadcast(what) => is_done &= context.broadcast_to_sites(what).await == 0,
                 Message::GroupChanged(id) => {
-                    context.share_groups();
+                    context.sites.notify(NodeEvent::GroupChanged);
                     context.announce_group(id).await;
                 }
                 Message::RemoveAdministrator(account) => {
                     is_done &= context.remove_administrator(account).await
                 }
-                Message::Removed(account, at) => is_done &= context.announce_removal(account, at).await,
+                Message::Removed(account, at) => {
+                    is_done &= context.sites.change_name(&account, NameChange::Removed(at)).await.is_ok()
+                }
                 Message::Order(..) | Message::Stanza(_) => routed.push(message),
             }
         }

@@ -26,7 +26,7 @@ pub struct AccountProviders {
     by_domain: RwLock<HashMap<String, Arc<dyn Accounts>>>,
     /// See [`AccountProviders::creation_turn`].
     creations: FairSemaphore,
-    pub(crate) cache: CredentialCache,
+    pub cache: CredentialCache,
 }
 
 impl AccountProviders {

@@ -103,7 +103,7 @@ fn acknowledgement(input: &Input) -> Option<(u64, u32)> {
 
 impl Tracer {
     /// The node refuses a stanza that no entity has handled.
-    pub(crate) fn refused_by_node(&self, stanza: &Stanza, error: &Stanza) {
+    pub fn refused_by_node(&self, stanza: &Stanza, error: &Stanza) {
         if self.is_on()
             && let Some(sender) = &stanza.from
         {

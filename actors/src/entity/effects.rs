@@ -194,7 +194,7 @@ impl<M: EntityKind> EntityActor<M> {
                 self.continue_in_order(answer, then, Completion::default(), delivery.for_reply(), ctx);
             }
             Effect::Store(writes, then) => {
-                self.context.share_memberships(&self.address, &writes, &effect_delivery.completion);
+                self.context.sites.share_memberships(&self.address, &writes, &effect_delivery.completion);
                 let written = self.write(writes, Retry::UntilTimeout);
                 let written = async move { written.await.map(|()| Reply::Done) };
                 let completion = effect_delivery.completion;

@@ -2,27 +2,31 @@
 //!
 //! A room without a record asks its registrar. Its inputs wait in order meanwhile. So every room in memory has its name.
 
+use std::any::Any;
 use std::collections::VecDeque;
 
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
 use futures_util::future::try_join_all;
 use muster_proto::machine::{Effect, Input, Step};
-use muster_proto::stanza::Condition;
+use muster_proto::stanza::{Condition, ErrorType, StanzaError};
 use tokio::sync::oneshot;
 
 use super::mailbox::Envelope;
 use super::{Call, EntityActor, EntityKind, HANDOVER_RETRY, State, UncommittedEffects};
-use crate::site::homes::HomeError;
-use crate::site::homes::claims::Residence;
+use crate::other_sites::{Lookup, Residence};
 
 impl<M: EntityKind> EntityActor<M> {
     pub(super) fn begin_loading(&mut self, ctx: &mut Context<Self>) {
         if !self.context.options.sites.is_enabled() || !M::HAS_HOME {
             return self.load(ctx);
         }
-        let (context, address) = (self.context.clone(), self.address.clone());
-        let found = async move { context.residence(&address, M::CLAIMS_NAME).await };
-        ctx.spawn(found.into_actor(self).map(|found, owner, ctx| owner.on_residence(found, 0, ctx)));
+        self.locate(if M::CLAIMS_NAME { Lookup::Room } else { Lookup::Account }, 0, ctx);
+    }
+
+    fn locate(&mut self, lookup: Lookup, asked: usize, ctx: &mut Context<Self>) {
+        let (sites, address) = (self.context.sites.required(), self.address.clone());
+        let found = async move { sites?.locate(&address, lookup).await };
+        ctx.spawn(found.into_actor(self).map(move |found, owner, ctx| owner.on_residence(found, asked, ctx)));
     }
 
     fn load(&mut self, ctx: &mut Context<Self>) {
@@ -40,21 +44,12 @@ impl<M: EntityKind> EntityActor<M> {
     }
 
     /// A room that has just moved continues with its occupants.
-    fn load_moved(&mut self, ctx: &mut Context<Self>) {
-        let (context, address) = (self.context.clone(), self.address.clone());
-        let moved = async move { context.moved_room::<M>(&address).await };
-        ctx.spawn(moved.into_actor(self).map(|moved, owner, ctx| match moved {
-            Err(error) => owner.pass_on(Some(error), ctx),
-            Ok(None) => owner.load(ctx),
-            Ok(Some(machine)) => {
-                let State::Loading(envelopes) = std::mem::replace(&mut owner.state, State::Gone) else {
-                    return;
-                };
-                owner.state = State::Inherited(machine, envelopes);
-                owner.take_over(ctx);
-                owner.after_step(ctx);
-            }
-        }));
+    fn load_moved(&mut self, machine: Box<dyn Any>, ctx: &mut Context<Self>) {
+        let Ok(machine) = machine.downcast() else { return self.load(ctx) };
+        let State::Loading(envelopes) = std::mem::replace(&mut self.state, State::Gone) else { return };
+        self.state = State::Inherited(machine, envelopes);
+        self.take_over(ctx);
+        self.after_step(ctx);
     }
 
     /// See [`Call::ReportRest`].
@@ -85,11 +80,11 @@ impl<M: EntityKind> EntityActor<M> {
     }
 
     /// `asked` is the number of calls that waited when the registrar was asked.
-    fn on_residence(&mut self, found: Result<Residence, HomeError>, asked: usize, ctx: &mut Context<Self>) {
+    fn on_residence(&mut self, found: Result<Residence, StanzaError>, asked: usize, ctx: &mut Context<Self>) {
         let State::Loading(envelopes) = &self.state else { return };
         let is_login = |it: &Envelope<Call>| matches!(it.body, Call::Input(Input::Login { .. }, _));
         match found {
-            Ok(Residence::Here) if M::CLAIMS_NAME => self.load_moved(ctx),
+            Ok(Residence::Moved(machine)) => self.load_moved(machine, ctx),
             Ok(Residence::Here) => self.load(ctx),
             Ok(Residence::Elsewhere) => self.pass_on(None, ctx),
             Ok(Residence::Unknown) if M::CLAIMS_NAME => self.answer_as_missing(asked, ctx),
@@ -97,7 +92,7 @@ impl<M: EntityKind> EntityActor<M> {
             Ok(Residence::Unknown) if envelopes.iter().any(is_login) => self.load(ctx),
             Ok(Residence::Unknown) => {
                 let text = "This site does not know yet whether the account exists. Please try again later.";
-                self.pass_on(Some(HomeError::Busy(text.into())), ctx);
+                self.pass_on(Some(Condition::ResourceConstraint.text(text).of_type(ErrorType::Wait)), ctx);
             }
             Err(error) => self.pass_on(Some(error), ctx),
         }
@@ -129,11 +124,7 @@ impl<M: EntityKind> EntityActor<M> {
             (envelopes.len(), envelopes.iter().any(|it| self.effects_if_missing(&it.body).is_none()));
         self.state = State::Loading(envelopes);
         if asked > 0 {
-            let (context, address) = (self.context.clone(), self.address.clone());
-            let found = async move { context.locate_room(&address, creates).await };
-            ctx.spawn(
-                found.into_actor(self).map(move |found, owner, ctx| owner.on_residence(found, asked, ctx)),
-            );
+            self.locate(Lookup::Registrar { creates }, asked, ctx);
         } else if self.writes.is_some() {
             ctx.run_later(HANDOVER_RETRY, |owner, ctx| owner.answer_as_missing(0, ctx));
         } else {
@@ -161,7 +152,7 @@ impl<M: EntityKind> EntityActor<M> {
     }
 
     /// Ends the entity. Its stanzas and orders go to their home in order, or are refused with this error.
-    fn pass_on(&mut self, error: Option<HomeError>, ctx: &mut Context<Self>) {
+    fn pass_on(&mut self, error: Option<StanzaError>, ctx: &mut Context<Self>) {
         let State::Loading(envelopes) = std::mem::replace(&mut self.state, State::Gone) else { return };
         self.detach_writes();
         self.retire(ctx);

@@ -11,6 +11,7 @@ use muster_proto::stream::{StreamCondition, StreamError};
 use super::registry::MUST_DELIVER_MAX;
 use super::{BLOCKED_STEPS_MAX, EntityActor, EntityKind};
 use crate::context::NodeContext;
+use crate::other_sites::NodeEvent;
 use crate::poison::{Fingerprint, Reason};
 use crate::replication::completion::DeliveryContext;
 
@@ -143,7 +144,7 @@ impl NodeContext {
     pub fn refuse(self: &Arc<Self>, input: Input, condition: Condition, delivery: DeliveryContext) {
         metrics::counter!("muster_refused_total", "condition" => condition.name()).increment(1);
         if let Input::Outbox(input) = input {
-            return self.refuse_log_input(*input, delivery);
+            return self.sites.notify(NodeEvent::OutboxBusy(input, delivery));
         }
         self.report_refusal(input, condition, &delivery);
         delivery.completion.settle();
@@ -170,7 +171,7 @@ impl NodeContext {
                     Some(_) => self.send_to_socket(socket, too_busy()),
                 }
             }
-            Input::Outbox(input) => self.report_log_refusal(&input, delivery),
+            Input::Outbox(input) => self.sites.notify(NodeEvent::OutboxRefused(&input, delivery)),
             // The next acknowledgement includes this one.
             Input::SmEvent { event: SmEvent::Acked(_), .. } => {}
             // A stanza that was not handled must not be counted. The client resumes and repeats it.

@@ -60,7 +60,7 @@ impl<M: EntityKind> EntityActor<M> {
         next: AfterWrite<M>,
         ctx: &mut Context<Self>,
     ) {
-        self.context.share_memberships(&self.address, &writes, &done);
+        self.context.sites.share_memberships(&self.address, &writes, &done);
         let answer = match writes.is_empty() {
             true => Pending::ready(Ok(())),
             false => self.write(writes.clone(), Retry::UntilWritten { held_bytes }),
@@ -104,7 +104,7 @@ impl<M: EntityKind> EntityActor<M> {
         }
         let Some(stanza) = input::stanza(input) else { return own };
         // These stanzas can cause orders, or change the members of a room.
-        if self.context.are_retries_full()
+        if self.context.sites.are_retries_full()
             && (stanza.kind == Kind::Iq(IqType::Set) || M::FANS_OUT && !input::is_groupchat(input))
         {
             return QueueState::Overfull;

@@ -34,6 +34,7 @@ use crate::context::NodeContext;
 use crate::entity::registry::MUST_DELIVER_MAX;
 use crate::entity::{Call, input};
 use crate::kinds::KindSpec;
+use crate::other_sites::NodeEvent;
 use crate::replication::completion::DeliveryContext;
 use crate::transport::message::NodeMessage;
 
@@ -294,7 +295,7 @@ impl NodeContext {
         self.handle_deaths(&diff);
         // A repair with other sites does no harm if nothing was lost.
         if diff.starts_empty || may_be_lost || !diff.state_lost.is_empty() {
-            self.report_lost_state();
+            self.sites.notify(NodeEvent::StateLost);
         }
         self.update_replicas(&old, &new);
         self.handovers.applied_epoch.store(new.epoch(), Ordering::Release);

@@ -26,7 +26,6 @@ use muster_proto::pubsub::PubsubNode;
 use muster_proto::remote_domain::RemoteDomain;
 use muster_proto::room::Room;
 use muster_proto::session::Session;
-use muster_proto::site::outbox::Outbox;
 use muster_proto::stanza::Stanza;
 use serde::{Deserialize, Serialize};
 
@@ -49,8 +48,6 @@ fn built_in() -> Vec<KindSpec> {
         KindSpec::of::<Host>(),
         KindSpec::of::<Component>(),
         KindSpec::of::<RemoteDomain>(),
-        KindSpec::of::<muster_proto::site::homes::held::HeldStanzas>(),
-        KindSpec::of::<Outbox>(),
     ]
 }
 
@@ -176,7 +173,7 @@ pub struct KindSpec {
 
 impl KindSpec {
     /// The entry for this kind.
-    pub fn of<M: EntityKind>() -> Self {
+    pub const fn of<M: EntityKind>() -> Self {
         Self {
             id: M::ID,
             name: M::NAME,
@@ -193,13 +190,13 @@ impl KindSpec {
 pub struct Kinds(Vec<EntityRegistry>);
 
 impl Kinds {
-    /// The built-in kinds and `more`. The router asks `more` first.
+    /// The built-in kinds, those of sites, and `more`. The router asks `more` first.
     ///
     /// # Panics
     /// Two kinds have the same number.
-    pub fn new(more: Vec<KindSpec>, executors: &[Executor]) -> Self {
+    pub fn new(more: Vec<KindSpec>, of_sites: &[KindSpec], executors: &[Executor]) -> Self {
         let mut kinds = Self(Vec::new());
-        for kind in more.into_iter().chain(built_in()) {
+        for kind in more.into_iter().chain(built_in()).chain(of_sites.iter().copied()) {
             assert!(kinds.get(kind.id).is_none(), "the kind {} has the number of another kind", kind.name);
             kinds.0.push(EntityRegistry::new(kind, executors));
         }

@@ -10,6 +10,7 @@ use muster_proto::stanza::Stanza;
 
 use super::{EntityInput, EntityKind, KindId};
 use crate::context::NodeContext;
+use crate::other_sites::NodeEvent;
 
 impl EntityKind for Outbox {
     const ID: KindId = KindId(6);
@@ -21,7 +22,7 @@ impl EntityKind for Outbox {
     }
 
     fn publish(&mut self, context: &Arc<NodeContext>) {
-        context.publish_outbox(self);
+        context.sites.notify(NodeEvent::OutboxChanged(self));
     }
 }
 

@@ -5,11 +5,12 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use muster_actors::{SiteTls, System};
+use muster_actors::System;
 use muster_cluster::{Identity, Keyring, Member, Secret, State, View};
 use muster_proto::accounts::AccountError;
 use muster_proto::audit;
 use muster_proto::store::collection;
+use muster_sites::{HasSite, SiteTls};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -248,7 +249,7 @@ pub(super) fn execute(
     rotation: Rotation,
 ) -> Result<(), String> {
     if let Subject::Site { authorities, own } = &rotation.subject {
-        system.set_site_tls(
+        system.site().links.set_site_tls(
             SiteTls::new(authorities, &own.certificate, &own.key).map_err(|error| error.to_string())?,
         );
         audit!(system.options(), None, "cluster key", step = ?rotation.step, "rotation of the certificates of the sites");

@@ -6,7 +6,8 @@ use actix_web::http::StatusCode;
 use actix_web::http::header::{HeaderName, HeaderValue};
 use actix_web::{HttpResponse, body};
 use jid::BareJid;
-use muster_actors::{AccountService, is_moving};
+use muster_actors::AccountService;
+use muster_actors::other_sites::is_moving;
 use muster_proto::accounts::single_sign_on::Identity;
 use muster_proto::options::Options;
 use muster_proto::site::trust::Senders;
@@ -129,7 +130,7 @@ impl Call {
         host: &AccountService,
         site: SiteId,
     ) -> Result<T, String> {
-        let result = host.call_site(site, json!(self)).await?;
+        let result = muster_sites::call_site(host, site, json!(self)).await?;
         serde_json::from_value(result)
             .map_err(|error| format!("The answer of the other site is invalid: {error}"))
     }

@@ -17,9 +17,10 @@ use actix_web::web::{self, Bytes, Data};
 use actix_web::{App, Error, HttpMessage, HttpRequest, HttpResponse, Route};
 use futures_util::stream;
 use jid::BareJid;
-use muster_actors::{SiteCall, System, now};
+use muster_actors::{System, now};
 use muster_proto::audit;
 use muster_proto::site::SiteId;
+use muster_sites::{HasSite, SiteCall};
 use serde_json::{Value, json};
 use tokio::sync::{OnceCell, mpsc};
 
@@ -211,7 +212,7 @@ impl Responder {
             }
             Call::SiteRotation(step) => json!(sites::rotation::execute(system, step, None).await?),
             Call::CopyChanges => {
-                system.copy_shared().await;
+                system.site().copy.copy_shared().await;
                 query_all(system, &rpc::ReadDomains).await;
                 Value::Null
             }

@@ -16,6 +16,7 @@ use muster_proto::domains::DomainState;
 use muster_proto::ns;
 use muster_proto::site::SiteId;
 use muster_proto::stanza::Stanza;
+use muster_sites::HasSite;
 use muster_sync::{Report, Synchroniser};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -198,7 +199,7 @@ impl muster_sync::Node for Responsible {
     }
 
     async fn move_account(&self, account: &BareJid, site: SiteId) -> Result<(), String> {
-        self.system.move_to_named_site(account, site).await.map_err(|error| error.to_string())
+        self.system.site().move_to_named_site(account, site).await.map_err(|error| error.to_string())
     }
 
     async fn request(&self, request: Stanza) -> Result<(), String> {

@@ -75,6 +75,7 @@ pub fn setup(config: &Config) -> Result<Setup, SetupError> {
         federation: None,
         features,
         more_kinds: vec![],
+        sites: Some(muster_sites::SITES),
     })
 }
 

@@ -14,6 +14,7 @@ use muster_proto::options::Options;
 use muster_proto::registries::Registries;
 use muster_proto::stream::Profile;
 use muster_proto::wire::{VERSION, VersionGuard};
+use muster_sites::{HasSite, SITES};
 use parking_lot::Mutex;
 use tokio::task::{AbortHandle, LocalSet};
 use tokio::time::Instant;
@@ -178,11 +179,13 @@ impl Nodes {
             options,
             muster_features::all(),
             all.setting.more_kinds.clone(),
+            SITES,
             config,
             storage,
             environment.clone(),
         );
         let system = system.expect("the configuration is plain");
+        system.site().links.simulate(environment.clone());
         let ports = [
             (Port::Clients, Profile::Client),
             (Port::Components, Profile::Component),

@@ -5,6 +5,7 @@ use std::sync::OnceLock;
 
 use muster::Running;
 use muster_kit::client::Pipe;
+use muster_sites::HasSite;
 
 use super::sites::SiteNodes;
 use super::{Nodes, NodesBackend, SharedGroup, StageBackend};
@@ -65,6 +66,6 @@ impl StageBackend for SitesBackend {
         self.sites[0].group(group);
         let system = shared().site(1).with_node(0, Running::system).flatten().expect("the node runs");
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-        assert!(runtime.block_on(system.copy_shared()), "the other site has the group");
+        assert!(runtime.block_on(system.site().copy.copy_shared()), "the other site has the group");
     }
 }

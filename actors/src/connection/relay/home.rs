@@ -21,8 +21,8 @@ use crate::connection::listener::{ClientListener, ListenerTls};
 use crate::connection::{AcceptedStream, Connection, Socket, State};
 use crate::context::NodeContext;
 use crate::key_derivation;
+use crate::other_sites::SiteConnection;
 use crate::requests::{Request, SiteSenders};
-use crate::site::connections::SiteConnection;
 
 /// The time in which the visited site must send its first frame.
 const OPEN_TIME_MAX: Duration = Duration::from_secs(10);
@@ -47,7 +47,7 @@ impl Request for ScramHashes {
 
 impl NodeContext {
     /// Starts the socket for a stream that another site relays. A refusal closes the connection.
-    pub(crate) fn accept_relay(self: &Arc<Self>, connection: SiteConnection) {
+    pub fn accept_relay(self: &Arc<Self>, connection: SiteConnection) {
         let (context, visited, mut link) = (self.clone(), connection.peer, RelayLink::new(connection));
         actix_rt::spawn(async move {
             let first = tokio::time::timeout(OPEN_TIME_MAX, poll_fn(|cx| link.poll_frame(cx))).await;

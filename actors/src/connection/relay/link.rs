@@ -9,7 +9,7 @@ use muster_proto::site::{SiteId, Sites};
 use muster_proto::stream::relay::{DATA_BYTES_MAX, FRAME_BYTES_MAX, RelayFrame};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use crate::site::connections::{SiteConnection, SiteStream};
+use crate::other_sites::{SiteConnection, SiteStream};
 
 /// The interval of heartbeats.
 pub(super) const HEARTBEAT_TIME: Duration = Duration::from_secs(3);

@@ -20,7 +20,6 @@ pub use self::link::RelayLink;
 use super::io::Io;
 use super::listener::ListenerTls;
 use super::{CLOSE_TIME_MAX, Socket, State};
-use crate::site::connections::Purpose;
 
 /// How long a node that ends a relayed stream waits for the home to write the error.
 const END_TIME_MAX: Duration = Duration::from_secs(2);
@@ -54,7 +53,7 @@ impl Socket {
 
     fn find_hashes(&self, home: SiteId, account: BareJid, ctx: &mut Context<Self>) {
         let context = self.context.clone();
-        let hashes = async move { context.ask_site(home, ScramHashes { account }).await.ok() };
+        let hashes = async move { context.sites.ask(home, ScramHashes { account }).await.ok() };
         ctx.spawn(hashes.into_actor(self).map(|hashes, socket, ctx| {
             socket.feed(Input::Hashes(hashes), ctx);
             socket.wake();
@@ -75,7 +74,7 @@ impl Socket {
             stream,
         };
         let context = self.context.clone();
-        let dialled = async move { context.dial_site(home, Purpose::Relay).await };
+        let dialled = async move { context.sites.required()?.open_relay(home).await };
         ctx.spawn(dialled.into_actor(self).map(move |dialled, socket, ctx| {
             match dialled {
                 _ if socket.state != State::Open => return,

@@ -1,6 +1,6 @@
 //! Reports the links to other sites.
 
-use muster_actors::LinkState;
+use muster_sites::LinkState;
 
 use super::{Check, Run, Severity};
 use crate::admin::sites::status;

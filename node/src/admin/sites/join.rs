@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
-use muster_actors::{SiteJoinRequest, System};
+use muster_actors::System;
 use muster_proto::site::greeting::SiteProfile;
 use muster_proto::site::homes::HomeCounts;
 use muster_proto::site::{Site, SiteId, SiteTable};
 use muster_proto::store::{Key, Query, Reply, collection};
+use muster_sites::{HasSite, SiteJoinRequest};
 use openssl::pkey::PKey;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -50,7 +51,7 @@ struct Grant {
 
 /// Answers the requests of joining clusters, one at a time.
 pub(super) async fn serve(system: System, state: Arc<AdminState>) {
-    let mut requests = system.site_join_requests();
+    let mut requests = system.site().links.site_join_requests();
     while let Some(SiteJoinRequest { body, reply }) = requests.recv().await {
         drop(reply.send(answer(&system, &state, body).await));
     }
@@ -87,7 +88,7 @@ async fn answer(system: &System, state: &AdminState, body: Value) -> Result<Valu
         });
         Ok(table)
     };
-    let table = system.change_site_table(&mut change).await.map_err(describe)?;
+    let table = system.site().links.change_site_table(&mut change).await.map_err(describe)?;
     tracing::info!(site = application.name, "a site has joined");
     let grant =
         Grant { table: SiteTable { me, ..table }, authority: credentials.authority, certificate, serial };
@@ -102,6 +103,8 @@ async fn check_application(
 ) -> Result<(), String> {
     let name = &application.name;
     system
+        .site()
+        .links
         .site_profile()
         .check(table.name(table.me), &application.profile, name)
         .map_err(|refusal| refusal.text)?;
@@ -139,7 +142,7 @@ pub(crate) async fn join(
     let administrators = if table.is_none() { unused_administrators(system).await? } else { Vec::new() };
     let addresses = config.addresses.get(primary).unwrap_or(&token.addresses);
     let apply = async |public_key| {
-        let (name, proof, profile) = (name.clone(), token.proof, system.site_profile());
+        let (name, proof, profile) = (name.clone(), token.proof, system.site().links.site_profile());
         let application = Application { name, proof, profile, table: table.clone(), public_key };
         SiteJoinRequest::send(
             addresses,
@@ -167,7 +170,7 @@ pub(crate) async fn join(
         table.merge(&granted);
         Ok(table)
     };
-    system.change_site_table(&mut change).await.map_err(describe).map_err(again)?;
+    system.site().links.change_site_table(&mut change).await.map_err(describe).map_err(again)?;
     Ok(administrators)
 }
 

@@ -8,14 +8,15 @@ use std::fmt::Display;
 use std::sync::Arc;
 
 use futures_util::future::try_join_all;
+use muster_actors::System;
 use muster_actors::storage::{Batch, Storage};
-use muster_actors::{System, read_site_table, recovery_proof};
 use muster_cluster::{NodeId, RegisterError, admission};
 use muster_proto::accounts::{AccountQuery, Selection};
 use muster_proto::site::homes::{HomeCounts, stored};
 use muster_proto::site::membership::check_addresses;
 use muster_proto::site::{Site, SiteId, SiteTable};
 use muster_proto::store::{FieldRange, Key, Query, Reply, Write, collection};
+use muster_sites::{HasSite, read_site_table, recovery_proof};
 use openssl::hash::MessageDigest;
 use openssl::x509::X509;
 use serde::{Deserialize, Serialize};
@@ -83,7 +84,7 @@ pub(crate) async fn run(system: &System, config: &Config, state: &Arc<AdminState
     if system.options().sites.is_primary() {
         actix_rt::spawn(join::serve(system.clone(), state.clone()));
     }
-    let reason = system.site_stopped().await;
+    let reason = system.site().links.site_stopped(system).await;
     system.storage().close().await;
     system.kill();
     reason
@@ -143,7 +144,7 @@ pub(crate) async fn init(system: &System, description: &SiteDescription) -> Resu
         });
         Ok(table)
     };
-    system.change_site_table(&mut change).await.map(drop).map_err(describe)
+    system.site().links.change_site_table(&mut change).await.map(drop).map_err(describe)
 }
 
 /// Creates the token for a site, and returns it with its expiry. An existing site gets its new addresses at once.
@@ -166,7 +167,7 @@ pub(crate) async fn add(
                 table.change(id, |site| site.addresses.clone_from(&entry.addresses));
                 Ok(table)
             };
-            system.change_site_table(&mut change).await.map_err(describe)?;
+            system.site().links.change_site_table(&mut change).await.map_err(describe)?;
         }
         None => check_new_site(system, &table, &entry).await?,
     }
@@ -286,14 +287,14 @@ pub(crate) async fn remove(
             "the link to {name} is not up, so the site may have accounts and rooms that are unknown here. With --force they are lost"
         ));
     }
-    let backlog_entries = system.site_backlog(id).await.entries;
+    let backlog_entries = system.site().logs.site_backlog(id).await.entries;
     ledger::revoke(&*system.storage(), name).await?;
     let mut change = |table| {
         let mut table = of_primary(table)?;
         table.change(id, |site| site.is_removed = true);
         Ok(table)
     };
-    system.change_site_table(&mut change).await.map_err(describe)?;
+    system.site().links.change_site_table(&mut change).await.map_err(describe)?;
     tracing::warn!(site = name, accounts, rooms, "a site was removed");
     Ok(RemovedSite { accounts, rooms, backlog_entries, rotate: super::exposure::of_site(domains) })
 }

@@ -6,6 +6,7 @@ use muster_actors::System;
 use muster_actors::storage::Batch;
 use muster_proto::site::{SiteId, SiteTable};
 use muster_proto::store::Write;
+use muster_sites::HasSite;
 use openssl::pkey::PKey;
 use serde::{Deserialize, Serialize};
 
@@ -68,7 +69,7 @@ pub(crate) async fn rotate(system: &System) -> Result<(), String> {
         }
         Ok(stored)
     };
-    system.change_site_table(&mut change).await.map(drop).map_err(describe).map_err(stopped)
+    system.site().links.change_site_table(&mut change).await.map(drop).map_err(describe).map_err(stopped)
 }
 
 /// Executes a step at this site, and gives its nodes the result. [`Step::Install`] returns the new public key.

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use futures_util::future::{join, join_all};
-use muster_actors::{LinkReport, LinkState, System};
+use muster_actors::System;
 use muster_proto::site::{Site, SiteId};
+use muster_sites::{HasSite, LinkReport, LinkState};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -51,7 +52,7 @@ pub(super) fn is_up(link: &LinkReport) -> bool {
 
 /// The worst report of each link among the nodes of this site. Its reason names the node, unless all nodes have that state.
 pub(crate) async fn links(system: &System) -> BTreeMap<SiteId, LinkReport> {
-    let nodes = system.site_link_reports().await;
+    let nodes = system.site().links.site_link_reports().await;
     let mut by_site = BTreeMap::<_, Vec<_>>::new();
     for (node, reports) in &nodes {
         reports
@@ -73,7 +74,8 @@ pub(crate) async fn links(system: &System) -> BTreeMap<SiteId, LinkReport> {
 /// Asks all nodes of this site. No request crosses a link.
 pub(crate) async fn status(system: &System, runtime: &SiteRuntime) -> SitesStatus {
     let Some(table) = system.options().sites.table() else { return SitesStatus::default() };
-    let backlogs = join_all(table.peers().map(|(id, _)| async move { (id, system.site_backlog(id).await) }));
+    let backlogs =
+        join_all(table.peers().map(|(id, _)| async move { (id, system.site().logs.site_backlog(id).await) }));
     let (links, backlogs) = join(links(system), backlogs).await;
     let backlogs = BTreeMap::from_iter(backlogs);
     let site = |(id, site): (SiteId, &Site)| {

@@ -9,6 +9,7 @@ use muster_actors::{Admission, ClientListener, Federation, System};
 use muster_cluster::priority;
 use muster_proto::federation::Rules;
 use muster_proto::stream::Profile;
+use muster_sites::HasSite;
 use openssl::ssl::SslContext;
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, oneshot};
@@ -107,7 +108,7 @@ pub(crate) async fn run(
 async fn wait_for_homes(system: &System, command_receiver: &mut CommandReceiver) -> Result<(), StartError> {
     tokio::select! {
         biased;
-        () = system.homes_loaded() => Ok(()),
+        () = system.site().homes.homes_loaded() => Ok(()),
         () = until_stop(command_receiver) => {
             system.kill();
             Err(StartError::Stopped)
@@ -117,8 +118,8 @@ async fn wait_for_homes(system: &System, command_receiver: &mut CommandReceiver)
 
 /// Waits until the cluster is a site, and runs the tasks of a site. Returns the reason when the site must stop.
 async fn run_site(system: &System, config: &Config, shared: &Arc<Shared>) -> String {
-    drop(system.watch_site_table().wait_for(Option::is_some).await);
-    actix_rt::spawn(http::forwarding::serve(system.site_calls(), system.clone(), shared.clone()));
+    drop(system.site().links.watch_site_table().wait_for(Option::is_some).await);
+    actix_rt::spawn(http::forwarding::serve(system.site().site_calls(), system.clone(), shared.clone()));
     crate::admin::sites::run(system, config, &shared.admin).await
 }
 

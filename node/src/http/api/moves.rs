@@ -3,9 +3,11 @@
 use actix_web::http::StatusCode;
 use actix_web::web::{Data, Json, Path};
 use jid::BareJid;
-use muster_actors::{SiteError, System};
+use muster_actors::System;
+use muster_actors::other_sites::SiteError;
 use muster_proto::site::homes::HomeState;
 use muster_proto::site::homes::moves::MoveStatus;
+use muster_sites::HasSite;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -66,7 +68,7 @@ fn report(system: &System, status: Result<MoveStatus, SiteError>) -> ApiResult<A
 pub(super) async fn show(shared: Data<Shared>, address: Path<String>) -> ApiResult<AddressHome> {
     let system = system(&shared)?;
     let address = parse(&system, &address)?;
-    let status = system.move_status(&address).await;
+    let status = system.site().homes.move_status(&address).await;
     let at_rest = system.options().home_record(&address).filter(|record| record.state == HomeState::Active);
     let status = match (status, at_rest) {
         (Err(error @ SiteError::Unreachable(_)), Some(record)) => Ok(MoveStatus {
@@ -94,11 +96,12 @@ pub(super) async fn start(
     })?;
     // A caller that disconnects must not leave the account locked.
     let starting = system.clone();
-    let started = actix_rt::spawn(async move { starting.move_address(&address, site).await }).await;
+    let started =
+        actix_rt::spawn(async move { starting.site().homes.move_address(&address, site).await }).await;
     report(&system, started.unwrap_or_else(|error| Err(SiteError::Failed(error.to_string()))))
 }
 
 pub(super) async fn cancel(shared: Data<Shared>, address: Path<String>) -> ApiResult<AddressHome> {
     let system = system(&shared)?;
-    report(&system, system.cancel_move(&parse(&system, &address)?).await)
+    report(&system, system.site().homes.cancel_move(&parse(&system, &address)?).await)
 }

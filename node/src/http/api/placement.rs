@@ -10,9 +10,10 @@ use actix_web::web::{Data, Query};
 use actix_web::{Error, HttpRequest, HttpResponse, ResponseError};
 use futures_util::future::{join, join_all};
 use jid::Jid;
-use muster_actors::{LIST_TIME_MAX, System};
+use muster_actors::System;
 use muster_proto::options::Options;
 use muster_proto::site::SiteId;
+use muster_sites::LIST_TIME_MAX;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 

@@ -12,12 +12,13 @@ use std::time::Duration;
 
 use metrics::{Unit, describe_gauge, gauge};
 use muster_actors::storage::{Batch, Storage};
-use muster_actors::{AccountProviders, AccountService, FairSemaphore, System, read_site_table};
+use muster_actors::{AccountProviders, AccountService, FairSemaphore, System};
 use muster_proto::accounts::{AccountError, with_lock};
 use muster_proto::domains::DomainState;
 use muster_proto::options::Domain;
 use muster_proto::site::SiteId;
 use muster_proto::store::StoreError;
+use muster_sites::read_site_table;
 use parking_lot::{Mutex, MutexGuard};
 
 use super::certificates::{Certificate, Certificates};

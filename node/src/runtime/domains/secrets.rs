@@ -12,6 +12,7 @@ use muster_actors::System;
 use muster_actors::storage::Storage;
 use muster_proto::accounts::AccountError;
 use muster_proto::store::StoreError;
+use muster_sites::HasSite;
 use serde_json::Value;
 
 use super::{DomainRecord, StoredDomains};
@@ -56,7 +57,7 @@ impl StoredDomains {
             // The lock waits for a change that still has the old key.
             true => self.change(system, "", Ok::<_, AccountError>).await?,
             false => {
-                system.copy_shared().await;
+                system.site().copy.copy_shared().await;
                 self.refresh().await?;
             }
         }

@@ -1,9 +1,10 @@
 //! The certificate and the keys of a site. The store keeps them encrypted, so every node, standby and backup has them.
 
+use muster_actors::System;
 use muster_actors::storage::Batch;
-use muster_actors::{SiteTls, System};
 use muster_proto::secret::derive;
 use muster_proto::store::{Key, Query, Reply, StoreError, Write, collection};
+use muster_sites::SiteTls;
 use openssl::error::ErrorStack;
 use openssl::sha::sha256;
 use serde::{Deserialize, Serialize};

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use muster_actors::System;
 use muster_actors::storage::{self, Kind};
+use muster_sites::HasSite;
 use parking_lot::Mutex;
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::time::{sleep, timeout};
@@ -34,7 +35,7 @@ pub(crate) struct SiteRuntime {
 impl SiteRuntime {
     /// Starts the tasks of a site.
     pub(crate) fn start(self: &Arc<Self>, system: &System, config: &Config) {
-        system.replace_site_addresses(config.sites.addresses.clone());
+        system.site().links.replace_site_addresses(config.sites.addresses.clone());
         actix_rt::spawn(self.clone().follow_table(system.clone(), config.sites.listen));
         if config.storage.kind == Kind::Postgres {
             actix_rt::spawn(self.clone().follow_standbys(config.storage.clone()));
@@ -48,14 +49,14 @@ impl SiteRuntime {
 
     /// Loads the certificate that the table demands, and binds the listener. Repeats both after a failure.
     async fn follow_table(self: Arc<Self>, system: System, listen: SocketAddr) {
-        let (mut tables, mut loaded, mut last_error) = (system.watch_site_table(), None, None);
+        let (mut tables, mut loaded, mut last_error) = (system.site().links.watch_site_table(), None, None);
         loop {
             let demanded =
                 tables.borrow_and_update().as_ref().and_then(|table| Some(table.own()?.certificate));
             let prepare = async {
                 if loaded < demanded {
                     let credentials = SiteCredentials::load(&system).await?;
-                    system.set_site_tls(credentials.tls()?);
+                    system.site().links.set_site_tls(credentials.tls()?);
                     loaded = Some(credentials.serial);
                 }
                 self.listen(&system, listen).map_err(|error| {
@@ -66,7 +67,7 @@ impl SiteRuntime {
             if let Some(error) = error.as_ref().filter(|_| error != last_error) {
                 tracing::error!(%error, "other sites cannot connect to this node; it tries again each second");
             }
-            system.report_site_listener(error.clone());
+            system.site().links.report_site_listener(error.clone());
             last_error = error;
             if last_error.is_some() || loaded < demanded {
                 sleep(RETRY_INTERVAL).await;
@@ -117,7 +118,7 @@ impl SiteRuntime {
 async fn accept_all(listener: TcpListener, system: System) {
     loop {
         match listener.accept().await.and_then(|(tcp, from)| Ok((tcp.into_std()?, from))) {
-            Ok((tcp, from)) => system.accept_site(tcp, from.ip()),
+            Ok((tcp, from)) => system.site().links.accept_site(tcp, from.ip()),
             Err(error) => {
                 tracing::warn!(%error, "a connection of another site could not be accepted");
                 sleep(RETRY_INTERVAL).await;

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use muster_actors::System;
 use muster_proto::site::SiteId;
+use muster_sites::HasSite;
 use parking_lot::Mutex;
 
 use crate::network::{HostId, Network, Port};
@@ -122,7 +123,7 @@ impl Uplink {
         network.listen(host, Port::Sites);
         async move {
             loop {
-                system.connect_site(Box::new(network.accept(host, Port::Sites).await));
+                system.site().links.connect_site(Box::new(network.accept(host, Port::Sites).await));
             }
         }
     }

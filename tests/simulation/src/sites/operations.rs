@@ -8,6 +8,7 @@ use muster_proto::BareJid;
 use muster_proto::options::Options;
 use muster_proto::site::SiteTable;
 use muster_proto::store::{Query, Reply};
+use muster_sites::HasSite;
 use tokio::time::{Instant, sleep};
 
 use super::world::others;
@@ -64,7 +65,7 @@ impl World {
         self.on_site(site, async move |system| {
             let mut entries = 0;
             for peer in others(site) {
-                entries += system.site_backlog(peer).await.entries;
+                entries += system.site().logs.site_backlog(peer).await.entries;
             }
             entries
         })
@@ -97,8 +98,8 @@ impl World {
             last =
                 self.on_site(if is_accepted { to } else { SiteId::PRIMARY }, async move |system| {
                     match is_accepted {
-                        true => system.move_status(&jid).await,
-                        false => system.move_address(&jid, to).await,
+                        true => system.site().homes.move_status(&jid).await,
+                        false => system.site().homes.move_address(&jid, to).await,
                     }
                 })
                 .await;

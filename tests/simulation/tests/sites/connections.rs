@@ -1,8 +1,9 @@
 //! The state of links, the table of sites, and refusals.
 
+use muster_actors::System;
 use muster_actors::storage::Batch;
-use muster_actors::{LinkState, System};
 use muster_proto::site::SiteTable;
+use muster_sites::{HasSite, LinkState};
 
 use super::*;
 
@@ -67,7 +68,7 @@ fn a_change_of_the_table_reaches_a_site_that_was_cut_off_and_a_removed_site_stop
                 table.change(PADUA, |site| site.is_removed = true);
                 Ok(table)
             };
-            system.change_site_table(&mut change).await.unwrap();
+            system.site().links.change_site_table(&mut change).await.unwrap();
         };
         world.on_site(VERONA, remove).await.unwrap();
         let is_known = |site| tables(&world, site).iter().all(|table| table.find("padua").is_none());
@@ -118,7 +119,10 @@ fn both_sites_report_a_refusal_with_its_reason() {
             (PADUA, MANTUA, LinkState::Refused),
             (MANTUA, VERONA, LinkState::Up),
         ] {
-            let nodes = world.on_site(from, async |system| system.site_link_reports().await).await.unwrap();
+            let nodes = world
+                .on_site(from, async |system| system.site().links.site_link_reports().await)
+                .await
+                .unwrap();
             assert_eq!(nodes.len(), world.site(from).nodes.count());
             for link in nodes.iter().map(|(_, links)| links.iter().find(|link| link.site == to).unwrap()) {
                 assert_eq!(link.state, state, "{link:?}");

@@ -5,6 +5,7 @@ use muster_proto::BareJid;
 use muster_proto::accounts::Operation;
 use muster_proto::site::homes::HomeState;
 use muster_proto::site::homes::decisions::{GRACE, REMOVED_KEPT};
+use muster_sites::HasSite;
 
 use super::*;
 
@@ -184,7 +185,7 @@ fn a_running_cluster_becomes_the_primary_site_with_its_accounts_and_temporary_ro
         for site in [MANTUA, PADUA, VERONA] {
             let table = world.table(site);
             let store = async move |system: muster_actors::System| {
-                system.change_site_table(&mut |_| Ok(table.clone())).await.is_ok()
+                system.site().links.change_site_table(&mut |_| Ok(table.clone())).await.is_ok()
             };
             assert!(world.on_site(site, store).await.unwrap());
             world.create_account(MANTUA, "mantua-paris").await.unwrap_err();

@@ -3,6 +3,7 @@
 use muster_actors::storage::Batch;
 use muster_proto::site::{Partition, outbox};
 use muster_proto::store::{Key, Write, collection};
+use muster_sites::HasSite;
 use tokio::time::Instant;
 
 use super::*;
@@ -30,7 +31,7 @@ async fn stored(world: &World, site: SiteId, name: &'static str, owner: &str) ->
 }
 
 async fn backlog(world: &World, from: SiteId, to: SiteId) -> u64 {
-    world.on_site(from, async move |system| system.site_backlog(to).await.entries).await.unwrap()
+    world.on_site(from, async move |system| system.site().logs.site_backlog(to).await.entries).await.unwrap()
 }
 
 async fn await_empty(world: &World, from: SiteId, to: SiteId) {

@@ -10,13 +10,15 @@ use muster_proto::site::homes::HomeState;
 use muster_proto::site::homes::moves::{MoveStatus, MoveStep};
 use muster_proto::store::{Key, Page, Query, Reply, collection};
 use muster_proto::stream::Registrant;
+use muster_sites::HasSite;
 
 use super::homes::open_room;
 use super::*;
 
 async fn begin(world: &World, asked: SiteId, address: &str, to: SiteId) -> Result<MoveStatus, String> {
     let address = BareJid::new(address).unwrap();
-    let begun = world.on_site(asked, async move |system| system.move_address(&address, to).await).await;
+    let begun =
+        world.on_site(asked, async move |system| system.site().homes.move_address(&address, to).await).await;
     begun.unwrap().map_err(|error| error.to_string())
 }
 
@@ -276,8 +278,8 @@ fn a_move_needs_all_sites_waits_during_a_cut_and_can_be_cancelled() {
         sleep(seconds(30)).await;
         let jid = BareJid::new(&address).unwrap();
         let control = async move |system: System| {
-            let status = system.move_status(&jid).await.unwrap();
-            system.cancel_move(&jid).await.unwrap();
+            let status = system.site().homes.move_status(&jid).await.unwrap();
+            system.site().homes.cancel_move(&jid).await.unwrap();
             status
         };
         let status = world.on_site(VERONA, control).await.unwrap();

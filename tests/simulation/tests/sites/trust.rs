@@ -7,6 +7,7 @@ use muster_proto::machine::Order;
 use muster_proto::site::{Site, SiteTable};
 use muster_proto::stanza::Stanza;
 use muster_proto::store::{Key, Query, Write, collection};
+use muster_sites::HasSite;
 
 use super::homes::open_room;
 use super::*;
@@ -38,7 +39,7 @@ fn a_branch_neither_changes_nor_impersonates_the_addresses_of_other_sites() {
                     let refusal = host.operate(&victim, operation).await.unwrap_err();
                     assert!(refusal.to_string().contains("may not"), "{refusal}");
                 }
-                system.move_address(&victim, MANTUA).await.unwrap_err();
+                system.site().homes.move_address(&victim, MANTUA).await.unwrap_err();
                 let roster = Query::Map(Key::new(collection::ROSTER, victim.as_str()));
                 host.query_site(system.options().home(&victim), roster).await.unwrap_err();
                 system.order(&victim, Order::EndStreams).await.unwrap();
@@ -87,7 +88,7 @@ fn a_branch_stops_the_primary_site_only_with_the_proof_of_a_recovery() {
                     table.change(PADUA, |site| site.is_removed = true);
                     Ok(table)
                 };
-                system.change_site_table(&mut change).await.unwrap();
+                system.site().links.change_site_table(&mut change).await.unwrap();
             };
             world.on_site(MANTUA, forge).await.unwrap();
             assert_eq!(world.until(seconds(60), || has_stopped(VERONA)).await, stops);

@@ -1,0 +1,158 @@
+//! Administration across sites: announcements, online users, and calls of the API.
+
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use jid::BareJid;
+use muster_actors::AccountService;
+use muster_actors::extension::NodeContext;
+use muster_actors::other_sites::SiteError;
+use muster_actors::requests::{Request, SiteSenders};
+use muster_proto::runtime_settings::{NodeBroadcast, OnlineUsers};
+use muster_proto::site::SiteId;
+use muster_proto::site::trust::Senders;
+use muster_proto::stanza::Stanza;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use tokio::sync::{mpsc, oneshot};
+
+use crate::LocalSite;
+use crate::links::reads::LIST_TIME_MAX;
+
+/// The time limit for a site to confirm an announcement. Its own nodes have three seconds.
+const ANNOUNCE_TIME_MAX: Duration = Duration::from_secs(5);
+/// The number of calls that the API has not taken yet. It fits all open requests, because the API limits each class of calls itself.
+const CALLS_WAITING_MAX: usize = 4_096;
+
+/// An announcement for the connected users of a domain. The response is the number of nodes that have not confirmed it.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Announce {
+    domain: Box<str>,
+    xml: String,
+}
+
+impl Request for Announce {
+    const NAME: &'static str = "announce";
+    const SENDERS: SiteSenders<Self> = Some(|_| Senders::Primary);
+    type State = NodeContext;
+    type Response = usize;
+
+    async fn answer(self, context: Arc<NodeContext>, _: SiteId) -> Result<usize, String> {
+        let message = Stanza::parse(self.xml.as_bytes()).map_err(|_| "The announcement is not a stanza.")?;
+        Ok(context.broadcast(NodeBroadcast::Announce(self.domain, message)).await)
+    }
+}
+
+/// Asks for the online users of a domain.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct CountOnlineUsers {
+    domain: Box<str>,
+}
+
+impl Request for CountOnlineUsers {
+    const NAME: &'static str = "online-users";
+    const SENDERS: SiteSenders<Self> = Some(|_| Senders::All);
+    type State = NodeContext;
+    type Response = OnlineUsers;
+
+    async fn answer(self, context: Arc<NodeContext>, _: SiteId) -> Result<OnlineUsers, String> {
+        Ok(context.online_users(&self.domain).await)
+    }
+}
+
+/// Asks whether a source of accounts names the asked site as the home of a user.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct IsNamedHome {
+    account: BareJid,
+}
+
+impl Request for IsNamedHome {
+    const NAME: &'static str = "is-named-home";
+    const SENDERS: SiteSenders<Self> = Some(|_| Senders::All);
+    type State = NodeContext;
+    type Response = bool;
+
+    async fn answer(self, context: Arc<NodeContext>, _: SiteId) -> Result<bool, String> {
+        for source in context.providers.sources(self.account.domain().as_str()) {
+            if let Some(name) = source.site_of(&self.account).await.map_err(|it| it.reason.to_string())? {
+                return Ok(context.options.sites.table().is_some_and(|table| table.name(table.me) == name));
+            }
+        }
+        Ok(false)
+    }
+}
+
+/// A call whose content only the administration API knows.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct CallApi(Value);
+
+/// The calling site by its certificate, its call, and the sender of its result.
+pub type SiteCall = (SiteId, Value, oneshot::Sender<Result<Value, String>>);
+
+/// The queue of the calls for this node's administration API.
+#[derive(Default)]
+pub struct SiteCalls(OnceLock<mpsc::Sender<SiteCall>>);
+
+impl Request for CallApi {
+    const NAME: &'static str = "api";
+    const TIME_MAX: Duration = Duration::from_secs(120);
+    const SENDERS: SiteSenders<Self> = Some(|_| Senders::Checked);
+    type State = LocalSite;
+    type Response = Value;
+
+    async fn answer(self, local: Arc<LocalSite>, from: SiteId) -> Result<Value, String> {
+        let (sender, result) = oneshot::channel();
+        // A call that is not queued drops its sender.
+        drop(local.calls.0.get().map(|queue| queue.try_send((from, self.0, sender))));
+        result.await.map_err(|_| "The other site is starting or busy. Please try again.")?
+    }
+}
+
+impl LocalSite {
+    /// Sends an announcement to the other sites. Returns the number of sites that have not confirmed it.
+    pub(crate) async fn announce(&self, domain: &str, message: &Stanza) -> usize {
+        let ask = |site| {
+            let xml = String::from_utf8_lossy(&message.to_xml()).into_owned();
+            let announced = self.context.sites.ask(site, Announce { domain: domain.into(), xml });
+            announced.map(|unconfirmed| (unconfirmed == Ok(0)).then_some(())).boxed_local()
+        };
+        self.links.ask_peers(ANNOUNCE_TIME_MAX, ask).await.1.len()
+    }
+
+    /// The online users of a domain at each other site, and the names of the sites that have not answered in time.
+    pub(crate) async fn count_online_users(&self, domain: &str) -> (Vec<OnlineUsers>, Vec<String>) {
+        let ask = |site| self.context.sites.ask(site, CountOnlineUsers { domain: domain.into() });
+        self.links.ask_peers(LIST_TIME_MAX, |site| ask(site).map(Result::ok).boxed_local()).await
+    }
+
+    /// The calls that other sites send by [`call_site`]. Only the first caller gets them.
+    pub fn site_calls(&self) -> mpsc::Receiver<SiteCall> {
+        let (queue, calls) = mpsc::channel(CALLS_WAITING_MAX);
+        let _ = self.calls.0.set(queue);
+        calls
+    }
+
+    /// Begins to move an account to the site that its directory names.
+    ///
+    /// # Errors
+    /// That site cannot be reached, its own directory server disagrees, or the move was refused.
+    pub async fn move_to_named_site(&self, account: &BareJid, site: SiteId) -> Result<(), SiteError> {
+        // Otherwise two sites whose servers differ would pass the account back and forth.
+        if !self.context.sites.ask(site, IsNamedHome { account: account.clone() }).await? {
+            return Err(SiteError::Failed(
+                "The directory of that site does not name it as the home yet.".into(),
+            ));
+        }
+        self.homes.move_address(account, site).await.map(drop)
+    }
+}
+
+/// Passes a call to [`LocalSite::site_calls`] at any node of a site, and waits at most two minutes for the result.
+///
+/// # Errors
+/// The site has refused the call or has not answered, or no node runs. The text is for users.
+pub async fn call_site(accounts: &AccountService, site: SiteId, call: Value) -> Result<Value, String> {
+    let node = accounts.node().map_err(|error| error.to_string())?;
+    node.sites.ask(site, CallApi(call)).await.map_err(|error| error.to_string())
+}

@@ -1,0 +1,254 @@
+//! Keeps this site's copy of the primary site's data up to date ([`muster_proto::site::copy`]).
+//!
+//! The owner of one slot runs the passes: when the primary site reports a change, and at an interval.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use futures_util::future::{join_all, try_join_all};
+use muster_actors::extension::NodeContext;
+use muster_actors::requests::{Request, SiteSenders};
+use muster_actors::storage::Batch;
+use muster_cluster::{Role, Slot};
+use muster_proto::groups::GroupId;
+use muster_proto::machine::Read;
+use muster_proto::runtime_settings::NodeBroadcast;
+use muster_proto::site::SiteId;
+use muster_proto::site::copy::{self, CopyEnvironment};
+use muster_proto::site::trust::Senders;
+use muster_proto::store::{Query, Reply, StoreError, Write};
+use serde::{Deserialize, Serialize};
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{Instant, timeout_at};
+
+use crate::Links;
+use crate::repair::Repairs;
+
+/// The slot whose owner keeps the copy.
+const SLOT: Slot = Slot(0);
+/// The interval of the passes that find the changes whose report was lost.
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// The number of domains whose settings such a pass compares. The next pass continues with the following ones.
+const DOMAINS_PER_POLL: usize = 128;
+/// The time for which a change waits until another site has it.
+pub const COPY_TIME_MAX: Duration = Duration::from_secs(5);
+/// The number of waiting requests for a pass. Further ones get no answer, and a later pass covers them.
+const WAITING_MAX: usize = 1_024;
+
+/// The domain whose settings have changed, or an empty name. The function learns whether the pass has succeeded.
+type PassRequest = (Box<str>, Box<dyn FnOnce(bool) + Send>);
+
+/// This site's copy of the primary site's data.
+pub struct PrimaryCopy {
+    context: Arc<NodeContext>,
+    links: Arc<Links>,
+    repairs: Arc<Repairs>,
+    /// The queue of the task that copies. The primary site, and a cluster that is no site, have no such task.
+    queue: OnceLock<mpsc::Sender<PassRequest>>,
+}
+
+impl PrimaryCopy {
+    pub(crate) fn new(context: Arc<NodeContext>, links: Arc<Links>, repairs: Arc<Repairs>) -> Self {
+        Self { queue: Default::default(), context, links, repairs }
+    }
+
+    /// Requests a pass that begins after this call.
+    pub(crate) fn request_pass(&self, domain: Box<str>, confirm: impl FnOnce(bool) + Send + 'static) {
+        drop(self.queue.get().map(|queue| queue.try_send((domain, Box::new(confirm)))));
+    }
+}
+
+/// The primary site reports a change. The response says whether this site has copied it.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct CopyChanges {
+    /// The domain whose settings have changed, or an empty name.
+    settings: Box<str>,
+}
+
+impl Request for CopyChanges {
+    const NAME: &'static str = "copy-changes";
+    const SENDERS: SiteSenders<Self> = Some(|_| Senders::Primary);
+    type State = PrimaryCopy;
+    type Response = bool;
+
+    async fn answer(self, copy: Arc<PrimaryCopy>, _: SiteId) -> Result<bool, String> {
+        Ok(copy.copy_now(self.settings).await)
+    }
+}
+
+/// The node that keeps the copy runs a pass, also for the settings of this domain. The response says whether it has succeeded.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct RunPass(Box<str>);
+
+impl Request for RunPass {
+    const NAME: &'static str = "copy-pass";
+    const TIME_MAX: Duration = COPY_TIME_MAX;
+    type State = PrimaryCopy;
+    type Response = bool;
+
+    async fn answer(self, copy: Arc<PrimaryCopy>, _: SiteId) -> Result<bool, String> {
+        let (done, is_copied) = oneshot::channel();
+        copy.request_pass(self.0, move |is_copied| done.send(is_copied).unwrap_or_default());
+        Ok(is_copied.await == Ok(true))
+    }
+}
+
+/// This node as the keeper of the copy, in the view with this epoch.
+struct Keeper {
+    copy: Arc<PrimaryCopy>,
+    epoch: u64,
+}
+
+impl Keeper {
+    fn of(copy: &Arc<PrimaryCopy>) -> Option<Self> {
+        let table = copy.context.table();
+        let is_owner = table.owner(Role::Sessions, SLOT)?.incarnation.0 == copy.context.me();
+        (is_owner && !copy.context.is_fenced()).then(|| Self { copy: copy.clone(), epoch: table.epoch() })
+    }
+
+    async fn pass(&self, settings: BTreeSet<String>) -> Result<(), StoreError> {
+        copy::domains(self).await?;
+        copy::settings(self, &Vec::from_iter(settings)).await?;
+        copy::groups(self).await
+    }
+}
+
+impl CopyEnvironment for Keeper {
+    async fn query_primary(&self, queries: Vec<Query>) -> Result<Vec<Reply>, StoreError> {
+        let read = async |query| self.copy.links.read_at(SiteId::PRIMARY, &Read::Store(query)).await;
+        try_join_all(queries.into_iter().map(&read)).await
+    }
+
+    async fn query(&self, query: Query) -> Result<Reply, StoreError> {
+        self.copy.context.storage.query(query).await
+    }
+
+    async fn write(&self, writes: Vec<Write>) -> Result<(), StoreError> {
+        // Another node can have kept the copy in between, so a pass ends with its view.
+        Self::of(&self.copy).filter(|now| now.epoch == self.epoch).ok_or(StoreError::Stale)?;
+        self.copy.context.storage.write(Batch::fenced(SLOT.0, self.epoch, writes)).await
+    }
+
+    async fn announce_setting(&self, change: NodeBroadcast) {
+        self.copy.context.broadcast(change).await;
+    }
+
+    async fn announce_group(&self, id: GroupId) {
+        self.copy.context.announce_group(id).await;
+    }
+}
+
+impl PrimaryCopy {
+    /// Starts the task that copies, if this site needs one and it does not run yet.
+    pub(crate) fn start_copy(self: &Arc<Self>) {
+        let (queue, requests) = mpsc::channel(WAITING_MAX);
+        if !self.context.options.sites.is_primary() && self.queue.set(queue).is_ok() {
+            actix_rt::spawn(follow_primary(Arc::downgrade(self), requests));
+        }
+    }
+
+    /// Lets the keeper of the copy run a pass. Returns whether the pass has succeeded in time.
+    pub(crate) async fn copy_now(self: &Arc<Self>, settings: Box<str>) -> bool {
+        let owner = self.context.table().owner(Role::Sessions, SLOT).map(|owner| owner.incarnation.0);
+        let Some(owner) = owner else { return false };
+        self.context.requests.ask(owner, &RunPass(settings)).await == Ok(true)
+    }
+
+    /// Reports a change of the settings to the other sites. Returns the number of sites that have not copied it in time.
+    pub(crate) async fn share_settings(self: &Arc<Self>, domain: &str) -> usize {
+        let ask = |site| {
+            let copied = self.context.sites.ask(site, CopyChanges { settings: domain.into() });
+            copied.map(|copied| (copied == Ok(true)).then_some(())).boxed_local()
+        };
+        self.links.ask_peers(COPY_TIME_MAX, ask).await.1.len()
+    }
+
+    /// Reports a change of the groups to the other sites, without waiting for them.
+    pub(crate) fn share_groups(self: &Arc<Self>) {
+        let Some(table) = self.context.options.sites.table().filter(|table| table.me == SiteId::PRIMARY)
+        else {
+            return;
+        };
+        let copy = self.clone();
+        // The caller can be on any thread.
+        self.context.executors[0].run(move || {
+            actix_rt::spawn(async move {
+                let ask = |(site, _)| copy.context.sites.ask(site, GroupsChanged {});
+                join_all(table.peers().map(ask)).await;
+            });
+        });
+    }
+
+    /// Brings this site's copy of the primary site's domains and groups up to date. Returns whether that has succeeded in time.
+    pub async fn copy_shared(self: &Arc<Self>) -> bool {
+        self.context.options.sites.is_primary() || self.copy_now("".into()).await
+    }
+}
+
+/// The primary site reports a change of groups. The response does not wait for the copy.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct GroupsChanged {}
+
+impl Request for GroupsChanged {
+    const NAME: &'static str = "groups-changed";
+    const SENDERS: SiteSenders<Self> = Some(|_| Senders::Primary);
+    type State = NodeContext;
+    type Response = ();
+
+    async fn answer(self, context: Arc<NodeContext>, _: SiteId) -> Result<(), String> {
+        if let Some(owner) = context.table().owner(Role::Sessions, SLOT) {
+            // After a failure, the next poll finds the change.
+            drop(context.requests.tell(owner.incarnation.0, &RunPass("".into())));
+        }
+        Ok(())
+    }
+}
+
+async fn follow_primary(copy: Weak<PrimaryCopy>, mut queue: mpsc::Receiver<PassRequest>) {
+    let (mut next_poll, mut last_compared) = (Instant::now(), String::new());
+    // The generation of the groups before the first of the passes that have failed.
+    let mut behind_since = None;
+    loop {
+        let mut requests = vec![];
+        let _ = timeout_at(next_poll, queue.recv_many(&mut requests, WAITING_MAX)).await;
+        let Some(copy) = copy.upgrade() else { return };
+        let named = requests.iter().map(|(domain, _)| domain.to_string());
+        let mut settings: BTreeSet<_> = named.filter(|domain| !domain.is_empty()).collect();
+        let is_poll = Instant::now() >= next_poll;
+        let polled = if is_poll { next_domains(&copy, &last_compared) } else { vec![] };
+        settings.extend(polled.iter().cloned());
+        let mut is_copied = false;
+        if let Some(keeper) = Keeper::of(&copy) {
+            let generation = copy.context.options.groups.generation();
+            let copied = keeper.pass(settings).await;
+            let report =
+                |error: &StoreError| tracing::debug!(%error, "the data of the primary site was not copied");
+            is_copied = copied.inspect_err(report).is_ok();
+            if !is_copied {
+                behind_since.get_or_insert(generation);
+            } else if behind_since
+                .take()
+                .is_some_and(|before| before != copy.context.options.groups.generation())
+            {
+                // This site has refused the probes of new members, so their sites must ask for its presence again.
+                copy.repairs.report_lost_state();
+            }
+        }
+        requests.into_iter().for_each(|(_, confirm)| confirm(is_copied));
+        if is_poll {
+            next_poll = Instant::now() + POLL_INTERVAL;
+        }
+        if is_poll && is_copied {
+            last_compared = polled.into_iter().nth(DOMAINS_PER_POLL - 1).unwrap_or_default();
+        }
+    }
+}
+
+/// The names of the next domains whose settings are compared, in order.
+fn next_domains(copy: &PrimaryCopy, after: &str) -> Vec<String> {
+    let following = copy.context.options.domains.iter().filter(|domain| domain.name.as_str() > after);
+    let names: BTreeSet<_> = following.map(|domain| domain.name.clone()).collect();
+    names.into_iter().take(DOMAINS_PER_POLL).collect()
+}

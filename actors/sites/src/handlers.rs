@@ -1,0 +1,114 @@
+//! The lists of everything that another site can ask of this one.
+
+use std::sync::Arc;
+
+use futures_util::future::LocalBoxFuture;
+use muster_actors::extension::DeliveryContext;
+use muster_actors::other_sites::SiteConnection;
+use muster_proto::site::{Partition, SiteId};
+use serde_json::Value;
+
+use crate::LocalSite;
+use crate::homes::HomeError;
+use crate::links::connections::Purpose;
+use crate::logs::SiteNotice;
+
+/// See [`SiteNotice::apply`].
+pub type NoticeWork = LocalBoxFuture<'static, Result<(), HomeError>>;
+
+/// A [`SiteNotice`] without its type.
+pub struct NoticeHandler {
+    /// Decodes a notice and returns the work that applies it.
+    pub apply: fn(Arc<LocalSite>, SiteId, Partition, Value) -> serde_json::Result<NoticeWork>,
+    /// Decodes a notice and calls [`SiteNotice::refuse`].
+    pub refuse: fn(&Arc<LocalSite>, Value, &DeliveryContext),
+}
+
+/// Registers the requests of other sites, and those that the nodes of a site send to each other.
+pub fn register_requests(local: &Arc<LocalSite>) {
+    let LocalSite { context, links, logs, repairs, copy, homes, .. } = &**local;
+    let requests = &context.requests;
+    requests.register::<crate::homes::claims::Claim>(homes);
+    requests.register::<crate::homes::records::NewRecord>(homes);
+    requests.register::<crate::homes::upkeep::ForgetRecord>(homes);
+    requests.register::<crate::homes::lost::ConfirmForgotten>(homes);
+    requests.register::<crate::homes::exchange::ReadDigests>(homes);
+    requests.register::<crate::homes::exchange::ReadRecords>(homes);
+    requests.register::<crate::homes::invitations::ReadInvitation>(context);
+    requests.register::<crate::homes::invitations::RegisterInvited>(homes);
+    requests.register::<crate::homes::invitations::RegisterReserved>(homes);
+    requests.register::<crate::homes::moves::ControlMove>(homes);
+    requests.register::<crate::homes::moves::steps::DrainLogs>(homes);
+    requests.register::<crate::homes::moves::copy::ReadCopySizes>(homes);
+    requests.register::<crate::links::reads::ReadStore>(context);
+    requests.register::<crate::copy::CopyChanges>(copy);
+    requests.register::<crate::copy::GroupsChanged>(context);
+    requests.register::<crate::administration::Announce>(context);
+    requests.register::<crate::administration::CountOnlineUsers>(context);
+    requests.register::<crate::administration::CallApi>(local);
+    requests.register::<crate::administration::IsNamedHome>(context);
+    requests.register::<crate::homes::records::HomesChanged>(homes);
+    requests.register::<crate::homes::records::ListRooms>(homes);
+    requests.register::<crate::homes::records::NodeRequest>(homes);
+    requests.register::<crate::links::table::ReloadSiteTable>(links);
+    requests.register::<crate::links::table::ReportLinks>(links);
+    requests.register::<crate::logs::ReportOutboxes>(logs);
+    requests.register::<crate::inbox::CloseInbox>(local);
+    requests.register::<crate::copy::RunPass>(copy);
+    requests.register::<crate::repair::BeginRepair>(repairs);
+}
+
+/// The notices that this site applies, by name.
+pub const NOTICES: &[(&str, NoticeHandler)] = &[
+    notice::<crate::homes::records::NewRecord>(),
+    notice::<crate::repair::Resync>(),
+    notice::<crate::repair::Refresh>(),
+    notice::<crate::homes::indexes::Memberships>(),
+    notice::<crate::homes::indexes::ForgetAccount>(),
+    notice::<crate::homes::moves::copy::CopiedRows>(),
+    notice::<crate::homes::moves::held::HeldEntries>(),
+    // Add: notice::<YourNotice>(),
+];
+
+impl LocalSite {
+    /// Passes on a connection that another site has opened, on the thread that will run it.
+    pub(crate) fn on_site_connection(self: &Arc<Self>, purpose: Purpose, connection: SiteConnection) {
+        match purpose {
+            Purpose::Requests => self.links.answer_site_requests(connection),
+            Purpose::Log(partition) => crate::inbox::run_inbox(self, partition, connection),
+            Purpose::Relay => self.context.accept_relay(connection),
+        }
+    }
+
+    /// Runs on each node that has received another table of sites, and at the start of a node of a site.
+    pub(crate) fn on_site_table(self: &Arc<Self>) {
+        self.homes.start_homes();
+        self.copy.start_copy();
+        self.repairs.repair_after_site_table();
+    }
+
+    /// Runs on each node when it has connected to a site: after its own start, and after every interruption.
+    pub(crate) fn on_site_connected(self: &Arc<Self>, site: SiteId) {
+        self.homes.compare_homes_with(site);
+        self.copy.request_pass("".into(), |_| {});
+    }
+}
+
+const fn notice<N: SiteNotice>() -> (&'static str, NoticeHandler) {
+    let handler = NoticeHandler {
+        apply: |local, from, partition, notice| {
+            let notice = serde_json::from_value::<N>(notice)?;
+            Ok(Box::pin(async move {
+                match local.homes.check_sender(from, N::NAME, notice.senders()).await {
+                    Ok(()) => notice.apply(local, from, partition).await,
+                    // The audit log has the refusal, and later entries must not wait.
+                    Err(_) => Ok(()),
+                }
+            }))
+        },
+        refuse: |local, notice, delivery| {
+            serde_json::from_value::<N>(notice).into_iter().for_each(|it| it.refuse(local, delivery));
+        },
+    };
+    (N::NAME, handler)
+}

@@ -1,0 +1,101 @@
+//! A cluster that has become the primary site writes records for its accounts and rooms, while it serves them.
+//!
+//! No registrar grants a name to another site before this work has ended. After a crash it begins again, and skips what is written.
+
+use std::sync::Arc;
+
+use jid::BareJid;
+use muster_actors::now;
+use muster_proto::accounts::{AccountQuery, Selection};
+use muster_proto::machine::{Read, Timestamp};
+use muster_proto::room::Room;
+use muster_proto::site::SiteId;
+use muster_proto::site::homes::stored;
+use muster_proto::site::homes::{HomeEntry, HomeRecord, HomeState};
+use muster_proto::store::{FieldRange, Key, Query, Reply, collection};
+
+use super::HomeError;
+use super::records::ListRooms;
+use crate::Homes;
+
+const NAMES_PER_PAGE: usize = 1_000;
+/// The record of an address that existed before its cluster became a site.
+const ADOPTED: HomeRecord = HomeRecord { version: 1, home: SiteId::PRIMARY, state: HomeState::Active };
+
+impl Homes {
+    pub(super) async fn adopt_addresses(self: &Arc<Self>) -> Result<(), HomeError> {
+        // A node that answers claims the names of its later accounts and rooms itself.
+        let epoch = self.context.epoch();
+        for answer in self.context.requests.ask_all(&ListRooms).await {
+            let (_, rooms) = (answer.ok().flatten().filter(|(their_epoch, _)| *their_epoch == epoch))
+                .ok_or_else(|| HomeError::busy("A node does not know yet that its cluster is a site."))?;
+            for rooms in rooms.chunks(NAMES_PER_PAGE) {
+                self.adopt(rooms.to_vec(), true, true).await?;
+            }
+        }
+        let domains = self.context.options.domains.iter().map(|it| (it.name.clone(), it.conference.clone()));
+        for (name, conference) in domains.collect::<Vec<_>>() {
+            let names =
+                |collection, owner: &str, range| Query::Names(Key::new(collection, owner), range).into();
+            self.adopt_all(false, false, &|range| {
+                AccountQuery::List(name.clone(), Selection::All, range).into()
+            })
+            .await?;
+            self.adopt_all(false, true, &|range| names(collection::RESERVATIONS, &name, range)).await?;
+            self.adopt_all(false, true, &|range| names(collection::REMOVALS, &name, range)).await?;
+            self.adopt_all(true, true, &|range| names(collection::ROOMS, &conference, range)).await?;
+        }
+        tracing::info!("all accounts and rooms of this site are in the home registry");
+        Ok(())
+    }
+
+    /// The epoch of this node's view, and the rooms in its memory. `None`: the node is no site yet, or rooms move to it.
+    pub(super) fn running_rooms(&self) -> Option<(u64, Vec<BareJid>)> {
+        let (epoch, mut rooms) = (self.context.epoch(), vec![]);
+        if !self.context.options.sites.is_enabled() || self.context.handovers.arriving_count() > 0 {
+            return None;
+        }
+        self.context.kinds.of::<Room>().call_each(|address| {
+            rooms.push(address.clone());
+            None
+        });
+        (self.context.epoch() == epoch).then_some((epoch, rooms))
+    }
+
+    async fn adopt_all(
+        self: &Arc<Self>,
+        is_room: bool,
+        is_temporary: bool,
+        list: &dyn Fn(FieldRange) -> Read,
+    ) -> Result<(), HomeError> {
+        let mut after = String::new();
+        loop {
+            let range = FieldRange { after, limit: NAMES_PER_PAGE, ..FieldRange::default() };
+            let Reply::Map(page) = self.context.providers.read(list(range)).await? else { return Ok(()) };
+            let Some((last, _)) = page.last() else { return Ok(()) };
+            after = last.clone();
+            let addresses = page.iter().filter_map(|(name, _)| BareJid::stored(name).ok());
+            self.adopt(addresses.collect(), is_room, is_temporary).await?;
+        }
+    }
+
+    /// Writes the missing records. A name that can be temporary gets a check, which releases it later.
+    async fn adopt(
+        self: &Arc<Self>,
+        mut addresses: Vec<BareJid>,
+        is_room: bool,
+        is_temporary: bool,
+    ) -> Result<(), HomeError> {
+        addresses.retain(|address| self.context.options.sites.homes().get(address.as_str()).is_none());
+        if addresses.is_empty() {
+            return Ok(());
+        }
+        if is_temporary {
+            let due = Timestamp(now().0 + muster_proto::site::homes::decisions::GRACE);
+            self.write_unfenced(addresses.iter().map(|address| stored::check(address, due)).collect())
+                .await?;
+        }
+        let entries = addresses.into_iter().map(|address| HomeEntry { address, is_room, record: ADOPTED });
+        self.store_records(entries.collect()).await
+    }
+}

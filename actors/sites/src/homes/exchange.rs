@@ -1,0 +1,183 @@
+//! Fetches the records that another site has and this site lacks. One node of each site does this.
+//!
+//! Two sites compare one digest for each bucket, so an exchange without differences is one small request.
+
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use muster_actors::requests::{Request, SiteSenders};
+use muster_cluster::{Role, Slot};
+use muster_proto::site::homes::stored::{self, HomeChanges, Progress};
+use muster_proto::site::homes::{HomeEntry, HomeState};
+use muster_proto::site::trust::Senders;
+use muster_proto::site::{SiteId, SiteTable};
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, timeout};
+
+use super::records::HomesChanged;
+use super::{HomeError, running};
+use crate::Homes;
+
+/// The owner of this slot fetches the records.
+const SLOT: (Role, Slot) = (Role::Sessions, Slot(0));
+/// The pause before a failed exchange is repeated.
+const RETRY: Duration = Duration::from_secs(1);
+/// The interval of exchanges without a cause.
+const INTERVAL: Duration = Duration::from_secs(300);
+const RECORDS_PER_PAGE: usize = 1_000;
+const BUCKETS_AT_ONCE: usize = 8;
+
+/// Asks for the digests of all buckets.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ReadDigests {}
+
+impl Request for ReadDigests {
+    const NAME: &'static str = "home-digests";
+    const SENDERS: SiteSenders<Self> = Some(|_| Senders::All);
+    type State = Homes;
+    type Response = Vec<u64>;
+
+    async fn answer(self, homes: Arc<Homes>, _: SiteId) -> Result<Vec<u64>, String> {
+        let registry = homes.context.options.sites.homes();
+        match homes.is_loaded.load(Ordering::Acquire) && !registry.is_adopting() {
+            true => Ok(registry.digests()),
+            false => Err("The site is still preparing its home registry.".into()),
+        }
+    }
+}
+
+/// Asks for a page of one bucket. The response has the records, and `after` for the next page if there is one.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ReadRecords {
+    bucket: u8,
+    after: String,
+}
+
+impl Request for ReadRecords {
+    const NAME: &'static str = "home-records";
+    const SENDERS: SiteSenders<Self> = Some(|_| Senders::All);
+    type State = Homes;
+    type Response = (Vec<HomeEntry>, Option<String>);
+
+    async fn answer(self, homes: Arc<Homes>, _: SiteId) -> Result<Self::Response, String> {
+        let query = stored::page(self.bucket, self.after, RECORDS_PER_PAGE);
+        let fields = homes.read_fields(query).await.map_err(HomeError::from)?;
+        Ok((stored::entries(&fields), fields.get(RECORDS_PER_PAGE - 1).map(|(last, _)| last.clone())))
+    }
+}
+
+/// Completes the registry of a new or recovered site, and compares it with the other sites from time to time.
+pub(super) async fn run(node: Weak<Homes>) {
+    // The sites whose records were fetched, with the generation of this site at that time.
+    let (mut merged, mut next_round) = (vec![], Instant::now());
+    while let Some(homes) = running(&node) {
+        if homes.is_loaded.load(Ordering::Acquire) && homes.holds_slot(SLOT) {
+            if Instant::now() >= next_round {
+                next_round = Instant::now() + INTERVAL;
+                homes.other_sites().into_iter().for_each(|site| homes.mark_outdated(site));
+            }
+            if let Err(error) = homes.exchange_records(&mut merged).await {
+                tracing::info!(%error, "the home registry is not complete yet");
+            }
+        }
+        _ = timeout(RETRY, homes.exchange_due.notified()).await;
+    }
+}
+
+fn bit(site: SiteId) -> u64 {
+    1_u64.checked_shl(site.0.into()).unwrap_or(0)
+}
+
+impl Homes {
+    /// Makes this site compare its records with those of another site soon.
+    pub(crate) fn compare_homes_with(&self, site: SiteId) {
+        self.mark_outdated(site);
+        self.exchange_due.notify_one();
+    }
+
+    fn mark_outdated(&self, site: SiteId) {
+        self.outdated.fetch_or(bit(site), Ordering::AcqRel);
+    }
+
+    async fn exchange_records(self: &Arc<Self>, merged: &mut Vec<(SiteId, u64)>) -> Result<(), HomeError> {
+        let (table, mut progress) = (self.table_of_sites()?, *self.progress.lock());
+        if progress.is_adopting(&table) {
+            self.adopt_addresses().await?;
+            progress.is_adopted = true;
+            self.store_progress(progress).await?;
+        }
+        let (generation, outdated) = (Progress::generation(&table), self.outdated.swap(0, Ordering::AcqRel));
+        let mut missing = progress.sources(&table);
+        missing.retain(|site| !merged.contains(&(*site, generation)));
+        let is_wanted = |site: &SiteId| outdated & bit(*site) != 0 || missing.contains(site);
+        let mut sites = self.other_sites();
+        // A site is marked again when its link comes back.
+        sites.retain(|site| is_wanted(site) && !self.context.options.sites.is_down(*site));
+        let results = join_all(sites.iter().map(|site| self.fetch_records(*site))).await;
+        for (site, result) in sites.into_iter().zip(results) {
+            match result {
+                Ok(()) if missing.contains(&site) => merged.push((site, generation)),
+                Ok(()) => {}
+                Err(error) => {
+                    tracing::debug!(site = table.name(site), %error, "the homes of a site were not read");
+                    self.mark_outdated(site);
+                }
+            }
+        }
+        missing.retain(|site| !merged.contains(&(*site, generation)));
+        self.note_merged(&table, progress, &missing).await
+    }
+
+    async fn note_merged(
+        self: &Arc<Self>,
+        table: &SiteTable,
+        before: Progress,
+        missing: &[SiteId],
+    ) -> Result<(), HomeError> {
+        let (mut progress, generation) = (before, Progress::generation(table));
+        if missing.iter().all(|site| self.context.options.sites.is_down(*site)) {
+            progress.served = generation;
+        }
+        if missing.is_empty() {
+            progress.merged = Some(generation);
+        }
+        if progress == before { Ok(()) } else { self.store_progress(progress).await }
+    }
+
+    async fn store_progress(self: &Arc<Self>, progress: Progress) -> Result<(), HomeError> {
+        self.write_unfenced(vec![progress.write()]).await?;
+        self.set_progress(progress);
+        let changes = HomeChanges { progress: Some(progress), ..HomeChanges::default() };
+        self.context.requests.ask_each(self.context.others(), &HomesChanged(changes)).await;
+        Ok(())
+    }
+
+    async fn fetch_records(self: &Arc<Self>, site: SiteId) -> Result<(), HomeError> {
+        let registry = self.context.options.sites.homes();
+        let theirs = self.context.sites.ask(site, ReadDigests {}).await?;
+        let digests = (0..=u8::MAX).zip(registry.digests().into_iter().zip(theirs));
+        let differing = digests.filter(|(_, (ours, theirs))| ours != theirs);
+        let buckets = stream::iter(differing.map(|(bucket, _)| bucket)).map(Ok);
+        buckets.try_for_each_concurrent(BUCKETS_AT_ONCE, |bucket| self.fetch_bucket(site, bucket)).await
+    }
+
+    async fn fetch_bucket(self: &Arc<Self>, site: SiteId, bucket: u8) -> Result<(), HomeError> {
+        let (registry, mut next) = (self.context.options.sites.homes(), Some(String::new()));
+        while let Some(after) = next {
+            let (mut entries, after) = self.context.sites.ask(site, ReadRecords { bucket, after }).await?;
+            next = after;
+            // This site may have forgotten a removal that the other site still keeps.
+            entries.retain(|entry| match registry.get(entry.address.as_str()) {
+                Some(known) => known < entry.record,
+                None => entry.record.state != HomeState::Removed,
+            });
+            if !entries.is_empty() {
+                self.keep_records(site, entries).await?;
+            }
+        }
+        Ok(())
+    }
+}

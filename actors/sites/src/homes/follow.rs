@@ -1,0 +1,136 @@
+//! Loads the registry from the store, and follows the logs in which the other nodes of this site note their changes.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use futures_util::{StreamExt, TryStreamExt, stream};
+use muster_actors::now;
+use muster_proto::site::homes::stored::{self, HomeChanges, LogEnd, Progress};
+use muster_proto::store::{Page, Query, Reply, StoreError, Write};
+
+use super::running;
+use crate::Homes;
+
+/// The interval at which a node reads the changes that it was not told.
+const INTERVAL: Duration = Duration::from_secs(2);
+/// A log without new entries is removed after this number of milliseconds. Its writer begins another one after half of that time.
+pub(super) const LOG_IDLE_MAX: u64 = 24 * 60 * 60 * 1_000;
+/// A node that could not read the logs for this number of milliseconds reads the whole index again.
+///
+/// The wall clock measures it, because that clock also ends the logs, and advances while a machine is suspended.
+const LAG_MAX: u64 = 60 * 60 * 1_000;
+const RECORDS_PER_PAGE: usize = 4_096;
+const ENTRIES_PER_PAGE: usize = 256;
+const BUCKETS_AT_ONCE: usize = 8;
+
+/// The id of the last applied entry of each log.
+type Cursors = BTreeMap<String, u64>;
+
+/// Keeps the registry of this node up to date while the node runs.
+pub(super) async fn run(node: Weak<Homes>) {
+    let (mut cursors, mut read_at) = (None, now());
+    while let Some(homes) = running(&node) {
+        let began = now();
+        cursors.take_if(|_| began.0.abs_diff(read_at.0) > LAG_MAX);
+        match homes.follow_homes(&mut cursors).await {
+            Ok(()) => {
+                read_at = began;
+                if !homes.is_loaded.swap(true, Ordering::AcqRel) {
+                    homes.exchange_due.notify_one();
+                }
+            }
+            Err(error) => tracing::debug!(%error, "the home registry could not be read"),
+        }
+        drop(homes);
+        tokio::time::sleep(INTERVAL).await;
+    }
+}
+
+impl Homes {
+    async fn follow_homes(self: &Arc<Self>, cursors: &mut Option<Cursors>) -> Result<(), StoreError> {
+        // The records that the progress describes were written before it.
+        let progress = Progress::read(self.context.storage.query(Query::Document(Progress::key())).await?);
+        let ends = self.read_fields(Query::Map(HomeChanges::ends_key())).await?;
+        let read = |(writer, json): (String, Vec<u8>)| Some((writer, serde_json::from_slice(&json).ok()?));
+        let ends: BTreeMap<String, LogEnd> = ends.into_iter().filter_map(read).collect();
+        let has_gap = |cursors: &Cursors| {
+            let missed =
+                |(writer, end): (_, &LogEnd)| end.records.saturating_sub(*cursors.get(writer).unwrap_or(&0));
+            ends.iter().map(missed).any(|missed| missed > HomeChanges::KEPT_MAX / 2)
+        };
+        match cursors.as_mut().filter(|cursors| !has_gap(cursors)) {
+            Some(cursors) => {
+                cursors.retain(|writer, _| ends.contains_key(writer));
+                for (writer, end) in &ends {
+                    self.follow_log(writer, *end, cursors.entry(writer.clone()).or_default()).await?;
+                }
+            }
+            None => {
+                self.read_index().await?;
+                *cursors = Some(ends.iter().map(|(writer, end)| (writer.clone(), end.records)).collect());
+            }
+        }
+        self.set_progress(progress);
+        Ok(())
+    }
+
+    /// Notes progress that the store has. Progress never goes back.
+    pub(super) fn set_progress(&self, new: Progress) {
+        let known = &mut *self.progress.lock();
+        *known = Progress {
+            is_adopted: known.is_adopted || new.is_adopted,
+            merged: known.merged.max(new.merged),
+            served: known.served.max(new.served),
+        };
+        let is_adopting = self.context.options.sites.table().is_some_and(|table| known.is_adopting(&table));
+        self.context.options.sites.homes().set_adopting(is_adopting);
+    }
+
+    async fn follow_log(
+        self: &Arc<Self>,
+        writer: &str,
+        end: LogEnd,
+        cursor: &mut u64,
+    ) -> Result<(), StoreError> {
+        let key = HomeChanges::log_key(writer);
+        while *cursor < end.records {
+            let page = Page { after: Some(*cursor), limit: ENTRIES_PER_PAGE, ..Page::default() };
+            let Reply::Page(entries) = self.context.storage.query(Query::Page(key.clone(), page)).await?
+            else {
+                break;
+            };
+            let Some((last, _)) = entries.last() else { break };
+            for (_, json) in &entries {
+                self.apply_home_changes(&serde_json::from_slice(json).unwrap_or_default());
+            }
+            *cursor = *last;
+        }
+        if now().0 > end.at.0 + LOG_IDLE_MAX {
+            let end = Write::RemoveField(HomeChanges::ends_key(), writer.to_owned());
+            self.write_unfenced(vec![Write::Remove(key), end]).await?;
+        }
+        Ok(())
+    }
+
+    async fn read_index(self: &Arc<Self>) -> Result<(), StoreError> {
+        let registry = self.context.options.sites.homes();
+        registry.begin_pass();
+        let read_bucket = async |bucket| {
+            let mut after = String::new();
+            loop {
+                let mut fields = self.read_fields(stored::page(bucket, after, RECORDS_PER_PAGE)).await?;
+                stored::entries(&fields).iter().for_each(|entry| self.learn_record(entry));
+                let is_full = fields.len() == RECORDS_PER_PAGE;
+                let Some((last, _)) = fields.pop().filter(|_| is_full) else {
+                    return Ok::<_, StoreError>(());
+                };
+                after = last;
+            }
+        };
+        stream::iter(0..=u8::MAX).map(Ok).try_for_each_concurrent(BUCKETS_AT_ONCE, &read_bucket).await?;
+        registry.end_pass();
+        Ok(())
+    }
+}

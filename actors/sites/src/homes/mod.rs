@@ -1,0 +1,224 @@
+//! The home registry at work: its storage, the grants of names, and the exchange of records between sites.
+//!
+//! [`muster_proto::site::homes`] has the decisions and the stored forms.
+
+mod adoption;
+pub(crate) mod claims;
+pub(crate) mod exchange;
+mod follow;
+pub(crate) mod indexes;
+pub(crate) mod invitations;
+pub(crate) mod lost;
+pub(crate) mod moves;
+pub(crate) mod records;
+mod routing;
+mod trust;
+mod unlocated;
+pub(crate) mod upkeep;
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use jid::BareJid;
+use muster_actors::extension::NodeContext;
+use muster_actors::other_sites::SiteError;
+use muster_cluster::{Liveness, Role, Slot};
+use muster_proto::accounts::AccountError;
+use muster_proto::machine::store_error;
+use muster_proto::site::homes::stored::{LogEnd, Progress};
+use muster_proto::site::{SiteId, SiteTable};
+use muster_proto::stanza::{Condition, ErrorType, StanzaError};
+use muster_proto::store::StoreError;
+use muster_proto::token_bucket::TokenBucket;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use crate::Links;
+use crate::Logs;
+use crate::PrimaryCopy;
+use crate::repair::Repairs;
+
+/// The interval at which a task looks at a condition that it waits for.
+const POLL: Duration = Duration::from_millis(50);
+
+/// The state of one node's work on the registry.
+pub struct Homes {
+    context: Arc<NodeContext>,
+    links: Arc<Links>,
+    logs: Arc<Logs>,
+    repairs: Arc<Repairs>,
+    copy: Arc<PrimaryCopy>,
+    is_started: AtomicBool,
+    is_loaded: AtomicBool,
+    progress: Mutex<Progress>,
+    /// The name and the end of this node's log of changes.
+    log: Mutex<(String, LogEnd)>,
+    /// One bit for each site whose records this node must compare with its own.
+    outdated: AtomicU64,
+    exchange_due: Notify,
+    /// Limits the queries to other registrars about unknown rooms.
+    lookups: Mutex<TokenBucket>,
+    /// The addresses with a running task for their move, and whether the task must look at the store again.
+    moves: Mutex<BTreeMap<BareJid, bool>>,
+    gates: Mutex<BTreeMap<BareJid, moves::held::Gate>>,
+    unlocated: Mutex<muster_cluster::map::HashMap<BareJid, unlocated::UnlocatedRoom>>,
+}
+
+/// Why the registry could not answer or change. A later attempt can succeed. The texts are for users and administrators.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum HomeError {
+    /// The store of this site has failed.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    /// Another site has failed.
+    #[error(transparent)]
+    Site(#[from] SiteError),
+    /// The text says why a site that decides cannot be reached.
+    #[error("{0}")]
+    Unreachable(String),
+    /// The text says what must end first.
+    #[error("{0}")]
+    Busy(String),
+}
+
+impl HomeError {
+    fn busy(text: &str) -> Self {
+        Self::Busy(format!("{text} Please try again later."))
+    }
+}
+
+impl From<HomeError> for StanzaError {
+    fn from(error: HomeError) -> Self {
+        match error {
+            HomeError::Store(error) => store_error(&error),
+            HomeError::Site(error) => error.into(),
+            HomeError::Unreachable(text) => {
+                Condition::RemoteServerTimeout.text(text).of_type(ErrorType::Wait)
+            }
+            HomeError::Busy(text) => Condition::ResourceConstraint.text(text).of_type(ErrorType::Wait),
+        }
+    }
+}
+
+impl From<HomeError> for AccountError {
+    fn from(error: HomeError) -> Self {
+        match error {
+            HomeError::Store(error) => Self::Store(error),
+            error => Self::Site(error.to_string()),
+        }
+    }
+}
+
+impl From<HomeError> for String {
+    fn from(error: HomeError) -> Self {
+        error.to_string()
+    }
+}
+
+/// The node of a task, while that node runs.
+fn running(homes: &Weak<Homes>) -> Option<Arc<Homes>> {
+    let is_stopped =
+        |it: &Homes| it.context.cluster().is_some_and(|it| *it.liveness().borrow() == Liveness::Stopped);
+    homes.upgrade().filter(|homes| !is_stopped(homes))
+}
+
+impl Homes {
+    pub(crate) fn new(
+        context: Arc<NodeContext>,
+        links: Arc<Links>,
+        logs: Arc<Logs>,
+        repairs: Arc<Repairs>,
+        copy: Arc<PrimaryCopy>,
+    ) -> Self {
+        Self {
+            is_started: Default::default(),
+            is_loaded: Default::default(),
+            progress: Default::default(),
+            log: Default::default(),
+            outdated: Default::default(),
+            exchange_due: Default::default(),
+            lookups: Default::default(),
+            moves: Default::default(),
+            gates: Default::default(),
+            unlocated: Default::default(),
+            context,
+            links,
+            logs,
+            repairs,
+            copy,
+        }
+    }
+
+    /// Starts the tasks of the registry if this cluster is a site, and waits until the records are in memory.
+    pub(crate) async fn load_homes(self: &Arc<Self>) {
+        self.start_homes();
+        self.homes_loaded().await;
+    }
+
+    /// Waits until the records are in memory. A cluster that is no site does not wait.
+    pub async fn homes_loaded(&self) {
+        while self.context.options.sites.is_enabled() && !self.is_loaded.load(Ordering::Acquire) {
+            tokio::time::sleep(POLL).await;
+        }
+    }
+
+    /// Starts the tasks of the registry, if this cluster is a site and they do not run yet.
+    pub(crate) fn start_homes(self: &Arc<Self>) {
+        self.exchange_due.notify_one();
+        if self.context.options.sites.is_enabled() && !self.is_started.swap(true, Ordering::AcqRel) {
+            actix_rt::spawn(follow::run(Arc::downgrade(self)));
+            actix_rt::spawn(exchange::run(Arc::downgrade(self)));
+            actix_rt::spawn(upkeep::run(Arc::downgrade(self)));
+            actix_rt::spawn(lost::run(Arc::downgrade(self)));
+        }
+    }
+
+    /// Whether this site may run accounts and rooms: see [`Progress::is_serving`].
+    pub(crate) fn knows_homes(&self) -> bool {
+        !self.context.options.sites.is_enabled()
+            || self.context.options.sites.table().is_none_or(|table| self.progress.lock().is_serving(&table))
+    }
+
+    /// Whether this site was recovered, and has not read the records of all other sites yet.
+    pub(crate) fn is_recovering(&self) -> bool {
+        let is_incomplete = |table: Arc<SiteTable>| {
+            Progress::generation(&table) > 0 && !self.progress.lock().is_complete(&table)
+        };
+        self.is_loaded.load(Ordering::Acquire)
+            && self.context.options.sites.table().is_some_and(is_incomplete)
+    }
+
+    /// Starts a task from any thread.
+    fn spawn_home_task<F: Future<Output = ()> + 'static>(&self, task: impl FnOnce() -> F + Send + 'static) {
+        self.context.executors[0].run(move || drop(actix_rt::spawn(task())));
+    }
+
+    fn table_of_sites(&self) -> Result<Arc<SiteTable>, HomeError> {
+        self.context.options.sites.table().ok_or_else(|| HomeError::Busy("This cluster is no site.".into()))
+    }
+
+    fn other_sites(&self) -> Vec<SiteId> {
+        self.context.options.sites.table().map_or(vec![], |table| table.peers().map(|(id, _)| id).collect())
+    }
+
+    /// Whether the link to any other site is down.
+    fn is_cut(&self) -> bool {
+        self.other_sites().into_iter().any(|site| self.context.options.sites.is_down(site))
+    }
+
+    /// Whether this node has a lease and all entities of this slot.
+    fn holds_slot(&self, (role, slot): (Role, Slot)) -> bool {
+        let is_owner = self
+            .context
+            .table()
+            .owner(role, slot)
+            .is_some_and(|owner| owner.incarnation.0 == self.context.me());
+        is_owner && !self.context.is_fenced() && !self.context.handovers.awaits(role, slot.0)
+    }
+
+    fn holds_address(&self, address: &BareJid) -> bool {
+        self.holds_slot(self.context.slot_of(address))
+    }
+}

@@ -1,0 +1,291 @@
+//! Copies the data of a moving address to its new home.
+//!
+//! The data crosses as notices in the log of the address. So a new home that is recovered within the replay period gets it again.
+
+use std::sync::Arc;
+
+use futures_util::future::try_join_all;
+use jid::BareJid;
+use muster_actors::other_sites::SiteError;
+use muster_actors::requests::{Request, SiteSenders};
+use muster_actors::{now, sabotage};
+use muster_proto::accounts::mirror;
+use muster_proto::machine::Timestamp;
+use muster_proto::room::Room;
+use muster_proto::site::entry::CONTENT_BYTES_MAX;
+use muster_proto::site::homes::moves::{IncomingCopy, Part, Position, ROWS_PER_PAGE, Row};
+use muster_proto::site::homes::stored::{Decision, StoredHome};
+use muster_proto::site::homes::{HomeEntry, HomeState};
+use muster_proto::site::trust::Senders;
+use muster_proto::site::{Partition, SiteId};
+use muster_proto::store::{Key, Page, Query, Reply, Write, collection};
+use serde::{Deserialize, Serialize};
+
+use crate::homes::HomeError;
+use crate::homes::records::{NodeRequest, partition_of};
+use crate::logs::SiteNotice;
+use crate::{Homes, LocalSite};
+
+/// The usual size of one notice, in bytes. Other entries of the partition wait behind it.
+const NOTICE_BYTES: usize = 256 << 10;
+/// The old home waits for a confirmation after this number of bytes, and then stores its position.
+const ROUND_BYTES: usize = 4 << 20;
+/// The bytes of one entry of a stored room.
+const ROOM_CHUNK_BYTES: usize = 128 << 10;
+
+/// Data for the new home. The first notice of a copy removes the data of earlier copies.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct CopiedRows {
+    /// The record during the copy.
+    entry: HomeEntry,
+    rows: Vec<Row>,
+    is_last: bool,
+}
+
+impl SiteNotice for CopiedRows {
+    const NAME: &'static str = "move-rows";
+
+    fn senders(&self) -> Senders<'_> {
+        Senders::Checked
+    }
+
+    async fn apply(self, local: Arc<LocalSite>, from: SiteId, _: Partition) -> Result<(), HomeError> {
+        local.homes.receive_rows(from, self).await
+    }
+}
+
+/// Asks the new home for the sizes of all parts. The response is none if the copy has not ended.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ReadCopySizes(HomeEntry);
+
+impl Request for ReadCopySizes {
+    const NAME: &'static str = "move-sizes";
+    const SENDERS: SiteSenders<Self> = Some(|request| Senders::HomeOf(&request.0.address));
+    type State = Homes;
+    type Response = Option<Vec<u64>>;
+
+    async fn answer(self, homes: Arc<Homes>, _: SiteId) -> Result<Self::Response, String> {
+        let found = homes.read_home(&self.0.address).await.map_err(HomeError::from)?;
+        match found.decision.incoming == (IncomingCopy { version: self.0.record.version, is_complete: true })
+        {
+            true => Ok(Some(homes.sizes_of(&self.0.address).await?)),
+            false => Ok(None),
+        }
+    }
+}
+
+fn moved_room_key(room: &BareJid) -> Key {
+    Key::new(collection::MOVED_ROOM, room.as_str())
+}
+
+impl Homes {
+    /// Sends one round of data, and waits for its confirmation. Returns the next position, or none if all was sent before.
+    pub(super) async fn send_rows(
+        self: &Arc<Self>,
+        entry: &HomeEntry,
+        to: SiteId,
+        mut position: Position,
+    ) -> Result<Option<Position>, HomeError> {
+        let (parts, partition) = (Part::all(&entry.address), partition_of(&entry.address));
+        if position.part >= parts.len() {
+            return Ok(None);
+        }
+        // Each attempt during a cut would add the same data to the log.
+        if self.context.options.sites.is_down(to) {
+            return Err(SiteError::Unreachable(self.table_of_sites()?.name(to).into()).into());
+        }
+        let send = async |rows, is_last| {
+            self.notify_sites(&[to], partition, &CopiedRows { entry: entry.clone(), rows, is_last }).await
+        };
+        let (mut batch, mut batch_bytes, mut sent_bytes) = (vec![], 0, 0);
+        while let Some(part) = parts.get(position.part).filter(|_| sent_bytes < ROUND_BYTES) {
+            let (rows, last) = self.read_rows(part, &position.after).await?;
+            position.rows += rows.len() as u64;
+            (position.part, position.after) =
+                last.map_or((position.part + 1, String::new()), |last| (position.part, last));
+            for row in rows {
+                if row.bytes() > CONTENT_BYTES_MAX - 2 * NOTICE_BYTES {
+                    return Err(HomeError::Busy(format!(
+                        "A value in \"{}\" is too large for the link.",
+                        row.collection
+                    )));
+                }
+                (batch_bytes, sent_bytes) = (batch_bytes + row.bytes(), sent_bytes + row.bytes());
+                batch.push(row);
+                if batch_bytes >= NOTICE_BYTES {
+                    batch_bytes = 0;
+                    send(std::mem::take(&mut batch), false).await?;
+                }
+            }
+        }
+        let is_last = position.part >= parts.len();
+        send(batch, is_last).await?;
+        self.logs.await_confirmed(to, partition).await?;
+        Ok(Some(position))
+    }
+
+    /// One page of a part, and the name after which the next page begins.
+    async fn read_rows(&self, part: &Part, after: &str) -> Result<(Vec<Row>, Option<String>), HomeError> {
+        let query = part.query(after);
+        let key = query.key().clone();
+        let rows = Row::all(part, self.context.storage.query(query).await?);
+        let last = rows.get(ROWS_PER_PAGE - 1).map(|row| row.name.clone());
+        if rows.is_empty() || !matches!(part, Part::Map(_) | Part::SharedMap(_)) {
+            return Ok((rows, last));
+        }
+        let values = self
+            .context
+            .storage
+            .query(Query::Fields(key, rows.into_iter().map(|row| row.name).collect()))
+            .await?;
+        Ok((Row::all(part, values), last))
+    }
+
+    /// Lets the other site remove what it has received. `entry` has the record of the cancellation.
+    pub(super) async fn discard_copy(
+        self: &Arc<Self>,
+        entry: &HomeEntry,
+        to: SiteId,
+    ) -> Result<(), HomeError> {
+        let notice = CopiedRows { entry: entry.clone(), rows: vec![], is_last: true };
+        let sites = Vec::from_iter(self.other_sites().into_iter().filter(|site| *site == to));
+        self.notify_sites(&sites, partition_of(&entry.address), &notice).await
+    }
+
+    async fn receive_rows(self: &Arc<Self>, from: SiteId, notice: CopiedRows) -> Result<(), HomeError> {
+        let CopiedRows { entry, rows, is_last } = notice;
+        let (address, version) = (&entry.address, entry.record.version);
+        let (found, begun) = (self.read_home(address).await?, IncomingCopy { version, is_complete: false });
+        // A replayed log can bring a copy after a later change of the record. The copy is needed only if this site is the home.
+        let is_home = found
+            .record()
+            .is_some_and(|it| it.home == self.context.options.sites.me() && it.state != HomeState::Removed);
+        let is_outdated = found.record().is_some_and(|it| it.version > version) && !is_home;
+        let is_discard = entry.record.state != HomeState::Copying;
+        let is_needless =
+            if is_discard { is_home || found.decision.incoming.version == 0 } else { is_outdated };
+        if found.decision.incoming > begun || is_needless {
+            return Ok(());
+        }
+        let is_permitted = found.record().is_some_and(|record| match is_home {
+            true => {
+                version < record.version && (self.is_replaying() || found.awaits_copy(record.home, now()))
+            }
+            false => record.home == from || (is_discard && rows.is_empty() && version <= record.version),
+        });
+        // A branch knows the keys that it sends, so it must not send those of an administrator.
+        if !self.context.options.trusts(from) && (!is_permitted || self.context.options.has_role(address)) {
+            self.refuse_site(from, CopiedRows::NAME);
+            return Ok(());
+        }
+        if found.decision.incoming < begun {
+            self.erase_copy(&entry).await?;
+            self.set_incoming(&entry, begun).await?;
+        }
+        let parts = Part::all(address);
+        let write = |row: &Row| parts.iter().find(|part| part.collection() == row.collection)?.write(row);
+        let loses_tokens = sabotage::is_on(sabotage::SITE_MOVE_LOSES_TOKENS);
+        let rows = rows.iter().filter(|row| !(loses_tokens && row.collection == collection::TOKENS));
+        let writes: Vec<_> = rows.filter_map(write).collect();
+        if !writes.is_empty() {
+            self.write_unfenced(writes).await?;
+        }
+        if is_last {
+            let external =
+                mirror::read(&self.context.accounts(), address).await?.and_then(|found| found.external);
+            if let Some(notice) = mirror::change_notice(address, external.as_ref()) {
+                self.write_unfenced(vec![notice]).await?;
+            }
+            self.forget_loaded(&entry).await?;
+            self.set_incoming(&entry, IncomingCopy { version, is_complete: true }).await?;
+        }
+        Ok(())
+    }
+
+    async fn set_incoming(
+        self: &Arc<Self>,
+        entry: &HomeEntry,
+        incoming: IncomingCopy,
+    ) -> Result<(), HomeError> {
+        let set = |found: &StoredHome| {
+            (found.decision.incoming < incoming).then(|| Decision {
+                incoming,
+                is_room: entry.is_room,
+                awaits_copy_until: match incoming.is_complete {
+                    true => Timestamp::default(),
+                    false => found.decision.awaits_copy_until,
+                },
+                ..found.decision.clone()
+            })
+        };
+        self.decide(&entry.address, set).await.map(drop)
+    }
+
+    /// Fails while a recovered site waits for the data of an address that has moved to it.
+    pub(in crate::homes) fn check_copied(&self, found: &StoredHome) -> Result<(), HomeError> {
+        match found.awaits_copy(self.context.options.sites.me(), now()) {
+            true => Err(HomeError::busy("This site was recovered, and waits for the data of this address.")),
+            false => Ok(()),
+        }
+    }
+
+    /// Whether the new home has as much data as this site, in every part.
+    pub(super) async fn is_copy_complete(
+        self: &Arc<Self>,
+        entry: &HomeEntry,
+        to: SiteId,
+    ) -> Result<bool, HomeError> {
+        let theirs = self.context.sites.ask(to, ReadCopySizes(entry.clone())).await?;
+        let is_unchecked = sabotage::is_on(sabotage::SITE_MOVE_LOSES_TOKENS) && theirs.is_some();
+        Ok(is_unchecked || theirs == Some(self.sizes_of(&entry.address).await?))
+    }
+
+    async fn sizes_of(&self, address: &BareJid) -> Result<Vec<u64>, HomeError> {
+        let queries = Part::all(address).into_iter().filter_map(Part::size_query);
+        Ok(try_join_all(queries.map(|query| self.context.storage.query(query)))
+            .await?
+            .iter()
+            .map(Part::size)
+            .collect())
+    }
+
+    /// Removes the data of an address that this site does not run.
+    pub(super) async fn erase_copy(self: &Arc<Self>, entry: &HomeEntry) -> Result<(), HomeError> {
+        self.write_unfenced(Part::all(&entry.address).into_iter().filter_map(Part::removal).collect())
+            .await?;
+        self.forget_loaded(entry).await
+    }
+
+    /// No node keeps an entity or credentials that it has read before.
+    async fn forget_loaded(self: &Arc<Self>, entry: &HomeEntry) -> Result<(), HomeError> {
+        self.ask_all_nodes(&NodeRequest::Evict(entry.clone())).await
+    }
+
+    /// Stores a room with its occupants, so that its next home can continue with them.
+    pub(super) async fn store_moved_room(&self, address: &BareJid, json: &[u8]) -> Result<(), HomeError> {
+        let key = moved_room_key(address);
+        let chunks = (1..)
+            .zip(json.chunks(ROOM_CHUNK_BYTES))
+            .map(|(id, chunk)| Write::Append(key.clone(), id, chunk.to_vec()));
+        Ok(self.write_unfenced([Write::Remove(key.clone())].into_iter().chain(chunks).collect()).await?)
+    }
+
+    /// The room that a move has stored. It is valid only until this site has released the held stanzas.
+    pub(crate) async fn moved_room(&self, address: &BareJid) -> Result<Option<Box<Room>>, HomeError> {
+        if self.record_in_use(address).is_none_or(|record| record.state != HomeState::Releasing) {
+            return Ok(None);
+        }
+        let all = Query::Page(moved_room_key(address), Page { limit: 1 << 16, ..Page::default() });
+        let Reply::Page(chunks) = self.context.storage.query(all).await? else { return Ok(None) };
+        let json: Vec<u8> = chunks.into_iter().flat_map(|(_, chunk)| chunk).collect();
+        let read = (!json.is_empty()).then(|| serde_json::from_slice(&json)).transpose();
+        Ok(read.unwrap_or_else(|error| {
+            tracing::error!(jid = %self.context.redacted(address), %error, "the occupants of a moved room cannot be read");
+            None
+        }))
+    }
+
+    pub(super) async fn remove_moved_room(&self, address: &BareJid) -> Result<(), HomeError> {
+        Ok(self.write_unfenced(vec![Write::Remove(moved_room_key(address))]).await?)
+    }
+}

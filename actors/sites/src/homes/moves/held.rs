@@ -1,0 +1,458 @@
+//! Holds the stanzas for a moving address, and delivers them after the move: once, and before all newer ones.
+//!
+//! The site first delivers most of its log. Then every node *pauses*: it keeps new stanzas in memory for a moment. The site
+//! delivers the rest and marks the record as active. Each node then sends what it has kept, before it routes anything directly.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::try_join_all;
+use jid::{BareJid, Jid};
+use muster_actors::extension::{Call, Completion, DeliveryContext, IdempotencyKey, REFUSED, until_safe};
+use muster_actors::{EntityKind, now};
+use muster_cluster::hash64;
+use muster_proto::machine::{Arrival, Input, Timestamp};
+use muster_proto::room::Room;
+use muster_proto::site::entry::{BACKLOG_AGE_MIN, Content, REQUEST_AGE_MAX, Refusal};
+use muster_proto::site::homes::held::{self, HeldEntry, HeldStanzas};
+use muster_proto::site::homes::{HomeEntry, HomeRecord, HomeState};
+use muster_proto::site::link::Cursor;
+use muster_proto::site::trust::Senders;
+use muster_proto::site::{Location, PARTITIONS, Partition, SiteId, receipts};
+use muster_proto::stanza::{IqType, Stanza};
+use muster_proto::store::{Page, Query, Reply, Write};
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep, sleep_until};
+
+use crate::homes::HomeError;
+use crate::homes::records::{NodeRequest, partition_of};
+use crate::logs::SiteNotice;
+use crate::{Homes, LocalSite};
+
+/// The entries that are delivered at once. The window of a journal has this size.
+const ENTRIES_PER_PAGE: usize = 64;
+/// The usual size of the entries of one notice, in bytes.
+const PAGE_BYTES: usize = 1 << 20;
+/// A node that has not heard of the end of a move for this time writes to the log again.
+const PAUSE_TIME_MAX: Duration = Duration::from_secs(10);
+/// The number of stanzas for one address that a paused node keeps.
+const PAUSED_MAX: usize = 16_384;
+/// The interval at which a paused node checks whether its earlier stanzas are stored.
+const WRITE_CHECK_INTERVAL: Duration = Duration::from_millis(5);
+
+/// The state of one node for one moving address.
+#[derive(Default)]
+pub(in crate::homes) struct Gate {
+    /// Each input on its way to the log has a clone.
+    writing: Arc<()>,
+    /// The end of the pause.
+    paused_until: Option<Instant>,
+    paused: Vec<(Content, DeliveryContext)>,
+    /// A thread is sending the paused inputs.
+    is_opening: bool,
+}
+
+/// Held stanzas and orders for the home of their receiver. Their senders have one partition.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct HeldEntries {
+    address: BareJid,
+    /// The record by which the holding site has chosen the home.
+    entry: Option<HomeEntry>,
+    /// The clock of the holding site.
+    now: Timestamp,
+    entries: Vec<HeldEntry>,
+}
+
+impl SiteNotice for HeldEntries {
+    const NAME: &'static str = "move-held";
+
+    fn senders(&self) -> Senders<'_> {
+        Senders::Checked
+    }
+
+    async fn apply(
+        mut self,
+        local: Arc<LocalSite>,
+        from: SiteId,
+        partition: Partition,
+    ) -> Result<(), HomeError> {
+        if let Some(entry) =
+            self.entry.clone().filter(|it| local.homes.record_in_use(&it.address) < Some(it.record))
+        {
+            local.homes.keep_records(from, vec![entry]).await?;
+        }
+        for held in std::mem::take(&mut self.entries) {
+            let is_for_address =
+                matches!(held.content.receivers(), [to] if to.as_bare_str() == self.address.as_str());
+            if is_for_address
+                && local.homes.admit_content(from, &held.content, &DeliveryContext::default()).await?
+            {
+                self.entries.push(held);
+            }
+        }
+        local.homes.deliver_held(self, from, partition).await
+    }
+
+    fn refuse(self, local: &Arc<LocalSite>, delivery: &DeliveryContext) {
+        let (options, refusal) = (&local.context.options, Refusal::Expired);
+        for HeldEntry { id, content, .. } in self.entries {
+            let error = content.error(content.class(options), refusal.error(options.sites.me(), options));
+            error.into_iter().for_each(|error| local.context.route(error, delivery.for_effect(REFUSED, id)));
+        }
+    }
+}
+
+impl Homes {
+    /// Keeps a stanza or an order until its receiver has moved. The completion is settled when this site has stored it.
+    pub(crate) fn hold_for_move(
+        self: &Arc<Self>,
+        address: &BareJid,
+        content: Content,
+        delivery: DeliveryContext,
+    ) {
+        let mut gates = self.gates.lock();
+        // The record changes under this lock.
+        let location = self.context.options.location(address);
+        if location != Location::Moving {
+            drop(gates);
+            return self.pass_content(location, content, delivery);
+        }
+        let gate = gates.entry(address.clone()).or_default();
+        if gate.paused_until.is_none() {
+            let writing = gate.writing.clone();
+            drop(gates);
+            return self.append_held(address, content, delivery, writing);
+        }
+        match content {
+            Content::Stanza(stanza) if gate.paused.len() >= PAUSED_MAX => {
+                drop(gates);
+                self.context.route_error(&stanza, held::refusal(), &delivery);
+                delivery.completion.settle();
+            }
+            content => gate.paused.push((content, delivery)),
+        }
+    }
+
+    fn append_held(
+        self: &Arc<Self>,
+        address: &BareJid,
+        content: Content,
+        mut delivery: DeliveryContext,
+        writing: Arc<()>,
+    ) {
+        let input = match content {
+            Content::Stanza(stanza) => Input::Stanza(stanza),
+            Content::Order { order, .. } => Input::Order(order),
+            _ => return delivery.completion.settle(),
+        };
+        let completion = std::mem::take(&mut delivery.completion);
+        delivery.completion = Completion::new(move || {
+            drop(writing);
+            completion.settle();
+        });
+        self.context.call(HeldStanzas::ID, address, Call::Input(input, delivery));
+    }
+
+    fn pass_content(self: &Arc<Self>, location: Location, content: Content, delivery: DeliveryContext) {
+        match (location, content) {
+            (Location::Here, Content::Stanza(stanza)) => self.context.route_here(stanza, delivery),
+            (Location::Here, Content::Order { to, order }) => self.context.order_here(&to, order, delivery),
+            (Location::Here, _) => delivery.completion.settle(),
+            (location, content) => self.route_elsewhere(location, content, delivery),
+        }
+    }
+
+    fn location_at(&self, home: SiteId) -> Location {
+        if home == self.context.options.sites.me() { Location::Here } else { Location::At(home) }
+    }
+
+    /// Merges a stored record into the memory of this node. At the end of a move, the paused stanzas go first.
+    pub(in crate::homes) fn learn_record(self: &Arc<Self>, entry: &HomeEntry) {
+        let (registry, HomeEntry { address, record, .. }) = (self.context.options.sites.homes(), entry);
+        if !matches!(record.state, HomeState::Active | HomeState::Removed) {
+            let has_work =
+                record.state == HomeState::Releasing || record.home == self.context.options.sites.me();
+            if registry.merge_entry(entry) && has_work {
+                self.wake_move(address);
+            }
+            return;
+        }
+        let mut is_opener = false;
+        loop {
+            let mut gates = self.gates.lock();
+            let Some(gate) = gates.get_mut(address) else {
+                registry.merge_entry(entry);
+                return;
+            };
+            if !is_opener && (gate.is_opening || registry.get(address.as_str()) >= Some(*record)) {
+                drop(gates);
+                return self.learn_later(entry);
+            }
+            if gate.paused.is_empty() {
+                gates.remove(address);
+                registry.merge_entry(entry);
+                return;
+            }
+            (gate.is_opening, is_opener) = (true, true);
+            let paused = std::mem::take(&mut gate.paused);
+            drop(gates);
+            for (content, delivery) in paused {
+                self.pass_content(self.location_at(record.home), content, delivery);
+            }
+        }
+    }
+
+    /// Merges a new record after another thread has sent the paused stanzas.
+    fn learn_later(self: &Arc<Self>, entry: &HomeEntry) {
+        if self.context.options.sites.homes().get(entry.address.as_str()) < Some(entry.record) {
+            let (homes, entry) = (self.clone(), entry.clone());
+            self.spawn_home_task(move || async move {
+                sleep(WRITE_CHECK_INTERVAL).await;
+                homes.learn_record(&entry);
+            });
+        }
+    }
+
+    /// Keeps new stanzas for an address in memory. Returns whether the earlier ones are in the log.
+    pub(in crate::homes) async fn pause_holding(self: &Arc<Self>, address: &BareJid) -> bool {
+        // Repeated attempts would otherwise keep the same stanzas in memory, and unconfirmed, for any time.
+        let previous = self.gates.lock().get(address).and_then(|gate| gate.paused_until);
+        previous.into_iter().for_each(|until| self.end_pause(address, until));
+        let until = Instant::now() + PAUSE_TIME_MAX;
+        let writing = {
+            let mut gates = self.gates.lock();
+            let gate = gates.entry(address.clone()).or_default();
+            gate.paused_until = Some(until);
+            Arc::downgrade(&gate.writing)
+        };
+        let (homes, address) = (self.clone(), address.clone());
+        actix_rt::spawn(async move {
+            sleep_until(until).await;
+            homes.end_pause(&address, until);
+        });
+        // The gate itself has one clone.
+        while writing.strong_count() > 1 && Instant::now() + PAUSE_TIME_MAX / 2 < until {
+            sleep(WRITE_CHECK_INTERVAL).await;
+        }
+        writing.strong_count() <= 1
+    }
+
+    /// Writes the paused stanzas to the log, if the pause with this time limit still lasts.
+    fn end_pause(self: &Arc<Self>, address: &BareJid, until: Instant) {
+        let mut is_opener = false;
+        loop {
+            let mut gates = self.gates.lock();
+            let is_due = |gate: &&mut Gate| is_opener || gate.paused_until == Some(until) && !gate.is_opening;
+            let Some(gate) = gates.get_mut(address).filter(is_due) else { return };
+            if gate.paused.is_empty() {
+                (gate.paused_until, gate.is_opening) = (None, false);
+                if self.context.options.location(address) != Location::Moving {
+                    gates.remove(address);
+                }
+                return;
+            }
+            (gate.is_opening, is_opener) = (true, true);
+            let (paused, writing) = (std::mem::take(&mut gate.paused), gate.writing.clone());
+            drop(gates);
+            for (content, delivery) in paused {
+                self.append_held(address, content, delivery, writing.clone());
+            }
+        }
+    }
+
+    pub(super) async fn has_held(&self, address: &BareJid) -> Result<bool, HomeError> {
+        let first = Query::Page(held::key(address), Page { limit: 1, ..Page::default() });
+        Ok(matches!(self.context.storage.query(first).await?, Reply::Page(entries) if !entries.is_empty()))
+    }
+
+    /// Delivers the log of an address, and ends its move at this site.
+    pub(super) async fn release_held(
+        self: &Arc<Self>,
+        address: &BareJid,
+        entry: Option<HomeEntry>,
+    ) -> Result<(), HomeError> {
+        let releasing = entry.as_ref().filter(|entry| entry.record.state == HomeState::Releasing);
+        if releasing.is_some_and(|entry| entry.record.home == self.context.options.sites.me()) {
+            // The entity continues with its occupants and its timers. It ignores an answer that it has not asked for.
+            let answer = Stanza::iq(IqType::Result, "load", None).with_from(address.to_domain());
+            let load = |done| {
+                self.context
+                    .route_here(answer.with_to(Jid::from(address.clone())), DeliveryContext::new(done, None))
+            };
+            until_safe(load)
+                .await
+                .map_err(|_| HomeError::busy("The account or room could not be loaded."))?;
+            // A refused stanza also counts as safe.
+            let is_running =
+                self.context.kinds.of::<Room>().is_running(self.context.slot_of(address).1.0, address);
+            if !is_running && self.moved_room(address).await?.is_some() {
+                return Err(HomeError::busy("The room could not be loaded."));
+            }
+            self.repairs.check_occupants(address);
+            self.remove_moved_room(address).await?;
+        }
+        while self.release_page(address, &entry).await? >= ENTRIES_PER_PAGE {}
+        let Some(releasing) = releasing else { return Ok(()) };
+        let paused_at = Instant::now();
+        self.ask_all_nodes(&NodeRequest::Pause(address.clone())).await?;
+        while self.release_page(address, &entry).await? > 0 {}
+        // After the pause, nodes write to the log again. Newer stanzas would overtake these entries.
+        if paused_at.elapsed() > PAUSE_TIME_MAX / 2 {
+            return Err(HomeError::busy("The held stanzas were delivered too slowly."));
+        }
+        self.store_records(vec![releasing.with(HomeRecord { state: HomeState::Active, ..releasing.record })])
+            .await
+    }
+
+    /// Passes on the first entries of the log, and removes them. Returns the number of entries that were read.
+    async fn release_page(
+        self: &Arc<Self>,
+        address: &BareJid,
+        entry: &Option<HomeEntry>,
+    ) -> Result<usize, HomeError> {
+        let first = Query::Page(held::key(address), Page { limit: ENTRIES_PER_PAGE, ..Page::default() });
+        let Reply::Page(page) = self.context.storage.query(first).await? else { return Ok(0) };
+        let (mut groups, mut bytes, mut last) = (BTreeMap::<Partition, Vec<HeldEntry>>::new(), 0, None);
+        for (id, json) in &page {
+            if bytes > 0 && bytes + json.len() > PAGE_BYTES {
+                break;
+            }
+            (bytes, last) = (bytes + json.len(), Some(*id));
+            match serde_json::from_slice::<HeldEntry>(json) {
+                Ok(held) => {
+                    let sender = held.content.sender().map_or_else(|| address.clone(), Jid::to_bare);
+                    groups.entry(partition_of(&sender)).or_default().push(held);
+                }
+                Err(error) => {
+                    tracing::error!(jid = %self.context.redacted(address), %error, "a held stanza cannot be read");
+                    self.context.count_dropped("held_stanza");
+                }
+            }
+        }
+        let Some(last) = last else { return Ok(0) };
+        let is_current = entry
+            .as_ref()
+            .is_none_or(|it| self.record_in_use(address).is_some_and(|now| now.version == it.record.version));
+        if !is_current || !self.holds_address(address) {
+            return Err(HomeError::busy("The address has another home or another owner now."));
+        }
+        let (me, home) = (self.context.options.sites.me(), self.context.options.home(address));
+        let pass = async |(partition, entries)| {
+            let notice = HeldEntries { address: address.clone(), entry: entry.clone(), now: now(), entries };
+            if home == me {
+                self.deliver_held(notice, me, partition).await
+            } else {
+                self.notify_sites(&[home], partition, &notice).await
+            }
+        };
+        try_join_all(groups.into_iter().map(pass)).await?;
+        self.write_unfenced(vec![Write::Trim(held::key(address), last)]).await?;
+        Ok(page.len())
+    }
+
+    /// Delivers held entries at the home. As for an inbox, the id of each message is stored with it, so none arrives twice.
+    async fn deliver_held(
+        self: &Arc<Self>,
+        notice: HeldEntries,
+        site: SiteId,
+        partition: Partition,
+    ) -> Result<(), HomeError> {
+        let HeldEntries { address, entry, now: sent_at, entries } = notice;
+        let (producer, partition) =
+            (entry.map_or(0, |it| it.record.version), Partition(PARTITIONS + partition.0 % PARTITIONS));
+        let (Some(first), Some(last)) = (entries.first().map(|it| it.id), entries.last().map(|it| it.id))
+        else {
+            return Ok(());
+        };
+        let queries = receipts::queries(address.as_str(), site, partition)
+            .map(|query| self.context.storage.query(query));
+        let stored: Vec<_> = try_join_all(queries).await?.iter().filter_map(receipts::read).collect();
+        let awaits_copy = self.read_home(&address).await?.awaits_copy(self.context.options.sites.me(), now());
+        let source = hash64(format!("held {address} {}", site.0).as_bytes());
+        let delivered = until_safe(|completion| {
+            for (number, HeldEntry { id, at, content }) in (2..).zip(entries) {
+                let cursor = Cursor { producer, number: id };
+                if !stored.iter().any(|stored| stored.covers(cursor)) {
+                    let age = sent_at.0.saturating_sub(at.0);
+                    let (written_at, is_backlog) = (
+                        Timestamp(now().0.saturating_sub(age)),
+                        Duration::from_millis(age) >= BACKLOG_AGE_MIN,
+                    );
+                    let delivery = DeliveryContext::new(
+                        completion.clone(),
+                        Some(IdempotencyKey::new(source, first, number)),
+                    );
+                    self.deliver_entry(
+                        (&address, awaits_copy),
+                        content,
+                        Arrival { site, partition, cursor, written_at, is_backlog },
+                        delivery,
+                    );
+                }
+            }
+            completion.settle();
+        });
+        delivered.await.map_err(|_| HomeError::busy("The receiver has not confirmed its held stanzas."))?;
+        let cursor = Cursor { producer, number: last };
+        match stored.iter().any(|stored| stored.covers(cursor)) {
+            true => Ok(()),
+            false => Ok(self
+                .write_unfenced(vec![receipts::write(address.as_str(), site, partition, cursor)])
+                .await?),
+        }
+    }
+
+    fn deliver_entry(
+        self: &Arc<Self>,
+        (address, awaits_copy): (&BareJid, bool),
+        mut content: Content,
+        arrival: Arrival,
+        mut delivery: DeliveryContext,
+    ) {
+        let age = Duration::from_millis(now().0.saturating_sub(arrival.written_at.0));
+        if let Some(request) = content.stanza().filter(|stanza| stanza.is_request() && age >= REQUEST_AGE_MAX)
+        {
+            self.context.route_error(
+                request,
+                Refusal::Expired.error(self.context.options.sites.me(), &self.context.options),
+                &delivery,
+            );
+            return delivery.completion.settle();
+        }
+        if arrival.is_backlog {
+            content.stamp(arrival.written_at, &self.context.options);
+        }
+        let me = self.context.options.sites.me();
+        let location = match self.record_in_use(address) {
+            Some(record) if record.home == me && record.state != HomeState::Copying && !awaits_copy => {
+                Location::Here
+            }
+            // The address has begun its next move, or its data has not been replayed yet.
+            _ => self.context.options.location(address),
+        };
+        delivery.arrival = (!matches!(location, Location::At(_))).then(|| Box::new(arrival));
+        self.pass_content(location, content, delivery);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing;
+
+    #[test]
+    fn a_repeated_pause_stores_the_stanzas_of_the_previous_one() {
+        actix_rt::System::new().block_on(async {
+            let (local, juliet) = (testing::site().await, BareJid::new("juliet@capulet.lit").unwrap());
+            let record = HomeRecord { version: 2, home: SiteId(1), state: HomeState::Releasing };
+            local.context.options.sites.homes().merge(juliet.as_str(), record);
+            assert!(local.homes.pause_holding(&juliet).await);
+            let xml = b"<message xmlns='jabber:client' to='juliet@capulet.lit'><body>Hist!</body></message>";
+            local.context.route(Stanza::parse(xml).unwrap(), DeliveryContext::default());
+            assert!(!local.homes.has_held(&juliet).await.unwrap());
+            assert!(local.homes.pause_holding(&juliet).await);
+            assert!(local.homes.has_held(&juliet).await.unwrap());
+        });
+    }
+}

@@ -1,0 +1,233 @@
+//! Moves of accounts and rooms between sites: their start, their cancellation, and their status.
+//!
+//! The owner of the address's slot does the work at each site. [`muster_proto::site::homes::moves`] lists the steps.
+
+pub(crate) mod copy;
+pub(crate) mod held;
+pub(crate) mod steps;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use jid::BareJid;
+use muster_actors::other_sites::SiteError;
+use muster_actors::requests::{Request, SiteSenders};
+use muster_proto::accounts;
+use muster_proto::audit;
+use muster_proto::site::SiteId;
+use muster_proto::site::homes::moves::{Move, MoveStatus, MoveStep, Position};
+use muster_proto::site::homes::stored::{Decision, StoredHome};
+use muster_proto::site::homes::{HomeRecord, HomeState};
+use muster_proto::site::trust::Senders;
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep};
+
+use super::{HomeError, POLL};
+use crate::Homes;
+use crate::links::handshake::own_version;
+
+/// A move waits this long for the end of the previous move of its address.
+const PREVIOUS_TIME_MAX: Duration = Duration::from_secs(5);
+
+#[derive(Clone, Copy, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum MoveCommand {
+    Start(SiteId),
+    Cancel,
+    Status,
+}
+
+/// A command of an administrator for the home of an address. Another site answers with the home that it knows.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ControlMove {
+    address: BareJid,
+    command: MoveCommand,
+}
+
+impl Request for ControlMove {
+    const NAME: &'static str = "move";
+    const TIME_MAX: Duration = Duration::from_secs(20);
+    const SENDERS: SiteSenders<Self> = Some(|request| match request.command {
+        MoveCommand::Status => Senders::All,
+        MoveCommand::Start(_) | MoveCommand::Cancel => Senders::Primary,
+    });
+    type State = Homes;
+    type Response = MoveStatus;
+
+    async fn answer(self, homes: Arc<Homes>, from: SiteId) -> Result<MoveStatus, String> {
+        let (address, me) = (&self.address, homes.context.options.sites.me());
+        let table = homes.table_of_sites()?;
+        let mut found = homes.decide(address, |_| None).await?;
+        let record = found.record().filter(|record| record.is_in_use(&table));
+        let record = record.ok_or_else(|| format!("{address} is no account and no room."))?;
+        match self.command {
+            MoveCommand::Start(to) if record.home == me => {
+                found = homes.start_move(from, address, to).await?
+            }
+            MoveCommand::Cancel if record.home == me => found = homes.stop_move(address).await?,
+            _ => {}
+        }
+        Ok(status(&found, found.record().unwrap_or(record)))
+    }
+}
+
+fn status(found: &StoredHome, record: HomeRecord) -> MoveStatus {
+    let (home, moving) = (record.home, found.decision.moving.as_ref());
+    let (to, step) = match (moving, record.state) {
+        (Some(Move { step: MoveStep::Cancelling, .. }), _) => (Some(home), Some(MoveStep::Cancelling)),
+        (Some(moving), _) => (Some(moving.to), Some(moving.step)),
+        (None, HomeState::Active | HomeState::Removed) => (None, None),
+        (None, _) => (Some(home), Some(MoveStep::Releasing)),
+    };
+    let (rows, problem) = moving.map_or((0, None), |it| (it.position.rows, it.problem.clone()));
+    MoveStatus { home, to, step, rows, problem }
+}
+
+impl Homes {
+    async fn control_move(&self, address: &BareJid, command: MoveCommand) -> Result<MoveStatus, SiteError> {
+        let ask = |site| self.context.sites.ask(site, ControlMove { address: address.clone(), command });
+        let asked = self.context.options.home(address);
+        let first = ask(asked).await?;
+        // The old home reports the move until it has removed its data.
+        let is_answered = first.home == asked || matches!(command, MoveCommand::Status) && first.to.is_some();
+        if is_answered {
+            return Ok(first);
+        }
+        let second = ask(first.home).await?;
+        match second.home == first.home || matches!(command, MoveCommand::Status) {
+            true => Ok(second),
+            false => Err(SiteError::Failed(format!("{address} has just moved. Please try again."))),
+        }
+    }
+
+    async fn start_move(
+        self: &Arc<Self>,
+        from: SiteId,
+        address: &BareJid,
+        to: SiteId,
+    ) -> Result<StoredHome, String> {
+        let (me, until) = (self.context.options.sites.me(), Instant::now() + PREVIOUS_TIME_MAX);
+        let is_at_rest = |found: &StoredHome| {
+            let is_active = found.record().is_some_and(|it| (it.home, it.state) == (me, HomeState::Active));
+            is_active && found.decision.moving.is_none()
+        };
+        let is_begun = |found: &StoredHome| {
+            found.decision.moving.as_ref().is_some_and(|it| it.to == to && it.step != MoveStep::Cancelling)
+        };
+        let other_move =
+            || format!("Another move of {address} is in progress. Wait for its end, or cancel it.");
+        let found = loop {
+            let found = self.read_home(address).await.map_err(HomeError::from)?;
+            match is_at_rest(&found) {
+                true if to == me => return Ok(found),
+                true => break found,
+                false if is_begun(&found) => return Ok(found),
+                false if Instant::now() > until => return Err(other_move()),
+                false => sleep(POLL).await,
+            }
+        };
+        self.check_sites_for_move(to)?;
+        if me != SiteId::PRIMARY && self.context.options.has_role(address) {
+            return Err(format!(
+                "{address} has an administrative role, so it cannot leave a branch. Remove the role first."
+            ));
+        }
+        let begin = |found: &StoredHome| {
+            is_at_rest(found).then(|| Decision {
+                record: found.record().map(|record| record.with_state(HomeState::Moving)),
+                is_room: found.is_room(),
+                moving: Some(Move {
+                    to,
+                    step: MoveStep::Draining,
+                    position: Position::default(),
+                    problem: None,
+                }),
+                ..found.decision.clone()
+            })
+        };
+        // The lock excludes the creation and the removal of the account.
+        let begun = accounts::with_lock(&self.context.accounts(), address.as_str(), async {
+            if !found.is_room() && self.context.providers.exists(address).await?.is_none() {
+                return Err(HomeError::Busy(format!("The account {address} does not exist.")));
+            }
+            self.decide(address, begin).await
+        })
+        .await;
+        let found = begun.map_err(|error| error.to_string())??;
+        let (moved, home) = (self.context.redacted(address), self.context.options.site_name(to));
+        audit!(self.context.options, from, audit::SITE_CERTIFICATE, address = %moved, to = home, "a move has begun");
+        if is_begun(&found) || found.record().is_some_and(|it| it.home == to) {
+            Ok(found)
+        } else {
+            Err(other_move())
+        }
+    }
+
+    fn check_sites_for_move(&self, to: SiteId) -> Result<(), String> {
+        let table = self.table_of_sites()?;
+        if !table.peers().any(|(id, _)| id == to) {
+            return Err("This site does not exist, or was removed.".into());
+        }
+        for (id, site) in table.peers() {
+            let name = &site.name;
+            match self.links.site_version(id).filter(|_| !self.context.options.sites.is_down(id)) {
+                None => {
+                    return Err(format!(
+                        "A move needs all sites, and the site {name} cannot be reached now."
+                    ));
+                }
+                Some(version) if version != own_version(&self.context.requests) => {
+                    let own = table.name(table.me);
+                    return Err(format!(
+                        "A move needs equal versions, and those of the sites {own} and {name} differ."
+                    ));
+                }
+                Some(_) => {}
+            }
+        }
+        match self.progress.lock().is_complete(&table) {
+            true => Ok(()),
+            false => Err("This site is still preparing its home registry. Please try again later.".into()),
+        }
+    }
+
+    /// Cancels a move that is not committed.
+    async fn stop_move(self: &Arc<Self>, address: &BareJid) -> Result<StoredHome, HomeError> {
+        let cancel = |found: &StoredHome| {
+            let moving = found.decision.moving.clone().filter(|it| it.step <= MoveStep::Copying)?;
+            let record = found.decision.record.filter(|record| Some(*record) == found.record())?;
+            Some(Decision {
+                record: Some(record.with_state(HomeState::Releasing)),
+                moving: Some(Move { step: MoveStep::Cancelling, problem: None, ..moving }),
+                ..found.decision.clone()
+            })
+        };
+        self.decide(address, cancel).await
+    }
+
+    /// Begins to move an account or a room to another site, from its home or the primary site. The move is stored when this returns.
+    ///
+    /// A repeated call changes nothing. [`Homes::move_status`] shows the progress.
+    ///
+    /// # Errors
+    /// The address does not exist, another move of it is in progress, a site is unreachable, or versions differ.
+    pub async fn move_address(&self, address: &BareJid, to: SiteId) -> Result<MoveStatus, SiteError> {
+        self.control_move(address, MoveCommand::Start(to)).await
+    }
+
+    /// Cancels the move of an address, unless the new home has taken over. The status shows which site keeps the address.
+    ///
+    /// # Errors
+    /// The address does not exist, or its home is unreachable.
+    pub async fn cancel_move(&self, address: &BareJid) -> Result<MoveStatus, SiteError> {
+        self.control_move(address, MoveCommand::Cancel).await
+    }
+
+    /// The home of an address, and the progress of its move.
+    ///
+    /// # Errors
+    /// The address does not exist, or its home is unreachable.
+    pub async fn move_status(&self, address: &BareJid) -> Result<MoveStatus, SiteError> {
+        self.control_move(address, MoveCommand::Status).await
+    }
+}

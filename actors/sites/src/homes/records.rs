@@ -1,0 +1,360 @@
+//! Reads and changes records in the store, and tells the other nodes and the other sites.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::{try_join, try_join_all};
+use jid::BareJid;
+use muster_actors::extension::DeliveryContext;
+use muster_actors::now;
+use muster_actors::requests::{Request, SiteSenders};
+use muster_actors::storage::Batch;
+use muster_cluster::{Slot, simulation};
+use muster_proto::machine::Timestamp;
+use muster_proto::site::homes::decisions::RETRY;
+use muster_proto::site::homes::moves::{Move, MoveStep};
+use muster_proto::site::homes::stored::{self, Decision, HomeChanges, StoredHome};
+use muster_proto::site::homes::{HomeEntry, HomeRecord, HomeState};
+use muster_proto::site::trust::Senders;
+use muster_proto::site::{Partition, SiteId};
+use muster_proto::store::{Query, Reply, StoreError, Write};
+use serde::{Deserialize, Serialize};
+
+use super::{HomeError, POLL};
+use crate::logs::SiteNotice;
+use crate::{Homes, LocalSite};
+
+/// The number of attempts to change a record that other nodes change at the same time.
+const ATTEMPTS_MAX: usize = 20;
+/// The time limit for the answer of another node. A node that misses a change reads it from the store.
+const NODE_TIME_MAX: Duration = Duration::from_secs(3);
+
+/// Tells a node of this site that the store has these changes.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct HomesChanged(pub(super) HomeChanges);
+
+impl Request for HomesChanged {
+    const NAME: &'static str = "homes-changed";
+    const TIME_MAX: Duration = NODE_TIME_MAX;
+    type State = Homes;
+    type Response = ();
+
+    fn on_arrival(&self, homes: &Arc<Homes>) {
+        homes.apply_home_changes(&self.0);
+    }
+
+    async fn answer(self, _: Arc<Homes>, _: SiteId) -> Result<(), String> {
+        Ok(())
+    }
+}
+
+/// Asks a node of this site for its epoch and the rooms in its memory.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ListRooms;
+
+impl Request for ListRooms {
+    const NAME: &'static str = "running-rooms";
+    const TIME_MAX: Duration = NODE_TIME_MAX;
+    type State = Homes;
+    type Response = Option<(u64, Vec<BareJid>)>;
+
+    async fn answer(self, homes: Arc<Homes>, _: SiteId) -> Result<Option<(u64, Vec<BareJid>)>, String> {
+        Ok(homes.running_rooms())
+    }
+}
+
+/// A step that each node of this site takes when a home changes. The response says whether it has succeeded.
+#[derive(Serialize, Deserialize)]
+pub(crate) enum NodeRequest {
+    /// See [`Homes::flush_routes`].
+    FlushTo(SiteId),
+    /// The node acts by this record, and then flushes its routes to the home.
+    Flush(HomeEntry),
+    /// See [`Homes::pause_holding`].
+    Pause(BareJid),
+    /// The node forgets the entity and the cached credentials.
+    Evict(HomeEntry),
+}
+
+impl Request for NodeRequest {
+    const NAME: &'static str = "home-step";
+    const TIME_MAX: Duration = NODE_TIME_MAX;
+    type State = Homes;
+    type Response = bool;
+
+    async fn answer(self, homes: Arc<Homes>, _: SiteId) -> Result<bool, String> {
+        Ok(match self {
+            Self::FlushTo(site) => homes.flush_routes(site).await,
+            Self::Flush(entry) => {
+                homes.learn_record(&entry);
+                homes.flush_routes(entry.record.home).await
+            }
+            Self::Pause(address) => homes.pause_holding(&address).await,
+            Self::Evict(entry) => {
+                homes.evict(&entry);
+                homes.context.providers.cache.evict(entry.address.as_str());
+                true
+            }
+        })
+    }
+}
+
+/// A record for another site. The request returns when all nodes there know it.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct NewRecord(pub(super) HomeEntry);
+
+impl SiteNotice for NewRecord {
+    const NAME: &'static str = "home";
+
+    fn senders(&self) -> Senders<'_> {
+        Senders::Checked
+    }
+
+    async fn apply(self, local: Arc<LocalSite>, from: SiteId, _: Partition) -> Result<(), HomeError> {
+        local.homes.keep_records(from, vec![self.0]).await.map(drop)
+    }
+}
+
+impl Request for NewRecord {
+    const NAME: &'static str = "confirm-home";
+    const SENDERS: SiteSenders<Self> = Some(|_| Senders::Checked);
+    type State = Homes;
+    type Response = ();
+
+    async fn answer(self, homes: Arc<Homes>, from: SiteId) -> Result<(), String> {
+        let is_kept = homes.keep_records(from, vec![self.0]).await?;
+        is_kept.then_some(()).ok_or_else(|| homes.refuse_site(from, <Self as Request>::NAME))
+    }
+}
+
+/// The log that has the stanzas of an address.
+pub(super) fn partition_of(address: &BareJid) -> Partition {
+    Partition::of_slot(Slot::of(address.as_str().as_bytes()).0)
+}
+
+impl Homes {
+    pub(super) async fn read_fields(&self, query: Query) -> Result<Vec<(String, Vec<u8>)>, StoreError> {
+        Ok(if let Reply::Map(fields) = self.context.storage.query(query).await? { fields } else { vec![] })
+    }
+
+    pub(super) async fn read_value(&self, query: Query) -> Result<Option<Vec<u8>>, StoreError> {
+        Ok(if let Reply::Document(value) = self.context.storage.query(query).await? { value } else { None })
+    }
+
+    pub(super) async fn write_unfenced(&self, writes: Vec<Write>) -> Result<(), StoreError> {
+        self.context.storage.write(Batch::unfenced(writes)).await
+    }
+
+    pub(super) async fn read_home(&self, address: &BareJid) -> Result<StoredHome, StoreError> {
+        let [decision, listed] = StoredHome::queries(address).map(|query| self.context.storage.query(query));
+        let (decision, listed) = try_join(decision, listed).await?;
+        Ok(StoredHome::read(decision, listed))
+    }
+
+    /// Replaces the decision about an address, unless `decide` returns none. Returns what is stored afterwards.
+    ///
+    /// `decide` runs again if another change came first. A new record is published. After a crash, the check that is written with
+    /// the decision publishes it.
+    pub(super) async fn decide(
+        self: &Arc<Self>,
+        address: &BareJid,
+        mut decide: impl FnMut(&StoredHome) -> Option<Decision>,
+    ) -> Result<StoredHome, HomeError> {
+        let (mut found, mut nonce) = (self.read_home(address).await?, None);
+        for _ in 0..ATTEMPTS_MAX {
+            let wanted = if nonce == Some(found.decision.nonce) { None } else { decide(&found) };
+            let Some(decision) = wanted else { return self.publish(address, found).await };
+            if found.decision.removing_until > now() {
+                tokio::time::sleep(POLL).await;
+            } else {
+                let decision = Decision { nonce: simulation::random(), ..decision };
+                nonce = Some(decision.nonce);
+                let check = stored::check(address, Timestamp(now().0 + RETRY));
+                self.write_unfenced(vec![found.swap(address, &decision), check]).await?;
+            }
+            found = self.read_home(address).await?;
+        }
+        Err(HomeError::busy("Another change of this name is in progress."))
+    }
+
+    /// Sends an unpublished record to the other sites, and then adds it to the index. This node knows the record afterwards.
+    async fn publish(
+        self: &Arc<Self>,
+        address: &BareJid,
+        found: StoredHome,
+    ) -> Result<StoredHome, HomeError> {
+        found.listed.iter().for_each(|entry| self.learn_record(entry));
+        if let Some(record) = found.unpublished() {
+            let entry = HomeEntry { address: address.clone(), is_room: found.decision.is_room, record };
+            self.announce_record(&entry).await?;
+            self.store_records(vec![entry]).await?;
+        }
+        Ok(found)
+    }
+
+    /// Appends a record to the logs for all other sites, in front of the later stanzas of its address.
+    pub(super) async fn announce_record(self: &Arc<Self>, entry: &HomeEntry) -> Result<(), HomeError> {
+        self.notify_sites(&self.other_sites(), partition_of(&entry.address), &NewRecord(entry.clone())).await
+    }
+
+    /// Appends a notice to one log for each of these sites, and waits until it is stored.
+    pub(super) async fn notify_sites<N: SiteNotice>(
+        self: &Arc<Self>,
+        sites: &[SiteId],
+        partition: Partition,
+        notice: &N,
+    ) -> Result<(), HomeError> {
+        let stored = self.logs.until_appended(|completion| {
+            for site in sites {
+                self.logs.notify_site(
+                    *site,
+                    partition,
+                    notice,
+                    DeliveryContext::new(completion.clone(), None),
+                );
+            }
+            completion.settle();
+        });
+        stored.await.map_err(|_| HomeError::busy("The log for another site could not be written."))
+    }
+
+    /// Waits until all other sites know this record, or a newer one.
+    pub(super) async fn confirm_record(self: &Arc<Self>, entry: &HomeEntry) -> Result<(), HomeError> {
+        let ask = |site| self.context.sites.ask(site, NewRecord(entry.clone()));
+        try_join_all(self.other_sites().into_iter().map(ask)).await?;
+        Ok(())
+    }
+
+    /// As [`Homes::store_records`], for the records that a site may send. Returns whether it may send all.
+    ///
+    /// A true record that is left out comes again from its home or its registrar.
+    pub(super) async fn keep_records(
+        self: &Arc<Self>,
+        from: SiteId,
+        mut kept: Vec<HomeEntry>,
+    ) -> Result<bool, HomeError> {
+        self.homes_loaded().await;
+        let (me, count) = (self.context.options.sites.me(), kept.len());
+        kept.retain(|entry| self.context.options.accepts_record(from, entry) || self.is_recovering());
+        let are_all = kept.len() == count;
+        for HomeEntry { address, record, .. } in &mut kept {
+            let known = self.context.options.sites.homes().get(address.as_str());
+            let Some(known) = known.filter(|known| *known < *record && known.state != HomeState::Removed)
+            else {
+                continue;
+            };
+            // This site must first deliver what it has held.
+            if known.state != HomeState::Active && record.state == HomeState::Active {
+                record.state = HomeState::Releasing;
+            }
+            let has_arrived = known.home != me && record.home == me && record.state != HomeState::Removed;
+            if has_arrived
+                && self.record_in_use(address).is_some()
+                && self.expect_copy(address, known).await?
+                && record.state == HomeState::Active
+            {
+                record.state = HomeState::Releasing;
+            }
+            // A recovered site still has the data of an address that was moved or removed meanwhile.
+            if known.home == me && (record.home != me || record.state == HomeState::Removed) {
+                let cleaning = Move {
+                    to: record.home,
+                    step: MoveStep::Cleaning,
+                    position: Default::default(),
+                    problem: None,
+                };
+                let clean = |found: &StoredHome| {
+                    let is_home = found.record().is_some_and(|it| it.home == me && it < *record);
+                    is_home.then(|| Decision {
+                        record: Some(*record),
+                        is_room: found.is_room(),
+                        moving: Some(cleaning.clone()),
+                        ..found.decision.clone()
+                    })
+                };
+                self.decide(address, clean).await?;
+            }
+        }
+        self.store_records(kept).await.map(|()| are_all)
+    }
+
+    /// Notes that the data of an address that has moved here is missing, if it is. Only a recovered site can lack it.
+    async fn expect_copy(self: &Arc<Self>, address: &BareJid, old: HomeRecord) -> Result<bool, HomeError> {
+        let until = Timestamp(
+            now().0.saturating_add(self.context.options.links.replay_seconds.saturating_mul(1_000)),
+        );
+        let expect = |found: &StoredHome| {
+            // Another node of this site can have stored the new record already.
+            let is_new = found.record().is_some_and(|it| it.home != self.context.options.sites.me());
+            (is_new && !found.decision.incoming.follows(old))
+                .then(|| Decision { awaits_copy_until: until, ..found.decision.clone() })
+        };
+        Ok(self.decide(address, expect).await?.decision.awaits_copy_until > now())
+    }
+
+    /// Adds records to the index, unless it has newer ones. Returns when the nodes of this site know them.
+    pub(super) async fn store_records(self: &Arc<Self>, kept: Vec<HomeEntry>) -> Result<(), HomeError> {
+        let (mut writes, me) = (vec![], self.context.options.sites.me());
+        for entry in &kept {
+            let known = self.context.options.sites.homes().get(entry.address.as_str());
+            if known < Some(entry.record) {
+                writes.push(entry.write());
+                writes.extend(known.map(|known| entry.with(known).removal()));
+                // Nothing may use the name here, if the answer to a claim was lost or this site was recovered.
+                // Adopted records have version 1.
+                let is_own = entry.record.home == me && entry.record.version > 1;
+                if is_own || entry.record.state == HomeState::Releasing {
+                    writes.push(stored::check(&entry.address, Timestamp(now().0 + RETRY)));
+                }
+            }
+        }
+        self.write_changes(HomeChanges { kept, ..HomeChanges::default() }, writes).await
+    }
+
+    /// Stores changes of the index together with an entry of this node's log, and then tells all nodes.
+    pub(super) async fn write_changes(
+        self: &Arc<Self>,
+        changes: HomeChanges,
+        writes: Vec<Write>,
+    ) -> Result<(), HomeError> {
+        if !writes.is_empty() {
+            // The store gets the entries in the order of their ids.
+            let written = {
+                let (writer, end) = &mut *self.log.lock();
+                if writer.is_empty() || now().0 > end.at.0 + super::follow::LOG_IDLE_MAX / 2 {
+                    (*writer, *end) = (format!("{:016x}", simulation::random()), Default::default());
+                }
+                let appended = changes.append(writer, end, now());
+                self.context.storage.write(Batch::unfenced(appended.into_iter().chain(writes).collect()))
+            };
+            written.await?;
+        }
+        self.apply_home_changes(&changes);
+        self.context.requests.ask_each(self.context.others(), &HomesChanged(changes)).await;
+        Ok(())
+    }
+
+    pub(super) fn apply_home_changes(self: &Arc<Self>, changes: &HomeChanges) {
+        let registry = self.context.options.sites.homes();
+        changes.kept.iter().for_each(|entry| self.learn_record(entry));
+        changes.forgotten.iter().for_each(|entry| registry.forget(entry));
+        changes.progress.into_iter().for_each(|progress| self.set_progress(progress));
+    }
+
+    /// Sends a request to all nodes of this site, and fails unless each has carried it out.
+    pub(super) async fn ask_all_nodes(self: &Arc<Self>, request: &NodeRequest) -> Result<(), HomeError> {
+        let answers = self.context.requests.ask_all(request).await;
+        match answers.into_iter().all(|answer| answer == Ok(true)) {
+            true => Ok(()),
+            false => {
+                Err(HomeError::busy("A node has not answered, or its log for another site has a backlog."))
+            }
+        }
+    }
+
+    /// The record of an address in the memory of this node, if a site has the name.
+    pub(super) fn record_in_use(&self, address: &BareJid) -> Option<HomeRecord> {
+        let table = self.context.options.sites.table()?;
+        self.context.options.sites.homes().get(address.as_str()).filter(|record| record.is_in_use(&table))
+    }
+}

@@ -1,0 +1,227 @@
+//! Runs the checks that are due: releases unused names, forgets old removals, and completes interrupted changes.
+//!
+//! The owner of an address's slot runs its checks, because it knows whether a temporary room exists.
+
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use futures_util::future::try_join_all;
+use futures_util::{StreamExt, stream};
+use jid::BareJid;
+use muster_actors::now;
+use muster_actors::requests::{Request, SiteSenders};
+use muster_proto::accounts;
+use muster_proto::invitations::{self, Reservation};
+use muster_proto::machine::Timestamp;
+use muster_proto::room::Room;
+use muster_proto::site::SiteId;
+use muster_proto::site::homes::decisions::{self, RETRY, Upkeep, Usage};
+use muster_proto::site::homes::stored::{self, Decision, HomeChanges, StoredHome};
+use muster_proto::site::homes::{HomeEntry, HomeRecord, HomeState};
+use muster_proto::site::trust::Senders;
+use muster_proto::store::{FieldRange, Query, Write};
+use serde::{Deserialize, Serialize};
+
+use super::{HomeError, running};
+use crate::Homes;
+
+const INTERVAL: Duration = Duration::from_secs(5);
+const CHECKS_PER_PAGE: usize = 256;
+const CHECKS_AT_ONCE: usize = 16;
+/// The time in milliseconds that a node has to remove a decision.
+const REMOVAL_TIME_MAX: u64 = 60_000;
+
+/// All sites have confirmed this removal long ago, so they forget its record.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ForgetRecord(HomeEntry);
+
+impl Request for ForgetRecord {
+    const NAME: &'static str = "forget-home";
+    const SENDERS: SiteSenders<Self> = Some(|_| Senders::Checked);
+    type State = Homes;
+    type Response = ();
+
+    async fn answer(self, homes: Arc<Homes>, from: SiteId) -> Result<(), String> {
+        homes.homes_loaded().await;
+        let (options, address) = (&homes.context.options, &self.0.address);
+        // Without its record, an administrator of a branch would count as one of the primary site.
+        if !options.trusts(from) && (options.home_record(address).is_some() || options.has_role(address)) {
+            return Ok(());
+        }
+        Ok(homes.forget_record(self.0).await?)
+    }
+}
+
+/// Runs the checks while the node runs.
+pub(super) async fn run(node: Weak<Homes>) {
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        let Some(homes) = running(&node) else { return };
+        if homes.is_loaded.load(Ordering::Acquire)
+            && homes.knows_homes()
+            && let Err(error) = homes.run_due_checks().await
+        {
+            tracing::debug!(%error, "the checks of names could not be read");
+        }
+    }
+}
+
+impl Homes {
+    async fn run_due_checks(self: &Arc<Self>) -> Result<(), HomeError> {
+        let (start, mut after) = (now(), String::new());
+        loop {
+            let range = FieldRange { after, limit: CHECKS_PER_PAGE, ..FieldRange::default() };
+            let page = self.read_fields(Query::Names(stored::checks_key(), range)).await?;
+            let checks = page.iter().filter_map(|(field, _)| Some((field, stored::read_check(field)?)));
+            let due: Vec<_> = checks.filter(|(_, (due, _))| *due <= start).collect();
+            let own = stream::iter(due.iter().filter(|(_, (_, address))| self.holds_address(address)));
+            own.for_each_concurrent(CHECKS_AT_ONCE, |(field, (_, address))| self.run_check(field, address))
+                .await;
+            let Some((last, _)) = due.get(CHECKS_PER_PAGE - 1) else { return Ok(()) };
+            after = (*last).clone();
+        }
+    }
+
+    async fn run_check(self: &Arc<Self>, field: &str, address: &BareJid) {
+        let next = self.check_name(address).await.unwrap_or_else(|error| {
+            tracing::debug!(jid = %self.context.redacted(address), %error, "the check of a name will be repeated");
+            Some(Timestamp(now().0 + RETRY))
+        });
+        let done = Write::RemoveField(stored::checks_key(), field.to_owned());
+        let writes = [done].into_iter().chain(next.map(|next| stored::check(address, next))).collect();
+        let written = self.write_unfenced(writes).await;
+        written.unwrap_or_else(|error| tracing::debug!(%error, "the check of a name will be repeated"));
+    }
+
+    /// Returns the time of the next check, unless a decision has written one.
+    async fn check_name(self: &Arc<Self>, address: &BareJid) -> Result<Option<Timestamp>, HomeError> {
+        let (found, me) = (self.decide(address, |_| None).await?, self.context.options.sites.me());
+        if self.has_move_work(address, &found).await? {
+            self.wake_move(address);
+            return Ok(Some(Timestamp(now().0 + RETRY)));
+        }
+        self.check_copied(&found)?;
+        if found.record().is_none() {
+            return self.remove_decision(address, &found).await.map(|()| None);
+        }
+        if self.is_lost_in_recovery(address, &found).await? {
+            self.remove_lost(address).await?;
+            return Ok(Some(Timestamp(now().0 + RETRY)));
+        }
+        let usage = self.usage_of(address, found.is_room()).await?;
+        let entry = |record| HomeEntry { address: address.clone(), is_room: found.is_room(), record };
+        match decisions::upkeep(&found, usage, me, self.is_cut(), now()) {
+            Upkeep::Done => {}
+            Upkeep::Wait(until) => return Ok(Some(until)),
+            Upkeep::Renew => self.replace_record(address, &found, found.record()).await?,
+            Upkeep::Release(removed) => self.replace_record(address, &found, Some(removed)).await?,
+            Upkeep::Forget(removed) => {
+                self.confirm_record(&entry(removed)).await?;
+                let forget = |site| self.context.sites.ask(site, ForgetRecord(entry(removed)));
+                try_join_all(self.other_sites().into_iter().map(forget)).await?;
+                self.forget_record(entry(removed)).await?;
+            }
+        }
+        Ok(None)
+    }
+
+    pub(super) async fn usage_of(
+        self: &Arc<Self>,
+        address: &BareJid,
+        is_room: bool,
+    ) -> Result<Usage, HomeError> {
+        let is_stored = match is_room {
+            true => self.is_stored_room(address).await?,
+            false => self.context.providers.exists(address).await?.is_some(),
+        };
+        if is_stored {
+            return Ok(Usage::Stored);
+        }
+        let is_needed = if is_room {
+            let is_running =
+                self.context.kinds.of::<Room>().is_running(self.context.slot_of(address).1.0, address);
+            is_running || !self.holds_address(address)
+        } else {
+            let reservation =
+                Query::Field(invitations::reservations(address.domain().as_str()), address.to_string());
+            let reservation = self.read_value(reservation).await?.unwrap_or_default();
+            serde_json::from_slice::<Reservation>(&reservation).is_ok_and(|it| it.expires > now())
+                || accounts::is_being_removed(&self.context.accounts(), address).await?
+        };
+        Ok(if is_needed { Usage::Temporary } else { Usage::Unused })
+    }
+
+    /// Stores a record with the present time, unless anything has changed since `seen`.
+    pub(super) async fn replace_record(
+        self: &Arc<Self>,
+        address: &BareJid,
+        seen: &StoredHome,
+        record: Option<HomeRecord>,
+    ) -> Result<(), HomeError> {
+        if !seen.is_room() && record.is_some_and(|record| record.state == HomeState::Removed) {
+            self.await_forgotten(address).await?;
+        }
+        let replace = |found: &StoredHome| {
+            let is_same = found.decision == seen.decision && found.record() == seen.record();
+            is_same.then(|| Decision {
+                record,
+                is_room: found.is_room(),
+                used: now(),
+                ..found.decision.clone()
+            })
+        };
+        self.decide(address, replace).await.map(drop)
+    }
+
+    /// Frees the name of a purged account at once, if all sites can be reached. Otherwise a check does it later.
+    ///
+    /// The caller holds the lock of the account.
+    pub(crate) async fn release_account(self: &Arc<Self>, address: &BareJid) -> Result<(), HomeError> {
+        let (found, me) = (self.read_home(address).await?, self.context.options.sites.me());
+        let own = found.record().filter(|record| (record.home, record.state) == (me, HomeState::Active));
+        let Some(removed) = own.map(|record| record.with_state(HomeState::Removed)) else { return Ok(()) };
+        if self.is_cut() || self.usage_of(address, false).await? != Usage::Unused {
+            return Ok(());
+        }
+        self.replace_record(address, &found, Some(removed)).await?;
+        match self.read_home(address).await?.record() == Some(removed) {
+            true => {
+                self.confirm_record(&HomeEntry { address: address.clone(), is_room: false, record: removed })
+                    .await
+            }
+            false => Ok(()),
+        }
+    }
+
+    async fn forget_record(self: &Arc<Self>, removed: HomeEntry) -> Result<(), HomeError> {
+        let (address, found) = (removed.address.clone(), self.read_home(&removed.address).await?);
+        if found.record() > Some(removed.record) || removed.record.state != HomeState::Removed {
+            return Ok(());
+        }
+        if found.decision.moving.is_some() {
+            return Err(HomeError::busy("The old home has not removed its data yet."));
+        }
+        // The decision goes first. Without the index, it would be published again.
+        self.remove_decision(&address, &found).await?;
+        let writes = found.listed.iter().map(HomeEntry::removal).collect();
+        self.write_changes(HomeChanges { forgotten: vec![removed], ..HomeChanges::default() }, writes).await
+    }
+
+    /// Removes a decision, unless it has changed since `seen`. The store has no compare-and-remove, so a mark excludes other changes.
+    async fn remove_decision(&self, address: &BareJid, seen: &StoredHome) -> Result<(), HomeError> {
+        if seen.decision == Decision::default() {
+            return Ok(());
+        }
+        let (removing_until, nonce) =
+            (Timestamp(now().0 + REMOVAL_TIME_MAX), muster_cluster::simulation::random());
+        let mark = Decision { removing_until, nonce, ..Decision::default() };
+        self.write_unfenced(vec![seen.swap(address, &mark)]).await?;
+        if self.read_home(address).await?.decision != mark
+            || now().0 + REMOVAL_TIME_MAX / 2 > removing_until.0
+        {
+            return Err(HomeError::busy("Another change of this name is in progress."));
+        }
+        Ok(self.write_unfenced(vec![Write::Remove(StoredHome::key(address))]).await?)
+    }
+}

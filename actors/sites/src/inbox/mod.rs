@@ -1,0 +1,458 @@
+//! The connection of an inbox: it reads the entries of one partition, routes them, and confirms the stored cursor.
+//!
+//! An inbox runs on the node that has accepted the connection. It first ends older inboxes of its partition on all nodes.
+
+mod decode;
+mod notices;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use futures_util::future::try_join_all;
+use jid::Jid;
+use muster_actors::extension::{Completion, DeliveryContext, IdempotencyKey};
+use muster_actors::other_sites::SiteConnection;
+use muster_actors::requests::Request;
+use muster_actors::storage::Batch;
+use muster_actors::{now, sabotage};
+use muster_cluster::map::HashMap;
+use muster_cluster::{Role, Slot};
+use muster_proto::machine::{Arrival, Timestamp};
+use muster_proto::site::entry::{self, BACKLOG_AGE_MIN, Content, REQUEST_AGE_MAX, Refusal};
+use muster_proto::site::inbox::{self, Inbox, OVERTAKE_AFTER, Received};
+use muster_proto::site::link::{Confirmation, Cursor, FRAME_BYTES_MAX, TransitTime};
+use muster_proto::site::{PARTITIONS, Partition, SiteId, receipts};
+use muster_proto::stanza::{Kind, MessageType};
+use muster_proto::store::{Query, Write};
+use muster_proto::write_queue::QueueState;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncRead, AsyncWrite, BufReader};
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::LocalSite;
+use crate::links::frames::{read_frame, write_json};
+use crate::logs::{LogId, NODE_TIME_MAX, log_metrics};
+
+/// The inbox sends a frame at least at this interval.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(2);
+/// The connection ends if the outbox has sent nothing for this time.
+const SILENCE_MAX: Duration = Duration::from_secs(60);
+/// The shortest time between two writes of the cursor, unless entries wait for one.
+const CURSOR_INTERVAL: Duration = Duration::from_millis(100);
+/// The interval at which a paused inbox checks its node.
+const PAUSE_INTERVAL: Duration = Duration::from_millis(100);
+/// The connection ends if an entry is not safe after this time. The next connection repeats the entry.
+const OPEN_TIME_MAX: Duration = Duration::from_secs(45);
+/// The number of receivers whose stored ids an inbox keeps in memory.
+const RECEIPTS_MAX: usize = 4_096;
+/// The entries of a backlog for one request to the pacer.
+const PACED_ENTRIES: usize = 16;
+/// For the pacer, each part of this size counts as a further entry. Large entries would otherwise fill the links between nodes.
+const PACED_ENTRY_BYTES: usize = 4_096;
+/// The cost of an entry, in copies of a stanza. One unit of the pacer's credit pays for [`COPIES_PER_UNIT`].
+const COPIES_PER_ENTRY: usize = 8;
+const COPIES_PER_UNIT: usize = 32;
+
+/// The state of an inbox that completions and newer connections change.
+#[derive(Default)]
+pub(crate) struct InboxHandle {
+    inbox: Mutex<Inbox>,
+    is_closed: AtomicBool,
+    /// Another entry may be ready for routing.
+    routable: Notify,
+    /// The cursor may have advanced.
+    confirmable: Notify,
+    /// An entry waits for a write of the cursor.
+    cursor_awaited: Notify,
+}
+
+impl InboxHandle {
+    /// Makes the inbox route nothing more.
+    pub(crate) fn close(&self) {
+        self.is_closed.store(true, Ordering::Release);
+        self.routable.notify_one();
+    }
+
+    /// The completion of the entry of that number.
+    fn completion(self: &Arc<Self>, number: u64) -> Completion {
+        let entry = OpenEntry(Some(self.clone()));
+        Completion::new(move || entry.settle(number))
+    }
+}
+
+/// A routed entry that is not safe yet. An entity that is discarded or evicted drops its completions, and with them this value.
+/// Then the connection ends at once, and the next one repeats the entry.
+struct OpenEntry(Option<Arc<InboxHandle>>);
+
+impl OpenEntry {
+    fn settle(mut self, number: u64) {
+        let Some(handle) = self.0.take() else { return };
+        handle.inbox.lock().settle(number);
+        handle.routable.notify_one();
+        handle.confirmable.notify_one();
+    }
+}
+
+impl Drop for OpenEntry {
+    fn drop(&mut self) {
+        self.0.take().inspect(|handle| handle.close());
+    }
+}
+
+/// The inboxes that this node runs.
+pub(crate) type Inboxes = Mutex<BTreeMap<LogId, Arc<InboxHandle>>>;
+
+/// A node of this site ends its inbox for that site and partition, because the sender has a newer connection.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct CloseInbox(SiteId, Partition);
+
+impl Request for CloseInbox {
+    const NAME: &'static str = "close-inbox";
+    const TIME_MAX: Duration = NODE_TIME_MAX;
+    type State = LocalSite;
+    type Response = ();
+
+    fn on_arrival(&self, local: &Arc<LocalSite>) {
+        local.inboxes.lock().remove(&(self.0, self.1)).inspect(|inbox| inbox.close());
+    }
+
+    async fn answer(self, _: Arc<LocalSite>, _: SiteId) -> Result<(), String> {
+        Ok(())
+    }
+}
+
+/// Runs one connection of an outbox of another site.
+struct InboxTask {
+    local: Arc<LocalSite>,
+    site: SiteId,
+    partition: Partition,
+    handle: Arc<InboxHandle>,
+    began: Instant,
+    /// The incarnation of this node. A node that joins again has dropped the open entries.
+    incarnation: u64,
+}
+
+/// By the bare address of a receiver: the ids of the last messages that it had stored.
+type Receipts = HashMap<String, Vec<Cursor>>;
+
+/// Runs the inbox of a partition with a connection that another site has opened.
+pub(crate) fn run_inbox(local: &Arc<LocalSite>, partition: Partition, connection: SiteConnection) {
+    // A node that is not ready may lack homes. The other site tries another node.
+    if partition.0 >= PARTITIONS || !can_run_inbox(local) {
+        return;
+    }
+    let (site, handle) = (connection.peer, Arc::new(InboxHandle::default()));
+    local.inboxes.lock().insert((site, partition), handle.clone()).inspect(|older| older.close());
+    let (began, incarnation) = (Instant::now(), local.context.me());
+    let task = InboxTask { local: local.clone(), site, partition, handle, began, incarnation };
+    actix_rt::spawn(async move {
+        if let Err(error) = task.run(connection).await {
+            let site = task.local.logs.site_label(site);
+            tracing::debug!(site, partition = partition.0, %error, "the connection of an inbox has ended");
+        }
+        task.local.inboxes.lock().retain(|_, other| !Arc::ptr_eq(other, &task.handle));
+    });
+}
+
+fn can_run_inbox(local: &LocalSite) -> bool {
+    let has_owners = local.context.table().owner(Role::Sessions, Slot(0)).is_some();
+    has_owners
+        && local.homes.knows_homes()
+        && !local.context.is_fenced()
+        && !local.context.draining.load(Ordering::Relaxed)
+}
+
+impl InboxTask {
+    async fn run(&self, connection: SiteConnection) -> io::Result<()> {
+        self.local
+            .context
+            .requests
+            .ask_each(self.local.context.others(), &CloseInbox(self.site, self.partition))
+            .await;
+        let stored =
+            self.local.context.storage.query(Query::Document(inbox::key(self.site, self.partition))).await;
+        let inbox = Inbox::new(&stored.map_err(io::Error::other)?);
+        let first = Confirmation { cursors: inbox.cursors().to_vec() };
+        *self.handle.inbox.lock() = inbox;
+        let (reader, mut writer) = tokio::io::split(connection.stream);
+        write_json(&mut writer, &first).await?;
+        // The entries that have arrived are repeated on the next connection.
+        tokio::select! {
+            biased;
+            ended = self.confirm_entries(writer) => ended,
+            ended = self.read_entries(BufReader::new(reader)) => ended,
+            ended = self.route_entries() => ended,
+        }
+    }
+
+    async fn write(&self, write: Write) -> io::Result<()> {
+        self.local.context.storage.write(Batch::unfenced(vec![write])).await.map_err(io::Error::other)
+    }
+
+    fn check_open(&self) -> io::Result<()> {
+        let is_replaced =
+            self.handle.is_closed.load(Ordering::Acquire) || self.incarnation != self.local.context.me();
+        match is_replaced || !can_run_inbox(&self.local) {
+            true => Err(io::Error::other(
+                "a newer connection exists, an entry was lost, or this node cannot route",
+            )),
+            false => Ok(()),
+        }
+    }
+
+    async fn wait_for_room(&self) {
+        while self.handle.inbox.lock().is_full() {
+            self.handle.routable.notify_one();
+            sleep(PAUSE_INTERVAL).await;
+        }
+    }
+
+    async fn read_entries(&self, mut reader: impl AsyncRead + Unpin) -> io::Result<()> {
+        let mut transit = TransitTime::default();
+        loop {
+            self.wait_for_room().await;
+            let frame = timeout(SILENCE_MAX, read_frame(&mut reader, FRAME_BYTES_MAX)).await??;
+            let (batch, entries) = decode::batch(&frame)?;
+            let at = self.began.elapsed();
+            let late = transit.excess(batch.elapsed, at);
+            for (&(number, bytes), entry) in batch.entries.iter().zip(entries) {
+                self.wait_for_room().await;
+                let decoded = decode::entry(entry);
+                if decoded.is_none() {
+                    self.set_aside(number, entry).await?;
+                }
+                let (written_at, content, bytes) =
+                    decoded.unwrap_or((batch.now, Content::Empty, bytes.max(size_of::<Received>())));
+                let age =
+                    late.saturating_add(Duration::from_millis(batch.now.0.saturating_sub(written_at.0)));
+                let (cursor, may_be_repeated) =
+                    (Cursor { producer: batch.producer, number }, number <= batch.repeated_until);
+                self.handle.inbox.lock().receive(Received {
+                    cursor,
+                    content,
+                    bytes,
+                    may_be_repeated,
+                    age,
+                    at,
+                });
+            }
+            if !batch.entries.is_empty() {
+                self.local.logs.count_entries(log_metrics::RECEIVED, self.site, batch.entries.len());
+                self.handle.routable.notify_one();
+            }
+        }
+    }
+
+    async fn set_aside(&self, number: u64, entry: &[u8]) -> io::Result<()> {
+        self.write(entry::set_aside(&inbox::owner(self.site, self.partition), number, entry)).await?;
+        let (site, partition) = (self.local.logs.site_label(self.site), self.partition.0);
+        tracing::error!(site, partition, number, "an entry of another site is unusable and was set aside");
+        self.local.logs.count_entries(log_metrics::UNREADABLE, self.site, 1);
+        Ok(())
+    }
+
+    /// Stores the cursor when it has advanced, and then confirms it.
+    async fn confirm_entries(&self, mut writer: impl AsyncWrite + Unpin) -> io::Result<()> {
+        let mut heartbeat_at = Instant::now() + HEARTBEAT_INTERVAL;
+        loop {
+            let _ = tokio::time::timeout_at(heartbeat_at, self.handle.confirmable.notified()).await;
+            self.check_open()?;
+            let next = {
+                let inbox = self.handle.inbox.lock();
+                if inbox.open_time(self.began.elapsed()) > OPEN_TIME_MAX
+                    && !self.local.context.store_outage.is_recent()
+                {
+                    let (site, partition) = (self.local.logs.site_label(self.site), self.partition.0);
+                    tracing::warn!(
+                        site,
+                        partition,
+                        "an entry of another site is overdue and will be repeated"
+                    );
+                    return Err(io::Error::other("an entry has not become safe in time"));
+                }
+                inbox
+                    .unstored()
+                    .map(|cursor| (cursor, inbox.write(inbox::key(self.site, self.partition), cursor)))
+            };
+            if next.is_none() && Instant::now() < heartbeat_at {
+                continue;
+            }
+            let mut confirmation = Confirmation::default();
+            if let Some((cursor, write)) = next {
+                let mut written = std::pin::pin!(self.write(write));
+                while timeout(HEARTBEAT_INTERVAL, &mut written).await.ok().transpose()?.is_none() {
+                    write_json(&mut writer, &confirmation).await?;
+                }
+                self.handle.inbox.lock().stored(cursor);
+                self.handle.routable.notify_one();
+                confirmation.cursors.push(cursor);
+            }
+            write_json(&mut writer, &confirmation).await?;
+            heartbeat_at = Instant::now() + HEARTBEAT_INTERVAL;
+            if !self.handle.inbox.lock().is_cursor_awaited() {
+                let _ = timeout(CURSOR_INTERVAL, self.handle.cursor_awaited.notified()).await;
+            }
+        }
+    }
+
+    /// Whether this node would have to refuse new stanzas, or let them wait in memory.
+    fn must_pause(&self) -> bool {
+        let (local, storage) = (&self.local, &self.local.context.storage);
+        let has_store = storage.is_reachable() && storage.queue_state() == QueueState::Normal;
+        !has_store
+            || local.context.store_outage.is_ongoing()
+            || local.context.is_congested()
+            || local.context.sites.are_retries_full()
+    }
+
+    async fn route_entries(&self) -> io::Result<()> {
+        let (mut receipts, mut paced) = (Receipts::default(), (0, 0));
+        loop {
+            self.check_open()?;
+            let has_waiting = self.handle.inbox.lock().has_waiting();
+            if !has_waiting {
+                self.handle.routable.notified().await;
+                continue;
+            }
+            if self.must_pause() {
+                // Writes that an earlier connection has caused can finish during the pause.
+                receipts.clear();
+                sleep(PAUSE_INTERVAL).await;
+                if !self.local.context.storage.is_reachable() {
+                    // Only a request shows that the store is back.
+                    let _ = self
+                        .local
+                        .context
+                        .storage
+                        .query(Query::Document(inbox::key(self.site, self.partition)))
+                        .await;
+                }
+                continue;
+            }
+            let next = self.handle.inbox.lock().next(self.began.elapsed());
+            let Some(mut entry) = next else {
+                if self.handle.inbox.lock().is_cursor_awaited() {
+                    self.handle.cursor_awaited.notify_one();
+                }
+                let _ = timeout(OVERTAKE_AFTER / 2, self.handle.routable.notified()).await;
+                continue;
+            };
+            let age = entry.age.saturating_add(self.began.elapsed().saturating_sub(entry.at));
+            if age >= BACKLOG_AGE_MIN {
+                let weight = 1 + entry.bytes / PACED_ENTRY_BYTES;
+                let copies = weight * COPIES_PER_ENTRY + entry.content.receivers().len();
+                paced = (paced.0 + weight, paced.1 + copies);
+                if paced.0 >= PACED_ENTRIES
+                    && let Some(admitted) =
+                        self.local.context.overload.pacer.pace(std::mem::take(&mut paced).1 / COPIES_PER_UNIT)
+                {
+                    admitted.await;
+                }
+            }
+            if !entry.may_be_repeated {
+                receipts = Receipts::default();
+            } else if !sabotage::is_on(sabotage::SITE_DEDUP_OFF) {
+                self.remove_stored(&mut entry, &mut receipts).await?;
+            }
+            self.check_open()?;
+            self.route(entry, age).await?;
+        }
+    }
+
+    /// Removes the receivers that have stored the message of this entry before.
+    async fn remove_stored(&self, entry: &mut Received, receipts: &mut Receipts) -> io::Result<()> {
+        let may_be_stored = match &entry.content {
+            Content::Stanza(stanza) => matches!(stanza.kind, Kind::Message(_)),
+            Content::Fanout { stanza, .. } => {
+                matches!(stanza.kind, Kind::Message(MessageType::Chat | MessageType::Normal))
+            }
+            Content::Order { .. } | Content::Notice { .. } | Content::Empty => false,
+        };
+        if !may_be_stored {
+            return Ok(());
+        }
+        if receipts.len() > RECEIPTS_MAX {
+            receipts.clear();
+        }
+        for receiver in entry.content.receivers() {
+            let receiver = receiver.to_bare();
+            if !receipts.contains_key(receiver.as_str()) {
+                let queries = receipts::queries(receiver.as_str(), self.site, self.partition);
+                let replies =
+                    try_join_all(queries.map(|query| self.local.context.storage.query(query))).await;
+                let cursors = replies.map_err(io::Error::other)?.iter().filter_map(receipts::read).collect();
+                receipts.insert(receiver.as_str().to_owned(), cursors);
+            }
+        }
+        let cursor = entry.cursor;
+        let has_stored = |to: &Jid| {
+            receipts
+                .get(to.to_bare().as_str())
+                .is_some_and(|stored| stored.iter().any(|last| last.covers(cursor)))
+        };
+        match &mut entry.content {
+            Content::Fanout { to, .. } => to.retain(|to| !has_stored(to)),
+            content if content.receivers().iter().any(has_stored) => *content = Content::Empty,
+            _ => {}
+        }
+        Ok(())
+    }
+
+    async fn route(&self, entry: Received, age: Duration) -> io::Result<()> {
+        let (local, Received { cursor, mut content, .. }) = (&self.local, entry);
+        let written_at =
+            Timestamp(now().0.saturating_sub(u64::try_from(age.as_millis()).unwrap_or(u64::MAX)));
+        let is_backlog = age >= BACKLOG_AGE_MIN;
+        if is_backlog {
+            content.stamp(written_at, &local.context.options);
+        }
+        // A journal compares the lower half of the number, which wraps around.
+        let key = IdempotencyKey::new(cursor.producer, u64::from(self.site.0), cursor.number as u32);
+        let key = Some(key).filter(|_| !sabotage::is_on(sabotage::SITE_DEDUP_OFF));
+        let mut delivery = DeliveryContext::new(self.handle.completion(cursor.number), key);
+        let arrival = Arrival { site: self.site, partition: self.partition, cursor, written_at, is_backlog };
+        if !local.homes.admit_content(self.site, &content, &delivery).await.map_err(io::Error::other)? {
+            content = Content::Empty;
+        }
+        delivery.arrival = Some(Box::new(arrival));
+        match content {
+            Content::Stanza(stanza)
+                if age >= REQUEST_AGE_MAX && entry::is_urgent_request(&stanza, &local.context.options) =>
+            {
+                let error = Refusal::Expired.error(local.context.options.sites.me(), &local.context.options);
+                local.context.route_error(&stanza, error, &delivery);
+                delivery.completion.settle();
+            }
+            Content::Stanza(stanza) => local.context.route(stanza, delivery),
+            Content::Fanout { stanza, to } => local.context.fanout(stanza, to, delivery),
+            Content::Order { to, order } => local.context.order(&to, order, delivery),
+            Content::Notice { name, notice } => {
+                self.handle_notice(cursor.number, name, notice, &delivery).await?;
+                delivery.completion.settle();
+            }
+            Content::Empty => delivery.completion.settle(),
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_lost_completion_ends_the_connection() {
+        let handle = Arc::new(InboxHandle::default());
+        handle.completion(1).settle();
+        let completion = handle.completion(2);
+        drop(completion.clone());
+        assert!(!handle.is_closed.load(Ordering::Acquire), "a part of the entry is still in progress");
+        completion.settle();
+        assert!(handle.is_closed.load(Ordering::Acquire));
+    }
+}

@@ -1,0 +1,108 @@
+//! Applies the notices of an inbox. A notice that cannot be read, or keeps failing, is set aside.
+
+use std::io;
+use std::panic::AssertUnwindSafe;
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use muster_actors::extension::DeliveryContext;
+use muster_proto::site::entry::Content;
+use muster_proto::store::StoreError;
+use serde_json::Value;
+use tokio::time::sleep;
+
+use super::InboxTask;
+use crate::handlers::{NOTICES, NoticeHandler};
+use crate::homes::HomeError;
+
+/// The shortest and the longest pause before a failed notice is repeated.
+const PAUSE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(10));
+/// A notice is set aside after this number of failures in a row. The pauses between them add up to over two minutes,
+/// which outlasts the removal of a dead node and the expiry of its locks.
+const FAILURES_MAX: u32 = 20;
+
+/// The failures of one notice.
+#[derive(Default)]
+struct Failures {
+    all: u32,
+    /// The failures since the last outage.
+    in_a_row: u32,
+}
+
+impl Failures {
+    /// Counts a failure, and returns the pause before the next attempt. `None`: the notice must be set aside.
+    fn count(&mut self, error: &HomeError, is_node_healthy: bool) -> Option<Duration> {
+        let is_outage = !is_node_healthy || matches!(error, HomeError::Store(StoreError::Unavailable(_)));
+        let pause = PAUSE.1.min(PAUSE.0 * (1 << self.all.min(8)));
+        self.all = self.all.saturating_add(1);
+        self.in_a_row = if is_outage { 0 } else { self.in_a_row + 1 };
+        (self.in_a_row < FAILURES_MAX).then_some(pause)
+    }
+}
+
+impl InboxTask {
+    /// Applies the notice in the entry of that number, or sets it aside.
+    pub(super) async fn handle_notice(
+        &self,
+        number: u64,
+        name: String,
+        notice: Value,
+        delivery: &DeliveryContext,
+    ) -> io::Result<()> {
+        let handler = NOTICES.iter().find(|(known, _)| *known == name).map(|(_, handler)| handler);
+        if let Some(handler) = handler
+            && self.apply_notice(handler, &name, &notice).await?
+        {
+            return Ok(());
+        }
+        // A store that rejects all writes also rejects this one. Then the next connection repeats the notice.
+        self.set_aside(number, Content::Notice { name, notice: notice.clone() }.encode().as_bytes()).await?;
+        if let Some(handler) = handler {
+            (handler.refuse)(&self.local, notice, delivery);
+        }
+        Ok(())
+    }
+
+    /// Repeats a notice until it succeeds. Returns `false` if this version cannot read it, or if it keeps failing.
+    async fn apply_notice(&self, handler: &NoticeHandler, name: &str, notice: &Value) -> io::Result<bool> {
+        let mut failures = Failures::default();
+        loop {
+            let Ok(work) = (handler.apply)(self.local.clone(), self.site, self.partition, notice.clone())
+            else {
+                return Ok(false);
+            };
+            let error = match AssertUnwindSafe(work).catch_unwind().await {
+                Ok(Ok(())) => return Ok(true),
+                Ok(Err(error)) => error,
+                Err(_) => HomeError::Busy("The notice has caused a panic.".into()),
+            };
+            let (site, partition) = (self.local.logs.site_label(self.site), self.partition.0);
+            tracing::warn!(site, partition, name, %error, "a notice of another site has failed; later entries wait for it");
+            let is_node_healthy = !self.must_pause() && !self.local.context.store_outage.is_recent();
+            let Some(pause) = failures.count(&error, is_node_healthy) else { return Ok(false) };
+            sleep(pause).await;
+            self.check_open()?;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_notice_is_set_aside_after_two_minutes_of_failures_without_an_outage() {
+        let rejected = HomeError::Store(StoreError::Failed("a constraint".into()));
+        let unavailable = HomeError::Store(StoreError::Unavailable("no connection".into()));
+        let pauses = |failures: &mut Failures, error, is_node_healthy| -> Vec<Duration> {
+            std::iter::from_fn(|| failures.count(error, is_node_healthy)).take(100).collect()
+        };
+        let total: Duration = pauses(&mut Failures::default(), &rejected, true).into_iter().sum();
+        assert!((120..150).contains(&total.as_secs()), "{total:?}");
+        for (error, is_node_healthy) in [(&unavailable, true), (&rejected, false)] {
+            let mut failures = Failures { all: FAILURES_MAX - 1, in_a_row: FAILURES_MAX - 1 };
+            assert_eq!(pauses(&mut failures, error, is_node_healthy).len(), 100);
+            assert_eq!(pauses(&mut failures, &rejected, true).len(), FAILURES_MAX as usize - 1);
+        }
+    }
+}

@@ -1,0 +1,227 @@
+//! The stored table of sites. A node changes it by compare-and-set, and then makes all nodes of its site read it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use muster_actors::StartError;
+use muster_actors::requests::Request;
+use muster_actors::storage::{Batch, Storage};
+use muster_proto::site::Sites;
+use muster_proto::site::{Site, SiteId, SiteTable};
+use muster_proto::store::{Query, Reply, StoreError, Write};
+use serde::{Deserialize, Serialize};
+
+use super::LinkReport;
+use crate::Links;
+
+/// The time limit for other nodes to answer.
+const NODES_TIME_MAX: Duration = Duration::from_secs(2);
+/// The pause after a failed read at the start of a node.
+pub(crate) const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+/// The attempts to change the table while other nodes change it, too.
+const ATTEMPTS_MAX: usize = 16;
+
+/// A node of this site reads the table, and responds when it acts by it.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ReloadSiteTable;
+
+impl Request for ReloadSiteTable {
+    const NAME: &'static str = "reload-sites";
+    const TIME_MAX: Duration = NODES_TIME_MAX;
+    type State = Links;
+    type Response = ();
+
+    async fn answer(self, links: Arc<Links>, _: SiteId) -> Result<(), String> {
+        links.load_site_table().await;
+        Ok(())
+    }
+}
+
+/// Asks a node of this site for the reports of its links.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ReportLinks;
+
+impl Request for ReportLinks {
+    const NAME: &'static str = "site-links";
+    const TIME_MAX: Duration = NODES_TIME_MAX;
+    type State = Links;
+    type Response = Vec<LinkReport>;
+
+    async fn answer(self, links: Arc<Links>, _: SiteId) -> Result<Vec<LinkReport>, String> {
+        Ok(links.link_reports())
+    }
+}
+
+/// Why the table of sites was not changed.
+#[derive(Debug, thiserror::Error)]
+pub enum SiteTableError {
+    /// The change is not allowed. The text is for the operator.
+    #[error("{0}")]
+    Refused(String),
+    /// The store has failed. The change may have taken effect.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+}
+
+/// Computes the next table from the stored one. It runs again if another node has changed the table meanwhile.
+pub type TableChange<'a> = &'a mut dyn FnMut(Option<SiteTable>) -> Result<SiteTable, String>;
+
+/// Reads the table. `None`: the cluster is no site.
+///
+/// # Errors
+/// The store has failed, or the table is damaged.
+pub async fn read_site_table(storage: &dyn Storage) -> Result<Option<SiteTable>, StoreError> {
+    decode(read_bytes(storage).await?.as_deref())
+}
+
+/// The value of [`Site::proof`] for a recovery from this store. A store without a key gives 0.
+///
+/// # Errors
+/// The store has failed.
+pub async fn recovery_proof(storage: &dyn Storage, generation: u64) -> Result<u64, StoreError> {
+    let stored = storage.query(Query::Document(SiteTable::recovery_key())).await?;
+    Ok(if let Reply::Document(Some(key)) = stored { Site::proof_of(generation, &key) } else { 0 })
+}
+
+async fn read_bytes(storage: &dyn Storage) -> Result<Option<Vec<u8>>, StoreError> {
+    let Reply::Document(bytes) = storage.query(Query::Document(SiteTable::key())).await? else {
+        return Ok(None);
+    };
+    Ok(bytes)
+}
+
+fn decode(bytes: Option<&[u8]>) -> Result<Option<SiteTable>, StoreError> {
+    let table = bytes.map(serde_json::from_slice).transpose();
+    table.map_err(|error| StoreError::Failed(format!("the table of sites is damaged: {error}")))
+}
+
+impl Links {
+    /// Reads the table at the start of the node, and waits as long as the store is unavailable.
+    pub(crate) async fn load_site_table(self: &Arc<Self>) {
+        while !self.refresh_site_table().await {
+            tokio::time::sleep(RETRY_INTERVAL).await;
+        }
+    }
+
+    /// Acts by the stored table. Returns whether the store has answered.
+    pub(crate) async fn refresh_site_table(self: &Arc<Self>) -> bool {
+        // An earlier read must not be applied after a later one.
+        let _turn = self.table_reads.lock().await;
+        let read = read_site_table(&*self.context.storage).await;
+        let read = read.inspect_err(|error| tracing::debug!(%error, "the table of sites could not be read"));
+        read.map(|table| table.map(|table| self.apply_site_table(table))).is_ok()
+    }
+
+    fn apply_site_table(self: &Arc<Self>, table: SiteTable) {
+        if self.table.borrow().as_deref() == Some(&table) {
+            return;
+        }
+        tracing::info!(site = table.name(table.me), version = table.version, "the table of sites was read");
+        self.context.options.sites.set_table(table.clone());
+        self.add_site_links(&table);
+        self.table.send_replace(Some(Arc::new(table)));
+        let links = self.clone();
+        self.context.executors[0].run(move || {
+            if let Some(local) = links.local.upgrade() {
+                local.on_site_table();
+            }
+        });
+    }
+
+    /// Changes the stored table, and waits until the nodes of this site act by it.
+    /// A node that misses the change reads it after the next change of the view, or within the interval of the settings.
+    ///
+    /// # Errors
+    /// See [`SiteTableError`].
+    pub async fn change_site_table(
+        self: &Arc<Self>,
+        change: TableChange<'_>,
+    ) -> Result<SiteTable, SiteTableError> {
+        for _ in 0..ATTEMPTS_MAX {
+            let before = read_bytes(&*self.context.storage).await?;
+            let next = change(decode(before.as_deref())?).map_err(SiteTableError::Refused)?;
+            let bytes = serde_json::to_vec(&next).unwrap_or_default();
+            self.context
+                .storage
+                .write(Batch::unfenced(vec![Write::swap(SiteTable::key(), before, bytes.clone())]))
+                .await?;
+            if read_bytes(&*self.context.storage).await? == Some(bytes) {
+                self.reload_site_table_on_all_nodes().await;
+                return Ok(next);
+            }
+        }
+        Err(StoreError::Unavailable("other nodes are changing the table of sites".into()).into())
+    }
+
+    async fn reload_site_table_on_all_nodes(self: &Arc<Self>) {
+        let responses = self.context.requests.ask_each(self.context.others(), &ReloadSiteTable);
+        if !self.refresh_site_table().await {
+            self.context.settings_outdated.all();
+        }
+        if responses.await.iter().any(Result::is_err) {
+            tracing::warn!("a node has not confirmed the new table of sites in time");
+        }
+    }
+
+    /// Stores the newer facts in the table of an authenticated site. For a branch, see [`SiteTable::credible`].
+    ///
+    /// # Errors
+    /// The store has failed.
+    pub(crate) async fn merge_site_table(
+        self: &Arc<Self>,
+        from: SiteId,
+        theirs: &SiteTable,
+    ) -> Result<(), SiteTableError> {
+        let Some(ours) = self.context.options.sites.table() else { return Ok(()) };
+        let is_primary = ours.me == SiteId::PRIMARY;
+        let newer = theirs
+            .get(ours.me)
+            .filter(|it| is_primary && ours.own().is_some_and(|own| own.generation < it.generation));
+        let is_proven = match newer {
+            Some(site) => recovery_proof(&*self.context.storage, site.generation).await? == site.proof,
+            None => false,
+        };
+        let theirs = &match from {
+            SiteId::PRIMARY => theirs.clone(),
+            _ => ours.credible(
+                theirs,
+                from,
+                is_primary && self.local.upgrade().is_some_and(|local| local.homes.is_replaying()),
+                is_proven,
+            ),
+        };
+        let merged = |mut table: SiteTable| {
+            table.merge(theirs);
+            table
+        };
+        let next = merged(SiteTable::clone(&ours));
+        let stays = muster_actors::sabotage::is_on(muster_actors::sabotage::SITE_ANY_GENERATION)
+            && next.stop_reason().is_some();
+        if next == *ours || stays {
+            return Ok(());
+        }
+        let stored =
+            self.change_site_table(&mut |table| Ok(table.map_or_else(|| next.clone(), merged))).await;
+        if stored.is_err() && next.stop_reason().is_some() {
+            // An outdated site stops even if its store cannot keep the reason.
+            self.apply_site_table(next);
+        }
+        stored.map(drop)
+    }
+}
+
+/// Reads the table of sites before the node enters its cluster. Waits while the store is unavailable.
+pub(crate) async fn admit(storage: &dyn Storage, sites: &Sites) -> Result<(), StartError> {
+    loop {
+        match read_site_table(storage).await {
+            Ok(None) => return Ok(()),
+            Ok(Some(table)) => {
+                let reason = table.stop_reason();
+                sites.set_table(table);
+                return reason.map_or(Ok(()), |reason| Err(StartError::Site(reason)));
+            }
+            Err(StoreError::Unavailable(_)) => tokio::time::sleep(RETRY_INTERVAL).await,
+            Err(error) => return Err(StartError::Site(error.to_string())),
+        }
+    }
+}

@@ -1,0 +1,364 @@
+//! The connection of an outbox: a task on the node of its owner sends the written entries and reads their confirmations.
+//!
+//! A connection that keeps up gets new entries from memory. Any other reads the log in pages.
+
+use std::cell::RefCell;
+use std::collections::VecDeque;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use jid::BareJid;
+use muster_actors::extension::DeliveryContext;
+use muster_actors::{EntityKind, now, sabotage};
+use muster_proto::site::entry::{CONTENT_BYTES_MAX, Content, Header, Refusal};
+use muster_proto::site::link::{BATCH_BYTES, Batch, Confirmation, WINDOW_BYTES};
+use muster_proto::site::outbox::{self, Event, Input, Outbox, Status};
+use muster_proto::store::{Page, Query, Reply};
+use parking_lot::Mutex;
+use tokio::io::{AsyncRead, AsyncWrite, BufReader};
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::routing::outbox_call;
+use super::{LogId, log_metrics, outbox_slot};
+use crate::Logs;
+use crate::links::connections::Purpose;
+use crate::links::frames::{read_json, write_frame};
+
+/// The bytes of written entries that wait in memory for the connection.
+const RECENT_BYTES_MAX: usize = 1 << 20;
+/// The maximum number of entries in one read from the store.
+const PAGE_ENTRIES_MAX: usize = 256;
+/// The number of entries in the first read, when their size is not known yet.
+const FIRST_PAGE_ENTRIES: usize = 16;
+/// The maximum size of a frame of an inbox.
+const CONFIRMATION_BYTES_MAX: usize = 64 * 1024;
+/// An idle connection carries an empty batch at this interval.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
+/// The connection ends if the inbox has sent nothing for this time. The inbox has a heartbeat, too.
+const SILENCE_MAX: Duration = Duration::from_secs(7);
+/// The shortest and the longest pause before the next connection.
+const REDIAL_PAUSE: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(2));
+/// The interval at which the task checks its outbox and the state of the link.
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// The shortest time between two repairs of lost traffic.
+const REPAIR_INTERVAL: Duration = Duration::from_secs(10);
+
+type Entries = Vec<(u64, Vec<u8>)>;
+
+/// The state that an outbox shares with its connection.
+#[derive(Default)]
+pub(crate) struct OutboxFeed {
+    state: Mutex<FeedState>,
+    /// An entry was written or confirmed.
+    changed: Notify,
+}
+
+#[derive(Default)]
+struct FeedState {
+    status: Status,
+    /// Written entries that were not sent yet: the number before each, its number, and its bytes.
+    recent: VecDeque<(u64, u64, Vec<u8>)>,
+    recent_bytes: usize,
+}
+
+impl OutboxFeed {
+    /// The last status of the outbox.
+    pub(crate) fn status(&self) -> Status {
+        self.state.lock().status.clone()
+    }
+}
+
+impl FeedState {
+    fn push(&mut self, previous: u64, number: u64, entry: Vec<u8>) {
+        self.recent_bytes += entry.len();
+        self.recent.push_back((previous, number, entry));
+        let is_bounded = !sabotage::is_on(sabotage::SITE_BACKLOG_IN_MEMORY);
+        while is_bounded && self.recent_bytes > RECENT_BYTES_MAX && self.pop().is_some() {}
+    }
+
+    fn pop(&mut self) -> Option<(u64, Vec<u8>)> {
+        let (_, number, entry) = self.recent.pop_front()?;
+        self.recent_bytes -= entry.len();
+        Some((number, entry))
+    }
+
+    /// Takes the entries that follow this position without a gap.
+    fn take_after(&mut self, mut position: u64) -> Entries {
+        let mut entries = Vec::new();
+        while self.recent.front().is_some_and(|(previous, ..)| *previous <= position) {
+            entries.extend(self.pop().filter(|(number, _)| *number > position));
+            position = entries.last().map_or(position, |(number, _)| *number);
+        }
+        entries
+    }
+}
+
+impl Logs {
+    /// Passes the status and the written entries of an outbox to its connection. The first call starts the task.
+    pub(crate) fn publish_outbox(self: &Arc<Self>, machine: &mut Outbox) {
+        let (id, events) = (machine.destination(), machine.take_events());
+        let Some(status) = machine.status() else { return };
+        let feed = self.outboxes.lock().get(&id).cloned();
+        let Some(feed) = feed.or_else(|| self.start_outbox_task(id, &status)) else { return };
+        let mut state = feed.state.lock();
+        let has_written = state.status.written != status.written;
+        state.status = status;
+        for event in events {
+            match event {
+                Event::Written { previous, number, entry } => state.push(previous, number, entry),
+                Event::Refused(refusal) => {
+                    if refusal == Refusal::Expired {
+                        // The sender has got an error, so the copy in memory must not be sent.
+                        state.recent.clear();
+                        state.recent_bytes = 0;
+                    }
+                    self.count_refused_entry(id.0, refusal);
+                }
+                Event::Unreadable(number) => {
+                    let (site, partition) = (self.site_label(id.0), id.1.0);
+                    tracing::error!(
+                        site,
+                        partition,
+                        number,
+                        "an entry for another site is unreadable and was set aside"
+                    );
+                    self.count_entries(log_metrics::UNREADABLE, id.0, 1);
+                }
+            }
+        }
+        if has_written {
+            feed.changed.notify_one();
+        }
+    }
+
+    fn start_outbox_task(self: &Arc<Self>, id: LogId, status: &Status) -> Option<Arc<OutboxFeed>> {
+        if !self.context.owns(Outbox::ROLE, outbox_slot(id)) {
+            return None;
+        }
+        let feed = Arc::new(OutboxFeed::default());
+        feed.state.lock().status = status.clone();
+        self.outboxes.lock().insert(id, feed.clone());
+        let address = outbox::address(id.0, id.1);
+        actix_rt::spawn(OutboxTask { logs: self.clone(), id, address, feed: feed.clone() }.run());
+        Some(feed)
+    }
+}
+
+/// Sends the entries of one outbox while this node owns it.
+struct OutboxTask {
+    logs: Arc<Logs>,
+    id: LogId,
+    address: BareJid,
+    feed: Arc<OutboxFeed>,
+}
+
+/// The last number and the size of each batch that the inbox has not confirmed.
+type Unconfirmed = RefCell<VecDeque<(u64, usize)>>;
+
+impl OutboxTask {
+    async fn run(self) {
+        tokio::select! {
+            biased;
+            () = self.keep_connected() => {}
+            () = self.until(|| !self.is_owned()) => {}
+        }
+        self.logs.outboxes.lock().remove(&self.id);
+    }
+
+    fn is_owned(&self) -> bool {
+        let slot = outbox_slot(self.id);
+        self.logs.context.owns(Outbox::ROLE, slot)
+            && self.logs.context.kinds.of::<Outbox>().is_running(slot.0, &self.address)
+    }
+
+    fn can_connect(&self) -> bool {
+        let (sites, site) = (&self.logs.context.options.sites, self.id.0);
+        let is_peer = sites.table().is_some_and(|table| table.peers().any(|(id, _)| id == site));
+        is_peer && !sites.is_down(site) && !self.logs.context.is_fenced() && self.is_owned()
+    }
+
+    async fn until(&self, is_true: impl Fn() -> bool) {
+        while !is_true() {
+            sleep(CHECK_INTERVAL).await;
+        }
+    }
+
+    fn tell_outbox(&self, input: Input) {
+        self.logs.context.call_if_running(
+            Outbox::ID,
+            &self.address,
+            outbox_call(input, DeliveryContext::default()),
+        );
+    }
+
+    async fn keep_connected(&self) {
+        let mut pause = REDIAL_PAUSE.0;
+        loop {
+            self.until(|| self.can_connect()).await;
+            let began = Instant::now();
+            let ended = tokio::select! {
+                biased;
+                ended = self.connect() => ended,
+                () = self.until(|| !self.can_connect()) => Ok(()),
+            };
+            if let Err(error) = ended {
+                let (site, partition) = (self.logs.site_label(self.id.0), self.id.1.0);
+                tracing::debug!(site, partition, %error, "the connection of an outbox has ended");
+            }
+            pause =
+                if began.elapsed() > REDIAL_PAUSE.1 { REDIAL_PAUSE.0 } else { REDIAL_PAUSE.1.min(pause * 2) };
+            sleep(pause).await;
+        }
+    }
+
+    /// Runs one connection until it fails.
+    async fn connect(&self) -> io::Result<()> {
+        let (site, partition) = self.id;
+        let connection =
+            self.logs.links.dial_site(site, Purpose::Log(partition)).await.map_err(io::Error::other)?;
+        let (reader, writer) = tokio::io::split(connection.stream);
+        let mut reader = BufReader::new(reader);
+        let first: Confirmation =
+            timeout(SILENCE_MAX, read_json(&mut reader, CONFIRMATION_BYTES_MAX)).await??;
+        let status = self.feed.status();
+        let position = status.position_of(&first.cursors).unwrap_or(0);
+        if position < status.confirmed {
+            let (site, is_complete) = (self.logs.site_label(site), position >= status.trimmed);
+            tracing::warn!(
+                site,
+                partition = partition.0,
+                is_complete,
+                "a site has lost confirmed entries; they are sent again"
+            );
+        }
+        let position = position.max(status.trimmed);
+        self.tell_outbox(Input::Confirmed(position));
+        let unconfirmed = Unconfirmed::default();
+        tokio::select! {
+            biased;
+            ended = self.read_confirmations(reader, position, &unconfirmed) => ended,
+            ended = self.send_entries(writer, position, status.last, &unconfirmed) => ended,
+        }
+    }
+
+    async fn read_confirmations(
+        &self,
+        mut reader: impl AsyncRead + Unpin,
+        mut confirmed: u64,
+        unconfirmed: &Unconfirmed,
+    ) -> io::Result<()> {
+        let mut repaired_at: Option<Instant> = None;
+        loop {
+            let confirmation: Confirmation =
+                timeout(SILENCE_MAX, read_json(&mut reader, CONFIRMATION_BYTES_MAX)).await??;
+            let status = self.feed.status();
+            if let Some(position) = status.position_of(&confirmation.cursors) {
+                unconfirmed.borrow_mut().retain(|(last, _)| *last > position);
+                confirmed = position;
+                self.feed.changed.notify_one();
+            }
+            // A heartbeat repeats the position, because a busy outbox can refuse it, and a previous owner can pass on an older one.
+            if confirmed != status.confirmed {
+                self.tell_outbox(Input::Confirmed(confirmed));
+            }
+            // A repair causes more traffic, so it waits for room in the outbox.
+            let limits = &self.logs.context.options.links;
+            let has_room = status.bytes <= limits.partition_bytes_max().min(limits.sender_bytes_max) / 2;
+            if !status.lost_slots.is_empty()
+                && has_room
+                && !self.logs.context.sites.are_retries_full()
+                && repaired_at.is_none_or(|at| at.elapsed() >= REPAIR_INTERVAL)
+            {
+                repaired_at = Some(Instant::now());
+                self.logs.report_lost_room_traffic(self.id.0, self.id.1, status.lost_slots.clone());
+                self.tell_outbox(Input::LossReported(status.lost_slots));
+            }
+        }
+    }
+
+    fn is_any_link_down(&self) -> bool {
+        let sites = &self.logs.context.options.sites;
+        sites.table().is_some_and(|table| table.peers().any(|(site, _)| sites.is_down(site)))
+    }
+
+    async fn send_entries(
+        &self,
+        mut writer: impl AsyncWrite + Unpin,
+        mut position: u64,
+        repeated_until: u64,
+        unconfirmed: &Unconfirmed,
+    ) -> io::Result<()> {
+        let (began, mut page_entries) = (Instant::now(), FIRST_PAGE_ENTRIES);
+        let header = |producer| {
+            let elapsed = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
+            Batch { producer, now: now(), elapsed, repeated_until, entries: vec![] }
+        };
+        let has_window = || unconfirmed.borrow().iter().map(|(_, bytes)| bytes).sum::<usize>() < WINDOW_BYTES;
+        // The first heartbeat gives the inbox the usual transit time.
+        write_frame(&mut writer, &header(0).encode(&[])).await?;
+        let (mut entries, mut heartbeat_at) = (Entries::new(), began + HEARTBEAT_INTERVAL);
+        loop {
+            if entries.is_empty() && has_window() {
+                entries = self.entries_after(position, &mut page_entries).await?;
+            }
+            if entries.is_empty() || !has_window() {
+                if tokio::time::timeout_at(heartbeat_at, self.feed.changed.notified()).await.is_err() {
+                    heartbeat_at = Instant::now() + HEARTBEAT_INTERVAL;
+                    write_frame(&mut writer, &header(0).encode(&[])).await?;
+                }
+                continue;
+            }
+            while sabotage::is_on(sabotage::SITE_LINKS_WAIT_TOGETHER) && self.is_any_link_down() {
+                sleep(CHECK_INTERVAL).await;
+            }
+            let (producer, count) = batch_of(&entries, &self.feed.status());
+            let batch: Entries = entries.drain(..count).collect();
+            position = batch.last().map_or(position, |(number, _)| *number);
+            let frame = header(producer).encode(&batch);
+            unconfirmed.borrow_mut().push_back((position, frame.len()));
+            write_frame(&mut writer, &frame).await?;
+            self.logs.count_entries(log_metrics::SENT, self.id.0, count);
+        }
+    }
+
+    /// The next written entries. The size of a page follows the size of the entries on the last one.
+    async fn entries_after(&self, position: u64, page_entries: &mut usize) -> io::Result<Entries> {
+        let (recent, written) = {
+            let mut state = self.feed.state.lock();
+            (state.take_after(position), state.status.written)
+        };
+        if !recent.is_empty() || position >= written {
+            return Ok(recent);
+        }
+        let page =
+            Page { after: Some(position), before: Some(written + 1), limit: *page_entries, newest: false };
+        let reply = self.logs.context.storage.query(Query::Page(outbox::log_key(&self.address), page)).await;
+        let Reply::Page(mut entries) = reply.map_err(io::Error::other)? else {
+            return Err(io::Error::other("the store has not answered with a page"));
+        };
+        if entries.is_empty() {
+            // The last entries have expired. The inbox must confirm their numbers all the same.
+            entries
+                .push((written, Header { at: now(), ..Header::default() }.encode(&Content::Empty.encode())));
+        }
+        // Only a damaged entry is longer. The inbox sets its beginning aside.
+        entries.iter_mut().for_each(|(_, entry)| entry.truncate(CONTENT_BYTES_MAX + BATCH_BYTES));
+        let mean = entries.iter().map(|(_, entry)| entry.len()).sum::<usize>() / entries.len();
+        *page_entries = (BATCH_BYTES / mean.max(1)).clamp(1, PAGE_ENTRIES_MAX.min(*page_entries * 2));
+        Ok(entries)
+    }
+}
+
+/// The producer of the first entry, and the number of entries that fit into one batch with it.
+fn batch_of(entries: &Entries, status: &Status) -> (u64, usize) {
+    let producer = entries.first().map_or(0, |(number, _)| status.producer_of(*number));
+    let mut bytes = 0;
+    let fits = |(number, entry): &&(u64, Vec<u8>)| {
+        let has_room = bytes < BATCH_BYTES;
+        bytes += entry.len();
+        has_room && status.producer_of(*number) == producer
+    };
+    (producer, entries.iter().take_while(fits).count())
+}

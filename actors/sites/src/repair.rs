@@ -1,0 +1,461 @@
+//! Drives the repair of presence and rooms with another site. [`muster_proto::site::repair`] explains its steps.
+//!
+//! A node that may have dropped presence appends [`Resync`] to each partition. The other site doubts the senders of that
+//! partition, and answers with [`Refresh`]. Each node visits its own entities at a limited rate, and merges requests that overlap.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use jid::BareJid;
+use muster_actors::extension::NodeContext;
+use muster_actors::extension::{Call, DeliveryContext};
+use muster_actors::requests::Request;
+use muster_actors::{EntityKind, KindId, now, sabotage};
+use muster_cluster::Slot;
+use muster_proto::machine::{Input, LostAddresses, Timestamp};
+use muster_proto::room::Room;
+use muster_proto::session::Session;
+use muster_proto::site::repair::{Repair, RepairStep};
+use muster_proto::site::trust::Senders;
+use muster_proto::site::{Partition, Site, SiteId};
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep};
+
+use crate::LocalSite;
+use crate::Logs;
+use crate::homes::HomeError;
+use crate::logs::{SiteNotice, partition_of};
+
+/// The interval at which a node visits entities.
+const TICK: Duration = Duration::from_millis(100);
+/// Requests are collected for this number of ticks, because every node and every partition of the other site sends one.
+const COLLECTING_TICKS: u32 = 10;
+/// The sessions of one node that doubt their contacts in one tick.
+const DOUBTS_PER_TICK: usize = 500;
+/// The entities of a whole site that refresh in one tick. Each adds about one entry to the link.
+const REFRESHES_PER_TICK: usize = 300;
+/// The accounts of a whole site that repeat their probes in one tick. Each causes as many answers as a login.
+const PROBES_PER_TICK: usize = 20;
+/// A new view within this time after a repair repeats the repair. A node may have died before it had done its part.
+const REPEAT_TIME: Duration = Duration::from_secs(15);
+/// Other nodes may have dropped probes this long before this node regarded the link as down, in milliseconds.
+const DETECTION_MILLIS: u64 = 45_000;
+/// The time limit for the other nodes of this site to accept a request.
+const CONFIRM_TIME_MAX: Duration = Duration::from_secs(3);
+
+/// A set of partitions, one bit for each.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Partitions(pub u16);
+
+impl Partitions {
+    const ALL: Self = Self(u16::MAX);
+
+    fn of(partition: Partition) -> Self {
+        Self(1_u16.checked_shl(partition.0.into()).unwrap_or(0))
+    }
+
+    fn first(self) -> Option<Partition> {
+        Partition::all().find(|partition| self.0 & Self::of(*partition).0 != 0)
+    }
+
+    fn has_sender(self, address: &BareJid) -> bool {
+        self.0 & Self::of(partition_of(address)).0 != 0
+    }
+}
+
+/// The work that a notice of another site causes on every node.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RepairWork {
+    /// The senders of the other site whose presence is doubted.
+    pub doubt: Partitions,
+    /// The senders of this site that refresh.
+    pub refresh: Partitions,
+    /// The slots of the other site's rooms that clients leave.
+    pub lost_rooms: BTreeSet<u16>,
+}
+
+/// A node of this site takes part in a repair with another site.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct BeginRepair(SiteId, RepairWork);
+
+impl Request for BeginRepair {
+    const NAME: &'static str = "begin-repair";
+    const TIME_MAX: Duration = CONFIRM_TIME_MAX;
+    type State = Repairs;
+    type Response = ();
+
+    fn on_arrival(&self, repairs: &Arc<Repairs>) {
+        repairs.request_repair(self.0, self.1.clone());
+    }
+
+    async fn answer(self, _: Arc<Repairs>, _: SiteId) -> Result<(), String> {
+        Ok(())
+    }
+}
+
+/// The work of one node with one site.
+#[derive(Clone, Default, PartialEq)]
+struct NodeWork {
+    asked: RepairWork,
+    /// This node appends [`Resync`] to all partitions.
+    resyncs: bool,
+    /// Clients repeat the probes that they have sent since this time.
+    probes_since: Option<Timestamp>,
+    /// The site was recovered.
+    leaves_rooms: bool,
+    /// The site was removed.
+    forgets: bool,
+}
+
+impl NodeWork {
+    /// The work after this site may have dropped presence, or lost sessions and rooms.
+    fn both_ways() -> Self {
+        Self {
+            asked: RepairWork { doubt: Partitions::ALL, ..RepairWork::default() },
+            resyncs: true,
+            ..Self::default()
+        }
+    }
+
+    fn merge(&mut self, other: Self) {
+        self.asked.doubt.0 |= other.asked.doubt.0;
+        self.asked.refresh.0 |= other.asked.refresh.0;
+        self.asked.lost_rooms.extend(other.asked.lost_rooms);
+        self.resyncs |= other.resyncs;
+        self.probes_since = self.probes_since.into_iter().chain(other.probes_since).min();
+        self.leaves_rooms |= other.leaves_rooms;
+        self.forgets |= other.forgets;
+    }
+}
+
+/// The repairs of this node.
+pub struct Repairs {
+    context: Arc<NodeContext>,
+    logs: Arc<Logs>,
+    state: Mutex<RepairState>,
+}
+
+#[derive(Default)]
+struct RepairState {
+    /// The work that has not begun. A site has an entry while its task runs.
+    requested: BTreeMap<SiteId, NodeWork>,
+    /// For each link that is down: the time since which probes may have been dropped.
+    dropping_since: BTreeMap<SiteId, Timestamp>,
+    /// The other sites in the previous table, with their generations.
+    generations: BTreeMap<SiteId, u64>,
+}
+
+/// Presence of this partition's senders may be missing before this entry, or these senders may have lost their state.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Resync {
+    /// The slots of the senders whose presence or room traffic was refused, or has expired.
+    pub(crate) lost_senders: BTreeSet<u16>,
+}
+
+/// The sending site doubts the presence of the receiving site's senders in these partitions.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Refresh {
+    partitions: Partitions,
+}
+
+impl SiteNotice for Resync {
+    const NAME: &'static str = "resync";
+
+    fn senders(&self) -> Senders<'_> {
+        Senders::All
+    }
+
+    async fn apply(self, local: Arc<LocalSite>, from: SiteId, partition: Partition) -> Result<(), HomeError> {
+        let mut work = RepairWork { doubt: Partitions::of(partition), ..RepairWork::default() };
+        if !self.lost_senders.is_empty() {
+            // A client may have left a room without effect. Only the checks of all rooms find such an occupant.
+            (work.lost_rooms, work.refresh) = (self.lost_senders, Partitions::ALL);
+        }
+        local.repairs.request_repair_everywhere(from, work).await
+    }
+}
+
+impl SiteNotice for Refresh {
+    const NAME: &'static str = "refresh";
+
+    fn senders(&self) -> Senders<'_> {
+        Senders::All
+    }
+
+    async fn apply(self, local: Arc<LocalSite>, from: SiteId, _: Partition) -> Result<(), HomeError> {
+        local
+            .repairs
+            .request_repair_everywhere(from, RepairWork { refresh: self.partitions, ..RepairWork::default() })
+            .await
+    }
+}
+
+impl Repairs {
+    pub(crate) fn new(context: Arc<NodeContext>, logs: Arc<Logs>) -> Self {
+        Self { state: Default::default(), context, logs }
+    }
+
+    /// Hides the contacts at a site whose link is down, and repairs both sides when it is up again.
+    pub(crate) fn repair_after_link_change(self: &Arc<Self>, site: SiteId, is_down: bool) {
+        let mut work = NodeWork { resyncs: !is_down, ..NodeWork::both_ways() };
+        let mut state = self.state.lock();
+        if is_down {
+            // A node that has started during a cut does not know when the cut began.
+            let since = Some(now().0.saturating_sub(DETECTION_MILLIS))
+                .filter(|at| *at > self.context.options.started.0);
+            state.dropping_since.entry(site).or_insert(Timestamp(since.unwrap_or(0)));
+        } else {
+            work.probes_since = state.dropping_since.remove(&site);
+        }
+        drop(state);
+        self.add_repair(site, work);
+    }
+
+    /// Forgets removed sites, and repairs with recovered ones. A recovered site gets old presence again from the replayed logs.
+    pub(crate) fn repair_after_site_table(self: &Arc<Self>) {
+        let Some(table) = self.context.options.sites.table() else { return };
+        let generations: BTreeMap<_, _> = table.peers().map(|(id, site)| (id, site.generation)).collect();
+        let before = std::mem::replace(&mut self.state.lock().generations, generations.clone());
+        for (site, old) in before {
+            match generations.get(&site) {
+                None => self.add_repair(site, NodeWork { forgets: true, ..NodeWork::default() }),
+                Some(new) if *new > old => {
+                    self.add_repair(site, NodeWork { leaves_rooms: true, ..NodeWork::both_ways() })
+                }
+                Some(_) => {}
+            }
+        }
+    }
+
+    /// Tells all other sites that sessions and rooms of this site were lost.
+    pub(crate) fn report_lost_state(self: &Arc<Self>) {
+        let table = self.context.options.sites.table();
+        for (site, _) in table.iter().flat_map(|table| table.peers()) {
+            self.add_repair(site, NodeWork::both_ways());
+        }
+    }
+
+    /// Lets a room of this node check its occupants of all sites. No repair visits a room while a move copies it.
+    pub(crate) fn check_occupants(&self, room: &BareJid) {
+        let Some(table) = self.context.options.sites.table() else { return };
+        for (site, _) in table.iter() {
+            call(self, site, &mut Visits::from([(Room::ID, room.clone())]), 1, RepairStep::Refresh);
+        }
+    }
+
+    async fn request_repair_everywhere(
+        self: &Arc<Self>,
+        site: SiteId,
+        work: RepairWork,
+    ) -> Result<(), HomeError> {
+        let responses = self.context.requests.ask_all(&BeginRepair(site, work)).await;
+        responses.into_iter().collect::<Result<(), _>>().map_err(|error| HomeError::Busy(error.to_string()))
+    }
+
+    /// Begins the part of this node.
+    pub(crate) fn request_repair(self: &Arc<Self>, site: SiteId, asked: RepairWork) {
+        self.add_repair(site, NodeWork { asked, ..NodeWork::default() });
+    }
+
+    fn add_repair(self: &Arc<Self>, site: SiteId, work: NodeWork) {
+        if sabotage::is_on(sabotage::SITE_NO_REPAIR) {
+            return;
+        }
+        let mut state = self.state.lock();
+        let is_running = state.requested.contains_key(&site);
+        state.requested.entry(site).or_default().merge(work);
+        drop(state);
+        if !is_running {
+            let repairs = Arc::downgrade(self);
+            self.context.executors[0].run(move || drop(actix_rt::spawn(RepairTask::new(site).run(repairs))));
+        }
+    }
+
+    /// The entities of a kind on this node that are senders of these partitions.
+    fn senders_in<M: EntityKind>(&self, partitions: Partitions) -> Vec<(KindId, BareJid)> {
+        let mut found = vec![];
+        self.context.kinds.of::<M>().call_each(|address| {
+            found.extend(partitions.has_sender(address).then(|| (M::ID, address.clone())));
+            None
+        });
+        found
+    }
+
+    /// Selects the accounts and rooms of a removed site.
+    fn addresses_of_removed(self: &Arc<Self>, site: SiteId) -> LostAddresses {
+        let (sites, table) = (self.context.options.sites.clone(), self.context.options.sites.table());
+        let Site { prefix, .. } = table.and_then(|table| table.get(site).cloned()).unwrap_or_default();
+        Arc::new(move |address| match sites.homes().get(address.as_str()) {
+            Some(record) => record.home == site,
+            // Anonymous accounts have no record.
+            None => !prefix.is_empty() && address.as_str().starts_with(&prefix),
+        })
+    }
+}
+
+/// The entities that wait for a step.
+type Visits = VecDeque<(KindId, BareJid)>;
+
+/// The repair of one node with one site. The task ends when it has no work.
+struct RepairTask {
+    site: SiteId,
+    /// The work since the task began, and the epoch of the view in which it has last begun.
+    begun: (NodeWork, u64),
+    /// The partitions that are being doubted, and those that are next.
+    doubted: (Partitions, Partitions),
+    doubts: Visits,
+    refreshes: Visits,
+    probes_since: Timestamp,
+    /// The sessions add themselves.
+    probes: Arc<Mutex<Visits>>,
+}
+
+impl RepairTask {
+    fn new(site: SiteId) -> Self {
+        Self {
+            site,
+            begun: Default::default(),
+            doubted: Default::default(),
+            doubts: Visits::new(),
+            refreshes: Visits::new(),
+            probes_since: Timestamp(u64::MAX),
+            probes: Arc::default(),
+        }
+    }
+
+    async fn run(mut self, repairs: Weak<Repairs>) {
+        let mut busy_at = Instant::now();
+        for tick in (0..COLLECTING_TICKS).rev().cycle() {
+            sleep(TICK).await;
+            let Some(repairs) = repairs.upgrade() else { return };
+            // An entity that is moving would miss its visit.
+            let is_settled = repairs.context.epoch() > 0
+                && !repairs.context.is_fenced()
+                && repairs.context.handovers.arriving_count() == 0;
+            if tick == 0 && is_settled && !repairs.context.sites.are_retries_full() {
+                let mut state = repairs.state.lock();
+                let mut work = state.requested.get_mut(&self.site).map(std::mem::take).unwrap_or_default();
+                if std::mem::replace(&mut self.begun.1, repairs.context.epoch()) != repairs.context.epoch() {
+                    work.merge(self.begun.0.clone());
+                }
+                if work != NodeWork::default() {
+                    drop(state);
+                    self.begin(&repairs, work);
+                    busy_at = Instant::now();
+                } else if busy_at.elapsed() > REPEAT_TIME {
+                    state.requested.remove(&self.site);
+                    return;
+                }
+            }
+            if self.visit(&repairs) {
+                busy_at = Instant::now();
+            }
+        }
+    }
+
+    fn begin(&mut self, repairs: &Arc<Repairs>, mut work: NodeWork) {
+        let site = self.site;
+        // Clients enter their rooms again, so these steps are never repeated.
+        let lost = std::mem::take(&mut work.asked.lost_rooms);
+        let leaves_rooms = std::mem::take(&mut work.leaves_rooms);
+        self.begun.0.merge(work.clone());
+        let visit_all = |step, mut all: Visits| call(repairs, site, &mut all, usize::MAX, step);
+        if work.forgets {
+            let all =
+                [repairs.senders_in::<Session>(Partitions::ALL), repairs.senders_in::<Room>(Partitions::ALL)];
+            return visit_all(RepairStep::Forget(repairs.addresses_of_removed(site)), all.concat().into());
+        }
+        if leaves_rooms {
+            visit_all(RepairStep::Recovered, repairs.senders_in::<Session>(Partitions::ALL).into());
+        }
+        if !lost.is_empty() {
+            let node = repairs.context.clone();
+            let is_lost = move |room: &BareJid| {
+                lost.contains(&Slot::of(room.as_str().as_bytes()).0) && node.options.is_at(room, site)
+            };
+            visit_all(
+                RepairStep::LeaveRooms(Arc::new(is_lost)),
+                repairs.senders_in::<Session>(Partitions::ALL).into(),
+            );
+        }
+        for partition in Partition::all().filter(|_| work.resyncs) {
+            repairs.logs.notify_site(site, partition, &Resync::default(), DeliveryContext::default());
+        }
+        self.doubted.1.0 |= work.asked.doubt.0;
+        let refresh = work.asked.refresh;
+        if refresh != Partitions::default() {
+            self.refreshes.retain(|(_, address)| !refresh.has_sender(address));
+            self.refreshes.extend(repairs.senders_in::<Room>(refresh));
+            self.refreshes.extend(repairs.senders_in::<Session>(refresh));
+        }
+        if let Some(since) = work.probes_since {
+            self.probes_since = self.probes_since.min(since);
+            self.probes = Arc::default();
+            let (probes, since) = (self.probes.clone(), self.probes_since);
+            let add = move |session: &Session| {
+                probes
+                    .lock()
+                    .extend(session.has_probed_since(since).then(|| (Session::ID, session.address.clone())));
+            };
+            repairs.context.inspect(|_| true, add);
+        }
+    }
+
+    /// Visits the next entities. Returns whether there were any.
+    fn visit(&mut self, repairs: &Arc<Repairs>) -> bool {
+        let is_busy = !(self.doubts.is_empty() && self.refreshes.is_empty() && self.probes.lock().is_empty());
+        if self.doubted.0 == Partitions::default() && self.doubted.1 != Partitions::default() {
+            self.doubted = (self.doubted.1, Partitions::default());
+            self.doubts = repairs.senders_in::<Session>(Partitions::ALL).into();
+        }
+        let is_down = repairs.context.options.sites.is_down(self.site);
+        let (site, partitions) = (self.site, self.doubted.0);
+        let is_doubted = move |account: &BareJid| partitions.has_sender(account);
+        call(repairs, site, &mut self.doubts, DOUBTS_PER_TICK, RepairStep::Doubt(Arc::new(is_doubted)));
+        if let Some(partition) = partitions.first().filter(|_| self.doubts.is_empty()) {
+            self.doubted.0 = Partitions::default();
+            if !is_down {
+                repairs.logs.notify_site(
+                    self.site,
+                    partition,
+                    &Refresh { partitions },
+                    DeliveryContext::default(),
+                );
+            }
+        }
+        // The end of a cut begins a new repair. Only the probes of the earlier cut must be kept for it.
+        if is_down {
+            self.refreshes.clear();
+            if !std::mem::take(&mut *self.probes.lock()).is_empty() {
+                let mut state = repairs.state.lock();
+                let since = state.dropping_since.entry(self.site).or_insert(self.probes_since);
+                *since = self.probes_since.min(*since);
+            }
+        }
+        let share = |of_site: usize| of_site.div_ceil(repairs.context.others().len() + 1);
+        call(repairs, site, &mut self.refreshes, share(REFRESHES_PER_TICK), RepairStep::Refresh);
+        call(
+            repairs,
+            site,
+            &mut self.probes.lock(),
+            share(PROBES_PER_TICK),
+            RepairStep::Probe(self.probes_since),
+        );
+        is_busy
+    }
+}
+
+/// Sends a step of the repair with that site to the first `count` entities.
+fn call(repairs: &Repairs, site: SiteId, visits: &mut Visits, count: usize, step: RepairStep) {
+    let repair = Repair { site, step };
+    for (kind, address) in visits.drain(..count.min(visits.len())) {
+        repairs.context.call_if_running(
+            kind,
+            &address,
+            Call::Input(Input::Repair(repair.clone()), DeliveryContext::default()),
+        );
+    }
+}

@@ -1,0 +1,26 @@
+//! Fixtures for the tests of this crate.
+
+use std::sync::Arc;
+
+use muster_actors::storage::Memory;
+use muster_proto::hooks::Features;
+use muster_proto::site::{Site, SiteId, SiteTable};
+
+use crate::{LocalSite, SITES};
+
+/// A single node on this thread, with two accounts. Its cluster is no site yet.
+pub async fn node() -> Arc<LocalSite> {
+    let (storage, features) = (Arc::new(Memory::default()), Features::new(vec![]));
+    LocalSite::attach(
+        &muster_actors::testing::context_with_kinds(storage, features, Default::default(), SITES.kinds).await,
+    )
+}
+
+/// As [`node`], at the first of two sites. The node has not loaded the home registry, and reaches no other site.
+pub async fn site() -> Arc<LocalSite> {
+    let local = node().await;
+    let site = |name: &str| Site { name: name.into(), prefix: format!("{name}-"), ..Site::default() };
+    let sites = vec![site("verona"), site("mantua")];
+    local.context.options.sites.set_table(SiteTable { me: SiteId::PRIMARY, version: 1, sites });
+    local
+}
