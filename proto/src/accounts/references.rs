@@ -5,7 +5,7 @@
 
 use jid::BareJid;
 
-use crate::options::Options;
+use crate::registries::Registries;
 use crate::store::{Write, table};
 
 table! {
@@ -20,8 +20,8 @@ pub(crate) const CONTACT: &str = "contact";
 pub(crate) const AFFILIATION: &str = "affiliation";
 
 /// Whether an account of a hosted domain can have this address.
-pub fn is_local(address: &BareJid, options: &Options) -> bool {
-    address.node().is_some() && options.domain(address.domain().as_str()).is_some()
+pub fn is_local(address: &BareJid, registries: &Registries) -> bool {
+    address.node().is_some() && registries.domain(address.domain().as_str()).is_some()
 }
 
 /// The write that adds or removes a reference.
