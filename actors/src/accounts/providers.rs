@@ -26,7 +26,7 @@ pub struct AccountProviders {
     by_domain: RwLock<HashMap<String, Arc<dyn Accounts>>>,
     /// See [`AccountProviders::creation_turn`].
     creations: FairSemaphore,
-    pub cache: CredentialCache,
+    pub(crate) cache: CredentialCache,
 }
 
 impl AccountProviders {
@@ -224,6 +224,11 @@ impl AccountProviders {
             self.write(related).await?;
         }
         Ok(())
+    }
+
+    /// Removes the credentials of an account from this node's cache.
+    pub fn evict(&self, account: &BareJid) {
+        self.cache.evict(account.as_str());
     }
 }
 

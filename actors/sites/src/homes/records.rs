@@ -92,7 +92,7 @@ impl Request for NodeRequest {
             Self::Pause(address) => homes.pause_holding(&address).await,
             Self::Evict(entry) => {
                 homes.evict(&entry);
-                homes.context.providers.cache.evict(entry.address.as_str());
+                homes.context.providers.evict(&entry.address);
                 true
             }
         })

@@ -156,7 +156,6 @@ impl Logs {
 
 #[cfg(test)]
 mod tests {
-    use muster_proto::hooks::Features;
     use muster_proto::site::entry::Class;
     use muster_proto::site::{Partition, SiteId};
     use muster_proto::stanza::Stanza;
