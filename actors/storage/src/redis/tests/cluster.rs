@@ -211,11 +211,7 @@ fn a_store_finds_the_cluster_again_after_all_servers_were_down() {
                 assert!(Instant::now() < until, "the store does not follow the cluster");
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
-            servers.iter_mut().for_each(if is_up {
-                |server: &mut Fixture| server.redis.kill()
-            } else {
-                Fixture::resume
-            });
+            servers.iter_mut().for_each(|server| if is_up { server.redis.kill() } else { server.resume() });
         }
     });
 }
