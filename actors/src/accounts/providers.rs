@@ -225,6 +225,11 @@ impl AccountProviders {
         }
         Ok(())
     }
+
+    /// Removes the credentials of an account from this node's cache.
+    pub fn evict(&self, account: &BareJid) {
+        self.cache.evict(account.as_str());
+    }
 }
 
 impl Store for AccountProviders {
