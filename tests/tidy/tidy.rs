@@ -340,7 +340,7 @@ fn arguments(text: &str) -> &str {
 /// The lines with writes that can fail and whose errors reach nobody.
 fn ignored_writes(text: &str) -> Vec<usize> {
     const REPORTS: [&str; 4] = ["refuse(", "store_error(", "answer(", ".store_failed("];
-    let of_machines = ["out.store(", ".save(", ".save::<", ".save_with::<"]
+    let of_machines = ["step.store(", ".save(", ".save::<", ".save_with::<"]
         .into_iter()
         .flat_map(|call| text.match_indices(call))
         .filter(|(at, _)| {
@@ -359,8 +359,8 @@ fn ignored_writes(text: &str) -> Vec<usize> {
 #[test]
 fn no_failed_write_is_ignored() {
     for wrong in [
-        "out.store(w, |_, _, _, _| {})",
-        "cx.save::<S>(c, |_, r, _, _| warn!(r))",
+        "step.store(w, |_, _, _| {})",
+        "cx.save::<S>(c, |_, r, _| warn!(r))",
         "let _ = s.write(Batch::new()).await;",
     ] {
         assert_eq!(ignored_writes(wrong), [1], "{wrong}");
