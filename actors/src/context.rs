@@ -2,26 +2,25 @@
 
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock, Weak};
-use std::time::Duration;
 
 use jid::{BareJid, Jid};
-use muster_cluster::{Cluster, Role, Slot, Table, simulation};
+use muster_cluster::{Cluster, Role, Slot, simulation};
 use muster_proto::hooks::Features;
-use muster_proto::machine::{Env, Timestamp};
+use muster_proto::machine::{Connect, Env, SocketId, ToSocket};
 use muster_proto::options::Options;
 
+use crate::account_service::RemovalHooks;
 use crate::accounts::AccountProviders;
-use crate::connection::fence::Fence;
-use crate::connection::registry::SocketRegistry;
+use crate::clock::now;
 use crate::diagnostics::Diagnostics;
 use crate::entity::Backpressure;
 use crate::entity::panic_guard::PanicGuard;
 use crate::executor::Executor;
-use crate::federation::Dialer;
 use crate::groups::GroupReloads;
 use crate::handover::Handovers;
 use crate::kinds::{KindSpec, Kinds};
 use crate::membership::Membership;
+use crate::metrics::count_dropped;
 use crate::other_sites::SiteHandle;
 use crate::overload::Overload;
 use crate::poison::Quarantine;
@@ -33,6 +32,16 @@ use crate::storage::Storage;
 use crate::store_outage::StoreOutage;
 use crate::transport::deliveries::Deliveries;
 use crate::transport::message::NodeMessage;
+
+/// The connections of a node, as its entities see them.
+pub trait Sockets: std::any::Any + Send + Sync {
+    /// Sends a message to a connection.
+    fn send(&self, context: &Arc<NodeContext>, socket: SocketId, message: ToSocket);
+    /// Tells all connections that the owner of some accounts has died. `lost` has a flag for each slot.
+    fn report_lost_slots(&self, lost: &Arc<Vec<bool>>);
+    /// Connects to another server for the entity of its domain.
+    fn connect_to_server(&self, context: &Arc<NodeContext>, connect: Connect);
+}
 
 /// The shared state of a node.
 pub struct NodeContext {
@@ -49,9 +58,7 @@ pub struct NodeContext {
     /// The entities and the replicas of each kind.
     pub kinds: Kinds,
     /// The client connections of this node.
-    pub sockets: SocketRegistry,
-    /// How other servers are reached, if they are.
-    pub(crate) dialer: OnceLock<Dialer>,
+    pub sockets: Box<dyn Sockets>,
     /// The other sites of the domain.
     pub sites: SiteHandle,
     /// Slots that are moving to or from this node.
@@ -72,28 +79,31 @@ pub struct NodeContext {
     pub overload: Overload,
     /// The records for administrators.
     pub diagnostics: Arc<Diagnostics>,
-    /// Whether the node is about to drain: it is not ready, and still takes connections.
-    pub leaving: AtomicBool,
-    /// Whether new connections are refused.
-    pub draining: AtomicBool,
-    /// Handles the clients of this node while it has no lease.
-    pub fence: Fence,
     /// The threads on which actors run.
     pub executors: Vec<Executor>,
     /// Makes the node read the settings of administrators again.
     pub settings_outdated: Arc<crate::nodes::OutdatedSettings>,
     /// The shared groups that must be read again.
     pub group_reloads: GroupReloads,
-    /// Deletes the files of removed accounts.
-    pub file_deleter: OnceLock<crate::FileDeleter>,
-    /// Removes accounts from the administrators of the stored domains.
-    pub administrator_removals: OnceLock<tokio::sync::mpsc::Sender<crate::accounts::AdministratorRemoval>>,
     /// Entities without a replica.
     pub repair: ReplicaRepair,
-    /// Whether all slots have arrived and all nodes had their replicas, at least once since the start.
-    pub settled: AtomicBool,
+    /// Whether the node is starting or leaving.
+    pub lifecycle: Lifecycle,
+    /// The work outside this crate that the removal of an account needs.
+    pub(crate) removal_hooks: RemovalHooks,
     cluster: OnceLock<Cluster<NodeMessage>>,
     log_jids: bool,
+}
+
+/// The stages of the start and the end of a node.
+#[derive(Default)]
+pub struct Lifecycle {
+    /// Whether the node is about to drain: it is not ready, and still takes connections.
+    pub leaving: AtomicBool,
+    /// Whether new connections are refused.
+    pub draining: AtomicBool,
+    /// Whether all slots have arrived and all nodes had their replicas, at least once since the start.
+    pub settled: AtomicBool,
 }
 
 /// The parts of a [`NodeContext`].
@@ -112,8 +122,8 @@ pub struct ContextParts {
     pub providers: Arc<AccountProviders>,
     /// The threads on which actors run.
     pub executors: Vec<Executor>,
-    /// See [`NodeContext::fence`].
-    pub fenced_time_max: Duration,
+    /// See [`NodeContext::sockets`].
+    pub sockets: Box<dyn Sockets>,
     /// See [`ReplicaRepair::copies_min`].
     pub copies_min: u8,
     /// Whether logs may contain JIDs.
@@ -123,8 +133,6 @@ pub struct ContextParts {
 impl NodeContext {
     /// A node that has not joined a cluster yet.
     pub fn new(parts: ContextParts) -> Arc<Self> {
-        let idle_time_max = Duration::from_secs(parts.options.limits.idle_seconds_max);
-        let sockets = SocketRegistry::new(&parts.executors, idle_time_max);
         let panic_guard = PanicGuard::new((!parts.log_jids).then(|| parts.options.sasl_secret.clone()));
         let context = Arc::new_cyclic(|context: &Weak<Self>| {
             let membership = Arc::new(Membership::default());
@@ -142,23 +150,18 @@ impl NodeContext {
                 store_outage: StoreOutage::default(),
                 providers: parts.providers,
                 kinds: Kinds::new(parts.more_kinds, parts.site_kinds, &parts.executors),
-                sockets,
-                dialer: OnceLock::new(),
+                sockets: parts.sockets,
                 handovers: Handovers::default(),
                 deliveries: Deliveries::new(parts.executors[0].clone()),
                 backpressure: Backpressure::default(),
                 panic_guard,
                 quarantine: Quarantine::default(),
-                leaving: AtomicBool::new(false),
-                draining: AtomicBool::new(false),
-                fence: Fence::new(parts.fenced_time_max),
                 executors: parts.executors,
                 settings_outdated: Arc::default(),
                 group_reloads: GroupReloads::default(),
-                file_deleter: OnceLock::new(),
-                administrator_removals: OnceLock::new(),
                 repair: ReplicaRepair::new(parts.copies_min),
-                settled: AtomicBool::new(false),
+                lifecycle: Lifecycle::default(),
+                removal_hooks: RemovalHooks::default(),
                 cluster: OnceLock::new(),
                 log_jids: parts.log_jids,
             }
@@ -167,13 +170,12 @@ impl NodeContext {
         context.requests.register::<crate::nodes::CountSessions>(&context);
         context.requests.register::<crate::groups::ReloadGroup>(&context);
         context.requests.register::<crate::across_sites::Operate>(&context);
-        context.requests.register::<crate::connection::relay::ScramHashes>(&context);
         context
     }
 
     /// Connects the node to its cluster. Called once.
     pub fn connect(&self, cluster: Cluster<NodeMessage>) {
-        self.set_me(cluster.incarnation().0);
+        self.membership.set_me(cluster.incarnation().0);
         drop(self.cluster.set(cluster));
     }
 
@@ -226,77 +228,11 @@ impl NodeContext {
         let context = Arc::downgrade(self);
         self.providers.cache.on_change(move |account| {
             let Some(context) = context.upgrade() else { return };
-            for node in context.others() {
+            for node in context.membership.others() {
                 if context.send(node, NodeMessage::KeysChanged { account: account.to_owned() }).is_err() {
-                    context.count_dropped("keys_changed");
+                    count_dropped("keys_changed");
                 }
             }
         });
     }
-
-    /// This node's incarnation.
-    pub fn me(&self) -> u64 {
-        self.membership.me()
-    }
-
-    /// Sets the incarnation after the node has joined again.
-    pub fn set_me(&self, incarnation: u64) {
-        self.membership.set_me(incarnation)
-    }
-
-    /// The current table of owners.
-    pub fn table(&self) -> Arc<Table> {
-        self.membership.table()
-    }
-
-    /// Replaces the table of owners.
-    pub fn set_table(&self, table: Arc<Table>) {
-        self.membership.set_table(table)
-    }
-
-    /// Whether this node is the only member, including members that are down. Then no replica is needed, and no message
-    /// can arrive twice.
-    pub fn is_alone(&self) -> bool {
-        self.membership.is_alone()
-    }
-
-    /// Whether `table` is still the current table.
-    pub fn is_current_table(&self, table: &Arc<Table>) -> bool {
-        self.membership.is_current_table(table)
-    }
-
-    /// The epoch of the current table.
-    pub fn epoch(&self) -> u64 {
-        self.membership.epoch()
-    }
-
-    /// The node that keeps the replicas of a slot that this node owns, if there is one.
-    pub fn backup(&self, role: Role, slot: u16) -> Option<u64> {
-        self.membership.backup(role, slot)
-    }
-
-    /// Whether this node owns a slot by its current table.
-    pub fn owns(&self, role: Role, slot: Slot) -> bool {
-        self.membership.owns(role, slot)
-    }
-
-    /// The other members that are up.
-    pub fn others(&self) -> Vec<u64> {
-        self.membership.others()
-    }
-
-    /// Whether that node is no member any more, by the current table.
-    pub fn is_dead(&self, node: u64) -> bool {
-        self.membership.is_dead(node)
-    }
-
-    /// Counts something that was dropped on purpose, by kind.
-    pub fn count_dropped(&self, what: &'static str) {
-        crate::metrics::count_dropped(what);
-    }
-}
-
-/// The wall clock, for timestamps.
-pub fn now() -> Timestamp {
-    Timestamp(u64::try_from(simulation::wall_clock().as_millis()).unwrap_or(u64::MAX))
 }

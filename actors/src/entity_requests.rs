@@ -11,8 +11,8 @@ use jid::Jid;
 use muster_proto::stanza::Stanza;
 use tokio::sync::oneshot;
 
+use crate::completion::{Completion, DeliveryContext};
 use crate::context::NodeContext;
-use crate::replication::completion::{Completion, DeliveryContext};
 use crate::requests::{NodeLinks, RequestError, RequestMessage};
 
 /// The time limit for an answer.
@@ -57,7 +57,7 @@ impl NodeContext {
 
     /// Reports a refusal to the node that waits for it.
     pub(crate) fn report_awaited_refusal(&self, error: &Stanza) {
-        for node in self.others().into_iter().chain([self.me()]) {
+        for node in self.membership.others().into_iter().chain([self.membership.me()]) {
             self.respond(node, response(error.trace.0, error));
         }
     }
@@ -69,7 +69,8 @@ impl NodeContext {
     ) -> impl Future<Output = Result<Stanza, RequestError>> + use<> {
         let pending = self.requests.expect_response();
         let from = self.options.domains.first().and_then(|domain| {
-            Jid::new(&format!("{}/{RESOURCE_PREFIX}{}-{}", domain.name, self.me(), pending.id)).ok()
+            Jid::new(&format!("{}/{RESOURCE_PREFIX}{}-{}", domain.name, self.membership.me(), pending.id))
+                .ok()
         });
         let sent = from.map(|from| {
             let id = self.options.host_request_id(pending.id.to_string());

@@ -15,10 +15,10 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout_at};
 
+use crate::completion::DeliveryContext;
 use crate::context::NodeContext;
 use crate::entity::Call;
 use crate::entity::registry::EntityRegistry;
-use crate::replication::completion::DeliveryContext;
 use crate::requests::Request;
 
 /// The interval at which a node compares the revisions in the store, in case it has missed a message.
@@ -88,7 +88,11 @@ impl Request for ReloadGroup {
         let (done, read) = oneshot::channel::<()>();
         context.group_reloads.request(Some(self.0), move || drop(done));
         drop(read.await);
-        context.requests.barrier(context.me(), CONFIRM_TIME_MAX).await.map_err(|error| error.to_string())
+        context
+            .requests
+            .barrier(context.membership.me(), CONFIRM_TIME_MAX)
+            .await
+            .map_err(|error| error.to_string())
     }
 }
 

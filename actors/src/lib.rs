@@ -1,7 +1,10 @@
 //! Connections, sessions and rooms as supervised actors. Decisions are made in `proto`.
 
+mod account_service;
 mod accounts;
 mod across_sites;
+mod clock;
+mod completion;
 mod connection;
 mod context;
 pub mod diagnostics;
@@ -16,7 +19,6 @@ mod handover;
 pub mod json;
 pub mod key_derivation;
 mod kinds;
-mod lists;
 mod membership;
 mod metrics;
 mod nodes;
@@ -35,18 +37,18 @@ mod system;
 pub mod testing;
 mod transport;
 
+pub use account_service::{AccountService, FileDeleter};
 pub use accounts::blocking::run_blocking;
 pub use accounts::{
-    AccountProviders, AccountService, AccountSource, Accounts, CacheLimits, CodeFlow, FileDeleter,
-    StoredAccounts, TokenVerifier,
+    AccountProviders, AccountSource, Accounts, CacheLimits, CodeFlow, StoredAccounts, TokenVerifier,
 };
+pub use clock::now;
 pub use connection::AcceptedStream;
 pub use connection::certificate_selection::select_certificates;
+pub use connection::dialer::Federation;
 pub use connection::listener::{ClientListener, ListenerTls};
-pub use context::now;
 pub use diagnostics::connections::{OnlineAccount, PageRange, PeerError, PeerStatus};
 pub use diagnostics::push_failures::FailingAppServer;
-pub use federation::Federation;
 pub use federation::name_servers::NameServers;
 pub use kinds::{EntityInput, EntityKind, KindId, KindSpec};
 pub use muster_storage::{self as storage, redis_stream};
@@ -59,13 +61,14 @@ pub use system::{Setup, StartError, System};
 
 /// The inner parts of a node, for the crate that implements [`other_sites::OtherSites`].
 pub mod extension {
+    pub use crate::completion::{Completion, DeliveryContext, IdempotencyKey};
+    pub use crate::connection::relay::accept_relay;
     pub use crate::context::NodeContext;
     pub use crate::entity::Call;
     pub use crate::entity::call::Inspector;
     pub use crate::entity::input::must_be_delivered;
     pub use crate::entity::registry::EntityRegistry;
     pub use crate::entity_requests::until_safe;
-    pub use crate::metrics::connection_refused;
-    pub use crate::replication::completion::{Completion, DeliveryContext, IdempotencyKey};
+    pub use crate::metrics::{connection_refused, count_dropped};
     pub use crate::router::REFUSED;
 }

@@ -2,14 +2,8 @@
 
 use std::sync::LazyLock;
 
-use metrics::{Counter, Unit, counter, describe_counter, describe_gauge, gauge};
-use muster_cluster::Load;
-use muster_proto::BareJid;
-use muster_proto::machine::{BudgetExcess, ExpiredEntries};
-use muster_proto::session::Session;
+use metrics::{Counter, Unit, counter, describe_counter, describe_gauge};
 use muster_proto::stanza::Kind;
-
-use crate::context::NodeContext;
 
 /// The name and the description of each gauge.
 #[rustfmt::skip]
@@ -68,7 +62,7 @@ const COUNTERS: &[(&str, &str)] = &[
 #[rustfmt::skip]
 const LABELS: &[(&str, &str, &[&str])] = &[
     ("muster_stanzas_total", "kind", &STANZA_KINDS),
-    ("muster_read_waits_total", "reason", &crate::overload::read_gate::LABELS),
+    ("muster_read_waits_total", "reason", &WAIT_REASONS),
     ("muster_stanzas_over_limit_total", "direction", &["in", "out"]),
     ("muster_refused_total", "condition", &["resource-constraint", "internal-server-error", "feature-not-implemented"]),
     ("muster_poison_refused_total", "reason", &["repetitions", "quarantine"]),
@@ -82,13 +76,22 @@ const LABELS: &[(&str, &str, &[&str])] = &[
     ]),
 ];
 const STANZA_KINDS: [&str; 3] = ["message", "presence", "iq"];
-const OVER_BUDGET: &str = "muster_over_budget_total";
+pub(crate) const OVER_BUDGET: &str = "muster_over_budget_total";
+
+/// The labels of `muster_read_waits_total`, in the order of `WaitReason`.
+pub(crate) const WAIT_REASONS: [&str; 7] = [
+    "login",
+    "connection_rate_limit",
+    "account_rate_limit",
+    "session_backlog",
+    "slow_reader",
+    "burst",
+    "node_overload",
+];
 
 /// Registers the description of each metric. All counters start at zero, so that an alert sees their first increase.
 pub fn describe() {
     crate::storage::measured::describe();
-    crate::federation::peer_metrics::describe();
-    crate::diagnostics::push_failures::describe();
     for &(name, help) in GAUGES {
         describe_gauge!(name, Unit::Count, help);
     }
@@ -124,63 +127,9 @@ pub fn stanza(kind: Kind) {
     STANZAS[index].increment(1);
 }
 
-/// An account is over one of its budgets.
-pub fn over_budget(context: &NodeContext, excess: &BudgetExcess) {
-    if excess.account.node().is_none() {
-        return crate::federation::peer_metrics::limited(excess);
-    }
-    let what = if excess.is_refused { "refused" } else { "delayed" };
-    counter!(OVER_BUDGET, "limit" => excess.limit, "what" => what).increment(1);
-    if excess.is_logged {
-        let (jid, limit) = (context.redacted(&excess.account), excess.limit);
-        tracing::info!(%jid, limit, "an account exceeds a rate limit; its stanzas are refused for a while");
-    }
-}
-
-/// An archive has lost entries because of its limits.
-pub fn archive_expired(context: &NodeContext, expired: &ExpiredEntries) {
-    let (messages, bytes) = (expired.size.entries, expired.size.bytes);
-    counter!("muster_archive_removed_total").increment(messages);
-    counter!("muster_archive_removed_bytes_total").increment(bytes);
-    let Ok(jid) = BareJid::new(&expired.archive.owner) else { return };
-    let jid = context.redacted(&jid);
-    match expired.is_first_time {
-        true => {
-            tracing::info!(%jid, messages, bytes, "an archive has reached a limit; from now on it loses its oldest messages")
-        }
-        false => tracing::debug!(%jid, messages, bytes, "an archive has lost its oldest messages"),
-    }
-}
-
 /// A connection was refused.
 pub fn connection_refused() {
     counter!("muster_connections_refused_total").increment(1);
-}
-
-/// Sets the gauges.
-#[allow(clippy::cast_precision_loss)] // gauges are floating point
-pub fn gauges(context: &NodeContext, load: Load) {
-    gauge!("muster_connections").set(load.connections as f64);
-    gauge!("muster_accounts").set(context.kinds.of::<Session>().count() as f64);
-    gauge!("muster_sessions").set(load.sessions as f64);
-    gauge!("muster_sleeping_devices").set(context.kinds.of::<Session>().sleeping_devices() as f64);
-    gauge!("muster_rooms").set(load.rooms as f64);
-    let groups = context.group_reloads.totals();
-    gauge!("muster_groups").set(groups.groups as f64);
-    gauge!("muster_groups_oversized").set(groups.oversized as f64);
-    gauge!("muster_group_memberships").set(groups.memberships as f64);
-    let mut replicas = 0;
-    for registry in context.kinds.iter() {
-        gauge!("muster_entities", "kind" => registry.kind.name).set(registry.count() as f64);
-        replicas += registry.replicas.count();
-    }
-    gauge!("muster_copies").set(replicas as f64);
-    gauge!("muster_deliveries_unconfirmed").set(context.deliveries.count() as f64);
-    gauge!("muster_under_replicated_slots").set(load.lacking as f64);
-    gauge!("muster_slots_arriving").set(context.handovers.arriving_count() as f64);
-    gauge!("muster_slots_leaving").set(context.handovers.leaving_count() as f64);
-    gauge!("muster_logins_waiting").set(context.overload.login_admission.waiting() as f64);
-    gauge!("muster_epoch").set(context.epoch() as f64);
 }
 
 /// Counts something that was dropped on purpose, by kind.

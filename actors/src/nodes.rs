@@ -18,11 +18,12 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout_at};
 
+use crate::completion::DeliveryContext;
 use crate::context::NodeContext;
 use crate::entity::Call;
 use crate::kinds::EntityKind;
+use crate::metrics::count_dropped;
 use crate::other_sites::SiteData;
-use crate::replication::completion::DeliveryContext;
 use crate::requests::Request;
 
 /// The time limit for nodes to report their online users.
@@ -74,7 +75,7 @@ impl Request for Broadcast {
         match self {
             Self::Announce(domain, xml) => {
                 let Ok(message) = Stanza::parse(xml.as_bytes()) else {
-                    return context.count_dropped("unreadable");
+                    return count_dropped("unreadable");
                 };
                 context.kinds.of::<Session>().call_each(|address| {
                     let message = || message.clone().with_to(address.clone());
@@ -91,7 +92,11 @@ impl Request for Broadcast {
     }
 
     async fn answer(self, context: Arc<NodeContext>, _: SiteId) -> Result<(), String> {
-        context.requests.barrier(context.me(), CONFIRM_TIME_MAX).await.map_err(|error| error.to_string())
+        context
+            .requests
+            .barrier(context.membership.me(), CONFIRM_TIME_MAX)
+            .await
+            .map_err(|error| error.to_string())
     }
 }
 
@@ -133,7 +138,7 @@ impl NodeContext {
             }
             NodeBroadcast::Changed(domain, name, json) => Broadcast::Changed(domain, name, json),
         };
-        let responses = self.requests.ask_each(self.others(), &request);
+        let responses = self.requests.ask_each(self.membership.others(), &request);
         request.on_arrival(self);
         async { responses.await.iter().filter(|response| response.is_err()).count() }
     }
@@ -141,7 +146,7 @@ impl NodeContext {
     /// Waits until the other nodes have handled all earlier messages of this node, or until the timeout.
     pub async fn await_nodes(self: &Arc<Self>) {
         let barrier = |node| self.requests.barrier(node, CONFIRM_TIME_MAX);
-        join_all(self.others().into_iter().map(barrier)).await;
+        join_all(self.membership.others().into_iter().map(barrier)).await;
     }
 
     /// The online users of a domain on all nodes that answer in time.

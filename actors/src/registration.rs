@@ -15,9 +15,10 @@ use muster_proto::store::{Query, Reply};
 use muster_proto::stream::Registrant;
 use muster_proto::{ns, xml::Build};
 
-use crate::context::{NodeContext, now};
+use crate::clock::now;
+use crate::completion::DeliveryContext;
+use crate::context::NodeContext;
 use crate::key_derivation;
-use crate::replication::completion::DeliveryContext;
 
 impl NodeContext {
     /// The invitation of this token, if it can create an account now.

@@ -13,13 +13,14 @@ use muster_proto::site::Location;
 use muster_proto::site::entry::Content;
 use muster_proto::stanza::{Condition, Stanza, StanzaError};
 
+use crate::completion::DeliveryContext;
 use crate::context::NodeContext;
 use crate::entity::Call;
 use crate::entity::registry::EntityRegistry;
 use crate::entity_requests::until_safe;
 use crate::handover::ParkResult;
 use crate::kinds::{EntityKind, KindId};
-use crate::replication::completion::DeliveryContext;
+use crate::metrics::count_dropped;
 use crate::requests::RequestError;
 use crate::transport::deliveries::RoutedMessage;
 use crate::transport::message::NodeMessage;
@@ -69,7 +70,7 @@ impl NodeContext {
         match self.sites.others() {
             Some(sites) => sites.send(location, content, delivery),
             // The node has stopped, so the sender gets no confirmation.
-            None => self.count_dropped("delivery"),
+            None => count_dropped("delivery"),
         }
     }
 
@@ -111,13 +112,13 @@ impl NodeContext {
     pub fn fanout(self: &Arc<Self>, stanza: Stanza, to: Vec<Jid>, delivery: DeliveryContext) {
         let to =
             if let Some(sites) = self.sites.others() { sites.fanout(&stanza, to, &delivery) } else { to };
-        let table = self.table();
+        let table = self.membership.table();
         let mut elsewhere: HashMap<u64, Vec<Jid>> = HashMap::default();
         for receiver in to {
             let slot = Slot::of(receiver.as_bare_str().as_bytes());
             match table.owner(Session::ROLE, slot) {
                 Some(owner)
-                    if owner.incarnation.0 != self.me()
+                    if owner.incarnation.0 != self.membership.me()
                         && self.is_account(&receiver)
                         && !self.handovers.awaits(Session::ROLE, slot.0) =>
                 {
@@ -189,7 +190,7 @@ impl NodeContext {
     fn call_in(self: &Arc<Self>, registry: &EntityRegistry, address: &BareJid, mut call: Call) {
         let (kind, slot) = (&registry.kind, Slot::of(address.as_str().as_bytes()));
         loop {
-            let table = self.table();
+            let table = self.membership.table();
             call = match self.handovers.park(kind, slot.0, address, call) {
                 ParkResult::Waits => return,
                 ParkResult::Full(call) => return self.refuse_call(call, Condition::ResourceConstraint),
@@ -199,11 +200,16 @@ impl NodeContext {
                 return self.refuse_call(call, Condition::ResourceConstraint);
             };
             let owner = owner.incarnation.0;
-            if owner != self.me() {
-                let goes_to = self.handovers.destination((kind.role, slot.0)).filter(|to| !self.is_dead(*to));
+            if owner != self.membership.me() {
+                let goes_to = self
+                    .handovers
+                    .destination((kind.role, slot.0))
+                    .filter(|to| !self.membership.is_dead(*to));
                 return self.call_remote(goes_to.unwrap_or(owner), &table, kind.id, address, call);
             }
-            match registry.call(self, slot.0, address, call, false, || self.is_current_table(&table)) {
+            match registry
+                .call(self, slot.0, address, call, false, || self.membership.is_current_table(&table))
+            {
                 Ok(()) => return,
                 Err((full, true)) => return self.refuse_call(full, Condition::ResourceConstraint),
                 Err((again, false)) => call = again,
@@ -216,13 +222,13 @@ impl NodeContext {
         let Some(registry) = self.kinds.get(kind) else {
             return self.refuse_call(call, Condition::FeatureNotImplemented);
         };
-        let (table, slot) = (self.table(), Slot::of(address.as_str().as_bytes()));
+        let (table, slot) = (self.membership.table(), Slot::of(address.as_str().as_bytes()));
         let owner = table.owner(registry.kind.role, slot).map(|owner| owner.incarnation.0);
-        if let Some(other) = owner.filter(|owner| *owner != self.me()) {
+        if let Some(other) = owner.filter(|owner| *owner != self.membership.me()) {
             return self.call_remote(other, &table, kind, address, call);
         }
         if registry.call(self, slot.0, address, call, true, || true).is_err() {
-            self.count_dropped("parked");
+            count_dropped("parked");
         }
     }
 
@@ -237,7 +243,7 @@ impl NodeContext {
             ParkResult::Full(call) | ParkResult::Here(call) => call,
         };
         if registry.call(self, slot, address, call, true, || true).is_err() {
-            self.count_dropped("delivery");
+            count_dropped("delivery");
         }
     }
 
@@ -260,14 +266,18 @@ impl NodeContext {
             // Each node tells its own entities.
             Input::NodeLost(_) | Input::AddressesLost(_) | Input::Shutdown => return,
             Input::GroupsChanged | Input::Repair(_) => return,
-            input => {
-                NodeMessage::Input { epoch: self.epoch(), origin: delivery.origin, kind, address, input }
-            }
+            input => NodeMessage::Input {
+                epoch: self.membership.epoch(),
+                origin: delivery.origin,
+                kind,
+                address,
+                input,
+            },
         };
         match self.send(owner, message) {
             Ok(()) => {}
             // The socket keeps the input and repeats it to the next owner.
-            Err((_, Condition::RecipientUnavailable)) => self.count_dropped("said"),
+            Err((_, Condition::RecipientUnavailable)) => count_dropped("said"),
             Err((NodeMessage::Input { input, .. }, condition)) => {
                 self.refuse_call(Call::Input(input, delivery), condition);
             }
@@ -286,11 +296,11 @@ impl NodeContext {
 
     /// Sends a message to a socket on any node.
     pub fn send_to_socket(self: &Arc<Self>, socket: SocketId, message: ToSocket) {
-        if socket.node == self.me() {
+        if socket.node == self.membership.me() {
             return self.sockets.send(self, socket, message);
         }
         if let Err((message, _)) = self.send(socket.node, NodeMessage::Socket { socket, message }) {
-            self.count_dropped("to_socket");
+            count_dropped("to_socket");
             if let NodeMessage::Socket { message, .. } = message {
                 self.undo_attach(socket, &message);
             }
@@ -310,7 +320,8 @@ impl NodeContext {
 
     /// Whether the link to that node is so full that no new work should begin.
     pub fn is_full(&self, node: u64) -> bool {
-        node != self.me() && self.cluster().is_some_and(|cluster| cluster.is_full(Incarnation(node)))
+        node != self.membership.me()
+            && self.cluster().is_some_and(|cluster| cluster.is_full(Incarnation(node)))
     }
 
     /// Sends a message to another node.

@@ -1,10 +1,6 @@
 //! Ways to break a server on purpose, for `muster-chaos prove`, which must detect each of them. They exist only in builds with
 //! the feature `sabotage`, which no release has. In other builds each check is `false` at compile time.
 
-use muster_proto::machine::Input;
-
-use crate::entity::input::{self, ClientInput};
-
 /// Effects are released before the backup has their changes.
 pub const ACKS_BEFORE_BACKUP: &str = "acks-before-backup";
 /// An owner without a lease continues, and does not wait for its backup.
@@ -39,20 +35,6 @@ pub const SITE_ANY_GENERATION: &str = "site-any-generation";
 pub const SITE_BACKLOG_IN_MEMORY: &str = "site-backlog-in-memory";
 /// No outbox sends while any link is down.
 pub const SITE_LINKS_WAIT_TOGETHER: &str = "site-links-wait-together";
-
-/// Ends the process if [`POISON`] is on and the input is marked for this entity.
-pub(crate) fn abort_if_marked(kind: &str, input: &Input) {
-    if is_on(POISON)
-        && let Some(stanza) = input::stanza(input)
-    {
-        let place = if ClientInput::of(input) == ClientInput::Other { kind } else { "sender" };
-        if String::from_utf8_lossy(&stanza.inner).contains(&format!("abort-at-{place}")) {
-            // The kernel ends a process without memory by this signal. It leaves no core dump.
-            let _ = rustix::process::kill_process(rustix::process::getpid(), rustix::process::Signal::KILL);
-            std::process::abort();
-        }
-    }
-}
 
 #[cfg(feature = "sabotage")]
 thread_local! {

@@ -15,6 +15,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use crate::context::NodeContext;
+use crate::metrics::count_dropped;
 use crate::replication::journal::JournalTime;
 use crate::transport::message::NodeMessage;
 
@@ -85,10 +86,10 @@ impl NodeContext {
     /// Reports the state of this node's queue to the other nodes. Called twice a second.
     pub fn report_queue_state(&self) {
         let (outage, state) = (&self.store_outage, self.storage.queue_state());
-        if outage.report(self.me(), state) || state != QueueState::Normal {
-            for node in self.others() {
+        if outage.report(self.membership.me(), state) || state != QueueState::Normal {
+            for node in self.membership.others() {
                 if self.send(node, NodeMessage::WriteQueue(state)).is_err() {
-                    self.count_dropped("queue_state");
+                    count_dropped("queue_state");
                 }
             }
         }
@@ -106,7 +107,7 @@ impl NodeContext {
         if !self.is_account(account) {
             return QueueState::Normal;
         }
-        let (table, account) = (self.table(), account.to_bare());
+        let (table, account) = (self.membership.table(), account.to_bare());
         let owner = table.owner(Role::Sessions, Slot::of(account.as_str().as_bytes()));
         let report = owner.and_then(|owner| self.store_outage.reports().get(&owner.incarnation.0).copied());
         report.map_or(QueueState::Normal, |(state, _)| state)

@@ -1,9 +1,12 @@
 //! Starts and stops the actors of a node.
 
+mod accounts;
 mod connections;
 mod diagnostics;
 mod domains;
+mod gauges;
 mod leaving;
+mod lists;
 mod members;
 pub(crate) mod queued_messages;
 mod requests;
@@ -34,18 +37,19 @@ use tokio::time::Instant;
 
 use self::sites::SiteSupport;
 use crate::accounts::{AccountProviders, AccountSource, Accounts, CacheLimits, StoredAccounts};
+use crate::connection::dialer::{Dialer, Federation};
 use crate::connection::fence::FENCED_TIME_MAX;
 use crate::connection::listener::ClientListener;
+use crate::connection::registry::SocketRegistry;
+use crate::connection::relay::ScramHashes;
 use crate::connection::{AcceptedStream, Connection};
 use crate::context::{ContextParts, NodeContext};
 use crate::executor::Executor;
-use crate::federation::{Dialer, Federation};
 use crate::kinds::KindSpec;
 use crate::metrics;
 use crate::nodes::follow_settings;
 use crate::other_sites::{NodeEvent, OtherSites, SiteData};
 use crate::overload::rate_limits::Admission;
-use crate::poison::follow_quarantine;
 use crate::storage::{self, Storage};
 use crate::transport::dispatcher::Dispatcher;
 use crate::transport::message::NodeMessage;
@@ -134,6 +138,8 @@ impl System {
         prepare: impl AsyncFnOnce(Arc<dyn Storage>, Arc<AccountProviders>),
     ) -> Result<Self, StartError> {
         metrics::describe();
+        crate::federation::peer_metrics::describe();
+        crate::diagnostics::push_failures::describe();
         let storage = storage::open_when_reachable(&setup.storage).await?;
         storage::restore_marker::RestoreMarker::admit(&*storage, &setup.options.server_secret.current())
             .await?;
@@ -157,25 +163,28 @@ impl System {
         prepare(storage.clone(), providers.clone()).await;
         let arbiters =
             (0..setup.arbiters.max(1)).map(|_| Arbiter::try_new()).collect::<Result<Vec<_>, _>>()?;
+        let executors: Vec<_> = arbiters.iter().map(|arbiter| Executor::Arbiter(arbiter.handle())).collect();
         let context = NodeContext::new(ContextParts {
+            sockets: Box::new(SocketRegistry::new(&executors, &setup.options.limits, setup.fenced_time_max)),
             options: setup.options,
             features: Features::new(setup.features),
             more_kinds: setup.more_kinds,
             site_kinds: setup.sites.map_or(&[], |sites| sites.kinds),
             storage: storage.clone(),
             providers,
-            executors: arbiters.iter().map(|arbiter| Executor::Arbiter(arbiter.handle())).collect(),
-            fenced_time_max: setup.fenced_time_max,
+            executors,
             copies_min: setup.copies_min,
             log_jids: setup.log_jids,
         });
+        context.requests.register::<ScramHashes>(&context);
         let sites = setup.sites.map(|sites| (sites.attach)(&context));
         context.quarantine.open(&setup.data);
-        context.quarantine.refresh(storage.as_ref(), crate::now()).await;
-        actix_rt::spawn(follow_quarantine(Arc::downgrade(&context)));
+        context.quarantine.refresh(storage.as_ref(), crate::clock::now()).await;
+        let node = context.clone();
+        actix_rt::spawn(async move { node.quarantine.follow(&*node.storage, &node.membership).await });
         if let Some(federation) = setup.federation {
             // The context is new: nothing is set yet.
-            let _ = context.dialer.set(Dialer::new(federation));
+            let _ = SocketRegistry::of(&context).dialer.set(Dialer::new(federation));
         }
         let dispatcher = Arc::new(Dispatcher::default());
         dispatcher.open(&context);
@@ -204,19 +213,21 @@ impl System {
         environment: Arc<dyn Environment>,
     ) -> Result<Self, StartError> {
         let limits = CacheLimits { accounts_max: 1_000, time_max: Duration::MAX };
+        let executors = vec![Executor::Local];
         let context = NodeContext::new(ContextParts {
+            sockets: Box::new(SocketRegistry::new(&executors, &options.limits, FENCED_TIME_MAX)),
             options,
             features: Features::new(features),
             more_kinds,
             site_kinds: sites.kinds,
             storage: storage.clone(),
             providers: AccountProviders::new(storage.clone(), HashMap::new(), limits),
-            executors: vec![Executor::Local],
-            fenced_time_max: FENCED_TIME_MAX,
+            executors,
             copies_min: 1,
             log_jids: true,
         });
-        context.dialer.get_or_init(|| Dialer::simulated(environment.clone()));
+        context.requests.register::<ScramHashes>(&context);
+        SocketRegistry::of(&context).dialer.get_or_init(|| Dialer::simulated(environment.clone()));
         let sites = Some((sites.attach)(&context));
         let dispatcher = Arc::new(Dispatcher::default());
         dispatcher.open(&context);
@@ -245,12 +256,10 @@ impl System {
     pub fn connect(&self, pipe: Box<dyn Pipe>, listener: &Arc<ClientListener>) {
         let peer = std::net::IpAddr::from([127, 0, 0, 1]);
         let Some((admission, _)) = self.context.overload.rate_limits.admit(peer, false) else { return };
-        if !self.context.draining.load(Ordering::Relaxed) {
+        if !self.context.lifecycle.draining.load(Ordering::Relaxed) {
             let listener = listener.clone();
             let transport = AcceptedStream::Simulated(pipe);
-            self.context
-                .sockets
-                .open(&self.context, Connection { transport, listener, admission, attempt: None });
+            SocketRegistry::open(&self.context, Connection { transport, listener, admission, attempt: None });
         }
     }
 
@@ -271,17 +280,19 @@ impl System {
         admission: Admission,
         listener: &Arc<ClientListener>,
     ) {
-        if self.context.draining.load(Ordering::Relaxed) || self.context.fence.is_closed() {
+        if self.context.lifecycle.draining.load(Ordering::Relaxed)
+            || SocketRegistry::of(&self.context).fence.is_closed()
+        {
             return;
         }
         let connection =
             Connection { transport: transport.into(), listener: listener.clone(), admission, attempt: None };
-        self.context.sockets.open(&self.context, connection);
+        SocketRegistry::open(&self.context, connection);
     }
 
     /// The number of connected clients.
     pub fn connections(&self) -> usize {
-        self.context.sockets.count()
+        SocketRegistry::of(&self.context).count()
     }
 
     /// The store.
@@ -334,31 +345,31 @@ impl System {
     /// # Errors
     /// The reason why it cannot.
     pub fn is_ready(&self) -> Result<(), &'static str> {
-        if self.context.draining.load(Ordering::Relaxed) {
+        if self.context.lifecycle.draining.load(Ordering::Relaxed) {
             return Err("draining");
         }
-        if self.context.leaving.load(Ordering::Relaxed) {
+        if self.context.lifecycle.leaving.load(Ordering::Relaxed) {
             return Err("about to drain: waiting until load balancers have noticed");
         }
         // The store is not checked. Existing sessions continue without it, and all other nodes have lost it, too.
-        if self.context.is_fenced() && self.context.epoch() > 0 {
+        if self.context.is_fenced() && self.context.membership.epoch() > 0 {
             return Err(self.why_no_lease());
         }
-        if !self.cluster.is_ready() || self.context.epoch() == 0 {
+        if !self.cluster.is_ready() || self.context.membership.epoch() == 0 {
             return Err("not a member of the view, or isolated from most of its members");
         }
         // The current table may be older than the view.
-        if self.context.table().owner(Role::Sessions, Slot(0)).is_none() {
+        if self.context.membership.table().owner(Role::Sessions, Slot(0)).is_none() {
             return Err("no node owns accounts yet");
         }
         if !self.knows_homes() {
             return Err("recovering: reading the home registries of the other sites");
         }
-        if !self.context.settled.load(Ordering::Relaxed) {
+        if !self.context.lifecycle.settled.load(Ordering::Relaxed) {
             if !self.is_settled() {
                 return Err("starting: receiving slots and building replicas");
             }
-            self.context.settled.store(true, Ordering::Relaxed);
+            self.context.lifecycle.settled.store(true, Ordering::Relaxed);
         }
         Ok(())
     }
@@ -372,7 +383,7 @@ impl System {
         };
         let others_have =
             status.members.iter().filter(|seen| self.is_other_up_member(&seen.member)).all(has_copies);
-        let is_behind = self.context.epoch() < status.epoch;
+        let is_behind = self.context.membership.epoch() < status.epoch;
         let is_done = !is_behind && others_have && self.context.handovers.arriving_count() == 0;
         is_done || self.since.elapsed() > SETTLE_TIME_MAX
     }
@@ -434,7 +445,7 @@ impl System {
                 Liveness::Member => {}
                 Liveness::Stopped => return,
                 Liveness::Replaced | Liveness::Refused => {
-                    self.context.draining.store(true, Ordering::Relaxed);
+                    self.context.lifecycle.draining.store(true, Ordering::Relaxed);
                     return self.discard_state("this node was replaced; please connect again");
                 }
                 Liveness::Evicted => {
@@ -443,7 +454,7 @@ impl System {
                     );
                     self.discard_state("this node was cut off; please connect again");
                     match self.cluster.rejoin().await {
-                        Ok(incarnation) => self.context.set_me(incarnation.0),
+                        Ok(incarnation) => self.context.membership.set_me(incarnation.0),
                         Err(TransitionError::Stopped) => return,
                         Err(error) => tracing::warn!(%error, "this node could not join again yet"),
                     }
@@ -463,7 +474,7 @@ impl System {
         self.context.handovers.clear();
         self.context.kinds.iter().for_each(|registry| registry.replicas.clear());
         let why = StreamError::with_text(StreamCondition::SystemShutdown, why);
-        self.context.sockets.close_up_to(usize::MAX, &why);
+        SocketRegistry::of(&self.context).close_up_to(usize::MAX, &why);
     }
 
     async fn run_periodic_tasks(self) {
@@ -477,31 +488,34 @@ impl System {
             self.context.report_queue_state();
             self.context.resend_unconfirmed();
             self.context.sites.notify(NodeEvent::Tick);
-            self.context.update_fence();
-            self.context.sockets.check_idle();
+            SocketRegistry::of(&self.context).update_fence(&self.context);
+            SocketRegistry::of(&self.context).check_idle();
             self.context.send_missing_snapshots();
             // Missing replicas are reported for the new view after all entities have applied it.
             let load = Load { epoch: before, ..self.load() };
-            before = self.context.epoch();
+            before = self.context.membership.epoch();
             self.context.overload.login_admission.expire(tokio::time::Instant::now());
-            metrics::gauges(&self.context, load);
+            gauges::set(&self.context, load);
             self.cluster.report_load(load);
         }
     }
 
     fn load(&self) -> Load {
         let number = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);
-        let phase = match (self.context.draining.load(Ordering::Relaxed), self.context.epoch()) {
+        let phase = match (
+            self.context.lifecycle.draining.load(Ordering::Relaxed),
+            self.context.membership.epoch(),
+        ) {
             (true, _) => Phase::Draining,
             (false, 0) => Phase::Starting,
             (false, _) => Phase::Serving,
         };
         Load {
-            connections: number(self.context.sockets.count()),
+            connections: number(SocketRegistry::of(&self.context).count()),
             sessions: number(self.context.kinds.iter().map(|registry| registry.sessions()).sum()),
             rooms: number(self.context.kinds.of::<Room>().count()),
             lacking: number(self.context.repair.under_replicated_slots()),
-            epoch: self.context.epoch(),
+            epoch: self.context.membership.epoch(),
             phase,
         }
     }

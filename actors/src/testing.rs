@@ -14,6 +14,7 @@ use muster_proto::sasl::Credentials;
 use muster_proto::store::{Key, Write, collection};
 
 use crate::connection::listener::{ClientListener, ListenerTls};
+use crate::connection::registry::SocketRegistry;
 use crate::connection::{AcceptedStream, Connection};
 use crate::context::{ContextParts, NodeContext};
 use crate::executor::Executor;
@@ -69,20 +70,25 @@ pub async fn context_with_kinds(
         pubsub: "pubsub.capulet.lit".into(),
         ..Domain::default()
     };
+    let executors = vec![Executor::Arbiter(Arbiter::current())];
     let context = NodeContext::new(ContextParts {
+        sockets: Box::new(SocketRegistry::new(
+            &executors,
+            &limits,
+            crate::connection::fence::FENCED_TIME_MAX,
+        )),
         options: Options { registries: Registries::new(vec![domain].into()), limits, ..Options::default() },
         features,
         more_kinds: vec![],
         site_kinds,
         providers: crate::AccountProviders::of_store(storage.clone()),
         storage,
-        executors: vec![Executor::Arbiter(Arbiter::current())],
-        fenced_time_max: crate::connection::fence::FENCED_TIME_MAX,
+        executors,
         copies_min: 1,
         log_jids: true,
     });
-    context.set_me(7);
-    context.set_table(Arc::new(table(1, &[("alone", 7, State::Up)])));
+    context.membership.set_me(7);
+    context.membership.set_table(Arc::new(table(1, &[("alone", 7, State::Up)])));
     context
 }
 
@@ -98,7 +104,7 @@ pub fn connection_to(context: &Arc<NodeContext>, listener: ClientListener) -> (S
     let (tcp, address) = port.accept().unwrap();
     let (admission, _) = context.overload.rate_limits.admit(address.ip(), false).unwrap();
     let listener = Arc::new(listener);
-    context.sockets.open(
+    SocketRegistry::open(
         context,
         Connection { transport: AcceptedStream::Tcp(tcp), listener, admission, attempt: None },
     );

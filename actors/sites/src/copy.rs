@@ -103,8 +103,8 @@ struct Keeper {
 
 impl Keeper {
     fn of(copy: &Arc<PrimaryCopy>) -> Option<Self> {
-        let table = copy.context.table();
-        let is_owner = table.owner(Role::Sessions, SLOT)?.incarnation.0 == copy.context.me();
+        let table = copy.context.membership.table();
+        let is_owner = table.owner(Role::Sessions, SLOT)?.incarnation.0 == copy.context.membership.me();
         (is_owner && !copy.context.is_fenced()).then(|| Self { copy: copy.clone(), epoch: table.epoch() })
     }
 
@@ -151,7 +151,8 @@ impl PrimaryCopy {
 
     /// Lets the keeper of the copy run a pass. Returns whether the pass has succeeded in time.
     pub(crate) async fn copy_now(self: &Arc<Self>, settings: Box<str>) -> bool {
-        let owner = self.context.table().owner(Role::Sessions, SLOT).map(|owner| owner.incarnation.0);
+        let owner =
+            self.context.membership.table().owner(Role::Sessions, SLOT).map(|owner| owner.incarnation.0);
         let Some(owner) = owner else { return false };
         self.context.requests.ask(owner, &RunPass(settings)).await == Ok(true)
     }
@@ -198,7 +199,7 @@ impl Request for GroupsChanged {
     type Response = ();
 
     async fn answer(self, context: Arc<NodeContext>, _: SiteId) -> Result<(), String> {
-        if let Some(owner) = context.table().owner(Role::Sessions, SLOT) {
+        if let Some(owner) = context.membership.table().owner(Role::Sessions, SLOT) {
             // After a failure, the next poll finds the change.
             drop(context.requests.tell(owner.incarnation.0, &RunPass("".into())));
         }

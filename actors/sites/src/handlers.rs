@@ -76,7 +76,7 @@ impl LocalSite {
         match purpose {
             Purpose::Requests => self.links.answer_site_requests(connection),
             Purpose::Log(partition) => crate::inbox::run_inbox(self, partition, connection),
-            Purpose::Relay => self.context.accept_relay(connection),
+            Purpose::Relay => muster_actors::extension::accept_relay(&self.context, connection),
         }
     }
 

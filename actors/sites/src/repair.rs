@@ -332,13 +332,15 @@ impl RepairTask {
             sleep(TICK).await;
             let Some(repairs) = repairs.upgrade() else { return };
             // An entity that is moving would miss its visit.
-            let is_settled = repairs.context.epoch() > 0
+            let is_settled = repairs.context.membership.epoch() > 0
                 && !repairs.context.is_fenced()
                 && repairs.context.handovers.arriving_count() == 0;
             if tick == 0 && is_settled && !repairs.context.sites.are_retries_full() {
                 let mut state = repairs.state.lock();
                 let mut work = state.requested.get_mut(&self.site).map(std::mem::take).unwrap_or_default();
-                if std::mem::replace(&mut self.begun.1, repairs.context.epoch()) != repairs.context.epoch() {
+                if std::mem::replace(&mut self.begun.1, repairs.context.membership.epoch())
+                    != repairs.context.membership.epoch()
+                {
                     work.merge(self.begun.0.clone());
                 }
                 if work != NodeWork::default() {
@@ -435,7 +437,7 @@ impl RepairTask {
                 *since = self.probes_since.min(*since);
             }
         }
-        let share = |of_site: usize| of_site.div_ceil(repairs.context.others().len() + 1);
+        let share = |of_site: usize| of_site.div_ceil(repairs.context.membership.others().len() + 1);
         call(repairs, site, &mut self.refreshes, share(REFRESHES_PER_TICK), RepairStep::Refresh);
         call(
             repairs,

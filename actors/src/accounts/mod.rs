@@ -1,12 +1,10 @@
 //! The providers of accounts: one trait, the store as its first implementation, and a cache in front of all providers.
 
-mod bearer;
+pub(crate) mod bearer;
 pub(crate) mod blocking;
 mod cache;
-mod device_passwords;
-mod host;
 mod providers;
-mod sources;
+pub(crate) mod sources;
 mod stored;
 #[cfg(test)]
 mod tests;
@@ -22,7 +20,6 @@ use muster_proto::store::{FieldRange, StoreError, Write};
 
 pub use bearer::{CodeFlow, TokenVerifier};
 pub use cache::CacheLimits;
-pub use host::{AccountService, AdministratorRemoval, FileDeleter};
 pub use providers::AccountProviders;
 pub use sources::AccountSource;
 pub use stored::StoredAccounts;

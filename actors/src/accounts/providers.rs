@@ -54,7 +54,7 @@ impl AccountProviders {
         &*self.stored.0
     }
 
-    pub(super) fn provider_of(&self, domain: &str) -> Arc<dyn Accounts> {
+    pub(crate) fn provider_of(&self, domain: &str) -> Arc<dyn Accounts> {
         let own = self.by_domain.read().get(domain).cloned();
         own.unwrap_or_else(|| self.stored.clone())
     }
@@ -69,7 +69,7 @@ impl AccountProviders {
     }
 
     /// Waits until this process creates no other account in the domain. So it competes only once for the lock of the quota.
-    pub(super) async fn creation_turn(&self, address: &BareJid) -> FairPermit {
+    pub(crate) async fn creation_turn(&self, address: &BareJid) -> FairPermit {
         self.creations.acquire(address.domain().as_str()).await
     }
 
@@ -134,7 +134,7 @@ impl AccountProviders {
     }
 
     /// The credentials of an account if it exists, and whether this is its password. An unknown account costs `iterations` of PBKDF2.
-    pub(super) async fn check_password(
+    pub(crate) async fn check_password(
         &self,
         address: &BareJid,
         password: &str,
@@ -178,7 +178,7 @@ impl AccountProviders {
     }
 
     /// The exact number of accounts. [`AccountQuery::Count`] can be outdated, so a quota must not use it.
-    pub(super) async fn count(&self, domain: &str, selection: Selection) -> Result<u64, StoreError> {
+    pub(crate) async fn count(&self, domain: &str, selection: Selection) -> Result<u64, StoreError> {
         self.provider_of(domain).count(domain, selection).await
     }
 

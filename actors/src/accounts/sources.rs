@@ -8,12 +8,11 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use jid::BareJid;
-use muster_proto::accounts::{AccountEnvironment, AccountError, mirror};
-use muster_proto::sasl::{Credentials, External, Failure, Hash, NO_ACCOUNT, Refusal, Source};
+use muster_proto::accounts::AccountEnvironment;
+use muster_proto::sasl::{Credentials, External, Failure, Hash, Refusal, Source};
 use muster_proto::store::StoreError;
 
-use super::{AccountProviders, AccountService, TokenVerifier};
-use crate::key_derivation::while_active;
+use super::{AccountProviders, TokenVerifier};
 
 /// A system that manages users, such as an LDAP directory.
 ///
@@ -58,16 +57,12 @@ pub trait AccountSource: Send + Sync + 'static {
 }
 
 /// The hashes that all sources serve.
-pub(super) fn common_hashes(sources: &[Arc<dyn AccountSource>]) -> &'static [Hash] {
+pub(crate) fn common_hashes(sources: &[Arc<dyn AccountSource>]) -> &'static [Hash] {
     use Hash::{Sha1, Sha256, Sha512};
     const SETS: [&[Hash]; 7] =
         [&Hash::ALL, &[Sha256, Sha1], &[Sha256, Sha512], &[Sha1, Sha512], &[Sha256], &[Sha1], &[Sha512]];
     let is_served = |hash: &Hash| sources.iter().all(|source| source.serves(*hash));
     SETS.into_iter().find(|set| set.iter().all(is_served)).unwrap_or_default()
-}
-
-fn name_is_taken() -> Refusal {
-    Failure::NotAuthorized.because("another account has this name")
 }
 
 impl AccountProviders {
@@ -77,7 +72,11 @@ impl AccountProviders {
     }
 
     /// The sources that may speak for an account: all for an unknown or unclaimed name, and none for a local account.
-    fn sources_of(&self, address: &BareJid, found: Option<&Credentials>) -> Vec<Arc<dyn AccountSource>> {
+    pub(crate) fn sources_of(
+        &self,
+        address: &BareJid,
+        found: Option<&Credentials>,
+    ) -> Vec<Arc<dyn AccountSource>> {
         let claimed = found.filter(|found| !found.external.as_ref().is_some_and(External::is_unclaimed));
         let owner = claimed.map(|found| found.external.as_ref().map(|external| external.source));
         let provider = self.provider_of(address.domain().as_str());
@@ -100,133 +99,6 @@ impl AccountProviders {
             }
         }
         Ok(false)
-    }
-}
-
-impl AccountService {
-    /// Checks a password, and returns the account, which can be disabled. The first login of a source's user creates it.
-    ///
-    /// An unknown account of a domain without sources costs `iterations` of PBKDF2.
-    ///
-    /// # Errors
-    /// The login is refused. [`Failure::TemporaryAuthFailure`] means that the store, the provider or a source gave no answer.
-    pub async fn log_in(
-        &self,
-        address: &BareJid,
-        password: &str,
-        iterations: u32,
-    ) -> Result<Credentials, Refusal> {
-        let check = self.check_password(address, password, iterations);
-        while_active(self.options(), address.domain().as_str(), check).await?
-    }
-
-    async fn check_password(
-        &self,
-        address: &BareJid,
-        password: &str,
-        iterations: u32,
-    ) -> Result<Credentials, Refusal> {
-        let found = self.providers.scram_keys(address).await?;
-        let sources = self.providers.sources_of(address, found.as_ref());
-        if sources.is_empty() || password.is_empty() {
-            return match self.providers.check_password(address, password, iterations).await? {
-                (Some(found), true) => Ok(found),
-                (Some(_), false) => Err(Failure::NotAuthorized.into()),
-                (None, _) => Err(Failure::NotAuthorized.because(NO_ACCOUNT)),
-            };
-        }
-        for source in sources {
-            if let Some(external) = source.authenticate(address, password).await? {
-                return self.mirrored(address, &external, found).await?.ok_or_else(name_is_taken);
-            }
-        }
-        Err(Failure::NotAuthorized.because(NO_ACCOUNT))
-    }
-
-    /// The account with the SCRAM keys that its source holds. The keys are neither stored nor cached.
-    ///
-    /// Anybody can cause this call, so it creates nothing. For a user without an account, it returns unclaimed credentials and
-    /// that user. [`Self::claim`] then follows the proof.
-    pub(crate) async fn with_source_keys(
-        &self,
-        address: &BareJid,
-    ) -> Result<(Option<Credentials>, Option<External>), Refusal> {
-        let found = self.providers.scram_keys(address).await?;
-        for source in self.providers.sources_of(address, found.as_ref()) {
-            if let Some((external, Credentials { sha1, sha256, sha512, .. })) =
-                source.scram_keys(address).await?
-            {
-                let known = found.as_ref().and_then(|found| found.external.as_ref());
-                let (account, new_user) = if known.is_some_and(|known| known.id == external.id) {
-                    (self.mirrored(address, &external, found).await?, None)
-                } else {
-                    (
-                        Some(Credentials::default().mirroring(&External::new(source.kind(), ""))),
-                        Some(external),
-                    )
-                };
-                return Ok((
-                    account.map(|account| Credentials { sha1, sha256, sha512, ..account }),
-                    new_user,
-                ));
-            }
-        }
-        Ok((found, None))
-    }
-
-    /// Creates the account of a user who has proved the keys of [`Self::with_source_keys`].
-    /// The source is asked again, because a client can delay its proof until the user has lost the name or the password.
-    pub(crate) async fn claim(&self, address: &BareJid, user: &External) -> Result<Credentials, Refusal> {
-        let sources = self.providers.sources_of(address, None);
-        let source = sources.iter().find(|source| source.kind() == user.source).ok_or_else(name_is_taken)?;
-        match source.scram_keys(address).await? {
-            Some((now, _)) if (&now.id, now.password_changed) == (&user.id, user.password_changed) => {
-                self.mirrored(address, &now, None).await?.ok_or_else(name_is_taken)
-            }
-            _ => Err(Failure::NotAuthorized.because("the user or the password has changed during the login")),
-        }
-    }
-
-    /// Makes the account agree with the user who has its name in a source now. An outage of that source leaves a mirror as it is.
-    pub(super) async fn confirm(&self, address: &BareJid, kind: Source) -> Result<(), Refusal> {
-        let found = self.providers.scram_keys(address).await?;
-        let sources = self.providers.sources_of(address, found.as_ref());
-        // The caller refuses a local account, and that of another source.
-        let Some(source) = sources.iter().find(|source| source.kind() == kind) else { return Ok(()) };
-        let known = found.as_ref().and_then(|found| found.external.as_ref());
-        let is_mirrored = known.is_some_and(|known| !known.is_unclaimed());
-        match source.scram_keys(address).await {
-            Ok(Some((external, _))) => {
-                self.mirrored(address, &external, found).await?.map(drop).ok_or_else(name_is_taken)
-            }
-            Ok(None) => Err(Failure::NotAuthorized
-                .because("the directory has no user of this name, or the name is ambiguous there")),
-            Err(outage) if is_mirrored && outage.failure == Failure::TemporaryAuthFailure => Ok(()),
-            Err(refusal) => Err(refusal),
-        }
-    }
-
-    /// The account of this user. `None`: the name belongs to a local account or to another source.
-    async fn mirrored(
-        &self,
-        address: &BareJid,
-        external: &External,
-        found: Option<Credentials>,
-    ) -> Result<Option<Credentials>, Refusal> {
-        let is_current = |known: &External| {
-            (&known.id, known.state) == (&external.id, external.state)
-                && known.password_changed >= external.password_changed
-        };
-        // This case needs no store, so cached accounts can log in during its outage.
-        if found.as_ref().and_then(|found| found.external.as_ref()).is_some_and(is_current) {
-            return Ok(found);
-        }
-        match mirror::mirror(self, address, external).await {
-            Ok(account) => Ok(Some(account)),
-            Err(AccountError::Exists) => Ok(None),
-            Err(error @ AccountError::HasRole) => Err(Failure::NotAuthorized.because(error.to_string())),
-            Err(error) => Err(Failure::TemporaryAuthFailure.because(error.to_string())),
-        }
     }
 }
 

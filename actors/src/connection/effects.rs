@@ -76,7 +76,7 @@ impl Socket {
                 // The current read has borrowed `io`, so the peer's certificates are available only afterwards.
                 let verdict = fut::ready(()).then(|(), socket: &mut Self, _| {
                     let certificates = socket.io.ssl().and_then(PeerCertificates::of);
-                    socket.context.verify(claim, certificates).into_actor(socket)
+                    super::dialer::verify(&socket.context, claim, certificates).into_actor(socket)
                 });
                 ctx.spawn(verdict.map(|verdict, socket, ctx| {
                     socket.feed(Input::Verified(verdict), ctx);

@@ -8,6 +8,7 @@ use muster_proto::stream::{StreamCondition, StreamError};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use super::registry::SocketRegistry;
 use crate::context::NodeContext;
 
 /// The time for which a node without a lease keeps its client connections.
@@ -32,12 +33,12 @@ impl Fence {
     }
 }
 
-impl NodeContext {
+impl SocketRegistry {
     /// Closes the client connections if the node has been without a lease for too long. Called periodically.
-    pub fn update_fence(&self) {
+    pub fn update_fence(&self, context: &NodeContext) {
         let mut since = self.fence.since.lock();
         // A node that is not a member yet has no clients.
-        if !self.is_fenced() || self.epoch() == 0 {
+        if !context.is_fenced() || context.membership.epoch() == 0 {
             *since = None;
             if self.fence.closed.swap(false, Ordering::Relaxed) {
                 tracing::info!("this node has its lease again and accepts clients");
@@ -47,11 +48,11 @@ impl NodeContext {
         if since.get_or_insert_with(Instant::now).elapsed() < self.fence.time_max {
             return;
         }
-        let clients = self.sockets.count();
+        let clients = self.count();
         if !self.fence.closed.swap(true, Ordering::Relaxed) && clients > 0 {
             tracing::warn!(clients, "no lease: this node closes its client connections");
         }
         let why = StreamError::with_text(StreamCondition::SystemShutdown, "this node is cut off from others");
-        self.sockets.close_up_to(usize::MAX, &why);
+        self.close_up_to(usize::MAX, &why);
     }
 }

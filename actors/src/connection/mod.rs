@@ -4,6 +4,7 @@ mod ack_coalescing;
 mod backlog;
 mod bearer;
 pub(crate) mod certificate_selection;
+pub(crate) mod dialer;
 mod effects;
 pub mod fence;
 mod io;
@@ -32,19 +33,19 @@ use muster_cluster::Slot;
 use muster_proto::machine::{Input as SessionInput, SocketId};
 use muster_proto::stream::{Channel, CloseReason, Framing, Input, Profile, Stream, StreamError, Timeout};
 
+use crate::completion::DeliveryContext;
 use crate::connection::backlog::Backlog;
+use crate::connection::dialer::Attempt;
 use crate::connection::listener::{ClientListener, ListenerTls};
-use crate::connection::registry::SocketCall;
+use crate::connection::registry::{SocketCall, SocketRegistry};
 use crate::context::NodeContext;
 use crate::entity::mailbox::{DeferredCall, Envelope};
 use crate::executor::PollFn;
-use crate::federation::Attempt;
 use crate::federation::peer_metrics::ConnectionMetrics;
 use crate::key_derivation;
 use crate::overload::handshakes;
 use crate::overload::rate_limits::Admission;
 use crate::overload::read_gate::{ReadGate, ReadRate, WaitReason};
-use crate::replication::completion::DeliveryContext;
 pub use io::AcceptedStream;
 use io::{Io, WriteBuffer};
 use login::LoginState;
@@ -390,7 +391,7 @@ impl Actor for Socket {
 impl Drop for Socket {
     /// Removes the connection from the registry and informs its session, whatever the cause of the end.
     fn drop(&mut self) {
-        self.context.sockets.closed(self.id.number);
+        SocketRegistry::of(&self.context).closed(self.id.number);
         self.detach(true);
     }
 }

@@ -1,17 +1,21 @@
 //! The connections of this node by number, distributed over the actor threads.
 
-use std::sync::Arc;
+use std::any::Any;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use muster_cluster::map::HashMap;
-use muster_proto::machine::{SocketId, ToSocket};
+use muster_proto::machine::{Connect, SocketId, ToSocket};
+use muster_proto::options::Limits;
 use muster_proto::stream::{StreamCondition, StreamError};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
+use super::dialer::{self, Dialer};
+use super::fence::Fence;
 use crate::connection::{Connection, Socket};
-use crate::context::NodeContext;
+use crate::context::{NodeContext, Sockets};
 use crate::entity::mailbox::Mailbox;
 use crate::executor::Executor;
 
@@ -36,6 +40,10 @@ pub struct SocketRegistry {
     last: AtomicU64,
     count: AtomicUsize,
     idle_checks: Mutex<CheckSchedule>,
+    /// Handles the clients of this node while it has no lease.
+    pub fence: Fence,
+    /// How other servers are reached, if they are.
+    pub(crate) dialer: OnceLock<Dialer>,
 }
 
 /// The schedule of checks. Each tick checks some connections, so none needs its own timer.
@@ -64,11 +72,14 @@ impl SocketShard {
 
 impl SocketRegistry {
     /// A registry without connections.
-    pub fn new(executors: &[Executor], idle_time_max: Duration) -> Self {
+    pub fn new(executors: &[Executor], limits: &Limits, fenced_time_max: Duration) -> Self {
+        let idle_time_max = Duration::from_secs(limits.idle_seconds_max);
         let shard =
             |executor: &Executor| SocketShard { executor: executor.clone(), sockets: Mutex::default() };
         Self {
             shards: executors.iter().map(shard).collect(),
+            fence: Fence::new(fenced_time_max),
+            dialer: OnceLock::new(),
             last: AtomicU64::new(0),
             count: AtomicUsize::new(0),
             idle_checks: Mutex::new(CheckSchedule {
@@ -78,6 +89,11 @@ impl SocketRegistry {
                 bucket: 0,
             }),
         }
+    }
+
+    /// The connections of a node.
+    pub fn of(context: &NodeContext) -> &Self {
+        (&*context.sockets as &dyn Any).downcast_ref().expect("each node is built with a registry of sockets")
     }
 
     /// Sends the idle check to the connections that are due. Called periodically.
@@ -102,38 +118,22 @@ impl SocketRegistry {
     }
 
     /// Starts the actor of a new connection.
-    pub fn open(&self, context: &Arc<NodeContext>, connection: Connection) {
-        let number = self.last.fetch_add(1, Ordering::Relaxed) + 1;
-        let shard = self.shard(number);
+    pub fn open(context: &Arc<NodeContext>, connection: Connection) {
+        let registry = Self::of(context);
+        let number = registry.last.fetch_add(1, Ordering::Relaxed) + 1;
+        let shard = registry.shard(number);
         let mut sockets = shard.sockets();
-        let id = SocketId { node: context.me(), number };
+        let id = SocketId { node: context.membership.me(), number };
         let context = context.clone();
         let mailbox = Mailbox::start(&shard.executor, move |_| Socket::new(context, id, connection));
         sockets.insert(number, mailbox);
-        self.count.fetch_add(1, Ordering::Relaxed);
+        registry.count.fetch_add(1, Ordering::Relaxed);
     }
 
     /// A connection has ended.
     pub fn closed(&self, number: u64) {
         if self.shard(number).sockets().remove(&number).is_some() {
             self.count.fetch_sub(1, Ordering::Relaxed);
-        }
-    }
-
-    /// Sends a message to a connection.
-    pub fn send(&self, context: &Arc<NodeContext>, socket: SocketId, message: ToSocket) {
-        let sent = match self.shard(socket.number).sockets().get(&socket.number) {
-            // A client must not miss a stanza without notice. The mailbox has room for one more message, which ends the stream.
-            Some(mailbox) => mailbox.send(SocketCall::Owner(message), MAILBOX_MAX).inspect_err(|_| {
-                drop(
-                    mailbox
-                        .send(SocketCall::End(StreamCondition::ResourceConstraint.into()), MAILBOX_MAX + 1),
-                );
-            }),
-            None => Err(SocketCall::Owner(message)),
-        };
-        if let Err(SocketCall::Owner(message)) = sent {
-            context.undo_attach(socket, &message);
         }
     }
 
@@ -164,5 +164,31 @@ impl SocketRegistry {
 
     fn shard(&self, number: u64) -> &SocketShard {
         &self.shards[usize::try_from(number).unwrap_or_default() % self.shards.len()]
+    }
+}
+
+impl Sockets for SocketRegistry {
+    fn send(&self, context: &Arc<NodeContext>, socket: SocketId, message: ToSocket) {
+        let sent = match self.shard(socket.number).sockets().get(&socket.number) {
+            // A client must not miss a stanza without notice. The mailbox has room for one more message, which ends the stream.
+            Some(mailbox) => mailbox.send(SocketCall::Owner(message), MAILBOX_MAX).inspect_err(|_| {
+                drop(
+                    mailbox
+                        .send(SocketCall::End(StreamCondition::ResourceConstraint.into()), MAILBOX_MAX + 1),
+                );
+            }),
+            None => Err(SocketCall::Owner(message)),
+        };
+        if let Err(SocketCall::Owner(message)) = sent {
+            context.undo_attach(socket, &message);
+        }
+    }
+
+    fn report_lost_slots(&self, lost: &Arc<Vec<bool>>) {
+        self.broadcast(|| SocketCall::SlotsLost(lost.clone()));
+    }
+
+    fn connect_to_server(&self, context: &Arc<NodeContext>, connect: Connect) {
+        dialer::connect_to_server(context, connect);
     }
 }

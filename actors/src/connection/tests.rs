@@ -21,6 +21,7 @@ use tokio::time::timeout;
 use super::Socket;
 use super::io::Io;
 use crate::connection::registry::SocketCall;
+use crate::connection::registry::SocketRegistry;
 use crate::context::NodeContext;
 use crate::entity::EntityActor;
 use crate::overload::login_admission::{AdmissionResult, LoginPriority};
@@ -63,9 +64,9 @@ async fn hurried(context: &Arc<NodeContext>) {
     let (_, mut client) = testing::connection(context);
     client.write_all(words().as_bytes()).unwrap();
     drop(client);
-    let others = context.sockets.count() - 1;
+    let others = SocketRegistry::of(&context).count() - 1;
     let gone = async {
-        while context.sockets.count() > others {
+        while SocketRegistry::of(&context).count() > others {
             tokio::task::yield_now().await;
         }
     };
@@ -93,7 +94,7 @@ pub(crate) async fn hears(client: &mut TcpStream, what: &str) -> String {
 
 /// Runs the idle check of all sockets, and waits for its end.
 async fn look(context: &Arc<NodeContext>) {
-    context.sockets.broadcast(|| SocketCall::CheckIdle);
+    SocketRegistry::of(&context).broadcast(|| SocketCall::CheckIdle);
     for executor in &context.executors {
         executor.barrier().await;
     }
@@ -271,7 +272,7 @@ fn no_data_follows_the_end_of_a_stream() {
         let context = context(Limits::default()).await;
         let mut client = client(&context).await;
         let socket = SocketId { node: 7, number: 1 };
-        context.sockets.close_up_to(1, &StreamCondition::SystemShutdown.into());
+        SocketRegistry::of(&context).close_up_to(1, &StreamCondition::SystemShutdown.into());
         for late in [ToSocket::Stanza(Stanza::message(MessageType::Chat)), ToSocket::Ack(1)] {
             context.sockets.send(&context, socket, late);
         }
@@ -307,7 +308,7 @@ fn a_client_with_too_large_a_backlog_is_disconnected() {
         let _client = client(&context).await;
         let socket = SocketId { node: 7, number: 1 };
         let sent = async {
-            while context.sockets.count() > 0 {
+            while SocketRegistry::of(&context).count() > 0 {
                 let mut stanza = Stanza::message(MessageType::Chat);
                 stanza.lang = Some("x".repeat(100_000).into());
                 context.sockets.send(&context, socket, ToSocket::Stanza(stanza));

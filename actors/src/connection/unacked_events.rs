@@ -15,10 +15,10 @@ use muster_proto::stanza::Stanza;
 use muster_proto::stream::{Profile, StreamCondition, StreamError};
 
 use super::Socket;
+use crate::completion::DeliveryContext;
 use crate::entity::Call;
 use crate::kinds::EntityKind;
 use crate::poison::{INPUT_DEATHS_MAX, Reason};
-use crate::replication::completion::DeliveryContext;
 
 /// The capacity that an idle connection keeps.
 const IDLE_CAPACITY: usize = 4;
@@ -140,7 +140,7 @@ impl Socket {
             Some(stanza) => self.read_rate.stanza(stanza.content_bytes()),
             None => self.read_rate.element(clock::now()),
         }
-        if !self.context.is_alone() {
+        if !self.context.membership.is_alone() {
             self.unacked.push(self.events_sent, event.clone());
         }
         self.deliver_event(account, sid.get(), self.events_sent, event);

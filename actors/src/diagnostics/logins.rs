@@ -14,8 +14,8 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::printable;
-use crate::network;
 use crate::overload::eviction::EvictionOrder;
+use crate::overload::rate_limits::network;
 
 /// The reason for an attempt over a limit for failed logins.
 pub const RATE_LIMITED: &str =
@@ -299,7 +299,7 @@ impl LoginHistory {
 
     /// The records of an account that this node has.
     pub fn of(&self, account: &str) -> Vec<LoginRecord> {
-        let (oldest, tables) = (self.oldest(crate::now()), self.tables.lock());
+        let (oldest, tables) = (self.oldest(crate::clock::now()), self.tables.lock());
         let entries = tables.iter().filter_map(|table| table.accounts.get(account));
         entries.flat_map(|entry| &entry.records).filter(|record| record.at >= oldest).cloned().collect()
     }
@@ -399,7 +399,7 @@ mod tests {
     ) {
         let (account, address) = (&BareJid::new(account).unwrap(), IpAddr::from(address.to_be_bytes()));
         let attempt = LoginAttempt { account, address, transport: "BOSH", mechanism, client: None };
-        history.record(&attempt, result, crate::now());
+        history.record(&attempt, result, crate::clock::now());
     }
 
     #[test]
@@ -420,7 +420,7 @@ mod tests {
         assert_eq!(history.of(JULIET).iter().filter(|record| record.mechanism == "PLAIN").count(), 2);
         (0..100).for_each(|address| attempt(&history, JULIET, address, "PLAIN", WRONG));
         assert_eq!(history.of(JULIET).len(), 1 + PER_ACCOUNT_MAX);
-        history.expire(Timestamp(crate::now().0 + DAY_MILLIS + 1));
+        history.expire(Timestamp(crate::clock::now().0 + DAY_MILLIS + 1));
         assert!(history.tables.lock().iter().all(|table| table.len == 0 && table.by_age.first().is_none()));
     }
 

@@ -19,8 +19,9 @@ use muster_proto::registries::Registries;
 use muster_proto::site::SiteId;
 use serde::{Deserialize, Serialize};
 
+use crate::clock::now;
 use crate::membership::Membership;
-use crate::now;
+use crate::metrics::count_dropped;
 use crate::requests::{Request, Requests};
 use connections::{OnlineIndex, PeerErrors};
 pub use logins::{LoginAttempt, LoginCopy, LoginHistory, LoginRecord, LoginResult, RATE_LIMITED};
@@ -187,7 +188,7 @@ impl Diagnostics {
         if !copies.is_empty() && !successors.is_empty() {
             let update = Update::Logins(copies);
             if !successors.iter().any(|node| self.requests.tell(*node, &update).is_ok()) {
-                crate::metrics::count_dropped("diagnostics");
+                count_dropped("diagnostics");
             }
         }
     }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use jid::{BareJid, FullJid, Jid};
 use muster_proto::external::Connection;
-use muster_proto::machine::{Effect, Input, Out, SessionRequest, SocketId, ToSocket};
+use muster_proto::machine::{Effect, Input, Machine, Out, SessionRequest, SocketId, ToSocket};
 use muster_proto::ns;
 use muster_proto::push::{PushOutcome, PushReport};
 use muster_proto::session::stream_management::parse_resumption_id;
@@ -19,8 +19,7 @@ use muster_proto::write_queue::QueueState;
 
 use super::printable;
 use super::trace::{EventBuffer, TraceDirection, TraceEvent, TraceOutcome, Tracer};
-use crate::context::{NodeContext, now};
-use crate::kinds::EntityKind;
+use crate::clock::now;
 
 /// A connection of an entity.
 pub struct Peer<'a> {
@@ -122,20 +121,21 @@ impl Observation {
 
     /// Begins before a step. `None`: the step handles a stanza that concerns no trace.
     #[cold]
-    pub(crate) fn begin<M: EntityKind>(
-        context: &NodeContext,
+    pub(crate) fn begin<'a>(
+        tracer: &Tracer,
         entity: &BareJid,
-        machine: &M,
         input: Option<&Input>,
+        stanza: Option<&Stanza>,
+        is_blocked: impl FnOnce(&Stanza) -> bool,
+        peers: impl FnOnce() -> Vec<Peer<'a>>,
     ) -> Option<Box<Self>> {
-        let stanza = input.and_then(crate::entity::input::stanza);
-        let mut observation = Self::new(&context.diagnostics.tracer, entity.clone(), stanza.cloned());
+        let mut observation = Self::new(tracer, entity.clone(), stanza.cloned());
         if stanza.is_some_and(|stanza| !observation.is_traced(stanza)) {
             return None;
         }
         if let Some(Input::Stanza(stanza)) = input {
             observation.expects_delivery = is_message(stanza);
-            if machine.blocks(stanza, &context.env()) {
+            if is_blocked(stanza) {
                 observation.add(
                     stanza,
                     TraceOutcome::Blocked,
@@ -143,7 +143,7 @@ impl Observation {
                 );
             }
         }
-        observation.note_peers(&machine.peers(), input);
+        observation.note_peers(&peers(), input);
         Some(Box::new(observation))
     }
 
@@ -166,9 +166,14 @@ impl Observation {
 
     /// Ends after the step, and records the events.
     #[cold]
-    pub(crate) fn finish<M: EntityKind>(mut self, machine: &M, out: &Out<M>, context: &NodeContext) {
-        let peers = machine.peers();
-        self.add_acknowledged(&peers);
+    pub(crate) fn finish<M: Machine>(
+        mut self,
+        peers: &[Peer<'_>],
+        is_unknown_account: bool,
+        out: &Out<M>,
+        queue: QueueState,
+    ) {
+        self.add_acknowledged(peers);
         if let Some(excess) = &out.budget_excess {
             let action = if excess.is_refused { "refused" } else { "the sender is slowed down" };
             self.add_of_input(TraceOutcome::RateLimited, format!("{}: {action}", excess.limit));
@@ -177,7 +182,7 @@ impl Observation {
         let earlier = self.findings.len();
         for effect in &out.effects {
             match effect {
-                Effect::Route(stanza) => self.add_routed(stanza, machine.is_unknown_account()),
+                Effect::Route(stanza) => self.add_routed(stanza, is_unknown_account),
                 Effect::Fanout { stanza, to } => self.add_fanout(stanza, to),
                 Effect::Socket(socket, ToSocket::Stanza(stanza) | ToSocket::SmStanza(_, stanza)) => {
                     let device = peers.iter().find(|peer| peer.socket == *socket).and_then(Peer::device);
@@ -185,13 +190,13 @@ impl Observation {
                     let outcome = if is_client { TraceOutcome::Delivered } else { TraceOutcome::Sent };
                     self.add_for_peer(stanza, outcome, device);
                 }
-                Effect::Persist(writes, _) => self.add_stored(writes, context.storage.queue_state()),
+                Effect::Persist(writes, _) => self.add_stored(writes, queue),
                 // The step that gets the answer has the outcome.
                 Effect::Query(..) => self.expects_delivery = false,
                 _ => {}
             }
         }
-        self.add_queued(&peers);
+        self.add_queued(peers);
         out.pushes.iter().for_each(|report| self.add_push(report));
         self.add_unanswered(earlier);
         self.record();

@@ -4,9 +4,9 @@ use jid::BareJid;
 use muster_proto::machine::Out;
 use muster_proto::site::receipts;
 
+use crate::completion::DeliveryContext;
 use crate::context::NodeContext;
 use crate::kinds::EntityKind;
-use crate::replication::completion::DeliveryContext;
 
 /// Stores the id of the entry with its message, and delays the confirmation of a backlog while clients are slow.
 pub(super) fn finish_step<M: EntityKind>(

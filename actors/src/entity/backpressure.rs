@@ -92,7 +92,7 @@ impl NodeContext {
     pub fn is_congested(&self) -> bool {
         let Some(cluster) = self.cluster() else { return false };
         let held = self.backpressure.0.load(Ordering::Relaxed);
-        !self.is_alone() && (cluster.is_congested(held) || self.deliveries.is_any_half_full())
+        !self.membership.is_alone() && (cluster.is_congested(held) || self.deliveries.is_any_half_full())
     }
 }
 

@@ -7,7 +7,7 @@ use muster_cluster::{Encoded, Lsn};
 use muster_proto::machine::Input;
 use muster_proto::stanza::Condition;
 
-use crate::replication::completion::DeliveryContext;
+use crate::completion::DeliveryContext;
 use crate::replication::journal::DeliveryJournal;
 use crate::transport::body::AnyMachine;
 use crate::transport::message::ReplicaError;

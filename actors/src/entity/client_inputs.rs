@@ -14,10 +14,10 @@ use tokio::time::Instant;
 
 use super::input::{self, ClientInput};
 use super::{Call, EntityActor, EntityKind, State};
-use crate::context::now;
+use crate::clock::now;
+use crate::completion::{Completion, CompletionState, DeliveryContext, IdempotencyKey};
 use crate::entity::mailbox::later;
 use crate::entity::unacked_inputs::{NextAction, SafePrefix, is_due};
-use crate::replication::completion::{Completion, CompletionState, DeliveryContext, IdempotencyKey};
 
 /// How long a request for an acknowledgement waits for earlier inputs to become safe. Then the client gets the number
 /// that is safe so far, and later the rest.
@@ -116,7 +116,7 @@ impl<M: EntityKind> EntityActor<M> {
         origin: (SocketId, u64),
         ctx: &mut Context<Self>,
     ) {
-        let is_alone = self.context.is_alone();
+        let is_alone = self.context.membership.is_alone();
         if is_alone && number.is_none() && !self.can_wait(&input) && self.unacked.is_clear() {
             self.feed(input, DeliveryContext::of_socket(origin.0, origin.1), false, ctx);
             if is_due(origin.1) {

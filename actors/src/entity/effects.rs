@@ -13,9 +13,9 @@ use muster_proto::store::{Reply, StoreError};
 
 use super::writes::AfterWrite;
 use super::{Call, EntityActor, EntityKind, RELEASE_RETRY, State, UncommittedEffects, backpressure};
+use crate::completion::{Completion, DeliveryContext, IdempotencyKey};
 use crate::context::NodeContext;
 use crate::key_derivation;
-use crate::replication::completion::{Completion, DeliveryContext, IdempotencyKey};
 use crate::replication::journal::{Item, PendingEffects};
 use crate::storage::Retry;
 
@@ -110,11 +110,11 @@ impl<M: EntityKind> EntityActor<M> {
     pub(super) fn perform_all(&mut self, held: UncommittedEffects<M>, ctx: &mut Context<Self>) {
         let UncommittedEffects { effects, delivery, pending, commits, .. } = held;
         if commits {
-            simulation::commits(M::NAME, self.address.as_str(), || self.context.epoch());
+            simulation::commits(M::NAME, self.address.as_str(), || self.context.membership.epoch());
         }
         if pending.is_some() {
             // `muster-chaos` reads this line and checks that no slot has two writers.
-            let (slot, epoch) = (self.slot, self.context.epoch());
+            let (slot, epoch) = (self.slot, self.context.membership.epoch());
             tracing::trace!(target: "muster_actors::writes", role = ?M::ROLE, slot, epoch, "committed");
         }
         // The replica holds the pending effects. From here on this owner is responsible for them. But a message
@@ -188,7 +188,7 @@ impl<M: EntityKind> EntityActor<M> {
             Effect::Fanout { stanza, to } => return self.context.fanout(stanza, to, effect_delivery),
             Effect::Order(account, order) => return self.context.order(&account, order, effect_delivery),
             Effect::Socket(socket, message) => self.context.send_to_socket(socket, message),
-            Effect::Connect(connect) => self.context.connect_to_server(connect),
+            Effect::Connect(connect) => self.context.sockets.connect_to_server(&self.context, connect),
             Effect::Query(query, then) => {
                 let answer = self.context.read_for_entity(query);
                 self.continue_in_order(answer, then, Completion::default(), delivery.for_reply(), ctx);

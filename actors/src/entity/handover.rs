@@ -25,8 +25,9 @@ impl<M: EntityKind> EntityActor<M> {
             journal: journal.clone(),
             old_holders: self.replica.replica_holders(),
         };
-        let is_kept =
-            replicas.insert(to, (self.context.epoch(), 0), self.address.clone(), snapshot).is_some();
+        let is_kept = replicas
+            .insert(to, (self.context.membership.epoch(), 0), self.address.clone(), snapshot)
+            .is_some();
         let message = NodeMessage::Handover { kind: M::ID, body: DecodedBody::default() };
         let Err(condition) = self.context.send_with(to, message, &(&self.address, &machine, &journal)) else {
             if !is_kept {

@@ -10,10 +10,11 @@ use muster_proto::stream::{StreamCondition, StreamError};
 
 use super::registry::MUST_DELIVER_MAX;
 use super::{BLOCKED_STEPS_MAX, EntityActor, EntityKind};
+use crate::completion::DeliveryContext;
 use crate::context::NodeContext;
 use crate::other_sites::NodeEvent;
 use crate::poison::{Fingerprint, Reason};
-use crate::replication::completion::DeliveryContext;
+use crate::sabotage;
 
 /// How an input relates to the other inputs of its client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -218,4 +219,18 @@ impl NodeContext {
 fn too_busy() -> ToSocket {
     let why = "too busy; please resume in a while";
     ToSocket::Interrupt(StreamError::with_text(StreamCondition::ResourceConstraint, why))
+}
+
+/// Ends the process if [`sabotage::POISON`] is on and the input is marked for this entity.
+pub(crate) fn abort_if_marked(kind: &str, input: &Input) {
+    if sabotage::is_on(sabotage::POISON)
+        && let Some(stanza) = stanza(input)
+    {
+        let place = if ClientInput::of(input) == ClientInput::Other { kind } else { "sender" };
+        if String::from_utf8_lossy(&stanza.inner).contains(&format!("abort-at-{place}")) {
+            // The kernel ends a process without memory by this signal. It leaves no core dump.
+            let _ = rustix::process::kill_process(rustix::process::getpid(), rustix::process::Signal::KILL);
+            std::process::abort();
+        }
+    }
 }

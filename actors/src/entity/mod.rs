@@ -12,11 +12,13 @@ mod handover;
 mod home;
 mod idle;
 pub mod input;
+mod limits;
 pub mod mailbox;
 pub mod memory;
 pub mod panic_guard;
 mod poison;
 mod queries;
+mod refusals;
 pub mod registry;
 mod replica;
 mod session_count;
@@ -39,6 +41,7 @@ use muster_proto::machine::{Effect, Env, Input, Out, Step, Timestamp};
 use muster_proto::stanza::Condition;
 use muster_proto::store::{Reply, StoreError};
 
+use crate::completion::DeliveryContext;
 use crate::context::NodeContext;
 use crate::diagnostics::Observation;
 use crate::entity::mailbox::{DeferredCall, Envelope, Mailbox, Recipient};
@@ -46,7 +49,6 @@ use crate::entity::queries::PendingQueries;
 use crate::entity::unacked_inputs::UnackedInputs;
 use crate::executor::Executor;
 use crate::kinds::{EntityInput, EntityKind};
-use crate::replication::completion::DeliveryContext;
 use crate::replication::journal::{DeliveryJournal, JournalDelta, SILENT_SECONDS};
 use crate::replication::sender::ReplicaSender;
 pub use backpressure::Backpressure;
@@ -337,7 +339,7 @@ impl<M: EntityKind> EntityActor<M> {
             // Counting is not a change by the input. The effects of the input must get the same keys at another owner, where
             // nothing may be left to count.
             step.out.counted = std::mem::take(&mut step.out.changed);
-            crate::sabotage::abort_if_marked(M::NAME, &input);
+            input::abort_if_marked(M::NAME, &input);
             step.env.queue = queue;
             handle(machine, input, step);
         });
@@ -370,10 +372,15 @@ impl<M: EntityKind> EntityActor<M> {
             return false;
         }
         if let Some(observation) = observation {
-            observation.finish(machine.as_ref(), &out, &context);
+            observation.finish(
+                &machine.peers(),
+                machine.is_unknown_account(),
+                &out,
+                context.storage.queue_state(),
+            );
         }
-        out.budget_excess.iter().for_each(|excess| crate::metrics::over_budget(&context, excess));
-        out.expired.iter().for_each(|expired| crate::metrics::archive_expired(&context, expired));
+        out.budget_excess.iter().for_each(|excess| limits::over_budget(&context, excess));
+        out.expired.iter().for_each(|expired| limits::archive_expired(&context, expired));
         out.pushes.iter().for_each(|report| context.diagnostics.push_failures.record(report, now));
         if delivery.arrival.is_some() {
             if out.changed {
@@ -390,7 +397,7 @@ impl<M: EntityKind> EntityActor<M> {
             self.journal.forget(key);
         }
         let mut delta = JournalDelta::default();
-        if out.changed && !context.is_alone() {
+        if out.changed && !context.membership.is_alone() {
             if let Some(key) = delivery.key {
                 self.journal.record(key, context.store_outage.journal_time(now));
                 self.dedup_until = Some(Instant::now() + Duration::from_secs(SILENT_SECONDS));
@@ -408,8 +415,8 @@ impl<M: EntityKind> EntityActor<M> {
         if M::FANS_OUT {
             self.charge_pacer(&out.effects, ctx);
         }
-        let _reserved =
-            (M::FANS_OUT && !context.is_alone()).then(|| context.backpressure.reserve(&out.effects));
+        let _reserved = (M::FANS_OUT && !context.membership.is_alone())
+            .then(|| context.backpressure.reserve(&out.effects));
         let held = UncommittedEffects { lsn, effects: out.effects, delivery, pending, commits, _reserved };
         if self.held.is_empty() && self.may_release(&held, ctx) {
             self.perform_all(held, ctx);

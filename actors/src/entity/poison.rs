@@ -1,8 +1,8 @@
 //! Keeps poison messages away from the machine of an entity: see [`crate::poison`].
 
 use super::{EntityActor, EntityKind, Input, input};
+use crate::completion::DeliveryContext;
 use crate::poison::{EFFECT_DEATHS_MAX, Reason};
-use crate::replication::completion::DeliveryContext;
 use crate::replication::journal::Item;
 
 impl<M: EntityKind> EntityActor<M> {

@@ -18,9 +18,9 @@ use parking_lot::Mutex;
 use tokio::io::AsyncReadExt;
 
 use super::Call;
+use crate::completion::{Completion, CompletionState, DeliveryContext, IdempotencyKey};
 use crate::context::NodeContext;
 use crate::kinds::{EntityKind, KindId};
-use crate::replication::completion::{Completion, CompletionState, DeliveryContext, IdempotencyKey};
 use crate::testing;
 
 const ROOM: &str = "hall@conference.capulet.lit";

@@ -5,9 +5,9 @@ use std::time::Duration;
 use actix::{AsyncContext, Context};
 
 use super::{EntityActor, EntityKind, State};
-use crate::context::now;
+use crate::clock::now;
+use crate::completion::DeliveryContext;
 use crate::poison::Fingerprint;
-use crate::replication::completion::DeliveryContext;
 
 /// Shortest time to the next timer. It also limits the rate after a panic.
 const WAIT_MIN: Duration = Duration::from_millis(100);

@@ -4,17 +4,22 @@ use actix::Context;
 use muster_proto::machine::{Input, Step};
 
 use super::{EntityActor, EntityKind, State};
+use crate::completion::DeliveryContext;
 use crate::diagnostics::Observation;
-use crate::replication::completion::DeliveryContext;
 
 impl<M: EntityKind> EntityActor<M> {
     /// Begins to observe the next step. Without a trace this is one atomic load.
     #[inline]
     pub(super) fn observe(&self, input: Option<&Input>) -> Option<Box<Observation>> {
         match &self.state {
-            State::Ready(machine) if self.context.diagnostics.tracer.is_on() => {
-                Observation::begin(&self.context, &self.address, machine.as_ref(), input)
-            }
+            State::Ready(machine) if self.context.diagnostics.tracer.is_on() => Observation::begin(
+                &self.context.diagnostics.tracer,
+                &self.address,
+                input,
+                input.and_then(super::input::stanza),
+                |stanza| machine.blocks(stanza, &self.context.env()),
+                || machine.peers(),
+            ),
             _ => None,
         }
     }

@@ -16,9 +16,9 @@ use muster_proto::write_queue::QueueState;
 use tokio::time::{Sleep, sleep};
 
 use super::{EntityActor, EntityKind, Input, input};
-use crate::context::now;
+use crate::clock::now;
+use crate::completion::{Completion, DeliveryContext};
 use crate::executor::PollFn;
-use crate::replication::completion::{Completion, DeliveryContext};
 use crate::replication::journal::DeliveryJournal;
 use crate::storage::{Batch, Pending, Retry};
 
@@ -76,7 +76,7 @@ impl<M: EntityKind> EntityActor<M> {
     pub(super) fn write(&self, writes: Vec<Write>, retry: Retry) -> Pending<()> {
         // The entity may move before this write is done. With the older epoch it cannot overwrite data of the new owner.
         let may_be_late = self.leaving.is_some() && self.context.storage.queue_state() != QueueState::Normal;
-        let epoch = self.context.epoch().saturating_sub(may_be_late.into());
+        let epoch = self.context.membership.epoch().saturating_sub(may_be_late.into());
         let batch = Batch { retry, ..Batch::fenced(self.slot, epoch, writes) };
         match &self.memory {
             Some(share) => share.write(&*self.context.storage, batch),

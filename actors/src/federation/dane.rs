@@ -31,7 +31,7 @@ impl Pins {
     ///
     /// # Errors
     /// DNS does not answer. It is not safe to continue without the records, because an attacker may hide them.
-    pub(super) async fn look_up(resolver: &Resolver, host: &str, port: u16) -> Result<Self, LookupFailed> {
+    pub(crate) async fn look_up(resolver: &Resolver, host: &str, port: u16) -> Result<Self, LookupFailed> {
         let answer = resolver.lookup(&format!("_{port}._tcp.{host}"), RecordType::TLSA).await?;
         Ok(match answer.is_validated {
             true => Self::new(answer.records),
@@ -43,7 +43,7 @@ impl Pins {
     ///
     /// # Errors
     /// No record that was found names the certificate, and a lookup has failed.
-    pub(super) async fn match_domain(
+    pub(crate) async fn match_domain(
         resolver: &Resolver,
         certificates: &PeerCertificates,
         domain: &str,

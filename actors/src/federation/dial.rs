@@ -17,7 +17,7 @@ use super::resolver::{LookupFailed, Resolver};
 use super::srv::{self, PORT, Target};
 
 /// The timeout for all targets together. Stanzas wait 30 seconds for a connection.
-pub(super) const TIME_MAX: Duration = Duration::from_secs(25);
+pub(crate) const TIME_MAX: Duration = Duration::from_secs(25);
 /// The timeout for the TCP connection to a target, if another target follows (RFC 6120 §3.2.1).
 const TARGET_TIME_MAX: Duration = Duration::from_secs(4);
 /// The same for the last target.
@@ -30,18 +30,18 @@ const NEXT_ADDRESS_DELAY: Duration = Duration::from_millis(250);
 const SILENT_MAX: Duration = Duration::from_secs(60);
 
 /// An established connection to another server.
-pub(super) struct DialedConnection {
-    pub(super) tcp: std::net::TcpStream,
-    pub(super) peer: SocketAddr,
+pub(crate) struct DialedConnection {
+    pub(crate) tcp: std::net::TcpStream,
+    pub(crate) peer: SocketAddr,
     /// Whether it begins with TLS.
-    pub(super) direct: bool,
+    pub(crate) direct: bool,
     /// The certificates that the server may have.
-    pub(super) pins: Pins,
+    pub(crate) pins: Pins,
 }
 
 /// The reason why no connection was made, with a text for the log.
 #[derive(Debug)]
-pub(super) enum Failure {
+pub(crate) enum Failure {
     /// The domain has no server at an allowed address.
     NotFound(String),
     /// DNS or the server does not answer. A later attempt may succeed.
@@ -55,7 +55,7 @@ impl From<LookupFailed> for Failure {
 }
 
 /// The targets of a domain that were not tried yet.
-pub(super) struct Targets {
+pub(crate) struct Targets {
     remaining: VecDeque<Target>,
     /// The configuration names the target, so all its addresses are allowed.
     is_configured: bool,
@@ -66,7 +66,7 @@ pub(super) struct Targets {
 
 impl Targets {
     /// The configured address of a domain, or the targets that DNS names.
-    pub(super) async fn find(resolver: &Resolver, rules: &Rules, domain: &str) -> Result<Self, Failure> {
+    pub(crate) async fn find(resolver: &Resolver, rules: &Rules, domain: &str) -> Result<Self, Failure> {
         let deadline = Instant::now() + TIME_MAX;
         let route = rules.peer(domain).and_then(|peer| peer.route.as_ref());
         let targets = match route {
@@ -80,12 +80,12 @@ impl Targets {
     }
 
     /// Whether another target can be tried.
-    pub(super) fn has_next(&self) -> bool {
+    pub(crate) fn has_next(&self) -> bool {
         !self.remaining.is_empty() && Instant::now() < self.deadline
     }
 
     /// Connects to the next target that accepts a TCP connection.
-    pub(super) async fn connect(
+    pub(crate) async fn connect(
         &mut self,
         resolver: &Resolver,
         rules: &Rules,

@@ -84,7 +84,7 @@ impl Drop for ConnectionMetrics {
 }
 
 /// An attempt to reach the server of this domain failed.
-pub(super) fn failed(domain: &str) {
+pub(crate) fn failed(domain: &str) {
     counter!("muster_federation_failures_total", "domain" => label(domain)).increment(1);
 }
 

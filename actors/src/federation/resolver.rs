@@ -34,18 +34,18 @@ const CACHED_TIME_MAX: Duration = Duration::from_secs(300);
 
 /// The records of one name and type.
 #[derive(Debug, Default)]
-pub(super) struct Answer {
-    pub(super) records: Vec<RData>,
+pub(crate) struct Answer {
+    pub(crate) records: Vec<RData>,
     /// DNSSEC protects the answer, also if there are no records.
-    pub(super) is_validated: bool,
+    pub(crate) is_validated: bool,
 }
 
 /// No name server has answered, or the signatures of the answer are wrong. The records may exist.
 #[derive(Debug)]
-pub(super) struct LookupFailed;
+pub(crate) struct LookupFailed;
 
 /// The name servers of this node.
-pub(super) struct Resolver {
+pub(crate) struct Resolver {
     servers: Vec<SocketAddr>,
     /// Whether the DNSSEC validation of servers on other machines counts: resolv.conf(5), `trust-ad`.
     are_trusted: bool,
@@ -53,7 +53,7 @@ pub(super) struct Resolver {
 }
 
 /// An empty cache.
-pub(super) fn cache() -> ResponseCache {
+pub(crate) fn cache() -> ResponseCache {
     ResponseCache::new(CACHED_MAX, TtlConfig::from_opts(&options()))
 }
 
@@ -66,7 +66,7 @@ fn options() -> ResolverOpts {
 
 impl Resolver {
     /// Uses the configured name server, or those of this machine.
-    pub(super) fn new(rules: &Rules, cache: ResponseCache) -> Self {
+    pub(crate) fn new(rules: &Rules, cache: ResponseCache) -> Self {
         match rules.name_server {
             Some(server) => Self { servers: vec![server], are_trusted: true, cache },
             None => Self::parse(&std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default(), cache),
@@ -86,7 +86,7 @@ impl Resolver {
     }
 
     /// The records of a name. A text that is no valid name has none.
-    pub(super) async fn lookup(&self, name: &str, kind: RecordType) -> Result<Answer, LookupFailed> {
+    pub(crate) async fn lookup(&self, name: &str, kind: RecordType) -> Result<Answer, LookupFailed> {
         let Some(query) = query(name, kind) else { return Ok(Answer::default()) };
         let message = match self.cache.get(&query, Instant::now()) {
             Some(Ok(message)) => message,
@@ -97,7 +97,7 @@ impl Resolver {
     }
 
     /// The addresses of a host, from /etc/hosts or from DNS.
-    pub(super) async fn addresses(&self, host: &str) -> Result<Vec<IpAddr>, LookupFailed> {
+    pub(crate) async fn addresses(&self, host: &str) -> Result<Vec<IpAddr>, LookupFailed> {
         let known = static_addresses(host);
         if !known.is_empty() {
             return Ok(known);
@@ -145,12 +145,12 @@ impl Resolver {
 }
 
 /// The address that a host name spells out (RFC 7622 §3.2).
-pub(super) fn ip_literal(host: &str) -> Option<IpAddr> {
+pub(crate) fn ip_literal(host: &str) -> Option<IpAddr> {
     host.trim_matches(['[', ']']).parse().ok()
 }
 
 /// The addresses that need no query: literals, /etc/hosts, and `localhost` (RFC 6761 §6.3).
-pub(super) fn static_addresses(host: &str) -> Vec<IpAddr> {
+pub(crate) fn static_addresses(host: &str) -> Vec<IpAddr> {
     if let Some(address) = ip_literal(host) {
         return vec![address];
     }

@@ -30,9 +30,9 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::Record;
+use crate::completion::IdempotencyKey;
 use crate::handover::LostState;
 use crate::kinds::EntityKind;
-use crate::replication::completion::IdempotencyKey;
 use crate::replication::journal::{DeliveryJournal, Item, JournalDelta, PendingEffects};
 use crate::requests::{RequestError, RequestMessage};
 use crate::transport::body::DecodedBody;

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{SlotKey, TableDiff};
 use crate::context::NodeContext;
+use crate::metrics::count_dropped;
 use crate::transport::message::NodeMessage;
 
 /// The sessions and rooms of some slots are lost, except for those that the new owner has.
@@ -79,8 +80,8 @@ impl NodeContext {
         });
         drop(arriving);
         // The entities of a slot that has moved on are no longer here.
-        slots.retain(|(role, slot)| self.owns(*role, Slot(*slot)));
-        if let Some(lost) = self.lost_state_of(&slots, self.epoch()) {
+        slots.retain(|(role, slot)| self.membership.owns(*role, Slot(*slot)));
+        if let Some(lost) = self.lost_state_of(&slots, self.membership.epoch()) {
             self.announce_lost_state(lost);
         }
     }
@@ -102,9 +103,9 @@ impl NodeContext {
 
     /// Tells all nodes. Links keep the order, so the report precedes the stanzas of a client that logs in again.
     pub(super) fn announce_lost_state(self: &Arc<Self>, lost: LostState) {
-        for node in self.others() {
+        for node in self.membership.others() {
             if self.send(node, NodeMessage::LostState(lost.clone())).is_err() {
-                self.count_dropped("lost_state");
+                count_dropped("lost_state");
             }
         }
         self.handle_lost_state(lost);

@@ -29,13 +29,12 @@ use muster_proto::machine::Input;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::connection::registry::SocketCall;
+use crate::completion::DeliveryContext;
 use crate::context::NodeContext;
 use crate::entity::registry::MUST_DELIVER_MAX;
 use crate::entity::{Call, input};
 use crate::kinds::KindSpec;
 use crate::other_sites::NodeEvent;
-use crate::replication::completion::DeliveryContext;
 use crate::transport::message::NodeMessage;
 
 /// Calls that may wait for one moving slot.
@@ -171,7 +170,7 @@ impl Handovers {
                 // The slot is expected from another node by now.
                 Some(ReceivedPart::OtherSource) if is_requested => {}
                 Some(ReceivedPart::OtherSource) => self.arrived(context, slot_key),
-                None if context.owns(role, Slot(*slot)) => {}
+                None if context.membership.owns(role, Slot(*slot)) => {}
                 None => context.forward_slot(slot_key),
             }
         }
@@ -220,7 +219,7 @@ impl Handovers {
         match message {
             // A request for slots needs the complete list of leaving ones.
             NodeMessage::RequestSlots { .. } => self.applied_epoch.load(Ordering::Acquire),
-            _ => context.epoch(),
+            _ => context.membership.epoch(),
         }
     }
 
@@ -264,22 +263,25 @@ impl NodeContext {
     /// Applies a new table. Tables that were missed are applied first, because each handover is defined by two consecutive
     /// tables.
     pub fn apply_table(self: &Arc<Self>, new: Arc<Table>) {
-        let acted = self.epoch();
+        let acted = self.membership.epoch();
         if new.epoch() <= acted {
             return;
         }
-        let is_mine = |view: &View| view.member_of(Incarnation(self.me())).is_some();
+        let is_mine = |view: &View| view.member_of(Incarnation(self.membership.me())).is_some();
         let is_missed = |view: &View| view.epoch > acted && is_mine(view);
         let before = std::iter::successors(new.view().before(), View::before);
         let missed: Vec<View> = before.take_while(is_missed).collect();
-        missed.into_iter().rev().for_each(|view| self.apply_next_table(Arc::new(self.table().next(view))));
+        missed
+            .into_iter()
+            .rev()
+            .for_each(|view| self.apply_next_table(Arc::new(self.membership.table().next(view))));
         self.apply_next_table(new);
     }
 
     /// Applies the next table: releases slots, expects slots, and reports losses.
     fn apply_next_table(self: &Arc<Self>, new: Arc<Table>) {
-        let old = self.table();
-        let diff = TableDiff::between(&old, &new, self.me());
+        let old = self.membership.table();
+        let diff = TableDiff::between(&old, &new, self.membership.me());
         self.quarantine.note_table(&old, &new);
         self.expect_slots(&diff, new.epoch());
         let promoted = self.fail_over(&diff);
@@ -319,7 +321,7 @@ impl NodeContext {
 
     /// Sends replicas to new backups, and marks replicas that this node no longer needs to keep.
     fn update_replicas(self: &Arc<Self>, old: &Table, new: &Table) {
-        let me = self.me();
+        let me = self.membership.me();
         let pair = |table: &Table, role, slot| {
             let of = |member: Option<&muster_cluster::Member>| member.map(|member| member.incarnation.0);
             (of(table.owner(role, Slot(slot))), of(table.backup(role, Slot(slot))))
@@ -362,10 +364,10 @@ impl NodeContext {
     /// Entities whose new owner died go to the next one, or stay. Their slot does not count as moved before that;
     /// otherwise the next owner would start without them.
     fn redirect_departures(self: &Arc<Self>, dead: &HashSet<u64>) {
-        let table = self.table();
+        let table = self.membership.table();
         let owner = |(role, slot): &SlotKey| {
             let owner = table.owner(*role, Slot(*slot)).map(|owner| owner.incarnation.0);
-            owner.filter(|owner| *owner != self.me())
+            owner.filter(|owner| *owner != self.membership.me())
         };
         if self.handovers.leaving.redirect(dead, owner, self) {
             for registry in self.kinds.iter() {
@@ -403,11 +405,11 @@ impl NodeContext {
             self.send_to_all_entities(&Input::NodeLost(*node));
         }
         if let Some(lost) = slots_of_sessions(&diff.owner_died) {
-            self.sockets.broadcast(|| SocketCall::SlotsLost(lost.clone()));
+            self.sockets.report_lost_slots(&lost);
         }
         if !diff.state_lost.is_empty() {
             let slots = diff.state_lost.iter().copied().collect();
-            self.handle_lost_state(LostState { epoch: self.epoch(), slots, survivors: vec![] });
+            self.handle_lost_state(LostState { epoch: self.membership.epoch(), slots, survivors: vec![] });
         }
     }
 
@@ -424,7 +426,7 @@ impl NodeContext {
             .filter(|(_, arrival)| dead.contains(&arrival.from()))
             .map(|(slot_key, _)| *slot_key)
             .collect();
-        let is_orphan = |role, of, slot| orphans.contains(&(role, slot)) && self.is_dead(of);
+        let is_orphan = |role, of, slot| orphans.contains(&(role, slot)) && self.membership.is_dead(of);
         let promoted = self.promote(is_orphan);
         self.resume_pending(&promoted);
         self.discard_messages_of_dead_nodes(dead);

@@ -12,6 +12,7 @@ use tokio::time::Instant;
 use super::arrival::OrphanedSlot;
 use super::{Arrival, SLOT_MOVE_MAX, SlotKey, SlotSource, TableDiff};
 use crate::context::NodeContext;
+use crate::metrics::count_dropped;
 use crate::transport::message::NodeMessage;
 
 /// A slot that moves for longer than this is requested.
@@ -55,7 +56,7 @@ impl NodeContext {
 
     /// The previous owner of these slots is dead.
     pub(super) fn note_orphans(&self, orphans: &HashSet<SlotKey>) {
-        let (epoch, since) = (self.epoch(), Instant::now());
+        let (epoch, since) = (self.membership.epoch(), Instant::now());
         for (slot_key, arrival) in self.handovers.arriving.lock().iter_mut() {
             if orphans.contains(slot_key) {
                 arrival.orphaned = Some(OrphanedSlot { epoch, since });
@@ -85,11 +86,12 @@ impl NodeContext {
 
     /// Slots of dead senders are expected from their backups. Slots without a backup are removed from the list.
     pub(super) fn expect_from_backups(self: &Arc<Self>, orphans: &mut HashSet<SlotKey>) {
-        let me = self.me();
+        let me = self.membership.me();
         let mut arriving = self.handovers.arriving.lock();
         orphans.retain(|slot_key| {
             let Some(arrival) = arriving.get_mut(slot_key) else { return false };
-            let Some(then) = arrival.source_backup.take().filter(|then| *then != me && !self.is_dead(*then))
+            let Some(then) =
+                arrival.source_backup.take().filter(|then| *then != me && !self.membership.is_dead(*then))
             else {
                 return true;
             };
@@ -123,11 +125,11 @@ impl NodeContext {
         {
             requests.entry((*role, arrival.from())).or_default().push(*slot);
         }
-        let epoch = self.epoch();
+        let epoch = self.membership.epoch();
         for ((role, from), slots) in requests {
             let question = NodeMessage::RequestSlots { epoch, role, slots };
             if self.send(from, question).is_err() {
-                self.count_dropped("awaited"); // the request is repeated later
+                count_dropped("awaited"); // the request is repeated later
             }
         }
     }
@@ -142,13 +144,13 @@ impl NodeContext {
         let departed = self.handovers.view_acks.departed(role);
         slots.retain(|slot| !failed.contains(slot) && !leaving.contains(slot) && !departed.contains(slot));
         let slots: Vec<u16> = slots.into_iter().collect();
-        let epoch = self.epoch();
+        let epoch = self.membership.epoch();
         if !slots.is_empty()
             && self
                 .send(new_owner, NodeMessage::SlotsMoved { epoch, role, slots, is_requested: true })
                 .is_err()
         {
-            self.count_dropped("slots_moved"); // the other node repeats its request
+            count_dropped("slots_moved"); // the other node repeats its request
         }
     }
 }

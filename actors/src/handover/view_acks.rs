@@ -17,6 +17,7 @@ use super::SlotKey;
 use crate::context::NodeContext;
 use crate::entity::Call;
 use crate::entity::registry::EntityRegistry;
+use crate::metrics::count_dropped;
 use crate::transport::message::NodeMessage;
 
 /// How long a moved slot waits for nodes that do not report their view. Silent nodes are removed from the view before
@@ -126,11 +127,11 @@ impl NodeContext {
             let (context, waits) = (self.clone(), waits.clone());
             executor.run(move || {
                 if waits.fetch_sub(1, Ordering::AcqRel) == 1 {
-                    for node in context.others() {
+                    for node in context.membership.others() {
                         #[cfg(feature = "next-version")]
                         drop(context.send(node, NodeMessage::Steps(epoch)));
                         if context.send(node, NodeMessage::ViewAck { epoch }).is_err() {
-                            context.count_dropped("acting");
+                            count_dropped("acting");
                         }
                     }
                 }
@@ -151,14 +152,14 @@ impl NodeContext {
 
     /// The lowest epoch that any other node has applied.
     pub(super) fn lowest_applied_epoch(&self) -> u64 {
-        self.handovers.view_acks.lowest_applied_epoch(&self.others())
+        self.handovers.view_acks.lowest_applied_epoch(&self.membership.others())
     }
 
     /// Slots have left. Reports this to their new owner now, or when all nodes have applied the view of the move.
     pub(super) fn departed(&self, role: Role, to: u64, mut slots: Vec<u16>) {
-        let (epoch, since) = (self.epoch(), Instant::now());
+        let (epoch, since) = (self.membership.epoch(), Instant::now());
         let view_acks = &self.handovers.view_acks;
-        let others = self.others();
+        let others = self.membership.others();
         // The lock keeps the reports in order.
         let mut departed = view_acks.departed.lock();
         let is_sent =
@@ -182,7 +183,7 @@ impl NodeContext {
         if departed.is_empty() {
             return;
         }
-        let others = self.others();
+        let others = self.membership.others();
         view_acks.nodes.lock().retain(|node, _| others.contains(node));
         let lowest_applied_epoch = view_acks.lowest_applied_epoch(&others);
         departed.retain(|it| {
@@ -193,11 +194,11 @@ impl NodeContext {
 
     /// Sends the report. False: it must be repeated later, as long as the node is a member.
     fn send_slots_moved(&self, role: Role, to: u64, slots: &[u16]) -> bool {
-        let (epoch, slots) = (self.epoch(), slots.to_vec());
+        let (epoch, slots) = (self.membership.epoch(), slots.to_vec());
         let is_sent =
             self.send(to, NodeMessage::SlotsMoved { epoch, role, slots, is_requested: false }).is_ok();
         if !is_sent {
-            self.count_dropped("slots_moved");
+            count_dropped("slots_moved");
         }
         is_sent
     }
@@ -215,7 +216,10 @@ impl NodeContext {
 
     /// Forwards a slot that an older view has moved here, and that the current view assigns to another node.
     pub(super) fn forward_slot(self: &Arc<Self>, (role, slot): SlotKey) {
-        let Some(to) = self.table().owner(role, Slot(slot)).map(|owner| owner.incarnation.0) else { return };
+        let Some(to) = self.membership.table().owner(role, Slot(slot)).map(|owner| owner.incarnation.0)
+        else {
+            return;
+        };
         self.handovers.leaving.begin_or_extend((role, slot), to);
         let leaving = HashMap::from_iter([((role, slot), to)]);
         self.tell_to_leave(&leaving);

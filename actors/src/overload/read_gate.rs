@@ -9,6 +9,7 @@ use metrics::{Counter, counter};
 use muster_proto::token_bucket::{Rate, TokenBucket};
 
 use super::pacer::Pacer;
+use crate::metrics::WAIT_REASONS;
 
 /// Why a socket takes no input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,17 +29,6 @@ pub enum WaitReason {
     /// The pacer has no credit for reads.
     NodeOverload,
 }
-
-/// The labels of the metric, in the order of [`WaitReason`].
-pub(crate) const LABELS: [&str; 7] = [
-    "login",
-    "connection_rate_limit",
-    "account_rate_limit",
-    "session_backlog",
-    "slow_reader",
-    "burst",
-    "node_overload",
-];
 
 /// The state of a socket that wants to take input.
 #[derive(Clone, Copy, Default)]
@@ -97,8 +87,9 @@ impl ReadGate {
             () => self.take_credit(reads && socket.needs_read_credit, pacer, spawn),
         };
         if let Some(reason) = reason.filter(|_| reason != self.last) {
-            static WAITS: LazyLock<[Counter; LABELS.len()]> =
-                LazyLock::new(|| LABELS.map(|label| counter!("muster_read_waits_total", "reason" => label)));
+            static WAITS: LazyLock<[Counter; WAIT_REASONS.len()]> = LazyLock::new(|| {
+                WAIT_REASONS.map(|label| counter!("muster_read_waits_total", "reason" => label))
+            });
             WAITS[reason as usize].increment(1);
         }
         self.last = reason;

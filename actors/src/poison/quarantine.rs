@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -14,7 +14,8 @@ use parking_lot::Mutex;
 
 use super::Fingerprint;
 use super::crash_log::{Crash, CrashLog};
-use crate::context::{NodeContext, now};
+use crate::clock::now;
+use crate::membership::Membership;
 use crate::storage::{Batch, Storage};
 
 /// An input is refused after this number of processes has died while handling it. One such death can be a coincidence.
@@ -157,17 +158,16 @@ impl Quarantine {
         let all = self.log.get().into_iter().flat_map(|log| &log.crashes);
         all.filter(move |crash| !crash.inputs.is_empty() && is_recent(crash.at, now))
     }
-}
 
-/// Keeps the quarantine up to date while the node runs. A restarted node changes the view after it has published its crash.
-pub async fn follow_quarantine(context: Weak<NodeContext>) {
-    let mut epoch = 0;
-    while let Some(context) = context.upgrade() {
-        let previous = std::mem::replace(&mut epoch, context.epoch());
-        if previous != epoch || context.quarantine.is_active() {
-            context.quarantine.refresh(context.storage.as_ref(), now()).await;
+    /// Keeps the quarantine up to date while the node runs. A restarted node changes the view after it has published its crash.
+    pub async fn follow(&self, storage: &dyn Storage, membership: &Membership) {
+        let mut epoch = 0;
+        loop {
+            let previous = std::mem::replace(&mut epoch, membership.epoch());
+            if previous != epoch || self.is_active() {
+                self.refresh(storage, now()).await;
+            }
+            tokio::time::sleep(REFRESH_INTERVAL).await;
         }
-        drop(context);
-        tokio::time::sleep(REFRESH_INTERVAL).await;
     }
 }

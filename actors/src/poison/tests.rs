@@ -17,11 +17,13 @@ use tokio::net::TcpStream;
 
 use super::quarantine::RETENTION_MS;
 use super::{EFFECT_DEATHS_MAX, Fingerprint, INPUT_DEATHS_MAX, Quarantine};
+use crate::clock::now;
+use crate::completion::DeliveryContext;
 use crate::connection::registry::SocketCall;
-use crate::context::{NodeContext, now};
+use crate::connection::registry::SocketRegistry;
+use crate::context::NodeContext;
 use crate::entity::EntitySnapshot;
 use crate::kinds::EntityKind;
-use crate::replication::completion::DeliveryContext;
 use crate::replication::journal::DeliveryJournal;
 use crate::storage::{Memory, Storage};
 use crate::testing;
@@ -152,10 +154,10 @@ fn an_unconfirmed_delivery_is_refused_at_the_third_death_of_its_owner() {
         let (context, mut client) = node_with_romeo(false).await;
         let table =
             |other| Arc::new(testing::table(other, &[("alone", 7, State::Up), ("other", other, State::Up)]));
-        let (alone, first) = (context.table(), table(10));
+        let (alone, first) = (context.membership.table(), table(10));
         let is_remote = |to: &String| first.owner(Role::Sessions, slot(to)).unwrap().incarnation.0 != 7;
         let to = (0..).map(|number| format!("user{number}@capulet.lit")).find(is_remote).unwrap();
-        context.set_table(first);
+        context.membership.set_table(first);
         context.route(message(&to, "poison"), DeliveryContext::default());
         for (dead, next) in [(10, table(11)), (11, table(12)), (12, alone)] {
             assert_eq!(context.deliveries.count(), 1);
@@ -170,8 +172,8 @@ fn a_socket_repeats_a_stanza_after_two_deaths_and_refuses_it_after_three() {
     for (deaths, expected) in [(INPUT_DEATHS_MAX - 1, "first!"), (INPUT_DEATHS_MAX, IN_DOUBT)] {
         actix::System::new().block_on(async {
             let (context, mut client) = node_with_romeo(false).await;
-            let alone = context.table();
-            context.set_table(Arc::new(testing::table(2, &[("other", 8, State::Up)])));
+            let alone = context.membership.table();
+            context.membership.set_table(Arc::new(testing::table(2, &[("other", 8, State::Up)])));
             // The stream answers this request itself, after its socket has handled all earlier calls.
             let barrier =
                 "<iq type='set' id='barrier'><session xmlns='urn:ietf:params:xml:ns:xmpp-session'/></iq>";
@@ -179,10 +181,9 @@ fn a_socket_repeats_a_stanza_after_two_deaths_and_refuses_it_after_three() {
             for death in 1..=deaths {
                 exchange(&mut client, barrier, "barrier").await;
                 if death == deaths {
-                    context.set_table(alone.clone());
+                    context.membership.set_table(alone.clone());
                 }
-                context
-                    .sockets
+                SocketRegistry::of(&context)
                     .broadcast(|| SocketCall::SlotsLost(Arc::new(vec![true; usize::from(u16::MAX)])));
             }
             exchange(&mut client, "", expected).await;

@@ -57,7 +57,7 @@ impl Encoding {
     ) -> Self {
         let number = LAST.fetch_add(1, Ordering::Relaxed);
         let body = (address.clone(), machine.clone(), journal.clone());
-        let (address, epoch) = (address.clone(), context.epoch());
+        let (address, epoch) = (address.clone(), context.membership.epoch());
         let context = context.clone();
         actix_rt::spawn(async move {
             if simulation::is_active() {

@@ -10,7 +10,7 @@ use muster_proto::store::Write;
 use muster_proto::wire;
 use serde::{Deserialize, Serialize};
 
-use crate::replication::completion::IdempotencyKey;
+use crate::completion::IdempotencyKey;
 use crate::sabotage;
 
 /// After so many seconds of silence a source has no pending input. A client that lost its connection resumes within

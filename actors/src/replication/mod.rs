@@ -1,6 +1,5 @@
 //! Replicas of owned entities: each change is at the slot's backup node before its effects are released.
 
-pub mod completion;
 mod encoding;
 pub mod journal;
 pub mod repair;

@@ -16,6 +16,7 @@ use crate::entity::panic_guard::PanicGuard;
 use crate::entity::{Call, EntitySnapshot};
 use crate::handover::SLOT_MOVE_MAX;
 use crate::kinds::{EntityKind, KindId};
+use crate::metrics::count_dropped;
 use crate::replication::journal::{JournalDelta, JournalTime};
 use crate::transport::message::{NodeMessage, ReplicaError};
 
@@ -185,7 +186,8 @@ impl NodeContext {
     pub fn send_orphans(&self, new_owner: u64, role: Role, slots: &HashSet<u16>) -> HashSet<u16> {
         let mut failed = HashSet::default();
         for registry in self.kinds.iter().filter(|registry| registry.kind.role == role) {
-            let orphans = registry.replicas.take(|owner, slot| slots.contains(&slot) && self.is_dead(owner));
+            let orphans =
+                registry.replicas.take(|owner, slot| slots.contains(&slot) && self.membership.is_dead(owner));
             for (address, Replica { owner, lsn, snapshot, .. }) in orphans {
                 if snapshot.machine.send_orphan(self, new_owner, &address, &snapshot.journal).is_err() {
                     failed.insert(slot_of(&address));
@@ -198,7 +200,7 @@ impl NodeContext {
 
     /// Marks replicas as stale if another node is the backup or the owner now.
     pub fn mark_stale_replicas(&self) {
-        let (table, me) = (self.table(), self.me());
+        let (table, me) = (self.membership.table(), self.membership.me());
         for registry in self.kinds.iter() {
             registry.replicas.mark_stale(|of, slot| {
                 let owner = table.owner(registry.kind.role, Slot(slot)).map(|member| member.incarnation.0);
@@ -217,7 +219,7 @@ impl NodeContext {
     /// Tells an owner that its replica here lacks the change of that number.
     pub fn send_replica_error(&self, of: u64, kind: KindId, address: BareJid, lsn: u64, why: ReplicaError) {
         if self.send(of, NodeMessage::ReplicaNack { kind, address, lsn, why }).is_err() {
-            self.count_dropped("lacking");
+            count_dropped("lacking");
         }
     }
 
@@ -225,7 +227,7 @@ impl NodeContext {
     pub fn send_drop_replica(&self, holders: Vec<u64>, kind: KindId, address: &BareJid) {
         for holder in holders {
             if self.send(holder, NodeMessage::DropReplica { kind, address: address.clone() }).is_err() {
-                self.count_dropped("forget");
+                count_dropped("forget");
             }
         }
     }
@@ -272,7 +274,7 @@ mod tests {
                 &address,
                 lsn,
                 vec![Change::OfflineStored(lsn); count],
-                (JournalDelta::default(), crate::context::now().into()),
+                (JournalDelta::default(), crate::clock::now().into()),
             )
         };
         assert!(apply(1, 6, 1) && apply(1, 8, 2) && apply(1, 8, 0));

@@ -80,13 +80,17 @@ impl ReplicaSender {
         if self.is_unreplicated(context) {
             return None;
         }
-        if context.owns(role, Slot(slot)) { context.backup(role, slot) } else { self.holder }
+        if context.membership.owns(role, Slot(slot)) {
+            context.membership.backup(role, slot)
+        } else {
+            self.holder
+        }
     }
 
     /// Whether no node has a replica or could have one. Then changes need not be recorded. If a node joins before they
     /// are committed, it gets a snapshot.
     pub fn is_unreplicated(&self, context: &NodeContext) -> bool {
-        self.holder.is_none() && context.is_alone()
+        self.holder.is_none() && context.membership.is_alone()
     }
 
     /// The number of the last change.
@@ -149,7 +153,7 @@ impl ReplicaSender {
         committed: Lsn,
     ) {
         let message = NodeMessage::Changes {
-            epoch: context.epoch(),
+            epoch: context.membership.epoch(),
             lsn: lsn.0,
             kind: M::ID,
             body: DecodedBody::default(),
@@ -223,7 +227,7 @@ impl ReplicaSender {
             return self.fail(context, M::ROLE, slot, committed);
         }
         let snapshot = NodeMessage::Snapshot {
-            epoch: context.epoch(),
+            epoch: context.membership.epoch(),
             lsn: lsn.0,
             kind: M::ID,
             body: DecodedBody::default(),
@@ -256,7 +260,7 @@ impl ReplicaSender {
         let encoding = self.encoding.take_if(|encoding| encoding.is(number));
         let (Some(encoding), Some(at)) = (encoding, self.holder) else { return };
         // Other nodes assume that everything of former epochs has arrived.
-        if encoding.epoch != context.epoch() {
+        if encoding.epoch != context.membership.epoch() {
             let committed = self.log.committed();
             return match self.replica_holder(context, M::ROLE, slot) {
                 Some(backup) => self.send_snapshot(context, slot, backup, state, committed),
@@ -354,7 +358,10 @@ impl ReplicaSender {
 
     /// The replica is lost. Another node gets a snapshot, if there is one.
     fn replace<M: EntityKind>(&mut self, context: &Arc<NodeContext>, slot: u16, state: MachineRef<'_, M>) {
-        match self.replica_holder(context, M::ROLE, slot).filter(|_| context.owns(M::ROLE, Slot(slot))) {
+        match self
+            .replica_holder(context, M::ROLE, slot)
+            .filter(|_| context.membership.owns(M::ROLE, Slot(slot)))
+        {
             Some(backup) => {
                 self.mark_missing(context, M::ROLE, slot);
                 self.send_snapshot(context, slot, backup, state, self.log.committed());
@@ -370,7 +377,7 @@ impl ReplicaSender {
         slot: u16,
         state: MachineRef<'_, M>,
     ) {
-        if self.holder.is_some_and(|at| context.is_dead(at)) {
+        if self.holder.is_some_and(|at| context.membership.is_dead(at)) {
             self.replace(context, slot, state);
         }
     }

@@ -13,7 +13,8 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
 use super::{Request, RequestError, Requests};
-use crate::replication::completion::Completion;
+use crate::completion::Completion;
+use crate::metrics::count_dropped;
 
 /// The JSON of a response, or the XML of a stanza.
 type Response = Result<String, RequestError>;
@@ -40,12 +41,10 @@ pub(crate) trait NodeLinks: Send + Sync {
     fn site(&self) -> SiteId;
     /// Passes a message to [`Requests::receive`] of a node, at once if it is this node.
     fn deliver(&self, to: u64, message: RequestMessage) -> Result<(), RequestError>;
-    /// Counts a message that has no effect, because its sender cannot be told.
-    fn count_lost(&self);
 
     /// Sends a response. If that fails, the asking node reports a timeout.
     fn respond(&self, to: u64, response: RequestMessage) {
-        self.deliver(to, response).unwrap_or_else(|_| self.count_lost());
+        self.deliver(to, response).unwrap_or_else(|_| count_dropped("answer"));
     }
 }
 
@@ -156,7 +155,7 @@ impl Requests {
             RequestMessage::Request(id, name, json) => {
                 self.answer(&name, &json, links.site(), move |response| match id {
                     Some(id) => links.respond(from, RequestMessage::Response(id, response)),
-                    None => response.map_or_else(|_| links.count_lost(), drop),
+                    None => response.map_or_else(|_| count_dropped("answer"), drop),
                 });
             }
             RequestMessage::Passed(id) => self.complete(id, Ok(String::new())),

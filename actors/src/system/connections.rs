@@ -14,11 +14,11 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 
+use crate::clock::now;
 use crate::diagnostics::connections::{OnlineAccount, PageRange, PeerError, PeerStatus};
 use crate::entity::Call;
 use crate::entity::call::Inspector;
 use crate::kinds::EntityKind;
-use crate::now;
 use crate::system::System;
 
 /// The time limit for all entities to answer.

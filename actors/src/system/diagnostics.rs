@@ -6,9 +6,9 @@ use std::time::Duration;
 use jid::BareJid;
 
 use super::System;
+use crate::clock::now;
 use crate::diagnostics::push_failures::FailingAppServer;
 use crate::diagnostics::{LoginAttempt, LoginHistory, LoginResult, TooManyTraces, Trace, TracePage};
-use crate::now;
 
 impl System {
     /// Starts the login history of the node with this name, and the expiry of traces. With 0 days no login is recorded.
@@ -61,7 +61,7 @@ impl System {
     }
 
     async fn publish_traces(&self) {
-        self.context.diagnostics.share_traces(&self.context.table());
+        self.context.diagnostics.share_traces(&self.context.membership.table());
         self.context.await_nodes().await;
     }
 

@@ -7,8 +7,8 @@ use muster_proto::room::Room;
 use muster_proto::session::Session;
 
 use super::System;
+use crate::completion::DeliveryContext;
 use crate::entity::Call;
-use crate::replication::completion::DeliveryContext;
 
 impl System {
     /// Ends the sessions and empties the rooms of all inactive domains, as far as this node owns them.
@@ -37,12 +37,12 @@ impl System {
     pub fn owns_name(&self, name: &str) -> bool {
         let Ok(jid) = Jid::stored(name) else { return false };
         let (role, slot) = self.context.slot_of(&jid.to_bare());
-        let is_me = |owner: &muster_cluster::Member| owner.incarnation.0 == self.context.me();
-        self.context.table().owner(role, slot).is_some_and(is_me) && self.is_ready().is_ok()
+        let is_me = |owner: &muster_cluster::Member| owner.incarnation.0 == self.context.membership.me();
+        self.context.membership.table().owner(role, slot).is_some_and(is_me) && self.is_ready().is_ok()
     }
 
     /// The epoch of the view by which this node acts. It rises when a node joins or leaves.
     pub fn epoch(&self) -> u64 {
-        self.context.epoch()
+        self.context.membership.epoch()
     }
 }

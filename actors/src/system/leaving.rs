@@ -8,6 +8,7 @@ use muster_proto::stream::{StreamCondition, StreamError};
 use tokio::time::Instant;
 
 use super::System;
+use crate::connection::registry::SocketRegistry;
 
 /// How long slots may take to move away before the node stops all the same.
 const LEAVE_TIME_MAX: Duration = Duration::from_secs(20);
@@ -22,14 +23,14 @@ impl System {
     /// Makes the node not ready for this time before a drain, so that load balancers send clients elsewhere. The node
     /// still serves and accepts connections. Returns at once if the node is draining already.
     pub async fn announce_drain(&self, delay: Duration) {
-        if delay.is_zero() || self.context.draining.load(Ordering::Relaxed) {
+        if delay.is_zero() || self.context.lifecycle.draining.load(Ordering::Relaxed) {
             return;
         }
         tracing::info!(
             seconds = delay.as_secs(),
             "this node is not ready any more; it drains after node.drain_delay_seconds"
         );
-        self.context.leaving.store(true, Ordering::Relaxed);
+        self.context.lifecycle.leaving.store(true, Ordering::Relaxed);
         tokio::time::sleep(delay).await;
     }
 
@@ -38,7 +39,7 @@ impl System {
     pub async fn drain(&self) {
         // Dialback needs incoming connections, so this comes before the node refuses them.
         self.announce_shutdown().await;
-        if !self.context.draining.swap(true, Ordering::AcqRel) {
+        if !self.context.lifecycle.draining.swap(true, Ordering::AcqRel) {
             tracing::info!("draining: slots move first, then connections close");
         }
         if let Err(error) = self.cluster.drain().await {
@@ -54,8 +55,8 @@ impl System {
             "this node is being stopped; please connect again",
         );
         wait_while("connections", until, || {
-            context.sockets.close_up_to(CLOSED_PER_STEP, &why);
-            context.sockets.count()
+            SocketRegistry::of(&context).close_up_to(CLOSED_PER_STEP, &why);
+            SocketRegistry::of(&context).count()
         })
         .await;
         // Reports of closed connections may still be on their way to other nodes.
@@ -73,8 +74,8 @@ impl System {
     /// The node was removed from the cluster or stopped meanwhile.
     pub async fn cancel_drain(&self) -> Result<(), muster_cluster::TransitionError> {
         self.cluster.join().await?;
-        self.context.leaving.store(false, Ordering::Relaxed);
-        self.context.draining.store(false, Ordering::Release);
+        self.context.lifecycle.leaving.store(false, Ordering::Relaxed);
+        self.context.lifecycle.draining.store(false, Ordering::Release);
         tracing::info!("the drain was ended: slots come back");
         Ok(())
     }
@@ -82,17 +83,25 @@ impl System {
     /// The number of replicas on this node that others may need until they have their own.
     fn needed_replicas(&self) -> usize {
         let context = &self.context;
-        if context.table().view().members.iter().filter(|member| self.is_other_up_member(member)).count() < 2
+        if context
+            .membership
+            .table()
+            .view()
+            .members
+            .iter()
+            .filter(|member| self.is_other_up_member(member))
+            .count()
+            < 2
         {
             return 0;
         }
-        let is_alive = |of| !context.is_dead(of);
+        let is_alive = |of| !context.membership.is_dead(of);
         context.kinds.iter().map(|registry| registry.replicas.count_of(is_alive)).sum()
     }
 
     /// Whether the member is another node and up.
     pub(super) fn is_other_up_member(&self, member: &Member) -> bool {
-        member.state == State::Up && member.incarnation.0 != self.context.me()
+        member.state == State::Up && member.incarnation.0 != self.context.membership.me()
     }
 
     /// Whether no other node is up that could take over from this one.
@@ -103,7 +112,7 @@ impl System {
     /// The number of slots that must move away. All slots, as long as the view of the drain is not applied.
     fn slots_to_hand_over(&self) -> usize {
         let table = self.cluster.table();
-        match self.context.epoch() < table.epoch() {
+        match self.context.membership.epoch() < table.epoch() {
             _ if self.is_last() => 0,
             true => usize::from(Slot::COUNT),
             false => self.context.handovers.leaving_count(),
@@ -125,7 +134,7 @@ impl System {
             std::future::pending::<()>().await;
         }
         let until = Instant::now() + CLOSE_TIME_MAX;
-        wait_while("connections", until, || self.context.sockets.count()).await;
+        wait_while("connections", until, || SocketRegistry::of(&self.context).count()).await;
         self.cluster.conflict().map_or(Ok(self.cluster.started()), Err)
     }
 }

@@ -5,7 +5,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 
 use super::connections::INSPECT_TIME_MAX;
-use crate::context::now;
+use crate::clock::now;
 use crate::system::System;
 
 /// Keeps only the sessions with the most messages.

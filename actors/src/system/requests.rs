@@ -8,8 +8,8 @@ use muster_proto::machine::Order;
 use muster_proto::stanza::{Stanza, Trace};
 
 use super::System;
+use crate::completion::{DeliveryContext, IdempotencyKey};
 use crate::entity_requests::{parse_response, until_safe};
-use crate::replication::completion::{DeliveryContext, IdempotencyKey};
 use crate::requests::{RequestError, Requests};
 
 impl System {

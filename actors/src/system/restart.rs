@@ -13,9 +13,9 @@ use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
 use super::System;
+use crate::completion::DeliveryContext;
 use crate::entity::Call;
 use crate::kinds::EntityKind;
-use crate::replication::completion::DeliveryContext;
 
 /// The time that other servers and components have to confirm the last presences of rooms.
 const CONFIRM_TIME_MAX: Duration = Duration::from_secs(5);

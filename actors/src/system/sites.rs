@@ -38,7 +38,7 @@ impl System {
 
     /// The members, also those that are down, whose version does not know sites.
     pub fn nodes_without_sites(&self) -> Vec<String> {
-        let table = self.context.table();
+        let table = self.context.membership.table();
         let old = table.view().members.iter().filter(|member| member.messages < SITES_SINCE);
         old.map(|member| member.node.to_string()).collect()
     }
@@ -47,7 +47,7 @@ impl System {
     pub fn stop_outdated_site(&self) {
         let sites = &self.context.options.sites;
         let Some(reason) = sites.is_enabled().then(|| sites.table()?.stop_reason()).flatten() else { return };
-        if !self.context.draining.swap(true, Ordering::Relaxed) {
+        if !self.context.lifecycle.draining.swap(true, Ordering::Relaxed) {
             tracing::error!("{reason}");
         }
         self.discard_state("this site no longer serves the domain; please connect again");

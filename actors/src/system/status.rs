@@ -9,7 +9,7 @@ use crate::status::{NodeStatus, RingSample, RingStatus, Status};
 impl System {
     /// The status of the cluster and this node, for operators.
     pub fn status(&self) -> Status {
-        let table = self.context.table();
+        let table = self.context.membership.table();
         let cluster = self.cluster.status();
         let missing_majority = cluster.missing_majority().iter().map(ToString::to_string).collect();
         let nodes = cluster.members.iter().map(|seen| NodeStatus::of(seen, &table)).collect();
@@ -29,7 +29,7 @@ impl System {
 
     /// The nodes responsible for an address.
     pub fn ring(&self, jid: &Jid) -> RingStatus {
-        let table = self.context.table();
+        let table = self.context.membership.table();
         let (role, slot) = self.context.slot_of(&jid.to_bare());
         let preference = table.preference(role, slot).iter().map(|member| member.node.to_string()).collect();
         let owner = table.owner(role, slot).map(|member| member.node.to_string());
@@ -38,7 +38,7 @@ impl System {
 
     /// The owners and backups of this number of slots, evenly spread.
     pub fn ring_sample(&self, slots: u16) -> RingSample {
-        RingSample::of(&self.context.table(), slots)
+        RingSample::of(&self.context.membership.table(), slots)
     }
 
     /// The members of the newest view, with their links. Cheaper than [`System::status`].

@@ -15,13 +15,14 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
+use crate::completion::{Completion, DeliveryContext, IdempotencyKey};
 use crate::context::NodeContext;
 use crate::entity::{Call, input};
 use crate::executor::Executor;
 use crate::handover::MessageOrigin;
 use crate::kinds::{EntityKind, KindId, Kinds};
+use crate::metrics::count_dropped;
 use crate::poison::{INPUT_DEATHS_MAX, Reason};
-use crate::replication::completion::{Completion, DeliveryContext, IdempotencyKey};
 use crate::transport::message::{Attempt, NodeMessage};
 
 /// Unconfirmed messages to one node. Beyond this limit its link counts as full.
@@ -149,7 +150,7 @@ impl NodeContext {
         let number = {
             let mut unconfirmed = self.deliveries.unconfirmed.lock();
             // This check happens under the lock, because a new table collects the messages of dead nodes.
-            if !self.is_current_table(table) {
+            if !self.membership.is_current_table(table) {
                 return Err(DeliveryError::Moved(routed, delivery));
             }
             let unconfirmed = unconfirmed.entry(to).or_default();
@@ -191,7 +192,7 @@ impl NodeContext {
     fn send_unsent(&self, to: u64, unconfirmed: &mut UnconfirmedMessages) {
         while let Some(&number) = unconfirmed.unsent.front() {
             if let Some(Some(InFlight { routed, delivery, since })) = unconfirmed.entry(number) {
-                let (epoch, key, routed) = (self.epoch(), delivery.key, routed.clone());
+                let (epoch, key, routed) = (self.membership.epoch(), delivery.key, routed.clone());
                 let arrival = delivery.arrival.clone();
                 let message =
                     NodeMessage::Delivery { epoch, number, key, attempt: Attempt::First, routed, arrival };
@@ -237,7 +238,7 @@ impl NodeContext {
             RoutedMessage::Input(_, _, input) => self.refuse(input, condition, delivery),
             // The other node cannot decode the message, or has too many unconfirmed messages.
             RoutedMessage::Fanout(..) => {
-                self.count_dropped("fanout");
+                count_dropped("fanout");
                 delivery.completion.settle();
             }
         }
@@ -302,7 +303,7 @@ impl NodeContext {
         let numbers = self.deliveries.confirmed.lock().get_mut(&to).map(std::mem::take).unwrap_or_default();
         if !numbers.is_empty() && self.send(to, NodeMessage::Confirmed { numbers }).is_err() {
             // The sender repeats the message later, and is answered then.
-            self.count_dropped("confirmed");
+            count_dropped("confirmed");
         }
     }
 
@@ -319,7 +320,8 @@ impl NodeContext {
 
     /// Applies a new table. Messages to dead nodes go to the new owners before any message that is routed with the new table.
     pub fn change_table(self: &Arc<Self>, new: &Arc<Table>, dead: &HashSet<u64>) {
-        let is_new_here = self.table().view().member_of(Incarnation(self.me())).is_none();
+        let is_new_here =
+            self.membership.table().view().member_of(Incarnation(self.membership.me())).is_none();
         let (mut refused, mut void, mut exhausted) = (Vec::new(), Vec::new(), Vec::new());
         {
             let mut unconfirmed = self.deliveries.unconfirmed.lock();
@@ -334,14 +336,14 @@ impl NodeContext {
                 .flat_map(InFlight::for_each_receiver)
                 .collect();
             exhausted.extend(orphans.extract_if(.., InFlight::count_death));
-            let (here, elsewhere): (Vec<_>, Vec<_>) = orphans
-                .into_iter()
-                .partition(|in_flight| in_flight.routed.owner(&self.kinds, new) == Some(self.me()));
+            let (here, elsewhere): (Vec<_>, Vec<_>) = orphans.into_iter().partition(|in_flight| {
+                in_flight.routed.owner(&self.kinds, new) == Some(self.membership.me())
+            });
             for in_flight in here {
-                let _origin = MessageOrigin::repeated(self.me(), in_flight.delivery.is_forwarded);
+                let _origin = MessageOrigin::repeated(self.membership.me(), in_flight.delivery.is_forwarded);
                 self.deliver_locally(in_flight);
             }
-            self.set_table(new.clone());
+            self.membership.set_table(new.clone());
             for InFlight { routed, delivery, .. } in elsewhere {
                 let Some(owner) = routed.owner(&self.kinds, new) else {
                     refused.push((routed, delivery));
@@ -358,7 +360,7 @@ impl NodeContext {
                 let again =
                     NodeMessage::Delivery { epoch: new.epoch(), number, key, attempt, routed, arrival };
                 if self.send(owner, again).is_err() {
-                    self.count_dropped("delivery"); // the message is repeated later
+                    count_dropped("delivery"); // the message is repeated later
                 }
             }
         }

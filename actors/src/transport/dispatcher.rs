@@ -7,12 +7,13 @@ use jid::BareJid;
 use muster_cluster::{Body, BodyError, Inbox, Incarnation, Lsn, Peer, Slot, Unreadable};
 use muster_proto::site::SiteId;
 
+use crate::completion::DeliveryContext;
 use crate::context::NodeContext;
 use crate::entity::registry::EntityRegistry;
 use crate::entity::{Call, EntitySnapshot};
 use crate::handover::{HandoverReport, MessageOrigin};
 use crate::kinds::{EntityKind, KindId};
-use crate::replication::completion::DeliveryContext;
+use crate::metrics::count_dropped;
 use crate::requests::{NodeLinks, RequestError, RequestMessage};
 use crate::transport::body::ChangesBody;
 use crate::transport::message::{Attempt, NodeMessage, ReplicaError};
@@ -67,15 +68,11 @@ impl NodeLinks for NodeContext {
     }
 
     fn deliver(&self, to: u64, message: RequestMessage) -> Result<(), RequestError> {
-        if to != self.me() {
+        if to != self.membership.me() {
             return self.send(to, NodeMessage::Request(message)).map_err(|_| RequestError::Unreachable);
         }
         self.requests.receive(to, message);
         Ok(())
-    }
-
-    fn count_lost(&self) {
-        self.count_dropped("answer");
     }
 }
 
@@ -105,7 +102,7 @@ impl NodeContext {
                 self.receive(from, number, key, routed, arrival);
             }
             NodeMessage::Confirmed { numbers } => self.confirmed(from, &numbers),
-            NodeMessage::Socket { socket, message } if socket.node == self.me() => {
+            NodeMessage::Socket { socket, message } if socket.node == self.membership.me() => {
                 self.sockets.send(self, socket, message);
             }
             NodeMessage::Socket { .. } => {}
@@ -176,7 +173,7 @@ impl NodeContext {
         snapshot: EntitySnapshot,
     ) {
         // A removed owner must never commit again, because its replicas belong to its successor now.
-        if self.is_dead(owner) {
+        if self.membership.is_dead(owner) {
             return;
         }
         let kind = registry.kind.id;
@@ -196,10 +193,10 @@ impl NodeContext {
         lsn: u64,
         (address, changes, delta): ChangesBody<M::Change>,
     ) {
-        if self.is_dead(owner) {
+        if self.membership.is_dead(owner) {
             return;
         }
-        let time = self.store_outage.journal_time(crate::context::now());
+        let time = self.store_outage.journal_time(crate::clock::now());
         let replicas = &self.kinds.of::<M>().replicas;
         match replicas.apply::<M>(&self.panic_guard, owner, &address, lsn, changes, (delta, time)) {
             true => self.send_replica_ack(owner, M::ID, address, lsn),
@@ -210,7 +207,7 @@ impl NodeContext {
 
     fn send_replica_ack(&self, owner: u64, kind: KindId, address: BareJid, lsn: u64) {
         if self.send(owner, NodeMessage::ReplicaAck { kind, address, lsn }).is_err() {
-            self.count_dropped("backed");
+            count_dropped("backed");
         }
     }
 

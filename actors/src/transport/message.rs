@@ -7,9 +7,9 @@ use muster_proto::wire;
 use muster_proto::write_queue::QueueState;
 use serde::{Deserialize, Serialize};
 
+use crate::completion::IdempotencyKey;
 use crate::handover::LostState;
 use crate::kinds::KindId;
-use crate::replication::completion::IdempotencyKey;
 use crate::requests::RequestMessage;
 use crate::transport::body::DecodedBody;
 use crate::transport::deliveries::RoutedMessage;

@@ -10,6 +10,7 @@ use muster_proto::stream::{StreamCondition, StreamError};
 
 use crate::context::NodeContext;
 use crate::kinds::KindId;
+use crate::metrics::count_dropped;
 use crate::transport::message::{NodeMessage, ReplicaError};
 
 impl NodeContext {
@@ -21,7 +22,7 @@ impl NodeContext {
             "Delivery" => {
                 let Some((_epoch, number)) = message.head::<(u64, u64)>() else { return };
                 if self.send(from, NodeMessage::Unreadable { number }).is_err() {
-                    self.count_dropped("unreadable"); // the sender repeats the message later
+                    count_dropped("unreadable"); // the sender repeats the message later
                 }
             }
             "Input" => {
@@ -45,7 +46,7 @@ impl NodeContext {
             return;
         };
         // A removed owner must not get an answer, because it could commit again.
-        if !self.is_dead(from) {
+        if !self.membership.is_dead(from) {
             self.send_replica_error(from, kind, address, lsn, why);
         }
     }

@@ -25,7 +25,7 @@ const ADOPTED: HomeRecord = HomeRecord { version: 1, home: SiteId::PRIMARY, stat
 impl Homes {
     pub(super) async fn adopt_addresses(self: &Arc<Self>) -> Result<(), HomeError> {
         // A node that answers claims the names of its later accounts and rooms itself.
-        let epoch = self.context.epoch();
+        let epoch = self.context.membership.epoch();
         for answer in self.context.requests.ask_all(&ListRooms).await {
             let (_, rooms) = (answer.ok().flatten().filter(|(their_epoch, _)| *their_epoch == epoch))
                 .ok_or_else(|| HomeError::busy("A node does not know yet that its cluster is a site."))?;
@@ -51,7 +51,7 @@ impl Homes {
 
     /// The epoch of this node's view, and the rooms in its memory. `None`: the node is no site yet, or rooms move to it.
     pub(super) fn running_rooms(&self) -> Option<(u64, Vec<BareJid>)> {
-        let (epoch, mut rooms) = (self.context.epoch(), vec![]);
+        let (epoch, mut rooms) = (self.context.membership.epoch(), vec![]);
         if !self.context.options.sites.is_enabled() || self.context.handovers.arriving_count() > 0 {
             return None;
         }
@@ -59,7 +59,7 @@ impl Homes {
             rooms.push(address.clone());
             None
         });
-        (self.context.epoch() == epoch).then_some((epoch, rooms))
+        (self.context.membership.epoch() == epoch).then_some((epoch, rooms))
     }
 
     async fn adopt_all(

@@ -151,7 +151,7 @@ impl Homes {
         self.write_unfenced(vec![progress.write()]).await?;
         self.set_progress(progress);
         let changes = HomeChanges { progress: Some(progress), ..HomeChanges::default() };
-        self.context.requests.ask_each(self.context.others(), &HomesChanged(changes)).await;
+        self.context.requests.ask_each(self.context.membership.others(), &HomesChanged(changes)).await;
         Ok(())
     }
 

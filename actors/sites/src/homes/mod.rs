@@ -212,9 +212,10 @@ impl Homes {
     fn holds_slot(&self, (role, slot): (Role, Slot)) -> bool {
         let is_owner = self
             .context
+            .membership
             .table()
             .owner(role, slot)
-            .is_some_and(|owner| owner.incarnation.0 == self.context.me());
+            .is_some_and(|owner| owner.incarnation.0 == self.context.membership.me());
         is_owner && !self.context.is_fenced() && !self.context.handovers.awaits(role, slot.0)
     }
 

@@ -330,7 +330,7 @@ impl Homes {
             written.await?;
         }
         self.apply_home_changes(&changes);
-        self.context.requests.ask_each(self.context.others(), &HomesChanged(changes)).await;
+        self.context.requests.ask_each(self.context.membership.others(), &HomesChanged(changes)).await;
         Ok(())
     }
 

@@ -148,7 +148,7 @@ pub(crate) fn run_inbox(local: &Arc<LocalSite>, partition: Partition, connection
     }
     let (site, handle) = (connection.peer, Arc::new(InboxHandle::default()));
     local.inboxes.lock().insert((site, partition), handle.clone()).inspect(|older| older.close());
-    let (began, incarnation) = (Instant::now(), local.context.me());
+    let (began, incarnation) = (Instant::now(), local.context.membership.me());
     let task = InboxTask { local: local.clone(), site, partition, handle, began, incarnation };
     actix_rt::spawn(async move {
         if let Err(error) = task.run(connection).await {
@@ -160,11 +160,11 @@ pub(crate) fn run_inbox(local: &Arc<LocalSite>, partition: Partition, connection
 }
 
 fn can_run_inbox(local: &LocalSite) -> bool {
-    let has_owners = local.context.table().owner(Role::Sessions, Slot(0)).is_some();
+    let has_owners = local.context.membership.table().owner(Role::Sessions, Slot(0)).is_some();
     has_owners
         && local.homes.knows_homes()
         && !local.context.is_fenced()
-        && !local.context.draining.load(Ordering::Relaxed)
+        && !local.context.lifecycle.draining.load(Ordering::Relaxed)
 }
 
 impl InboxTask {
@@ -172,7 +172,7 @@ impl InboxTask {
         self.local
             .context
             .requests
-            .ask_each(self.local.context.others(), &CloseInbox(self.site, self.partition))
+            .ask_each(self.local.context.membership.others(), &CloseInbox(self.site, self.partition))
             .await;
         let stored =
             self.local.context.storage.query(Query::Document(inbox::key(self.site, self.partition))).await;
@@ -195,8 +195,8 @@ impl InboxTask {
     }
 
     fn check_open(&self) -> io::Result<()> {
-        let is_replaced =
-            self.handle.is_closed.load(Ordering::Acquire) || self.incarnation != self.local.context.me();
+        let is_replaced = self.handle.is_closed.load(Ordering::Acquire)
+            || self.incarnation != self.local.context.membership.me();
         match is_replaced || !can_run_inbox(&self.local) {
             true => Err(io::Error::other(
                 "a newer connection exists, an entry was lost, or this node cannot route",

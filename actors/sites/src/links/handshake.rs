@@ -129,7 +129,7 @@ impl Links {
     /// Whether this node takes connections of other sites. Otherwise these sites use another node.
     pub(crate) fn serves_sites(&self) -> bool {
         self.context.cluster().is_none_or(|cluster| cluster.is_ready())
-            && !self.context.draining.load(Ordering::Relaxed)
+            && !self.context.lifecycle.draining.load(Ordering::Relaxed)
     }
 
     fn invalid_certificate(&self, peer: &str, why: &str) -> SiteRefusal {

@@ -373,7 +373,7 @@ impl Links {
                 self.context.requests.ask(member.incarnation.0, &ReportLinks).await.ok()?,
             ))
         };
-        let table = self.context.table();
+        let table = self.context.membership.table();
         let members = table.view().members.iter().filter(|member| member.state != State::Down);
         join_all(members.map(&ask)).await.into_iter().flatten().collect()
     }

@@ -154,7 +154,7 @@ impl Links {
     }
 
     async fn reload_site_table_on_all_nodes(self: &Arc<Self>) {
-        let responses = self.context.requests.ask_each(self.context.others(), &ReloadSiteTable);
+        let responses = self.context.requests.ask_each(self.context.membership.others(), &ReloadSiteTable);
         if !self.refresh_site_table().await {
             self.context.settings_outdated.all();
         }

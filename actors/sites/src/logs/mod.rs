@@ -222,7 +222,7 @@ impl Logs {
         site: SiteId,
         partitions: &[Partition],
     ) -> BTreeMap<Partition, Status> {
-        let table = self.context.table();
+        let table = self.context.membership.table();
         let owner =
             |partition| Some(table.owner(Outbox::ROLE, outbox_slot((site, partition)))?.incarnation.0);
         let owners: BTreeSet<u64> = partitions.iter().copied().filter_map(owner).collect();
@@ -248,7 +248,7 @@ impl Logs {
             for partition in Partition::all().filter(is_missing).filter(|_| can_load) {
                 let (address, slot) = (outbox::address(site, partition), outbox_slot((site, partition)));
                 // A running outbox lacks its task if it has arrived before the table that names this node.
-                if self.context.owns(Outbox::ROLE, slot)
+                if self.context.membership.owns(Outbox::ROLE, slot)
                     && !self.context.handovers.awaits(Outbox::ROLE, slot.0)
                 {
                     self.context.call(

@@ -134,7 +134,7 @@ impl Logs {
     }
 
     fn start_outbox_task(self: &Arc<Self>, id: LogId, status: &Status) -> Option<Arc<OutboxFeed>> {
-        if !self.context.owns(Outbox::ROLE, outbox_slot(id)) {
+        if !self.context.membership.owns(Outbox::ROLE, outbox_slot(id)) {
             return None;
         }
         let feed = Arc::new(OutboxFeed::default());
@@ -169,7 +169,7 @@ impl OutboxTask {
 
     fn is_owned(&self) -> bool {
         let slot = outbox_slot(self.id);
-        self.logs.context.owns(Outbox::ROLE, slot)
+        self.logs.context.membership.owns(Outbox::ROLE, slot)
             && self.logs.context.kinds.of::<Outbox>().is_running(slot.0, &self.address)
     }
 

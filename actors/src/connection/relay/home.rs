@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 use super::link::{HEARTBEAT_TIME, RelayLink};
 use crate::connection::io::Io;
 use crate::connection::listener::{ClientListener, ListenerTls};
+use crate::connection::registry::SocketRegistry;
 use crate::connection::{AcceptedStream, Connection, Socket, State};
 use crate::context::NodeContext;
 use crate::key_derivation;
@@ -45,32 +46,30 @@ impl Request for ScramHashes {
     }
 }
 
-impl NodeContext {
-    /// Starts the socket for a stream that another site relays. A refusal closes the connection.
-    pub fn accept_relay(self: &Arc<Self>, connection: SiteConnection) {
-        let (context, visited, mut link) = (self.clone(), connection.peer, RelayLink::new(connection));
-        actix_rt::spawn(async move {
-            let first = tokio::time::timeout(OPEN_TIME_MAX, poll_fn(|cx| link.poll_frame(cx))).await;
-            let Ok(Some(RelayFrame::Open(client))) = first else { return };
-            if context.draining.load(Ordering::Relaxed) || context.fence.is_closed() {
-                return;
-            }
-            // The visited site has delayed the connection already.
-            let Some((admission, _)) =
-                context.overload.rate_limits.admit(client.address, client.is_rate_limited)
-            else {
-                return crate::metrics::connection_refused();
-            };
-            let tls = if client.is_direct_tls { ListenerTls::Direct } else { ListenerTls::StartTls };
-            let listener = Arc::new(ClientListener::new(tls, client.is_rate_limited, None));
-            if let Some(stream) =
-                Stream::relayed(client.stream, visited, key_derivation::seed(), &context.env())
-            {
-                let transport = AcceptedStream::Relay(Box::new(link), Box::new(stream.in_batches()));
-                context.sockets.open(&context, Connection { transport, listener, admission, attempt: None });
-            }
-        });
-    }
+/// Starts the socket for a stream that another site relays. A refusal closes the connection.
+pub fn accept_relay(context: &Arc<NodeContext>, connection: SiteConnection) {
+    let (context, visited, mut link) = (context.clone(), connection.peer, RelayLink::new(connection));
+    actix_rt::spawn(async move {
+        let first = tokio::time::timeout(OPEN_TIME_MAX, poll_fn(|cx| link.poll_frame(cx))).await;
+        let Ok(Some(RelayFrame::Open(client))) = first else { return };
+        if context.lifecycle.draining.load(Ordering::Relaxed)
+            || SocketRegistry::of(&context).fence.is_closed()
+        {
+            return;
+        }
+        // The visited site has delayed the connection already.
+        let Some((admission, _)) = context.overload.rate_limits.admit(client.address, client.is_rate_limited)
+        else {
+            return crate::metrics::connection_refused();
+        };
+        let tls = if client.is_direct_tls { ListenerTls::Direct } else { ListenerTls::StartTls };
+        let listener = Arc::new(ClientListener::new(tls, client.is_rate_limited, None));
+        if let Some(stream) = Stream::relayed(client.stream, visited, key_derivation::seed(), &context.env())
+        {
+            let transport = AcceptedStream::Relay(Box::new(link), Box::new(stream.in_batches()));
+            SocketRegistry::open(&context, Connection { transport, listener, admission, attempt: None });
+        }
+    });
 }
 
 impl Socket {

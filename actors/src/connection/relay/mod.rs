@@ -20,6 +20,7 @@ pub use self::link::RelayLink;
 use super::io::Io;
 use super::listener::ListenerTls;
 use super::{CLOSE_TIME_MAX, Socket, State};
+pub use home::accept_relay;
 
 /// How long a node that ends a relayed stream waits for the home to write the error.
 const END_TIME_MAX: Duration = Duration::from_secs(2);

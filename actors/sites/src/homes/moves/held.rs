@@ -9,7 +9,9 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use jid::{BareJid, Jid};
-use muster_actors::extension::{Call, Completion, DeliveryContext, IdempotencyKey, REFUSED, until_safe};
+use muster_actors::extension::{
+    Call, Completion, DeliveryContext, IdempotencyKey, REFUSED, count_dropped, until_safe,
+};
 use muster_actors::{EntityKind, now};
 use muster_cluster::hash64;
 use muster_proto::machine::{Arrival, Input, Timestamp};
@@ -326,7 +328,7 @@ impl Homes {
                 }
                 Err(error) => {
                     tracing::error!(jid = %self.context.redacted(address), %error, "a held stanza cannot be read");
-                    self.context.count_dropped("held_stanza");
+                    count_dropped("held_stanza");
                 }
             }
         }

@@ -31,7 +31,7 @@ type DueLists = RefCell<HashSet<Key>>;
 
 impl ListWriter for AccountProviders {
     fn now(&self) -> Timestamp {
-        crate::now()
+        crate::clock::now()
     }
 
     async fn pause(&self) {

@@ -1,6 +1,10 @@
 //! Runs operations on accounts ([`muster_proto::accounts`]) on a node, or on a store alone.
 
-use std::sync::Arc;
+mod bearer;
+mod device_passwords;
+mod sources;
+
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -18,19 +22,37 @@ use muster_proto::store::{Query, Reply, Store, StoreError, Write};
 use muster_proto::upload::FileLocation;
 use tokio::sync::{mpsc, oneshot};
 
-use super::AccountProviders;
-use crate::context::{NodeContext, now};
+use crate::accounts::AccountProviders;
+use crate::clock::now;
+use crate::completion::DeliveryContext;
+use crate::context::NodeContext;
 use crate::entity_requests::until_safe;
 use crate::other_sites::{NameChange, NodeEvent};
-use crate::replication::completion::DeliveryContext;
 use crate::storage::Storage;
-use crate::system::System;
 
 /// Deletes an uploaded file, and can block. A file that does not exist is no error.
 pub type FileDeleter = Arc<dyn Fn(&FileLocation) -> std::io::Result<()> + Send + Sync>;
 
 /// A request to remove an account from the administrators of the stored domains. The answer says whether that is stored.
 pub type AdministratorRemoval = (BareJid, oneshot::Sender<bool>);
+
+/// The work outside this crate that the removal of an account needs.
+#[derive(Default)]
+pub struct RemovalHooks {
+    /// Deletes the files of removed accounts.
+    pub file_deleter: OnceLock<FileDeleter>,
+    /// Removes accounts from the administrators of the stored domains.
+    pub administrator_removals: OnceLock<mpsc::Sender<AdministratorRemoval>>,
+}
+
+impl RemovalHooks {
+    /// Removes an account from the administrators of the stored domains. Returns whether that is stored.
+    async fn remove_administrator(&self, account: BareJid) -> bool {
+        let Some(requests) = self.administrator_removals.get() else { return false };
+        let (answer, answered) = oneshot::channel();
+        requests.send((account, answer)).await.is_ok() && answered.await == Ok(true)
+    }
+}
 
 /// Runs operations on accounts.
 pub struct AccountService {
@@ -73,15 +95,8 @@ impl AccountService {
 impl NodeContext {
     /// The host of operations on this node.
     pub fn accounts(self: &Arc<Self>) -> AccountService {
-        let files = self.file_deleter.get().cloned();
+        let files = self.removal_hooks.file_deleter.get().cloned();
         AccountService { providers: self.providers.clone(), files, process: Process::Node(self.clone()) }
-    }
-
-    /// Removes an account from the administrators of the stored domains. Returns whether that is stored.
-    async fn remove_administrator(&self, account: BareJid) -> bool {
-        let Some(requests) = self.administrator_removals.get() else { return false };
-        let (answer, answered) = oneshot::channel();
-        requests.send((account, answer)).await.is_ok() && answered.await == Ok(true)
     }
 
     /// Runs an operation that an account has requested, and writes the audit log.
@@ -105,28 +120,6 @@ impl NodeContext {
             audit!(self.options, None, credential, %requester, %account, change, confirmed, "change of an account");
         }
         outcome
-    }
-}
-
-impl System {
-    /// The providers of the accounts.
-    pub fn providers(&self) -> &Arc<AccountProviders> {
-        &self.context().providers
-    }
-
-    /// The host of operations on this node.
-    pub fn accounts(&self) -> AccountService {
-        self.context().accounts()
-    }
-
-    /// Sets who removes accounts from the administrators of the stored domains. Only the first call has an effect.
-    pub fn remove_administrators_with(&self, requests: mpsc::Sender<AdministratorRemoval>) {
-        self.context().administrator_removals.get_or_init(|| requests);
-    }
-
-    /// Sets how the files of removed accounts are deleted. Only the first call has an effect.
-    pub fn delete_files_with(&self, deleter: FileDeleter) {
-        self.context().file_deleter.get_or_init(|| deleter);
     }
 }
 
@@ -245,7 +238,7 @@ impl AccountEnvironment for AccountService {
                     context.announce_group(id).await;
                 }
                 Message::RemoveAdministrator(account) => {
-                    is_done &= context.remove_administrator(account).await
+                    is_done &= context.removal_hooks.remove_administrator(account).await
                 }
                 Message::Removed(account, at) => {
                     is_done &= context.sites.change_name(&account, NameChange::Removed(at)).await.is_ok()

@@ -141,12 +141,16 @@ async fn targets_that_say_nothing_or_close_do_not_prevent_the_next() {
     let context = crate::testing::context(Features::new(vec![]), Limits::default()).await;
     context.options.federation.replace(name_server(vec![first, second, third], Fault::None).await);
     let starttls = Arc::new(ClientListener::new(ListenerTls::StartTls, false, None));
-    assert!(context.dialer.set(Dialer::new(Federation { direct: starttls.clone(), starttls })).is_ok());
-    context.connect_to_server(Connect {
-        from: "capulet.lit".into(),
-        to: DOMAIN.parse().unwrap(),
-        is_reconnect: false,
-    });
+    assert!(
+        SocketRegistry::of(&context)
+            .dialer
+            .set(Dialer::new(Federation { direct: starttls.clone(), starttls }))
+            .is_ok()
+    );
+    connect_to_server(
+        &context,
+        Connect { from: "capulet.lit".into(), to: DOMAIN.parse().unwrap(), is_reconnect: false },
+    );
     for listener in [closing, last] {
         tokio::time::timeout(dial::TIME_MAX, listener.accept()).await.unwrap().unwrap();
     }

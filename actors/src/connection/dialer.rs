@@ -1,0 +1,319 @@
+//! Connections that this node makes to other servers: for the entity of their domain, or to ask whether a key is valid.
+
+#[cfg(test)]
+mod tests;
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use hickory_resolver::ResponseCache;
+use muster_cluster::simulation::Environment;
+use muster_proto::federation::parent_domain;
+use muster_proto::machine::{Connect, Order, Unreachable};
+use muster_proto::stanza::{Condition, StanzaError};
+use muster_proto::stream::Profile;
+use muster_proto::stream::server::{DialbackClaim, Outgoing};
+use openssl::ssl::SslRef;
+use tokio::sync::oneshot;
+
+use crate::completion::DeliveryContext;
+use crate::connection::listener::{ClientListener, ListenerTls};
+use crate::connection::registry::SocketRegistry;
+use crate::connection::{AcceptedStream, Connection};
+use crate::context::NodeContext;
+use crate::federation::dane::{PeerCertificates, Pins};
+use crate::federation::dial::{self, Failure, Targets};
+use crate::federation::peer_metrics;
+use crate::federation::resolver::{self, LookupFailed, Resolver};
+use crate::overload::{KeyedSemaphore, Permit};
+
+/// The delay before a lost connection is opened again.
+const RECONNECT_DELAY: Duration = Duration::from_secs(1);
+/// The limit of concurrent connection attempts. Without a limit, a user could make the node flood other servers.
+const ATTEMPTS_MAX: usize = 256;
+/// The same for domains with one parent domain. The owner of the parent can create any number of names that do not answer.
+const ATTEMPTS_PER_PARENT_MAX: usize = 32;
+
+/// How other servers are reached.
+pub struct Federation {
+    /// The TLS settings for connections with STARTTLS.
+    pub starttls: Arc<ClientListener>,
+    /// The TLS settings for connections that begin with TLS.
+    pub direct: Arc<ClientListener>,
+}
+
+/// Connects this node to other servers.
+pub(crate) struct Dialer {
+    federation: Federation,
+    /// Connections for stanzas of our users.
+    permits: KeyedSemaphore<String>,
+    /// Connections that verify dialback keys. Unauthenticated peers cause them, so they have permits of their own.
+    claim_permits: KeyedSemaphore<String>,
+    dns_cache: ResponseCache,
+    /// The network of a simulation, which has neither DNS nor TLS.
+    simulated: Option<Arc<dyn Environment>>,
+}
+
+/// An attempt to reach another server. Its result is always reported, even if the connection is lost.
+pub struct Attempt {
+    context: Arc<NodeContext>,
+    /// The purpose of the stream.
+    pub outgoing: Outgoing,
+    receiver: ResultReceiver,
+    error: StanzaError,
+    /// The targets to try if the present connection fails. `None` while there is no connection.
+    fallback: Option<Targets>,
+    permit: Option<Permit<String>>,
+    /// The certificates that the other server may have.
+    pins: Pins,
+}
+
+enum ResultReceiver {
+    /// The entity of the remote domain.
+    Domain,
+    /// An incoming connection whose peer has sent a dialback key.
+    Claim(oneshot::Sender<bool>),
+    Nobody,
+}
+
+impl Dialer {
+    pub(crate) fn new(federation: Federation) -> Self {
+        Self {
+            federation,
+            permits: KeyedSemaphore::new(ATTEMPTS_MAX, ATTEMPTS_PER_PARENT_MAX),
+            claim_permits: KeyedSemaphore::new(ATTEMPTS_MAX, ATTEMPTS_PER_PARENT_MAX),
+            dns_cache: resolver::cache(),
+            simulated: None,
+        }
+    }
+
+    /// A dialer that reaches the configured routes through the network of a simulation.
+    pub(crate) fn simulated(environment: Arc<dyn Environment>) -> Self {
+        let plain =
+            Arc::new(ClientListener::new(ListenerTls::None, false, None).with_profile(Profile::Server));
+        Self {
+            simulated: Some(environment),
+            ..Self::new(Federation { starttls: plain.clone(), direct: plain })
+        }
+    }
+
+    /// A permit for one attempt to reach this domain. `None`: too many attempts are in progress.
+    fn permit(&self, domain: &str, is_claim: bool) -> Option<Permit<String>> {
+        let permits = if is_claim { &self.claim_permits } else { &self.permits };
+        permits.try_acquire(parent_domain(domain).to_owned())
+    }
+}
+
+/// Connects to another server for the entity of its domain.
+pub(super) fn connect_to_server(context: &Arc<NodeContext>, connect: Connect) {
+    let outgoing = Outgoing { from: connect.from, to: connect.to, claim: None };
+    let pause = if connect.is_reconnect { RECONNECT_DELAY } else { Duration::ZERO };
+    start_attempt(context, outgoing, ResultReceiver::Domain, pause);
+}
+
+/// Whether a connection comes from the domain that it claims. Either a TLSA record matches its certificate, or the server
+/// of the domain confirms its dialback key.
+///
+/// # Errors
+/// `remote-server-timeout`: that server cannot be asked. `policy-violation`: it may not be asked.
+pub(super) fn verify(
+    context: &Arc<NodeContext>,
+    claim: DialbackClaim,
+    certificates: Option<PeerCertificates>,
+) -> impl Future<Output = Result<bool, Condition>> + use<> {
+    let context = context.clone();
+    async move {
+        let is_pinned = match certificates {
+            Some(certificates) => is_pinned(&context, claim.from.as_str(), &certificates).await,
+            None => Ok(false),
+        };
+        match is_pinned {
+            Ok(true) => return Ok(true),
+            // The connection for dialback does its own lookups, with DANE.
+            _ if claim.key_suffices => {}
+            Ok(false) => return Err(Condition::PolicyViolation),
+            Err(LookupFailed) => return Err(Condition::RemoteServerTimeout),
+        }
+        let (sender, verdict) = oneshot::channel();
+        let outgoing = Outgoing { from: claim.to.clone(), to: claim.from.clone(), claim: Some(claim) };
+        start_attempt(&context, outgoing, ResultReceiver::Claim(sender), Duration::ZERO);
+        verdict.await.map_err(|_| Condition::RemoteServerTimeout)
+    }
+}
+
+/// Whether a TLSA record matches the certificate of a server that claims this domain.
+async fn is_pinned(
+    context: &NodeContext,
+    domain: &str,
+    certificates: &PeerCertificates,
+) -> Result<bool, LookupFailed> {
+    let rules = context.options.federation.rules();
+    let has_route = rules.peer(domain).is_some_and(|peer| peer.route.is_some());
+    let Some(dialer) = SocketRegistry::of(context).dialer.get().filter(|_| !has_route) else {
+        return Ok(false);
+    };
+    let _permit = dialer.permit(domain, true).ok_or(LookupFailed)?;
+    let (resolver, name) = (Resolver::new(&rules, dialer.dns_cache.clone()), jid::dns_name(domain));
+    let found =
+        tokio::time::timeout(dial::TIME_MAX, Pins::match_domain(&resolver, certificates, &name)).await;
+    found.unwrap_or(Err(LookupFailed))
+}
+
+fn start_attempt(context: &Arc<NodeContext>, outgoing: Outgoing, receiver: ResultReceiver, pause: Duration) {
+    let text = format!("This was not delivered: the server of {} cannot be reached.", outgoing.to);
+    let error = Condition::RemoteServerTimeout.text(text);
+    let mut attempt = Attempt {
+        context: context.clone(),
+        outgoing,
+        receiver,
+        error,
+        fallback: None,
+        permit: None,
+        pins: Pins::default(),
+    };
+    let Some(dialer) = SocketRegistry::of(context).dialer.get() else { return };
+    let is_claim = matches!(attempt.receiver, ResultReceiver::Claim(_));
+    let Some(permit) = dialer.permit(attempt.outgoing.to.as_str(), is_claim) else {
+        return attempt.failed("too many connections are being opened");
+    };
+    attempt.permit = Some(permit);
+    dial_after(context, pause, attempt, None);
+}
+
+fn dial_after(context: &Arc<NodeContext>, pause: Duration, attempt: Attempt, targets: Option<Targets>) {
+    let node = context.clone();
+    context.executors[0].run(move || {
+        actix_rt::spawn(async move {
+            tokio::time::sleep(pause).await;
+            dial_now(node, attempt, targets).await;
+        });
+    });
+}
+
+async fn dial_now(context: Arc<NodeContext>, mut attempt: Attempt, targets: Option<Targets>) {
+    let Some(dialer) = SocketRegistry::of(&context).dialer.get() else { return };
+    let federation = &dialer.federation;
+    let to = attempt.outgoing.to.as_str();
+    let rules = context.options.federation.rules();
+    if let Some(environment) = &dialer.simulated {
+        let route = rules.peer(to).and_then(|peer| peer.route.as_ref());
+        let Some(address) = route.and_then(|route| route.address.parse().ok()) else { return };
+        match tokio::time::timeout(dial::TIME_MAX, environment.dial(address)).await {
+            Ok(Ok(pipe)) => open_dialled(
+                &context,
+                AcceptedStream::Simulated(pipe),
+                address,
+                &federation.starttls,
+                attempt,
+            ),
+            Ok(Err(_)) | Err(_) => attempt.failed("the server does not answer"),
+        }
+        return;
+    }
+    let resolver = Resolver::new(&rules, dialer.dns_cache.clone());
+    let connected = async {
+        let mut targets = match targets {
+            Some(targets) => targets,
+            None => Targets::find(&resolver, &rules, to).await?,
+        };
+        Ok((targets.connect(&resolver, &rules).await?, targets))
+    };
+    match connected.await {
+        Ok((dial::DialedConnection { tcp, peer, direct, pins }, targets)) => {
+            (attempt.pins, attempt.fallback) = (pins, Some(targets));
+            let listener = if direct { &federation.direct } else { &federation.starttls };
+            open_dialled(&context, AcceptedStream::Tcp(tcp), peer, listener, attempt);
+        }
+        Err(Failure::NotFound(why)) => {
+            let text = format!("This was not delivered: there is no server for {}.", attempt.outgoing.to);
+            attempt.error = Condition::RemoteServerNotFound.text(text);
+            attempt.failed(&why);
+        }
+        Err(Failure::Temporary(why)) => attempt.failed(&why),
+    }
+}
+
+fn open_dialled(
+    context: &Arc<NodeContext>,
+    transport: AcceptedStream,
+    peer: SocketAddr,
+    listener: &Arc<ClientListener>,
+    attempt: Attempt,
+) {
+    let Some((admission, _)) = context.overload.rate_limits.admit(peer.ip(), false) else { return };
+    let (listener, attempt) = (listener.clone(), Some(Box::new(attempt)));
+    SocketRegistry::open(context, Connection { transport, listener, admission, attempt });
+}
+
+impl Attempt {
+    /// The entity of the domain has taken the connection.
+    pub fn succeeded(&mut self) {
+        self.receiver = ResultReceiver::Nobody;
+    }
+
+    /// The other server has confirmed or rejected the dialback key.
+    pub fn verified(&mut self, is_valid: bool) {
+        if let ResultReceiver::Claim(sender) = std::mem::replace(&mut self.receiver, ResultReceiver::Nobody) {
+            // The connection that asked may be gone.
+            let _ = sender.send(is_valid);
+        }
+        // The other server may leave the connection open.
+        self.permit = None;
+    }
+
+    /// Whether another target is tried if the present connection ends without a result.
+    pub(crate) fn has_fallback(&self) -> bool {
+        !matches!(self.receiver, ResultReceiver::Nobody)
+            && self.fallback.as_ref().is_some_and(Targets::has_next)
+    }
+
+    /// Whether a TLSA record matches the certificate of the other server. `None`: there are no records.
+    pub(crate) fn is_pinned(&self, ssl: &SslRef) -> Option<bool> {
+        let name = jid::dns_name(self.outgoing.to.as_str());
+        let covers =
+            || PeerCertificates::of(ssl).is_some_and(|certificates| self.pins.matches(&certificates, &name));
+        (!self.pins.is_empty()).then(covers)
+    }
+
+    /// Explains a failure of the other server to the senders of the stanzas.
+    pub(crate) fn explain(&mut self, why: &str) {
+        let text = format!("This was not delivered to {}: {}.", self.outgoing.to, why.trim_end());
+        self.error = Condition::RemoteServerTimeout.text(text);
+    }
+
+    /// Logs and counts the failure of the attempt.
+    pub fn failed(&mut self, why: &str) {
+        if !matches!(self.receiver, ResultReceiver::Nobody) {
+            let (from, to) = (&self.outgoing.from, self.outgoing.to.as_str());
+            peer_metrics::failed(to);
+            // Anybody can send a dialback key for any domain, and could displace the errors that concern our users.
+            if let ResultReceiver::Domain = self.receiver {
+                self.context.diagnostics.peer_errors.record(&self.context.options, to, why);
+            }
+            tracing::info!(%from, to, why, "another server could not be reached");
+        }
+    }
+}
+
+impl Drop for Attempt {
+    fn drop(&mut self) {
+        if self.has_fallback() {
+            let next = Self {
+                context: self.context.clone(),
+                outgoing: self.outgoing.clone(),
+                receiver: std::mem::replace(&mut self.receiver, ResultReceiver::Nobody),
+                error: self.error.clone(),
+                fallback: None,
+                permit: self.permit.take(),
+                pins: Pins::default(),
+            };
+            dial_after(&self.context, Duration::ZERO, next, self.fallback.take());
+        }
+        if let ResultReceiver::Domain = self.receiver {
+            let why = Unreachable { from: self.outgoing.from.clone(), error: self.error.clone() };
+            let order = Order::Unreachable(why);
+            self.context.order(&self.outgoing.to, order, DeliveryContext::default());
+        }
+    }
+}

@@ -1,0 +1,31 @@
+//! The accounts of a node, for the administration.
+
+use std::sync::Arc;
+
+use tokio::sync::mpsc;
+
+use super::System;
+use crate::account_service::{AccountService, AdministratorRemoval, FileDeleter};
+use crate::accounts::AccountProviders;
+
+impl System {
+    /// The providers of the accounts.
+    pub fn providers(&self) -> &Arc<AccountProviders> {
+        &self.context().providers
+    }
+
+    /// The host of operations on this node.
+    pub fn accounts(&self) -> AccountService {
+        self.context().accounts()
+    }
+
+    /// Sets who removes accounts from the administrators of the stored domains. Only the first call has an effect.
+    pub fn remove_administrators_with(&self, requests: mpsc::Sender<AdministratorRemoval>) {
+        self.context().removal_hooks.administrator_removals.get_or_init(|| requests);
+    }
+
+    /// Sets how the files of removed accounts are deleted. Only the first call has an effect.
+    pub fn delete_files_with(&self, deleter: FileDeleter) {
+        self.context().removal_hooks.file_deleter.get_or_init(|| deleter);
+    }
+}
