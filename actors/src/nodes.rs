@@ -8,11 +8,10 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use muster_proto::machine;
-use muster_proto::runtime_settings::{NodeBroadcast, OnlineUsers};
+use muster_proto::runtime_settings::{NodeBroadcast, OnlineUsers, SETTINGS};
 use muster_proto::session::Session;
 use muster_proto::site::SiteId;
 use muster_proto::stanza::Stanza;
-use muster_proto::store::{Key, Query, Reply, collection};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, watch};
@@ -156,9 +155,8 @@ impl NodeContext {
 
     async fn read_settings(&self, domain: &str) {
         let revision = self.options.runtime_settings.revision(domain);
-        match self.storage.query(Query::Map(Key::new(collection::SETTINGS, domain))).await {
-            Ok(Reply::Map(fields)) => self.options.runtime_settings.replace(domain, revision, fields),
-            Ok(_) => {}
+        match SETTINGS.raw().all(domain).read(&*self.storage).await {
+            Ok(fields) => self.options.runtime_settings.replace(domain, revision, fields),
             Err(error) => tracing::debug!(%error, "the settings of administrators could not be read"),
         }
     }

@@ -7,11 +7,10 @@ use jid::BareJid;
 use muster_proto::Element;
 use muster_proto::accounts::{self, AccountError, Operation};
 use muster_proto::audit;
-use muster_proto::invitations::{self, Invitation, Reservation, Token};
+use muster_proto::invitations::{Invitation, RESERVATIONS, Reservation, Token};
 use muster_proto::machine::store_error;
 use muster_proto::site::SiteId;
 use muster_proto::stanza::{Condition, PresenceType, Stanza, StanzaError};
-use muster_proto::store::{Query, Reply};
 use muster_proto::stream::Registrant;
 use muster_proto::{ns, xml::Build};
 
@@ -122,10 +121,8 @@ impl NodeContext {
         account: &BareJid,
         token: Option<&Token>,
     ) -> Result<(), StanzaError> {
-        let query = Query::Field(invitations::reservations(account.domain().as_str()), account.to_string());
-        let reply = self.storage.query(query).await.map_err(|error| store_error(&error))?;
-        let Reply::Document(Some(json)) = reply else { return Ok(()) };
-        let reserved = serde_json::from_slice::<Reservation>(&json).ok();
+        let reserved = RESERVATIONS.get(account.domain().as_str(), account.as_str());
+        let reserved = reserved.read(&*self.storage).await.map_err(|error| store_error(&error))?;
         let is_for_another =
             |it: &Reservation| it.expires > now() && token.is_none_or(|token| token.id != it.id);
         match reserved.is_some_and(|it| is_for_another(&it)) {

@@ -6,12 +6,12 @@ use std::sync::Arc;
 
 use actix_rt::Arbiter;
 use muster_cluster::{Incarnation, Member, NodeId, Roles, State, Table, View};
+use muster_proto::accounts::stored::CREDENTIALS;
 use muster_proto::hooks::Features;
 use muster_proto::machine::SocketId;
 use muster_proto::options::{Domain, Limits, Options};
 use muster_proto::registries::Registries;
 use muster_proto::sasl::Credentials;
-use muster_proto::store::{Key, Write, collection};
 
 use crate::connection::listener::{ClientListener, ListenerTls};
 use crate::connection::{AcceptedStream, Connection};
@@ -59,8 +59,7 @@ pub async fn context_with_kinds(
     site_kinds: &'static [crate::KindSpec],
 ) -> Arc<NodeContext> {
     let credentials = Credentials::derive("r0m30", [1; 32], 16).unwrap();
-    let json = serde_json::to_vec(&credentials).unwrap();
-    let account = |name: &str| Write::Put(Key::new(collection::CREDENTIALS, name), json.clone());
+    let account = |name: &str| CREDENTIALS.put(name, &credentials);
     let writes = vec![account("romeo@capulet.lit"), account("juliet@capulet.lit")];
     storage.write(Batch::unfenced(writes)).await.unwrap();
     let domain = Domain {

@@ -2,7 +2,7 @@
 //!
 //! A lookup takes no lock, allocates nothing, and costs the same for any number of domains. A change copies the table.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Deref;
 use std::sync::Arc;
 
@@ -14,6 +14,22 @@ use serde::{Deserialize, Serialize};
 use crate::options::{Domain, HostKind};
 use crate::registries::Registries;
 use crate::stanza::{Condition, Kind, PresenceType, Stanza, StanzaError};
+use crate::store::{CLUSTER, Codec, table};
+
+table! {
+    /// The domains that were added at run time, by name. Each value is JSON, which only the node decodes.
+    pub DOMAINS: Map<str, Vec<u8>> = "domains", Codec::BYTES,
+    owner: Cluster, removal: Keep, moved: No, readers: All, damaged: Fail;
+    /// The last changed [`DOMAINS`], each with a random number. The ids count from 1. `None` marks an unfinished copy.
+    pub DOMAIN_CHANGES: Log<Option<(String, u32)>> = "domain-changes", Codec::JSON,
+    owner: Cluster, removal: Keep, moved: No, readers: All, damaged: Skip;
+}
+
+/// The domains that entries of [`DOMAIN_CHANGES`] name. `None`: an entry is damaged, so any domain can have changed.
+pub fn changed_names<'a>(entries: impl Iterator<Item = &'a (u64, Vec<u8>)>) -> Option<BTreeSet<String>> {
+    let changes = entries.map(|(id, json)| DOMAIN_CHANGES.decode_value(CLUSTER, id, json.clone()).ok()?);
+    Some(changes.collect::<Option<Vec<_>>>()?.into_iter().flatten().map(|(name, _)| name).collect())
+}
 
 /// The stage of a domain's life. A domain of the configuration file is always active.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

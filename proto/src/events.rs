@@ -12,7 +12,13 @@ use crate::hooks::{Cx, Event, Feature, HookPoint, Hooks, RoomFilter, Spec, Verdi
 use crate::machine::{Machine, Step, Timestamp};
 use crate::options::is_at_or_below;
 use crate::stanza::{Facts, Kind, MessageType, Stanza};
-use crate::store::{Key, Write, collection};
+use crate::store::{Codec, table};
+
+table! {
+    /// The events in a [`queue`], as JSON. Each field names the domain, the address and the time.
+    pub EVENTS: Map<str, Vec<u8>> = "events", Codec::BYTES,
+    owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Fail;
+}
 
 /// The number of queues for one receiver. The events of an address always go to the same queue, in order.
 pub const QUEUES: u8 = 8;
@@ -53,9 +59,9 @@ pub struct Receiver {
 /// The feature for these receivers.
 pub struct Events(pub Vec<Receiver>);
 
-/// A queue of a receiver: a map with one field for each event.
-pub fn queue(receiver: &str, number: u8) -> Key {
-    Key::new(collection::EVENTS, format!("{receiver}/{number}"))
+/// The owner of one queue of a receiver in [`EVENTS`].
+pub fn queue(receiver: &str, number: u8) -> String {
+    format!("{receiver}/{number}")
 }
 
 fn queue_of(address: &BareJid) -> u8 {
@@ -91,11 +97,7 @@ fn write<M: Machine>(
     // The names of fields sort the events by domain, address and time.
     let field = format!("{} {address} {id:016}", address.domain());
     let put = |receiver: &&Receiver| {
-        Write::SetField(
-            queue(&receiver.name, queue_of(address)),
-            field.clone(),
-            event.to_string().into_bytes(),
-        )
+        EVENTS.with(Codec::JSON).set(queue(&receiver.name, queue_of(address)), &field, &event)
     };
     step.persist(wanting.iter().map(put).collect());
 }
@@ -204,26 +206,11 @@ pub fn parse_field(field: &str) -> Option<(&str, Timestamp)> {
 mod tests {
     use super::*;
     use crate::hooks::Features;
-    use crate::store::{FieldRange, Query, Reply};
     use crate::testing::World;
 
     fn queued(world: &World, receiver: &str) -> Vec<Value> {
-        let mut found = vec![];
-        for number in 0..QUEUES {
-            let key = queue(receiver, number);
-            let names = FieldRange { limit: 100, ..FieldRange::default() };
-            let Ok(Reply::Map(fields)) = world.store.query(&Query::Names(key.clone(), names)) else {
-                panic!("a map")
-            };
-            for (field, _) in fields {
-                let Ok(Reply::Document(Some(event))) = world.store.query(&Query::Field(key.clone(), field))
-                else {
-                    panic!("an event")
-                };
-                found.push(serde_json::from_slice(&event).unwrap());
-            }
-        }
-        found
+        let read = |number| world.store.select(EVENTS.with(Codec::JSON).all(queue(receiver, number)));
+        (0..QUEUES).flat_map(read).map(|(_, event)| event).collect()
     }
 
     #[test]

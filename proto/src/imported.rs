@@ -8,18 +8,20 @@ use jid::{BareJid, Jid};
 use serde::{Deserialize, Serialize};
 
 use crate::registries::Registries;
+use crate::runtime_settings::SETTINGS;
 use crate::sasl::{Hash, Keys};
-use crate::store::{Key, Query, Reply, Write, collection};
+use crate::store::{Codec, Select, Write, table};
 
-crate::store::table! {
+table! {
     /// Digests of what an import has written for an address. Each field is a section with its own type of JSON.
+    /// A missing section permits no change of existing data.
     pub IMPORTED: Map<str, Vec<u8>> = "imported", Codec::BYTES,
-    owner: Address, removal: Erase, moved: Yes, readers: None, damaged: Fail;
+    owner: Address, removal: Erase, moved: Yes, readers: None, damaged: Skip;
 }
 
 /// The name of the field among the settings of a domain.
 const FIELD: &str = "imported";
-/// The field of [`collection::IMPORTED`] that names contacts or members. A destroyed room keeps only its other fields.
+/// The field of [`IMPORTED`] that names contacts or members. A destroyed room keeps only its other fields.
 pub const DATA_SECTION: &str = "data";
 /// Prosody's salts are UUIDs as text.
 const UUID: &[u8] = b"xxxxxxxx-xxxx-4xxx-yxxx-xxxxxxxxxxxx";
@@ -69,21 +71,14 @@ impl KeyParameters {
 }
 
 impl Imported {
-    /// The query for the stored rules of a domain.
-    pub fn query(domain: &str) -> Query {
-        Query::Field(Key::new(collection::SETTINGS, domain), FIELD.into())
-    }
-
-    /// Reads the answer to [`Imported::query`].
-    pub fn read(reply: &Reply) -> Self {
-        let Reply::Document(Some(json)) = reply else { return Self::default() };
-        serde_json::from_slice(json).unwrap_or_default()
+    /// The stored rules of a domain.
+    pub fn select(domain: &str) -> Select<Self> {
+        SETTINGS.with(Codec::JSON).get(domain, FIELD).map(Option::unwrap_or_default)
     }
 
     /// The write that stores the rules. Running nodes read it within a minute.
     pub fn write(&self, domain: &str) -> Write {
-        let json = serde_json::to_vec(self).expect("the rules are plain data");
-        Write::SetField(Key::new(collection::SETTINGS, domain), FIELD.into(), json)
+        SETTINGS.with(Codec::JSON).set(domain, FIELD, self)
     }
 
     /// The address that `name@domain` means, if the old server spelled the name differently.

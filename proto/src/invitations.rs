@@ -14,16 +14,13 @@ use serde::{Deserialize, Serialize};
 use crate::machine::Timestamp;
 use crate::options::Domain;
 use crate::sasl::Hash;
-use crate::store::{Key, Write, collection, table};
+use crate::store::{Codec, Write, table};
 use crate::uri;
 
-crate::store::table! {
-    /// The addresses of a domain that invitations have reserved.
-    pub RESERVATIONS: Map<BareJid, Reservation> = "reservations", Codec::JSON,
-    owner: Domain, removal: Keep, moved: No, readers: None, damaged: Fail;
-}
-
 table! {
+    /// The addresses of a domain that invitations have reserved.
+    pub RESERVATIONS: Map<str, Reservation> = "reservations", Codec::JSON,
+    owner: Domain, removal: Keep, moved: No, readers: None, damaged: Fail;
     /// The invitations of an account or a domain, by the digest of their token.
     pub INVITATIONS: Map<str, Invitation> = "invitations", Codec::JSON,
     owner: Account, removal: Erase, moved: Yes, readers: None, damaged: Skip;
@@ -132,11 +129,6 @@ impl Token {
         Some(Self::stored(BareJid::stored(owner).ok()?, id.to_owned()))
     }
 
-    /// Where the invitations of its owner are stored.
-    pub fn key(&self) -> Key {
-        Key::new(collection::INVITATIONS, self.owner.as_str())
-    }
-
     /// The web page that explains the invitation, if the domain has one.
     pub fn web_page(&self, domain: &Domain) -> Option<String> {
         // The page searches only the domains of the configuration file for a token without a domain.
@@ -165,24 +157,13 @@ impl Debug for Token {
 }
 
 impl Invitation {
-    /// Reads a stored invitation.
-    pub fn read(json: &[u8]) -> Option<Self> {
-        serde_json::from_slice(json).ok()
-    }
-
-    /// The stored form.
-    pub fn to_json(&self) -> Vec<u8> {
-        serde_json::to_vec(self).expect("an invitation is text and numbers")
-    }
-
     /// The writes that create it.
     pub fn creation_writes(&self, token: &Token) -> Vec<Write> {
         let reservation = self.name.as_ref().map(|name| {
             let reservation = Reservation { id: token.id.clone(), expires: self.expires };
-            let json = serde_json::to_vec(&reservation).expect("a reservation is text and numbers");
-            Write::SetField(reservations(token.owner.domain().as_str()), name.clone(), json)
+            RESERVATIONS.set(token.owner.domain().as_str(), name, &reservation)
         });
-        let invitation = Write::SetField(token.key(), token.id.clone(), self.to_json());
+        let invitation = INVITATIONS.set(&token.owner, &token.id, self);
         [invitation].into_iter().chain(reservation).collect()
     }
 
@@ -190,16 +171,16 @@ impl Invitation {
     pub fn usage_writes(&self, token: &Token, by: &BareJid) -> Vec<Write> {
         let used = Self { used_by: Some(by.to_string()), ..self.clone() };
         let domain = token.owner.domain().as_str();
-        let reservation = self.name.iter().map(|name| Write::RemoveField(reservations(domain), name.clone()));
-        let used = Write::SetField(token.key(), token.id.clone(), used.to_json());
+        let reservation = self.name.iter().map(|name| RESERVATIONS.remove(domain, name));
+        let used = INVITATIONS.set(&token.owner, &token.id, &used);
         [used].into_iter().chain(reservation).collect()
     }
 
     /// The writes after its owner or an administrator has revoked it.
     pub fn removal_writes(&self, token: &Token) -> Vec<Write> {
         let domain = token.owner.domain().as_str();
-        let reservation = self.name.iter().map(|name| Write::RemoveField(reservations(domain), name.clone()));
-        [Write::RemoveField(token.key(), token.id.clone())].into_iter().chain(reservation).collect()
+        let reservation = self.name.iter().map(|name| RESERVATIONS.remove(domain, name));
+        [INVITATIONS.remove(&token.owner, &token.id)].into_iter().chain(reservation).collect()
     }
 
     /// Whether it is unused and has not expired.
@@ -224,11 +205,6 @@ impl Invitation {
             (None, false) => format!("xmpp:{}?register;preauth={token}", escaped(domain)),
         }
     }
-}
-
-/// Where the reserved user names of a domain are stored.
-pub fn reservations(domain: &str) -> Key {
-    Key::new(collection::RESERVATIONS, domain)
 }
 
 /// Percent-encodes an address for a URI (RFC 5122 §2.2).

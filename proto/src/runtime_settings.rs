@@ -10,10 +10,11 @@ use std::sync::{Arc, LazyLock};
 use jid::Jid;
 use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
 
 use crate::machine::Timestamp;
 use crate::stanza::Stanza;
-use crate::store::table;
+use crate::store::{Codec, table};
 
 table! {
     /// The settings that administrators have changed at run time (XEP-0133). Each field has JSON of its own type.
@@ -120,7 +121,7 @@ struct Shared {
 
 #[derive(Debug, Default)]
 struct DomainEntry {
-    fields: BTreeMap<String, serde_json::Value>,
+    fields: BTreeMap<String, Value>,
     settings: Arc<Settings>,
     /// See [`LiveSettings::revision`].
     revision: u64,
@@ -175,13 +176,24 @@ impl LiveSettings {
 
     /// Replaces all fields of a domain with the stored ones. Has no effect if the domain has changed since `revision`, when
     /// the read began.
+    ///
+    /// A damaged field keeps its known value. While a list of addresses has none, the domain allows no remote address.
     pub fn replace(&self, domain: &str, revision: u64, stored: Vec<(String, Vec<u8>)>) {
-        let read = |(name, json): (String, Vec<u8>)| Some((name, serde_json::from_slice(&json).ok()?));
-        let stored = stored.into_iter().filter_map(read).collect();
         self.update(domain, |known| {
-            if known.revision == revision {
-                known.fields = stored;
+            if known.revision != revision {
+                return;
             }
+            let (mut old, mut lacks_list) = (std::mem::take(&mut known.fields), false);
+            for (name, json) in stored {
+                let fits = |value: &Value| Settings::deserialize(json!({ &name: value })).is_ok();
+                let value = serde_json::from_slice(&json).ok().filter(fits).or_else(|| {
+                    SETTINGS.report_damage(domain, &name);
+                    old.remove(&name)
+                });
+                lacks_list |= value.is_none() && ["blocked", "allowed"].contains(&name.as_str());
+                known.fields.extend(value.map(|value| (name, value)));
+            }
+            known.fields.extend(lacks_list.then(|| ("allowed".to_owned(), json!([domain]))));
         });
     }
 
@@ -191,7 +203,7 @@ impl LiveSettings {
         let before = known.settings.clone();
         change(known);
         let fields = known.fields.clone().into_iter().collect();
-        known.settings = serde_json::from_value(serde_json::Value::Object(fields)).unwrap_or_default();
+        known.settings = serde_json::from_value(Value::Object(fields)).unwrap_or_default();
         let recount = |count: &AtomicUsize, has: fn(&Settings) -> bool| {
             count.fetch_add(has(&known.settings).into(), Ordering::Relaxed);
             count.fetch_sub(has(&before).into(), Ordering::Relaxed);
@@ -207,6 +219,16 @@ impl LiveSettings {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_damaged_list_still_blocks() {
+        let live = LiveSettings::default();
+        let forbidden = |json: &str| {
+            live.replace("capulet.lit", 0, vec![("blocked".into(), json.into())]);
+            ["d.e", "f.g"].map(|name| live.for_domain("capulet.lit").forbids(&Jid::new(name).unwrap()))
+        };
+        assert_eq!(["7", r#"["d.e"]"#, "["].map(forbidden), [[true, true], [true, false], [true, false]]);
+    }
 
     #[test]
     fn a_slow_read_of_the_store_does_not_undo_a_change() {

@@ -6,11 +6,12 @@ use std::sync::Arc;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Either, try_join};
 use jid::BareJid;
+use muster_proto::accounts::stored::ACCOUNTS;
 use muster_proto::accounts::{AccountError, AccountQuery, Capabilities, Change, Outcome, Selection, stored};
 use muster_proto::lists;
 use muster_proto::machine::Read;
 use muster_proto::sasl::{Credentials, tokens::TOKENS};
-use muster_proto::store::{FieldRange, Query, Reply, Store, StoreError, Write};
+use muster_proto::store::{FieldRange, Query, Reply, Select, Store, StoreError, Write};
 use parking_lot::RwLock;
 
 use super::Accounts;
@@ -153,6 +154,30 @@ impl AccountProviders {
         self.provider_of(domain)
             .list(domain, Selection::All, FieldRange { limit: usize::MAX, ..FieldRange::default() })
             .await
+    }
+
+    /// The next accounts of a domain, or `None` at the end. `range` advances.
+    ///
+    /// # Errors
+    /// The provider failed.
+    pub async fn next_page(
+        &self,
+        domain: &str,
+        range: &mut FieldRange,
+    ) -> Result<Option<Vec<BareJid>>, StoreError> {
+        let page = self.provider_of(domain).list(domain, Selection::All, range.clone()).await?;
+        let Some(last) = page.last() else { return Ok(None) };
+        range.after.clone_from(last);
+        let address = |name: &String| BareJid::stored(name).map_err(|_| ACCOUNTS.report_damage(domain, name));
+        Ok(Some(page.iter().flat_map(address).collect()))
+    }
+
+    /// As [`AccountProviders::read`], and decodes the reply.
+    ///
+    /// # Errors
+    /// The store or the provider failed, or a value is damaged.
+    pub async fn select<T>(self: &Arc<Self>, select: Select<T, impl Into<Read>>) -> Result<T, StoreError> {
+        (select.decode)(self.read(select.query.into()).await?)
     }
 
     /// Sends a query to the store or to a provider. The request starts at once, as with [`Storage::query`].

@@ -6,15 +6,17 @@
 use std::sync::Arc;
 
 use jid::{BareJid, FullJid, Jid};
+use muster_proto::archive::{ARCHIVE, HISTORY};
 use muster_proto::external::Connection;
 use muster_proto::machine::{Effect, Input, Out, SessionRequest, SocketId, ToSocket};
 use muster_proto::ns;
 use muster_proto::push::{PushOutcome, PushReport};
+use muster_proto::session::offline::OFFLINE;
 use muster_proto::session::stream_management::parse_resumption_id;
 use muster_proto::session::{Resource, SmEvent};
 use muster_proto::sm_queue::SmQueue;
 use muster_proto::stanza::{Condition, IqType, Kind, Stanza};
-use muster_proto::store::{Write, collection};
+use muster_proto::store::Write;
 use muster_proto::write_queue::QueueState;
 
 use super::printable;
@@ -272,8 +274,8 @@ impl Observation {
         for write in writes {
             let Write::Append(key, _, xml) = write else { continue };
             let outcome = match key.collection {
-                collection::OFFLINE => TraceOutcome::StoredOffline,
-                collection::ARCHIVE | collection::HISTORY => TraceOutcome::Archived,
+                name if name == OFFLINE.name => TraceOutcome::StoredOffline,
+                name if name == ARCHIVE.name || name == HISTORY.name => TraceOutcome::Archived,
                 _ => continue,
             };
             let Ok(stanza) = Stanza::parse(xml) else { continue };

@@ -16,13 +16,14 @@ use muster_proto::room::config::Config;
 use muster_proto::room::history::HistoryEntry;
 use muster_proto::room::occupants::{Occupant, OccupantSession};
 use muster_proto::room::{self, Room, Subject};
+use muster_proto::session::offline::OFFLINE;
 use muster_proto::session::resources::Resource;
 use muster_proto::session::roster::ListUpdate;
 use muster_proto::session::stream_management::ExpiredResource;
 use muster_proto::session::{self, Session, SmEvent, roster};
 use muster_proto::sm_queue::{Detached, SmQueue, UnackedStanza};
 use muster_proto::stanza::{Condition, Stanza};
-use muster_proto::store::{Key, Write, collection};
+use muster_proto::store::Write;
 use muster_proto::stream::{StreamCondition, StreamError};
 use muster_proto::testing::stanza;
 use muster_proto::write_queue::QueueState;
@@ -96,7 +97,7 @@ fn key() -> Option<IdempotencyKey> {
 }
 
 pub(super) fn writes() -> Vec<Write> {
-    let key = || Key::new(collection::OFFLINE, "juliet@capulet.lit");
+    let key = || OFFLINE.key("juliet@capulet.lit");
     vec![
         Write::Put(key(), b"{}".to_vec()),
         Write::SetField(key(), "field".into(), b"value".to_vec()),

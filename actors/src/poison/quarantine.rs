@@ -9,13 +9,19 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use muster_cluster::{State, Table};
 use muster_proto::machine::Timestamp;
-use muster_proto::store::{Key, Query, Reply, StoreError, Write, collection};
+use muster_proto::store::{CLUSTER, Codec, StoreError, table};
 use parking_lot::Mutex;
 
 use super::Fingerprint;
 use super::crash_log::{Crash, CrashLog};
 use crate::context::{NodeContext, now};
 use crate::storage::{Batch, Storage};
+
+table! {
+    /// The recent crashes of all nodes, by their ids.
+    CRASHES: Map<str, Crash> = "crashes", Codec::JSON,
+    owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Skip, backup: false;
+}
 
 /// An input is refused after this number of processes has died while handling it. One such death can be a coincidence.
 const CRASHES_MAX: usize = 2;
@@ -137,17 +143,13 @@ impl Quarantine {
 
     /// Reads the crashes of all nodes, adds missing ones of this node, and removes old ones.
     async fn exchange(&self, storage: &dyn Storage, now: Timestamp) -> Result<(), StoreError> {
-        let key = Key::new(collection::CRASHES, "cluster");
-        let Reply::Map(fields) = storage.query(Query::Map(key.clone())).await? else { return Ok(()) };
+        let fields = CRASHES.raw().all(CLUSTER).read(storage).await?;
         let missing = self.own_crashes(now).filter(|crash| fields.iter().all(|(id, _)| *id != crash.id));
-        let add = |crash: &Crash| {
-            Some(Write::SetField(key.clone(), crash.id.clone(), serde_json::to_vec(crash).ok()?))
-        };
-        let mut writes: Vec<Write> = missing.filter_map(add).collect();
+        let mut writes: Vec<_> = missing.map(|crash| CRASHES.set(CLUSTER, &crash.id, crash)).collect();
         for (id, json) in fields {
-            match serde_json::from_slice::<Crash>(&json) {
-                Ok(crash) if is_recent(crash.at, now) => drop(self.deaths.lock().crashes.insert(id, crash)),
-                _ => writes.push(Write::RemoveField(key.clone(), id)),
+            match CRASHES.decode_value(CLUSTER, &id, json)? {
+                Some(crash) if is_recent(crash.at, now) => drop(self.deaths.lock().crashes.insert(id, crash)),
+                _ => writes.push(CRASHES.remove(CLUSTER, &id)),
             }
         }
         if writes.is_empty() { Ok(()) } else { storage.write(Batch::unfenced(writes)).await }

@@ -7,8 +7,8 @@ use muster_proto::component::Component;
 use muster_proto::machine::Input;
 use muster_proto::remote_domain::RemoteDomain;
 use muster_proto::room::Room;
+use muster_proto::session::offline::SLEEPING;
 use muster_proto::stanza::{IqType, Stanza};
-use muster_proto::store::{FieldRange, Key, Query, Reply, collection};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
@@ -70,27 +70,22 @@ impl System {
     /// Each starting node goes through all of them, because slots move while other nodes start.
     pub async fn load_sleeping_accounts(self) {
         for domain in self.options().domains.iter() {
-            let (key, mut after) = (Key::new(collection::SLEEPING, domain.name.as_str()), String::new());
+            let mut pages = SLEEPING.pages(&domain.name, ACCOUNTS_PER_STEP);
             loop {
                 if self.is_ready().is_err() {
                     sleep(STEP).await;
                     continue;
                 }
-                let range =
-                    FieldRange { after: after.clone(), limit: ACCOUNTS_PER_STEP, ..FieldRange::default() };
-                let Ok(Reply::Map(names)) =
-                    self.context.providers.read(Query::Names(key.clone(), range).into()).await
-                else {
+                let Ok(page) = pages.next_names(&*self.context.storage).await else {
                     sleep(RETRY).await;
                     continue;
                 };
-                for account in names.iter().filter_map(|(name, _)| BareJid::stored(name).ok()) {
+                let Some(accounts) = page else { break };
+                for account in accounts {
                     // An account ignores an answer that it has not asked for.
                     let answer = Stanza::iq(IqType::Result, "load", None).with_from(account.to_domain());
                     self.context.route(answer.with_to(Jid::from(account)), DeliveryContext::default());
                 }
-                let Some((last, _)) = names.into_iter().next_back() else { break };
-                after = last;
                 sleep(STEP).await;
             }
         }

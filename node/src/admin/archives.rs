@@ -9,14 +9,18 @@ use muster_actors::storage::{Batch, Storage};
 use muster_actors::{AccountProviders, AccountService};
 use muster_features::account::export::{Receiver, contents};
 use muster_proto::accounts::AccountEnvironment;
-use muster_proto::archive::StoredSize;
+use muster_proto::archive::{ARCHIVE, ARCHIVE_SIZE, HISTORY};
 use muster_proto::domains::Domains;
 use muster_proto::groups::{self, Affected};
+use muster_proto::invitations::INVITATIONS;
 use muster_proto::options::{HostKind, Options};
+use muster_proto::pubsub::PUBSUB_USAGE;
+use muster_proto::room::{PERSISTENT_ROOMS, ROOMS};
+use muster_proto::sasl::tokens::TOKENS;
+use muster_proto::session::offline::OFFLINE;
 use muster_proto::session::roster;
-use muster_proto::store::{
-    Collection, Key, Page, Query, Reply, Size, StoreError, Write as Change, collection,
-};
+use muster_proto::store::catalogue::{self, Removal, Shape, Table};
+use muster_proto::store::{Page, Size, StoreError};
 use muster_proto::{archive, datetime, export};
 use serde_json::{Value, json};
 
@@ -76,15 +80,11 @@ impl Archives {
     pub async fn all(&self) -> Result<Vec<ArchiveSize>, ArchiveError> {
         let mut sizes = vec![];
         for domain in self.domains.iter() {
-            let rooms = self.fields(Key::new(collection::ROOMS, domain.conference.as_str())).await?;
-            let places = [
-                (self.providers.all(&domain.name).await?, collection::ARCHIVE),
-                (rooms.into_iter().map(|(address, _)| address).collect(), collection::HISTORY),
-            ];
+            let rooms = ROOMS.name_set().all_names(&domain.conference).read(&*self.storage).await?;
+            let places = [(self.providers.all(&domain.name).await?, ARCHIVE.table), (rooms, HISTORY.table)];
             for (addresses, archive) in places {
                 for some in addresses.chunks(CONCURRENT_QUERIES_MAX) {
-                    let measured =
-                        some.iter().map(|address| self.measure(Key::new(archive, address.as_str())));
+                    let measured = some.iter().map(|address| self.measure(archive, address));
                     sizes.extend(try_join_all(measured).await?);
                 }
             }
@@ -99,26 +99,21 @@ impl Archives {
     /// # Errors
     /// The address is invalid, or the store has failed.
     pub async fn size(&self, address: &str) -> Result<ArchiveSize, ArchiveError> {
-        self.measure(self.archive_of(address)?).await
+        let (archive, owner) = self.archive_of(address)?;
+        self.measure(archive, owner.as_str()).await
     }
 
-    async fn measure(&self, archive: Key) -> Result<ArchiveSize, ArchiveError> {
-        let mut size = ArchiveSize { address: archive.owner.to_string(), ..ArchiveSize::default() };
-        let document = self.storage.query(Query::Document(StoredSize::key(&archive)));
+    async fn measure(&self, archive: &'static Table, owner: &str) -> Result<ArchiveSize, ArchiveError> {
+        let mut size = ArchiveSize { address: owner.to_owned(), ..ArchiveSize::default() };
+        size.removed = ARCHIVE_SIZE.get(owner).read(&*self.storage).await?.unwrap_or_default().removed;
         loop {
             let page = Page { after: Some(size.stored.last), limit: SIZE_PAGE, ..Page::default() };
-            let Reply::Size(part) = self.storage.query(Query::Size(archive.clone(), page)).await? else {
-                break;
-            };
+            let part = archive.log().size(owner, page).read(&*self.storage).await?;
             size.stored.extend(part);
             if part.entries < SIZE_PAGE as u64 {
-                break;
+                return Ok(size);
             }
         }
-        if let Reply::Document(document) = document.await? {
-            size.removed = StoredSize::read(document.as_deref()).removed;
-        }
-        Ok(size)
     }
 
     /// Removes all messages of an archive.
@@ -126,9 +121,9 @@ impl Archives {
     /// # Errors
     /// The address is invalid, or the store has failed.
     pub async fn erase(&self, address: &str) -> Result<(), ArchiveError> {
-        let archive = self.archive_of(address)?;
-        let size = StoredSize::key(&archive);
-        Ok(self.storage.write(Batch::unfenced(vec![Change::Remove(archive), Change::Remove(size)])).await?)
+        let (archive, owner) = self.archive_of(address)?;
+        let writes = vec![archive.log().clear(&owner), ARCHIVE_SIZE.clear(&owner)];
+        Ok(self.storage.write(Batch::unfenced(writes)).await?)
     }
 
     /// Writes all stored data of an account except its password keys, as one line of JSON for each record.
@@ -137,34 +132,27 @@ impl Archives {
     /// The address is invalid, the store has failed, or the output cannot be written.
     pub async fn export_json(&self, address: &str, out: &mut dyn Write) -> Result<(), ArchiveError> {
         let account = self.account(address).await?;
-        for name in collection::OF_ACCOUNT {
-            let key = Key::new(name, account.as_str());
-            match name {
-                collection::CREDENTIALS
-                | collection::TOTP
-                | collection::ARCHIVE_SIZE
-                | collection::ARCHIVE_IDS
-                | collection::SITE_RECEIVED
-                | collection::SITE_ARCHIVED
-                | collection::IMPORTED => {}
-                collection::OFFLINE | collection::ARCHIVE => {
-                    self.for_each_entry(key, |id, xml| {
+        for table in catalogue::all().filter(|table| is_exported(table)) {
+            let (kind, store) = (table.name, &*self.storage);
+            let fields = match table.shape {
+                Shape::Map => table.map().all(&account).read(store).await?,
+                Shape::Document => {
+                    let document = table.document().get(&account).read(store).await?;
+                    Vec::from_iter(document.map(|content| (String::new(), content)))
+                }
+                Shape::Log => {
+                    let write = |id: u64, xml: &[u8]| {
                         let time = datetime::stamp(archive::time_of(id));
                         let line =
-                            json!({"kind": name, "id": id.to_string(), "time": time, "value": to_json(xml)});
+                            json!({"kind": kind, "id": id.to_string(), "time": time, "value": to_json(xml)});
                         Ok(writeln!(out, "{line}")?)
-                    })
-                    .await?;
+                    };
+                    self.for_each_entry(table, &account, write).await?;
+                    continue;
                 }
-                _ => {
-                    for (field, content) in self.contents(key).await? {
-                        writeln!(
-                            out,
-                            "{}",
-                            json!({"kind": name, "name": field, "value": to_json(&content)})
-                        )?;
-                    }
-                }
+            };
+            for (field, content) in fields {
+                writeln!(out, "{}", json!({"kind": kind, "name": field, "value": to_json(&content)}))?;
             }
         }
         Ok(())
@@ -190,29 +178,27 @@ impl Archives {
         receiver: Receiver,
         out: &mut dyn Write,
     ) -> Result<(), ArchiveError> {
-        let read = export::COLLECTIONS.map(|name| self.contents(Key::new(name, account.as_str())));
-        let mut stored: export::Stored =
-            export::COLLECTIONS.into_iter().zip(try_join_all(read).await?).collect();
+        let mut stored = export::Stored::read(&*self.providers, account).await?;
         // Another server would keep shared contacts as personal ones for ever.
         if matches!(receiver, Receiver::User) {
             let host = AccountService::of_store(self.storage.clone(), Options::default(), None);
             groups::reload_all(&host, &mut Affected::default()).await?;
             let lists = host.options().groups.visible(account, host.options());
-            let contacts = stored.entry(collection::ROSTER).or_default();
-            *contacts = roster::with_shared_contacts(std::mem::take(contacts), account, lists);
+            stored.roster = roster::with_shared_contacts(stored.roster, account, lists);
         }
         let [begin, user_end] = export::user(account);
         out.write_all(&[&begin, keys, &contents(stored, receiver, muster_actors::now())].concat())?;
         let [begin, end] = export::WAITING;
         out.write_all(begin)?;
-        let key = |name: Collection| Key::new(name, account.as_str());
-        self.for_each_entry(key(collection::OFFLINE), |_, xml| Ok(out.write_all(&export::waiting(xml))?))
-            .await?;
+        self.for_each_entry(OFFLINE.table, account, |id, xml| {
+            Ok(out.write_all(&export::waiting(account, id, xml))?)
+        })
+        .await?;
         out.write_all(end)?;
         let [begin, end] = export::ARCHIVE;
         out.write_all(begin)?;
-        self.for_each_entry(key(collection::ARCHIVE), |id, xml| {
-            Ok(out.write_all(&export::archived(id, xml))?)
+        self.for_each_entry(ARCHIVE.table, account, |id, xml| {
+            Ok(out.write_all(&export::archived(account, id, xml))?)
         })
         .await?;
         out.write_all(end)?;
@@ -222,15 +208,14 @@ impl Archives {
     /// Calls a function for each entry of a log, oldest first.
     async fn for_each_entry(
         &self,
-        log: Key,
+        log: &'static Table,
+        account: &BareJid,
         mut take: impl FnMut(u64, &[u8]) -> Result<(), ArchiveError>,
     ) -> Result<(), ArchiveError> {
         let mut after = None;
         loop {
             let page = Page { after, limit: PAGE, ..Page::default() };
-            let Reply::Page(entries) = self.storage.query(Query::Page(log.clone(), page)).await? else {
-                return Ok(());
-            };
+            let entries = log.log().page(account, page).read(&*self.storage).await?;
             entries.iter().try_for_each(|(id, xml)| take(*id, xml))?;
             match entries.last() {
                 Some((last, _)) if entries.len() == PAGE => after = Some(*last),
@@ -239,27 +224,9 @@ impl Archives {
         }
     }
 
-    /// The fields of a map, or a document as a field without a name.
-    async fn contents(&self, key: Key) -> Result<Vec<(String, Vec<u8>)>, ArchiveError> {
-        if key.collection != collection::VCARD {
-            return self.fields(key).await;
-        }
-        let Reply::Document(Some(document)) = self.storage.query(Query::Document(key)).await? else {
-            return Ok(vec![]);
-        };
-        Ok(vec![(String::new(), document)])
-    }
-
-    async fn fields(&self, key: Key) -> Result<Vec<(String, Vec<u8>)>, ArchiveError> {
-        match self.storage.query(Query::Map(key)).await? {
-            Reply::Map(fields) => Ok(fields),
-            _ => Ok(vec![]),
-        }
-    }
-
     async fn account(&self, address: &str) -> Result<BareJid, ArchiveError> {
-        let account = BareJid::new(address).map_err(|_| invalid_address(address))?;
-        if self.archive_of(address)?.collection != collection::ARCHIVE {
+        let (archive, account) = self.archive_of(address)?;
+        if archive.name != ARCHIVE.name {
             return Err(ArchiveError::Room(account));
         }
         match self.providers.exists(&account).await?.is_some() {
@@ -268,23 +235,28 @@ impl Archives {
         }
     }
 
-    /// The key of the archive of an account or a room.
-    fn archive_of(&self, address: &str) -> Result<Key, ArchiveError> {
+    /// The table and the owner of the archive of an account or a room.
+    fn archive_of(&self, address: &str) -> Result<(&'static Table, BareJid), ArchiveError> {
         let jid = BareJid::new(address)
             .ok()
             .filter(|jid| jid.node().is_some())
             .ok_or_else(|| invalid_address(address))?;
-        let name = match self.domains.find(jid.domain().as_str()) {
-            Some((_, HostKind::Users)) => collection::ARCHIVE,
-            Some((_, HostKind::Rooms)) => collection::HISTORY,
-            _ => return Err(invalid_address(address)),
-        };
-        Ok(Key::new(name, jid.as_str()))
+        match self.domains.find(jid.domain().as_str()) {
+            Some((_, HostKind::Users)) => Ok((ARCHIVE.table, jid)),
+            Some((_, HostKind::Rooms)) => Ok((HISTORY.table, jid)),
+            _ => Err(invalid_address(address)),
+        }
     }
 }
 
 fn invalid_address(address: &str) -> ArchiveError {
     ArchiveError::Address(address.to_owned())
+}
+
+/// An export has the data that a retired account keeps, and some lists. The other tables can hold keys.
+fn is_exported(table: &Table) -> bool {
+    table.removal == Removal::Retire && table.name != ARCHIVE_SIZE.name
+        || [TOKENS.name, INVITATIONS.name, PERSISTENT_ROOMS.name, PUBSUB_USAGE.name].contains(&table.name)
 }
 
 /// Parses stored JSON. Other content, such as XML, becomes a string.
@@ -296,6 +268,9 @@ fn to_json(content: &[u8]) -> Value {
 #[cfg(test)]
 mod tests {
     use muster_actors::storage::Memory;
+    use muster_proto::accounts::stored::{ACCOUNTS, CREDENTIALS};
+    use muster_proto::profile::VCARD;
+    use muster_proto::session::roster::ROSTER;
 
     use super::*;
 
@@ -307,20 +282,13 @@ mod tests {
             format!("<message xmlns='jabber:client' from='{ROMEO}'><body>{n}</body></message>").into_bytes()
         };
         let mut writes = vec![
-            Change::Put(Key::new(collection::CREDENTIALS, ROMEO), b"{\"secret\":1}".to_vec()),
-            Change::SetField(Key::new(collection::ACCOUNTS, "montague.lit"), ROMEO.into(), vec![]),
-            Change::SetField(
-                Key::new(collection::ROSTER, ROMEO),
-                "juliet@capulet.lit".into(),
-                b"{\"to\":true}".to_vec(),
-            ),
-            Change::Put(Key::new(collection::VCARD, ROMEO), b"<vCard xmlns='vcard-temp'/>".to_vec()),
+            CREDENTIALS.raw().put(ROMEO, &b"{\"secret\":1}".to_vec()),
+            ACCOUNTS.set("montague.lit", ROMEO, &()),
+            ROSTER.table.map().set(ROMEO, "juliet@capulet.lit", &b"{\"to\":true}".to_vec()),
+            VCARD.raw().put(ROMEO, &b"<vCard xmlns='vcard-temp'/>".to_vec()),
         ];
         // More than one page.
-        writes.extend(
-            (1..=PAGE as u64 + 1)
-                .map(|n| Change::Append(Key::new(collection::ARCHIVE, ROMEO), n, message(n))),
-        );
+        writes.extend((1..=PAGE as u64 + 1).map(|n| ARCHIVE.raw().append(ROMEO, n, &message(n))));
         storage.write(Batch::unfenced(writes)).await.unwrap();
         let domain = muster_proto::options::Domain {
             name: "montague.lit".into(),

@@ -7,10 +7,10 @@ use muster_proto::accounts::{AccountEnvironment, AccountError};
 use muster_proto::datetime;
 use muster_proto::domains::DomainRef;
 use muster_proto::groups::{self, GroupId};
-use muster_proto::invitations::{Invitation, OPEN_OF_ADMIN_MAX, Token};
+use muster_proto::invitations::{INVITATIONS, ISSUED_INVITATIONS, Invitation, OPEN_OF_ADMIN_MAX, Token};
 use muster_proto::machine::Timestamp;
 use muster_proto::options::Options;
-use muster_proto::store::{Collection, Key, Query, Reply, StoreError, Write, collection};
+use muster_proto::store::{Map, StoreError, Write};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -91,12 +91,11 @@ pub(crate) async fn create(
         resource: Some(String::new()),
     };
     let token = Token::new(owner, rand::random());
-    let mut writes = remove_expired(storage, collection::INVITATIONS, &token.owner, now).await?;
+    let mut writes = remove_expired(storage, INVITATIONS, &token.owner, now).await?;
     writes.extend(invitation.creation_writes(&token));
     if let Some(issuer) = issuer {
-        let issued = Key::new(collection::ISSUED_INVITATIONS, issuer.as_str());
-        writes.extend(remove_expired(storage, collection::ISSUED_INVITATIONS, issuer, now).await?);
-        writes.push(Write::SetField(issued, token.path(), invitation.to_json()));
+        writes.extend(remove_expired(storage, ISSUED_INVITATIONS, issuer, now).await?);
+        writes.push(ISSUED_INVITATIONS.set(issuer, &token.path(), &invitation));
     }
     storage.write(Batch::unfenced(writes)).await?;
     let (uri, page) = (invitation.uri(&token), token.web_page(&domain));
@@ -128,14 +127,9 @@ pub(crate) async fn list(
     storage: &dyn Storage,
     owner: &BareJid,
 ) -> Result<Vec<(Token, Invitation)>, StoreError> {
-    let key = Key::new(collection::INVITATIONS, owner.as_str());
-    let Reply::Map(fields) = storage.query(Query::Map(key)).await? else { return Ok(vec![]) };
-    let now = muster_actors::now();
-    let read = |(id, json): (String, Vec<u8>)| {
-        let invitation = Invitation::read(&json).filter(|invitation| invitation.expires > now)?;
-        Some((Token::stored(owner.clone(), id), invitation))
-    };
-    Ok(fields.into_iter().filter_map(read).collect())
+    let mut all = INVITATIONS.all(owner).read(storage).await?;
+    all.retain(|(_, invitation)| invitation.expires > muster_actors::now());
+    Ok(all.into_iter().map(|(id, invitation)| (Token::stored(owner.clone(), id), invitation)).collect())
 }
 
 /// Finds the invitation of a token, or of its digest, in one of these domains.
@@ -146,9 +140,9 @@ pub(crate) async fn find(
 ) -> Result<Option<(Token, Invitation)>, StoreError> {
     let parse = |domain: &String| Token::parse(token, domain).or_else(|| Token::parse_stored(token, domain));
     for token in domains.iter().filter_map(parse) {
-        let found = storage.query(Query::Field(token.key(), token.id.clone())).await?;
-        let Reply::Document(Some(json)) = found else { continue };
-        return Ok(Some((token, Invitation::read(&json).unwrap_or_default())));
+        if let Some(found) = INVITATIONS.get(&token.owner, &token.id).read(storage).await? {
+            return Ok(Some((token, found)));
+        }
     }
     Ok(None)
 }
@@ -156,18 +150,16 @@ pub(crate) async fn find(
 /// The writes that remove expired invitations. Fails if the owner has too many valid ones.
 async fn remove_expired(
     storage: &dyn Storage,
-    collection: Collection,
+    table: Map<str, Invitation>,
     owner: &BareJid,
     now: Timestamp,
 ) -> Result<Vec<Write>, UserError> {
-    let key = Key::new(collection, owner.as_str());
-    let Reply::Map(fields) = storage.query(Query::Map(key.clone())).await? else { return Ok(vec![]) };
-    let is_old = |json: &[u8]| Invitation::read(json).is_none_or(|invitation| invitation.expires <= now);
-    let (old, open): (Vec<_>, Vec<_>) = fields.into_iter().partition(|(_, json)| is_old(json));
+    let all = table.all(owner).read(storage).await?;
+    let (old, open): (Vec<_>, Vec<_>) = all.into_iter().partition(|(_, it)| it.expires <= now);
     if open.len() >= OPEN_OF_ADMIN_MAX {
         return Err(UserError::TooManyInvitations(owner.clone(), open.len()));
     }
-    Ok(old.into_iter().map(|(id, _)| Write::RemoveField(key.clone(), id)).collect())
+    Ok(old.into_iter().map(|(id, _)| table.remove(owner, &id)).collect())
 }
 
 fn malformed(text: &str, error: &jid::Error) -> UserError {

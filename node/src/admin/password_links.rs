@@ -5,12 +5,13 @@
 
 use jid::BareJid;
 use muster_actors::AccountService;
-use muster_proto::accounts::{AccountEnvironment, records};
+use muster_proto::accounts::records::DASHBOARD_SESSIONS;
+use muster_proto::accounts::{AccountEnvironment, LOCK};
 use muster_proto::authorization::{Principal, Requester, Scope, Target};
 use muster_proto::datetime;
 use muster_proto::machine::Timestamp;
 use muster_proto::site::SiteId;
-use muster_proto::store::{Key, Query, Reply, StoreError, Write, collection};
+use muster_proto::store::{Codec, Store, StoreError};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -83,10 +84,8 @@ pub(crate) async fn create(
         }
     };
     let expires = Timestamp(host.now().0 + LIFETIME_MILLIS);
-    let json = serde_json::to_vec(&Record { hash: hash(&token), expires, issuer, site })
-        .expect("a link is plain data");
-    host.write(vec![Write::SetField(records::dashboard_sessions(&token.account), FIELD.into(), json)])
-        .await?;
+    let record = Record { hash: hash(&token), expires, issuer, site };
+    host.write(vec![DASHBOARD_SESSIONS.with(Codec::JSON).set(&token.account, FIELD, &record)]).await?;
     let base = domain.as_ref().map_or("", |domain| domain.web_url.trim_end_matches('/'));
     Ok(PasswordLink { url: format!("{base}/password/{token}"), expires: datetime::stamp(expires) })
 }
@@ -97,9 +96,8 @@ pub(crate) async fn is_valid(
     token: &SessionToken,
     now: Timestamp,
 ) -> Result<bool, StoreError> {
-    let stored = host.query(Query::Field(records::dashboard_sessions(&token.account), FIELD.into())).await?;
-    let Reply::Document(Some(json)) = stored else { return Ok(false) };
-    let Ok(record) = serde_json::from_slice::<Record>(&json) else { return Ok(false) };
+    let stored = DASHBOARD_SESSIONS.with(Codec::<Record>::JSON).get(&token.account, FIELD);
+    let Some(record) = stored.read(host).await? else { return Ok(false) };
     let hash = hash(token);
     let is_known =
         hash.len() == record.hash.len() && openssl::memcmp::eq(hash.as_bytes(), record.hash.as_bytes());
@@ -131,16 +129,16 @@ pub(crate) async fn is_valid(
 /// The password was not set, or the change is not confirmed.
 pub(crate) async fn redeem(users: &Users, token: &SessionToken, password: &str) -> Result<bool, UserError> {
     let host = &users.host;
-    let (key, claim) = (Key::new(collection::LOCK, hash(token)), host.random().to_string().into_bytes());
-    host.write(vec![Write::swap(key.clone(), None, claim.clone())]).await?;
-    if host.query(Query::Document(key.clone())).await? != Reply::Document(Some(claim)) {
+    let (lock, claim) = (hash(token), host.random());
+    let take = |held: Option<&u64>| Ok::<_, StoreError>(held.is_none().then_some(claim));
+    if LOCK.with(Codec::JSON).update(host, &lock, take).await? != Some(claim) {
         return Ok(false);
     }
     let outcome = match is_valid(host, token, host.now()).await {
         Ok(true) => users.set_password(token.account.as_str(), password).await.map(|_| true),
         invalid => invalid.map_err(UserError::from),
     };
-    if let Err(error) = host.write(vec![Write::Remove(key)]).await {
+    if let Err(error) = host.write(vec![LOCK.clear(lock)]).await {
         tracing::warn!(%error, "the lock of a password link was not released; the link cannot be used again");
     }
     outcome
@@ -191,8 +189,7 @@ mod tests {
         assert!(is_valid(host, &token, host.now()).await.unwrap());
         assert!(!is_valid(host, &token, Timestamp(host.now().0 + LIFETIME_MILLIS)).await.unwrap());
         assert!(!is_valid(host, &SessionToken::new(token.account.clone()), host.now()).await.unwrap());
-        let stored = host.query(Query::Field(records::dashboard_sessions(&token.account), FIELD.into()));
-        let Reply::Document(Some(json)) = stored.await.unwrap() else { panic!("the link is not stored") };
+        let json = DASHBOARD_SESSIONS.get(&token.account, FIELD).read(host).await.unwrap().unwrap();
         assert!(!String::from_utf8(json).unwrap().contains(link.url.rsplit('.').next().unwrap()));
 
         let attempts = join_all(nodes.iter().map(|node| redeem(node, &token, "new"))).await;

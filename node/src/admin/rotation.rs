@@ -9,7 +9,6 @@ use muster_actors::System;
 use muster_cluster::{Identity, Keyring, Member, Secret, State, View};
 use muster_proto::accounts::AccountError;
 use muster_proto::audit;
-use muster_proto::store::collection;
 use muster_sites::{HasSite, SiteTls};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -201,7 +200,7 @@ async fn run_step(
 async fn reseal(system: &System, domains: &StoredDomains) -> Result<usize, AccountError> {
     let mut outdated = domains.reseal(system).await?;
     outdated += acme::reseal(system).await?;
-    outdated += super::totp::sealing_key(system.options()).reseal_accounts(system, collection::TOTP).await?;
+    outdated += super::totp::sealing_key(system.options()).reseal_accounts(system, super::totp::TOTP).await?;
     outdated += SiteCredentials::reseal(system).await?;
     Ok(outdated)
 }

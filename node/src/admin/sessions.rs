@@ -12,11 +12,11 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use jid::BareJid;
 use muster_actors::AccountProviders;
 use muster_actors::storage::{Batch, Storage};
-use muster_proto::accounts::records;
+use muster_proto::accounts::records::DASHBOARD_SESSIONS;
 use muster_proto::machine::Timestamp;
 use muster_proto::sasl::{Credentials, Hash};
 use muster_proto::site::SiteId;
-use muster_proto::store::{Query, Reply, StoreError, Write};
+use muster_proto::store::{Codec, StoreError};
 use openssl::sha::sha256;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -151,17 +151,19 @@ impl SessionStore {
             totp_required: self.totp_required,
             branch: token.branch,
         };
-        let key = || records::dashboard_sessions(&token.account);
-        match storage.query(Query::Map(key())).await {
+        let (sessions, account) = (DASHBOARD_SESSIONS.with(Codec::<Session>::JSON), &token.account);
+        match DASHBOARD_SESSIONS.all(account).read(storage).await {
             Err(StoreError::Unavailable(_)) => {}
-            reply => {
-                let mut others = if let Reply::Map(fields) = reply? { fields } else { vec![] };
+            others => {
+                let mut others = others?;
                 others.retain(|(id, _)| id != password_links::FIELD);
-                others.sort_by_cached_key(|(_, json)| Reverse(read(json).map(|other| other.expires)));
+                others.sort_by_cached_key(|(id, json)| {
+                    let other = sessions.decode_value(account.as_str(), id, json.clone());
+                    Reverse(other.ok().flatten().map(|other| other.expires))
+                });
                 let oldest = others.into_iter().skip(SESSIONS_MAX - 1);
-                let mut writes: Vec<_> = oldest.map(|(id, _)| Write::RemoveField(key(), id)).collect();
-                let json = serde_json::to_vec(&session).expect("a session is text and a number");
-                writes.push(Write::SetField(key(), token.id(), json));
+                let mut writes: Vec<_> = oldest.map(|(id, _)| sessions.remove(account, &id)).collect();
+                writes.push(sessions.set(account, &token.id(), &session));
                 storage.write(Batch::unfenced(writes)).await?;
             }
         }
@@ -177,11 +179,11 @@ impl SessionStore {
         now: Timestamp,
     ) -> Result<Validity, StoreError> {
         let (id, storage) = (token.id(), providers.storage());
-        let stored = storage.query(Query::Field(records::dashboard_sessions(&token.account), id.clone()));
-        let credentials = providers.scram_keys(&token.account).await?.map(|found| token.fingerprint(&found));
-        let (session, validity) = match stored.await {
-            Ok(Reply::Document(Some(json))) => (read(&json), Validity::Confirmed),
-            Ok(_) => (None, Validity::Ended),
+        let stored = DASHBOARD_SESSIONS.with(Codec::JSON).get(&token.account, &id).read(storage);
+        let (stored, credentials) = tokio::join!(stored, providers.scram_keys(&token.account));
+        let credentials = credentials?.map(|found| token.fingerprint(&found));
+        let (session, validity) = match stored {
+            Ok(session) => (session, Validity::Confirmed),
             Err(StoreError::Unavailable(_)) => {
                 let cached =
                     self.cache.lock().get(&id).cloned().filter(|(_, used)| now.0 < used.0 + CACHE_MILLIS);
@@ -207,7 +209,7 @@ impl SessionStore {
     /// Ends a session. Afterwards all nodes must clear their caches.
     pub(crate) async fn end(&self, storage: &dyn Storage, token: &SessionToken) -> Result<(), StoreError> {
         self.cache.lock().remove(&token.id());
-        let removal = Write::RemoveField(records::dashboard_sessions(&token.account), token.id());
+        let removal = DASHBOARD_SESSIONS.remove(&token.account, &token.id());
         storage.write(Batch::unfenced(vec![removal])).await
     }
 
@@ -227,10 +229,6 @@ impl SessionStore {
     }
 }
 
-fn read(json: &[u8]) -> Option<Session> {
-    serde_json::from_slice(json).ok()
-}
-
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
@@ -238,7 +236,7 @@ mod tests {
 
     use muster_actors::CacheLimits;
     use muster_actors::storage::Memory;
-    use muster_proto::accounts::stored;
+    use muster_proto::accounts::stored::CREDENTIALS;
 
     use super::*;
 
@@ -250,7 +248,7 @@ mod tests {
 
     async fn providers() -> Arc<AccountProviders> {
         let storage = Arc::new(Memory::default());
-        let account = Write::Put(stored::look_up(&admin()).key().clone(), b"{}".to_vec());
+        let account = CREDENTIALS.put(admin(), &Credentials::default());
         storage.write(Batch::unfenced(vec![account])).await.unwrap();
         let limits = CacheLimits { accounts_max: 10, time_max: Duration::MAX };
         AccountProviders::new(storage, Default::default(), limits)

@@ -7,15 +7,21 @@ use std::time::Duration;
 use data_encoding::BASE32_NOPAD;
 use jid::BareJid;
 use muster_actors::storage::{Batch, Storage};
-use muster_proto::accounts::{AccountEnvironment, records};
+use muster_proto::accounts::records::DASHBOARD_SESSIONS;
 use muster_proto::options::Options;
 use muster_proto::sasl::Hash;
-use muster_proto::store::{Key, Query, Reply, StoreError, Write, collection};
+use muster_proto::store::{Codec, Store, StoreError, Write, table};
 use muster_proto::token_bucket::{Rate, TokenBucket};
 use serde::{Deserialize, Serialize};
 
 use super::users::{UserError, Users};
 use crate::runtime::sealing::SealingKey;
+
+table! {
+    /// The secret of an account for one-time codes, with the last used code. It is a sealed [`Record`].
+    pub(crate) TOTP: Document<Vec<u8>> = "totp", Codec::BYTES,
+    owner: Account, removal: Erase, moved: Last, readers: None, damaged: Fail;
+}
 
 /// The lifetime of a code, in seconds. The codes before and after the current one are accepted too (§5.2).
 const STEP_SECONDS: u64 = 30;
@@ -49,10 +55,6 @@ pub(crate) fn sealing_key(options: &Options) -> SealingKey {
     SealingKey::new(options, "totp")
 }
 
-fn key(account: &BareJid) -> Key {
-    Key::new(collection::TOTP, account.as_str())
-}
-
 /// Checks the code of a user who has given the right password. `now` is the time since 1970.
 pub(crate) async fn check(
     storage: &dyn Storage,
@@ -61,10 +63,7 @@ pub(crate) async fn check(
     code: Option<&str>,
     now: Duration,
 ) -> Result<Outcome, StoreError> {
-    let read = async || match storage.query(Query::Document(key(account))).await? {
-        Reply::Document(sealed) => Ok::<_, StoreError>(sealed),
-        _ => Ok(None),
-    };
+    let read = || TOTP.get(account).read(storage);
     let unseal = |sealed: &[u8]| {
         let record = sealing
             .decrypt(account.as_str(), sealed)
@@ -90,7 +89,7 @@ pub(crate) async fn check(
     };
     let new =
         sealing.encrypt(account.as_str(), &serde_json::to_vec(&record).expect("a record is plain data"))?;
-    storage.write(Batch::unfenced(vec![Write::swap(key(account), old, new.clone())])).await?;
+    storage.write(Batch::unfenced(vec![Write::swap(TOTP.key(account), old, new.clone())])).await?;
     // The nonce makes each sealed record unique. An attempt that was not counted does not reveal its result.
     Ok(if read().await? == Some(new) { outcome } else { Outcome::Conflict })
 }
@@ -98,8 +97,8 @@ pub(crate) async fn check(
 /// Removes the secret of an account, and ends its sessions of the dashboard. Its next login begins an enrolment.
 pub(crate) async fn reset(users: &Users, jid: &str) -> Result<(), UserError> {
     let account = users.existing(jid).await?;
-    let removals = [key(&account), records::dashboard_sessions(&account)].map(Write::Remove);
-    Ok(users.host.write(removals.into()).await?)
+    let removals = vec![TOTP.clear(&account), DASHBOARD_SESSIONS.clear(&account)];
+    Ok(Store::write(&users.host, removals).await?)
 }
 
 impl Record {

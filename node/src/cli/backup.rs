@@ -9,7 +9,11 @@ use clap::Args;
 use data_encoding::HEXLOWER;
 use indicatif::{HumanBytes, ProgressBar, ProgressFinish, ProgressStyle};
 use muster_actors::storage::{self, Kind};
-use muster_proto::store::collection;
+use muster_proto::accounts::stored::CREDENTIALS;
+use muster_proto::archive::{ARCHIVE, HISTORY};
+use muster_proto::domains::DOMAINS;
+use muster_proto::room::ROOM;
+use muster_proto::site::table::SITES;
 
 use super::owner::{as_owner, drop_privileges};
 use super::{ConfigFile, Failure, block_on, to_failure};
@@ -83,10 +87,7 @@ pub(super) fn backup(options: &Backup) -> Result<(), Failure> {
         let summary = create(file)?;
         let has = |name: &str| summary.records.contains_key(name);
         // The store may have been emptied for a restore of this very file.
-        if !has(collection::CREDENTIALS)
-            && !has(collection::ROOM)
-            && path.metadata().is_ok_and(|old| old.len() > 0)
-        {
+        if !has(CREDENTIALS.name) && !has(ROOM.name) && path.metadata().is_ok_and(|old| old.len() > 0) {
             return Err(to_failure(format!(
                 "the store has no accounts and no rooms, so {} was not replaced. Check [storage], or choose another name",
                 path.display()
@@ -181,7 +182,7 @@ pub(super) fn restore(options: &Restore) -> Result<(), Failure> {
     })??;
     say!("{}", describe(&summary, false));
     advice(&config, &summary, &secret, choices).iter().for_each(|line| say!("{line}"));
-    match summary.records.contains_key(collection::SITES) {
+    match summary.records.contains_key(SITES.name) {
         true => say!(
             "{name} is restored. It is a backup of a site: run `muster site recover`, and then start the nodes."
         ),
@@ -207,14 +208,14 @@ fn describe(summary: &Summary, is_detailed: bool) -> String {
     let mut line = |label: &str, value: &dyn std::fmt::Display| _ = writeln!(text, "{label:<10}{value}");
     line("created", &format!("{} by Muster {}", header.created, header.program));
     line("source", &header.store);
-    let added = match count(collection::DOMAINS) {
+    let added = match count(DOMAINS.name) {
         0 => String::new(),
         added => format!(", and {added} added at run time"),
     };
     line("domains", &format!("{}{added}", header.domains.join(", ")));
-    line("accounts", &count(collection::CREDENTIALS));
-    line("rooms", &count(collection::ROOM));
-    line("messages", &(count(collection::ARCHIVE) + count(collection::HISTORY)));
+    line("accounts", &count(CREDENTIALS.name));
+    line("rooms", &count(ROOM.name));
+    line("messages", &(count(ARCHIVE.name) + count(HISTORY.name)));
     line("records", &summary.records.values().sum::<u64>());
     for (name, count) in summary.records.iter().filter(|_| is_detailed) {
         line("", &format!("{count:>10} {name}"));

@@ -15,12 +15,12 @@ use muster_import_writer::mechanisms::{self, KeyCounts};
 use muster_import_writer::parts::{self, Chunk};
 use muster_import_writer::report::Report;
 use muster_import_writer::{FileWriter, ImportError, Installation, Settings};
-use muster_proto::accounts::AccountEnvironment;
 use muster_proto::imported::Imported;
 use muster_proto::options::Options;
 use muster_proto::sasl::Hash;
+use muster_proto::site::table::SITES;
 use muster_proto::site::{SiteId, SiteTable};
-use muster_proto::store::{Query, Reply};
+use muster_proto::store::{CLUSTER, Store};
 use tokio::sync::mpsc::{self, Receiver};
 
 use super::owner::drop_privileges;
@@ -314,8 +314,7 @@ pub(super) fn mechanisms(options: &Mechanisms) -> Result<(), Failure> {
         let domain =
             jid::BareJid::new(&options.domain).ok().and_then(|it| config.options.domain(it.as_str()));
         let domain = domain.ok_or_else(|| UserError::Domain(options.domain.clone()))?.name.clone();
-        if let Reply::Document(Some(json)) = users.host.query(Query::Document(SiteTable::key())).await?
-            && let Ok(table) = serde_json::from_slice::<SiteTable>(&json)
+        if let Some(table) = SITES.get(CLUSTER).read(&users.host).await?
             && let Some(refusal) = options.refusal(&table)
         {
             return Ok(Err(refusal));

@@ -5,10 +5,10 @@
 use futures_util::future::try_join_all;
 use muster_actors::System;
 use muster_actors::storage::{Batch, Storage};
-use muster_proto::accounts::{AccountQuery, Selection};
 use muster_proto::options::Options;
 use muster_proto::secret::{LiveSecret, derive};
-use muster_proto::store::{Collection, FieldRange, Key, Query, Reply, StoreError, Write};
+use muster_proto::store::catalogue::Table;
+use muster_proto::store::{Document, FieldRange, StoreError, Write};
 use openssl::symm::{Cipher, decrypt_aead, encrypt_aead};
 
 const NONCE_BYTES: usize = 12;
@@ -79,17 +79,17 @@ impl SealingKey {
     pub(crate) async fn reseal_stored(
         &self,
         storage: &dyn Storage,
-        key: Key,
+        table: &'static Table,
+        owner: &str,
         field: Option<&str>,
         label: &str,
     ) -> Result<usize, StoreError> {
-        let query = field
-            .map_or_else(|| Query::Document(key.clone()), |field| Query::Field(key.clone(), field.into()));
-        let Reply::Document(Some(old)) = storage.query(query).await? else { return Ok(0) };
+        let old = field.map_or_else(|| table.document().get(owner), |field| table.map().get(owner, field));
+        let Some(old) = old.read(storage).await? else { return Ok(0) };
         let write = match (self.reseal(label, &old)?, field) {
             (None, _) => return Ok(0),
-            (Some(new), None) => Write::swap(key, Some(old), new),
-            (Some(new), Some(field)) => Write::SetField(key, field.into(), new),
+            (Some(new), None) => Write::swap(table.key(owner), Some(old), new),
+            (Some(new), Some(field)) => table.map().set(owner, field, &new),
         };
         storage.write(Batch::unfenced(vec![write])).await.map(|()| 1)
     }
@@ -98,21 +98,17 @@ impl SealingKey {
     pub(crate) async fn reseal_accounts(
         &self,
         system: &System,
-        collection: Collection,
+        documents: Document<Vec<u8>>,
     ) -> Result<usize, StoreError> {
         /// The number of concurrent queries.
         const PAGE_SIZE: usize = 128;
         let (storage, mut outdated) = (system.storage(), 0);
         for domain in system.options().domains.iter() {
             let mut range = FieldRange { limit: PAGE_SIZE, ..FieldRange::default() };
-            loop {
-                let list = AccountQuery::List(domain.name.clone(), Selection::All, range.clone());
-                let Reply::Map(page) = system.providers().read(list.into()).await? else { break };
-                let Some((last, _)) = page.last() else { break };
-                range.after.clone_from(last);
-                let all = page.iter().map(|(account, _)| {
-                    self.reseal_stored(&*storage, Key::new(collection, &**account), None, account)
-                });
+            while let Some(page) = system.providers().next_page(&domain.name, &mut range).await? {
+                let all = page
+                    .iter()
+                    .map(|it| self.reseal_stored(&*storage, documents.table, it.as_str(), None, it.as_str()));
                 outdated += try_join_all(all).await?.into_iter().sum::<usize>();
             }
         }

@@ -1,8 +1,11 @@
 //! Domains that are added at run time, with real clients: on three nodes, through a crash and a restart, and with quotas.
 
 use muster::config::Kind;
+use muster_proto::domains::DOMAINS;
 use muster_proto::ns;
-use muster_proto::store::{Key, Query, Reply, collection};
+use muster_proto::pubsub::{PUBSUB_NODES, PUBSUB_USAGE};
+use muster_proto::room::MEMBERSHIPS;
+use muster_proto::store::{CLUSTER, Select};
 use openssl::ssl::{SslConnector, SslMethod, SslVerifyMode};
 
 use super::diagnostics::{Cluster, message};
@@ -34,9 +37,9 @@ impl Api {
         assert!(outcome.0 == status && outcome.1.contains(text), "{request}: {outcome:?}");
     }
 
-    fn stored(&self, query: Query) -> Reply {
+    fn stored<T>(&self, select: Select<T>) -> T {
         let storage = self.running.as_ref().unwrap().system().unwrap().storage();
-        actix_rt::Runtime::new().unwrap().block_on(async { storage.query(query).await }).unwrap()
+        actix_rt::Runtime::new().unwrap().block_on(select.read(&*storage)).unwrap()
     }
 }
 
@@ -100,13 +103,9 @@ fn a_domain_is_added_suspended_and_erased_on_three_nodes_of_which_one_dies() {
     nodes[1].is_refused(&format!("GET /rooms/{SQUARE}"), 404, "");
     let group = nodes[1].does("GET", "/groups/{domain}/{id}", "/groups/capulet.lit/guests", Value::Null);
     assert_eq!(group["rooms"], json!([]));
-    for key in [
-        Key::new(collection::PUBSUB_NODES, "pubsub.verona.example"),
-        Key::new(collection::PUBSUB_USAGE, JULIET),
-        Key::new(collection::MEMBERSHIPS, JULIET),
-    ] {
-        assert_eq!(nodes[0].stored(Query::Count(key.clone())), Reply::Count(0), "{key:?}");
-    }
+    let counts =
+        [PUBSUB_NODES.count("pubsub.verona.example"), PUBSUB_USAGE.count(JULIET), MEMBERSHIPS.count(JULIET)];
+    assert_eq!(counts.map(|count| nodes[0].stored(count)), [0; 3]);
     nodes[0].add(PRINCE);
     nodes[1].bind(PRINCE, "a");
 }
@@ -210,9 +209,7 @@ fn a_domain_has_its_own_certificate_chat_provider_and_administrators() {
     api.is_refused("POST /domains/capulet.lit/suspend", 409, "configuration file");
 
     api.restart();
-    let Reply::Map(records) = api.stored(Query::Map(Key::new(collection::DOMAINS, "cluster"))) else {
-        panic!()
-    };
+    let records = api.stored(DOMAINS.all(CLUSTER));
     for text in [String::from_utf8_lossy(&records[0].1).into_owned(), api.domain().to_string()] {
         assert!(
             text.contains("ldap.password") && !text.contains("mandrake") && !text.contains("PRIVATE"),

@@ -1,7 +1,7 @@
 //! Push notifications that cannot be delivered.
 
 use muster_actors::storage::Batch;
-use muster_proto::store::{Key, Write, collection};
+use muster_proto::hooks::FEATURES;
 
 use super::*;
 
@@ -10,9 +10,7 @@ fn the_health_page_advises_to_turn_federation_on() {
     let api = Api::new();
     api.does("POST", "/accounts", "/accounts", json!({ "jid": "juliet@capulet.lit", "password": "secret" }));
     let registration = json!([{ "number": 1, "service": "push.example", "node": "phone", "options": null }]);
-    let key = Key::new(collection::FEATURES, "juliet@capulet.lit");
-    let batch =
-        Batch::unfenced(vec![Write::SetField(key, "push".into(), registration.to_string().into_bytes())]);
+    let batch = Batch::unfenced(vec![FEATURES.set("juliet@capulet.lit", "push", &registration.to_string())]);
     let storage = api.running.as_ref().unwrap().system().unwrap().storage();
     actix_rt::Runtime::new().unwrap().block_on(storage.write(batch)).unwrap();
     api.does("POST", "/messages", "/messages", json!({ "to": "juliet@capulet.lit", "body": "Good morrow" }));

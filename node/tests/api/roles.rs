@@ -1,6 +1,7 @@
 //! The table of roles and operations, the end of sessions, and the audit log.
 
 use muster_proto::ns;
+use muster_proto::runtime_settings::SETTINGS;
 use muster_proto::testing::World;
 
 use super::*;
@@ -263,10 +264,8 @@ fn each_role_may_do_exactly_what_the_table_says() {
 
 /// Has the same effect as the command "Edit Admin List".
 fn appoint(api: &Api, account: &str) {
-    use muster_proto::store::{Key, Write, collection};
     let (system, list) = (api.running.as_ref().unwrap().system().unwrap(), json!([account]).to_string());
-    let write =
-        Write::SetField(Key::new(collection::SETTINGS, "capulet.lit"), "admins".into(), list.clone().into());
+    let write = SETTINGS.set("capulet.lit", "admins", &list);
     let write = async { system.storage().write(muster_actors::storage::Batch::unfenced(vec![write])).await };
     actix_rt::Runtime::new().unwrap().block_on(write).unwrap();
     system.options().runtime_settings.set("capulet.lit", "admins", Some(&list));

@@ -6,7 +6,9 @@ use std::net::TcpStream;
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use muster_actors::storage::Batch;
-use muster_proto::store::{Key, Write, collection};
+use muster_proto::events::EVENTS;
+use muster_proto::invitations::INVITATIONS;
+use muster_proto::store::{Codec, Write};
 use muster_proto::{events, ns};
 use openssl::asn1::Asn1Time;
 use openssl::pkey::{PKey, Private};
@@ -219,10 +221,9 @@ impl Tenant {
 
     /// The request for the administrator's invitation with this number.
     fn invitation_number(&self, number: usize) -> Value {
-        let (key, json) =
-            (Key::new(collection::INVITATIONS, BOSS), json!({ "expires": i64::MAX }).to_string());
-        self.store([Write::Remove(key.clone())].into_iter());
-        self.store((1..number).map(|id| Write::SetField(key.clone(), id.to_string(), json.clone().into())));
+        let json = json!({ "expires": i64::MAX });
+        self.store([INVITATIONS.clear(BOSS)].into_iter());
+        self.store((1..number).map(|id| INVITATIONS.with(Codec::JSON).set(BOSS, &id.to_string(), &json)));
         json!({ "from": BOSS, "days": 1 })
     }
 
@@ -350,11 +351,7 @@ fn domains_take_turns_in_a_queue_of_events_and_a_suspended_one_waits() {
     ));
     tenant.act("suspend");
     let event = |(domain, id): (&str, u8)| {
-        Write::SetField(
-            events::queue("shop", 0),
-            format!("{domain} u@{domain} {id:016}"),
-            id.to_string().into(),
-        )
+        EVENTS.set(events::queue("shop", 0), &format!("{domain} u@{domain} {id:016}"), &id.to_string().into())
     };
     tenant.store((0..102).map(|id| ("b.test", id)).chain([(DOMAIN, 200), ("c.test", 201)]).map(event));
     (0..100).chain([201, 100, 101]).for_each(|id| assert_eq!(next_event(&webhook), id.to_string()));

@@ -44,7 +44,7 @@ async fn check_spelling(host: &impl AccountEnvironment, address: &BareJid) -> Ou
     if address.as_str().is_ascii() {
         return Ok(());
     }
-    let rules = Imported::read(&host.query(Imported::query(address.domain().as_str())).await?);
+    let rules = Imported::select(address.domain().as_str()).read(host).await?;
     match rules.respell_address(address) {
         Some(meant) if host.exists(&meant).await?.is_some() => Err(AccountError::Exists),
         Some(meant) => Err(AccountError::Spelling(meant.to_string())),

@@ -7,7 +7,7 @@ use crate::store::{Key, Write, table};
 table! {
     /// The lock of a name: its expiry and a random number.
     pub LOCK: Document<(Timestamp, u64)> = "lock", Codec::JSON,
-    owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Skip;
+    owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Skip, backup: false;
 }
 
 /// A lock expires after this time, because its holder may have died. In milliseconds.

@@ -11,8 +11,8 @@ use super::files::UPLOADS;
 use super::lock::Lock;
 use super::{AccountEnvironment, AccountError, Change, Outcome, PAGE_SIZE, mirror, removal};
 use crate::sasl::{Credentials, External, ExternalState, Hash};
+use crate::store::Page;
 use crate::store::catalogue::{self, Removal, Shape, Table};
-use crate::store::{Document, Log, Map, Page};
 
 /// The characters of a name that its retired address keeps.
 const NAME_CHARS_MAX: usize = 200;
@@ -66,13 +66,13 @@ fn retired_tables(shape: Shape) -> impl Iterator<Item = &'static Table> {
 async fn copy(host: &impl AccountEnvironment, from: &BareJid, to: &BareJid, lock: &Lock) -> Outcome {
     copy_logs(host, from, to, lock).await?;
     for table in retired_tables(Shape::Document) {
-        let table: Document<_> = table.raw();
+        let table = table.document();
         if let Some(document) = table.get(from).read(host).await? {
             host.write(vec![table.put(to, &document)]).await?;
         }
     }
     for table in retired_tables(Shape::Map) {
-        let table: Map<str, _> = table.raw();
+        let table = table.map();
         let mut pages = table.pages(from, PAGE_SIZE);
         while let Some(page) = pages.next(host).await? {
             lock.check(host)?;
@@ -85,7 +85,7 @@ async fn copy(host: &impl AccountEnvironment, from: &BareJid, to: &BareJid, lock
 /// Copies the entries that are newer than the newest entry of the copy.
 async fn copy_logs(host: &impl AccountEnvironment, from: &BareJid, to: &BareJid, lock: &Lock) -> Outcome {
     for table in retired_tables(Shape::Log).chain([UPLOADS.table]) {
-        let table: Log<_> = table.raw();
+        let table = table.log();
         let newest = table.page(to, Page { limit: 1, newest: true, ..Page::default() }).read(host).await?;
         let mut after = newest.last().map(|(id, _)| *id);
         loop {

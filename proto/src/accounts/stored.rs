@@ -39,7 +39,8 @@ pub fn account(address: &BareJid, reply: &Reply) -> Option<Credentials> {
     reply.document().map(|json| decode(address, json))
 }
 
-fn decode(address: &BareJid, json: &[u8]) -> Credentials {
+/// Reads stored credentials, as [`account`] does.
+pub fn decode(address: &BareJid, json: &[u8]) -> Credentials {
     serde_json::from_slice(json).unwrap_or_else(|_| {
         CREDENTIALS.report_damage(address.as_str(), "");
         Credentials { disabled: true, ..Credentials::default() }

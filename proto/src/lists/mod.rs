@@ -20,13 +20,13 @@ use crate::store::{FieldRange, Key, Query, Reply, Select, Store, StoreError, tab
 table! {
     /// The size of each long list by its name, and the state of the search index.
     pub LIST_STATE: Map<str, u64> = "list-state", Codec::JSON,
-    owner: Domain, removal: Keep, moved: No, readers: None, damaged: Skip;
+    owner: Domain, removal: Keep, moved: No, readers: None, damaged: Skip, backup: false;
     /// The search index. Each field is a term and an address.
     pub LIST_TERMS: Map<str, ()> = "list-terms", Codec::EMPTY,
-    owner: Domain, removal: Keep, moved: No, readers: None, damaged: Skip;
+    owner: Domain, removal: Keep, moved: No, readers: None, damaged: Skip, backup: false;
     /// The terms of each address in the index.
     pub LIST_ENTRIES: Map<str, BTreeSet<String>> = "list-entries", Codec::JSON,
-    owner: Domain, removal: Keep, moved: No, readers: None, damaged: Skip;
+    owner: Domain, removal: Keep, moved: No, readers: None, damaged: Skip, backup: false;
 }
 
 /// A list with more fields than this gets a stored count.

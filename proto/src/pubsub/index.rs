@@ -31,7 +31,8 @@ const ORIGINS_MAX: usize = 8;
 /// A node in [`PUBSUB_NODES`].
 #[derive(Serialize, Deserialize)]
 pub struct Listing {
-    pub(super) node: String,
+    /// The name of the node.
+    pub node: String,
     pub(super) title: String,
     pub(super) access: Access,
     /// An option of the node depends on the presence of its subscribers or publishers.

@@ -40,7 +40,7 @@ crate::store::table! {
     owner: Domain, removal: Erase, moved: Yes, readers: All, damaged: Skip;
     /// The number of occupants of each occupied open room.
     pub ROOM_OCCUPANTS: Map<BareJid, crate::lists::Occupants> = "room-occupants", Codec::JSON,
-    owner: Domain, removal: Keep, moved: Yes, readers: All, damaged: Skip;
+    owner: Domain, removal: Keep, moved: Yes, readers: All, damaged: Skip, backup: false;
     /// The state of a room with its occupants while it moves. The entries together are one JSON text.
     pub MOVED_ROOM: Log<Vec<u8>> = "moved-room", Codec::BYTES,
     owner: Room, removal: Keep, moved: Yes, readers: None, damaged: Fail

@@ -3,7 +3,16 @@
 use serde::{Deserialize, Serialize};
 
 use super::SiteId;
-use crate::store::{Key, Write, collection};
+use crate::store::{CLUSTER, Codec, Key, Write, table};
+
+table! {
+    /// The table of sites, with the owner [`CLUSTER`]. Other owners hold the keys of this site as bytes.
+    pub SITES: Document<SiteTable> = "sites", Codec::JSON,
+    owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Fail;
+}
+
+/// The owner in [`SITES`] of the random bytes with which the primary site proves a recovery.
+pub const RECOVERY_KEY: &str = "recovery";
 
 /// All sites, as one site knows them. Stored as JSON.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -43,17 +52,17 @@ pub struct Site {
 impl SiteTable {
     /// The key of the stored table.
     pub fn key() -> Key {
-        Key::new(collection::SITES, "cluster")
+        SITES.key("cluster")
     }
 
     /// The key of the random bytes with which the primary site proves a recovery. No other site can read them.
     pub fn recovery_key() -> Key {
-        Key::new(collection::SITES, "recovery")
+        SITES.key("recovery")
     }
 
     /// The write that stores the table.
     pub fn write(&self) -> Write {
-        Write::Put(Self::key(), serde_json::to_vec(self).unwrap_or_default())
+        SITES.put(CLUSTER, self)
     }
 
     /// The sites that are not removed, including this one.

@@ -1,4 +1,4 @@
-//! The catalogue of all tables. Removals, moves and reads between sites loop over it, and a backup contains every table.
+//! The catalogue of all tables. Removals, moves, backups and reads between sites follow it.
 
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,6 +18,7 @@ use crate::{Collection, Key, StoreError};
 macro_rules! table {
     ($($(#[$doc:meta])* $visible:vis $table:ident: $shape:ident<$($types:ty),+> = $name:expr, $codec:expr,
         owner: $owner:ident, removal: $removal:ident, moved: $moved:ident, readers: $readers:ident, damaged: $damaged:ident
+        $(, backup: $backup:literal)?
     );+ $(;)?) => {$(
         $(#[$doc])*
         $visible static $table: $crate::$shape<$($types),+> = {
@@ -31,6 +32,7 @@ macro_rules! table {
                 moved: catalogue::Moved::$moved,
                 readers: catalogue::Readers::$readers,
                 damaged: catalogue::Damaged::$damaged,
+                backup: [$($backup,)? true][0],
                 damaged_reads: ::std::sync::atomic::AtomicU64::new(0),
             };
             catalogue::submit!(catalogue::Entry(&TABLE));
@@ -80,7 +82,9 @@ pub struct Table {
     pub readers: Readers,
     /// What a read does with a value that it cannot decode.
     pub damaged: Damaged,
-    /// The number of such values that this process has read.
+    /// Whether backups contain it, which is the default. Tables that describe running processes or derive from others say `false`.
+    pub backup: bool,
+    /// The number of damaged values that this process has read.
     pub damaged_reads: AtomicU64,
 }
 

@@ -20,6 +20,9 @@ pub use tables::{Codec, Document, Field, Log, Map, Pages, Select, Store, Typed};
 /// A named set of records of one shape, one record for each owner.
 pub type Collection = &'static str;
 
+/// The owner of the records that a cluster has once.
+pub const CLUSTER: &str = "cluster";
+
 /// The key of a stored document, map or log.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Key {

@@ -10,13 +10,12 @@ use muster_actors::extension::NodeContext;
 use muster_actors::now;
 use muster_actors::requests::{Request, SiteSenders};
 use muster_proto::accounts::{self, AccountError, Operation};
-use muster_proto::invitations::{self, GRACE, Invitation, Token};
+use muster_proto::invitations::{GRACE, Invitation, RESERVATIONS, Token};
 use muster_proto::machine::Timestamp;
 use muster_proto::sasl::Credentials;
 use muster_proto::site::SiteId;
 use muster_proto::site::trust::Senders;
 use muster_proto::stanza::{Condition, StanzaError};
-use muster_proto::store::Write;
 use serde::{Deserialize, Serialize};
 
 use crate::Homes;
@@ -105,8 +104,7 @@ impl Request for RegisterReserved {
             }
             self.invitation.groups.clear();
         }
-        let end =
-            Write::RemoveField(invitations::reservations(account.domain().as_str()), account.to_string());
+        let end = RESERVATIONS.remove(account.domain().as_str(), account.as_str());
         let (host, invitation) = (homes.context.accounts(), (&token, &self.invitation));
         Ok(accounts::create_invited(&host, &account, &credentials, invitation, vec![end])
             .await

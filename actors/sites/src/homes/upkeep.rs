@@ -12,7 +12,7 @@ use jid::BareJid;
 use muster_actors::now;
 use muster_actors::requests::{Request, SiteSenders};
 use muster_proto::accounts;
-use muster_proto::invitations::{self, Reservation};
+use muster_proto::invitations::RESERVATIONS;
 use muster_proto::machine::Timestamp;
 use muster_proto::room::Room;
 use muster_proto::site::SiteId;
@@ -143,10 +143,8 @@ impl Homes {
                 self.context.kinds.of::<Room>().is_running(self.context.slot_of(address).1.0, address);
             is_running || !self.holds_address(address)
         } else {
-            let reservation =
-                Query::Field(invitations::reservations(address.domain().as_str()), address.to_string());
-            let reservation = self.read_value(reservation).await?.unwrap_or_default();
-            serde_json::from_slice::<Reservation>(&reservation).is_ok_and(|it| it.expires > now())
+            let reservation = RESERVATIONS.get(address.domain().as_str(), address.as_str());
+            reservation.read(&*self.context.storage).await?.is_some_and(|it| it.expires > now())
                 || accounts::is_being_removed(&self.context.accounts(), address).await?
         };
         Ok(if is_needed { Usage::Temporary } else { Usage::Unused })

@@ -4,16 +4,17 @@ use std::collections::{BTreeMap, HashSet};
 
 use futures_util::future::{join_all, try_join_all};
 use jid::BareJid;
+use muster_proto::accounts::mirror::SYNC_CHANGES;
 use muster_proto::accounts::{AccountEnvironment, mirror};
 use muster_proto::groups::{self, GroupError, GroupId, Member};
+use muster_proto::profile::USER_SEARCH;
 use muster_proto::sasl::{External, Source};
 use muster_proto::site::Location;
-use muster_proto::store::{Key, Write, collection};
 
 use crate::listing::Listing;
 use crate::pass::Pass;
 use crate::plan::{Plan, Update};
-use crate::records::{PAGE_SIZE, Reading, UserRecord, names};
+use crate::records::{PAGE_SIZE, Reading, UserRecord};
 use crate::{Error, Node};
 
 /// The accounts that change at the same time.
@@ -22,17 +23,11 @@ const CONCURRENCY: usize = 32;
 impl<N: Node> Pass<'_, N> {
     /// Updates the records of accounts that logins have created or changed, and that administrators have erased.
     pub(crate) async fn read_changed_accounts(&mut self) -> Result<(), Error> {
-        let (key, mut after) = (mirror::changes_key(self.domain), String::new());
-        loop {
-            let page = names(self.host, &key, &after).await?;
-            let Some(last) = page.last() else { return Ok(()) };
-            after.clone_from(last);
-            let mut addresses: Vec<_> = page.iter().filter_map(|name| BareJid::stored(name).ok()).collect();
+        let (mut pages, domain) = (SYNC_CHANGES.pages(self.domain, PAGE_SIZE), self.domain);
+        while let Some(mut addresses) = pages.next_names(self.host).await? {
             // The notice of an arriving account can precede its record in the registry.
-            let is_arriving = |name: &String| {
-                BareJid::stored(name).is_ok_and(|it| self.host.options().location(&it) == Location::Moving)
-            };
-            let page: Vec<_> = page.into_iter().filter(|name| !is_arriving(name)).collect();
+            let settled = addresses.iter().filter(|it| self.host.options().location(it) != Location::Moving);
+            let notices = settled.map(|address| SYNC_CHANGES.remove(domain, address)).collect();
             addresses.retain(|address| self.host.options().foreign_home(address).is_none());
             let accounts =
                 try_join_all(addresses.iter().map(|address| mirror::read(self.host, address))).await?;
@@ -51,8 +46,9 @@ impl<N: Node> Pass<'_, N> {
                 writes.extend(self.records.set_user(address, record));
             }
             self.write(writes).await?;
-            self.write(page.into_iter().map(|name| Write::RemoveField(key.clone(), name)).collect()).await?;
+            self.write(notices).await?;
         }
+        Ok(())
     }
 
     /// The record that follows the stored account.
@@ -130,14 +126,11 @@ impl<N: Node> Pass<'_, N> {
                     }
                 } else {
                     (record.version, record.text) = (0, 0);
-                    writes.push(Write::RemoveField(
-                        Key::new(collection::DIRECTORY, self.domain),
-                        address.to_string(),
-                    ));
+                    writes.push(USER_SEARCH.remove(self.domain, address));
                 }
                 writes
                     .extend(self.records.set_user(address, Some(UserRecord { is_pending: false, ..record })));
-                notices.push(Write::RemoveField(mirror::changes_key(self.domain), address.to_string()));
+                notices.push(SYNC_CHANGES.remove(self.domain, address));
             }
             self.write([writes, notices].concat()).await?;
         }

@@ -6,12 +6,11 @@ use std::collections::BTreeSet;
 
 use muster_ldap::Settings;
 use muster_proto::accounts::AccountEnvironment;
-use muster_proto::accounts::mirror::{HOLD, state_key};
+use muster_proto::accounts::mirror::{HOLD, SYNC_STATE};
 use muster_proto::sasl::ExternalState;
-use muster_proto::store::{Query, StoreError, Write};
+use muster_proto::store::{Codec, StoreError};
 
 use crate::pass::Pass;
-use crate::records::fields;
 use crate::{Error, Hold, Node};
 
 /// The field with the id of the hold that an administrator has confirmed.
@@ -26,8 +25,7 @@ const EXAMPLES_MAX: usize = 10;
 /// # Errors
 /// The store failed.
 pub async fn confirm(host: &impl AccountEnvironment, domain: &str, id: u32) -> Result<(), StoreError> {
-    host.write(vec![Write::SetField(state_key(domain), CONFIRMED.to_owned(), id.to_string().into_bytes())])
-        .await
+    host.write(vec![SYNC_STATE.with(Codec::JSON).set(domain, CONFIRMED, &id)]).await
 }
 
 /// The stored hold, with its id and its start, and whether it is confirmed.
@@ -35,10 +33,8 @@ pub(crate) async fn read(
     host: &impl AccountEnvironment,
     domain: &str,
 ) -> Result<(Option<Hold>, bool), StoreError> {
-    let stored = fields(host, Query::Map(state_key(domain))).await?;
-    let field = |name: &str| stored.iter().find(|(field, _)| field == name).map(|(_, json)| json);
-    let hold: Option<Hold> = field(HOLD).and_then(|json| serde_json::from_slice(json).ok());
-    let confirmed: Option<u32> = field(CONFIRMED).and_then(|json| serde_json::from_slice(json).ok());
+    let hold: Option<Hold> = SYNC_STATE.with(Codec::JSON).get(domain, HOLD).read(host).await?;
+    let confirmed: Option<u32> = SYNC_STATE.with(Codec::JSON).get(domain, CONFIRMED).read(host).await?;
     let is_confirmed = hold.as_ref().is_some_and(|hold| Some(hold.id) == confirmed);
     Ok((hold, is_confirmed))
 }
@@ -75,8 +71,7 @@ impl<N: Node> Pass<'_, N> {
         if new > 0 && !release.new {
             let since = self.hold.as_ref().map_or(self.reading.at, |hold| hold.since);
             let hold = Hold { id: self.host.random() as u32, since, ..Hold::default() };
-            let json = serde_json::to_vec(&hold).expect("a hold is plain data");
-            self.write(vec![Write::SetField(state_key(self.domain), HOLD.to_owned(), json)]).await?;
+            self.write(vec![SYNC_STATE.with(Codec::JSON).set(self.domain, HOLD, &hold)]).await?;
             (self.hold, self.is_confirmed) = (Some(hold), false);
             tracing::warn!(
                 domain = self.domain,
@@ -95,7 +90,7 @@ impl<N: Node> Pass<'_, N> {
         let groups = self.records.groups.values().filter(|record| !record.held.is_empty());
         let members = groups.clone().flat_map(|record| &record.held).collect::<BTreeSet<_>>().len();
         if users.is_empty() && members == 0 {
-            return self.write(vec![Write::Remove(state_key(self.domain))]).await;
+            return self.write(vec![SYNC_STATE.clear(self.domain)]).await;
         }
         let groups = groups.take(EXAMPLES_MAX).map(|record| format!("group {}", record.id));
         let examples =

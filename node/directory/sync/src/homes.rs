@@ -10,12 +10,12 @@ use jid::BareJid;
 use muster_proto::accounts::AccountEnvironment;
 use muster_proto::site::homes::{HomeRecord, HomeState};
 use muster_proto::site::{Location, SiteId};
-use muster_proto::store::{Key, Query, Reply, Write, collection};
+use muster_proto::store::Write;
 
 use crate::listing::{Listed, Listing};
 use crate::pass::Pass;
 use crate::plan::Update;
-use crate::records::{PAGE_SIZE, UserRecord};
+use crate::records::{PAGE_SIZE, SYNC_USERS, UserRecord};
 use crate::{Error, Node};
 
 /// The number of accounts that move from one site at the same time.
@@ -91,14 +91,15 @@ impl<N: Node> Pass<'_, N> {
                 if !self.has_time(deadline)? {
                     return Ok(());
                 }
-                let names = batch.iter().map(|(listed, _)| listed.address.to_string()).collect();
-                let query = Query::Fields(Key::new(collection::SYNC_USERS, self.domain), names);
+                let select =
+                    SYNC_USERS.get_many(self.domain, batch.iter().map(|(listed, _)| &listed.address));
                 // The next pass asks again.
-                let Ok(Reply::Map(found)) = host.query_site(home, query).await else { break };
+                let Ok(found) = host.query_site(home, select.query).await.and_then(select.decode) else {
+                    break;
+                };
                 let (found, mut writes) = (BTreeMap::from_iter(found), vec![]);
                 for (listed, version) in batch {
-                    let at_home = found.get(listed.address.as_str());
-                    let at_home = at_home.and_then(|json| serde_json::from_slice::<UserRecord>(json).ok());
+                    let at_home = found.get(&listed.address).cloned();
                     writes.extend(at_home.and_then(|at_home| self.adopt(listed, at_home, *version)));
                 }
                 self.write(writes).await?;

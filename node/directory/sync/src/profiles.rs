@@ -7,14 +7,14 @@ use futures_util::future::{join_all, try_join_all};
 use jid::BareJid;
 use muster_features::account::managed_profile::{CHARS_MAX, PhotoChange, Profile, media_type};
 use muster_ldap::User;
+use muster_proto::accounts::stored::ACCOUNTS;
 use muster_proto::accounts::{AccountEnvironment, Change, mirror, records, stored};
 use muster_proto::groups::clean_name;
 use muster_proto::sasl::Credentials;
-use muster_proto::store::{Key, Query, Reply, collection};
 
 use crate::listing::{Listed, Listing, version};
 use crate::pass::Pass;
-use crate::records::{PAGE_SIZE, UserRecord, fields};
+use crate::records::{PAGE_SIZE, UserRecord};
 use crate::{Error, Node, Reader, hash};
 
 /// The profiles that are read one by one and then stored together.
@@ -85,11 +85,10 @@ impl<N: Node> Pass<'_, N> {
         };
         let new: Vec<_> = listing.users.iter().filter(is_new).collect();
         let (mut unused, mut used, host) = (HashSet::new(), vec![], self.host);
-        let accounts = Key::new(collection::ACCOUNTS, self.domain);
-        let mut free = self.free_accounts(&accounts).await?;
+        let mut free = self.free_accounts().await?;
         for batch in new.chunks(PAGE_SIZE) {
-            let names = batch.iter().map(|listed| listed.address.to_string()).collect();
-            let existing = fields(host, Query::Fields(accounts.clone(), names)).await?;
+            let names = batch.iter().map(|listed| &listed.address);
+            let existing = ACCOUNTS.get_many(self.domain, names).read(host).await?;
             let are_unused =
                 try_join_all(batch.iter().map(|listed| mirror::is_unused(host, &listed.address))).await?;
             for (listed, is_unused) in batch.iter().zip(are_unused) {
@@ -118,10 +117,9 @@ impl<N: Node> Pass<'_, N> {
     }
 
     /// The number of further accounts that the quota of the domain allows.
-    async fn free_accounts(&self, accounts: &Key) -> Result<u64, Error> {
+    async fn free_accounts(&self) -> Result<u64, Error> {
         let Some(max) = self.quota().accounts_max else { return Ok(u64::MAX) };
-        let reply = self.host.query(Query::Count(accounts.clone())).await?;
-        Ok(if let Reply::Count(count) = reply { max.saturating_sub(count) } else { max })
+        Ok(max.saturating_sub(ACCOUNTS.count(self.domain).read(self.host).await?))
     }
 
     async fn create_from_listing(
@@ -191,9 +189,8 @@ impl<N: Node> Pass<'_, N> {
     async fn create(&mut self, new: Vec<Loaded<'_>>) -> Result<(), Error> {
         let host = self.host;
         let account = |loaded: &Loaded<'_>| Credentials::default().mirroring(&loaded.listed.user);
-        let claim = |it: &Loaded<'_>| {
-            stored::writes(&it.listed.address, Change::Mirror(&account(it), None), Reply::Document(None))
-        };
+        let claim =
+            |it: &Loaded<'_>| stored::writes(&it.listed.address, Change::Mirror(&account(it), None), None);
         self.write(new.iter().flat_map(claim).flatten().collect()).await?;
         let found = try_join_all(new.iter().map(|loaded| mirror::read(host, &loaded.listed.address))).await?;
         let (mut data, mut writes) = (vec![], vec![]);

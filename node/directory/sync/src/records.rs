@@ -7,9 +7,17 @@ use muster_proto::accounts::AccountEnvironment;
 use muster_proto::accounts::mirror::LAG_SECONDS_MAX;
 use muster_proto::groups::Role;
 use muster_proto::sasl::{External, ExternalState, Source};
-use muster_proto::store::{FieldRange, Key, Query, Reply, StoreError, Write, collection};
-use serde::de::DeserializeOwned;
+use muster_proto::store::{Codec, StoreError, Write, table};
 use serde::{Deserialize, Serialize};
+
+table! {
+    /// What the synchronisation has stored for each user of the directory.
+    pub(crate) SYNC_USERS: Map<BareJid, UserRecord> = "sync-users", Codec::JSON,
+    owner: Domain, removal: Keep, moved: No, readers: All, damaged: Skip;
+    /// The same for each group, by its id in the directory.
+    SYNC_GROUPS: Map<str, GroupRecord> = "sync-groups", Codec::JSON,
+    owner: Domain, removal: Keep, moved: No, readers: None, damaged: Skip;
+}
 
 /// The fields of one query, and the records of one batch of writes.
 pub(crate) const PAGE_SIZE: usize = 200;
@@ -146,26 +154,18 @@ pub(crate) struct GroupRecord {
     pub(crate) held: BTreeSet<u32>,
 }
 
-/// The write that stores or removes a record.
-fn write(key: Key, field: &str, record: Option<&impl Serialize>) -> Write {
-    match record.map(|record| serde_json::to_vec(record).expect("a record is plain data")) {
-        Some(json) => Write::SetField(key, field.to_owned(), json),
-        None => Write::RemoveField(key, field.to_owned()),
-    }
-}
-
 impl Records {
     /// Reads the records of a domain. A damaged record is left out, and the next pass replaces it.
     pub(crate) async fn load(host: &impl AccountEnvironment, domain: &str) -> Result<Self, StoreError> {
         let mut records = Self::default();
-        read(host, Key::new(collection::SYNC_USERS, domain), |address, record| {
-            records.users.extend(BareJid::stored(&address).ok().map(|address| (address, record)));
-        })
-        .await?;
-        read(host, Key::new(collection::SYNC_GROUPS, domain), |id, record| {
-            records.groups.extend([(id, record)])
-        })
-        .await?;
+        let (mut users, mut groups) =
+            (SYNC_USERS.pages(domain, PAGE_SIZE), SYNC_GROUPS.pages(domain, PAGE_SIZE));
+        while let Some(page) = users.next(host).await? {
+            records.users.extend(page.into_iter().map(|(address, record)| (address, Box::new(record))));
+        }
+        while let Some(page) = groups.next(host).await? {
+            records.groups.extend(page);
+        }
         Ok(records)
     }
 
@@ -178,11 +178,7 @@ impl Records {
         if self.user(address) == record.as_ref() {
             return None;
         }
-        let write = write(
-            Key::new(collection::SYNC_USERS, address.domain().as_str()),
-            address.as_str(),
-            record.as_ref(),
-        );
+        let write = SYNC_USERS.set_or_remove(address.domain().as_str(), address, record.as_ref());
         match record {
             Some(record) => self.users.insert(address.clone(), Box::new(record)),
             None => self.users.remove(address),
@@ -195,7 +191,7 @@ impl Records {
         if self.groups.get(id) == record.as_ref() {
             return None;
         }
-        let write = write(Key::new(collection::SYNC_GROUPS, domain), id, record.as_ref());
+        let write = SYNC_GROUPS.set_or_remove(domain, id, record.as_ref());
         match record {
             Some(record) => self.groups.insert(id.to_owned(), record),
             None => self.groups.remove(id),
@@ -206,42 +202,5 @@ impl Records {
     /// The number of users in this state.
     pub(crate) fn count(&self, state: ExternalState) -> usize {
         self.users.values().filter(|record| record.state == state).count()
-    }
-}
-
-/// The fields that a query returns.
-pub(crate) async fn fields(
-    host: &impl AccountEnvironment,
-    query: Query,
-) -> Result<Vec<(String, Vec<u8>)>, StoreError> {
-    Ok(if let Reply::Map(fields) = host.query(query).await? { fields } else { vec![] })
-}
-
-/// The next names of a map.
-pub(crate) async fn names(
-    host: &impl AccountEnvironment,
-    key: &Key,
-    after: &str,
-) -> Result<BTreeSet<String>, StoreError> {
-    let range = FieldRange { after: after.to_owned(), limit: PAGE_SIZE, ..FieldRange::default() };
-    Ok(fields(host, Query::Names(key.clone(), range)).await?.into_iter().map(|(name, _)| name).collect())
-}
-
-async fn read<T: DeserializeOwned>(
-    host: &impl AccountEnvironment,
-    key: Key,
-    mut each: impl FnMut(String, T),
-) -> Result<(), StoreError> {
-    let mut after = String::new();
-    loop {
-        let names = names(host, &key, &after).await?;
-        let Some(last) = names.last() else { return Ok(()) };
-        after.clone_from(last);
-        for (name, json) in fields(host, Query::Fields(key.clone(), names)).await? {
-            match serde_json::from_slice(&json) {
-                Ok(record) => each(name, record),
-                Err(error) => tracing::warn!(%error, "a record of the synchronisation cannot be read"),
-            }
-        }
     }
 }

@@ -4,10 +4,12 @@ use jid::BareJid;
 use muster_actors::run_blocking;
 use muster_cluster::hash64;
 use muster_import::{Account, ScramHash};
+use muster_proto::accounts::stored::CREDENTIALS;
 use muster_proto::accounts::{self, Change, records, stored};
+use muster_proto::imported::IMPORTED;
 use muster_proto::options::HostKind;
 use muster_proto::sasl::{self, Credentials, External, Hash, Keys, Source};
-use muster_proto::store::{Query, Reply, Write};
+use muster_proto::store::Write;
 use serde::{Deserialize, Serialize};
 use tokio::try_join;
 
@@ -84,7 +86,7 @@ fn has_too_many_iterations(account: &Account) -> bool {
 }
 
 /// The writes of a change that applies to the account as it is stored.
-fn writes_of(address: &BareJid, change: Change<'_>, before: Reply) -> Vec<Write> {
+fn writes_of(address: &BareJid, change: Change<'_>, before: Option<Vec<u8>>) -> Vec<Write> {
     stored::writes(address, change, before).unwrap_or_default()
 }
 
@@ -105,10 +107,11 @@ impl Import<'_> {
         };
         self.update_owner(&address, |_| {});
         let (before, fields) = try_join!(
-            self.target.query(stored::look_up(&address)),
-            self.target.fields(Query::Map(ledger::key(address.as_str())))
+            self.target.read(CREDENTIALS.raw().get(&address)),
+            self.target.read(ledger::Ledger::select(address.as_str()))
         )?;
-        let (current, login) = (stored::account(&before), ledger::read::<Login>(fields.get(LOGIN)));
+        let (current, login) =
+            (before.as_ref().map(|json| stored::decode(&address, json)), fields.get::<Login>(LOGIN)?);
         let is_mirrored = current.as_ref().is_some_and(|current| current.external.is_some());
         let is_external = is_mirrored || self.has_sources(address.domain().as_str());
         let written = match (&current, login) {
@@ -134,17 +137,16 @@ impl Import<'_> {
             (profile != (None, None)).then(|| self.spool.borrow_mut().push(&profile)).transpose()?;
         let has_contacts = !account.roster.is_empty()
             || !account.requests.is_empty()
-            || fields.contains_key(ledger::CONTACTS);
+            || fields.sections.contains_key(ledger::CONTACTS);
         let contacts = has_contacts
             .then(|| self.spool.borrow_mut().push(&(&account.roster, &account.requests)))
             .transpose()?;
         self.update_owner(&address, |owner| {
             (owner.is_new, owner.profile, owner.contacts) = (current.is_none(), profile, contacts);
-            owner.has_open_nodes = profile.is_some() || fields.contains_key(ledger::NODES);
-            owner.has_open_offline = fields.contains_key(ledger::OFFLINE);
+            owner.has_open_nodes = profile.is_some() || fields.sections.contains_key(ledger::NODES);
+            owner.has_open_offline = fields.sections.contains_key(ledger::OFFLINE);
         });
-        let section =
-            ledger::read(fields.get(ledger::DATA)).filter(|_| current.is_some()).unwrap_or_default();
+        let section = fields.get(ledger::DATA)?.filter(|_| current.is_some()).unwrap_or_default();
         let owner = (&address, address.as_str());
         writes.extend(self.merge(owner, (ledger::DATA, section), units, current.is_none()).await?);
         self.target.write(address.as_str(), writes);
@@ -163,7 +165,7 @@ impl Import<'_> {
             return Ok(Successor::Same);
         }
         let is_refused = self.is_in_source(user);
-        let Some(current) = stored::account(&self.target.query(stored::look_up(user)).await?) else {
+        let Some(current) = self.target.account(user).await? else {
             return Ok(if !is_refused && self.has_sources(domain) {
                 Successor::Same
             } else {
@@ -172,9 +174,9 @@ impl Import<'_> {
         };
         // A domain without data in the source was another server for the old one, and may have been this one.
         let is_foreign = !self.hosts.borrow().contains(domain);
-        let login = Query::Field(ledger::key(user.as_str()), LOGIN.to_owned());
+        let login = IMPORTED.contains(user, LOGIN);
         let is_same = !is_refused
-            && (self.target.value(login).await?.is_some()
+            && (self.target.read(login).await?
                 || (is_foreign || current.external.is_some())
                     && !self.is_replacement(user, &current).await?);
         Ok(if is_same { Successor::Same } else { Successor::Other })
@@ -213,7 +215,7 @@ impl Import<'_> {
         if generation.is_some() {
             writes.extend(records::erasure_writes(address));
         }
-        writes.extend(writes_of(address, Change::Mirror(&new, None), Reply::Document(None)));
+        writes.extend(writes_of(address, Change::Mirror(&new, None), None));
         let (source, stored) = (self.digest(address, account), hash64(&new.fingerprint()));
         writes.push(ledger::write(
             address.as_str(),
@@ -235,7 +237,7 @@ impl Import<'_> {
         &self,
         address: &BareJid,
         account: &Account,
-        (current, before): (&Credentials, Reply),
+        (current, before): (&Credentials, Option<Vec<u8>>),
         old: Login,
     ) -> Result<Vec<Write>> {
         let (mut login, mut new) = (old, current.clone());

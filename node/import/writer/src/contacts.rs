@@ -6,8 +6,9 @@ use muster_features::account::import as stored;
 use muster_import::{Account, ArchivePreferences, Contact, Request};
 use muster_proto::accounts::{records, references};
 use muster_proto::session::Item;
+use muster_proto::session::roster::REQUESTS;
 use muster_proto::stanza::PresenceType;
-use muster_proto::store::{Key, Write, collection};
+use muster_proto::store::Write;
 use muster_proto::xml::{Build, el};
 use muster_proto::{Stanza, ns};
 
@@ -29,7 +30,7 @@ fn request_write(account: &BareJid, from: &BareJid, request: &Request) -> Write 
     let status = request.status.iter().map(|text| el("status", ns::CLIENT).text_of(text));
     let nick = request.nick.iter().map(|text| el("nick", ns::NICK).text_of(text));
     status.chain(nick).for_each(|child| presence.push(&child));
-    Write::SetField(Key::new(collection::REQUESTS, account.as_str()), from.to_string(), presence.to_xml())
+    REQUESTS.set(account, from, &presence)
 }
 
 impl Import<'_> {

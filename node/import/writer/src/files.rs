@@ -6,10 +6,10 @@ use std::io;
 use jid::BareJid;
 use muster_cluster::hash64;
 use muster_import::Upload;
+use muster_proto::accounts::files::UPLOADS;
 use muster_proto::accounts::mirror;
 use muster_proto::archive::DAY;
 use muster_proto::options::HostKind;
-use muster_proto::store::{Key, Write, collection};
 use muster_proto::upload::{FileLocation, IMPORTED_DAY};
 
 use super::accounts::{EXISTS_HERE, REMOVED_HERE};
@@ -46,9 +46,9 @@ impl Import<'_> {
             None => self.domain_of(source).unwrap_or_else(|| target::OWNER.to_owned()),
         };
         self.warn_about_links(source);
-        let (index, path) = (Key::new(collection::UPLOADS, owner.as_str()), location.path());
+        let path = location.path();
         let id = IMPORTED_DAY * DAY + hash64(path.as_bytes()) % IDS;
-        if self.target.entry(index.clone(), id).await?.is_some() {
+        if self.target.entry(UPLOADS.table, &owner, id).await?.is_some() {
             self.report.count(Kind::File, Outcome::Unchanged, 1);
             return Ok(());
         }
@@ -59,7 +59,7 @@ impl Import<'_> {
         if self.target.begin().await? {
             self.copy(location, file).await.map_err(ImportError::File)?;
         }
-        self.target.write(&owner, vec![Write::Append(index, id, path.into_bytes())]);
+        self.target.write(&owner, vec![UPLOADS.append(&owner, id, &path)]);
         self.report.count(Kind::File, Outcome::New, 1);
         Ok(())
     }

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use jid::{BareJid, Jid};
 use muster_import::Address;
-use muster_proto::accounts::stored;
 use muster_proto::groups::{self, Group, GroupError, GroupId, Member, clean_name};
-use muster_proto::store::{Query, Write};
+use muster_proto::imported::IMPORTED;
+use muster_proto::store::Codec;
 use serde::{Deserialize, Serialize};
 
 use super::accounts::{REMOVED_HERE, Successor};
@@ -54,11 +54,8 @@ impl Import<'_> {
             return leave_out(&error.to_string());
         }
         let field = format!("{PREFIX}{}", id.id);
-        let stored = self.target.value(Query::Field(ledger::key(&id.domain), field.clone())).await?;
-        let (old, current) = (
-            ledger::read::<Imported>(stored.as_ref()),
-            patiently(async || groups::get(host, &id).await).await?,
-        );
+        let old = self.target.read(IMPORTED.with(Codec::<Imported>::JSON).get(&id.domain, &field)).await?;
+        let current = patiently(async || groups::get(host, &id).await).await?;
         let old = match (old, &current) {
             (None, Some(_)) => return leave_out("Muster has a group with this id that no import created."),
             (Some(Imported { settings: Some(_), .. }), None) => return leave_out(REMOVED_HERE),
@@ -139,7 +136,7 @@ impl Import<'_> {
             let is_known = old.contains(&user) || self.owner(&user).is_some();
             let reason = match self.successor(&user).await? {
                 _ if !is_here(&user) => "It is no account of the group's domain.",
-                Successor::Same if is_known || self.target.value(stored::look_up(&user)).await?.is_some() => {
+                Successor::Same if is_known || self.target.account(&user).await?.is_some() => {
                     members.insert(user);
                     continue;
                 }
@@ -166,11 +163,10 @@ impl Import<'_> {
     /// Removes the groups that the old server has deleted, unless they were changed on Muster.
     pub(super) async fn remove_missing_groups(&self, domain: &str) -> Result {
         let host = &self.target.host;
-        for (field, json) in self.target.fields(Query::Map(ledger::key(domain))).await? {
-            let Some((id, old)) = field.strip_prefix(PREFIX).zip(ledger::read::<Imported>(Some(&json)))
-            else {
-                continue;
-            };
+        let ledger = self.target.read(ledger::Ledger::select(domain)).await?;
+        for field in ledger.sections.keys() {
+            let Some(id) = field.strip_prefix(PREFIX) else { continue };
+            let Some(old) = ledger.get::<Imported>(field)? else { continue };
             let id = GroupId::new(domain, id);
             if self.groups.borrow().contains(&id)
                 || old.format != self.settings.format
@@ -190,7 +186,7 @@ impl Import<'_> {
             self.report.count(Kind::Group, Outcome::Removed, 1);
             if self.target.begin().await? {
                 groups::remove(host, &id).await?;
-                self.target.write(domain, vec![Write::RemoveField(ledger::key(domain), field)]);
+                self.target.write(domain, vec![IMPORTED.remove(domain, field)]);
             }
         }
         Ok(())

@@ -8,14 +8,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures_util::future::try_join_all;
 use jid::BareJid;
 use muster_cluster::hash64;
-use muster_proto::store::{Key, Query, Write, collection};
+use muster_proto::imported::IMPORTED;
+use muster_proto::store::catalogue::{self, Table};
+use muster_proto::store::{Codec, Select, Write, table};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::report::{Kind, Outcome};
 use super::{Import, Result};
 
-/// The sections of a ledger. Each is one field of [`collection::IMPORTED`].
+table! {
+    /// The imported addresses of a domain or a service. The owner `import` has the lock of imports as a document.
+    pub IMPORTS: Map<BareJid, Listing> = "imports", Codec::JSON,
+    owner: Domain, removal: Keep, moved: No, readers: None, damaged: Skip;
+}
+
+/// The sections of a ledger. Each is one field of [`IMPORTED`].
 pub(super) const DATA: &str = muster_proto::imported::DATA_SECTION;
 pub(super) const CONTACTS: &str = "contacts";
 pub(super) const NODES: &str = "nodes";
@@ -55,31 +63,36 @@ pub(super) struct Units {
     pub is_incomplete: bool,
 }
 
-/// The entry of an imported address in [`collection::IMPORTS`].
+/// The entry of an imported address in [`IMPORTS`].
 #[derive(Serialize, Deserialize)]
-pub(super) struct Listing {
+pub struct Listing {
     /// The format of the source.
     pub format: String,
     /// The time of the first import, in milliseconds since 1970.
     pub at: u64,
 }
 
-pub(super) fn key(owner: &str) -> Key {
-    Key::new(collection::IMPORTED, owner)
+/// The stored sections of one owner.
+pub(super) struct Ledger {
+    owner: String,
+    pub sections: BTreeMap<String, Vec<u8>>,
 }
 
-pub(super) fn listing_key(address: &BareJid) -> Key {
-    Key::new(collection::IMPORTS, address.domain().as_str())
-}
+impl Ledger {
+    pub fn select(owner: &str) -> Select<Self> {
+        let owner = owner.to_owned();
+        IMPORTED.all(&owner).map(|sections| Self { owner, sections: BTreeMap::from_iter(sections) })
+    }
 
-/// Reads stored JSON. A damaged record counts as missing, so it permits no change of existing data.
-pub(super) fn read<T: DeserializeOwned>(json: Option<&Vec<u8>>) -> Option<T> {
-    serde_json::from_slice(json?).ok()
+    pub fn get<T: Serialize + DeserializeOwned + 'static>(&self, name: &str) -> Result<Option<T>> {
+        let Some(json) = self.sections.get(name) else { return Ok(None) };
+        Ok(IMPORTED.with(Codec::JSON).decode_value(&self.owner, &name, json.clone())?)
+    }
 }
 
 /// The write of one field of a ledger.
-pub(super) fn write(owner: &str, field: &str, value: &impl Serialize) -> Write {
-    Write::SetField(key(owner), field.to_owned(), serde_json::to_vec(value).expect("a ledger is plain data"))
+pub(super) fn write<T: Serialize + DeserializeOwned + 'static>(owner: &str, field: &str, value: &T) -> Write {
+    IMPORTED.with(Codec::JSON).set(owner, field, value)
 }
 
 impl Location {
@@ -100,17 +113,16 @@ impl Location {
         self.1.is_empty()
     }
 
-    fn key(&self, owner: &str) -> Option<Key> {
-        let collection = collection::ALL.iter().copied().find(|name| *name == self.0)?;
-        Some(Key::new(collection, if self.is_own() { owner } else { &self.1 }))
+    fn record<'a>(&'a self, owner: &'a str) -> Option<(&'static Table, &'a str)> {
+        Some((catalogue::find(&self.0)?, if self.is_own() { owner } else { &self.1 }))
     }
 
     pub fn removal(&self, owner: &str) -> Option<Write> {
-        let key = self.key(owner)?;
+        let (table, owner) = self.record(owner)?;
         Some(match &self.2 {
-            Position::Document => Write::Remove(key),
-            Position::Entry(id) => Write::RemoveEntry(key, *id),
-            Position::Field(field) => Write::RemoveField(key, field.clone()),
+            Position::Document => table.document().clear(owner),
+            Position::Entry(id) => table.log().remove(owner, *id),
+            Position::Field(field) => table.map().remove(owner, field),
         })
     }
 }
@@ -145,29 +157,27 @@ impl Import<'_> {
         if is_new {
             return Ok(Section::new());
         }
-        let stored = self.target.value(Query::Field(key(owner.as_str()), name.to_owned())).await?;
-        Ok(read(stored.as_ref()).unwrap_or_default())
+        Ok(self.target.read(IMPORTED.with(Codec::JSON).get(owner, name)).await?.unwrap_or_default())
     }
 
     /// The entry of an address that an import has brought.
     pub(super) async fn listing(&self, address: &BareJid) -> Result<Option<Listing>> {
-        Ok(read(self.target.value(Query::Field(listing_key(address), address.to_string())).await?.as_ref()))
+        self.target.read(IMPORTS.get(address.domain().as_str(), address)).await
     }
 
     /// The write that lists an address as imported.
     pub(super) fn listing_write(&self, address: &BareJid) -> Write {
         let listing = Listing { format: self.settings.format.clone(), at: muster_actors::now().0 };
-        let json = serde_json::to_vec(&listing).expect("a listing is plain data");
-        Write::SetField(listing_key(address), address.to_string(), json)
+        IMPORTS.set(address.domain().as_str(), address, &listing)
     }
 
     /// The digest of the value that the store has now.
     pub(super) async fn stored_digest(&self, owner: &str, place: &Location) -> Result<Option<u64>> {
-        let Some(key) = place.key(owner) else { return Ok(None) };
+        let Some((table, owner)) = place.record(owner) else { return Ok(None) };
         let value = match &place.2 {
-            Position::Document => self.target.value(Query::Document(key)).await?,
-            Position::Entry(id) => self.target.entry(key, *id).await?,
-            Position::Field(field) => self.target.value(Query::Field(key, field.clone())).await?,
+            Position::Document => self.target.read(table.document().get(owner)).await?,
+            Position::Entry(id) => self.target.entry(table, owner, *id).await?,
+            Position::Field(field) => self.target.read(table.map().get(owner, field)).await?,
         };
         Ok(value.map(|value| if value.is_empty() { 0 } else { hash64(&value) }))
     }

@@ -21,6 +21,8 @@ mod rooms;
 mod spool;
 mod target;
 
+pub use ledger::{IMPORTS, Listing};
+
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs::File;

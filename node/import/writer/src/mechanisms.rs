@@ -4,9 +4,11 @@ use futures_util::future::try_join_all;
 use jid::BareJid;
 use muster_actors::AccountService;
 use muster_proto::accounts::AccountEnvironment;
+use muster_proto::accounts::stored::ACCOUNTS;
 use muster_proto::imported::{Imported, KeyParameters};
+use muster_proto::room::ROOMS;
 use muster_proto::sasl::{Credentials, Hash, Mechanism};
-use muster_proto::store::{FieldRange, Key, Query, StoreError, collection};
+use muster_proto::store::{FieldRange, StoreError};
 
 use super::{CONCURRENT_MAX, Import, Result};
 
@@ -31,7 +33,7 @@ impl KeyCounts {
     /// # Errors
     /// The store has failed.
     pub async fn of(host: &AccountService, domain: &str) -> std::result::Result<Self, StoreError> {
-        let rules = Imported::read(&host.query(Imported::query(domain)).await?);
+        let rules = Imported::select(domain).read(host).await?;
         let mut totals = Self { accounts: 0, with_keys: [0; 3], rules };
         for names in host.providers.all(domain).await?.chunks(CONCURRENT_MAX) {
             let addresses: Vec<_> = names.iter().filter_map(|name| BareJid::stored(name).ok()).collect();
@@ -73,7 +75,7 @@ impl Import<'_> {
 
     /// The stored rules, and the same with folded names. Existing accounts and rooms keep their spelling.
     async fn read_rules(&self, domain: &str) -> Result<[Imported; 2]> {
-        let stored = Imported::read(&self.target.query(Imported::query(domain)).await?);
+        let stored = self.target.read(Imported::select(domain)).await?;
         // Another system decides how the names of its users are spelled.
         if stored.folds_names || self.has_sources(domain) {
             return Ok([stored.clone(), stored]);
@@ -81,13 +83,11 @@ impl Import<'_> {
         let mut wanted = Imported { folds_names: true, ..stored.clone() };
         let conference =
             self.options().domain(domain).map(|domain| domain.conference.clone()).unwrap_or_default();
-        for list in [Key::new(collection::ACCOUNTS, domain), Key::new(collection::ROOMS, conference)] {
-            let names = self
-                .target
-                .fields(Query::Names(list, FieldRange { limit: usize::MAX, ..Default::default() }));
-            let addresses: Vec<_> =
-                names.await?.keys().filter_map(|name| BareJid::stored(name).ok()).collect();
-            addresses.iter().for_each(|address| keep_spelling(&mut wanted, address));
+        let all = FieldRange { limit: usize::MAX, ..Default::default() };
+        let accounts = self.target.read(ACCOUNTS.names(domain, all.clone())).await?;
+        let rooms = self.target.read(ROOMS.names(conference, all)).await?;
+        for address in accounts.iter().flat_map(|name| BareJid::stored(name)).chain(rooms) {
+            keep_spelling(&mut wanted, &address);
         }
         Ok([stored, wanted])
     }

@@ -9,11 +9,13 @@ use jid::{BareJid, Jid};
 use muster_cluster::hash64;
 use muster_features::room::occupant_id;
 use muster_import::{Address, Archived, Offline};
-use muster_proto::archive::{DAY, Preference, imported};
+use muster_proto::archive::imported::ARCHIVE_IDS;
+use muster_proto::archive::{ARCHIVE, DAY, HISTORY, Preference, imported};
 use muster_proto::options::HostKind;
 use muster_proto::room::import::ImportedRoom;
+use muster_proto::session::offline::{OFFLINE, WAITING};
 use muster_proto::stanza::{self, Facts, MessageType};
-use muster_proto::store::{Key, Query, Reply, Write, collection};
+use muster_proto::store::Write;
 use muster_proto::xml::{Build, el};
 use muster_proto::{Stanza, datetime, ns};
 
@@ -29,7 +31,7 @@ const STEP: u64 = 16;
 /// The number of old ids of one archive among which duplicates are found.
 const SEEN_MAX: usize = 1 << 22;
 
-type Index = BTreeMap<String, Vec<u8>>;
+type Index = BTreeMap<String, (u64, u64)>;
 
 /// The progress through all archives.
 #[derive(Default)]
@@ -156,8 +158,8 @@ impl Archive {
         if self.imported_last == Some(0) {
             return Ok(Index::new());
         }
-        let names = names.iter().cloned().chain([LAST.to_owned()]).collect();
-        import.target.fields(Query::Fields(imported::index(self.owner.as_str()), names)).await
+        let select = ARCHIVE_IDS.get_many(&self.owner, names.iter().map(String::as_str).chain([LAST]));
+        import.target.read(select.map(Index::from_iter)).await
     }
 
     /// Writes the messages that are new, or that the old server has replaced, as it does after a retraction.
@@ -167,11 +169,10 @@ impl Archive {
         messages: impl Iterator<Item = (&'a Archived, String)>,
         index: &Index,
     ) {
-        let read = |name: &str| imported::read_index_value(index.get(name)?);
+        let read = |name: &str| index.get(name).copied();
         let imported_last = *self.imported_last.get_or_insert_with(|| read(LAST).map_or(0, |(id, _)| id));
         let (kind, now) = (Self::kind(self.room.is_some()), muster_actors::now().0 * 1_000);
-        let log = if self.room.is_some() { collection::HISTORY } else { collection::ARCHIVE };
-        let (log, index_key) = (Key::new(log, self.owner.as_str()), imported::index(self.owner.as_str()));
+        let log = if self.room.is_some() { HISTORY } else { ARCHIVE };
         let mut writes = vec![];
         for (message, name) in messages {
             let digest = hash64(message.xml.as_bytes());
@@ -196,16 +197,15 @@ impl Archive {
                         continue;
                     }
                 };
-                writes.push(Write::Append(log.clone(), id, entry));
-                writes.push(Write::SetField(index_key.clone(), name, imported::index_value(id, digest)));
+                writes.push(log.raw().append(&self.owner, id, &entry));
+                writes.push(ARCHIVE_IDS.set(&self.owner, &name, &(id, digest)));
             }
             import.report.count(kind, outcome, 1);
             (self.previous, self.highest) = (id, self.highest.max(id));
             self.size = (self.size.0.min(id), self.size.1 + 1, self.size.2 + message.xml.len() as u64);
         }
         if !writes.is_empty() {
-            let last = imported::index_value(self.highest.max(imported_last), 0);
-            writes.push(Write::SetField(index_key, LAST.to_owned(), last));
+            writes.push(ARCHIVE_IDS.set(&self.owner, LAST, &(self.highest.max(imported_last), 0)));
             import.target.write(self.owner.as_str(), writes);
         }
     }
@@ -264,8 +264,8 @@ impl Import<'_> {
         messages: Vec<Offline>,
     ) -> Result {
         self.update_owner(account, |owner| owner.has_open_offline = false);
-        let (domain, log) = (account.domain().as_str(), Key::new(collection::OFFLINE, account.as_str()));
-        let waiting = Write::SetField(Key::new(collection::WAITING, domain), account.to_string(), vec![]);
+        let domain = account.domain().as_str();
+        let waiting = WAITING.set(domain, account, &());
         let (mut units, mut id, now) = (Units::default(), 0, muster_actors::now().0 * 1_000);
         for Offline { time, xml, .. } in messages {
             let mut message = match convert::message(&xml) {
@@ -289,11 +289,7 @@ impl Import<'_> {
                 .filter(|time| *time < now + DAY)
                 .unwrap_or(0)
                 .max(id + 1);
-            units.add(
-                Kind::Offline,
-                id,
-                vec![Write::Append(log.clone(), id, message.to_xml()), waiting.clone()],
-            );
+            units.add(Kind::Offline, id, vec![OFFLINE.append(account, id, &message), waiting.clone()]);
         }
         let section = self.section(account, ledger::OFFLINE, owner.is_new).await?;
         let merged = self.merge((account, account.as_str()), (ledger::OFFLINE, section), units, owner.is_new);
@@ -301,8 +297,7 @@ impl Import<'_> {
         // The account stays in the index while messages wait that arrived on Muster.
         if let Some(at) = writes.iter().position(|write| matches!(write, Write::RemoveField(..))) {
             let removed = writes.iter().filter(|write| matches!(write, Write::RemoveEntry(..))).count();
-            if matches!(self.target.query(Query::Count(log)).await?, Reply::Count(count) if count > removed as u64)
-            {
+            if self.target.read(OFFLINE.count(account)).await? > removed as u64 {
                 writes.remove(at);
             }
         }

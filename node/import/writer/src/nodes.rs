@@ -6,11 +6,11 @@ use jid::{BareJid, Jid};
 use muster_features::account::import::{self as stored, ImportedNodes};
 use muster_import::Item;
 use muster_proto::accounts::references;
+use muster_proto::hooks::FEATURES;
 use muster_proto::ns;
 use muster_proto::options::HostKind;
 use muster_proto::pubsub::import::{Affiliation, ImportedItem, ImportedNode, is_name};
 use muster_proto::pubsub::{Config, PubsubNode};
-use muster_proto::store::{Key, Query, Reply, collection};
 
 use super::accounts::{REMOVED_HERE, Successor};
 use super::ledger::{self, Units};
@@ -89,9 +89,8 @@ impl Import<'_> {
         };
         self.update_owner(&entity, |_| {});
         let section = self.section(&entity, ledger::NODES, false).await?;
-        let entries =
-            self.target.query(Query::Count(Key::new(collection::FEATURES, entity.as_str()))).await?;
-        match (section.is_empty(), entries == Reply::Count(0)) {
+        let entries = self.target.read(FEATURES.count(&entity)).await?;
+        match (section.is_empty(), entries == 0) {
             (true, false) => return leave_out("Muster has a node of this name that no import created."),
             (false, true) => return leave_out(REMOVED_HERE),
             _ => {}

@@ -3,12 +3,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use jid::BareJid;
-use muster_proto::accounts::{AccountError, Operation, stored};
-use muster_proto::archive::imported;
+use muster_proto::accounts::{AccountError, Operation};
+use muster_proto::archive::imported::ARCHIVE_IDS;
+use muster_proto::archive::{ARCHIVE, HISTORY};
+use muster_proto::hooks::FEATURES;
 use muster_proto::options::HostKind;
-use muster_proto::store::{FieldRange, Key, Page, Query, Reply, Write, collection};
+use muster_proto::profile::PRIVATE;
+use muster_proto::room::AFFILIATIONS;
+use muster_proto::session::roster::ROSTER;
+use muster_proto::store::catalogue::{self, Owner, Removal};
+use muster_proto::store::{FieldRange, Page, Write};
 
-use super::ledger::{self, Listing, Location, Position, Section};
+use super::ledger::{self, IMPORTS, Location, Position, Section};
 use super::report::{Kind, Outcome};
 use super::{Import, ImportError, Result, accounts, messages, rooms};
 
@@ -67,14 +73,8 @@ impl Import<'_> {
 
     /// The addresses at a host that a source of this format has brought.
     async fn listed(&self, host: &str) -> Result<Vec<BareJid>> {
-        let all = self.target.fields(Query::Map(Key::new(collection::IMPORTS, host))).await?;
-        let is_ours =
-            |json| ledger::read::<Listing>(Some(json)).is_some_and(|it| it.format == self.settings.format);
-        Ok(all
-            .iter()
-            .filter(|(_, json)| is_ours(json))
-            .filter_map(|(name, _)| BareJid::stored(name).ok())
-            .collect())
+        let all = self.target.read(IMPORTS.all(host)).await?.into_iter();
+        Ok(all.filter(|(_, it)| it.format == self.settings.format).map(|(address, _)| address).collect())
     }
 
     async fn remove(&self, address: &BareJid, host: HostKind) -> Result {
@@ -83,17 +83,19 @@ impl Import<'_> {
             self.report.detail("removal", address, ledger::MAY_BE_DAMAGED);
             return Ok(());
         }
-        let fields = self.target.fields(Query::Map(ledger::key(address.as_str()))).await?;
-        let sections = [ledger::DATA, ledger::CONTACTS, ledger::NODES, ledger::OFFLINE]
-            .map(|name| ledger::read::<Section>(fields.get(name)));
-        let places: Places =
-            sections.into_iter().flatten().flat_map(Section::into_values).flat_map(|unit| unit.2).collect();
-        let is_used = self.is_used(address, &places, fields.contains_key(rooms::SECRET)).await?;
+        let fields = self.target.read(ledger::Ledger::select(address.as_str())).await?;
+        let mut places = Places::new();
+        for name in [ledger::DATA, ledger::CONTACTS, ledger::NODES, ledger::OFFLINE] {
+            places.extend(
+                fields.get::<Section>(name)?.unwrap_or_default().into_values().flat_map(|unit| unit.2),
+            );
+        }
+        let is_used = self.is_used(address, &places, fields.sections.contains_key(rooms::SECRET)).await?;
         let kind = if host == HostKind::Rooms { Kind::Room } else { Kind::Node };
         let mut writes = vec![];
         if host == HostKind::Users {
             // Without a ledger the imported account is gone, and the name may have another user.
-            if fields.contains_key(accounts::LOGIN) {
+            if fields.sections.contains_key(accounts::LOGIN) {
                 self.remove_account(address, is_used).await?;
             }
         } else if is_used {
@@ -106,28 +108,20 @@ impl Import<'_> {
         } else {
             self.report.count(kind, Outcome::Removed, 1);
             writes.extend(places.keys().filter_map(|place| place.removal(address.as_str())));
-            let rest = [
-                collection::HISTORY,
-                collection::ARCHIVE_SIZE,
-                collection::ARCHIVE_IDS,
-                collection::FEATURES,
-            ];
-            writes.extend(
-                rest.into_iter()
-                    .chain([collection::IMPORTED])
-                    .map(|it| Write::Remove(Key::new(it, address.as_str()))),
-            );
+            let rest = catalogue::all()
+                .filter(|it| matches!(it.owner, Owner::Room | Owner::Address) && it.removal != Removal::Keep);
+            writes.extend(rest.map(|table| Write::Remove(table.key(address))));
         }
         // The entry goes last, so that an interrupted removal is repeated.
         self.target.write(address.as_str(), writes);
         self.target.settle().await?;
-        self.target.write("", vec![Write::RemoveField(ledger::listing_key(address), address.to_string())]);
+        self.target.write("", vec![IMPORTS.remove(address.domain().as_str(), address)]);
         Ok(())
     }
 
     /// Removes an account. One that was used on Muster is only disabled, so that its user loses no data.
     async fn remove_account(&self, address: &BareJid, is_used: bool) -> Result {
-        let account = stored::account(&self.target.query(stored::look_up(address)).await?);
+        let account = self.target.account(address).await?;
         // A directory decides about its own accounts.
         if account.is_none_or(|account| account.external.is_some_and(|it| !it.is_unclaimed())) {
             return Ok(());
@@ -151,7 +145,6 @@ impl Import<'_> {
 
     /// Whether an owner has data that no import has written.
     async fn is_used(&self, address: &BareJid, places: &Places, is_room: bool) -> Result<bool> {
-        let key = |name| Key::new(name, address.as_str());
         for (place, digest) in places.iter().filter(|(place, _)| place.is_own()) {
             if self.stored_digest(address.as_str(), place).await?.is_some_and(|stored| stored != *digest) {
                 return Ok(true);
@@ -159,21 +152,18 @@ impl Import<'_> {
         }
         let known: BTreeSet<_> =
             places.keys().filter(|it| it.is_own()).map(|it| (it.0.as_str(), &it.2)).collect();
-        for name in [collection::ROSTER, collection::PRIVATE, collection::FEATURES, collection::AFFILIATIONS]
-        {
-            let all = Query::Names(key(name), FieldRange { limit: usize::MAX, ..FieldRange::default() });
-            let fields = self.target.fields(all).await?.into_keys().map(Position::Field);
+        for table in [ROSTER.table, PRIVATE.table, FEATURES.table, AFFILIATIONS.table] {
+            let all = table.map().names(address, FieldRange { limit: usize::MAX, ..FieldRange::default() });
+            let fields = self.target.read(all).await?.into_iter().map(Position::Field);
             // The key of a room is no unit.
-            let permitted = usize::from(is_room && name == collection::FEATURES);
-            if fields.filter(|field| !known.contains(&(name, field))).count() > permitted {
+            let permitted = usize::from(is_room && table.name == FEATURES.name);
+            if fields.filter(|field| !known.contains(&(table.name, field))).count() > permitted {
                 return Ok(true);
             }
         }
-        let last =
-            self.target.value(Query::Field(imported::index(address.as_str()), messages::LAST.into())).await?;
-        let after = last.and_then(|value| imported::read_index_value(&value)).map(|(id, _)| id);
-        let log = key(if is_room { collection::HISTORY } else { collection::ARCHIVE });
-        let newer = self.target.query(Query::Page(log, Page { after, limit: 1, ..Page::default() })).await?;
-        Ok(matches!(newer, Reply::Page(entries) if !entries.is_empty()))
+        let after = self.target.read(ARCHIVE_IDS.get(address, messages::LAST)).await?.map(|(id, _)| id);
+        let log = if is_room { HISTORY } else { ARCHIVE };
+        let newer = log.raw().page(address, Page { after, limit: 1, ..Page::default() });
+        Ok(!self.target.read(newer).await?.is_empty())
     }
 }

@@ -5,10 +5,12 @@ use jid::{BareJid, Jid};
 use muster_features::room::room_avatar;
 use muster_import::Room;
 use muster_proto::accounts::references;
+use muster_proto::hooks::FEATURES;
 use muster_proto::options::HostKind;
+use muster_proto::room::ROOM;
 use muster_proto::room::affiliations::{Affiliation, Entry};
 use muster_proto::room::import::ImportedRoom;
-use muster_proto::store::{Key, Query, Write, collection};
+use muster_proto::store::Write;
 
 use super::accounts::REMOVED_HERE;
 use super::ledger::{self, Units};
@@ -29,8 +31,8 @@ impl Import<'_> {
                 return Ok(());
             }
         };
-        let fields = self.target.fields(Query::Map(ledger::key(address.as_str()))).await?;
-        let known: Option<String> = ledger::read(fields.get(SECRET));
+        let fields = self.target.read(ledger::Ledger::select(address.as_str())).await?;
+        let known: Option<String> = fields.get(SECRET)?;
         let (is_new, secret) =
             (known.is_none(), known.unwrap_or_else(|| HEXLOWER.encode(&rand::random::<[u8; 32]>())));
         let mut room = ImportedRoom::new(address.clone(), &secret);
@@ -41,8 +43,7 @@ impl Import<'_> {
                 "Muster does not support its value.",
             );
         }
-        let document =
-            self.target.value(Query::Document(Key::new(collection::ROOM, address.as_str()))).await?;
+        let document = self.target.read(ROOM.raw().get(&address)).await?;
         let refusal = match document {
             _ if !room.room().is_persistent() => {
                 Some("It is temporary, so it ends when its occupants leave.")
@@ -67,7 +68,7 @@ impl Import<'_> {
             ];
         }
         let units = self.room_units(&mut room, &source).await?;
-        let section = ledger::read(fields.get(ledger::DATA)).unwrap_or_default();
+        let section = fields.get(ledger::DATA)?.unwrap_or_default();
         writes
             .extend(self.merge((&address, address.as_str()), (ledger::DATA, section), units, is_new).await?);
         self.target.write(address.as_str(), writes);
@@ -77,10 +78,10 @@ impl Import<'_> {
         Ok(())
     }
 
-    /// Whether the store has the field that a write sets.
+    /// Whether the store has the state of a feature that a write sets.
     async fn is_stored(&self, write: Write) -> Result<bool> {
         let Write::SetField(key, field, value) = write else { return Ok(false) };
-        Ok(self.target.value(Query::Field(key, field)).await? == Some(value))
+        Ok(self.target.read(FEATURES.raw().get(key.owner, &field)).await? == Some(value))
     }
 
     async fn room_units(&self, room: &mut ImportedRoom, source: &Room) -> Result<Units> {

@@ -4,19 +4,24 @@
 //! keeps other imports out. The first write takes it, so a run without changes writes nothing.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
+use jid::BareJid;
 use muster_actors::storage::{Batch, Pending, Retry, Storage};
 use muster_actors::{AccountService, now};
 use muster_cluster::{RegisterError, admission};
-use muster_proto::store::{Key, Page, Query, Reply, StoreError, Write, collection};
+use muster_proto::accounts::stored::{self, CREDENTIALS};
+use muster_proto::sasl::Credentials;
+use muster_proto::site::table::SITES;
+use muster_proto::store::catalogue::Table;
+use muster_proto::store::{CLUSTER, Page, Select, StoreError, Write};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::{ImportError, Installation, Result};
+use crate::ledger::IMPORTS;
 
 /// The owner of records that belong to no address. No address has a space.
 pub(super) const OWNER: &str = "muster import";
@@ -60,10 +65,6 @@ fn unavailable(error: RegisterError) -> StoreError {
     StoreError::Unavailable(error.0)
 }
 
-fn lock_key() -> Key {
-    Key::new(collection::IMPORTS, OWNER)
-}
-
 fn other_import() -> ImportError {
     ImportError::Busy("another import uses this store. Wait until it ends, and run this one again".into())
 }
@@ -79,7 +80,7 @@ impl Target {
         let (lock, is_locked, indexes, batches, in_flight) = Default::default();
         let mut target =
             Self { host, storage, is_dry_run, epoch: 0, lock, is_locked, indexes, batches, in_flight };
-        if target.value(Query::Document(muster_proto::site::SiteTable::key())).await?.is_some() {
+        if target.read(SITES.get(CLUSTER)).await?.is_some() {
             return Err(ImportError::Busy(
                 "this store belongs to a site, and an import cannot ask the other sites whether a name is free. Import \
                  before the cluster becomes a site"
@@ -99,12 +100,12 @@ impl Target {
                  again. --dry-run works beside running nodes"
             )));
         }
-        let seen = target.value(Query::Document(lock_key())).await?;
+        let seen = target.read_lock().await?;
         let expiry = seen.as_deref().and_then(|json| serde_json::from_slice::<(u64, u64)>(json).ok());
         let expiry = expiry.map_or(0, |(expiry, _)| expiry.min(now().0 + LOCK_LIFETIME));
         while now().0 < expiry {
             sleep(INTERVAL / 4).await;
-            if target.value(Query::Document(lock_key())).await? != seen {
+            if target.read_lock().await? != seen {
                 return Err(other_import());
             }
         }
@@ -120,9 +121,9 @@ impl Target {
     async fn write_lock(&self, expiry: u64) -> Result {
         let mut seen = self.lock.lock().await;
         let new = format!("[{expiry},{}]", rand::random::<u64>()).into_bytes();
-        let swap = Write::swap(lock_key(), seen.clone(), new.clone());
+        let swap = Write::swap(IMPORTS.key(OWNER), seen.clone(), new.clone());
         patiently(async || self.storage.write(Batch::unfenced(vec![swap.clone()])).await).await?;
-        if self.value(Query::Document(lock_key())).await?.as_ref() != Some(&new) {
+        if self.read_lock().await?.as_ref() != Some(&new) {
             self.is_locked.set(false);
             return Err(other_import());
         }
@@ -196,34 +197,30 @@ impl Target {
     pub async fn close(&self) -> Result {
         if self.is_locked.get() && self.storage.is_reachable() {
             // A renewal can have been interrupted between its write and its check.
-            *self.lock.lock().await = self.value(Query::Document(lock_key())).await?;
+            *self.lock.lock().await = self.read_lock().await?;
             self.write_lock(0).await?;
         }
         Ok(())
     }
 
-    pub async fn query(&self, query: Query) -> Result<Reply> {
-        patiently(async || self.storage.query(query.clone()).await).await
+    /// Runs a query, and waits for a store that is unavailable.
+    pub async fn read<T>(&self, select: Select<T>) -> Result<T> {
+        let reply = patiently(async || self.storage.query(select.query.clone()).await).await?;
+        Ok((select.decode)(reply)?)
     }
 
-    /// A document or a field.
-    pub async fn value(&self, query: Query) -> Result<Option<Vec<u8>>> {
-        Ok(if let Reply::Document(value) = self.query(query).await? { value } else { None })
+    /// The credentials of an account: see [`stored::account`].
+    pub async fn account(&self, address: &BareJid) -> Result<Option<Credentials>> {
+        Ok(self.read(CREDENTIALS.raw().get(address)).await?.map(|json| stored::decode(address, &json)))
     }
 
-    /// Fields of a map.
-    pub async fn fields(&self, query: Query) -> Result<BTreeMap<String, Vec<u8>>> {
-        Ok(if let Reply::Map(fields) = self.query(query).await? {
-            BTreeMap::from_iter(fields)
-        } else {
-            BTreeMap::new()
-        })
+    async fn read_lock(&self) -> Result<Option<Vec<u8>>> {
+        self.read(IMPORTS.table.document().get(OWNER)).await
     }
 
     /// The entry of a log with this id.
-    pub async fn entry(&self, log: Key, id: u64) -> Result<Option<Vec<u8>>> {
+    pub async fn entry(&self, log: &'static Table, owner: &str, id: u64) -> Result<Option<Vec<u8>>> {
         let page = Page { after: id.checked_sub(1), before: Some(id + 1), limit: 1, newest: false };
-        let Reply::Page(mut entries) = self.query(Query::Page(log, page)).await? else { return Ok(None) };
-        Ok(entries.pop().map(|(_, value)| value))
+        Ok(self.read(log.log().page(owner, page)).await?.pop().map(|(_, value)| value))
     }
 }

@@ -8,7 +8,8 @@ use std::ops::ControlFlow;
 
 use muster_actors::storage::restore_marker::{self, RestoreMarker};
 use muster_actors::storage::{self, Kind, Position, Record, StartError};
-use muster_proto::store::collection;
+use muster_proto::accounts::LOCK;
+use muster_proto::accounts::files::UPLOADS;
 use muster_proto::upload::FileLocation;
 use muster_proto::{datetime, wire};
 
@@ -99,11 +100,11 @@ impl<W: Write> Backup<W> {
     /// Adds all records. `uploads` gets one line for each upload slot of an account.
     async fn records(&mut self, config: &Config, uploads: &mut dyn Write) -> Result<(), BackupError> {
         let mut add = |record: Record<'_>| {
-            let is_marker = (record.collection, record.owner) == (collection::LOCK, restore_marker::OWNER);
+            let is_marker = (record.collection, record.owner) == (LOCK.name, restore_marker::OWNER);
             if is_marker && RestoreMarker::read(record.value).incomplete.is_some() {
                 return Err(refused(StartError::IncompleteRestore));
             }
-            if record.collection == collection::UPLOADS && matches!(record.position, Position::Entry(_)) {
+            if record.collection == UPLOADS.name && matches!(record.position, Position::Entry(_)) {
                 uploads.write_all(&[record.value, b"\n"].concat())?;
             }
             if is_of_processes(&record) { Ok(()) } else { Ok(self.add(&Item::Record(record))?) }

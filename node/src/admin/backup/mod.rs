@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use std::io::{self, Read};
 
 use muster_actors::storage::{Position, Record, ScanError};
-use muster_proto::store::{Collection, StoreError, collection};
+use muster_proto::store::{catalogue, StoreError};
 
 pub(crate) use create::create;
 pub(crate) use format::{Header, MAGIC};
@@ -24,17 +24,7 @@ pub(crate) use secret::Outcome as SecretOutcome;
 
 use crate::runtime::acme;
 
-/// The collections that describe running processes, or that nodes derive from others. A backup has all others, also those that this
-/// version does not know.
-const OF_PROCESSES: [Collection; 7] = [
-    collection::LOCK,
-    collection::CRASHES,
-    collection::JOIN_TOKENS,
-    collection::ROOM_OCCUPANTS,
-    collection::LIST_STATE,
-    collection::LIST_TERMS,
-    collection::LIST_ENTRIES,
-];
+
 
 /// The number of collections in one backup.
 const COLLECTIONS_MAX: usize = 256;
@@ -99,11 +89,11 @@ impl Summary {
     }
 }
 
-/// Whether a record means something only to the nodes that have written it.
+/// Whether a record means something only to the nodes that have written it. A table of a newer version does not.
 fn is_of_processes(record: &Record<'_>) -> bool {
     match (record.collection, record.position) {
-        (collection::CERTIFICATES, Position::Field(field)) => acme::is_of_processes(record.owner, field),
-        (name, _) => OF_PROCESSES.contains(&name),
+        (name, Position::Field(field)) if name == acme::CERTIFICATES.name => acme::is_of_processes(record.owner, field),
+        (name, _) => catalogue::find(name).is_some_and(|table| !table.backup),
     }
 }
 

@@ -5,8 +5,9 @@ use std::io::Read;
 
 use muster_actors::storage::restore_marker::{self, RestoreMarker};
 use muster_actors::storage::{Batch, Pending, Position, Record, Storage};
-use muster_proto::invitations::{Reservation, Token};
-use muster_proto::store::{Collection, Key, Query, Reply, StoreError, Write, collection};
+use muster_proto::accounts::LOCK;
+use muster_proto::invitations::{INVITATIONS, ISSUED_INVITATIONS, RESERVATIONS, Reservation, Token};
+use muster_proto::store::{Collection, Key, StoreError, Write, catalogue};
 
 use super::files::FileStore;
 use super::format::{Item, Reader};
@@ -46,15 +47,8 @@ pub(crate) async fn restore(
     })
 }
 
-fn marker_key() -> Key {
-    Key::new(collection::LOCK, restore_marker::OWNER)
-}
-
 async fn stored_marker(storage: &dyn Storage) -> Result<Option<Vec<u8>>, StoreError> {
-    match storage.query(Query::Document(marker_key())).await? {
-        Reply::Document(stored) => Ok(stored),
-        _ => Ok(None),
-    }
+    LOCK.raw().get(restore_marker::OWNER).read(storage).await
 }
 
 /// Fails if another restore has changed the marker since it was `seen`. The marker keeps its meaning.
@@ -63,7 +57,9 @@ async fn claim(storage: &dyn Storage, seen: Option<Vec<u8>>) -> Result<(), Backu
     let mut value = seen.clone().unwrap_or_default();
     value.resize(64, 0);
     value.extend(rand::random::<[u8; 16]>());
-    storage.write(Batch::unfenced(vec![Write::swap(marker_key(), seen, value.clone())])).await?;
+    storage
+        .write(Batch::unfenced(vec![Write::swap(LOCK.key(restore_marker::OWNER), seen, value.clone())]))
+        .await?;
     match stored_marker(storage).await? == Some(value) {
         true => Ok(()),
         false => Err(refused("another restore has begun to fill this store. Run only one")),
@@ -138,7 +134,7 @@ impl Plan {
             writes: vec![],
             bytes: 0,
             pending: VecDeque::new(),
-            names: collection::ALL.to_vec(),
+            names: catalogue::all().map(|table| table.name).collect(),
         };
         while let Some(item) = reader.next()? {
             match (item, &self.files) {
@@ -168,12 +164,12 @@ fn with_digest(name: Collection, field: &str, value: &[u8]) -> Option<(String, V
         Token::parse(id, "invalid").filter(|token| token.owner.node().is_none()).map(|token| token.id)
     };
     match name {
-        collection::INVITATIONS => Some((digest(field)?, value.to_vec())),
-        collection::ISSUED_INVITATIONS => {
+        _ if name == INVITATIONS.name => Some((digest(field)?, value.to_vec())),
+        _ if name == ISSUED_INVITATIONS.name => {
             let old = Token::from_path(field)?;
             Some((Token::stored(old.owner, digest(&old.id)?).path(), value.to_vec()))
         }
-        collection::RESERVATIONS => {
+        _ if name == RESERVATIONS.name => {
             let old: Reservation = serde_json::from_slice(value).ok()?;
             Some((field.to_owned(), serde_json::to_vec(&Reservation { id: digest(&old.id)?, ..old }).ok()?))
         }

@@ -5,11 +5,15 @@ use std::ops::ControlFlow;
 
 use muster_actors::storage::{self, Position, Record, Storage};
 use muster_cluster::{RecoverError, admission};
-use muster_proto::store::{Key, collection};
+use muster_proto::accounts::records::DASHBOARD_SESSIONS;
+use muster_proto::accounts::stored::{ACCOUNTS, CREDENTIALS};
+use muster_proto::hooks::FEATURES;
+use muster_proto::store::{Key, catalogue};
 
 use super::{BackupError, is_of_processes, refused};
 use crate::admin::password_links;
 use crate::config::Config;
+use crate::runtime::acme::CERTIFICATES;
 use crate::runtime::{data_dir, setup};
 
 /// The keys that a restore removes from a store that is otherwise empty.
@@ -23,28 +27,25 @@ pub(super) async fn replaceable_keys(config: &Config) -> Result<HashSet<Key>, Ba
     let admin = config.admin.admins.first().map_or("", String::as_str);
     let (mut keys, mut other, mut has_link) = (HashSet::new(), None, false);
     let mut visit = |record: Record<'_>| {
-        let name = match (record.collection, record.position) {
-            (collection::CERTIFICATES, _) => collection::CERTIFICATES,
-            _ if is_of_processes(&record) => return ControlFlow::Continue(()),
-            (collection::ACCOUNTS, Position::Field(account)) if account == admin => collection::ACCOUNTS,
-            (collection::CREDENTIALS, _) if record.owner == admin => collection::CREDENTIALS,
-            (collection::FEATURES, _) if record.owner == admin => collection::FEATURES,
-            (collection::DASHBOARD_SESSIONS, Position::Field(password_links::FIELD))
-                if record.owner == admin =>
-            {
-                has_link = true;
-                collection::DASHBOARD_SESSIONS
-            }
-            (name, _) => {
-                other = Some(format!("{name} of {}", record.owner));
-                return ControlFlow::Break(());
-            }
+        let is = |name: &str| record.collection == name;
+        if !is(CERTIFICATES.name) && is_of_processes(&record) {
+            return ControlFlow::Continue(());
+        }
+        let is_link =
+            is(DASHBOARD_SESSIONS.name) && matches!(record.position, Position::Field(password_links::FIELD));
+        let is_replaceable = is(CERTIFICATES.name)
+            || is(ACCOUNTS.name) && matches!(record.position, Position::Field(account) if account == admin)
+            || record.owner == admin && (is_link || is(CREDENTIALS.name) || is(FEATURES.name));
+        let Some(table) = catalogue::find(record.collection).filter(|_| is_replaceable) else {
+            other = Some(format!("{} of {}", record.collection, record.owner));
+            return ControlFlow::Break(());
         };
-        keys.insert(Key::new(name, record.owner));
+        has_link |= is_link;
+        keys.insert(table.key(record.owner));
         ControlFlow::Continue(())
     };
     storage::scan(&config.storage, &mut visit).await?;
-    let is_used = !has_link && keys.iter().any(|key| key.collection != collection::CERTIFICATES);
+    let is_used = !has_link && keys.iter().any(|key| key.collection != CERTIFICATES.name);
     match other.or_else(|| is_used.then(|| format!("the account {admin}"))) {
         None => Ok(keys),
         Some(found) => Err(refused(format!(

@@ -7,7 +7,9 @@ use std::sync::Arc;
 
 use muster_actors::storage::restore_marker::RestoreMarker;
 use muster_actors::storage::{self, Batch, StartError, Storage};
-use muster_proto::store::{Key, Write};
+use muster_proto::archive::HISTORY;
+use muster_proto::invitations::{INVITATIONS, ISSUED_INVITATIONS, RESERVATIONS};
+use muster_proto::store::{Key, Write, catalogue};
 use muster_proto::upload::FileLocation;
 
 use super::format::Writer;
@@ -44,13 +46,14 @@ impl Server {
         write_private(&server.config.secret_file(), SECRET).unwrap();
         let file = server.file();
         std::fs::create_dir_all(file.parent().unwrap()).and_then(|()| std::fs::write(file, "rose")).unwrap();
-        let shapes = collection::ALL.iter().copied().chain(["of-a-newer-version"]).flat_map(|name| {
-            [
-                Write::Put(Key::new(name, "document"), vec![0, 255]),
-                Write::SetField(Key::new(name, "map"), "field\n李".into(), vec![]),
-                Write::Append(Key::new(name, "log"), 7, location().path().into()),
-            ]
-        });
+        let shapes =
+            catalogue::all().map(|table| table.name).chain(["of-a-newer-version"]).flat_map(|name| {
+                [
+                    Write::Put(Key::new(name, "document"), vec![0, 255]),
+                    Write::SetField(Key::new(name, "map"), "field\n李".into(), vec![]),
+                    Write::Append(Key::new(name, "log"), 7, location().path().into()),
+                ]
+            });
         server.storage.write(Batch::unfenced(shapes.collect())).await.unwrap();
         server
     }
@@ -93,9 +96,6 @@ fn location() -> FileLocation {
 #[tokio::test]
 async fn every_collection_is_restored_except_those_of_processes() {
     let (old, new) = (Server::filled().await, Server::new(IN_DIRECTORY).await);
-    let declared =
-        include_str!("../../../../proto/store/src/collection.rs").matches(": Collection = \"").count();
-    assert_eq!(declared, collection::ALL.len(), "a collection is missing in collection::ALL");
     assert_eq!(
         new.restore(&old.backup().await).await.unwrap(),
         SecretOutcome::Written(new.config.secret_file())
@@ -141,9 +141,9 @@ async fn the_tokens_of_an_older_backup_are_restored_as_digests() {
     let (mut backup, new) = (Vec::new(), Server::new(IN_DIRECTORY).await);
     let mut writer = Writer::begin(&mut backup, &Header::default()).unwrap();
     for (collection, field, value) in [
-        (collection::INVITATIONS, token.to_string(), "{}".to_owned()),
-        (collection::ISSUED_INVITATIONS, format!("capulet.lit/{token}"), "{}".to_owned()),
-        (collection::RESERVATIONS, "a@capulet.lit".to_owned(), format!(r#"{{"id":"{token}","expires":1}}"#)),
+        (INVITATIONS.name, token.to_string(), "{}".to_owned()),
+        (ISSUED_INVITATIONS.name, format!("capulet.lit/{token}"), "{}".to_owned()),
+        (RESERVATIONS.name, "a@capulet.lit".to_owned(), format!(r#"{{"id":"{token}","expires":1}}"#)),
     ] {
         let (position, value) = (Position::Field(&field), value.as_bytes());
         writer.item(&Item::Record(Record { collection, owner: "capulet.lit", position, value })).unwrap();
@@ -212,7 +212,7 @@ fn hostile_items_and_newer_records_are_refused_in_spite_of_a_correct_checksum() 
 async fn a_store_with_any_data_is_refused_and_stays_unchanged() {
     let backup = Server::filled().await.backup().await;
     let new = Server::new(IN_DIRECTORY).await;
-    let message = Write::Append(Key::new(collection::HISTORY, "hall@conference.capulet.lit"), 1, vec![]);
+    let message = Write::Append(HISTORY.key("hall@conference.capulet.lit"), 1, vec![]);
     new.storage.write(Batch::unfenced(vec![message])).await.unwrap();
     let before = new.records().await;
     let error = new.restore(&backup).await.unwrap_err().to_string();

@@ -4,7 +4,9 @@ use std::io;
 use std::time::Instant;
 
 use muster_actors::storage::{self, Batch, Kind, Storage};
-use muster_proto::store::{Key, Query, Reply, StoreError, Write, collection};
+use muster_proto::accounts::LOCK;
+use muster_proto::archive::ARCHIVE;
+use muster_proto::store::{Query, StoreError, Write};
 
 use super::network::in_time;
 use super::{Check, Run, Severity};
@@ -45,16 +47,16 @@ pub(super) async fn check(run: &Run<'_>) {
 
 async fn round_trip(storage: &dyn Storage) -> Result<(), StoreError> {
     let owner = format!("doctor-{:016x}", rand::random::<u64>());
-    let (key, value) = (Key::new(collection::LOCK, owner.as_str()), b"{}".to_vec());
+    let (key, value) = (LOCK.key(owner.as_str()), b"{}".to_vec());
     // Requests take effect in the order of the calls. So the record is removed even if nobody waits for the answers.
     let written = storage.write(Batch::unfenced(vec![Write::Put(key.clone(), value.clone())]));
     let read = storage.query(Query::Document(key.clone()));
     let removed = storage.write(Batch::unfenced(vec![Write::Remove(key)]));
     written.await?;
-    if read.await? != Reply::Document(Some(value)) {
+    if read.await?.document() != Some(&value) {
         return Err(StoreError::Failed("a written record cannot be read".to_owned()));
     }
     removed.await?;
     // Archives can have a store of their own.
-    storage.query(Query::Count(Key::new(collection::ARCHIVE, owner))).await.map(drop)
+    ARCHIVE.count(owner).read(storage).await.map(drop)
 }

@@ -10,19 +10,30 @@ use futures_util::future::{join_all, try_join_all};
 use jid::{BareJid, Jid};
 use muster_actors::System;
 use muster_actors::storage::Batch;
-use muster_proto::accounts::{self, AccountEnvironment, AccountError, AccountQuery, Operation, Selection};
+use muster_import_writer::IMPORTS;
+use muster_proto::accounts::files::{DISCARDED_FILES, UPLOADS};
+use muster_proto::accounts::{self, AccountEnvironment, AccountError, Operation, REMOVALS};
 use muster_proto::audit;
 use muster_proto::domains::DomainState;
+use muster_proto::groups::GROUP_DOMAINS;
 use muster_proto::options::Domain;
+use muster_proto::pubsub::PUBSUB_NODES;
+use muster_proto::room::ROOMS;
 use muster_proto::site::copy;
 use muster_proto::stanza::{IqType, Stanza};
-use muster_proto::store::{Collection, FieldRange, Key, Page, Query, Reply, Write, collection};
+use muster_proto::store::catalogue::{self, Table};
+use muster_proto::store::{CLUSTER, Codec, FieldRange, Page, Write, table};
 use muster_proto::xml::{Build, el};
 use muster_proto::{Element, groups, ns};
-use serde_json::Value;
 
 use super::{DomainAdmin, DomainError, is_hosted_room};
 use crate::runtime::domains::StoredDomains;
+
+table! {
+    /// The removed domains whose data this site has erased, each with the time of its creation.
+    ERASED_DOMAINS: Map<str, u64> = "erased-domains", Codec::JSON,
+    owner: Cluster, removal: Keep, moved: No, readers: All, damaged: Skip;
+}
 
 /// The pause between two rounds.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -71,7 +82,7 @@ fn unfinished(why: impl ToString) -> DomainError {
 
 /// The writes that remove everything that is stored under a name.
 fn removals(owner: &str) -> Vec<Write> {
-    collection::ALL.iter().copied().map(|name| Write::Remove(Key::new(name, owner))).collect()
+    catalogue::all().map(|table| Write::Remove(table.key(owner))).collect()
 }
 
 impl Erasure<'_> {
@@ -92,7 +103,7 @@ impl Erasure<'_> {
     async fn run(&self) -> Result<(), DomainError> {
         let (Domain { name, conference, pubsub, .. }, host) = (self.domain, self.admin.system.accounts());
         let is_primary = host.options().sites.is_primary();
-        if self.is_finished(&host.query(self.progress()).await?) {
+        if ERASED_DOMAINS.get(CLUSTER, name).read(&host).await? == Some(self.created) {
             return if is_primary { self.remove_record().await } else { Ok(()) };
         }
         if !self.admin.notify().await {
@@ -103,17 +114,17 @@ impl Erasure<'_> {
             groups::remove_all(&host, name).await.map_err(unfinished)?;
             self.revoke_rooms().await?;
         }
-        self.drain(collection::ROOMS, conference, async |room, _| self.destroy_room(room).await).await?;
-        self.drain(collection::PUBSUB_NODES, pubsub, async |_, listing| self.delete_node(listing).await)
+        self.drain(ROOMS.table, conference, async |room, _| self.destroy_room(room).await).await?;
+        self.drain(PUBSUB_NODES.table, pubsub, async |node, listing| self.delete_node(node, listing).await)
             .await?;
         // The ledgers of imported rooms and nodes outlive them.
         for service in [conference, pubsub] {
-            self.drain(collection::IMPORTS, service, async |_, _| Ok(())).await?;
+            self.drain(IMPORTS.table, service, async |_, _| Ok(())).await?;
         }
         self.remove_accounts().await?;
         self.discard_imported_files().await?;
         accounts::resume(&host, name).await?;
-        if !self.page(&Key::new(collection::REMOVALS, name.as_str())).await?.is_empty() {
+        if REMOVALS.count(name).read(&host).await? > 0 {
             return Err(unfinished("the removal of an account is not complete"));
         }
         self.hand_over_files().await?;
@@ -128,24 +139,15 @@ impl Erasure<'_> {
         if !host.options().sites.is_enabled() {
             return self.remove_record().await;
         }
-        let created = self.created.to_string().into_bytes();
-        self.write(vec![Write::SetField(self.progress().key().clone(), name.clone(), created)]).await
-    }
-
-    /// The query whose reply shows whether a site has erased its part.
-    fn progress(&self) -> Query {
-        Query::Field(Key::new(collection::ERASED_DOMAINS, "cluster"), self.domain.name.clone())
-    }
-
-    fn is_finished(&self, progress: &Reply) -> bool {
-        *progress == Reply::Document(Some(self.created.to_string().into_bytes()))
+        self.write(vec![ERASED_DOMAINS.set(CLUSTER, name, &self.created)]).await
     }
 
     /// Frees the name, unless another site still has data of the domain.
     async fn remove_record(&self) -> Result<(), DomainError> {
         let (name, host) = (&self.domain.name, self.admin.system.accounts());
         for (site, _) in host.options().sites.table().iter().flat_map(|table| table.peers()) {
-            if !host.query_site(site, self.progress()).await.is_ok_and(|it| self.is_finished(&it)) {
+            let erased = ERASED_DOMAINS.get(CLUSTER, name);
+            if host.query_site(site, erased.query).await.and_then(erased.decode) != Ok(Some(self.created)) {
                 return Ok(());
             }
         }
@@ -159,60 +161,45 @@ impl Erasure<'_> {
         Ok(self.admin.system.storage().write(Batch::unfenced(writes)).await?)
     }
 
-    /// The first fields of a map.
-    async fn page(&self, key: &Key) -> Result<Vec<(String, Vec<u8>)>, DomainError> {
-        let (storage, range) =
-            (self.admin.system.storage(), FieldRange { limit: AT_ONCE, ..FieldRange::default() });
-        let names = match storage.query(Query::Names(key.clone(), range)).await? {
-            Reply::Map(names) if !names.is_empty() => names.into_iter().map(|(name, _)| name).collect(),
-            _ => return Ok(vec![]),
-        };
-        match storage.query(Query::Fields(key.clone(), names)).await? {
-            Reply::Map(fields) => Ok(fields),
-            _ => Ok(vec![]),
-        }
+    /// The first fields of a map, also damaged ones.
+    async fn page(&self, table: &'static Table, owner: &str) -> Result<Vec<(String, Vec<u8>)>, DomainError> {
+        Ok(table.map().pages(owner, AT_ONCE).next(&*self.admin.system.storage()).await?.unwrap_or_default())
     }
 
     /// Erases the entities that an index names, and removes their entries.
     async fn drain(
         &self,
-        index: Collection,
+        index: &'static Table,
         owner: &str,
         erase: impl AsyncFn(&str, &[u8]) -> Result<(), DomainError>,
     ) -> Result<(), DomainError> {
-        let key = Key::new(index, owner);
         loop {
-            let page = self.page(&key).await?;
+            let page = self.page(index, owner).await?;
             if page.is_empty() {
                 return Ok(());
             }
             self.check()?;
             try_join_all(page.iter().map(|(name, value)| erase(name, value))).await?;
             try_join_all(page.iter().map(|(name, _)| self.write(removals(name)))).await?;
-            self.write(page.into_iter().map(|(name, _)| Write::RemoveField(key.clone(), name)).collect())
-                .await?;
+            self.write(page.into_iter().map(|(name, _)| index.map().remove(owner, &name)).collect()).await?;
             self.check_turn()?;
         }
     }
 
     async fn remove_accounts(&self) -> Result<(), DomainError> {
-        let (host, mut after) = (self.admin.system.accounts(), String::new());
+        let host = self.admin.system.accounts();
         let remove = async |account: BareJid| match Operation::Remove.run(&host, &account).await {
             Ok(()) | Err(AccountError::Unknown) => Ok(()),
             Err(error) => Err(unfinished(error)),
         };
-        loop {
-            let range = FieldRange { after, limit: AT_ONCE, ..FieldRange::default() };
-            let list = AccountQuery::List(self.domain.name.clone(), Selection::All, range);
-            let Reply::Map(page) = host.providers.read(list.into()).await? else { return Ok(()) };
-            let Some((last, _)) = page.last() else { return Ok(()) };
-            after = last.clone();
+        let mut range = FieldRange { limit: AT_ONCE, ..FieldRange::default() };
+        while let Some(page) = host.providers.next_page(&self.domain.name, &mut range).await? {
             self.check()?;
             // Each removal runs to its end, because a cancelled one keeps its lock for a minute.
-            let removals = page.iter().filter_map(|(name, _)| BareJid::stored(name).ok()).map(&remove);
-            join_all(removals).await.into_iter().collect::<Result<(), _>>()?;
+            join_all(page.into_iter().map(&remove)).await.into_iter().collect::<Result<(), _>>()?;
             self.check_turn()?;
         }
+        Ok(())
     }
 
     /// Sends a request that removes an entity. An entity that does not exist is no error.
@@ -232,18 +219,17 @@ impl Erasure<'_> {
         self.request(room, &el("query", ns::MUC_OWNER).child(el("destroy", ns::MUC_OWNER))).await
     }
 
-    async fn delete_node(&self, listing: &[u8]) -> Result<(), DomainError> {
-        let listing: Value = serde_json::from_slice(listing).unwrap_or_default();
-        let Some(node) = listing["node"].as_str() else { return Ok(()) };
-        let delete = el("delete", ns::PUBSUB_OWNER).with("node", node);
+    async fn delete_node(&self, address: &str, listing: &[u8]) -> Result<(), DomainError> {
+        let listing = PUBSUB_NODES.decode_value(&self.domain.pubsub, &address, listing.to_vec())?;
+        let Some(listing) = listing else { return Ok(()) };
+        let delete = el("delete", ns::PUBSUB_OWNER).with("node", &listing.node);
         self.request(&self.domain.pubsub, &el("pubsub", ns::PUBSUB_OWNER).child(delete)).await
     }
 
     /// Removes the rooms of the domain from the groups of other domains.
     async fn revoke_rooms(&self) -> Result<(), DomainError> {
         let (system, host) = (&self.admin.system, self.admin.system.accounts());
-        let with_groups = Query::Map(Key::new(collection::GROUP_DOMAINS, "cluster"));
-        let Reply::Map(domains) = system.storage().query(with_groups).await? else { return Ok(()) };
+        let domains = GROUP_DOMAINS.all(CLUSTER).read(&host).await?;
         let is_erased = |room: &BareJid| room.domain().as_str() == self.domain.conference;
         for (domain, _) in domains.iter().filter(|(name, _)| system.options().domain(name).is_some()) {
             let mut after = String::new();
@@ -264,16 +250,12 @@ impl Erasure<'_> {
 
     /// Queues the imported files that have no account for deletion, as [`accounts::files`] does for an account.
     async fn discard_imported_files(&self) -> Result<(), DomainError> {
-        let [index, queue] = [collection::UPLOADS, collection::DISCARDED_FILES]
-            .map(|name| Key::new(name, self.domain.name.as_str()));
-        let oldest = Query::Page(index.clone(), Page { limit: AT_ONCE, ..Page::default() });
-        while let Reply::Page(entries) = self.admin.system.storage().query(oldest.clone()).await?
-            && let Some((last, _)) = entries.last()
-        {
-            let due_now =
-                entries.iter().map(|(_, path)| format!("{:016} {}", 0, String::from_utf8_lossy(path)));
-            self.write(due_now.map(|name| Write::SetField(queue.clone(), name, vec![])).collect()).await?;
-            self.write(vec![Write::Trim(index.clone(), *last)]).await?;
+        let (name, storage) = (&self.domain.name, self.admin.system.storage());
+        let oldest = || UPLOADS.page(name, Page { limit: AT_ONCE, ..Page::default() });
+        while let entries @ [.., (last, _)] = &oldest().read(&*storage).await?[..] {
+            let due_now = entries.iter().map(|(_, path)| format!("{:016} {path}", 0));
+            self.write(due_now.map(|file| DISCARDED_FILES.set(name, &file, &())).collect()).await?;
+            self.write(vec![UPLOADS.trim(name, *last)]).await?;
         }
         Ok(())
     }
@@ -282,19 +264,15 @@ impl Erasure<'_> {
     async fn hand_over_files(&self) -> Result<(), DomainError> {
         let options = self.admin.system.options();
         let first = options.domains.first().map(|first| first.name.clone()).unwrap_or_default();
-        let key = Key::new(collection::DISCARDED_FILES, self.domain.name.as_str());
+        let own = &self.domain.name;
         loop {
-            let page = self.page(&key).await?;
+            let page = self.page(DISCARDED_FILES.table, own).await?;
             let Some((oldest, _)) = page.first() else { return Ok(()) };
             if options.upload.is_some() && accounts::files::is_first_attempt(oldest) {
                 return Err(unfinished("files remain to be deleted"));
             }
-            let queue = Key::new(collection::DISCARDED_FILES, first.as_str());
-            self.write(
-                page.iter().map(|(name, _)| Write::SetField(queue.clone(), name.clone(), vec![])).collect(),
-            )
-            .await?;
-            self.write(page.into_iter().map(|(name, _)| Write::RemoveField(key.clone(), name)).collect())
+            self.write(page.iter().map(|(name, _)| DISCARDED_FILES.set(&first, name, &())).collect()).await?;
+            self.write(page.into_iter().map(|(name, _)| DISCARDED_FILES.remove(own, &name)).collect())
                 .await?;
         }
     }

@@ -3,10 +3,12 @@
 use std::sync::Arc;
 
 use muster_actors::System;
+use muster_proto::accounts::REMOVALS;
+use muster_proto::archive::ARCHIVE;
+use muster_proto::session::roster::ROSTER;
 use muster_proto::site::greeting::SiteProfile;
 use muster_proto::site::homes::HomeCounts;
 use muster_proto::site::{Site, SiteId, SiteTable};
-use muster_proto::store::{Key, Query, Reply, collection};
 use muster_sites::{HasSite, SiteJoinRequest};
 use openssl::pkey::PKey;
 use serde::{Deserialize, Serialize};
@@ -174,11 +176,6 @@ pub(crate) async fn join(
     Ok(administrators)
 }
 
-async fn count(system: &System, key: Key) -> Result<u64, String> {
-    let reply = system.storage().query(Query::Count(key)).await.map_err(describe)?;
-    Ok(if let Reply::Count(count) = reply { count } else { 0 })
-}
-
 /// The accounts of a fresh cluster: `muster init` creates an administrator. Any other address may exist at another site, too.
 async fn unused_administrators(system: &System) -> Result<Vec<String>, String> {
     let names = local_names(system, "", ADMINISTRATORS_MAX + 1).await?;
@@ -189,8 +186,8 @@ async fn unused_administrators(system: &System) -> Result<Vec<String>, String> {
     for name in &names {
         let is_unused = administrators.iter().any(|admin| admin.as_str() == name)
             && names.len() <= ADMINISTRATORS_MAX
-            && count(system, Key::new(collection::ROSTER, &**name)).await? == 0
-            && count(system, Key::new(collection::ARCHIVE, &**name)).await? == 0;
+            && ROSTER.count(name).read(&*system.storage()).await.map_err(describe)? == 0
+            && ARCHIVE.count(name).read(&*system.storage()).await.map_err(describe)? == 0;
         if !is_unused && in_use.len() < EXAMPLES_MAX {
             in_use.push(name.as_str());
         }
@@ -211,7 +208,7 @@ async fn remove_accounts(system: &System, accounts: &[String]) -> Result<(), Str
     }
     // A removal that continued after the join would reach the account of that name at another site.
     for domain in system.options().domains.configured().filter(|_| !system.options().sites.is_enabled()) {
-        if count(system, Key::new(collection::REMOVALS, &*domain.name)).await? > 0 {
+        if REMOVALS.count(&domain.name).read(&*system.storage()).await.map_err(describe)? > 0 {
             return Err(
                 "the removal of an account is not complete yet. Run the command again in a minute".into()
             );

@@ -12,10 +12,12 @@ use muster_actors::System;
 use muster_actors::storage::{Batch, Storage};
 use muster_cluster::{NodeId, RegisterError, admission};
 use muster_proto::accounts::{AccountQuery, Selection};
+use muster_proto::room::ROOMS;
 use muster_proto::site::homes::{HomeCounts, stored};
 use muster_proto::site::membership::check_addresses;
+use muster_proto::site::table::{RECOVERY_KEY, SITES};
 use muster_proto::site::{Site, SiteId, SiteTable};
-use muster_proto::store::{FieldRange, Key, Query, Reply, Write, collection};
+use muster_proto::store::{FieldRange, Reply, Write};
 use muster_sites::{HasSite, read_site_table, recovery_proof};
 use openssl::hash::MessageDigest;
 use openssl::x509::X509;
@@ -134,7 +136,7 @@ pub(crate) async fn init(system: &System, description: &SiteDescription) -> Resu
         entry.certificate = next_serial(&entry);
         SiteCredentials::generate(&entry.name, entry.certificate).map_err(describe)?.store(system).await?;
     }
-    let key = Write::swap(SiteTable::recovery_key(), None, rand::random::<[u8; 32]>().to_vec());
+    let key = Write::swap(SITES.key(RECOVERY_KEY), None, rand::random::<[u8; 32]>().to_vec());
     system.storage().write(Batch::unfenced(vec![key])).await.map_err(describe)?;
     let mut change = |table: Option<SiteTable>| {
         let mut table = of_primary(table.or_else(|| Some(SiteTable::first(entry.clone()))))?;
@@ -236,13 +238,10 @@ async fn local_names(system: &System, prefix: &str, limit: usize) -> Result<Vec<
     let (range, mut found) =
         (FieldRange { prefix: prefix.to_owned(), after: String::new(), limit }, Vec::new());
     for domain in system.options().domains.iter() {
-        let accounts = AccountQuery::List(domain.name.clone(), Selection::All, range.clone());
-        let rooms = Query::Names(Key::new(collection::ROOMS, &*domain.conference), range.clone());
-        for read in [accounts.into(), rooms.into()] {
-            if let Reply::Map(names) = system.providers().read(read).await.map_err(describe)? {
-                found.extend(names.into_iter().map(|(name, _)| name));
-            }
-        }
+        let accounts = AccountQuery::list(&domain.name, Selection::All, range.clone());
+        found.extend(system.providers().select(accounts).await.map_err(describe)?);
+        let rooms = ROOMS.name_set().names(&domain.conference, range.clone());
+        found.extend(system.providers().select(rooms).await.map_err(describe)?);
         if found.len() >= limit {
             break;
         }

@@ -4,8 +4,8 @@
 
 use muster_actors::System;
 use muster_actors::storage::Batch;
+use muster_proto::site::table::{RECOVERY_KEY, SITES};
 use muster_proto::site::{SiteId, SiteTable};
-use muster_proto::store::Write;
 use muster_sites::HasSite;
 use openssl::pkey::PKey;
 use serde::{Deserialize, Serialize};
@@ -59,7 +59,7 @@ pub(crate) async fn rotate(system: &System) -> Result<(), String> {
     for (id, _) in table.iter() {
         run(id, Step::Retire, &pair.certificate).await?;
     }
-    let recovery_key = Write::Put(SiteTable::recovery_key(), rand::random::<[u8; 32]>().to_vec());
+    let recovery_key = SITES.raw().put(RECOVERY_KEY, &rand::random::<[u8; 32]>().to_vec());
     system.storage().write(Batch::unfenced(vec![recovery_key])).await.map_err(describe).map_err(stopped)?;
     // The table ends the connections that have begun with old certificates.
     let mut change = |stored| {

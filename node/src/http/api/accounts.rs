@@ -11,11 +11,13 @@ use jid::BareJid;
 use muster_actors::{PageRange, System};
 use muster_proto::accounts::AccountQuery::List;
 use muster_proto::accounts::Selection;
+use muster_proto::archive::ARCHIVE;
 use muster_proto::machine::{Order, Read};
 use muster_proto::ns;
-use muster_proto::sasl::tokens::ClientTokens;
+use muster_proto::sasl::tokens::{ClientTokens, TOKENS};
+use muster_proto::session::offline::{OFFLINE, WAITING};
 use muster_proto::stanza::{IqType, Stanza};
-use muster_proto::store::{FieldRange, Key, Query as Ask, Reply, collection};
+use muster_proto::store::FieldRange;
 use muster_proto::xml::el;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -173,8 +175,7 @@ pub(super) async fn read_page(
     for some in domains.chunks(DOMAINS_AT_ONCE) {
         let reads = some.iter().map(|domain| system.providers().read(query(domain.clone(), names.clone())));
         for reply in try_join_all(reads).await? {
-            let Reply::Map(some) = reply else { continue };
-            found.extend(some.into_iter().map(|(jid, _)| (jid.clone(), jid)));
+            found.extend(reply.into_map()?.into_iter().map(|(jid, _)| (jid.clone(), jid)));
         }
         while found.len() > limit {
             found.pop_last();
@@ -200,7 +201,7 @@ pub(super) async fn list(
     let query: fn(String, FieldRange) -> Read = match (filter.enabled, filter.waiting) {
         (None, None) => |domain, names| List(domain, Selection::All, names).into(),
         (Some(false), None) => |domain, names| List(domain, Selection::Disabled, names).into(),
-        (None, Some(true)) => |domain, names| Ask::Names(Key::new(collection::WAITING, domain), names).into(),
+        (None, Some(true)) => |domain, names| WAITING.names(domain, names).query.into(),
         _ => return Err(ApiError::bad_request("either enabled=false or waiting=true can be given")),
     };
     let (found, next) = read_page(&system, query, &cursor, domain.select(caller.domains())).await?;
@@ -209,27 +210,20 @@ pub(super) async fn list(
         Err(_) => Ok(false),
     };
     let disabled = try_join_all(found.iter().map(is_disabled)).await?;
-    let messages = |jid: &String| {
-        filter
-            .waiting
-            .map(|_| system.storage().query(Ask::Count(Key::new(collection::OFFLINE, jid.as_str()))))
+    let messages = async |jid: &String| match filter.waiting {
+        Some(_) => OFFLINE.count(jid).read(&*system.storage()).await.map(Some),
+        None => Ok(None),
     };
-    let queries: Vec<_> = disabled.into_iter().zip(found.iter().map(messages)).collect();
-    let mut accounts = Vec::new();
-    for (jid, (disabled, messages)) in found.iter().zip(queries) {
-        let mut account = ListedAccount {
-            jid: jid.clone(),
-            site: own_name(system.options()),
-            enabled: !disabled,
-            messages: None,
-        };
-        if let Some(messages) = messages {
-            // An entry can be older than the last message that was fetched or removed.
-            let Reply::Count(count @ 1..) = messages.await? else { continue };
-            account.messages = Some(count);
-        }
-        accounts.push(account);
-    }
+    let messages = try_join_all(found.iter().map(&messages)).await?;
+    let listed = |((jid, disabled), messages): ((_, bool), _)| ListedAccount {
+        jid,
+        site: own_name(system.options()),
+        enabled: !disabled,
+        messages,
+    };
+    let accounts = found.into_iter().zip(disabled).zip(messages).map(listed);
+    // An entry can be older than the last message that was fetched or removed.
+    let accounts = accounts.filter(|account| account.messages != Some(0)).collect();
     Ok(Json(AccountPage { accounts, next, unanswered_sites: vec![] }))
 }
 
@@ -309,10 +303,6 @@ pub(super) async fn show(
 ) -> ApiResult<Account> {
     let (system, users) = users(&shared)?;
     let jid = users.existing(&jid).await?;
-    let key = |name| Key::new(name, jid.as_str());
-    let ask = |query| system.storage().query(query);
-    let archive = details.archive.unwrap_or(true).then(|| ask(Ask::Count(key(collection::ARCHIVE))));
-    let devices = ask(Ask::Map(key(collection::TOKENS)));
     let mut account: Value = inspect(&system, &jid, "account").await?;
     name_nodes(&system, &mut account["clients"]);
     account["jid"] = jid.as_str().into();
@@ -320,20 +310,13 @@ pub(super) async fn show(
     account["enabled"] = (!system.providers().is_disabled(&jid).await?).into();
     let external = system.providers().exists(&jid).await?.and_then(|found| found.external);
     account["source"] = json!(external.map(|external| external.source));
-    if let Some(archive) = archive {
-        account["archived"] =
-            if let Reply::Count(count) = archive.await? { count.into() } else { Value::Null };
+    if details.archive.unwrap_or(true) {
+        account["archived"] = ARCHIVE.count(&jid).read(&*system.storage()).await?.into();
     }
-    let devices = if let Reply::Map(fields) = devices.await? { fields } else { vec![] };
-    let device = |(_, stored): (String, Vec<u8>)| {
-        let tokens: ClientTokens = serde_json::from_slice(&stored).ok()?;
-        Some(json!(Device {
-            software: tokens.software,
-            device: tokens.device,
-            since: tokens.since.0 / 1_000
-        }))
+    let device = |(_, ClientTokens { software, device, since, .. })| {
+        json!(Device { software, device, since: since.0 / 1_000 })
     };
-    account["devices"] = devices.into_iter().filter_map(device).collect();
+    account["devices"] = TOKENS.all(&jid).read(&*system.storage()).await?.into_iter().map(device).collect();
     Ok(Json(serde_json::from_value(account).map_err(|error| ApiError::bad_request(error.to_string()))?))
 }
 

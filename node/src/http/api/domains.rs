@@ -8,9 +8,8 @@ use muster_proto::accounts::{AccountQuery, Selection};
 use muster_proto::authorization::{Scope, Target};
 use muster_proto::domains::DomainState;
 use muster_proto::lists::ListQuery;
-use muster_proto::machine::Read;
 use muster_proto::options::{Domain, Options};
-use muster_proto::store::{Key, Reply, collection};
+use muster_proto::room::ROOMS;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use utoipa::{IntoParams, ToSchema};
@@ -173,14 +172,15 @@ async fn details(caller: &Caller, shared: &Shared, name: &str) -> Result<DomainD
     let options = system.options();
     let domain = options.domain(name).map(|domain| Domain::clone(&domain));
     let domain = domain.ok_or_else(|| DomainError::Unknown(name.to_owned()))?;
-    let count = |reply| if let Reply::Count(count) = reply { Some(count) } else { None };
-    let accounts =
-        system.providers().read(AccountQuery::Count(name.to_owned(), Selection::All).into()).await?;
-    let rooms = ListQuery::Count(Key::new(collection::ROOMS, domain.conference.as_str()));
-    let rooms = system.providers().read(Read::List(rooms)).await?;
-    let uploads = system.storage().query(domain_quota::query(name)).await?;
-    let upload = options.upload.as_ref().filter(|_| domain_quota::is_counted(&domain));
-    let upload_bytes = upload.map(|upload| domain_quota::used_bytes(&uploads, upload, muster_actors::now()));
+    let providers = system.providers();
+    let accounts = providers.select(AccountQuery::count(name, Selection::All)).await?;
+    let rooms = providers.select(ListQuery::count(ROOMS.key(&domain.conference))).await?;
+    let upload_bytes = match options.upload.as_ref().filter(|_| domain_quota::is_counted(&domain)) {
+        Some(upload) => {
+            Some(providers.select(domain_quota::used_bytes(name, upload, muster_actors::now())).await?)
+        }
+        None => None,
+    };
     let record = stored.record(name).unwrap_or_default();
     let mut settings = record.settings.clone();
     let sources = stored.config.account_sources.get(name).map(|sources| serde_json::json!(sources));
@@ -196,8 +196,8 @@ async fn details(caller: &Caller, shared: &Shared, name: &str) -> Result<DomainD
         web_url: domain.web_url.clone(),
         admins: Vec::from_iter(admins),
         providers: sources.as_object().into_iter().flat_map(Map::keys).cloned().collect(),
-        accounts: Usage { used: count(accounts), max: domain.quota.accounts_max },
-        rooms: Usage { used: count(rooms), max: domain.quota.rooms_max },
+        accounts: Usage { used: Some(accounts), max: domain.quota.accounts_max },
+        rooms: Usage { used: Some(rooms), max: domain.quota.rooms_max },
         upload_bytes: Usage { used: upload_bytes, max: domain.quota.upload_bytes_max },
         group_bytes: Usage {
             used: Some(options.groups.bytes(&name) as u64),

@@ -1,12 +1,11 @@
 //! Rooms: lists, details, creation and destruction.
 
 use actix_web::web::{Data, Json, Path, Query, ReqData};
+use futures_util::future::try_join_all;
 use jid::BareJid;
-use muster_actors::storage::Pending;
 use muster_proto::ns;
-use muster_proto::room::Listing;
+use muster_proto::room::{Listing, ROOMS};
 use muster_proto::stanza::{IqType, Stanza};
-use muster_proto::store::{Key, Query as Ask, Reply, collection};
 use muster_proto::xml::{Build, el};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -102,7 +101,7 @@ pub(super) async fn list(
     domain: Query<DomainFilter>,
 ) -> ApiResult<RoomPage> {
     let system = system(&shared)?;
-    let query = |domain, names| Ask::Names(Key::new(collection::ROOMS, domain), names).into();
+    let query = |domain: String, names| ROOMS.names(domain, names).query.into();
     // The filter names a service, or the domain that has it.
     let mut services = domain.select(caller.conferences());
     if services.is_empty() {
@@ -111,16 +110,13 @@ pub(super) async fn list(
     }
     let (found, next) = read_page(&system, query, &cursor, services).await?;
     let storage = system.storage();
-    let listing = |jid: &String| {
-        let domain = jid.rsplit_once('@').map_or("", |(_, domain)| domain);
-        storage.query(Ask::Field(Key::new(collection::ROOMS, domain), jid.clone()))
-    };
-    let queries: Vec<Pending<Reply>> = found.iter().map(listing).collect();
+    let found: Vec<_> = found.iter().flat_map(|jid| BareJid::stored(jid)).collect();
+    let listings = found.iter().map(|jid| ROOMS.get(jid.domain().as_str(), jid).read(&*storage));
     let mut rooms = Vec::new();
-    for (jid, listing) in found.iter().zip(queries) {
-        let Reply::Document(Some(listing)) = listing.await? else { continue };
-        let Listing { name, public, is_open: open, .. } = Listing::from_json(&listing);
-        rooms.push(ListedRoom { jid: jid.clone(), site: own_name(system.options()), name, public, open });
+    for (jid, listing) in found.iter().zip(try_join_all(listings).await?) {
+        // An administrator must also see a room with a damaged listing.
+        let Listing { name, public, is_open: open, .. } = listing.unwrap_or_default();
+        rooms.push(ListedRoom { jid: jid.to_string(), site: own_name(system.options()), name, public, open });
     }
     Ok(Json(RoomPage { rooms, next, unanswered_sites: vec![] }))
 }

@@ -7,13 +7,12 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use jid::{BareJid, Jid};
+use jid::Jid;
 use muster_actors::{AccountService, AccountSource, System};
-use muster_proto::accounts::{AccountEnvironment, AccountError, AccountQuery, Operation, Selection, mirror};
+use muster_proto::accounts::{AccountEnvironment, AccountError, Operation, mirror};
 use muster_proto::audit;
-use muster_proto::machine::Read;
 use muster_proto::sasl::Refusal;
-use muster_proto::store::{FieldRange, Reply};
+use muster_proto::store::FieldRange;
 use tokio::task::JoinHandle;
 
 /// The interval at which a node looks for domains to check.
@@ -69,14 +68,10 @@ async fn check_and_pause(
 
 /// One pass. Any error ends it before it has disabled an account.
 async fn check(host: &AccountService, domain: &str, source: &dyn AccountSource) -> Result<(), Refusal> {
-    let (mut after, mut enabled, mut cancelled) = (String::new(), 0, Vec::new());
-    loop {
-        let range = FieldRange { after, limit: PAGE_SIZE, ..FieldRange::default() };
-        let list = Read::Accounts(AccountQuery::List(domain.to_owned(), Selection::All, range));
-        let Reply::Map(page) = host.providers.read(list).await? else { break };
-        let Some((last, _)) = page.last() else { break };
-        after = last.clone();
-        for address in page.iter().filter_map(|(name, _)| BareJid::stored(name).ok()) {
+    let (mut enabled, mut cancelled) = (0, Vec::new());
+    let mut range = FieldRange { limit: PAGE_SIZE, ..FieldRange::default() };
+    while let Some(page) = host.providers.next_page(domain, &mut range).await? {
+        for address in page {
             if host.options().unavailability(domain).is_some() {
                 return Ok(());
             }

@@ -22,7 +22,9 @@ use super::certificates::{Certificate, Certificates, DomainCertificate, Names};
 use super::domains::StoredDomains;
 use crate::config::{Acme, Config, is_public_name};
 use store::{CERTIFICATE, NODE, NodeNames, Store, to_json};
-pub(crate) use store::{RenewalRequest, is_of_processes, key_authorization, request_renewal, reseal};
+pub(crate) use store::{
+    CERTIFICATES, RenewalRequest, is_of_processes, key_authorization, request_renewal, reseal,
+};
 
 /// The path below which an authority requests the answers to its challenges.
 pub(crate) const CHALLENGE_PATH: &str = "/.well-known/acme-challenge/";

@@ -5,13 +5,19 @@ use std::sync::Arc;
 
 use muster_actors::System;
 use muster_actors::storage::{Batch, Storage};
-use muster_proto::store::{Key, Query, Reply, StoreError, Write, collection};
+use muster_proto::store::{Codec, StoreError, Write, table};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 
 use crate::runtime::certificates::{Names, RenewalStatus};
 use crate::runtime::sealing::SealingKey;
+
+table! {
+    /// The ACME certificate of a domain and the state of its renewal. Two other owners hold the accounts and the challenges.
+    pub(crate) CERTIFICATES: Map<str, Vec<u8>> = "certificates", Codec::BYTES,
+    owner: Domain, removal: Keep, moved: No, readers: All, damaged: Skip;
+}
 
 /// The owner of the accounts: one field for each directory URL.
 const ACCOUNTS: &str = "acme";
@@ -60,10 +66,6 @@ pub(super) struct Store {
     pub(super) key: SealingKey,
 }
 
-fn key(owner: &str) -> Key {
-    Key::new(collection::CERTIFICATES, owner)
-}
-
 /// Whether a field is an open challenge, or describes a running node.
 pub(crate) fn is_of_processes(owner: &str, field: &str) -> bool {
     owner == CHALLENGES || field.starts_with(NODE)
@@ -73,30 +75,20 @@ pub(super) fn to_json(value: &impl Serialize) -> Vec<u8> {
     serde_json::to_vec(value).unwrap_or_default()
 }
 
-fn from_json<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
-    serde_json::from_slice(bytes).ok()
-}
-
-async fn field(storage: &dyn Storage, owner: &str, name: &str) -> Result<Option<Vec<u8>>, StoreError> {
-    match storage.query(Query::Field(key(owner), name.to_owned())).await? {
-        Reply::Document(value) => Ok(value),
-        _ => Ok(None),
-    }
+fn from_json<T: DeserializeOwned>(owner: &str, field: &str, bytes: &[u8]) -> Option<T> {
+    serde_json::from_slice(bytes).map_err(|_| CERTIFICATES.report_damage(owner, field)).ok()
 }
 
 /// The answer to the challenge with this token (RFC 8555 §8.3), if the challenge is open at any site.
 pub(crate) async fn key_authorization(system: &System, token: &str) -> Result<Option<Vec<u8>>, StoreError> {
     /// Anybody can request a challenge, so only few requests at once reach the other sites.
     static LOOKUPS: Semaphore = Semaphore::const_new(8);
-    let own = field(&*system.storage(), CHALLENGES, token).await?;
+    let own = CERTIFICATES.get(CHALLENGES, token).read(&*system.storage()).await?;
     if own.is_some() || !system.options().sites.is_enabled() {
         return Ok(own);
     }
     let _permit = LOOKUPS.acquire().await;
-    match system.gather(Query::Field(key(CHALLENGES), token.to_owned()).into()).await?.reply {
-        Reply::Document(answer) => Ok(answer),
-        _ => Ok(None),
-    }
+    system.gather(CERTIFICATES.get(CHALLENGES, token).query.into()).await?.reply.into_document()
 }
 
 /// Asks the node that renews to try now.
@@ -105,22 +97,19 @@ pub(crate) async fn request_renewal(
     domain: &str,
     request: RenewalRequest,
 ) -> Result<(), StoreError> {
-    storage
-        .write(Batch::unfenced(vec![Write::SetField(key(domain), REQUEST.to_owned(), to_json(&request))]))
-        .await
+    storage.write(Batch::unfenced(vec![CERTIFICATES.with(Codec::JSON).set(domain, REQUEST, &request)])).await
 }
 
 /// Reseals the accounts, and the certificates of the configured domains. Returns the number of outdated records.
 pub(crate) async fn reseal(system: &System) -> Result<usize, StoreError> {
     let (Store { storage, key: sealing }, mut outdated) = (Store::new(system), 0);
-    if let Reply::Map(accounts) = storage.query(Query::Map(key(ACCOUNTS))).await? {
-        for (url, _) in &accounts {
-            outdated += sealing.reseal_stored(&*storage, key(ACCOUNTS), Some(url), url).await?;
-        }
+    for url in &CERTIFICATES.all_names(ACCOUNTS).read(&*storage).await? {
+        outdated += sealing.reseal_stored(&*storage, CERTIFICATES.table, ACCOUNTS, Some(url), url).await?;
     }
     for domain in system.options().domains.configured() {
         let name = jid::dns_name(&domain.name);
-        outdated += sealing.reseal_stored(&*storage, key(&name), Some(CERTIFICATE), &name).await?;
+        outdated +=
+            sealing.reseal_stored(&*storage, CERTIFICATES.table, &name, Some(CERTIFICATE), &name).await?;
     }
     Ok(outdated)
 }
@@ -132,15 +121,14 @@ impl Store {
 
     pub(super) async fn read(&self, domain: &str) -> Result<DomainRecords, StoreError> {
         let mut records = DomainRecords::default();
-        let Reply::Map(fields) = self.storage.query(Query::Map(key(domain))).await? else {
-            return Ok(records);
-        };
-        for (name, value) in fields {
+        for (name, value) in CERTIFICATES.all(domain).read(&*self.storage).await? {
             match name.as_str() {
                 CERTIFICATE => records.certificate = Some(value),
-                STATUS => records.status = from_json(&value).unwrap_or_default(),
-                REQUEST => records.request = from_json(&value).unwrap_or_default(),
-                _ => records.nodes.extend(name.strip_prefix(NODE).map(str::to_owned).zip(from_json(&value))),
+                STATUS => records.status = from_json(domain, &name, &value).unwrap_or_default(),
+                REQUEST => records.request = from_json(domain, &name, &value).unwrap_or_default(),
+                _ => records
+                    .nodes
+                    .extend(name.strip_prefix(NODE).map(str::to_owned).zip(from_json(domain, &name, &value))),
             }
         }
         Ok(records)
@@ -151,11 +139,11 @@ impl Store {
     }
 
     pub(super) async fn set(&self, owner: &str, field: &str, value: Vec<u8>) -> Result<(), StoreError> {
-        self.write(Write::SetField(key(owner), field.to_owned(), value)).await
+        self.write(CERTIFICATES.set(owner, field, &value)).await
     }
 
     pub(super) async fn remove(&self, owner: &str, field: &str) -> Result<(), StoreError> {
-        self.write(Write::RemoveField(key(owner), field.to_owned())).await
+        self.write(CERTIFICATES.remove(owner, field)).await
     }
 
     /// The account at an authority. `None`: there is none that this node can decrypt.
@@ -163,8 +151,9 @@ impl Store {
         &self,
         directory: &str,
     ) -> Result<Option<T>, StoreError> {
-        let encrypted = field(&*self.storage, ACCOUNTS, directory).await?;
-        Ok(encrypted.and_then(|encrypted| from_json(&self.key.decrypt(directory, &encrypted)?)))
+        let encrypted = CERTIFICATES.get(ACCOUNTS, directory).read(&*self.storage).await?;
+        Ok(encrypted
+            .and_then(|encrypted| from_json(ACCOUNTS, directory, &self.key.decrypt(directory, &encrypted)?)))
     }
 
     pub(super) async fn save_account(
@@ -185,6 +174,6 @@ impl Store {
 
     /// Removes all challenges, also those that a dead node has left.
     pub(super) async fn close_challenges(&self) -> Result<(), StoreError> {
-        self.write(Write::Remove(key(CHALLENGES))).await
+        self.write(CERTIFICATES.clear(CHALLENGES)).await
     }
 }

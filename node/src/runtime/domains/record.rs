@@ -5,8 +5,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use muster_actors::storage::Storage;
-use muster_proto::domains::DomainState;
-use muster_proto::store::{FieldRange, Key, Page, Query, Reply, StoreError, Write, collection};
+use muster_proto::domains::{DOMAIN_CHANGES, DOMAINS, DomainState, changed_names};
+use muster_proto::store::{CLUSTER, Codec, Page, StoreError, Write};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
@@ -50,61 +50,38 @@ pub(super) struct Changes {
     pub(super) is_complete: bool,
 }
 
-fn records_key() -> Key {
-    Key::new(collection::DOMAINS, "cluster")
-}
-
-fn log_key() -> Key {
-    Key::new(collection::DOMAIN_CHANGES, "cluster")
-}
-
 impl Position {
     /// The writes of the next change. The caller holds the lock of the domains.
     pub(super) fn writes(&self, name: &str, record: Option<&DomainRecord>) -> Vec<Write> {
         let id = self.0.as_ref().map_or(1, |(id, _)| id + 1);
-        let change = match record.and_then(|record| serde_json::to_vec(record).ok()) {
-            Some(json) => Write::SetField(records_key(), name.to_owned(), json),
-            None => Write::RemoveField(records_key(), name.to_owned()),
-        };
-        let entry = serde_json::json!([name, rand::random::<u32>()]).to_string().into_bytes();
         vec![
-            change,
-            Write::Append(log_key(), id, entry),
-            Write::Trim(log_key(), id.saturating_sub(CHANGES_KEPT)),
+            DOMAINS.with(Codec::JSON).set_or_remove(CLUSTER, name, record),
+            DOMAIN_CHANGES.append(CLUSTER, id, &Some((name.to_owned(), rand::random()))),
+            DOMAIN_CHANGES.trim(CLUSTER, id.saturating_sub(CHANGES_KEPT)),
         ]
     }
 }
 
 /// Reads the changes after a position. Without a position, it reads all records.
 pub(super) async fn read(storage: &dyn Storage, known: Option<&Position>) -> Result<Changes, StoreError> {
-    let log = async |page| match storage.query(Query::Page(log_key(), page)).await? {
-        Reply::Page(entries) => Ok::<_, StoreError>(entries),
-        _ => Ok(vec![]),
-    };
+    let log = |page| DOMAIN_CHANGES.raw().page(CLUSTER, page).read(storage);
     if let Some(Position(known)) = known {
         let after = known.as_ref().map(|(id, _)| id.saturating_sub(1));
         let entries = log(Page { after, limit: PAGE_SIZE, ..Page::default() }).await?;
-        if entries.first() == known.as_ref() {
-            let name = |(_, json): &(u64, Vec<u8>)| serde_json::from_slice::<(String, u32)>(json).ok();
-            let names = entries.iter().skip(1).filter_map(name).map(|(name, _)| name).collect();
+        if entries.first() == known.as_ref()
+            && let Some(names) = changed_names(entries.iter().skip(1))
+        {
             let records = read_records(storage, names).await?;
             return Ok(Changes { position: Position(entries.last().cloned()), records, is_complete: false });
         }
     }
     // The position is read first, so the records are at least as new.
     let position = Position(log(Page { limit: 1, newest: true, ..Page::default() }).await?.pop());
-    let mut records = BTreeMap::<String, _>::new();
-    loop {
-        let after = records.keys().next_back().cloned().unwrap_or_default();
-        let range = FieldRange { after, limit: PAGE_SIZE, ..FieldRange::default() };
-        match storage.query(Query::Names(records_key(), range)).await? {
-            Reply::Map(names) if !names.is_empty() => {
-                records
-                    .extend(read_records(storage, names.into_iter().map(|(name, _)| name).collect()).await?);
-            }
-            _ => return Ok(Changes { position, records, is_complete: true }),
-        }
+    let (mut records, mut pages) = (BTreeMap::new(), DOMAINS.pages(CLUSTER, PAGE_SIZE));
+    while let Some(page) = pages.next(storage).await? {
+        records.extend(page.into_iter().map(decode));
     }
+    Ok(Changes { position, records, is_complete: true })
 }
 
 /// The records of these names. `None`: there is no such domain.
@@ -113,15 +90,15 @@ pub(super) async fn read_records(
     names: BTreeSet<String>,
 ) -> Result<BTreeMap<String, Option<DomainRecord>>, StoreError> {
     let mut records: BTreeMap<_, _> = names.iter().map(|name| (name.clone(), None)).collect();
-    if !names.is_empty()
-        && let Reply::Map(fields) = storage.query(Query::Fields(records_key(), names)).await?
-    {
-        // A damaged record keeps its name and its data, and serves no user.
-        let damaged = |_| DomainRecord { state: DomainState::Suspended, ..DomainRecord::default() };
-        let read = |json: &[u8]| serde_json::from_slice(json).unwrap_or_else(damaged);
-        records.extend(fields.into_iter().map(|(name, json)| (name, Some(read(&json)))));
-    }
+    records.extend(DOMAINS.get_many(CLUSTER, names).read(storage).await?.into_iter().map(decode));
     Ok(records)
+}
+
+/// A damaged record keeps its name and its data, and serves no user.
+fn decode((name, json): (String, Vec<u8>)) -> (String, Option<DomainRecord>) {
+    let damaged = |_| Some(DomainRecord { state: DomainState::Suspended, ..DomainRecord::default() });
+    let record = DOMAINS.with(Codec::JSON).decode_value(CLUSTER, &name, json).unwrap_or_else(damaged);
+    (name, record)
 }
 
 #[cfg(test)]

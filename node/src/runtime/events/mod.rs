@@ -17,8 +17,8 @@ use metrics::{Unit, describe_counter};
 use muster_actors::storage::Batch;
 use muster_actors::{System, now};
 use muster_proto::domains::DomainState;
-use muster_proto::events::{self, QUEUES, parse_field};
-use muster_proto::store::{FieldRange, Key, Query, Reply, StoreError, Write};
+use muster_proto::events::{self, EVENTS, QUEUES, parse_field};
+use muster_proto::store::{FieldRange, StoreError};
 use openssl::sha::sha256;
 
 use crate::config::Config;
@@ -173,23 +173,16 @@ impl RetrySchedule {
     }
 }
 
-async fn names(system: &System, queue: &Key, range: FieldRange) -> Result<Vec<String>, StoreError> {
-    let Reply::Map(fields) = system.storage().query(Query::Names(queue.clone(), range)).await? else {
-        return Ok(vec![]);
-    };
-    Ok(fields.into_iter().map(|(field, _)| field).collect())
-}
-
 /// Gives each domain in a queue one turn.
 async fn send_round(
     system: &System,
     receiver: &Receiver,
-    queue: &Key,
+    queue: &str,
     mut previous: Positions,
     retries: &mut RetrySchedule,
 ) -> Result<Positions, StoreError> {
     let (mut following, mut next) = (FieldRange { limit: 1, ..FieldRange::default() }, Positions::new());
-    while let Some(first) = names(system, queue, following.clone()).await?.pop() {
+    while let Some(first) = EVENTS.names(queue, following.clone()).read(&*system.storage()).await?.pop() {
         let domain = first.split(' ').next().unwrap_or_default();
         // A space ends the name of the domain, and this character follows the space.
         following.after = format!("{domain}!");
@@ -207,13 +200,13 @@ async fn send_round(
 async fn send_turn(
     system: &System,
     receiver: &Receiver,
-    queue: &Key,
+    queue: &str,
     mut range: FieldRange,
     retries: &mut RetrySchedule,
 ) -> Result<Option<String>, StoreError> {
     let mut has_sent = false;
     while !has_sent {
-        let fields = names(system, queue, range.clone()).await?;
+        let fields = EVENTS.names(queue, range.clone()).read(&*system.storage()).await?;
         for fields in fields.chunks(receiver.batch_size()) {
             let events = read(system, queue, fields, retries).await?;
             if !events.is_empty() {
@@ -233,7 +226,7 @@ async fn send_turn(
 /// Reads events, except those of addresses in backoff.
 async fn read(
     system: &System,
-    queue: &Key,
+    queue: &str,
     fields: &[String],
     retries: &RetrySchedule,
 ) -> Result<Vec<Event>, StoreError> {
@@ -243,8 +236,7 @@ async fn read(
         else {
             continue;
         };
-        let query = Query::Field(queue.clone(), field.clone());
-        if let Reply::Document(Some(json)) = system.storage().query(query).await? {
+        if let Some(json) = EVENTS.get(queue, field).read(&*system.storage()).await? {
             let is_expired = now().0.saturating_sub(at.0) > AGE_MAX;
             events.push(Event { field: field.clone(), address: address.to_owned(), is_expired, json });
         }
@@ -256,7 +248,7 @@ async fn read(
 async fn send(
     system: &System,
     receiver: &Receiver,
-    queue: &Key,
+    queue: &str,
     events: Vec<Event>,
     retries: &mut RetrySchedule,
 ) -> Result<(), StoreError> {
@@ -288,7 +280,7 @@ async fn send(
         }
     };
     let done = events.iter().filter(|event| is_done(event));
-    let writes: Vec<_> = done.map(|event| Write::RemoveField(queue.clone(), event.field.clone())).collect();
+    let writes: Vec<_> = done.map(|event| EVENTS.remove(queue, &event.field)).collect();
     match writes.is_empty() {
         true => Ok(()),
         false => system.storage().write(Batch::unfenced(writes)).await.map(drop),

@@ -3,7 +3,8 @@
 use muster_actors::System;
 use muster_actors::storage::Batch;
 use muster_proto::secret::derive;
-use muster_proto::store::{Key, Query, Reply, StoreError, Write, collection};
+use muster_proto::site::table::SITES;
+use muster_proto::store::StoreError;
 use muster_sites::SiteTls;
 use openssl::error::ErrorStack;
 use openssl::sha::sha256;
@@ -56,8 +57,8 @@ impl SiteCredentials {
     }
 
     pub(crate) async fn load(system: &System) -> Result<Self, String> {
-        let reply = system.storage().query(Query::Document(Key::new(collection::SITES, OWNER))).await;
-        let Reply::Document(Some(sealed)) = reply.map_err(|error| error.to_string())? else {
+        let stored = SITES.raw().get(OWNER).read(&*system.storage()).await;
+        let Some(sealed) = stored.map_err(|error| error.to_string())? else {
             return Err(
                 "the store has no certificate of this site: see \"Certificates\" in docs/sites.md".into()
             );
@@ -71,15 +72,13 @@ impl SiteCredentials {
 
     /// See [`SealingKey::reseal_stored`].
     pub(crate) async fn reseal(system: &System) -> Result<usize, StoreError> {
-        sealing_key(system)
-            .reseal_stored(&*system.storage(), Key::new(collection::SITES, OWNER), None, OWNER)
-            .await
+        sealing_key(system).reseal_stored(&*system.storage(), SITES.table, OWNER, None, OWNER).await
     }
 
     pub(crate) async fn store(&self, system: &System) -> Result<(), String> {
         let clear = serde_json::to_vec(self).map_err(|error| error.to_string())?;
         let sealed = sealing_key(system).encrypt(OWNER, &clear).map_err(|error| error.to_string())?;
-        let write = Write::Put(Key::new(collection::SITES, OWNER), sealed);
+        let write = SITES.raw().put(OWNER, &sealed);
         system.storage().write(Batch::unfenced(vec![write])).await.map_err(|error| error.to_string())
     }
 }

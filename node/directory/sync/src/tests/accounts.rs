@@ -1,11 +1,14 @@
 //! Access, profiles, and names that change hands.
 
 use muster_ldap::Malformed;
+use muster_proto::accounts::mirror::SYNC_STATE;
 use muster_proto::accounts::{AccountEnvironment, AccountError, Change, Operation, mirror, retired_address};
+use muster_proto::archive::ARCHIVE;
 use muster_proto::options::Domain;
+use muster_proto::profile::PRIVATE;
 use muster_proto::sasl::device_passwords::{DevicePassword, Salts};
-use muster_proto::sasl::{Credentials, External, Source, tokens};
-use muster_proto::store::{Write, collection};
+use muster_proto::sasl::tokens::TOKENS;
+use muster_proto::sasl::{Credentials, External, Source};
 use muster_proto::testing::accounts::finish;
 
 use super::{Company, address};
@@ -73,13 +76,13 @@ fn a_user_who_leaves_loses_sessions_and_tokens_and_returns_with_the_data() {
         let mut company = Company::of(0);
         company.answer("juliet", SAVE_NOTE);
         let juliet = company.world.enter("juliet@capulet.lit/balcony");
-        let token = Write::SetField(tokens::key("juliet@capulet.lit"), "phone".into(), b"{}".to_vec());
+        let token = TOKENS.raw().set("juliet@capulet.lit", "phone", &b"{}".to_vec());
         company.world.store.write(&[token]).unwrap();
         company.change("juliet", |user| user.is_disabled = !is_removed);
         let entry = company.dismiss(if is_removed { "juliet" } else { "nobody" });
         company.pass();
         assert!(company.world.ended(juliet).is_some() && !company.has_access("juliet"));
-        assert!(!company.world.store.has(collection::TOKENS, "juliet@capulet.lit"));
+        assert!(!company.world.store.has(TOKENS.name, "juliet@capulet.lit"));
         assert!(!finds_juliet(&mut company, "name") && !finds_juliet(&mut company, "jul"));
         assert_eq!(company.members("verona"), "romeo");
         let enabled = company.world.operate(&address("juliet"), Operation::SetEnabled(true));
@@ -145,7 +148,7 @@ fn the_next_user_of_a_name_inherits_nothing_and_the_old_data_stays() {
         }
         assert_eq!(company.pass().skipped, []);
         assert!(company.world.ended(old_session).is_some() && company.has_access("juliet"));
-        assert!(!company.world.store.has(collection::ARCHIVE, "juliet@capulet.lit"));
+        assert!(!company.world.store.has(ARCHIVE.name, "juliet@capulet.lit"));
         assert!(!company.answer("juliet", READ_NOTE).contains("secret"));
         assert!(
             !company
@@ -157,7 +160,7 @@ fn the_next_user_of_a_name_inherits_nothing_and_the_old_data_stays() {
 
         assert!(company.account(retired.node().unwrap().as_str()).unwrap().disabled);
         let kept = |company: &Company| {
-            [collection::PRIVATE, collection::ARCHIVE].map(|it| company.world.store.has(it, retired.as_str()))
+            [PRIVATE.name, ARCHIVE.name].map(|it| company.world.store.has(it, retired.as_str()))
         };
         assert_eq!(kept(&company), [true, true]);
         company.world.operate(&retired, Operation::Remove).unwrap();
@@ -276,7 +279,7 @@ fn a_mass_removal_waits_while_single_ones_continue() {
     let report = company.pass();
     assert_eq!((report.hold, report.removed), (None, 12));
     assert!(!company.has_access("user1") && company.has_access("user2"));
-    assert!(!company.world.store.has(collection::SYNC_STATE, super::DOMAIN));
+    assert!(!company.world.store.has(SYNC_STATE.name, super::DOMAIN));
 }
 
 #[test]

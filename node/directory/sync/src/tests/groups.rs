@@ -3,8 +3,8 @@
 use jid::BareJid;
 use muster_ldap::Malformed;
 use muster_proto::accounts::AccountEnvironment;
-use muster_proto::groups::{self, Group, GroupId, Role};
-use muster_proto::store::{Key, Write, collection};
+use muster_proto::groups::{self, GROUPS, Group, GroupId, Role};
+use muster_proto::store::Store;
 use muster_proto::testing::accounts::finish;
 
 use super::{Company, DOMAIN, address};
@@ -52,8 +52,7 @@ fn nobody_leaves_a_group_that_reaches_a_malformed_group() {
 fn a_room_of_a_former_domain_does_not_stop_a_group() {
     let mut company = Company::of(1);
     let rooms = [BareJid::new("hall@conference.former.example").unwrap()].into();
-    let json = serde_json::to_vec(&Group { rooms, ..company.group("verona").unwrap() }).unwrap();
-    let write = Write::SetField(Key::new(collection::GROUPS, DOMAIN), "verona".into(), json);
+    let write = GROUPS.set(DOMAIN, "verona", &Group { rooms, ..company.group("verona").unwrap() });
     finish(company.world.host().write(vec![write])).unwrap();
     company.set_group("Verona", &["romeo", "juliet", "user0"]);
     assert_eq!((company.pass().skipped_count, company.members("verona")), (0, "juliet romeo user0".into()));

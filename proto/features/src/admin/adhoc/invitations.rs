@@ -104,7 +104,7 @@ impl<M: Responder> Command<M> for CreateAccount {
             |error| bad_request("bad-payload").text(format!("This cannot be a user name: {error}."));
         let name = BareJid::of(username, call.domain()).map_err(refusal)?;
         let invitation = Invitation { name: Some(name.to_string()), ..invitation };
-        let reserved = RESERVATIONS.get(call.domain(), &name);
+        let reserved = RESERVATIONS.get(call.domain(), name.as_str());
         cx.step.query(AccountQuery::exists(&name), move |_, found, step| {
             step.query(reserved, move |session, reserved, step| match (found, reserved) {
                 (Err(error), _) | (_, Err(error)) => call.store_failed(&error, step),

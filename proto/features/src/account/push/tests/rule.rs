@@ -1,8 +1,7 @@
 //! Which stanzas cause a notification, and when.
 
-use muster_proto::events::{self, EventKind, Events, QUEUES, Receiver};
+use muster_proto::events::{self, EVENTS, EventKind, Events, QUEUES, Receiver};
 use muster_proto::machine::{Input, Order};
-use muster_proto::store::Query;
 use serde_json::{Value, json};
 
 use super::*;
@@ -161,9 +160,7 @@ fn a_flood_is_delayed_and_does_not_delay_the_call_of_a_contact() {
 
 /// The client and the reason of each event in the queues.
 fn events(world: &World) -> Vec<Value> {
-    let fields = (0..QUEUES).flat_map(|number| {
-        world.store.query(&Query::Map(events::queue("app", number))).unwrap().into_map().unwrap()
-    });
+    let fields = (0..QUEUES).flat_map(|number| world.store.select(EVENTS.all(events::queue("app", number))));
     let summary = |(_, event): (String, Vec<u8>)| {
         let event: Value = serde_json::from_slice(&event).unwrap();
         let common = ["event", "address", "kind", "from", "id"].map(|name| event[name].as_str().unwrap());
