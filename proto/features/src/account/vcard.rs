@@ -1,7 +1,6 @@
 //! vCards (XEP-0054): one XML document per account. It is a view of the vCard4 (XEP-0292), the nickname (XEP-0172) and the avatar
 //! (XEP-0084), and a reader gets the parts that these nodes allow. See [`super::conversion`].
 
-use jid::BareJid;
 use minidom::Element;
 use muster_proto::codecs::to_xml;
 use muster_proto::export::PersonalNodes;
