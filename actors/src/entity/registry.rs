@@ -70,7 +70,7 @@ impl EntityRegistry {
 
     /// Calls the entity at this address and starts it if needed. `still_ours` is evaluated under the lock of the shard,
     /// so no call can follow the one that tells the entity to leave. A call that `has_waited` in another bounded queue is
-    /// not refused, and always starts the entity. Other stanzas start an account only if they need it: see [`Unloaded`].
+    /// not refused, and always starts the entity. Other stanzas start an account only if they need it: see `Unloaded`.
     ///
     /// # Errors
     /// Gives the call back. `true`: the mailbox is full. `false`: this node no longer owns the slot.

@@ -1,7 +1,7 @@
 //! The kinds of entities: the trait that each implements, and the table that a node holds.
 //!
 //! A new kind is one file in this directory and one line in [`built_in`]. Replication, failover, handover and routing
-//! work for every kind in the table.
+//! work for every kind in the table. Sites add their two kinds to the table; the orphan rule keeps those files here.
 
 mod component;
 mod held_stanzas;

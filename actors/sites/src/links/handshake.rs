@@ -227,10 +227,10 @@ impl Links {
         }
         let acceptance = Acceptance { greeting: Some(self.greeting()?), refusal: purpose.clone().err() };
         in_time(write_json(&mut secured.stream, &acceptance)).await?;
-        if let Ok(purpose) = purpose {
-            if let Some(local) = self.local.upgrade() {
-                local.on_site_connection(purpose, self.established(secured, &theirs));
-            }
+        if let Ok(purpose) = purpose
+            && let Some(local) = self.local.upgrade()
+        {
+            local.on_site_connection(purpose, self.established(secured, &theirs));
         }
         Ok(())
     }

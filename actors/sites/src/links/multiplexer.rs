@@ -266,10 +266,10 @@ impl AskingSide<'_> {
             let late = |_| io::Error::other("a heartbeat was not answered in time");
             let table = timeout(HEARTBEAT_TIME_MAX, heartbeat).await.map_err(late)??;
             self.link.record_answer(self.links, sent_at.elapsed());
-            if number == 0 {
-                if let Some(local) = self.links.local.upgrade() {
-                    local.on_site_connected(self.link.site);
-                }
+            if number == 0
+                && let Some(local) = self.links.local.upgrade()
+            {
+                local.on_site_connected(self.link.site);
             }
             // The store must not delay heartbeats. After a failure, the next answer has the table again.
             if let Some(table) = table.filter(|_| merge.as_ref().is_none_or(JoinHandle::is_finished)) {
