@@ -209,7 +209,9 @@ impl Logs {
             let replies = try_join_all(
                 Outbox::load(&address).into_iter().map(|query| self.context.storage.query(query)),
             );
-            Some((partition, Outbox::new(address, replies.await.ok()?).status()?))
+            let mut outbox = Outbox::new(address);
+            outbox.restore(replies.await.ok()?).ok()?;
+            Some((partition, outbox.status()?))
         }));
         let stored = stored.await;
         statuses.extend(stored.into_iter().flatten());
