@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use jid::BareJid;
-use muster_proto::accounts::AccountEnvironment;
 use muster_proto::sasl::{Credentials, External, Failure, Hash, Refusal, Source};
 use muster_proto::store::StoreError;
 
