@@ -141,8 +141,18 @@ pub type Map<K, V> = Typed<Box<K>, V>;
 pub type Log<V> = Typed<u64, V>;
 
 impl Table {
-    /// The table as one of undecoded values, for code that loops over the catalogue. The caller chooses the shape.
-    pub const fn raw<S: 'static>(&'static self) -> Typed<S, Vec<u8>> {
+    /// The table as a document of bytes, for code that loops over the catalogue.
+    pub const fn document(&'static self) -> Document<Vec<u8>> {
+        Typed::new(self, Codec::BYTES)
+    }
+
+    /// The table as a map of bytes.
+    pub const fn map(&'static self) -> Map<str, Vec<u8>> {
+        Typed::new(self, Codec::BYTES)
+    }
+
+    /// The table as a log of bytes.
+    pub const fn log(&'static self) -> Log<Vec<u8>> {
         Typed::new(self, Codec::BYTES)
     }
 
