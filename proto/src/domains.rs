@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use crate::options::{Domain, HostKind};
 use crate::registries::Registries;
 use crate::stanza::{Condition, Kind, PresenceType, Stanza, StanzaError};
-use crate::store::{CLUSTER, Codec, table};
+use crate::store::{CLUSTER, table};
 
 table! {
     /// The domains that were added at run time, by name. Each value is JSON, which only the node decodes.

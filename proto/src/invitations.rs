@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use crate::machine::Timestamp;
 use crate::options::Domain;
 use crate::sasl::Hash;
-use crate::store::{Codec, Write, table};
+use crate::store::{Write, table};
 use crate::uri;
 
 table! {

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use crate::machine::Timestamp;
 use crate::stanza::Stanza;
-use crate::store::{Codec, table};
+use crate::store::table;
 
 table! {
     /// The settings that administrators have changed at run time (XEP-0133). Each field has JSON of its own type.

@@ -18,7 +18,7 @@ use muster_proto::runtime_settings::NodeBroadcast;
 use muster_proto::site::SiteId;
 use muster_proto::site::copy::{self, CopyEnvironment};
 use muster_proto::site::trust::Senders;
-use muster_proto::store::{Query, Reply, StoreError, Write};
+use muster_proto::store::{Query, Reply, Store, StoreError, Write};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout_at};
@@ -115,12 +115,7 @@ impl Keeper {
     }
 }
 
-impl CopyEnvironment for Keeper {
-    async fn query_primary(&self, queries: Vec<Query>) -> Result<Vec<Reply>, StoreError> {
-        let read = async |query| self.copy.links.read_at(SiteId::PRIMARY, &Read::Store(query)).await;
-        try_join_all(queries.into_iter().map(&read)).await
-    }
-
+impl Store for Keeper {
     async fn query(&self, query: Query) -> Result<Reply, StoreError> {
         self.copy.context.storage.query(query).await
     }
@@ -129,6 +124,13 @@ impl CopyEnvironment for Keeper {
         // Another node can have kept the copy in between, so a pass ends with its view.
         Self::of(&self.copy).filter(|now| now.epoch == self.epoch).ok_or(StoreError::Stale)?;
         self.copy.context.storage.write(Batch::fenced(SLOT.0, self.epoch, writes)).await
+    }
+}
+
+impl CopyEnvironment for Keeper {
+    async fn query_primary(&self, queries: Vec<Query>) -> Result<Vec<Reply>, StoreError> {
+        let read = async |query| self.copy.links.read_at(SiteId::PRIMARY, &Read::Store(query)).await;
+        try_join_all(queries.into_iter().map(&read)).await
     }
 
     async fn announce_setting(&self, change: NodeBroadcast) {

@@ -13,8 +13,9 @@ use muster_proto::audit;
 use muster_proto::machine::{Read, Timestamp};
 use muster_proto::options::Options;
 use muster_proto::sasl::Credentials;
-use muster_proto::site::{SiteId, SiteTable};
-use muster_proto::store::{Query, Reply, Store, StoreError, Write};
+use muster_proto::site::SiteId;
+use muster_proto::site::table::SITES;
+use muster_proto::store::{CLUSTER, Query, Reply, Store, StoreError, Write};
 use muster_proto::upload::FileLocation;
 use tokio::sync::{mpsc, oneshot};
 
@@ -195,8 +196,8 @@ impl AccountEnvironment for AccountService {
     async fn claim_name(&self, address: &BareJid) -> Outcome {
         match &self.process {
             Process::Node(context) => context.sites.change_name(address, NameChange::Claim).await,
-            Process::CommandLine(_) => match self.query(Query::Document(SiteTable::key())).await? {
-                Reply::Document(Some(_)) => Err(AccountError::Site(
+            Process::CommandLine(_) => match SITES.get(CLUSTER).read(self).await? {
+                Some(_) => Err(AccountError::Site(
                     "This store belongs to a site. Only a running node can ask whether the name is free."
                         .into(),
                 )),

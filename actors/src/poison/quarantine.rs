@@ -9,7 +9,7 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use muster_cluster::{State, Table};
 use muster_proto::machine::Timestamp;
-use muster_proto::store::{CLUSTER, Codec, StoreError, table};
+use muster_proto::store::{CLUSTER, StoreError, table};
 use parking_lot::Mutex;
 
 use super::Fingerprint;

@@ -10,7 +10,7 @@ use muster_actors::storage::{Batch, Storage};
 use muster_proto::accounts::records::DASHBOARD_SESSIONS;
 use muster_proto::options::Options;
 use muster_proto::sasl::Hash;
-use muster_proto::store::{Codec, Store, StoreError, Write, table};
+use muster_proto::store::{Store, StoreError, Write, table};
 use muster_proto::token_bucket::{Rate, TokenBucket};
 use serde::{Deserialize, Serialize};
 

@@ -13,9 +13,15 @@ use crate::machine::{Order, Timestamp};
 use crate::options::Options;
 use crate::registries::Registries;
 use crate::stanza::{Condition, ErrorType, Facts, Kind, MessageType, PresenceType, Stanza, StanzaError};
-use crate::store::{Key, Write, collection};
+use crate::store::{Write, table};
 use crate::xml::{Build, el};
 use crate::{datetime, ns};
+
+table! {
+    /// The entries that an outbox or an inbox could not read: see [`set_aside`].
+    pub SITE_UNREADABLE: Map<str, Vec<u8>> = "site-unreadable", Codec::BYTES,
+    owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Skip;
+}
 
 /// The maximum size of the content of an entry, in bytes.
 pub const CONTENT_BYTES_MAX: usize = 8 << 20;
@@ -351,7 +357,7 @@ impl Content {
 /// The write that keeps an unreadable entry for the operator. It can replace an older one of the same outbox or inbox.
 pub fn set_aside(owner: &str, number: u64, entry: &[u8]) -> Write {
     let kept = entry[..entry.len().min(SET_ASIDE_BYTES_MAX)].to_vec();
-    Write::SetField(Key::new(collection::SITE_UNREADABLE, owner), (number % SET_ASIDE_MAX).to_string(), kept)
+    SITE_UNREADABLE.set(owner, &(number % SET_ASIDE_MAX).to_string(), &kept)
 }
 
 /// The form of a stanza in an entry. It depends on no name or position in the types of one version.

@@ -9,7 +9,13 @@ use std::time::Duration;
 use super::entry::Content;
 use super::link::{Cursor, WINDOW_BYTES};
 use super::{Partition, SiteId};
-use crate::store::{Key, Reply, Write, collection};
+use crate::store::{Select, Write, table};
+
+table! {
+    /// The last handled entry of each producer of an inbox.
+    SITE_INBOX: Document<Vec<Cursor>> = "site-inbox", Codec::JSON,
+    owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Skip;
+}
 
 /// The number of open entries, and the distance of their numbers. A journal recognises late entries within this distance.
 const OPEN_MAX: u64 = 64;
@@ -63,20 +69,11 @@ pub fn owner(site: SiteId, partition: Partition) -> String {
     format!("inbox-{}-{}.site.invalid", site.0, partition.0)
 }
 
-/// The key of the cursors of that inbox.
-pub fn key(site: SiteId, partition: Partition) -> Key {
-    Key::new(collection::SITE_INBOX, owner(site, partition))
-}
-
 impl Inbox {
-    /// The inbox with the document at its [`key`]. With unreadable cursors, the outbox repeats all entries that it has.
-    pub fn new(stored: &Reply) -> Self {
-        let Reply::Document(Some(json)) = stored else { return Self::default() };
-        let cursors = serde_json::from_slice(json).unwrap_or_else(|error| {
-            tracing::error!(%error, "the cursors of an inbox cannot be read; messages may be repeated");
-            Vec::new()
-        });
-        Self { cursors, ..Self::default() }
+    /// The stored inbox. With damaged cursors, the outbox repeats all entries that it has.
+    pub fn select(site: SiteId, partition: Partition) -> Select<Self> {
+        let stored = SITE_INBOX.get(owner(site, partition));
+        stored.map(|cursors| Self { cursors: cursors.unwrap_or_default(), ..Self::default() })
     }
 
     /// The stored cursors.
@@ -167,9 +164,9 @@ impl Inbox {
         (!self.cursors.iter().any(|stored| stored.covers(safe))).then_some(safe)
     }
 
-    /// The write that stores a cursor from [`Inbox::unstored`] under that key.
-    pub fn write(&self, key: Key, cursor: Cursor) -> Write {
-        Write::Put(key, serde_json::to_vec(&self.cursors_with(cursor)).unwrap_or_default())
+    /// The write that stores a cursor from [`Inbox::unstored`].
+    pub fn write(&self, site: SiteId, partition: Partition, cursor: Cursor) -> Write {
+        SITE_INBOX.put(owner(site, partition), &self.cursors_with(cursor))
     }
 
     /// The store has this cursor, so it can be confirmed.

@@ -3,14 +3,17 @@
 use std::time::Duration;
 
 use super::entry::{Class, Content, Header};
-use super::inbox::{self, Inbox, OVERDUE_AFTER, OVERTAKE_AFTER, Received};
+use super::inbox::{Inbox, OVERDUE_AFTER, OVERTAKE_AFTER, Received};
 use super::link::{Batch, Cursor, TransitTime};
 use super::{Partition, Site, SiteId, SiteTable, receipts};
+use crate::accounts::files::UPLOADS;
+use crate::archive::ARCHIVE;
 use crate::machine::{Arrival, Effect, Timestamp};
 use crate::options::Options;
 use crate::session::Session;
+use crate::session::offline::OFFLINE;
 use crate::stanza::Trace;
-use crate::store::{Key, Query, Reply, Write, collection};
+use crate::store::{Key, Write};
 use crate::testing::{MemoryStore, options, stanza};
 
 pub(super) const TOKYO: SiteId = SiteId(1);
@@ -160,14 +163,16 @@ fn a_notice_and_a_new_producer_wait_for_earlier_entries_and_for_the_stored_curso
     }
     assert_eq!(route(&mut inbox, START), [9]);
     inbox.settle(9);
-    let (mut store, key) = (MemoryStore::default(), inbox::key(TOKYO, Partition(0)));
-    store.persist(&[inbox.write(key.clone(), at(2, 9))]);
-    let mut next = Inbox::new(&store.query(&Query::Document(key)).unwrap());
+    let mut store = MemoryStore::default();
+    store.persist(&[inbox.write(TOKYO, Partition(0), at(2, 9))]);
+    let select = || Inbox::select(TOKYO, Partition(0));
+    let mut next = store.select(select());
     [at(1, 3), at(2, 9), at(2, 10), at(2, 10)]
         .into_iter()
         .for_each(|cursor| receive(&mut next, cursor, chat("d")));
     assert_eq!(route(&mut next, START), [10]);
-    assert!(Inbox::new(&Reply::Document(Some(b"?".to_vec()))).cursors().is_empty());
+    store.persist(&[Write::Put(select().query.key().clone(), b"?".to_vec())]);
+    assert!(store.select(select()).cursors().is_empty());
 }
 
 #[test]
@@ -177,15 +182,13 @@ fn the_id_of_a_message_is_stored_in_one_batch_with_all_its_copies() {
         |name| Effect::<Session>::Persist(vec![Write::Append(Key::new(name, juliet), 1, vec![])], None);
     let (partition, cursor) = (Partition(2), at(1, 5));
     let arrival = Arrival { site: TOKYO, partition, cursor, written_at: Timestamp(0), is_backlog: false };
-    assert!(!receipts::record(&mut [append(collection::UPLOADS)], juliet, &arrival));
-    let mut effects = [append(collection::ARCHIVE), append(collection::OFFLINE)];
+    assert!(!receipts::record(&mut [append(UPLOADS.name)], juliet, &arrival));
+    let mut effects = [append(ARCHIVE.name), append(OFFLINE.name)];
     assert!(receipts::record(&mut effects, juliet, &arrival));
     let [Effect::Persist(first, _), Effect::Persist(second, _)] = &effects else { panic!() };
     assert_eq!((first.len(), second.len()), (3, 0));
     let mut store = MemoryStore::default();
     store.persist(first);
-    let read = |partition| {
-        receipts::queries(juliet, TOKYO, partition).map(|it| receipts::read(&store.query(&it).unwrap()))
-    };
+    let read = |partition| receipts::queries(juliet, TOKYO, partition).map(|it| store.select(it));
     assert_eq!((read(partition), read(Partition(3))), ([Some(cursor), None], [None, None]));
 }

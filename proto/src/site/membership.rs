@@ -57,7 +57,7 @@ impl Site {
         Ok(Self { name: name.to_owned(), prefix, addresses, ..Self::default() })
     }
 
-    /// The proof of a generation, by the bytes at [`SiteTable::recovery_key`].
+    /// The proof of a generation, by the bytes at [`super::table::RECOVERY_KEY`].
     pub fn proof_of(generation: u64, key: &[u8]) -> u64 {
         let digest = Hash::Sha256.hmac(key, &generation.to_be_bytes());
         u64::from_be_bytes(std::array::from_fn(|at| digest[at]))

@@ -14,29 +14,16 @@ use crate::accounts::AccountQuery;
 use crate::machine::{Ask, Machine, Read, Step};
 use crate::ns;
 use crate::registries::Registries;
-use crate::store::{Collection, Query, Reply, Select, StoreError, collection};
+use crate::store::catalogue::{self, Readers};
+use crate::store::{Query, Reply, Select, StoreError};
 use crate::xml::{Build, el};
 
 /// A part of a map ends after this number of bytes.
 const PART_BYTES_MAX: usize = 1024 * 1024;
 
-/// The collections that other sites may read. They hold no keys of users and no messages.
-const READABLE: [Collection; 14] = [
-    collection::SETTINGS,
-    collection::DOMAINS,
-    collection::DOMAIN_CHANGES,
-    collection::ERASED_DOMAINS,
-    collection::GROUPS,
-    collection::GROUP_MEMBERS,
-    collection::GROUP_REVISIONS,
-    collection::GROUP_DOMAINS,
-    collection::CERTIFICATES,
-    collection::ROOMS,
-    collection::ROOM_OCCUPANTS,
-    collection::DIRECTORY,
-    collection::SYNC_USERS,
-    collection::ROSTER,
-];
+fn readers(query: &Query) -> Readers {
+    catalogue::find(query.key().collection).map_or(Readers::None, |table| table.readers)
+}
 
 /// The merged answer of all sites.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -80,15 +67,14 @@ impl Read {
     pub fn is_permitted(&self) -> bool {
         match self {
             Self::Store(Query::Count(_)) | Self::Accounts(_) | Self::List(_) => true,
-            Self::Store(query) => READABLE.contains(&query.key().collection),
+            Self::Store(query) => readers(query) != Readers::None,
         }
     }
 
     /// The sites that may ask for this. A branch reads shared data and lists, but not the data of one account.
     pub fn senders(&self) -> Senders<'static> {
-        let is_shared = |name| name != collection::ROSTER && READABLE.contains(&name);
         match self {
-            Self::Store(query) if !is_shared(query.key().collection) => Senders::Primary,
+            Self::Store(query) if readers(query) != Readers::All => Senders::Primary,
             _ => Senders::All,
         }
     }
@@ -194,6 +180,11 @@ impl Registries {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::accounts::stored::CREDENTIALS;
+    use crate::archive::ARCHIVE;
+    use crate::room::ROOMS;
+    use crate::sasl::tokens::TOKENS;
+    use crate::session::offline::OFFLINE;
     use crate::store::{FieldRange, Key};
 
     fn map(fields: &[(&str, &str)]) -> Reply {
@@ -212,14 +203,14 @@ mod tests {
     #[test]
     fn a_merged_list_is_sorted_and_has_each_name_once() {
         let range = FieldRange { limit: 3, ..FieldRange::default() };
-        let list = Read::Store(Query::Names(Key::new(collection::ROOMS, "a"), range));
+        let list = Read::Store(Query::Names(ROOMS.key("a"), range));
         let merged = list.merge(map(&[("b", ""), ("d", "")]), map(&[("a", ""), ("b", ""), ("c", "")]));
         assert_eq!(merged, map(&[("a", ""), ("b", ""), ("c", "")]));
     }
 
     #[test]
     fn no_site_reads_the_keys_or_the_messages_of_another() {
-        for name in [collection::CREDENTIALS, collection::TOKENS, collection::ARCHIVE, collection::OFFLINE] {
+        for name in [CREDENTIALS.name, TOKENS.name, ARCHIVE.name, OFFLINE.name] {
             assert!(!Read::Store(Query::Document(Key::new(name, "juliet@capulet.lit"))).is_permitted());
         }
     }

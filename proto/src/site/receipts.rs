@@ -5,10 +5,13 @@
 
 use super::link::Cursor;
 use super::{Partition, SiteId};
+use crate::archive::{ARCHIVE, HISTORY};
 use crate::machine::{Arrival, Effect, Machine};
-use crate::store::{Collection, Key, Query, Reply, Write, collection};
+use crate::session::offline::OFFLINE;
+use crate::site::homes::held::MOVE_HELD;
+use crate::store::{Map, Select, Write, table};
 
-crate::store::table! {
+table! {
     /// The last entry that an account has stored only among its waiting messages, for each site and partition.
     pub SITE_RECEIVED: Map<str, Cursor> = "site-received", Codec::JSON,
     owner: Account, removal: Erase, moved: No, readers: None, damaged: Skip;
@@ -21,14 +24,15 @@ fn field(site: SiteId, partition: Partition) -> String {
     format!("{}-{}", site.0, partition.0)
 }
 
-/// The collection for the id of the message that these writes store. It is in the same store as the message.
-fn collection_for(writes: &[Write]) -> Option<Collection> {
+/// The table for the id of the message that these writes store. It is in the same store as the message.
+fn table_for(writes: &[Write]) -> Option<Map<str, Cursor>> {
     writes.iter().find_map(|write| match write {
-        Write::Append(key, ..) => match key.collection {
-            collection::ARCHIVE | collection::HISTORY => Some(collection::SITE_ARCHIVED),
-            collection::OFFLINE | collection::MOVE_HELD => Some(collection::SITE_RECEIVED),
-            _ => None,
-        },
+        Write::Append(key, ..) if [ARCHIVE.name, HISTORY.name].contains(&key.collection) => {
+            Some(SITE_ARCHIVED)
+        }
+        Write::Append(key, ..) if [OFFLINE.name, MOVE_HELD.name].contains(&key.collection) => {
+            Some(SITE_RECEIVED)
+        }
         _ => None,
     })
 }
@@ -36,34 +40,21 @@ fn collection_for(writes: &[Write]) -> Option<Collection> {
 /// Joins the writes of a step that store the message into one batch, and adds its id. Returns whether the step stores it.
 pub fn record<M: Machine>(effects: &mut [Effect<M>], receiver: &str, arrival: &Arrival) -> bool {
     let mut batches = effects.iter_mut().filter_map(|effect| match effect {
-        Effect::Persist(writes, _) => Some((collection_for(writes)?, writes)),
+        Effect::Persist(writes, _) => Some((table_for(writes)?, writes)),
         _ => None,
     });
-    let Some((collection, first)) = batches.next() else { return false };
+    let Some((table, first)) = batches.next() else { return false };
     batches.for_each(|(_, later)| first.append(later));
-    let cursor = serde_json::to_vec(&arrival.cursor).unwrap_or_default();
-    first.push(Write::SetField(
-        Key::new(collection, receiver),
-        field(arrival.site, arrival.partition),
-        cursor,
-    ));
+    first.push(table.set(receiver, &field(arrival.site, arrival.partition), &arrival.cursor));
     true
 }
 
 /// The write which says that this receiver has handled all entries up to the cursor.
 pub fn write(receiver: &str, site: SiteId, partition: Partition, cursor: Cursor) -> Write {
-    let json = serde_json::to_vec(&cursor).unwrap_or_default();
-    Write::SetField(Key::new(collection::SITE_RECEIVED, receiver), field(site, partition), json)
+    SITE_RECEIVED.set(receiver, &field(site, partition), &cursor)
 }
 
 /// The queries for the last stored messages that this receiver has from that site and partition.
-pub fn queries(receiver: &str, site: SiteId, partition: Partition) -> [Query; 2] {
-    [collection::SITE_ARCHIVED, collection::SITE_RECEIVED]
-        .map(|collection| Query::Field(Key::new(collection, receiver), field(site, partition)))
-}
-
-/// The id in an answer to one of the [`queries`].
-pub fn read(reply: &Reply) -> Option<Cursor> {
-    let Reply::Document(Some(json)) = reply else { return None };
-    serde_json::from_slice(json).ok()
+pub fn queries(receiver: &str, site: SiteId, partition: Partition) -> [Select<Option<Cursor>>; 2] {
+    [SITE_ARCHIVED, SITE_RECEIVED].map(|table| table.get(receiver, &field(site, partition)))
 }

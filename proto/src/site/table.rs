@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::SiteId;
-use crate::store::{CLUSTER, Codec, Key, Write, table};
+use crate::store::{CLUSTER, Write, table};
 
 table! {
     /// The table of sites, with the owner [`CLUSTER`]. Other owners hold the keys of this site as bytes.
@@ -50,16 +50,6 @@ pub struct Site {
 }
 
 impl SiteTable {
-    /// The key of the stored table.
-    pub fn key() -> Key {
-        SITES.key("cluster")
-    }
-
-    /// The key of the random bytes with which the primary site proves a recovery. No other site can read them.
-    pub fn recovery_key() -> Key {
-        SITES.key("recovery")
-    }
-
     /// The write that stores the table.
     pub fn write(&self) -> Write {
         SITES.put(CLUSTER, self)

@@ -367,6 +367,11 @@ impl<K: Field + ?Sized, V: 'static> Pages<K, V> {
         self
     }
 
+    /// The name after which the next page begins. `None`: the last page was read.
+    pub fn position(self) -> Option<String> {
+        (self.range.limit > 0).then_some(self.range.after)
+    }
+
     /// The fields of the next page.
     pub async fn next(&mut self, store: &(impl Store + ?Sized)) -> Result<Option<Vec<(K::Owned, V)>>> {
         let Some(page) = self.advance(store).await? else { return Ok(None) };
@@ -385,11 +390,11 @@ impl<K: Field + ?Sized, V: 'static> Pages<K, V> {
             return Ok(None);
         }
         let page = store.query(Query::Names(self.key.clone(), self.range.clone())).await?.into_map()?;
-        let Some((last, _)) = page.last() else { return Ok(None) };
-        self.range.after.clone_from(last);
         if page.len() < self.range.limit {
             self.range.limit = 0;
         }
+        let Some((last, _)) = page.last() else { return Ok(None) };
+        self.range.after.clone_from(last);
         Ok(Some(page))
     }
 }

@@ -6,13 +6,14 @@ use std::sync::Arc;
 
 use jid::BareJid;
 use muster_actors::now;
-use muster_proto::accounts::{AccountQuery, Selection};
-use muster_proto::machine::{Read, Timestamp};
-use muster_proto::room::Room;
+use muster_proto::accounts::REMOVALS;
+use muster_proto::invitations::RESERVATIONS;
+use muster_proto::machine::Timestamp;
+use muster_proto::room::{ROOMS, Room};
 use muster_proto::site::SiteId;
 use muster_proto::site::homes::stored;
 use muster_proto::site::homes::{HomeEntry, HomeRecord, HomeState};
-use muster_proto::store::{FieldRange, Key, Query, Reply, collection};
+use muster_proto::store::{Codec, FieldRange, Map};
 
 use super::HomeError;
 use super::records::ListRooms;
@@ -35,15 +36,18 @@ impl Homes {
         }
         let domains = self.context.options.domains.iter().map(|it| (it.name.clone(), it.conference.clone()));
         for (name, conference) in domains.collect::<Vec<_>>() {
-            let names =
-                |collection, owner: &str, range| Query::Names(Key::new(collection, owner), range).into();
-            self.adopt_all(false, false, &|range| {
-                AccountQuery::List(name.clone(), Selection::All, range).into()
-            })
-            .await?;
-            self.adopt_all(false, true, &|range| names(collection::RESERVATIONS, &name, range)).await?;
-            self.adopt_all(false, true, &|range| names(collection::REMOVALS, &name, range)).await?;
-            self.adopt_all(true, true, &|range| names(collection::ROOMS, &conference, range)).await?;
+            let mut range = FieldRange { limit: NAMES_PER_PAGE, ..FieldRange::default() };
+            while let Some(accounts) = self.context.providers.next_page(&name, &mut range).await? {
+                self.adopt(accounts, false, false).await?;
+            }
+            for (table, owner) in
+                [(RESERVATIONS.table, &name), (REMOVALS.table, &name), (ROOMS.table, &conference)]
+            {
+                let mut pages = Map::<BareJid, ()>::new(table, Codec::EMPTY).pages(owner, NAMES_PER_PAGE);
+                while let Some(addresses) = pages.next_names(&*self.context.storage).await? {
+                    self.adopt(addresses, *owner == conference, true).await?;
+                }
+            }
         }
         tracing::info!("all accounts and rooms of this site are in the home registry");
         Ok(())
@@ -60,23 +64,6 @@ impl Homes {
             None
         });
         (self.context.epoch() == epoch).then_some((epoch, rooms))
-    }
-
-    async fn adopt_all(
-        self: &Arc<Self>,
-        is_room: bool,
-        is_temporary: bool,
-        list: &dyn Fn(FieldRange) -> Read,
-    ) -> Result<(), HomeError> {
-        let mut after = String::new();
-        loop {
-            let range = FieldRange { after, limit: NAMES_PER_PAGE, ..FieldRange::default() };
-            let Reply::Map(page) = self.context.providers.read(list(range)).await? else { return Ok(()) };
-            let Some((last, _)) = page.last() else { return Ok(()) };
-            after = last.clone();
-            let addresses = page.iter().filter_map(|(name, _)| BareJid::stored(name).ok());
-            self.adopt(addresses.collect(), is_room, is_temporary).await?;
-        }
     }
 
     /// Writes the missing records. A name that can be temporary gets a check, which releases it later.

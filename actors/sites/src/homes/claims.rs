@@ -10,13 +10,15 @@ use muster_actors::requests::{Request, SiteSenders};
 use muster_actors::{now, sabotage};
 use muster_cluster::simulation;
 use muster_proto::accounts::{self, AccountError, Outcome};
+use muster_proto::room::ROOM;
 use muster_proto::site::homes::decisions::{self, Grant};
 use muster_proto::site::homes::moves::MoveStep;
 use muster_proto::site::homes::stored::{self, Decision, Progress, StoredHome};
 use muster_proto::site::homes::{HomeEntry, HomeRecord, HomeState};
+use muster_proto::site::table::SITES;
 use muster_proto::site::trust::Senders;
 use muster_proto::site::{Location, SiteId, SiteTable};
-use muster_proto::store::{Key, Query, collection};
+use muster_proto::store::CLUSTER;
 use muster_proto::token_bucket::Rate;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
@@ -160,7 +162,7 @@ impl Homes {
     }
 
     pub(super) async fn is_stored_room(&self, room: &BareJid) -> Result<bool, HomeError> {
-        Ok(self.read_value(Query::Document(Key::new(collection::ROOM, room.as_str()))).await?.is_some())
+        Ok(ROOM.raw().get(room).read(&*self.context.storage).await?.is_some())
     }
 
     /// The record of a name. Only a name without a record needs its registrar.
@@ -255,8 +257,7 @@ impl Homes {
     /// The table of sites, if this site may decide about this name now.
     async fn table_as_registrar(&self, address: &BareJid, from: SiteId) -> Result<Arc<SiteTable>, HomeError> {
         // The store knows a new site before this node does.
-        let stored = self.read_value(Query::Document(SiteTable::key())).await?;
-        let stored = stored.and_then(|json| serde_json::from_slice(&json).ok());
+        let stored = SITES.get(CLUSTER).read(&*self.context.storage).await?;
         let table = stored.map_or_else(|| self.table_of_sites(), |table| Ok(Arc::new(table)))?;
         if table.registrar(localpart(address)) != table.me && !sabotage::is_on(sabotage::SITE_GRANTS_TWICE) {
             return Err(HomeError::busy("The sites do not agree yet which of them grants this name."));

@@ -63,9 +63,9 @@ impl Request for ReadRecords {
     type Response = (Vec<HomeEntry>, Option<String>);
 
     async fn answer(self, homes: Arc<Homes>, _: SiteId) -> Result<Self::Response, String> {
-        let query = stored::page(self.bucket, self.after, RECORDS_PER_PAGE);
-        let fields = homes.read_fields(query).await.map_err(HomeError::from)?;
-        Ok((stored::entries(&fields), fields.get(RECORDS_PER_PAGE - 1).map(|(last, _)| last.clone())))
+        let mut pages = stored::pages(self.bucket, RECORDS_PER_PAGE).after(&self.after);
+        let entries = pages.next_names(&*homes.context.storage).await.map_err(HomeError::from)?;
+        Ok((entries.unwrap_or_default(), pages.position()))
     }
 }
 

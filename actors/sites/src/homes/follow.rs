@@ -7,8 +7,10 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use muster_actors::now;
-use muster_proto::site::homes::stored::{self, HomeChanges, LogEnd, Progress};
-use muster_proto::store::{Page, Query, Reply, StoreError, Write};
+use muster_proto::site::homes::stored::{
+    self, HOME_CHANGES, HOME_PROGRESS, HOME_WRITERS, HomeChanges, LogEnd, Progress,
+};
+use muster_proto::store::{CLUSTER, Page, StoreError};
 
 use super::running;
 use crate::Homes;
@@ -51,10 +53,8 @@ pub(super) async fn run(node: Weak<Homes>) {
 impl Homes {
     async fn follow_homes(self: &Arc<Self>, cursors: &mut Option<Cursors>) -> Result<(), StoreError> {
         // The records that the progress describes were written before it.
-        let progress = Progress::read(self.context.storage.query(Query::Document(Progress::key())).await?);
-        let ends = self.read_fields(Query::Map(HomeChanges::ends_key())).await?;
-        let read = |(writer, json): (String, Vec<u8>)| Some((writer, serde_json::from_slice(&json).ok()?));
-        let ends: BTreeMap<String, LogEnd> = ends.into_iter().filter_map(read).collect();
+        let progress = HOME_PROGRESS.get(CLUSTER).read(&*self.context.storage).await?.unwrap_or_default();
+        let ends = BTreeMap::from_iter(HOME_WRITERS.all(CLUSTER).read(&*self.context.storage).await?);
         let has_gap = |cursors: &Cursors| {
             let missed =
                 |(writer, end): (_, &LogEnd)| end.records.saturating_sub(*cursors.get(writer).unwrap_or(&0));
@@ -94,22 +94,21 @@ impl Homes {
         end: LogEnd,
         cursor: &mut u64,
     ) -> Result<(), StoreError> {
-        let key = HomeChanges::log_key(writer);
+        let owner = HomeChanges::owner(writer);
         while *cursor < end.records {
             let page = Page { after: Some(*cursor), limit: ENTRIES_PER_PAGE, ..Page::default() };
-            let Reply::Page(entries) = self.context.storage.query(Query::Page(key.clone(), page)).await?
-            else {
+            let entries = HOME_CHANGES.raw().page(&owner, page).read(&*self.context.storage).await?;
+            if entries.is_empty() {
                 break;
-            };
-            let Some((last, _)) = entries.last() else { break };
-            for (_, json) in &entries {
-                self.apply_home_changes(&serde_json::from_slice(json).unwrap_or_default());
             }
-            *cursor = *last;
+            for (id, json) in entries {
+                self.apply_home_changes(&HOME_CHANGES.decode_value(&owner, &id, json)?.unwrap_or_default());
+                *cursor = id;
+            }
         }
         if now().0 > end.at.0 + LOG_IDLE_MAX {
-            let end = Write::RemoveField(HomeChanges::ends_key(), writer.to_owned());
-            self.write_unfenced(vec![Write::Remove(key), end]).await?;
+            self.write_unfenced(vec![HOME_CHANGES.clear(owner), HOME_WRITERS.remove(CLUSTER, writer)])
+                .await?;
         }
         Ok(())
     }
@@ -118,16 +117,11 @@ impl Homes {
         let registry = self.context.options.sites.homes();
         registry.begin_pass();
         let read_bucket = async |bucket| {
-            let mut after = String::new();
-            loop {
-                let mut fields = self.read_fields(stored::page(bucket, after, RECORDS_PER_PAGE)).await?;
-                stored::entries(&fields).iter().for_each(|entry| self.learn_record(entry));
-                let is_full = fields.len() == RECORDS_PER_PAGE;
-                let Some((last, _)) = fields.pop().filter(|_| is_full) else {
-                    return Ok::<_, StoreError>(());
-                };
-                after = last;
+            let mut pages = stored::pages(bucket, RECORDS_PER_PAGE);
+            while let Some(entries) = pages.next_names(&*self.context.storage).await? {
+                entries.iter().for_each(|entry| self.learn_record(entry));
             }
+            Ok::<_, StoreError>(())
         };
         stream::iter(0..=u8::MAX).map(Ok).try_for_each_concurrent(BUCKETS_AT_ONCE, &read_bucket).await?;
         registry.end_pass();

@@ -13,9 +13,10 @@ use muster_actors::extension::{Completion, DeliveryContext};
 use muster_actors::other_sites::SiteError;
 use muster_proto::accounts::{self, references};
 use muster_proto::machine::Timestamp;
+use muster_proto::room::MEMBERSHIPS;
 use muster_proto::site::trust::Senders;
 use muster_proto::site::{Partition, SiteId};
-use muster_proto::store::{Key, Store, StoreError, Write, collection};
+use muster_proto::store::{Store, StoreError, Write};
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
@@ -45,8 +46,7 @@ impl SiteNotice for Memberships {
 
     async fn apply(self, local: Arc<LocalSite>, _: SiteId, _: Partition) -> Result<(), HomeError> {
         let write = |(account, is_member): (BareJid, bool)| {
-            let (key, room) = (Key::new(collection::MEMBERSHIPS, account.as_str()), self.room.to_string());
-            if is_member { Write::SetField(key, room, vec![]) } else { Write::RemoveField(key, room) }
+            MEMBERSHIPS.set_or_remove(account, &self.room, is_member.then_some(&()))
         };
         let writes = self.accounts.into_iter().map(write).collect();
         Ok(local.context.providers.write(writes).await?)
@@ -96,7 +96,7 @@ impl Homes {
     /// Sends the memberships among these writes of a room to the homes of their accounts. `done` stays open until the logs have them.
     pub(crate) fn share_memberships(self: &Arc<Self>, room: &BareJid, writes: &[Write], done: &Completion) {
         let mut by_site = BTreeMap::<SiteId, Vec<(BareJid, bool)>>::new();
-        for write in writes.iter().filter(|write| write.key().collection == collection::MEMBERSHIPS) {
+        for write in writes.iter().filter(|write| write.key().collection == MEMBERSHIPS.name) {
             if let Ok(account) = BareJid::stored(&write.key().owner)
                 && references::is_local(&account, &self.context.options)
             {

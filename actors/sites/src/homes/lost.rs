@@ -140,11 +140,9 @@ impl Homes {
         let is_lost =
             |it: &HomeEntry| !it.is_room && (it.record.home, it.record.state) == (site, HomeState::Active);
         for bucket in 0..=u8::MAX {
-            let mut next = Some(String::new());
-            while let Some(after) = next {
-                let fields = self.read_fields(stored::page(bucket, after, RECORDS_PER_PAGE)).await?;
-                next = fields.get(RECORDS_PER_PAGE - 1).map(|(last, _)| last.clone());
-                for entry in stored::entries(&fields) {
+            let mut pages = stored::pages(bucket, RECORDS_PER_PAGE);
+            while let Some(entries) = pages.next_names(&*self.context.storage).await? {
+                for entry in entries {
                     if is_lost(&entry) && self.holds_address(&entry.address) {
                         self.forget_lost(&entry.address, entry.record).await?;
                     }

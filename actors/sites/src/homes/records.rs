@@ -17,7 +17,7 @@ use muster_proto::site::homes::stored::{self, Decision, HomeChanges, StoredHome}
 use muster_proto::site::homes::{HomeEntry, HomeRecord, HomeState};
 use muster_proto::site::trust::Senders;
 use muster_proto::site::{Partition, SiteId};
-use muster_proto::store::{Query, Reply, StoreError, Write};
+use muster_proto::store::{StoreError, Write};
 use serde::{Deserialize, Serialize};
 
 use super::{HomeError, POLL};
@@ -133,14 +133,6 @@ pub(super) fn partition_of(address: &BareJid) -> Partition {
 }
 
 impl Homes {
-    pub(super) async fn read_fields(&self, query: Query) -> Result<Vec<(String, Vec<u8>)>, StoreError> {
-        Ok(if let Reply::Map(fields) = self.context.storage.query(query).await? { fields } else { vec![] })
-    }
-
-    pub(super) async fn read_value(&self, query: Query) -> Result<Option<Vec<u8>>, StoreError> {
-        Ok(if let Reply::Document(value) = self.context.storage.query(query).await? { value } else { None })
-    }
-
     pub(super) async fn write_unfenced(&self, writes: Vec<Write>) -> Result<(), StoreError> {
         self.context.storage.write(Batch::unfenced(writes)).await
     }
@@ -148,7 +140,7 @@ impl Homes {
     pub(super) async fn read_home(&self, address: &BareJid) -> Result<StoredHome, StoreError> {
         let [decision, listed] = StoredHome::queries(address).map(|query| self.context.storage.query(query));
         let (decision, listed) = try_join(decision, listed).await?;
-        Ok(StoredHome::read(decision, listed))
+        StoredHome::read(address, decision, listed)
     }
 
     /// Replaces the decision about an address, unless `decide` returns none. Returns what is stored afterwards.

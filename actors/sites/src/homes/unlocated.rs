@@ -129,8 +129,9 @@ mod tests {
     use std::sync::atomic::Ordering;
 
     use muster_proto::site::homes::{HomeRecord, HomeState};
+    use muster_proto::site::outbox::SITE_LOG;
     use muster_proto::site::{SiteId, outbox};
-    use muster_proto::store::{Page, Query, Reply};
+    use muster_proto::store::Page;
 
     use super::*;
     use crate::logs::partition_of;
@@ -164,9 +165,9 @@ mod tests {
                 local.homes.is_loaded.store(true, Ordering::Release);
             });
             sent.await.unwrap();
-            let log = outbox::log_key(&outbox::address(home, partition_of(&romeo)));
-            let all = Query::Page(log, Page { limit: 10, ..Page::default() });
-            let Ok(Reply::Page(entries)) = local.context.storage.query(all).await else { panic!() };
+            let all = SITE_LOG
+                .page(outbox::address(home, partition_of(&romeo)), Page { limit: 10, ..Page::default() });
+            let entries = all.read(&*local.context.storage).await.unwrap();
             let position =
                 |id| entries.iter().position(|(_, entry)| String::from_utf8_lossy(entry).contains(id));
             assert_eq!(["first", "second", "third"].map(position), [Some(0), Some(1), Some(2)]);

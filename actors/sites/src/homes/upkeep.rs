@@ -17,10 +17,10 @@ use muster_proto::machine::Timestamp;
 use muster_proto::room::Room;
 use muster_proto::site::SiteId;
 use muster_proto::site::homes::decisions::{self, RETRY, Upkeep, Usage};
-use muster_proto::site::homes::stored::{self, Decision, HomeChanges, StoredHome};
+use muster_proto::site::homes::stored::{self, Check, Decision, HOME, HOME_CHECKS, HomeChanges, StoredHome};
 use muster_proto::site::homes::{HomeEntry, HomeRecord, HomeState};
 use muster_proto::site::trust::Senders;
-use muster_proto::store::{FieldRange, Query, Write};
+use muster_proto::store::CLUSTER;
 use serde::{Deserialize, Serialize};
 
 use super::{HomeError, running};
@@ -69,26 +69,24 @@ pub(super) async fn run(node: Weak<Homes>) {
 
 impl Homes {
     async fn run_due_checks(self: &Arc<Self>) -> Result<(), HomeError> {
-        let (start, mut after) = (now(), String::new());
-        loop {
-            let range = FieldRange { after, limit: CHECKS_PER_PAGE, ..FieldRange::default() };
-            let page = self.read_fields(Query::Names(stored::checks_key(), range)).await?;
-            let checks = page.iter().filter_map(|(field, _)| Some((field, stored::read_check(field)?)));
-            let due: Vec<_> = checks.filter(|(_, (due, _))| *due <= start).collect();
-            let own = stream::iter(due.iter().filter(|(_, (_, address))| self.holds_address(address)));
-            own.for_each_concurrent(CHECKS_AT_ONCE, |(field, (_, address))| self.run_check(field, address))
-                .await;
-            let Some((last, _)) = due.get(CHECKS_PER_PAGE - 1) else { return Ok(()) };
-            after = (*last).clone();
+        let (start, mut pages) = (now(), HOME_CHECKS.pages(CLUSTER, CHECKS_PER_PAGE));
+        while let Some(checks) = pages.next_names(&*self.context.storage).await? {
+            let own =
+                checks.iter().filter(|Check(due, address)| *due <= start && self.holds_address(address));
+            stream::iter(own).for_each_concurrent(CHECKS_AT_ONCE, |check| self.run_check(check)).await;
+            if checks.last().is_some_and(|Check(due, _)| *due > start) {
+                break;
+            }
         }
+        Ok(())
     }
 
-    async fn run_check(self: &Arc<Self>, field: &str, address: &BareJid) {
+    async fn run_check(self: &Arc<Self>, check @ Check(_, address): &Check) {
         let next = self.check_name(address).await.unwrap_or_else(|error| {
             tracing::debug!(jid = %self.context.redacted(address), %error, "the check of a name will be repeated");
             Some(Timestamp(now().0 + RETRY))
         });
-        let done = Write::RemoveField(stored::checks_key(), field.to_owned());
+        let done = HOME_CHECKS.remove(CLUSTER, check);
         let writes = [done].into_iter().chain(next.map(|next| stored::check(address, next))).collect();
         let written = self.write_unfenced(writes).await;
         written.unwrap_or_else(|error| tracing::debug!(%error, "the check of a name will be repeated"));
@@ -220,6 +218,6 @@ impl Homes {
         {
             return Err(HomeError::busy("Another change of this name is in progress."));
         }
-        Ok(self.write_unfenced(vec![Write::Remove(StoredHome::key(address))]).await?)
+        Ok(self.write_unfenced(vec![HOME.clear(address)]).await?)
     }
 }

@@ -26,7 +26,7 @@ use muster_proto::site::inbox::{self, Inbox, OVERTAKE_AFTER, Received};
 use muster_proto::site::link::{Confirmation, Cursor, FRAME_BYTES_MAX, TransitTime};
 use muster_proto::site::{PARTITIONS, Partition, SiteId, receipts};
 use muster_proto::stanza::{Kind, MessageType};
-use muster_proto::store::{Query, Write};
+use muster_proto::store::Write;
 use muster_proto::write_queue::QueueState;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -174,9 +174,8 @@ impl InboxTask {
             .requests
             .ask_each(self.local.context.others(), &CloseInbox(self.site, self.partition))
             .await;
-        let stored =
-            self.local.context.storage.query(Query::Document(inbox::key(self.site, self.partition))).await;
-        let inbox = Inbox::new(&stored.map_err(io::Error::other)?);
+        let stored = Inbox::select(self.site, self.partition).read(&*self.local.context.storage).await;
+        let inbox = stored.map_err(io::Error::other)?;
         let first = Confirmation { cursors: inbox.cursors().to_vec() };
         *self.handle.inbox.lock() = inbox;
         let (reader, mut writer) = tokio::io::split(connection.stream);
@@ -275,9 +274,7 @@ impl InboxTask {
                     );
                     return Err(io::Error::other("an entry has not become safe in time"));
                 }
-                inbox
-                    .unstored()
-                    .map(|cursor| (cursor, inbox.write(inbox::key(self.site, self.partition), cursor)))
+                inbox.unstored().map(|cursor| (cursor, inbox.write(self.site, self.partition, cursor)))
             };
             if next.is_none() && Instant::now() < heartbeat_at {
                 continue;
@@ -325,12 +322,7 @@ impl InboxTask {
                 sleep(PAUSE_INTERVAL).await;
                 if !self.local.context.storage.is_reachable() {
                     // Only a request shows that the store is back.
-                    let _ = self
-                        .local
-                        .context
-                        .storage
-                        .query(Query::Document(inbox::key(self.site, self.partition)))
-                        .await;
+                    let _ = Inbox::select(self.site, self.partition).read(&*self.local.context.storage).await;
                 }
                 continue;
             }
@@ -384,8 +376,8 @@ impl InboxTask {
             if !receipts.contains_key(receiver.as_str()) {
                 let queries = receipts::queries(receiver.as_str(), self.site, self.partition);
                 let replies =
-                    try_join_all(queries.map(|query| self.local.context.storage.query(query))).await;
-                let cursors = replies.map_err(io::Error::other)?.iter().filter_map(receipts::read).collect();
+                    try_join_all(queries.map(|query| query.read(&*self.local.context.storage))).await;
+                let cursors = replies.map_err(io::Error::other)?.into_iter().flatten().collect();
                 receipts.insert(receiver.as_str().to_owned(), cursors);
             }
         }

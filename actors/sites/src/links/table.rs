@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use muster_actors::StartError;
 use muster_actors::requests::Request;
-use muster_actors::storage::{Batch, Storage};
+use muster_actors::storage::Storage;
 use muster_proto::site::Sites;
+use muster_proto::site::table::{RECOVERY_KEY, SITES};
 use muster_proto::site::{Site, SiteId, SiteTable};
-use muster_proto::store::{Query, Reply, StoreError, Write};
+use muster_proto::store::{CLUSTER, StoreError};
 use serde::{Deserialize, Serialize};
 
 use super::LinkReport;
@@ -18,8 +19,6 @@ use crate::Links;
 const NODES_TIME_MAX: Duration = Duration::from_secs(2);
 /// The pause after a failed read at the start of a node.
 pub(crate) const RETRY_INTERVAL: Duration = Duration::from_millis(500);
-/// The attempts to change the table while other nodes change it, too.
-const ATTEMPTS_MAX: usize = 16;
 
 /// A node of this site reads the table, and responds when it acts by it.
 #[derive(Serialize, Deserialize)]
@@ -71,7 +70,7 @@ pub type TableChange<'a> = &'a mut dyn FnMut(Option<SiteTable>) -> Result<SiteTa
 /// # Errors
 /// The store has failed, or the table is damaged.
 pub async fn read_site_table(storage: &dyn Storage) -> Result<Option<SiteTable>, StoreError> {
-    decode(read_bytes(storage).await?.as_deref())
+    SITES.get(CLUSTER).read(storage).await
 }
 
 /// The value of [`Site::proof`] for a recovery from this store. A store without a key gives 0.
@@ -79,20 +78,7 @@ pub async fn read_site_table(storage: &dyn Storage) -> Result<Option<SiteTable>,
 /// # Errors
 /// The store has failed.
 pub async fn recovery_proof(storage: &dyn Storage, generation: u64) -> Result<u64, StoreError> {
-    let stored = storage.query(Query::Document(SiteTable::recovery_key())).await?;
-    Ok(if let Reply::Document(Some(key)) = stored { Site::proof_of(generation, &key) } else { 0 })
-}
-
-async fn read_bytes(storage: &dyn Storage) -> Result<Option<Vec<u8>>, StoreError> {
-    let Reply::Document(bytes) = storage.query(Query::Document(SiteTable::key())).await? else {
-        return Ok(None);
-    };
-    Ok(bytes)
-}
-
-fn decode(bytes: Option<&[u8]>) -> Result<Option<SiteTable>, StoreError> {
-    let table = bytes.map(serde_json::from_slice).transpose();
-    table.map_err(|error| StoreError::Failed(format!("the table of sites is damaged: {error}")))
+    Ok(SITES.raw().get(RECOVERY_KEY).read(storage).await?.map_or(0, |key| Site::proof_of(generation, &key)))
 }
 
 impl Links {
@@ -137,20 +123,11 @@ impl Links {
         self: &Arc<Self>,
         change: TableChange<'_>,
     ) -> Result<SiteTable, SiteTableError> {
-        for _ in 0..ATTEMPTS_MAX {
-            let before = read_bytes(&*self.context.storage).await?;
-            let next = change(decode(before.as_deref())?).map_err(SiteTableError::Refused)?;
-            let bytes = serde_json::to_vec(&next).unwrap_or_default();
-            self.context
-                .storage
-                .write(Batch::unfenced(vec![Write::swap(SiteTable::key(), before, bytes.clone())]))
-                .await?;
-            if read_bytes(&*self.context.storage).await? == Some(bytes) {
-                self.reload_site_table_on_all_nodes().await;
-                return Ok(next);
-            }
-        }
-        Err(StoreError::Unavailable("other nodes are changing the table of sites".into()).into())
+        let change =
+            |old: Option<&SiteTable>| change(old.cloned()).map(Some).map_err(SiteTableError::Refused);
+        let next = SITES.update(&*self.context.storage, CLUSTER, change).await?;
+        self.reload_site_table_on_all_nodes().await;
+        Ok(next.expect("each change stores a table"))
     }
 
     async fn reload_site_table_on_all_nodes(self: &Arc<Self>) {

@@ -13,8 +13,8 @@ use muster_actors::extension::DeliveryContext;
 use muster_actors::{EntityKind, now, sabotage};
 use muster_proto::site::entry::{CONTENT_BYTES_MAX, Content, Header, Refusal};
 use muster_proto::site::link::{BATCH_BYTES, Batch, Confirmation, WINDOW_BYTES};
-use muster_proto::site::outbox::{self, Event, Input, Outbox, Status};
-use muster_proto::store::{Page, Query, Reply};
+use muster_proto::site::outbox::{self, Event, Input, Outbox, SITE_LOG, Status};
+use muster_proto::store::Page;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, BufReader};
 use tokio::sync::Notify;
@@ -334,10 +334,8 @@ impl OutboxTask {
         }
         let page =
             Page { after: Some(position), before: Some(written + 1), limit: *page_entries, newest: false };
-        let reply = self.logs.context.storage.query(Query::Page(outbox::log_key(&self.address), page)).await;
-        let Reply::Page(mut entries) = reply.map_err(io::Error::other)? else {
-            return Err(io::Error::other("the store has not answered with a page"));
-        };
+        let stored = SITE_LOG.page(&self.address, page).read(&*self.logs.context.storage).await;
+        let mut entries = stored.map_err(io::Error::other)?;
         if entries.is_empty() {
             // The last entries have expired. The inbox must confirm their numbers all the same.
             entries

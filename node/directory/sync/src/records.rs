@@ -7,7 +7,7 @@ use muster_proto::accounts::AccountEnvironment;
 use muster_proto::accounts::mirror::LAG_SECONDS_MAX;
 use muster_proto::groups::Role;
 use muster_proto::sasl::{External, ExternalState, Source};
-use muster_proto::store::{Codec, StoreError, Write, table};
+use muster_proto::store::{StoreError, Write, table};
 use serde::{Deserialize, Serialize};
 
 table! {

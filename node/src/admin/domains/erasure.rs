@@ -22,7 +22,7 @@ use muster_proto::room::ROOMS;
 use muster_proto::site::copy;
 use muster_proto::stanza::{IqType, Stanza};
 use muster_proto::store::catalogue::{self, Table};
-use muster_proto::store::{CLUSTER, Codec, FieldRange, Page, Write, table};
+use muster_proto::store::{CLUSTER, FieldRange, Page, Write, table};
 use muster_proto::xml::{Build, el};
 use muster_proto::{Element, groups, ns};
 
@@ -133,7 +133,7 @@ impl Erasure<'_> {
         }
         for (owner, _) in self.domain.hosts() {
             let mut writes = removals(owner);
-            writes.retain(|write| is_primary || !copy::OF_DOMAIN.contains(&write.key().collection));
+            writes.retain(|write| is_primary || !copy::is_copied(write.key().collection));
             self.write(writes).await?;
         }
         if !host.options().sites.is_enabled() {

@@ -17,7 +17,7 @@ use muster_proto::site::homes::{HomeCounts, stored};
 use muster_proto::site::membership::check_addresses;
 use muster_proto::site::table::{RECOVERY_KEY, SITES};
 use muster_proto::site::{Site, SiteId, SiteTable};
-use muster_proto::store::{FieldRange, Reply, Write};
+use muster_proto::store::{FieldRange, Write};
 use muster_sites::{HasSite, read_site_table, recovery_proof};
 use openssl::hash::MessageDigest;
 use openssl::x509::X509;
@@ -222,15 +222,10 @@ async fn check_new_site(system: &System, table: &SiteTable, site: &Site) -> Resu
 async fn registered_names(system: &System, table: &SiteTable, prefix: &str) -> Result<Vec<String>, String> {
     let storage = system.storage();
     let queries =
-        (0..=u8::MAX).map(|bucket| storage.query(stored::with_prefix(bucket, prefix, EXAMPLES_MAX)));
-    let mut found = Vec::new();
-    for reply in try_join_all(queries).await.map_err(describe)? {
-        let Reply::Map(fields) = reply else { continue };
-        let in_use = stored::entries(&fields).into_iter().filter(|entry| entry.record.is_in_use(table));
-        found.extend(in_use.map(|entry| entry.address.to_string()));
-    }
-    found.truncate(EXAMPLES_MAX);
-    Ok(found)
+        (0..=u8::MAX).map(|bucket| stored::with_prefix(bucket, prefix, EXAMPLES_MAX).read(&*storage));
+    let all = try_join_all(queries).await.map_err(describe)?.into_iter().flatten();
+    let in_use = all.filter(|entry| entry.record.is_in_use(table));
+    Ok(in_use.take(EXAMPLES_MAX).map(|entry| entry.address.to_string()).collect())
 }
 
 /// At most `limit` accounts and rooms of this site that begin with the prefix.

@@ -8,8 +8,14 @@ use serde::{Deserialize, Serialize};
 use crate::machine::{Input, Machine, Step, Timestamp, answers};
 use crate::site::entry::{Class, Content};
 use crate::stanza::{Condition, ErrorType, StanzaError};
-use crate::store::{Key, Page, Query, Reply, Select, StoreError, Write, collection};
+use crate::store::{Page, Query, Reply, Select, Size, StoreError, Write, table};
 use crate::write_queue::{self, QueueState};
+
+table! {
+    /// The stanzas and orders that this site holds while their receiver moves.
+    pub MOVE_HELD: Log<HeldEntry> = "move-held", Codec::JSON,
+    owner: Address, removal: Keep, moved: No, readers: None, damaged: Skip;
+}
 
 /// The number of stanzas that one site holds for one address.
 pub const HELD_MAX: u64 = 20_000;
@@ -49,11 +55,6 @@ pub enum Change {
     Measured(u64, u64),
 }
 
-/// The key of the log.
-pub fn key(address: &BareJid) -> Key {
-    Key::new(collection::MOVE_HELD, address.as_str())
-}
-
 /// The error for a stanza that cannot be held.
 pub fn refusal() -> StanzaError {
     let text =
@@ -61,8 +62,8 @@ pub fn refusal() -> StanzaError {
     Condition::ResourceConstraint.text(text).of_type(ErrorType::Wait)
 }
 
-fn size_query(address: &BareJid) -> Query {
-    Query::Size(key(address), Page { limit: 2 * HELD_MAX as usize, newest: true, ..Page::default() })
+fn size_query(address: &BareJid) -> Select<Size> {
+    MOVE_HELD.size(address, Page { limit: 2 * HELD_MAX as usize, newest: true, ..Page::default() })
 }
 
 impl Machine for HeldStanzas {
@@ -70,7 +71,7 @@ impl Machine for HeldStanzas {
     type Change = Change;
 
     fn load(address: &BareJid) -> Vec<Query> {
-        vec![size_query(address)]
+        vec![size_query(address).query]
     }
 
     fn new(address: BareJid) -> Self {
@@ -95,13 +96,13 @@ impl Machine for HeldStanzas {
             return content.stanza().into_iter().for_each(|stanza| step.refuse(stanza, error.clone()));
         }
         let id = crate::archive::next_id(self.last_id, step.now);
-        let entry = super::stored::json(&HeldEntry {
+        let entry = MOVE_HELD.encode(&HeldEntry {
             id,
             at: step.arrival.map_or(step.now, |it| it.written_at),
             content,
         });
         self.commit(Change::Appended(id, entry.len() as u64), step);
-        let append = Write::Append(key(&self.address), id, entry);
+        let append = Write::Append(MOVE_HELD.key(&self.address), id, entry);
         step.persist([append].into_iter().chain(step.options.name_check(&self.address, step.now)).collect());
     }
 
@@ -134,7 +135,7 @@ impl HeldStanzas {
         // The entries of an earlier move can be gone.
         if step.now.0 >= self.measured_at.0 + MEASURE_INTERVAL {
             self.measured_at = step.now;
-            step.query(Select::new(size_query(&self.address), Reply::into_size), |held, reply, step| {
+            step.query(size_query(&self.address), |held, reply, step| {
                 if let Ok(size) = reply {
                     held.commit(Change::Measured(size.entries, size.bytes), step);
                 }

@@ -8,43 +8,11 @@ use serde::{Deserialize, Serialize};
 
 use super::{HomeRecord, HomeState};
 use crate::site::SiteId;
-use crate::store::{Collection, FieldRange, Key, Page, Query, Reply, Write, collection};
+use crate::store::catalogue::{self, Moved, Owner, Shape, Table};
+use crate::store::{Page, Select, Store, StoreError, Write};
 
 /// The number of fields or entries that one query reads.
-pub const ROWS_PER_PAGE: usize = 128;
-
-const DOCUMENTS: [Collection; 5] = [
-    collection::ARCHIVE_SIZE,
-    collection::VCARD,
-    collection::ROOM,
-    collection::TOTP,
-    collection::CREDENTIALS,
-];
-const LOGS: [Collection; 4] =
-    [collection::ARCHIVE, collection::HISTORY, collection::OFFLINE, collection::MOVED_ROOM];
-const MAPS: [Collection; 11] = [
-    collection::ARCHIVE_IDS,
-    collection::PUBSUB,
-    collection::ROSTER,
-    collection::REQUESTS,
-    collection::PRIVATE,
-    collection::FEATURES,
-    collection::AFFILIATIONS,
-    collection::IMPORTED,
-    collection::INVITATIONS,
-    collection::DASHBOARD_SESSIONS,
-    collection::TOKENS,
-];
-/// The maps of a domain that have a field for the address.
-const INDEXES: [Collection; 7] = [
-    collection::ACCOUNTS,
-    collection::DISABLED,
-    collection::WAITING,
-    collection::SLEEPING,
-    collection::DIRECTORY,
-    collection::ROOMS,
-    collection::ROOM_OCCUPANTS,
-];
+const ROWS_PER_PAGE: usize = 128;
 
 /// The steps of a move, in their order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -83,10 +51,13 @@ pub struct Move {
 
 /// A position in the data of an address.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Position {
-    /// The index in [`Part::all`].
-    pub part: usize,
-    /// The last copied field or id of that part. Empty at its beginning.
+    /// The name of the table in progress. A node that does not know it begins with the first table.
+    pub table: String,
+    /// All tables are copied.
+    pub is_end: bool,
+    /// The last copied field or id of that table. Empty at its beginning.
     pub after: String,
     /// The number of all copied documents, fields and entries.
     pub rows: u64,
@@ -125,94 +96,88 @@ pub struct MoveStatus {
     pub problem: Option<String>,
 }
 
-/// One stored record of an address.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Part {
-    /// A document.
-    Document(Key),
-    /// A map.
-    Map(Key),
-    /// A log. The copy keeps its ids.
-    Log(Key),
-    /// A map that rooms of each site also write. It is copied, but never removed.
-    SharedMap(Key),
-    /// One field in a map of the domain.
-    Field(Key, String),
+/// The record of an address in one table, or its field in a map of its domain.
+#[derive(Clone, Copy, Debug)]
+pub struct Part<'a> {
+    /// The table. Its name identifies the part between sites, whose catalogues can differ.
+    pub table: &'static Table,
+    address: &'a BareJid,
 }
 
-impl Part {
-    /// Everything that moves with an account or a room. Credentials and tokens come late, because a login can still change them.
-    ///
-    /// Uploaded files, their index, and the indexes that other entities write stay at the site that has written them.
-    pub fn all(address: &BareJid) -> Vec<Self> {
-        let key = |name| Key::new(name, address.as_str());
-        let field = |name| Self::Field(Key::new(name, address.domain().as_str()), address.to_string());
-        let mut parts = Vec::from(LOGS.map(key).map(Self::Log));
-        parts.push(Self::SharedMap(key(collection::MEMBERSHIPS)));
-        parts.extend(MAPS.map(key).map(Self::Map));
-        parts.extend(DOCUMENTS.map(key).map(Self::Document));
-        parts.extend(INDEXES.map(field));
+impl<'a> Part<'a> {
+    /// Everything that moves with an account or a room, in the order of the copy. The lists of the domain come last.
+    pub fn all(address: &'a BareJid) -> Vec<Self> {
+        let moved = catalogue::all().filter(|table| table.moved != Moved::No);
+        let mut parts: Vec<_> = moved.map(|table| Self { table, address }).collect();
+        parts.sort_by_key(|part| (part.domain().is_some(), part.table.moved, part.table.shape));
         parts
+    }
+
+    /// The owner of the map, if the part is one field.
+    fn domain(self) -> Option<&'a str> {
+        (self.table.owner == Owner::Domain).then(|| self.address.domain().as_str())
+    }
+
+    /// The value of a part that has only one.
+    fn value(self) -> Option<Select<Option<Vec<u8>>>> {
+        match self.domain() {
+            Some(domain) => Some(self.table.map().get(domain, self.address.as_str())),
+            None => (self.table.shape == Shape::Document).then(|| self.table.document().get(self.address)),
+        }
     }
 
     /// The write that removes the part.
     pub fn removal(self) -> Option<Write> {
-        match self {
-            Self::Document(key) | Self::Map(key) | Self::Log(key) => Some(Write::Remove(key)),
-            Self::Field(key, name) => Some(Write::RemoveField(key, name)),
-            Self::SharedMap(_) => None,
-        }
+        (self.table.moved != Moved::Copied).then(|| match self.domain() {
+            Some(domain) => self.table.map().remove(domain, self.address.as_str()),
+            None => Write::Remove(self.table.key(self.address)),
+        })
     }
 
-    /// The query whose answer shows whether a copy is complete: see [`Part::size`].
-    pub fn size_query(self) -> Option<Query> {
-        match self {
-            Self::Map(key) | Self::Log(key) => Some(Query::Count(key)),
-            Self::SharedMap(_) => None,
-            part => Some(part.query("")),
-        }
+    /// The number of fields or entries, or the bytes of a value plus one. It shows whether a copy is complete.
+    pub fn size(self) -> Option<Select<u64>> {
+        (self.table.moved != Moved::Copied).then(|| match self.value() {
+            Some(value) => value.map(|value| value.map_or(0, |bytes| bytes.len() as u64 + 1)),
+            None => self.table.map().count(self.address),
+        })
     }
 
-    /// The number of fields or entries, or the size of a value.
-    pub fn size(reply: &Reply) -> u64 {
-        match reply {
-            Reply::Count(count) => *count,
-            Reply::Document(Some(value)) => value.len() as u64 + 1,
-            _ => 0,
+    /// The page after this field or id, and the name after which another page begins.
+    ///
+    /// # Errors
+    /// The store has failed.
+    pub async fn rows(
+        self,
+        store: &(impl Store + ?Sized),
+        after: &str,
+    ) -> Result<(Vec<Row>, Option<String>), StoreError> {
+        let row = |name, value: Vec<u8>| Row {
+            collection: self.table.name.into(),
+            name,
+            value: STANDARD.encode(value),
+        };
+        if let Some(value) = self.value() {
+            return Ok((Vec::from_iter(value.read(store).await?.map(|it| row(String::new(), it))), None));
         }
-    }
-
-    /// The query for the page after this field or id. For a map it gives only the names.
-    pub fn query(&self, after: &str) -> Query {
-        let limit = ROWS_PER_PAGE;
-        match self.clone() {
-            Self::Document(key) => Query::Document(key),
-            Self::Field(key, name) => Query::Field(key, name),
-            Self::Log(key) => Query::Page(key, Page { after: after.parse().ok(), limit, ..Page::default() }),
-            Self::Map(key) | Self::SharedMap(key) => {
-                Query::Names(key, FieldRange { after: after.to_owned(), limit, ..FieldRange::default() })
-            }
+        if self.table.shape == Shape::Log {
+            let page = Page { after: after.parse().ok(), limit: ROWS_PER_PAGE, ..Page::default() };
+            let entries = self.table.log().page(self.address, page).read(store).await?;
+            let last = entries.get(ROWS_PER_PAGE - 1).map(|(id, _)| id.to_string());
+            return Ok((entries.into_iter().map(|(id, value)| row(id.to_string(), value)).collect(), last));
         }
-    }
-
-    /// The collection that names this part between sites.
-    pub fn collection(&self) -> Collection {
-        let (Self::Document(key)
-        | Self::Map(key)
-        | Self::Log(key)
-        | Self::SharedMap(key)
-        | Self::Field(key, _)) = self;
-        key.collection
+        let mut pages = self.table.map().pages(self.address, ROWS_PER_PAGE).after(after);
+        let fields = pages.next(store).await?.unwrap_or_default();
+        Ok((fields.into_iter().map(|(name, value)| row(name, value)).collect(), pages.position()))
     }
 
     /// The write of a row of this part. `None`: the row is malformed.
-    pub fn write(&self, row: &Row) -> Option<Write> {
-        let value = STANDARD.decode(&row.value).ok()?;
-        Some(match self.clone() {
-            Self::Document(key) => Write::Put(key, value),
-            Self::Field(key, name) => Write::SetField(key, name, value),
-            Self::Log(key) => Write::Append(key, row.name.parse().ok()?, value),
-            Self::Map(key) | Self::SharedMap(key) => Write::SetField(key, row.name.clone(), value),
+    pub fn write(self, row: &Row) -> Option<Write> {
+        let (Self { table, address }, value) = (self, STANDARD.decode(&row.value).ok()?);
+        Some(match (self.domain(), table.shape) {
+            (Some(domain), _) => table.map().set(domain, address.as_str(), &value),
+            (None, Shape::Document) => table.document().put(address, &value),
+            (None, Shape::Log) => table.log().append(address, row.name.parse().ok()?, &value),
+            (None, Shape::Map) => table.map().set(address, &row.name, &value),
         })
     }
 }
@@ -220,7 +185,7 @@ impl Part {
 /// A document, a field or an entry, as it crosses the link.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Row {
-    /// See [`Part::collection`].
+    /// The name of [`Part::table`].
     pub collection: String,
     /// The name of the field, or the id of the entry.
     pub name: String,
@@ -229,23 +194,6 @@ pub struct Row {
 }
 
 impl Row {
-    /// The rows in an answer of the store.
-    pub fn all(part: &Part, reply: Reply) -> Vec<Self> {
-        let row = |name, value: Vec<u8>| Self {
-            collection: part.collection().into(),
-            name,
-            value: STANDARD.encode(value),
-        };
-        match reply {
-            Reply::Document(value) => value.into_iter().map(|value| row(String::new(), value)).collect(),
-            Reply::Map(fields) => fields.into_iter().map(|(name, value)| row(name, value)).collect(),
-            Reply::Page(entries) => {
-                entries.into_iter().map(|(id, value)| row(id.to_string(), value)).collect()
-            }
-            Reply::Done | Reply::Count(_) | Reply::Size(_) => vec![],
-        }
-    }
-
     /// The approximate size as JSON, in bytes.
     pub fn bytes(&self) -> usize {
         self.value.len() + 2 * self.name.len() + 64
@@ -267,12 +215,14 @@ mod tests {
     }
 
     #[test]
-    fn every_collection_of_an_account_moves_or_is_known_to_stay() {
-        let moved: Vec<_> =
-            Part::all(&BareJid::new("juliet@capulet.lit").unwrap()).iter().map(Part::collection).collect();
-        let staying = [collection::PERSISTENT_ROOMS, collection::PUBSUB_USAGE];
-        for name in collection::OF_ACCOUNT.into_iter().filter(|name| !name.starts_with("site-")) {
-            assert_ne!(moved.contains(&name), staying.contains(&name), "{name}");
-        }
+    fn a_move_copies_logins_late_and_lists_last() {
+        let juliet = BareJid::new("juliet@capulet.lit").unwrap();
+        let at = |name| Part::all(&juliet).iter().position(|part| part.table.name == name);
+        assert!(
+            ["archive", "roster", "tokens", "credentials", "accounts"]
+                .map(|name| at(name).unwrap())
+                .is_sorted()
+        );
+        assert_eq!(["uploads", "home", "move-held"].map(at), [None; 3]);
     }
 }

@@ -5,6 +5,8 @@
 //! - Each node appends the records that it writes to its own log. The other nodes follow these logs.
 //! - A *check* is a reminder to look at an address again, for example to release its name.
 
+use std::fmt;
+
 use jid::BareJid;
 use serde::{Deserialize, Serialize};
 
@@ -13,10 +15,29 @@ use super::registry::bucket_of;
 use super::{HomeEntry, HomeRecord, HomeState};
 use crate::machine::Timestamp;
 use crate::site::{SiteId, SiteTable};
-use crate::store::{FieldRange, Key, Query, Reply, Write, collection};
+use crate::store::{CLUSTER, Field, FieldRange, Pages, Query, Reply, Select, StoreError, Write, table};
 
-/// The owner of the keys that exist once.
-const OWNER: &str = "cluster";
+table! {
+    /// The records of one bucket.
+    HOMES: Map<HomeEntry, ()> = "homes", Codec::EMPTY,
+    owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Skip;
+    /// The last change of the home record by this site.
+    pub HOME: Document<Decision> = "home", Codec::JSON,
+    owner: Address, removal: Keep, moved: No, readers: None, damaged: Fail;
+    /// The records that a node has written recently. [`HomeChanges::owner`] names its log.
+    pub HOME_CHANGES: Log<HomeChanges> = "home-changes", Codec::JSON,
+    owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Skip;
+    /// The ends of these logs, by the name of their writer.
+    pub HOME_WRITERS: Map<str, LogEnd> = "home-writers", Codec::JSON,
+    owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Skip;
+    /// The checks, with the earliest first.
+    pub HOME_CHECKS: Map<Check, ()> = "home-checks", Codec::EMPTY,
+    owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Skip;
+    /// How complete the registry is.
+    pub HOME_PROGRESS: Document<Progress> = "home-progress", Codec::JSON,
+    owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Skip;
+}
+
 /// The times of checks are multiples of this number of milliseconds, so that repeated reminders become one.
 const CHECK_STEP: u64 = 5_000;
 const STATES: [(HomeState, &str); 5] = [
@@ -27,37 +48,36 @@ const STATES: [(HomeState, &str); 5] = [
     (HomeState::Removed, "removed"),
 ];
 
-pub(crate) fn json(value: &impl Serialize) -> Vec<u8> {
-    serde_json::to_vec(value).expect("plain structures are always JSON")
+fn index(bucket: u8) -> String {
+    format!("{CLUSTER}/{bucket}")
 }
 
-fn index(bucket: u8) -> Key {
-    Key::new(collection::HOMES, format!("{OWNER}/{bucket}"))
+/// The records of one bucket, in pages of `limit`.
+pub fn pages(bucket: u8, limit: usize) -> Pages<HomeEntry, ()> {
+    HOMES.pages(index(bucket), limit)
 }
 
-/// The query for a page of one bucket, after this field. [`entries`] reads the answer.
-pub fn page(bucket: u8, after: String, limit: usize) -> Query {
-    Query::Names(index(bucket), FieldRange { after, limit, ..FieldRange::default() })
+/// Some records of one bucket whose addresses begin with the prefix.
+pub fn with_prefix(bucket: u8, prefix: &str, limit: usize) -> Select<Vec<HomeEntry>> {
+    HOMES.names(index(bucket), FieldRange { prefix: prefix.to_owned(), limit, ..FieldRange::default() })
 }
 
-/// The query for some records of one bucket whose addresses begin with the prefix. [`entries`] reads the answer.
-pub fn with_prefix(bucket: u8, prefix: &str, limit: usize) -> Query {
-    Query::Names(index(bucket), FieldRange { prefix: prefix.to_owned(), limit, ..FieldRange::default() })
-}
-
-/// The records in fields of the index.
-pub fn entries(fields: &[(String, Vec<u8>)]) -> Vec<HomeEntry> {
-    fields.iter().filter_map(|(name, _)| HomeEntry::from_field(name)).collect()
-}
-
-impl HomeEntry {
-    fn field(&self) -> String {
+impl fmt::Display for HomeEntry {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let HomeRecord { version, home, state } = self.record;
         let state = STATES.iter().find(|(it, _)| *it == state).map_or("", |(_, name)| name);
         let kind = if self.is_room { "room" } else { "account" };
-        format!("{}\n{version} {} {state} {kind}", self.address, home.0)
+        write!(out, "{}\n{version} {} {state} {kind}", self.address, home.0)
     }
+}
 
+impl Field for HomeEntry {
+    fn decode(name: String) -> Result<Self, String> {
+        Self::from_field(&name).ok_or(name)
+    }
+}
+
+impl HomeEntry {
     fn from_field(field: &str) -> Option<Self> {
         let (address, rest) = field.split_once('\n')?;
         let mut words = rest.split(' ');
@@ -69,12 +89,12 @@ impl HomeEntry {
 
     /// The write that adds this record to the index.
     pub fn write(&self) -> Write {
-        Write::SetField(index(bucket_of(self.address.as_str())), self.field(), vec![])
+        HOMES.set(index(bucket_of(self.address.as_str())), self, &())
     }
 
     /// The write that removes this version from the index.
     pub fn removal(&self) -> Write {
-        Write::RemoveField(index(bucket_of(self.address.as_str())), self.field())
+        HOMES.remove(index(bucket_of(self.address.as_str())), self)
     }
 
     /// The same address with another record.
@@ -130,23 +150,22 @@ pub struct StoredHome {
 }
 
 impl StoredHome {
-    /// The key of the decision.
-    pub fn key(address: &BareJid) -> Key {
-        Key::new(collection::HOME, address.as_str())
-    }
-
     /// The queries whose answers [`StoredHome::read`] takes.
     pub fn queries(address: &BareJid) -> [Query; 2] {
         let versions = FieldRange { prefix: format!("{address}\n"), after: String::new(), limit: 1_000 };
-        [Query::Document(Self::key(address)), Query::Names(index(bucket_of(address.as_str())), versions)]
+        [HOME.get(address).query, HOMES.names(index(bucket_of(address.as_str())), versions).query]
     }
 
     /// Reads the answers to [`StoredHome::queries`].
-    pub fn read(decision: Reply, listed: Reply) -> Self {
-        let document = if let Reply::Document(document) = decision { document } else { None };
-        let decision = document.as_deref().and_then(|json| serde_json::from_slice(json).ok());
-        let listed = if let Reply::Map(fields) = listed { entries(&fields) } else { vec![] };
-        Self { decision: decision.unwrap_or_default(), listed, document }
+    ///
+    /// # Errors
+    /// A value is damaged. The name must not count as free.
+    pub fn read(address: &BareJid, decision: Reply, listed: Reply) -> Result<Self, StoreError> {
+        let document = decision.document().map(<[u8]>::to_vec);
+        let damaged = |name: String| HOMES.report_damage(&index(bucket_of(address.as_str())), &name);
+        let listed = listed.into_map()?.into_iter().map(|(name, _)| HomeEntry::decode(name).map_err(damaged));
+        let decision = HOME.decode(address.as_str(), decision)?.unwrap_or_default();
+        Ok(Self { decision, listed: listed.collect::<Result<_, _>>()?, document })
     }
 
     /// The valid record.
@@ -172,7 +191,7 @@ impl StoredHome {
 
     /// The compare-and-set that replaces the decision.
     pub fn swap(&self, address: &BareJid, decision: &Decision) -> Write {
-        Write::swap(Self::key(address), self.document.clone(), json(decision))
+        Write::swap(HOME.key(address), self.document.clone(), HOME.encode(decision))
     }
 }
 
@@ -201,42 +220,45 @@ impl HomeChanges {
     /// A log keeps this number of records. A node that has missed more reads the index again.
     pub const KEPT_MAX: u64 = 65_536;
 
-    /// The key of the ends of all logs, by the name of their writer.
-    pub fn ends_key() -> Key {
-        Key::new(collection::HOME_WRITERS, OWNER)
-    }
-
-    /// The key of one log.
-    pub fn log_key(writer: &str) -> Key {
-        Key::new(collection::HOME_CHANGES, format!("{OWNER}/{writer}"))
+    /// The owner of one log in [`HOME_CHANGES`].
+    pub fn owner(writer: &str) -> String {
+        format!("{CLUSTER}/{writer}")
     }
 
     /// The writes that append these changes to a log. `end` is advanced.
     pub fn append(&self, writer: &str, end: &mut LogEnd, now: Timestamp) -> [Write; 3] {
         *end = LogEnd { records: end.records + (self.kept.len() + self.forgotten.len()) as u64, at: now };
         [
-            Write::Append(Self::log_key(writer), end.records, json(self)),
-            Write::Trim(Self::log_key(writer), end.records.saturating_sub(Self::KEPT_MAX)),
-            Write::SetField(Self::ends_key(), writer.to_owned(), json(end)),
+            HOME_CHANGES.append(Self::owner(writer), end.records, self),
+            HOME_CHANGES.trim(Self::owner(writer), end.records.saturating_sub(Self::KEPT_MAX)),
+            HOME_WRITERS.set(CLUSTER, writer, end),
         ]
     }
 }
 
-/// The key of the checks. The name of each field begins with its time, so the earliest come first.
-pub fn checks_key() -> Key {
-    Key::new(collection::HOME_CHECKS, OWNER)
+/// The time and the address of a check.
+#[derive(Clone, Debug)]
+pub struct Check(pub Timestamp, pub BareJid);
+
+impl fmt::Display for Check {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(out, "{:016} {}", self.0.0, self.1)
+    }
+}
+
+impl Field for Check {
+    fn decode(name: String) -> Result<Self, String> {
+        let read = |(due, address): (&str, &str)| {
+            Some(Self(Timestamp(due.parse().ok()?), BareJid::stored(address).ok()?))
+        };
+        name.split_once(' ').and_then(read).ok_or(name)
+    }
 }
 
 /// The write that makes this site look at an address soon after this time.
 pub fn check(address: &BareJid, after: Timestamp) -> Write {
     let due = (after.0 / CHECK_STEP + 1) * CHECK_STEP;
-    Write::SetField(checks_key(), format!("{due:016} {address}"), vec![])
-}
-
-/// The time and the address of a check.
-pub fn read_check(field: &str) -> Option<(Timestamp, BareJid)> {
-    let (due, address) = field.split_once(' ')?;
-    Some((Timestamp(due.parse().ok()?), BareJid::stored(address).ok()?))
+    HOME_CHECKS.set(CLUSTER, &Check(Timestamp(due), address.clone()), &())
 }
 
 /// How complete the registry of this site is. Stored as JSON.
@@ -252,20 +274,9 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// The key of the document.
-    pub fn key() -> Key {
-        Key::new(collection::HOME_PROGRESS, OWNER)
-    }
-
-    /// Reads the document.
-    pub fn read(reply: Reply) -> Self {
-        let Reply::Document(Some(json)) = reply else { return Self::default() };
-        serde_json::from_slice(&json).unwrap_or_default()
-    }
-
     /// The write of the document.
     pub fn write(&self) -> Write {
-        Write::Put(Self::key(), json(self))
+        HOME_PROGRESS.put(CLUSTER, self)
     }
 
     /// The generation of this site.

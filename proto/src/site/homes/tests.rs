@@ -3,7 +3,6 @@ use super::stored::{Progress, StoredHome};
 use super::*;
 use crate::options::Component;
 use crate::site::Site;
-use crate::store::Reply;
 
 const VERONA: SiteId = SiteId(0);
 const MANTUA: SiteId = SiteId(1);
@@ -133,8 +132,10 @@ fn a_name_is_granted_once_and_again_only_after_all_sites_have_confirmed_its_remo
 #[test]
 fn a_home_releases_an_unused_name_after_the_grace_period_but_not_during_a_cut() {
     let active = entry("ball@conference.capulet.lit", record(7, MANTUA, HomeState::Active));
-    let Write::SetField(_, field, _) = active.write() else { panic!() };
-    let mut stored = StoredHome::read(Reply::Document(None), Reply::Map(vec![(field, vec![])]));
+    let mut store = crate::testing::MemoryStore::default();
+    store.persist(&[active.write()]);
+    let [decision, listed] = StoredHome::queries(&active.address).map(|query| store.query(&query).unwrap());
+    let mut stored = StoredHome::read(&active.address, decision, listed).unwrap();
     assert_eq!(stored.listed, std::slice::from_ref(&active));
     let check =
         |stored: &StoredHome, usage, is_cut, now| upkeep(stored, usage, MANTUA, is_cut, Timestamp(now));

@@ -7,7 +7,6 @@ use serde::{Deserialize, Serialize};
 use crate::machine::Timestamp;
 use crate::site::entry::{Header, Totals};
 use crate::site::link::{Cursor, LinkLimits};
-use crate::store::{Key, Reply, Write};
 
 /// A new producer skips this many numbers, so that a late write of the previous owner cannot take the place of a new entry.
 pub(super) const PRODUCER_GAP: u64 = 1 << 20;
@@ -59,37 +58,20 @@ pub struct Log {
 
 impl Log {
     /// Builds the positions from the stored document and the newest entries.
-    pub(super) fn read(replies: &[Reply]) -> Self {
-        let mut log = match replies.first() {
-            Some(Reply::Document(Some(json))) => serde_json::from_slice(json).unwrap_or_else(|error| {
-                tracing::error!(%error, "the positions of an outbox cannot be read; its whole log is sent again");
-                Self::default()
-            }),
-            _ => Self::default(),
-        };
-        if let Some(Reply::Page(entries)) = replies.get(1) {
-            for (number, entry) in entries {
-                if *number > log.last {
-                    let header = Header::split(entry);
-                    let after = header.map(|(header, content)| header.before.with(content.len() as u64));
-                    log.push(
-                        *number,
-                        header.map_or(log.head_at, |(header, _)| header.at),
-                        entry.len() as u64,
-                    );
-                    log.tail = after.unwrap_or(log.tail);
-                }
+    pub(super) fn read(stored: Option<Self>, newest: &[(u64, Vec<u8>)]) -> Self {
+        let mut log = stored.unwrap_or_default();
+        for (number, entry) in newest {
+            if *number > log.last {
+                let header = Header::split(entry);
+                let after = header.map(|(header, content)| header.before.with(content.len() as u64));
+                log.push(*number, header.map_or(log.head_at, |(header, _)| header.at), entry.len() as u64);
+                log.tail = after.unwrap_or(log.tail);
             }
         }
         if log.segments.is_empty() && log.last > 0 {
             log.segments.push(Segment { producer: 0, first: 0 });
         }
         log
-    }
-
-    /// The write that stores the positions.
-    pub(super) fn write(&self, key: Key) -> Write {
-        Write::Put(key, serde_json::to_vec(self).unwrap_or_default())
     }
 
     /// The waiting entries follow this number.

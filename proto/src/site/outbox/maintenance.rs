@@ -3,10 +3,10 @@
 //! The log is read in pages, so the memory does not depend on the backlog. An outbox without stored entries has no timer.
 
 use super::log::{Checkpoint, Log};
-use super::{Change, Event, Outbox, WaitingRequests, log_key};
+use super::{Change, Event, Outbox, SITE_LOG, WaitingRequests};
 use crate::machine::{Env, Machine, Step, Timestamp};
 use crate::site::entry::{self, Class, Content, Header, REQUEST_AGE_MAX, Refusal, Totals};
-use crate::store::{Page, Query, Reply, Select, Write};
+use crate::store::{Page, Select, Write};
 
 /// The number of entries in one read of expiring entries.
 const PAGE_ENTRIES: usize = 128;
@@ -86,19 +86,16 @@ impl Outbox {
     {
         self.progress.open_queries += 1;
         let page = Page { after: Some(after), before: Some(until + 1), limit, newest: false };
-        step.query(
-            Select::new(Query::Page(log_key(&self.address()), page), Reply::into_page),
-            move |outbox, reply, step| {
-                outbox.progress.open_queries -= 1;
-                outbox.progress.timer = None;
-                if let Ok(entries) = reply {
-                    then(outbox, entries, step);
-                    return outbox.schedule(step);
-                }
-                outbox.progress.is_head_current = false;
-                outbox.progress.timer = Some(Timestamp(step.now.0 + REFRESH_MILLIS));
-            },
-        );
+        step.query(SITE_LOG.page(self.address(), page), move |outbox, reply, step| {
+            outbox.progress.open_queries -= 1;
+            outbox.progress.timer = None;
+            if let Ok(entries) = reply {
+                then(outbox, entries, step);
+                return outbox.schedule(step);
+            }
+            outbox.progress.is_head_current = false;
+            outbox.progress.timer = Some(Timestamp(step.now.0 + REFRESH_MILLIS));
+        });
     }
 
     /// Removes the expired entries at the start of the backlog, and notes the first other one. `end` has the last number and
@@ -177,13 +174,13 @@ impl Outbox {
         if let Some(error) = content.error(header.class, refusal.error(self.site, step.options)) {
             step.route(error);
         }
-        vec![Write::RemoveEntry(log_key(&self.address()), number)]
+        vec![SITE_LOG.remove(self.address(), number)]
     }
 
     fn set_aside(&mut self, number: u64, entry: &[u8]) -> Vec<Write> {
         self.progress.events.push(Event::Unreadable(number));
         let address = self.address();
-        vec![entry::set_aside(address.as_str(), number, entry), Write::RemoveEntry(log_key(&address), number)]
+        vec![entry::set_aside(address.as_str(), number, entry), SITE_LOG.remove(&address, number)]
     }
 
     /// Removes the confirmed entries whose replay period has ended. The period pauses while the link is down.
@@ -197,8 +194,8 @@ impl Outbox {
         if !log.age(replay_step(step), &step.options.links) {
             return self.commit(Change::Log(Box::new(log)), step);
         }
-        let trim = (log.trimmed != self.log.trimmed)
-            .then(|| Write::Trim(log_key(&self.address()), log.trimmed.number));
+        let trim =
+            (log.trimmed != self.log.trimmed).then(|| SITE_LOG.trim(self.address(), log.trimmed.number));
         self.store(log, trim.into_iter().collect(), step);
     }
 
@@ -210,6 +207,6 @@ impl Outbox {
         log.confirm(last);
         log.trim(Checkpoint { number: last, bytes: log.tail.bytes, age_millis: 0 });
         self.progress.replay_at = None;
-        self.store(log, vec![Write::Trim(log_key(&self.address()), last)], step);
+        self.store(log, vec![SITE_LOG.trim(self.address(), last)], step);
     }
 }

@@ -17,11 +17,20 @@ pub use self::log::{Backlog, Segment, Status};
 use self::log::{Log, PRODUCER_GAP};
 use super::entry::{Class, Content, Header, REQUEST_AGE_MAX, Refusal};
 use super::{Partition, SiteId};
-use crate::machine::{Env, Machine, Step, Timestamp};
+use crate::machine::{Env, Machine, Step, Timestamp, answers};
 use crate::options::Options;
 use crate::stanza::Stanza;
-use crate::store::{Key, Page, Query, Reply, StoreError, Write, collection};
+use crate::store::{Page, Query, Reply, StoreError, Write, table};
 use crate::write_queue::QueueState;
+
+table! {
+    /// The entries of an outbox. Each is a [`Header`] and a [`Content`].
+    pub SITE_LOG: Log<Vec<u8>> = "site-log", Codec::BYTES,
+    owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Skip;
+    /// The producers of an outbox and the positions in its log. Without them, the whole log is sent again.
+    SITE_OUTBOX: Document<Log> = "site-outbox", Codec::JSON,
+    owner: Cluster, removal: Keep, moved: No, readers: None, damaged: Skip;
+}
 
 /// The number of senders whose waiting bytes are counted. A further sender replaces the one with the fewest bytes.
 const SENDERS_MAX: usize = 1_024;
@@ -180,22 +189,13 @@ fn parse_address(address: &BareJid) -> Option<(SiteId, Partition)> {
     Some((SiteId(site.parse().ok()?), Partition(partition.parse().ok()?)))
 }
 
-/// The key of the entries of the outbox at this address.
-pub fn log_key(address: &BareJid) -> Key {
-    Key::new(collection::SITE_LOG, address.as_str())
-}
-
-fn document_key(address: &BareJid) -> Key {
-    Key::new(collection::SITE_OUTBOX, address.as_str())
-}
-
 impl Machine for Outbox {
     type Input = Input;
     type Change = Change;
 
     fn load(address: &BareJid) -> Vec<Query> {
         let newest = Page { limit: LOADED_ENTRIES, newest: true, ..Page::default() };
-        vec![Query::Document(document_key(address)), Query::Page(log_key(address), newest)]
+        vec![SITE_OUTBOX.get(address).query, SITE_LOG.page(address, newest).query]
     }
 
     fn new(address: BareJid) -> Self {
@@ -206,7 +206,8 @@ impl Machine for Outbox {
     }
 
     fn restore(&mut self, replies: Vec<Reply>) -> Result<(), StoreError> {
-        self.log = Log::read(&replies);
+        let [positions, newest] = answers(replies)?;
+        self.log = Log::read(SITE_OUTBOX.decode(self.address().as_str(), positions)?, &newest.into_page()?);
         self.progress.written = Some(self.log.last);
         Ok(())
     }
@@ -336,11 +337,11 @@ impl Outbox {
         let number = previous + if self.has_producer { 1 } else { PRODUCER_GAP };
         if !self.has_producer {
             self.commit(Change::Began(Segment { producer: step.random, first: number }), step);
-            writes.push(self.log.write(document_key(&address)));
+            writes.push(SITE_OUTBOX.put(&address, &self.log));
         }
         let Append { class, slot, sender, ref content, .. } = *append;
         let entry = Header { at: step.now, class, slot, before: self.log.tail }.encode(content);
-        writes.push(Write::Append(log_key(&address), number, entry.clone()));
+        writes.push(SITE_LOG.append(&address, number, &entry));
         self.commit(
             Change::Appended { number, at: step.now, class, sender, bytes: content.len() as u64 },
             step,
@@ -364,7 +365,7 @@ impl Outbox {
 
     /// Replaces the positions, and stores them together with these writes.
     fn store(&mut self, log: Log, mut writes: Vec<Write>, step: &mut Step<'_, Self>) {
-        writes.push(log.write(document_key(&self.address())));
+        writes.push(SITE_OUTBOX.put(self.address(), &log));
         self.progress.is_dirty = false;
         self.commit(Change::Log(Box::new(log)), step);
         step.persist(writes);

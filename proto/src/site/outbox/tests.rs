@@ -6,8 +6,10 @@ use std::sync::Arc;
 use super::*;
 use crate::hooks::Features;
 use crate::machine::Effect;
+use crate::site::entry::SITE_UNREADABLE;
 use crate::site::link::Cursor;
 use crate::site::link_tests::{TOKYO, chat, site_options};
+use crate::site::outbox::SITE_LOG;
 use crate::stanza::{Kind, MessageType};
 use crate::testing::{MemoryStore, stanza};
 
@@ -119,10 +121,7 @@ impl Fixture {
     }
 
     fn stored(&self) -> u64 {
-        let Ok(Reply::Count(count)) = self.store.query(&Query::Count(log_key(&own_address()))) else {
-            panic!()
-        };
-        count
+        self.store.select(SITE_LOG.count(own_address()))
     }
 
     fn take_errors(&mut self) -> Vec<String> {
@@ -325,15 +324,14 @@ fn a_restored_peer_makes_confirmed_entries_wait_again() {
 fn an_unreadable_entry_is_set_aside_and_does_not_stop_the_expiry() {
     let mut fixture = Fixture::new();
     let numbers = ["a", "b"].map(|body| fixture.append(1, &chat(body)));
-    let key = log_key(&own_address());
     fixture.store.persist(&[
-        Write::RemoveEntry(key.clone(), numbers[0]),
-        Write::Append(key, numbers[0], b"?".to_vec()),
+        SITE_LOG.remove(own_address(), numbers[0]),
+        SITE_LOG.append(own_address(), numbers[0], &b"?".to_vec()),
     ]);
     fixture.now.0 += 8 * DAY;
     fixture.wait(20 * SECOND);
     assert!(fixture.outbox.take_events().contains(&Event::Unreadable(numbers[0])));
-    assert!(fixture.store.has(collection::SITE_UNREADABLE, own_address().as_str()));
+    assert!(fixture.store.has(SITE_UNREADABLE.name, own_address().as_str()));
     assert_eq!((fixture.errors.len(), fixture.stored(), fixture.status().entries), (1, 0, 0));
 }
 

@@ -2,6 +2,7 @@
 //!
 //! The data crosses as notices in the log of the address. So a new home that is recovered within the replay period gets it again.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures_util::future::try_join_all;
@@ -11,14 +12,15 @@ use muster_actors::requests::{Request, SiteSenders};
 use muster_actors::{now, sabotage};
 use muster_proto::accounts::mirror;
 use muster_proto::machine::Timestamp;
-use muster_proto::room::Room;
+use muster_proto::room::{MOVED_ROOM, Room};
+use muster_proto::sasl::tokens::TOKENS;
 use muster_proto::site::entry::CONTENT_BYTES_MAX;
-use muster_proto::site::homes::moves::{IncomingCopy, Part, Position, ROWS_PER_PAGE, Row};
+use muster_proto::site::homes::moves::{IncomingCopy, Part, Position, Row};
 use muster_proto::site::homes::stored::{Decision, StoredHome};
 use muster_proto::site::homes::{HomeEntry, HomeState};
 use muster_proto::site::trust::Senders;
 use muster_proto::site::{Partition, SiteId};
-use muster_proto::store::{Key, Page, Query, Reply, Write, collection};
+use muster_proto::store::Page;
 use serde::{Deserialize, Serialize};
 
 use crate::homes::HomeError;
@@ -62,7 +64,7 @@ impl Request for ReadCopySizes {
     const NAME: &'static str = "move-sizes";
     const SENDERS: SiteSenders<Self> = Some(|request| Senders::HomeOf(&request.0.address));
     type State = Homes;
-    type Response = Option<Vec<u64>>;
+    type Response = Option<BTreeMap<String, u64>>;
 
     async fn answer(self, homes: Arc<Homes>, _: SiteId) -> Result<Self::Response, String> {
         let found = homes.read_home(&self.0.address).await.map_err(HomeError::from)?;
@@ -74,10 +76,6 @@ impl Request for ReadCopySizes {
     }
 }
 
-fn moved_room_key(room: &BareJid) -> Key {
-    Key::new(collection::MOVED_ROOM, room.as_str())
-}
-
 impl Homes {
     /// Sends one round of data, and waits for its confirmation. Returns the next position, or none if all was sent before.
     pub(super) async fn send_rows(
@@ -87,7 +85,7 @@ impl Homes {
         mut position: Position,
     ) -> Result<Option<Position>, HomeError> {
         let (parts, partition) = (Part::all(&entry.address), partition_of(&entry.address));
-        if position.part >= parts.len() {
+        if position.is_end {
             return Ok(None);
         }
         // Each attempt during a cut would add the same data to the log.
@@ -98,11 +96,15 @@ impl Homes {
             self.notify_sites(&[to], partition, &CopiedRows { entry: entry.clone(), rows, is_last }).await
         };
         let (mut batch, mut batch_bytes, mut sent_bytes) = (vec![], 0, 0);
-        while let Some(part) = parts.get(position.part).filter(|_| sent_bytes < ROUND_BYTES) {
-            let (rows, last) = self.read_rows(part, &position.after).await?;
+        let known = parts.iter().position(|part| part.table.name == position.table);
+        if known.is_none() {
+            position = Position::default();
+        }
+        let mut at = known.unwrap_or(0);
+        while let Some(part) = parts.get(at).filter(|_| sent_bytes < ROUND_BYTES) {
+            let (rows, last) = part.rows(&*self.context.storage, &position.after).await?;
             position.rows += rows.len() as u64;
-            (position.part, position.after) =
-                last.map_or((position.part + 1, String::new()), |last| (position.part, last));
+            (at, position.after) = last.map_or((at + 1, String::new()), |last| (at, last));
             for row in rows {
                 if row.bytes() > CONTENT_BYTES_MAX - 2 * NOTICE_BYTES {
                     return Err(HomeError::Busy(format!(
@@ -118,27 +120,11 @@ impl Homes {
                 }
             }
         }
-        let is_last = position.part >= parts.len();
-        send(batch, is_last).await?;
+        position.table = parts.get(at).map_or("", |part| part.table.name).to_owned();
+        position.is_end = at == parts.len();
+        send(batch, position.is_end).await?;
         self.logs.await_confirmed(to, partition).await?;
         Ok(Some(position))
-    }
-
-    /// One page of a part, and the name after which the next page begins.
-    async fn read_rows(&self, part: &Part, after: &str) -> Result<(Vec<Row>, Option<String>), HomeError> {
-        let query = part.query(after);
-        let key = query.key().clone();
-        let rows = Row::all(part, self.context.storage.query(query).await?);
-        let last = rows.get(ROWS_PER_PAGE - 1).map(|row| row.name.clone());
-        if rows.is_empty() || !matches!(part, Part::Map(_) | Part::SharedMap(_)) {
-            return Ok((rows, last));
-        }
-        let values = self
-            .context
-            .storage
-            .query(Query::Fields(key, rows.into_iter().map(|row| row.name).collect()))
-            .await?;
-        Ok((Row::all(part, values), last))
     }
 
     /// Lets the other site remove what it has received. `entry` has the record of the cancellation.
@@ -183,9 +169,9 @@ impl Homes {
             self.set_incoming(&entry, begun).await?;
         }
         let parts = Part::all(address);
-        let write = |row: &Row| parts.iter().find(|part| part.collection() == row.collection)?.write(row);
+        let write = |row: &Row| parts.iter().find(|part| part.table.name == row.collection)?.write(row);
         let loses_tokens = sabotage::is_on(sabotage::SITE_MOVE_LOSES_TOKENS);
-        let rows = rows.iter().filter(|row| !(loses_tokens && row.collection == collection::TOKENS));
+        let rows = rows.iter().filter(|row| !(loses_tokens && row.collection == TOKENS.name));
         let writes: Vec<_> = rows.filter_map(write).collect();
         if !writes.is_empty() {
             self.write_unfenced(writes).await?;
@@ -240,13 +226,13 @@ impl Homes {
         Ok(is_unchecked || theirs == Some(self.sizes_of(&entry.address).await?))
     }
 
-    async fn sizes_of(&self, address: &BareJid) -> Result<Vec<u64>, HomeError> {
-        let queries = Part::all(address).into_iter().filter_map(Part::size_query);
-        Ok(try_join_all(queries.map(|query| self.context.storage.query(query)))
-            .await?
-            .iter()
-            .map(Part::size)
-            .collect())
+    /// The sizes of the parts that are not empty. So a table that only one site knows stops a move only if it has data.
+    async fn sizes_of(&self, address: &BareJid) -> Result<BTreeMap<String, u64>, HomeError> {
+        let sizes = Part::all(address).into_iter().filter_map(|part| {
+            let name = part.table.name.to_owned();
+            Some(part.size()?.map(|size| (name, size)).read(&*self.context.storage))
+        });
+        Ok(try_join_all(sizes).await?.into_iter().filter(|(_, size)| *size > 0).collect())
     }
 
     /// Removes the data of an address that this site does not run.
@@ -263,11 +249,10 @@ impl Homes {
 
     /// Stores a room with its occupants, so that its next home can continue with them.
     pub(super) async fn store_moved_room(&self, address: &BareJid, json: &[u8]) -> Result<(), HomeError> {
-        let key = moved_room_key(address);
         let chunks = (1..)
             .zip(json.chunks(ROOM_CHUNK_BYTES))
-            .map(|(id, chunk)| Write::Append(key.clone(), id, chunk.to_vec()));
-        Ok(self.write_unfenced([Write::Remove(key.clone())].into_iter().chain(chunks).collect()).await?)
+            .map(|(id, chunk)| MOVED_ROOM.append(address, id, &chunk.to_vec()));
+        Ok(self.write_unfenced([MOVED_ROOM.clear(address)].into_iter().chain(chunks).collect()).await?)
     }
 
     /// The room that a move has stored. It is valid only until this site has released the held stanzas.
@@ -275,17 +260,14 @@ impl Homes {
         if self.record_in_use(address).is_none_or(|record| record.state != HomeState::Releasing) {
             return Ok(None);
         }
-        let all = Query::Page(moved_room_key(address), Page { limit: 1 << 16, ..Page::default() });
-        let Reply::Page(chunks) = self.context.storage.query(all).await? else { return Ok(None) };
+        let all = MOVED_ROOM.page(address, Page { limit: 1 << 16, ..Page::default() });
+        let chunks = all.read(&*self.context.storage).await?;
         let json: Vec<u8> = chunks.into_iter().flat_map(|(_, chunk)| chunk).collect();
         let read = (!json.is_empty()).then(|| serde_json::from_slice(&json)).transpose();
-        Ok(read.unwrap_or_else(|error| {
-            tracing::error!(jid = %self.context.redacted(address), %error, "the occupants of a moved room cannot be read");
-            None
-        }))
+        Ok(read.map_err(|_| MOVED_ROOM.report_damage(address.as_str(), "")).unwrap_or_default())
     }
 
     pub(super) async fn remove_moved_room(&self, address: &BareJid) -> Result<(), HomeError> {
-        Ok(self.write_unfenced(vec![Write::Remove(moved_room_key(address))]).await?)
+        Ok(self.write_unfenced(vec![MOVED_ROOM.clear(address)]).await?)
     }
 }

@@ -15,13 +15,13 @@ use muster_cluster::hash64;
 use muster_proto::machine::{Arrival, Input, Timestamp};
 use muster_proto::room::Room;
 use muster_proto::site::entry::{BACKLOG_AGE_MIN, Content, REQUEST_AGE_MAX, Refusal};
-use muster_proto::site::homes::held::{self, HeldEntry, HeldStanzas};
+use muster_proto::site::homes::held::{self, HeldEntry, HeldStanzas, MOVE_HELD};
 use muster_proto::site::homes::{HomeEntry, HomeRecord, HomeState};
 use muster_proto::site::link::Cursor;
 use muster_proto::site::trust::Senders;
 use muster_proto::site::{Location, PARTITIONS, Partition, SiteId, receipts};
 use muster_proto::stanza::{IqType, Stanza};
-use muster_proto::store::{Page, Query, Reply, Write};
+use muster_proto::store::Page;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -262,8 +262,8 @@ impl Homes {
     }
 
     pub(super) async fn has_held(&self, address: &BareJid) -> Result<bool, HomeError> {
-        let first = Query::Page(held::key(address), Page { limit: 1, ..Page::default() });
-        Ok(matches!(self.context.storage.query(first).await?, Reply::Page(entries) if !entries.is_empty()))
+        let first = MOVE_HELD.raw().page(address, Page { limit: 1, ..Page::default() });
+        Ok(!first.read(&*self.context.storage).await?.is_empty())
     }
 
     /// Delivers the log of an address, and ends its move at this site.
@@ -311,23 +311,20 @@ impl Homes {
         address: &BareJid,
         entry: &Option<HomeEntry>,
     ) -> Result<usize, HomeError> {
-        let first = Query::Page(held::key(address), Page { limit: ENTRIES_PER_PAGE, ..Page::default() });
-        let Reply::Page(page) = self.context.storage.query(first).await? else { return Ok(0) };
+        let first = MOVE_HELD.raw().page(address, Page { limit: ENTRIES_PER_PAGE, ..Page::default() });
+        let page = first.read(&*self.context.storage).await?;
         let (mut groups, mut bytes, mut last) = (BTreeMap::<Partition, Vec<HeldEntry>>::new(), 0, None);
         for (id, json) in &page {
             if bytes > 0 && bytes + json.len() > PAGE_BYTES {
                 break;
             }
             (bytes, last) = (bytes + json.len(), Some(*id));
-            match serde_json::from_slice::<HeldEntry>(json) {
-                Ok(held) => {
+            match MOVE_HELD.decode_value(address.as_str(), id, json.clone())? {
+                Some(held) => {
                     let sender = held.content.sender().map_or_else(|| address.clone(), Jid::to_bare);
                     groups.entry(partition_of(&sender)).or_default().push(held);
                 }
-                Err(error) => {
-                    tracing::error!(jid = %self.context.redacted(address), %error, "a held stanza cannot be read");
-                    self.context.count_dropped("held_stanza");
-                }
+                None => self.context.count_dropped("held_stanza"),
             }
         }
         let Some(last) = last else { return Ok(0) };
@@ -347,7 +344,7 @@ impl Homes {
             }
         };
         try_join_all(groups.into_iter().map(pass)).await?;
-        self.write_unfenced(vec![Write::Trim(held::key(address), last)]).await?;
+        self.write_unfenced(vec![MOVE_HELD.trim(address, last)]).await?;
         Ok(page.len())
     }
 
@@ -366,8 +363,8 @@ impl Homes {
             return Ok(());
         };
         let queries = receipts::queries(address.as_str(), site, partition)
-            .map(|query| self.context.storage.query(query));
-        let stored: Vec<_> = try_join_all(queries).await?.iter().filter_map(receipts::read).collect();
+            .map(|query| query.read(&*self.context.storage));
+        let stored: Vec<_> = try_join_all(queries).await?.into_iter().flatten().collect();
         let awaits_copy = self.read_home(&address).await?.awaits_copy(self.context.options.sites.me(), now());
         let source = hash64(format!("held {address} {}", site.0).as_bytes());
         let delivered = until_safe(|completion| {

@@ -8,6 +8,7 @@ use jid::BareJid;
 use muster_actors::extension::{Call, DeliveryContext, EntityRegistry, Inspector};
 use muster_actors::requests::{Request, SiteSenders};
 use muster_actors::sabotage;
+use muster_proto::accounts::REVOCATIONS;
 use muster_proto::machine::Order;
 use muster_proto::room::Room;
 use muster_proto::session::Session;
@@ -16,7 +17,7 @@ use muster_proto::site::homes::stored::{Decision, StoredHome};
 use muster_proto::site::homes::{HomeEntry, HomeRecord, HomeState};
 use muster_proto::site::trust::Senders;
 use muster_proto::site::{Partition, SiteId};
-use muster_proto::store::{FieldRange, Key, Query, collection};
+use muster_proto::store::FieldRange;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout};
@@ -235,11 +236,10 @@ impl Homes {
             try_join_all(self.other_sites().into_iter().map(drain)).await?;
         }
         // A session confirms a revocation in the store of its own site.
-        let (address, key) =
-            (entry.address.as_str(), Key::new(collection::REVOCATIONS, entry.address.domain().as_str()));
+        let (address, domain) = (entry.address.as_str(), entry.address.domain().as_str());
         let range = FieldRange { prefix: address.to_owned(), after: String::new(), limit: 64 };
-        let names = self.read_fields(Query::Names(key, range)).await?;
-        match names.iter().any(|(name, _)| name.split('/').next() == Some(address)) {
+        let names = REVOCATIONS.names(domain, range).read(&*self.context.storage).await?;
+        match names.iter().any(|name| name.split('/').next() == Some(address)) {
             true => Err(HomeError::busy("The sessions of the account must first confirm a revocation.")),
             false => Ok(()),
         }
