@@ -34,7 +34,9 @@ fn own_address() -> BareJid {
 
 fn load(store: &MemoryStore) -> Outbox {
     let replies = Outbox::load(&own_address()).into_iter().map(|query| store.query(&query).unwrap());
-    Outbox::new(own_address(), replies.collect())
+    let mut outbox = Outbox::new(own_address());
+    outbox.restore(replies.collect()).unwrap();
+    outbox
 }
 
 impl Fixture {
