@@ -141,8 +141,18 @@ pub type Map<K, V> = Typed<Box<K>, V>;
 pub type Log<V> = Typed<u64, V>;
 
 impl Table {
-    /// The table as one of undecoded values, for code that loops over the catalogue. The caller chooses the shape.
-    pub const fn raw<S: 'static>(&'static self) -> Typed<S, Vec<u8>> {
+    /// The table as a document of bytes, for code that loops over the catalogue.
+    pub const fn document(&'static self) -> Document<Vec<u8>> {
+        Typed::new(self, Codec::BYTES)
+    }
+
+    /// The table as a map of bytes.
+    pub const fn map(&'static self) -> Map<str, Vec<u8>> {
+        Typed::new(self, Codec::BYTES)
+    }
+
+    /// The table as a log of bytes.
+    pub const fn log(&'static self) -> Log<Vec<u8>> {
         Typed::new(self, Codec::BYTES)
     }
 
@@ -357,6 +367,11 @@ impl<K: Field + ?Sized, V: 'static> Pages<K, V> {
         self
     }
 
+    /// The name after which the next page begins. `None`: the last page was read.
+    pub fn position(self) -> Option<String> {
+        (self.range.limit > 0).then_some(self.range.after)
+    }
+
     /// The fields of the next page.
     pub async fn next(&mut self, store: &(impl Store + ?Sized)) -> Result<Option<Vec<(K::Owned, V)>>> {
         let Some(page) = self.advance(store).await? else { return Ok(None) };
@@ -375,11 +390,11 @@ impl<K: Field + ?Sized, V: 'static> Pages<K, V> {
             return Ok(None);
         }
         let page = store.query(Query::Names(self.key.clone(), self.range.clone())).await?.into_map()?;
-        let Some((last, _)) = page.last() else { return Ok(None) };
-        self.range.after.clone_from(last);
         if page.len() < self.range.limit {
             self.range.limit = 0;
         }
+        let Some((last, _)) = page.last() else { return Ok(None) };
+        self.range.after.clone_from(last);
         Ok(Some(page))
     }
 }

@@ -1,0 +1,182 @@
+//! The order of the modules in `node` and `actors`, and the places of methods. `--nocapture` prints the figures.
+
+use crate::mechanisms::server_sources;
+use crate::{assert_none, begins_function, root, sources};
+
+/// The directories of `node/src`. Each imports only from those before it.
+const NODE_LAYERS: &[&str] = &["config", "runtime", "admin", "http", "cli"];
+
+/// The modules that run entities. They share `NodeContext` and import each other, because each step can route to any entity.
+const ACTORS_CORE: &str = "context router entity kinds replication handover transport store_outage \
+    entity_requests nodes groups account_service across_sites registration";
+/// The number of files in [`ACTORS_CORE`]. A part that needs no entity belongs in a layer of its own.
+const CORE_FILES_MAX: usize = 70;
+
+/// The modules of `actors/src`. Each imports only from those before it.
+const ACTORS_LAYERS: &[&str] = &[
+    "storage",
+    "clock",
+    "json",
+    "status",
+    "redacted",
+    "sabotage",
+    "metrics",
+    "executor",
+    "membership",
+    "tasks",
+    "poison",
+    "completion",
+    "requests",
+    "other_sites",
+    "overload",
+    "key_derivation",
+    "accounts",
+    "diagnostics",
+    "federation",
+    ACTORS_CORE,
+    "connection",
+    "system",
+];
+
+/// The fields of `NodeContext`, its inherent methods, and the files with such methods.
+const CONTEXT_MAX: [usize; 3] = [28, 160, 25];
+
+fn first_name(text: &str) -> &str {
+    text.split(|char: char| !char.is_alphanumeric() && char != '_').next().unwrap()
+}
+
+/// The position of the layer that contains a path, which begins with the name of a module.
+fn layer_of(layers: &[&str], path: &str) -> Option<usize> {
+    layers.iter().position(|layer| layer.split(' ').any(|name| name == first_name(path)))
+}
+
+/// The imports of a file that name no permitted layer. `path` is relative to the `src` of its crate.
+fn upward_imports(layers: &[&str], path: &str, text: &str) -> Vec<String> {
+    let permitted = &layers[..layer_of(layers, path).map_or(0, |own| own + 1)];
+    // So many `super` lead from this file to the root of the crate.
+    let to_root = "super::".repeat(path.trim_end_matches("/mod.rs").split('/').count());
+    let code =
+        text.lines().filter(|line| !line.trim_start().starts_with("//")).collect::<Vec<_>>().join("\n");
+    let before_tests = code.split("\nmod tests {").next().unwrap();
+    let targets = code.split("crate::").skip(1).chain(before_tests.split(&to_root).skip(1));
+    targets
+        .filter(|rest| layer_of(permitted, rest).is_none())
+        .map(|rest| first_name(rest).to_owned())
+        .collect()
+}
+
+fn check_layers(files: &[(String, String)], directory: &str, layers: &[&str], exempt: &[&str]) {
+    let mut faults = Vec::new();
+    for (name, text) in files {
+        let Some(path) = name.strip_prefix(directory).filter(|path| !exempt.contains(path)) else { continue };
+        if layer_of(layers, path).is_none() {
+            faults.push(format!("{name}: it belongs to no layer of tests/tidy/layers.rs"));
+        }
+        let advice = "import one module at a time, and only from the earlier layers of tests/tidy/layers.rs";
+        faults.extend(
+            upward_imports(layers, path, text).iter().map(|it| format!("{name}: crate::{it}: {advice}")),
+        );
+    }
+    assert_none(faults);
+}
+
+#[test]
+fn the_layers_of_node_import_in_one_direction() {
+    let text = "use crate::config::Config; use crate::http::Site; use super::super::cli; use crate::Node;";
+    assert_eq!(upward_imports(NODE_LAYERS, "admin/users.rs", text), ["http", "Node", "cli"]);
+    assert_eq!(
+        upward_imports(NODE_LAYERS, "admin/a/b.rs", "pub(in crate::admin) pub(in crate::cli)"),
+        ["cli"]
+    );
+    check_layers(
+        &sources(),
+        "node/src/",
+        NODE_LAYERS,
+        &["lib.rs", "main.rs", "embedded.rs", "next.rs", "sabotaged.rs"],
+    );
+}
+
+#[test]
+fn the_layers_of_actors_import_in_one_direction() {
+    let text = "use crate::context::NodeContext; use crate::connection::Socket;";
+    assert_eq!(upward_imports(ACTORS_LAYERS, "router.rs", text), ["connection"]);
+    assert_eq!(upward_imports(ACTORS_LAYERS, "overload/mod.rs", text), ["context", "connection"]);
+    let files = server_sources();
+    check_layers(&files, "actors/src/", ACTORS_LAYERS, &["lib.rs"]);
+    let core = files.iter().filter(|(name, _)| is_core(name)).count();
+    println!("{core} files in the core of actors");
+    assert!(core <= CORE_FILES_MAX, "the core of actors has {core} files");
+}
+
+fn is_core(name: &str) -> bool {
+    name.strip_prefix("actors/src/").is_some_and(|path| layer_of(&[ACTORS_CORE], path).is_some())
+}
+
+/// The inherent `impl` blocks of a file: the name of the type, and the number of functions.
+fn inherent_blocks(text: &str) -> Vec<(&str, usize)> {
+    let blocks = text.split("\nimpl").skip(1).filter_map(|rest| {
+        let (head, body) = rest.split("\n}").next()?.split_once('{')?;
+        let mut depth = 0;
+        let (after_generics, _) = head.char_indices().find(|(at, char)| {
+            depth += i32::from(*char == '<') - i32::from(*char == '>' && !head[..*at].ends_with('-'));
+            depth == 0 && char.is_whitespace()
+        })?;
+        let name = first_name(head[after_generics..].trim().split('<').next()?.rsplit("::").next()?);
+        let functions = body.lines().filter(|line| begins_function(line)).count();
+        head.split_whitespace().all(|word| word != "for").then_some((name, functions))
+    });
+    blocks.collect()
+}
+
+fn declares(text: &str, name: &str) -> bool {
+    text.match_indices(name).any(|(at, _)| {
+        ["struct ", "enum ", "type "].iter().any(|word| text[..at].ends_with(word))
+            && first_name(&text[at..]) == name
+    })
+}
+
+/// The directory of a file's module: `system/` for `system.rs` if it exists, and otherwise the directory of the file.
+fn own_directory(name: &str) -> String {
+    let module = name.trim_end_matches(".rs");
+    format!("{}/", if root().join(module).is_dir() { module } else { name.rsplit_once('/').unwrap().0 })
+}
+
+#[test]
+fn a_type_has_inherent_methods_only_in_its_own_directory() {
+    let text = "\nimpl<F: Fn() -> A<B>> a::Room<F> {\n    fn a() {}\n}\nimpl Drop\n    for Room {\n}";
+    assert_eq!(inherent_blocks(text), [("Room", 1)]);
+    let (files, mut faults) = (server_sources(), Vec::new());
+    for (name, text) in &files {
+        let of_crate =
+            || files.iter().filter(|(other, _)| other.split("/src/").next() == name.split("/src/").next());
+        for (owner, _) in inherent_blocks(text).into_iter().filter(|(owner, _)| !declares(text, owner)) {
+            let homes: Vec<_> = of_crate()
+                .filter(|(_, text)| declares(text, owner))
+                .map(|(it, _)| own_directory(it))
+                .collect();
+            // A type that a macro declares is not found.
+            if !homes.is_empty() && !homes.iter().any(|home| name.starts_with(home)) {
+                faults.push(format!("{name}: move the methods of {owner} to {}", homes.join(" or ")));
+            }
+        }
+    }
+    assert_none(faults);
+}
+
+#[test]
+fn the_context_of_a_node_stays_small() {
+    let [mut fields, mut methods, mut files] = [0; 3];
+    for (name, text) in server_sources() {
+        if let Some((_, rest)) = text.split_once("pub struct NodeContext {") {
+            let lines = rest.lines().take_while(|line| *line != "}");
+            fields = lines.filter(|line| line.ends_with(',') && !line.contains("//")).count();
+        }
+        let blocks = inherent_blocks(&text).into_iter().filter(|(owner, _)| *owner == "NodeContext");
+        let count: usize = blocks.map(|(_, functions)| functions).sum();
+        assert!(count == 0 || is_core(&name), "{name}: only the core adds methods to NodeContext");
+        (methods, files) = (methods + count, files + usize::from(count > 0));
+    }
+    println!("NodeContext: {fields} fields, {methods} methods, {files} files");
+    let fits = [fields, methods, files].iter().zip(CONTEXT_MAX).all(|(count, max)| (1..=max).contains(count));
+    assert!(fits, "the limits are {CONTEXT_MAX:?}: give the new part a type with its own methods");
+}
