@@ -326,19 +326,7 @@ impl Homes {
                     let sender = held.content.sender().map_or_else(|| address.clone(), Jid::to_bare);
                     groups.entry(partition_of(&sender)).or_default().push(held);
                 }
-<<<<<<< HEAD
-                Err(error) => {
-                    tracing::error!(jid = %self.context.redacted(address), %error, "a held stanza cannot be read");
-                    count_dropped("held_stanza");
-                }
-||||||| 40638848
-                Err(error) => {
-                    tracing::error!(jid = %self.context.redacted(address), %error, "a held stanza cannot be read");
-                    self.context.count_dropped("held_stanza");
-                }
-=======
-                None => self.context.count_dropped("held_stanza"),
->>>>>>> origin/main
+                None => count_dropped("held_stanza"),
             }
         }
         let Some(last) = last else { return Ok(0) };
