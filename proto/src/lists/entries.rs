@@ -126,7 +126,7 @@ pub(super) async fn read(
     addresses: Option<&BTreeSet<String>>,
     occupants_at: Option<Timestamp>,
 ) -> Result<BTreeMap<String, Entry>, StoreError> {
-    let map: Map<str, _> = if list.collection == ROOMS.name { ROOMS.table } else { USER_SEARCH.table }.raw();
+    let map = if list.collection == ROOMS.name { ROOMS.table } else { USER_SEARCH.table }.map();
     let stored = addresses
         .map_or_else(|| map.all(&list.owner), |it| map.get_many(&list.owner, it))
         .read(store)

@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use muster_proto::store::{Key, collection};
+use muster_proto::archive::{ARCHIVE, HISTORY};
+use muster_proto::store::Key;
 
 use crate::client::connection::DOMAIN;
 use crate::client::session::{Kind, Message};
@@ -26,11 +27,8 @@ pub async fn compare(
     let accounts = roles.iter().map(|role| (Kind::Chat, role.number));
     for (kind, number) in accounts.chain([(Kind::Room, PERSISTENT_ROOM)]) {
         let (key, received) = match kind {
-            Kind::Chat => (
-                Key::new(collection::ARCHIVE, format!("u{number}@{DOMAIN}")),
-                oracle.chats_received_by(number),
-            ),
-            Kind::Room => (Key::new(collection::HISTORY, format!("r{number}@conference.{DOMAIN}")), vec![]),
+            Kind::Chat => (ARCHIVE.key(format!("u{number}@{DOMAIN}")), oracle.chats_received_by(number)),
+            Kind::Room => (HISTORY.key(format!("r{number}@conference.{DOMAIN}")), vec![]),
         };
         let belongs = |message: &&Message| {
             message.kind == kind && (message.to == number || kind == Kind::Chat && message.from == number)

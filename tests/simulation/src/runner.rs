@@ -13,10 +13,11 @@ use muster_actors::KindSpec;
 use muster_actors::storage::{self, Batch};
 use muster_cluster::Limits;
 use muster_proto::BareJid;
+use muster_proto::accounts::stored::CREDENTIALS;
 use muster_proto::options::{Domain, Options};
 use muster_proto::registries::Registries;
 use muster_proto::sasl::Credentials;
-use muster_proto::store::{Key, Write, collection};
+use muster_proto::store::Write;
 use muster_proto::wire::VERSION;
 use parking_lot::Mutex;
 use tokio::task::LocalSet;
@@ -254,7 +255,7 @@ pub(crate) fn credentials() -> Credentials {
 /// The write that creates an account.
 pub(crate) fn account(address: &str) -> Write {
     let json = serde_json::to_vec(&credentials()).expect("credentials are written as JSON");
-    Write::Put(Key::new(collection::CREDENTIALS, address), json)
+    Write::Put(CREDENTIALS.key(address), json)
 }
 
 async fn direct(scene: FaultTargets, script: Script, mut rng: Rng) -> Outcome {

@@ -10,7 +10,7 @@ use async_trait::async_trait;
 use muster_actors::storage::Record;
 use muster_actors::storage::{Backend, Batch, BatchId, Config, Memory, Pending, RetryingStorage, Storage};
 use muster_cluster::{MemoryRegister, RegisterError, ViewRegister};
-use muster_proto::store::{Key, Page, Query, Reply, StoreError};
+use muster_proto::store::{Key, Page, Query, Reply, Select, StoreError};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, sleep_until};
@@ -158,8 +158,8 @@ impl Store {
     }
 
     /// Reads directly, like an administrator.
-    pub async fn query(&self, query: Query) -> Reply {
-        self.0.memory.query(query).await.expect("it is open")
+    pub async fn select<T>(&self, select: Select<T>) -> T {
+        self.0.memory.query(select.query).await.and_then(select.decode).expect("it is open and intact")
     }
 
     /// Writes directly, like an administrator.
@@ -170,10 +170,8 @@ impl Store {
     /// The entries of a log, oldest first.
     pub async fn log(&self, key: Key) -> Vec<Vec<u8>> {
         let page = Page { limit: usize::MAX, ..Page::default() };
-        match self.query(Query::Page(key, page)).await {
-            Reply::Page(entries) => entries.into_iter().map(|(_, xml)| xml).collect(),
-            other => panic!("{other:?} is not a page"),
-        }
+        let entries = self.select(Select::new(Query::Page(key, page), Reply::into_page)).await;
+        entries.into_iter().map(|(_, xml)| xml).collect()
     }
 
     /// The number of batches that nodes have written.

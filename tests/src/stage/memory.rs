@@ -8,14 +8,15 @@ use std::time::Instant;
 use muster_kit::client::mask::DOMAINS;
 use muster_kit::client::{Pipe, Received};
 use muster_proto::BareJid;
+use muster_proto::accounts::stored::CREDENTIALS;
 use muster_proto::accounts::{records, stored};
 use muster_proto::hooks::Features;
 use muster_proto::machine::{self, Env, SessionRequest, ToSocket};
 use muster_proto::options::{Domain, Inviters, Limits, Options};
 use muster_proto::registries::Registries;
+use muster_proto::sasl::tokens::TOKENS;
 use muster_proto::sasl::{Credentials, tokens};
 use muster_proto::stanza::Condition;
-use muster_proto::store::{Query, Reply, collection};
 use muster_proto::stream::{Channel, Effect, Input, Registrant, Stream, Timeout, WriteOutcome};
 use muster_proto::testing::{self, World};
 
@@ -78,7 +79,7 @@ impl StageBackend for MemoryBackend {
     fn account(&mut self, jid: &str) {
         let world = &mut self.0.borrow_mut().world;
         let jid = BareJid::new(jid).expect("the scene's account is valid");
-        if !world.store.has(collection::CREDENTIALS, jid.as_str()) {
+        if !world.store.has(CREDENTIALS.name, jid.as_str()) {
             put_account(world, jid.as_str(), PASSWORD);
         }
     }
@@ -158,7 +159,7 @@ impl Machines {
 
     fn register(&mut self, number: usize, newcomer: &Registrant) {
         let account = newcomer.account.as_str();
-        let made = match self.world.store.has(collection::CREDENTIALS, account) {
+        let made = match self.world.store.has(CREDENTIALS.name, account) {
             true => Err(Condition::Conflict.into()),
             false => {
                 put_account(&mut self.world, account, &newcomer.password);
@@ -179,15 +180,17 @@ impl Machines {
             }
             Effect::Lookup(account) => {
                 let answer = self.world.store.query(&stored::look_up(&account));
-                self.feed(number, Input::Credentials(answer.and_then(records::credentials)));
+                self.feed(
+                    number,
+                    Input::Credentials(answer.and_then(|reply| records::credentials(&account, reply))),
+                );
             }
             Effect::FindTokens { account, client } => {
-                let found = self.world.store.query(&Query::Field(tokens::key(account.as_str()), client));
-                self.feed(number, Input::Tokens(found.map(read_tokens)));
+                let found = self.world.store.select(TOKENS.get(&account, &client));
+                self.feed(number, Input::Tokens(Ok(found)));
             }
             Effect::SaveTokens { account, client, tokens } => {
-                let stored = self.world.store.query(&Query::Map(tokens::key(account.as_str())));
-                let stored = if let Ok(Reply::Map(stored)) = stored { stored } else { vec![] };
+                let stored = self.world.store.select(TOKENS.all(&account));
                 let writes = tokens::writes(account.as_str(), client, tokens, &stored, self.world.now);
                 let saved = self.world.store.write(&writes).map(drop);
                 self.feed(number, Input::TokensSaved(saved));
@@ -302,11 +305,5 @@ impl Machines {
 
 fn put_account(world: &mut World, jid: &str, password: &str) {
     let credentials = Credentials::derive(password, [7; 32], 1).expect("a simple password");
-    let json = serde_json::to_vec(&credentials).expect("credentials are written as JSON");
-    world.store.put(collection::CREDENTIALS, jid, &json);
-}
-
-fn read_tokens(reply: Reply) -> Option<tokens::ClientTokens> {
-    let Reply::Document(Some(json)) = reply else { return None };
-    serde_json::from_slice(&json).ok()
+    world.store.persist(&[CREDENTIALS.put(jid, &credentials)]);
 }

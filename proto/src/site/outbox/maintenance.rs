@@ -6,7 +6,7 @@ use super::log::{Checkpoint, Log};
 use super::{Change, Event, Outbox, SITE_LOG, WaitingRequests};
 use crate::machine::{Env, Machine, Step, Timestamp};
 use crate::site::entry::{self, Class, Content, Header, REQUEST_AGE_MAX, Refusal, Totals};
-use crate::store::{Page, Select, Write};
+use crate::store::{Page, Write};
 
 /// The number of entries in one read of expiring entries.
 const PAGE_ENTRIES: usize = 128;

@@ -200,7 +200,7 @@ impl Machine for Outbox {
 
     fn new(address: BareJid) -> Self {
         let (site, partition) = parse_address(&address).unwrap_or((SiteId(u8::MAX), Partition(0)));
-        let log = Log::read(&[]);
+        let log = Log::default();
         let progress = Progress { written: Some(log.last), ..Progress::default() };
         Self { site, partition, log, has_producer: false, senders: BTreeMap::new(), requests: None, progress }
     }

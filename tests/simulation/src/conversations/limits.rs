@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use muster_actors::storage::Batch;
 use muster_cluster::Limits;
 use muster_proto::ns;
-use muster_proto::store::{Key, Write, collection};
+use muster_proto::session::roster::ROSTER;
+use muster_proto::store::Write;
 
 use super::*;
 
@@ -53,7 +54,7 @@ fn a_login_with_many_contacts_and_rooms_is_completed_by_the_next_owner() {
             for contact in (0..CONTACTS).map(|number| format!("c{number}@{DOMAIN}")) {
                 let item = |of: &str, to: &str| {
                     let both = br#"{"to":true,"from":true}"#.to_vec();
-                    Write::SetField(Key::new(collection::ROSTER, of), to.to_owned(), both)
+                    Write::SetField(ROSTER.key(of), to.to_owned(), both)
                 };
                 writes.extend([
                     crate::runner::account(&contact),

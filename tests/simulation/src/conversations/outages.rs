@@ -1,7 +1,10 @@
 //! Conversations while the store accepts no writes.
 
 use muster_actors::storage;
-use muster_proto::store::{Key, StoreError, collection};
+use muster_proto::archive::{ARCHIVE, HISTORY};
+use muster_proto::room::ROOM;
+use muster_proto::session::offline::OFFLINE;
+use muster_proto::store::{Key, StoreError};
 
 use super::*;
 
@@ -9,10 +12,7 @@ const RECEIVER: &str = "u1@verona.lit";
 
 /// The type of a message, its address, and the archive that gets it.
 fn destinations() -> [(&'static str, &'static str, Key); 2] {
-    [
-        ("chat", RECEIVER, Key::new(collection::ARCHIVE, RECEIVER)),
-        ("groupchat", ROOM, Key::new(collection::HISTORY, ROOM)),
-    ]
+    [("chat", RECEIVER, ARCHIVE.key(RECEIVER)), ("groupchat", ROOM, HISTORY.key(ROOM))]
 }
 
 fn message(kind: &str, to: &str, number: usize) -> String {
@@ -138,14 +138,14 @@ fn a_user_who_returns_during_an_outage_gets_the_waiting_messages() {
         receives_burst(&mut clients[1], 3).await;
         scene.store.heal();
         assert!(!drain(&mut clients[1]).await.iter().any(|element| element.has("<body>")));
-        assert!(scene.store.log(Key::new(collection::OFFLINE, RECEIVER)).await.is_empty());
+        assert!(scene.store.log(OFFLINE.key(RECEIVER)).await.is_empty());
     });
 }
 
 #[test]
 fn a_retraction_during_an_outage_reaches_the_archive() {
     on_three_nodes(0, 2, 0, async |scene, mut clients| {
-        let (kind, to, archive) = ("chat", RECEIVER, Key::new(collection::ARCHIVE, "u0@verona.lit"));
+        let (kind, to, archive) = ("chat", RECEIVER, ARCHIVE.key("u0@verona.lit"));
         meet(&mut clients).await;
         scene.store.set_unavailable(true);
         let retract = "<retract xmlns='urn:xmpp:message-retract:1' id='m0'/>";
@@ -202,10 +202,7 @@ fn a_node_that_cannot_write_hands_its_writes_over() {
             assert_eq!(acknowledged(&mut clients[0]).await, before + 5);
             for (number, client) in clients.iter_mut().enumerate().skip(1) {
                 assert!(!drain(client).await.iter().any(|element| element.has("<body>")));
-                assert_eq!(
-                    scene.store.log(Key::new(collection::ARCHIVE, format!("u{number}@{DOMAIN}"))).await.len(),
-                    1
-                );
+                assert_eq!(scene.store.log(ARCHIVE.key(format!("u{number}@{DOMAIN}"))).await.len(), 1);
             }
         });
     }

@@ -4,7 +4,8 @@ use std::cell::RefCell;
 
 use muster_actors::storage::Batch;
 use muster_proto::session::Item;
-use muster_proto::store::{Key, Write, collection};
+use muster_proto::session::roster::ROSTER;
+use muster_proto::store::Write;
 
 use crate::fault::FaultTargets;
 use crate::runner;
@@ -35,9 +36,8 @@ fn visitor(number: usize) -> String {
 /// The writes that make two accounts contacts of each other.
 fn contacts(one: &str, other: &str) -> [Write; 2] {
     let item = serde_json::to_vec(&Item { to: true, from: true, ..Item::default() }).expect("plain data");
-    [(one, other), (other, one)].map(|(owner, contact)| {
-        Write::SetField(Key::new(collection::ROSTER, account(owner)), account(contact), item.clone())
-    })
+    [(one, other), (other, one)]
+        .map(|(owner, contact)| Write::SetField(ROSTER.key(account(owner)), account(contact), item.clone()))
 }
 
 /// Logs in, enables carbons, reads the roster and becomes available.

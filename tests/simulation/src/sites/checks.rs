@@ -5,7 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
-use muster_proto::store::{Key, collection};
+use muster_proto::accounts::stored::CREDENTIALS;
+use muster_proto::archive::{ARCHIVE, HISTORY};
+use muster_proto::room::AFFILIATIONS;
+use muster_proto::sasl::tokens::TOKENS;
+use muster_proto::session::roster::ROSTER;
 use tokio::time::{Instant, sleep};
 
 use super::colleagues::{self, CONTESTED_ROOM, Colleagues, LOBBY};
@@ -55,14 +59,20 @@ impl StoredData {
 
     /// The records at the home of their owner. Tokens are derived from credentials and from the records of tokens.
     fn read(world: &World) -> BTreeSet<StoredRecord> {
-        use collection::{AFFILIATIONS, ARCHIVE, CREDENTIALS, HISTORY, ROSTER, TOKENS};
         let owners: Vec<_> = (0..HOMES.len()).map(user).chain([room("r0"), room(LOBBY)]).collect();
         let mut records = BTreeSet::new();
         for site in SITES {
             let here: Vec<_> = owners.iter().filter(|owner| world.home(owner) == Some(site)).collect();
             world.site(site).store.scan(|record| {
-                let is_checked = [AFFILIATIONS, ARCHIVE, CREDENTIALS, HISTORY, ROSTER, TOKENS]
-                    .contains(&record.collection);
+                let is_checked = [
+                    AFFILIATIONS.name,
+                    ARCHIVE.name,
+                    CREDENTIALS.name,
+                    HISTORY.name,
+                    ROSTER.name,
+                    TOKENS.name,
+                ]
+                .contains(&record.collection);
                 if is_checked && here.iter().any(|owner| *owner == record.owner) {
                     let position = format!("{:?}", record.position);
                     records.insert((
@@ -158,8 +168,8 @@ impl Checks {
         let kept = deliveries.filter(|(message, it)| it.is_accepted() && !self.may_be_lost(message, it));
         let kept: Vec<_> = kept.map(|(message, _)| message).collect();
         archives::compare(|address| self.store_of(address), &self.roles, &kept, &self.oracle).await;
-        let keys = (0..HOMES.len()).map(|number| Key::new(collection::ARCHIVE, user(number)));
-        for key in keys.chain([Key::new(collection::HISTORY, room("r0"))]) {
+        let keys = (0..HOMES.len()).map(|number| ARCHIVE.key(user(number)));
+        for key in keys.chain([HISTORY.key(room("r0"))]) {
             let mut last = BTreeMap::new();
             for (message, session) in archives::read(&self.store_of(&key.owner), key.clone()).await {
                 let sender = (message.from, message.to, session);

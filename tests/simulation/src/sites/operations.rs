@@ -6,8 +6,7 @@ use muster_actors::storage::Batch;
 use muster_cluster::{Config, admission};
 use muster_proto::BareJid;
 use muster_proto::options::Options;
-use muster_proto::site::SiteTable;
-use muster_proto::store::{Query, Reply};
+use muster_proto::store::CLUSTER;
 use muster_sites::HasSite;
 use tokio::time::{Instant, sleep};
 
@@ -120,10 +119,8 @@ impl World {
     pub async fn recover(&self, site: SiteId, standby: &Snapshot) -> FaultTargets {
         let old = self.replace(site, standby);
         let store = self.site(site).store;
-        let Reply::Document(Some(json)) = store.query(Query::Document(SiteTable::key())).await else {
-            panic!("the standby has no table of sites")
-        };
-        let mut table: SiteTable = serde_json::from_slice(&json).expect("the table is readable");
+        let mut table =
+            store.select(muster_proto::site::table::SITES.get(CLUSTER)).await.expect("the standby is a site");
         table.recover(muster_cluster::simulation::wall_clock().as_secs());
         store.put(Batch::unfenced(vec![table.write()])).await;
         let config = Config::stand_alone(environment::name(0));

@@ -1,8 +1,12 @@
 //! The logs between sites: latency, exactly-once delivery through faults, limits, and backlogs.
 
 use muster_actors::storage::Batch;
+use muster_proto::archive::{ARCHIVE, HISTORY};
+use muster_proto::session::offline::OFFLINE;
+use muster_proto::site::entry::SITE_UNREADABLE;
+use muster_proto::site::outbox::SITE_LOG;
 use muster_proto::site::{Partition, outbox};
-use muster_proto::store::{Key, Write, collection};
+use muster_proto::store::{Key, Write};
 use muster_sites::HasSite;
 use tokio::time::Instant;
 
@@ -110,8 +114,7 @@ fn messages_arrive_once_and_in_order_whichever_node_dies() {
                 }
             }
             sleep(seconds(25)).await;
-            for mut numbers in
-                [received(&juliet), stored(&world, MANTUA, collection::ARCHIVE, juliet.bare()).await]
+            for mut numbers in [received(&juliet), stored(&world, MANTUA, ARCHIVE.name, juliet.bare()).await]
             {
                 numbers.sort_by_key(|number| number / 1_000);
                 let sent = (0..4).flat_map(|index| index * 1_000..index * 1_000 + 100);
@@ -138,17 +141,19 @@ fn a_restarted_site_stores_no_message_twice() {
             }
             world.kill(site, false);
             // The cursor is lost, so the outbox repeats all entries.
-            let cursors = Partition::all().map(|partition| muster_proto::site::inbox::key(VERONA, partition));
+            let cursors = Partition::all().map(|partition| {
+                muster_proto::site::inbox::Inbox::select(VERONA, partition).query.key().clone()
+            });
             world.site(site).store.put(Batch::unfenced(cursors.map(Write::Remove).collect())).await;
-            assert!(stored(&world, site, collection::HISTORY, &ball).await.len() > 20);
+            assert!(stored(&world, site, HISTORY.name, &ball).await.len() > 20);
             world.start(site);
             world.wait_ready(site).await;
             await_empty(&world, VERONA, site).await;
-            for name in [collection::ARCHIVE, collection::OFFLINE] {
+            for name in [ARCHIVE.name, OFFLINE.name] {
                 assert_eq!(stored(&world, site, name, &juliet).await, Vec::from_iter(0..40), "{name}");
             }
             // The repeated presence makes romeo an occupant again.
-            assert_eq!(stored(&world, site, collection::HISTORY, &ball).await, Vec::from_iter(0..40));
+            assert_eq!(stored(&world, site, HISTORY.name, &ball).await, Vec::from_iter(0..40));
         });
     }
 }
@@ -231,11 +236,9 @@ fn a_damaged_entry_is_set_aside_and_blocks_nothing() {
         chat(&romeo, juliet.bare(), 0..5, millis(100)).await;
         world.kill(PADUA, false);
         let store = world.site(PADUA).store;
-        for key in Partition::all().map(|partition| outbox::log_key(&outbox::address(VERONA, partition))) {
+        for key in Partition::all().map(|partition| SITE_LOG.key(outbox::address(VERONA, partition))) {
             let page = muster_proto::store::Page { limit: 100, ..Default::default() };
-            let reply = store.query(muster_proto::store::Query::Page(key.clone(), page)).await;
-            let muster_proto::store::Reply::Page(entries) = reply else { panic!() };
-            for (number, entry) in entries {
+            for (number, entry) in store.select(SITE_LOG.page(&key.owner, page)).await {
                 let damaged = match numbers([&entry])[..] {
                     [1] => b"garbage".to_vec(),
                     [3] => String::from_utf8(entry).unwrap().replace("</body>", "").into_bytes(),
@@ -254,7 +257,7 @@ fn a_damaged_entry_is_set_aside_and_blocks_nothing() {
         assert_eq!(received(&juliet), [0, 2]);
         for text in ["garbage", "<body>n3"] {
             let found = world.site(VERONA).store.find(text);
-            assert!(format!("{found:?}").contains(collection::SITE_UNREADABLE), "{found:?}");
+            assert!(format!("{found:?}").contains(SITE_UNREADABLE.name), "{found:?}");
         }
     });
 }
@@ -271,7 +274,7 @@ fn an_inbox_pauses_while_its_store_is_unavailable() {
         await_empty(&world, VERONA, MANTUA).await;
         assert_eq!(received(&juliet), Vec::from_iter(0..10));
         assert_eq!(
-            stored(&world, MANTUA, collection::OFFLINE, &account("mantua-nurse")).await,
+            stored(&world, MANTUA, OFFLINE.name, &account("mantua-nurse")).await,
             Vec::from_iter(0..10)
         );
         assert!(received(&romeo).is_empty());
@@ -291,7 +294,7 @@ fn a_site_with_an_older_store_gets_the_confirmed_messages_again() {
         world.site(PADUA).store.restore(&snapshot);
         world.start(PADUA);
         sleep(seconds(40)).await;
-        assert_eq!(stored(&world, PADUA, collection::ARCHIVE, &juliet).await, Vec::from_iter(0..10));
+        assert_eq!(stored(&world, PADUA, ARCHIVE.name, &juliet).await, Vec::from_iter(0..10));
     });
 }
 

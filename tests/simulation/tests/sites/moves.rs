@@ -4,11 +4,13 @@ use muster_actors::System;
 use muster_actors::storage::Batch;
 use muster_proto::BareJid;
 use muster_proto::accounts::Operation;
-use muster_proto::invitations::{Invitation, Token};
+use muster_proto::accounts::stored::{ACCOUNTS, CREDENTIALS};
+use muster_proto::archive::ARCHIVE;
+use muster_proto::invitations::{INVITATIONS, Invitation, Token};
 use muster_proto::machine::Timestamp;
 use muster_proto::site::homes::HomeState;
 use muster_proto::site::homes::moves::{MoveStatus, MoveStep};
-use muster_proto::store::{Key, Page, Query, Reply, collection};
+use muster_proto::store::Page;
 use muster_proto::stream::Registrant;
 use muster_sites::HasSite;
 
@@ -32,9 +34,8 @@ async fn settle(world: &World, address: &str, home: SiteId) {
 
 /// The ids and the bodies in the archive of an address.
 async fn archive(world: &World, site: SiteId, owner: &str) -> Vec<(u64, String)> {
-    let all =
-        Query::Page(Key::new(collection::ARCHIVE, owner), Page { limit: usize::MAX, ..Page::default() });
-    let Reply::Page(entries) = world.site(site).store.query(all).await else { panic!() };
+    let all = ARCHIVE.raw().page(owner, Page { limit: usize::MAX, ..Page::default() });
+    let entries = world.site(site).store.select(all).await;
     let body =
         |xml: &[u8]| Some(String::from_utf8_lossy(xml).split_once("<body>")?.1.split_once('<')?.0.to_owned());
     entries.into_iter().map(|(id, xml)| (id, body(&xml).unwrap())).collect()
@@ -79,8 +80,7 @@ fn an_account_moves_there_and_back_while_all_sites_write_to_it() {
         (0..3).for_each(|sender| assert_eq!(numbers(&after, sender), Vec::from_iter(0..600), "s{sender}"));
         for site in [VERONA, MANTUA] {
             assert_eq!(archive(&world, site, &address).await, []);
-            let accounts = Query::Field(Key::new(collection::ACCOUNTS, DOMAIN), address.clone());
-            assert_eq!(world.site(site).store.query(accounts).await, Reply::Document(None));
+            assert!(!world.site(site).store.select(ACCOUNTS.contains(DOMAIN, &address)).await);
         }
 
         assert!(juliet.end().is_some());
@@ -293,8 +293,7 @@ fn a_move_needs_all_sites_waits_during_a_cut_and_can_be_cancelled() {
         settle(&world, &address, VERONA).await;
         sleep(seconds(30)).await;
         assert_eq!(numbers(&archive(&world, VERONA, &address).await, 1), Vec::from_iter(0..10));
-        let credentials = Query::Document(Key::new(collection::CREDENTIALS, address.as_str()));
-        assert_eq!(world.site(MANTUA).store.query(credentials).await, Reply::Document(None));
+        assert!(world.site(MANTUA).store.select(CREDENTIALS.get(&address)).await.is_none());
     });
 }
 
@@ -349,10 +348,8 @@ fn an_invitation_with_a_reserved_name_works_once_after_its_owner_has_moved() {
             let registered = world.on_site(PADUA, register).await.unwrap();
             assert_eq!(registered.is_ok(), is_first, "{registered:?}");
         }
-        let credentials = Query::Document(Key::new(collection::CREDENTIALS, account("nurse")));
-        assert_ne!(world.site(VERONA).store.query(credentials).await, Reply::Document(None));
-        let stored = world.site(MANTUA).store.query(Query::Field(token.key(), token.id)).await;
-        let Reply::Document(Some(json)) = stored else { panic!() };
-        assert_eq!(Invitation::read(&json).unwrap().used_by, Some(account("nurse")));
+        assert!(world.site(VERONA).store.select(CREDENTIALS.get(account("nurse"))).await.is_some());
+        let stored = world.site(MANTUA).store.select(INVITATIONS.get(&token.owner, &token.id)).await;
+        assert_eq!(stored.unwrap().used_by, Some(account("nurse")));
     });
 }

@@ -6,7 +6,9 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
-use muster_proto::store::{Key, collection};
+use muster_proto::accounts::stored::CREDENTIALS;
+use muster_proto::archive::{ARCHIVE, HISTORY};
+use muster_proto::store::Key;
 use tokio::task::spawn_local;
 use tokio::time::Instant;
 
@@ -131,7 +133,7 @@ fn a_delivery_survives_a_death_at_every_step() {
         let (romeo, acknowledged) = run.interrupt(letters).await;
         let acknowledged = acknowledged.max(romeo.acknowledged().await) - before;
         assert!(acknowledged == 3 || romeo.end().is_some() || run.death.unwrap().0.0 == VERONA);
-        let archived = run.letters(MANTUA, collection::ARCHIVE, &account("juliet")).await;
+        let archived = run.letters(MANTUA, ARCHIVE.name, &account("juliet")).await;
         assert_delivered(&archived, acknowledged, &romeo);
         assert!(archived.len() >= acknowledged as usize, "a letter has come back");
         let received = juliet.take().into_iter().filter(|it| it.has("<body>letter-")).count();
@@ -165,7 +167,7 @@ fn a_grant_survives_a_death_at_every_step() {
             run.world
                 .site(*site)
                 .store
-                .scan(|it| has |= (it.collection, it.owner) == (collection::CREDENTIALS, &address));
+                .scan(|it| has |= (it.collection, it.owner) == (CREDENTIALS.name, &address));
             has
         };
         let homes: Vec<_> = SITES.into_iter().filter(has_account).collect();
@@ -191,7 +193,7 @@ async fn moves(run: Run, sender: User, address: String, collection: &'static str
     let archived = run.letters(MANTUA, collection, &address).await;
     assert_delivered(&archived, acknowledged.max(sender.acknowledged().await) - before, &sender);
     // Only a room that has lost its occupants refuses a letter.
-    let may_refuse = collection == collection::HISTORY && (run.loses(VERONA) || run.loses(MANTUA));
+    let may_refuse = collection == HISTORY.name && (run.loses(VERONA) || run.loses(MANTUA));
     assert!(archived.len() == 12 || run.loses(PADUA) || may_refuse, "{archived:?}");
 }
 
@@ -201,7 +203,7 @@ fn the_move_of_an_account_survives_a_death_at_every_step() {
         let (world, romeo) = (run.world.clone(), run.world.user(VERONA, "romeo").await);
         let friar = world.user(PADUA, "friar").await;
         romeo.befriend(&friar).await;
-        moves(run, friar, account("romeo"), collection::ARCHIVE).await;
+        moves(run, friar, account("romeo"), ARCHIVE.name).await;
         let romeo = world.connect(MANTUA, 0, "romeo", "r").await.unwrap();
         assert!(romeo.ask("get", "", "<query xmlns='jabber:iq:roster'/>").await.has("subscription='both'"));
     });
@@ -215,7 +217,7 @@ fn the_move_of_a_room_survives_a_death_at_every_step() {
         romeo.enter(&room("hall"), "romeo").await;
         assert!(world.wait_home(&room("hall"), VERONA, seconds(5)).await);
         friar.enter(&room("hall"), "friar").await;
-        moves(run, friar, room("hall"), collection::HISTORY).await;
+        moves(run, friar, room("hall"), HISTORY.name).await;
         let romeo = world.connect(VERONA, 0, "romeo", "again").await.unwrap();
         assert!(romeo.enter(&room("hall"), "owner").await.has("affiliation='owner'"));
     });

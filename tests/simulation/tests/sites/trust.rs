@@ -4,9 +4,10 @@ use muster_actors::System;
 use muster_proto::BareJid;
 use muster_proto::accounts::{AccountEnvironment, Operation};
 use muster_proto::machine::Order;
+use muster_proto::session::roster::ROSTER;
+use muster_proto::site::table::RECOVERY_KEY;
 use muster_proto::site::{Site, SiteTable};
 use muster_proto::stanza::Stanza;
-use muster_proto::store::{Key, Query, Write, collection};
 use muster_sites::HasSite;
 
 use super::homes::open_room;
@@ -40,7 +41,7 @@ fn a_branch_neither_changes_nor_impersonates_the_addresses_of_other_sites() {
                     assert!(refusal.to_string().contains("may not"), "{refusal}");
                 }
                 system.site().homes.move_address(&victim, MANTUA).await.unwrap_err();
-                let roster = Query::Map(Key::new(collection::ROSTER, victim.as_str()));
+                let roster = ROSTER.all(&victim).query;
                 host.query_site(system.options().home(&victim), roster).await.unwrap_err();
                 system.order(&victim, Order::EndStreams).await.unwrap();
             }
@@ -77,7 +78,7 @@ fn an_administrator_at_a_branch_has_no_rights_at_other_sites() {
 #[test]
 fn a_branch_stops_the_primary_site_only_with_the_proof_of_a_recovery() {
     simulate(Layout::default(), async |world| {
-        let key = Write::Put(SiteTable::recovery_key(), b"key".into());
+        let key = muster_proto::site::table::SITES.raw().put(RECOVERY_KEY, &b"key".into());
         world.site(VERONA).store.put(muster_actors::storage::Batch::unfenced(vec![key])).await;
         let has_stopped = |site| !world.site(site).nodes.is_ready(0);
         for (proof, stops) in [(0, false), (Site::proof_of(9, b"key"), true)] {
