@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use jid::BareJid;
 use muster_proto::accounts::AccountEnvironment;
 use muster_proto::groups::{self, GroupError, GroupId, Member, Role};
-use muster_proto::store::StoreError;
+use muster_proto::store::{Store, StoreError};
 
 use crate::listing::Listing;
 use crate::nesting::{Graph, Vertex};

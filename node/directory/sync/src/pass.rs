@@ -7,7 +7,7 @@ use muster_proto::domains::Quota;
 use muster_proto::sasl::ExternalState;
 use muster_proto::site::SiteId;
 use muster_proto::stanza::Stanza;
-use muster_proto::store::Write;
+use muster_proto::store::{Store, Write};
 
 use crate::listing::Listing;
 use crate::plan::Plan;
