@@ -6,6 +6,12 @@
 //! counts as one more vote. A voter that has voted against a member does not answer its pings as long as the view is
 //! the same. So the lease of the removed owner has ended before its successor begins. The removed member learns of it
 //! from the view, and stops.
+//!
+//! Only members that own slots vote, and one view removes members that fail together. Two cases need no waiting: a new process
+//! of the same node, and a machine that refuses connections to the port of a dead process.
+//!
+//! If only the link between two nodes is broken, one of them leaves the view until it reaches every member. That is the node
+//! that lacks more links, or cannot reach the store, or has the higher name.
 
 mod proposal;
 mod suspicion;

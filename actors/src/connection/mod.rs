@@ -1,4 +1,6 @@
 //! The actor of one connection. It moves bytes between the network and its [`Stream`], and has no replicated state.
+//!
+//! An idle connection holds no read buffer and no timer: the registry checks all connections in turn.
 
 mod ack_coalescing;
 mod backlog;

@@ -1,5 +1,7 @@
 //! Events that a connection has sent to its session and that are not confirmed. They are repeated when the session gets
 //! another owner.
+//!
+//! The new owner also gets the number of the last stanza that was written to the client, and sends the rest.
 
 use std::collections::VecDeque;
 

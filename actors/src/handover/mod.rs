@@ -3,6 +3,9 @@
 //! The old owner applies the new table first, so no new message reaches its entities. It sends each machine to the new owner
 //! and forwards messages. When all nodes have applied the new table, the old owner reports the slot as moved. The new owner
 //! parks messages until then, and handles the forwarded ones first, because they were sent earlier.
+//!
+//! If the old owner dies meanwhile, senders repeat their unconfirmed messages to the new owner, in order. The new owner therefore
+//! drops the unhandled messages of the dead node. If the new owner dies, the remaining entities go to the next one.
 
 mod arrival;
 mod departure;

@@ -6,7 +6,7 @@ use crate::history::{History, Kind};
 pub(super) const KEPT: Invariant = Invariant {
     name: "acknowledged-is-kept",
     description: "a message that the server acknowledged arrives at whom it is for, or is refused; if multiple faults end that session, it is in the archive",
-    source: "XEP-0198 §4: an acknowledgement takes over responsibility; ARCHITECTURE.md, managed streams",
+    source: "XEP-0198 §4: an acknowledgement takes over responsibility; ARCHITECTURE.md, the promise",
     check,
 };
 

@@ -15,7 +15,7 @@ pub(super) const SOON: Invariant = Invariant {
 pub(super) const REPLICATED: Invariant = Invariant {
     name: "under-replicated-goes-to-zero",
     description: "30 s after the last fault is gone, no slot in use has one copy only",
-    source: "ARCHITECTURE.md, the second copy: a new backup is filled in the background",
+    source: "ARCHITECTURE.md, failover: a new backup is filled in the background",
     check: replicated,
 };
 

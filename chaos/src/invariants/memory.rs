@@ -6,7 +6,7 @@ use crate::history::History;
 pub(super) const BOUNDED: Invariant = Invariant {
     name: "memory-is-bounded",
     description: "no node ever holds more than 512 MiB: queues, copies and histories are bounded, whatever is away",
-    source: "ARCHITECTURE.md, overload: every mailbox, outbox and buffer is bounded",
+    source: "ARCHITECTURE.md, decisions: every mailbox, outbox and buffer is bounded",
     check,
 };
 

@@ -6,7 +6,7 @@ use crate::history::History;
 pub(super) const NONE_LOST: Invariant = Invariant {
     name: "no-session-lost",
     description: "a client whose connection is lost resumes its session at any node, unless its account has moved or all nodes of its home site have died",
-    source: "XEP-0198 §5; ARCHITECTURE.md, managed streams: resumed at any node, under any single fault",
+    source: "XEP-0198 §5; ARCHITECTURE.md, the promise: resumed at any node, under any single fault",
     check,
 };
 

@@ -8,7 +8,7 @@ use crate::history::History;
 pub(super) const ONE: Invariant = Invariant {
     name: "one-writer",
     description: "in each slot no commit comes after one of a higher epoch, and none from a node that has handed it over",
-    source: "ARCHITECTURE.md, the second copy: an owner that was put down can never commit again",
+    source: "ARCHITECTURE.md, ownership: an owner that was put down can never commit again",
     check,
 };
 

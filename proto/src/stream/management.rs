@@ -1,5 +1,8 @@
 //! Stream management (XEP-0198): its elements, and the numbers of this connection. The session keeps all state that
 //! outlives the connection.
+//!
+//! Every counted stanza passes the session, also an answer that the stream gives itself. Each input names its connection, so a
+//! resumed session ignores the previous one. A resumption id names no node, so any node can resume the session.
 
 use std::io::Write as _;
 

@@ -1,7 +1,7 @@
 //! File uploads (XEP-0363): the URLs of files, and the permission to upload them.
 //!
-//! The address of a file names the day of its slot, an unpredictable id, and the file. The address for the upload also
-//! carries the agreed length and type, with a signature. So every node can take an upload, and no node remembers slots.
+//! The address of a file names the day of its upload slot, an unpredictable id, and the file. The address for the upload also
+//! carries the agreed length and type, with a signature. So every node can take an upload, and no node remembers upload slots.
 
 mod bucket;
 #[cfg(test)]

@@ -2,6 +2,8 @@
 //!
 //! A pass lists all users without their profiles, and all groups. It compares them with its records of the previous passes, and
 //! writes only differences. Profiles are read only for changed entries. Every step can be repeated, so another node can continue.
+//!
+//! A pass changes the account, then its groups, and last its record. A name with a new id is retired first.
 
 mod access;
 mod directory;

@@ -1,5 +1,7 @@
 //! Backups: one file with the records of the store, the secret of the server and the uploaded files. `docs/backup.md`
 //! describes them.
+//!
+//! A restore uses ordinary writes. A marker in the store keeps nodes out until the last one.
 
 mod create;
 pub(crate) mod files;

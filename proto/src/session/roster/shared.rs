@@ -1,4 +1,6 @@
 //! The contacts that shared groups add to a roster. They are never written to the stored roster.
+//!
+//! A session with clients replicates the member lists, so its next owner can push the differences.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
