@@ -8,14 +8,14 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use jid::BareJid;
-use muster_proto::sasl::{Credentials, External, Failure, Hash, Refusal, Source};
+use muster_proto::sasl::{Credentials, External, Hash, Refusal, Source};
 use muster_proto::store::StoreError;
 
 use super::{AccountProviders, TokenVerifier};
 
 /// A system that manages users, such as an LDAP directory.
 ///
-/// Every method must answer within a limited time. An unavailable source refuses with [`Failure::TemporaryAuthFailure`], and never answers "no".
+/// Every method must answer within a limited time. An unavailable source refuses with `TemporaryAuthFailure`, and never answers "no".
 #[async_trait]
 pub trait AccountSource: Send + Sync + 'static {
     /// The marker of its accounts.

@@ -64,9 +64,9 @@ async fn hurried(context: &Arc<NodeContext>) {
     let (_, mut client) = testing::connection(context);
     client.write_all(words().as_bytes()).unwrap();
     drop(client);
-    let others = SocketRegistry::of(&context).count() - 1;
+    let others = SocketRegistry::of(context).count() - 1;
     let gone = async {
-        while SocketRegistry::of(&context).count() > others {
+        while SocketRegistry::of(context).count() > others {
             tokio::task::yield_now().await;
         }
     };
@@ -94,7 +94,7 @@ pub(crate) async fn hears(client: &mut TcpStream, what: &str) -> String {
 
 /// Runs the idle check of all sockets, and waits for its end.
 async fn look(context: &Arc<NodeContext>) {
-    SocketRegistry::of(&context).broadcast(|| SocketCall::CheckIdle);
+    SocketRegistry::of(context).broadcast(|| SocketCall::CheckIdle);
     for executor in &context.executors {
         executor.barrier().await;
     }

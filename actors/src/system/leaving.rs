@@ -55,8 +55,8 @@ impl System {
             "this node is being stopped; please connect again",
         );
         wait_while("connections", until, || {
-            SocketRegistry::of(&context).close_up_to(CLOSED_PER_STEP, &why);
-            SocketRegistry::of(&context).count()
+            SocketRegistry::of(context).close_up_to(CLOSED_PER_STEP, &why);
+            SocketRegistry::of(context).count()
         })
         .await;
         // Reports of closed connections may still be on their way to other nodes.
