@@ -282,21 +282,14 @@ fn what_is_dangerous_stays_in_its_place() {
 
 #[test]
 fn only_the_provider_reads_and_writes_stored_accounts() {
-    const WORDS: [&str; 6] = [
-        "stored::look_up",
-        "stored::apply",
-        "stored::query",
-        "collection::CREDENTIALS",
-        "collection::ACCOUNTS",
-        "collection::DISABLED",
-    ];
+    const WORDS: [&str; 6] =
+        ["stored::look_up", "stored::apply", "stored::query", "CREDENTIALS.", "ACCOUNTS.", "DISABLED."];
     const ALLOWED: [&str; 10] = [
         "accounts/stored.rs",
-        // It copies the stored records of an account to another site.
-        "site/homes/moves.rs",
-        // These only leave the credentials out of a list.
+        // These only decode the answers of a provider.
         "accounts/records.rs",
-        "admin/archives.rs",
+        "accounts/provider.rs",
+        "accounts/providers.rs",
         // These work on the store while no node and no provider runs.
         "node/import/writer/",
         "admin/backup/",

@@ -25,6 +25,12 @@ pub enum Read {
     List(ListQuery),
 }
 
+impl From<ListQuery> for Read {
+    fn from(query: ListQuery) -> Self {
+        Self::List(query)
+    }
+}
+
 impl From<Query> for Read {
     fn from(query: Query) -> Self {
         Self::Store(query)

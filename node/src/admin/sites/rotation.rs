@@ -4,8 +4,8 @@
 
 use muster_actors::System;
 use muster_actors::storage::Batch;
+use muster_proto::site::SiteId;
 use muster_proto::site::table::{RECOVERY_KEY, SITES};
-use muster_proto::site::{SiteId, SiteTable};
 use muster_sites::HasSite;
 use openssl::pkey::PKey;
 use serde::{Deserialize, Serialize};
