@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used)] // all of it is a test
 
 mod core_names;
+mod documents;
 mod layers;
 mod mechanisms;
 mod test_kit;
@@ -96,8 +97,7 @@ fn documents_use_standard_words() {
     let mut errors = Vec::new();
     for directory in [root(), root().join("docs")] {
         for path in std::fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()) {
-            if path.extension().is_some_and(|extension| extension == "md") && !path.ends_with("CHANGELOG.md")
-            {
+            if path.extension().is_some_and(|extension| extension == "md") {
                 let found = retired_words(&std::fs::read_to_string(&path).unwrap());
                 errors.extend(found.iter().map(|advice| format!("{}: {advice}", path.display())));
             }
