@@ -194,7 +194,7 @@ async fn a_client_whose_token_is_revoked_during_its_login_gets_no_session() {
     let mut client = stranger(&context);
     client.write_all(format!("{header}{auth}").as_bytes()).await.unwrap();
     hears(&mut client, "<token").await;
-    let tokens = muster_proto::sasl::tokens::key("romeo@capulet.lit");
+    let tokens = muster_proto::sasl::tokens::TOKENS.key("romeo@capulet.lit");
     context.storage.write(Batch::unfenced(vec![muster_proto::store::Write::Remove(tokens)])).await.unwrap();
     context.providers.cache.evict("romeo@capulet.lit");
     client.write_all(bind.as_bytes()).await.unwrap();

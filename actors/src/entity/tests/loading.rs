@@ -310,7 +310,7 @@ fn a_hosted_domain_fills_only_its_share_of_the_queue_of_writes() {
         let mut romeo = client(&context).await;
         let share = crate::entity::memory::MemoryShare::new(&context, &JULIET.parse().unwrap()).unwrap();
         *store.held.lock() = Some(vec![]);
-        let large = Write::Put(Key::new("vcard", JULIET), vec![0; 8 << 20]);
+        let large = Write::Put(muster_proto::profile::VCARD.key(JULIET), vec![0; 8 << 20]);
         let written = share.write(&*context.storage, Batch::unfenced(vec![large]));
         let message = b"<message type='chat' to='romeo@capulet.lit/orchard'><body>Hi</body></message>";
         romeo.write_all(message).await.unwrap();

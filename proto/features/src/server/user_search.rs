@@ -311,7 +311,6 @@ fn result(found: &[(String, Entry)], has_form: bool) -> Element {
 mod tests {
     use muster_proto::accounts::stored::ACCOUNTS;
 
-    use super::*;
     use crate::testing::World;
 
     #[test]

@@ -33,7 +33,7 @@ fn keys(password: &str) -> Box<Credentials> {
 }
 
 fn stored(world: &World) -> Option<Credentials> {
-    records::credentials(world.store.query(&stored::look_up(&jid(JULIET))).unwrap()).unwrap()
+    world.store.select(stored::CREDENTIALS.get(JULIET))
 }
 
 /// Runs two operations step by step. The second one begins after `delay` steps of the first one.

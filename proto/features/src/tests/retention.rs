@@ -1,8 +1,8 @@
 //! The limits of archives.
 
 use muster_proto::accounts::files::UPLOADS;
+use muster_proto::accounts::stored;
 use muster_proto::accounts::stored::{ACCOUNTS, CREDENTIALS};
-use muster_proto::accounts::{AccountEnvironment, stored};
 use muster_proto::archive::*;
 use muster_proto::archive::{ARCHIVE, ARCHIVE_SIZE, HISTORY};
 use muster_proto::machine::{Read, Timestamp};

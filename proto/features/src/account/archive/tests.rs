@@ -382,7 +382,7 @@ fn of_several_long_searches_of_one_user_one_goes_on() {
     let (mut world, juliet, romeo) = talk();
     for owner in ["juliet@capulet.lit", "romeo@montague.lit"] {
         let entry = "<message to='a@b' from='c@d' type='chat'><body>x</body></message>";
-        let entry = |id| Write::Append(ARCHIVE.key(owner), id, entry.into());
+        let entry = |id| ARCHIVE.raw().append(owner, id, &entry.into());
         world.store.write(&(1..6_000).map(entry).collect::<Vec<_>>()).unwrap();
     }
     let count = filter(&[("start", "1969-01-01T00:00:00Z")]) + &set("<max>0</max>");

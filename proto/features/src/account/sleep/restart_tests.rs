@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use muster_proto::accounts::stored::CREDENTIALS;
 use muster_proto::machine::{Input, Order};
-use muster_proto::profile::PRIVATE;
 use muster_proto::sasl::Credentials;
 use muster_proto::session::offline::SLEEPING;
 

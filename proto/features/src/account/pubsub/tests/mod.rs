@@ -7,7 +7,7 @@ mod rules;
 mod service;
 mod strangers;
 
-use muster_proto::store::{Key, Write, collection};
+use muster_proto::store::Write;
 
 use crate::testing::{Client, World};
 

@@ -7,7 +7,6 @@ use minidom::Element;
 use muster_proto::accounts::stored::CREDENTIALS;
 use muster_proto::machine::Timestamp;
 use muster_proto::session::Session;
-use muster_proto::store::{Key, Query, Reply, Write};
 
 use super::*;
 use crate::testing::{Client, World};
