@@ -2,10 +2,25 @@
 
 use crate::{assert_none, sources};
 
+/// The code that answers queries, or passes replies on.
+const REPLY_PRODUCERS: &[&str] = &[
+    "proto/store/",
+    "actors/storage/",
+    "proto/src/lists/",
+    "proto/src/site/reads.rs",
+    "proto/src/room/history.rs",
+    "actors/src/accounts/providers.rs",
+    "actors/src/across_sites.rs",
+    "actors/src/entity/",
+    "actors/sites/src/links/reads.rs",
+];
+
 /// A text, the beginnings of the paths that may contain it, and the mechanism that all other files use.
 const MECHANISMS: &[(&str, &[&str], &str)] = &[
     // Tables.
-
+    (" Reply::", REPLY_PRODUCERS, "the `Select` of a table"),
+    ("(Reply::", REPLY_PRODUCERS, "the `Select` of a table"),
+    ("collection::", &["proto/store/", "actors/storage/", "proto/src/lists/index.rs"], "a `table!`"),
     // Tasks.
 
     // Requests.
@@ -43,8 +58,10 @@ const MECHANISMS: &[(&str, &[&str], &str)] = &[
 pub fn server_sources() -> Vec<(String, String)> {
     const NOT_SERVER: [&str; 6] = ["test", "bench", "golden", "fuzz", "contract", "chaos/"];
     let without_tests = |(name, text): (String, String)| {
-        let is_inline = |at: &usize| text[*at..].lines().nth(1).is_some_and(|line| line.ends_with('{'));
-        let end = text.match_indices("#[cfg(test)]\nmod ").map(|(at, _)| at).find(is_inline);
+        let is_inline = |at: &usize| {
+            text[*at..].lines().nth(1).is_some_and(|line| line.contains("mod ") && line.ends_with('{'))
+        };
+        let end = text.match_indices("\n#[cfg(test)]\n").map(|(at, _)| at + 1).find(is_inline);
         (name, text[..end.unwrap_or(text.len())].to_owned())
     };
     let is_server = |name: &str| !NOT_SERVER.iter().any(|word| name.contains(word));

@@ -22,12 +22,12 @@ fn cpu(process: &str) -> f64 {
 
 fn append(owner: usize, id: u64) -> Batch {
     let owner = format!("user-{owner}@capulet.lit");
-    let write = Write::Append(Key::new(collection::OFFLINE, owner.as_str()), id, vec![b'x'; 300]);
+    let write = Write::Append(Key::new("offline", owner.as_str()), id, vec![b'x'; 300]);
     Batch::fenced(Slot::of(owner.as_bytes()).0, 1, vec![write])
 }
 
 fn document(number: u64) -> Key {
-    Key::new(collection::VCARD, format!("user-{number}@capulet.lit"))
+    Key::new("vcard", format!("user-{number}@capulet.lit"))
 }
 
 /// Runs so many tasks, each with one request at a time. Prints requests per second and CPU time for each.

@@ -55,7 +55,9 @@ pub async fn scan(config: &Config, visit: Visitor<'_>) -> Result<(), ScanError> 
     for (store, has_archives) in stores {
         let mut visit = |record: Record<'_>| {
             // Archives that were written before the second store was configured are still in the first, and unused.
-            if config.archive.is_some() && split::ARCHIVES.contains(&record.collection) != has_archives {
+            if config.archive.is_some()
+                && muster_store::collection::WITH_ARCHIVES.contains(&record.collection) != has_archives
+            {
                 return ControlFlow::Continue(());
             }
             let expanded = compression::expanded(record.collection, record.value);

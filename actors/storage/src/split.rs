@@ -5,18 +5,9 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use muster_cluster::ViewRegister;
-use muster_store::{Collection, Query, QueueState, Reply, Write, collection};
+use muster_store::{Query, QueueState, Reply, Write, collection};
 
 use super::{Batch, Pending, Storage};
-
-/// The collections in the store for archives: messages of accounts and of rooms, their sizes and their ids at other servers and sites.
-pub(super) const ARCHIVES: [Collection; 5] = [
-    collection::ARCHIVE,
-    collection::HISTORY,
-    collection::ARCHIVE_SIZE,
-    collection::ARCHIVE_IDS,
-    collection::SITE_ARCHIVED,
-];
 
 /// Two stores that act as one.
 pub struct SplitStorage {
@@ -32,11 +23,11 @@ impl SplitStorage {
 }
 
 fn is_archive(write: &Write) -> bool {
-    ARCHIVES.contains(&write.key().collection)
+    collection::WITH_ARCHIVES.contains(&write.key().collection)
 }
 
 fn reads_archive(query: &Query) -> bool {
-    ARCHIVES.contains(&query.key().collection)
+    collection::WITH_ARCHIVES.contains(&query.key().collection)
 }
 
 #[async_trait]
@@ -114,7 +105,7 @@ mod tests {
         let stores = [Arc::new(Memory::default()), Arc::new(Memory::default())];
         let split = SplitStorage::new(stores[0].clone(), stores[1].clone());
         let archive = || Key::new(collection::ARCHIVE, "romeo@montague.lit");
-        let vcard = || Key::new(collection::VCARD, "romeo@montague.lit");
+        let vcard = || Key::new("vcard", "romeo@montague.lit");
         let count = async |store: &dyn Storage, key| store.query(Query::Count(key)).await;
         let document = async |store: &dyn Storage| store.query(Query::Document(vcard())).await;
         contract::run(async {

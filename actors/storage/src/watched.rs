@@ -99,12 +99,12 @@ mod tests {
 
     #[test]
     fn only_fields_of_lists_are_noted_and_their_number_is_limited() {
-        let (store, rooms) = (WatchedLists::new(Memory::default()), Key::new(collection::ROOMS, "x"));
+        let (store, rooms) = (WatchedLists::new(Memory::default()), Key::new("rooms", "x"));
         let write = |writes| contract::run(async { store.write(Batch::unfenced(writes)).await.unwrap() });
         write(vec![
             Write::SetField(rooms.clone(), "a".into(), vec![]),
             Write::RemoveField(rooms.clone(), "b".into()),
-            Write::SetField(Key::new(collection::ROSTER, "x"), "c".into(), vec![]),
+            Write::SetField(Key::new("roster", "x"), "c".into(), vec![]),
         ]);
         assert_eq!(
             store.take_list_changes(),

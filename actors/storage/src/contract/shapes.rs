@@ -84,7 +84,7 @@ async fn a_map_has_its_fields_in_order(store: &StoreUnderTest) {
 
 async fn a_map_gives_pages_of_names_in_both_directions(store: &StoreUnderTest) {
     // Redis reads a long map of the second kind in another way.
-    for key in [map("names@capulet.lit"), Key::new(collection::LIST_TERMS, "names.capulet.lit")] {
+    for key in [map("names@capulet.lit"), Key::new("list-terms", "names.capulet.lit")] {
         let all = (0..1_200).map(|number| format!("m{number:04}")).chain(["a", "m", "ä"].map(str::to_owned));
         store.write(Vec::from_iter(all.map(|name| Write::SetField(key.clone(), name, vec![])))).await;
         for (prefix, after, forwards, backwards) in [

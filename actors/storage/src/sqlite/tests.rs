@@ -204,7 +204,7 @@ fn archived_messages_wait_for_the_next_commit_and_other_requests_start_it() {
         let writes = vec![Write::Append(archive(), 1, b"<message/>".to_vec()); count];
         Batch { retry: Retry::UntilWritten { held_bytes: 0 }, ..Batch::fenced(slot, 1, writes) }
     };
-    let offline = vec![Write::Append(Key::new(collection::OFFLINE, "romeo@x"), 1, vec![7])];
+    let offline = vec![Write::Append(Key::new("offline", "romeo@x"), 1, vec![7])];
     let urgent = [
         messages(BACKLOG_WRITES),
         Batch { writes: offline, ..messages(1) },
