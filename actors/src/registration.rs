@@ -49,7 +49,7 @@ impl NodeContext {
         let from =
             from.filter(|_| !registrant.invitation.as_ref().is_some_and(|token| self.is_official(token)));
         if let Some(peer) = from.filter(|peer| !self.overload.rate_limits.register(*peer)) {
-            metrics::counter!("muster_registrations_refused_total").increment(1);
+            crate::metrics::muster_registrations_refused_total().increment(1);
             tracing::info!(%peer, "too many accounts were registered from one address");
             let text = "Too many accounts were created from your address. Please try again tomorrow.";
             return Err(Condition::ResourceConstraint.text(text));
@@ -110,7 +110,7 @@ impl NodeContext {
         }
         let account = self.redacted(account);
         audit!(self.options, from, credential, %account, change = "register", confirmed = true, "change of an account");
-        metrics::counter!("muster_registrations_total").increment(1);
+        crate::metrics::muster_registrations_total().increment(1);
     }
 
     /// Checks that no other invitation has reserved the name.

@@ -228,7 +228,7 @@ impl NodeContext {
             return self.call_remote(other, &table, kind, address, call);
         }
         if registry.call(self, slot.0, address, call, true, || true).is_err() {
-            count_dropped("parked");
+            count_dropped("parked_call");
         }
     }
 
@@ -277,7 +277,7 @@ impl NodeContext {
         match self.send(owner, message) {
             Ok(()) => {}
             // The socket keeps the input and repeats it to the next owner.
-            Err((_, Condition::RecipientUnavailable)) => count_dropped("said"),
+            Err((_, Condition::RecipientUnavailable)) => count_dropped("client_input"),
             Err((NodeMessage::Input { input, .. }, condition)) => {
                 self.refuse_call(Call::Input(input, delivery), condition);
             }
@@ -300,7 +300,7 @@ impl NodeContext {
             return self.sockets.send(self, socket, message);
         }
         if let Err((message, _)) = self.send(socket.node, NodeMessage::Socket { socket, message }) {
-            count_dropped("to_socket");
+            count_dropped("client_output");
             if let NodeMessage::Socket { message, .. } = message {
                 self.undo_attach(socket, &message);
             }

@@ -137,9 +137,6 @@ impl System {
         setup: Setup,
         prepare: impl AsyncFnOnce(Arc<dyn Storage>, Arc<AccountProviders>),
     ) -> Result<Self, StartError> {
-        metrics::describe();
-        crate::federation::peer_metrics::describe();
-        crate::diagnostics::push_failures::describe();
         let storage = storage::open_when_reachable(&setup.storage).await?;
         storage::restore_marker::RestoreMarker::admit(&*storage, &setup.options.server_secret.current())
             .await?;

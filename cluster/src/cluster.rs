@@ -22,7 +22,7 @@ use crate::wire::codec::{self, CodecError};
 use crate::wire::{Body, BodyError, Unreadable};
 use crate::{
     Config, Conflict, Incarnation, Liveness, Load, NodeId, SendError, StartError, State, Status, Table,
-    TlsMaterial, TransitionError, View, ViewRegister, metrics as names, thread,
+    TlsMaterial, TransitionError, View, ViewRegister, metrics, thread,
 };
 
 /// A message between nodes.
@@ -161,7 +161,6 @@ impl<M: Message> Cluster<M> {
         inbox: Arc<dyn Inbox<M>>,
         threads: Vec<Handle>,
     ) -> Result<Cluster<M>, StartError> {
-        names::describe();
         let config = config.with_messages::<M>();
         let shared = Arc::new(Shared::new(&config)?);
         let (commands, receiver) = mpsc::unbounded_channel();
@@ -294,7 +293,7 @@ impl<M: Message> Cluster<M> {
         match remote.outbox.push(&message.frames, message.count) {
             true => Ok(()),
             false => {
-                metrics::counter!(names::FULL).increment(1);
+                metrics::muster_link_full_total().increment(1);
                 Err(SendError::Full(message))
             }
         }
@@ -329,7 +328,7 @@ impl<M: Message> Cluster<M> {
             if push(&remote.outbox, frame, count) {
                 return Ok(());
             }
-            metrics::counter!(names::FULL).increment(1);
+            metrics::muster_link_full_total().increment(1);
             Err(SendError::Full(message))
         })
     }

@@ -23,8 +23,7 @@ use crate::shared::Shared;
 use crate::simulation::Environment;
 use crate::wire::Control;
 use crate::{
-    Config, Incarnation, Liveness, Member, NodeId, Peer, Roles, State, Table, View, ViewRegister,
-    metrics as names,
+    Config, Incarnation, Liveness, Member, NodeId, Peer, Roles, State, Table, View, ViewRegister, metrics,
 };
 use gossiping::{gossip, simulated_gossip};
 use register_calls::{claim, load, propose};
@@ -257,7 +256,7 @@ impl<'a> MembershipDriver<'a> {
         let register = self.membership.is_register_up();
         if self.resources.shared.is_register_up.swap(register, Ordering::Relaxed) != register {
             tracing::info!(reached = register, "the view register");
-            metrics::gauge!(names::REGISTER_UP).set(f64::from(u8::from(register)));
+            metrics::muster_cluster_register_up().set(f64::from(u8::from(register)));
         }
     }
 

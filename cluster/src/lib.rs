@@ -36,6 +36,7 @@ pub use config::{Config, Endpoint, JOIN_PREAMBLE, Limits, Network, ProcessLock, 
 pub use error::{RecoverError, SendError, StartError, TransitionError};
 pub use identity::{Conflict, Identity};
 pub use keyring::Keyring;
+pub use metrics::muster_link_refused_total;
 pub use node_id::{Incarnation, NodeId, NodeIdError};
 pub use register::{MemoryRegister, RegisterError, ViewRegister};
 pub use ring::{Share, Table};

@@ -202,13 +202,24 @@ tests:
   - name: MusterStoreWritesRefused
     interval: 1m
     input_series:
-      - { series: 'muster_storage_writes_refused_total{job="muster", instance="a", why="full"}', values: 0x9 1x60 }
-      - { series: 'muster_storage_writes_refused_total{job="muster", instance="b", why="full"}', values: 5x70 }
-      - { series: 'muster_storage_writes_refused_total{job="muster", instance="b", why="stale"}', values: 0+1x70 }
+      - { series: 'muster_storage_writes_refused_total{job="muster", instance="a", reason="full"}', values: 0x9 1x60 }
+      - { series: 'muster_storage_writes_refused_total{job="muster", instance="b", reason="full"}', values: 5x70 }
+      - { series: 'muster_storage_writes_refused_total{job="muster", instance="b", reason="stale"}', values: 0+1x70 }
     promql_expr_test:
       - { eval_time: 9m, expr: 'count by (instance) (ALERTS{alertname="MusterStoreWritesRefused", alertstate="firing"})', exp_samples: [] }
       - { eval_time: 12m, expr: 'count by (instance) (ALERTS{alertname="MusterStoreWritesRefused", alertstate="firing"})',
           exp_samples: [{ labels: '{instance="a"}', value: 1 }] }
+
+  - name: MusterStoreValueDamaged
+    interval: 1m
+    input_series:
+      - { series: 'muster_store_damaged_values_total{job="muster", instance="a", table="roster"}', values: 0x69 1x20 }
+      - { series: 'muster_store_damaged_values_total{job="muster", instance="a", table="domains"}', values: _x70 1x20 }
+      - { series: 'muster_store_damaged_values_total{job="muster", instance="b", table="roster"}', values: 5x90 }
+    promql_expr_test:
+      - { eval_time: 69m, expr: 'count by (instance) (ALERTS{alertname="MusterStoreValueDamaged", alertstate="firing"})', exp_samples: [] }
+      - { eval_time: 72m, expr: 'count by (instance) (ALERTS{alertname="MusterStoreValueDamaged", alertstate="firing"})',
+          exp_samples: [{ labels: '{instance="a"}', value: 2 }] }
 
   - name: MusterStoreSlow
     interval: 1m

@@ -152,11 +152,21 @@ groups:
           description: Check the disk space and the memory of the store; the log has the reason. Do not restart nodes meanwhile.
 
       - alert: MusterStoreWritesRefused
-        expr: increase(muster_storage_writes_refused_total{why!="stale"}[5m]) > 0
+        expr: increase(muster_storage_writes_refused_total{reason!="stale"}[5m]) > 0
         labels: { severity: critical }
         annotations:
           summary: The node {{ $labels.instance }} refused writes, and told their senders to try again.
-          description: Repair the store. If the store works and the label why is "full", raise storage.queue_bytes_max.
+          description: Repair the store. If the store works and the label reason is "full", raise storage.queue_bytes_max.
+
+      # A node reads some tables only before its first scrape, so the second part covers new series.
+      - alert: MusterStoreValueDamaged
+        expr: >-
+          increase(muster_store_damaged_values_total[1h]) > 0
+          or (muster_store_damaged_values_total > 0 unless muster_store_damaged_values_total offset 1h)
+        labels: { severity: critical }
+        annotations:
+          summary: The node {{ $labels.instance }} has read a damaged value in the table {{ $labels.table }}.
+          description: Search the log of the node for "a stored value is damaged". Repair or delete the value that the line names.
 
       - alert: MusterStoreSlow
         expr: histogram_quantile(0.99, sum without (op) (rate(muster_storage_seconds_bucket[5m]))) > 1

@@ -24,6 +24,9 @@ const MECHANISMS: &[(&str, &[&str], &str)] = &[
     ("&Env<'_>, step:", &[], "`Step`, which contains the environment"),
     ("Effect::Ask(Box", &["proto/src/machine/ask.rs"], "`Step::ask`"),
     // Small tools.
+    ("counter!(", &["cluster/metrics/"], "`muster_metrics::declare!`"),
+    ("gauge!(", &["cluster/metrics/"], "`muster_metrics::declare!`"),
+    ("histogram!(", &["cluster/metrics/"], "`muster_metrics::declare!`"),
     ("ureq::", &["node/src/runtime/http_client/"], "`runtime::http_client`"),
     ("HttpServer::new", &["node/src/http/server.rs"], "`http::server`"),
     ("HttpService::build", &["node/src/http/server.rs"], "`http::server`"),

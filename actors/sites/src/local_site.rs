@@ -73,8 +73,6 @@ impl HasSite for System {
 
 impl LocalSite {
     pub(crate) fn attach(context: &Arc<NodeContext>) -> Arc<Self> {
-        crate::links::describe();
-        crate::logs::log_metrics::describe();
         let site = Arc::new_cyclic(|site| {
             let links = Arc::new(Links::new(context.clone(), site.clone()));
             let logs = Arc::new(Logs::new(context.clone(), links.clone()));

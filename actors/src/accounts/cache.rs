@@ -96,7 +96,7 @@ impl CredentialCache {
                 let entries = self.entries.lock();
                 let cached = entries.accounts.get(account);
                 if let Some((found, ..)) = cached.filter(|(_, at, _)| at.elapsed() < self.limits.time_max) {
-                    metrics::counter!("muster_keys_recalled_total").increment(1);
+                    crate::metrics::muster_logins_with_cached_keys_total().increment(1);
                     return Ok(Some(found.clone()));
                 }
             }

@@ -107,7 +107,7 @@ impl Socket {
 
     /// Reports a skipped stanza. Small ones are logged at debug level, because a peer could fill the log with them.
     fn report_over_limit(&self, kind: &str, bytes: usize, reason: &str) {
-        metrics::counter!("muster_stanzas_over_limit_total", "direction" => "in").increment(1);
+        crate::metrics::muster_stanzas_over_limit_total("in").increment(1);
         let (jid, stream) = (self.redacted_jid(), self.stream.id());
         if bytes > self.context.env().options.limits.stanza_bytes_max {
             tracing::info!(peer = %self.peer(), jid, kind, bytes, %stream, "a stanza over limits.stanza_bytes_max was refused");
@@ -165,7 +165,7 @@ impl Socket {
     }
 
     fn on_logged_in(&mut self, account: &BareJid, method: LoginMethod) {
-        metrics::counter!("muster_logins_total").increment(1);
+        crate::metrics::muster_logins_total().increment(1);
         if self.take_attempt().as_ref() == Some(account) {
             self.context.overload.rate_limits.succeeded(self.peer(), account);
         }
@@ -190,7 +190,7 @@ impl Socket {
         let is_guess = self.note_guess(false)
             || matches!(refusal.failure, Failure::NotAuthorized | Failure::InvalidAuthzid);
         if is_guess {
-            metrics::counter!("muster_login_failures_total").increment(1);
+            crate::metrics::muster_login_failures_total().increment(1);
         }
         self.note_token(None);
         let is_judged = is_guess || refusal.failure == Failure::AccountDisabled;
@@ -223,7 +223,7 @@ impl Socket {
                 });
             }
             Err(TooManyFailures) => {
-                metrics::counter!("muster_logins_throttled_total").increment(1);
+                crate::metrics::muster_logins_throttled_total().increment(1);
                 self.note_limit(RATE_LIMITED);
                 let throttled = Err(StoreError::Unavailable("too many failed logins".into()));
                 self.feed(Input::Credentials(throttled), ctx);
@@ -304,7 +304,7 @@ impl Socket {
                 }));
             }
             AdmissionResult::Full => {
-                metrics::counter!("muster_logins_refused_total").increment(1);
+                crate::metrics::muster_logins_refused_total().increment(1);
                 return false;
             }
         }

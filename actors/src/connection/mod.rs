@@ -285,7 +285,7 @@ impl Socket {
             Poll::Ready(Ok(())) => None,
         };
         if let Some(error) = error {
-            metrics::counter!("muster_tls_failures_total").increment(1);
+            crate::metrics::muster_tls_failures_total().increment(1);
             tracing::debug!(peer = %self.peer(), %error, "TLS handshake failed");
             if let Some(mut attempt) = self.attempt.take() {
                 attempt.failed(&format!("TLS failed: {error}"));

@@ -47,7 +47,7 @@ impl Socket {
             }
             WriteOutcome::Refused(error) => {
                 self.is_resend_requested = false;
-                metrics::counter!("muster_stanzas_over_limit_total", "direction" => "out").increment(1);
+                crate::metrics::muster_stanzas_over_limit_total("out").increment(1);
                 tracing::debug!(peer = %self.peer(), trace = stanza.trace.0, "a stanza over a limit of the peer was not sent");
                 error.into_iter().for_each(|error| self.send_event(SessionEvent::Client(error)));
             }
@@ -150,7 +150,7 @@ impl Socket {
     fn resumed(&mut self, how: Resumption, ctx: &mut Context<Self>) {
         self.attempt.take().into_iter().for_each(|mut attempt| attempt.succeeded());
         if self.stream.is_client() {
-            metrics::counter!("muster_resumptions_total").increment(1);
+            crate::metrics::muster_resumptions_total().increment(1);
             self.open_session(how.sid, &how.jid, "resumed", ctx);
         } else {
             if self.listener.profile == Profile::Server {
@@ -165,7 +165,7 @@ impl Socket {
 
     /// The session cannot continue. The client may bind a new resource.
     fn not_resumed(&mut self, h: Option<u32>, ctx: &mut Context<Self>) {
-        metrics::counter!("muster_resumption_failures_total").increment(1);
+        crate::metrics::muster_resumption_failures_total().increment(1);
         self.record_no_resumption(h.is_some());
         self.clear_session();
         self.feed(Input::NotResumed(h), ctx);

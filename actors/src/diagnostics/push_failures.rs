@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use metrics::{Unit, counter, describe_counter};
 use muster_proto::machine::Timestamp;
 use muster_proto::push::{PushFailure, PushOutcome, PushReport};
 use parking_lot::Mutex;
@@ -28,42 +27,27 @@ pub struct FailingAppServer {
 #[derive(Default)]
 pub struct PushFailures(Mutex<BTreeMap<String, FailingAppServer>>);
 
-/// Registers the metrics. All series exist from the start, so that an alert sees the first failure.
-pub(crate) fn describe() {
-    describe_counter!(
-        "muster_push_notifications_total",
-        Unit::Count,
-        "Push notifications, by outcome (sent, accepted, delayed)."
-    );
-    describe_counter!(
-        "muster_push_failures_total",
-        Unit::Count,
-        "Push notifications that were not delivered, by reason (see docs/push.md)."
-    );
-    let failures = PushFailure::ALL.map(PushOutcome::Failed);
-    for outcome in
-        [PushOutcome::Sent, PushOutcome::Accepted, PushOutcome::Delayed].into_iter().chain(failures)
-    {
-        count(outcome, 0);
-    }
+muster_metrics::declare! {
+    Counter muster_push_notifications_total(outcome = ["sent", "accepted", "delayed"]):
+        "Push notifications, by outcome (sent, accepted, delayed).";
+    Counter muster_push_failures_total(reason = PushFailure::ALL.map(|reason| reason.name())):
+        "Push notifications that were not delivered, by reason (see docs/push.md).";
 }
 
-fn count(outcome: PushOutcome, number: u64) {
-    let notifications =
-        |outcome: &'static str| counter!("muster_push_notifications_total", "outcome" => outcome);
+fn count(outcome: PushOutcome) {
     let counter = match outcome {
-        PushOutcome::Sent => notifications("sent"),
-        PushOutcome::Accepted => notifications("accepted"),
-        PushOutcome::Delayed => notifications("delayed"),
-        PushOutcome::Failed(reason) => counter!("muster_push_failures_total", "reason" => reason.name()),
+        PushOutcome::Sent => muster_push_notifications_total("sent"),
+        PushOutcome::Accepted => muster_push_notifications_total("accepted"),
+        PushOutcome::Delayed => muster_push_notifications_total("delayed"),
+        PushOutcome::Failed(reason) => muster_push_failures_total(reason.name()),
     };
-    counter.increment(number);
+    counter.increment(1);
 }
 
 impl PushFailures {
     /// Records the report of an account.
     pub(crate) fn record(&self, PushReport { domain, outcome }: &PushReport, now: Timestamp) {
-        count(*outcome, 1);
+        count(*outcome);
         let servers = || self.0.lock();
         let reason = match *outcome {
             PushOutcome::Sent | PushOutcome::Delayed => return,

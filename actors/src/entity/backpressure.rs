@@ -154,7 +154,7 @@ impl<M: EntityKind> EntityActor<M> {
             return false;
         }
         if !self.postponed().is_waiting && self.context.is_congested() {
-            metrics::counter!("muster_rooms_delayed_total").increment(1);
+            crate::metrics::muster_rooms_delayed_total().increment(1);
             self.wait_for(tokio::time::sleep(CONGESTION_CHECK_INTERVAL), ctx);
         }
         self.postponed().is_waiting

@@ -74,7 +74,7 @@ impl<M: EntityKind> EntityActor<M> {
                 if delivery.key.is_some_and(|key| {
                     self.journal.record(key, self.context.store_outage.journal_time(now()))
                 }) {
-                    metrics::counter!("muster_deliveries_known_total").increment(1);
+                    crate::metrics::muster_deliveries_duplicate_total().increment(1);
                     return self.confirm_duplicate(delivery, ctx);
                 }
                 self.feed(input, delivery, true, ctx);

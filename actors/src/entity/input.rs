@@ -143,7 +143,7 @@ impl<M: EntityKind> EntityActor<M> {
 impl NodeContext {
     /// Refuses an input on behalf of an owner that cannot take it.
     pub fn refuse(self: &Arc<Self>, input: Input, condition: Condition, delivery: DeliveryContext) {
-        metrics::counter!("muster_refused_total", "condition" => condition.name()).increment(1);
+        crate::metrics::muster_refused_total(condition.name()).increment(1);
         if let Input::Outbox(input) = input {
             return self.sites.notify(NodeEvent::OutboxBusy(input, delivery));
         }

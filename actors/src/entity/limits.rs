@@ -1,19 +1,17 @@
 //! Counts and logs the limits that the step of an entity has reached.
 
-use metrics::counter;
 use muster_proto::BareJid;
 use muster_proto::machine::{BudgetExcess, ExpiredEntries};
 
 use crate::context::NodeContext;
-use crate::metrics::OVER_BUDGET;
 
 /// An account is over one of its budgets.
 pub fn over_budget(context: &NodeContext, excess: &BudgetExcess) {
     if excess.account.node().is_none() {
         return crate::federation::peer_metrics::limited(excess);
     }
-    let what = if excess.is_refused { "refused" } else { "delayed" };
-    counter!(OVER_BUDGET, "limit" => excess.limit, "what" => what).increment(1);
+    let action = if excess.is_refused { "refused" } else { "delayed" };
+    crate::metrics::muster_over_budget_total(excess.limit, action).increment(1);
     if excess.is_logged {
         let (jid, limit) = (context.redacted(&excess.account), excess.limit);
         tracing::info!(%jid, limit, "an account exceeds a rate limit; its stanzas are refused for a while");
@@ -23,8 +21,8 @@ pub fn over_budget(context: &NodeContext, excess: &BudgetExcess) {
 /// An archive has lost entries because of its limits.
 pub fn archive_expired(context: &NodeContext, expired: &ExpiredEntries) {
     let (messages, bytes) = (expired.size.entries, expired.size.bytes);
-    counter!("muster_archive_removed_total").increment(messages);
-    counter!("muster_archive_removed_bytes_total").increment(bytes);
+    crate::metrics::muster_archive_removed_total().increment(messages);
+    crate::metrics::muster_archive_removed_bytes_total().increment(bytes);
     let Ok(jid) = BareJid::new(&expired.archive.owner) else { return };
     let jid = context.redacted(&jid);
     match expired.is_first_time {

@@ -55,7 +55,7 @@ impl PanicGuard {
                 .map(ToString::to_string)
                 .or_else(|| panic.downcast_ref::<String>().cloned())
                 .unwrap_or_default();
-            metrics::counter!("muster_panics_total").increment(1);
+            crate::metrics::muster_panics_total().increment(1);
             tracing::error!(
                 jid = self.redacted(address),
                 why,

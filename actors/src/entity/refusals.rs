@@ -13,7 +13,7 @@ use crate::poison::Reason;
 impl NodeContext {
     /// Counts and logs a refusal. `sender` is the account or room from which the input or effect came.
     pub fn report_poison(&self, sender: Option<&jid::Jid>, stanza: Option<&Stanza>, reason: Reason) {
-        metrics::counter!("muster_poison_refused_total", "reason" => reason.name()).increment(1);
+        crate::metrics::muster_poison_refused_total(reason.name()).increment(1);
         tracing::error!(
             reason = reason.name(),
             from = sender.map(|jid| display(self.redacted(jid))),

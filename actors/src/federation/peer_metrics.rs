@@ -5,7 +5,7 @@
 use std::collections::HashSet;
 use std::sync::LazyLock;
 
-use metrics::{Counter, Gauge, Unit, counter, describe_counter, describe_gauge, gauge};
+use muster_metrics::{Counter, Gauge};
 use muster_proto::machine::BudgetExcess;
 use parking_lot::Mutex;
 
@@ -21,47 +21,25 @@ pub(crate) struct ConnectionMetrics {
     connections: Gauge,
 }
 
-/// Registers the description of each metric, and the series of the domain `other`.
-pub(crate) fn describe() {
-    describe_gauge!(
-        "muster_federation_connections",
-        Unit::Count,
-        "Connections between this node and other servers, by their domain."
-    );
-    describe_counter!(
-        "muster_federation_stanzas_total",
-        Unit::Count,
-        "Stanzas that other servers sent and got, by their domain and the direction."
-    );
-    describe_counter!(
-        "muster_federation_failures_total",
-        Unit::Count,
-        "Failed attempts to reach another server, by its domain."
-    );
-    describe_counter!(
-        "muster_federation_limited_total",
-        Unit::Count,
-        "Stanzas of domains over a limit, by domain, limit and whether they were delayed or refused."
-    );
-    drop(ConnectionMetrics::labelled(OTHER.into()));
-    counter!("muster_federation_failures_total", "domain" => OTHER).increment(0);
-    for limit in ["bytes_per_minute_max", "stanzas_per_minute_max"] {
-        for what in ["delayed", "refused"] {
-            counter!("muster_federation_limited_total", "domain" => OTHER, "limit" => limit, "what" => what)
-                .increment(0);
-        }
-    }
+muster_metrics::declare! {
+    Counter muster_federation_stanzas_total(domain = [OTHER], direction = ["in", "out"]):
+        "Stanzas that other servers sent and got, by their domain and the direction.";
+    Gauge muster_federation_connections(domain = [OTHER]) = 0:
+        "Connections between this node and other servers, by their domain.";
+    Counter muster_federation_failures_total(domain = [OTHER]): "Failed attempts to reach another server, by its domain.";
+    Counter muster_federation_limited_total(
+        domain = [OTHER],
+        limit = ["bytes_per_minute_max", "stanzas_per_minute_max"],
+        action = ["delayed", "refused"],
+    ): "Stanzas of domains over a limit, by domain, limit and whether they were delayed or refused.";
 }
 
 impl ConnectionMetrics {
     /// Counts an established connection to the server of this domain.
     pub(crate) fn new(domain: &str) -> Self {
-        Self::labelled(label(domain))
-    }
-
-    fn labelled(domain: String) -> Self {
-        let stanzas = |direction| counter!("muster_federation_stanzas_total", "domain" => domain.clone(), "direction" => direction);
-        let connections = gauge!("muster_federation_connections", "domain" => domain.clone());
+        let domain = label(domain);
+        let stanzas = |direction| muster_federation_stanzas_total(domain.clone(), direction);
+        let connections = muster_federation_connections(domain.clone());
         connections.increment(1.0);
         Self { received: stanzas("in"), sent: stanzas("out"), connections }
     }
@@ -85,15 +63,14 @@ impl Drop for ConnectionMetrics {
 
 /// An attempt to reach the server of this domain failed.
 pub(crate) fn failed(domain: &str) {
-    counter!("muster_federation_failures_total", "domain" => label(domain)).increment(1);
+    muster_federation_failures_total(label(domain)).increment(1);
 }
 
 /// A domain is over one of its limits.
 pub(crate) fn limited(excess: &BudgetExcess) {
     let (domain, limit) = (excess.account.as_str(), excess.limit);
-    let what = if excess.is_refused { "refused" } else { "delayed" };
-    counter!("muster_federation_limited_total", "domain" => label(domain), "limit" => limit, "what" => what)
-        .increment(1);
+    let action = if excess.is_refused { "refused" } else { "delayed" };
+    muster_federation_limited_total(label(domain), limit, action).increment(1);
     if excess.is_logged {
         tracing::info!(domain, limit, "a domain exceeds a rate limit; its stanzas are refused for a while");
     }

@@ -129,7 +129,7 @@ impl NodeContext {
         for ((role, from), slots) in requests {
             let question = NodeMessage::RequestSlots { epoch, role, slots };
             if self.send(from, question).is_err() {
-                count_dropped("awaited"); // the request is repeated later
+                count_dropped("slot_request"); // the request is repeated later
             }
         }
     }

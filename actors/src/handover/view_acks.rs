@@ -131,7 +131,7 @@ impl NodeContext {
                         #[cfg(feature = "next-version")]
                         drop(context.send(node, NodeMessage::Steps(epoch)));
                         if context.send(node, NodeMessage::ViewAck { epoch }).is_err() {
-                            count_dropped("acting");
+                            count_dropped("view_ack");
                         }
                     }
                 }

@@ -206,7 +206,7 @@ impl Pacer {
                 join_all(nodes.into_iter().map(|node| self.requests.queueing_delay(node, DELAY_MAX))).await;
             let delay = delays.into_iter().max().unwrap_or_default();
             if delay > BULK.delay_target {
-                metrics::counter!("muster_bursts_slowed_total").increment(1);
+                crate::metrics::muster_bursts_slowed_total().increment(1);
             }
             if !self.bulk.lock().next(delay, Instant::now()) {
                 return;

@@ -5,7 +5,7 @@ use std::pin::Pin;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use metrics::{Counter, counter};
+use muster_metrics::Counter;
 use muster_proto::token_bucket::{Rate, TokenBucket};
 
 use super::pacer::Pacer;
@@ -87,9 +87,8 @@ impl ReadGate {
             () => self.take_credit(reads && socket.needs_read_credit, pacer, spawn),
         };
         if let Some(reason) = reason.filter(|_| reason != self.last) {
-            static WAITS: LazyLock<[Counter; WAIT_REASONS.len()]> = LazyLock::new(|| {
-                WAIT_REASONS.map(|label| counter!("muster_read_waits_total", "reason" => label))
-            });
+            static WAITS: LazyLock<[Counter; WAIT_REASONS.len()]> =
+                LazyLock::new(|| WAIT_REASONS.map(crate::metrics::muster_read_waits_total));
             WAITS[reason as usize].increment(1);
         }
         self.last = reason;

@@ -219,7 +219,7 @@ impl NodeContext {
     /// Tells an owner that its replica here lacks the change of that number.
     pub fn send_replica_error(&self, of: u64, kind: KindId, address: BareJid, lsn: u64, why: ReplicaError) {
         if self.send(of, NodeMessage::ReplicaNack { kind, address, lsn, why }).is_err() {
-            count_dropped("lacking");
+            count_dropped("replica_nack");
         }
     }
 
@@ -227,7 +227,7 @@ impl NodeContext {
     pub fn send_drop_replica(&self, holders: Vec<u64>, kind: KindId, address: &BareJid) {
         for holder in holders {
             if self.send(holder, NodeMessage::DropReplica { kind, address: address.clone() }).is_err() {
-                count_dropped("forget");
+                count_dropped("replica_removal");
             }
         }
     }

@@ -281,7 +281,7 @@ impl ReplicaSender {
 
     /// A snapshot could not be sent. The next one waits.
     fn pause(&mut self, context: &Arc<NodeContext>, role: Role, slot: u16, began: Instant, committed: Lsn) {
-        metrics::counter!("muster_copies_failed_total").increment(1);
+        crate::metrics::muster_replicas_failed_total().increment(1);
         self.failure.get_or_insert_default().paused_until =
             Some(Instant::now() + began.elapsed() * PAUSE_FACTOR);
         self.fail(context, role, slot, committed);

@@ -44,7 +44,7 @@ pub(crate) trait NodeLinks: Send + Sync {
 
     /// Sends a response. If that fails, the asking node reports a timeout.
     fn respond(&self, to: u64, response: RequestMessage) {
-        self.deliver(to, response).unwrap_or_else(|_| count_dropped("answer"));
+        self.deliver(to, response).unwrap_or_else(|_| count_dropped("response"));
     }
 }
 
@@ -155,7 +155,7 @@ impl Requests {
             RequestMessage::Request(id, name, json) => {
                 self.answer(&name, &json, links.site(), move |response| match id {
                     Some(id) => links.respond(from, RequestMessage::Response(id, response)),
-                    None => response.map_or_else(|_| count_dropped("answer"), drop),
+                    None => response.map_or_else(|_| count_dropped("response"), drop),
                 });
             }
             RequestMessage::Passed(id) => self.complete(id, Ok(String::new())),

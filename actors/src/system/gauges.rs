@@ -1,33 +1,54 @@
 //! The gauges of the actors.
 
-use metrics::gauge;
 use muster_cluster::Load;
 use muster_proto::session::Session;
 
 use crate::context::NodeContext;
 
+muster_metrics::declare! {
+    Gauge muster_connections(): "Client connections of this node.";
+    Gauge muster_accounts(): "Accounts in use whose owner is this node.";
+    Gauge muster_sessions():
+        "Client sessions of the accounts whose owner is this node, including those that wait to be resumed.";
+    Gauge muster_sleeping_devices():
+        "Devices that stay in their rooms without a session, of the accounts whose owner is this node.";
+    Gauge muster_entities(kind): "Entities whose owner is this node, by kind.";
+    Gauge muster_rooms(): "Rooms in use whose owner is this node.";
+    Gauge muster_groups(): "Shared groups that this node knows.";
+    Gauge muster_groups_oversized(): "Shared groups that share no contacts because they have too many members.";
+    Gauge muster_group_memberships(): "The sum of the members of the shared groups that this node knows.";
+    Gauge muster_replicas(): "Replicas of sessions and rooms that this node keeps for other nodes.";
+    Gauge muster_deliveries_unconfirmed(): "Deliveries to other nodes that are not confirmed to be safe there.";
+    Gauge muster_under_replicated_slots():
+        "Slots of this node with a session or room whose replica is lost and not rebuilt yet.";
+    Gauge muster_slots_arriving(): "Slots that are moving to this node.";
+    Gauge muster_slots_leaving(): "Slots that are moving from this node.";
+    Gauge muster_epoch(): "Epoch of the view that this node has applied.";
+    Gauge muster_logins_waiting(): "Logins that wait in the queue.";
+}
+
 /// Sets the gauges.
 #[allow(clippy::cast_precision_loss)] // gauges are floating point
 pub(super) fn set(context: &NodeContext, load: Load) {
-    gauge!("muster_connections").set(load.connections as f64);
-    gauge!("muster_accounts").set(context.kinds.of::<Session>().count() as f64);
-    gauge!("muster_sessions").set(load.sessions as f64);
-    gauge!("muster_sleeping_devices").set(context.kinds.of::<Session>().sleeping_devices() as f64);
-    gauge!("muster_rooms").set(load.rooms as f64);
+    muster_connections().set(load.connections as f64);
+    muster_accounts().set(context.kinds.of::<Session>().count() as f64);
+    muster_sessions().set(load.sessions as f64);
+    muster_sleeping_devices().set(context.kinds.of::<Session>().sleeping_devices() as f64);
+    muster_rooms().set(load.rooms as f64);
     let groups = context.group_reloads.totals();
-    gauge!("muster_groups").set(groups.groups as f64);
-    gauge!("muster_groups_oversized").set(groups.oversized as f64);
-    gauge!("muster_group_memberships").set(groups.memberships as f64);
+    muster_groups().set(groups.groups as f64);
+    muster_groups_oversized().set(groups.oversized as f64);
+    muster_group_memberships().set(groups.memberships as f64);
     let mut replicas = 0;
     for registry in context.kinds.iter() {
-        gauge!("muster_entities", "kind" => registry.kind.name).set(registry.count() as f64);
+        muster_entities(registry.kind.name).set(registry.count() as f64);
         replicas += registry.replicas.count();
     }
-    gauge!("muster_copies").set(replicas as f64);
-    gauge!("muster_deliveries_unconfirmed").set(context.deliveries.count() as f64);
-    gauge!("muster_under_replicated_slots").set(load.lacking as f64);
-    gauge!("muster_slots_arriving").set(context.handovers.arriving_count() as f64);
-    gauge!("muster_slots_leaving").set(context.handovers.leaving_count() as f64);
-    gauge!("muster_logins_waiting").set(context.overload.login_admission.waiting() as f64);
-    gauge!("muster_epoch").set(context.membership.epoch() as f64);
+    muster_replicas().set(replicas as f64);
+    muster_deliveries_unconfirmed().set(context.deliveries.count() as f64);
+    muster_under_replicated_slots().set(load.lacking as f64);
+    muster_slots_arriving().set(context.handovers.arriving_count() as f64);
+    muster_slots_leaving().set(context.handovers.leaving_count() as f64);
+    muster_logins_waiting().set(context.overload.login_admission.waiting() as f64);
+    muster_epoch().set(context.membership.epoch() as f64);
 }

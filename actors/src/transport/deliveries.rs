@@ -303,7 +303,7 @@ impl NodeContext {
         let numbers = self.deliveries.confirmed.lock().get_mut(&to).map(std::mem::take).unwrap_or_default();
         if !numbers.is_empty() && self.send(to, NodeMessage::Confirmed { numbers }).is_err() {
             // The sender repeats the message later, and is answered then.
-            count_dropped("confirmed");
+            count_dropped("delivery_ack");
         }
     }
 

@@ -207,7 +207,7 @@ impl NodeContext {
 
     fn send_replica_ack(&self, owner: u64, kind: KindId, address: BareJid, lsn: u64) {
         if self.send(owner, NodeMessage::ReplicaAck { kind, address, lsn }).is_err() {
-            count_dropped("backed");
+            count_dropped("replica_ack");
         }
     }
 

@@ -10,7 +10,7 @@ mod config;
 #[cfg(test)]
 mod contract;
 mod error;
-pub mod measured;
+mod measured;
 mod memory;
 mod pending;
 mod postgres;

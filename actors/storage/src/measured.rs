@@ -4,28 +4,18 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use async_trait::async_trait;
-use metrics::{Counter, Gauge, Histogram, Unit, describe_counter, describe_gauge, describe_histogram};
 use muster_cluster::ViewRegister;
+use muster_metrics::{Counter, Gauge, Histogram};
 use muster_store::{Query, QueueState, Reply, StoreError};
 
 use super::{Batch, Pending, Storage};
 
-const SECONDS: &str = "muster_storage_seconds";
-const ERRORS: &str = "muster_storage_errors_total";
-const WAITING: &str = "muster_storage_waiting";
-const REACHABLE: &str = "muster_storage_reachable";
-
-/// Describes the metrics of the store.
-pub fn describe() {
-    describe_histogram!(SECONDS, Unit::Seconds, "Latency of requests to the store, by op (query, write).");
-    describe_counter!(
-        ERRORS,
-        Unit::Count,
-        "Requests that the store did not serve, by kind (unavailable, stale, failed)."
-    );
-    describe_gauge!(WAITING, Unit::Count, "Requests that wait for the store.");
-    super::retrying::describe();
-    describe_gauge!(REACHABLE, Unit::Count, "1 if the store was reached by the last attempt, else 0.");
+muster_metrics::declare! {
+    Histogram muster_storage_seconds(op): "Latency of requests to the store, by op (query, write).";
+    Counter muster_storage_errors_total(kind):
+        "Requests that the store did not serve, by kind (unavailable, stale, failed).";
+    Gauge muster_storage_waiting(): "Requests that wait for the store.";
+    Gauge muster_storage_reachable(): "1 if the store was reached by the last attempt, else 0.";
 }
 
 /// A store that records metrics.
@@ -63,13 +53,13 @@ impl Meters {
     fn shared() -> &'static Self {
         static METERS: std::sync::OnceLock<Meters> = std::sync::OnceLock::new();
         METERS.get_or_init(|| Self {
-            query: metrics::histogram!(SECONDS, "op" => "query"),
-            write: metrics::histogram!(SECONDS, "op" => "write"),
-            unavailable: metrics::counter!(ERRORS, "kind" => "unavailable"),
-            stale: metrics::counter!(ERRORS, "kind" => "stale"),
-            failed: metrics::counter!(ERRORS, "kind" => "failed"),
-            waiting: metrics::gauge!(WAITING),
-            reachable: metrics::gauge!(REACHABLE),
+            query: muster_storage_seconds("query"),
+            write: muster_storage_seconds("write"),
+            unavailable: muster_storage_errors_total("unavailable"),
+            stale: muster_storage_errors_total("stale"),
+            failed: muster_storage_errors_total("failed"),
+            waiting: muster_storage_waiting(),
+            reachable: muster_storage_reachable(),
         })
     }
 

@@ -14,7 +14,7 @@ use crate::link::{Event, LinkContext};
 use crate::log_throttle::LogThrottle;
 use crate::shared::Shared;
 use crate::simulation::Environment;
-use crate::{GossipReport, Member, State, metrics as names};
+use crate::{GossipReport, Member, State, metrics};
 
 /// Interval between two exchanges with the gossip library.
 const GOSSIP_EVERY: Duration = Duration::from_millis(250);
@@ -119,7 +119,7 @@ fn handle_received(facts: NodeReports, known: u64, shared: &Shared, context: &Li
     if let Some(highest) = facts.values().map(|f| f.epoch).max().filter(|e| *e > known) {
         context.report(Event::Epoch(highest));
     }
-    metrics::gauge!(names::ALIVE).set(facts.values().filter(|f| f.alive).count() as f64);
+    metrics::muster_gossip_alive().set(facts.values().filter(|f| f.alive).count() as f64);
     shared.reports.store(Arc::new(facts));
 }
 

@@ -8,7 +8,7 @@ use tokio::time::timeout;
 use crate::admission::probe::Record;
 use crate::lease::PROMISE;
 use crate::membership::Input;
-use crate::{Config, Identity, Incarnation, RegisterError, View, ViewRegister, metrics as names};
+use crate::{Config, Identity, Incarnation, RegisterError, View, ViewRegister, metrics};
 
 /// Time limit of a call to the register.
 const REGISTER_TIME_MAX: Duration = Duration::from_secs(3);
@@ -38,11 +38,11 @@ pub(super) async fn propose(register: &dyn ViewRegister, expected: u64, view: Vi
     let call = register.compare_and_set(expected, view.epoch, view.to_bytes());
     let (outcome, input) = match timeout(REGISTER_TIME_MAX, call).await {
         Ok(Ok(true)) => ("agreed", Input::Proposed(true)),
-        Ok(Ok(false)) => ("outrun", Input::Proposed(false)),
+        Ok(Ok(false)) => ("conflict", Input::Proposed(false)),
         Ok(Err(error)) => ("unknown", unavailable(&error)),
         Err(_) => ("unknown", unavailable(&RegisterError("no answer in time".into()))),
     };
-    metrics::counter!(names::PROPOSALS, "outcome" => outcome).increment(1);
+    metrics::muster_cluster_proposals_total(outcome).increment(1);
     input
 }
 
@@ -64,7 +64,7 @@ pub(super) async fn claim(
 }
 
 fn unavailable(error: &RegisterError) -> Input {
-    metrics::counter!(names::REGISTER_ERRORS).increment(1);
+    metrics::muster_cluster_register_errors_total().increment(1);
     tracing::debug!(%error, "register");
     Input::RegisterUnavailable
 }

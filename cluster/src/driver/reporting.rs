@@ -1,7 +1,7 @@
 //! Metrics and log lines about the view, the lease and the links.
 
 use super::MembershipDriver;
-use crate::{Incarnation, Role, State, Table, metrics as names};
+use crate::{Incarnation, Role, State, Table, metrics};
 
 /// Metrics of links are updated once in so many ticks.
 const TICKS_PER_REPORT: u32 = 10;
@@ -21,9 +21,9 @@ impl MembershipDriver<'_> {
         }
         for remote in self.context.remotes.load().values() {
             let node = remote.peer.node.to_string();
-            metrics::gauge!(names::OUTBOX, "node" => node.clone()).set(remote.outbox.bytes() as f64);
+            metrics::muster_link_outbox_bytes(node.clone()).set(remote.outbox.bytes() as f64);
             if let Some(rtt) = remote.rtt() {
-                metrics::gauge!(names::RTT, "node" => node).set(rtt.as_secs_f64());
+                metrics::muster_link_rtt_seconds(node).set(rtt.as_secs_f64());
             }
         }
     }
@@ -37,12 +37,12 @@ impl MembershipDriver<'_> {
             match holds {
                 true => tracing::info!("this node has a lease and can serve its slots"),
                 false => {
-                    metrics::counter!(names::FENCED).increment(1);
+                    metrics::muster_cluster_fenced_total().increment(1);
                     tracing::warn!("the lease is lost; this node waits until a majority answers again");
                 }
             }
         }
-        metrics::gauge!(names::LEASE).set(f64::from(u8::from(holds)));
+        metrics::muster_cluster_lease_held().set(f64::from(u8::from(holds)));
     }
 
     fn log_missing_majority(&self) {
@@ -60,16 +60,16 @@ impl MembershipDriver<'_> {
 
 /// Sets the gauges of a new table.
 pub(super) fn report(table: &Table, me: Incarnation) {
-    metrics::gauge!(names::EPOCH).set(table.epoch() as f64);
+    metrics::muster_cluster_epoch().set(table.epoch() as f64);
     for (label, state) in
         [("joining", State::Joining), ("up", State::Up), ("draining", State::Draining), ("down", State::Down)]
     {
         let count = table.view().members.iter().filter(|m| m.state == state).count();
-        metrics::gauge!(names::MEMBERS, "state" => label).set(count as f64);
+        metrics::muster_cluster_members(label).set(count as f64);
     }
     for (label, role) in [("sessions", Role::Sessions), ("rooms", Role::Rooms)] {
         let share = table.share(role, me);
-        metrics::gauge!(names::SLOTS, "role" => label, "copy" => "owner").set(f64::from(share.owned));
-        metrics::gauge!(names::SLOTS, "role" => label, "copy" => "backup").set(f64::from(share.backed));
+        metrics::muster_cluster_slots(label, "owner").set(f64::from(share.owned));
+        metrics::muster_cluster_slots(label, "replica").set(f64::from(share.backed));
     }
 }

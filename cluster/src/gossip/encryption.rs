@@ -10,6 +10,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use chitchat::transport::{Socket, Transport};
 use chitchat::{ChitchatMessage, Deserializable, Serializable};
+use muster_metrics::Counter;
 use openssl::error::ErrorStack;
 use openssl::hash::MessageDigest;
 use openssl::pkey::PKey;
@@ -20,7 +21,7 @@ use tokio::net::UdpSocket;
 
 use crate::log_throttle::LogThrottle;
 use crate::map::HashMap;
-use crate::{Keyring, Secret, StartError, metrics as names};
+use crate::{Keyring, Secret, StartError, metrics};
 
 const VERSION: u8 = 1;
 const SALT: usize = 16;
@@ -108,7 +109,7 @@ impl DatagramCipher {
         let (head, rest) = datagram.split_at(HEAD);
         let (salt, nonce) = head[1..].split_first_chunk::<SALT>().ok_or("short")?;
         let (cipher, tag) = rest.split_at(rest.len() - TAG);
-        self.follow_keyring().map_err(|_| "seal")?;
+        self.follow_keyring().map_err(|_| "decryption")?;
         let decrypt = |key: [u8; 32]| {
             let cluster = self.cluster.as_bytes();
             Some((key, decrypt_aead(Cipher::aes_256_gcm(), &key, Some(nonce), cluster, cipher, tag).ok()?))
@@ -116,7 +117,7 @@ impl DatagramCipher {
         // A known key fails after the sender has changed its primary key.
         let derived = self.secrets.iter().filter_map(|secret| derive(secret, salt).ok());
         let (key, plain) =
-            self.keys.get(salt).copied().into_iter().chain(derived).find_map(decrypt).ok_or("seal")?;
+            self.keys.get(salt).copied().into_iter().chain(derived).find_map(decrypt).ok_or("decryption")?;
         // The key is kept only after it has decrypted a datagram. So an attacker's salts cost no memory.
         if self.keys.len() == KEYS_MAX {
             self.keys.clear();
@@ -143,6 +144,8 @@ pub(super) struct EncryptedSocket {
     cipher: DatagramCipher,
     log_throttle: Arc<LogThrottle>,
     buffer: Vec<u8>,
+    received: Counter,
+    sent: Counter,
 }
 
 impl EncryptedSocket {
@@ -151,11 +154,12 @@ impl EncryptedSocket {
         cipher: DatagramCipher,
         log_throttle: Arc<LogThrottle>,
     ) -> EncryptedSocket {
-        EncryptedSocket { socket, cipher, log_throttle, buffer: Vec::new() }
+        let [received, sent] = ["in", "out"].map(metrics::muster_gossip_datagrams_total);
+        EncryptedSocket { socket, cipher, log_throttle, buffer: Vec::new(), received, sent }
     }
 
     fn dropped(&self, reason: &'static str, peer: SocketAddr) {
-        metrics::counter!(names::DROPPED, "reason" => reason).increment(1);
+        metrics::muster_gossip_dropped_total(reason).increment(1);
         if let Some(times) = self.log_throttle.due(reason) {
             tracing::warn!(%peer, reason, times, "dropped gossip");
         }
@@ -177,10 +181,10 @@ impl Socket for EncryptedSocket {
         message.serialize(&mut plain);
         match self.cipher.seal(&plain) {
             Ok(datagram) => match self.socket.send_to(&datagram, to).await {
-                Ok(_) => metrics::counter!(names::DATAGRAMS, "direction" => "out").increment(1),
+                Ok(_) => self.sent.increment(1),
                 Err(_) => self.dropped("unsent", to),
             },
-            Err(_) => self.dropped("unsealed", to),
+            Err(_) => self.dropped("encryption", to),
         }
         Ok(())
     }
@@ -192,7 +196,7 @@ impl Socket for EncryptedSocket {
                 tokio::time::sleep(Duration::from_millis(100)).await;
                 continue;
             };
-            metrics::counter!(names::DATAGRAMS, "direction" => "in").increment(1);
+            self.received.increment(1);
             let opened = self.cipher.open(&self.buffer[..length]);
             match opened.map(|plain| ChitchatMessage::deserialize(&mut &plain[..])) {
                 Ok(Ok(message)) => return Ok((from, message)),
@@ -224,21 +228,21 @@ mod tests {
         receiver.keyring.replace(&Keyring::new(key(1), vec![key(2)]));
         assert!(receiver.open(&sender.seal(b"before").unwrap()).is_ok());
         sender.keyring.replace(&Keyring::new(key(2), vec![key(1)]));
-        assert_eq!(old.open(&sender.seal(b"after").unwrap()), Err("seal"));
+        assert_eq!(old.open(&sender.seal(b"after").unwrap()), Err("decryption"));
         assert!(receiver.open(&sender.seal(b"after").unwrap()).is_ok());
         assert!(receiver.open(&old.seal(b"accepted").unwrap()).is_ok());
         receiver.keyring.replace(&key(2).into());
-        assert_eq!(receiver.open(&old.seal(b"retired").unwrap()), Err("seal"));
+        assert_eq!(receiver.open(&old.seal(b"retired").unwrap()), Err("decryption"));
     }
 
     #[test]
     fn without_the_key_or_the_clusters_name_nothing_opens() {
         let mut sealed = seal(1, "c").seal(b"hello").unwrap();
-        assert_eq!(seal(2, "c").open(&sealed), Err("seal"));
-        assert_eq!(seal(1, "d").open(&sealed), Err("seal"));
+        assert_eq!(seal(2, "c").open(&sealed), Err("decryption"));
+        assert_eq!(seal(1, "d").open(&sealed), Err("decryption"));
         assert_eq!(seal(1, "c").open(&sealed[..44]), Err("short"));
         *sealed.last_mut().unwrap() ^= 1;
-        assert_eq!(seal(1, "c").open(&sealed), Err("seal"));
+        assert_eq!(seal(1, "c").open(&sealed), Err("decryption"));
         sealed[0] = 0;
         assert_eq!(seal(1, "c").open(&sealed), Err("version"));
         assert!(matches!(

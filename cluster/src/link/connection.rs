@@ -13,7 +13,7 @@ use tokio::time::timeout;
 use super::outbox::Outbox;
 use super::stream::Stream;
 use super::{Event, LinkContext, LinkError, Remote, heartbeat};
-use crate::metrics as names;
+use crate::metrics;
 use crate::wire::frame::{self, Kind, PAYLOAD_MAX};
 use crate::wire::{Control, codec};
 
@@ -118,7 +118,7 @@ struct LinkGuard<'a> {
 impl<'a> LinkGuard<'a> {
     fn begin(context: &'a LinkContext, remote: &'a Remote) -> LinkGuard<'a> {
         remote.up.send_replace(true);
-        metrics::gauge!(names::LINKS).increment(1);
+        metrics::muster_link_up().increment(1);
         context.report(Event::Up(remote.peer.incarnation));
         LinkGuard { context, remote }
     }
@@ -127,8 +127,8 @@ impl<'a> LinkGuard<'a> {
 impl Drop for LinkGuard<'_> {
     fn drop(&mut self) {
         self.remote.up.send_replace(false);
-        metrics::gauge!(names::LINKS).decrement(1);
-        metrics::counter!(names::LOST).increment(1);
+        metrics::muster_link_up().decrement(1);
+        metrics::muster_link_lost_total().increment(1);
         self.context.report(Event::Lost(self.remote.peer.incarnation));
     }
 }
@@ -139,7 +139,7 @@ async fn read(
     mut reader: ReadHalf<Stream>,
     mut buffer: BytesMut,
 ) -> Result<(), LinkError> {
-    let bytes = metrics::counter!(names::BYTES, "direction" => "in");
+    let bytes = metrics::muster_link_bytes_total("in");
     loop {
         while let Some((kind, payload)) = frame::split(&mut buffer, PAYLOAD_MAX)? {
             if kind != Kind::Control {
@@ -184,8 +184,8 @@ fn handle_received(context: &LinkContext, remote: &Remote, control: Control) -> 
 
 /// Writes waiting frames until the connection fails.
 pub(super) async fn write(outbox: &Outbox, mut writer: WriteHalf<Stream>) -> Result<(), LinkError> {
-    let messages = metrics::counter!(names::MESSAGES, "direction" => "out");
-    let bytes = metrics::counter!(names::BYTES, "direction" => "out");
+    let messages = metrics::muster_link_messages_total("out");
+    let bytes = metrics::muster_link_bytes_total("out");
     loop {
         let writing = outbox.take().await;
         if !writing.control.is_empty() {

@@ -17,7 +17,7 @@ use super::{Delivery, LinkContext, LinkError, Remote};
 use crate::map::HashMap;
 use crate::wire::frame::{self, FrameError, Kind, PAYLOAD_MAX};
 use crate::wire::{Control, codec};
-use crate::{NodeId, metrics as names, simulation};
+use crate::{NodeId, metrics, simulation};
 
 /// Received messages are confirmed after so many bytes, and at the latest with the next ping.
 const CONFIRM_BYTES: usize = 128 << 10;
@@ -77,8 +77,8 @@ async fn read(
     mut reader: ReadHalf<Stream>,
     mut buffer: bytes::BytesMut,
 ) -> Result<(), LinkError> {
-    let messages = metrics::counter!(names::MESSAGES, "direction" => "in");
-    let bytes = metrics::counter!(names::BYTES, "direction" => "in");
+    let messages = metrics::muster_link_messages_total("in");
+    let bytes = metrics::muster_link_bytes_total("in");
     let mut unconfirmed = (0, 0);
     let mut parts = PartialMessage::of(remote);
     loop {
@@ -130,7 +130,7 @@ async fn read(
 /// Delivers one message. A message that cannot be decoded is counted and logged with its kind.
 fn deliver_message(context: &LinkContext, remote: &Remote, version: u8, payload: &[u8]) {
     let Err(error) = context.receivers.sink.deliver(&remote.peer, version, payload) else { return };
-    metrics::counter!(names::UNREADABLE, "kind" => error.kind).increment(1);
+    metrics::muster_link_unreadable_total(error.kind).increment(1);
     if let Some(times) = context.log_throttle.due(error.kind) {
         let (peer, kind) = (&remote.peer.node, error.kind);
         tracing::error!(%peer, kind, version, times, %error, "a message cannot be decoded");

@@ -32,7 +32,7 @@ use crate::tls::Tls;
 use crate::wire::codec::{self, CodecError};
 use crate::wire::frame::FrameError;
 use crate::wire::{Control, Refusal, Unreadable};
-use crate::{Incarnation, Limits, Peer, clock, metrics as names};
+use crate::{Incarnation, Limits, Peer, clock, metrics};
 
 /// The members with whom this node links, by incarnation.
 pub(crate) type Remotes = ArcSwap<HashMap<Incarnation, Arc<Remote>>>;
@@ -123,7 +123,7 @@ impl LinkContext {
 
     /// Counts a peer that was refused, and logs it once a minute.
     fn refused(&self, reason: &'static str, from: SocketAddr, error: &dyn std::fmt::Display) {
-        metrics::counter!(names::REFUSED, "reason" => reason).increment(1);
+        metrics::muster_link_refused_total(reason).increment(1);
         if let Some(times) = self.log_throttle.due(reason) {
             tracing::warn!(%from, reason, times, %error, "refused a link");
         }

@@ -185,7 +185,7 @@ impl Suspicion {
         if gap < STALL || self.peers.is_empty() {
             return;
         }
-        metrics::counter!(crate::metrics::STALLS).increment(1);
+        crate::metrics::muster_cluster_stalls_total().increment(1);
         for state in self.peers.values_mut() {
             match &mut state.link {
                 Link::Up { heard } => *heard = now,
@@ -304,7 +304,7 @@ impl Suspicion {
         let state = self.peers.get_mut(&suspect).expect("suspects are contacts");
         if state.asked.is_none_or(|at| now.saturating_sub(at) >= VOTE_REQUEST_EVERY) {
             if state.asked.is_none() {
-                metrics::counter!(crate::metrics::SUSPICIONS).increment(1);
+                crate::metrics::muster_cluster_suspicions_total().increment(1);
             }
             state.asked = Some(now);
             out.push(Effect::RequestVotes { suspect });

@@ -119,8 +119,8 @@ impl Refusal {
             Refusal::Cluster => "cluster",
             Refusal::Name => "name",
             Refusal::Incarnation => "incarnation",
-            Refusal::NotMember => "stranger",
-            Refusal::WrongDirection => "turn",
+            Refusal::NotMember => "not_member",
+            Refusal::WrongDirection => "wrong_direction",
         }
     }
 }

@@ -5,7 +5,6 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use actix_web::http::StatusCode;
-use metrics::{Unit, counter, describe_counter};
 use muster_actors::{KeyedSemaphore, Permit, network};
 use muster_proto::token_bucket::{Rate, TokenBucket};
 use parking_lot::Mutex;
@@ -28,7 +27,6 @@ pub(super) const PERMIT_BYTES: usize = 16 * 1024;
 const BODY_BYTES_MAX: usize = 32 * MIB;
 /// The memory for imports of accounts, in bytes.
 const IMPORT_BYTES_MAX: usize = 192 * MIB;
-const METRIC: &str = "muster_http_over_budget_total";
 
 /// The permits for the memory of one body.
 pub(super) type Memory = Vec<Permit<IpAddr>>;
@@ -118,13 +116,11 @@ impl Budget {
 
 /// Counts a delay or a refusal by a limit.
 pub(super) fn count_excess(limit: &'static str) {
-    counter!(METRIC, "limit" => limit).increment(1);
+    muster_http_over_budget_total(limit).increment(1);
 }
 
-/// Describes the metric to the recorder.
-pub(crate) fn describe() {
-    describe_counter!(METRIC, Unit::Count, "Delays and refusals on HTTP listeners, by the exceeded limit.");
-    counter!(METRIC, "limit" => "rate").increment(0);
+muster_metrics::declare! {
+    Counter muster_http_over_budget_total(limit = ["rate"]): "Delays and refusals on HTTP listeners, by the exceeded limit.";
 }
 
 #[cfg(test)]

@@ -7,13 +7,17 @@ use actix_web::web::Data;
 use crate::http::state::Shared;
 use crate::runtime::metrics;
 
+muster_metrics::declare! {
+    Gauge muster_ready(): "1 if this node accepts clients, as /ready reports, else 0.";
+}
+
 /// All metrics.
 pub(crate) async fn metrics(shared: Data<Shared>) -> HttpResponse {
     // The store is checked now, because an idle store reports nothing by itself.
     if let Some(system) = shared.system() {
         system.storage().is_reachable();
     }
-    ::metrics::gauge!("muster_ready").set(u8::from(shared.is_ready().is_ok()));
+    muster_ready().set(u8::from(shared.is_ready().is_ok()));
     HttpResponse::Ok().content_type("text/plain; version=0.0.4; charset=utf-8").body(metrics::render())
 }
 

@@ -9,7 +9,6 @@ use std::time::{Duration, Instant};
 
 use actix_rt::Arbiter;
 use jid::BareJid;
-use metrics::{Unit, counter, describe_counter, describe_gauge, gauge};
 use muster_actors::{AccountService, System};
 use muster_ldap::{Directory, Settings};
 use muster_proto::domains::DomainState;
@@ -69,39 +68,12 @@ impl Drop for Thread {
     }
 }
 
-/// The name, the description and the value for one domain of each gauge. A node reports the sum of its domains.
-type Gauge = (&'static str, &'static str, fn(&Report) -> usize);
-const GAUGES: [Gauge; 4] = [
-    ("muster_directory_users", "Users with access in the directories that this node synchronises.", |it| {
-        it.users
-    }),
-    (
-        "muster_directory_entries_skipped",
-        "Entries that the last synchronisations of this node have skipped.",
-        |it| it.skipped_count,
-    ),
-    ("muster_directory_syncs_failing", "Domains whose last synchronisation at this node has failed.", |it| {
-        it.error.iter().len()
-    }),
-    (
-        "muster_directory_removals_held",
-        "Domains of this node in which a mass removal waits for an administrator.",
-        |it| it.hold.iter().len(),
-    ),
-];
-
-/// Registers the metrics of the synchronisation.
-pub(crate) fn describe() {
-    for (name, description, _) in GAUGES {
-        describe_gauge!(name, Unit::Count, description);
-        gauge!(name).set(0.0);
-    }
-    describe_counter!(
-        "muster_directory_passes_total",
-        Unit::Count,
-        "Passes of the synchronisation with directories."
-    );
-    counter!("muster_directory_passes_total").increment(0);
+muster_metrics::declare! {
+    Gauge muster_directory_users() = 0: "Users with access in the directories that this node synchronises.";
+    Gauge muster_directory_entries_skipped() = 0: "Entries that the last synchronisations of this node have skipped.";
+    Gauge muster_directory_syncs_failing() = 0: "Domains whose last synchronisation at this node has failed.";
+    Gauge muster_directory_removals_held() = 0: "Domains of this node in which a mass removal waits for an administrator.";
+    Counter muster_directory_passes_total(): "Passes of the synchronisation with directories.";
 }
 
 /// The active domains that have a directory, with its settings.
@@ -140,10 +112,13 @@ impl Directories {
             }
             stays
         });
-        for (name, _, value) in GAUGES {
-            gauge!(name)
-                .set(tasks.values().map(|task| value(&task.progress.lock().report)).sum::<usize>() as f64);
-        }
+        let sum = |value: fn(&Report) -> usize| {
+            tasks.values().map(|task| value(&task.progress.lock().report)).sum::<usize>() as f64
+        };
+        muster_directory_users().set(sum(|report| report.users));
+        muster_directory_entries_skipped().set(sum(|report| report.skipped_count));
+        muster_directory_syncs_failing().set(sum(|report| report.error.iter().len()));
+        muster_directory_removals_held().set(sum(|report| report.hold.iter().len()));
         own.retain(|domain, _| !tasks.contains_key(domain));
         let new: Vec<_> = own.into_iter().map(|(domain, settings)| Task::new(domain, settings)).collect();
         tasks.extend(new.iter().map(|task| (task.domain.clone(), task.clone())));
@@ -248,7 +223,7 @@ impl Task {
 
     /// Publishes the report of a pass that began after so many requests. Returns the pause before the next pass.
     fn finish_pass(&self, report: Report, requests: u64, duration: Duration) -> Duration {
-        counter!("muster_directory_passes_total").increment(1);
+        muster_directory_passes_total().increment(1);
         let (mut progress, domain) = (self.progress.lock(), self.domain.as_str());
         let before = std::mem::replace(&mut progress.report, report.clone());
         if report.is_behind {

@@ -10,7 +10,6 @@ use std::path::Path;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use metrics::{Unit, counter, describe_counter};
 use rustix::io::Errno;
 use rustix::net::sockopt;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -39,14 +38,8 @@ const KEEP_ALIVE_COUNT: u32 = 4;
 /// The interval at which the same error is logged again.
 const LOG_EVERY: Duration = Duration::from_secs(60);
 
-/// Describes the metrics to the recorder.
-pub fn describe() {
-    describe_counter!(
-        "muster_accept_errors_total",
-        Unit::Count,
-        "Failures to accept a connection, mostly for lack of file descriptors."
-    );
-    counter!("muster_accept_errors_total").increment(0);
+muster_metrics::declare! {
+    Counter muster_accept_errors_total(): "Failures to accept a connection, mostly for lack of file descriptors.";
 }
 
 /// Raises the soft limit of open files to the hard limit, because each connection needs a file descriptor.
@@ -136,7 +129,7 @@ pub trait AdmissionPolicy: 'static {
 pub async fn accept_all<A: AdmissionPolicy>(listener: TcpListener, admission: A) {
     let mut logged: Option<Instant> = None;
     let mut report_error = |error: &dyn std::fmt::Display| {
-        counter!("muster_accept_errors_total").increment(1);
+        muster_accept_errors_total().increment(1);
         if logged.is_none_or(|at| at.elapsed() >= LOG_EVERY) {
             logged = Some(Instant::now());
             tracing::error!(%error, "new connections are refused: raise the limit of open files (LimitNOFILE, ulimit -n)");
@@ -175,7 +168,7 @@ pub async fn accept_all<A: AdmissionPolicy>(listener: TcpListener, admission: A)
                 report_error(&error);
                 tokio::time::sleep(PAUSE).await;
             }
-            Err(_) => counter!("muster_accept_errors_total").increment(1),
+            Err(_) => muster_accept_errors_total().increment(1),
         }
     }
 }

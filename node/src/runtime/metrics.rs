@@ -1,10 +1,11 @@
 //! The recorder behind `/metrics`, and the metrics of the process.
 
 use std::sync::OnceLock;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use metrics::{Unit, describe_counter, describe_gauge, gauge};
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
+use muster_proto::store::catalogue;
 
 /// The upper bounds of the buckets of every histogram of seconds.
 const BUCKETS_SECONDS: [f64; 9] = [0.001, 0.003, 0.01, 0.03, 0.1, 0.3, 1.0, 3.0, 10.0];
@@ -21,51 +22,40 @@ pub fn start() {
             .map_err(|error| tracing::warn!(%error, "metrics could not be started"))
             .ok()
     });
-    describe();
-    gauge!("muster_build_info", "version" => env!("CARGO_PKG_VERSION")).set(1.0);
+    muster_metrics::register();
+    muster_build_info(env!("CARGO_PKG_VERSION")).set(1.0);
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    gauge!("process_start_time_seconds").set(now.as_secs_f64());
+    process_start_time_seconds().set(now.as_secs_f64());
     if let Some(limit) = rustix::process::getrlimit(rustix::process::Resource::Nofile).current {
-        gauge!("process_max_fds").set(limit as f64);
+        process_max_fds().set(limit as f64);
     }
 }
 
-fn describe() {
-    super::accounts::ldap::describe();
-    super::listen::describe();
-    super::proxy_protocol::describe();
-    super::directories::describe();
-    super::events::describe();
-    super::accounts::cancellations::describe();
-    super::certificates::describe();
-    super::domains::describe();
-    describe_gauge!(
-        "muster_ready",
-        Unit::Count,
-        "1 if this node accepts clients, as /ready reports, else 0."
-    );
-    describe_gauge!("muster_build_info", Unit::Count, "Always 1; its label is the version of the software.");
-    describe_gauge!("process_start_time_seconds", Unit::Seconds, "When the process started, since 1970.");
-    describe_counter!("process_cpu_seconds_total", Unit::Seconds, "CPU time used, user and system.");
-    describe_gauge!("process_resident_memory_bytes", Unit::Bytes, "Memory in use.");
-    describe_gauge!("process_max_fds", Unit::Count, "Limit of open file descriptors.");
-    describe_gauge!("process_open_fds", Unit::Count, "Open file descriptors.");
+muster_metrics::declare! {
+    Gauge muster_build_info(version): "Always 1; its label is the version of the software.";
+    Gauge process_start_time_seconds(): "When the process started, since 1970.";
+    Gauge process_max_fds(): "Limit of open file descriptors.";
+    Counter muster_store_damaged_values_total(table):
+        "Reads of stored values that could not be decoded, by table (see docs/operations.md).";
+    Gauge process_resident_memory_bytes(): "Memory in use.";
+    Gauge process_open_fds(): "Open file descriptors.";
+    #[allow(dead_code)] // `render` writes the value
+    Counter process_cpu_seconds_total(): "CPU time used, user and system.";
 }
 
 /// All metrics, in Prometheus' text format.
+#[allow(clippy::cast_precision_loss)] // metrics are floating point
 pub fn render() -> String {
-    let mut text = HANDLE.get().and_then(Option::as_ref).map(PrometheusHandle::render).unwrap_or_default();
-    if let Some((cpu, resident, files)) = process() {
-        text.push_str(&format!(
-            "# HELP process_cpu_seconds_total CPU time used, user and system.\n\
-             # TYPE process_cpu_seconds_total counter\nprocess_cpu_seconds_total {cpu}\n\
-             # HELP process_resident_memory_bytes Memory in use.\n\
-             # TYPE process_resident_memory_bytes gauge\nprocess_resident_memory_bytes {resident}\n\
-             # HELP process_open_fds Open file descriptors.\n\
-             # TYPE process_open_fds gauge\nprocess_open_fds {files}\n"
-        ));
+    for table in catalogue::all() {
+        muster_store_damaged_values_total(table.name).absolute(table.damaged_reads.load(Ordering::Relaxed));
     }
-    text
+    let (cpu, resident, files) = process().unwrap_or_default();
+    process_resident_memory_bytes().set(resident as f64);
+    process_open_fds().set(files as f64);
+    let text = HANDLE.get().and_then(Option::as_ref).map(PrometheusHandle::render).unwrap_or_default();
+    // The counters of the recorder are integers, but this one needs fractions.
+    let line = |seconds: f64| format!("\nprocess_cpu_seconds_total {seconds}\n");
+    text.replacen(&line(0.0), &line(cpu), 1)
 }
 
 /// Drains histograms every few seconds, or they would grow between scrapes.
@@ -108,6 +98,23 @@ fn open_files() -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_page_has_listed_series_damaged_values_and_the_time_of_the_cpu() {
+        let value = |series: &str| -> Option<f64> {
+            render().lines().find_map(|line| line.strip_prefix(series)?.trim().parse().ok())
+        };
+        start();
+        assert!(value(r#"muster_over_budget_total{limit="resume_queue_max",action="refused"}"#).is_some());
+        assert_eq!(value("muster_site_standby_lag_seconds"), None);
+        let damaged = || value(r#"muster_store_damaged_values_total{table="roster"}"#).unwrap();
+        let before = damaged();
+        catalogue::find("roster").unwrap().report_damage("a@b", "c@d");
+        assert!(damaged() > before);
+        // The kernel counts this time in ticks.
+        while process().unwrap().0 == 0.0 {}
+        assert!(value("process_cpu_seconds_total").unwrap() > 0.0);
+    }
 
     #[test]
     fn the_process_reports_its_memory_and_files() {

@@ -7,7 +7,6 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use metrics::{Unit, counter, describe_counter};
 use parking_lot::Mutex;
 use ppp::{v1, v2};
 use tokio::io::AsyncReadExt;
@@ -26,22 +25,16 @@ const V2_BYTES_MAX: usize = 4096;
 const PENDING_MAX: usize = 1024;
 /// The interval at which refused headers are logged.
 const LOG_EVERY: Duration = Duration::from_secs(10);
-const ERRORS: &str = "muster_proxy_header_errors_total";
 
-/// Describes the metric to the recorder.
-pub fn describe() {
-    describe_counter!(
-        ERRORS,
-        Unit::Count,
-        "Connections and requests of proxies that were refused for a missing, late or invalid header."
-    );
-    counter!(ERRORS).increment(0);
+muster_metrics::declare! {
+    Counter muster_proxy_header_errors_total():
+        "Connections and requests of proxies that were refused for a missing, late or invalid header.";
 }
 
 /// Counts and logs a connection or a request that a proxy has sent without a valid header.
 pub fn report(proxy: SocketAddr, error: &dyn std::fmt::Display) {
     static LOGGED: Mutex<Option<Instant>> = Mutex::new(None);
-    counter!(ERRORS).increment(1);
+    muster_proxy_header_errors_total().increment(1);
     let mut logged = LOGGED.lock();
     if logged.is_none_or(|at| at.elapsed() >= LOG_EVERY) {
         *logged = Some(Instant::now());

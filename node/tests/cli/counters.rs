@@ -30,6 +30,6 @@ fn every_documented_counter_exists_from_the_start() {
         |name: &str| name.starts_with("muster_site_entries_") || name == "muster_site_refusals_total";
     let is_expected = |name: &&str| !of_servers.contains(name) && !of_sites(name);
     let missing: Vec<_> = documented.into_iter().filter(is_expected).filter(|name| !exists(name)).collect();
-    assert!(missing.is_empty(), "start these counters at zero where they are described: {missing:?}");
-    assert!(text.contains("muster_storage_writes_refused_total{why=\"full\"} 0"));
+    assert!(missing.is_empty(), "declare values for the labels of these counters: {missing:?}");
+    assert!(text.contains("muster_storage_writes_refused_total{reason=\"full\"} 0"));
 }

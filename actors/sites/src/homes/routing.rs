@@ -74,7 +74,11 @@ impl Homes {
             if self.context.options.sites.is_down(site) {
                 let count = to.len();
                 to.retain(|to| !Class::of(stanza, to, &self.context.options).is_transient());
-                self.logs.count_entries(log_metrics::DROPPED, site, usize::from(to.len() < count));
+                self.logs.count_entries(
+                    log_metrics::muster_site_entries_dropped_total,
+                    site,
+                    usize::from(to.len() < count),
+                );
             }
             for (part, to) in (0..).zip(to.chunks(receivers_max)) {
                 let content = Content::Fanout { stanza: stanza.clone(), to: to.to_vec() };

@@ -241,7 +241,11 @@ impl InboxTask {
                 });
             }
             if !batch.entries.is_empty() {
-                self.local.logs.count_entries(log_metrics::RECEIVED, self.site, batch.entries.len());
+                self.local.logs.count_entries(
+                    log_metrics::muster_site_entries_received_total,
+                    self.site,
+                    batch.entries.len(),
+                );
                 self.handle.routable.notify_one();
             }
         }
@@ -251,7 +255,7 @@ impl InboxTask {
         self.write(entry::set_aside(&inbox::owner(self.site, self.partition), number, entry)).await?;
         let (site, partition) = (self.local.logs.site_label(self.site), self.partition.0);
         tracing::error!(site, partition, number, "an entry of another site is unusable and was set aside");
-        self.local.logs.count_entries(log_metrics::UNREADABLE, self.site, 1);
+        self.local.logs.count_entries(log_metrics::muster_site_entries_unreadable_total, self.site, 1);
         Ok(())
     }
 

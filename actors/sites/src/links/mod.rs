@@ -19,7 +19,6 @@ use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 use futures_util::future::{Either, join_all, select};
-use metrics::{Unit, counter, describe_counter, describe_gauge, gauge};
 use muster_actors::System;
 use muster_actors::extension::NodeContext;
 use muster_cluster::simulation::{self, Environment};
@@ -120,28 +119,11 @@ pub struct LinkReport {
     pub round_trip: Option<Duration>,
 }
 
-/// Registers the metrics.
-pub(crate) fn describe() {
-    describe_gauge!(
-        "muster_site_link_up",
-        Unit::Count,
-        "1 while this node's link to another site is up, by site."
-    );
-    describe_gauge!(
-        "muster_site_round_trip_seconds",
-        Unit::Seconds,
-        "The last round-trip time to another site, by site."
-    );
-    describe_gauge!(
-        "muster_site_standby_lag_seconds",
-        Unit::Seconds,
-        "The lag of the slowest PostgreSQL standby of this site."
-    );
-    describe_counter!(
-        "muster_site_refusals_total",
-        Unit::Count,
-        "Connections between sites that one side has refused, by site and reason (see docs/sites.md)."
-    );
+muster_metrics::declare! {
+    Gauge muster_site_round_trip_seconds(site): "The last round-trip time to another site, by site.";
+    Gauge muster_site_link_up(site): "1 while this node's link to another site is up, by site.";
+    Counter muster_site_refusals_total(site, reason):
+        "Connections between sites that one side has refused, by site and reason (see docs/sites.md).";
 }
 
 impl SiteLink {
@@ -150,12 +132,12 @@ impl SiteLink {
         let mut health = self.health.lock();
         (health.answered_at, health.round_trip, health.failure) = (Instant::now(), Some(round_trip), None);
         drop(health);
-        gauge!("muster_site_round_trip_seconds", "site" => self.name.clone()).set(round_trip.as_secs_f64());
+        muster_site_round_trip_seconds(self.name.clone()).set(round_trip.as_secs_f64());
         self.set_down(links, false);
     }
 
     fn set_down(&self, links: &Arc<Links>, is_down: bool) {
-        gauge!("muster_site_link_up", "site" => self.name.clone()).set(f64::from(u8::from(!is_down)));
+        muster_site_link_up(self.name.clone()).set(f64::from(u8::from(!is_down)));
         if !links.context.options.sites.set_down(self.site, is_down) {
             return;
         }
@@ -191,15 +173,14 @@ impl SiteLink {
     /// Runs the link until one of its sites no longer exists.
     async fn run(self: Arc<Self>, links: Arc<Links>) {
         for reason in RefusalReason::LABELS {
-            counter!("muster_site_refusals_total", "site" => self.name.clone(), "reason" => reason)
-                .increment(0);
+            muster_site_refusals_total(self.name.clone(), reason).increment(0);
         }
-        gauge!("muster_site_link_up", "site" => self.name.clone()).set(0.0);
+        muster_site_link_up(self.name.clone()).set(0.0);
         let (watching, connecting) = (Box::pin(self.watch(&links)), Box::pin(self.keep_connected(&links)));
         if let Either::Left((true, _)) = select(watching, connecting).await {
             self.set_down(&links, true);
             // The recorder cannot remove a series, and no alert must fire for a removed site.
-            gauge!("muster_site_link_up", "site" => self.name.clone()).set(f64::NAN);
+            muster_site_link_up(self.name.clone()).set(f64::NAN);
         }
         self.is_down.send_replace(true);
     }
@@ -318,7 +299,7 @@ impl Links {
     pub(crate) fn record_refusal(&self, site: Option<SiteId>, refusal: &SiteRefusal) {
         let (name, reason) =
             (site.map_or_else(|| "unknown".to_owned(), |site| self.site_name(site)), refusal.reason.label());
-        counter!("muster_site_refusals_total", "site" => name.clone(), "reason" => reason).increment(1);
+        muster_site_refusals_total(name.clone(), reason).increment(1);
         let mut logged = self.logged_refusals.lock();
         logged.retain(|_, at| at.elapsed() < LOG_INTERVAL);
         logged.entry((name.clone(), reason)).or_insert_with(|| {

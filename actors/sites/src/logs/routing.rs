@@ -43,7 +43,7 @@ impl Logs {
             _ if is_removed => Refusal::Removed,
             Class::Request if is_down => Refusal::Down,
             _ if is_down && class.is_transient() => {
-                self.count_entries(log_metrics::DROPPED, site, 1);
+                self.count_entries(log_metrics::muster_site_entries_dropped_total, site, 1);
                 return delivery.completion.settle();
             }
             _ => {

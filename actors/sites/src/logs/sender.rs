@@ -124,7 +124,7 @@ impl Logs {
                         number,
                         "an entry for another site is unreadable and was set aside"
                     );
-                    self.count_entries(log_metrics::UNREADABLE, id.0, 1);
+                    self.count_entries(log_metrics::muster_site_entries_unreadable_total, id.0, 1);
                 }
             }
         }
@@ -319,7 +319,7 @@ impl OutboxTask {
             let frame = header(producer).encode(&batch);
             unconfirmed.borrow_mut().push_back((position, frame.len()));
             write_frame(&mut writer, &frame).await?;
-            self.logs.count_entries(log_metrics::SENT, self.id.0, count);
+            self.logs.count_entries(log_metrics::muster_site_entries_sent_total, self.id.0, count);
         }
     }
 

@@ -18,12 +18,15 @@ use super::recent_writes::{RecentBatch, RecentWrites};
 use super::script::ScriptReference;
 use super::server::{Link, Server};
 
+muster_metrics::declare! {
+    Counter muster_storage_rewritten_total(outcome = ["written", "stale", "failed"]):
+        "Acknowledged writes repeated after the connection to Redis was lost, by outcome (written, stale, failed).";
+}
+
 /// The maximum number of batches that are replayed in one pipeline.
 const REPLAY_BATCHES_MAX: usize = 512;
 /// The interval at which a worker asks the masters of a cluster for the slots whose recent writes have expired.
 const CONFIRM_INTERVAL: Duration = Duration::from_secs(1);
-/// The metric of repeated writes.
-const REWRITTEN: &str = "muster_storage_rewritten_total";
 
 /// The state of one connection.
 pub(super) struct StoreWorker {
@@ -203,7 +206,7 @@ impl StoreWorker {
                     }
                     Err(StoreError::Stale | StoreError::Failed(_) | StoreError::Damaged(_)) => "failed",
                 };
-                metrics::counter!(REWRITTEN, "outcome" => outcome).increment(1);
+                muster_storage_rewritten_total(outcome).increment(1);
             }
             if let Some(writes) = self.recent.advance_replay(count) {
                 tracing::info!(

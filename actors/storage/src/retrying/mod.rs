@@ -23,7 +23,6 @@ use tokio::time::Instant;
 
 use super::{Backend, Batch, Pending, StartError, Storage, query_each};
 use queue::{Queue, SentRequest};
-pub(super) use report::describe;
 
 /// Interval at which waiting requests are checked, and the interval while there are none.
 const TICK_INTERVALS: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));

@@ -2,51 +2,19 @@
 
 use std::time::Duration;
 
-use metrics::{Unit, counter, describe_counter, describe_gauge, gauge};
 use muster_store::StoreError;
 use tokio::time::Instant;
-
-const BYTES: &str = "muster_storage_queue_bytes";
-const OLDEST: &str = "muster_storage_queue_oldest_seconds";
-const RETRIES: &str = "muster_storage_retries_total";
-const LATE: &str = "muster_storage_writes_late_total";
-const REFUSED: &str = "muster_storage_writes_refused_total";
 
 /// Interval of log lines during an outage.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Describes the metrics of the queue, and starts them at zero.
-pub(crate) fn describe() {
-    describe_gauge!(BYTES, Unit::Bytes, "Bytes of queries and writes that wait for the store.");
-    describe_gauge!(OLDEST, Unit::Seconds, "Age of the oldest query or write that waits for the store.");
-    describe_counter!(
-        RETRIES,
-        Unit::Count,
-        "Attempts to write that the store did not answer; they are repeated."
-    );
-    describe_counter!(LATE, Unit::Count, "Writes that succeeded after a retry.");
-    describe_counter!(
-        REFUSED,
-        Unit::Count,
-        "Writes refused with a temporary error, by reason (full, time, stale, failed)."
-    );
-    describe_counter!(
-        "muster_storage_rewritten_total",
-        Unit::Count,
-        "Acknowledged writes repeated after the connection to Redis was lost, by outcome (written, stale, failed)."
-    );
-    for name in [RETRIES, LATE] {
-        counter!(name).increment(0);
-    }
-    for why in ["full", "time", "stale", "failed"] {
-        counter!(REFUSED, "why" => why).increment(0);
-    }
-    for outcome in ["written", "stale", "failed"] {
-        counter!("muster_storage_rewritten_total", "outcome" => outcome).increment(0);
-    }
-    for name in [BYTES, OLDEST] {
-        gauge!(name).increment(0);
-    }
+muster_metrics::declare! {
+    Counter muster_storage_retries_total(): "Attempts to write that the store did not answer; they are repeated.";
+    Counter muster_storage_writes_late_total(): "Writes that succeeded after a retry.";
+    Counter muster_storage_writes_refused_total(reason = ["full", "time", "stale", "failed"]):
+        "Writes refused with a temporary error, by reason (full, time, stale, failed).";
+    Gauge muster_storage_queue_bytes() = 0: "Bytes of queries and writes that wait for the store.";
+    Gauge muster_storage_queue_oldest_seconds() = 0: "Age of the oldest query or write that waits for the store.";
 }
 
 /// The state of an outage.
@@ -70,7 +38,7 @@ struct Outage {
 impl OutageReporter {
     /// Records that a write has failed and waits for a retry.
     pub(super) fn record_retry(&mut self, reason: &str, now: Instant) {
-        counter!(RETRIES).increment(1);
+        muster_storage_retries_total().increment(1);
         match &mut self.outage {
             Some(outage) => {
                 reason.clone_into(&mut outage.reason);
@@ -93,7 +61,7 @@ impl OutageReporter {
                 let Some(outage) = &mut self.outage else { return };
                 outage.is_recovering = true;
                 if repeated {
-                    counter!(LATE).increment(1);
+                    muster_storage_writes_late_total().increment(1);
                     outage.late += 1;
                 }
                 return;
@@ -102,13 +70,13 @@ impl OutageReporter {
             Err(StoreError::Stale) => "stale",
             Err(StoreError::Failed(_) | StoreError::Damaged(_)) => "failed",
         };
-        counter!(REFUSED, "why" => why).increment(1);
+        muster_storage_writes_refused_total(why).increment(1);
         self.outage.iter_mut().for_each(|outage| outage.refused += 1);
     }
 
     /// A request was refused because the queue is full.
     pub(super) fn refused(&mut self, bytes: usize, waiting: usize) {
-        counter!(REFUSED, "why" => "full").increment(1);
+        muster_storage_writes_refused_total("full").increment(1);
         self.outage.iter_mut().for_each(|outage| outage.refused += 1);
         self.full(bytes, waiting);
     }
@@ -128,8 +96,8 @@ impl OutageReporter {
     /// Updates the gauges. Ends the outage when no write waits for a retry.
     #[allow(clippy::cast_precision_loss)] // gauges are floating point
     pub(super) fn tick(&mut self, waiting: usize, bytes: usize, oldest: Duration, backing_off: usize) {
-        gauge!(BYTES).set(bytes as f64);
-        gauge!(OLDEST).set(oldest.as_secs_f64());
+        muster_storage_queue_bytes().set(bytes as f64);
+        muster_storage_queue_oldest_seconds().set(oldest.as_secs_f64());
         let Some(outage) = &mut self.outage else { return };
         let seconds = outage.since.elapsed().as_secs();
         if outage.is_recovering && backing_off == 0 {

@@ -14,6 +14,16 @@ use url::Url;
 use crate::connection::{Connection, Page, Refusal, Search};
 use crate::{Error, Settings};
 
+muster_metrics::declare! {
+    Counter muster_directory_queries_total(domain, server):
+        "Searches and binds of logins, and probes; by domain and server.";
+    Histogram muster_directory_query_seconds(domain, server): "The duration of answered queries; by domain and server.";
+    Counter muster_directory_errors_total(domain, server):
+        "Queries that an LDAP server failed or was too slow for; by domain and server. Wrong passwords do not count.";
+    Gauge muster_directory_server_up(domain, server):
+        "1 if the last probe of an LDAP server succeeded, else 0; by domain and server.";
+}
+
 /// An unused connection is replaced after this time, because firewalls forget connections without closing them.
 const IDLE_TIME_MAX: Duration = Duration::from_secs(60);
 /// The time between two probes of a server that answers.
@@ -76,7 +86,7 @@ impl Pool {
 /// A server.
 pub(crate) struct Server {
     pub(crate) url: Url,
-    labels: [(&'static str, String); 2],
+    domain: String,
     settings: Arc<Settings>,
     tls: TlsConnector,
     searches: Pool,
@@ -88,11 +98,10 @@ pub(crate) struct Server {
 
 impl Server {
     pub(crate) fn new(domain: &str, url: Url, settings: Arc<Settings>, tls: TlsConnector) -> Self {
-        let labels = [("domain", domain.to_owned()), ("server", url.to_string())];
         let [searches, binds] = [(); 2].map(|()| Pool::new(settings.connections_max));
         Self {
             url,
-            labels,
+            domain: domain.to_owned(),
             settings,
             tls,
             searches,
@@ -168,10 +177,11 @@ impl Server {
     ) -> Result<T, Error> {
         let started = Instant::now();
         let result = self.timed(attempt).await;
-        metrics::counter!("muster_directory_queries_total", &self.labels).increment(1);
+        muster_directory_queries_total(self.domain.clone(), self.url.to_string()).increment(1);
         match &result {
             Ok(_) => {
-                metrics::histogram!("muster_directory_query_seconds", &self.labels).record(started.elapsed());
+                muster_directory_query_seconds(self.domain.clone(), self.url.to_string())
+                    .record(started.elapsed());
                 if !self.is_up.swap(true, Ordering::Relaxed) {
                     tracing::info!(server = %self.url, "a server of the directory answers again");
                 }
@@ -185,7 +195,7 @@ impl Server {
 
     /// Records a failure. Other servers are preferred until this one answers again.
     pub(crate) fn fail(&self, error: &dyn std::fmt::Display) {
-        metrics::counter!("muster_directory_errors_total", &self.labels).increment(1);
+        muster_directory_errors_total(self.domain.clone(), self.url.to_string()).increment(1);
         self.searches.idle().clear();
         self.binds.idle().clear();
         if self.is_up.swap(false, Ordering::Relaxed) {
@@ -201,10 +211,12 @@ impl Server {
 
     /// Probes a server until it is dropped. Its gauge then has no value, so that a removed server causes no alert.
     pub(crate) async fn monitor(server: Weak<Self>) {
-        let Some(labels) = server.upgrade().map(|server| server.labels.clone()) else { return };
-        let gauge = metrics::gauge!("muster_directory_server_up", &labels);
-        metrics::counter!("muster_directory_errors_total", &labels).increment(0);
-        metrics::counter!("muster_directory_queries_total", &labels).increment(0);
+        let Some((domain, url)) = server.upgrade().map(|it| (it.domain.clone(), it.url.to_string())) else {
+            return;
+        };
+        let gauge = muster_directory_server_up(domain.clone(), url.clone());
+        muster_directory_errors_total(domain.clone(), url.clone()).increment(0);
+        muster_directory_queries_total(domain, url).increment(0);
         while let Some(server) = server.upgrade() {
             let is_up = server.attempt(server.probe()).await.is_ok();
             gauge.set(u8::from(is_up));

@@ -109,7 +109,7 @@ pub(crate) async fn serve(system: System, state: Arc<AdminState>, mut requests: 
             use std::io::{Read, Write};
             // The socket does not block. Unread input would turn the close into a reset, which discards the answer.
             let _ = tcp.read(&mut [0; 64]).and_then(|_| tcp.write(&[RATE_LIMITED]));
-            metrics::counter!("muster_link_refused_total", "reason" => "busy").increment(1);
+            muster_cluster::muster_link_refused_total("busy").increment(1);
             continue;
         };
         let attempt = Attempt { system: system.clone(), credentials: credentials.clone(), peer };

@@ -42,8 +42,6 @@ pub(crate) async fn run(
 ) -> Result<(), StartError> {
     listen::raise_descriptor_limit();
     metrics::start();
-    upload::describe();
-    http::budget::describe();
     let certificates = &shared.certificates;
     actix_rt::spawn(certificates.clone().report());
     let clients = ClientListeners::bind(&config, certificates)?;

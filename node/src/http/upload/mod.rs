@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use actix_web::dev::ServerHandle;
 use actix_web::{HttpResponse, guard, web};
-use metrics::{Unit, counter, describe_counter};
 use muster_proto::upload::Upload;
 use tokio::net::TcpSocket;
 
@@ -64,18 +63,6 @@ pub(super) fn routes(app: &mut web::ServiceConfig, listener: &Arc<HttpListener>)
     let is_for_files = guard::fn_guard(move |request| listener.is_for_files(request.head()));
     let scope = web::scope("").guard(is_for_files).app_data(files.clone()).configure(requests::routes);
     app.service(scope.default_service(web::to(HttpResponse::NotFound)));
-}
-
-/// Registers the metrics of uploads.
-pub(crate) fn describe() {
-    describe_counter!("muster_uploads_total", Unit::Count, "Files that users have uploaded to this node.");
-    describe_counter!(
-        "muster_uploaded_bytes_total",
-        Unit::Bytes,
-        "Bytes of files that users have uploaded to this node."
-    );
-    counter!("muster_uploads_total").increment(0);
-    counter!("muster_uploaded_bytes_total").increment(0);
 }
 
 /// Binds the listeners.

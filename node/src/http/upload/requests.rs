@@ -12,12 +12,16 @@ use actix_web::middleware::DefaultHeaders;
 use actix_web::web::{self, Data, Path, Payload, ServiceConfig};
 use actix_web::{HttpRequest, HttpResponse, guard};
 use futures_util::StreamExt;
-use metrics::counter;
 use muster_proto::upload::{FileLocation, UploadRequest};
 use muster_proto::uri;
 use tokio::io::AsyncWriteExt;
 
 use super::{FileDirectory, Files};
+
+muster_metrics::declare! {
+    Counter muster_uploads_total(): "Files that users have uploaded to this node.";
+    Counter muster_uploaded_bytes_total(): "Bytes of files that users have uploaded to this node.";
+}
 
 /// How long an upload may pause.
 const PAUSE_MAX: Duration = Duration::from_secs(30);
@@ -51,8 +55,8 @@ pub(crate) fn routes(app: &mut ServiceConfig) {
 async fn upload(files: Data<Files>, address: Address, request: HttpRequest, body: Payload) -> HttpResponse {
     match receive(&files, &address, &request, body).await {
         Ok(bytes) => {
-            counter!("muster_uploads_total").increment(1);
-            counter!("muster_uploaded_bytes_total").increment(bytes);
+            muster_uploads_total().increment(1);
+            muster_uploaded_bytes_total().increment(bytes);
             HttpResponse::Created().finish()
         }
         Err(Refusal(status, text)) => HttpResponse::build(status).body(text),

@@ -21,15 +21,10 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const PAGE_SIZE: usize = 1_000;
 /// A pass disables this many accounts, or a tenth of the enabled ones if that is more. More suggest a fault of the service.
 const CANCELLATIONS_MAX: usize = 10;
-/// The counter of passes that found more cancellations than that.
-const HELD: &str = "muster_cancellations_held_total";
 
-/// Describes the metrics of this file and of the requests to services.
-pub(crate) fn describe() {
-    super::web_client::describe();
-    let help = "Checks in which the account service denied too many customers, so that none was disabled.";
-    metrics::describe_counter!(HELD, metrics::Unit::Count, help);
-    metrics::counter!(HELD).increment(0);
+muster_metrics::declare! {
+    Counter muster_cancellations_held_total():
+        "Checks in which the account service denied too many customers, so that none was disabled.";
 }
 
 /// Checks the domains of this node as long as it runs.
@@ -85,7 +80,7 @@ async fn check(host: &AccountService, domain: &str, source: &dyn AccountSource) 
         }
     }
     if cancelled.len() > CANCELLATIONS_MAX.max(enabled / 10) {
-        metrics::counter!(HELD).increment(1);
+        muster_cancellations_held_total().increment(1);
         let cancelled = cancelled.len();
         tracing::error!(
             domain,

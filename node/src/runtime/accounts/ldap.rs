@@ -12,31 +12,6 @@ use crate::runtime::auth_password;
 /// The users of a directory.
 pub(crate) struct LdapSource(Directory);
 
-/// Describes the metrics of the directory's servers. Each has the labels `domain` and `server`.
-pub(crate) fn describe() {
-    use metrics::{Unit, describe_counter, describe_gauge, describe_histogram};
-    describe_gauge!(
-        "muster_directory_server_up",
-        Unit::Count,
-        "1 if the last probe of an LDAP server succeeded, else 0; by domain and server."
-    );
-    describe_counter!(
-        "muster_directory_queries_total",
-        Unit::Count,
-        "Searches and binds of logins, and probes; by domain and server."
-    );
-    describe_counter!(
-        "muster_directory_errors_total",
-        Unit::Count,
-        "Queries that an LDAP server failed or was too slow for; by domain and server. Wrong passwords do not count."
-    );
-    describe_histogram!(
-        "muster_directory_query_seconds",
-        Unit::Seconds,
-        "The duration of answered queries; by domain and server."
-    );
-}
-
 /// The SCRAM keys among the values of an attribute (RFC 5803 §3). Values of other schemes are ignored.
 pub(crate) fn keys(values: &[String]) -> Credentials {
     let sets = values.iter().filter_map(|value| auth_password::read(&value.replace(' ', "")));

@@ -15,18 +15,13 @@ use crate::runtime::http_client::{HttpClient, Limits};
 
 /// The size of the largest response, in bytes.
 const RESPONSE_BYTES_MAX: usize = 256 * 1024;
-/// The counter of requests, by `source` and `result`.
-const REQUESTS: &str = "muster_login_service_requests_total";
 
-/// Describes the metric, and creates its series.
-pub(super) fn describe() {
-    let help = "Requests to OpenID providers, key sets and account services, by source and result. An unusable one was also answered.";
-    metrics::describe_counter!(REQUESTS, metrics::Unit::Count, help);
-    for source in ["oidc", "jwt", "http"] {
-        for result in ["answered", "failed", "unusable"] {
-            metrics::counter!(REQUESTS, "source" => source, "result" => result).increment(0);
-        }
-    }
+muster_metrics::declare! {
+    Counter muster_login_service_requests_total(
+        source = ["oidc", "jwt", "http"],
+        result = ["answered", "failed", "unusable"],
+    ):
+        "Requests to OpenID providers, key sets and account services, by source and result. An unusable one was also answered.";
 }
 
 /// A request. The errors of the client never contain its query, its form or its header.
@@ -90,14 +85,14 @@ impl WebClient {
             response => response.map_err(|error| error.to_string()),
         };
         let result = if response.is_ok() { "answered" } else { "failed" };
-        metrics::counter!(REQUESTS, "source" => self.source, "result" => result).increment(1);
+        muster_login_service_requests_total(self.source, result).increment(1);
         let address = request.url.split('?').next().unwrap_or_default();
         response.map_err(|why| format!("the request to {address} failed ({why})"))
     }
 
     /// Counts a response that the caller cannot use.
     pub(super) fn count_unusable(&self) {
-        metrics::counter!(REQUESTS, "source" => self.source, "result" => "unusable").increment(1);
+        muster_login_service_requests_total(self.source, "unusable").increment(1);
     }
 
     async fn exchange(&self, request: Request<'_>) -> io::Result<Response> {

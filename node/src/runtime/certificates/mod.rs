@@ -15,7 +15,6 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
-use metrics::{Unit, describe_gauge, gauge};
 use parking_lot::RwLock;
 
 use super::data_dir::write_private;
@@ -64,23 +63,13 @@ pub(crate) struct DomainCertificate {
     pub(crate) sync_error: ArcSwapOption<String>,
 }
 
-/// Registers the metrics of certificates.
-pub(crate) fn describe() {
-    describe_gauge!(
-        "muster_domain_certificate_problems",
-        Unit::Count,
-        "Domains that were added at run time, and whose certificate is missing, expires soon or cannot be renewed."
-    );
-    describe_gauge!(
-        "muster_certificate_expiry_seconds",
-        Unit::Seconds,
-        "Time until the certificate of a domain expires; negative when it has, 0 for a temporary one."
-    );
-    describe_gauge!(
-        "muster_certificate_renewal_failures",
-        Unit::Count,
-        "Failed ACME attempts in a row for a domain; 0 when its certificate has all required names."
-    );
+muster_metrics::declare! {
+    Gauge muster_domain_certificate_problems():
+        "Domains that were added at run time, and whose certificate is missing, expires soon or cannot be renewed.";
+    Gauge muster_certificate_expiry_seconds(domain):
+        "Time until the certificate of a domain expires; negative when it has, 0 for a temporary one.";
+    Gauge muster_certificate_renewal_failures(domain):
+        "Failed ACME attempts in a row for a domain; 0 when its certificate has all required names.";
 }
 
 /// The problems of the certificate files as lines of text, for commands that start no node.
@@ -176,15 +165,15 @@ impl Certificates {
 
     #[allow(clippy::cast_precision_loss)] // metrics are floating point
     fn record_metrics(&self) {
-        gauge!("muster_domain_certificate_problems").set(self.stored_with_problems().len() as f64);
+        muster_domain_certificate_problems().set(self.stored_with_problems().len() as f64);
         for (domain, certificate) in self.in_use() {
             let is_temporary = certificate.source == Source::Temporary;
             let seconds = if is_temporary { 0 } else { certificate.seconds_left() };
-            gauge!("muster_certificate_expiry_seconds", "domain" => domain.name.clone()).set(seconds as f64);
+            muster_certificate_expiry_seconds(domain.name.clone()).set(seconds as f64);
             if domain.is_acme {
                 let status = domain.status.load();
                 let failures = if status.is_failing() { status.failures } else { 0 };
-                gauge!("muster_certificate_renewal_failures", "domain" => domain.name.clone()).set(failures);
+                muster_certificate_renewal_failures(domain.name.clone()).set(failures);
             }
         }
     }

@@ -10,7 +10,6 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use metrics::{Unit, describe_gauge, gauge};
 use muster_actors::storage::{Batch, Storage};
 use muster_actors::{AccountProviders, AccountService, FairSemaphore, System};
 use muster_proto::accounts::{AccountError, with_lock};
@@ -64,25 +63,19 @@ struct Known {
     closing_polls: u8,
 }
 
-/// Registers the metrics of domains.
-pub(crate) fn describe() {
-    describe_gauge!("muster_domains", Unit::Count, "Hosted domains, by state.");
-    describe_gauge!(
-        "muster_domains_failing",
-        Unit::Count,
-        "Domains that were added at run time, and whose settings or secrets this node cannot use."
-    );
-    record_metrics(&[], 0);
+muster_metrics::declare! {
+    Gauge muster_domains(state = ["active", "suspended", "removing"]) = 0: "Hosted domains, by state.";
+    Gauge muster_domains_failing() = 0:
+        "Domains that were added at run time, and whose settings or secrets this node cannot use.";
 }
 
 #[allow(clippy::cast_precision_loss)] // metrics are floating point
 fn record_metrics(states: &[DomainState], failing: usize) {
     use DomainState::{Active, Removing, Suspended};
     for (state, label) in [(Active, "active"), (Suspended, "suspended"), (Removing, "removing")] {
-        gauge!("muster_domains", "state" => label)
-            .set(states.iter().filter(|it| **it == state).count() as f64);
+        muster_domains(label).set(states.iter().filter(|it| **it == state).count() as f64);
     }
-    gauge!("muster_domains_failing").set(failing as f64);
+    muster_domains_failing().set(failing as f64);
 }
 
 /// Adds the stored domains to `config.options.domains`, for a command that opens the store without a node.

@@ -13,7 +13,6 @@ use std::time::{Duration, Instant};
 
 use data_encoding::HEXLOWER;
 use jid::Jid;
-use metrics::{Unit, describe_counter};
 use muster_actors::storage::Batch;
 use muster_actors::{System, now};
 use muster_proto::domains::DomainState;
@@ -36,23 +35,10 @@ const AGE_MAX: u64 = 24 * 60 * 60 * 1_000;
 /// The number of events in one read.
 const PAGE: usize = 100;
 
-/// Registers the metrics of events.
-pub(crate) fn describe() {
-    describe_counter!(
-        "muster_events_sent_total",
-        Unit::Count,
-        "Events that programs have accepted, by receiver."
-    );
-    describe_counter!(
-        "muster_events_refused_total",
-        Unit::Count,
-        "Attempts to send an event that a program did not accept, by receiver."
-    );
-    describe_counter!(
-        "muster_events_dropped_total",
-        Unit::Count,
-        "Events dropped because a program accepted none for a day, by receiver."
-    );
+muster_metrics::declare! {
+    Counter muster_events_sent_total(receiver): "Events that programs have accepted, by receiver.";
+    Counter muster_events_refused_total(receiver): "Attempts to send an event that a program did not accept, by receiver.";
+    Counter muster_events_dropped_total(receiver): "Events dropped because a program accepted none for a day, by receiver.";
 }
 
 /// A destination of events.
@@ -119,11 +105,9 @@ pub(crate) fn start(system: &System, config: &Config) {
     let receivers: Vec<_> = webhooks.chain(streams).map(Arc::new).collect();
     // Without a receiver, the counters exist with an empty label.
     for name in receivers.iter().map(|receiver| receiver.name()).chain(receivers.is_empty().then_some("")) {
-        for metric in
-            ["muster_events_sent_total", "muster_events_refused_total", "muster_events_dropped_total"]
-        {
-            metrics::counter!(metric, "receiver" => name.to_owned()).increment(0);
-        }
+        muster_events_sent_total(name.to_owned()).increment(0);
+        muster_events_refused_total(name.to_owned()).increment(0);
+        muster_events_dropped_total(name.to_owned()).increment(0);
     }
     for receiver in receivers {
         for number in 0..QUEUES {
@@ -253,19 +237,16 @@ async fn send(
     retries: &mut RetrySchedule,
 ) -> Result<(), StoreError> {
     let name = receiver.name();
-    let count = |metric: &'static str, number: usize| {
-        metrics::counter!(metric, "receiver" => name.to_owned()).increment(number as u64);
-    };
     let is_done: &dyn Fn(&Event) -> bool = match receiver.send(&events).await {
         Ok(()) => {
-            count("muster_events_sent_total", events.len());
+            muster_events_sent_total(name.to_owned()).increment(events.len() as u64);
             for event in &events {
                 retries.0.remove(&event.address);
             }
             &|_| true
         }
         Err(error) => {
-            count("muster_events_refused_total", events.len());
+            muster_events_refused_total(name.to_owned()).increment(events.len() as u64);
             let mut addresses: Vec<_> = events.iter().map(|event| &event.address).collect();
             addresses.dedup();
             let seconds =
@@ -273,7 +254,7 @@ async fn send(
             tracing::warn!(receiver = name, error, seconds, "events were not accepted; trying again");
             let dropped = events.iter().filter(|event| event.is_expired).count();
             if dropped > 0 {
-                count("muster_events_dropped_total", dropped);
+                muster_events_dropped_total(name.to_owned()).increment(dropped as u64);
                 tracing::error!(receiver = name, dropped, "events are dropped after a day of attempts");
             }
             &|event| event.is_expired

@@ -17,6 +17,10 @@ use tokio::time::{sleep, timeout};
 use crate::config::Config;
 use credentials::SiteCredentials;
 
+muster_metrics::declare! {
+    Gauge muster_site_standby_lag_seconds(): "The lag of the slowest PostgreSQL standby of this site.";
+}
+
 /// The pause after a failure to load the certificate, to bind or to accept.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval and the time limit of the query for standbys.
@@ -108,7 +112,7 @@ impl SiteRuntime {
             });
             let before = std::mem::replace(&mut *self.standby_lag_seconds.lock(), lag);
             if lag.or(before).is_some() {
-                metrics::gauge!("muster_site_standby_lag_seconds").set(lag.unwrap_or(f64::NAN));
+                muster_site_standby_lag_seconds().set(lag.unwrap_or(f64::NAN));
             }
             sleep(STANDBY_INTERVAL).await;
         }

@@ -48,6 +48,7 @@ pub fn measure(seed: u64, instruments: &Instruments) -> BTreeMap<String, Measure
 fn measure_cluster(seed: u64, count: usize, instruments: Instruments) -> Vec<(&'static str, Measurement)> {
     let recorder = metrics_exporter_prometheus::PrometheusBuilder::new().build_recorder();
     let (_installed, metrics) = (metrics::set_default_local_recorder(&recorder), recorder.handle());
+    muster_metrics::register();
     runner::run(seed, false, |clusters, network, history, mut rng| async move {
         let config = NodeConfig {
             options: runner::options(),
