@@ -30,6 +30,7 @@ use crate::requests::Requests;
 use crate::sabotage;
 use crate::storage::Storage;
 use crate::store_outage::StoreOutage;
+use crate::tasks::{Refresher, Tasks};
 use crate::transport::deliveries::Deliveries;
 use crate::transport::message::NodeMessage;
 
@@ -82,7 +83,9 @@ pub struct NodeContext {
     /// The threads on which actors run.
     pub executors: Vec<Executor>,
     /// Makes the node read the settings of administrators again.
-    pub settings_outdated: Arc<crate::nodes::OutdatedSettings>,
+    pub settings_outdated: Refresher<String>,
+    /// The background tasks.
+    pub tasks: Tasks,
     /// The shared groups that must be read again.
     pub group_reloads: GroupReloads,
     /// Entities without a replica.
@@ -128,6 +131,8 @@ pub struct ContextParts {
     pub copies_min: u8,
     /// Whether logs may contain JIDs.
     pub log_jids: bool,
+    /// See [`NodeContext::tasks`].
+    pub tasks: Tasks,
 }
 
 impl NodeContext {
@@ -157,7 +162,8 @@ impl NodeContext {
                 panic_guard,
                 quarantine: Quarantine::default(),
                 executors: parts.executors,
-                settings_outdated: Arc::default(),
+                settings_outdated: Refresher::default(),
+                tasks: parts.tasks,
                 group_reloads: GroupReloads::default(),
                 repair: ReplicaRepair::new(parts.copies_min),
                 lifecycle: Lifecycle::default(),

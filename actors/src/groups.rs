@@ -1,6 +1,7 @@
 //! Keeps the node's copy of the shared groups up to date, and tells running sessions and rooms about changes.
 
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use jid::BareJid;
@@ -10,16 +11,17 @@ use muster_proto::machine::Input;
 use muster_proto::room::Room;
 use muster_proto::session::Session;
 use muster_proto::site::SiteId;
+use muster_proto::store::StoreError;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use tokio::sync::{mpsc, oneshot};
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::sleep;
 
 use crate::completion::DeliveryContext;
 use crate::context::NodeContext;
 use crate::entity::Call;
 use crate::entity::registry::EntityRegistry;
 use crate::requests::Request;
+use crate::tasks::{Changes, Next, Refresher};
 
 /// The interval at which a node compares the revisions in the store, in case it has missed a message.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
@@ -27,29 +29,19 @@ const POLL_INTERVAL: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// The time limit for a node to confirm that it has read a group.
 const CONFIRM_TIME_MAX: Duration = Duration::from_secs(3);
-/// The number of waiting messages. The next comparison of revisions replaces further ones.
-const WAITING_MAX: usize = 1_024;
 
 /// The number of entities that are told about a change between two pauses.
 const WAKE_BATCH: usize = 50;
 /// The length of such a pause.
 const WAKE_PAUSE: Duration = Duration::from_millis(5);
 
-/// The group to read, or `None` for all changed groups, and the confirmation that follows.
-type Reload = (Option<GroupId>, Box<dyn FnOnce() + Send>);
-
-/// The queue of the task that reads groups.
+/// The state of the task that reads groups.
+#[derive(Default)]
 pub struct GroupReloads {
-    sender: mpsc::Sender<Reload>,
-    receiver: Mutex<Option<mpsc::Receiver<Reload>>>,
+    /// Lets the task read one group, or all changed groups.
+    pub refresher: Refresher<GroupId>,
+    is_started: AtomicBool,
     totals: Mutex<Totals>,
-}
-
-impl Default for GroupReloads {
-    fn default() -> Self {
-        let (sender, receiver) = mpsc::channel(WAITING_MAX);
-        Self { sender, receiver: Mutex::new(Some(receiver)), totals: Mutex::default() }
-    }
 }
 
 impl GroupReloads {
@@ -66,11 +58,6 @@ impl GroupReloads {
                 "groups with more members than limits.roster_items_max share no contacts"
             );
         }
-    }
-
-    /// Lets the task read one group, or all changed groups. It calls `confirm` afterwards.
-    pub fn request(&self, id: Option<GroupId>, confirm: impl FnOnce() + Send + 'static) {
-        drop(self.sender.try_send((id, Box::new(confirm))));
     }
 }
 
@@ -102,19 +89,25 @@ impl NodeContext {
         self.requests.ask_all(&ReloadGroup(id)).await;
     }
 
-    /// Reads all groups, and then starts the task that follows their changes. A node must do this before it owns a slot.
+    /// Starts the task that follows the groups, and waits until it has read them. A node must do this before it owns a slot.
     pub(crate) async fn load_groups(self: &Arc<Self>) {
-        while !self.reload_groups(None).await {
-            sleep(RETRY_INTERVAL).await;
+        let (context, refresher) = (self.clone(), &self.group_reloads.refresher);
+        if !self.group_reloads.is_started.swap(true, Ordering::Relaxed) {
+            self.tasks.follow("groups", POLL_INTERVAL, refresher, async move |Changes { keys, is_all }| {
+                let mut outcome = Ok(Next::Interval);
+                for id in keys.into_iter().map(Some).chain(is_all.then_some(None)) {
+                    outcome = context.reload_groups(id).await.and(outcome);
+                }
+                Ok(outcome?)
+            });
         }
-        let receiver = self.group_reloads.receiver.lock().take();
-        if let Some(receiver) = receiver {
-            actix_rt::spawn(follow_groups(Arc::downgrade(self), receiver));
+        while !refresher.refresh(None).await {
+            sleep(RETRY_INTERVAL).await;
         }
     }
 
-    /// Reads one group or all changed groups. Returns whether the store has answered.
-    async fn reload_groups(self: &Arc<Self>, id: Option<GroupId>) -> bool {
+    /// Reads one group or all changed groups.
+    async fn reload_groups(self: &Arc<Self>, id: Option<GroupId>) -> Result<(), StoreError> {
         let (host, mut affected) = (self.accounts(), Affected::default());
         let read = match id {
             Some(id) => groups::reload(&host, &id, &mut affected).await,
@@ -126,7 +119,7 @@ impl NodeContext {
         };
         self.wake(self.kinds.of::<Room>(), affected.rooms.iter()).await;
         self.wake(self.kinds.of::<Session>(), affected.accounts().into_iter()).await;
-        read.inspect_err(|error| tracing::debug!(%error, "the shared groups could not be read")).is_ok()
+        read
     }
 
     /// Tells those of these entities that run on this node about a change. The pauses let other work pass.
@@ -142,25 +135,6 @@ impl NodeContext {
             );
             if index % WAKE_BATCH == 0 {
                 sleep(WAKE_PAUSE).await;
-            }
-        }
-    }
-}
-
-async fn follow_groups(context: Weak<NodeContext>, mut reloads: mpsc::Receiver<Reload>) {
-    let mut next_poll = Instant::now() + POLL_INTERVAL;
-    loop {
-        let is_due = Instant::now() >= next_poll;
-        let reload = if is_due { None } else { timeout_at(next_poll, reloads.recv()).await.ok().flatten() };
-        let Some(context) = context.upgrade() else { return };
-        match reload {
-            Some((id, confirm)) => {
-                context.reload_groups(id).await;
-                confirm();
-            }
-            None => {
-                context.reload_groups(None).await;
-                next_poll = Instant::now() + POLL_INTERVAL;
             }
         }
     }

@@ -34,6 +34,7 @@ pub mod sabotage;
 mod status;
 mod store_outage;
 mod system;
+pub mod tasks;
 pub mod testing;
 mod transport;
 
@@ -69,6 +70,7 @@ pub mod extension {
     pub use crate::entity::input::must_be_delivered;
     pub use crate::entity::registry::EntityRegistry;
     pub use crate::entity_requests::until_safe;
+    pub use crate::membership::slot_of_name;
     pub use crate::metrics::{connection_refused, count_dropped};
     pub use crate::router::REFUSED;
 }

@@ -20,6 +20,11 @@ impl Default for Membership {
     }
 }
 
+/// The slot whose owner does the background work for a name, such as that of a domain.
+pub fn slot_of_name(name: &str) -> (Role, Slot) {
+    (Role::Sessions, Slot::of(name.as_bytes()))
+}
+
 impl Membership {
     /// This node's incarnation.
     pub fn me(&self) -> u64 {
@@ -71,6 +76,12 @@ impl Membership {
     /// Whether this node owns a slot by its current table.
     pub fn owns(&self, role: Role, slot: Slot) -> bool {
         self.table().owner(role, slot).is_some_and(|owner| owner.incarnation.0 == self.me())
+    }
+
+    /// The node that does the background work for a name.
+    pub fn owner_of_name(&self, name: &str) -> Option<u64> {
+        let (role, slot) = slot_of_name(name);
+        self.table.load().owner(role, slot).map(|owner| owner.incarnation.0)
     }
 
     /// The other members that are up.

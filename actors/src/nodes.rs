@@ -1,9 +1,7 @@
 //! Messages and requests of entities to all nodes: notices to users, settings of administrators, and the list of
 //! online users.
 
-use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -12,10 +10,9 @@ use muster_proto::runtime_settings::{NodeBroadcast, OnlineUsers, SETTINGS};
 use muster_proto::session::Session;
 use muster_proto::site::SiteId;
 use muster_proto::stanza::Stanza;
-use parking_lot::Mutex;
+use muster_proto::store::StoreError;
 use serde::{Deserialize, Serialize};
-use tokio::sync::{Notify, watch};
-use tokio::time::{Instant, timeout_at};
+use tokio::sync::watch;
 
 use crate::completion::DeliveryContext;
 use crate::context::NodeContext;
@@ -24,6 +21,7 @@ use crate::kinds::EntityKind;
 use crate::metrics::count_dropped;
 use crate::other_sites::SiteData;
 use crate::requests::Request;
+use crate::tasks::{Changes, Next};
 
 /// The time limit for nodes to report their online users.
 const ONLINE_USERS_TIME_MAX: Duration = Duration::from_secs(5);
@@ -35,27 +33,6 @@ const SETTINGS_INTERVAL: Duration = Duration::from_secs(60);
 const SETTINGS_INTERVAL_PER_DOMAIN: Duration = Duration::from_millis(60);
 /// The number of domains whose settings are read at once.
 const READS_AT_ONCE: usize = 32;
-
-/// The domains whose settings this node must read again.
-#[derive(Default)]
-pub struct OutdatedSettings {
-    domains: Mutex<BTreeSet<String>>,
-    is_all: AtomicBool,
-    wake: Notify,
-}
-
-impl OutdatedSettings {
-    /// Marks all domains.
-    pub fn all(&self) {
-        self.is_all.store(true, Ordering::Relaxed);
-        self.wake.notify_one();
-    }
-
-    fn one(&self, domain: String) {
-        self.domains.lock().insert(domain);
-        self.wake.notify_one();
-    }
-}
 
 /// A [`NodeBroadcast`] with its stanza as XML. The node handles it, and then responds as to a barrier.
 #[derive(Serialize, Deserialize)]
@@ -85,7 +62,7 @@ impl Request for Broadcast {
             Self::Changed(domain, name, json) => {
                 context.options.runtime_settings.set(domain, name, json.as_deref());
                 // Changes by two administrators can arrive in any order. The store knows the last one.
-                context.settings_outdated.one(domain.to_string());
+                context.settings_outdated.request(Some(domain.to_string()));
             }
         }
     }
@@ -158,34 +135,29 @@ impl NodeContext {
         }
     }
 
-    async fn read_settings(&self, domain: &str) {
+    async fn read_settings(&self, domain: &str) -> Result<(), StoreError> {
         let revision = self.options.runtime_settings.revision(domain);
-        match SETTINGS.raw().all(domain).read(&*self.storage).await {
-            Ok(fields) => self.options.runtime_settings.replace(domain, revision, fields),
-            Err(error) => tracing::debug!(%error, "the settings of administrators could not be read"),
-        }
+        let fields = SETTINGS.raw().all(domain).read(&*self.storage).await?;
+        self.options.runtime_settings.replace(domain, revision, fields);
+        Ok(())
     }
 }
 
 /// Keeps the settings of administrators up to date while the node runs.
-pub async fn follow_settings(context: Weak<NodeContext>, outdated: Arc<OutdatedSettings>) {
-    let mut next_full_read = Instant::now();
-    while let Some(context) = context.upgrade() {
-        let marked = std::mem::take(&mut *outdated.domains.lock());
-        let mut names = Vec::from_iter(marked);
-        let is_all = outdated.is_all.swap(false, Ordering::Relaxed);
-        if is_all || Instant::now() >= next_full_read {
-            if is_all || context.options.sites.is_enabled() {
-                context.sites.load(SiteData::TableOnce).await;
-            }
+pub fn follow_settings(node: &Arc<NodeContext>) {
+    let context = node.clone();
+    let read = async move |Changes { keys: mut names, is_all }: Changes<String>| {
+        if is_all {
+            context.sites.load(SiteData::TableOnce).await;
             names = context.options.domains.iter().map(|domain| domain.name.clone()).collect();
-            let interval = SETTINGS_INTERVAL_PER_DOMAIN * u32::try_from(names.len()).unwrap_or(u32::MAX);
-            next_full_read = Instant::now() + interval.max(SETTINGS_INTERVAL);
         }
+        let interval = SETTINGS_INTERVAL_PER_DOMAIN * u32::try_from(names.len()).unwrap_or(u32::MAX);
+        let mut outcome = Ok(Next::After(interval.max(SETTINGS_INTERVAL)));
         for some in names.chunks(READS_AT_ONCE) {
-            join_all(some.iter().map(|name| context.read_settings(name))).await;
+            let reads = join_all(some.iter().map(|name| context.read_settings(name))).await;
+            outcome = Result::<(), _>::from_iter(reads).and(outcome);
         }
-        drop(context);
-        let _ = timeout_at(next_full_read, outdated.wake.notified()).await;
-    }
+        Ok(outcome?)
+    };
+    node.tasks.follow("settings", SETTINGS_INTERVAL, &node.settings_outdated, read);
 }

@@ -13,6 +13,7 @@ mod requests;
 mod restart;
 pub(crate) mod sites;
 mod status;
+mod tasks;
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
@@ -51,6 +52,7 @@ use crate::nodes::follow_settings;
 use crate::other_sites::{NodeEvent, OtherSites, SiteData};
 use crate::overload::rate_limits::Admission;
 use crate::storage::{self, Storage};
+use crate::tasks::Tasks;
 use crate::transport::dispatcher::Dispatcher;
 use crate::transport::message::NodeMessage;
 
@@ -91,6 +93,8 @@ pub struct Setup {
     pub more_kinds: Vec<KindSpec>,
     /// The code for sites. `None`: the cluster is no site, and never becomes one.
     pub sites: Option<SiteSupport>,
+    /// The supervisor of the node. The caller must watch [`Tasks::failure`].
+    pub tasks: Tasks,
 }
 
 /// Why the actors of a node could not start.
@@ -175,13 +179,13 @@ impl System {
             executors,
             copies_min: setup.copies_min,
             log_jids: setup.log_jids,
+            tasks: setup.tasks,
         });
         context.requests.register::<ScramHashes>(&context);
         let sites = setup.sites.map(|sites| (sites.attach)(&context));
         context.quarantine.open(&setup.data);
         context.quarantine.refresh(storage.as_ref(), crate::clock::now()).await;
-        let node = context.clone();
-        actix_rt::spawn(async move { node.quarantine.follow(&*node.storage, &node.membership).await });
+        tasks::follow_quarantine(&context);
         if let Some(federation) = setup.federation {
             // The context is new: nothing is set yet.
             let _ = SocketRegistry::of(&context).dialer.set(Dialer::new(federation));
@@ -225,6 +229,7 @@ impl System {
             executors,
             copies_min: 1,
             log_jids: true,
+            tasks: Tasks::default(),
         });
         context.requests.register::<ScramHashes>(&context);
         SocketRegistry::of(&context).dialer.get_or_init(|| Dialer::simulated(environment.clone()));
@@ -241,14 +246,12 @@ impl System {
     }
 
     fn spawn_tasks(self) -> Self {
-        actix_rt::spawn(self.clone().follow_tables());
-        actix_rt::spawn(self.clone().follow_liveness());
-        actix_rt::spawn(self.clone().run_periodic_tasks());
-        actix_rt::spawn(self.clone().join());
-        actix_rt::spawn(follow_settings(
-            Arc::downgrade(&self.context),
-            self.context.settings_outdated.clone(),
-        ));
+        let (tasks, system) = (self.tasks(), self.clone());
+        tasks.critical("views", self.clone().follow_tables());
+        tasks.critical("membership", self.clone().follow_liveness());
+        tasks.critical("timers", self.clone().run_periodic_tasks());
+        tasks.serve("join", async move || system.join().await);
+        follow_settings(&self.context);
         self
     }
 
@@ -390,6 +393,7 @@ impl System {
 
     /// Leaves the cluster and ends the threads.
     pub async fn stop(&self) {
+        self.tasks().stop();
         if let Err(error) = self.cluster.leave().await {
             tracing::warn!(%error, "this node could not remove itself from the view");
         }
@@ -402,6 +406,7 @@ impl System {
 
     /// Ends at once without telling other nodes, like a killed process.
     pub fn kill(&self) {
+        self.tasks().stop();
         self.cluster.stop();
         self.arbiters.iter().for_each(|arbiter| {
             arbiter.stop();
@@ -409,7 +414,7 @@ impl System {
     }
 
     /// Requests slots as soon as the other nodes can be informed of the move.
-    async fn join(self) {
+    async fn join(&self) {
         self.context.sites.load(SiteData::Table).await;
         self.stop_outdated_site();
         self.context.sites.load(SiteData::Homes).await;
@@ -427,8 +432,8 @@ impl System {
             self.context.diagnostics.share_traces(&table);
             self.context.apply_table(table);
             // Only members are told of a change, and a node that died may have told only some of them.
-            self.context.settings_outdated.all();
-            self.context.group_reloads.request(None, || {});
+            self.context.settings_outdated.request(None);
+            self.context.group_reloads.refresher.request(None);
             if tables.changed().await.is_err() {
                 return;
             }
@@ -445,6 +450,7 @@ impl System {
                 Liveness::Member => {}
                 Liveness::Stopped => return,
                 Liveness::Replaced | Liveness::Refused => {
+                    self.tasks().stop();
                     self.context.lifecycle.draining.store(true, Ordering::Relaxed);
                     return self.discard_state("this node was replaced; please connect again");
                 }

@@ -71,6 +71,7 @@ pub async fn context_with_kinds(
     };
     let executors = vec![Executor::Arbiter(Arbiter::current())];
     let context = NodeContext::new(ContextParts {
+        tasks: Default::default(),
         sockets: Box::new(SocketRegistry::new(
             &executors,
             &limits,

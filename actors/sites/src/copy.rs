@@ -1,17 +1,17 @@
 //! Keeps this site's copy of the primary site's data up to date ([`muster_proto::site::copy`]).
 //!
-//! The owner of one slot runs the passes: when the primary site reports a change, and at an interval.
+//! The owner of one name runs the passes: when the primary site reports a change, and at an interval.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::{join_all, try_join_all};
-use muster_actors::extension::NodeContext;
+use muster_actors::extension::{NodeContext, slot_of_name};
 use muster_actors::requests::{Request, SiteSenders};
 use muster_actors::storage::Batch;
-use muster_cluster::{Role, Slot};
+use muster_actors::tasks::{Changes, Next, Refresher};
 use muster_proto::groups::GroupId;
 use muster_proto::machine::Read;
 use muster_proto::runtime_settings::NodeBroadcast;
@@ -20,43 +20,33 @@ use muster_proto::site::copy::{self, CopyEnvironment};
 use muster_proto::site::trust::Senders;
 use muster_proto::store::{Query, Reply, Store, StoreError, Write};
 use serde::{Deserialize, Serialize};
-use tokio::sync::{mpsc, oneshot};
-use tokio::time::{Instant, timeout_at};
 
 use crate::Links;
 use crate::repair::Repairs;
 
-/// The slot whose owner keeps the copy.
-const SLOT: Slot = Slot(0);
+/// The owner of this name keeps the copy.
+const TASK: &str = "primary-copy";
 /// The interval of the passes that find the changes whose report was lost.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// The number of domains whose settings such a pass compares. The next pass continues with the following ones.
 const DOMAINS_PER_POLL: usize = 128;
 /// The time for which a change waits until another site has it.
 pub const COPY_TIME_MAX: Duration = Duration::from_secs(5);
-/// The number of waiting requests for a pass. Further ones get no answer, and a later pass covers them.
-const WAITING_MAX: usize = 1_024;
-
-/// The domain whose settings have changed, or an empty name. The function learns whether the pass has succeeded.
-type PassRequest = (Box<str>, Box<dyn FnOnce(bool) + Send>);
 
 /// This site's copy of the primary site's data.
 pub struct PrimaryCopy {
     context: Arc<NodeContext>,
     links: Arc<Links>,
     repairs: Arc<Repairs>,
-    /// The queue of the task that copies. The primary site, and a cluster that is no site, have no such task.
-    queue: OnceLock<mpsc::Sender<PassRequest>>,
+    /// Starts the task that copies. The primary site, and a cluster that is no site, have no such task.
+    start: Once,
+    /// Requests a pass. The key is the domain whose settings have changed, or an empty name.
+    pub(crate) refresher: Refresher<Box<str>>,
 }
 
 impl PrimaryCopy {
     pub(crate) fn new(context: Arc<NodeContext>, links: Arc<Links>, repairs: Arc<Repairs>) -> Self {
-        Self { queue: Default::default(), context, links, repairs }
-    }
-
-    /// Requests a pass that begins after this call.
-    pub(crate) fn request_pass(&self, domain: Box<str>, confirm: impl FnOnce(bool) + Send + 'static) {
-        drop(self.queue.get().map(|queue| queue.try_send((domain, Box::new(confirm)))));
+        Self { start: Once::new(), refresher: Refresher::default(), context, links, repairs }
     }
 }
 
@@ -89,9 +79,10 @@ impl Request for RunPass {
     type Response = bool;
 
     async fn answer(self, copy: Arc<PrimaryCopy>, _: SiteId) -> Result<bool, String> {
-        let (done, is_copied) = oneshot::channel();
-        copy.request_pass(self.0, move |is_copied| done.send(is_copied).unwrap_or_default());
-        Ok(is_copied.await == Ok(true))
+        // The step of another node succeeds without a pass.
+        let epoch = || Keeper::of(&copy).map(|keeper| keeper.epoch);
+        let before = epoch().filter(|_| copy.start.is_completed());
+        Ok(before.is_some() && copy.refresher.refresh(Some(self.0)).await && epoch() == before)
     }
 }
 
@@ -104,7 +95,7 @@ struct Keeper {
 impl Keeper {
     fn of(copy: &Arc<PrimaryCopy>) -> Option<Self> {
         let table = copy.context.membership.table();
-        let is_owner = table.owner(Role::Sessions, SLOT)?.incarnation.0 == copy.context.membership.me();
+        let is_owner = copy.context.membership.owner_of_name(TASK)? == copy.context.membership.me();
         (is_owner && !copy.context.is_fenced()).then(|| Self { copy: copy.clone(), epoch: table.epoch() })
     }
 
@@ -123,7 +114,7 @@ impl Store for Keeper {
     async fn write(&self, writes: Vec<Write>) -> Result<(), StoreError> {
         // Another node can have kept the copy in between, so a pass ends with its view.
         Self::of(&self.copy).filter(|now| now.epoch == self.epoch).ok_or(StoreError::Stale)?;
-        self.copy.context.storage.write(Batch::fenced(SLOT.0, self.epoch, writes)).await
+        self.copy.context.storage.write(Batch::fenced(slot_of_name(TASK).1.0, self.epoch, writes)).await
     }
 }
 
@@ -145,17 +136,14 @@ impl CopyEnvironment for Keeper {
 impl PrimaryCopy {
     /// Starts the task that copies, if this site needs one and it does not run yet.
     pub(crate) fn start_copy(self: &Arc<Self>) {
-        let (queue, requests) = mpsc::channel(WAITING_MAX);
-        if !self.context.options.sites.is_primary() && self.queue.set(queue).is_ok() {
-            actix_rt::spawn(follow_primary(Arc::downgrade(self), requests));
+        if !self.context.options.sites.is_primary() {
+            self.start.call_once(|| follow_primary(self));
         }
     }
 
     /// Lets the keeper of the copy run a pass. Returns whether the pass has succeeded in time.
     pub(crate) async fn copy_now(self: &Arc<Self>, settings: Box<str>) -> bool {
-        let owner =
-            self.context.membership.table().owner(Role::Sessions, SLOT).map(|owner| owner.incarnation.0);
-        let Some(owner) = owner else { return false };
+        let Some(owner) = self.context.membership.owner_of_name(TASK) else { return false };
         self.context.requests.ask(owner, &RunPass(settings)).await == Ok(true)
     }
 
@@ -201,52 +189,41 @@ impl Request for GroupsChanged {
     type Response = ();
 
     async fn answer(self, context: Arc<NodeContext>, _: SiteId) -> Result<(), String> {
-        if let Some(owner) = context.membership.table().owner(Role::Sessions, SLOT) {
+        if let Some(owner) = context.membership.owner_of_name(TASK) {
             // After a failure, the next poll finds the change.
-            drop(context.requests.tell(owner.incarnation.0, &RunPass("".into())));
+            drop(context.requests.tell(owner, &RunPass("".into())));
         }
         Ok(())
     }
 }
 
-async fn follow_primary(copy: Weak<PrimaryCopy>, mut queue: mpsc::Receiver<PassRequest>) {
-    let (mut next_poll, mut last_compared) = (Instant::now(), String::new());
+fn follow_primary(node: &Arc<PrimaryCopy>) {
+    let (copy, mut last_compared) = (node.clone(), String::new());
     // The generation of the groups before the first of the passes that have failed.
     let mut behind_since = None;
-    loop {
-        let mut requests = vec![];
-        let _ = timeout_at(next_poll, queue.recv_many(&mut requests, WAITING_MAX)).await;
-        let Some(copy) = copy.upgrade() else { return };
-        let named = requests.iter().map(|(domain, _)| domain.to_string());
-        let mut settings: BTreeSet<_> = named.filter(|domain| !domain.is_empty()).collect();
-        let is_poll = Instant::now() >= next_poll;
-        let polled = if is_poll { next_domains(&copy, &last_compared) } else { vec![] };
-        settings.extend(polled.iter().cloned());
-        let mut is_copied = false;
-        if let Some(keeper) = Keeper::of(&copy) {
-            let generation = copy.context.options.groups.generation();
-            let copied = keeper.pass(settings).await;
-            let report =
-                |error: &StoreError| tracing::debug!(%error, "the data of the primary site was not copied");
-            is_copied = copied.inspect_err(report).is_ok();
-            if !is_copied {
-                behind_since.get_or_insert(generation);
-            } else if behind_since
-                .take()
-                .is_some_and(|before| before != copy.context.options.groups.generation())
-            {
-                // This site has refused the probes of new members, so their sites must ask for its presence again.
-                copy.repairs.report_lost_state();
-            }
+    node.context.tasks.follow(TASK, POLL_INTERVAL, &node.refresher, async move |Changes { keys, is_all }| {
+        let Some(keeper) = Keeper::of(&copy) else {
+            // A node without a lease must not confirm a requested pass.
+            return if copy.context.is_fenced() && !keys.is_empty() {
+                Err(StoreError::Stale.into())
+            } else {
+                Ok(Next::Interval)
+            };
+        };
+        let named = keys.into_iter().map(String::from).filter(|domain| !domain.is_empty());
+        let polled = if is_all { next_domains(&copy, &last_compared) } else { vec![] };
+        let generation = copy.context.options.groups.generation();
+        let copied = keeper.pass(named.chain(polled.clone()).collect()).await;
+        copied.inspect_err(|_| _ = behind_since.get_or_insert(generation))?;
+        if behind_since.take().is_some_and(|before| before != copy.context.options.groups.generation()) {
+            // This site has refused the probes of new members, so their sites must ask for its presence again.
+            copy.repairs.report_lost_state();
         }
-        requests.into_iter().for_each(|(_, confirm)| confirm(is_copied));
-        if is_poll {
-            next_poll = Instant::now() + POLL_INTERVAL;
-        }
-        if is_poll && is_copied {
+        if is_all {
             last_compared = polled.into_iter().nth(DOMAINS_PER_POLL - 1).unwrap_or_default();
         }
-    }
+        Ok(Next::Interval)
+    });
 }
 
 /// The names of the next domains whose settings are compared, in order.

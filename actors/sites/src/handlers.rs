@@ -90,7 +90,7 @@ impl LocalSite {
     /// Runs on each node when it has connected to a site: after its own start, and after every interruption.
     pub(crate) fn on_site_connected(self: &Arc<Self>, site: SiteId) {
         self.homes.compare_homes_with(site);
-        self.copy.request_pass("".into(), |_| {});
+        self.copy.refresher.request(Some("".into()));
     }
 }
 

@@ -269,8 +269,10 @@ impl Repairs {
         state.requested.entry(site).or_default().merge(work);
         drop(state);
         if !is_running {
-            let repairs = Arc::downgrade(self);
-            self.context.executors[0].run(move || drop(actix_rt::spawn(RepairTask::new(site).run(repairs))));
+            let (repairs, tasks) = (Arc::downgrade(self), self.context.tasks.clone());
+            self.context.executors[0].run(move || {
+                tasks.serve("site-repair", async move || RepairTask::new(site).run(repairs.clone()).await)
+            });
         }
     }
 

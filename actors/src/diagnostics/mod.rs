@@ -23,6 +23,7 @@ use crate::clock::now;
 use crate::membership::Membership;
 use crate::metrics::count_dropped;
 use crate::requests::{Request, Requests};
+use crate::tasks::{Next, Tasks};
 use connections::{OnlineIndex, PeerErrors};
 pub use logins::{LoginAttempt, LoginCopy, LoginHistory, LoginRecord, LoginResult, RATE_LIMITED};
 pub(crate) use observation::Observation;
@@ -109,11 +110,10 @@ impl Diagnostics {
     }
 
     /// Copies logins, and expires logins and traces. Never ends.
-    pub(crate) async fn run(&self, options: &Options) {
-        let mut known = Vec::new();
-        for tick in (0..EXPIRY_TICKS).cycle() {
-            tokio::time::sleep(TICK).await;
-            self.end_traces(options);
+    pub(crate) fn start(self: Arc<Self>, tasks: &Tasks, options: Options) {
+        let (mut known, mut tick) = (Vec::new(), 0);
+        tasks.every("diagnostics", TICK, async move || {
+            self.end_traces(&options);
             self.share_traces(&self.membership.table());
             let successors = self.successors();
             if successors != known {
@@ -125,7 +125,9 @@ impl Diagnostics {
             if tick == 0 {
                 self.logins.expire(now());
             }
-        }
+            tick = (tick + 1) % EXPIRY_TICKS;
+            Ok(Next::Interval)
+        });
     }
 
     /// Sends the traces to the members of a view. Links keep the order, so a new node has them before its first entity.

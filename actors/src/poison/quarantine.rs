@@ -15,7 +15,6 @@ use parking_lot::Mutex;
 use super::Fingerprint;
 use super::crash_log::{Crash, CrashLog};
 use crate::clock::now;
-use crate::membership::Membership;
 use crate::storage::{Batch, Storage};
 
 table! {
@@ -30,8 +29,6 @@ const CRASHES_MAX: usize = 2;
 pub(super) const RETENTION_MS: u64 = 3_600_000;
 /// How long inputs are recorded after a single death, in milliseconds. After a second one they are recorded for [`RETENTION_MS`].
 const RECORDING_MS: u64 = 60_000;
-/// Interval between queries for the crashes of other nodes, while inputs are recorded.
-const REFRESH_INTERVAL: Duration = Duration::from_millis(500);
 /// The timeout for one exchange with the store.
 const STORE_TIME_MAX: Duration = Duration::from_secs(2);
 
@@ -66,6 +63,9 @@ fn is_recent(at: Timestamp, now: Timestamp) -> bool {
 }
 
 impl Quarantine {
+    /// Interval between queries for the crashes of other nodes, while inputs are recorded.
+    pub const REFRESH_INTERVAL: Duration = Duration::from_millis(500);
+
     /// Opens the crash log in the node's data directory. Without one, the node still refuses the inputs that other nodes have
     /// found.
     pub fn open(&self, directory: &Path) {
@@ -159,17 +159,5 @@ impl Quarantine {
     fn own_crashes(&self, now: Timestamp) -> impl Iterator<Item = &Crash> {
         let all = self.log.get().into_iter().flat_map(|log| &log.crashes);
         all.filter(move |crash| !crash.inputs.is_empty() && is_recent(crash.at, now))
-    }
-
-    /// Keeps the quarantine up to date while the node runs. A restarted node changes the view after it has published its crash.
-    pub async fn follow(&self, storage: &dyn Storage, membership: &Membership) {
-        let mut epoch = 0;
-        loop {
-            let previous = std::mem::replace(&mut epoch, membership.epoch());
-            if previous != epoch || self.is_active() {
-                self.refresh(storage, now()).await;
-            }
-            tokio::time::sleep(REFRESH_INTERVAL).await;
-        }
     }
 }

@@ -2,9 +2,8 @@
 
 use std::cell::RefCell;
 use std::collections::{HashMap, HashSet};
+use std::rc::Rc;
 use std::time::Duration;
-
-use futures_util::future::join;
 
 use muster_proto::lists::index::{self, ListWriter};
 use muster_proto::machine::Timestamp;
@@ -12,6 +11,7 @@ use muster_proto::store::Key;
 use tokio::time::{Instant, sleep};
 
 use crate::accounts::AccountProviders;
+use crate::tasks::Next;
 
 use crate::system::System;
 
@@ -40,24 +40,23 @@ impl ListWriter for AccountProviders {
 }
 
 impl System {
-    /// Maintains the indexes and counts of long lists. Never ends.
-    pub async fn maintain_lists(self) {
-        let (due, mut schedule) = (DueLists::default(), CountSchedule::default());
-        let follow_writes = async {
-            loop {
-                sleep(UPDATE_INTERVAL).await;
-                apply_writes(self.providers(), &due, &mut schedule).await;
-            }
-        };
-        join(follow_writes, self.check_lists(&due)).await;
+    /// Starts the tasks that maintain the indexes and counts of long lists.
+    pub fn maintain_lists(&self) {
+        let (due, mut schedule) = (Rc::<DueLists>::default(), CountSchedule::default());
+        self.clone().check_lists(due.clone());
+        let providers = self.providers().clone();
+        self.tasks().every("list-updates", UPDATE_INTERVAL, async move || {
+            apply_writes(&providers, &due, &mut schedule).await;
+            Ok(Next::Interval)
+        });
     }
 
-    async fn check_lists(&self, due: &DueLists) {
+    fn check_lists(self, due: Rc<DueLists>) {
         let (mut epoch, mut next) = (0, Instant::now());
-        loop {
-            sleep(UPDATE_INTERVAL).await;
+        self.tasks().clone().every("list-checks", UPDATE_INTERVAL, async move || {
+            let mut outcome = Ok(Next::Interval);
             if self.is_ready().is_err() {
-                continue;
+                return outcome;
             }
             if std::mem::replace(&mut epoch, self.epoch()) != epoch || next <= Instant::now() {
                 next = Instant::now() + CHECK_INTERVAL;
@@ -67,12 +66,13 @@ impl System {
             }
             for list in due.take() {
                 if let Err(error) = index::check(&**self.providers(), &list).await {
-                    tracing::debug!(%error, "the check of a list will be repeated");
+                    outcome = Err(error.into());
                     due.borrow_mut().insert(list);
                     sleep(RETRY_DELAY).await;
                 }
             }
-        }
+            outcome
+        });
     }
 }
 

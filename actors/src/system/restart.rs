@@ -68,7 +68,7 @@ impl System {
     /// Loads the accounts with sleeping devices at a limited rate, so that their timers run after a restart of all nodes.
     ///
     /// Each starting node goes through all of them, because slots move while other nodes start.
-    pub async fn load_sleeping_accounts(self) {
+    pub async fn load_sleeping_accounts(&self) {
         for domain in self.options().domains.iter() {
             let mut pages = SLEEPING.pages(&domain.name, ACCOUNTS_PER_STEP);
             loop {

@@ -51,6 +51,7 @@ impl System {
             tracing::error!("{reason}");
         }
         self.discard_state("this site no longer serves the domain; please connect again");
+        self.tasks().stop();
         self.cluster.stop();
     }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use muster_actors::System;
+use muster_actors::tasks::Next;
 use muster_cluster::{Incarnation, LinkStatus, MemberStatus, State};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -65,11 +66,9 @@ struct MemberWatcher {
 }
 
 /// Observes the members as long as the node runs.
-pub(crate) async fn watch_members(system: System, state: Arc<AdminState>) {
+pub(crate) fn watch_members(system: System, state: Arc<AdminState>) {
     let mut watch = MemberWatcher::default();
-    let mut tick = tokio::time::interval(POLL_INTERVAL);
-    loop {
-        tick.tick().await;
+    system.tasks().clone().every("member-events", POLL_INTERVAL, async move || {
         let new_events: Vec<_> = system.members().iter().filter_map(|member| watch.observe(member)).collect();
         if !new_events.is_empty() {
             watch.moving_since = Some(Instant::now());
@@ -81,7 +80,8 @@ pub(crate) async fn watch_members(system: System, state: Arc<AdminState>) {
             watch.moving_since = None;
             state.events.finish_moves(since.elapsed());
         }
-    }
+        Ok(Next::Interval)
+    });
 }
 
 impl MemberWatcher {

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use muster_actors::tasks::{Next, Tasks};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -66,12 +67,11 @@ pub(crate) struct NodeTraffic {
 }
 
 /// Takes samples as long as the node runs.
-pub(crate) async fn sample(state: Arc<AdminState>) {
-    let mut tick = tokio::time::interval(SAMPLE_INTERVAL);
-    loop {
-        tick.tick().await;
+pub(crate) fn sample(tasks: &Tasks, state: Arc<AdminState>) {
+    tasks.every("traffic", SAMPLE_INTERVAL, async move || {
         state.traffic.add(&metrics::render());
-    }
+        Ok(Next::Interval)
+    });
 }
 
 /// The sum of all series of a metric. `name` may end within the labels.

@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures_util::{StreamExt, stream};
 use jid::BareJid;
 use muster_actors::run_blocking;
+use muster_actors::tasks::Next;
 use muster_actors::{AccountService, System, key_derivation};
 use muster_proto::accounts::records;
 use muster_proto::accounts::{self, AccountEnvironment, AccountError, Operation};
@@ -307,11 +308,11 @@ impl Users {
 ///
 /// Each round handles the domains of the configuration file. Of the others, the owner of the name handles a part in each round,
 /// and all after a node has come or gone.
-pub(crate) async fn resume_operations(system: System) {
+pub(crate) fn resume_operations(system: System) {
     let (mut epoch, mut after) = (0, String::new());
-    loop {
-        while system.is_ready().is_err() {
-            tokio::time::sleep(Duration::from_millis(100)).await;
+    system.tasks().clone().every("account-operations", RESUME_INTERVAL, async move || {
+        if system.is_ready().is_err() {
+            return Ok(Next::After(Duration::from_millis(100)));
         }
         let is_new_view = std::mem::replace(&mut epoch, system.epoch()) != epoch;
         let domains = &system.options().domains;
@@ -322,13 +323,10 @@ pub(crate) async fn resume_operations(system: System) {
         after = names.last().filter(|_| names.len() == RESUMED_DOMAINS_MAX).cloned().unwrap_or_default();
         names.splice(..0, domains.configured().map(|domain| domain.name.clone()));
         for name in names {
-            if let Err(error) = accounts::resume(&system.accounts(), &name).await {
-                tracing::debug!(%error, "unfinished operations on accounts will be repeated");
-                break;
-            }
+            accounts::resume(&system.accounts(), &name).await?;
         }
-        tokio::time::sleep(RESUME_INTERVAL).await;
-    }
+        Ok(Next::Interval)
+    });
 }
 
 /// Reads a file of accounts: on each line an address, a space or tab, and the password, which may itself hold spaces.

@@ -146,16 +146,18 @@ struct Responder {
 }
 
 /// Answers the calls of other sites as long as the node runs.
-pub(crate) async fn serve(mut calls: mpsc::Receiver<SiteCall>, system: System, shared: Arc<Shared>) {
+pub(crate) fn serve(mut calls: mpsc::Receiver<SiteCall>, system: System, shared: Arc<Shared>) {
     let responder =
         Rc::new(Responder { shared, system, limits: CallLimits::new(), routes: Default::default() });
-    while let Some((from, call, result)) = calls.recv().await {
-        let responder = responder.clone();
-        actix_rt::spawn(async move {
-            // The calling site may have given up.
-            let _ = result.send(responder.answer(from, call).await);
-        });
-    }
+    responder.shared.tasks.clone().serve("site-calls", async move || {
+        while let Some((from, call, result)) = calls.recv().await {
+            let responder = responder.clone();
+            actix_rt::spawn(async move {
+                // The calling site may have given up.
+                let _ = result.send(responder.answer(from, call).await);
+            });
+        }
+    });
 }
 
 impl Responder {

@@ -68,7 +68,7 @@ pub(crate) fn serve(
     }
     let start = |server: actix_web::dev::Server| {
         let handle = server.handle();
-        actix_rt::spawn(server);
+        shared.tasks.critical("http-listener", server);
         handle
     };
     Ok(servers.into_iter().map(start).collect())

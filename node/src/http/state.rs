@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use muster_actors::System;
+use muster_actors::tasks::Tasks;
 use muster_proto::options::Options;
 
 use super::api::{Access, SentMessages};
@@ -22,6 +23,8 @@ pub(crate) struct Shared {
     system: OnceLock<System>,
     started: Instant,
     heartbeat_ms: AtomicU64,
+    /// The background tasks. Some start before the actors.
+    pub(crate) tasks: Tasks,
     /// The file with the node's token for the admin API.
     pub(crate) token_file: std::path::PathBuf,
     /// Authorisation of API requests.
@@ -51,6 +54,7 @@ impl Shared {
             system: OnceLock::new(),
             started: Instant::now(),
             heartbeat_ms: AtomicU64::new(0),
+            tasks: Tasks::default(),
             token_file: config.admin_token_file(),
             access: Access::new(config),
             sent: SentMessages::default(),

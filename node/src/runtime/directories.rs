@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use actix_rt::Arbiter;
 use jid::BareJid;
 use metrics::{Unit, counter, describe_counter, describe_gauge, gauge};
+use muster_actors::tasks::{Next, Outcome, Singleton};
 use muster_actors::{AccountService, System};
 use muster_ldap::{Directory, Settings};
 use muster_proto::domains::DomainState;
@@ -24,8 +25,9 @@ use tokio::sync::Notify;
 
 use super::domains::StoredDomains;
 
-/// The interval at which a node checks for which domains it is responsible.
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// No domain waits for the pass of another one.
+const TASK: Singleton =
+    Singleton { name: "directories", interval: Duration::from_secs(1), takes_turns: false };
 /// The pause after a pass is so many times its duration, so a large directory takes a small share of one core.
 const PAUSE_FACTOR: u32 = 10;
 /// The limit of that pause. With it a user of a large directory still loses access within a minute.
@@ -61,7 +63,7 @@ pub(crate) struct Progress {
 }
 
 /// A thread that ends when this is dropped.
-struct Thread(Arbiter);
+pub(crate) struct Thread(Arbiter);
 
 impl Drop for Thread {
     fn drop(&mut self) {
@@ -113,27 +115,33 @@ pub(crate) fn configured(system: &System, domains: &StoredDomains) -> BTreeMap<S
 }
 
 impl Directories {
-    /// Starts and ends the tasks as long as the node runs.
-    pub(crate) async fn supervise(self: Arc<Self>, system: System, domains: Arc<StoredDomains>) {
-        let mut thread = None;
-        loop {
-            let mut own = configured(&system, &domains);
+    /// Runs the passes until the result is dropped.
+    pub(crate) fn start(
+        self: Arc<Self>,
+        system: System,
+        domains: Arc<StoredDomains>,
+    ) -> std::io::Result<Thread> {
+        let (thread, directories) = (Thread(Arbiter::try_new()?), self.clone());
+        let names = move |system: &System| {
+            let mut own = configured(system, &domains);
             own.retain(|domain, _| system.owns_name(domain));
-            for task in self.replace(own) {
-                let system = system.clone();
-                let Thread(arbiter) = thread.get_or_insert_with(|| Thread(Arbiter::new()));
-                arbiter.spawn_fn(move || drop(actix_rt::spawn(task.run(system))));
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
+            directories.replace(own)
+        };
+        thread.0.spawn_fn(move || {
+            system.on_owner(TASK, names, move |system, domain| {
+                let task = self.0.lock()[&domain].clone();
+                task.passes(system)
+            });
+        });
+        Ok(thread)
     }
 
-    /// Ends the tasks of other domains and other settings, and updates the metrics. Returns the tasks that must start.
+    /// Ends the tasks of other domains and other settings, and updates the metrics. Returns the domains.
     #[allow(clippy::cast_precision_loss)] // metrics are floating point
-    fn replace(&self, mut own: BTreeMap<String, Settings>) -> Vec<Arc<Task>> {
+    fn replace(&self, own: BTreeMap<String, Settings>) -> Vec<String> {
         let mut tasks = self.0.lock();
         tasks.retain(|domain, task| {
-            let stays = own.get(domain) == Some(&task.settings) && !task.has_ended.load(Ordering::Relaxed);
+            let stays = own.get(domain) == Some(&task.settings);
             if !stays {
                 task.has_ended.store(true, Ordering::Relaxed);
                 task.wake.notify_one();
@@ -144,10 +152,10 @@ impl Directories {
             gauge!(name)
                 .set(tasks.values().map(|task| value(&task.progress.lock().report)).sum::<usize>() as f64);
         }
-        own.retain(|domain, _| !tasks.contains_key(domain));
-        let new: Vec<_> = own.into_iter().map(|(domain, settings)| Task::new(domain, settings)).collect();
-        tasks.extend(new.iter().map(|task| (task.domain.clone(), task.clone())));
-        new
+        for (domain, settings) in own {
+            tasks.entry(domain.clone()).or_insert_with(|| Task::new(domain, settings));
+        }
+        tasks.keys().cloned().collect()
     }
 
     /// The progress of one domain. For an empty name, that of all domains without their skipped entries.
@@ -178,13 +186,6 @@ struct Responsible {
     task: Arc<Task>,
     system: System,
     host: AccountService,
-}
-
-/// The next poll replaces a task that has panicked.
-impl Drop for Responsible {
-    fn drop(&mut self) {
-        self.task.has_ended.store(true, Ordering::Relaxed);
-    }
 }
 
 impl muster_sync::Node for Responsible {
@@ -223,26 +224,33 @@ impl Task {
         })
     }
 
-    async fn run(self: Arc<Self>, system: System) {
+    /// Each step waits for the next pass and runs it. The report has the errors of the directory, so no step fails.
+    fn passes(self: Arc<Self>, system: System) -> impl AsyncFnMut() -> Outcome {
         let node = Responsible { task: self.clone(), host: system.accounts(), system };
-        let mut synchroniser = Synchroniser::new(&self.domain, &self.settings);
-        let (mut directory, mut last_full_pass) =
-            (Directory::new(&self.domain, &self.settings), Instant::now());
-        while muster_sync::Node::is_responsible(&node) {
+        let (mut kept, mut pause, mut last_full_pass) = (None, Duration::ZERO, Instant::now());
+        async move || {
+            let _ = tokio::time::timeout(std::mem::take(&mut pause), self.wake.notified()).await;
+            if !muster_sync::Node::is_responsible(&node) {
+                return Ok(Next::End);
+            }
+            // A panic drops the synchroniser, whose copy of the records may be wrong then.
+            let (mut synchroniser, directory) =
+                kept.take().unwrap_or_else(|| (Synchroniser::new(&self.domain, &self.settings), None));
             let (requests, start) = (self.progress.lock().requests, Instant::now());
             if self.wants_full_pass.swap(false, Ordering::Relaxed) || last_full_pass.elapsed() > FULL_INTERVAL
             {
                 synchroniser.request_full_pass();
                 last_full_pass = start;
             }
-            directory = directory.or_else(|_| Directory::new(&self.domain, &self.settings));
+            let directory = directory.map_or_else(|| Directory::new(&self.domain, &self.settings), Ok);
             let reader = match &directory {
                 Ok(directory) => directory.reader().await,
                 Err(error) => Err(error.clone()),
             };
             let report = synchroniser.pass(&node, reader).await.clone();
-            let pause = self.finish_pass(report, requests, start.elapsed());
-            let _ = tokio::time::timeout(pause, self.wake.notified()).await;
+            pause = self.finish_pass(report, requests, start.elapsed());
+            kept = Some((synchroniser, directory.ok()));
+            Ok(Next::After(Duration::ZERO))
         }
     }
 

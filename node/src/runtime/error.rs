@@ -62,6 +62,9 @@ pub enum StartError {
     /// The site of this node is outdated or removed.
     #[error("{0}")]
     Site(String),
+    /// The critical task with this name has ended.
+    #[error("the critical task {0} has ended, so the node has stopped; the log has the cause")]
+    Task(&'static str),
     /// The node was stopped before it was ready.
     #[error("stopped while it was starting")]
     Stopped,

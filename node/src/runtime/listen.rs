@@ -133,7 +133,7 @@ pub trait AdmissionPolicy: 'static {
 
 /// Accepts connections until the future is dropped. The limits for each address are checked first, so that one address
 /// cannot use up the common rate.
-pub async fn accept_all<A: AdmissionPolicy>(listener: TcpListener, admission: A) {
+pub async fn accept_all<A: AdmissionPolicy>(listener: &TcpListener, admission: A) {
     let mut logged: Option<Instant> = None;
     let mut report_error = |error: &dyn std::fmt::Display| {
         counter!("muster_accept_errors_total").increment(1);
@@ -148,7 +148,7 @@ pub async fn accept_all<A: AdmissionPolicy>(listener: TcpListener, admission: A)
     let mut pending = PendingHeaders::default();
     loop {
         while delayed.try_join_next().is_some() {}
-        let next = next_client(&listener, &mut pending, &*admission).await;
+        let next = next_client(listener, &mut pending, &*admission).await;
         match next.and_then(|(socket, peer)| Ok((socket.into_std()?, peer))) {
             Ok(_) if admission.is_full(delayed.len()) => {
                 report_error(&"clients use all available file descriptors")
@@ -271,7 +271,9 @@ mod tests {
         let listener = bind(SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
         let address = listener.local_addr().unwrap();
         let (came, accepted) = unbounded_channel();
-        tokio::task::spawn_local(accept_all(listener, TestPolicy { is_full, wait, accepted: came }));
+        tokio::task::spawn_local(async move {
+            accept_all(&listener, TestPolicy { is_full, wait, accepted: came }).await
+        });
         (address, accepted)
     }
 

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use muster_actors::System;
+use muster_actors::tasks::Next;
 use muster_cluster::{Incarnation, NodeId};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -12,29 +13,24 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 const DOWN_TIME_MIN: Duration = Duration::from_secs(30);
 
 /// Checks the members as long as the node runs. The file is read only while a member is down.
-pub(crate) async fn remove_unlisted(system: System, file: PathBuf) {
+pub(crate) fn remove_unlisted(system: System, file: PathBuf) {
     let mut down = DownMembers::default();
-    let mut has_warned = false;
-    loop {
-        tokio::time::sleep(POLL_INTERVAL).await;
-        let members = system.members().into_iter().filter(|seen| seen.is_removable());
+    system.tasks().clone().every("members-file", POLL_INTERVAL, async move || {
+                let members = system.members().into_iter().filter(|seen| seen.is_removable());
         let overdue =
             down.update(members.map(|seen| (seen.member.node, seen.member.incarnation)), Instant::now());
         if overdue.is_empty() {
-            continue;
+            return Ok(Next::Interval);
         }
-        let text = std::fs::read_to_string(&file);
-        if let (Err(error), false) = (&text, has_warned) {
-            tracing::warn!(%error, "cluster.members_file cannot be read; no node is removed until it can");
-        }
-        has_warned = text.is_err();
-        for node in unlisted(&text.unwrap_or_default(), overdue) {
+        let text = std::fs::read_to_string(&file).map_err(|error| format!("cluster.members_file cannot be read: {error}"))?;
+for node in unlisted(&text, overdue) {
             // After an error the member is still overdue, unless another node has removed it.
             if system.remove_node(&node).await.is_ok() {
                 tracing::info!(member = %node, "a node that is down and not in cluster.members_file was removed");
             }
         }
-    }
+Ok(Next::Interval)
+});
 }
 
 /// The members that are down, each with the time at which this node first saw that.

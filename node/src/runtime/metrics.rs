@@ -5,6 +5,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use metrics::{Unit, describe_counter, describe_gauge, gauge};
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
+use muster_actors::tasks::{Next, Tasks};
 
 /// The upper bounds of the buckets of every histogram of seconds.
 const BUCKETS_SECONDS: [f64; 9] = [0.001, 0.003, 0.01, 0.03, 0.1, 0.3, 1.0, 3.0, 10.0];
@@ -69,12 +70,11 @@ pub fn render() -> String {
 }
 
 /// Drains histograms every few seconds, or they would grow between scrapes.
-pub async fn upkeep() {
-    let mut tick = tokio::time::interval(Duration::from_secs(5));
-    loop {
-        tick.tick().await;
+pub fn upkeep(tasks: &Tasks) {
+    tasks.every("metrics", Duration::from_secs(5), async || {
         HANDLE.get().and_then(Option::as_ref).inspect(|handle| handle.run_upkeep());
-    }
+        Ok(Next::Interval)
+    });
 }
 
 /// The CPU time in seconds, the resident memory in bytes, and the number of open files.

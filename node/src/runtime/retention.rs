@@ -2,40 +2,44 @@
 
 use std::time::Duration;
 
-use muster_actors::System;
+use muster_actors::tasks::{Next, Singleton};
+use muster_actors::{AccountService, System};
+use muster_proto::accounts::AccountEnvironment;
 use muster_proto::archive::sweep;
 use muster_proto::domains::DomainState;
 use muster_proto::options::Domain;
+use muster_proto::store::StoreError;
 
 /// The pause before the first round, so that clients log in first.
 const FIRST_PAUSE: Duration = Duration::from_secs(60);
-/// The pause between two rounds. A new owner continues an interrupted pass within this time.
-const INTERVAL: Duration = Duration::from_secs(600);
+/// A new owner continues an interrupted pass within the interval.
+const TASK: Singleton =
+    Singleton { name: "retention", interval: Duration::from_secs(600), takes_turns: true };
 
-/// Runs as long as the node. Each round gives one step to each host in turn, until all passes have ended.
-pub(crate) async fn run(system: System) {
-    let (options, host) = (system.options(), system.accounts());
-    tokio::time::sleep(FIRST_PAUSE).await;
-    while sweep::is_needed(options) {
-        let mut names = Vec::from_iter(options.domains.iter().map(|domain| domain.name.clone()));
-        while !names.is_empty() {
-            for name in std::mem::take(&mut names) {
-                let domain = options
-                    .domain(&name)
-                    .filter(|it| it.state == DomainState::Active && system.owns_name(&name));
-                let Some(domain) = domain.map(|domain| Domain::clone(&domain)) else { continue };
-                let mut continues = false;
-                for named in domain.hosts() {
-                    match sweep::step(&host, named, async |read| host.providers.read(read).await).await {
-                        Ok(has_more) => continues |= has_more,
-                        Err(error) => {
-                            tracing::info!(domain = name, %error, "the check of archives will be continued")
-                        }
-                    }
-                }
-                names.extend(continues.then_some(name));
-            }
-        }
-        tokio::time::sleep(INTERVAL).await;
+/// Runs the passes as long as the node runs.
+pub(crate) fn start(system: System) {
+    let domains = |system: &System| {
+        let is_needed = sweep::is_needed(system.options());
+        system.options().domains.iter().filter(|_| is_needed).map(|domain| domain.name.clone()).collect()
+    };
+    system.tasks().clone().serve(TASK.name, async move || {
+        tokio::time::sleep(FIRST_PAUSE).await;
+        system
+            .on_owner(TASK, domains, |system, name| async move || Ok(step(&system.accounts(), &name).await?));
+    });
+}
+
+/// Gives one step to each host of an active domain.
+async fn step(host: &AccountService, name: &str) -> Result<Next, StoreError> {
+    let domain = host.options().domain(name).filter(|it| it.state == DomainState::Active);
+    let Some(domain) = domain.map(|domain| Domain::clone(&domain)) else { return Ok(Next::End) };
+    let mut results = Vec::new();
+    for named in domain.hosts() {
+        results.push(sweep::step(host, named, async |read| host.providers.read(read).await).await);
     }
+    // A failing host does not delay the others.
+    if results.contains(&Ok(true)) {
+        return Ok(Next::After(Duration::ZERO));
+    }
+    results.into_iter().find_map(Result::err).map_or(Ok(Next::End), Err)
 }

@@ -58,6 +58,7 @@ pub fn setup(config: &Config) -> Result<Setup, SetupError> {
         Ok((domain.clone(), accounts::sources(domain, settings, &config.options.federation)?))
     };
     Ok(Setup {
+        tasks: Default::default(),
         options,
         arbiters: if config.node.threads == 0 { cores } else { config.node.threads },
         data: config.node.data.clone(),

@@ -2,27 +2,28 @@
 //!
 //! Two sites compare one digest for each bucket, so an exchange without differences is one small request.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use futures_util::{StreamExt, TryStreamExt, stream};
+use muster_actors::extension::slot_of_name;
 use muster_actors::requests::{Request, SiteSenders};
-use muster_cluster::{Role, Slot};
+use muster_actors::tasks::Next;
 use muster_proto::site::homes::stored::{self, HomeChanges, Progress};
 use muster_proto::site::homes::{HomeEntry, HomeState};
 use muster_proto::site::trust::Senders;
 use muster_proto::site::{SiteId, SiteTable};
 use serde::{Deserialize, Serialize};
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
+use super::HomeError;
 use super::records::HomesChanged;
-use super::{HomeError, running};
 use crate::Homes;
 
-/// The owner of this slot fetches the records.
-const SLOT: (Role, Slot) = (Role::Sessions, Slot(0));
+/// The owner of this name fetches the records.
+const TASK: &str = "home-exchange";
 /// The pause before a failed exchange is repeated.
 const RETRY: Duration = Duration::from_secs(1);
 /// The interval of exchanges without a cause.
@@ -70,21 +71,20 @@ impl Request for ReadRecords {
 }
 
 /// Completes the registry of a new or recovered site, and compares it with the other sites from time to time.
-pub(super) async fn run(node: Weak<Homes>) {
+pub(super) fn start(homes: Arc<Homes>) {
     // The sites whose records were fetched, with the generation of this site at that time.
     let (mut merged, mut next_round) = (vec![], Instant::now());
-    while let Some(homes) = running(&node) {
-        if homes.is_loaded.load(Ordering::Acquire) && homes.holds_slot(SLOT) {
+    let node = homes.clone();
+    node.context.tasks.follow(TASK, RETRY, &node.exchange_due, async move |_| {
+        if homes.is_loaded.load(Ordering::Acquire) && homes.holds_slot(slot_of_name(TASK)) {
             if Instant::now() >= next_round {
                 next_round = Instant::now() + INTERVAL;
                 homes.other_sites().into_iter().for_each(|site| homes.mark_outdated(site));
             }
-            if let Err(error) = homes.exchange_records(&mut merged).await {
-                tracing::info!(%error, "the home registry is not complete yet");
-            }
+            homes.exchange_records(&mut merged).await?;
         }
-        _ = timeout(RETRY, homes.exchange_due.notified()).await;
-    }
+        Ok(Next::Interval)
+    });
 }
 
 fn bit(site: SiteId) -> u64 {
@@ -95,7 +95,7 @@ impl Homes {
     /// Makes this site compare its records with those of another site soon.
     pub(crate) fn compare_homes_with(&self, site: SiteId) {
         self.mark_outdated(site);
-        self.exchange_due.notify_one();
+        self.exchange_due.request(None);
     }
 
     fn mark_outdated(&self, site: SiteId) {

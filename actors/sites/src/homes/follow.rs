@@ -1,18 +1,18 @@
 //! Loads the registry from the store, and follows the logs in which the other nodes of this site note their changes.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use muster_actors::now;
+use muster_actors::tasks::Next;
 use muster_proto::site::homes::stored::{
     self, HOME_CHANGES, HOME_PROGRESS, HOME_WRITERS, HomeChanges, LogEnd, Progress,
 };
 use muster_proto::store::{CLUSTER, Page, StoreError};
 
-use super::running;
 use crate::Homes;
 
 /// The interval at which a node reads the changes that it was not told.
@@ -31,23 +31,18 @@ const BUCKETS_AT_ONCE: usize = 8;
 type Cursors = BTreeMap<String, u64>;
 
 /// Keeps the registry of this node up to date while the node runs.
-pub(super) async fn run(node: Weak<Homes>) {
+pub(super) fn start(homes: Arc<Homes>) {
     let (mut cursors, mut read_at) = (None, now());
-    while let Some(homes) = running(&node) {
+    homes.context.tasks.clone().every("homes", INTERVAL, async move || {
         let began = now();
         cursors.take_if(|_| began.0.abs_diff(read_at.0) > LAG_MAX);
-        match homes.follow_homes(&mut cursors).await {
-            Ok(()) => {
-                read_at = began;
-                if !homes.is_loaded.swap(true, Ordering::AcqRel) {
-                    homes.exchange_due.notify_one();
-                }
-            }
-            Err(error) => tracing::debug!(%error, "the home registry could not be read"),
+        homes.follow_homes(&mut cursors).await?;
+        read_at = began;
+        if !homes.is_loaded.swap(true, Ordering::AcqRel) {
+            homes.exchange_due.request(None);
         }
-        drop(homes);
-        tokio::time::sleep(INTERVAL).await;
-    }
+        Ok(Next::Interval)
+    });
 }
 
 impl Homes {

@@ -1,12 +1,13 @@
 //! Accounts that were lost with a removed site, or in a recovery. Each site removes their rights, before their names are used again.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use jid::BareJid;
 use muster_actors::requests::{Request, SiteSenders};
+use muster_actors::tasks::Next;
 use muster_proto::accounts;
 use muster_proto::site::SiteId;
 use muster_proto::site::homes::decisions::Usage;
@@ -15,8 +16,8 @@ use muster_proto::site::homes::{HomeEntry, HomeRecord, HomeState};
 use muster_proto::site::trust::Senders;
 use serde::{Deserialize, Serialize};
 
+use super::HomeError;
 use super::records::NodeRequest;
-use super::{HomeError, running};
 use crate::Homes;
 
 /// The interval at which a node looks for removed sites in its table.
@@ -59,16 +60,15 @@ impl Request for ConfirmForgotten {
 }
 
 /// Removes the rights of lost accounts, once for each removed site. [`ConfirmForgotten`] covers an account that a node has missed.
-pub(super) async fn run(node: Weak<Homes>) {
+pub(super) fn start(homes: Arc<Homes>) {
     let mut done = Vec::<SiteId>::new();
-    loop {
-        tokio::time::sleep(INTERVAL).await;
-        let Some(homes) = running(&node) else { return };
-        let Some(table) = homes.context.options.sites.table() else { continue };
+    homes.context.tasks.clone().every("lost-accounts", INTERVAL, async move || {
+        let mut outcome = Ok(Next::Interval);
+        let Some(table) = homes.context.options.sites.table() else { return outcome };
         // A recovered site can have the record of an account that has left the removed site.
         let is_complete = homes.progress.lock().is_complete(&table);
         if !is_complete || !homes.is_loaded.load(Ordering::Acquire) {
-            continue;
+            return outcome;
         }
         for (id, site) in (0..=u8::MAX).zip(table.sites.iter()).map(|(id, site)| (SiteId(id), site)) {
             if site.is_removed
@@ -77,13 +77,12 @@ pub(super) async fn run(node: Weak<Homes>) {
             {
                 match homes.forget_accounts_of(id).await {
                     Ok(()) => done.push(id),
-                    Err(error) => {
-                        tracing::debug!(%error, "the rights of lost accounts will be removed later")
-                    }
+                    Err(error) => outcome = Err(error.into()),
                 }
             }
         }
-    }
+        outcome
+    });
 }
 
 impl Homes {

@@ -24,7 +24,8 @@ use std::time::Duration;
 use jid::BareJid;
 use muster_actors::extension::NodeContext;
 use muster_actors::other_sites::SiteError;
-use muster_cluster::{Liveness, Role, Slot};
+use muster_actors::tasks::Refresher;
+use muster_cluster::{Role, Slot};
 use muster_proto::accounts::AccountError;
 use muster_proto::machine::store_error;
 use muster_proto::site::homes::stored::{LogEnd, Progress};
@@ -33,7 +34,6 @@ use muster_proto::stanza::{Condition, ErrorType, StanzaError};
 use muster_proto::store::StoreError;
 use muster_proto::token_bucket::TokenBucket;
 use parking_lot::Mutex;
-use tokio::sync::Notify;
 
 use crate::Links;
 use crate::Logs;
@@ -57,7 +57,7 @@ pub struct Homes {
     log: Mutex<(String, LogEnd)>,
     /// One bit for each site whose records this node must compare with its own.
     outdated: AtomicU64,
-    exchange_due: Notify,
+    exchange_due: Refresher<()>,
     /// Limits the queries to other registrars about unknown rooms.
     lookups: Mutex<TokenBucket>,
     /// The addresses with a running task for their move, and whether the task must look at the store again.
@@ -119,9 +119,7 @@ impl From<HomeError> for String {
 
 /// The node of a task, while that node runs.
 fn running(homes: &Weak<Homes>) -> Option<Arc<Homes>> {
-    let is_stopped =
-        |it: &Homes| it.context.cluster().is_some_and(|it| *it.liveness().borrow() == Liveness::Stopped);
-    homes.upgrade().filter(|homes| !is_stopped(homes))
+    homes.upgrade().filter(|homes| !homes.context.tasks.is_stopped())
 }
 
 impl Homes {
@@ -166,12 +164,12 @@ impl Homes {
 
     /// Starts the tasks of the registry, if this cluster is a site and they do not run yet.
     pub(crate) fn start_homes(self: &Arc<Self>) {
-        self.exchange_due.notify_one();
+        self.exchange_due.request(None);
         if self.context.options.sites.is_enabled() && !self.is_started.swap(true, Ordering::AcqRel) {
-            actix_rt::spawn(follow::run(Arc::downgrade(self)));
-            actix_rt::spawn(exchange::run(Arc::downgrade(self)));
-            actix_rt::spawn(upkeep::run(Arc::downgrade(self)));
-            actix_rt::spawn(lost::run(Arc::downgrade(self)));
+            follow::start(self.clone());
+            exchange::start(self.clone());
+            upkeep::start(self.clone());
+            lost::start(self.clone());
         }
     }
 

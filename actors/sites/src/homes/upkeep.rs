@@ -2,8 +2,8 @@
 //!
 //! The owner of an address's slot runs its checks, because it knows whether a temporary room exists.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
@@ -11,6 +11,7 @@ use futures_util::{StreamExt, stream};
 use jid::BareJid;
 use muster_actors::now;
 use muster_actors::requests::{Request, SiteSenders};
+use muster_actors::tasks::Next;
 use muster_proto::accounts;
 use muster_proto::invitations::RESERVATIONS;
 use muster_proto::machine::Timestamp;
@@ -23,7 +24,7 @@ use muster_proto::site::trust::Senders;
 use muster_proto::store::CLUSTER;
 use serde::{Deserialize, Serialize};
 
-use super::{HomeError, running};
+use super::HomeError;
 use crate::Homes;
 
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -54,17 +55,13 @@ impl Request for ForgetRecord {
 }
 
 /// Runs the checks while the node runs.
-pub(super) async fn run(node: Weak<Homes>) {
-    loop {
-        tokio::time::sleep(INTERVAL).await;
-        let Some(homes) = running(&node) else { return };
-        if homes.is_loaded.load(Ordering::Acquire)
-            && homes.knows_homes()
-            && let Err(error) = homes.run_due_checks().await
-        {
-            tracing::debug!(%error, "the checks of names could not be read");
+pub(super) fn start(homes: Arc<Homes>) {
+    homes.context.tasks.clone().every("home-checks", INTERVAL, async move || {
+        if homes.is_loaded.load(Ordering::Acquire) && homes.knows_homes() {
+            homes.run_due_checks().await?;
         }
-    }
+        Ok(Next::Interval)
+    });
 }
 
 impl Homes {

@@ -283,7 +283,10 @@ impl Links {
                     health: Mutex::new(health),
                 });
                 let (links, running) = (self.clone(), link.clone());
-                self.context.executors[0].run(move || drop(actix_rt::spawn(running.run(links))));
+                let tasks = self.context.tasks.clone();
+                self.context.executors[0].run(move || {
+                    tasks.serve("site-link", async move || running.clone().run(links.clone()).await)
+                });
                 link
             });
         }

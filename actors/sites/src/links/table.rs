@@ -133,7 +133,7 @@ impl Links {
     async fn reload_site_table_on_all_nodes(self: &Arc<Self>) {
         let responses = self.context.requests.ask_each(self.context.membership.others(), &ReloadSiteTable);
         if !self.refresh_site_table().await {
-            self.context.settings_outdated.all();
+            self.context.settings_outdated.request(None);
         }
         if responses.await.iter().any(Result::is_err) {
             tracing::warn!("a node has not confirmed the new table of sites in time");

@@ -133,7 +133,10 @@ impl Logs {
         match self.retries.push(append, delivery) {
             Queued::First => {
                 let logs = self.clone();
-                self.context.executors[0].run(move || drop(actix_rt::spawn(logs.offer_waiting(log))));
+                let tasks = self.context.tasks.clone();
+                self.context.executors[0].run(move || {
+                    tasks.serve("site-retries", async move || logs.clone().offer_waiting(log).await)
+                });
             }
             Queued::Waiting => {}
             Queued::LeftToSender => self.count_refused_entry(log.0, Refusal::Busy),

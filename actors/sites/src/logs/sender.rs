@@ -141,7 +141,8 @@ impl Logs {
         feed.state.lock().status = status.clone();
         self.outboxes.lock().insert(id, feed.clone());
         let address = outbox::address(id.0, id.1);
-        actix_rt::spawn(OutboxTask { logs: self.clone(), id, address, feed: feed.clone() }.run());
+        let task = OutboxTask { logs: self.clone(), id, address, feed: feed.clone() };
+        self.context.tasks.serve("site-outbox", async move || task.run().await);
         Some(feed)
     }
 }
@@ -158,7 +159,7 @@ struct OutboxTask {
 type Unconfirmed = RefCell<VecDeque<(u64, usize)>>;
 
 impl OutboxTask {
-    async fn run(self) {
+    async fn run(&self) {
         tokio::select! {
             biased;
             () = self.keep_connected() => {}

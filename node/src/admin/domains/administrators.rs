@@ -13,8 +13,8 @@ use crate::runtime::domains::StoredDomains;
 pub(crate) fn start(system: System, stored: Arc<StoredDomains>) {
     let (sender, mut requests) = tokio::sync::mpsc::channel(1);
     system.remove_administrators_with(sender);
-    actix_rt::spawn(async move {
-        let admin = DomainAdmin { system, stored: &stored };
+    system.tasks().clone().serve("administrator-removals", async move || {
+        let admin = DomainAdmin { system: system.clone(), stored: &stored };
         while let Some((account, answer)) = requests.recv().await {
             let removed = admin.remove_administrators(|address| *address == account).await;
             if let Err(error) = &removed {

@@ -10,6 +10,7 @@ use futures_util::future::{join_all, try_join_all};
 use jid::{BareJid, Jid};
 use muster_actors::System;
 use muster_actors::storage::Batch;
+use muster_actors::tasks::{Next, Singleton};
 use muster_import_writer::IMPORTS;
 use muster_proto::accounts::files::{DISCARDED_FILES, UPLOADS};
 use muster_proto::accounts::{self, AccountEnvironment, AccountError, Operation, REMOVALS};
@@ -35,8 +36,10 @@ table! {
     owner: Cluster, removal: Keep, moved: No, readers: All, damaged: Skip;
 }
 
-/// The pause between two rounds.
-const INTERVAL: Duration = Duration::from_secs(1);
+const TASK: Singleton =
+    Singleton { name: "domain-erasure", interval: Duration::from_secs(1), takes_turns: true };
+/// Why an erasure pauses without a failure.
+const TURN_IS_OVER: &str = "its turn is over";
 /// After this time, the erasure of a domain gives way to those of the other domains.
 const TURN_TIME_MAX: Duration = Duration::from_secs(10);
 /// The number of accounts, rooms or nodes that are erased at once.
@@ -45,26 +48,30 @@ const AT_ONCE: usize = 32;
 const GROUPS_PER_PAGE: usize = 500;
 
 /// Erases domains as long as the node runs.
-pub(crate) async fn run(system: System, stored: Arc<StoredDomains>) {
-    let admin = DomainAdmin { system, stored: &stored };
-    let domains = &admin.system.options().domains;
-    loop {
-        tokio::time::sleep(INTERVAL).await;
-        if !domains.has_inactive() {
-            continue;
-        }
-        let removed = domains.iter().filter(|domain| domain.state == DomainState::Removing);
-        for domain in Vec::from_iter(removed.map(|domain| Domain::clone(&domain))) {
-            let Some(record) = stored.record(&domain.name) else { continue };
+pub(crate) fn start(system: &System, stored: Arc<StoredDomains>) {
+    let removed = |system: &System| {
+        let domains = &system.options().domains;
+        let all = domains.has_inactive().then(|| domains.iter()).into_iter().flatten();
+        all.filter(|it| it.state == DomainState::Removing).map(|it| it.name.clone()).collect()
+    };
+    system.on_owner(TASK, removed, move |system, name| {
+        let stored = stored.clone();
+        async move || {
+            let domain = system.options().domain(&name).map(|domain| Domain::clone(&domain));
+            let Some((domain, record)) = domain.zip(stored.record(&name)) else { return Ok(Next::End) };
+            let admin = DomainAdmin { system: system.clone(), stored: &stored };
             let erasure =
                 Erasure { admin: &admin, domain: &domain, created: record.created, began: Instant::now() };
-            if erasure.check().is_ok()
-                && let Err(error) = erasure.run().await
-            {
-                tracing::info!(domain = domain.name, %error, "the erasure of a domain will be continued");
+            if erasure.check().is_err() {
+                return Ok(Next::End);
             }
+            match erasure.run().await {
+                Err(DomainError::Unavailable(why)) if why == TURN_IS_OVER => {}
+                result => result?,
+            }
+            Ok(Next::Interval)
         }
-    }
+    });
 }
 
 struct Erasure<'a> {
@@ -97,7 +104,7 @@ impl Erasure<'_> {
 
     /// Fails when the turn is over. Only a step that has erased something asks, so each turn makes progress.
     fn check_turn(&self) -> Result<(), DomainError> {
-        (self.began.elapsed() < TURN_TIME_MAX).then_some(()).ok_or_else(|| unfinished("its turn is over"))
+        (self.began.elapsed() < TURN_TIME_MAX).then_some(()).ok_or_else(|| unfinished(TURN_IS_OVER))
     }
 
     async fn run(&self) -> Result<(), DomainError> {

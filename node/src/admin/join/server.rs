@@ -95,32 +95,34 @@ pub(crate) fn attach(config: &Config, cluster: &mut muster_cluster::Config, stat
 }
 
 /// Serves connections until the cluster stops.
-pub(crate) async fn serve(system: System, state: Arc<AdminState>, mut requests: Requests) {
-    let Some(credentials) = state.credentials.get() else { return };
+pub(crate) fn serve(system: System, state: Arc<AdminState>, mut requests: Requests) {
+    let Some(credentials) = state.credentials.get().cloned() else { return };
     let (since, permits) = (Instant::now(), Arc::new(Semaphore::new(CONCURRENT_MAX)));
     let (mut buckets, mut total) = (HashMap::<IpAddr, TokenBucket>::new(), TokenBucket::default());
-    while let Some(mut tcp) = requests.recv().await {
-        let (Ok(peer), now) = (tcp.peer_addr(), since.elapsed()) else { continue };
-        buckets.retain(|_, bucket| !bucket.is_full(now));
-        let is_allowed = total.wait_time(1, &TOTAL_RATE, now).is_zero()
-            && buckets.entry(muster_actors::network(peer.ip())).or_default().take(1, &RATE, now)
-            && total.take(1, &TOTAL_RATE, now);
-        let Some(permit) = permits.clone().try_acquire_owned().ok().filter(|_| is_allowed) else {
-            use std::io::{Read, Write};
-            // The socket does not block. Unread input would turn the close into a reset, which discards the answer.
-            let _ = tcp.read(&mut [0; 64]).and_then(|_| tcp.write(&[RATE_LIMITED]));
-            metrics::counter!("muster_link_refused_total", "reason" => "busy").increment(1);
-            continue;
-        };
-        let attempt = Attempt { system: system.clone(), credentials: credentials.clone(), peer };
-        let system = system.clone();
-        actix_rt::spawn(async move {
-            if let Err(error) = attempt.run(tcp).await {
-                audit!(system.options(), None, "join token", %peer, %error, "a machine has not joined");
-            }
-            drop(permit);
-        });
-    }
+    system.tasks().clone().serve("node-joins", async move || {
+        while let Some(mut tcp) = requests.recv().await {
+            let (Ok(peer), now) = (tcp.peer_addr(), since.elapsed()) else { continue };
+            buckets.retain(|_, bucket| !bucket.is_full(now));
+            let is_allowed = total.wait_time(1, &TOTAL_RATE, now).is_zero()
+                && buckets.entry(muster_actors::network(peer.ip())).or_default().take(1, &RATE, now)
+                && total.take(1, &TOTAL_RATE, now);
+            let Some(permit) = permits.clone().try_acquire_owned().ok().filter(|_| is_allowed) else {
+                use std::io::{Read, Write};
+                // The socket does not block. Unread input would turn the close into a reset, which discards the answer.
+                let _ = tcp.read(&mut [0; 64]).and_then(|_| tcp.write(&[RATE_LIMITED]));
+                metrics::counter!("muster_link_refused_total", "reason" => "busy").increment(1);
+                continue;
+            };
+            let attempt = Attempt { system: system.clone(), credentials: credentials.clone(), peer };
+            let system = system.clone();
+            actix_rt::spawn(async move {
+                if let Err(error) = attempt.run(tcp).await {
+                    audit!(system.options(), None, "join token", %peer, %error, "a machine has not joined");
+                }
+                drop(permit);
+            });
+        }
+    });
 }
 
 /// The connection of one machine.

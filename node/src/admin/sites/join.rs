@@ -52,11 +52,13 @@ struct Grant {
 }
 
 /// Answers the requests of joining clusters, one at a time.
-pub(super) async fn serve(system: System, state: Arc<AdminState>) {
+pub(super) fn serve(system: System, state: Arc<AdminState>) {
     let mut requests = system.site().links.site_join_requests();
-    while let Some(SiteJoinRequest { body, reply }) = requests.recv().await {
-        drop(reply.send(answer(&system, &state, body).await));
-    }
+    system.tasks().clone().serve("site-joins", async move || {
+        while let Some(SiteJoinRequest { body, reply }) = requests.recv().await {
+            drop(reply.send(answer(&system, &state, body).await));
+        }
+    });
 }
 
 async fn answer(system: &System, state: &AdminState, body: Value) -> Result<Value, String> {

@@ -84,7 +84,7 @@ fn describe(error: impl Display) -> String {
 pub(crate) async fn run(system: &System, config: &Config, state: &Arc<AdminState>) -> String {
     state.site.start(system, config);
     if system.options().sites.is_primary() {
-        actix_rt::spawn(join::serve(system.clone(), state.clone()));
+        join::serve(system.clone(), state.clone());
     }
     let reason = system.site().links.site_stopped(system).await;
     system.storage().close().await;

@@ -5,6 +5,7 @@ use std::net::{SocketAddr, TcpListener as StdListener, TcpStream};
 use std::sync::Arc;
 use std::time::Duration;
 
+use muster_actors::tasks::Next;
 use muster_actors::{Admission, ClientListener, Federation, System};
 use muster_cluster::priority;
 use muster_proto::federation::Rules;
@@ -24,8 +25,8 @@ use crate::runtime::data_dir::DataDir;
 use crate::runtime::error::StartError;
 use crate::runtime::tls::TlsError;
 use crate::runtime::{
-    acme, credentials, drain, duplicate_id, events, file_store, listen, log, members_file, metrics, secrets,
-    setup, tls,
+    acme, credentials, directories, drain, duplicate_id, events, file_store, listen, log, members_file,
+    metrics, secrets, setup, tls,
 };
 
 type CommandReceiver = mpsc::UnboundedReceiver<Command>;
@@ -45,7 +46,7 @@ pub(crate) async fn run(
     upload::describe();
     http::budget::describe();
     let certificates = &shared.certificates;
-    actix_rt::spawn(certificates.clone().report());
+    certificates.clone().report(&shared.tasks);
     let clients = ClientListeners::bind(&config, certificates)?;
     let pages = bind_http(&config, certificates)?;
     let mut addresses = clients.addresses();
@@ -56,16 +57,17 @@ pub(crate) async fn run(
     let probes = bind_all(&config, Kind::Health)?;
     addresses.extend(probes.iter().filter_map(|socket| Some((Kind::Health, socket.local_addr().ok()?))));
     let _probes = http::probes::serve(probes, &shared).map_err(StartError::Thread)?;
-    actix_rt::spawn(heartbeat(shared.clone()));
-    actix_rt::spawn(metrics::upkeep());
+    heartbeat(shared.clone());
+    metrics::upkeep(&shared.tasks);
     let uploads = upload::bind(&config)?;
     addresses.extend(uploads.addresses());
     credentials::renew(&config);
     let mut setup = setup::setup(&config)?;
+    setup.tasks = shared.tasks.clone();
     extend(&mut setup);
     setup.cluster.lock = data_dir.lock.clone();
     let join_requests = join::server::attach(&config, &mut setup.cluster, &shared.admin);
-    let uploads = uploads.serve(&config, certificates)?;
+    let uploads = uploads.serve(&config, certificates, &shared.tasks)?;
     setup.federation = federation(&config, certificates)?;
     let outgoing = setup.federation.iter().flat_map(|it| [it.starttls.clone(), it.direct.clone()]);
     listeners.extend(outgoing);
@@ -79,8 +81,8 @@ pub(crate) async fn run(
     let serve = async {
         wait_for_homes(&system, &mut command_receiver).await?;
         let _answering = answer_requests(&system, &config, &shared);
-        start_tasks(&system, &config, &shared).await?;
-        actix_rt::spawn(join::server::serve(system.clone(), shared.admin.clone(), join_requests));
+        let _directories = start_tasks(&system, &config, &shared).await?;
+        join::server::serve(system.clone(), shared.admin.clone(), join_requests);
         listeners.extend(clients.accept(&system));
         handle_commands(&config, &listeners, certificates, &system, &shared.admin, &mut command_receiver)
             .await;
@@ -94,6 +96,10 @@ pub(crate) async fn run(
             Err(started.map_or_else(StartError::Conflict, |started| duplicate_id::record(&config, started)))
         }
         reason = run_site(&system, &config, &shared) => Err(StartError::Site(reason)),
+        task = shared.tasks.failure() => {
+            system.kill();
+            Err(StartError::Task(task))
+        }
     };
     // A node that has not started its tasks has not read the saved history either.
     shared.system().inspect(|system| logins::save(system, &config));
@@ -119,7 +125,7 @@ async fn wait_for_homes(system: &System, command_receiver: &mut CommandReceiver)
 /// Waits until the cluster is a site, and runs the tasks of a site. Returns the reason when the site must stop.
 async fn run_site(system: &System, config: &Config, shared: &Arc<Shared>) -> String {
     drop(system.site().links.watch_site_table().wait_for(Option::is_some).await);
-    actix_rt::spawn(http::forwarding::serve(system.site().site_calls(), system.clone(), shared.clone()));
+    http::forwarding::serve(system.site().site_calls(), system.clone(), shared.clone());
     crate::admin::sites::run(system, config, &shared.admin).await
 }
 
@@ -135,37 +141,44 @@ fn answer_requests(system: &System, config: &Config, shared: &Shared) -> Arc<rpc
 }
 
 /// Starts the tasks that need the actors.
-async fn start_tasks(system: &System, config: &Config, shared: &Shared) -> Result<(), StartError> {
+async fn start_tasks(
+    system: &System,
+    config: &Config,
+    shared: &Shared,
+) -> Result<directories::Thread, StartError> {
     // Only members are told of a change. After a failure, the next poll reads the changes.
     let _ = shared.stored_domains.refresh().await;
     if let Some(files) = &system.options().upload {
         system.delete_files_with(file_store::deleter(config, files));
     }
     logins::start(system, config);
-    actix_rt::spawn(users::resume_operations(system.clone()));
-    actix_rt::spawn(crate::runtime::retention::run(system.clone()));
-    actix_rt::spawn(system.clone().maintain_lists());
-    actix_rt::spawn(system.clone().load_sleeping_accounts());
+    users::resume_operations(system.clone());
+    crate::runtime::retention::start(system.clone());
+    system.maintain_lists();
+    let loader = system.clone();
+    shared.tasks.serve("sleeping-accounts", async move || loader.load_sleeping_accounts().await);
     if let Some(file) = &config.cluster.members_file {
-        actix_rt::spawn(members_file::remove_unlisted(system.clone(), file.clone()));
+        members_file::remove_unlisted(system.clone(), file.clone());
     }
     shared.set_system(system.clone());
     events::start(system, config);
-    actix_rt::spawn(crate::runtime::accounts::cancellations::run(system.clone(), config.node.id.clone()));
-    actix_rt::spawn(shared.stored_domains.clone().follow(system.clone()));
+    crate::runtime::accounts::cancellations::start(system);
+    shared.stored_domains.clone().follow(system.clone());
     crate::admin::domains::administrators::start(system.clone(), shared.stored_domains.clone());
-    actix_rt::spawn(crate::admin::domains::erasure::run(system.clone(), shared.stored_domains.clone()));
-    actix_rt::spawn(
-        shared.admin.directories.clone().supervise(system.clone(), shared.stored_domains.clone()),
-    );
+    crate::admin::domains::erasure::start(system, shared.stored_domains.clone());
     acme::start(system, config, shared.certificates.clone(), shared.stored_domains.clone());
-    actix_rt::spawn(crate::admin::traffic::sample(shared.admin.clone()));
-    actix_rt::spawn(crate::admin::member_events::watch_members(system.clone(), shared.admin.clone()));
+    crate::admin::traffic::sample(&shared.tasks, shared.admin.clone());
+    crate::admin::member_events::watch_members(system.clone(), shared.admin.clone());
     tracing::info!(version = env!("CARGO_PKG_VERSION"), "the node is running");
     // This thread accepts bursts of connections, so it gets a lower priority than the others. Threads that it has already started
     // keep their priority.
     priority::lower_priority();
-    Ok(())
+    shared
+        .admin
+        .directories
+        .clone()
+        .start(system.clone(), shared.stored_domains.clone())
+        .map_err(StartError::Thread)
 }
 
 /// Executes commands and reloads changed certificates and secrets, until the node is stopped.
@@ -275,12 +288,11 @@ async fn until_stop(command_receiver: &mut CommandReceiver) {
     while command_receiver.recv().await == Some(Command::Reload) {}
 }
 
-async fn heartbeat(shared: Arc<Shared>) {
-    let mut tick = tokio::time::interval(Duration::from_millis(500));
-    loop {
-        tick.tick().await;
+fn heartbeat(shared: Arc<Shared>) {
+    shared.tasks.clone().every("heartbeat", Duration::from_millis(500), async move || {
         shared.record_heartbeat();
-    }
+        Ok(Next::Interval)
+    });
 }
 
 fn bind(listener: &Listener) -> Result<TcpListener, StartError> {
@@ -312,6 +324,7 @@ fn bind_all(config: &Config, kind: Kind) -> Result<Vec<StdListener>, StartError>
 }
 
 /// Accepts the connections of a client listener.
+#[derive(Clone)]
 struct Acceptor {
     system: System,
     listener: Arc<ClientListener>,
@@ -423,7 +436,9 @@ impl ClientListeners {
         for (settings, socket, listener) in self.0 {
             listeners.push(listener.clone());
             let acceptor = Acceptor { system: system.clone(), listener, settings, connections_max };
-            actix_rt::spawn(listen::accept_all(socket, acceptor));
+            system
+                .tasks()
+                .serve("xmpp-listener", async move || listen::accept_all(&socket, acceptor.clone()).await);
         }
         listeners
     }

@@ -9,6 +9,7 @@ use std::time::Duration;
 use actix_web::dev::ServerHandle;
 use actix_web::{HttpResponse, guard, web};
 use metrics::{Unit, counter, describe_counter};
+use muster_actors::tasks::{Next, Tasks};
 use muster_proto::upload::Upload;
 use tokio::net::TcpSocket;
 
@@ -114,11 +115,12 @@ impl BoundListeners {
         self,
         config: &Config,
         certificates: &Arc<Certificates>,
+        tasks: &Tasks,
     ) -> Result<RunningListeners, StartError> {
         let mut serving = RunningListeners { servers: Vec::new() };
         let Some(files) = Files::open(config)? else { return Ok(serving) };
         if let Some(directory) = files.directory.clone() {
-            actix_rt::spawn(sweep(directory));
+            sweep(tasks, directory);
         }
         for (socket, listener) in self.0 {
             let is_encrypted = listener.encryption() != ListenerTls::None;
@@ -127,7 +129,7 @@ impl BoundListeners {
             let server = server::tcp(socket, Arc::new(Clients::new(&listener)), content)
                 .map_err(StartError::Thread)?;
             serving.servers.push(server.handle());
-            actix_rt::spawn(server);
+            tasks.critical("http-listener", server);
         }
         Ok(serving)
     }
@@ -142,12 +144,10 @@ impl RunningListeners {
     }
 }
 
-async fn sweep(directory: FileDirectory) {
-    let mut tick = tokio::time::interval(SWEEP_EVERY);
-    loop {
-        tick.tick().await;
+fn sweep(tasks: &Tasks, directory: FileDirectory) {
+    tasks.every("upload-expiry", SWEEP_EVERY, async move || {
         let directory = directory.clone();
-        // A panic there ends this sweep only.
-        let _ = actix_rt::task::spawn_blocking(move || directory.sweep(muster_actors::now())).await;
-    }
+        actix_rt::task::spawn_blocking(move || directory.sweep(muster_actors::now())).await?;
+        Ok(Next::Interval)
+    });
 }

@@ -3,20 +3,18 @@
 //! For each domain, the owner of the domain's name on the ring asks the service about one account after the other.
 //! After its death the next owner begins a new pass.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use jid::Jid;
+use muster_actors::tasks::{Next, Singleton};
 use muster_actors::{AccountService, AccountSource, System};
 use muster_proto::accounts::{AccountEnvironment, AccountError, Operation, mirror};
 use muster_proto::audit;
 use muster_proto::sasl::Refusal;
 use muster_proto::store::FieldRange;
-use tokio::task::JoinHandle;
 
-/// The interval at which a node looks for domains to check.
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const TASK: Singleton =
+    Singleton { name: "cancellations", interval: Duration::from_secs(1), takes_turns: false };
 /// The number of accounts that are listed at once.
 const PAGE_SIZE: usize = 1_000;
 /// A pass disables this many accounts, or a tenth of the enabled ones if that is more. More suggest a fault of the service.
@@ -33,37 +31,25 @@ pub(crate) fn describe() {
 }
 
 /// Checks the domains of this node as long as it runs.
-pub(crate) async fn run(system: System, node: String) {
-    let mut passes = HashMap::<String, JoinHandle<()>>::new();
-    loop {
-        tokio::time::sleep(POLL_INTERVAL).await;
-        passes.retain(|_, pass| !pass.is_finished());
-        for domain in system.options().domains.iter().filter(|domain| domain.provider.has_sources) {
-            let sources = system.providers().sources(&domain.name).into_iter();
-            let checked = sources.filter_map(|source| Some((source.check_interval()?, source))).next();
-            let Some((pause, source)) = checked.filter(|_| !passes.contains_key(&domain.name)) else {
-                continue;
-            };
-            let is_owner =
-                Jid::stored(&domain.name).is_ok_and(|name| system.ring(&name).owner.as_ref() == Some(&node));
-            if is_owner && system.is_ready().is_ok() && domain.unavailability().is_none() {
-                let pass = check_and_pause(system.accounts(), domain.name.clone(), source, pause);
-                passes.insert(domain.name.clone(), actix_rt::spawn(pass));
-            }
-        }
-    }
+pub(crate) fn start(system: &System) {
+    let domains = |system: &System| {
+        let all = system.options().domains.iter();
+        let active = all.filter(|it| it.provider.has_sources && it.unavailability().is_none());
+        active.map(|it| it.name.clone()).filter(|name| checked_source(system, name).is_some()).collect()
+    };
+    system.on_owner(TASK, domains, |system, domain| async move || {
+let Some((pause, source)) = checked_source(&system, &domain) else { return Ok(Next::End) };
+// A pass asks about every customer, so a failure does not shorten the pause.
+if let Err(refusal) = check(&system.accounts(), &domain, &*source).await {
+tracing::warn!(domain, reason = %refusal.reason, "the check for cancelled customers failed and will be repeated");
+}
+Ok(Next::After(pause))
+});
 }
 
-async fn check_and_pause(
-    host: AccountService,
-    domain: String,
-    source: Arc<dyn AccountSource>,
-    pause: Duration,
-) {
-    if let Err(refusal) = check(&host, &domain, &*source).await {
-        tracing::warn!(domain, reason = %refusal.reason, "the check for cancelled customers failed and will be repeated");
-    }
-    tokio::time::sleep(pause).await;
+/// The source of a domain that wants checks, and the pause between them.
+fn checked_source(system: &System, domain: &str) -> Option<(Duration, Arc<dyn AccountSource>)> {
+    system.providers().sources(domain).into_iter().find_map(|source| Some((source.check_interval()?, source)))
 }
 
 /// One pass. Any error ends it before it has disabled an account.

@@ -13,9 +13,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use jid::Jid;
 use muster_actors::System;
-use muster_cluster::{Member, State};
+use muster_actors::tasks::Next;
 use muster_proto::store::StoreError;
 
 use super::certificates::{Certificate, Certificates, DomainCertificate, Names};
@@ -66,17 +65,18 @@ pub(crate) fn start(
     if config.acme.enabled {
         let store = Store::new(system);
         let (node, settings) = (config.node.id.clone(), config.acme.clone());
-        actix_rt::spawn(Renewer { system: system.clone(), node, settings, store, stored }.run(certificates));
+        Renewer { system: system.clone(), node, settings, store, stored }.start(certificates);
     }
 }
 
 impl Renewer {
-    async fn run(self, certificates: Arc<Certificates>) {
-        let domains = certificates.domains.iter().filter(|domain| domain.is_acme);
-        let mut domains: Vec<_> = domains.map(|domain| (domain, DomainState::default())).collect();
+    fn start(self, certificates: Arc<Certificates>) {
+        let mut states = BTreeMap::<String, DomainState>::new();
         let mut round = stored::Round::default();
-        loop {
-            for (domain, state) in &mut domains {
+        self.system.tasks().clone().every("acme", POLL_INTERVAL, async move || {
+            let mut domains = certificates.domains.iter().filter(|domain| domain.is_acme);
+            for domain in domains.clone() {
+                let state = states.entry(domain.name.clone()).or_default();
                 let error = match self.update(domain, state).await {
                     Err(error) => Some(error.to_string()),
                     Ok(()) if matches!(state.last_record, Some((_, None))) => {
@@ -86,12 +86,10 @@ impl Renewer {
                 };
                 domain.sync_error.store(error.map(Arc::new));
             }
-            if let Err(error) = self.update_stored(&certificates, &mut round).await {
-                tracing::warn!(%error, "the certificates of the added domains will be checked again");
-            }
-            let is_complete = domains.iter().all(|(domain, _)| domain.issued().is_some());
-            tokio::time::sleep(if is_complete { POLL_INTERVAL } else { FIRST_POLL_INTERVAL }).await;
-        }
+            self.update_stored(&certificates, &mut round).await?;
+            let is_complete = domains.all(|domain| domain.issued().is_some());
+            Ok(if is_complete { Next::Interval } else { Next::After(FIRST_POLL_INTERVAL) })
+        });
     }
 
     /// Reads the records of a domain, and renews its certificate if that is the task of this node.
@@ -108,9 +106,7 @@ impl Renewer {
             self.store.set(&domain.name, &format!("{NODE}{}", self.node), to_json(&own)).await?;
             records.nodes.insert(self.node.clone(), own);
         }
-        if self.system.is_ready().is_err()
-            || self.responsible_node(&members, &records.nodes) != Some(&self.node)
-        {
+        if !self.is_responsible(&records.nodes) {
             return Ok(());
         }
 
@@ -169,20 +165,11 @@ impl Renewer {
         self.store.set(&domain.name, CERTIFICATE, self.store.key.encrypt(&domain.name, &record)?).await
     }
 
-    /// The first node on the ring that is up and uses ACME for the domain. Nodes without slots follow by name.
-    fn responsible_node<'a>(
-        &self,
-        members: &[Member],
-        nodes: &'a BTreeMap<String, NodeNames>,
-    ) -> Option<&'a String> {
-        let preference = self.system.ring(&Jid::new("acme").ok()?).preference;
-        let is_running = |(_, record): &(&String, &NodeNames)| {
-            members
-                .iter()
-                .any(|member| member.state == State::Up && member.incarnation.0 == record.incarnation)
-        };
-        let running = nodes.iter().filter(is_running).map(|(node, _)| node);
-        running.min_by_key(|node| preference.iter().position(|other| other == *node).unwrap_or(usize::MAX))
+    /// Whether this node orders the certificates. `nodes` are those that use ACME for the domain.
+    fn is_responsible(&self, nodes: &BTreeMap<String, NodeNames>) -> bool {
+        self.system.owns_name_among("acme", |member| {
+            nodes.values().any(|record| record.incarnation == member.incarnation.0)
+        })
     }
 }
 

@@ -55,10 +55,7 @@ impl Renewer {
         let mut domains = certificates.stored();
         domains.retain(|domain| domain.is_acme);
         round.states.retain(|name, _| certificates.stored_at(name).is_some());
-        if domains.is_empty()
-            || self.system.is_ready().is_err()
-            || self.responsible_node(&members, &self.store.read(NODES).await?.nodes) != Some(&self.node)
-        {
+        if domains.is_empty() || !self.is_responsible(&self.store.read(NODES).await?.nodes) {
             return Ok(());
         }
         let (start, after) = (Instant::now(), std::mem::take(&mut round.after));

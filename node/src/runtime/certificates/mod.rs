@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use metrics::{Unit, describe_gauge, gauge};
+use muster_actors::tasks::{Next, Tasks};
 use parking_lot::RwLock;
 
 use super::data_dir::write_private;
@@ -154,11 +155,9 @@ impl Certificates {
     }
 
     /// Keeps the metrics up to date, and logs the problems.
-    pub(crate) async fn report(self: Arc<Self>) {
+    pub(crate) fn report(self: Arc<Self>, tasks: &Tasks) {
         let (mut logged, mut logged_at) = (Vec::new(), now());
-        let mut tick = tokio::time::interval(REPORT_EVERY);
-        loop {
-            tick.tick().await;
+        tasks.every("certificate-report", REPORT_EVERY, async move || {
             self.record_metrics();
             if now() > logged_at + LOG_AGAIN_AFTER {
                 (logged, logged_at) = (Vec::new(), now());
@@ -171,7 +170,8 @@ impl Certificates {
                 }
             }
             logged = problems;
-        }
+            Ok(Next::Interval)
+        });
     }
 
     #[allow(clippy::cast_precision_loss)] // metrics are floating point

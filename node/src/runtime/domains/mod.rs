@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use metrics::{Unit, describe_gauge, gauge};
 use muster_actors::storage::{Batch, Storage};
+use muster_actors::tasks::Next;
 use muster_actors::{AccountProviders, AccountService, FairSemaphore, System};
 use muster_proto::accounts::{AccountError, with_lock};
 use muster_proto::domains::DomainState;
@@ -200,13 +201,12 @@ impl StoredDomains {
     }
 
     /// Follows the changes as long as the node runs.
-    pub(crate) async fn follow(self: Arc<Self>, system: System) {
+    pub(crate) fn follow(self: Arc<Self>, system: System) {
         self.system.get_or_init(|| system.clone());
-        let mut epoch = system.epoch();
-        for poll in 1.. {
-            if let Err(error) = self.refresh().await {
-                tracing::debug!(%error, "the domains could not be read");
-            }
+        let (mut epoch, mut poll) = (system.epoch(), 0);
+        system.tasks().clone().every("domains", POLL_INTERVAL, async move || {
+            let read = self.refresh().await;
+            poll += 1;
             if poll % RETRY_POLLS == 0 {
                 let _position = self.position.lock().await;
                 let names = Vec::from_iter(self.known().problems.keys().cloned());
@@ -218,8 +218,9 @@ impl StoredDomains {
             self.close_sessions(&system);
             let left = self.known().closing_polls.saturating_sub(1);
             self.known().closing_polls = left;
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
+            read?;
+            Ok(Next::Interval)
+        });
     }
 
     /// Ends the sessions of inactive domains, if one has become inactive lately.

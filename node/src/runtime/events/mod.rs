@@ -12,9 +12,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use data_encoding::HEXLOWER;
-use jid::Jid;
 use metrics::{Unit, describe_counter};
 use muster_actors::storage::Batch;
+use muster_actors::tasks::{Next, Singleton};
 use muster_actors::{System, now};
 use muster_proto::domains::DomainState;
 use muster_proto::events::{self, EVENTS, QUEUES, parse_field};
@@ -25,8 +25,9 @@ use crate::config::Config;
 use redis_stream::RedisStream;
 use webhook::Webhook;
 
-/// The interval at which an empty queue is read again.
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// An empty queue is read again after the interval.
+const TASK: Singleton =
+    Singleton { name: "events", interval: Duration::from_millis(500), takes_turns: false };
 /// The time limit for the answer of a receiver.
 const RESPONSE_TIME_MAX: Duration = Duration::from_secs(15);
 /// The longest time between two attempts.
@@ -126,31 +127,24 @@ pub(crate) fn start(system: &System, config: &Config) {
         }
     }
     for receiver in receivers {
-        for number in 0..QUEUES {
-            actix_rt::spawn(send_all(system.clone(), config.node.id.clone(), receiver.clone(), number));
-        }
+        send_all(system, receiver);
     }
 }
 
-async fn send_all(system: System, me: String, receiver: Arc<Receiver>, number: u8) {
-    let (mut retries, mut positions) = (RetrySchedule::default(), Positions::new());
-    let name = Jid::new(&format!("{}.{number}", receiver.name())).ok();
-    loop {
-        let previous = std::mem::take(&mut positions);
-        if previous.is_empty() {
-            tokio::time::sleep(POLL_INTERVAL).await;
+fn send_all(system: &System, receiver: Arc<Receiver>) {
+    let named = |number| (format!("{}.{number}", receiver.name()), events::queue(receiver.name(), number));
+    let queues: HashMap<_, _> = (0..QUEUES).map(named).collect();
+    let names = Vec::from_iter(queues.keys().cloned());
+    let names = move |_: &System| names.clone();
+    system.on_owner(TASK, names, move |system, name| {
+        let (receiver, queue) = (receiver.clone(), queues[&name].clone());
+        let (mut retries, mut positions) = (RetrySchedule::default(), Positions::new());
+        async move || {
+            let previous = std::mem::take(&mut positions);
+            positions = send_round(&system, &receiver, &queue, previous, &mut retries).await?;
+            Ok(if positions.is_empty() { Next::Interval } else { Next::After(Duration::ZERO) })
         }
-        let owner = name.as_ref().and_then(|name| system.ring(name).owner);
-        if owner.as_deref() != Some(me.as_str()) || system.is_ready().is_err() {
-            retries = RetrySchedule::default();
-            continue;
-        }
-        let queue = events::queue(receiver.name(), number);
-        match send_round(&system, &receiver, &queue, previous, &mut retries).await {
-            Ok(next) => positions = next,
-            Err(error) => tracing::debug!(receiver = receiver.name(), %error, "events cannot be read now"),
-        }
-    }
+    });
 }
 
 /// For each domain with further events, the field after which its next turn begins.

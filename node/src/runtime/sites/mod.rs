@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use muster_actors::System;
 use muster_actors::storage::{self, Kind};
+use muster_actors::tasks::{Next, Tasks};
 use muster_sites::HasSite;
 use parking_lot::Mutex;
 use tokio::net::{TcpListener, TcpSocket};
@@ -36,9 +37,9 @@ impl SiteRuntime {
     /// Starts the tasks of a site.
     pub(crate) fn start(self: &Arc<Self>, system: &System, config: &Config) {
         system.site().links.replace_site_addresses(config.sites.addresses.clone());
-        actix_rt::spawn(self.clone().follow_table(system.clone(), config.sites.listen));
+        self.clone().follow_table(system.clone(), config.sites.listen);
         if config.storage.kind == Kind::Postgres {
-            actix_rt::spawn(self.clone().follow_standbys(config.storage.clone()));
+            self.clone().follow_standbys(system.tasks(), config.storage.clone());
         }
     }
 
@@ -48,10 +49,13 @@ impl SiteRuntime {
     }
 
     /// Loads the certificate that the table demands, and binds the listener. Repeats both after a failure.
-    async fn follow_table(self: Arc<Self>, system: System, listen: SocketAddr) {
-        let (mut tables, mut loaded, mut last_error) = (system.site().links.watch_site_table(), None, None);
-        loop {
-            let demanded =
+    fn follow_table(self: Arc<Self>, system: System, listen: SocketAddr) {
+        let (mut tables, mut loaded, mut is_current) = (system.site().links.watch_site_table(), None, false);
+        system.tasks().clone().every("site-certificate", RETRY_INTERVAL, async move || {
+            if std::mem::take(&mut is_current) {
+tables.changed().await?;
+}
+let demanded =
                 tables.borrow_and_update().as_ref().and_then(|table| Some(table.own()?.certificate));
             let prepare = async {
                 if loaded < demanded {
@@ -63,18 +67,12 @@ impl SiteRuntime {
                     format!("cannot listen on {listen} for other sites: {error}. Free the port, or change sites.listen")
                 })
             };
-            let error = prepare.await.err();
-            if let Some(error) = error.as_ref().filter(|_| error != last_error) {
-                tracing::error!(%error, "other sites cannot connect to this node; it tries again each second");
-            }
-            system.site().links.report_site_listener(error.clone());
-            last_error = error;
-            if last_error.is_some() || loaded < demanded {
-                sleep(RETRY_INTERVAL).await;
-            } else if tables.changed().await.is_err() {
-                return;
-            }
-        }
+            let prepared = prepare.await;
+system.site().links.report_site_listener(prepared.clone().err());
+prepared?;
+is_current = loaded >= demanded;
+Ok(if is_current { Next::After(Duration::ZERO) } else { Next::Interval })
+});
     }
 
     fn listen(&self, system: &System, address: SocketAddr) -> io::Result<()> {
@@ -89,13 +87,14 @@ impl SiteRuntime {
         let address = listener.local_addr()?;
         self.address.get_or_init(|| address);
         tracing::info!(%address, "this node listens for other sites");
-        actix_rt::spawn(accept_all(listener, system.clone()));
+        let node = system.clone();
+        system.tasks().serve("site-listener", async move || accept_all(&listener, &node).await);
         Ok(())
     }
 
-    async fn follow_standbys(self: Arc<Self>, config: storage::Config) {
+    fn follow_standbys(self: Arc<Self>, tasks: &Tasks, config: storage::Config) {
         let mut complete_at = Instant::now();
-        loop {
+        tasks.every("standbys", STANDBY_INTERVAL, async move || {
             let standbys =
                 timeout(STANDBY_INTERVAL, storage::standbys(&config)).await.ok().and_then(Result::ok);
             if standbys.is_some_and(|standbys| !standbys.is_one_missing) {
@@ -110,12 +109,12 @@ impl SiteRuntime {
             if lag.or(before).is_some() {
                 metrics::gauge!("muster_site_standby_lag_seconds").set(lag.unwrap_or(f64::NAN));
             }
-            sleep(STANDBY_INTERVAL).await;
-        }
+            Ok(Next::Interval)
+        });
     }
 }
 
-async fn accept_all(listener: TcpListener, system: System) {
+async fn accept_all(listener: &TcpListener, system: &System) {
     loop {
         match listener.accept().await.and_then(|(tcp, from)| Ok((tcp.into_std()?, from))) {
             Ok((tcp, from)) => system.site().links.accept_site(tcp, from.ip()),

@@ -1,0 +1,61 @@
+//! The background tasks of a node, and the choice of the node that runs a singleton.
+
+use std::sync::Arc;
+
+use muster_cluster::{Member, State};
+
+use super::System;
+use crate::context::NodeContext;
+use crate::membership::slot_of_name;
+use crate::poison::Quarantine;
+use crate::tasks::{Next, Outcome, Singleton, Tasks};
+
+impl System {
+    /// The supervisor of this node.
+    pub fn tasks(&self) -> &Tasks {
+        &self.context.tasks
+    }
+
+    /// Runs one instance of a task for each of `names` that this node owns. `start` makes the step of an instance.
+    ///
+    /// An instance ends between two steps when the node loses the name, or `names` no longer lists it.
+    /// After [`Next::End`], the next listing starts a new instance. During a change of the view, steps of two nodes can overlap.
+    pub fn on_owner<S: AsyncFnMut() -> Outcome + 'static>(
+        &self,
+        task: Singleton,
+        mut names: impl FnMut(&Self) -> Vec<String> + 'static,
+        start: impl Fn(Self, String) -> S + 'static,
+    ) {
+        let (owner, listing, starting) = (self.clone(), self.clone(), self.clone());
+        let start = move |name| start(starting.clone(), name);
+        self.tasks().on_owner(task, move |name| owner.owns_name(name), move || names(&listing), start);
+    }
+
+    /// Whether this node is ready and does the background work for a name.
+    pub fn owns_name(&self, name: &str) -> bool {
+        let membership = &self.context.membership;
+        membership.owner_of_name(name) == Some(membership.me()) && self.is_ready().is_ok()
+    }
+
+    /// As [`System::owns_name`], for work that only some nodes can do. Nodes without slots follow the others, by their ids.
+    pub fn owns_name_among(&self, name: &str, is_eligible: impl Fn(&Member) -> bool) -> bool {
+        let (table, (role, slot)) = (self.context.membership.table(), slot_of_name(name));
+        let preference = table.preference(role, slot);
+        let rank = |member: &Member| preference.iter().take_while(|it| it.node != member.node).count();
+        let eligible = table.view().members.iter().filter(|it| it.state == State::Up && is_eligible(it));
+        let owner = eligible.min_by_key(|member| (rank(member), member.node.as_str()));
+        owner.is_some_and(|it| it.incarnation.0 == self.context.membership.me()) && self.is_ready().is_ok()
+    }
+}
+
+pub(super) fn follow_quarantine(context: &Arc<NodeContext>) {
+    let node = context.clone();
+    let mut epoch = 0;
+    context.tasks.every("quarantine", Quarantine::REFRESH_INTERVAL, async move || {
+        // A restarted node changes the view after it has published its crash.
+        if std::mem::replace(&mut epoch, node.membership.epoch()) != epoch || node.quarantine.is_active() {
+            node.quarantine.refresh(&*node.storage, crate::clock::now()).await;
+        }
+        Ok(Next::Interval)
+    });
+}

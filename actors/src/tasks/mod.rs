@@ -1,0 +1,161 @@
+//! The supervisor of background tasks. A task supplies a name and one step. The supervisor owns the loop, the backoff and the status.
+//!
+//! A task runs on the thread that starts it. Actix's supervisor does not fit, because it restarts no actor that has panicked.
+
+mod follow;
+mod singleton;
+mod status;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::{Notify, SetOnce};
+use tokio::time::{sleep, timeout};
+
+pub use follow::{Changes, Refresher};
+pub use singleton::Singleton;
+pub use status::TaskStatus;
+use status::{Instance, Record};
+
+/// The pause after a first failure. Each further failure doubles it.
+const BACKOFF_MIN: Duration = Duration::from_secs(1);
+/// The longest pause after a panic. After an error, the limit is the interval of the task.
+const BACKOFF_MAX: Duration = Duration::from_secs(60);
+
+/// The time of a task's next step.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Next {
+    /// After the interval of the task.
+    Interval,
+    /// After this pause.
+    After(Duration),
+    /// The task is complete.
+    End,
+}
+
+/// The result of one step. The supervisor logs and counts an error, and repeats the step with backoff.
+pub type Outcome = Result<Next, Box<dyn std::error::Error>>;
+
+/// The background tasks of one node. Clones share them.
+#[derive(Clone, Default)]
+pub struct Tasks(Arc<Shared>);
+
+#[derive(Default)]
+struct Shared {
+    records: Mutex<BTreeMap<&'static str, Arc<Record>>>,
+    is_stopped: AtomicBool,
+    /// The name of the first critical task that has ended.
+    failure: SetOnce<&'static str>,
+}
+
+impl Tasks {
+    /// Runs a step now, and again after each pause. The closure keeps its state after an error or a panic.
+    pub fn every(
+        &self,
+        name: &'static str,
+        interval: Duration,
+        step: impl AsyncFnMut() -> Outcome + 'static,
+    ) {
+        self.repeat(name, interval, Arc::default(), step);
+    }
+
+    /// Runs work that waits for its own input, such as a listener. The work starts again after a panic, and ends by returning.
+    pub fn serve(&self, name: &'static str, mut work: impl AsyncFnMut() + 'static) {
+        let mut instance = self.register(name, false);
+        actix_rt::spawn(async move {
+            let mut backoff = BACKOFF_MIN;
+            while instance.catch_panic(work()).await.is_none() {
+                sleep(backoff).await;
+                backoff = BACKOFF_MAX.min(backoff * 2);
+                instance.clear_failures();
+            }
+            instance.record_success();
+        });
+    }
+
+    /// Runs work without which the node must not continue. Its end or its panic completes [`Tasks::failure`].
+    pub fn critical(&self, name: &'static str, work: impl Future + 'static) {
+        let (tasks, mut instance) = (self.clone(), self.register(name, true));
+        actix_rt::spawn(async move {
+            instance.catch_panic(work).await;
+            if !tasks.is_stopped() && tasks.0.failure.set(name).is_ok() {
+                tracing::error!(task = name, "a critical task has ended, so the node stops");
+            }
+        });
+    }
+
+    /// Completes with the name of a critical task that has ended before [`Tasks::stop`]. The caller must end the node.
+    pub async fn failure(&self) -> &'static str {
+        self.0.failure.wait().await
+    }
+
+    /// Announces the end of the node. No further step begins, and critical tasks may end.
+    pub fn stop(&self) {
+        self.0.is_stopped.store(true, Ordering::Release);
+    }
+
+    /// Whether [`Tasks::stop`] was called.
+    pub fn is_stopped(&self) -> bool {
+        self.0.is_stopped.load(Ordering::Acquire)
+    }
+
+    /// The status of each task that has ever started, in the order of their names.
+    pub fn status(&self) -> Vec<TaskStatus> {
+        self.0.records.lock().values().map(|record| record.status.lock().clone()).collect()
+    }
+
+    /// For tests: one instance of this task panics once, at the place where it waits.
+    pub fn inject_panic(&self, name: &str) {
+        self.0.records.lock().get(name).inspect(|record| record.injected_panic.notify_one());
+    }
+
+    fn register(&self, name: &'static str, is_critical: bool) -> Instance {
+        let mut records = self.0.records.lock();
+        Instance::new(records.entry(name).or_insert_with(|| Record::new(name, is_critical)).clone())
+    }
+
+    /// As [`Tasks::every`]. `wake` ends a pause early.
+    fn repeat(
+        &self,
+        name: &'static str,
+        interval: Duration,
+        wake: Arc<Notify>,
+        mut step: impl AsyncFnMut() -> Outcome + 'static,
+    ) {
+        let (tasks, mut instance) = (self.clone(), self.register(name, false));
+        actix_rt::spawn(async move {
+            let mut pause = None;
+            loop {
+                let pause_and_step = async {
+                    match pause {
+                        None => {}
+                        Some(Duration::ZERO) => tokio::task::yield_now().await,
+                        Some(pause) => _ = timeout(pause, wake.notified()).await,
+                    }
+                    if tasks.is_stopped() { Ok(Next::End) } else { step().await }
+                };
+                let backoff = BACKOFF_MIN * 2_u32.saturating_pow(instance.failures);
+                pause = Some(match instance.catch_panic(pause_and_step).await {
+                    None => backoff.min(BACKOFF_MAX),
+                    Some(Err(error)) => {
+                        instance.record_error(error.to_string());
+                        backoff.min(interval)
+                    }
+                    Some(Ok(next)) => {
+                        instance.record_success();
+                        match next {
+                            Next::Interval => interval,
+                            Next::After(pause) => pause,
+                            Next::End => return,
+                        }
+                    }
+                });
+            }
+        });
+    }
+}
