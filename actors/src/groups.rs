@@ -72,9 +72,7 @@ impl Request for ReloadGroup {
     type Response = ();
 
     async fn answer(self, context: Arc<NodeContext>, _: SiteId) -> Result<(), String> {
-        let (done, read) = oneshot::channel::<()>();
-        context.group_reloads.request(Some(self.0), move || drop(done));
-        drop(read.await);
+        context.group_reloads.refresher.refresh(Some(self.0)).await;
         context
             .requests
             .barrier(context.membership.me(), CONFIRM_TIME_MAX)

@@ -1,4 +1,6 @@
 //! The actor of one connection. It moves bytes between the network and its [`Stream`], and has no replicated state.
+//!
+//! An idle connection holds no read buffer and no timer: the registry checks all connections in turn.
 
 mod ack_coalescing;
 mod backlog;
@@ -285,7 +287,7 @@ impl Socket {
             Poll::Ready(Ok(())) => None,
         };
         if let Some(error) = error {
-            metrics::counter!("muster_tls_failures_total").increment(1);
+            crate::metrics::muster_tls_failures_total().increment(1);
             tracing::debug!(peer = %self.peer(), %error, "TLS handshake failed");
             if let Some(mut attempt) = self.attempt.take() {
                 attempt.failed(&format!("TLS failed: {error}"));

@@ -43,8 +43,6 @@ pub(crate) async fn run(
 ) -> Result<(), StartError> {
     listen::raise_descriptor_limit();
     metrics::start();
-    upload::describe();
-    http::budget::describe();
     let certificates = &shared.certificates;
     certificates.clone().report(&shared.tasks);
     let clients = ClientListeners::bind(&config, certificates)?;
