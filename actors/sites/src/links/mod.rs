@@ -171,14 +171,14 @@ impl SiteLink {
     }
 
     /// Runs the link until one of its sites no longer exists.
-    async fn run(self: Arc<Self>, links: Arc<Links>) {
+    async fn run(&self, links: &Arc<Links>) {
         for reason in RefusalReason::LABELS {
             muster_site_refusals_total(self.name.clone(), reason).increment(0);
         }
         muster_site_link_up(self.name.clone()).set(0.0);
-        let (watching, connecting) = (Box::pin(self.watch(&links)), Box::pin(self.keep_connected(&links)));
+        let (watching, connecting) = (Box::pin(self.watch(links)), Box::pin(self.keep_connected(links)));
         if let Either::Left((true, _)) = select(watching, connecting).await {
-            self.set_down(&links, true);
+            self.set_down(links, true);
             // The recorder cannot remove a series, and no alert must fire for a removed site.
             muster_site_link_up(self.name.clone()).set(f64::NAN);
         }
@@ -264,7 +264,9 @@ impl Links {
                     health: Mutex::new(health),
                 });
                 let (links, running) = (self.clone(), link.clone());
-                self.context.executors[0].run(move || drop(actix_rt::spawn(running.run(links))));
+                let tasks = self.context.tasks.clone();
+                self.context.executors[0]
+                    .run(move || tasks.serve("site-link", async move || running.run(&links).await));
                 link
             });
         }

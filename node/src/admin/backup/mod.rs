@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use std::io::{self, Read};
 
 use muster_actors::storage::{Position, Record, ScanError};
-use muster_proto::store::{catalogue, StoreError};
+use muster_proto::store::{StoreError, catalogue};
 
 pub(crate) use create::create;
 pub(crate) use format::{Header, MAGIC};
@@ -25,8 +25,6 @@ pub(crate) use restore::{Choices, restore};
 pub(crate) use secret::Outcome as SecretOutcome;
 
 use crate::runtime::acme;
-
-
 
 /// The number of collections in one backup.
 const COLLECTIONS_MAX: usize = 256;
@@ -94,7 +92,9 @@ impl Summary {
 /// Whether a record means something only to the nodes that have written it. A table of a newer version does not.
 fn is_of_processes(record: &Record<'_>) -> bool {
     match (record.collection, record.position) {
-        (name, Position::Field(field)) if name == acme::CERTIFICATES.name => acme::is_of_processes(record.owner, field),
+        (name, Position::Field(field)) if name == acme::CERTIFICATES.name => {
+            acme::is_of_processes(record.owner, field)
+        }
         (name, _) => catalogue::find(name).is_some_and(|table| !table.backup),
     }
 }
