@@ -443,13 +443,13 @@ impl<'a> MembershipDriver<'a> {
         }
     }
 
-    /// Removes finished tasks and logs those that panicked.
+    /// Removes finished tasks. The panic of a task ends the cluster's thread, and the node then stops.
     fn reap_tasks(&mut self) {
         while let Some(ended) = self.tasks.try_join_next() {
             if let Err(error) = ended
                 && error.is_panic()
             {
-                tracing::error!(%error, "a task of the cluster panicked");
+                std::panic::resume_unwind(error.into_panic());
             }
         }
     }

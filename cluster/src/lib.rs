@@ -6,6 +6,7 @@ pub mod bench;
 pub mod clock;
 mod cluster;
 mod config;
+mod critical;
 mod driver;
 mod error;
 mod gossip;
@@ -33,6 +34,7 @@ mod wire;
 
 pub use cluster::{Cluster, Encoded, Inbox, Message, Peer};
 pub use config::{Config, Endpoint, JOIN_PREAMBLE, Limits, Network, ProcessLock, Secret, TlsMaterial};
+pub use critical::AbortOnPanic;
 pub use error::{RecoverError, SendError, StartError, TransitionError};
 pub use identity::{Conflict, Identity};
 pub use keyring::Keyring;

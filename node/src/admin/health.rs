@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use muster_actors::tasks::TaskStatus;
 use muster_actors::{FailingAppServer, Status, System};
 use muster_cluster::State;
 use muster_proto::push::PushFailure;
@@ -16,6 +17,8 @@ use crate::runtime::metrics;
 
 /// The share of used file descriptors that causes a warning, in percent.
 const DESCRIPTORS_WARN: u64 = 80;
+/// A task causes a warning when it has been failing for this number of milliseconds.
+const TASK_FAILING_WARN: u64 = 5 * 60 * 1_000;
 
 /// The state that a node reports of itself.
 #[derive(Default, Serialize, Deserialize, ToSchema)]
@@ -35,6 +38,9 @@ pub(crate) struct NodeHealth {
     push: BTreeMap<String, FailingAppServer>,
     /// A hash of the settings that should be the same at all nodes.
     settings: String,
+    /// The background tasks.
+    #[schema(inline)]
+    tasks: Vec<TaskStatus>,
 }
 
 #[derive(Serialize, Deserialize, ToSchema)]
@@ -125,6 +131,15 @@ pub(crate) fn of_node(
     domains: &StoredDomains,
 ) -> NodeHealth {
     let mut warnings = domains.problems();
+    let tasks = system.tasks().status();
+    for TaskStatus { name, failing_since, last_error, .. } in &tasks {
+        if failing_since.is_some_and(|since| since + TASK_FAILING_WARN < muster_actors::now().0) {
+            let error = last_error.as_deref().unwrap_or_default();
+            warnings.push(format!(
+                "the task {name} keeps failing ({error}): see docs/operations.md#background-tasks"
+            ));
+        }
+    }
     let (open, limit) = metrics::descriptors();
     if limit > 0 && open * 100 / limit >= DESCRIPTORS_WARN {
         warnings.push(format!(
@@ -139,6 +154,7 @@ pub(crate) fn of_node(
         warnings,
         push: system.failing_app_servers(),
         settings: settings::fingerprint(config),
+        tasks,
     }
 }
 

@@ -48,6 +48,8 @@ pub const EXIT_UNAVAILABLE: u8 = 69;
 
 /// Another process has this node's name (EX_TEMPFAIL).
 pub const EXIT_REPLACED: u8 = 75;
+/// A critical task has ended. A panic of the main thread has the same code.
+const EXIT_BUG: u8 = 101;
 
 /// The description in `--help` and in the man page.
 const DESCRIPTION: &str = "An XMPP server in which many nodes act as one domain.
@@ -190,6 +192,7 @@ pub fn run(cli: Cli) -> ExitCode {
                 Failure::Config(_) | Failure::Start(StartError::Conflict(_) | StartError::Site(_)) => {
                     ExitCode::from(EXIT_CONFIG)
                 }
+                Failure::Start(StartError::Task(_)) => ExitCode::from(EXIT_BUG),
                 Failure::Start(StartError::Replaced(_)) => ExitCode::from(EXIT_REPLACED),
                 Failure::Start(_) => ExitCode::from(EXIT_UNAVAILABLE),
                 Failure::Exit(code, _) => ExitCode::from(code),

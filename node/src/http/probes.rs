@@ -56,6 +56,7 @@ pub(crate) fn serve(listeners: Vec<StdListener>, shared: &Arc<Shared>) -> io::Re
 }
 
 async fn accept(listener: TcpListener, shared: Arc<Shared>) {
+    let _critical = muster_cluster::AbortOnPanic("probes");
     let mut connections = JoinSet::new();
     let mut oldest_first: VecDeque<(IpAddr, AbortHandle)> = VecDeque::new();
     loop {

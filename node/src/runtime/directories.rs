@@ -48,7 +48,7 @@ struct Task {
     /// Ends the pause.
     wake: Notify,
     wants_full_pass: AtomicBool,
-    has_ended: AtomicBool,
+    has_ended: Arc<AtomicBool>,
 }
 
 /// The state of a domain at the responsible node.
@@ -219,7 +219,7 @@ impl Task {
             }
             let directory = directory.map_or_else(|| Directory::new(&self.domain, &self.settings), Ok);
             let reader = match &directory {
-                Ok(directory) => directory.reader().await,
+                Ok(directory) => directory.reader().await.map(|it| it.cancelled_by(self.has_ended.clone())),
                 Err(error) => Err(error.clone()),
             };
             let report = synchroniser.pass(&node, reader).await.clone();

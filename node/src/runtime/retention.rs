@@ -43,3 +43,29 @@ async fn step(host: &AccountService, name: &str) -> Result<Next, StoreError> {
     }
     results.into_iter().find_map(Result::err).map_or(Ok(Next::End), Err)
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use muster_actors::storage::Memory;
+    use muster_proto::options::Options;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn only_an_active_domain_gets_a_pass() {
+        for state in [DomainState::Active, DomainState::Suspended, DomainState::Removing] {
+            let (options, name) = (Options::default(), "a.test");
+            options
+                .domains
+                .apply([(name.to_owned(), Some(Domain { name: name.into(), state, ..Domain::default() }))]);
+            let host = AccountService::of_store(Arc::new(Memory::default()), options, None);
+            assert_eq!(step(&host, name).await, Ok(Next::End));
+            let table = muster_proto::store::catalogue::all()
+                .find(|table| table.key(name).collection.to_string().contains("sweep"));
+            let progress = table.unwrap().document().get(name).read(&host).await.unwrap();
+            assert_eq!(progress.is_some(), state == DomainState::Active);
+        }
+    }
+}

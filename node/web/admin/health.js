@@ -1,4 +1,4 @@
-// Errors and warnings with their fixes, the checks of `muster doctor`, and the certificates.
+// Errors and warnings with their fixes, the checks of `muster doctor`, the certificates and the background tasks.
 
 import { call, get } from "./api.js";
 import { h, update } from "./dom.js";
@@ -25,6 +25,21 @@ const checks = (findings) => table("Checks", ["Check", "Result", "Details"], Obj
     h("td", { class: "wide" }, own.filter((finding) => !isProblem(finding)).map(({ level, what, fix }) =>
       h("div", { class: level === "skipped" && "soft" }, `${what} ${fix}`))));
 }));
+
+/** A row for each task of each node, the failing ones first. */
+function tasks(nodes) {
+  const all = Object.entries(nodes).flatMap(([node, health]) => (health?.tasks ?? []).map((task) => ({ node, ...task })));
+  all.sort((one, other) => other.failing - one.failing || one.name.localeCompare(other.name));
+  return h("details", { "data-key": "tasks" },
+    h("summary", null, `${plural(all.length, "background task")}, ${all.filter(({ failing }) => failing).length} failing`),
+    table("Background tasks", ["Task", "State", "Node", "Last success", "Last error"], all.map((task) =>
+      h("tr", { "data-key": `${task.name} ${task.node}` },
+        h("th", { scope: "row" }, task.name),
+        h("td", { class: `state-cell ${task.failing ? "bad" : ""}` }, task.failing ? "Failing" : task.running ? "Running" : "Complete"),
+        h("td", null, task.node),
+        h("td", null, task.last_success_at && ago(task.last_success_at / 1000)),
+        h("td", { class: "wide" }, task.last_error && `${ago(task.last_error_at / 1000)}: ${task.last_error}`)))));
+}
 
 export function health(main, entry) {
   if (entry === "settings") return settings(main, [h("h1", null, "Settings"), head("/settings")]);
@@ -79,7 +94,8 @@ export function health(main, entry) {
             h("td", { class: "long" }, group.map(({ node }) => node).join(", ")),
             h("td", { class: "wide" }, [...new Set(group.map(({ file }) => file))].map((file) => h("div", null, file))));
         })),
-      ]);
+      ],
+      tasks(nodes));
   }
   return { look, every: 10_000 };
 }

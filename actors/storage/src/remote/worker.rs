@@ -90,6 +90,7 @@ async fn run<W: Worker>(
     state: Arc<WorkerState>,
     timeout: Duration,
 ) {
+    let _critical = muster_cluster::AbortOnPanic("store");
     let record = |failure: Option<&String>| {
         if state.is_reachable.swap(failure.is_none(), Ordering::Relaxed) != failure.is_none() {
             match failure {

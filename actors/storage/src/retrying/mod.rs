@@ -230,6 +230,7 @@ impl Shared {
 }
 
 fn run_timer(shared: &Weak<Shared>) {
+    let _critical = muster_cluster::AbortOnPanic("store-wait");
     let mut pause = TICK_INTERVALS.1;
     loop {
         thread::park_timeout(pause);

@@ -19,7 +19,10 @@ impl Worker {
         run: impl FnOnce(&Receiver<Request>) + Send + 'static,
     ) -> Result<Self, StartError> {
         let (requests, receiver) = mpsc::channel();
-        let started = thread::Builder::new().name(name.to_owned()).spawn(move || run(&receiver));
+        let started = thread::Builder::new().name(name.to_owned()).spawn(move || {
+            let _critical = muster_cluster::AbortOnPanic("store");
+            run(&receiver);
+        });
         Ok(Self { requests, thread: started.map_err(StartError::Thread)?.thread().clone() })
     }
 

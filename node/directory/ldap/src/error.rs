@@ -42,6 +42,9 @@ pub enum Error {
         "the answer exceeds the limit of {0} {1}; check the server, or narrow user_filter and group_filter"
     )]
     Limit(usize, &'static str),
+    /// The caller no longer needs the listing.
+    #[error("the listing was cancelled")]
+    Cancelled,
     /// The server refused an operation for another reason.
     #[error("the server answered with an error: {0}")]
     Refused(String),

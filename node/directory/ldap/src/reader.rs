@@ -4,6 +4,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use ldap3::Scope;
@@ -60,6 +61,7 @@ struct Link {
     timeout: Duration,
     referrals: Vec<String>,
     usage: Usage,
+    is_cancelled: Arc<AtomicBool>,
 }
 
 /// The resources that the current listing has used.
@@ -121,8 +123,15 @@ impl Reader {
             timeout: settings.timeout() * PAGE_TIMEOUTS,
             referrals: Vec::new(),
             usage: Usage::new(),
+            is_cancelled: Arc::default(),
         };
         Self { link, settings, url }
+    }
+
+    /// Makes each search fail with [`Error::Cancelled`] once this flag is set. So a listing ends after its current page.
+    pub fn cancelled_by(mut self, flag: Arc<AtomicBool>) -> Self {
+        self.link.is_cancelled = flag;
+        self
     }
 
     /// The URL of the server.
@@ -283,7 +292,11 @@ impl Groups<'_> {
 
 impl Link {
     async fn search(&mut self, search: &Search<'_>, paging: Option<Paging<'_>>) -> Result<Page, Error> {
-        if self.usage.pages == PAGES_MAX {
+        // The listings of one thread take turns, also if a server always has the next page ready.
+        tokio::task::yield_now().await;
+        if self.is_cancelled.load(Ordering::Relaxed) {
+            return Err(Error::Cancelled);
+        } else if self.usage.pages == PAGES_MAX {
             return Err(Error::Limit(PAGES_MAX, "pages"));
         } else if self.usage.waited.as_secs() >= LISTING_SECONDS_MAX as u64 {
             return Err(Error::Limit(LISTING_SECONDS_MAX, "seconds"));

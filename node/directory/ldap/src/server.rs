@@ -1,10 +1,12 @@
 //! One server of a directory: its pools of connections, and whether it answers.
 
 use std::net::ToSocketAddrs;
+use std::panic::AssertUnwindSafe;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use futures_util::FutureExt;
 use native_tls::TlsConnector;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::net::TcpStream;
@@ -218,7 +220,9 @@ impl Server {
         muster_directory_errors_total(domain.clone(), url.clone()).increment(0);
         muster_directory_queries_total(domain, url).increment(0);
         while let Some(server) = server.upgrade() {
-            let is_up = server.attempt(server.probe()).await.is_ok();
+            // A panic counts as a failed probe. The server of a tenant must not end this task or the process.
+            let probe = AssertUnwindSafe(server.attempt(server.probe())).catch_unwind();
+            let is_up = matches!(probe.await, Ok(Ok(_)));
             gauge.set(u8::from(is_up));
             // This closes the connections that logins have not used for a while.
             drop(server.binds.idle());
