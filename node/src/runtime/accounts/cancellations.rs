@@ -95,6 +95,7 @@ async fn check(host: &AccountService, domain: &str, source: &dyn AccountSource) 
 mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
 
+    use jid::BareJid;
     use muster_actors::storage::Memory;
     use muster_proto::sasl::{External, Source};
 

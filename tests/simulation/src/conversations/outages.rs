@@ -2,7 +2,6 @@
 
 use muster_actors::storage;
 use muster_proto::archive::{ARCHIVE, HISTORY};
-use muster_proto::room::ROOM;
 use muster_proto::session::offline::OFFLINE;
 use muster_proto::store::{Key, StoreError};
 

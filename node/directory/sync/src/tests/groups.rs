@@ -2,7 +2,6 @@
 
 use jid::BareJid;
 use muster_ldap::Malformed;
-use muster_proto::accounts::AccountEnvironment;
 use muster_proto::groups::{self, GROUPS, Group, GroupId, Role};
 use muster_proto::store::Store;
 use muster_proto::testing::accounts::finish;
