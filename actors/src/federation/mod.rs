@@ -5,4 +5,4 @@ pub(crate) mod dial;
 pub(crate) mod name_servers;
 pub(crate) mod peer_metrics;
 pub(crate) mod resolver;
-mod srv;
+pub(crate) mod srv;

@@ -6,26 +6,26 @@ use hickory_resolver::proto::rr::{RData, RecordType};
 use super::resolver::{Answer, LookupFailed, Resolver, ip_literal};
 
 /// The port of a server without SRV records.
-pub(super) const PORT: u16 = 5269;
+pub(crate) const PORT: u16 = 5269;
 /// The number of SRV records that are used.
 const RECORDS_MAX: usize = 16;
 
 /// A host and a port at which a server may listen.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Target {
-    pub(super) host: String,
-    pub(super) port: u16,
+pub(crate) struct Target {
+    pub(crate) host: String,
+    pub(crate) port: u16,
     /// Whether connections begin with TLS (XEP-0368).
-    pub(super) direct: bool,
+    pub(crate) direct: bool,
     /// DNSSEC protects the record.
-    pub(super) is_validated: bool,
+    pub(crate) is_validated: bool,
 }
 
 /// The targets of a domain, in the order in which to try them.
 ///
 /// # Errors
 /// One of the lookups has failed. A fallback would let an attacker switch DANE off (RFC 7673 §3.1).
-pub(super) async fn find(resolver: &Resolver, domain: &str) -> Result<Vec<Target>, LookupFailed> {
+pub(crate) async fn find(resolver: &Resolver, domain: &str) -> Result<Vec<Target>, LookupFailed> {
     if ip_literal(domain).is_some() {
         return Ok(order(domain, Answer::default(), Answer::default()));
     }

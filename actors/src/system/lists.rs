@@ -116,7 +116,7 @@ async fn apply_writes(store: &AccountProviders, due: &DueLists, schedule: &mut C
 mod tests {
     use muster_proto::store::{Query, Reply, Write};
 
-    use crate::storage::Batch;
+    use muster_proto::store::Store;
 
     use super::*;
     use crate::storage::{self, Config, Kind};

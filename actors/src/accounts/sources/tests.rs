@@ -2,13 +2,16 @@
 
 use muster_proto::accounts::single_sign_on::Identity;
 use muster_proto::accounts::{AccountEnvironment, Change};
+use muster_proto::accounts::{AccountError, mirror};
 use muster_proto::options::{Domain, Options};
 use muster_proto::registries::Registries;
+use muster_proto::sasl::Failure;
 use muster_proto::sasl::bearer::BearerError;
 use muster_proto::store::Write;
 use parking_lot::Mutex;
 
 use super::*;
+use crate::AccountService;
 use crate::accounts::StoredAccounts;
 use crate::storage::{Memory, Storage};
 

@@ -12,6 +12,7 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream, UdpSocket};
 
 use super::*;
 use crate::connection::listener::ListenerTls;
+use crate::federation::srv;
 
 const DOMAIN: &str = "b.example";
 
