@@ -18,6 +18,8 @@ mod password_links;
 mod push;
 #[path = "api/roles.rs"]
 mod roles;
+#[path = "api/tasks.rs"]
+mod tasks;
 #[path = "api/tenants.rs"]
 mod tenants;
 

@@ -22,7 +22,12 @@ const MECHANISMS: &[(&str, &[&str], &str)] = &[
     ("(Reply::", REPLY_PRODUCERS, "the `Select` of a table"),
     ("collection::", &["proto/store/", "actors/storage/", "proto/src/lists/index.rs"], "a `table!`"),
     // Tasks.
-
+    ("actix_rt::spawn(", SHORT_TASKS, "`Tasks`, or add a file with short tasks to `SHORT_TASKS`"),
+    ("tokio::spawn(", &["cluster/", "actors/storage/", "node/dev/", "node/import/"], "`Tasks`"),
+    ("time::interval(", &["cluster/", "actors/src/system", "node/src/cli/"], "`Tasks::every`"),
+    ("system.ring(", &["node/src/http/", "node/src/admin/"], "`System::on_owner`"),
+    ("Slot = Slot(0)", &[], "`Membership::owner_of_name`"),
+    (".inject_panic(", &[], "it only in tests"),
     // Requests.
     ("RequestMessage::", &["actors/src/requests/", "actors/src/entity_requests.rs"], "a `Request`"),
     (
@@ -55,6 +60,32 @@ const MECHANISMS: &[(&str, &[&str], &str)] = &[
     ("Since::<10>", &[], "no mark, because no release is older"),
     ("Since::<11>", &[], "no mark, because no release is older"),
     ("ADD COLUMN", &[], "`StartError::OlderLayout` until the first release"),
+];
+
+/// The supervisor, and the files whose tasks end with one request, connection or burst.
+const SHORT_TASKS: &[&str] = &[
+    "actors/sites/src/copy.rs",
+    "actors/sites/src/homes/mod.rs",
+    "actors/sites/src/homes/moves/held.rs",
+    "actors/sites/src/inbox/mod.rs",
+    "actors/sites/src/links/handshake.rs",
+    "actors/sites/src/links/multiplexer.rs",
+    "actors/src/connection/",
+    "actors/src/entity/",
+    "actors/src/executor.rs",
+    "actors/src/overload/",
+    "actors/src/replication/encoding.rs",
+    "actors/src/requests/exchange.rs",
+    "actors/src/tasks/",
+    "node/src/admin/join/server.rs",
+    "node/src/admin/rpc.rs",
+    "node/src/http/account/mod.rs",
+    "node/src/http/api/",
+    "node/src/http/bosh/mod.rs",
+    "node/src/http/chat_login.rs",
+    "node/src/http/forwarding.rs",
+    "node/src/http/password.rs",
+    "node/src/http/sso.rs",
 ];
 
 /// The files of the server without their tests: path and text.

@@ -62,9 +62,7 @@ mod tests {
                 .apply([(name.to_owned(), Some(Domain { name: name.into(), state, ..Domain::default() }))]);
             let host = AccountService::of_store(Arc::new(Memory::default()), options, None);
             assert_eq!(step(&host, name).await, Ok(Next::End));
-            let table = muster_proto::store::catalogue::all()
-                .find(|table| table.key(name).collection.to_string().contains("sweep"));
-            let progress = table.unwrap().document().get(name).read(&host).await.unwrap();
+            let progress = sweep::ARCHIVE_SWEEP.get(name).read(&host).await.unwrap();
             assert_eq!(progress.is_some(), state == DomainState::Active);
         }
     }
