@@ -7,6 +7,7 @@ use muster_proto::options::{Domain, Options};
 use muster_proto::registries::Registries;
 use muster_proto::sasl::Failure;
 use muster_proto::sasl::bearer::BearerError;
+use muster_proto::store::Store;
 use muster_proto::store::Write;
 use parking_lot::Mutex;
 
