@@ -1,8 +1,7 @@
 //! Logins beside a source whose answer changes.
 
 use muster_proto::accounts::single_sign_on::Identity;
-use muster_proto::accounts::{AccountEnvironment, Change};
-use muster_proto::accounts::{AccountError, mirror};
+use muster_proto::accounts::{AccountEnvironment, AccountError, Change, mirror};
 use muster_proto::options::{Domain, Options};
 use muster_proto::registries::Registries;
 use muster_proto::sasl::Failure;
