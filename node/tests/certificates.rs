@@ -2,7 +2,7 @@
 
 #![allow(clippy::unwrap_used)] // all of it is a test
 
-use std::io::{Read, Write};
+use std::io::Write;
 use std::net::{SocketAddr, TcpStream};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;

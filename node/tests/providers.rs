@@ -2,7 +2,6 @@
 
 #![allow(clippy::unwrap_used)] // all of it is a test
 
-use std::io::Read;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;

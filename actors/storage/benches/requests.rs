@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use futures_util::future::join_all;
 use muster_cluster::Slot;
 use muster_storage::{Batch, Config, Kind, Storage, Synchronous, open};
-use muster_store::{Key, Query, Write, collection};
+use muster_store::{Key, Query, Write};
 
 const TIME: Duration = Duration::from_secs(3);
 

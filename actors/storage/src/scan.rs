@@ -3,7 +3,7 @@
 use std::ops::ControlFlow;
 
 use super::config::{Config, Kind};
-use super::{StartError, compression, postgres, redis, split, sqlite};
+use super::{StartError, compression, postgres, redis, sqlite};
 
 /// A document, one field of a map, or one entry of a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,6 +1,6 @@
 //! The routes that show and change connected clients: online accounts, occupants of rooms, and components.
 
-use std::io::{Read, Write};
+use std::io::Write;
 
 use super::*;
 

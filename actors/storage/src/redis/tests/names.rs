@@ -1,6 +1,6 @@
 //! The sorted names of a map.
 
-use muster_store::{FieldRange, Key, Query, collection};
+use muster_store::{FieldRange, Key, Query};
 
 use super::*;
 
