@@ -25,7 +25,7 @@ const MECHANISMS: &[(&str, &[&str], &str)] = &[
     ("actix_rt::spawn(", SHORT_TASKS, "`Tasks`, or add a file with short tasks to `SHORT_TASKS`"),
     ("tokio::spawn(", &["cluster/", "actors/storage/", "node/dev/", "node/import/"], "`Tasks`"),
     ("time::interval(", &["cluster/", "actors/src/system", "node/src/cli/"], "`Tasks::every`"),
-    ("system.ring(", &["node/src/http/", "node/src/admin/"], "`System::on_owner`"),
+    ("system.ring(", &[], "`System::on_owner`"),
     ("Slot = Slot(0)", &[], "`Membership::owner_of_name`"),
     (".inject_panic(", &[], "it only in tests"),
     // Requests.

@@ -188,7 +188,9 @@ fn an_endless_directory_delays_no_other_domain_and_ends_with_its_suspension() {
     // The other domain completes a pass while each page hangs.
     for pass in 1..=3 {
         api.does("POST", "/directories/{domain}/sync", "/directories/b.test/sync", json!({}));
-        wait_for_other(&|status| status["handled_request"] == pass && status["last_success"].is_number());
+        wait_for_other(&|status| {
+            status["handled_request"] == pass && status["report"]["last_success"].is_number()
+        });
         send_page(&mut socket, &id);
         id = read_request(&mut socket).expect("the listing continues").0;
     }

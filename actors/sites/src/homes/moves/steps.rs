@@ -62,7 +62,7 @@ impl Homes {
             return;
         }
         let (node, address) = (Arc::downgrade(self), address.clone());
-        self.spawn_home_task(move || async move {
+        let work = async move || {
             while let Some(homes) = running(&node) {
                 {
                     let mut tasks = homes.moves.lock();
@@ -80,7 +80,9 @@ impl Homes {
                     sleep(RETRY).await;
                 }
             }
-        });
+        };
+        let tasks = self.context.tasks.clone();
+        self.context.executors[0].run(move || tasks.serve("site-move", work));
     }
 
     /// Whether this site has work for a move of this address.
