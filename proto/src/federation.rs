@@ -57,27 +57,18 @@ pub struct Route {
     pub direct_tls: bool,
 }
 
-/// The rules for a remote domain. Every limit is for the whole cluster.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Rule {
-    /// Whether the domain needs a valid certificate. Otherwise dialback is accepted too.
-    pub certificate_required: bool,
-    /// Simultaneous connections between the domain and this cluster.
-    pub connections_max: usize,
-    /// Stanzas that the domain may send in a minute.
-    pub stanzas_per_minute_max: u64,
-    /// Bytes of stanzas that the domain may send in a minute.
-    pub bytes_per_minute_max: u64,
-}
-
-impl Default for Rule {
-    fn default() -> Self {
-        Self {
-            certificate_required: false,
-            connections_max: 32,
-            stanzas_per_minute_max: 120_000,
-            bytes_per_minute_max: 128 * 1024 * 1024,
-        }
+crate::with_defaults! {
+    /// The rules for a remote domain. Every limit is for the whole cluster.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub struct Rule {
+        /// Whether the domain needs a valid certificate. Otherwise dialback is accepted too.
+        pub certificate_required: bool = false,
+        /// Simultaneous connections between the domain and this cluster.
+        pub connections_max: usize = 32,
+        /// Stanzas that the domain may send in a minute.
+        pub stanzas_per_minute_max: u64 = 120_000,
+        /// Bytes of stanzas that the domain may send in a minute.
+        pub bytes_per_minute_max: u64 = 128 * 1024 * 1024,
     }
 }
 

@@ -10,6 +10,7 @@ pub mod classify;
 pub mod codecs;
 pub mod component;
 pub mod datetime;
+mod defaults;
 pub mod disco;
 pub mod domains;
 pub mod events;

@@ -22,49 +22,51 @@ use crate::stanza::{Condition, StanzaError};
 use crate::stun_turn::CallServers;
 use crate::upload::Upload;
 
-/// The part of the configuration that the state machines need.
-///
-/// It dereferences to the [`Registries`], because the rules for rights, homes and routes read both.
-#[derive(Clone, Debug)]
-pub struct Options {
-    /// The data that changes while the server runs.
-    pub registries: Registries,
-    /// Accounts with rights in the whole cluster.
-    pub roles: ClusterRoles,
-    /// Resource limits and rate limits.
-    pub limits: Limits,
-    /// The secret that all nodes and sites share. Keys that seal or sign are derived from it: see [`crate::secret::derive`].
-    pub server_secret: LiveSecret<Vec<u8>>,
-    /// The login key: the source of login tokens, device ids and the salts of unknown users. It can outlast a server secret.
-    pub sasl_secret: LiveSecret<[u8; 32]>,
-    /// PBKDF2 iterations for new passwords and for the fake keys of unknown users. At least [`crate::sasl::ITERATIONS_MIN`].
-    pub sasl_iterations: u32,
-    /// The lifetime of a login token in days (XEP-0484); 0: no tokens are issued.
-    pub token_days_max: u64,
-    /// Which messages accounts archive unless their users say otherwise (XEP-0441).
-    pub archive: Preference,
-    /// The age in days at which archived messages are removed; 0: no limit.
-    pub archive_days_max: u64,
-    /// The approximate number of messages that an archive keeps; 0: no limit.
-    pub archive_messages_max: u64,
-    /// The approximate size in bytes of the messages that an archive keeps; 0: no limit.
-    pub archive_bytes_max: u64,
-    /// Whether users can search archives for words (XEP-0431).
-    pub archive_search: bool,
-    /// The configuration of new rooms.
-    pub rooms: Defaults,
-    /// The settings of file uploads (XEP-0363). `None`: uploads are disabled.
-    pub upload: Option<Arc<Upload>>,
-    /// STUN and TURN servers (XEP-0215).
-    pub calls: Option<Arc<CallServers>>,
-    /// When this node started.
-    pub started: Timestamp,
-    /// Domains that external components serve (XEP-0114).
-    pub components: Vec<Component>,
-    /// The limits of the logs to other sites.
-    pub links: LinkLimits,
-    /// The rules for communication with other servers.
-    pub federation: Federation,
+crate::with_defaults! {
+    /// The part of the configuration that the state machines need.
+    ///
+    /// It dereferences to the [`Registries`], because the rules for rights, homes and routes read both.
+    #[derive(Clone, Debug)]
+    pub struct Options {
+        /// The data that changes while the server runs.
+        pub registries: Registries,
+        /// Accounts with rights in the whole cluster.
+        pub roles: ClusterRoles,
+        /// Resource limits and rate limits.
+        pub limits: Limits,
+        /// The secret that all nodes and sites share. Keys that seal or sign are derived from it: see [`crate::secret::derive`].
+        pub server_secret: LiveSecret<Vec<u8>> = Vec::new().into(),
+        /// The login key: the source of login tokens, device ids and the salts of unknown users. It can outlast a server secret.
+        pub sasl_secret: LiveSecret<[u8; 32]>,
+        /// PBKDF2 iterations for new passwords and for the fake keys of unknown users. At least [`crate::sasl::ITERATIONS_MIN`].
+        pub sasl_iterations: u32 = crate::sasl::ITERATIONS,
+        /// The lifetime of a login token in days (XEP-0484); 0: no tokens are issued.
+        pub token_days_max: u64 = 30,
+        /// Which messages accounts archive unless their users say otherwise (XEP-0441).
+        pub archive: Preference = Preference::Always,
+        /// The age in days at which archived messages are removed; 0: no limit.
+        pub archive_days_max: u64 = 0,
+        /// The approximate number of messages that an archive keeps; 0: no limit.
+        pub archive_messages_max: u64 = 0,
+        /// The approximate size in bytes of the messages that an archive keeps; 0: no limit.
+        pub archive_bytes_max: u64 = 0,
+        /// Whether users can search archives for words (XEP-0431).
+        pub archive_search: bool = false,
+        /// The configuration of new rooms.
+        pub rooms: Defaults,
+        /// The settings of file uploads (XEP-0363). `None`: uploads are disabled.
+        pub upload: Option<Arc<Upload>>,
+        /// STUN and TURN servers (XEP-0215).
+        pub calls: Option<Arc<CallServers>>,
+        /// When this node started.
+        pub started: Timestamp = Timestamp(0),
+        /// Domains that external components serve (XEP-0114).
+        pub components: Vec<Component>,
+        /// The limits of the logs to other sites.
+        pub links: LinkLimits,
+        /// The rules for communication with other servers.
+        pub federation: Federation,
+    }
 }
 
 impl Deref for Options {
@@ -72,32 +74,6 @@ impl Deref for Options {
 
     fn deref(&self) -> &Registries {
         &self.registries
-    }
-}
-
-impl Default for Options {
-    fn default() -> Self {
-        Self {
-            registries: Registries::default(),
-            roles: ClusterRoles::default(),
-            limits: Limits::default(),
-            server_secret: Vec::new().into(),
-            sasl_secret: LiveSecret::default(),
-            sasl_iterations: crate::sasl::ITERATIONS,
-            token_days_max: 30,
-            archive: Preference::Always,
-            archive_days_max: 0,
-            archive_messages_max: 0,
-            archive_bytes_max: 0,
-            archive_search: false,
-            rooms: Defaults::default(),
-            upload: None,
-            calls: None,
-            started: Timestamp(0),
-            components: Vec::new(),
-            links: LinkLimits::default(),
-            federation: Federation::default(),
-        }
     }
 }
 
@@ -271,113 +247,77 @@ pub enum RemoteKind {
     Server,
 }
 
-/// The `[limits]` section: limits for each connection, IP address, account, room and node. `muster.toml` explains their costs.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct Limits {
-    /// The size of the largest stanza, at least 10 000 (RFC 6120 §13.12).
-    pub stanza_bytes_max: usize,
-    /// Seconds from connecting to a bound or resumed session.
-    pub login_seconds_max: u64,
-    /// Failed logins on one connection (RFC 6120 §6.4.5).
-    pub login_attempts_max: u32,
-    /// Seconds without input from a client after which the server pings it.
-    pub idle_seconds_max: u64,
-    /// Bytes that may wait for a client that has read nothing for ten seconds.
-    pub unsent_bytes_max: usize,
-    /// Addresses to which one client may send directed presence.
-    pub directed_presence_max: usize,
-    /// Seconds in which a disconnected client may resume its session (XEP-0198), before jitter.
-    pub resume_seconds_max: u64,
-    /// Stanzas that wait for a disconnected client. A connected client may have 32 times as many unacknowledged.
-    pub resume_queue_max: usize,
-    /// Unacknowledged bytes of one client, connected or not.
-    pub resume_queue_bytes_max: usize,
+crate::with_defaults! {
+    /// The `[limits]` section: limits for each connection, IP address, account, room and node. `muster.toml` explains their costs.
+    #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+    #[serde(default, deny_unknown_fields)]
+    pub struct Limits {
+        /// The size of the largest stanza, at least 10 000 (RFC 6120 §13.12).
+        pub stanza_bytes_max: usize = XmlLimits::DEFAULT.stanza_bytes_max,
+        /// Seconds from connecting to a bound or resumed session.
+        pub login_seconds_max: u64 = 30,
+        /// Failed logins on one connection (RFC 6120 §6.4.5).
+        pub login_attempts_max: u32 = 5,
+        /// Seconds without input from a client after which the server pings it.
+        pub idle_seconds_max: u64 = 300,
+        /// Bytes that may wait for a client that has read nothing for ten seconds.
+        pub unsent_bytes_max: usize = 1024 * 1024,
+        /// Addresses to which one client may send directed presence.
+        pub directed_presence_max: usize = 500,
+        /// Seconds in which a disconnected client may resume its session (XEP-0198), before jitter.
+        pub resume_seconds_max: u64 = 600,
+        /// Stanzas that wait for a disconnected client. A connected client may have 32 times as many unacknowledged.
+        pub resume_queue_max: usize = 1_000,
+        /// Unacknowledged bytes of one client, connected or not.
+        pub resume_queue_bytes_max: usize = 4 * 1024 * 1024,
 
-    /// Concurrent connections of one IP address that have no session.
-    pub connections_per_address_max: usize,
-    /// New connections of one IP address in a second.
-    pub connections_per_address_per_second_max: u32,
-    /// Failed logins from one IP address in a minute.
-    pub failures_per_address_max: u32,
-    /// Failed logins to one account from one IP address in a minute.
-    pub failures_per_account_max: u32,
-    /// Failed logins to one account in a minute, from all addresses from which it has not recently logged in.
-    pub failures_from_new_addresses_max: u32,
-    /// New accounts from one IP address in a day, except those that an administrator has invited. It may be 0.
-    pub registrations_per_address_max: u32,
+        /// Concurrent connections of one IP address that have no session.
+        pub connections_per_address_max: usize = 500,
+        /// New connections of one IP address in a second.
+        pub connections_per_address_per_second_max: u32 = 50,
+        /// Failed logins from one IP address in a minute.
+        pub failures_per_address_max: u32 = 60,
+        /// Failed logins to one account from one IP address in a minute.
+        pub failures_per_account_max: u32 = 10,
+        /// Failed logins to one account in a minute, from all addresses from which it has not recently logged in.
+        pub failures_from_new_addresses_max: u32 = 20,
+        /// New accounts from one IP address in a day, except those that an administrator has invited. It may be 0.
+        pub registrations_per_address_max: u32 = 20,
 
-    /// Concurrent resources of one account.
-    pub resources_max: usize,
-    /// Items in one roster.
-    pub roster_items_max: usize,
-    /// Bytes of one roster.
-    pub roster_bytes_max: usize,
-    /// Bytes of one vCard.
-    pub vcard_bytes_max: usize,
-    /// Offline messages of one account. Contacts of the user may add as many again.
-    pub offline_messages_max: usize,
-    /// Persistent rooms that one account may create. Administrators may create more.
-    pub persistent_rooms_max: usize,
-    /// Bytes of messages that one account may send in a minute.
-    pub sent_bytes_per_minute_max: usize,
-    /// Bytes of messages that one account may send in a day.
-    pub sent_bytes_per_day_max: usize,
-    /// Work that one account may cause in a minute, in points. A small request is one point, a query of an archive 50.
-    pub work_per_minute_max: usize,
+        /// Concurrent resources of one account.
+        pub resources_max: usize = 32,
+        /// Items in one roster.
+        pub roster_items_max: usize = 5_000,
+        /// Bytes of one roster.
+        pub roster_bytes_max: usize = 4 * 1024 * 1024,
+        /// Bytes of one vCard.
+        pub vcard_bytes_max: usize = 128 * 1024,
+        /// Offline messages of one account. Contacts of the user may add as many again.
+        pub offline_messages_max: usize = 10_000,
+        /// Persistent rooms that one account may create. Administrators may create more.
+        pub persistent_rooms_max: usize = 1_000,
+        /// Bytes of messages that one account may send in a minute.
+        pub sent_bytes_per_minute_max: usize = 4 * 1024 * 1024,
+        /// Bytes of messages that one account may send in a day.
+        pub sent_bytes_per_day_max: usize = 256 * 1024 * 1024,
+        /// Work that one account may cause in a minute, in points. A small request is one point, a query of an archive 50.
+        pub work_per_minute_max: usize = 30_000,
 
-    /// Occupants of one room.
-    pub room_occupants_max: usize,
-    /// Affiliations (owners, admins, members, outcasts) of one room.
-    pub room_affiliations_max: usize,
-    /// Messages in the history of one room.
-    pub room_history_max: usize,
-    /// Presences that a room sends in a minute for users who join or change their presence frequently.
-    pub room_presences_per_minute_max: usize,
-    /// Bytes that a room sends in a minute for messages: their size times the receivers.
-    pub room_sent_bytes_per_minute_max: usize,
+        /// Occupants of one room.
+        pub room_occupants_max: usize = 2_000,
+        /// Affiliations (owners, admins, members, outcasts) of one room.
+        pub room_affiliations_max: usize = 5_000,
+        /// Messages in the history of one room.
+        pub room_history_max: usize = 100,
+        /// Presences that a room sends in a minute for users who join or change their presence frequently.
+        pub room_presences_per_minute_max: usize = 30_000,
+        /// Bytes that a room sends in a minute for messages: their size times the receivers.
+        pub room_sent_bytes_per_minute_max: usize = 512 * 1024 * 1024,
 
-    /// New connections of the node in a second. 0: 500 for each actor thread.
-    pub logins_per_second_max: u32,
-    /// Logins in progress on the node: credential queries, binds and resumptions.
-    pub logins_at_once_max: usize,
-}
-
-impl Default for Limits {
-    fn default() -> Self {
-        Self {
-            stanza_bytes_max: XmlLimits::DEFAULT.stanza_bytes_max,
-            login_seconds_max: 30,
-            login_attempts_max: 5,
-            idle_seconds_max: 300,
-            unsent_bytes_max: 1024 * 1024,
-            directed_presence_max: 500,
-            resume_seconds_max: 600,
-            resume_queue_max: 1_000,
-            resume_queue_bytes_max: 4 * 1024 * 1024,
-            connections_per_address_max: 500,
-            connections_per_address_per_second_max: 50,
-            failures_per_address_max: 60,
-            failures_per_account_max: 10,
-            failures_from_new_addresses_max: 20,
-            registrations_per_address_max: 20,
-            resources_max: 32,
-            roster_items_max: 5_000,
-            roster_bytes_max: 4 * 1024 * 1024,
-            vcard_bytes_max: 128 * 1024,
-            offline_messages_max: 10_000,
-            persistent_rooms_max: 1_000,
-            sent_bytes_per_minute_max: 4 * 1024 * 1024,
-            sent_bytes_per_day_max: 256 * 1024 * 1024,
-            work_per_minute_max: 30_000,
-            room_occupants_max: 2_000,
-            room_affiliations_max: 5_000,
-            room_history_max: 100,
-            room_presences_per_minute_max: 30_000,
-            room_sent_bytes_per_minute_max: 512 * 1024 * 1024,
-            logins_per_second_max: 0,
-            logins_at_once_max: 64,
-        }
+        /// New connections of the node in a second. 0: 500 for each actor thread.
+        pub logins_per_second_max: u32 = 0,
+        /// Logins in progress on the node: credential queries, binds and resumptions.
+        pub logins_at_once_max: usize = 64,
     }
 }
 

@@ -8,28 +8,19 @@ use super::error::ConfigErrors;
 use super::sections::{Kind, Sections};
 use super::service::Service;
 
-/// The certificate authority, and the account there.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct Acme {
-    /// Whether domains without a certificate file get their certificates from the authority.
-    pub enabled: bool,
-    /// The contact address of the account. Empty: none.
-    pub email: String,
-    /// The URL of the authority's directory.
-    pub directory_url: String,
-    /// PEM file: the trusted authorities for that URL, in place of those of the system.
-    pub ca: Option<PathBuf>,
-}
-
-impl Default for Acme {
-    fn default() -> Self {
-        Self {
-            enabled: false,
-            email: String::new(),
-            directory_url: "https://acme-v02.api.letsencrypt.org/directory".into(),
-            ca: None,
-        }
+muster_proto::with_defaults! {
+    /// The certificate authority, and the account there.
+    #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+    #[serde(default, deny_unknown_fields)]
+    pub struct Acme {
+        /// Whether domains without a certificate file get their certificates from the authority.
+        pub enabled: bool = false,
+        /// The contact address of the account. Empty: none.
+        pub email: String,
+        /// The URL of the authority's directory.
+        pub directory_url: String = "https://acme-v02.api.letsencrypt.org/directory".into(),
+        /// PEM file: the trusted authorities for that URL, in place of those of the system.
+        pub ca: Option<PathBuf>,
     }
 }
 

@@ -9,37 +9,25 @@ use serde::{Deserialize, Serialize};
 use super::error::ConfigErrors;
 use super::tokens;
 
-/// The HTTP API and the dashboard.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct Admin {
-    /// A Unix socket for the API, in addition to HTTP listeners. Only the node's user can connect.
-    pub socket: Option<PathBuf>,
-    /// The file of API tokens: a name, scopes and a secret on each line.
-    pub tokens_file: Option<PathBuf>,
-    /// Accounts that administer the cluster: its nodes and all domains.
-    pub admins: Vec<String>,
-    /// Accounts that may log in to the dashboard and change nothing.
-    pub viewers: Vec<String>,
-    /// Whether a login to the dashboard with a password also needs a one-time code.
-    pub totp_required: bool,
-    /// The days for which the logins of accounts are listed. 0: no login is recorded.
-    pub login_history_days: u16,
-    /// The directory of a development cluster, whose nodes the dashboard may kill and start.
-    pub cluster_directory: Option<PathBuf>,
-}
-
-impl Default for Admin {
-    fn default() -> Self {
-        Self {
-            socket: None,
-            tokens_file: None,
-            admins: vec![],
-            viewers: vec![],
-            totp_required: false,
-            login_history_days: 7,
-            cluster_directory: None,
-        }
+muster_proto::with_defaults! {
+    /// The HTTP API and the dashboard.
+    #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+    #[serde(default, deny_unknown_fields)]
+    pub struct Admin {
+        /// A Unix socket for the API, in addition to HTTP listeners. Only the node's user can connect.
+        pub socket: Option<PathBuf>,
+        /// The file of API tokens: a name, scopes and a secret on each line.
+        pub tokens_file: Option<PathBuf>,
+        /// Accounts that administer the cluster: its nodes and all domains.
+        pub admins: Vec<String>,
+        /// Accounts that may log in to the dashboard and change nothing.
+        pub viewers: Vec<String>,
+        /// Whether a login to the dashboard with a password also needs a one-time code.
+        pub totp_required: bool = false,
+        /// The days for which the logins of accounts are listed. 0: no login is recorded.
+        pub login_history_days: u16 = 7,
+        /// The directory of a development cluster, whose nodes the dashboard may kill and start.
+        pub cluster_directory: Option<PathBuf>,
     }
 }
 

@@ -20,51 +20,53 @@ use super::urls::host_of;
 /// The length of the title of a web chat.
 const TITLE_CHARS_MAX: usize = 100;
 
-/// The settings of a domain: a `[[domain]]` of the configuration file, or the body of a request.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
-#[serde(default, deny_unknown_fields)]
-#[schema(as = DomainSettings)]
-pub(crate) struct Domain {
-    /// Required for a new domain. The name and the addresses of the services cannot be changed later.
-    pub(super) name: String,
-    /// The address of its rooms. Default: `conference.` and the name.
-    conference: String,
-    /// The address of its publish-subscribe service. Default: `pubsub.` and the name.
-    pubsub: String,
-    /// The address of its file service. Default: `upload.` and the name.
-    upload: String,
-    /// The accounts that administer the domain.
-    admins: Vec<String>,
-    anonymous: bool,
-    anonymous_federation: bool,
-    /// `accounts`, `components` or `anyone`.
-    #[schema(value_type = String)]
-    room_creators: RoomCreators,
-    registration: bool,
-    password_chars_min: usize,
-    search: bool,
-    /// `nobody`, `admins` or `users`.
-    #[schema(value_type = String)]
-    invitations: Inviters,
-    /// The public URL of its web chat and its invitations.
-    web_url: String,
-    /// The title of its web chat.
-    title: String,
-    /// Lists of URIs by purpose, such as `abuse` (XEP-0157).
-    #[schema(value_type = Object)]
-    contacts: BTreeMap<String, Vec<String>>,
-    /// The numbers `accounts_max`, `rooms_max`, `upload_bytes_max`, `group_bytes_max` and `memory_bytes_max`.
-    #[schema(value_type = Object)]
-    quota: Quota,
-    /// The certificate and its intermediate certificates. A request has them as PEM text.
-    #[schema(value_type = Option<String>)]
-    pub(super) certificate: Option<PathBuf>,
-    /// The private key. A request has it as PEM text.
-    #[schema(value_type = Option<String>)]
-    pub(super) key: Option<PathBuf>,
-    /// The sources of accounts. A request has the content of each file, such as `password` in place of `password_file`.
-    #[schema(value_type = Object)]
-    pub(super) accounts: AccountSources,
+muster_proto::with_defaults! {
+    /// The settings of a domain: a `[[domain]]` of the configuration file, or the body of a request.
+    #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+    #[serde(default, deny_unknown_fields)]
+    #[schema(as = DomainSettings)]
+    pub(crate) struct Domain {
+        /// Required for a new domain. The name and the addresses of the services cannot be changed later.
+        pub(super) name: String,
+        /// The address of its rooms. Default: `conference.` and the name.
+        conference: String,
+        /// The address of its publish-subscribe service. Default: `pubsub.` and the name.
+        pubsub: String,
+        /// The address of its file service. Default: `upload.` and the name.
+        upload: String,
+        /// The accounts that administer the domain.
+        admins: Vec<String>,
+        anonymous: bool = false,
+        anonymous_federation: bool = false,
+        /// `accounts`, `components` or `anyone`.
+        #[schema(value_type = String)]
+        room_creators: RoomCreators = RoomCreators::Accounts,
+        registration: bool = false,
+        password_chars_min: usize = 8,
+        search: bool = false,
+        /// `nobody`, `admins` or `users`.
+        #[schema(value_type = String)]
+        invitations: Inviters = Inviters::Admins,
+        /// The public URL of its web chat and its invitations.
+        web_url: String,
+        /// The title of its web chat.
+        title: String,
+        /// Lists of URIs by purpose, such as `abuse` (XEP-0157).
+        #[schema(value_type = Object)]
+        contacts: BTreeMap<String, Vec<String>>,
+        /// The numbers `accounts_max`, `rooms_max`, `upload_bytes_max`, `group_bytes_max` and `memory_bytes_max`.
+        #[schema(value_type = Object)]
+        quota: Quota,
+        /// The certificate and its intermediate certificates. A request has them as PEM text.
+        #[schema(value_type = Option<String>)]
+        pub(super) certificate: Option<PathBuf>,
+        /// The private key. A request has it as PEM text.
+        #[schema(value_type = Option<String>)]
+        pub(super) key: Option<PathBuf>,
+        /// The sources of accounts. A request has the content of each file, such as `password` in place of `password_file`.
+        #[schema(value_type = Object)]
+        pub(super) accounts: AccountSources,
+    }
 }
 
 /// The PEM files of a certificate.
@@ -85,32 +87,6 @@ impl Domain {
 
     pub(super) fn certificate_files(&self) -> Option<CertificateFiles> {
         Some(CertificateFiles { certificate: self.certificate.clone()?, key: self.key.clone()? })
-    }
-}
-
-impl Default for Domain {
-    fn default() -> Self {
-        Self {
-            name: String::new(),
-            conference: String::new(),
-            pubsub: String::new(),
-            upload: String::new(),
-            admins: Vec::new(),
-            anonymous: false,
-            anonymous_federation: false,
-            room_creators: RoomCreators::Accounts,
-            registration: false,
-            password_chars_min: 8,
-            search: false,
-            invitations: Inviters::Admins,
-            web_url: String::new(),
-            title: String::new(),
-            contacts: BTreeMap::new(),
-            quota: Quota::default(),
-            certificate: None,
-            key: None,
-            accounts: AccountSources::default(),
-        }
     }
 }
 

@@ -67,37 +67,25 @@ pub enum Certificates {
     Required,
 }
 
-/// The server of a domain, and its rules. Without a rule here, the one of [`Federation`] applies.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct Peer {
-    /// The domain, including its subdomains.
-    pub name: String,
-    /// Host and port. If empty, the server is looked up in DNS.
-    pub address: String,
-    /// When TLS starts.
-    pub tls: ListenerTls,
-    /// See [`Federation::certificates`].
-    pub certificates: Option<Certificates>,
-    /// See [`Federation::connections_max`].
-    pub connections_max: Option<usize>,
-    /// See [`Federation::stanzas_per_minute_max`].
-    pub stanzas_per_minute_max: Option<u64>,
-    /// See [`Federation::bytes_per_minute_max`].
-    pub bytes_per_minute_max: Option<u64>,
-}
-
-impl Default for Peer {
-    fn default() -> Self {
-        Self {
-            name: String::new(),
-            address: String::new(),
-            tls: ListenerTls::StartTls,
-            certificates: None,
-            connections_max: None,
-            stanzas_per_minute_max: None,
-            bytes_per_minute_max: None,
-        }
+muster_proto::with_defaults! {
+    /// The server of a domain, and its rules. Without a rule here, the one of [`Federation`] applies.
+    #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+    #[serde(default, deny_unknown_fields)]
+    pub struct Peer {
+        /// The domain, including its subdomains.
+        pub name: String,
+        /// Host and port. If empty, the server is looked up in DNS.
+        pub address: String,
+        /// When TLS starts.
+        pub tls: ListenerTls = ListenerTls::StartTls,
+        /// See [`Federation::certificates`].
+        pub certificates: Option<Certificates>,
+        /// See [`Federation::connections_max`].
+        pub connections_max: Option<usize>,
+        /// See [`Federation::stanzas_per_minute_max`].
+        pub stanzas_per_minute_max: Option<u64>,
+        /// See [`Federation::bytes_per_minute_max`].
+        pub bytes_per_minute_max: Option<u64>,
     }
 }
 

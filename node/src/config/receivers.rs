@@ -47,37 +47,25 @@ impl Webhook {
     }
 }
 
-/// A stream of Redis that events are added to.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct RedisStream {
-    /// Its name, for the log and the queue of its events. It differs from the names of all webhooks.
-    pub name: String,
-    /// The server: `redis://` or `rediss://`, host, port, and perhaps a user and the number of a database.
-    pub url: String,
-    /// File of the password.
-    pub password_file: Option<PathBuf>,
-    /// The key of the stream.
-    pub key: String,
-    /// The approximate maximum number of events in the stream. Redis removes older ones.
-    pub length_max: u64,
-    /// The kinds of events to send.
-    pub events: Vec<EventKind>,
-    /// The accounts, rooms and domains whose events are sent; `*` means all.
-    pub addresses: Vec<String>,
-}
-
-impl Default for RedisStream {
-    fn default() -> Self {
-        Self {
-            name: String::new(),
-            url: String::new(),
-            password_file: None,
-            key: "muster:events".into(),
-            length_max: 100_000,
-            events: vec![],
-            addresses: vec![],
-        }
+muster_proto::with_defaults! {
+    /// A stream of Redis that events are added to.
+    #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+    #[serde(default, deny_unknown_fields)]
+    pub struct RedisStream {
+        /// Its name, for the log and the queue of its events. It differs from the names of all webhooks.
+        pub name: String,
+        /// The server: `redis://` or `rediss://`, host, port, and perhaps a user and the number of a database.
+        pub url: String,
+        /// File of the password.
+        pub password_file: Option<PathBuf>,
+        /// The key of the stream.
+        pub key: String = "muster:events".into(),
+        /// The approximate maximum number of events in the stream. Redis removes older ones.
+        pub length_max: u64 = 100_000,
+        /// The kinds of events to send.
+        pub events: Vec<EventKind>,
+        /// The accounts, rooms and domains whose events are sent; `*` means all.
+        pub addresses: Vec<String>,
     }
 }
 

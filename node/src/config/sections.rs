@@ -46,26 +46,28 @@ pub(super) struct Sections {
     pub(super) redis_stream: Vec<RedisStream>,
 }
 
-/// The identity of this node.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct Node {
-    /// Its name, stable over restarts and unique in the cluster. Empty in the file: the host name.
-    pub id: String,
-    /// Its failure domain. Replicas are placed in another zone if there is one.
-    pub zone: String,
-    /// The node's roles.
-    pub roles: Vec<Role>,
-    /// Its share of the slots, in percent of a normal node's.
-    pub weight: u16,
-    /// The directory of its own files.
-    pub data: PathBuf,
-    /// Threads that run sessions, rooms and sockets; 0 is one per core.
-    pub threads: usize,
-    /// The delay before a drain, in seconds. Meanwhile the node reports that it is not ready, but still serves clients.
-    pub drain_delay_seconds: u64,
-    /// Seconds that a drain may take before the node stops anyway.
-    pub drain_seconds_max: u64,
+muster_proto::with_defaults! {
+    /// The identity of this node.
+    #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+    #[serde(default, deny_unknown_fields)]
+    pub struct Node {
+        /// Its name, stable over restarts and unique in the cluster. Empty in the file: the host name.
+        pub id: String,
+        /// Its failure domain. Replicas are placed in another zone if there is one.
+        pub zone: String = "default".into(),
+        /// The node's roles.
+        pub roles: Vec<Role> = vec![Role::Edge, Role::Core],
+        /// Its share of the slots, in percent of a normal node's.
+        pub weight: u16 = 100,
+        /// The directory of its own files.
+        pub data: PathBuf = "/var/lib/muster".into(),
+        /// Threads that run sessions, rooms and sockets; 0 is one per core.
+        pub threads: usize = 0,
+        /// The delay before a drain, in seconds. Meanwhile the node reports that it is not ready, but still serves clients.
+        pub drain_delay_seconds: u64 = 0,
+        /// Seconds that a drain may take before the node stops anyway.
+        pub drain_seconds_max: u64 = 60,
+    }
 }
 
 /// A role of a node.
@@ -82,66 +84,58 @@ pub enum Role {
     Rooms,
 }
 
-/// Which messages are archived, and for how long.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct Archive {
-    /// The archiving preference of accounts that have not set their own.
-    pub default: Preference,
-    /// The number of days after which archived messages are removed; 0: never.
-    pub days_max: u64,
-    /// The approximate maximum number of messages in an archive; 0: no limit. The oldest are removed.
-    pub messages_max: u64,
-    /// The approximate maximum size of an archive, in bytes; 0: no limit. The oldest messages are removed.
-    pub bytes_max: u64,
-    /// Whether users can search archives for words (XEP-0431).
-    pub search: bool,
-    /// Whether messages are stored compressed.
-    pub compressed: bool,
-}
-
-impl Default for Archive {
-    fn default() -> Self {
-        Self {
-            default: Preference::default(),
-            days_max: 0,
-            messages_max: 0,
-            bytes_max: 0,
-            search: false,
-            compressed: true,
-        }
+muster_proto::with_defaults! {
+    /// Which messages are archived, and for how long.
+    #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+    #[serde(default, deny_unknown_fields)]
+    pub struct Archive {
+        /// The archiving preference of accounts that have not set their own.
+        pub default: Preference,
+        /// The number of days after which archived messages are removed; 0: never.
+        pub days_max: u64 = 0,
+        /// The approximate maximum number of messages in an archive; 0: no limit. The oldest are removed.
+        pub messages_max: u64 = 0,
+        /// The approximate maximum size of an archive, in bytes; 0: no limit. The oldest messages are removed.
+        pub bytes_max: u64 = 0,
+        /// Whether users can search archives for words (XEP-0431).
+        pub search: bool = false,
+        /// Whether messages are stored compressed.
+        pub compressed: bool = true,
     }
 }
 
-/// An address on which the node listens.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct Listener {
-    /// The purpose of the listener.
-    pub kind: Kind,
-    /// IP address and port.
-    pub address: SocketAddr,
-    /// The TLS mode. Links and gossip are always encrypted.
-    pub tls: Option<ListenerTls>,
-    /// Whether the limits for each IP address and `limits.logins_per_second_max` apply.
-    pub rate_limited: bool,
-    /// The load balancers and reverse proxies that may name the address of a client.
-    #[serde(deserialize_with = "super::proxies::networks")]
-    pub proxies: Vec<IpNet>,
-    /// Whether each connection of a proxy begins with a PROXY header. Otherwise proxies use `X-Forwarded-For`.
-    pub proxy_protocol: bool,
-    /// See [`Listener::connection_limit`]. Only for HTTP and uploads.
-    pub connections_max: Option<usize>,
-    /// The number of threads. Only for HTTP and uploads.
-    pub threads: usize,
-    /// The services of the listener. Only for HTTP.
-    pub serves: Option<Vec<Service>>,
-    /// Accepted host names in addition to the domains. Only for HTTP.
-    pub hosts: Vec<String>,
-    /// Other origins whose pages may connect, such as `https://chat.example.org`. Only for HTTP.
-    pub origins: Vec<String>,
-    /// The WebSocket URLs of other nodes, to which the web chat fails over. Only for HTTP.
-    pub websockets: Vec<String>,
+muster_proto::with_defaults! {
+    /// An address on which the node listens.
+    #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+    #[serde(default, deny_unknown_fields)]
+    pub struct Listener {
+        /// The purpose of the listener.
+        pub kind: Kind = Kind::Client,
+        /// IP address and port.
+        // Validation refuses this address, so each listener must set its own.
+        pub address: SocketAddr = SocketAddr::from(([0, 0, 0, 0], 0)),
+        /// The TLS mode. Links and gossip are always encrypted.
+        pub tls: Option<ListenerTls>,
+        /// Whether the limits for each IP address and `limits.logins_per_second_max` apply.
+        pub rate_limited: bool = true,
+        /// The load balancers and reverse proxies that may name the address of a client.
+        #[serde(deserialize_with = "super::proxies::networks")]
+        pub proxies: Vec<IpNet>,
+        /// Whether each connection of a proxy begins with a PROXY header. Otherwise proxies use `X-Forwarded-For`.
+        pub proxy_protocol: bool = false,
+        /// See [`Listener::connection_limit`]. Only for HTTP and uploads.
+        pub connections_max: Option<usize>,
+        /// The number of threads. Only for HTTP and uploads.
+        pub threads: usize = 1,
+        /// The services of the listener. Only for HTTP.
+        pub serves: Option<Vec<Service>>,
+        /// Accepted host names in addition to the domains. Only for HTTP.
+        pub hosts: Vec<String>,
+        /// Other origins whose pages may connect, such as `https://chat.example.org`. Only for HTTP.
+        pub origins: Vec<String>,
+        /// The WebSocket URLs of other nodes, to which the web chat fails over. Only for HTTP.
+        pub websockets: Vec<String>,
+    }
 }
 
 /// The purpose of a listener.
@@ -178,20 +172,22 @@ pub enum ListenerTls {
     None,
 }
 
-/// Certificates for clients.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct Tls {
-    /// PEM file: the certificate, followed by its intermediate certificates.
-    pub certificate: Option<PathBuf>,
-    /// PEM file: its private key.
-    pub key: Option<PathBuf>,
-    /// PEM file: authorities whose client certificates are accepted (SASL EXTERNAL).
-    pub client_ca: Option<PathBuf>,
-    /// The minimum version of TLS.
-    pub version_min: TlsVersion,
-    /// The interval at which the files are checked, in seconds. Changed files are reloaded without a restart.
-    pub reload_seconds: u64,
+muster_proto::with_defaults! {
+    /// Certificates for clients.
+    #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+    #[serde(default, deny_unknown_fields)]
+    pub struct Tls {
+        /// PEM file: the certificate, followed by its intermediate certificates.
+        pub certificate: Option<PathBuf>,
+        /// PEM file: its private key.
+        pub key: Option<PathBuf>,
+        /// PEM file: authorities whose client certificates are accepted (SASL EXTERNAL).
+        pub client_ca: Option<PathBuf>,
+        /// The minimum version of TLS.
+        pub version_min: TlsVersion = TlsVersion::V1_2,
+        /// The interval at which the files are checked, in seconds. Changed files are reloaded without a restart.
+        pub reload_seconds: u64 = 60,
+    }
 }
 
 /// A version of TLS.
@@ -205,61 +201,67 @@ pub enum TlsVersion {
     V1_3,
 }
 
-/// The settings of authentication.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct Auth {
-    /// File of at least 16 bytes that makes unknown accounts look like known ones, the same on every node.
-    pub secret_file: Option<PathBuf>,
-    /// Rounds of PBKDF2 for passwords that are set from now on.
-    pub iterations: u32,
-    /// The lifetime of a login token, in days; 0 disables tokens.
-    pub token_days_max: u64,
-    /// The number of accounts whose keys are cached, so that they can log in while the store is unavailable.
-    pub credential_cache_max: usize,
-    /// The time for which cached keys are valid after the store last confirmed them, in seconds.
-    pub credential_cache_seconds_max: u64,
+muster_proto::with_defaults! {
+    /// The settings of authentication.
+    #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+    #[serde(default, deny_unknown_fields)]
+    pub struct Auth {
+        /// File of at least 16 bytes that makes unknown accounts look like known ones, the same on every node.
+        pub secret_file: Option<PathBuf>,
+        /// Rounds of PBKDF2 for passwords that are set from now on.
+        pub iterations: u32 = ITERATIONS,
+        /// The lifetime of a login token, in days; 0 disables tokens.
+        pub token_days_max: u64 = 30,
+        /// The number of accounts whose keys are cached, so that they can log in while the store is unavailable.
+        pub credential_cache_max: usize = 10_000,
+        /// The time for which cached keys are valid after the store last confirmed them, in seconds.
+        pub credential_cache_seconds_max: u64 = 3_600,
+    }
 }
 
-/// The settings of the cluster.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct Cluster {
-    /// The name of the cluster. Nodes with another cluster name are ignored.
-    pub name: String,
-    /// The file of the keys that encrypt gossip, the same on every node.
-    pub key_file: Option<PathBuf>,
-    /// PEM file: authorities of the other nodes.
-    pub ca: Option<PathBuf>,
-    /// PEM file: the private key of one of these authorities. With it, the node issues and renews certificates.
-    pub ca_key: Option<PathBuf>,
-    /// PEM file: this node's certificate, which names its id.
-    pub certificate: Option<PathBuf>,
-    /// PEM file: its private key.
-    pub key: Option<PathBuf>,
-    /// The gossip addresses of seed nodes: `host:port`. A DNS name can resolve to many nodes.
-    pub seeds: Vec<String>,
-    /// The address at which other nodes reach this node. The default is the address of its listeners.
-    pub advertise: Option<IpAddr>,
-    /// The time for which clients stay connected while this node is cut off from the majority, in seconds.
-    pub fenced_seconds_max: u64,
-    /// The number of nodes that must hold acknowledged data. With 1, the cluster continues with one copy if there is no
-    /// second node. With 2, it waits.
-    pub copies_min: u8,
-    /// The file with the ids of the nodes that the cluster should have. Other nodes are removed when they are down.
-    pub members_file: Option<PathBuf>,
+muster_proto::with_defaults! {
+    /// The settings of the cluster.
+    #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+    #[serde(default, deny_unknown_fields)]
+    pub struct Cluster {
+        /// The name of the cluster. Nodes with another cluster name are ignored.
+        pub name: String = "muster".into(),
+        /// The file of the keys that encrypt gossip, the same on every node.
+        pub key_file: Option<PathBuf>,
+        /// PEM file: authorities of the other nodes.
+        pub ca: Option<PathBuf>,
+        /// PEM file: the private key of one of these authorities. With it, the node issues and renews certificates.
+        pub ca_key: Option<PathBuf>,
+        /// PEM file: this node's certificate, which names its id.
+        pub certificate: Option<PathBuf>,
+        /// PEM file: its private key.
+        pub key: Option<PathBuf>,
+        /// The gossip addresses of seed nodes: `host:port`. A DNS name can resolve to many nodes.
+        pub seeds: Vec<String>,
+        /// The address at which other nodes reach this node. The default is the address of its listeners.
+        pub advertise: Option<IpAddr>,
+        /// The time for which clients stay connected while this node is cut off from the majority, in seconds.
+        pub fenced_seconds_max: u64 = 2,
+        /// The number of nodes that must hold acknowledged data. With 1, the cluster continues with one copy if there is no
+        /// second node. With 2, it waits.
+        pub copies_min: u8 = 1,
+        /// The file with the ids of the nodes that the cluster should have. Other nodes are removed when they are down.
+        pub members_file: Option<PathBuf>,
+    }
 }
 
-/// The settings of the log.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct Log {
-    /// Text or JSON.
-    pub format: LogFormat,
-    /// A level, or a list of `target=level` with commas.
-    pub level: String,
-    /// Whether addresses of users are logged.
-    pub jids: bool,
+muster_proto::with_defaults! {
+    /// The settings of the log.
+    #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+    #[serde(default, deny_unknown_fields)]
+    pub struct Log {
+        /// Text or JSON.
+        pub format: LogFormat = LogFormat::Text,
+        /// A level, or a list of `target=level` with commas.
+        pub level: String = "info".into(),
+        /// Whether addresses of users are logged.
+        pub jids: bool = true,
+    }
 }
 
 /// The format of log lines.
@@ -270,89 +272,6 @@ pub enum LogFormat {
     Text,
     /// One JSON object on each line.
     Json,
-}
-
-impl Default for Node {
-    fn default() -> Self {
-        Self {
-            id: String::new(),
-            zone: "default".into(),
-            roles: vec![Role::Edge, Role::Core],
-            weight: 100,
-            data: "/var/lib/muster".into(),
-            threads: 0,
-            drain_delay_seconds: 0,
-            drain_seconds_max: 60,
-        }
-    }
-}
-
-impl Default for Listener {
-    fn default() -> Self {
-        Self {
-            kind: Kind::Client,
-            // Validation refuses this address, so each listener must set its own.
-            address: SocketAddr::from(([0, 0, 0, 0], 0)),
-            tls: None,
-            rate_limited: true,
-            proxies: Vec::new(),
-            proxy_protocol: false,
-            connections_max: None,
-            threads: 1,
-            serves: None,
-            hosts: Vec::new(),
-            origins: Vec::new(),
-            websockets: Vec::new(),
-        }
-    }
-}
-
-impl Default for Tls {
-    fn default() -> Self {
-        Self {
-            certificate: None,
-            key: None,
-            client_ca: None,
-            version_min: TlsVersion::V1_2,
-            reload_seconds: 60,
-        }
-    }
-}
-
-impl Default for Auth {
-    fn default() -> Self {
-        Self {
-            secret_file: None,
-            iterations: ITERATIONS,
-            token_days_max: 30,
-            credential_cache_max: 10_000,
-            credential_cache_seconds_max: 3_600,
-        }
-    }
-}
-
-impl Default for Cluster {
-    fn default() -> Self {
-        Self {
-            name: "muster".into(),
-            key_file: None,
-            ca: None,
-            ca_key: None,
-            certificate: None,
-            key: None,
-            seeds: Vec::new(),
-            advertise: None,
-            fenced_seconds_max: 2,
-            copies_min: 1,
-            members_file: None,
-        }
-    }
-}
-
-impl Default for Log {
-    fn default() -> Self {
-        Self { format: LogFormat::Text, level: "info".into(), jids: true }
-    }
 }
 
 impl Listener {

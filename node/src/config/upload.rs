@@ -14,32 +14,34 @@ use super::urls::host_of;
 /// The maximum retention of files, in days. The server counts the uploads of each account for this time.
 const DAYS_MAX: u64 = 3_650;
 
-/// The storage and the quotas of uploaded files.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct Upload {
-    /// The kind of storage.
-    pub store: Store,
-    /// The base URL of files.
-    pub url: Option<String>,
-    /// The directory, for [`Store::Directory`].
-    pub directory: PathBuf,
-    /// The maximum size of a file, in bytes.
-    pub file_bytes_max: u64,
-    /// Bytes that one account may upload in `days_max` days.
-    pub account_bytes_max: u64,
-    /// Bytes that one component may upload in `days_max` days. `None`: the quota of ten accounts.
-    pub component_bytes_max: Option<u64>,
-    /// Days that files are kept.
-    pub days_max: u64,
-    /// The address of the bucket, for [`Store::S3`].
-    pub bucket_url: Option<String>,
-    /// The region of the bucket.
-    pub region: String,
-    /// The id of the access key for the bucket.
-    pub access_key: Option<String>,
-    /// The file of that key's secret.
-    pub secret_key_file: Option<PathBuf>,
+muster_proto::with_defaults! {
+    /// The storage and the quotas of uploaded files.
+    #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+    #[serde(default, deny_unknown_fields)]
+    pub struct Upload {
+        /// The kind of storage.
+        pub store: Store = Store::Off,
+        /// The base URL of files.
+        pub url: Option<String>,
+        /// The directory, for [`Store::Directory`].
+        pub directory: PathBuf = "/var/lib/muster/files".into(),
+        /// The maximum size of a file, in bytes.
+        pub file_bytes_max: u64 = 100_000_000,
+        /// Bytes that one account may upload in `days_max` days.
+        pub account_bytes_max: u64 = 2_000_000_000,
+        /// Bytes that one component may upload in `days_max` days. `None`: the quota of ten accounts.
+        pub component_bytes_max: Option<u64>,
+        /// Days that files are kept.
+        pub days_max: u64 = 30,
+        /// The address of the bucket, for [`Store::S3`].
+        pub bucket_url: Option<String>,
+        /// The region of the bucket.
+        pub region: String = "us-east-1".into(),
+        /// The id of the access key for the bucket.
+        pub access_key: Option<String>,
+        /// The file of that key's secret.
+        pub secret_key_file: Option<PathBuf>,
+    }
 }
 
 /// The kind of storage for files.
@@ -52,24 +54,6 @@ pub enum Store {
     Directory,
     /// A bucket of an S3-compatible store.
     S3,
-}
-
-impl Default for Upload {
-    fn default() -> Self {
-        Self {
-            store: Store::Off,
-            url: None,
-            directory: "/var/lib/muster/files".into(),
-            file_bytes_max: 100_000_000,
-            account_bytes_max: 2_000_000_000,
-            component_bytes_max: None,
-            days_max: 30,
-            bucket_url: None,
-            region: "us-east-1".into(),
-            access_key: None,
-            secret_key_file: None,
-        }
-    }
 }
 
 impl Upload {

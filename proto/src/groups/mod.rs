@@ -50,24 +50,26 @@ pub struct GroupId {
     pub id: String,
 }
 
-/// The settings of a group. The default is a group whose members see each other.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Group {
-    /// The name of the group in the rosters of its members.
-    pub name: String,
-    /// A text for administrators.
-    pub description: String,
-    /// The synchronisation with a directory sets the name and the members.
-    pub is_from_directory: bool,
-    /// The members are each other's contacts.
-    pub members_see_each_other: bool,
-    /// The ids of further groups of the domain. Their members and the members of this group are contacts, in both directions.
-    pub sees: BTreeSet<String>,
-    /// The rooms in which the members have the affiliation `member`. Each member gets a bookmark for each room.
-    pub rooms: BTreeSet<BareJid>,
-    /// The role of the members.
-    pub role: Option<Role>,
+crate::with_defaults! {
+    /// The settings of a group. The default is a group whose members see each other.
+    #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+    #[serde(default)]
+    pub struct Group {
+        /// The name of the group in the rosters of its members.
+        pub name: String,
+        /// A text for administrators.
+        pub description: String,
+        /// The synchronisation with a directory sets the name and the members.
+        pub is_from_directory: bool = false,
+        /// The members are each other's contacts.
+        pub members_see_each_other: bool = true,
+        /// The ids of further groups of the domain. Their members and the members of this group are contacts, in both directions.
+        pub sees: BTreeSet<String>,
+        /// The rooms in which the members have the affiliation `member`. Each member gets a bookmark for each room.
+        pub rooms: BTreeSet<BareJid>,
+        /// The role of the members.
+        pub role: Option<Role>,
+    }
 }
 
 /// An administrative role that a group grants.
@@ -118,20 +120,6 @@ impl GroupId {
 impl fmt::Display for GroupId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}", self.domain, self.id)
-    }
-}
-
-impl Default for Group {
-    fn default() -> Self {
-        Self {
-            name: String::new(),
-            description: String::new(),
-            is_from_directory: false,
-            members_see_each_other: true,
-            sees: BTreeSet::new(),
-            rooms: BTreeSet::new(),
-            role: None,
-        }
     }
 }
 

@@ -76,102 +76,67 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
-/// A node's configuration. [`Config::default`] is that of a new node of an account (XEP-0163 §3).
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-#[allow(missing_docs)]
-pub struct Config {
-    pub access: Access,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub groups: Vec<String>,
-    pub publishers: Publishers,
-    pub persist: bool,
-    pub items_max: usize,
-    /// Seconds after which an item is removed; 0: never.
-    pub expires: u64,
-    pub send_last: SendLast,
-    pub notifies: bool,
-    pub payloads: bool,
-    pub notifies_retract: bool,
-    pub notifies_delete: bool,
-    pub notifies_config: bool,
-    #[serde(skip_serializing_if = "String::is_empty")]
-    pub title: String,
-    #[serde(skip_serializing_if = "String::is_empty")]
-    pub description: String,
-    #[serde(skip_serializing_if = "String::is_empty")]
-    pub kind: String,
-    #[serde(skip_serializing_if = "is_default")]
-    pub language: String,
-    #[serde(skip_serializing_if = "is_default")]
-    pub contacts: Vec<String>,
-    #[serde(skip_serializing_if = "is_default")]
-    pub body_xslt: String,
-    #[serde(skip_serializing_if = "is_default")]
-    pub dataform_xslt: String,
-    /// `None`: items name their publisher, unless it is the account itself.
-    #[serde(skip_serializing_if = "is_default")]
-    pub item_reply: Option<ItemReply>,
-    #[serde(skip_serializing_if = "is_default")]
-    pub when_full: WhenFull,
-    /// 0: only the size of a stanza limits a payload.
-    #[serde(skip_serializing_if = "is_default")]
-    pub payload_bytes_max: usize,
-    /// Notifications have the type `normal`, not `headline`.
-    #[serde(skip_serializing_if = "is_default")]
-    pub normal_messages: bool,
-    #[serde(skip_serializing_if = "is_default")]
-    pub only_to_available: bool,
-    #[serde(skip_serializing_if = "is_default")]
-    pub notifies_subscriptions: bool,
-    #[serde(skip_serializing_if = "is_default")]
-    pub purges_offline: bool,
-    #[serde(skip_serializing_if = "is_default")]
-    pub temporary_subscriptions: bool,
-    #[serde(skip_serializing_if = "is_default")]
-    pub refuses_subscriptions: bool,
-    /// At a service: the owner whose quota the node uses. At first this is the user who created the node.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub creator: Option<BareJid>,
-    /// Only the user of the account can use the node. [`Config::for_node`] derives this from its name.
-    #[serde(skip)]
-    pub is_private: bool,
-}
-
-impl Default for Config {
-    fn default() -> Self {
-        Self {
-            access: Access::default(),
-            groups: vec![],
-            publishers: Publishers::default(),
-            persist: true,
-            items_max: 1,
-            expires: 0,
-            send_last: SendLast::default(),
-            notifies: true,
-            payloads: true,
-            notifies_retract: true,
-            notifies_delete: true,
-            notifies_config: false,
-            title: String::new(),
-            description: String::new(),
-            kind: String::new(),
-            language: String::new(),
-            contacts: vec![],
-            body_xslt: String::new(),
-            dataform_xslt: String::new(),
-            item_reply: None,
-            when_full: WhenFull::default(),
-            payload_bytes_max: 0,
-            normal_messages: false,
-            only_to_available: false,
-            notifies_subscriptions: false,
-            purges_offline: false,
-            temporary_subscriptions: false,
-            refuses_subscriptions: false,
-            creator: None,
-            is_private: false,
-        }
+crate::with_defaults! {
+    /// A node's configuration. [`Config::default`] is that of a new node of an account (XEP-0163 §3).
+    #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+    #[serde(default)]
+    #[allow(missing_docs)]
+    pub struct Config {
+        pub access: Access,
+        #[serde(skip_serializing_if = "Vec::is_empty")]
+        pub groups: Vec<String>,
+        pub publishers: Publishers,
+        pub persist: bool = true,
+        pub items_max: usize = 1,
+        /// Seconds after which an item is removed; 0: never.
+        pub expires: u64 = 0,
+        pub send_last: SendLast,
+        pub notifies: bool = true,
+        pub payloads: bool = true,
+        pub notifies_retract: bool = true,
+        pub notifies_delete: bool = true,
+        pub notifies_config: bool = false,
+        #[serde(skip_serializing_if = "String::is_empty")]
+        pub title: String,
+        #[serde(skip_serializing_if = "String::is_empty")]
+        pub description: String,
+        #[serde(skip_serializing_if = "String::is_empty")]
+        pub kind: String,
+        #[serde(skip_serializing_if = "is_default")]
+        pub language: String,
+        #[serde(skip_serializing_if = "is_default")]
+        pub contacts: Vec<String>,
+        #[serde(skip_serializing_if = "is_default")]
+        pub body_xslt: String,
+        #[serde(skip_serializing_if = "is_default")]
+        pub dataform_xslt: String,
+        /// `None`: items name their publisher, unless it is the account itself.
+        #[serde(skip_serializing_if = "is_default")]
+        pub item_reply: Option<ItemReply>,
+        #[serde(skip_serializing_if = "is_default")]
+        pub when_full: WhenFull,
+        /// 0: only the size of a stanza limits a payload.
+        #[serde(skip_serializing_if = "is_default")]
+        pub payload_bytes_max: usize = 0,
+        /// Notifications have the type `normal`, not `headline`.
+        #[serde(skip_serializing_if = "is_default")]
+        pub normal_messages: bool = false,
+        #[serde(skip_serializing_if = "is_default")]
+        pub only_to_available: bool = false,
+        #[serde(skip_serializing_if = "is_default")]
+        pub notifies_subscriptions: bool = false,
+        #[serde(skip_serializing_if = "is_default")]
+        pub purges_offline: bool = false,
+        #[serde(skip_serializing_if = "is_default")]
+        pub temporary_subscriptions: bool = false,
+        #[serde(skip_serializing_if = "is_default")]
+        pub refuses_subscriptions: bool = false,
+        /// At a service: the owner whose quota the node uses. At first this is the user who created the node.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub creator: Option<BareJid>,
+        /// Only the user of the account can use the node. [`Config::for_node`] derives this from its name.
+        #[serde(skip)]
+        pub is_private: bool = false,
     }
 }
 

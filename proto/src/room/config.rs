@@ -13,43 +13,45 @@ use crate::stanza::{Condition, StanzaError};
 /// The maximum length of a name, description, language or password, in bytes.
 pub(super) const TEXT_BYTES_MAX: usize = 4_096;
 
-/// The configuration of a room. It is stored as JSON, so fields can only be added. `stored_names.rs` completes its serialisation.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, remote = "Self")]
-pub struct Config {
-    /// The display name.
-    pub name: String,
-    /// The purpose of the room.
-    pub description: String,
-    /// The language of the conversation.
-    pub lang: String,
-    /// Whether the room remains after the last occupant has left.
-    pub persistent: bool,
-    /// Whether the room is listed and can be found.
-    pub public: bool,
-    /// The password, if the room has one.
-    pub password: Option<String>,
-    /// Whether only members can enter.
-    pub members_only: bool,
-    /// Whether only occupants with voice can write.
-    pub moderated: bool,
-    /// The occupants who see real JIDs.
-    pub whois: Whois,
-    /// The maximum number of occupants. `None`: the limit of the service.
-    pub occupants_max: Option<usize>,
-    /// Whether participants can change the subject.
-    pub change_subject: bool,
-    /// Whether members can invite others to a members-only room.
-    pub allow_invites: bool,
-    /// The occupants who can send private messages.
-    pub private_messages: PrivateMessages,
-    /// The number of messages that new occupants get.
-    pub history_max: usize,
-    /// The roles whose presence other occupants see, in rising order.
-    pub presence_broadcast: Vec<Role>,
-    /// The settings of features that are stored in the configuration.
-    #[serde(skip)]
-    pub settings: Settings,
+crate::with_defaults! {
+    /// The configuration of a room. It is stored as JSON, so fields can only be added. `stored_names.rs` completes its serialisation.
+    #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+    #[serde(default, remote = "Self")]
+    pub struct Config {
+        /// The display name.
+        pub name: String,
+        /// The purpose of the room.
+        pub description: String,
+        /// The language of the conversation.
+        pub lang: String,
+        /// Whether the room remains after the last occupant has left.
+        pub persistent: bool = false,
+        /// Whether the room is listed and can be found.
+        pub public: bool = true,
+        /// The password, if the room has one.
+        pub password: Option<String>,
+        /// Whether only members can enter.
+        pub members_only: bool = false,
+        /// Whether only occupants with voice can write.
+        pub moderated: bool = false,
+        /// The occupants who see real JIDs.
+        pub whois: Whois = Whois::Moderators,
+        /// The maximum number of occupants. `None`: the limit of the service.
+        pub occupants_max: Option<usize>,
+        /// Whether participants can change the subject.
+        pub change_subject: bool = false,
+        /// Whether members can invite others to a members-only room.
+        pub allow_invites: bool = false,
+        /// The occupants who can send private messages.
+        pub private_messages: PrivateMessages = PrivateMessages::Anyone,
+        /// The number of messages that new occupants get.
+        pub history_max: usize = 50,
+        /// The roles whose presence other occupants see, in rising order.
+        pub presence_broadcast: Vec<Role> = Role::OF_OCCUPANTS.to_vec(),
+        /// The settings of features that are stored in the configuration.
+        #[serde(skip)]
+        pub settings: Settings,
+    }
 }
 
 /// The occupants who see real JIDs.
@@ -72,29 +74,6 @@ pub enum PrivateMessages {
     Participants,
     Moderators,
     None,
-}
-
-impl Default for Config {
-    fn default() -> Self {
-        Self {
-            name: String::new(),
-            description: String::new(),
-            lang: String::new(),
-            persistent: false,
-            public: true,
-            password: None,
-            members_only: false,
-            moderated: false,
-            whois: Whois::Moderators,
-            occupants_max: None,
-            change_subject: false,
-            allow_invites: false,
-            private_messages: PrivateMessages::Anyone,
-            history_max: 50,
-            presence_broadcast: Role::OF_OCCUPANTS.to_vec(),
-            settings: Settings::default(),
-        }
-    }
 }
 
 /// The initial configuration of new rooms, set by the operator. Owners can change it.

@@ -17,27 +17,18 @@ pub const BATCH_BYTES: usize = 256 * 1024;
 /// The maximum size of a frame: a full batch and one entry of the largest size.
 pub const FRAME_BYTES_MAX: usize = 2 * super::entry::CONTENT_BYTES_MAX;
 
-/// The limits of the log from this site to each other site.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LinkLimits {
-    /// The bytes that may wait for one site. Each partition gets an equal part.
-    pub link_bytes_max: u64,
-    /// The bytes of one sender that may wait for one site.
-    pub sender_bytes_max: u64,
-    /// The seconds after which a waiting message returns as an error.
-    pub backlog_seconds_max: u64,
-    /// The seconds for which confirmed entries are kept, for a site that loses its newest data. A cut does not count.
-    pub replay_seconds: u64,
-}
-
-impl Default for LinkLimits {
-    fn default() -> Self {
-        Self {
-            link_bytes_max: 4 << 30,
-            sender_bytes_max: 64 << 20,
-            backlog_seconds_max: 7 * 86_400,
-            replay_seconds: 3_600,
-        }
+crate::with_defaults! {
+    /// The limits of the log from this site to each other site.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+    pub struct LinkLimits {
+        /// The bytes that may wait for one site. Each partition gets an equal part.
+        pub link_bytes_max: u64 = 4 << 30,
+        /// The bytes of one sender that may wait for one site.
+        pub sender_bytes_max: u64 = 64 << 20,
+        /// The seconds after which a waiting message returns as an error.
+        pub backlog_seconds_max: u64 = 7 * 86_400,
+        /// The seconds for which confirmed entries are kept, for a site that loses its newest data. A cut does not count.
+        pub replay_seconds: u64 = 3_600,
     }
 }
 

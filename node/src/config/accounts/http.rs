@@ -8,43 +8,29 @@ use serde::{Deserialize, Serialize};
 use super::{check_ca_file, check_secret_file, check_url};
 use crate::config::error::ConfigErrors;
 
-/// The settings of an account service.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct Http {
-    /// The URL to which the name of a method is appended.
-    pub url: String,
-    /// The file with the secret that authenticates Muster at the service.
-    pub secret_file: Option<PathBuf>,
-    /// The name for Basic authentication. `None`: the secret is sent as a bearer token.
-    pub user: Option<String>,
-    /// The SCRAM mechanisms for which `get_password` has keys. Without any, `check_password` checks passwords.
-    pub scram: Vec<Scram>,
-    /// Whether `check_password` is a GET request, as with MongooseIM. The password can then appear in logs of the service.
-    pub password_in_url: bool,
-    /// The time limit of one request, including its wait for other requests.
-    pub timeout_seconds: u64,
-    /// The number of open requests of one node.
-    pub requests_max: usize,
-    /// The pause between two checks for cancelled customers. Zero turns the checks off.
-    pub check_seconds: u64,
-    /// The certificate authorities of the service, as PEM. `None`: those of the system.
-    pub ca_file: Option<PathBuf>,
-}
-
-impl Default for Http {
-    fn default() -> Self {
-        Self {
-            url: String::new(),
-            secret_file: None,
-            user: None,
-            scram: vec![],
-            password_in_url: false,
-            timeout_seconds: 5,
-            requests_max: 16,
-            check_seconds: 30,
-            ca_file: None,
-        }
+muster_proto::with_defaults! {
+    /// The settings of an account service.
+    #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+    #[serde(default, deny_unknown_fields)]
+    pub struct Http {
+        /// The URL to which the name of a method is appended.
+        pub url: String,
+        /// The file with the secret that authenticates Muster at the service.
+        pub secret_file: Option<PathBuf>,
+        /// The name for Basic authentication. `None`: the secret is sent as a bearer token.
+        pub user: Option<String>,
+        /// The SCRAM mechanisms for which `get_password` has keys. Without any, `check_password` checks passwords.
+        pub scram: Vec<Scram>,
+        /// Whether `check_password` is a GET request, as with MongooseIM. The password can then appear in logs of the service.
+        pub password_in_url: bool = false,
+        /// The time limit of one request, including its wait for other requests.
+        pub timeout_seconds: u64 = 5,
+        /// The number of open requests of one node.
+        pub requests_max: usize = 16,
+        /// The pause between two checks for cancelled customers. Zero turns the checks off.
+        pub check_seconds: u64 = 30,
+        /// The certificate authorities of the service, as PEM. `None`: those of the system.
+        pub ca_file: Option<PathBuf>,
     }
 }
 

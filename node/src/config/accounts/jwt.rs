@@ -10,40 +10,27 @@ use crate::config::error::ConfigErrors;
 /// The length of the shortest shared secret, in bytes (RFC 7518 §3.2).
 pub(crate) const SECRET_BYTES_MIN: usize = 32;
 
-/// The settings of logins with a JWT. Exactly one of the first three is set.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct Jwt {
-    /// The file with shared secrets, one on each line.
-    pub secret_file: Option<PathBuf>,
-    /// The file with public keys, as PEM or as a JWK set.
-    pub public_key_file: Option<PathBuf>,
-    /// The URL of a JWK set.
-    pub jwks_url: Option<String>,
-    /// The value that the claim `iss` must have.
-    pub issuer: Option<String>,
-    /// The value that the claim `aud` must have. `None`: a token must have no audience.
-    pub audience: Option<String>,
-    /// The claim that names the account: a user name, or an address of this domain.
-    pub name_claim: String,
-    /// Whether the domain still offers SCRAM. Clients with a token must then choose their mechanism themselves.
-    pub scram: bool,
-    /// The certificate authorities of `jwks_url`, as PEM. `None`: those of the system.
-    pub ca_file: Option<PathBuf>,
-}
-
-impl Default for Jwt {
-    fn default() -> Self {
-        Self {
-            secret_file: None,
-            public_key_file: None,
-            jwks_url: None,
-            issuer: None,
-            audience: None,
-            name_claim: "jid".into(),
-            scram: false,
-            ca_file: None,
-        }
+muster_proto::with_defaults! {
+    /// The settings of logins with a JWT. Exactly one of the first three is set.
+    #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+    #[serde(default, deny_unknown_fields)]
+    pub struct Jwt {
+        /// The file with shared secrets, one on each line.
+        pub secret_file: Option<PathBuf>,
+        /// The file with public keys, as PEM or as a JWK set.
+        pub public_key_file: Option<PathBuf>,
+        /// The URL of a JWK set.
+        pub jwks_url: Option<String>,
+        /// The value that the claim `iss` must have.
+        pub issuer: Option<String>,
+        /// The value that the claim `aud` must have. `None`: a token must have no audience.
+        pub audience: Option<String>,
+        /// The claim that names the account: a user name, or an address of this domain.
+        pub name_claim: String = "jid".into(),
+        /// Whether the domain still offers SCRAM. Clients with a token must then choose their mechanism themselves.
+        pub scram: bool = false,
+        /// The certificate authorities of `jwks_url`, as PEM. `None`: those of the system.
+        pub ca_file: Option<PathBuf>,
     }
 }
 

@@ -7,40 +7,27 @@ use serde::{Deserialize, Serialize};
 use super::{check_ca_file, check_secret_file, check_url};
 use crate::config::error::ConfigErrors;
 
-/// The settings of single sign-on.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct Oidc {
-    /// The URL of the provider, exactly as in the claim `iss`.
-    pub issuer: String,
-    /// The name of Muster at the provider.
-    pub client_id: String,
-    /// The file with the secret of that client. Without it the client is public, and opaque tokens are refused.
-    pub client_secret_file: Option<PathBuf>,
-    /// The audience that an access token must have. `None`: `client_id`.
-    pub audience: Option<String>,
-    /// The claim that names the account: a user name, or an address of this domain.
-    pub name_claim: String,
-    /// The scopes that a login in the browser requests.
-    pub scopes: Vec<String>,
-    /// A scope that an access token must have.
-    pub required_scope: Option<String>,
-    /// The certificate authorities of the provider, as PEM. `None`: those of the system.
-    pub ca_file: Option<PathBuf>,
-}
-
-impl Default for Oidc {
-    fn default() -> Self {
-        Self {
-            issuer: String::new(),
-            client_id: String::new(),
-            client_secret_file: None,
-            audience: None,
-            name_claim: "preferred_username".into(),
-            scopes: ["openid", "profile", "email"].map(Into::into).into(),
-            required_scope: None,
-            ca_file: None,
-        }
+muster_proto::with_defaults! {
+    /// The settings of single sign-on.
+    #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+    #[serde(default, deny_unknown_fields)]
+    pub struct Oidc {
+        /// The URL of the provider, exactly as in the claim `iss`.
+        pub issuer: String,
+        /// The name of Muster at the provider.
+        pub client_id: String,
+        /// The file with the secret of that client. Without it the client is public, and opaque tokens are refused.
+        pub client_secret_file: Option<PathBuf>,
+        /// The audience that an access token must have. `None`: `client_id`.
+        pub audience: Option<String>,
+        /// The claim that names the account: a user name, or an address of this domain.
+        pub name_claim: String = "preferred_username".into(),
+        /// The scopes that a login in the browser requests.
+        pub scopes: Vec<String> = ["openid", "profile", "email"].map(Into::into).into(),
+        /// A scope that an access token must have.
+        pub required_scope: Option<String>,
+        /// The certificate authorities of the provider, as PEM. `None`: those of the system.
+        pub ca_file: Option<PathBuf>,
     }
 }
 
