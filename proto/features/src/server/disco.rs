@@ -88,7 +88,7 @@ fn host_info(
         }
         Some(asked) => {
             let command = adhoc::find(cx, iq, asked)?;
-            let info = Info::new("automation", "command-node", command.name());
+            let info = Info::new("automation", "command-node", command.name);
             Ok(info.with_features([ns::DISCO_INFO, ns::COMMANDS, ns::DATA]).to_element(node))
         }
     }
@@ -117,7 +117,7 @@ fn host_items(
         }
         Some(ns::COMMANDS) => {
             let commands = adhoc::commands_for(cx, iq);
-            Ok(items(node, commands.map(|command| (name, Some(command.node()), Some(command.name())))))
+            Ok(items(node, commands.map(|command| (name, Some(command.node), Some(command.name)))))
         }
         // A command has no items of its own.
         Some(asked) => adhoc::find(cx, iq, asked).map(|_| items(node, [])),
@@ -154,7 +154,7 @@ fn account_items(cx: &Cx<'_, '_>, iq: &Stanza, node: Option<&str>) -> Element {
         _ if !is_trusted_sender(cx, iq) => items(node, []),
         Some(ns::COMMANDS) => {
             let (address, commands) = (cx.session.address.as_str(), adhoc::commands_for(cx, iq));
-            items(node, commands.map(|command| (address, Some(command.node()), Some(command.name()))))
+            items(node, commands.map(|command| (address, Some(command.node), Some(command.name))))
         }
         Some(name) => pubsub::items_of(cx, iq, name).unwrap_or_else(|_| items(node, [])),
         None => {

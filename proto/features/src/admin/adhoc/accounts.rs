@@ -66,15 +66,7 @@ fn password_in(form: &Form) -> Result<Box<str>, StanzaError> {
 }
 
 impl<M: Responder> Command<M> for AddUser {
-    fn node(&self) -> &'static str {
-        "http://jabber.org/protocol/admin#add-user"
-    }
-
-    fn name(&self) -> &'static str {
-        "Add User"
-    }
-
-    fn form(&self, _: &Domain, _: &Env<'_>) -> Option<Form> {
+    fn form(&self, _: &str, _: &Domain, _: &Env<'_>) -> Option<Form> {
         let form = form("Adding a User", "Fill out this form to add a user.");
         Some(
             form.field(one_account("The Jabber ID for the account to be added"))
@@ -94,15 +86,7 @@ impl<M: Responder> Command<M> for AddUser {
 }
 
 impl<M: Responder> Command<M> for DeleteUser {
-    fn node(&self) -> &'static str {
-        "http://jabber.org/protocol/admin#delete-user"
-    }
-
-    fn name(&self) -> &'static str {
-        "Delete User"
-    }
-
-    fn form(&self, _: &Domain, _: &Env<'_>) -> Option<Form> {
+    fn form(&self, _: &str, _: &Domain, _: &Env<'_>) -> Option<Form> {
         let form = form("Deleting a User", "Fill out this form to delete a user.");
         Some(form.field(accounts_field("The Jabber ID(s) to delete")))
     }
@@ -120,15 +104,7 @@ impl<M: Responder> Command<M> for DeleteUser {
 }
 
 impl<M: Responder> Command<M> for ChangePassword {
-    fn node(&self) -> &'static str {
-        "http://jabber.org/protocol/admin#change-user-password"
-    }
-
-    fn name(&self) -> &'static str {
-        "Change User Password"
-    }
-
-    fn form(&self, _: &Domain, _: &Env<'_>) -> Option<Form> {
+    fn form(&self, _: &str, _: &Domain, _: &Env<'_>) -> Option<Form> {
         let form = form("Changing a User Password", "Fill out this form to change a user's password.");
         Some(
             form.field(one_account("The Jabber ID for this account"))
@@ -152,15 +128,7 @@ impl<M: Responder> Command<M> for ChangePassword {
 }
 
 impl<M: Responder> Command<M> for EndSession {
-    fn node(&self) -> &'static str {
-        "http://jabber.org/protocol/admin#end-user-session"
-    }
-
-    fn name(&self) -> &'static str {
-        "End User Session"
-    }
-
-    fn form(&self, _: &Domain, _: &Env<'_>) -> Option<Form> {
+    fn form(&self, _: &str, _: &Domain, _: &Env<'_>) -> Option<Form> {
         let form = form("Ending a User Session", "Fill out this form to end a user's session.");
         Some(form.field(accounts_field("The Jabber ID(s) for which to end sessions")))
     }

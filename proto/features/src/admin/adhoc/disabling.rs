@@ -18,15 +18,7 @@ pub(super) struct DisableUser;
 pub(super) struct EnableUser;
 
 impl<M: Responder> Command<M> for DisableUser {
-    fn node(&self) -> &'static str {
-        "http://jabber.org/protocol/admin#disable-user"
-    }
-
-    fn name(&self) -> &'static str {
-        "Disable User"
-    }
-
-    fn form(&self, _: &Domain, _: &Env<'_>) -> Option<Form> {
+    fn form(&self, _: &str, _: &Domain, _: &Env<'_>) -> Option<Form> {
         let form = form("Disabling a User", "Fill out this form to disable a user.");
         Some(form.field(accounts_field("The Jabber ID(s) to disable")))
     }
@@ -42,15 +34,7 @@ impl<M: Responder> Command<M> for DisableUser {
 }
 
 impl<M: Responder> Command<M> for EnableUser {
-    fn node(&self) -> &'static str {
-        "http://jabber.org/protocol/admin#reenable-user"
-    }
-
-    fn name(&self) -> &'static str {
-        "Re-Enable User"
-    }
-
-    fn form(&self, _: &Domain, _: &Env<'_>) -> Option<Form> {
+    fn form(&self, _: &str, _: &Domain, _: &Env<'_>) -> Option<Form> {
         let form = form("Re-enabling a User", "Fill out this form to re-enable a user.");
         Some(form.field(accounts_field("The Jabber ID(s) to re-enable")))
     }

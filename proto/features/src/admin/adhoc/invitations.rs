@@ -39,19 +39,11 @@ fn may_invite_to_register(domain: &Domain, account: &Requester, env: &Env<'_>) -
 }
 
 impl<M: Responder> Command<M> for Invite {
-    fn node(&self) -> &'static str {
-        "urn:xmpp:invite#invite"
-    }
-
-    fn name(&self) -> &'static str {
-        "Invite a User"
-    }
-
     fn is_allowed_for(&self, account: &Requester, domain: &Domain, _: &Env<'_>) -> bool {
         account.domain().as_str() == domain.name
     }
 
-    fn form(&self, _: &Domain, _: &Env<'_>) -> Option<Form> {
+    fn form(&self, _: &str, _: &Domain, _: &Env<'_>) -> Option<Form> {
         None
     }
 
@@ -71,19 +63,11 @@ impl<M: Responder> Command<M> for Invite {
 }
 
 impl<M: Responder> Command<M> for CreateAccount {
-    fn node(&self) -> &'static str {
-        CREATE_ACCOUNT
-    }
-
-    fn name(&self) -> &'static str {
-        "Invite a User to Create an Account"
-    }
-
     fn is_allowed_for(&self, account: &Requester, domain: &Domain, env: &Env<'_>) -> bool {
         account.domain().as_str() == domain.name && may_invite_to_register(domain, account, env)
     }
 
-    fn form(&self, _: &Domain, _: &Env<'_>) -> Option<Form> {
+    fn form(&self, _: &str, _: &Domain, _: &Env<'_>) -> Option<Form> {
         let form =
             Form::new(FormKind::Form, Command::<M>::node(self)).title("Inviting a User to Create an Account");
         let form = form

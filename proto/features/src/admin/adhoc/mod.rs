@@ -32,13 +32,7 @@ use self::call::{Call, OpenCommands};
 use crate::is_own;
 
 /// A command that the server offers. It runs at the session of a local requester, and at the host for all others.
-pub trait Command<M: Responder> {
-    /// The node of the command in service discovery.
-    fn node(&self) -> &'static str;
-
-    /// The name that clients show.
-    fn name(&self) -> &'static str;
-
+trait Command<M: Responder> {
     /// Whether this account may run the command at that domain. By default, only administrators may.
     fn is_allowed_for(&self, account: &Requester, domain: &Domain, env: &Env<'_>) -> bool {
         env.options.administers(account, &domain.name)
@@ -49,8 +43,8 @@ pub trait Command<M: Responder> {
         Scope::Accounts
     }
 
-    /// The form to fill in. `None`: the command runs at once.
-    fn form(&self, domain: &Domain, env: &Env<'_>) -> Option<Form>;
+    /// The form to fill in, for the command with this name. `None`: the command runs at once.
+    fn form(&self, name: &str, domain: &Domain, env: &Env<'_>) -> Option<Form>;
 
     /// Runs the command, which answers through `call`.
     ///
@@ -59,39 +53,67 @@ pub trait Command<M: Responder> {
     fn run(&self, cx: &mut Cx<'_, '_, M>, call: Call, form: &Form) -> Result<(), StanzaError>;
 }
 
+/// A command with its node and its name.
+pub struct ListedCommand<M: Responder> {
+    /// The node of the command in service discovery.
+    pub node: &'static str,
+    /// The name that clients show.
+    pub name: &'static str,
+    command: &'static dyn Command<M>,
+}
+
+/// Lists a command of XEP-0133.
+macro_rules! admin {
+    ($node:literal, $name:literal, $command:expr) => {
+        ListedCommand {
+            node: concat!("http://jabber.org/protocol/admin#", $node),
+            name: $name,
+            command: &$command,
+        }
+    };
+}
+
 /// Every command, in the order in which they are listed.
-fn commands<M: Responder>() -> Vec<&'static dyn Command<M>> {
+fn commands<M: Responder>() -> Vec<ListedCommand<M>> {
     vec![
-        &accounts::AddUser,
-        &accounts::DeleteUser,
-        &disabling::DisableUser,
-        &disabling::EnableUser,
-        &accounts::ChangePassword,
-        &accounts::EndSession,
-        &reports::REGISTERED_COUNT,
-        &reports::REGISTERED_LIST,
-        &reports::DISABLED_COUNT,
-        &reports::DISABLED_LIST,
-        &online::ONLINE_COUNT,
-        &online::ONLINE_LIST,
-        &online::ACTIVE_COUNT,
-        &online::ACTIVE_LIST,
-        &online::IDLE_COUNT,
-        &online::IDLE_LIST,
-        &user_info::Statistics,
-        &user_info::LastLogin,
-        &reports::ShowRoster,
-        &notices::Announce,
-        &notices::SET_MOTD,
-        &notices::EDIT_MOTD,
-        &notices::DELETE_MOTD,
-        &notices::SET_WELCOME,
-        &notices::DELETE_WELCOME,
-        &settings::BLACKLIST,
-        &settings::WHITELIST,
-        &settings::ADMINS,
-        &invitations::Invite,
-        &invitations::CreateAccount,
+        admin!("add-user", "Add User", accounts::AddUser),
+        admin!("delete-user", "Delete User", accounts::DeleteUser),
+        admin!("disable-user", "Disable User", disabling::DisableUser),
+        admin!("reenable-user", "Re-Enable User", disabling::EnableUser),
+        admin!("change-user-password", "Change User Password", accounts::ChangePassword),
+        admin!("end-user-session", "End User Session", accounts::EndSession),
+        admin!("get-registered-users-num", "Get Number of Registered Users", reports::REGISTERED_COUNT),
+        admin!("get-registered-users-list", "Get List of Registered Users", reports::REGISTERED_LIST),
+        admin!("get-disabled-users-num", "Get Number of Disabled Users", reports::DISABLED_COUNT),
+        admin!("get-disabled-users-list", "Get List of Disabled Users", reports::DISABLED_LIST),
+        admin!("get-online-users-num", "Get Number of Online Users", online::ONLINE_COUNT),
+        admin!("get-online-users-list", "Get List of Online Users", online::ONLINE_LIST),
+        admin!("get-active-users-num", "Get Number of Active Users", online::ACTIVE_COUNT),
+        admin!("get-active-users", "Get List of Active Users", online::ACTIVE_LIST),
+        admin!("get-idle-users-num", "Get Number of Idle Users", online::IDLE_COUNT),
+        admin!("get-idle-users", "Get List of Idle Users", online::IDLE_LIST),
+        admin!("user-stats", "Get User Statistics", user_info::Statistics),
+        admin!("get-user-lastlogin", "Get User Last Login Time", user_info::LastLogin),
+        admin!("get-user-roster", "Get User Roster", reports::ShowRoster),
+        admin!("announce", "Send Announcement to Online Users", notices::Announce),
+        admin!("set-motd", "Set Message of the Day", notices::SET_MOTD),
+        admin!("edit-motd", "Edit Message of the Day", notices::EDIT_MOTD),
+        admin!("delete-motd", "Delete Message of the Day", notices::DELETE_MOTD),
+        admin!("set-welcome", "Set Welcome Message", notices::SET_WELCOME),
+        admin!("delete-welcome", "Delete Welcome Message", notices::DELETE_WELCOME),
+        admin!("edit-blacklist", "Edit Blacklist", settings::BLACKLIST),
+        admin!("edit-whitelist", "Edit Whitelist", settings::WHITELIST),
+        admin!("edit-admin", "Edit Admin List", settings::ADMINS),
+        ListedCommand {
+            node: "urn:xmpp:invite#invite",
+            name: "Invite a User",
+            command: &invitations::Invite,
+        },
+        ListedCommand {
+            node: invitations::CREATE_ACCOUNT,
+            name: "Invite a User to Create an Account",
+            command: &invitations::CreateAccount,
+        },
     ]
 }
 
@@ -150,13 +172,10 @@ fn domain_and_requester(cx: &Cx<'_, '_, impl Responder>, iq: &Stanza) -> Option<
 }
 
 /// The commands that the sender may run.
-pub fn commands_for<M: Responder>(
-    cx: &Cx<'_, '_, M>,
-    iq: &Stanza,
-) -> impl Iterator<Item = &'static dyn Command<M>> {
+pub fn commands_for<M: Responder>(cx: &Cx<'_, '_, M>, iq: &Stanza) -> impl Iterator<Item = ListedCommand<M>> {
     let (asked, env) = (domain_and_requester(cx, iq), &cx.step.env);
-    let may = move |command: &&dyn Command<M>| {
-        asked.as_ref().is_some_and(|(domain, account)| command.is_allowed_for(account, domain, env))
+    let may = move |listed: &ListedCommand<M>| {
+        asked.as_ref().is_some_and(|(domain, account)| listed.command.is_allowed_for(account, domain, env))
     };
     commands().into_iter().filter(may)
 }
@@ -169,16 +188,16 @@ pub fn find<M: Responder>(
     cx: &Cx<'_, '_, M>,
     iq: &Stanza,
     node: &str,
-) -> Result<&'static dyn Command<M>, StanzaError> {
+) -> Result<ListedCommand<M>, StanzaError> {
     if SHUTDOWN_COMMANDS.contains(&node) {
         let text = "Nodes are restarted and stopped one after the other, so that users notice nothing: see `muster node drain`.";
         return Err(Condition::FeatureNotImplemented.text(text));
     }
-    let command =
-        commands::<M>().into_iter().find(|command| command.node() == node).ok_or(Condition::ItemNotFound)?;
+    let listed =
+        commands::<M>().into_iter().find(|listed| listed.node == node).ok_or(Condition::ItemNotFound)?;
     let (domain, account) = domain_and_requester(cx, iq).ok_or(Condition::Forbidden)?;
-    match command.is_allowed_for(&account, &domain, cx.step) {
-        true => Ok(command),
+    match listed.command.is_allowed_for(&account, &domain, cx.step) {
+        true => Ok(listed),
         false if device_passwords::is_session(iq.from.as_ref()) => Err(Condition::Forbidden
             .text("A device password, or a login through a branch, has no administrative rights.")),
         false => Err(Condition::Forbidden.into()),
@@ -245,12 +264,12 @@ fn write_audit(
 fn execute<M: Responder>(cx: &mut Cx<'_, '_, M>, iq: &Stanza) -> Result<(), StanzaError> {
     let command_element = iq.child("command", ns::COMMANDS).ok_or(Condition::BadRequest)?;
     let node = command_element.attr("node").ok_or(Condition::BadRequest)?;
-    let command = find(cx, iq, node)?;
+    let ListedCommand { node, name, command } = find(cx, iq, node)?;
     let (domain, requester) = domain_and_requester(cx, iq).ok_or(Condition::Forbidden)?;
     let session = command_element.attr("sessionid").filter(|id| !id.is_empty());
     let call = match session {
-        None => Call::begin(cx.step, iq, command.node(), &domain.name),
-        Some(id) => Call::resume(cx, iq, command.node(), &domain.name, id)?,
+        None => Call::begin(cx.step, iq, node, &domain.name),
+        Some(id) => Call::resume(cx, iq, node, &domain.name, id)?,
     };
     let is_new = session.is_none();
     match command_element.attr("action").unwrap_or("execute") {
@@ -271,11 +290,11 @@ fn execute<M: Responder>(cx: &mut Cx<'_, '_, M>, iq: &Stanza) -> Result<(), Stan
         let done = authorize(&requester, command.scope(), &call, form, cx.step)
             .and_then(|()| command.run(cx, call, form));
         if is_admin {
-            write_audit(&requester, command.name(), &domain.name, &[offered, form], done.is_err(), cx.step);
+            write_audit(&requester, name, &domain.name, &[offered, form], done.is_err(), cx.step);
         }
         done
     };
-    match (command.form(&domain, cx.step), submitted) {
+    match (command.form(name, &domain, cx.step), submitted) {
         (None, _) => {
             let empty = Form::new(FormKind::Submit, ns::ADMIN);
             run(cx, call, &empty, &empty)

@@ -17,8 +17,6 @@ pub(super) struct Announce;
 
 /// Sets or deletes a notice.
 pub(super) struct EditNotice {
-    node: &'static str,
-    name: &'static str,
     /// The name of the field, in the form and in the settings.
     var: &'static str,
     /// The label of the field. `None`: the command has no form, and deletes the notice.
@@ -26,19 +24,19 @@ pub(super) struct EditNotice {
 }
 
 macro_rules! notices {
-    ($($name:ident $node:literal $title:literal $var:literal $label:expr;)*) => {
+    ($($name:ident $var:literal $label:expr;)*) => {
         $(pub(super) static $name: EditNotice =
-            EditNotice { node: concat!("http://jabber.org/protocol/admin#", $node), name: $title, var: $var, label: $label };)*
+            EditNotice { var: $var, label: $label };)*
     };
 }
 
 // §4.24 to §4.28.
 notices! {
-    SET_MOTD "set-motd" "Set Message of the Day" "motd" Some("Message of the day");
-    EDIT_MOTD "edit-motd" "Edit Message of the Day" "motd" Some("Message of the day");
-    DELETE_MOTD "delete-motd" "Delete Message of the Day" "motd" None;
-    SET_WELCOME "set-welcome" "Set Welcome Message" "welcome" Some("Welcome message");
-    DELETE_WELCOME "delete-welcome" "Delete Welcome Message" "welcome" None;
+    SET_MOTD "motd" Some("Message of the day");
+    EDIT_MOTD "motd" Some("Message of the day");
+    DELETE_MOTD "motd" None;
+    SET_WELCOME "welcome" Some("Welcome message");
+    DELETE_WELCOME "welcome" None;
 }
 
 /// The lines of a field as one text.
@@ -54,15 +52,7 @@ fn text(form: &Form, var: &str) -> Result<String, StanzaError> {
 }
 
 impl<M: Responder> Command<M> for Announce {
-    fn node(&self) -> &'static str {
-        "http://jabber.org/protocol/admin#announce"
-    }
-
-    fn name(&self) -> &'static str {
-        "Send Announcement to Online Users"
-    }
-
-    fn form(&self, _: &Domain, _: &Env<'_>) -> Option<Form> {
+    fn form(&self, _: &str, _: &Domain, _: &Env<'_>) -> Option<Form> {
         let field = Field::new(FieldKind::TextMulti, "announcement").label("Announcement").required();
         let instructions = "Fill out this form to make an announcement to all online users.";
         Some(form("Making an Announcement", instructions).field(field))
@@ -82,15 +72,7 @@ impl<M: Responder> Command<M> for Announce {
 }
 
 impl<M: Responder> Command<M> for EditNotice {
-    fn node(&self) -> &'static str {
-        self.node
-    }
-
-    fn name(&self) -> &'static str {
-        self.name
-    }
-
-    fn form(&self, domain: &Domain, env: &Env<'_>) -> Option<Form> {
+    fn form(&self, name: &str, domain: &Domain, env: &Env<'_>) -> Option<Form> {
         let settings = env.options.runtime_settings.for_domain(&domain.name);
         let current = match self.var {
             "motd" => settings.motd.as_ref().map(|notice| notice.text.as_str()),
@@ -98,7 +80,7 @@ impl<M: Responder> Command<M> for EditNotice {
         };
         let field = Field::new(FieldKind::TextMulti, self.var).label(self.label?).required();
         let field = field.values(current.unwrap_or_default().lines());
-        Some(form(self.name, "Fill out this form to set the text.").field(field))
+        Some(form(name, "Fill out this form to set the text.").field(field))
     }
 
     fn run(&self, cx: &mut Cx<'_, '_, M>, call: Call, form: &Form) -> Result<(), StanzaError> {

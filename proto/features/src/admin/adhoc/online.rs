@@ -23,8 +23,6 @@ enum UserFilter {
 /// Counts or lists the connected users.
 #[derive(Clone, Copy)]
 pub(super) struct Online {
-    node: &'static str,
-    name: &'static str,
     which: UserFilter,
     lists: bool,
     var: &'static str,
@@ -32,10 +30,8 @@ pub(super) struct Online {
 }
 
 macro_rules! online {
-    ($($name:ident $node:literal $title:literal $which:ident $lists:literal $var:literal $label:literal;)*) => {
+    ($($name:ident $which:ident $lists:literal $var:literal $label:literal;)*) => {
         $(pub(super) static $name: Online = Online {
-            node: concat!("http://jabber.org/protocol/admin#", $node),
-            name: $title,
             which: UserFilter::$which,
             lists: $lists,
             var: $var,
@@ -45,12 +41,12 @@ macro_rules! online {
 }
 
 online! {
-    ONLINE_COUNT "get-online-users-num" "Get Number of Online Users" Online false "onlineusersnum" "The number of online users";
-    ACTIVE_COUNT "get-active-users-num" "Get Number of Active Users" Active false "activeusersnum" "The number of active users";
-    IDLE_COUNT "get-idle-users-num" "Get Number of Idle Users" Idle false "idleusersnum" "The number of idle users";
-    ONLINE_LIST "get-online-users-list" "Get List of Online Users" Online true "onlineuserjids" "The list of all online users";
-    ACTIVE_LIST "get-active-users" "Get List of Active Users" Active true "activeuserjids" "The list of active users";
-    IDLE_LIST "get-idle-users" "Get List of Idle Users" Idle true "activeuserjids" "The list of idle users";
+    ONLINE_COUNT Online false "onlineusersnum" "The number of online users";
+    ACTIVE_COUNT Active false "activeusersnum" "The number of active users";
+    IDLE_COUNT Idle false "idleusersnum" "The number of idle users";
+    ONLINE_LIST Online true "onlineuserjids" "The list of all online users";
+    ACTIVE_LIST Active true "activeuserjids" "The list of active users";
+    IDLE_LIST Idle true "activeuserjids" "The list of idle users";
 }
 
 impl Online {
@@ -77,16 +73,8 @@ impl Online {
 }
 
 impl<M: Responder> Command<M> for Online {
-    fn node(&self) -> &'static str {
-        self.node
-    }
-
-    fn name(&self) -> &'static str {
-        self.name
-    }
-
-    fn form(&self, _: &Domain, _: &Env<'_>) -> Option<Form> {
-        self.lists.then(|| list_form(self.name))
+    fn form(&self, name: &str, _: &Domain, _: &Env<'_>) -> Option<Form> {
+        self.lists.then(|| list_form(name))
     }
 
     fn run(&self, cx: &mut Cx<'_, '_, M>, call: Call, form: &Form) -> Result<(), StanzaError> {

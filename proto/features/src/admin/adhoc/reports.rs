@@ -20,8 +20,6 @@ use super::{Command, accounts, accounts_field, bad_request, form};
 
 /// Counts or lists the stored accounts of the domain.
 pub(super) struct StoredAccounts {
-    node: &'static str,
-    name: &'static str,
     selection: Selection,
     lists: bool,
     var: &'static str,
@@ -29,10 +27,8 @@ pub(super) struct StoredAccounts {
 }
 
 macro_rules! stored {
-    ($($name:ident $node:literal $title:literal $selection:ident $lists:literal $var:literal $label:literal;)*) => {
+    ($($name:ident $selection:ident $lists:literal $var:literal $label:literal;)*) => {
         $(pub(super) static $name: StoredAccounts = StoredAccounts {
-            node: concat!("http://jabber.org/protocol/admin#", $node),
-            name: $title,
             selection: Selection::$selection,
             lists: $lists,
             var: $var,
@@ -43,14 +39,10 @@ macro_rules! stored {
 
 // §4.13, §4.14, §4.18, §4.19.
 stored! {
-    REGISTERED_COUNT "get-registered-users-num" "Get Number of Registered Users" All false
-        "registeredusersnum" "The number of registered users";
-    DISABLED_COUNT "get-disabled-users-num" "Get Number of Disabled Users" Disabled false
-        "disabledusersnum" "The number of disabled users";
-    REGISTERED_LIST "get-registered-users-list" "Get List of Registered Users" All true
-        "registereduserjids" "The list of all users";
-    DISABLED_LIST "get-disabled-users-list" "Get List of Disabled Users" Disabled true
-        "disableduserjids" "The list of all disabled users";
+    REGISTERED_COUNT All false "registeredusersnum" "The number of registered users";
+    DISABLED_COUNT Disabled false "disabledusersnum" "The number of disabled users";
+    REGISTERED_LIST All true "registereduserjids" "The list of all users";
+    DISABLED_LIST Disabled true "disableduserjids" "The list of all disabled users";
 }
 
 /// Shows a roster.
@@ -85,16 +77,8 @@ fn report(cx: &mut Cx<'_, '_, impl Responder>, call: Call, form: Select<Element,
 }
 
 impl<M: Responder> Command<M> for StoredAccounts {
-    fn node(&self) -> &'static str {
-        self.node
-    }
-
-    fn name(&self) -> &'static str {
-        self.name
-    }
-
-    fn form(&self, _: &Domain, _: &Env<'_>) -> Option<Form> {
-        self.lists.then(|| list_form(self.name))
+    fn form(&self, name: &str, _: &Domain, _: &Env<'_>) -> Option<Form> {
+        self.lists.then(|| list_form(name))
     }
 
     fn run(&self, cx: &mut Cx<'_, '_, M>, call: Call, form: &Form) -> Result<(), StanzaError> {
@@ -113,19 +97,11 @@ impl<M: Responder> Command<M> for StoredAccounts {
 }
 
 impl<M: Responder> Command<M> for ShowRoster {
-    fn node(&self) -> &'static str {
-        "http://jabber.org/protocol/admin#get-user-roster"
-    }
-
-    fn name(&self) -> &'static str {
-        "Get User Roster"
-    }
-
     fn scope(&self) -> Scope {
         Scope::Read
     }
 
-    fn form(&self, _: &Domain, _: &Env<'_>) -> Option<Form> {
+    fn form(&self, _: &str, _: &Domain, _: &Env<'_>) -> Option<Form> {
         let form =
             form("Getting a User's Roster", "Fill out this form to get a user's roster: one at a time.");
         Some(form.field(accounts_field("The Jabber ID for which to retrieve the roster")))

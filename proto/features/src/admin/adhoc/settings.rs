@@ -18,8 +18,6 @@ use super::{Command, bad_request, form};
 
 /// Edits a list of addresses.
 pub(super) struct EditList {
-    node: &'static str,
-    name: &'static str,
     instructions: &'static str,
     /// The name of the form's field.
     var: &'static str,
@@ -30,8 +28,6 @@ pub(super) struct EditList {
 
 /// §4.11.
 pub(super) static BLACKLIST: EditList = EditList {
-    node: "http://jabber.org/protocol/admin#edit-blacklist",
-    name: "Edit Blacklist",
     instructions: "Local users cannot talk with these addresses and domains.",
     var: "blacklistjids",
     field: "blocked",
@@ -40,8 +36,6 @@ pub(super) static BLACKLIST: EditList = EditList {
 
 /// §4.12.
 pub(super) static WHITELIST: EditList = EditList {
-    node: "http://jabber.org/protocol/admin#edit-whitelist",
-    name: "Edit Whitelist",
     instructions: "If the list has entries, these are the only remote addresses and domains that local users can reach.",
     var: "whitelistjids",
     field: "allowed",
@@ -50,8 +44,6 @@ pub(super) static WHITELIST: EditList = EditList {
 
 /// §4.29.
 pub(super) static ADMINS: EditList = EditList {
-    node: "http://jabber.org/protocol/admin#edit-admin",
-    name: "Edit Admin List",
     instructions: "These accounts administer the domain. Those that the configuration file names stay.",
     var: "adminjids",
     field: "admins",
@@ -88,22 +80,14 @@ pub(super) fn change(
 }
 
 impl<M: Responder> Command<M> for EditList {
-    fn node(&self) -> &'static str {
-        self.node
-    }
-
-    fn name(&self) -> &'static str {
-        self.name
-    }
-
-    fn form(&self, domain: &Domain, env: &Env<'_>) -> Option<Form> {
+    fn form(&self, name: &str, domain: &Domain, env: &Env<'_>) -> Option<Form> {
         let settings = env.options.runtime_settings.for_domain(&domain.name);
         let mut current = (self.get)(&settings).clone();
         if self.field == "admins" {
             current.extend(domain.admins.iter().map(ToString::to_string));
         }
         let field = Field::new(FieldKind::JidMulti, self.var).label("Addresses").values(current);
-        Some(form(self.name, self.instructions).field(field))
+        Some(form(name, self.instructions).field(field))
     }
 
     fn run(&self, cx: &mut Cx<'_, '_, M>, call: Call, form: &Form) -> Result<(), StanzaError> {

@@ -76,19 +76,11 @@ fn query_account<M: Responder>(
 }
 
 impl<M: Responder> Command<M> for LastLogin {
-    fn node(&self) -> &'static str {
-        "http://jabber.org/protocol/admin#get-user-lastlogin"
-    }
-
-    fn name(&self) -> &'static str {
-        "Get User Last Login Time"
-    }
-
     fn scope(&self) -> Scope {
         Scope::Read
     }
 
-    fn form(&self, _: &Domain, _: &Env<'_>) -> Option<Form> {
+    fn form(&self, _: &str, _: &Domain, _: &Env<'_>) -> Option<Form> {
         let form =
             form("Getting a User's Last Login Time", "Fill out this form to get a user's last login time.");
         Some(form.field(accounts_field("The accounts")))
@@ -135,19 +127,11 @@ impl CollectedReports {
 }
 
 impl<M: Responder> Command<M> for Statistics {
-    fn node(&self) -> &'static str {
-        "http://jabber.org/protocol/admin#user-stats"
-    }
-
-    fn name(&self) -> &'static str {
-        "Get User Statistics"
-    }
-
     fn scope(&self) -> Scope {
         Scope::Read
     }
 
-    fn form(&self, _: &Domain, _: &Env<'_>) -> Option<Form> {
+    fn form(&self, _: &str, _: &Domain, _: &Env<'_>) -> Option<Form> {
         let form = form("Getting User Statistics", "Fill out this form to gather user statistics.");
         let account = Field::new(FieldKind::JidSingle, "accountjid").label("The Jabber ID for statistics");
         // XEP-0133 §4.10 names the first field. Some clients fill in the second one, as in the other commands.

@@ -210,9 +210,9 @@ fn other_users_cannot_run_administrative_commands() {
     let juliet = office.world.enter("juliet@capulet.lit/balcony");
     let montague = office.world.enter("admin@montague.lit/desk");
     for client in [juliet, montague] {
-        let is_for_admins = |command: &&dyn Command<Session>| !command.node().starts_with("urn:xmpp:invite");
+        let is_for_admins = |command: &ListedCommand<Session>| !command.node.starts_with("urn:xmpp:invite");
         for command in commands().into_iter().filter(is_for_admins) {
-            let node = format!("node='{}'", command.node());
+            let node = format!("node='{}'", command.node);
             assert_eq!(conditions(&office.says(client, &node, "")), ["forbidden"]);
         }
     }
