@@ -78,30 +78,21 @@ pub enum RecoverError {
 }
 
 /// Why a message was not accepted. The message is given back.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum SendError<M> {
     /// The peer receives more slowly than this node sends. Wait, or refuse the work that caused the message.
+    #[error("the peer's outbox is full")]
     Full(M),
     /// The incarnation is no member, is down, or is this node itself.
+    #[error("the peer is not a member")]
     Unreachable(M),
     /// The message is larger than [`Limits::message_bytes_max`](crate::Limits::message_bytes_max).
+    #[error("the message is too large")]
     TooLarge(M),
     /// The peer runs an older version that does not know this message or a part of it.
+    #[error("the version of the peer does not support this message")]
     Unknown(M),
 }
-
-impl<M> std::fmt::Display for SendError<M> {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(match self {
-            SendError::Full(_) => "the peer's outbox is full",
-            SendError::Unreachable(_) => "the peer is not a member",
-            SendError::TooLarge(_) => "the message is too large",
-            SendError::Unknown(_) => "the version of the peer does not support this message",
-        })
-    }
-}
-
-impl<M: std::fmt::Debug> std::error::Error for SendError<M> {}
 
 /// Why the state of this node did not change as requested.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -244,7 +244,6 @@ impl Hooks {
 
 /// All features, with their hooks by hook point.
 pub struct Features {
-    specs: Vec<Spec>,
     pub(super) hooks: Hooks,
 }
 
@@ -255,12 +254,7 @@ impl Features {
         all.iter().for_each(|feature| feature.register(&mut hooks));
         hooks.announced.sort_unstable_by_key(|(_, name)| *name);
         hooks.announced.dedup();
-        Self { specs: all.iter().map(|feature| feature.spec()).collect(), hooks }
-    }
-
-    /// The implemented specifications, in order.
-    pub fn specs(&self) -> &[Spec] {
-        &self.specs
+        Self { hooks }
     }
 
     /// The programs that get events.

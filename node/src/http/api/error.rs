@@ -1,7 +1,5 @@
 //! Errors of the API: an HTTP status and a text for people.
 
-use std::fmt;
-
 use actix_web::http::StatusCode;
 use actix_web::{HttpResponse, ResponseError};
 use muster_actors::requests::RequestError;
@@ -26,7 +24,8 @@ pub struct Refusal {
 }
 
 /// A refused request.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("{error}")]
 pub(crate) struct ApiError {
     status: StatusCode,
     error: String,
@@ -57,9 +56,7 @@ impl ApiError {
     pub(crate) fn starting() -> Self {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, "the node is still starting")
     }
-}
 
-impl ApiError {
     /// The body of a successful response of another site, or its error.
     pub(super) fn check_reply(reply: HttpReply) -> Result<String, Self> {
         let status = StatusCode::from_u16(reply.status).unwrap_or(StatusCode::BAD_GATEWAY);
@@ -75,12 +72,6 @@ impl ApiError {
 /// The error for a malformed body, path or query.
 pub(super) fn malformed(error: &impl fmt::Display) -> ApiError {
     ApiError::bad_request(error.to_string())
-}
-
-impl fmt::Display for ApiError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.error)
-    }
 }
 
 impl ResponseError for ApiError {

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use muster_proto::stream::server::matches_wildcard;
 use openssl::asn1::{Asn1Time, Asn1TimeRef};
 use openssl::error::ErrorStack;
 use openssl::pkey::{PKey, Private};
@@ -137,7 +138,7 @@ impl Certificate {
 
     /// Whether the certificate is valid for a name.
     pub(crate) fn covers(&self, name: &str) -> bool {
-        self.names.iter().any(|pattern| matches(pattern, name))
+        self.names.iter().any(|pattern| matches_wildcard(pattern, name))
     }
 
     /// The length of its validity, in seconds.
@@ -166,14 +167,6 @@ impl Certificate {
     }
 }
 
-/// RFC 9525 §6.3: a wildcard stands for one whole label, the leftmost.
-fn matches(pattern: &str, name: &str) -> bool {
-    match pattern.strip_prefix("*.") {
-        Some(parent) => name.split_once('.').is_some_and(|(_, rest)| rest == parent),
-        None => pattern == name,
-    }
-}
-
 /// Seconds since 1970.
 fn seconds(time: &Asn1TimeRef) -> Result<u64, ErrorStack> {
     let since = Asn1Time::from_unix(0)?.diff(time)?;
@@ -186,9 +179,9 @@ mod tests {
 
     #[test]
     fn a_wildcard_stands_for_one_label() {
-        assert!(matches("example.org", "example.org"));
-        assert!(matches("*.example.org", "chat.example.org"));
-        assert!(!matches("*.example.org", "a.chat.example.org"));
-        assert!(!matches("*.example.org", "example.org"));
+        assert!(matches_wildcard("example.org", "example.org"));
+        assert!(matches_wildcard("*.example.org", "chat.example.org"));
+        assert!(!matches_wildcard("*.example.org", "a.chat.example.org"));
+        assert!(!matches_wildcard("*.example.org", "example.org"));
     }
 }

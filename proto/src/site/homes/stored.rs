@@ -109,11 +109,6 @@ pub fn seed(address: &BareJid, is_room: bool, home: SiteId) -> Write {
     HomeEntry { address: address.clone(), is_room, record }.write()
 }
 
-/// The write that declares a seeded registry complete, for a site of this generation.
-pub fn seed_complete(generation: u64) -> Write {
-    Progress { is_adopted: true, merged: Some(generation), served: generation }.write()
-}
-
 /// The last change that this site has made to the record of an address, and its unfinished work. Stored as JSON.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]

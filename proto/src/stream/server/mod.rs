@@ -254,8 +254,8 @@ fn is_federated(options: &Options, domain: &BareJid) -> bool {
     domain.node().is_none() && options.remote(domain.as_str()) == Some(RemoteKind::Server)
 }
 
-/// A wildcard stands for one whole label, the leftmost (RFC 6125 §6.4.3).
-fn matches_wildcard(pattern: &str, name: &str) -> bool {
+/// Whether a name of a certificate matches. A wildcard stands for one whole label, the leftmost (RFC 9525 §6.3).
+pub fn matches_wildcard(pattern: &str, name: &str) -> bool {
     match pattern.strip_prefix("*.") {
         Some(parent) => name.split_once('.').is_some_and(|(_, rest)| rest == parent),
         None => pattern == name,
