@@ -12,47 +12,31 @@ use super::check::host_port;
 use super::error::ConfigErrors;
 use super::sections::ListenerTls;
 
-/// Communication with other servers.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct Federation {
-    /// Whether servers of other domains are found by DNS.
-    pub dns: bool,
-    /// The name server to ask, `address:port`, instead of those of the system. Muster trusts its DNSSEC validation.
-    pub name_server: Option<SocketAddr>,
-    /// Private networks in which DNS records of other servers may point.
-    pub private_networks: Vec<IpNet>,
-    /// The required authentication of other servers.
-    pub certificates: Certificates,
-    /// A PEM file with certificate authorities that are trusted in addition to those of the system.
-    pub ca: Option<PathBuf>,
-    /// If not empty, only these domains and their subdomains are allowed.
-    pub allow: Vec<String>,
-    /// These domains and their subdomains are refused.
-    pub deny: Vec<String>,
-    /// Simultaneous connections between one domain and the cluster.
-    pub connections_max: usize,
-    /// Stanzas that one domain may send in a minute.
-    pub stanzas_per_minute_max: u64,
-    /// Bytes of stanzas that one domain may send in a minute.
-    pub bytes_per_minute_max: u64,
-}
-
-impl Default for Federation {
-    fn default() -> Self {
-        let Rule { connections_max, stanzas_per_minute_max, bytes_per_minute_max, .. } = Rule::default();
-        Self {
-            dns: false,
-            name_server: None,
-            private_networks: Vec::new(),
-            certificates: Certificates::Wanted,
-            ca: None,
-            allow: Vec::new(),
-            deny: Vec::new(),
-            connections_max,
-            stanzas_per_minute_max,
-            bytes_per_minute_max,
-        }
+muster_proto::with_defaults! {
+    /// Communication with other servers.
+    #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+    #[serde(default, deny_unknown_fields)]
+    pub struct Federation {
+        /// Whether servers of other domains are found by DNS.
+        pub dns: bool = false,
+        /// The name server to ask, `address:port`, instead of those of the system. Muster trusts its DNSSEC validation.
+        pub name_server: Option<SocketAddr>,
+        /// Private networks in which DNS records of other servers may point.
+        pub private_networks: Vec<IpNet>,
+        /// The required authentication of other servers.
+        pub certificates: Certificates = Certificates::Wanted,
+        /// A PEM file with certificate authorities that are trusted in addition to those of the system.
+        pub ca: Option<PathBuf>,
+        /// If not empty, only these domains and their subdomains are allowed.
+        pub allow: Vec<String>,
+        /// These domains and their subdomains are refused.
+        pub deny: Vec<String>,
+        /// Simultaneous connections between one domain and the cluster.
+        pub connections_max: usize = Rule::default().connections_max,
+        /// Stanzas that one domain may send in a minute.
+        pub stanzas_per_minute_max: u64 = Rule::default().stanzas_per_minute_max,
+        /// Bytes of stanzas that one domain may send in a minute.
+        pub bytes_per_minute_max: u64 = Rule::default().bytes_per_minute_max,
     }
 }
 

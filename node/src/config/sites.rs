@@ -9,22 +9,24 @@ use serde::{Deserialize, Serialize};
 
 use super::error::ConfigErrors;
 
-/// The links of this node to other sites.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct Sites {
-    /// The address at which other sites reach this node. It is bound only while the cluster is a site.
-    pub listen: SocketAddr,
-    /// Addresses that replace those in the table of sites, by the name of the site.
-    pub addresses: BTreeMap<String, Vec<String>>,
-    /// The bytes that may wait for each other site.
-    pub link_bytes_max: u64,
-    /// The bytes of one sender that may wait for each other site.
-    pub sender_bytes_max: u64,
-    /// The seconds after which a waiting message returns as an error.
-    pub backlog_seconds_max: u64,
-    /// The seconds for which confirmed entries are kept, for a site that recovers from a standby.
-    pub replay_seconds: u64,
+muster_proto::with_defaults! {
+    /// The links of this node to other sites.
+    #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+    #[serde(default, deny_unknown_fields)]
+    pub struct Sites {
+        /// The address at which other sites reach this node. It is bound only while the cluster is a site.
+        pub listen: SocketAddr = SocketAddr::from(([0, 0, 0, 0], 7300)),
+        /// Addresses that replace those in the table of sites, by the name of the site.
+        pub addresses: BTreeMap<String, Vec<String>>,
+        /// The bytes that may wait for each other site.
+        pub link_bytes_max: u64 = LinkLimits::default().link_bytes_max,
+        /// The bytes of one sender that may wait for each other site.
+        pub sender_bytes_max: u64 = LinkLimits::default().sender_bytes_max,
+        /// The seconds after which a waiting message returns as an error.
+        pub backlog_seconds_max: u64 = LinkLimits::default().backlog_seconds_max,
+        /// The seconds for which confirmed entries are kept, for a site that recovers from a standby.
+        pub replay_seconds: u64 = LinkLimits::default().replay_seconds,
+    }
 }
 
 impl Sites {
@@ -32,15 +34,6 @@ impl Sites {
     pub(super) fn link_limits(&self) -> LinkLimits {
         let Self { link_bytes_max, sender_bytes_max, backlog_seconds_max, replay_seconds, .. } = *self;
         LinkLimits { link_bytes_max, sender_bytes_max, backlog_seconds_max, replay_seconds }
-    }
-}
-
-impl Default for Sites {
-    fn default() -> Self {
-        let LinkLimits { link_bytes_max, sender_bytes_max, backlog_seconds_max, replay_seconds } =
-            LinkLimits::default();
-        let (listen, addresses) = (SocketAddr::from(([0, 0, 0, 0], 7300)), BTreeMap::new());
-        Self { listen, addresses, link_bytes_max, sender_bytes_max, backlog_seconds_max, replay_seconds }
     }
 }
 

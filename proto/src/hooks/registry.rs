@@ -6,7 +6,7 @@ use jid::{BareJid, FullJid};
 use minidom::Element;
 
 use super::room::RoomHooks;
-use super::{AddressKind, Budgets, Cx, Event, Feature, Handler, HookPoint, IqAnswer, Spec, State, state};
+use super::{AddressKind, Budgets, Cx, Event, Feature, Handler, HookPoint, IqAnswer, State, state};
 use crate::events::Receiver;
 use crate::form::Form;
 use crate::host::Host;

@@ -18,8 +18,6 @@ use muster_proto::store::Write;
 use super::call::Call;
 use super::{Command, bad_request};
 
-/// The node of [`CreateAccount`].
-const CREATE_ACCOUNT: &str = "urn:xmpp:invite#create-account";
 /// The form type of invitations.
 const INVITATION: &str = "urn:xmpp:invite#invitation";
 
