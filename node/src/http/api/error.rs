@@ -70,7 +70,7 @@ impl ApiError {
 }
 
 /// The error for a malformed body, path or query.
-pub(super) fn malformed(error: &impl fmt::Display) -> ApiError {
+pub(super) fn malformed(error: &impl std::fmt::Display) -> ApiError {
     ApiError::bad_request(error.to_string())
 }
 

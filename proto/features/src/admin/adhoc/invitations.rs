@@ -18,6 +18,8 @@ use muster_proto::store::Write;
 use super::call::Call;
 use super::{Command, bad_request};
 
+/// The node of [`CreateAccount`].
+pub(super) const CREATE_ACCOUNT: &str = "urn:xmpp:invite#create-account";
 /// The form type of invitations.
 const INVITATION: &str = "urn:xmpp:invite#invitation";
 
@@ -66,8 +68,7 @@ impl<M: Responder> Command<M> for CreateAccount {
     }
 
     fn form(&self, _: &str, _: &Domain, _: &Env<'_>) -> Option<Form> {
-        let form =
-            Form::new(FormKind::Form, Command::<M>::node(self)).title("Inviting a User to Create an Account");
+        let form = Form::new(FormKind::Form, CREATE_ACCOUNT).title("Inviting a User to Create an Account");
         let form = form
             .instructions("The invited user chooses the password, and the user name if you leave it empty.");
         let contact = Field::boolean("roster-subscription", true).label("Become contacts");

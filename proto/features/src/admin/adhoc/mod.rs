@@ -110,7 +110,7 @@ fn commands<M: Responder>() -> Vec<ListedCommand<M>> {
             command: &invitations::Invite,
         },
         ListedCommand {
-            node: "urn:xmpp:invite#create-account",
+            node: invitations::CREATE_ACCOUNT,
             name: "Invite a User to Create an Account",
             command: &invitations::CreateAccount,
         },
