@@ -1,10 +1,12 @@
 //! Effects on users when nodes join, leave and die. Each scene here has nodes of its own.
 
+mod catalogue;
 mod failover;
 mod files;
 mod groups;
 mod joining;
 mod leaving;
+mod one_file;
 mod push;
 mod site_administration;
 mod site_membership;

@@ -1,27 +1,13 @@
 //! A room and an account move between two sites, through the admin API.
 
-use muster_kit::poll_until;
 use muster_tests::Stage;
 use muster_tests::setup::{gather, listen_for};
 use muster_tests::stage::Nodes;
-use serde_json::{Value, json};
 
 use super::UserPair;
 
 const HALL: &str = "hall@conference.capulet.lit";
 const ROMEO: &str = "romeo@montague.lit";
-
-#[track_caller]
-fn begin_move(asked: &Nodes, address: &str, to: &str) {
-    let (status, answer) = asked.api("POST", &format!("sites/moves/{address}"), &json!({ "site": to }));
-    assert_eq!(status, 200, "{answer}");
-}
-
-#[track_caller]
-fn wait_for_home(asked: &Nodes, address: &str, home: &str) {
-    let status = || asked.api("GET", &format!("sites/moves/{address}"), &Value::Null).1;
-    poll_until("the move ends", status, |status| status["home"] == home && status["to"].is_null());
-}
 
 #[test]
 fn a_room_moves_with_its_occupants_and_an_account_with_its_messages() {
@@ -37,17 +23,17 @@ fn a_room_moves_with_its_occupants_and_an_account_with_its_messages() {
 
     at_verona.scene("The room moves while its occupants talk");
     couple.talk();
-    begin_move(verona, &room, "mantua");
+    verona.begin_move(&room, "mantua");
     couple.talk();
-    wait_for_home(mantua, &room, "mantua");
+    mantua.wait_for_home(&room, "mantua");
     couple.talk();
     couple.listen(0);
 
     at_verona.scene("Romeo moves, and Juliet writes to him meanwhile");
-    begin_move(verona, &account, "verona");
+    verona.begin_move(&account, "verona");
     couple.romeo.hears_the_end("reset");
     couple.juliet.says(&format!("<message to='{ROMEO}' type='chat'><body>Welcome</body></message>"));
-    wait_for_home(verona, &account, "verona");
+    verona.wait_for_home(&account, "verona");
     let romeo = at_verona.bind("romeo@montague.lit/orchard");
     romeo.says("<presence/>");
     listen_for(&romeo, |heard| String::from(heard).contains("Welcome"));

@@ -11,7 +11,7 @@ use crate::{Collection, Key, StoreError};
 /// table! {
 ///     /// The contacts of an account.
 ///     pub ROSTER: Map<BareJid, Item> = "roster", Codec::JSON,
-///     owner: Account, removal: Retire, moved: Yes, readers: Primary, damaged: Fail
+///     owner: Account, removal: Retire, moved: Yes, readers: Primary, damaged: Skip
 /// }
 /// ```
 #[macro_export]
@@ -117,7 +117,7 @@ pub enum Owner {
 /// See [`Table::removal`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Removal {
-    /// The record is erased.
+    /// The record is erased. In a table of a domain, the code that removes an address must remove its field.
     Erase,
     /// As `Erase`. If a directory gives the name to another user, a disabled account keeps a copy.
     Retire,

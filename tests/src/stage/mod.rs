@@ -5,6 +5,7 @@ mod homes;
 mod memory;
 pub mod nodes;
 pub mod sites;
+mod store;
 
 use std::cell::{Cell, RefCell, RefMut};
 use std::rc::Rc;
@@ -22,6 +23,7 @@ use crate::transcript::Transcript;
 
 pub use memory::options;
 pub use nodes::{ListenerKind, Nodes, NodesBackend};
+pub use store::block_on;
 
 /// The password of every account of a stage.
 pub const PASSWORD: &str = "wherefore art thou";
