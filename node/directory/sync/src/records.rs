@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use jid::BareJid;
 use muster_proto::accounts::AccountEnvironment;
-use muster_proto::accounts::mirror::LAG_SECONDS_MAX;
-use muster_proto::groups::Role;
+use muster_proto::accounts::mirror::{LAG_SECONDS_MAX, SYNC_CHANGES};
+use muster_proto::groups::{GROUPS, Role};
 use muster_proto::sasl::{External, ExternalState, Source};
 use muster_proto::store::{StoreError, Write, table};
 use serde::{Deserialize, Serialize};
@@ -15,7 +15,7 @@ table! {
     pub(crate) SYNC_USERS: Map<BareJid, UserRecord> = "sync-users", Codec::JSON,
     owner: Domain, removal: Keep, moved: No, readers: All, damaged: Skip;
     /// The same for each group, by its id in the directory.
-    SYNC_GROUPS: Map<str, GroupRecord> = "sync-groups", Codec::JSON,
+    pub(crate) SYNC_GROUPS: Map<str, GroupRecord> = "sync-groups", Codec::JSON,
     owner: Domain, removal: Keep, moved: No, readers: None, damaged: Skip;
 }
 
@@ -155,16 +155,33 @@ pub(crate) struct GroupRecord {
 }
 
 impl Records {
-    /// Reads the records of a domain. A damaged record is left out, and the next pass replaces it.
+    /// Reads the records of a domain. The next pass replaces damaged ones, because only a record lets it end access.
     pub(crate) async fn load(host: &impl AccountEnvironment, domain: &str) -> Result<Self, StoreError> {
         let mut records = Self::default();
         let (mut users, mut groups) =
-            (SYNC_USERS.pages(domain, PAGE_SIZE), SYNC_GROUPS.pages(domain, PAGE_SIZE));
+            (SYNC_USERS.raw().pages(domain, PAGE_SIZE), SYNC_GROUPS.pages(domain, PAGE_SIZE));
         while let Some(page) = users.next(host).await? {
-            records.users.extend(page.into_iter().map(|(address, record)| (address, Box::new(record))));
+            for (address, json) in page {
+                match SYNC_USERS.decode_value(domain, &address, json)? {
+                    Some(record) => drop(records.users.insert(address, Box::new(record))),
+                    // The pass builds a new record from the account.
+                    None => host.write(vec![SYNC_CHANGES.set(domain, &address, &())]).await?,
+                }
+            }
         }
         while let Some(page) = groups.next(host).await? {
             records.groups.extend(page);
+        }
+        if SYNC_GROUPS.count(domain).read(host).await? > records.groups.len() as u64 {
+            // The group of a damaged record gets an id that the directory lacks. So the pass removes it, and creates it again.
+            let known: BTreeSet<_> = records.groups.values().map(|record| record.id.clone()).collect();
+            for (id, group) in GROUPS.all(domain).read(host).await? {
+                if group.is_from_directory && !known.contains(&id) {
+                    records
+                        .groups
+                        .insert(format!("damaged {id}"), GroupRecord { id, ..GroupRecord::default() });
+                }
+            }
         }
         Ok(records)
     }

@@ -156,3 +156,18 @@ fn groups_beyond_the_quota_change_nothing() {
         assert_eq!((company.group("g0").is_some(), company.group("verona").is_some()), (fits, true));
     }
 }
+
+#[test]
+fn damaged_records_preserve_no_access_and_no_membership() {
+    use crate::records::{SYNC_GROUPS, SYNC_USERS};
+    let (mut company, damaged) = (Company::of(30), b"{".to_vec());
+    let user = SYNC_USERS.raw().set(DOMAIN, &address("user0"), &damaged);
+    let group = SYNC_GROUPS.raw().set(DOMAIN, "Verona", &damaged);
+    finish(company.world.host().write(vec![user, group])).unwrap();
+    company.dismiss("user0");
+    company.set_group("Verona", &["romeo"]);
+    company.restart();
+    company.pass();
+    company.pass();
+    assert_eq!((company.has_access("user0"), company.members("verona")), (false, "romeo".into()));
+}
