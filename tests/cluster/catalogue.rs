@@ -19,6 +19,7 @@ table! {
 }
 
 /// One document, field or entry that the test stores.
+#[derive(Clone, Copy)]
 struct Sample {
     table: &'static Table,
     owner: &'static str,
