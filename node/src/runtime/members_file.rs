@@ -16,21 +16,22 @@ const DOWN_TIME_MIN: Duration = Duration::from_secs(30);
 pub(crate) fn remove_unlisted(system: System, file: PathBuf) {
     let mut down = DownMembers::default();
     system.tasks().clone().every("members-file", POLL_INTERVAL, async move || {
-                let members = system.members().into_iter().filter(|seen| seen.is_removable());
+        let members = system.members().into_iter().filter(|seen| seen.is_removable());
         let overdue =
             down.update(members.map(|seen| (seen.member.node, seen.member.incarnation)), Instant::now());
         if overdue.is_empty() {
             return Ok(Next::Interval);
         }
-        let text = std::fs::read_to_string(&file).map_err(|error| format!("cluster.members_file cannot be read: {error}"))?;
-for node in unlisted(&text, overdue) {
+        let text = std::fs::read_to_string(&file)
+            .map_err(|error| format!("cluster.members_file cannot be read: {error}"))?;
+        for node in unlisted(&text, overdue) {
             // After an error the member is still overdue, unless another node has removed it.
             if system.remove_node(&node).await.is_ok() {
                 tracing::info!(member = %node, "a node that is down and not in cluster.members_file was removed");
             }
         }
-Ok(Next::Interval)
-});
+        Ok(Next::Interval)
+    });
 }
 
 /// The members that are down, each with the time at which this node first saw that.

@@ -42,9 +42,8 @@ pub(crate) async fn run(
     bound: AddressSender,
 ) -> Result<(), StartError> {
     listen::raise_descriptor_limit();
-    metrics::start();
+    start_monitoring(&shared);
     let certificates = &shared.certificates;
-    certificates.clone().report(&shared.tasks);
     let clients = ClientListeners::bind(&config, certificates)?;
     let pages = bind_http(&config, certificates)?;
     let mut addresses = clients.addresses();
@@ -55,20 +54,16 @@ pub(crate) async fn run(
     let probes = bind_all(&config, Kind::Health)?;
     addresses.extend(probes.iter().filter_map(|socket| Some((Kind::Health, socket.local_addr().ok()?))));
     let _probes = http::probes::serve(probes, &shared).map_err(StartError::Thread)?;
-    heartbeat(shared.clone());
-    metrics::upkeep(&shared.tasks);
     let uploads = upload::bind(&config)?;
     addresses.extend(uploads.addresses());
     credentials::renew(&config);
-    let mut setup = setup::setup(&config)?;
-    setup.tasks = shared.tasks.clone();
+    let mut setup = muster_actors::Setup { tasks: shared.tasks.clone(), ..setup::setup(&config)? };
     extend(&mut setup);
     setup.cluster.lock = data_dir.lock.clone();
     let join_requests = join::server::attach(&config, &mut setup.cluster, &shared.admin);
     let uploads = uploads.serve(&config, certificates, &shared.tasks)?;
     setup.federation = federation(&config, certificates)?;
-    let outgoing = setup.federation.iter().flat_map(|it| [it.starttls.clone(), it.direct.clone()]);
-    listeners.extend(outgoing);
+    listeners.extend(setup.federation.iter().flat_map(|it| [it.starttls.clone(), it.direct.clone()]));
     // The caller may have gone already.
     let _ = bound.send(addresses);
 
@@ -286,7 +281,12 @@ async fn until_stop(command_receiver: &mut CommandReceiver) {
     while command_receiver.recv().await == Some(Command::Reload) {}
 }
 
-fn heartbeat(shared: Arc<Shared>) {
+/// Starts the metrics and the heartbeat, which do not wait for the actors.
+fn start_monitoring(shared: &Arc<Shared>) {
+    metrics::start();
+    metrics::upkeep(&shared.tasks);
+    shared.certificates.clone().report(&shared.tasks);
+    let shared = shared.clone();
     shared.tasks.clone().every("heartbeat", Duration::from_millis(500), async move || {
         shared.record_heartbeat();
         Ok(Next::Interval)

@@ -32,14 +32,16 @@ pub(crate) fn start(system: &System) {
         let active = all.filter(|it| it.provider.has_sources && it.unavailability().is_none());
         active.map(|it| it.name.clone()).filter(|name| checked_source(system, name).is_some()).collect()
     };
-    system.on_owner(TASK, domains, |system, domain| async move || {
-let Some((pause, source)) = checked_source(&system, &domain) else { return Ok(Next::End) };
-// A pass asks about every customer, so a failure does not shorten the pause.
-if let Err(refusal) = check(&system.accounts(), &domain, &*source).await {
-tracing::warn!(domain, reason = %refusal.reason, "the check for cancelled customers failed and will be repeated");
-}
-Ok(Next::After(pause))
-});
+    system.on_owner(TASK, domains, |system, domain| {
+        async move || {
+            let Some((pause, source)) = checked_source(&system, &domain) else { return Ok(Next::End) };
+            // A pass asks about every customer, so a failure does not shorten the pause.
+            if let Err(refusal) = check(&system.accounts(), &domain, &*source).await {
+                tracing::warn!(domain, reason = %refusal.reason, "the check for cancelled customers failed and will be repeated");
+            }
+            Ok(Next::After(pause))
+        }
+    });
 }
 
 /// The source of a domain that wants checks, and the pause between them.

@@ -57,9 +57,9 @@ impl SiteRuntime {
         let (mut tables, mut loaded, mut is_current) = (system.site().links.watch_site_table(), None, false);
         system.tasks().clone().every("site-certificate", RETRY_INTERVAL, async move || {
             if std::mem::take(&mut is_current) {
-tables.changed().await?;
-}
-let demanded =
+                tables.changed().await?;
+            }
+            let demanded =
                 tables.borrow_and_update().as_ref().and_then(|table| Some(table.own()?.certificate));
             let prepare = async {
                 if loaded < demanded {
@@ -67,16 +67,15 @@ let demanded =
                     system.site().links.set_site_tls(credentials.tls()?);
                     loaded = Some(credentials.serial);
                 }
-                self.listen(&system, listen).map_err(|error| {
-                    format!("cannot listen on {listen} for other sites: {error}. Free the port, or change sites.listen")
-                })
+                self.listen(&system, listen)
+                    .map_err(|error| format!("cannot listen on {listen} for other sites: {error}. Free the port, or change sites.listen"))
             };
             let prepared = prepare.await;
-system.site().links.report_site_listener(prepared.clone().err());
-prepared?;
-is_current = loaded >= demanded;
-Ok(if is_current { Next::After(Duration::ZERO) } else { Next::Interval })
-});
+            system.site().links.report_site_listener(prepared.clone().err());
+            prepared?;
+            is_current = loaded >= demanded;
+            Ok(if is_current { Next::After(Duration::ZERO) } else { Next::Interval })
+        });
     }
 
     fn listen(&self, system: &System, address: SocketAddr) -> io::Result<()> {
