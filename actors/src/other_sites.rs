@@ -280,6 +280,6 @@ impl SiteHandle {
         let invalid = |error: serde_json::Error| SiteError::Failed(format!("{}: {error}", R::NAME));
         let request = serde_json::to_value(request).map_err(invalid)?;
         let response = self.required()?.exchange(site, R::NAME, request, R::TIME_MAX).await?;
-        serde_json::from_value(response).map_err(invalid)
+        jid::untrusted(|| serde_json::from_value(response)).map_err(invalid)
     }
 }

@@ -97,7 +97,7 @@ impl LocalSite {
 const fn notice<N: SiteNotice>() -> (&'static str, NoticeHandler) {
     let handler = NoticeHandler {
         apply: |local, from, partition, notice| {
-            let notice = serde_json::from_value::<N>(notice)?;
+            let notice = jid::untrusted(|| serde_json::from_value::<N>(notice))?;
             Ok(Box::pin(async move {
                 match local.homes.check_sender(from, N::NAME, notice.senders()).await {
                     Ok(()) => notice.apply(local, from, partition).await,
@@ -107,7 +107,9 @@ const fn notice<N: SiteNotice>() -> (&'static str, NoticeHandler) {
             }))
         },
         refuse: |local, notice, delivery| {
-            serde_json::from_value::<N>(notice).into_iter().for_each(|it| it.refuse(local, delivery));
+            jid::untrusted(|| serde_json::from_value::<N>(notice))
+                .into_iter()
+                .for_each(|it| it.refuse(local, delivery));
         },
     };
     (N::NAME, handler)

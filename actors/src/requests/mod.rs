@@ -160,7 +160,11 @@ impl Requests {
             from_node: Self::arrive::<R>,
             from_site: |requests, json| {
                 let senders = R::SENDERS.ok_or_else(|| RequestError::Unknown(R::NAME.into()))?;
-                Ok(Box::new((serde_json::from_value::<R>(json)?, requests.state::<R>()?, senders)))
+                Ok(Box::new((
+                    jid::untrusted(|| serde_json::from_value::<R>(json))?,
+                    requests.state::<R>()?,
+                    senders,
+                )))
             },
         };
         let earlier = self.handlers.write().insert(R::NAME, handler);

@@ -47,8 +47,11 @@ impl Jid {
     /// readable when the rules change.
     ///
     /// # Errors
-    /// A part is empty or too long.
+    /// A part is empty or too long. Inside [`crate::untrusted()`], the text is not a prepared address.
     pub fn stored(text: &str) -> Result<Self, Error> {
+        if crate::is_untrusted() {
+            return Some(Self::new(text)?).filter(|jid| jid.text == text).ok_or(Error::Unprepared);
+        }
         let (local, domain, resource) = split(text);
         Self::join(local, domain, resource)
     }

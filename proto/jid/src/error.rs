@@ -23,6 +23,9 @@ pub enum Error {
     /// The domain is not a domain name or IP address.
     #[error("the domain is not a domain name")]
     Domain,
+    /// Another site has sent an address that preparation changes.
+    #[error("the address is not in its normal form")]
+    Unprepared,
     /// A bare JID was expected.
     #[error("a name after a / is not allowed here")]
     ResourceInBareJid,

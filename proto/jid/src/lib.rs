@@ -8,11 +8,13 @@ mod localpart;
 pub mod nickname;
 mod resourcepart;
 mod unicode;
+mod untrusted;
 
 pub use address::{BareJid, FullJid, Jid, Part};
 pub use domainpart::dns_name;
 pub use error::{Error, JidPart};
 pub use resourcepart::opaque;
+pub use untrusted::{is_untrusted, untrusted};
 
 #[cfg(test)]
 mod tests;

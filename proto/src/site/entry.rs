@@ -25,6 +25,8 @@ table! {
 
 /// The maximum size of the content of an entry, in bytes.
 pub const CONTENT_BYTES_MAX: usize = 8 << 20;
+/// The size of a stanza times the number of its receivers in one entry, in bytes. More receivers get further entries.
+pub const FANOUT_BYTES_MAX: usize = 32 << 20;
 /// A request that has waited for this time is answered with `remote-server-timeout`.
 pub const REQUEST_AGE_MAX: Duration = Duration::from_secs(30);
 /// An entry that has waited for this time is part of a backlog: it is paced, and gets a time stamp.
@@ -279,7 +281,7 @@ impl Content {
 
     /// Reads the content of an entry. `None`: it is damaged, or only a newer version knows it.
     pub fn decode(json: &[u8]) -> Option<Self> {
-        serde_json::from_slice(json).ok()
+        jid::untrusted(|| serde_json::from_slice(json)).ok()
     }
 
     /// The stanza, if the content has one.
@@ -368,7 +370,7 @@ mod portable {
     use serde::de::Error;
     use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-    use crate::stanza::{Facts, Kind, Payload, Stanza, Trace};
+    use crate::stanza::{Kind, Payload, Stanza, Trace};
 
     #[derive(Default, Serialize, Deserialize)]
     #[serde(default)]
@@ -420,11 +422,8 @@ mod portable {
         let parts = &mut *stanza;
         (parts.to, parts.from) = (jid(fields.to)?, jid(fields.from)?);
         (parts.id, parts.lang) = (fields.id.map(Into::into), fields.lang.map(Into::into));
-        (parts.extra, parts.payload) = (fields.attributes.map(Into::into), fields.payload);
-        (parts.facts, parts.trace) = (Facts::from_bits_retain(fields.facts), Trace(fields.trace));
+        (parts.extra, parts.trace) = (fields.attributes.map(Into::into), Trace(fields.trace));
         parts.inner = fields.children.into_owned().into();
-        // Malformed XML would end the stream of the receiving client.
-        Stanza::parse(&stanza.to_xml()).map_err(|_| D::Error::custom("malformed XML"))?;
-        Ok(stanza)
+        stanza.checked().map_err(D::Error::custom)
     }
 }

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use serde_json::json;
+
 use super::entry::{Class, Content, Header};
 use super::inbox::{Inbox, OVERDUE_AFTER, OVERTAKE_AFTER, Received};
 use super::link::{Batch, Cursor, TransitTime};
@@ -12,7 +14,7 @@ use crate::machine::{Arrival, Effect, Timestamp};
 use crate::options::Options;
 use crate::session::Session;
 use crate::session::offline::OFFLINE;
-use crate::stanza::Trace;
+use crate::stanza::{Facts, Stanza, Trace};
 use crate::store::{Key, Write};
 use crate::testing::{MemoryStore, options, stanza};
 
@@ -60,6 +62,63 @@ fn an_entry_keeps_all_parts_of_a_stanza() {
     let (read, json) = Header::split(&entry).unwrap();
     let content = Content::decode(json).unwrap();
     assert_eq!((read, content.stanza(), content.stanza().unwrap().trace.0), (header, Some(&iq), iq.trace.0));
+}
+
+/// Decodes a message of another site in which one field has this text.
+fn message_with(field: &str, text: &str) -> Option<Content> {
+    let mut fields = json!({ "name": "message", "to": "a@b", "facts": 1, "children": "<body/>" });
+    fields[field] = text.into();
+    Content::decode(json!({ "stanza": fields }).to_string().as_bytes())
+}
+
+#[test]
+fn an_entry_has_exactly_one_stanza_with_its_true_head_and_facts() {
+    for (field, text) in [
+        ("children", "</message><message from='admin@b'>"),
+        ("children", "</message></stream:stream>"),
+        ("attributes", "/><message"),
+        ("attributes", "><x/"),
+        ("attributes", " type='groupchat'"),
+        ("attributes", " from='admin@b'"),
+        ("from", "ADMIN@b"),
+        ("from", "admin@B"),
+        ("to", "admin@b."),
+    ] {
+        assert_eq!(message_with(field, text), None, "{text}");
+    }
+    let content = message_with("children", "<stanza-id xmlns='urn:xmpp:sid:0'/>").unwrap();
+    assert_eq!(content.stanza().unwrap().facts, Facts::STANZA_ID);
+}
+
+#[test]
+fn addresses_and_stanzas_inside_other_data_of_a_site_are_checked() {
+    let order = |account| json!({ "order": { "to": "a@b", "order": { "Forget": account } } }).to_string();
+    assert_eq!(["c@b", "C@b"].map(|it| Content::decode(order(it).as_bytes()).is_some()), [true, false]);
+    assert!(jid::Jid::stored("C@b").is_ok(), "the check has ended");
+    for (children, is_read) in [("<show/>", true), ("</presence><presence>", false)] {
+        let mut presence = stanza("<presence/>");
+        presence.splice(children.as_bytes(), Facts::OTHER);
+        assert_eq!(jid::untrusted(|| serde_json::from_value::<Stanza>(json!(presence))).is_ok(), is_read);
+    }
+}
+
+#[test]
+fn a_stanza_of_a_site_has_limits_that_a_long_list_does_not_reach() {
+    let deep = "<a>".repeat(200) + &"</a>".repeat(200);
+    for children in [deep, "<a b=''/>".repeat(10_000), "x".repeat(9 << 20)] {
+        assert!(message_with("children", &children).is_none());
+    }
+    for (items, is_read) in [(10_000, true), (40_000, false)] {
+        let mut list = stanza("<iq type='result' id='1'/>");
+        list.splice("<item jid='a@b'><group>g</group></item>".repeat(items).as_bytes(), Facts::OTHER);
+        assert_eq!(list.checked().is_ok(), is_read);
+    }
+    for (bytes, receivers, fits) in [(1 << 20, 32, true), (1 << 20, 65, false), (3 << 20, 1, false)] {
+        let mut stanza = stanza("<message/>");
+        stanza.splice(&vec![b' '; bytes], Facts::empty());
+        let to = vec![jid::Jid::new("a@b").unwrap(); receivers];
+        assert_eq!(site_options().accepts_size(TOKYO, &Content::Fanout { stanza, to }), fits);
+    }
 }
 
 #[test]

@@ -5,11 +5,14 @@
 use jid::{BareJid, Jid};
 
 use super::SiteId;
-use super::entry::{Content, is_account};
+use super::entry::{Content, FANOUT_BYTES_MAX, is_account};
 use super::homes::{HomeEntry, HomeState};
 use crate::machine::Order;
 use crate::options::{HostKind, Options};
 use crate::stanza::{IqType, Kind, MessageType, PresenceType, Stanza};
+
+/// A stanza of a branch can have this multiple of `limits.stanza_bytes_max`, because escapes and wrappers enlarge it.
+const GROWTH_MAX: usize = 8;
 
 /// The sites that may send a request or a notice. The primary site may send everything.
 #[derive(Clone, Copy, Debug)]
@@ -89,9 +92,22 @@ impl Options {
             let is_same = (known.version, known.home) == (record.version, record.home);
             known >= *record || (is_same && record.state == HomeState::Active)
         });
+        let may_pass_on = || {
+            !self.has_role(address)
+                && self.sites.table().is_some_and(|table| table.get(record.home).is_some())
+        };
         self.trusts(from)
             || is_known
-            || (self.may_be_home(from, address) && (record.home == from || !self.has_role(address)))
+            || (self.may_be_home(from, address) && (record.home == from || may_pass_on()))
+    }
+
+    /// Whether a site may send an entry of this size. A result can be a long list, so only the limits of the decoder apply to it.
+    pub fn accepts_size(&self, from: SiteId, content: &Content) -> bool {
+        let Some(stanza) = content.stanza().filter(|_| !self.trusts(from)) else { return true };
+        // The factor leaves room for the time stamp of a late message.
+        stanza.bytes().saturating_mul(content.receivers().len()) <= 2 * FANOUT_BYTES_MAX
+            && (stanza.kind == Kind::Iq(IqType::Result)
+                || stanza.bytes() / GROWTH_MAX <= self.limits.stanza_bytes_max)
     }
 
     /// Whether a site may send this stanza or order. A notice declares its own [`Senders`].

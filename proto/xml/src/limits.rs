@@ -45,6 +45,9 @@ const DECLARATION_BYTES_FREE: usize = 512;
 /// A tree may take this multiple of the size of the content, plus [`TREE_BYTES_FREE`]. A large roster takes about 30 times.
 const TREE_FACTOR: usize = 32;
 const TREE_BYTES_FREE: usize = 2 * 1024 * 1024;
+/// The maximum size of a stanza from another site, and of its tree, in bytes.
+const SITE_BYTES_MAX: u32 = 8 << 20;
+const SITE_TREE_BYTES_MAX: usize = 64 << 20;
 
 /// The memory for the parts of a [`minidom::Element`], in bytes.
 mod memory {
@@ -88,6 +91,14 @@ impl Bounds {
         bytes_max: u32::MAX,
         attributes_max: u32::MAX,
         depth_max: LOCAL_DEPTH_MAX,
+        source: Source::Local,
+    };
+
+    /// The limits for a stanza from another site, which can have added wrappers and declarations.
+    pub(super) const SITE: Self = Self {
+        bytes_max: SITE_BYTES_MAX,
+        attributes_max: 4 * ATTRIBUTES_MAX,
+        depth_max: 2 * DEPTH_MAX,
         source: Source::Local,
     };
 
@@ -230,6 +241,14 @@ impl Cost {
     fn repeats_namespaces(&self, content: usize) -> bool {
         self.repeats_long_namespaces()
             || self.declarations > DECLARATION_FACTOR * content + DECLARATION_BYTES_FREE
+    }
+
+    /// Checks a stanza of this size from another site. A result can list many items, each with its own allowance.
+    pub(super) fn check_for_site(&self, bytes: usize, is_result: bool) -> Result<(), StreamError> {
+        match self.tree > SITE_TREE_BYTES_MAX || !is_result && self.exceeds_stored(bytes) {
+            true => Err(limit_exceeded("too many elements, attributes or namespaces")),
+            false => Ok(()),
+        }
     }
 
     /// Whether stored XML of this size costs too much. The factor is doubled, because writing can shorten accepted XML.

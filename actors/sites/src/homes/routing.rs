@@ -6,7 +6,7 @@ use std::sync::Arc;
 use jid::Jid;
 use muster_actors::extension::DeliveryContext;
 use muster_actors::sabotage;
-use muster_proto::site::entry::{Class, Content};
+use muster_proto::site::entry::{Class, Content, FANOUT_BYTES_MAX};
 use muster_proto::site::{Location, SiteId};
 use muster_proto::stanza::{Kind, MessageType, Stanza};
 
@@ -69,6 +69,7 @@ impl Homes {
             }
         }
         let receivers_max = if sabotage::is_on(sabotage::SITE_CROSSES_TWICE) { 1 } else { RECEIVERS_MAX };
+        let receivers_max = (FANOUT_BYTES_MAX / stanza.bytes()).clamp(1, receivers_max);
         for (site, mut to) in elsewhere {
             // The last presence of a client goes to its contacts and to its rooms at once. Only the latter wait.
             if self.context.options.sites.is_down(site) {

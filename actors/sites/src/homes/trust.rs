@@ -9,7 +9,7 @@ use muster_actors::requests::RequestError;
 use muster_proto::audit;
 use muster_proto::audit::SITE_CERTIFICATE;
 use muster_proto::site::SiteId;
-use muster_proto::site::entry::Content;
+use muster_proto::site::entry::{Content, Refusal};
 use muster_proto::site::homes::stored::Progress;
 use muster_proto::site::trust::Senders;
 use muster_proto::stanza::{Condition, ErrorType};
@@ -61,18 +61,22 @@ impl Homes {
     ) -> Result<bool, StoreError> {
         let options = &self.context.options;
         self.homes_loaded().await;
-        if options.accepts_content(from, content, self.is_replaying()) {
+        let fits = options.accepts_size(from, content);
+        if fits && options.accepts_content(from, content, self.is_replaying()) {
             return Ok(true);
         }
-        if let Some(account) = content.forgotten_account()
+        if fits
+            && let Some(account) = content.forgotten_account()
             && (options.foreign_home(&account).is_some()
                 || self.context.providers.exists(&account).await?.is_none())
         {
             return Ok(true);
         }
-        self.refuse_site(from, if content.stanza().is_some() { "stanza" } else { "order" });
+        let name = if content.stanza().is_some() { "stanza" } else { "order" };
+        self.refuse_site(from, if fits { name } else { "oversized stanza" });
         let text = format!("This was not delivered: the site {} may not send it.", options.site_name(from));
         let error = Condition::PolicyViolation.text(text).of_type(ErrorType::Wait);
+        let error = if fits { error } else { Refusal::Oversized.error(options.sites.me(), options) };
         if let Some(error) = content.error(content.class(options), error) {
             self.context.route(error, delivery.for_effect(REFUSED, 0));
         }
@@ -91,7 +95,10 @@ impl Homes {
             return None;
         }
         Some(Box::pin(async move {
-            let request = request.map_err(|error| error.to_string())?;
+            let request = request.map_err(|error| {
+                homes.refuse_site(from, &name);
+                error.to_string()
+            })?;
             homes.check_sender(from, &name, request.senders()).await?;
             request.answer(from).await
         }))
@@ -107,6 +114,20 @@ mod tests {
 
     use super::*;
     use crate::handlers::NOTICES;
+
+    #[test]
+    fn a_record_needs_a_prepared_address_and_an_existing_site() {
+        actix_rt::System::new().block_on(async {
+            let local = crate::testing::site().await;
+            local.homes.load_homes().await;
+            for (address, home, reason) in [("JULIET@capulet.lit", 1, "normal form"), ("mantua-a@capulet.lit", 255, "may not")] {
+                let entry = json!({ "address": address, "is_room": false, "version": 9, "home": home, "state": "active" });
+                let answer = local.homes.answer_site(SiteId(1), "confirm-home".into(), entry).unwrap();
+                let error = answer.await.unwrap_err();
+                assert!(error.contains(reason), "{error}");
+            }
+        });
+    }
 
     #[test]
     fn a_branch_takes_neither_the_name_nor_the_data_of_another_home() {

@@ -104,7 +104,9 @@ impl RelayFrame {
         }
         let frame = |content: &[u8]| match *kind {
             DATA => Self::Data(content.to_vec()),
-            _ => serde_json::from_slice(content).unwrap_or(Self::Heartbeat),
+            _ => jid::untrusted(|| serde_json::from_slice(content))
+                .inspect_err(|_| tracing::debug!("an unreadable frame of a relay was ignored"))
+                .unwrap_or(Self::Heartbeat),
         };
         Ok(rest.get(..length).map(|content| (frame(content), HEADER_BYTES + length)))
     }

@@ -7,6 +7,7 @@ pub mod error;
 mod facts;
 mod search;
 mod trace;
+mod untrusted;
 
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
@@ -24,7 +25,7 @@ use crate::Build;
 use crate::{ns, tree, writer};
 
 /// A message, presence or IQ. Clones share their content until one of them is changed, so cloning is cheap.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Stanza(Arc<Parts>);
 
 impl Deref for Stanza {

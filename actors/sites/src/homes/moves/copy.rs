@@ -263,7 +263,7 @@ impl Homes {
         let all = MOVED_ROOM.page(address, Page { limit: 1 << 16, ..Page::default() });
         let chunks = all.read(&*self.context.storage).await?;
         let json: Vec<u8> = chunks.into_iter().flat_map(|(_, chunk)| chunk).collect();
-        let read = (!json.is_empty()).then(|| serde_json::from_slice(&json)).transpose();
+        let read = (!json.is_empty()).then(|| jid::untrusted(|| serde_json::from_slice(&json))).transpose();
         Ok(read.map_err(|_| MOVED_ROOM.report_damage(address.as_str(), "")).unwrap_or_default())
     }
 
