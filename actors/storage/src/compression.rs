@@ -14,7 +14,6 @@ use zstd::bulk::{Compressor, Decompressor};
 use zstd::dict::{DecoderDictionary, EncoderDictionary};
 use zstd::zstd_safe::get_frame_content_size;
 
-use super::watched::{ListChanges, WatchedLists};
 use super::{Batch, Pending, Storage};
 
 /// The logs with messages.
@@ -39,18 +38,17 @@ thread_local! {
     static DECOMPRESSOR: RefCell<Option<Decompressor<'static>>> = const { RefCell::new(None) };
 }
 
-/// A store whose archives may be compressed. It is the outermost layer, so it also notes the writes to lists.
+/// A store whose archives may be compressed.
 pub struct CompressedArchives {
     store: Arc<dyn Storage>,
     /// Whether new messages are compressed.
     compresses: bool,
-    lists: WatchedLists,
 }
 
 impl CompressedArchives {
     /// Reads both kinds of entries, and writes compressed ones if `compresses` is set.
     pub fn new(store: Arc<dyn Storage>, compresses: bool) -> Self {
-        Self { store, compresses, lists: WatchedLists::default() }
+        Self { store, compresses }
     }
 }
 
@@ -130,7 +128,7 @@ impl Storage for CompressedArchives {
                 *entry = compressed;
             }
         }
-        self.lists.write(&*self.store, batch)
+        self.store.write(batch)
     }
 
     fn register(&self) -> Arc<dyn ViewRegister> {
@@ -147,10 +145,6 @@ impl Storage for CompressedArchives {
 
     fn queue_state(&self) -> QueueState {
         self.store.queue_state()
-    }
-
-    fn take_list_changes(&self) -> ListChanges {
-        self.lists.take()
     }
 
     async fn close(&self) {

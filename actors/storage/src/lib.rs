@@ -210,7 +210,7 @@ pub async fn open(config: &Config) -> Result<Arc<dyn Storage>, StartError> {
             Arc::new(SplitStorage::new(open_one(&main).await?, open_one(&archive).await?))
         }
     };
-    Ok(Arc::new(CompressedArchives::new(store, config.compresses_archives)))
+    Ok(Arc::new(watched::WatchedLists::new(CompressedArchives::new(store, config.compresses_archives))))
 }
 
 async fn open_one(config: &Config) -> Result<Arc<dyn Storage>, StartError> {

@@ -3,7 +3,9 @@
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
-use muster_store::{Key, Write, collection};
+use async_trait::async_trait;
+use muster_cluster::ViewRegister;
+use muster_store::{Key, Query, QueueState, Reply, Write, collection};
 use parking_lot::Mutex;
 
 use super::{Batch, Pending, Storage};
@@ -14,28 +16,15 @@ const NAMES_MAX: usize = 50_000;
 /// The names of the written fields of each list. `None`: there were too many.
 pub type ListChanges = HashMap<Key, Option<BTreeSet<String>>>;
 
-/// The changes that [`Storage::take_list_changes`] has not returned yet.
-#[derive(Default)]
-pub(super) struct WatchedLists(Arc<Mutex<ListChanges>>);
+/// A store that implements [`Storage::take_list_changes`].
+pub(super) struct WatchedLists<S> {
+    store: S,
+    changes: Arc<Mutex<ListChanges>>,
+}
 
-impl WatchedLists {
-    /// Writes a batch, and notes its fields of lists when the store has answered.
-    pub(super) fn write(&self, store: &dyn Storage, batch: Batch) -> Pending<()> {
-        let fields: Vec<_> = batch.writes.iter().filter_map(list_field).collect();
-        if fields.is_empty() {
-            return store.write(batch);
-        }
-        let (changes, (answer, pending)) = (self.0.clone(), Pending::channel());
-        // A write that has failed can still have taken effect.
-        store.write(batch).then(move |written| {
-            note(&mut changes.lock(), fields);
-            answer.send(written);
-        });
-        pending
-    }
-
-    pub(super) fn take(&self) -> ListChanges {
-        std::mem::take(&mut self.0.lock())
+impl<S> WatchedLists<S> {
+    pub(super) fn new(store: S) -> Self {
+        Self { store, changes: Arc::default() }
     }
 }
 
@@ -54,15 +43,63 @@ fn note(changes: &mut ListChanges, fields: Vec<(Key, String)>) {
     }
 }
 
+#[async_trait]
+impl<S: Storage> Storage for WatchedLists<S> {
+    fn query(&self, query: Query) -> Pending<Reply> {
+        self.store.query(query)
+    }
+
+    fn query_all(&self, queries: Vec<Query>) -> Pending<Vec<Reply>> {
+        self.store.query_all(queries)
+    }
+
+    fn write(&self, batch: Batch) -> Pending<()> {
+        let fields: Vec<_> = batch.writes.iter().filter_map(list_field).collect();
+        if fields.is_empty() {
+            return self.store.write(batch);
+        }
+        let (changes, (answer, pending)) = (self.changes.clone(), Pending::channel());
+        // A write that has failed can still have taken effect.
+        self.store.write(batch).then(move |written| {
+            note(&mut changes.lock(), fields);
+            answer.send(written);
+        });
+        pending
+    }
+
+    fn register(&self) -> Arc<dyn ViewRegister> {
+        self.store.register()
+    }
+
+    fn is_reachable(&self) -> bool {
+        self.store.is_reachable()
+    }
+
+    fn waiting(&self) -> usize {
+        self.store.waiting()
+    }
+
+    fn queue_state(&self) -> QueueState {
+        self.store.queue_state()
+    }
+
+    fn take_list_changes(&self) -> ListChanges {
+        std::mem::take(&mut self.changes.lock())
+    }
+
+    async fn close(&self) {
+        self.store.close().await;
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{CompressedArchives, Memory, contract};
+    use crate::{Memory, contract};
 
     #[test]
     fn only_fields_of_lists_are_noted_and_their_number_is_limited() {
-        let (store, rooms) =
-            (CompressedArchives::new(Arc::new(Memory::default()), false), Key::new("rooms", "x"));
+        let (store, rooms) = (WatchedLists::new(Memory::default()), Key::new("rooms", "x"));
         let write = |writes| contract::run(async { store.write(Batch::unfenced(writes)).await.unwrap() });
         write(vec![
             Write::SetField(rooms.clone(), "a".into(), vec![]),
