@@ -36,6 +36,7 @@ impl Socket {
         for effect in effects {
             self.perform(effect, ctx);
         }
+        self.count_unfinished(ctx);
     }
 
     fn perform(&mut self, effect: Effect, ctx: &mut Context<Self>) {

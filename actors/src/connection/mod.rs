@@ -42,6 +42,7 @@ use crate::connection::listener::{ClientListener, ListenerTls};
 use crate::connection::registry::{SocketCall, SocketRegistry};
 use crate::context::NodeContext;
 use crate::entity::mailbox::{DeferredCall, Envelope};
+use crate::entity::memory::MemoryShare;
 use crate::executor::PollFn;
 use crate::federation::peer_metrics::ConnectionMetrics;
 use crate::key_derivation;
@@ -95,6 +96,8 @@ pub struct Socket {
     attached: bool,
     /// Data that waits because the client reads slowly.
     backlog: Option<Box<Backlog>>,
+    /// Set while a large unfinished stanza counts for the quota of its domain.
+    memory: Option<Box<MemoryShare>>,
     /// The number of events that were sent to the session.
     events_sent: u64,
     /// The number of events that the session has handled.
@@ -163,6 +166,7 @@ impl Socket {
             sid: None,
             attached: false,
             backlog: None,
+            memory: None,
             events_sent: 0,
             events_handled: 0,
             unacked: UnackedEvents::default(),

@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use actix::{ActorFutureExt, AsyncContext, Context, fut};
 use muster_cluster::clock;
-use muster_proto::stream::{Input, Profile};
+use muster_proto::stream::{Input, Profile, StreamCondition, StreamError};
 
 use super::io::{Io, READ_BYTES};
 use super::{Socket, State, ack_coalescing};
+use crate::entity::memory::{CLIENT_BYTES, MemoryShare};
 use crate::overload::read_gate::{SocketStatus, WaitReason};
 
 impl Socket {
@@ -89,6 +90,23 @@ impl Socket {
         }
         if !wait.is_zero() {
             self.pause(WaitReason::ConnectionRateLimit, wait, ctx);
+        }
+    }
+
+    /// Counts the unfinished stanza of a client for its domain, and ends the stream if the domain lacks the memory.
+    /// Bytes before a login do not count, because a stranger must not use up the quota.
+    pub(super) fn count_unfinished(&mut self, ctx: &mut Context<Self>) {
+        let (share, bytes) = (self.memory.take(), self.stream.unfinished_bytes());
+        if bytes <= CLIENT_BYTES || !self.stream.is_client() || self.stream.is_closed() {
+            return;
+        }
+        let Some(account) = self.stream.account() else { return };
+        let Some(mut share) = share.or_else(|| MemoryShare::new(&self.context, account)) else { return };
+        if share.update(bytes - CLIENT_BYTES, &self.context, account) {
+            self.memory = Some(share);
+        } else {
+            let why = "this domain has no memory left for a large stanza (quota.memory_bytes_max)";
+            self.end(StreamError::with_text(StreamCondition::ResourceConstraint, why), ctx);
         }
     }
 

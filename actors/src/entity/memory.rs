@@ -21,7 +21,9 @@ const DELAY: Duration = Duration::from_secs(1);
 /// The memory of an actor with an empty machine, in bytes.
 const ENTITY_BYTES: usize = 4 * 1024;
 /// The memory of a client's connection, in bytes.
-const CLIENT_BYTES: usize = 16 * 1024;
+pub(crate) const CLIENT_BYTES: usize = 16 * 1024;
+/// Stanzas may use this multiple of the quota, so that existing sessions keep working.
+const STANZA_FACTOR: u64 = 2;
 
 /// The share of a domain in the store's queue of writes: an eighth of the default size, in bytes.
 const WRITE_BYTES_MAX: u64 = 8 << 20;
@@ -37,8 +39,8 @@ impl Drop for WaitingBatch {
     }
 }
 
-/// The part of one entity in the bytes of its domain.
-pub(super) struct MemoryShare {
+/// The part of one entity or connection in the bytes of its domain.
+pub(crate) struct MemoryShare {
     total: Arc<DomainBytes>,
     bytes: u64,
     is_timer_set: bool,
@@ -46,7 +48,7 @@ pub(super) struct MemoryShare {
 
 impl MemoryShare {
     /// `None`: the domain of the address has no quota of memory.
-    pub(super) fn new(context: &NodeContext, address: &BareJid) -> Option<Box<Self>> {
+    pub(crate) fn new(context: &NodeContext, address: &BareJid) -> Option<Box<Self>> {
         let (domain, _) = context.options.domains.find(address.domain().as_str())?;
         domain.quota.memory_bytes_max?;
         let total = context.overload.memory_of(&domain.name);
@@ -69,6 +71,20 @@ impl MemoryShare {
         }
     }
 
+    /// Changes the size of this part. Returns whether the domain of the address still has memory for stanzas.
+    pub(crate) fn update(&mut self, bytes: usize, context: &NodeContext, address: &BareJid) -> bool {
+        let (max, (before, after)) = (quota(context, address), self.set(bytes as u64));
+        if before <= max && after > max {
+            let domain = address.domain().as_str();
+            tracing::warn!(
+                domain,
+                max,
+                "a domain has reached quota.memory_bytes_max; it gets no new sessions"
+            );
+        }
+        after / STANZA_FACTOR <= max
+    }
+
     /// Returns the bytes of the domain before and after the change.
     fn set(&mut self, bytes: u64) -> (u64, u64) {
         let difference = bytes.wrapping_sub(std::mem::replace(&mut self.bytes, bytes));
@@ -83,12 +99,13 @@ impl Drop for MemoryShare {
     }
 }
 
-impl<M: EntityKind> EntityActor<M> {
-    fn memory_bytes_max(&self) -> u64 {
-        let domain = self.context.options.domains.find(self.address.domain().as_str());
-        domain.and_then(|(domain, _)| domain.quota.memory_bytes_max).unwrap_or(u64::MAX)
-    }
+/// The `quota.memory_bytes_max` of the domain of an address.
+fn quota(context: &NodeContext, address: &BareJid) -> u64 {
+    let domain = context.options.domains.find(address.domain().as_str());
+    domain.and_then(|(domain, _)| domain.quota.memory_bytes_max).unwrap_or(u64::MAX)
+}
 
+impl<M: EntityKind> EntityActor<M> {
     /// Schedules a measurement, unless one is scheduled.
     pub(super) fn measure_later(&mut self, ctx: &mut Context<Self>) {
         if let Some(share) = self.memory.as_mut().filter(|share| !share.is_timer_set) {
@@ -98,29 +115,21 @@ impl<M: EntityKind> EntityActor<M> {
     }
 
     fn measure(&mut self) {
-        let max = self.memory_bytes_max();
         let Some(share) = &mut self.memory else { return };
         share.is_timer_set = false;
         let State::Ready(machine) = &self.state else { return };
-        let (before, after) =
-            share.set((ENTITY_BYTES + machine.sessions() * CLIENT_BYTES + machine.bytes()) as u64);
-        if before <= max && after > max {
-            let domain = self.address.domain().as_str();
-            tracing::warn!(
-                domain,
-                max,
-                "a domain has reached quota.memory_bytes_max; it gets no new sessions"
-            );
-        }
+        let bytes = ENTITY_BYTES + machine.sessions() * CLIENT_BYTES + machine.bytes();
+        share.update(bytes, &self.context, &self.address);
     }
 
-    /// Whether the domain has no memory left for this input. Stanzas may use twice the quota, so that existing sessions keep working.
+    /// Whether the domain has no memory left for this input.
     pub(super) fn lacks_memory_for(&self, input: &Input) -> bool {
         let Some(share) = &self.memory else { return false };
         let total = share.total.entities.load(Ordering::Relaxed);
+        let max = || quota(&self.context, &self.address);
         match input {
-            Input::Login { request: SessionRequest::Bind { .. }, .. } => total > self.memory_bytes_max(),
-            _ => input::stanza(input).is_some() && total / 2 > self.memory_bytes_max(),
+            Input::Login { request: SessionRequest::Bind { .. }, .. } => total > max(),
+            _ => input::stanza(input).is_some() && total / STANZA_FACTOR > max(),
         }
     }
 }

@@ -50,7 +50,7 @@ pub struct Overload {
 /// The bytes of one domain at this node.
 #[derive(Default)]
 pub struct DomainBytes {
-    /// The bytes of its entities.
+    /// The bytes of its entities, and of the unfinished stanzas of its clients.
     pub entities: AtomicU64,
     /// The bytes of its writes that wait for the store.
     pub writes: AtomicU64,

@@ -386,3 +386,17 @@ fn a_domain_without_memory_gets_no_session_until_its_queues_shrink() {
     user.say("<a xmlns='urn:xmpp:sm:3' h='1'/>");
     becomes(true);
 }
+
+#[test]
+fn an_unfinished_stanza_counts_for_the_memory_of_its_domain() {
+    let tenant = Tenant::new("");
+    tenant.set(json!({ "quota": { "memory_bytes_max": 30_000 } }));
+    let mut user = tenant.0.bind(USER, "phone");
+    let start = |bytes| format!("<message type='headline' to='{USER}/phone'><body>{}", text(bytes));
+    for _ in 0..5 {
+        user.say(&(start(40_000) + "</body></message>"));
+        assert!(!user.until("</message>").contains("<error"));
+    }
+    user.say(&start(77_000));
+    user.until("quota.memory_bytes_max");
+}

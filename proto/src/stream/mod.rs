@@ -432,6 +432,12 @@ impl Stream {
         self.profile == Profile::Client
     }
 
+    /// The number of stored bytes of a stanza whose end has not arrived.
+    #[inline]
+    pub fn unfinished_bytes(&self) -> usize {
+        self.reader.as_ref().map_or(0, Reader::unfinished_bytes)
+    }
+
     /// Whether the stream has ended.
     pub fn is_closed(&self) -> bool {
         matches!(self.state, State::Closed)

@@ -170,6 +170,12 @@ impl Reader {
         self.state == State::Open && self.buffer.is_empty() && self.oversized.is_none()
     }
 
+    /// The number of stored bytes of an incomplete child.
+    #[inline]
+    pub fn unfinished_bytes(&self) -> usize {
+        self.buffer.len()
+    }
+
     /// Reads bytes from the front of `input` until an event is complete. Returns `None` when all bytes are read.
     ///
     /// # Errors The stream cannot continue. Later input is ignored.

@@ -22,7 +22,8 @@ const ERROR_BYTES_MAX: u64 = 4_096;
 /// The configured store of uploaded files.
 pub(crate) enum FileStore {
     Directory(FileDirectory),
-    Bucket(Box<Bucket>, HttpClient),
+    /// A bucket, its client, and the size of the largest file that is read, in bytes.
+    Bucket(Box<Bucket>, HttpClient, u64),
 }
 
 /// The answer to a request for a file.
@@ -43,7 +44,13 @@ impl FileStore {
         let Some(upload) = &config.options.upload else { return Ok(None) };
         Ok(Some(match setup::bucket(config).map_err(refused)? {
             Some(bucket) => {
-                Self::Bucket(Box::new(bucket.clone()), file_store::client(&bucket, TRANSFER_TIME_MAX))
+                // The index has no sizes, and an old or imported file can exceed the present limit for one file.
+                let bytes_max = upload.file_bytes_max.max(upload.account_bytes_max);
+                Self::Bucket(
+                    Box::new(bucket.clone()),
+                    file_store::client(&bucket, TRANSFER_TIME_MAX),
+                    bytes_max,
+                )
             }
             None => Self::Directory(FileDirectory::at(&config.upload.directory, upload.days_max)),
         }))
@@ -57,9 +64,9 @@ impl FileStore {
                     Ok(Download::Found { bytes: it.metadata()?.len(), content: Box::new(it) })
                 }),
             },
-            Self::Bucket(bucket, client) => client
+            Self::Bucket(bucket, client, bytes_max) => client
                 .open(Request::get(bucket.download_url("GET", location, now())), &[])
-                .and_then(of_answer),
+                .and_then(|answer| of_answer(answer, *bytes_max)),
         };
         download.map_err(|error| BackupError::Files(format!("{} cannot be read: {error}", location.path())))
     }
@@ -78,7 +85,7 @@ impl FileStore {
                     false => Err(io::ErrorKind::UnexpectedEof.into()),
                 }
             }),
-            Self::Bucket(bucket, client) => {
+            Self::Bucket(bucket, client, _) => {
                 let request = UploadRequest { bytes, media_type: None };
                 let url = bucket.upload_url(location, &request, TRANSFER_TIME_MAX.as_secs(), now());
                 let answer = client.upload(Request::put(url).header("content-length", bytes), content);
@@ -92,10 +99,15 @@ impl FileStore {
     }
 }
 
-fn of_answer(answer: Streamed) -> io::Result<Download> {
+fn of_answer(answer: Streamed, bytes_max: u64) -> io::Result<Download> {
     let status = answer.status().as_u16();
     let length = answer.headers().get("content-length").and_then(|value| value.to_str().ok()?.parse().ok());
     if let (200, Some(bytes)) = (status, length) {
+        if bytes > bytes_max {
+            return Err(io::Error::other(format!(
+                "the bucket offers {bytes} bytes, more than upload.file_bytes_max and upload.account_bytes_max"
+            )));
+        }
         return Ok(Download::Found { content: Box::new(answer.into_body().take(bytes)), bytes });
     }
     match (status, error_code(answer).as_str()) {
@@ -114,4 +126,18 @@ fn error_code(answer: Streamed) -> String {
 
 fn unexpected(status: u16, code: &str) -> io::Error {
     io::Error::other(format!("the bucket answered with status {status} {code}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_that_no_account_could_upload_is_refused() {
+        let is_read = |bytes: u64| {
+            let head = http1::Response::builder().header("content-length", bytes);
+            of_answer(head.body(Box::new(io::empty()) as Box<dyn Read>).unwrap(), 10).is_ok()
+        };
+        assert_eq!([10, 11].map(is_read), [true, false]);
+    }
 }

@@ -4,7 +4,7 @@ use serde_json::{Map, Value};
 
 use super::DomainError::{self, Conflict, Invalid};
 use crate::config::{FILE_SUFFIX, source_has_file};
-use crate::runtime::certificates::{Certificate, now};
+use crate::runtime::certificates::Certificate;
 use crate::runtime::domains::{CERTIFICATE, DomainRecord, StoredDomains};
 
 /// The size of the settings of a domain as JSON, in bytes, without secrets and certificates.
@@ -104,18 +104,5 @@ fn merge(target: &mut Map<String, Value>, patch: Map<String, Value>) {
 
 fn check_certificate(name: &str, chain: &str, key: &str) -> Result<(), String> {
     let certificate = Certificate::from_upload(format!("{chain}\n{key}").as_bytes())?;
-    if !certificate.covers(&jid::dns_name(name)) {
-        return Err(format!(
-            "the certificate does not name {name}; its names are: {}",
-            certificate.names.join(", ")
-        ));
-    }
-    match (certificate.not_before..certificate.not_after).contains(&(now() + 60)) {
-        true => Ok(()),
-        false => Err(format!(
-            "the certificate is valid only from {} until {}",
-            certificate.leaf.not_before(),
-            certificate.leaf.not_after()
-        )),
-    }
+    certificate.check_usable(&[&jid::dns_name(name)])
 }

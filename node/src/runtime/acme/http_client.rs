@@ -46,10 +46,15 @@ impl Client {
         let request = Request::builder().method(head.method).uri(head.uri);
         let request = head.headers.iter().fold(request, |request, (name, value)| request.header(name, value));
         let response = self.client.spawn(move |client| client.fetch(request, &body)).await;
-        let (parts, body) = response.map_err(failed)?.into_parts();
-        let delay = parts.headers.get(RETRY_AFTER).and_then(|value| seconds(value.to_str().ok()?));
-        if let (429 | 503, Some(delay)) = (parts.status.as_u16(), delay) {
-            self.retry_after.store(delay.min(RETRY_AFTER_MAX), Ordering::Relaxed);
+        let (mut parts, body) = response.map_err(failed)?.into_parts();
+        // `instant_acme` adds the header to the present time, and panics if the sum overflows.
+        if let Some(delay) = parts.headers.remove(RETRY_AFTER).and_then(|value| seconds(value.to_str().ok()?))
+        {
+            let delay = delay.min(RETRY_AFTER_MAX);
+            parts.headers.insert(RETRY_AFTER, delay.into());
+            if matches!(parts.status.as_u16(), 429 | 503) {
+                self.retry_after.store(delay, Ordering::Relaxed);
+            }
         }
         if !parts.status.is_success() && !body.trim_ascii_start().starts_with(b"{") {
             return Err(Error::Other(format!("{host} answered with HTTP status {}", parts.status).into()));
@@ -87,18 +92,22 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_delay_of_a_rate_limit_is_kept() {
+    async fn the_delay_of_a_rate_limit_is_kept_up_to_a_limit() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         std::thread::spawn(move || {
             let (mut tcp, _) = listener.accept().unwrap();
             BufReader::new(&tcp).lines().map(Result::unwrap).find(String::is_empty);
-            write!(tcp, "HTTP/1.1 429 -\r\nretry-after: 900\r\ncontent-length: 2\r\n\r\n{{}}").unwrap();
+            write!(tcp, "HTTP/1.1 429 -\r\nretry-after: {}\r\ncontent-length: 2\r\n\r\n{{}}", u64::MAX)
+                .unwrap();
         });
         let client =
             Client::new(&Acme { directory_url: url.clone(), ..Acme::default() }, &Federation::default());
         let response = client.request(Request::get(url).body(BodyWrapper::default()).unwrap()).await;
-        assert_eq!((response.unwrap().parts.status.as_u16(), client.retry_after()), (429, 900));
+        let parts = response.unwrap().parts;
+        assert_eq!((parts.status.as_u16(), client.retry_after()), (429, RETRY_AFTER_MAX));
+        assert_eq!(parts.headers[RETRY_AFTER], RETRY_AFTER_MAX.to_string());
+        assert_eq!(seconds("900"), Some(900));
         assert_eq!(seconds("Fri, 31 Dec 2100 23:59:59 GMT").map(|delay| delay > RETRY_AFTER_MAX), Some(true));
     }
 }

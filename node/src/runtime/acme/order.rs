@@ -213,6 +213,6 @@ fn detail(problem: &Problem) -> String {
 pub(super) fn reason(error: &Error) -> String {
     match error {
         Error::Api(problem) => detail(problem),
-        error => error.to_string(),
+        error => error.to_string().chars().take(REASON_CHARS_MAX).collect(),
     }
 }

@@ -162,14 +162,14 @@ impl Renewal<'_> {
     fn parse(&self, chain: &str, key: &str) -> Result<Certificate, instant_acme::Error> {
         let issued = now().max(self.domain.issued().map_or(0, |old| old.issued() + 1));
         let source = Source::Acme { directory_url: self.renewer.settings.directory_url.clone(), issued };
-        let certificate = Certificate::from_pem(source, chain.as_bytes(), key.as_bytes()).map_err(other)?;
-        // Such a certificate would be ordered again at once, until the rate limit is reached.
-        if is_in_last(&certificate, RENEWAL_DIVISOR) {
-            return Err(other(
-                "the new certificate is already due for renewal; check the clock of this machine",
-            ));
+        let names = Vec::from_iter(self.names.keys().map(String::as_str));
+        let mut certificate = read_issued(chain, key, &names).map_err(other)?;
+        certificate.source = source;
+        let covered = self.names.keys().filter(|name| certificate.covers(name));
+        match self.is_sufficient(&covered.cloned().collect()) {
+            true => Ok(certificate),
+            false => Err(other("the new certificate lacks names that were ordered")),
         }
-        Ok(certificate)
     }
 
     /// Whether a refused name has addresses that the authority has not tried yet.
@@ -199,7 +199,47 @@ impl Renewal<'_> {
     }
 }
 
+/// Reads the answer of an authority with the checks of an uploaded certificate.
+fn read_issued(chain: &str, key: &str, names: &[&str]) -> Result<Certificate, String> {
+    // The first key counts, so the authority cannot supply its own.
+    let certificate = Certificate::from_upload(format!("{key}\n{chain}").as_bytes())?;
+    // Such a certificate would be ordered again at once, until the rate limit is reached.
+    if is_in_last(&certificate, RENEWAL_DIVISOR) {
+        return Err("the new certificate is already due for renewal; check the clock of this machine".into());
+    }
+    certificate.check_usable(names).map(|()| certificate)
+}
+
 /// Whether less than `1 / divisor` of the certificate's lifetime is left.
 fn is_in_last(certificate: &Certificate, divisor: u64) -> bool {
     certificate.seconds_left() < (certificate.lifetime() / divisor).cast_signed()
+}
+
+#[cfg(test)]
+mod tests {
+    use rcgen::{CertificateParams, KeyPair};
+
+    use super::*;
+
+    #[test]
+    fn an_unusable_certificate_of_an_authority_is_refused() {
+        let key = KeyPair::generate().unwrap();
+        let issue = |name: &str, names, seconds_ahead, key: &KeyPair| {
+            let mut params = CertificateParams::new(vec![name.to_owned(); names]).unwrap();
+            params.not_before = (std::time::UNIX_EPOCH + Duration::from_secs(now() + seconds_ahead)).into();
+            params.self_signed(key).unwrap().pem()
+        };
+        let error = |chain: String| read_issued(&chain, &key.serialize_pem(), &["a.test", "b.test"]).err();
+        assert_eq!(error(issue("a.test", 1, 120, &key)), None);
+        let foreign = KeyPair::generate().unwrap();
+        for (chain, expected) in [
+            (issue("z.test", 1, 0, &key), "does not name"),
+            (issue("a.test", 1, 86_400, &key), "valid only from"),
+            (issue("a.test", 3_000, 0, &key), "a chain may have"),
+            (issue("a.test", 1, 0, &key).repeat(7), "a chain may have"),
+            (issue("a.test", 1, 0, &foreign) + &foreign.serialize_pem(), "cannot be used together"),
+        ] {
+            assert!(error(chain).is_some_and(|it| it.contains(expected)), "{expected}");
+        }
+    }
 }

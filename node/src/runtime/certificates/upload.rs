@@ -1,4 +1,4 @@
-//! Reads a certificate that an administrator of a domain has uploaded.
+//! Reads a certificate that an administrator of a domain has uploaded, or that an ACME server has sent.
 //!
 //! Handshakes run on the threads that serve all domains, so the key must be cheap to use. OpenSSL already computes while
 //! it reads a DSA key or an encrypted key. Therefore OpenSSL gets only blocks whose type and size are known.
@@ -13,7 +13,7 @@ use openssl::pkey::{Id, PKey, Private};
 use openssl::rsa::{Padding, Rsa};
 use openssl::x509::X509;
 
-use super::{Certificate, Source};
+use super::{Certificate, Source, now};
 
 /// The number of certificates in a chain.
 const CHAIN_LEN_MAX: usize = 6;
@@ -25,6 +25,8 @@ const KEY_BYTES_MAX: usize = 2_560;
 const RSA_BITS_MAX: i32 = 4_096;
 /// The size of the public exponent. The usual one is 65,537.
 const RSA_EXPONENT_BITS_MAX: i32 = 17;
+/// The clock of an authority may be ahead by so many seconds.
+const CLOCK_SKEW_MAX: u64 = 300;
 const CURVES: [Nid; 3] = [Nid::X9_62_PRIME256V1, Nid::SECP384R1, Nid::SECP521R1];
 /// The identifiers of RSA, ECDSA and Ed25519 in DER.
 const ALGORITHMS: [&[u8]; 3] = [
@@ -46,6 +48,25 @@ impl Certificate {
         // The next TLS connection of this thread would take errors in OpenSSL's queue for its own.
         drop(ErrorStack::get());
         certificate
+    }
+
+    /// Checks a new certificate before it replaces another one. `names` are in ASCII.
+    ///
+    /// # Errors
+    /// It has none of the names, or is not valid now. The text is for the administrator.
+    pub(crate) fn check_usable(&self, names: &[&str]) -> Result<(), String> {
+        if !names.iter().any(|name| self.covers(name)) {
+            let (wanted, own) = (names.join(" or "), self.names.join(", "));
+            return Err(format!(
+                "the certificate does not name {wanted}; its names are: {}",
+                own.escape_debug()
+            ));
+        }
+        if self.not_before > now() + CLOCK_SKEW_MAX || self.seconds_left() <= 0 {
+            let (from, until) = (self.leaf.not_before(), self.leaf.not_after());
+            return Err(format!("the certificate is valid only from {from} until {until}"));
+        }
+        Ok(())
     }
 }
 

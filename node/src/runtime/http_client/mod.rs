@@ -3,6 +3,7 @@
 //! A client belongs to one service, whose host and port the operator has chosen. Any other host or port comes from an answer of that service.
 //! The client connects to such a host only at addresses that the rules of federation allow.
 
+mod overhead;
 #[cfg(test)]
 mod tests;
 mod unix;
@@ -25,6 +26,7 @@ use ureq::unversioned::transport::{DefaultConnector, NextTimeout};
 use ureq::{Agent, AsSendBody, Body, SendBody};
 
 use super::tls::chain_of;
+use overhead::Counted;
 
 /// The size of the status line and the headers of a response.
 const HEAD_BYTES_MAX: usize = 32 * 1024;
@@ -60,7 +62,11 @@ pub(crate) struct HttpClient {
 impl HttpClient {
     /// A client for the host of `url`. It trusts the certificate authorities in `ca`, or else those of the system.
     pub(crate) fn new(url: &str, ca: Option<&Path>, limits: Limits) -> Self {
-        Self::with_agent(url, settings(tls(ca), limits).build().into(), limits)
+        Self::with_agent(
+            url,
+            tcp_agent(settings(tls(ca), limits).build(), DefaultResolver::default()),
+            limits,
+        )
     }
 
     /// A client for a node on this machine. With a Unix socket, `url` only fills the header `Host`.
@@ -70,7 +76,7 @@ impl HttpClient {
             Some(path) => {
                 Agent::with_parts(config, unix::UnixConnector(path.into()), DefaultResolver::default())
             }
-            None => config.into(),
+            None => tcp_agent(config, DefaultResolver::default()),
         };
         Self::with_agent(url, agent, limits)
     }
@@ -90,7 +96,7 @@ impl HttpClient {
     pub(crate) fn with_other_hosts(self, rules: &Federation) -> Self {
         // A proxy would resolve the name again, and could get another address.
         let config = settings(self.agent.config().tls_config().clone(), self.limits).proxy(None).build();
-        let agent = Agent::with_parts(config, DefaultConnector::default(), AllowedAddresses(rules.clone()));
+        let agent = tcp_agent(config, AllowedAddresses(rules.clone()));
         Self { other_hosts: Some(agent), ..self }
     }
 
@@ -149,9 +155,14 @@ impl HttpClient {
         let is_own = host_and_port(request.uri()) == self.host;
         let agent = if is_own { Some(&self.agent) } else { self.other_hosts.as_ref() };
         let agent = agent.ok_or_else(|| io::Error::other("the URL does not name the configured host"))?;
+        overhead::reset();
         let response = agent.run(request).map_err(ureq::Error::into_io)?;
-        Ok(response.map(|body: Body| Box::new(body.into_reader()) as Box<dyn Read>))
+        Ok(response.map(|body: Body| Box::new(Counted(body.into_reader())) as Box<dyn Read>))
     }
+}
+
+fn tcp_agent(config: Config, resolver: impl Resolver) -> Agent {
+    Agent::with_parts(config, Counted(DefaultConnector::default()), resolver)
 }
 
 fn host_and_port(uri: &Uri) -> (String, u16) {

@@ -63,6 +63,18 @@ fn an_endless_answer_without_content_fails() {
 }
 
 #[test]
+fn trailers_are_limited_and_streamed_content_is_not() {
+    let read = |chunks: String| {
+        let url = serve(move |tcp| write!(tcp, "{OK}transfer-encoding: chunked\r\n\r\n{chunks}\r\n"));
+        let answer = HttpClient::local(&url, None, LIMITS).open(Request::get(&url), &[])?;
+        io::copy(&mut answer.into_body(), &mut io::sink())
+    };
+    let error = read(format!("0\r\n{}", "a: b\r\n".repeat(300_000))).unwrap_err();
+    assert!(error.to_string().contains("without content"), "{error}");
+    assert_eq!(read("1\r\na\r\n".repeat(300_000) + "0\r\na: b\r\n").unwrap(), 300_000);
+}
+
+#[test]
 fn another_host_needs_an_allowed_address_and_a_redirect_is_not_followed() {
     let url = serve(|tcp| write!(tcp, "HTTP/1.1 302 -\r\nlocation: /next\r\nconnection: close\r\n\r\n"));
     let (client, rules) = (HttpClient::new("https://127.0.0.1", None, LIMITS), Federation::default());
