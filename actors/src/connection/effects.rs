@@ -36,7 +36,6 @@ impl Socket {
         for effect in effects {
             self.perform(effect, ctx);
         }
-        self.count_unfinished(ctx);
     }
 
     fn perform(&mut self, effect: Effect, ctx: &mut Context<Self>) {

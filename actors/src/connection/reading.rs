@@ -84,6 +84,7 @@ impl Socket {
             false => Duration::ZERO,
         };
         self.feed(Input::Bytes(bytes), ctx);
+        self.count_unfinished(ctx);
         let is_full = bytes.len() == READ_BYTES && self.sid.is_some() && self.stream.is_client();
         if is_full || self.stream.has_unparsed() {
             self.gate.note_burst();
@@ -95,7 +96,7 @@ impl Socket {
 
     /// Counts the unfinished stanza of a client for its domain, and ends the stream if the domain lacks the memory.
     /// Bytes before a login do not count, because a stranger must not use up the quota.
-    pub(super) fn count_unfinished(&mut self, ctx: &mut Context<Self>) {
+    fn count_unfinished(&mut self, ctx: &mut Context<Self>) {
         let (share, bytes) = (self.memory.take(), self.stream.unfinished_bytes());
         if bytes <= CLIENT_BYTES || !self.stream.is_client() || self.stream.is_closed() {
             return;
