@@ -19,7 +19,7 @@ use super::call::Call;
 use super::{Command, bad_request};
 
 /// The node of [`CreateAccount`].
-const CREATE_ACCOUNT: &str = "urn:xmpp:invite#create-account";
+pub(super) const CREATE_ACCOUNT: &str = "urn:xmpp:invite#create-account";
 /// The form type of invitations.
 const INVITATION: &str = "urn:xmpp:invite#invitation";
 
@@ -39,19 +39,11 @@ fn may_invite_to_register(domain: &Domain, account: &Requester, env: &Env<'_>) -
 }
 
 impl<M: Responder> Command<M> for Invite {
-    fn node(&self) -> &'static str {
-        "urn:xmpp:invite#invite"
-    }
-
-    fn name(&self) -> &'static str {
-        "Invite a User"
-    }
-
     fn is_allowed_for(&self, account: &Requester, domain: &Domain, _: &Env<'_>) -> bool {
         account.domain().as_str() == domain.name
     }
 
-    fn form(&self, _: &Domain, _: &Env<'_>) -> Option<Form> {
+    fn form(&self, _: &str, _: &Domain, _: &Env<'_>) -> Option<Form> {
         None
     }
 
@@ -71,21 +63,12 @@ impl<M: Responder> Command<M> for Invite {
 }
 
 impl<M: Responder> Command<M> for CreateAccount {
-    fn node(&self) -> &'static str {
-        CREATE_ACCOUNT
-    }
-
-    fn name(&self) -> &'static str {
-        "Invite a User to Create an Account"
-    }
-
     fn is_allowed_for(&self, account: &Requester, domain: &Domain, env: &Env<'_>) -> bool {
         account.domain().as_str() == domain.name && may_invite_to_register(domain, account, env)
     }
 
-    fn form(&self, _: &Domain, _: &Env<'_>) -> Option<Form> {
-        let form =
-            Form::new(FormKind::Form, Command::<M>::node(self)).title("Inviting a User to Create an Account");
+    fn form(&self, _: &str, _: &Domain, _: &Env<'_>) -> Option<Form> {
+        let form = Form::new(FormKind::Form, CREATE_ACCOUNT).title("Inviting a User to Create an Account");
         let form = form
             .instructions("The invited user chooses the password, and the user name if you leave it empty.");
         let contact = Field::boolean("roster-subscription", true).label("Become contacts");
