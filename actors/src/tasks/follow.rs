@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
@@ -75,8 +76,10 @@ impl Tasks {
         refresher: &Refresher<K>,
         mut read: impl AsyncFnMut(Changes<K>) -> Outcome + 'static,
     ) {
-        let (pending, mut next_comparison) = (refresher.pending.clone(), None);
-        self.repeat(name, interval, refresher.wake.clone(), async move || {
+        let (pending, wake, mut next_comparison) = (refresher.pending.clone(), refresher.wake.clone(), None);
+        self.repeat(name, interval, wake.clone(), async move || {
+            // This step covers all earlier requests, so none of them may end the next pause.
+            _ = wake.notified().now_or_never();
             let (mut changes, success) = std::mem::replace(&mut *pending.lock(), nothing());
             // A failure leaves `None`, so the next step compares all data.
             let planned = next_comparison.take().filter(|at| !changes.is_all && *at > Instant::now());

@@ -113,7 +113,7 @@ fn no_certificate_is_ordered_for_a_suspended_domain() {
     // A round takes the domains in the order of their names.
     wait_for(&api, "/domains/{name}", "/domains/b.test", was_ordered);
     let suspended = api.does("GET", "/domains/{name}", "/domains/a.test", Value::Null);
-    assert!(suspended["certificate"].is_object() && !was_ordered(&suspended), "{suspended}");
+    assert!(suspended["certificate"].is_null(), "{suspended}");
     act(&api, "a.test", "resume");
     wait_for(&api, "/domains/{name}", "/domains/a.test", was_ordered);
 }

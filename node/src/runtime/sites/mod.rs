@@ -54,11 +54,8 @@ impl SiteRuntime {
 
     /// Loads the certificate that the table demands, and binds the listener. Repeats both after a failure.
     fn follow_table(self: Arc<Self>, system: System, listen: SocketAddr) {
-        let (mut tables, mut loaded, mut is_current) = (system.site().links.watch_site_table(), None, false);
+        let (mut tables, mut loaded) = (system.site().links.watch_site_table(), None);
         system.tasks().clone().every("site-certificate", RETRY_INTERVAL, async move || {
-            if std::mem::take(&mut is_current) {
-                tables.changed().await?;
-            }
             let demanded =
                 tables.borrow_and_update().as_ref().and_then(|table| Some(table.own()?.certificate));
             let prepare = async {
@@ -73,8 +70,8 @@ impl SiteRuntime {
             let prepared = prepare.await;
             system.site().links.report_site_listener(prepared.clone().err());
             prepared?;
-            is_current = loaded >= demanded;
-            Ok(if is_current { Next::After(Duration::ZERO) } else { Next::Interval })
+            timeout(RETRY_INTERVAL, tables.changed()).await.unwrap_or(Ok(()))?;
+            Ok(Next::After(Duration::ZERO))
         });
     }
 
