@@ -4,6 +4,7 @@
 //! the same changes has the same state. The caller performs the effects after the changes are committed.
 
 mod ask;
+mod gather;
 mod input;
 mod socket;
 
@@ -42,6 +43,14 @@ pub struct Env<'a> {
     pub queue: QueueState,
     /// The entry that has brought the input of this step from another site.
     pub arrival: Option<&'a Arrival>,
+}
+
+impl Env<'_> {
+    /// The time at which the input entered the backlog of another site, if it has waited there. Rate limits use this time.
+    #[inline]
+    pub fn backlog_time(&self) -> Option<Timestamp> {
+        self.arrival.as_ref().filter(|arrival| arrival.is_backlog).map(|arrival| arrival.written_at)
+    }
 }
 
 /// An owned state machine, for example a session or a room. Its serialised form is its snapshot.

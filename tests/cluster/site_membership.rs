@@ -37,7 +37,7 @@ fn a_cluster_joins_only_with_a_valid_token_the_same_domains_and_no_addresses() {
     assert_eq!(sites.site(1).with_node(0, Running::site_address), Some(None));
     assert_eq!(sites.site(1).api("DELETE", "accounts/romeo@montague.lit", &Value::Null).0, 200);
     assert_eq!(sites.join(1, &token), (200, json!({ "removed_accounts": [administrator] })));
-    assert_refused(sites.join(2, &token), "used already");
+    assert_refused(sites.join(2, &token), "already used");
     assert!(sites.wait_for_link(0, 1, "up")["round_trip_ms"].is_number());
     sites.site(1).account("pisa-galileo@capulet.lit");
     assert_refused(add("pisa"), "pisa-galileo@capulet.lit");

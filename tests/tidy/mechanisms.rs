@@ -8,6 +8,7 @@ const REPLY_PRODUCERS: &[&str] = &[
     "actors/storage/",
     "proto/src/lists/",
     "proto/src/site/reads.rs",
+    "proto/src/machine/gather.rs",
     "proto/src/room/history.rs",
     "actors/src/accounts/providers.rs",
     "actors/src/across_sites.rs",

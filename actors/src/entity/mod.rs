@@ -372,12 +372,8 @@ impl<M: EntityKind> EntityActor<M> {
             return false;
         }
         if let Some(observation) = observation {
-            observation.finish(
-                &machine.peers(),
-                machine.is_unknown_account(),
-                &out,
-                context.storage.queue_state(),
-            );
+            let queue = context.storage.queue_state();
+            observation.finish(&machine.peers(), machine.is_unknown_account(), &out, queue);
         }
         out.budget_excess.iter().for_each(|excess| limits::over_budget(&context, excess));
         out.expired.iter().for_each(|expired| limits::archive_expired(&context, expired));

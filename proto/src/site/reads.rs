@@ -1,7 +1,5 @@
 //! Reads of the stores of other sites, for lists, searches and the copy of the primary site's data.
 
-use std::collections::BTreeMap;
-
 use base64::{Engine, engine::general_purpose::STANDARD};
 use jid::BareJid;
 use minidom::Element;
@@ -9,21 +7,13 @@ use serde::{Deserialize, Serialize};
 
 use super::SiteId;
 use super::homes::HomeRecord;
-use super::trust::Senders;
-use crate::accounts::AccountQuery;
-use crate::machine::{Ask, Machine, Read, Step};
 use crate::ns;
 use crate::registries::Registries;
-use crate::store::catalogue::{self, Readers};
-use crate::store::{Query, Reply, Select, StoreError};
+use crate::store::Reply;
 use crate::xml::{Build, el};
 
 /// A part of a map ends after this number of bytes.
 const PART_BYTES_MAX: usize = 1024 * 1024;
-
-fn readers(query: &Query) -> Readers {
-    catalogue::find(query.key().collection).map_or(Readers::None, |table| table.readers)
-}
 
 /// The merged answer of all sites.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -51,53 +41,6 @@ pub enum ReplyPart {
 /// The elements that name the sites whose part of a list is missing.
 pub fn unanswered_elements(sites: &[String]) -> impl Iterator<Item = Element> {
     sites.iter().map(|site| el("unanswered", ns::UNANSWERED).with("site", site))
-}
-
-impl Read {
-    /// The account that has the data. `None`: every site has a part.
-    pub fn account(&self) -> Option<BareJid> {
-        match self {
-            Self::Store(query) => BareJid::stored(&query.key().owner).ok().filter(|it| it.node().is_some()),
-            Self::Accounts(AccountQuery::Exists(account)) => Some(account.clone()),
-            Self::Accounts(_) | Self::List(_) => None,
-        }
-    }
-
-    /// Whether another site may ask for this.
-    pub fn is_permitted(&self) -> bool {
-        match self {
-            Self::Store(Query::Count(_)) | Self::Accounts(_) | Self::List(_) => true,
-            Self::Store(query) => readers(query) != Readers::None,
-        }
-    }
-
-    /// The sites that may ask for this. A branch reads shared data and lists, but not the data of one account.
-    pub fn senders(&self) -> Senders<'static> {
-        match self {
-            Self::Store(query) if readers(query) != Readers::All => Senders::Primary,
-            _ => Senders::All,
-        }
-    }
-
-    /// Merges the replies of two sites. A list keeps its order and its limit.
-    pub fn merge(&self, own: Reply, other: Reply) -> Reply {
-        let limit = match self {
-            Self::Store(Query::Names(_, range)) | Self::Accounts(AccountQuery::List(_, _, range)) => {
-                range.limit
-            }
-            _ => usize::MAX,
-        };
-        match (own, other) {
-            (Reply::Map(own), Reply::Map(other)) => {
-                // Two sites have an address while it moves.
-                let all: BTreeMap<_, _> = other.into_iter().chain(own).collect();
-                Reply::Map(all.into_iter().take(limit).collect())
-            }
-            (Reply::Count(own), Reply::Count(other)) => Reply::Count(own.saturating_add(other)),
-            (Reply::Document(own), Reply::Document(other)) => Reply::Document(own.or(other)),
-            (own, _) => own,
-        }
-    }
 }
 
 impl ReplyPart {
@@ -146,24 +89,6 @@ impl From<Reply> for Gathered {
     }
 }
 
-impl<M: Machine> Step<'_, M> {
-    /// Reads a list of all sites, or the data of an account at its home. Without sites this is [`Step::query`].
-    pub fn gather<T: 'static, F>(&mut self, select: Select<T, impl Into<Read>>, then: F)
-    where
-        F: FnOnce(&mut M, Result<Gathered<T>, StoreError>, &mut Step<'_, M>) + Send + 'static,
-    {
-        if !self.options.sites.is_enabled() {
-            return self.query(select.map(|reply| Gathered { reply, unanswered: vec![] }), then);
-        }
-        let Select { query, decode } = select;
-        let decode = |all: Gathered| Ok(Gathered { reply: decode(all.reply)?, unanswered: all.unanswered });
-        self.ask(
-            |to| Ask::Gather(query.into(), to),
-            |machine, all, step| then(machine, all.and_then(decode), step),
-        );
-    }
-}
-
 impl Registries {
     /// The record of an account or a room that some site has.
     pub fn home_record(&self, address: &BareJid) -> Option<HomeRecord> {
@@ -182,9 +107,11 @@ mod tests {
     use super::*;
     use crate::accounts::stored::CREDENTIALS;
     use crate::archive::ARCHIVE;
+    use crate::machine::Read;
     use crate::room::ROOMS;
     use crate::sasl::tokens::TOKENS;
     use crate::session::offline::OFFLINE;
+    use crate::store::Query;
     use crate::store::{FieldRange, Key};
 
     fn map(fields: &[(&str, &str)]) -> Reply {

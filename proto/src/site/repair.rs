@@ -10,7 +10,7 @@
 use jid::Jid;
 
 use super::{Location, SiteId};
-use crate::machine::{Env, LostAddresses, Timestamp};
+use crate::machine::{LostAddresses, Timestamp};
 use crate::options::Options;
 use crate::stanza::{Kind, PresenceType, Stanza};
 
@@ -88,13 +88,5 @@ impl Options {
     fn has_home_here(&self, address: &Jid) -> bool {
         let record = self.sites.homes().get(address.to_bare().as_str());
         record.is_some_and(|it| it.home == self.sites.me() && it.state != super::homes::HomeState::Removed)
-    }
-}
-
-impl Env<'_> {
-    /// The time at which the input entered the backlog of another site, if it has waited there. Rate limits use this time.
-    #[inline]
-    pub fn backlog_time(&self) -> Option<Timestamp> {
-        self.arrival.as_ref().filter(|arrival| arrival.is_backlog).map(|arrival| arrival.written_at)
     }
 }

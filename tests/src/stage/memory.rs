@@ -180,10 +180,8 @@ impl Machines {
             }
             Effect::Lookup(account) => {
                 let answer = self.world.store.query(&stored::look_up(&account));
-                self.feed(
-                    number,
-                    Input::Credentials(answer.and_then(|reply| records::credentials(&account, reply))),
-                );
+                let credentials = answer.and_then(|reply| records::credentials(&account, reply));
+                self.feed(number, Input::Credentials(credentials));
             }
             Effect::FindTokens { account, client } => {
                 let found = self.world.store.select(TOKENS.get(&account, &client));

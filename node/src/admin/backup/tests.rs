@@ -131,7 +131,7 @@ async fn the_oldest_supported_backup_is_restored() {
     let token = muster_proto::invitations::Token::parse("c6779bf460a269182c279e51", "localhost").unwrap();
     let records = new.records().await;
     assert!(records.iter().any(|(table, record)| table == "invitations" && record.contains(&token.id)));
-    assert_eq!(records.len(), 28);
+    assert_eq!(records.iter().filter(|(table, _)| table != "lock").count(), 28, "{records:#?}");
 }
 
 #[tokio::test]

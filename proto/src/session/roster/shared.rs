@@ -91,7 +91,7 @@ pub fn with_shared_contacts(
 ) -> Vec<(BareJid, Item)> {
     let mut roster = Roster::from_iter(stored);
     roster.share_offline(account, lists);
-    roster.iter().map(|(contact, item)| (BareJid::clone(&contact), Item::clone(&item))).collect()
+    roster.iter().map(|(contact, item)| (BareJid::clone(contact), Item::clone(&item))).collect()
 }
 
 impl Roster {
