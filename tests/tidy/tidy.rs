@@ -210,7 +210,11 @@ const ARROWS: &[(&str, &[&str], &[&str])] = &[
     ("node/dev", &[], &["actix", "actix-rt"]),
     ("node/directory/ldap", &["muster-metrics"], &["actix", "actix-rt", "minidom"]),
     ("node/directory/sync", &["muster-proto", "muster-features", "muster-ldap"], IO),
-    ("tests", &["muster", "muster-actors", "muster-sites", "muster-kit", "muster-features", "muster-proto"], &[]),
+    (
+        "tests",
+        &["muster", "muster-actors", "muster-sites", "muster-kit", "muster-features", "muster-proto"],
+        &[],
+    ),
     (
         "tests/simulation",
         &[
