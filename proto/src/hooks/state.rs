@@ -34,7 +34,7 @@ pub trait State:
     /// The name of the state, on links and in the store. It never changes.
     const NAME: &'static str;
 
-    /// What a damaged value of the state does to the load of its owner. `Skip` suits a state whose loss grants nothing.
+    /// The effect of a damaged value of this state on the load of its owner. `Skip` suits a state whose loss grants nothing.
     const DAMAGED: Damaged = Damaged::Fail;
 
     /// Applies a change. No other code changes the state.

@@ -74,13 +74,13 @@ pub struct Table {
     pub shape: Shape,
     /// The kind of its owners.
     pub owner: Owner,
-    /// What the removal of an account or a room does. The removal of a domain erases its records in all tables.
+    /// The effect of removing an account or a room. The removal of a domain erases its records in all tables.
     pub removal: Removal,
-    /// What the move of an account or a room to another site does.
+    /// The effect of moving an account or a room to another site.
     pub moved: Moved,
     /// The other sites that may read it.
     pub readers: Readers,
-    /// What a read does with a value that it cannot decode.
+    /// The effect of an undecodable value on a read.
     pub damaged: Damaged,
     /// Whether backups contain it, which is the default. Tables that describe running processes or derive from others say `false`.
     pub backup: bool,

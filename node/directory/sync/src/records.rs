@@ -11,7 +11,7 @@ use muster_proto::store::{StoreError, Write, table};
 use serde::{Deserialize, Serialize};
 
 table! {
-    /// What the synchronisation has stored for each user of the directory.
+    /// The record of the synchronisation for each user of the directory.
     pub(crate) SYNC_USERS: Map<BareJid, UserRecord> = "sync-users", Codec::JSON,
     owner: Domain, removal: Keep, moved: No, readers: All, damaged: Skip;
     /// The same for each group, by its id in the directory.

@@ -26,7 +26,7 @@ pub(crate) struct JoinToken {
     pub(crate) addresses: Vec<String>,
 }
 
-/// What the holder of a token becomes.
+/// The purpose of a token: it adds a node or a site.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) enum Purpose {
     Node,
