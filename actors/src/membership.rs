@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use arc_swap::ArcSwap;
-use muster_cluster::{Incarnation, Member, Role, Slot, State, Table};
+use muster_cluster::{Incarnation, Member, Role, RoutingTable, Slot, State};
 
 /// The members of the cluster and their slots, as this node has applied them.
 pub struct Membership {
-    table: ArcSwap<Table>,
+    table: ArcSwap<RoutingTable>,
     /// See [`Membership::is_alone`].
     alone: AtomicBool,
     me: AtomicU64,
@@ -37,12 +37,12 @@ impl Membership {
     }
 
     /// The current table of owners.
-    pub fn table(&self) -> Arc<Table> {
+    pub fn table(&self) -> Arc<RoutingTable> {
         self.table.load_full()
     }
 
     /// Replaces the table of owners.
-    pub fn set_table(&self, table: Arc<Table>) {
+    pub fn set_table(&self, table: Arc<RoutingTable>) {
         let others = |member: &Member| member.incarnation.0 != self.me();
         self.alone.store(!table.view().members.iter().any(others), Ordering::Release);
         self.table.store(table);
@@ -55,7 +55,7 @@ impl Membership {
     }
 
     /// Whether `table` is still the current table.
-    pub fn is_current_table(&self, table: &Arc<Table>) -> bool {
+    pub fn is_current_table(&self, table: &Arc<RoutingTable>) -> bool {
         Arc::ptr_eq(table, &self.table.load())
     }
 

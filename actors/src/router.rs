@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use jid::{BareJid, Jid};
 use muster_cluster::map::HashMap;
-use muster_cluster::{Incarnation, SendError, Slot, Table};
+use muster_cluster::{Incarnation, RoutingTable, SendError, Slot};
 use muster_proto::machine::{Input, Order, SocketId, ToSocket};
 use muster_proto::remote_domain::RemoteDomain;
 use muster_proto::session::Session;
@@ -250,7 +250,7 @@ impl NodeContext {
     fn call_remote(
         self: &Arc<Self>,
         owner: u64,
-        table: &Arc<Table>,
+        table: &Arc<RoutingTable>,
         kind: KindId,
         address: &BareJid,
         call: Call,

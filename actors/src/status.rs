@@ -1,6 +1,6 @@
 //! The status of a node and its cluster, for operators.
 
-use muster_cluster::{Load, MemberStatus, Role, Slot, Table};
+use muster_cluster::{Load, MemberStatus, Role, RoutingTable, Slot};
 use serde::Serialize;
 
 /// The cluster as one node sees it.
@@ -45,7 +45,7 @@ pub struct NodeStatus {
 }
 
 impl NodeStatus {
-    pub(crate) fn of(seen: &MemberStatus, table: &Table) -> Self {
+    pub(crate) fn of(seen: &MemberStatus, table: &RoutingTable) -> Self {
         let sessions = table.share(Role::Sessions, seen.member.incarnation);
         let rooms = table.share(Role::Rooms, seen.member.incarnation);
         Self {
@@ -85,7 +85,7 @@ pub struct RingSample {
 }
 
 impl RingSample {
-    pub(crate) fn of(table: &Table, slots: u16) -> Self {
+    pub(crate) fn of(table: &RoutingTable, slots: u16) -> Self {
         let members = &table.view().members;
         let index = |node: Option<&muster_cluster::Member>| {
             members.iter().position(|member| node.is_some_and(|node| node.node == member.node))

@@ -5,7 +5,7 @@ use std::net::{TcpListener, TcpStream};
 use std::sync::Arc;
 
 use actix_rt::Arbiter;
-use muster_cluster::{Incarnation, Member, NodeId, Roles, State, Table, View};
+use muster_cluster::{Incarnation, Member, NodeId, Roles, RoutingTable, State, View};
 use muster_proto::accounts::stored::CREDENTIALS;
 use muster_proto::hooks::Features;
 use muster_proto::machine::SocketId;
@@ -21,7 +21,7 @@ use crate::executor::Executor;
 use crate::storage::{Batch, Memory, Storage};
 
 /// A table with these members: name, incarnation and state of each.
-pub fn table(epoch: u64, members: &[(&str, u64, State)]) -> Table {
+pub fn table(epoch: u64, members: &[(&str, u64, State)]) -> RoutingTable {
     let member = |(name, incarnation, state): &(&str, u64, State)| Member {
         node: NodeId::new(name).unwrap(),
         incarnation: Incarnation(*incarnation),
@@ -35,7 +35,7 @@ pub fn table(epoch: u64, members: &[(&str, u64, State)]) -> Table {
         gossip: None,
         messages: 1,
     };
-    Table::new(View { epoch, members: members.iter().map(member).collect(), ..View::default() })
+    RoutingTable::new(View { epoch, members: members.iter().map(member).collect(), ..View::default() })
 }
 
 /// A single node on this thread, with two accounts.

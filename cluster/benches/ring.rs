@@ -6,7 +6,9 @@
 use std::hint::black_box;
 
 use criterion::{Criterion, criterion_group, criterion_main};
-use muster_cluster::{CommitIndex, Incarnation, Member, NodeId, Role, Roles, Slot, State, Table, View};
+use muster_cluster::{
+    CommitIndex, Incarnation, Member, NodeId, Role, Roles, RoutingTable, Slot, State, View,
+};
 
 fn view(nodes: u64) -> View {
     let member = |n: u64| Member {
@@ -26,7 +28,7 @@ fn view(nodes: u64) -> View {
 }
 
 fn look_up(c: &mut Criterion) {
-    let table = Table::new(view(5));
+    let table = RoutingTable::new(view(5));
     c.bench_function("ring: from an address to its owner", |b| {
         b.iter(|| {
             table.owner(Role::Sessions, Slot::of(black_box(b"juliet@capulet.lit"))).map(|m| m.incarnation)
@@ -35,7 +37,7 @@ fn look_up(c: &mut Criterion) {
     for nodes in [3, 54] {
         let view = view(nodes);
         c.bench_function(&format!("ring: all owners of a view of {nodes}"), |b| {
-            b.iter(|| Table::new(black_box(view.clone())));
+            b.iter(|| RoutingTable::new(black_box(view.clone())));
         });
     }
 }

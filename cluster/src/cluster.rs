@@ -21,8 +21,8 @@ use crate::tls::Tls;
 use crate::wire::codec::{self, CodecError};
 use crate::wire::{Body, BodyError, Unreadable};
 use crate::{
-    Config, Conflict, Incarnation, Liveness, Load, NodeId, SendError, StartError, State, Status, Table,
-    TlsMaterial, TransitionError, View, ViewRegister, metrics, thread,
+    Config, Conflict, Incarnation, Liveness, Load, NodeId, RoutingTable, SendError, StartError, State,
+    Status, TlsMaterial, TransitionError, View, ViewRegister, metrics, thread,
 };
 
 /// A message between nodes.
@@ -205,12 +205,12 @@ impl<M: Message> Cluster<M> {
     }
 
     /// The current table. The call takes a few nanoseconds, so it can be made for every message.
-    pub fn table(&self) -> Arc<Table> {
+    pub fn table(&self) -> Arc<RoutingTable> {
         self.shared.table.load_full()
     }
 
     /// Notifies of each new table.
-    pub fn watch(&self) -> watch::Receiver<Arc<Table>> {
+    pub fn watch(&self) -> watch::Receiver<Arc<RoutingTable>> {
         self.shared.watch.subscribe()
     }
 

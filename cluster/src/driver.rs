@@ -23,7 +23,8 @@ use crate::shared::Shared;
 use crate::simulation::Environment;
 use crate::wire::Control;
 use crate::{
-    Config, Incarnation, Liveness, Member, NodeId, Peer, Roles, State, Table, View, ViewRegister, metrics,
+    Config, Incarnation, Liveness, Member, NodeId, Peer, Roles, RoutingTable, State, View, ViewRegister,
+    metrics,
 };
 use gossiping::{gossip, simulated_gossip};
 use register_calls::{claim, load, propose};
@@ -330,7 +331,7 @@ impl<'a> MembershipDriver<'a> {
             self.broadcast_control(&Control::View { bytes: view.to_bytes() });
         }
         self.broadcast_control(&Control::Known { epoch: self.context.epoch.load(Ordering::Relaxed) });
-        let table = Arc::new(if before.epoch() == 0 { Table::new(view) } else { before.next(view) });
+        let table = Arc::new(if before.epoch() == 0 { RoutingTable::new(view) } else { before.next(view) });
         report(&table, self.context.me.incarnation);
         shared.table.store(table.clone());
         shared.watch.send_replace(table);

@@ -41,7 +41,7 @@ pub use keyring::Keyring;
 pub use metrics::muster_link_refused_total;
 pub use node_id::{Incarnation, NodeId, NodeIdError};
 pub use register::{MemoryRegister, RegisterError, ViewRegister};
-pub use ring::{Share, Table};
+pub use ring::{RoutingTable, Share};
 pub use shared::Addresses;
 pub use slot::{CommitIndex, Lsn, Slot, hash64};
 pub use status::{GossipReport, LinkStatus, Liveness, Load, MemberStatus, Phase, Status};

@@ -17,7 +17,7 @@ const NO_MEMBER: u16 = u16::MAX;
 
 /// The owner and the backup of every slot, for one view. A lookup takes nanoseconds.
 #[derive(Debug)]
-pub struct Table {
+pub struct RoutingTable {
     view: View,
     by_incarnation: HashMap<Incarnation, u16>,
     sessions: Owners,
@@ -40,23 +40,23 @@ struct Owners {
     pairs: Box<[(u16, u16)]>,
 }
 
-impl Table {
+impl RoutingTable {
     /// Computes the owners of a view that has no known predecessor.
-    pub fn new(view: View) -> Table {
-        Table::build(view, None)
+    pub fn new(view: View) -> RoutingTable {
+        RoutingTable::build(view, None)
     }
 
     /// Computes the owners of the next view. This reuses the present table and takes less time.
-    pub fn next(&self, view: View) -> Table {
-        Table::build(view, Some(self))
+    pub fn next(&self, view: View) -> RoutingTable {
+        RoutingTable::build(view, Some(self))
     }
 
-    fn build(view: View, before: Option<&Table>) -> Table {
+    fn build(view: View, before: Option<&RoutingTable>) -> RoutingTable {
         let by_incarnation =
             view.members.iter().enumerate().map(|(i, m)| (m.incarnation, i as u16)).collect();
         let sessions = Owners::build(&view, Role::Sessions, before, None);
         let rooms = Owners::build(&view, Role::Rooms, before, Some(&sessions));
-        Table { view, by_incarnation, sessions, rooms }
+        RoutingTable { view, by_incarnation, sessions, rooms }
     }
 
     /// The owner of a slot: the first member on its preference list that is up. None if no member can own it.
@@ -116,7 +116,7 @@ impl Table {
 
 impl Owners {
     /// `alike` is the result for another role. It is reused if the same members have both roles.
-    fn build(view: &View, role: Role, before: Option<&Table>, alike: Option<&Owners>) -> Owners {
+    fn build(view: &View, role: Role, before: Option<&RoutingTable>, alike: Option<&Owners>) -> Owners {
         let seeds = MemberSeed::all(view, role);
         let pairs = match alike.filter(|other| other.seeds == seeds) {
             Some(other) => other.pairs.clone(),
@@ -125,7 +125,12 @@ impl Owners {
         Owners { seeds, pairs }
     }
 
-    fn pairs(view: &View, role: Role, before: Option<&Table>, seeds: &[MemberSeed]) -> Box<[(u16, u16)]> {
+    fn pairs(
+        view: &View,
+        role: Role,
+        before: Option<&RoutingTable>,
+        seeds: &[MemberSeed],
+    ) -> Box<[(u16, u16)]> {
         if !MemberSeed::are_uniform(seeds) {
             return Slot::all().map(|slot| Owners::pick(view, seeds, slot)).collect();
         }
@@ -271,9 +276,9 @@ impl Iterator for PreferenceIter {
     }
 }
 
-impl Default for Table {
-    fn default() -> Table {
-        Table::new(View::default())
+impl Default for RoutingTable {
+    fn default() -> RoutingTable {
+        RoutingTable::new(View::default())
     }
 }
 

@@ -13,8 +13,8 @@ use crate::gossip::NodeReports;
 use crate::link::Remotes;
 use crate::tls::Tls;
 use crate::{
-    Config, Conflict, Incarnation, LinkStatus, Liveness, Load, MemberStatus, NodeId, StartError, State,
-    Status, Table, clock,
+    Config, Conflict, Incarnation, LinkStatus, Liveness, Load, MemberStatus, NodeId, RoutingTable,
+    StartError, State, Status, clock,
 };
 
 /// The cluster's thread writes this state; all threads read it.
@@ -26,8 +26,8 @@ pub(crate) struct Shared {
     /// The cluster's name. Empty without a network.
     pub(crate) cluster: String,
     pub(crate) message_bytes_max: usize,
-    pub(crate) table: ArcSwap<Table>,
-    pub(crate) watch: watch::Sender<Arc<Table>>,
+    pub(crate) table: ArcSwap<RoutingTable>,
+    pub(crate) watch: watch::Sender<Arc<RoutingTable>>,
     pub(crate) liveness: watch::Sender<Liveness>,
     /// The reason for [`Liveness::Refused`].
     pub(crate) conflict: OnceLock<Conflict>,
@@ -51,7 +51,7 @@ impl Shared {
         let tls =
             config.network.as_ref().map(|n| Tls::new(&n.tls, &config.node, &n.cluster_id)).transpose()?;
         let incarnation = config.incarnation.unwrap_or_else(Incarnation::now);
-        let nothing = Arc::new(Table::default());
+        let nothing = Arc::new(RoutingTable::default());
         Ok(Shared {
             node: config.node.clone(),
             incarnation: AtomicU64::new(incarnation.0),

@@ -2,7 +2,7 @@
 
 use muster_actors::storage::{Batch, Storage};
 use muster_kit::poll_until;
-use muster_proto::store::catalogue::{self, Moved, Owner, Removal, Shape, Table};
+use muster_proto::store::catalogue::{self, Moved, RecordOwner, Removal, Shape, Table};
 use muster_proto::store::{Page, collection, table};
 use muster_tests::stage::Nodes;
 use serde_json::{Value, json};
@@ -28,14 +28,14 @@ struct Sample {
 
 impl Sample {
     /// One sample for each table of an account or a room, and for each list of its domain.
-    fn of_address(address: &'static str, kind: Owner) -> Vec<Self> {
+    fn of_address(address: &'static str, kind: RecordOwner) -> Vec<Self> {
         let sample = |table: &'static Table| match table.owner {
-            Owner::Domain if table.moved != Moved::No || table.removal != Removal::Keep => {
+            RecordOwner::Domain if table.moved != Moved::No || table.removal != Removal::Keep => {
                 let is_of_rooms = table.name.starts_with("room");
                 let sample = Self { table, owner: address.split_once('@')?.1, field: address };
-                (is_of_rooms == (kind == Owner::Room)).then_some(sample)
+                (is_of_rooms == (kind == RecordOwner::Room)).then_some(sample)
             }
-            owner if owner == kind || owner == Owner::Address => {
+            owner if owner == kind || owner == RecordOwner::Address => {
                 // A room keeps the other fields of its import.
                 let is_import = table.name == "imported";
                 let field =
@@ -106,7 +106,7 @@ fn call(nodes: &Nodes, method: &str, path: &str, body: &Value) {
     assert!(status < 300, "{method} {path}: {status} {answer}");
 }
 
-fn move_and_remove(address: &'static str, kind: Owner, path: &str) {
+fn move_and_remove(address: &'static str, kind: RecordOwner, path: &str) {
     let sites = Nodes::sites(&[1, 1], "");
     let (verona, mantua) = (sites.site(0), sites.site(1));
     verona.account(JULIET);
@@ -130,19 +130,19 @@ fn move_and_remove(address: &'static str, kind: Owner, path: &str) {
 
 #[test]
 fn the_tables_of_an_account_are_moved_and_erased_as_declared() {
-    move_and_remove(JULIET, Owner::Account, "accounts");
+    move_and_remove(JULIET, RecordOwner::Account, "accounts");
 }
 
 #[test]
 fn the_tables_of_a_room_are_moved_and_erased_as_declared() {
-    move_and_remove(HALL, Owner::Room, "rooms");
+    move_and_remove(HALL, RecordOwner::Room, "rooms");
 }
 
 #[test]
 fn the_removal_of_a_domain_erases_its_tables() {
     let nodes = Nodes::start(1, "");
     call(&nodes, "POST", "domains", &json!({ "name": "padua.example" }));
-    let tables = catalogue::all().filter(|table| table.owner == Owner::Domain);
+    let tables = catalogue::all().filter(|table| table.owner == RecordOwner::Domain);
     let sample = |table| Sample { table, owner: "padua.example", field: "nobody@padua.example" };
     let samples: Vec<_> = tables.map(sample).collect();
     fill(&nodes, &samples);

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jid::BareJid;
-use muster_cluster::{State, Table};
+use muster_cluster::{RoutingTable, State};
 use muster_proto::options::Options;
 use muster_proto::registries::Registries;
 use muster_proto::site::SiteId;
@@ -131,7 +131,7 @@ impl Diagnostics {
     }
 
     /// Sends the traces to the members of a view. Links keep the order, so a new node has them before its first entity.
-    pub fn share_traces(&self, table: &Table) {
+    pub fn share_traces(&self, table: &RoutingTable) {
         let traces = self.tracer.all();
         if traces.is_empty() {
             return;

@@ -73,7 +73,7 @@ pub struct EntityActor<M: EntityKind> {
     slot: u16,
     /// The hash of its address and its kind.
     name_hash: u64,
-    mailbox: OwnerMailbox<M>,
+    mailbox: EntityMailbox<M>,
     state: State<M>,
     replica: ReplicaSender,
     /// Handled inputs and pending effects.
@@ -158,7 +158,7 @@ impl<M: EntityKind> EntityActor<M> {
         context: Arc<NodeContext>,
         address: BareJid,
         slot: u16,
-        mailbox: OwnerMailbox<M>,
+        mailbox: EntityMailbox<M>,
         snapshot: Option<EntitySnapshot>,
     ) -> Self {
         let (state, journal, old_holders) = match snapshot {
@@ -507,7 +507,7 @@ impl<M: EntityKind> Handler<DeferredCall<Self>> for EntityActor<M> {
 }
 
 /// The mailbox of an entity.
-pub type OwnerMailbox<M> = Mailbox<EntityActor<M>>;
+pub type EntityMailbox<M> = Mailbox<EntityActor<M>>;
 
 #[cfg(test)]
 mod tests;

@@ -15,7 +15,7 @@ use crate::context::NodeContext;
 use crate::entity::call::Inspector;
 use crate::entity::mailbox::Recipient;
 use crate::entity::session_count::SessionCount;
-use crate::entity::{Call, EntitySnapshot, OwnerMailbox, input};
+use crate::entity::{Call, EntityMailbox, EntitySnapshot, input};
 use crate::executor::Executor;
 use crate::kinds::{EntityKind, KindSpec};
 use crate::replication::replicas::Replicas;
@@ -176,7 +176,7 @@ impl EntityRegistry {
     }
 
     /// Removes an entity, if it is still the one at its address.
-    pub fn retire<M: EntityKind>(&self, slot: u16, address: &BareJid, mailbox: &OwnerMailbox<M>) {
+    pub fn retire<M: EntityKind>(&self, slot: u16, address: &BareJid, mailbox: &EntityMailbox<M>) {
         let mut actors = self.shard(slot).actors();
         if actors.get(address).is_some_and(|there| there.is(mailbox)) {
             actors.remove(address);

@@ -27,7 +27,7 @@ use std::time::Duration;
 
 use jid::BareJid;
 use muster_cluster::map::{HashMap, HashSet};
-use muster_cluster::{Incarnation, Role, Slot, Table, View};
+use muster_cluster::{Incarnation, Role, RoutingTable, Slot, View};
 use muster_proto::machine::Input;
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -265,7 +265,7 @@ impl Handovers {
 impl NodeContext {
     /// Applies a new table. Tables that were missed are applied first, because each handover is defined by two consecutive
     /// tables.
-    pub fn apply_table(self: &Arc<Self>, new: Arc<Table>) {
+    pub fn apply_table(self: &Arc<Self>, new: Arc<RoutingTable>) {
         let acted = self.membership.epoch();
         if new.epoch() <= acted {
             return;
@@ -282,7 +282,7 @@ impl NodeContext {
     }
 
     /// Applies the next table: releases slots, expects slots, and reports losses.
-    fn apply_next_table(self: &Arc<Self>, new: Arc<Table>) {
+    fn apply_next_table(self: &Arc<Self>, new: Arc<RoutingTable>) {
         let old = self.membership.table();
         let diff = TableDiff::between(&old, &new, self.membership.me());
         self.quarantine.note_table(&old, &new);
@@ -323,9 +323,9 @@ impl NodeContext {
     }
 
     /// Sends replicas to new backups, and marks replicas that this node no longer needs to keep.
-    fn update_replicas(self: &Arc<Self>, old: &Table, new: &Table) {
+    fn update_replicas(self: &Arc<Self>, old: &RoutingTable, new: &RoutingTable) {
         let me = self.membership.me();
-        let pair = |table: &Table, role, slot| {
+        let pair = |table: &RoutingTable, role, slot| {
             let of = |member: Option<&muster_cluster::Member>| member.map(|member| member.incarnation.0);
             (of(table.owner(role, Slot(slot))), of(table.backup(role, Slot(slot))))
         };

@@ -1,7 +1,7 @@
 //! The differences between two tables, as one node needs them.
 
 use muster_cluster::map::{HashMap, HashSet};
-use muster_cluster::{Member, Role, Slot, State, Table};
+use muster_cluster::{Member, Role, RoutingTable, Slot, State};
 
 use super::{SLOTS, SlotKey};
 
@@ -49,8 +49,8 @@ pub(super) struct TableDiff {
 }
 
 impl TableDiff {
-    pub(super) fn between(old: &Table, new: &Table, me: u64) -> Self {
-        let members = |table: &Table| -> HashSet<u64> {
+    pub(super) fn between(old: &RoutingTable, new: &RoutingTable, me: u64) -> Self {
+        let members = |table: &RoutingTable| -> HashSet<u64> {
             let is_there = |member: &&Member| member.state != State::Down;
             table.view().members.iter().filter(is_there).map(|member| member.incarnation.0).collect()
         };
@@ -66,7 +66,7 @@ impl TableDiff {
         diff
     }
 
-    fn compare_slot(&mut self, slot_key: SlotKey, tables: [&Table; 2], me: u64) {
+    fn compare_slot(&mut self, slot_key: SlotKey, tables: [&RoutingTable; 2], me: u64) {
         let (role, slot) = (slot_key.0, Slot(slot_key.1));
         let node = |member: Option<&Member>| member.map(|member| member.incarnation.0);
         let [before, after] = tables.map(|table| node(table.owner(role, slot)));
@@ -162,7 +162,8 @@ mod tests {
         let joined = TableDiff::between(&old, &new, 3);
         assert!(!joined.replica_sources.is_empty());
         for (slot_key, from) in &joined.replica_sources {
-            let owner = |table: &Table| table.owner(slot_key.0, Slot(slot_key.1)).unwrap().incarnation.0;
+            let owner =
+                |table: &RoutingTable| table.owner(slot_key.0, Slot(slot_key.1)).unwrap().incarnation.0;
             assert_eq!(owner(&old), owner(&new), "it is new, and so the second");
             assert_eq!(*from, 3 - owner(&new), "the one who was the backup");
         }

@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use muster_cluster::{State, Table};
+use muster_cluster::{RoutingTable, State};
 use muster_proto::machine::Timestamp;
 use muster_proto::store::{CLUSTER, StoreError, table};
 use parking_lot::Mutex;
@@ -85,7 +85,7 @@ impl Quarantine {
     }
 
     /// Begins to record inputs if a member has died between two tables. A member that has drained does not count.
-    pub fn note_table(&self, old: &Table, new: &Table) {
+    pub fn note_table(&self, old: &RoutingTable, new: &RoutingTable) {
         let mut were_up = old.view().members.iter().filter(|member| member.state == State::Up);
         let has_died =
             were_up.any(|member| new.member_of(member.incarnation).is_none_or(|it| it.state == State::Down));

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use jid::{BareJid, Jid};
 use muster_cluster::map::{HashMap, HashSet};
-use muster_cluster::{Incarnation, Slot, Table};
+use muster_cluster::{Incarnation, RoutingTable, Slot};
 use muster_proto::machine::{Arrival, Input};
 use muster_proto::session::Session;
 use muster_proto::stanza::{Condition, Stanza};
@@ -142,7 +142,7 @@ impl NodeContext {
     fn deliver(
         self: &Arc<Self>,
         to: u64,
-        table: &Arc<Table>,
+        table: &Arc<RoutingTable>,
         routed: RoutedMessage,
         delivery: DeliveryContext,
     ) -> Result<(), DeliveryError> {
@@ -210,7 +210,7 @@ impl NodeContext {
     pub fn deliver_or_refuse(
         self: &Arc<Self>,
         to: u64,
-        table: &Arc<Table>,
+        table: &Arc<RoutingTable>,
         routed: RoutedMessage,
         delivery: DeliveryContext,
     ) {
@@ -319,7 +319,7 @@ impl NodeContext {
     }
 
     /// Applies a new table. Messages to dead nodes go to the new owners before any message that is routed with the new table.
-    pub fn change_table(self: &Arc<Self>, new: &Arc<Table>, dead: &HashSet<u64>) {
+    pub fn change_table(self: &Arc<Self>, new: &Arc<RoutingTable>, dead: &HashSet<u64>) {
         let is_new_here =
             self.membership.table().view().member_of(Incarnation(self.membership.me())).is_none();
         let (mut refused, mut void, mut exhausted) = (Vec::new(), Vec::new(), Vec::new());
@@ -436,7 +436,7 @@ impl RoutedMessage {
         }
     }
 
-    fn owner(&self, kinds: &Kinds, table: &Table) -> Option<u64> {
+    fn owner(&self, kinds: &Kinds, table: &RoutingTable) -> Option<u64> {
         let Self::Input(kind, address, _) = self else { return None };
         let role = kinds.get(*kind)?.kind.role;
         table.owner(role, Slot::of(address.as_str().as_bytes())).map(|member| member.incarnation.0)

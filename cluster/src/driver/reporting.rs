@@ -1,7 +1,7 @@
 //! Metrics and log lines about the view, the lease and the links.
 
 use super::MembershipDriver;
-use crate::{Incarnation, Role, State, Table, metrics};
+use crate::{Incarnation, Role, RoutingTable, State, metrics};
 
 /// Metrics of links are updated once in so many ticks.
 const TICKS_PER_REPORT: u32 = 10;
@@ -59,7 +59,7 @@ impl MembershipDriver<'_> {
 }
 
 /// Sets the gauges of a new table.
-pub(super) fn report(table: &Table, me: Incarnation) {
+pub(super) fn report(table: &RoutingTable, me: Incarnation) {
     metrics::muster_cluster_epoch().set(table.epoch() as f64);
     for (label, state) in
         [("joining", State::Joining), ("up", State::Up), ("draining", State::Draining), ("down", State::Down)]

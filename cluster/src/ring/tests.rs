@@ -30,16 +30,16 @@ fn named(count: usize, salt: u32) -> View {
 }
 
 fn peak_over_mean(view: &View) -> f64 {
-    let table = Table::new(view.clone());
+    let table = RoutingTable::new(view.clone());
     let owned = view.members.iter().map(|m| f64::from(table.share(Role::Sessions, m.incarnation).owned));
     owned.fold(0.0, f64::max) * view.members.len() as f64 / f64::from(Slot::COUNT)
 }
 
-fn owner(table: &Table, slot: Slot) -> Option<Incarnation> {
+fn owner(table: &RoutingTable, slot: Slot) -> Option<Incarnation> {
     table.owner(Role::Sessions, slot).map(|m| m.incarnation)
 }
 
-fn backup(table: &Table, slot: Slot) -> Option<Incarnation> {
+fn backup(table: &RoutingTable, slot: Slot) -> Option<Incarnation> {
     table.backup(Role::Sessions, slot).map(|m| m.incarnation)
 }
 
@@ -57,7 +57,7 @@ fn a_hundred_nodes_are_balanced_as_well_as_so_few_slots_each_can_be() {
 
 #[test]
 fn weights_are_honoured() {
-    let table = Table::new(view([
+    let table = RoutingTable::new(view([
         member("half", 1, "", 50),
         member("one", 2, "", 100),
         member("two", 3, "", 200),
@@ -81,7 +81,7 @@ fn the_logarithm_is_that_of_mathematics() {
 
 #[test]
 fn the_owners_of_a_known_view_never_change() {
-    let table = Table::new(named(5, 0));
+    let table = RoutingTable::new(named(5, 0));
     let owners: Vec<u64> = (0..16).map(|s| owner(&table, Slot(s * 1000)).unwrap().0).collect();
     assert_eq!(owners, FROZEN);
 }
@@ -92,7 +92,8 @@ const FROZEN: [u64; 16] = [4, 2, 2, 3, 2, 1, 2, 2, 3, 3, 4, 3, 2, 5, 3, 3];
 #[test]
 fn zones_alternate_as_long_as_they_can() {
     let zones = ["a", "b", "c"];
-    let table = Table::new(view((0..9).map(|i| member(&format!("n{i}"), i + 1, zones[i as usize % 3], 100))));
+    let table =
+        RoutingTable::new(view((0..9).map(|i| member(&format!("n{i}"), i + 1, zones[i as usize % 3], 100))));
     for slot in Slot::all() {
         let list = table.preference(Role::Sessions, slot);
         assert_eq!(list.len(), 9);
@@ -112,7 +113,7 @@ fn joining_and_draining_nodes_own_slots_only_if_no_other_node_can() {
     let mut members = [member("a", 1, "", 100), member("b", 2, "", 100)];
     members[0].state = State::Joining;
     members[1].state = State::Draining;
-    let table = Table::new(view(members.clone()));
+    let table = RoutingTable::new(view(members.clone()));
     assert!(Slot::all().all(|s| owner(&table, s) == Some(Incarnation(2)) && backup(&table, s).is_none()));
     members[0].state = State::Up;
     let table = table.next(view(members));
@@ -124,7 +125,7 @@ fn each_role_is_spread_over_those_who_have_it() {
     let mut members = [member("a", 1, "", 100), member("b", 2, "", 100), member("c", 3, "", 100)];
     members[0].roles = Roles::EDGE;
     members[1].roles = Roles::SESSIONS;
-    let table = Table::new(view(members));
+    let table = RoutingTable::new(view(members));
     let shares = [1, 2, 3].map(|i| table.share(Role::Sessions, Incarnation(i)).owned);
     assert!(shares[0] == 0 && shares[1] > 7000 && shares[2] > 7000);
     assert_eq!(table.share(Role::Rooms, Incarnation(3)).owned, Slot::COUNT);
@@ -141,7 +142,7 @@ proptest! {
             member(&format!("n-{salt}-{i}"), i as u64 + 1, &(i % zones).to_string(), 100)
         }));
         let lost = Incarnation((lost % count) as u64 + 1);
-        let before = Table::new(before_view.clone());
+        let before = RoutingTable::new(before_view.clone());
         let without = before.next(before_view.with_state(lost, State::Down).unwrap());
         for slot in Slot::all() {
             let was = owner(&before, slot);
@@ -160,7 +161,7 @@ proptest! {
 
     #[test]
     fn a_forgotten_member_moves_only_its_own_slots(count in 3usize..9, salt: u32) {
-        let before = Table::new(named(count, salt));
+        let before = RoutingTable::new(named(count, salt));
         let gone = before.view().members[0].clone();
         let after = before.next(before.view().without(&gone.node));
         for slot in Slot::all() {
@@ -180,14 +181,14 @@ proptest! {
     fn from_view_to_view_the_same_are_picked_as_from_all(
         count in 1usize..12, changes in prop::collection::vec((0usize..14, 0u8..5), 1..12), salt: u32,
     ) {
-        let mut table = Table::new(named(count, salt));
+        let mut table = RoutingTable::new(named(count, salt));
         for (which, change) in changes {
             let name = NodeId::new(&format!("node-{salt}-{which}")).unwrap();
             let mut member = member(name.as_str(), which as u64 + 1, "", if which == 13 { 50 } else { 100 });
             member.state = [State::Up, State::Joining, State::Down, State::Draining, State::Up][usize::from(change)];
             let next = if change == 4 { table.view().without(&name) } else { table.view().with(member) };
             table = table.next(next);
-            let anew = Table::new(table.view().clone());
+            let anew = RoutingTable::new(table.view().clone());
             prop_assert_eq!(&table.sessions.pairs, &anew.sessions.pairs);
             prop_assert_eq!(&table.rooms.pairs, &anew.rooms.pairs);
         }

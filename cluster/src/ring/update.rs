@@ -2,7 +2,7 @@
 //! Slots of a lost member are assigned again. With fifty members this takes a tenth of the time of a complete
 //! computation.
 
-use super::{MemberSeed, NO_MEMBER, Owners, Table};
+use super::{MemberSeed, NO_MEMBER, Owners, RoutingTable};
 use crate::{Role, Slot, View};
 
 /// With more new members than this, a complete computation is faster.
@@ -21,7 +21,7 @@ pub(super) struct ViewDiff<'a> {
 impl<'a> ViewDiff<'a> {
     /// None if a complete computation is needed. All members must have the same weight and zone.
     pub(super) fn between(
-        before: &'a Table,
+        before: &'a RoutingTable,
         role: Role,
         view: &'a View,
         seeds: &'a [MemberSeed],

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use muster_cluster::{
     Addresses, Cluster, Config, Endpoint, Inbox, MemoryRegister, Network, NodeId, Peer, RegisterError,
-    Secret, State, Table, ViewRegister,
+    RoutingTable, Secret, State, ViewRegister,
 };
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
@@ -162,7 +162,7 @@ impl Node {
         .await;
     }
 
-    pub(crate) async fn until(&self, what: &str, condition: impl Fn(&Table) -> bool) {
+    pub(crate) async fn until(&self, what: &str, condition: impl Fn(&RoutingTable) -> bool) {
         let mut watch = self.cluster.watch();
         if timeout(PATIENCE, watch.wait_for(|table| condition(table))).await.is_err() {
             panic!("{} waited in vain for {what}: {:#?}", self.cluster.me(), self.cluster.status());

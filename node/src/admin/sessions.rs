@@ -103,7 +103,7 @@ impl fmt::Display for SessionToken {
 
 /// A stored session.
 #[derive(Clone, Serialize, Deserialize)]
-struct Session {
+struct DashboardSession {
     expires: Timestamp,
     /// The fingerprint of the credentials at login. Any later change of password ends the session, even one during the login.
     credentials: Option<String>,
@@ -131,7 +131,7 @@ pub(crate) struct SessionStore {
     /// `admin.totp_required`. It ends the sessions that began without this setting.
     pub(crate) totp_required: bool,
     /// Sessions by id, each with the time of its last request.
-    cache: Mutex<HashMap<String, (Session, Timestamp)>>,
+    cache: Mutex<HashMap<String, (DashboardSession, Timestamp)>>,
 }
 
 impl SessionStore {
@@ -145,13 +145,13 @@ impl SessionStore {
         now: Timestamp,
     ) -> Result<(), StoreError> {
         let expires = Timestamp(now.0 + u64::from(SESSION_SECONDS) * 1_000);
-        let session = Session {
+        let session = DashboardSession {
             expires,
             credentials: Some(token.fingerprint(credentials)),
             totp_required: self.totp_required,
             branch: token.branch,
         };
-        let (sessions, account) = (DASHBOARD_SESSIONS.with(Codec::<Session>::JSON), &token.account);
+        let (sessions, account) = (DASHBOARD_SESSIONS.with(Codec::<DashboardSession>::JSON), &token.account);
         match DASHBOARD_SESSIONS.all(account).read(storage).await {
             Err(StoreError::Unavailable(_)) => {}
             others => {
@@ -191,7 +191,7 @@ impl SessionStore {
             }
             Err(error) => return Err(error),
         };
-        let is_valid = |it: &Session| {
+        let is_valid = |it: &DashboardSession| {
             it.expires > now
                 && credentials.is_some()
                 && it.credentials == credentials
@@ -218,7 +218,7 @@ impl SessionStore {
         self.cache.lock().clear();
     }
 
-    fn insert_cached(&self, id: String, session: Session, now: Timestamp) {
+    fn insert_cached(&self, id: String, session: DashboardSession, now: Timestamp) {
         let mut cache = self.cache.lock();
         cache.insert(id, (session, now));
         if cache.len() > CACHED_MAX

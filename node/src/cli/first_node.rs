@@ -9,7 +9,7 @@ use muster_actors::storage::{Config as Storage, Kind as StoreKind};
 use muster_cluster::Secret;
 
 use super::init::files::{NewFile, Transaction};
-use super::owner::Owner;
+use super::owner::FileOwner;
 use super::{ConfigFile, Failure, to_failure};
 use crate::config::{Config, KeyFile, Kind};
 use crate::runtime::credentials::{Authority, PemPair};
@@ -154,7 +154,7 @@ pub(super) fn create(file: &ConfigFile, options: &LinkOptions) -> Result<(), Fai
         (None, _) => Some(setup::auth_secret(&config).map_err(to_failure)?),
     };
     let (advertise, data, owner) =
-        (options.address(&config.storage)?, &config.node.data, Owner::of_service());
+        (options.address(&config.storage)?, &config.node.data, FileOwner::of_service());
     let files = NodeCredentials::generate(&config.node.id, auth.map(Secret))?.into_files(data);
     let transaction = Transaction::begin(data, &files, owner.as_ref())?;
     let lines = format!("\n{}", options.settings(advertise, data));

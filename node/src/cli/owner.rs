@@ -16,13 +16,13 @@ use crate::config::Config;
 pub(crate) const SERVICE_USER: &str = "muster";
 
 /// A user with its groups.
-pub(crate) struct Owner {
+pub(crate) struct FileOwner {
     pub(crate) user: u32,
     /// The primary group is the first.
     pub(crate) groups: Vec<u32>,
 }
 
-impl Owner {
+impl FileOwner {
     /// [`SERVICE_USER`], if that user exists and this process runs as root.
     pub(crate) fn of_service() -> Option<Self> {
         geteuid().is_root().then(|| Self::named(SERVICE_USER))?
@@ -61,8 +61,8 @@ pub(super) fn drop_privileges(config: &Config) -> Result<(), Failure> {
     let Some(directory) = data.metadata().ok().filter(|it| it.uid() != 0 && geteuid().is_root()) else {
         return Ok(());
     };
-    let owner = Owner::named(&directory.uid().to_string())
-        .unwrap_or_else(|| Owner { user: directory.uid(), groups: vec![directory.gid()] });
+    let owner = FileOwner::named(&directory.uid().to_string())
+        .unwrap_or_else(|| FileOwner { user: directory.uid(), groups: vec![directory.gid()] });
     let token = config.admin_token_file().symlink_metadata();
     // The owner can always change the mode of the directory, so only its parent shows whether the owner can use it.
     let is_unreachable = data.parent().is_some_and(|parent| owner.is_denied(parent));

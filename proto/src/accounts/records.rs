@@ -9,7 +9,7 @@ use crate::profile::USER_SEARCH;
 use crate::sasl::{Credentials, tokens};
 use crate::session::offline::WAITING;
 use crate::session::roster::{Item, ROSTER};
-use crate::store::catalogue::{self, Owner, Removal};
+use crate::store::catalogue::{self, RecordOwner, Removal};
 use crate::store::{Reply, StoreError, Write, table};
 
 table! {
@@ -51,7 +51,8 @@ pub fn new_account_write(address: &BareJid) -> Write {
 pub fn erasure_writes(address: &BareJid) -> impl Iterator<Item = Write> {
     catalogue::all()
         .filter(|table| {
-            matches!(table.owner, Owner::Account | Owner::Address) && table.removal != Removal::Keep
+            matches!(table.owner, RecordOwner::Account | RecordOwner::Address)
+                && table.removal != Removal::Keep
         })
         .map(move |table| Write::Remove(table.key(address)))
 }

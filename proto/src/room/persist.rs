@@ -22,7 +22,7 @@ use crate::machine::{Env, Step, Timestamp, answers};
 use crate::ns;
 use crate::profile::VCARD;
 use crate::stanza::{Condition, IqType, Kind, Stanza, StanzaError};
-use crate::store::catalogue::{self, Owner, Removal};
+use crate::store::catalogue::{self, RecordOwner, Removal};
 use crate::store::{Page, Query, Reply, Select, StoreError, Write};
 
 crate::store::table! {
@@ -366,7 +366,7 @@ impl Room {
     pub(super) fn remove_all_writes(&self, env: &Env<'_>) -> Vec<Write> {
         // The avatar of a room that becomes temporary moves to memory first. The record of an import outlives the room.
         let tables = catalogue::all().filter(|table| {
-            matches!(table.owner, Owner::Room | Owner::Address)
+            matches!(table.owner, RecordOwner::Room | RecordOwner::Address)
                 && table.removal != Removal::Keep
                 && ![VCARD.name, IMPORTED.name].contains(&table.name)
         });

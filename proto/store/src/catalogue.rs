@@ -27,7 +27,7 @@ macro_rules! table {
             static TABLE: catalogue::Table = catalogue::Table {
                 name: $name,
                 shape: catalogue::Shape::$shape,
-                owner: catalogue::Owner::$owner,
+                owner: catalogue::RecordOwner::$owner,
                 removal: catalogue::Removal::$removal,
                 moved: catalogue::Moved::$moved,
                 readers: catalogue::Readers::$readers,
@@ -73,7 +73,7 @@ pub struct Table {
     /// The shape of each owner's record.
     pub shape: Shape,
     /// The kind of its owners.
-    pub owner: Owner,
+    pub owner: RecordOwner,
     /// The effect of removing an account or a room. The removal of a domain erases its records in all tables.
     pub removal: Removal,
     /// The effect of moving an account or a room to another site.
@@ -101,7 +101,7 @@ pub enum Shape {
 
 /// See [`Table::owner`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Owner {
+pub enum RecordOwner {
     /// An account.
     Account,
     /// A room.

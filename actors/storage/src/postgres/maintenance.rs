@@ -7,7 +7,7 @@ use tokio::time;
 use tokio_postgres::Error;
 
 use super::server::Server;
-use super::session::Session;
+use super::session::PostgresSession;
 use super::{errors, partitions};
 
 /// The pause between two runs, and the time limit of one.
@@ -30,7 +30,7 @@ pub(super) async fn repeat(server: Arc<Server>) {
 
 /// Deletes old batch ids, creates the next partition, and drops empty ones.
 pub(super) async fn run(server: &Server) -> Result<(), Error> {
-    let session = Session::new(server.connect().await?).await?;
+    let session = PostgresSession::new(server.connect().await?).await?;
     session.client.batch_execute(FORGET_MARKS).await?;
     partitions::create_ahead(&session).await?;
     partitions::drop_empty(&session).await

@@ -9,7 +9,7 @@ use std::ops::Range;
 use tokio_postgres::Error;
 
 use super::schema::LOCK;
-use super::session::{self, Session, run};
+use super::session::{self, PostgresSession, run};
 
 /// A day in microseconds.
 pub(super) const DAY: i64 = 86_400_000_000;
@@ -25,7 +25,7 @@ const PARTITIONS: &str =
 const NAME: &str = r#"'"archives"_YYYY'"#;
 
 /// Creates the missing partitions for these ids. Unlike `PARTITION OF`, `ATTACH` blocks no query, write or backup.
-pub(super) async fn create(session: &Session, ids: &[i64]) -> Result<(), Error> {
+pub(super) async fn create(session: &PostgresSession, ids: &[i64]) -> Result<(), Error> {
     let days: BTreeSet<_> =
         ids.iter().filter(|id| IDS.contains(id)).map(|id| (id / DAY).to_string()).collect();
     let days = Vec::from_iter(days).join(", ");
@@ -47,7 +47,7 @@ pub(super) async fn create(session: &Session, ids: &[i64]) -> Result<(), Error> 
 }
 
 /// Creates the partitions for new messages.
-pub(super) async fn create_ahead(session: &Session) -> Result<(), Error> {
+pub(super) async fn create_ahead(session: &PostgresSession) -> Result<(), Error> {
     let now = (session::time(&session.client).await? * 1e6) as i64;
     create(session, &[now, now + DAYS_AHEAD * DAY]).await
 }
@@ -56,7 +56,7 @@ pub(super) async fn create_ahead(session: &Session) -> Result<(), Error> {
 ///
 /// # Errors
 /// Also if a long transaction, such as a backup, uses the archives.
-pub(super) async fn drop_empty(session: &Session) -> Result<(), Error> {
+pub(super) async fn drop_empty(session: &PostgresSession) -> Result<(), Error> {
     let past = format!(
         "SELECT relname::TEXT FROM {PARTITIONS} AND relname ~ '^archives_[0-9]+$'
         AND relname < to_char(now() - interval '2 days', {NAME})"

@@ -7,7 +7,7 @@ use tokio_postgres::{Error, Row};
 
 use super::function::{Call, Source, statements};
 use super::partitions::DAY;
-use super::session::{Session, signed};
+use super::session::{PostgresSession, signed};
 
 /// The newest page of an archive is first looked for in this time, in microseconds. Each further partition costs time.
 const RECENT: i64 = 92 * DAY;
@@ -88,7 +88,7 @@ statements! {
 }
 
 /// Runs the queries in one statement. Returns the rows of each.
-pub(super) async fn read(session: &Session, queries: &[&Query]) -> Result<Vec<Vec<Row>>, Error> {
+pub(super) async fn read(session: &PostgresSession, queries: &[&Query]) -> Result<Vec<Vec<Row>>, Error> {
     let mut calls = Vec::with_capacity(queries.len());
     for (request, query) in queries.iter().enumerate() {
         add_calls(request, query, &mut calls);

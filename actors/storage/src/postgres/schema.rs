@@ -7,7 +7,7 @@ use super::errors::{self, RetryAction};
 use super::partitions::{self, IDS};
 use super::search;
 use super::server::Server;
-use super::session::{Session, Value, run};
+use super::session::{PostgresSession, Value, run};
 
 /// The version of the tables.
 const VERSION: i64 = 2;
@@ -77,7 +77,7 @@ pub(super) async fn prepare(server: &Server, has_index: bool) -> Result<(), Star
         }
     }
     check_version(&client).await?;
-    let rest = async { partitions::create_ahead(&Session::new(client).await?).await };
+    let rest = async { partitions::create_ahead(&PostgresSession::new(client).await?).await };
     rest.await.map_err(|error| unavailable(&error))
 }
 

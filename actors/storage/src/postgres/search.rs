@@ -10,7 +10,7 @@ use tokio_postgres::{Client, Error, Row};
 
 use super::super::search::{self, Entries, Operators};
 use super::super::slots;
-use super::session::{Session, signed};
+use super::session::{PostgresSession, signed};
 
 /// A stale row has `NULL` as its tokens. Each lookup reads the pending list of the GIN index, so that list is short.
 ///
@@ -78,7 +78,7 @@ pub(super) async fn create(client: &Client) -> Result<(), Error> {
 ///
 /// The statements depend on each other. So the connection must have no open transaction, and no other statement with unread rows.
 pub(super) async fn find(
-    session: &Session,
+    session: &PostgresSession,
     archive: &Key,
     page: &Page,
     search: &Search,

@@ -9,13 +9,13 @@ use super::function::Function;
 use super::{queries, writes};
 
 /// A connection to a database that has the tables and the functions.
-pub(super) struct Session {
+pub(super) struct PostgresSession {
     pub(super) client: Client,
     pub(super) read: Function,
     pub(super) write: Function,
 }
 
-impl Session {
+impl PostgresSession {
     /// Creates missing functions. A standby that has taken over can lack them.
     pub(super) async fn new(client: Client) -> Result<Self, Error> {
         let read = Function::create(&client, &queries::SOURCE).await?;

@@ -10,7 +10,7 @@ use super::super::remote::worker::{BACKOFF, Worker};
 use super::super::remote::{Request, RequestBody};
 use super::errors::{self, RetryAction};
 use super::server::Server;
-use super::session::Session;
+use super::session::PostgresSession;
 use super::{plan, queries, register, search, writes};
 
 /// The result of a request.
@@ -25,7 +25,7 @@ pub(super) enum Outcome {
 /// The state of one connection.
 pub(super) struct StoreWorker {
     server: Arc<Server>,
-    session: Option<Session>,
+    session: Option<PostgresSession>,
 }
 
 impl Worker for StoreWorker {
@@ -135,9 +135,12 @@ impl StoreWorker {
     }
 }
 
-async fn connected<'a>(server: &Server, session: &'a mut Option<Session>) -> Result<&'a Session, Error> {
+async fn connected<'a>(
+    server: &Server,
+    session: &'a mut Option<PostgresSession>,
+) -> Result<&'a PostgresSession, Error> {
     if session.as_ref().is_none_or(|session| session.client.is_closed()) {
-        *session = Some(Session::new(server.connect().await?).await?);
+        *session = Some(PostgresSession::new(server.connect().await?).await?);
     }
     Ok(session.as_ref().expect("it was connected"))
 }
@@ -149,7 +152,7 @@ fn is_invalid(error: &Error) -> bool {
 
 /// Writes the batches at these indices in one statement. If one batch is invalid, each gets its own statement.
 async fn write(
-    session: &Session,
+    session: &PostgresSession,
     group: &[Request],
     places: &[usize],
 ) -> Result<Vec<Result<(), StoreError>>, Error> {

@@ -9,7 +9,7 @@ use tokio_postgres::error::SqlState;
 use super::super::{Batch, BatchId, compression, slots};
 use super::function::{Call, Source, statements};
 use super::partitions;
-use super::session::{Session, signed};
+use super::session::{PostgresSession, signed};
 
 /// The function for writes. The first slot of a batch identifies it. `skipped` has the batches that are stale or were
 /// written before. The result has the stale ones.
@@ -68,7 +68,7 @@ statements! {
 /// # Errors
 /// The transaction failed, and none of them was written. After a lost connection the outcome is unknown.
 pub(super) async fn write(
-    session: &Session,
+    session: &PostgresSession,
     batches: &[(&Batch, Option<BatchId>)],
 ) -> Result<Vec<Result<(), StoreError>>, Error> {
     let calls = calls(batches);

@@ -11,7 +11,7 @@ use muster_proto::options::HostKind;
 use muster_proto::profile::PRIVATE;
 use muster_proto::room::AFFILIATIONS;
 use muster_proto::session::roster::ROSTER;
-use muster_proto::store::catalogue::{self, Owner, Removal};
+use muster_proto::store::catalogue::{self, RecordOwner, Removal};
 use muster_proto::store::{FieldRange, Page, Write};
 
 use super::ledger::{self, IMPORTS, Location, Position, Section};
@@ -108,8 +108,9 @@ impl Import<'_> {
         } else {
             self.report.count(kind, Outcome::Removed, 1);
             writes.extend(places.keys().filter_map(|place| place.removal(address.as_str())));
-            let rest = catalogue::all()
-                .filter(|it| matches!(it.owner, Owner::Room | Owner::Address) && it.removal != Removal::Keep);
+            let rest = catalogue::all().filter(|it| {
+                matches!(it.owner, RecordOwner::Room | RecordOwner::Address) && it.removal != Removal::Keep
+            });
             writes.extend(rest.map(|table| Write::Remove(table.key(address))));
         }
         // The entry goes last, so that an interrupted removal is repeated.

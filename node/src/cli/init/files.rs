@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, fchown, lchown};
 use std::path::{Path, PathBuf};
 
-use crate::cli::owner::Owner;
+use crate::cli::owner::FileOwner;
 use crate::cli::{Failure, to_failure};
 
 /// A file that is to be written.
@@ -29,14 +29,18 @@ impl NewFile {
 
 /// The files and directories that were created. Dropping it without [`Transaction::commit`] removes them.
 pub(crate) struct Transaction<'a> {
-    owner: Option<&'a Owner>,
+    owner: Option<&'a FileOwner>,
     files: Vec<PathBuf>,
     directories: Vec<PathBuf>,
 }
 
 impl<'a> Transaction<'a> {
     /// Creates the data directory and writes the files, if none of them exists.
-    pub(crate) fn begin(data: &Path, files: &[NewFile], owner: Option<&'a Owner>) -> Result<Self, Failure> {
+    pub(crate) fn begin(
+        data: &Path,
+        files: &[NewFile],
+        owner: Option<&'a FileOwner>,
+    ) -> Result<Self, Failure> {
         let existing = files.iter().filter(|file| file.path.symlink_metadata().is_ok());
         let existing: String = existing.map(|file| format!("  {}\n", file.path.display())).collect();
         if !existing.is_empty() {

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 
-use super::owner::Owner;
+use super::owner::FileOwner;
 use super::serve::is_store_missing;
 use super::user::{with_store, with_users};
 use super::{Failure, to_failure};
@@ -116,7 +116,7 @@ struct NetworkOptions {
 /// Writes all files or none, and prints the next steps.
 pub(super) fn run(init: &Init) -> Result<(), Failure> {
     let plan = Plan::new(init)?;
-    let owner = Owner::of_service();
+    let owner = FileOwner::of_service();
     let (mut files, data) = (new_files(&plan), plan.directory.join(data_directory(&plan.directory)));
     files.extend(init.cluster.files(&plan.directory, &data)?);
     let mut transaction = Transaction::begin(&data, &files, owner.as_ref())?;

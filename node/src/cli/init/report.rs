@@ -7,7 +7,7 @@ use muster_dev::shell;
 use super::coturn;
 use super::plan::Plan;
 use crate::admin::password_links::PasswordLink;
-use crate::cli::owner::{Owner, SERVICE_USER};
+use crate::cli::owner::{FileOwner, SERVICE_USER};
 use crate::config::Config;
 use crate::runtime::certificates;
 
@@ -16,7 +16,7 @@ pub(super) fn text(
     plan: &Plan<'_>,
     config: &Config,
     written: &[PathBuf],
-    owner: Option<&Owner>,
+    owner: Option<&FileOwner>,
     link: &PasswordLink,
 ) -> String {
     let (admin, web_url) = (&plan.admin, plan.url(&plan.host));
@@ -139,7 +139,7 @@ fn commands(plan: &Plan<'_>) -> Vec<String> {
 }
 
 /// Conditions that would keep the new server from working.
-fn warnings(plan: &Plan<'_>, config: &Config, owner: Option<&Owner>) -> Vec<String> {
+fn warnings(plan: &Plan<'_>, config: &Config, owner: Option<&FileOwner>) -> Vec<String> {
     let mut warnings = certificates::file_warnings(config);
     let options = &plan.options.certificates;
     let files =

@@ -15,7 +15,7 @@ use serde_json::Value;
 use super::first_node::NodeCredentials;
 use super::init::SYSTEM_DIRECTORY;
 use super::init::files::{NewFile, Transaction};
-use super::owner::Owner;
+use super::owner::FileOwner;
 use super::user::with_store;
 use super::{Failure, to_failure};
 use crate::admin::join::token::{JoinToken, Purpose};
@@ -99,7 +99,7 @@ pub(super) fn run(options: &Join) -> Result<(), Failure> {
     let (mut connection, offer) = connect(&token)?;
     let advertise = options.advertise.unwrap_or(connection.local.ip());
     let machine = Machine { options, directory, advertise, has_other_node: connection.is_local() };
-    let owner = Owner::of_service();
+    let owner = FileOwner::of_service();
     let planned = NodeSettings::new(offer.settings.clone(), &offer, &machine)?;
     let problems = checks::problems(&planned, &offer, &machine);
     if !problems.is_empty() {
@@ -163,7 +163,7 @@ fn write<'a>(
     text: String,
     credentials: NodeCredentials,
     content: impl Fn(&str) -> Vec<u8>,
-    owner: Option<&'a Owner>,
+    owner: Option<&'a FileOwner>,
 ) -> Result<Transaction<'a>, Failure> {
     let (data, directory) = (node.data(machine), &machine.directory);
     // URLs in the settings can contain passwords.

@@ -32,7 +32,7 @@ use super::listener::{HttpListener, header_text};
 use super::{exchange, websocket};
 use crate::http::state::Shared;
 use body::Body;
-use session::{Request, Session};
+use session::{BoshSession, Request};
 
 /// The path of the endpoint.
 pub(super) const PATH: &str = "/http-bind";
@@ -149,7 +149,7 @@ fn open(
     let mut id = [0; 16];
     openssl::rand::rand_bytes(&mut id).map_err(|_| "internal-server-error")?;
     let id = HEXLOWER.encode(&id);
-    let session = Session::new(id.clone(), body).ok_or("bad-request")?;
+    let session = BoshSession::new(id.clone(), body).ok_or("bad-request")?;
     let (ours, theirs) = tokio::io::duplex(PIPE_BYTES);
     let alive = Arc::new(());
     let stream_end = StreamEnd { pipe: theirs, session: Arc::downgrade(&alive) };

@@ -54,7 +54,7 @@ struct HeldRequest {
     reply: oneshot::Sender<String>,
 }
 
-pub(super) struct Session {
+pub(super) struct BoshSession {
     /// The attributes of the first answer. Empty afterwards.
     creation_attributes: String,
     domain: String,
@@ -86,7 +86,7 @@ pub(super) struct Session {
     is_terminated: bool,
 }
 
-impl Session {
+impl BoshSession {
     /// Creates a session from the client's first request.
     pub(super) fn new(id: String, body: &Body) -> Option<Self> {
         let next_rid = body.number("rid").filter(|rid| *rid <= RID_MAX)?;
@@ -303,14 +303,14 @@ mod tests {
         Body::parse(text.as_bytes(), &Limits::default()).unwrap()
     }
 
-    fn request(session: &mut Session, rid: u64) -> oneshot::Receiver<String> {
+    fn request(session: &mut BoshSession, rid: u64) -> oneshot::Receiver<String> {
         let (reply, answered) = oneshot::channel();
         session.handle_request(Request { body: body(rid), memory: vec![], reply });
         session.respond_to_held();
         answered
     }
 
-    fn receive(session: &mut Session) {
+    fn receive(session: &mut BoshSession) {
         session.outbox.push_str(DATA);
         session.respond_to_held();
     }
@@ -322,7 +322,7 @@ mod tests {
         for (has_expired, (requests, receiver)) in
             table.into_iter().map(|row| (false, row)).chain([(true, table[2])])
         {
-            let mut session = Session::new("s".into(), &body(1)).unwrap();
+            let mut session = BoshSession::new("s".into(), &body(1)).unwrap();
             drop(request(&mut session, 1));
             if has_expired {
                 session.held[0].until = Instant::now();
@@ -339,7 +339,7 @@ mod tests {
 
     #[test]
     fn a_lost_answer_is_repeated_after_later_requests() {
-        let mut session = Session::new("s".into(), &body(1)).unwrap();
+        let mut session = BoshSession::new("s".into(), &body(1)).unwrap();
         let mut lost = request(&mut session, 1);
         receive(&mut session);
         let _later: Vec<_> = (2..8).map(|rid| request(&mut session, rid)).collect();
@@ -348,7 +348,7 @@ mod tests {
 
     #[test]
     fn a_repeated_request_replaces_one_that_came_early() {
-        let mut session = Session::new("s".into(), &body(1)).unwrap();
+        let mut session = BoshSession::new("s".into(), &body(1)).unwrap();
         let (mut first, mut second) = (request(&mut session, 2), request(&mut session, 2));
         assert_eq!(first.try_recv().unwrap(), empty(RECOVERABLE));
         let _missing = request(&mut session, 1);
@@ -358,7 +358,7 @@ mod tests {
 
     #[test]
     fn a_repeated_request_replaces_one_that_is_held() {
-        let mut session = Session::new("s".into(), &body(1)).unwrap();
+        let mut session = BoshSession::new("s".into(), &body(1)).unwrap();
         let (mut first, mut second) = (request(&mut session, 1), request(&mut session, 1));
         assert_eq!(first.try_recv().unwrap(), empty(RECOVERABLE));
         receive(&mut session);
@@ -367,7 +367,7 @@ mod tests {
 
     #[test]
     fn stanzas_reach_the_stream_once_in_order_and_before_its_end() {
-        let mut session = Session::new("s".into(), &body(1)).unwrap();
+        let mut session = BoshSession::new("s".into(), &body(1)).unwrap();
         for (rid, kind) in [(2, ""), (1, ""), (2, ""), (1, ""), (3, " type='terminate'")] {
             let message = format!("<message xmlns='jabber:client'><body>line {rid}</body></message>");
             let text = format!("<body xmlns='{}' rid='{rid}'{kind}>{message}</body>", ns::HTTP_BIND);

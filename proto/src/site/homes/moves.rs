@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{HomeRecord, HomeState};
 use crate::site::SiteId;
-use crate::store::catalogue::{self, Moved, Owner, Shape, Table};
+use crate::store::catalogue::{self, Moved, RecordOwner, Shape, Table};
 use crate::store::{Page, Select, Store, StoreError, Write};
 
 /// The number of fields or entries that one query reads.
@@ -115,7 +115,7 @@ impl<'a> Part<'a> {
 
     /// The owner of the map, if the part is one field.
     fn domain(self) -> Option<&'a str> {
-        (self.table.owner == Owner::Domain).then(|| self.address.domain().as_str())
+        (self.table.owner == RecordOwner::Domain).then(|| self.address.domain().as_str())
     }
 
     /// The value of a part that has only one.
