@@ -6,7 +6,7 @@ pub mod bench;
 pub mod clock;
 mod cluster;
 mod config;
-mod critical;
+pub mod critical;
 mod driver;
 mod error;
 mod gossip;
@@ -34,7 +34,6 @@ mod wire;
 
 pub use cluster::{Cluster, Encoded, Inbox, Message, Peer};
 pub use config::{Config, Endpoint, JOIN_PREAMBLE, Limits, Network, ProcessLock, Secret, TlsMaterial};
-pub use critical::AbortOnPanic;
 pub use error::{RecoverError, SendError, StartError, TransitionError};
 pub use identity::{Conflict, Identity};
 pub use keyring::Keyring;

@@ -45,7 +45,7 @@ fn start(system: &System) {
     let written = Arc::new(AtomicUsize::new(0));
     system.requests().register::<CountNotes>(&written);
     let accounts = |_: &System| vec![JULIET.to_owned()];
-    system.on_owner(TASK, accounts, move |system, account| {
+    system.on_owner_of_each(TASK, accounts, move |system, account| {
         let written = written.clone();
         async move || {
             system.accounts().write(vec![NOTES.set(&account, "today", &"Ay me!".to_owned())]).await?;

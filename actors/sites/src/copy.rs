@@ -79,10 +79,7 @@ impl Request for RunPass {
     type Response = bool;
 
     async fn answer(self, copy: Arc<PrimaryCopy>, _: SiteId) -> Result<bool, String> {
-        // The step of another node succeeds without a pass.
-        let epoch = || Keeper::of(&copy).map(|keeper| keeper.epoch);
-        let before = epoch().filter(|_| copy.start.is_completed());
-        Ok(before.is_some() && copy.refresher.refresh(Some(self.0)).await && epoch() == before)
+        Ok(copy.start.is_completed() && copy.refresher.refresh(Some(self.0)).await)
     }
 }
 
@@ -201,15 +198,10 @@ fn follow_primary(node: &Arc<PrimaryCopy>) {
     let (copy, mut last_compared) = (node.clone(), String::new());
     // The generation of the groups before the first of the passes that have failed.
     let mut behind_since = None;
-    node.context.tasks.follow(TASK, POLL_INTERVAL, &node.refresher, async move |Changes { keys, is_all }| {
-        let Some(keeper) = Keeper::of(&copy) else {
-            // A node without a lease must not confirm a requested pass.
-            return if copy.context.is_fenced() && !keys.is_empty() {
-                Err(StoreError::Stale.into())
-            } else {
-                Ok(Next::Interval)
-            };
-        };
+    let owner = node.clone();
+    let task = node.context.tasks.on_owner(move |_| Keeper::of(&owner).is_some());
+    task.follow(TASK, POLL_INTERVAL, &node.refresher, async move |Changes { keys, is_all }| {
+        let keeper = Keeper::of(&copy).ok_or(StoreError::Stale)?;
         let named = keys.into_iter().map(String::from).filter(|domain| !domain.is_empty());
         let polled = if is_all { next_domains(&copy, &last_compared) } else { vec![] };
         let generation = copy.context.options.groups.generation();

@@ -75,7 +75,7 @@ impl AckCoalescer {
             return waiting.map_or(0, |()| number);
         }
         if !std::mem::replace(&mut self.is_task_running, true) {
-            actix_rt::spawn(flush_due_acks(FlushTaskGuard));
+            actix_rt::spawn(muster_cluster::critical::task("acks", flush_due_acks(FlushTaskGuard)));
         }
         self.waiting.push_back(DelayedAck { since: Instant::now(), waker: Some(waker.clone()) });
         self.first + self.waiting.len() as u64 - 1

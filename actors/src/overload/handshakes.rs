@@ -27,7 +27,7 @@ pub fn may_run(number: u64, waker: &Waker) -> bool {
         }
         if !queue.is_task_running {
             queue.is_task_running = true;
-            actix_rt::spawn(admit_in_order());
+            actix_rt::spawn(muster_cluster::critical::task("handshakes", admit_in_order()));
             return true;
         }
         match queue.waiting.iter_mut().find(|(waiting, _)| *waiting == number) {

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use muster_cluster::simulation;
+use muster_cluster::{critical, simulation};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
@@ -164,7 +164,7 @@ impl Pacer {
         let mut bulk = self.bulk.lock();
         let admitted = bulk.acquire(cost, Instant::now())?;
         if !std::mem::replace(&mut bulk.round.is_running, true) {
-            actix_rt::spawn(self.clone().run_bulk_rounds());
+            actix_rt::spawn(critical::task("pacer", self.clone().run_bulk_rounds()));
         }
         Some(async { drop(timeout(WAIT_MAX, admitted).await) })
     }
@@ -175,7 +175,7 @@ impl Pacer {
         let admitted = READ_ROUND.with_borrow_mut(|round| {
             let admitted = round.acquire(1);
             if round.is_half_spent() && !std::mem::replace(&mut round.is_running, true) {
-                actix_rt::spawn(self.clone().run_read_rounds());
+                actix_rt::spawn(critical::task("pacer", self.clone().run_read_rounds()));
             }
             admitted
         })?;

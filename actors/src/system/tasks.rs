@@ -8,7 +8,7 @@ use super::System;
 use crate::context::NodeContext;
 use crate::membership::slot_of_name;
 use crate::poison::Quarantine;
-use crate::tasks::{Next, Outcome, Singleton, Tasks};
+use crate::tasks::{Next, OnOwner, Outcome, Singleton, Tasks};
 
 impl System {
     /// The supervisor of this node.
@@ -16,19 +16,23 @@ impl System {
         &self.context.tasks
     }
 
-    /// Runs one instance of a task for each of `names` that this node owns. `start` makes the step of an instance.
-    ///
-    /// An instance ends between two steps when the node loses the name, or `names` no longer lists it.
-    /// After [`Next::End`], the next listing starts a new instance. During a change of the view, steps of two nodes can overlap.
-    pub fn on_owner<S: AsyncFnMut() -> Outcome + 'static>(
+    /// Restricts a task to the names for which [`System::owns_name`] holds.
+    pub fn on_owner(&self) -> OnOwner {
+        let system = self.clone();
+        self.tasks().on_owner(move |name| system.owns_name(name))
+    }
+
+    /// [`OnOwner::for_each`] for plain names.
+    pub fn on_owner_of_each<S: AsyncFnMut() -> Outcome + 'static>(
         &self,
         task: Singleton,
         mut names: impl FnMut(&Self) -> Vec<String> + 'static,
         start: impl Fn(Self, String) -> S + 'static,
     ) {
-        let (owner, listing, starting) = (self.clone(), self.clone(), self.clone());
-        let start = move |name| start(starting.clone(), name);
-        self.tasks().on_owner(task, move |name| owner.owns_name(name), move || names(&listing), start);
+        let (listing, system) = (self.clone(), self.clone());
+        let list = move || names(&listing);
+        self.on_owner()
+            .for_each(task, Arc::default(), list, move |it| start(system.clone(), it.work.clone()));
     }
 
     /// Whether this node is ready and does the background work for a name.

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
-use super::{Next, Outcome, Tasks};
+use super::{Next, OnOwner, Outcome, Tasks};
 
 /// The number of waiting keys. A further key causes a comparison of all data.
 pub(super) const KEYS_MAX: usize = 1_024;
@@ -74,22 +74,38 @@ impl Tasks {
         name: &'static str,
         interval: Duration,
         refresher: &Refresher<K>,
+        read: impl AsyncFnMut(Changes<K>) -> Outcome + 'static,
+    ) {
+        self.on_owner(|_| true).follow(name, interval, refresher, read);
+    }
+}
+
+impl OnOwner {
+    /// As [`Tasks::follow`], on the owner of `name`. On other nodes, [`Refresher::refresh`] returns false.
+    pub fn follow<K: 'static>(
+        self,
+        name: &'static str,
+        interval: Duration,
+        refresher: &Refresher<K>,
         mut read: impl AsyncFnMut(Changes<K>) -> Outcome + 'static,
     ) {
         let (pending, wake, mut next_comparison) = (refresher.pending.clone(), refresher.wake.clone(), None);
-        self.repeat(name, interval, wake.clone(), async move || {
+        self.tasks.repeat(name, interval, wake.clone(), async move || {
             // This step covers all earlier requests, so none of them may end the next pause.
             _ = wake.notified().now_or_never();
             let (mut changes, success) = std::mem::replace(&mut *pending.lock(), nothing());
             // A failure leaves `None`, so the next step compares all data.
             let planned = next_comparison.take().filter(|at| !changes.is_all && *at > Instant::now());
             changes.is_all = planned.is_none();
+            if !(self.owns)(name) {
+                return Ok(Next::Interval);
+            }
             let next = read(changes).await?;
-            success.inspect(|success| success.send_replace(()));
+            success.filter(|_| !matches!(next, Next::Retry(..))).inspect(|success| success.send_replace(()));
             let pause = match next {
                 Next::Interval => interval,
                 Next::After(pause) => pause,
-                Next::End => return Ok(Next::End),
+                Next::Retry(..) | Next::End => return Ok(next),
             };
             let at = *next_comparison.insert(planned.unwrap_or(Instant::now() + pause));
             Ok(Next::After(at.duration_since(Instant::now())))

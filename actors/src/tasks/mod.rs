@@ -18,7 +18,7 @@ use tokio::sync::{Notify, SetOnce};
 use tokio::time::{sleep, timeout};
 
 pub use follow::{Changes, Refresher};
-pub use singleton::Singleton;
+pub use singleton::{Assignment, Assignments, OnOwner, Singleton};
 pub use status::TaskStatus;
 use status::{Instance, Record};
 
@@ -28,12 +28,14 @@ const BACKOFF_MIN: Duration = Duration::from_secs(1);
 const BACKOFF_MAX: Duration = Duration::from_secs(60);
 
 /// The time of a task's next step.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Next {
     /// After the interval of the task.
     Interval,
     /// After this pause.
     After(Duration),
+    /// After this pause, which replaces the backoff. The step has failed with this error.
+    Retry(Duration, String),
     /// The task is complete.
     End,
 }
@@ -147,10 +149,13 @@ impl Tasks {
                         backoff.min(interval)
                     }
                     Some(Ok(next)) => {
-                        instance.record_success();
+                        match &next {
+                            Next::Retry(_, error) => instance.record_error(error.clone()),
+                            _ => instance.record_success(),
+                        }
                         match next {
                             Next::Interval => interval,
-                            Next::After(pause) => pause,
+                            Next::After(pause) | Next::Retry(pause, _) => pause,
                             Next::End => return,
                         }
                     }

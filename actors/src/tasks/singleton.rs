@@ -1,14 +1,18 @@
 //! Tasks that run on one node of the cluster for each name, such as the name of a domain.
 
-use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
 
 use super::{Next, Outcome, Tasks};
+
+/// The interval at which a task of [`OnOwner::every`] checks whether its node has become the owner.
+const TAKEOVER_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The settings of a task that runs on the owner of each name.
 #[derive(Clone, Copy)]
@@ -21,40 +25,81 @@ pub struct Singleton {
     pub takes_turns: bool,
 }
 
-/// The state that the instance for one name shares with the listing.
-#[derive(Default)]
-struct Assignment {
-    is_revoked: Cell<bool>,
-    wake: Arc<Notify>,
+/// The work of this node for one name.
+pub struct Assignment<W> {
+    /// The item of the listing that has caused the assignment.
+    pub work: W,
+    /// Set when the listing no longer has an equal item for this node. A long step may then end early.
+    pub is_revoked: Arc<AtomicBool>,
+    /// Ends the pause of the instance.
+    pub wake: Arc<Notify>,
+}
+
+/// The current assignments of a task, by name. Only the supervisor changes the map.
+pub type Assignments<W> = Arc<Mutex<BTreeMap<String, Arc<Assignment<W>>>>>;
+
+/// Starts a task whose steps begin only on the owner of a name. During a change of the view, steps of two nodes can overlap.
+///
+/// No step is cancelled, because a cancelled operation would keep its lock in the store.
+pub struct OnOwner {
+    pub(super) tasks: Tasks,
+    pub(super) owns: Rc<dyn Fn(&str) -> bool>,
 }
 
 impl Tasks {
-    /// Runs one instance for each of `names` that this node `owns`. `start` makes the step of an instance.
-    ///
-    /// An instance ends only between two steps, because a cancelled operation would keep its lock in the store.
-    pub(crate) fn on_owner<S: AsyncFnMut() -> Outcome + 'static>(
-        &self,
-        task: Singleton,
-        owns: impl Fn(&str) -> bool + 'static,
-        mut names: impl FnMut() -> Vec<String> + 'static,
-        start: impl Fn(String) -> S + 'static,
+    /// Restricts a task to the names that this node `owns`. `System::on_owner` supplies the usual rule.
+    pub fn on_owner(&self, owns: impl Fn(&str) -> bool + 'static) -> OnOwner {
+        OnOwner { tasks: self.clone(), owns: Rc::new(owns) }
+    }
+}
+
+impl OnOwner {
+    /// As [`Tasks::every`], on the owner of `name`.
+    pub fn every(
+        self,
+        name: &'static str,
+        interval: Duration,
+        mut step: impl AsyncFnMut() -> Outcome + 'static,
     ) {
-        let (tasks, owns, turn) = (self.clone(), Rc::new(owns), Rc::new(Semaphore::new(1)));
-        let mut running = BTreeMap::<String, Rc<Assignment>>::new();
-        self.every(task.name, task.interval, async move || {
-            let mut own: BTreeSet<_> = names().into_iter().filter(|name| owns(name)).collect();
-            // An instance that has ended has dropped its reference.
-            running.retain(|_, assignment| Rc::strong_count(assignment) > 1);
-            for (_, assignment) in running.iter().filter(|(name, _)| !own.remove(*name)) {
-                assignment.is_revoked.set(true);
-                assignment.wake.notify_one();
+        self.tasks.every(name, interval, async move || {
+            if (self.owns)(name) { step().await } else { Ok(Next::After(TAKEOVER_INTERVAL)) }
+        });
+    }
+
+    /// Runs one instance for each item of `list` whose name this node owns. `start` makes the step of an instance.
+    ///
+    /// An instance ends when the node loses the name, or `list` has no equal item.
+    /// After that, or after [`Next::End`], the next listing can start a new instance for the name.
+    pub fn for_each<W: AsRef<str> + PartialEq + 'static, S: AsyncFnMut() -> Outcome + 'static>(
+        self,
+        task: Singleton,
+        assignments: Assignments<W>,
+        mut list: impl FnMut() -> Vec<W> + 'static,
+        start: impl Fn(Arc<Assignment<W>>) -> S + 'static,
+    ) {
+        let (Self { tasks, owns }, turn) = (self, Rc::new(Semaphore::new(1)));
+        let mut running = BTreeSet::<Rc<str>>::new();
+        tasks.clone().every(task.name, task.interval, async move || {
+            let own = list().into_iter().filter(|work| owns(work.as_ref()));
+            let own: BTreeMap<_, _> = own.map(|work| (work.as_ref().to_owned(), work)).collect();
+            let mut assignments = assignments.lock();
+            for (_, lost) in assignments.extract_if(.., |name, it| own.get(name) != Some(&it.work)) {
+                lost.is_revoked.store(true, Ordering::Relaxed);
+                lost.wake.notify_one();
             }
-            for name in own {
-                let assignment = running.entry(name.clone()).or_default().clone();
-                let (mut step, owns, turn) = (start(name.clone()), owns.clone(), turn.clone());
+            // An instance that has ended has dropped its reference.
+            running.retain(|name| Rc::strong_count(name) > 1);
+            for (name, work) in own {
+                let new = || Arc::new(Assignment { work, is_revoked: Arc::default(), wake: Arc::default() });
+                let (name, assignment) =
+                    (Rc::<str>::from(&*name), assignments.entry(name).or_insert_with(new).clone());
+                if !running.insert(name.clone()) {
+                    continue;
+                }
+                let (mut step, owns, turn) = (start(assignment.clone()), owns.clone(), turn.clone());
                 tasks.repeat(task.name, task.interval, assignment.wake.clone(), async move || {
                     let _turn = if task.takes_turns { Some(turn.acquire().await?) } else { None };
-                    if assignment.is_revoked.get() || !owns(&name) {
+                    if assignment.is_revoked.load(Ordering::Relaxed) || !owns(&name) {
                         return Ok(Next::End);
                     }
                     // The box keeps thousands of waiting instances small.

@@ -94,12 +94,12 @@ fn a_singleton_ends_between_steps_when_it_loses_its_name() {
             let names = move || {
                 ["a", "foreign"].into_iter().chain((seconds() < 15).then_some("b")).map(Into::into).collect()
             };
-            tasks.on_owner(
+            tasks.on_owner(owns).for_each::<String, _>(
                 Singleton { name: "a", interval: SECOND, takes_turns },
-                owns,
+                Arc::default(),
                 names,
-                move |name| {
-                    let log = log.clone();
+                move |assignment| {
+                    let (log, name) = (log.clone(), assignment.work.clone());
                     async move || {
                         sleep(10 * SECOND).await;
                         log.borrow_mut().push(format!("{name}{}", seconds()));

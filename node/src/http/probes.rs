@@ -42,11 +42,11 @@ pub(crate) fn serve(listeners: Vec<StdListener>, shared: &Arc<Shared>) -> io::Re
         listeners.into_iter().map(TcpListener::from_std).collect::<Result<_, _>>()?
     };
     let shared = shared.clone();
-    std::thread::Builder::new().name("probes".into()).spawn(move || {
+    muster_cluster::critical::thread("probes", move || {
         runtime.block_on(async {
             let mut accepting = JoinSet::new();
             for listener in listeners {
-                accepting.spawn(accept(listener, shared.clone()));
+                accepting.spawn(muster_cluster::critical::task("probes", accept(listener, shared.clone())));
             }
             // The sender is dropped, never used.
             let _ = stopped.await;
@@ -56,7 +56,6 @@ pub(crate) fn serve(listeners: Vec<StdListener>, shared: &Arc<Shared>) -> io::Re
 }
 
 async fn accept(listener: TcpListener, shared: Arc<Shared>) {
-    let _critical = muster_cluster::AbortOnPanic("probes");
     let mut connections = JoinSet::new();
     let mut oldest_first: VecDeque<(IpAddr, AbortHandle)> = VecDeque::new();
     loop {

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use actix_rt::Arbiter;
 use jid::BareJid;
-use muster_actors::tasks::{Next, Outcome, Singleton};
+use muster_actors::tasks::{Assignment, Assignments, Next, Outcome, Singleton};
 use muster_actors::{AccountService, System};
 use muster_ldap::{Directory, Settings};
 use muster_proto::domains::DomainState;
@@ -20,7 +20,6 @@ use muster_sites::HasSite;
 use muster_sync::{Report, Synchroniser};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use tokio::sync::Notify;
 
 use super::domains::StoredDomains;
 
@@ -38,17 +37,27 @@ const FULL_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// The domains that this node synchronises.
 #[derive(Default)]
-pub(crate) struct Directories(Mutex<BTreeMap<String, Arc<Task>>>);
+pub(crate) struct Directories(Assignments<Task>);
 
 /// The synchronisation of one domain.
 struct Task {
     domain: String,
     settings: Settings,
     progress: Mutex<Progress>,
-    /// Ends the pause.
-    wake: Notify,
     wants_full_pass: AtomicBool,
-    has_ended: Arc<AtomicBool>,
+}
+
+impl AsRef<str> for Task {
+    fn as_ref(&self) -> &str {
+        &self.domain
+    }
+}
+
+/// New settings start a new task.
+impl PartialEq for Task {
+    fn eq(&self, other: &Self) -> bool {
+        self.settings == other.settings
+    }
 }
 
 /// The state of a domain at the responsible node.
@@ -93,52 +102,35 @@ impl Directories {
         system: System,
         domains: Arc<StoredDomains>,
     ) -> std::io::Result<Thread> {
-        let (thread, directories) = (Thread(Arbiter::try_new()?), self.clone());
-        let names = move |system: &System| {
-            let mut own = configured(system, &domains);
-            own.retain(|domain, _| system.owns_name(domain));
-            directories.replace(own)
+        let (thread, tasks, listing) = (Thread(Arbiter::try_new()?), self.0.clone(), system.clone());
+        let list = move || {
+            self.update_metrics();
+            configured(&listing, &domains).into_iter().map(Task::new).collect()
         };
         thread.0.spawn_fn(move || {
-            system.on_owner(TASK, names, move |system, domain| {
-                let task = self.0.lock()[&domain].clone();
-                task.passes(system)
-            });
+            system.on_owner().for_each(TASK, tasks, list, move |task| Task::passes(task, system.clone()));
         });
         Ok(thread)
     }
 
-    /// Ends the tasks of other domains and other settings, and updates the metrics. Returns the domains.
     #[allow(clippy::cast_precision_loss)] // metrics are floating point
-    fn replace(&self, own: BTreeMap<String, Settings>) -> Vec<String> {
-        let mut tasks = self.0.lock();
-        tasks.retain(|domain, task| {
-            let stays = own.get(domain) == Some(&task.settings);
-            if !stays {
-                task.has_ended.store(true, Ordering::Relaxed);
-                task.wake.notify_one();
-            }
-            stays
-        });
+    fn update_metrics(&self) {
+        let tasks = self.0.lock();
         let sum = |value: fn(&Report) -> usize| {
-            tasks.values().map(|task| value(&task.progress.lock().report)).sum::<usize>() as f64
+            tasks.values().map(|task| value(&task.work.progress.lock().report)).sum::<usize>() as f64
         };
         muster_directory_users().set(sum(|report| report.users));
         muster_directory_entries_skipped().set(sum(|report| report.skipped_count));
         muster_directory_syncs_failing().set(sum(|report| report.error.iter().len()));
         muster_directory_removals_held().set(sum(|report| report.hold.iter().len()));
-        for (domain, settings) in own {
-            tasks.entry(domain.clone()).or_insert_with(|| Task::new(domain, settings));
-        }
-        tasks.keys().cloned().collect()
     }
 
     /// The progress of one domain. For an empty name, that of all domains without their skipped entries.
     pub(crate) fn progress(&self, domain: &str) -> BTreeMap<String, Progress> {
         let tasks = self.0.lock();
         let wanted = tasks.iter().filter(|(name, _)| domain.is_empty() || *name == domain);
-        let read = |(name, task): (&String, &Arc<Task>)| {
-            let mut progress = task.progress.lock().clone();
+        let read = |(name, task): (&String, &Arc<Assignment<Task>>)| {
+            let mut progress = task.work.progress.lock().clone();
             progress.report.skipped.retain(|_| !domain.is_empty());
             (name.clone(), progress)
         };
@@ -148,8 +140,8 @@ impl Directories {
     /// Requests a pass, if this node is responsible. Returns the number of the request: see [`Progress::handled_requests`].
     pub(crate) fn request_pass(&self, domain: &str, is_full: bool) -> Option<u64> {
         let task = self.0.lock().get(domain)?.clone();
-        task.wants_full_pass.fetch_or(is_full, Ordering::Relaxed);
-        let mut progress = task.progress.lock();
+        task.work.wants_full_pass.fetch_or(is_full, Ordering::Relaxed);
+        let mut progress = task.work.progress.lock();
         progress.requests += 1;
         task.wake.notify_one();
         Some(progress.requests)
@@ -158,7 +150,7 @@ impl Directories {
 
 /// This node as the passes of one task see it.
 struct Responsible {
-    task: Arc<Task>,
+    task: Arc<Assignment<Task>>,
     system: System,
     host: AccountService,
 }
@@ -171,7 +163,7 @@ impl muster_sync::Node for Responsible {
     }
 
     fn is_responsible(&self) -> bool {
-        !self.task.has_ended.load(Ordering::Relaxed) && self.system.owns_name(&self.task.domain)
+        !self.task.is_revoked.load(Ordering::Relaxed) && self.system.owns_name(&self.task.work.domain)
     }
 
     async fn move_account(&self, account: &BareJid, site: SiteId) -> Result<(), String> {
@@ -187,45 +179,35 @@ impl muster_sync::Node for Responsible {
 }
 
 impl Task {
-    fn new(domain: String, settings: Settings) -> Arc<Self> {
-        let (wants_full_pass, has_ended) = Default::default();
-        Arc::new(Self {
-            domain,
-            settings,
-            progress: Mutex::default(),
-            wake: Notify::new(),
-            wants_full_pass,
-            has_ended,
-        })
+    fn new((domain, settings): (String, Settings)) -> Self {
+        Self { domain, settings, progress: Mutex::default(), wants_full_pass: false.into() }
     }
 
-    /// Each step waits for the next pass and runs it. The report has the errors of the directory, so no step fails.
-    fn passes(self: Arc<Self>, system: System) -> impl AsyncFnMut() -> Outcome {
-        let node = Responsible { task: self.clone(), host: system.accounts(), system };
-        let (mut kept, mut pause, mut last_full_pass) = (None, Duration::ZERO, Instant::now());
+    /// Each step runs one pass.
+    fn passes(task: Arc<Assignment<Self>>, system: System) -> impl AsyncFnMut() -> Outcome {
+        let node = Responsible { task, host: system.accounts(), system };
+        let (mut kept, mut last_full_pass) = (None, Instant::now());
         async move || {
-            let _ = tokio::time::timeout(std::mem::take(&mut pause), self.wake.notified()).await;
-            if !muster_sync::Node::is_responsible(&node) {
-                return Ok(Next::End);
-            }
+            let Assignment { work: task, is_revoked, .. } = &*node.task;
             // A panic drops the synchroniser, whose copy of the records may be wrong then.
             let (mut synchroniser, directory) =
-                kept.take().unwrap_or_else(|| (Synchroniser::new(&self.domain, &self.settings), None));
-            let (requests, start) = (self.progress.lock().requests, Instant::now());
-            if self.wants_full_pass.swap(false, Ordering::Relaxed) || last_full_pass.elapsed() > FULL_INTERVAL
+                kept.take().unwrap_or_else(|| (Synchroniser::new(&task.domain, &task.settings), None));
+            let (requests, start) = (task.progress.lock().requests, Instant::now());
+            if task.wants_full_pass.swap(false, Ordering::Relaxed) || last_full_pass.elapsed() > FULL_INTERVAL
             {
                 synchroniser.request_full_pass();
                 last_full_pass = start;
             }
-            let directory = directory.map_or_else(|| Directory::new(&self.domain, &self.settings), Ok);
+            let directory = directory.map_or_else(|| Directory::new(&task.domain, &task.settings), Ok);
             let reader = match &directory {
-                Ok(directory) => directory.reader().await.map(|it| it.cancelled_by(self.has_ended.clone())),
+                Ok(directory) => directory.reader().await.map(|it| it.cancelled_by(is_revoked.clone())),
                 Err(error) => Err(error.clone()),
             };
             let report = synchroniser.pass(&node, reader).await.clone();
-            pause = self.finish_pass(report, requests, start.elapsed());
+            let error = report.error.as_ref().map(|error| format!("{}: {error}", task.domain));
+            let pause = task.finish_pass(report, requests, start.elapsed());
             kept = Some((synchroniser, directory.ok()));
-            Ok(Next::After(Duration::ZERO))
+            Ok(error.map_or(Next::After(pause), |error| Next::Retry(pause, error)))
         }
     }
 

@@ -24,8 +24,9 @@ pub(crate) fn start(system: System) {
     };
     system.tasks().clone().serve(TASK.name, async move || {
         tokio::time::sleep(FIRST_PAUSE).await;
-        system
-            .on_owner(TASK, domains, |system, name| async move || Ok(step(&system.accounts(), &name).await?));
+        system.on_owner_of_each(TASK, domains, |system, name| {
+            async move || Ok(step(&system.accounts(), &name).await?)
+        });
     });
 }
 

@@ -74,15 +74,15 @@ impl Request for ReadRecords {
 pub(super) fn start(homes: Arc<Homes>) {
     // The sites whose records were fetched, with the generation of this site at that time.
     let (mut merged, mut next_round) = (vec![], Instant::now());
-    let node = homes.clone();
-    node.context.tasks.follow(TASK, RETRY, &node.exchange_due, async move |_| {
-        if homes.is_loaded.load(Ordering::Acquire) && homes.holds_slot(slot_of_name(TASK)) {
-            if Instant::now() >= next_round {
-                next_round = Instant::now() + INTERVAL;
-                homes.other_sites().into_iter().for_each(|site| homes.mark_outdated(site));
-            }
-            homes.exchange_records(&mut merged).await?;
+    let (node, owner) = (homes.clone(), homes.clone());
+    let owns =
+        move |name: &str| owner.is_loaded.load(Ordering::Acquire) && owner.holds_slot(slot_of_name(name));
+    node.context.tasks.on_owner(owns).follow(TASK, RETRY, &node.exchange_due, async move |_| {
+        if Instant::now() >= next_round {
+            next_round = Instant::now() + INTERVAL;
+            homes.other_sites().into_iter().for_each(|site| homes.mark_outdated(site));
         }
+        homes.exchange_records(&mut merged).await?;
         Ok(Next::Interval)
     });
 }

@@ -19,7 +19,6 @@ const FORGET_MARKS: &str = "DELETE FROM marks WHERE at < now() - interval '1 hou
 
 /// Runs until the thread of the store ends.
 pub(super) async fn repeat(server: Arc<Server>) {
-    let _critical = muster_cluster::AbortOnPanic("store-maintenance");
     loop {
         time::sleep(INTERVAL).await;
         if let Ok(Err(error)) = time::timeout(INTERVAL, run(&server)).await {

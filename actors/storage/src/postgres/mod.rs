@@ -42,7 +42,10 @@ pub async fn open(config: &Config) -> Result<RemoteStore, StartError> {
     let connect = move || async move {
         schema::prepare(&server, has_index).await?;
         let server = Arc::new(server);
-        tokio::spawn(maintenance::repeat(Arc::clone(&server)));
+        tokio::spawn(muster_cluster::critical::task(
+            "store-maintenance",
+            maintenance::repeat(server.clone()),
+        ));
         let workers: Vec<_> = (0..connections).map(|_| StoreWorker::new(Arc::clone(&server))).collect();
         Ok::<_, StartError>((workers, true))
     };

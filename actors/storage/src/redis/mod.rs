@@ -42,10 +42,8 @@ async fn connect(mut server: Server) -> Result<(Vec<StoreWorker>, bool), StartEr
     server.start().await?;
     let server = Arc::new(server);
     let watched = Arc::clone(&server);
-    tokio::spawn(async move {
-        let _critical = muster_cluster::AbortOnPanic("sentinels");
-        watched.master_generation().watch().await
-    });
+    let watch = async move { watched.master_generation().watch().await };
+    tokio::spawn(muster_cluster::critical::task("sentinels", watch));
     let count = if server.is_cluster() { CLUSTER_WORKERS } else { 1 };
     let worker = |number| StoreWorker::new(Arc::clone(&server), cluster_slot::slot_of_worker(number, count));
     Ok(((0..count).map(worker).collect(), !server.is_cluster()))

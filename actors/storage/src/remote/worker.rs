@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::thread;
 use std::time::Duration;
 
+use muster_cluster::critical;
 use muster_store::StoreError;
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::{mpsc, oneshot};
@@ -69,7 +69,7 @@ pub(crate) async fn open<W: Worker, F: Future<Output = Result<(Vec<W>, bool), St
                     unanswered: AtomicUsize::new(0),
                 });
                 all.push(WorkerHandle { requests, state: Arc::clone(&state) });
-                running.push(tokio::spawn(run(worker, queue, state, timeout)));
+                running.push(tokio::spawn(critical::task("store", run(worker, queue, state, timeout))));
             }
             let (workers, runtime) = (WorkerPool { all, of_slot, allows_multi_slot }, Handle::current());
             let closed = AtomicBool::new(false);
@@ -79,7 +79,7 @@ pub(crate) async fn open<W: Worker, F: Future<Output = Result<(Vec<W>, bool), St
             }
         });
     };
-    thread::Builder::new().name(thread_name.to_owned()).spawn(serve).map_err(StartError::Thread)?;
+    critical::thread(thread_name, serve).map_err(StartError::Thread)?;
     ready.await.expect("the thread answers before it ends")
 }
 
@@ -90,7 +90,6 @@ async fn run<W: Worker>(
     state: Arc<WorkerState>,
     timeout: Duration,
 ) {
-    let _critical = muster_cluster::AbortOnPanic("store");
     let record = |failure: Option<&String>| {
         if state.is_reachable.swap(failure.is_none(), Ordering::Relaxed) != failure.is_none() {
             match failure {

@@ -54,9 +54,8 @@ impl RetryingStorage {
     pub fn new(store: Arc<dyn Backend>, bytes_max: usize, time_max: Duration) -> Result<Self, StartError> {
         let Self(shared) = Self::without_thread(store, bytes_max, time_max);
         let weak = Arc::downgrade(&shared);
-        let thread = thread::Builder::new().name("store-wait".to_owned()).spawn(move || run_timer(&weak));
-        let thread = thread.map_err(StartError::Thread)?.thread().clone();
-        *shared.timer_thread.lock() = Some(thread);
+        let thread = muster_cluster::critical::thread("store-wait", move || run_timer(&weak));
+        *shared.timer_thread.lock() = Some(thread.map_err(StartError::Thread)?);
         Ok(Self(shared))
     }
 
@@ -179,12 +178,12 @@ impl Shared {
     fn start_delay(self: &Arc<Self>) {
         let Some(delay) = self.store.commit_delay() else { return };
         let (shared, time) = (Arc::downgrade(self), delay.time);
-        delay.runtime.spawn(async move {
+        delay.runtime.spawn(muster_cluster::critical::task("store-delay", async move {
             tokio::time::sleep(time).await;
             if let Some(shared) = shared.upgrade() {
                 shared.end_delay();
             }
-        });
+        }));
     }
 
     /// Sends the messages that wait for the commit delay.
@@ -230,7 +229,6 @@ impl Shared {
 }
 
 fn run_timer(shared: &Weak<Shared>) {
-    let _critical = muster_cluster::AbortOnPanic("store-wait");
     let mut pause = TICK_INTERVALS.1;
     loop {
         thread::park_timeout(pause);

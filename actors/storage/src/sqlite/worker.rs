@@ -1,7 +1,7 @@
 //! A thread of the store, as its callers see it.
 
 use std::sync::mpsc::{self, Receiver, Sender};
-use std::thread::{self, Thread};
+use std::thread::Thread;
 
 use super::{Request, StartError};
 
@@ -19,11 +19,8 @@ impl Worker {
         run: impl FnOnce(&Receiver<Request>) + Send + 'static,
     ) -> Result<Self, StartError> {
         let (requests, receiver) = mpsc::channel();
-        let started = thread::Builder::new().name(name.to_owned()).spawn(move || {
-            let _critical = muster_cluster::AbortOnPanic("store");
-            run(&receiver);
-        });
-        Ok(Self { requests, thread: started.map_err(StartError::Thread)?.thread().clone() })
+        let started = muster_cluster::critical::thread(name, move || run(&receiver));
+        Ok(Self { requests, thread: started.map_err(StartError::Thread)? })
     }
 
     /// Queues a request. If the thread has ended, the request fails as unavailable.

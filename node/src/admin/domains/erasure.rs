@@ -54,7 +54,7 @@ pub(crate) fn start(system: &System, stored: Arc<StoredDomains>) {
         let all = domains.has_inactive().then(|| domains.iter()).into_iter().flatten();
         all.filter(|it| it.state == DomainState::Removing).map(|it| it.name.clone()).collect()
     };
-    system.on_owner(TASK, removed, move |system, name| {
+    system.on_owner_of_each(TASK, removed, move |system, name| {
         let stored = stored.clone();
         async move || {
             let domain = system.options().domain(&name).map(|domain| Domain::clone(&domain));

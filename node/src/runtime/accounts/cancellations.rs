@@ -32,7 +32,7 @@ pub(crate) fn start(system: &System) {
         let active = all.filter(|it| it.provider.has_sources && it.unavailability().is_none());
         active.map(|it| it.name.clone()).filter(|name| checked_source(system, name).is_some()).collect()
     };
-    system.on_owner(TASK, domains, |system, domain| {
+    system.on_owner_of_each(TASK, domains, |system, domain| {
         async move || {
             let Some((pause, source)) = checked_source(&system, &domain) else { return Ok(Next::End) };
             // A pass asks about every customer, so a failure does not shorten the pause.

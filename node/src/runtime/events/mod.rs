@@ -120,7 +120,7 @@ fn send_all(system: &System, receiver: Arc<Receiver>) {
     let queues: HashMap<_, _> = (0..QUEUES).map(named).collect();
     let names = Vec::from_iter(queues.keys().cloned());
     let names = move |_: &System| names.clone();
-    system.on_owner(TASK, names, move |system, name| {
+    system.on_owner_of_each(TASK, names, move |system, name| {
         let (receiver, queue) = (receiver.clone(), queues[&name].clone());
         let (mut retries, mut positions) = (RetrySchedule::default(), Positions::new());
         async move || {
