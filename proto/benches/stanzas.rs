@@ -61,7 +61,7 @@ fn write(c: &mut Criterion) {
     c.bench_function("write: a new head and the same bytes", |b| {
         b.iter(|| {
             out.clear();
-            stamped.write_to(None, black_box(&mut out));
+            stamped.write(black_box(&mut out));
         });
     });
 }

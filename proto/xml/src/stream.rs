@@ -86,11 +86,6 @@ impl StreamError {
         Self { text: Some(text.into()), ..Self::from(condition) }
     }
 
-    /// Sends the client to another address, `host` or `host:port` (RFC 6120 §4.9.3.19).
-    pub fn see_other_host(address: impl Into<String>) -> Self {
-        Self { address: Some(address.into()), ..Self::from(StreamCondition::SeeOtherHost) }
-    }
-
     /// The client has acknowledged stanzas that it was not sent (XEP-0198 §6).
     pub fn handled_too_high(h: u32, sent: u32) -> Self {
         let text = format!("you acknowledged {h} stanzas, but only {sent} were sent so far");
@@ -180,7 +175,8 @@ mod tests {
     #[test]
     fn a_text_and_an_address_are_escaped() {
         let mut bytes = Vec::new();
-        StreamError::see_other_host("a&b").write_content(&mut bytes);
+        let error = StreamError { address: Some("a&b".into()), ..StreamCondition::SeeOtherHost.into() };
+        error.write_content(&mut bytes);
         assert!(String::from_utf8(bytes).unwrap().contains(">a&amp;b</see-other-host>"));
         let error = StreamError::with_text(StreamCondition::PolicyViolation, "<slow>");
         let mut bytes = Vec::new();

@@ -395,26 +395,21 @@ impl Stanza {
 
     /// Writes the stanza as a separate document, with its namespace.
     pub fn write_whole(&self, out: &mut Vec<u8>) {
-        self.write_with(self.to.as_ref(), Some(ns::CLIENT), out);
+        self.write_with(Some(ns::CLIENT), out);
     }
 
     /// Writes the stanza as a child of a client stream.
     pub fn write(&self, out: &mut Vec<u8>) {
-        self.write_with(self.to.as_ref(), None, out);
+        self.write_with(None, out);
     }
 
-    /// Writes the stanza with another `to`, for stanzas with many receivers.
-    pub fn write_to(&self, to: Option<&Jid>, out: &mut Vec<u8>) {
-        self.write_with(to, None, out);
-    }
-
-    fn write_with(&self, to: Option<&Jid>, declare: Option<&str>, out: &mut Vec<u8>) {
+    fn write_with(&self, declare: Option<&str>, out: &mut Vec<u8>) {
         use writer::attribute;
         out.push(b'<');
         out.extend_from_slice(self.kind.name().as_bytes());
         let fields = [
             ("xmlns", declare),
-            ("to", to.map(Jid::as_str)),
+            ("to", self.to.as_ref().map(Jid::as_str)),
             ("from", self.from.as_ref().map(Jid::as_str)),
             ("id", self.id.as_deref()),
             ("type", self.kind.type_name()),
