@@ -1,4 +1,4 @@
-//! Computes the owner and the backup of each slot. Each role has a preference list of all members for each slot.
+//! Computes the owner and the backup node of each slot. Each role has a preference list of all members for each slot.
 //!
 //! The lists come from weighted rendezvous hashing: each member has a score for each slot, and the lowest score
 //! wins. Like a ring, it moves few slots when the membership changes. It spreads the slots of a lost member over all
@@ -15,7 +15,7 @@ use crate::{Incarnation, Member, NodeId, Role, Slot, State, View};
 
 const NO_MEMBER: u16 = u16::MAX;
 
-/// The owner and the backup of every slot, for one view. A lookup takes nanoseconds.
+/// The owner and the backup node of every slot, for one view. A lookup takes nanoseconds.
 #[derive(Debug)]
 pub struct RoutingTable {
     view: View,
@@ -29,7 +29,7 @@ pub struct RoutingTable {
 pub struct Share {
     /// Slots of which it is the owner.
     pub owned: u16,
-    /// Slots of which it is the backup.
+    /// Slots of which it is the backup node.
     pub backed: u16,
 }
 

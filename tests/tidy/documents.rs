@@ -5,6 +5,7 @@ use std::path::Path;
 use crate::{assert_none, root};
 
 const ARCHITECTURE_WORDS_MAX: usize = 2_500;
+const ALL_WORDS_MAX: usize = 89_000;
 
 /// The words of a Markdown file, or of all such files below a directory, as `wc -w` counts them.
 fn words(path: &Path) -> usize {
@@ -18,13 +19,14 @@ fn words(path: &Path) -> usize {
 }
 
 #[test]
-fn the_architecture_is_short() {
+fn the_documents_are_short() {
     let paths = root().read_dir().unwrap().map(|entry| entry.unwrap().path());
     let all: usize =
         paths.filter(|path| path.is_file() || path.ends_with("docs")).map(|path| words(&path)).sum();
     let architecture = words(&root().join("ARCHITECTURE.md"));
     println!("{architecture} words in ARCHITECTURE.md, {all} words in all documents");
     assert!(architecture <= ARCHITECTURE_WORDS_MAX, "move details to the top comments of their modules");
+    assert!(all <= ALL_WORDS_MAX, "{all} words: delete repetition and records of development");
 }
 
 /// The paths in code spans that do not exist. Each path begins at the root of the repository.

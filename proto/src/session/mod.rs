@@ -60,7 +60,7 @@ pub use stream_management::SmEvent;
 use transient::TransientState;
 pub use unloaded::Unloaded;
 
-/// An account in use. Serialised, it is its own snapshot.
+/// The state of a session entity: an account with the sessions of all its clients. Serialised, it is its own snapshot.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Session {
     /// The address of the account.

@@ -70,9 +70,9 @@ static TABLES: LazyLock<Vec<&Table>> = LazyLock::new(|| {
 pub struct Table {
     /// The name in the store and in backups. It never changes.
     pub name: Collection,
-    /// The shape of each owner's record.
+    /// The shape of each record.
     pub shape: Shape,
-    /// The kind of its owners.
+    /// The kind of its record owners.
     pub owner: RecordOwner,
     /// The effect of removing an account or a room. The removal of a domain erases its records in all tables.
     pub removal: Removal,

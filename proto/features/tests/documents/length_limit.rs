@@ -1,4 +1,4 @@
-//! Length limit: the owner of a room can limit the number of characters in a message.
+//! Length limit: a room owner can limit the number of characters in a message.
 
 use muster_proto::form::Field;
 use muster_proto::hooks::{Feature, Hooks, RoomCx, RoomFilter, Spec, Verdict};
@@ -44,7 +44,7 @@ mod tests {
     const ROOM: &str = "hall@conference.capulet.lit";
 
     #[test]
-    fn long_messages_are_refused_while_the_owner_has_set_a_limit() {
+    fn long_messages_are_refused_while_the_room_owner_has_set_a_limit() {
         let mut world = World::with_features(options(), vec![Box::new(LengthLimit)]);
         let juliet = world.enter("juliet@capulet.lit/balcony");
         let mut answer_to = |xml: String| {

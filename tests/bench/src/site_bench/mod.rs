@@ -1,4 +1,4 @@
-//! `muster-bench sites`: the cost of sites, beside the aims in `docs/sites.md`.
+//! `muster-bench sites`: the cost of sites, beside their aims.
 
 mod clusters;
 mod latency;
