@@ -2,37 +2,44 @@
 
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
 
 use jid::{BareJid, Jid};
-use muster_cluster::{Cluster, Role, Slot, simulation};
+use muster_cluster::{Cluster, Encoded, Incarnation, Role, Slot, simulation};
+use muster_proto::groups::{GroupId, Totals};
 use muster_proto::hooks::Features;
 use muster_proto::machine::{Connect, Env, SocketId, ToSocket};
 use muster_proto::options::Options;
+use muster_proto::site::SiteId;
+use muster_proto::stanza::Condition;
+use parking_lot::Mutex;
+use serde::Serialize;
 
-use crate::account_service::RemovalHooks;
 use crate::accounts::AccountProviders;
+use crate::accounts::removal_hooks::RemovalHooks;
+use crate::call::{Call, Inspector};
 use crate::clock::now;
+use crate::deliveries::Deliveries;
 use crate::diagnostics::Diagnostics;
-use crate::entity::Backpressure;
-use crate::entity::panic_guard::PanicGuard;
 use crate::executor::Executor;
-use crate::groups::GroupReloads;
-use crate::handover::Handovers;
-use crate::kinds::{KindSpec, Kinds};
+use crate::kinds::{EntityKind, KindId};
 use crate::membership::Membership;
+use crate::message::{NodeMessage, with_condition};
 use crate::metrics::count_dropped;
+use crate::moving_slots::Handovers;
 use crate::other_sites::SiteHandle;
 use crate::overload::Overload;
+use crate::overload::backpressure::Backpressure;
 use crate::poison::Quarantine;
+use crate::poison::panic_guard::PanicGuard;
 use crate::redacted::Redacted;
-use crate::replication::repair::ReplicaRepair;
-use crate::requests::Requests;
+use crate::registry::Kinds;
+use crate::replicas::ReplicaRepair;
+use crate::requests::{NodeLinks, RequestError, RequestMessage, Requests};
 use crate::sabotage;
 use crate::storage::Storage;
 use crate::store_outage::StoreOutage;
 use crate::tasks::{Refresher, Tasks};
-use crate::transport::deliveries::Deliveries;
-use crate::transport::message::NodeMessage;
 
 /// The connections of a node, as its entities see them.
 pub trait Sockets: std::any::Any + Send + Sync {
@@ -115,10 +122,6 @@ pub struct ContextParts {
     pub options: Options,
     /// See [`NodeContext::features`].
     pub features: Features,
-    /// Kinds of entities besides the built-in ones.
-    pub more_kinds: Vec<KindSpec>,
-    /// The kinds that sites need.
-    pub site_kinds: &'static [KindSpec],
     /// See [`NodeContext::storage`].
     pub storage: Arc<dyn Storage>,
     /// See [`NodeContext::providers`].
@@ -137,9 +140,9 @@ pub struct ContextParts {
 
 impl NodeContext {
     /// A node that has not joined a cluster yet.
-    pub fn new(parts: ContextParts) -> Arc<Self> {
+    pub fn new(parts: ContextParts, kinds: impl FnOnce(&Weak<Self>, &[Executor]) -> Kinds) -> Arc<Self> {
         let panic_guard = PanicGuard::new((!parts.log_jids).then(|| parts.options.sasl_secret.clone()));
-        let context = Arc::new_cyclic(|context: &Weak<Self>| {
+        Arc::new_cyclic(|context: &Weak<Self>| {
             let membership = Arc::new(Membership::default());
             let requests =
                 Arc::new(Requests::new(context.clone(), membership.clone(), parts.executors.clone()));
@@ -154,7 +157,7 @@ impl NodeContext {
                 storage: parts.storage,
                 store_outage: StoreOutage::default(),
                 providers: parts.providers,
-                kinds: Kinds::new(parts.more_kinds, parts.site_kinds, &parts.executors),
+                kinds: kinds(context, &parts.executors),
                 sockets: parts.sockets,
                 handovers: Handovers::default(),
                 deliveries: Deliveries::new(parts.executors[0].clone()),
@@ -171,12 +174,7 @@ impl NodeContext {
                 cluster: OnceLock::new(),
                 log_jids: parts.log_jids,
             }
-        });
-        context.requests.register::<crate::nodes::Broadcast>(&context);
-        context.requests.register::<crate::nodes::CountSessions>(&context);
-        context.requests.register::<crate::groups::ReloadGroup>(&context);
-        context.requests.register::<crate::across_sites::Operate>(&context);
-        context
+        })
     }
 
     /// Connects the node to its cluster. Called once.
@@ -240,5 +238,113 @@ impl NodeContext {
                 }
             }
         });
+    }
+
+    /// Whether the address belongs to an account of a local domain.
+    pub fn is_account(&self, jid: &Jid) -> bool {
+        jid.node().is_some() && self.options.domain(jid.domain().as_str()).is_some()
+    }
+
+    /// Whether the link to that node is so full that no new work should begin.
+    pub fn is_full(&self, node: u64) -> bool {
+        node != self.membership.me()
+            && self.cluster().is_some_and(|cluster| cluster.is_full(Incarnation(node)))
+    }
+
+    /// Sends a message to another node.
+    ///
+    /// # Errors
+    /// Gives the message back with the reason. `resource-constraint`: the link is full. `recipient-unavailable`: there
+    /// is no link. `feature-not-implemented`: the node runs a version that does not know the message.
+    /// `policy-violation`: the message is too large.
+    pub fn send(&self, to: u64, message: NodeMessage) -> Result<(), (NodeMessage, Condition)> {
+        let Some(cluster) = self.cluster() else { return Err((message, Condition::RecipientUnavailable)) };
+        let sent = match message.is_new_work() {
+            true => cluster.offer(Incarnation(to), message),
+            false => cluster.send(Incarnation(to), message),
+        };
+        sent.map_err(with_condition)
+    }
+
+    /// Sends a message with its body.
+    ///
+    /// # Errors
+    /// As [`NodeContext::send`].
+    pub fn send_with(&self, to: u64, message: NodeMessage, body: &impl Serialize) -> Result<(), Condition> {
+        let cluster = self.cluster().ok_or(Condition::RecipientUnavailable)?;
+        cluster.send_with(Incarnation(to), message, body).map_err(|error| with_condition(error).1)
+    }
+
+    /// Encodes a message with its body for that node.
+    ///
+    /// # Errors
+    /// As [`NodeContext::send`].
+    pub fn encode(&self, to: u64, message: NodeMessage, body: &impl Serialize) -> Result<Encoded, Condition> {
+        let cluster = self.cluster().ok_or(Condition::RecipientUnavailable)?;
+        cluster.encode(Incarnation(to), message, body).map_err(|error| with_condition(error).1)
+    }
+
+    /// Calls an entity if it is running on this node.
+    pub fn call_if_running(&self, kind: KindId, address: &BareJid, call: Call) {
+        if let Some(registry) = self.kinds.get(kind) {
+            registry.call_if_running(Slot::of(address.as_str().as_bytes()).0, address, call);
+        }
+    }
+
+    /// Calls the function with the machine of each selected entity of that kind, on the thread of the entity.
+    pub fn inspect<M: EntityKind>(
+        &self,
+        is_selected: impl Fn(&BareJid) -> bool,
+        inspect: impl Fn(&M) + Send + Sync + 'static,
+    ) {
+        let inspect: Inspector =
+            Arc::new(move |machine| machine.downcast_ref().into_iter().for_each(&inspect));
+        self.kinds
+            .of::<M>()
+            .call_each(|address| is_selected(address).then(|| Call::Inspect(inspect.clone())));
+    }
+}
+
+/// The state of the task that reads groups.
+#[derive(Default)]
+pub struct GroupReloads {
+    /// Lets the task read one group, or all changed groups.
+    pub refresher: Refresher<GroupId>,
+    pub(crate) is_started: AtomicBool,
+    totals: Mutex<Totals>,
+}
+
+impl GroupReloads {
+    /// The numbers of groups and members at the last comparison of revisions.
+    pub fn totals(&self) -> Totals {
+        *self.totals.lock()
+    }
+
+    pub(crate) fn count(&self, totals: Totals) {
+        let before = std::mem::replace(&mut *self.totals.lock(), totals);
+        if totals.oversized > before.oversized {
+            tracing::warn!(
+                groups = totals.oversized,
+                "groups with more members than limits.roster_items_max share no contacts"
+            );
+        }
+    }
+}
+
+impl NodeLinks for NodeContext {
+    fn rtt(&self, node: u64) -> Duration {
+        self.cluster().and_then(|cluster| cluster.rtt(Incarnation(node))).unwrap_or_default()
+    }
+
+    fn site(&self) -> SiteId {
+        self.options.sites.me()
+    }
+
+    fn deliver(&self, to: u64, message: RequestMessage) -> Result<(), RequestError> {
+        if to != self.membership.me() {
+            return self.send(to, NodeMessage::Request(message)).map_err(|_| RequestError::Unreachable);
+        }
+        self.requests.receive(to, message);
+        Ok(())
     }
 }

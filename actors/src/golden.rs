@@ -24,10 +24,9 @@ use muster_proto::wire::{NEXT, OLDEST, VERSION};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::replication::journal::Item;
+use crate::journal::Item;
+use crate::message::{Attempt, NodeMessage, ReplicaError, RoutedMessage};
 use crate::requests::{RequestError, RequestMessage};
-use crate::transport::deliveries::RoutedMessage;
-use crate::transport::message::{Attempt, NodeMessage, ReplicaError};
 
 /// A message with its body.
 struct Record {

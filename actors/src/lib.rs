@@ -2,31 +2,40 @@
 
 mod account_service;
 mod accounts;
-mod across_sites;
+mod assembly;
+mod call;
 mod clock;
 mod completion;
 mod connection;
 mod context;
+mod deliveries;
 pub mod diagnostics;
+mod dispatcher;
 mod entity;
-mod entity_requests;
 mod executor;
 mod federation;
 #[cfg(test)]
 mod golden;
 mod groups;
 mod handover;
+mod input;
+mod journal;
 pub mod json;
 pub mod key_derivation;
 mod kinds;
+mod mailbox;
 mod membership;
+mod message;
 mod metrics;
+mod moving_slots;
 mod nodes;
 pub mod other_sites;
 mod overload;
 mod poison;
 mod redacted;
 mod registration;
+mod registry;
+mod replicas;
 mod replication;
 pub mod requests;
 mod router;
@@ -36,13 +45,14 @@ mod store_outage;
 mod system;
 pub mod tasks;
 pub mod testing;
-mod transport;
 
-pub use account_service::{AccountService, FileDeleter};
+pub use account_service::AccountService;
 pub use accounts::blocking::run_blocking;
+pub use accounts::removal_hooks::FileDeleter;
 pub use accounts::{
     AccountProviders, AccountSource, Accounts, CacheLimits, CodeFlow, StoredAccounts, TokenVerifier,
 };
+pub use assembly::KindSpec;
 pub use clock::now;
 pub use connection::AcceptedStream;
 pub use connection::certificate_selection::select_certificates;
@@ -51,7 +61,7 @@ pub use connection::listener::{ClientListener, ListenerTls};
 pub use diagnostics::connections::{OnlineAccount, PageRange, PeerError, PeerStatus};
 pub use diagnostics::push_failures::FailingAppServer;
 pub use federation::name_servers::NameServers;
-pub use kinds::{EntityInput, EntityKind, KindId, KindSpec};
+pub use kinds::{EntityInput, EntityKind, KindId};
 pub use muster_storage::{self as storage, redis_stream};
 pub use overload::rate_limits::{Admission, network};
 pub use overload::{FairPermit, FairSemaphore, KeyedSemaphore, Permit};
@@ -62,15 +72,14 @@ pub use system::{Setup, StartError, System};
 
 /// The inner parts of a node, for the crate that implements [`other_sites::OtherSites`].
 pub mod extension {
+    pub use crate::call::{Call, Inspector};
     pub use crate::completion::{Completion, DeliveryContext, IdempotencyKey};
     pub use crate::connection::relay::accept_relay;
     pub use crate::context::NodeContext;
-    pub use crate::entity::Call;
-    pub use crate::entity::call::Inspector;
-    pub use crate::entity::input::must_be_delivered;
-    pub use crate::entity::registry::EntityRegistry;
-    pub use crate::entity_requests::until_safe;
+    pub use crate::input::must_be_delivered;
     pub use crate::membership::slot_of_name;
     pub use crate::metrics::{connection_refused, count_dropped};
+    pub use crate::registry::EntityRegistry;
     pub use crate::router::REFUSED;
+    pub use crate::router::entity_requests::until_safe;
 }

@@ -1,23 +1,31 @@
-//! Messages and requests of entities to all nodes: notices to users, settings of administrators, and the list of
-//! online users.
+//! Messages and requests of entities to all nodes and sites: notices to users, settings of administrators, changes of
+//! groups, states of write queues, and lists.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
-use muster_proto::machine;
+use futures_util::FutureExt;
+use futures_util::future::{Either, LocalBoxFuture, join, join_all};
+use jid::Jid;
+use muster_cluster::{Role, Slot};
+use muster_proto::accounts::AccountQuery;
+use muster_proto::groups::GroupId;
+use muster_proto::machine::{self, Read};
 use muster_proto::runtime_settings::{NodeBroadcast, OnlineUsers, SETTINGS};
 use muster_proto::session::Session;
 use muster_proto::site::SiteId;
+use muster_proto::site::reads::Gathered;
 use muster_proto::stanza::Stanza;
-use muster_proto::store::StoreError;
+use muster_proto::store::{Reply, StoreError};
+use muster_proto::write_queue::QueueState;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
+use crate::call::Call;
 use crate::completion::DeliveryContext;
 use crate::context::NodeContext;
-use crate::entity::Call;
 use crate::kinds::EntityKind;
+use crate::message::NodeMessage;
 use crate::metrics::count_dropped;
 use crate::other_sites::SiteData;
 use crate::requests::Request;
@@ -141,6 +149,88 @@ impl NodeContext {
         self.options.runtime_settings.replace(domain, revision, fields);
         Ok(())
     }
+
+    /// Sends a message to the nodes of all sites. The future gives the number of nodes and sites that have not confirmed it.
+    pub(crate) fn broadcast_to_sites(
+        self: &Arc<Self>,
+        what: NodeBroadcast,
+    ) -> LocalBoxFuture<'static, usize> {
+        let here = self.broadcast(what.clone());
+        let Some(sites) = self.sites.others() else { return here.boxed_local() };
+        let elsewhere = async move { sites.broadcast(what).await };
+        join(here, elsewhere).map(|(nodes, sites)| nodes + sites).boxed_local()
+    }
+
+    /// The online users of a domain at all sites that answer in time.
+    pub(crate) fn online_users_of_sites(
+        self: &Arc<Self>,
+        domain: Box<str>,
+    ) -> LocalBoxFuture<'static, OnlineUsers> {
+        let here = self.online_users(&domain);
+        let Some(sites) = self.sites.others() else { return here.boxed_local() };
+        Box::pin(async move {
+            let (mut all, (others, unanswered)) = join(here, sites.online_users(domain)).await;
+            others.into_iter().for_each(|users| all.merge(users));
+            OnlineUsers { unanswered, ..all }
+        })
+    }
+
+    /// Reads a list of all sites, or the data of an account at its home.
+    pub(crate) async fn gather(self: Arc<Self>, read: Read) -> Result<Gathered, StoreError> {
+        match self.sites.others() {
+            Some(sites) => sites.read(None, read).await,
+            None => self.providers.read(read).await.map(Gathered::from),
+        }
+    }
+
+    /// Answers the query of an entity. The home registry knows whether an account of another site exists.
+    pub(crate) fn read_for_entity(
+        &self,
+        read: Read,
+    ) -> impl Future<Output = Result<Reply, StoreError>> + use<> {
+        match &read {
+            Read::Accounts(AccountQuery::Exists(account))
+                if self.options.sites.is_enabled()
+                    && self.options.home(account) != self.options.sites.me() =>
+            {
+                let record = self.options.sites.homes().get(account.as_str());
+                let in_use =
+                    record.zip(self.options.sites.table()).filter(|(record, table)| record.is_in_use(table));
+                let credentials = in_use.map(|_| b"{}".to_vec());
+                Either::Left(std::future::ready(Ok(Reply::Document(credentials))))
+            }
+            _ => Either::Right(self.providers.read(read)),
+        }
+    }
+
+    /// Lets all nodes read a changed group, and waits for them.
+    pub async fn announce_group(self: &Arc<Self>, id: GroupId) {
+        self.requests.ask_all(&ReloadGroup(id)).await;
+    }
+
+    /// Reports the state of this node's queue to the other nodes. Called twice a second.
+    pub fn report_queue_state(&self) {
+        let (outage, state) = (&self.store_outage, self.storage.queue_state());
+        if outage.report(self.membership.me(), state) || state != QueueState::Normal {
+            for node in self.membership.others() {
+                if self.send(node, NodeMessage::WriteQueue(state)).is_err() {
+                    count_dropped("queue_state");
+                }
+            }
+        }
+        outage.tick();
+    }
+
+    /// The state of the queue on the node that owns an account, as last reported.
+    pub fn queue_state_of(&self, account: &Jid) -> QueueState {
+        if !self.is_account(account) {
+            return QueueState::Normal;
+        }
+        let (table, account) = (self.membership.table(), account.to_bare());
+        let owner = table.owner(Role::Sessions, Slot::of(account.as_str().as_bytes()));
+        let report = owner.and_then(|owner| self.store_outage.reports().get(&owner.incarnation.0).copied());
+        report.map_or(QueueState::Normal, |(state, _)| state)
+    }
 }
 
 /// Keeps the settings of administrators up to date while the node runs.
@@ -160,4 +250,24 @@ pub fn follow_settings(node: &Arc<NodeContext>) {
         Ok(outcome?)
     };
     node.tasks.follow("settings", SETTINGS_INTERVAL, &node.settings_outdated, read);
+}
+
+/// The node reads this group from the store, and responds when it acts by it.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ReloadGroup(GroupId);
+
+impl Request for ReloadGroup {
+    const NAME: &'static str = "reload-group";
+    const TIME_MAX: Duration = CONFIRM_TIME_MAX;
+    type State = NodeContext;
+    type Response = ();
+
+    async fn answer(self, context: Arc<NodeContext>, _: SiteId) -> Result<(), String> {
+        context.group_reloads.refresher.refresh(Some(self.0)).await;
+        context
+            .requests
+            .barrier(context.membership.me(), CONFIRM_TIME_MAX)
+            .await
+            .map_err(|error| error.to_string())
+    }
 }

@@ -6,18 +6,13 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use jid::Jid;
 use muster_cluster::map::HashMap;
-use muster_cluster::{Role, Slot};
 use muster_proto::machine::Timestamp;
 use muster_proto::write_queue::QueueState;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
-use crate::context::NodeContext;
-use crate::metrics::count_dropped;
-use crate::replication::journal::JournalTime;
-use crate::transport::message::NodeMessage;
+use crate::journal::JournalTime;
 
 /// How long the report of another node is valid. A node repeats its report twice a second.
 const REPORT_TIME_MAX: Duration = Duration::from_secs(3);
@@ -40,7 +35,7 @@ pub struct StoreOutage {
 }
 
 impl StoreOutage {
-    fn reports(&self) -> MutexGuard<'_, HashMap<u64, (QueueState, Instant)>> {
+    pub(crate) fn reports(&self) -> MutexGuard<'_, HashMap<u64, (QueueState, Instant)>> {
         self.reports.lock()
     }
 
@@ -80,36 +75,15 @@ impl StoreOutage {
         account_bytes >= ACCOUNT_BYTES_MAX / 2
             || self.read_ahead_bytes.load(Ordering::Relaxed) >= READ_AHEAD_BYTES_MAX / 2
     }
-}
 
-impl NodeContext {
-    /// Reports the state of this node's queue to the other nodes. Called twice a second.
-    pub fn report_queue_state(&self) {
-        let (outage, state) = (&self.store_outage, self.storage.queue_state());
-        if outage.report(self.membership.me(), state) || state != QueueState::Normal {
-            for node in self.membership.others() {
-                if self.send(node, NodeMessage::WriteQueue(state)).is_err() {
-                    count_dropped("queue_state");
-                }
-            }
-        }
-        let ticks = outage.ticks.load(Ordering::Relaxed);
-        if outage.is_ongoing() {
-            outage.ticks.store(RECENT_TICKS_MAX.min(ticks + 1), Ordering::Relaxed);
+    /// Counts half a second of an outage, or of the time after it.
+    pub fn tick(&self) {
+        let ticks = self.ticks.load(Ordering::Relaxed);
+        if self.is_ongoing() {
+            self.ticks.store(RECENT_TICKS_MAX.min(ticks + 1), Ordering::Relaxed);
         } else {
-            outage.ticks.store(ticks.saturating_sub(1), Ordering::Relaxed);
-            outage.read_ahead_bytes.store(0, Ordering::Relaxed);
+            self.ticks.store(ticks.saturating_sub(1), Ordering::Relaxed);
+            self.read_ahead_bytes.store(0, Ordering::Relaxed);
         }
-    }
-
-    /// The state of the queue on the node that owns an account, as last reported.
-    pub fn queue_state_of(&self, account: &Jid) -> QueueState {
-        if !self.is_account(account) {
-            return QueueState::Normal;
-        }
-        let (table, account) = (self.membership.table(), account.to_bare());
-        let owner = table.owner(Role::Sessions, Slot::of(account.as_str().as_bytes()));
-        let report = owner.and_then(|owner| self.store_outage.reports().get(&owner.incarnation.0).copied());
-        report.map_or(QueueState::Normal, |(state, _)| state)
     }
 }

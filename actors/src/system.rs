@@ -38,6 +38,7 @@ use tokio::time::Instant;
 
 use self::sites::SiteSupport;
 use crate::accounts::{AccountProviders, AccountSource, Accounts, CacheLimits, StoredAccounts};
+use crate::assembly::{KindSpec, assemble};
 use crate::connection::dialer::{Dialer, Federation};
 use crate::connection::fence::FENCED_TIME_MAX;
 use crate::connection::listener::ClientListener;
@@ -45,16 +46,15 @@ use crate::connection::registry::SocketRegistry;
 use crate::connection::relay::ScramHashes;
 use crate::connection::{AcceptedStream, Connection};
 use crate::context::{ContextParts, NodeContext};
+use crate::dispatcher::Dispatcher;
 use crate::executor::Executor;
-use crate::kinds::KindSpec;
+use crate::message::NodeMessage;
 use crate::metrics;
 use crate::nodes::follow_settings;
 use crate::other_sites::{NodeEvent, OtherSites, SiteData};
 use crate::overload::rate_limits::Admission;
 use crate::storage::{self, Storage};
 use crate::tasks::Tasks;
-use crate::transport::dispatcher::Dispatcher;
-use crate::transport::message::NodeMessage;
 
 /// Interval at which gauges, gossip and late slots are updated.
 const TICK: Duration = Duration::from_millis(500);
@@ -165,19 +165,18 @@ impl System {
         let arbiters =
             (0..setup.arbiters.max(1)).map(|_| Arbiter::try_new()).collect::<Result<Vec<_>, _>>()?;
         let executors: Vec<_> = arbiters.iter().map(|arbiter| Executor::Arbiter(arbiter.handle())).collect();
-        let context = NodeContext::new(ContextParts {
+        let parts = ContextParts {
             sockets: Box::new(SocketRegistry::new(&executors, &setup.options.limits, setup.fenced_time_max)),
             options: setup.options,
             features: Features::new(setup.features),
-            more_kinds: setup.more_kinds,
-            site_kinds: setup.sites.map_or(&[], |sites| sites.kinds),
             storage: storage.clone(),
             providers,
             executors,
             copies_min: setup.copies_min,
             log_jids: setup.log_jids,
             tasks: setup.tasks,
-        });
+        };
+        let context = assemble(parts, setup.more_kinds, setup.sites.map_or(&[], |sites| sites.kinds));
         context.requests.register::<ScramHashes>(&context);
         let sites = setup.sites.map(|sites| (sites.attach)(&context));
         context.quarantine.open(&setup.data);
@@ -215,19 +214,18 @@ impl System {
     ) -> Result<Self, StartError> {
         let limits = CacheLimits { accounts_max: 1_000, time_max: Duration::MAX };
         let executors = vec![Executor::Local];
-        let context = NodeContext::new(ContextParts {
+        let parts = ContextParts {
             sockets: Box::new(SocketRegistry::new(&executors, &options.limits, FENCED_TIME_MAX)),
             options,
             features: Features::new(features),
-            more_kinds,
-            site_kinds: sites.kinds,
             storage: storage.clone(),
             providers: AccountProviders::new(storage.clone(), HashMap::new(), limits),
             executors,
             copies_min: 1,
             log_jids: true,
             tasks: Tasks::default(),
-        });
+        };
+        let context = assemble(parts, more_kinds, sites.kinds);
         context.requests.register::<ScramHashes>(&context);
         SocketRegistry::of(&context).dialer.get_or_init(|| Dialer::simulated(environment.clone()));
         let sites = Some((sites.attach)(&context));
@@ -427,7 +425,7 @@ impl System {
         loop {
             let table = tables.borrow_and_update().clone();
             self.context.diagnostics.share_traces(&table);
-            self.context.apply_table(table);
+            self.context.apply_table(table, NodeContext::handle_message);
             // Only members are told of a change, and a node that died may have told only some of them.
             self.context.settings_outdated.request(None);
             self.context.group_reloads.refresher.request(None);
@@ -486,7 +484,7 @@ impl System {
         while *self.cluster.liveness().borrow() != Liveness::Stopped {
             tick.tick().await;
             self.stop_outdated_site();
-            self.context.handovers.check_timeouts(&self.context);
+            self.context.check_slot_timeouts();
             self.context.drop_unclaimed_replicas();
             self.context.report_queue_state();
             self.context.resend_unconfirmed();

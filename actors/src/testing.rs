@@ -13,6 +13,7 @@ use muster_proto::options::{Domain, Limits, Options};
 use muster_proto::registries::Registries;
 use muster_proto::sasl::Credentials;
 
+use crate::assembly::assemble;
 use crate::connection::listener::{ClientListener, ListenerTls};
 use crate::connection::registry::SocketRegistry;
 use crate::connection::{AcceptedStream, Connection};
@@ -70,7 +71,7 @@ pub async fn context_with_kinds(
         ..Domain::default()
     };
     let executors = vec![Executor::Arbiter(Arbiter::current())];
-    let context = NodeContext::new(ContextParts {
+    let parts = ContextParts {
         tasks: Default::default(),
         sockets: Box::new(SocketRegistry::new(
             &executors,
@@ -79,14 +80,13 @@ pub async fn context_with_kinds(
         )),
         options: Options { registries: Registries::new(vec![domain].into()), limits, ..Options::default() },
         features,
-        more_kinds: vec![],
-        site_kinds,
         providers: crate::AccountProviders::of_store(storage.clone()),
         storage,
         executors,
         copies_min: 1,
         log_jids: true,
-    });
+    };
+    let context = assemble(parts, vec![], site_kinds);
     context.membership.set_me(7);
     context.membership.set_table(Arc::new(table(1, &[("alone", 7, State::Up)])));
     context

@@ -1,16 +1,12 @@
 //! The order of the modules in `node` and `actors`, and the places of methods. `--nocapture` prints the figures.
 
+use std::collections::HashMap;
+
 use crate::mechanisms::server_sources;
 use crate::{assert_none, begins_function, root, sources};
 
 /// The directories of `node/src`. Each imports only from those before it.
 const NODE_LAYERS: &[&str] = &["config", "runtime", "admin", "http", "cli"];
-
-/// The modules that run entities. They share `NodeContext` and import each other, because each step can route to any entity.
-const ACTORS_CORE: &str = "context router entity kinds replication handover transport store_outage \
-    entity_requests nodes groups account_service across_sites registration";
-/// The number of files in [`ACTORS_CORE`]. A part that needs no entity belongs in a layer of its own.
-const CORE_FILES_MAX: usize = 70;
 
 /// The modules of `actors/src`. Each imports only from those before it.
 const ACTORS_LAYERS: &[&str] = &[
@@ -33,7 +29,28 @@ const ACTORS_LAYERS: &[&str] = &[
     "accounts",
     "diagnostics",
     "federation",
-    ACTORS_CORE,
+    "mailbox",
+    "journal",
+    "input",
+    "store_outage",
+    "kinds",
+    "message",
+    "call",
+    "replicas",
+    "registry",
+    "deliveries",
+    "moving_slots",
+    "context",
+    "router",
+    "nodes",
+    "account_service",
+    "groups",
+    "registration",
+    "replication",
+    "handover",
+    "dispatcher",
+    "entity",
+    "assembly",
     "connection",
     "system",
 ];
@@ -47,7 +64,7 @@ fn first_name(text: &str) -> &str {
 
 /// The position of the layer that contains a path, which begins with the name of a module.
 fn layer_of(layers: &[&str], path: &str) -> Option<usize> {
-    layers.iter().position(|layer| layer.split(' ').any(|name| name == first_name(path)))
+    layers.iter().position(|layer| *layer == first_name(path))
 }
 
 /// The imports of a file that name no permitted layer. `path` is relative to the `src` of its crate.
@@ -101,15 +118,47 @@ fn the_layers_of_actors_import_in_one_direction() {
     let text = "use crate::context::NodeContext; use crate::connection::Socket;";
     assert_eq!(upward_imports(ACTORS_LAYERS, "router.rs", text), ["connection"]);
     assert_eq!(upward_imports(ACTORS_LAYERS, "overload/mod.rs", text), ["context", "connection"]);
-    let files = server_sources();
-    check_layers(&files, "actors/src/", ACTORS_LAYERS, &["lib.rs"]);
-    let core = files.iter().filter(|(name, _)| is_core(name)).count();
-    println!("{core} files in the core of actors");
-    assert!(core <= CORE_FILES_MAX, "the core of actors has {core} files");
+    check_layers(&server_sources(), "actors/src/", ACTORS_LAYERS, &["lib.rs"]);
 }
 
-fn is_core(name: &str) -> bool {
-    name.strip_prefix("actors/src/").is_some_and(|path| layer_of(&[ACTORS_CORE], path).is_some())
+/// The bodies of the inherent `impl` blocks of `NodeContext` in a file.
+fn context_blocks(text: &str) -> String {
+    text.split("\nimpl NodeContext {").skip(1).filter_map(|rest| rest.split("\n}").next()).collect()
+}
+
+/// The names of the methods that a file calls on a `NodeContext`.
+fn context_calls(text: &str) -> Vec<String> {
+    let code = format!("{text}{}", context_blocks(text).replace("self", "context"));
+    let code = code.split_whitespace().collect::<String>().replace(".clone()", "").replace("?.", ".");
+    let uses =
+        ["context.", "node.", "node().", "NodeContext::"].into_iter().flat_map(|it| code.split(it).skip(1));
+    let calls = uses.filter(|rest| rest[first_name(rest).len()..].starts_with(['(', ':']));
+    calls.map(|rest| first_name(rest).to_owned()).collect()
+}
+
+/// The call of a method needs no import, so the check of imports does not find it.
+#[test]
+fn no_layer_of_actors_calls_a_method_that_a_later_one_adds_to_the_context() {
+    let text = "context.clone()\n.a(); context.field; self.b();\nimpl NodeContext {\n self.c::<M>()\n}";
+    assert_eq!(context_calls(text), ["a", "c"]);
+    let (files, mut methods, mut faults) = (server_sources(), HashMap::new(), Vec::new());
+    for (name, text) in &files {
+        for rest in context_blocks(text).split(" fn ").skip(1) {
+            methods.insert(first_name(rest).to_owned(), actors_layer(name));
+        }
+    }
+    for (name, text) in
+        files.iter().filter(|(name, _)| actors_layer(name) >= layer_of(ACTORS_LAYERS, "context"))
+    {
+        let is_later = |call: &String| methods.get(call).is_some_and(|layer| *layer > actors_layer(name));
+        let calls = context_calls(text).into_iter().filter(is_later);
+        faults.extend(calls.map(|call| format!("{name}: a later layer defines NodeContext::{call}")));
+    }
+    assert_none(faults);
+}
+
+fn actors_layer(name: &str) -> Option<usize> {
+    layer_of(ACTORS_LAYERS, name.strip_prefix("actors/src/")?)
 }
 
 /// The inherent `impl` blocks of a file: the name of the type, and the number of functions.
@@ -173,7 +222,8 @@ fn the_context_of_a_node_stays_small() {
         }
         let blocks = inherent_blocks(&text).into_iter().filter(|(owner, _)| *owner == "NodeContext");
         let count: usize = blocks.map(|(_, functions)| functions).sum();
-        assert!(count == 0 || is_core(&name), "{name}: only the core adds methods to NodeContext");
+        let may_add = actors_layer(&name) <= layer_of(ACTORS_LAYERS, "entity");
+        assert!(count == 0 || may_add, "{name}: the layers after `entity` add no methods to NodeContext");
         (methods, files) = (methods + count, files + usize::from(count > 0));
     }
     println!("NodeContext: {fields} fields, {methods} methods, {files} files");

@@ -11,7 +11,7 @@ const REPLY_PRODUCERS: &[&str] = &[
     "proto/src/machine/gather.rs",
     "proto/src/room/history.rs",
     "actors/src/accounts/providers.rs",
-    "actors/src/across_sites.rs",
+    "actors/src/nodes.rs",
     "actors/src/entity/",
     "actors/sites/src/links/reads.rs",
 ];
@@ -30,13 +30,13 @@ const MECHANISMS: &[(&str, &[&str], &str)] = &[
     ("Slot = Slot(0)", &[], "`Membership::owner_of_name`"),
     (".inject_panic(", &[], "it only in tests"),
     // Requests.
-    ("RequestMessage::", &["actors/src/requests/", "actors/src/entity_requests.rs"], "a `Request`"),
+    ("RequestMessage::", &["actors/src/requests/", "actors/src/router/entity_requests.rs"], "a `Request`"),
     (
         ".expect_response(",
-        &["actors/src/requests/", "actors/src/entity_requests.rs", "actors/src/system/requests.rs"],
+        &["actors/src/requests/", "actors/src/router/entity_requests.rs", "actors/src/system/requests.rs"],
         "`Requests::ask`",
     ),
-    ("NodeMessage::Request(", &["actors/src/transport/"], "`Requests::ask`"),
+    ("NodeMessage::Request(", &["actors/src/context.rs", "actors/src/dispatcher/"], "`Requests::ask`"),
     // Sites.
     (" for NodeContext", &["actors/src/"], "a type that has its own state"),
     ("muster_actors::extension", &["actors/sites/"], "`System`"),

@@ -269,7 +269,7 @@ const PLACES: [(&str, &[&str], &str); 5] = [
     ),
     ("chitchat::", &["cluster/src/gossip"], "its messages must not leak: it is pinned and may be replaced"),
     ("bincode::", &["cluster/src/wire/codec.rs"], "it has no maintainer and needs its decode limit"),
-    (".do_send(", &["actors/src/entity/mailbox.rs"], "it ignores the bound of a mailbox"),
+    (".do_send(", &["actors/src/mailbox.rs"], "it ignores the bound of a mailbox"),
 ];
 
 #[test]

@@ -2,9 +2,10 @@
 
 mod bearer;
 mod device_passwords;
+pub mod operate;
 mod sources;
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -21,39 +22,15 @@ use muster_proto::site::SiteId;
 use muster_proto::site::table::SITES;
 use muster_proto::store::{CLUSTER, Query, Reply, Store, StoreError, Write};
 use muster_proto::upload::FileLocation;
-use tokio::sync::{mpsc, oneshot};
 
 use crate::accounts::AccountProviders;
+use crate::accounts::removal_hooks::FileDeleter;
 use crate::clock::now;
 use crate::completion::DeliveryContext;
 use crate::context::NodeContext;
-use crate::entity_requests::until_safe;
 use crate::other_sites::{NameChange, NodeEvent};
+use crate::router::entity_requests::until_safe;
 use crate::storage::Storage;
-
-/// Deletes an uploaded file, and can block. A file that does not exist is no error.
-pub type FileDeleter = Arc<dyn Fn(&FileLocation) -> std::io::Result<()> + Send + Sync>;
-
-/// A request to remove an account from the administrators of the stored domains. The answer says whether that is stored.
-pub type AdministratorRemoval = (BareJid, oneshot::Sender<bool>);
-
-/// The work outside this crate that the removal of an account needs.
-#[derive(Default)]
-pub struct RemovalHooks {
-    /// Deletes the files of removed accounts.
-    pub file_deleter: OnceLock<FileDeleter>,
-    /// Removes accounts from the administrators of the stored domains.
-    pub administrator_removals: OnceLock<mpsc::Sender<AdministratorRemoval>>,
-}
-
-impl RemovalHooks {
-    /// Removes an account from the administrators of the stored domains. Returns whether that is stored.
-    async fn remove_administrator(&self, account: BareJid) -> bool {
-        let Some(requests) = self.administrator_removals.get() else { return false };
-        let (answer, answered) = oneshot::channel();
-        requests.send((account, answer)).await.is_ok() && answered.await == Ok(true)
-    }
-}
 
 /// Runs operations on accounts.
 pub struct AccountService {

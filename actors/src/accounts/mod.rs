@@ -4,6 +4,7 @@ pub(crate) mod bearer;
 pub(crate) mod blocking;
 mod cache;
 mod providers;
+pub mod removal_hooks;
 pub(crate) mod sources;
 mod stored;
 #[cfg(test)]

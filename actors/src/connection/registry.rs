@@ -16,8 +16,8 @@ use super::dialer::{self, Dialer};
 use super::fence::Fence;
 use crate::connection::{Connection, Socket};
 use crate::context::{NodeContext, Sockets};
-use crate::entity::mailbox::Mailbox;
 use crate::executor::Executor;
+use crate::mailbox::Mailbox;
 
 /// The mailbox size of a connection. Its client reads, or is disconnected, long before the mailbox is full.
 const MAILBOX_MAX: usize = 65_536;

@@ -12,8 +12,8 @@ use muster_proto::stream::{Input, Profile, StreamError, Timeout, WriteOutcome};
 
 use super::unacked_events::SessionEvent;
 use super::{ACK_REQUEST_DELAY, COMPONENT_ACK_REQUEST_DELAY, Socket};
-use crate::entity::mailbox::later;
 use crate::federation::peer_metrics::ConnectionMetrics;
+use crate::mailbox::later;
 use crate::overload::read_gate::WaitReason;
 
 impl Socket {

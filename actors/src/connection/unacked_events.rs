@@ -17,8 +17,8 @@ use muster_proto::stanza::Stanza;
 use muster_proto::stream::{Profile, StreamCondition, StreamError};
 
 use super::Socket;
+use crate::call::Call;
 use crate::completion::DeliveryContext;
-use crate::entity::Call;
 use crate::kinds::EntityKind;
 use crate::poison::{INPUT_DEATHS_MAX, Reason};
 

@@ -2,8 +2,7 @@
 //! inputs while links are loaded or while it waits for the pacer. Then it serves their senders in turn, so a flood slows
 //! down its own senders most.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
@@ -14,13 +13,11 @@ use tokio::time::Instant;
 
 use super::{Call, EntityActor, EntityKind, State, input};
 use crate::context::NodeContext;
-use crate::entity::mailbox::Envelope;
+use crate::mailbox::Envelope;
 use crate::overload::fair_queue::FairQueue;
 
 /// Interval at which a room checks the load of the links again.
 const CONGESTION_CHECK_INTERVAL: Duration = Duration::from_millis(20);
-/// Approximate size of a receiver's address, in bytes.
-const ADDRESS_BYTES: usize = 64;
 /// A room asks the pacer after it has sent this number of stanzas.
 const COPIES_AT_ONCE: usize = 256;
 /// The number of stanzas for one unit of the pacer's credit.
@@ -36,40 +33,6 @@ pub(super) struct PostponedInputs {
     copies: usize,
     /// The room waits for the pacer or for a link.
     is_waiting: bool,
-}
-
-/// Bytes that rooms will send once their changes are committed.
-#[derive(Default)]
-pub struct Backpressure(Arc<AtomicUsize>);
-
-/// Reserves bytes until it is dropped.
-pub struct ByteReservation {
-    total: Arc<AtomicUsize>,
-    bytes: usize,
-}
-
-impl Backpressure {
-    /// Reserves the bytes of these effects.
-    pub fn reserve<M: Machine>(&self, effects: &[Effect<M>]) -> ByteReservation {
-        let bytes = effects.iter().map(bytes).sum();
-        self.0.fetch_add(bytes, Ordering::Relaxed);
-        ByteReservation { total: self.0.clone(), bytes }
-    }
-}
-
-impl Drop for ByteReservation {
-    fn drop(&mut self) {
-        self.total.fetch_sub(self.bytes, Ordering::Relaxed);
-    }
-}
-
-/// The approximate memory of an effect that sends a stanza.
-pub(super) fn bytes<M: Machine>(effect: &Effect<M>) -> usize {
-    match effect {
-        Effect::Route(stanza) => stanza.bytes(),
-        Effect::Fanout { stanza, to } => stanza.bytes() + to.len() * ADDRESS_BYTES,
-        _ => 0,
-    }
 }
 
 fn copies<M: Machine>(effect: &Effect<M>) -> usize {

@@ -12,12 +12,12 @@ use muster_proto::stanza::Stanza;
 use muster_proto::stream::StreamError;
 use tokio::time::Instant;
 
-use super::input::{self, ClientInput};
-use super::{Call, EntityActor, EntityKind, State};
+use super::{Call, EntityActor, EntityKind, State, input};
 use crate::clock::now;
 use crate::completion::{Completion, CompletionState, DeliveryContext, IdempotencyKey};
-use crate::entity::mailbox::later;
 use crate::entity::unacked_inputs::{NextAction, SafePrefix, is_due};
+use crate::input::ClientInput;
+use crate::mailbox::later;
 
 /// How long a request for an acknowledgement waits for earlier inputs to become safe. Then the client gets the number
 /// that is safe so far, and later the rest.

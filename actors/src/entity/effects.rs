@@ -12,11 +12,12 @@ use muster_proto::stanza::{Kind, MessageType};
 use muster_proto::store::{Reply, StoreError};
 
 use super::writes::AfterWrite;
-use super::{Call, EntityActor, EntityKind, RELEASE_RETRY, State, UncommittedEffects, backpressure};
+use super::{Call, EntityActor, EntityKind, RELEASE_RETRY, State, UncommittedEffects};
 use crate::completion::{Completion, DeliveryContext, IdempotencyKey};
 use crate::context::NodeContext;
+use crate::journal::{Item, PendingEffects};
 use crate::key_derivation;
-use crate::replication::journal::{Item, PendingEffects};
+use crate::overload::backpressure;
 use crate::storage::Retry;
 
 /// The kind of idempotency keys for effects of a step.

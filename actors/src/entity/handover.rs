@@ -4,8 +4,8 @@ use actix::{AsyncContext, Context};
 use muster_proto::stanza::Condition;
 
 use super::{Call, EntityActor, EntityKind, EntitySnapshot, HANDOVER_RETRY, State};
-use crate::transport::body::DecodedBody;
-use crate::transport::message::NodeMessage;
+use crate::message::NodeMessage;
+use crate::message::body::DecodedBody;
 
 impl<M: EntityKind> EntityActor<M> {
     /// Sends the machine to the new owner of its slot.
@@ -57,6 +57,7 @@ impl<M: EntityKind> EntityActor<M> {
 
     /// Tells the handover of the slot that it need not wait for this entity.
     pub(super) fn report_left(&self) {
-        self.context.handovers.left((M::ROLE, self.slot), &(M::ID, self.address.clone()), &self.context);
+        let entity = (M::ID, self.address.clone());
+        self.context.handovers.leaving.left((M::ROLE, self.slot), &entity, self.context.on_departure());
     }
 }

@@ -11,8 +11,8 @@ use muster_proto::machine::{Effect, Input, Step};
 use muster_proto::stanza::{Condition, ErrorType, StanzaError};
 use tokio::sync::oneshot;
 
-use super::mailbox::Envelope;
 use super::{Call, EntityActor, EntityKind, HANDOVER_RETRY, State, UncommittedEffects};
+use crate::mailbox::Envelope;
 use crate::other_sites::{Lookup, Residence};
 
 impl<M: EntityKind> EntityActor<M> {

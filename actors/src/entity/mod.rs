@@ -5,21 +5,15 @@
 
 mod arrival;
 mod backpressure;
-pub(crate) mod call;
 mod client_inputs;
 mod effects;
 mod handover;
 mod home;
 mod idle;
-pub mod input;
 mod limits;
-pub mod mailbox;
 pub mod memory;
-pub mod panic_guard;
 mod poison;
 mod queries;
-mod refusals;
-pub mod registry;
 mod replica;
 mod session_count;
 mod timer;
@@ -32,28 +26,30 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::Instant;
-
 use actix::{Actor, ActorContext, AsyncContext, Context, Handler, SpawnHandle};
 use jid::BareJid;
 use muster_cluster::{Lsn, hash64};
 use muster_proto::machine::{Effect, Env, Input, Out, Step, Timestamp};
 use muster_proto::stanza::Condition;
 use muster_proto::store::{Reply, StoreError};
+use tokio::time::Instant;
 
+use crate::call::Call;
 use crate::completion::DeliveryContext;
 use crate::context::NodeContext;
 use crate::diagnostics::Observation;
-use crate::entity::mailbox::{DeferredCall, Envelope, Mailbox, Recipient};
 use crate::entity::queries::PendingQueries;
 use crate::entity::unacked_inputs::UnackedInputs;
 use crate::executor::Executor;
+use crate::input;
+use crate::journal::{DeliveryJournal, JournalDelta, SILENT_SECONDS};
 use crate::kinds::{EntityInput, EntityKind};
-use crate::replication::journal::{DeliveryJournal, JournalDelta, SILENT_SECONDS};
+use crate::mailbox::{DeferredCall, Envelope, Mailbox, Recipient};
+use crate::message::body::EntitySnapshot;
+use crate::overload::backpressure::ByteReservation;
+use crate::registry::{MUST_DELIVER_MAX, SessionCount};
 use crate::replication::sender::ReplicaSender;
-pub use backpressure::Backpressure;
-use backpressure::{ByteReservation, PostponedInputs};
-pub use call::{Call, EntitySnapshot};
+use backpressure::PostponedInputs;
 
 /// Interval between attempts to send a machine over a full link.
 const HANDOVER_RETRY: Duration = Duration::from_millis(20);
@@ -115,7 +111,7 @@ pub struct EntityActor<M: EntityKind> {
     /// The running timer of the machine.
     timer: Option<(Timestamp, SpawnHandle)>,
     /// The clients that the registry counts for this entity.
-    sessions: session_count::SessionCount,
+    sessions: SessionCount,
     memory: Option<Box<memory::MemoryShare>>,
 }
 
@@ -199,7 +195,7 @@ impl<M: EntityKind> EntityActor<M> {
             is_report_timer_set: false,
             is_blocked: false,
             timer: None,
-            sessions: session_count::SessionCount::default(),
+            sessions: SessionCount::default(),
         }
     }
 
@@ -318,6 +314,21 @@ impl<M: EntityKind> EntityActor<M> {
         }
     }
 
+    /// Returns the input, unless this entity must refuse it now.
+    fn admit(&self, input: Input, delivery: DeliveryContext) -> Option<(Input, DeliveryContext)> {
+        let is_owed = || matches!(&input, Input::Stanza(stanza) if input::must_be_delivered(stanza));
+        let held_max = || if !M::FANS_OUT && is_owed() { MUST_DELIVER_MAX } else { BLOCKED_STEPS_MAX };
+        let condition = if self.context.panic_guard.is_over_budget(self.address.as_str()) {
+            Condition::InternalServerError
+        } else if (self.is_blocked && self.held.len() >= held_max()) || self.replica.is_replica_overdue() {
+            Condition::ResourceConstraint
+        } else {
+            return self.check_quarantine(input, delivery);
+        };
+        self.context.refuse(input, condition, delivery);
+        None
+    }
+
     /// Passes an input to the machine. With `counts_safe`, the same step first counts the safe inputs of clients, before this
     /// input changes their sessions.
     fn feed(&mut self, input: Input, delivery: DeliveryContext, counts_safe: bool, ctx: &mut Context<Self>) {
@@ -428,7 +439,7 @@ impl<M: EntityKind> EntityActor<M> {
         self.count_sessions();
         self.measure_later(ctx);
         if let State::Ready(machine) = &mut self.state {
-            machine.publish(&self.context);
+            machine.publish(&self.context.sites);
         }
         self.set_timer(ctx);
         if !matches!(self.state, State::Ready(_)) || self.open_requests > 0 {

@@ -2,8 +2,8 @@
 
 use super::{EntityActor, EntityKind, Input, input};
 use crate::completion::DeliveryContext;
+use crate::journal::Item;
 use crate::poison::{EFFECT_DEATHS_MAX, Reason};
-use crate::replication::journal::Item;
 
 impl<M: EntityKind> EntityActor<M> {
     /// Returns the input with its fingerprint. An input in quarantine is refused; then its replacement is returned, if it needs one.

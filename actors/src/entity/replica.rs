@@ -5,8 +5,8 @@ use std::time::Duration;
 use actix::Context;
 
 use super::{EntityActor, EntityKind, State};
-use crate::entity::mailbox::later;
-use crate::replication::journal::JournalDelta;
+use crate::journal::JournalDelta;
+use crate::mailbox::later;
 
 /// Settled effects are reported to the backup with the next change, or after this time.
 const DONE_WAIT: Duration = Duration::from_secs(1);

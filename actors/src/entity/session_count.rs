@@ -1,13 +1,7 @@
 //! Counts the client sessions that a node owns, for operators.
 
 use super::{EntityActor, EntityKind, State};
-
-/// The clients of one entity.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct SessionCount {
-    pub(super) sessions: u32,
-    pub(super) sleeping_devices: u32,
-}
+use crate::registry::SessionCount;
 
 impl<M: EntityKind> EntityActor<M> {
     /// Reports a changed number of client sessions to the registry.

@@ -19,7 +19,7 @@ use super::{EntityActor, EntityKind, Input, input};
 use crate::clock::now;
 use crate::completion::{Completion, DeliveryContext};
 use crate::executor::PollFn;
-use crate::replication::journal::DeliveryJournal;
+use crate::journal::DeliveryJournal;
 use crate::storage::{Batch, Pending, Retry};
 
 /// The shortest and the longest pause before a failed write is repeated.

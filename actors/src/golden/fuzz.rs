@@ -4,7 +4,7 @@ use muster_cluster::Message;
 use muster_proto::wire::VERSION;
 
 use super::{samples, supported};
-use crate::transport::message::NodeMessage;
+use crate::message::NodeMessage;
 
 #[test]
 fn fuzz_records() {

@@ -32,13 +32,11 @@ use serde_json::{Value, json};
 
 use super::Record;
 use crate::completion::IdempotencyKey;
-use crate::handover::LostState;
+use crate::journal::{DeliveryJournal, Item, JournalDelta, PendingEffects};
 use crate::kinds::EntityKind;
-use crate::replication::journal::{DeliveryJournal, Item, JournalDelta, PendingEffects};
+use crate::message::body::DecodedBody;
+use crate::message::{Attempt, LostState, NodeMessage, ReplicaError, RoutedMessage};
 use crate::requests::{RequestError, RequestMessage};
-use crate::transport::body::DecodedBody;
-use crate::transport::deliveries::RoutedMessage;
-use crate::transport::message::{Attempt, NodeMessage, ReplicaError};
 
 const ROMEO: &str = "romeo@montague.lit/orchard";
 const JULIET: &str = "juliet@capulet.lit/balcony";

@@ -11,8 +11,7 @@ use serde_json::{from_value, json};
 
 use super::{Record, samples};
 use crate::kinds::EntityKind;
-use crate::transport::deliveries::RoutedMessage;
-use crate::transport::message::{Attempt, NodeMessage};
+use crate::message::{Attempt, NodeMessage, RoutedMessage};
 
 const SITE: SiteId = SiteId(2);
 const PARTITION: Partition = Partition(3);

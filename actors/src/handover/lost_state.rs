@@ -7,25 +7,14 @@ use std::sync::Arc;
 
 use jid::BareJid;
 use muster_cluster::map::HashSet;
-use muster_cluster::{Member, Role, Slot, State, View, hash64};
+use muster_cluster::{Member, Slot, State, View, hash64};
 use muster_proto::machine::{Input, LostAddresses};
-use serde::{Deserialize, Serialize};
 
-use super::{SlotKey, TableDiff};
 use crate::context::NodeContext;
+use crate::message::{LostState, NodeMessage};
 use crate::metrics::count_dropped;
-use crate::transport::message::NodeMessage;
-
-/// The sessions and rooms of some slots are lost, except for those that the new owner has.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct LostState {
-    /// The epoch of the view in which the sender owns the slots.
-    pub epoch: u64,
-    /// The slots, each with its role.
-    pub slots: Vec<(Role, u16)>,
-    /// The [`hash64`] of the address of each entity that was not lost.
-    pub survivors: Vec<u64>,
-}
+use crate::moving_slots::SlotKey;
+use crate::moving_slots::table_diff::TableDiff;
 
 fn hash_of(address: &BareJid) -> u64 {
     hash64(address.as_str().as_bytes())

@@ -7,75 +7,31 @@
 //! If the old owner dies meanwhile, senders repeat their unconfirmed messages to the new owner, in order. The new owner therefore
 //! drops the unhandled messages of the dead node. If the new owner dies, the remaining entities go to the next one.
 
-mod arrival;
-mod departure;
 mod lost_state;
 mod recovery;
-mod table_diff;
 mod view_acks;
-
-use arrival::{Arrival, ReceivedPart};
-use departure::{Departures, EntityId};
-pub use lost_state::LostState;
-use table_diff::{SlotSource, TableDiff};
-pub use view_acks::MessageOrigin;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::time::Duration;
+use std::sync::atomic::Ordering;
 
-use jid::BareJid;
 use muster_cluster::map::{HashMap, HashSet};
 use muster_cluster::{Incarnation, Role, RoutingTable, Slot, View};
 use muster_proto::machine::Input;
-use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use crate::call::Call;
 use crate::completion::DeliveryContext;
 use crate::context::NodeContext;
-use crate::entity::registry::MUST_DELIVER_MAX;
-use crate::entity::{Call, input};
-use crate::kinds::KindSpec;
+use crate::message::{LostState, NodeMessage};
+use crate::moving_slots::arrival::{Arrival, ReceivedPart};
+use crate::moving_slots::departure::EntityId;
+use crate::moving_slots::table_diff::TableDiff;
+use crate::moving_slots::{SLOTS, SlotKey};
 use crate::other_sites::NodeEvent;
-use crate::transport::message::NodeMessage;
 
-/// Calls that may wait for one moving slot.
-const PARKED_MAX: usize = 10_000;
-/// How long after a new view nodes keep data that others may still need.
-pub const SLOT_MOVE_MAX: Duration = Duration::from_secs(120);
-/// The number of slots of a role.
-const SLOTS: u16 = 16_384;
-
-/// A slot of a role.
-type SlotKey = (Role, u16);
-type ParkedCall = Box<dyn FnOnce(&Arc<NodeContext>) + Send>;
-
-/// The slots that move to or from this node.
-#[derive(Default)]
-pub struct Handovers {
-    arriving: Mutex<HashMap<SlotKey, Arrival>>,
-    /// The number of arriving slots. The lock is not needed if it is zero.
-    arriving_count: AtomicUsize,
-    /// The time of the last handover message from each node.
-    last_received: Mutex<HashMap<u64, Instant>>,
-    leaving: Departures,
-    /// The slots whose backup this node has become, each with the node that has its replicas and the time of the change.
-    replica_sources: Mutex<HashMap<SlotKey, (u64, Instant)>>,
-    /// Messages whose senders had a newer view than this node, in order.
-    early: Mutex<EarlyMessages>,
-    /// The views that other nodes have applied.
-    view_acks: view_acks::ViewAcks,
-    /// The last view that this node has applied completely.
-    applied_epoch: AtomicU64,
-}
-
-#[derive(Default)]
-struct EarlyMessages {
-    waiting: VecDeque<(u64, NodeMessage)>,
-    /// Parked messages are being handled. New ones queue behind them.
-    is_catching_up: bool,
-}
+/// Handles a message of that node which has waited for a table.
+type Handler = fn(&Arc<NodeContext>, u64, NodeMessage);
 
 /// A report of handed-over slots.
 #[derive(Clone, Copy)]
@@ -87,185 +43,10 @@ pub struct HandoverReport {
     pub is_requested: bool,
 }
 
-/// The result of parking a call.
-pub enum ParkResult {
-    /// The slot is here; handle the call.
-    Here(Call),
-    /// The call waits for the slot.
-    Waits,
-    /// Too many calls are waiting.
-    Full(Call),
-}
-
-impl Handovers {
-    /// Whether a slot is moving to this node.
-    pub fn awaits(&self, role: Role, slot: u16) -> bool {
-        self.arriving_count() > 0 && self.arriving.lock().contains_key(&(role, slot))
-    }
-
-    /// Parks a call if its slot is moving to this node.
-    pub fn park(&self, kind: &KindSpec, slot: u16, address: &BareJid, call: Call) -> ParkResult {
-        if self.arriving_count.load(Ordering::Acquire) == 0 {
-            return ParkResult::Here(call);
-        }
-        let is_owed =
-            matches!(&call, Call::Input(Input::Stanza(stanza), _) if input::must_be_delivered(stanza));
-        let parked_max = if is_owed { PARKED_MAX + MUST_DELIVER_MAX } else { PARKED_MAX };
-        match self.arriving.lock().get_mut(&(kind.role, slot)) {
-            None => ParkResult::Here(call),
-            Some(arrival) if arrival.count() >= parked_max => ParkResult::Full(call),
-            Some(arrival) => {
-                let (kind, address) = (kind.id, address.clone());
-                // The sender of a call with an idempotency key repeats it.
-                let is_repeatable = matches!(&call, Call::Input(_, delivery) if delivery.key.is_some());
-                let resume =
-                    move |context: &Arc<NodeContext>| context.call_after_waiting(kind, &address, call);
-                arrival.park(view_acks::current_source(), is_repeatable, Box::new(resume));
-                ParkResult::Waits
-            }
-        }
-    }
-
-    /// An entity of a leaving slot has left. After the last one the slot is reported to the new owner.
-    pub fn left(&self, slot_key: SlotKey, entity: &EntityId, context: &NodeContext) {
-        self.leaving.left(slot_key, entity, context);
-    }
-
-    /// Whether an entity has left before its slot. Then this node has no newer state of it.
-    pub fn has_left(&self, slot_key: SlotKey, entity: &EntityId) -> bool {
-        self.leaving.has_left(slot_key, entity)
-    }
-
-    /// The destination of messages for a leaving slot. They take the same way as its entities, even if the slot moves
-    /// on.
-    pub fn destination(&self, slot_key: SlotKey) -> Option<u64> {
-        view_acks::current_source()?;
-        // The order matters: slots go from the first list to the second.
-        self.leaving.destination(slot_key).or_else(|| self.view_acks.destination(slot_key))
-    }
-
-    /// The number of slots that are leaving.
-    pub fn leaving_count(&self) -> usize {
-        self.leaving.count() + self.view_acks.departed_count()
-    }
-
-    /// The number of slots that are arriving.
-    pub fn arriving_count(&self) -> usize {
-        self.arriving_count.load(Ordering::Acquire)
-    }
-
-    /// A previous owner reports that these slots have moved here.
-    pub fn moved(&self, context: &Arc<NodeContext>, role: Role, report: HandoverReport, slots: &[u16]) {
-        let HandoverReport { from, is_requested } = report;
-        let is_last_part = |slot_key: &SlotKey| {
-            self.arriving.lock().get(slot_key).is_some_and(|arrival| arrival.waits_only_for(from))
-        };
-        context.report_arrived_slots(slots.iter().map(|slot| (role, *slot)).filter(is_last_part));
-        for slot in slots {
-            let slot_key = (role, *slot);
-            let comes =
-                self.arriving.lock().get_mut(&slot_key).map(|arrival| arrival.is_handed_over_by(from));
-            match comes {
-                Some(ReceivedPart::Earlier) => {
-                    self.leaving.arrived(slot_key, context);
-                }
-                Some(ReceivedPart::Current) => self.arrived(context, slot_key),
-                // The slot is expected from another node by now.
-                Some(ReceivedPart::OtherSource) if is_requested => {}
-                Some(ReceivedPart::OtherSource) => self.arrived(context, slot_key),
-                None if context.membership.owns(role, Slot(*slot)) => {}
-                None => context.forward_slot(slot_key),
-            }
-        }
-    }
-
-    /// Handles the waiting calls of an arrived slot, in order.
-    fn arrived(&self, context: &Arc<NodeContext>, slot_key: SlotKey) {
-        loop {
-            let waiting = {
-                let mut arriving = self.arriving.lock();
-                let Some(arrival) = arriving.get_mut(&slot_key) else { return };
-                if arrival
-                    .orphaned
-                    .as_ref()
-                    .is_some_and(|orphaned| orphaned.may_receive_more(context.lowest_applied_epoch()))
-                {
-                    arrival.is_complete = true;
-                    return;
-                }
-                if arrival.count() == 0 {
-                    arriving.remove(&slot_key);
-                    self.arriving_count.store(arriving.len(), Ordering::Release);
-                    break;
-                }
-                arrival.take()
-            };
-            waiting.into_iter().for_each(|resume| resume(context));
-        }
-        // If the slot moves on, it could not do so before it had arrived.
-        while self.leaving.arrived(slot_key, context) {}
-    }
-
-    /// Forgets all moves, because this node is no longer a member.
-    pub fn clear(&self) {
-        self.arriving.lock().clear();
-        self.arriving_count.store(0, Ordering::Release);
-        self.last_received.lock().clear();
-        self.leaving.clear();
-        *self.early.lock() = EarlyMessages::default();
-        self.replica_sources.lock().clear();
-        self.view_acks.clear();
-    }
-
-    /// The highest epoch that this message may have to be handled now.
-    fn handled_epoch_max(&self, context: &NodeContext, message: &NodeMessage) -> u64 {
-        match message {
-            // A request for slots needs the complete list of leaving ones.
-            NodeMessage::RequestSlots { .. } => self.applied_epoch.load(Ordering::Acquire),
-            _ => context.membership.epoch(),
-        }
-    }
-
-    /// Defers a message whose sender had a newer view. Returns the message if it can be handled now.
-    pub fn defer_if_early(
-        &self,
-        context: &NodeContext,
-        epoch: u64,
-        from: u64,
-        message: NodeMessage,
-    ) -> Option<NodeMessage> {
-        let mut ahead = self.early.lock();
-        if !ahead.is_catching_up
-            && ahead.waiting.is_empty()
-            && epoch <= self.handled_epoch_max(context, &message)
-        {
-            return Some(message);
-        }
-        ahead.waiting.push_back((from, message));
-        None
-    }
-
-    /// Stops waiting for slots that exceed their time limit; their entities are loaded from the store. Called periodically.
-    pub fn check_timeouts(&self, context: &Arc<NodeContext>) {
-        let late = self.late(Instant::now());
-        if !late.is_empty() {
-            tracing::warn!(
-                slots = late.len(),
-                "slots did not arrive in time; their sessions and rooms are lost"
-            );
-        }
-        context.report_arrived_slots(late.iter().copied());
-        late.into_iter().for_each(|slot_key| self.arrived(context, slot_key));
-        context.start_arrived_slots();
-        context.request_late_slots();
-        context.report_departed_slots();
-    }
-}
-
 impl NodeContext {
     /// Applies a new table. Tables that were missed are applied first, because each handover is defined by two consecutive
     /// tables.
-    pub fn apply_table(self: &Arc<Self>, new: Arc<RoutingTable>) {
+    pub fn apply_table(self: &Arc<Self>, new: Arc<RoutingTable>, handle: Handler) {
         let acted = self.membership.epoch();
         if new.epoch() <= acted {
             return;
@@ -277,12 +58,12 @@ impl NodeContext {
         missed
             .into_iter()
             .rev()
-            .for_each(|view| self.apply_next_table(Arc::new(self.membership.table().next(view))));
-        self.apply_next_table(new);
+            .for_each(|view| self.apply_next_table(Arc::new(self.membership.table().next(view)), handle));
+        self.apply_next_table(new, handle);
     }
 
     /// Applies the next table: releases slots, expects slots, and reports losses.
-    fn apply_next_table(self: &Arc<Self>, new: Arc<RoutingTable>) {
+    fn apply_next_table(self: &Arc<Self>, new: Arc<RoutingTable>, handle: Handler) {
         let old = self.membership.table();
         let diff = TableDiff::between(&old, &new, self.membership.me());
         self.quarantine.note_table(&old, &new);
@@ -305,7 +86,7 @@ impl NodeContext {
         self.update_replicas(&old, &new);
         self.handovers.applied_epoch.store(new.epoch(), Ordering::Release);
         self.request_orphans();
-        self.catch_up();
+        self.catch_up(handle);
         self.send_view_ack(new.epoch());
         self.report_departed_slots();
     }
@@ -343,7 +124,7 @@ impl NodeContext {
         for (slot_key, source) in &diff.arriving {
             if let Some(arrival) = arriving.get_mut(slot_key) {
                 if arrival.arrive_again(*source, epoch) {
-                    self.handovers.leaving.arrived(*slot_key, self);
+                    self.handovers.leaving.arrived(*slot_key, self.on_departure());
                 }
             } else {
                 arriving.insert(*slot_key, Arrival::new(*source, epoch));
@@ -361,7 +142,7 @@ impl NodeContext {
         self.tell_to_leave(leaving);
         let arriving = self.handovers.arriving.lock();
         let is_awaited = |slot_key: &SlotKey| arriving.contains_key(slot_key);
-        self.handovers.leaving.all_are_notified(leaving.keys().copied(), is_awaited, self);
+        self.handovers.leaving.all_are_notified(leaving.keys().copied(), is_awaited, self.on_departure());
     }
 
     /// Entities whose new owner died go to the next one, or stay. Their slot does not count as moved before that;
@@ -372,7 +153,7 @@ impl NodeContext {
             let owner = table.owner(*role, Slot(*slot)).map(|owner| owner.incarnation.0);
             owner.filter(|owner| *owner != self.membership.me())
         };
-        if self.handovers.leaving.redirect(dead, owner, self) {
+        if self.handovers.leaving.redirect(dead, owner, self.on_departure()) {
             for registry in self.kinds.iter() {
                 registry.call_each(|address| {
                     owner(&(registry.kind.role, Slot::of(address.as_str().as_bytes()).0)).map(Call::Leave)
@@ -436,12 +217,12 @@ impl NodeContext {
         self.note_orphans(&orphans);
         self.expect_from_backups(&mut orphans);
         self.report_arrived_slots(orphans.iter().copied());
-        orphans.into_iter().for_each(|slot_key| self.handovers.arrived(self, slot_key));
+        orphans.into_iter().for_each(|slot_key| self.start_slot(slot_key));
     }
 
     /// Handles the deferred messages that waited for the current view. The lock is not held, because receiving threads wait for
     /// it.
-    fn catch_up(self: &Arc<Self>) {
+    fn catch_up(self: &Arc<Self>, handle: Handler) {
         self.handovers.early.lock().is_catching_up = true;
         let mut later = VecDeque::new();
         loop {
@@ -455,13 +236,85 @@ impl NodeContext {
             drop(ahead);
             for (from, message) in waiting {
                 match message.epoch() {
-                    Some(epoch) if epoch > self.handovers.handled_epoch_max(self, &message) => {
+                    Some(epoch) if epoch > self.handovers.handled_epoch_max(&self.membership, &message) => {
                         later.push_back((from, message))
                     }
-                    Some(_) | None => self.handle_message(from, message),
+                    Some(_) | None => handle(self, from, message),
                 }
             }
         }
+    }
+
+    /// A previous owner reports that these slots have moved here.
+    pub fn handle_slots_moved(self: &Arc<Self>, role: Role, report: HandoverReport, slots: &[u16]) {
+        let HandoverReport { from, is_requested } = report;
+        let is_last_part = |slot_key: &SlotKey| {
+            self.handovers.arriving.lock().get(slot_key).is_some_and(|arrival| arrival.waits_only_for(from))
+        };
+        self.report_arrived_slots(slots.iter().map(|slot| (role, *slot)).filter(is_last_part));
+        for slot in slots {
+            let slot_key = (role, *slot);
+            let comes = self
+                .handovers
+                .arriving
+                .lock()
+                .get_mut(&slot_key)
+                .map(|arrival| arrival.is_handed_over_by(from));
+            match comes {
+                Some(ReceivedPart::Earlier) => {
+                    self.handovers.leaving.arrived(slot_key, self.on_departure());
+                }
+                Some(ReceivedPart::Current) => self.start_slot(slot_key),
+                // The slot is expected from another node by now.
+                Some(ReceivedPart::OtherSource) if is_requested => {}
+                Some(ReceivedPart::OtherSource) => self.start_slot(slot_key),
+                None if self.membership.owns(role, Slot(*slot)) => {}
+                None => self.forward_slot(slot_key),
+            }
+        }
+    }
+
+    /// Handles the waiting calls of an arrived slot, in order.
+    fn start_slot(self: &Arc<Self>, slot_key: SlotKey) {
+        loop {
+            let waiting = {
+                let mut arriving = self.handovers.arriving.lock();
+                let Some(arrival) = arriving.get_mut(&slot_key) else { return };
+                if arrival
+                    .orphaned
+                    .as_ref()
+                    .is_some_and(|orphaned| orphaned.may_receive_more(self.lowest_applied_epoch()))
+                {
+                    arrival.is_complete = true;
+                    return;
+                }
+                if arrival.count() == 0 {
+                    arriving.remove(&slot_key);
+                    self.handovers.arriving_count.store(arriving.len(), Ordering::Release);
+                    break;
+                }
+                arrival.take()
+            };
+            waiting.into_iter().for_each(|parked| self.call_after_waiting(parked.0, &parked.1, parked.2));
+        }
+        // If the slot moves on, it could not do so before it had arrived.
+        while self.handovers.leaving.arrived(slot_key, self.on_departure()) {}
+    }
+
+    /// Stops waiting for slots that exceed their time limit; their entities are loaded from the store. Called periodically.
+    pub fn check_slot_timeouts(self: &Arc<Self>) {
+        let late = self.handovers.late(Instant::now());
+        if !late.is_empty() {
+            tracing::warn!(
+                slots = late.len(),
+                "slots did not arrive in time; their sessions and rooms are lost"
+            );
+        }
+        self.report_arrived_slots(late.iter().copied());
+        late.into_iter().for_each(|slot_key| self.start_slot(slot_key));
+        self.start_arrived_slots();
+        self.request_late_slots();
+        self.report_departed_slots();
     }
 }
 

@@ -9,11 +9,12 @@ use muster_cluster::Role;
 use muster_cluster::map::{HashMap, HashSet};
 use tokio::time::Instant;
 
-use super::arrival::OrphanedSlot;
-use super::{Arrival, SLOT_MOVE_MAX, SlotKey, SlotSource, TableDiff};
 use crate::context::NodeContext;
+use crate::message::NodeMessage;
 use crate::metrics::count_dropped;
-use crate::transport::message::NodeMessage;
+use crate::moving_slots::arrival::{Arrival, OrphanedSlot};
+use crate::moving_slots::table_diff::{SlotSource, TableDiff};
+use crate::moving_slots::{SLOT_MOVE_MAX, SlotKey};
 
 /// A slot that moves for longer than this is requested.
 const REQUEST_AFTER: Duration = Duration::from_secs(1);
@@ -50,7 +51,7 @@ impl NodeContext {
             }
         }
         for slot_key in gone_on {
-            self.handovers.leaving.arrived(slot_key, self);
+            self.handovers.leaving.arrived(slot_key, self.on_departure());
         }
     }
 
@@ -81,7 +82,7 @@ impl NodeContext {
         let here: Vec<SlotKey> =
             arriving.iter().filter(|(_, arrival)| is_here(arrival)).map(|(slot_key, _)| *slot_key).collect();
         drop(arriving);
-        here.into_iter().for_each(|slot_key| self.handovers.arrived(self, slot_key));
+        here.into_iter().for_each(|slot_key| self.start_slot(slot_key));
     }
 
     /// Slots of dead senders are expected from their backups. Slots without a backup are removed from the list.

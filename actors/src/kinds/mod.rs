@@ -1,6 +1,6 @@
-//! The kinds of entities: the trait that each implements, and the table that a node holds.
+//! The kinds of entities: the trait, and its implementation for each machine.
 //!
-//! A new kind is one file in this directory and one line in [`built_in`]. Replication, failover, handover and routing
+//! A new kind is one file in this directory and one line in [`crate::assembly`]. Replication, failover, handover and routing
 //! work for every kind in the table. Sites add their two kinds to the table; the orphan rule keeps those files here.
 
 mod component;
@@ -12,44 +12,18 @@ mod room;
 mod session;
 mod site_outbox;
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use jid::{BareJid, Jid};
-use muster_cluster::{Body, BodyError, Role};
-use muster_proto::component::Component;
+use muster_cluster::Role;
 use muster_proto::hooks::Features;
-use muster_proto::host::Host;
 use muster_proto::machine::{Env, Input, Machine, Step};
 use muster_proto::options::Options;
-use muster_proto::pubsub::PubsubNode;
-use muster_proto::remote_domain::RemoteDomain;
-use muster_proto::room::Room;
-use muster_proto::session::Session;
 use muster_proto::stanza::Stanza;
 use serde::{Deserialize, Serialize};
 
-use crate::context::NodeContext;
 use crate::diagnostics::Peer;
-use crate::entity::mailbox::Recipient;
-use crate::entity::registry::EntityRegistry;
-use crate::entity::{Call, EntityActor, EntitySnapshot};
-use crate::executor::Executor;
-use crate::transport::body::{self, DecodedBody};
-use crate::transport::message::NodeMessage;
-
-/// The kinds that every node has. The router asks them in this order.
-fn built_in() -> Vec<KindSpec> {
-    vec![
-        KindSpec::of::<Session>(),
-        KindSpec::of::<Room>(),
-        // A host would take all stanzas to the address of a service.
-        KindSpec::of::<PubsubNode>(),
-        KindSpec::of::<Host>(),
-        KindSpec::of::<Component>(),
-        KindSpec::of::<RemoteDomain>(),
-    ]
-}
+use crate::other_sites::SiteHandle;
 
 /// Identifies a kind of entity on links. The number of a kind never changes. Numbers from 128 on are free for kinds
 /// outside this crate.
@@ -136,7 +110,7 @@ pub trait EntityKind: Machine<Input: EntityInput> + Clone + Send + Unpin {
     }
 
     /// Passes the state of the machine to tasks of this node. Called after steps.
-    fn publish(&mut self, _context: &Arc<NodeContext>) {}
+    fn publish(&mut self, _sites: &SiteHandle) {}
 }
 
 /// The input type of a machine. [`Stanza`] suits a kind that only takes routed stanzas; [`Input`] has all inputs.
@@ -154,80 +128,5 @@ impl EntityInput for Input {
 impl EntityInput for Stanza {
     fn from_input(input: Input) -> Option<Self> {
         if let Input::Stanza(stanza) = input { Some(stanza) } else { None }
-    }
-}
-
-type Start = fn(&Executor, Arc<NodeContext>, BareJid, u16, Option<EntitySnapshot>) -> Recipient<Call>;
-
-/// An [`EntityKind`] without its type: one entry of the table of kinds.
-#[derive(Clone, Copy, Debug)]
-pub struct KindSpec {
-    pub(crate) id: KindId,
-    pub(crate) name: &'static str,
-    pub(crate) role: Role,
-    pub(crate) fans_out: bool,
-    entity_for: fn(&Jid, Option<&Stanza>, &Options) -> Option<BareJid>,
-    pub(crate) start: Start,
-    pub(crate) decode: fn(&NodeMessage, Body<'_>) -> Result<DecodedBody, BodyError>,
-}
-
-impl KindSpec {
-    /// The entry for this kind.
-    pub const fn of<M: EntityKind>() -> Self {
-        Self {
-            id: M::ID,
-            name: M::NAME,
-            role: M::ROLE,
-            fans_out: M::FANS_OUT,
-            entity_for: M::entity_for,
-            start: EntityActor::<M>::start,
-            decode: body::decode::<M>,
-        }
-    }
-}
-
-/// The table of kinds, with the entities and the replicas of each on this node.
-pub struct Kinds(Vec<EntityRegistry>);
-
-impl Kinds {
-    /// The built-in kinds, those of sites, and `more`. The router asks `more` first.
-    ///
-    /// # Panics
-    /// Two kinds have the same number.
-    pub fn new(more: Vec<KindSpec>, of_sites: &[KindSpec], executors: &[Executor]) -> Self {
-        let mut kinds = Self(Vec::new());
-        for kind in more.into_iter().chain(built_in()).chain(of_sites.iter().copied()) {
-            assert!(kinds.get(kind.id).is_none(), "the kind {} has the number of another kind", kind.name);
-            kinds.0.push(EntityRegistry::new(kind, executors));
-        }
-        kinds
-    }
-
-    /// All kinds.
-    pub fn iter(&self) -> impl Iterator<Item = &EntityRegistry> {
-        self.0.iter()
-    }
-
-    /// The kind of that number. `None`: only another node has this kind.
-    pub fn get(&self, id: KindId) -> Option<&EntityRegistry> {
-        self.iter().find(|registry| registry.kind.id == id)
-    }
-
-    /// The kind of that type.
-    ///
-    /// # Panics
-    /// The kind is not in the table.
-    pub fn of<M: EntityKind>(&self) -> &EntityRegistry {
-        self.get(M::ID).expect("a kind that is in use is in the table")
-    }
-
-    /// The kind and the address of the entity that serves `to`: see [`EntityKind::entity_for`].
-    pub fn entity_for(
-        &self,
-        to: &Jid,
-        stanza: Option<&Stanza>,
-        options: &Options,
-    ) -> Option<(&EntityRegistry, BareJid)> {
-        self.iter().find_map(|registry| Some((registry, (registry.kind.entity_for)(to, stanza, options)?)))
     }
 }

@@ -1,7 +1,5 @@
 //! The outboxes of the logs to other sites as a kind of entity.
 
-use std::sync::Arc;
-
 use jid::{BareJid, Jid};
 use muster_proto::machine::Input;
 use muster_proto::options::Options;
@@ -9,8 +7,7 @@ use muster_proto::site::outbox::{self, Outbox};
 use muster_proto::stanza::Stanza;
 
 use super::{EntityInput, EntityKind, KindId};
-use crate::context::NodeContext;
-use crate::other_sites::NodeEvent;
+use crate::other_sites::{NodeEvent, SiteHandle};
 
 impl EntityKind for Outbox {
     const ID: KindId = KindId(6);
@@ -21,8 +18,8 @@ impl EntityKind for Outbox {
         None
     }
 
-    fn publish(&mut self, context: &Arc<NodeContext>) {
-        context.sites.notify(NodeEvent::OutboxChanged(self));
+    fn publish(&mut self, sites: &SiteHandle) {
+        sites.notify(NodeEvent::OutboxChanged(self));
     }
 }
 

@@ -11,6 +11,7 @@
 //!
 //! [`rate_limits`] applies the first two to IP addresses. [`login_admission`] and [`handshakes`] order the work of logins.
 
+pub mod backpressure;
 pub mod eviction;
 pub(crate) mod fair_queue;
 pub mod handshakes;

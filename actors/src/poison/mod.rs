@@ -10,6 +10,7 @@
 
 mod crash_log;
 mod fingerprint;
+pub mod panic_guard;
 mod quarantine;
 
 use muster_proto::stanza::{Condition, Stanza, StanzaError};

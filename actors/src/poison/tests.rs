@@ -19,12 +19,11 @@ use super::quarantine::RETENTION_MS;
 use super::{EFFECT_DEATHS_MAX, Fingerprint, INPUT_DEATHS_MAX, Quarantine};
 use crate::clock::now;
 use crate::completion::DeliveryContext;
-use crate::connection::registry::SocketCall;
-use crate::connection::registry::SocketRegistry;
+use crate::connection::registry::{SocketCall, SocketRegistry};
 use crate::context::NodeContext;
-use crate::entity::EntitySnapshot;
+use crate::journal::DeliveryJournal;
 use crate::kinds::EntityKind;
-use crate::replication::journal::DeliveryJournal;
+use crate::message::body::EntitySnapshot;
 use crate::storage::{Memory, Storage};
 use crate::testing;
 

@@ -11,13 +11,12 @@ use muster_proto::stanza::Condition;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
+use crate::call::Call;
 use crate::context::NodeContext;
-use crate::entity::Call;
 use crate::key_derivation::offload_with;
 use crate::kinds::EntityKind;
-use crate::router::with_condition;
-use crate::transport::body::MachineRef;
-use crate::transport::message::NodeMessage;
+use crate::message::body::MachineRef;
+use crate::message::{NodeMessage, with_condition};
 
 /// Snapshots that are encoded at once: half of the cores, at least one.
 static PERMITS: LazyLock<Semaphore> =

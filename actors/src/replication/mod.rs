@@ -4,8 +4,7 @@
 //! an owner that has handed the entity over. A node that leaves the cluster stays until the new replica is complete.
 //! Each snapshot names the epoch of its view, so it never replaces a newer one.
 
+mod backup;
 mod encoding;
-pub mod journal;
 pub mod repair;
-pub mod replicas;
 pub mod sender;

@@ -1,53 +1,17 @@
 //! Entities that lost their replica and wait for another. The number of snapshots that are sent at once is limited, so
 //! that other messages are not delayed.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::Ordering;
 
 use jid::BareJid;
 use muster_cluster::Role;
-use muster_cluster::map::{HashMap, HashSet};
-use parking_lot::Mutex;
+use muster_cluster::map::HashSet;
 
+use crate::call::Call;
 use crate::context::NodeContext;
-use crate::entity::Call;
 use crate::kinds::KindId;
-
-/// Snapshots that are sent at once.
-const IN_FLIGHT_MAX: usize = 64;
-
-/// The entities of this node that have no replica.
-pub struct ReplicaRepair {
-    /// The number of copies that a committed change needs, including the owner's: one or two.
-    pub copies_min: u8,
-    /// The number of entities without a replica, by slot.
-    missing: Mutex<HashMap<(Role, u16), usize>>,
-    in_flight: AtomicUsize,
-    waiting: Mutex<VecDeque<(KindId, BareJid)>>,
-}
-
-impl ReplicaRepair {
-    /// A node on which nothing is missing.
-    pub fn new(copies_min: u8) -> Self {
-        Self {
-            copies_min,
-            missing: Mutex::default(),
-            in_flight: AtomicUsize::new(0),
-            waiting: Mutex::default(),
-        }
-    }
-
-    /// The number of slots with an entity that has no replica at its backup.
-    pub fn under_replicated_slots(&self) -> usize {
-        self.missing.lock().len()
-    }
-
-    /// Whether another snapshot may be sent now.
-    pub fn has_room(&self) -> bool {
-        self.in_flight.load(Ordering::Acquire) < IN_FLIGHT_MAX
-    }
-}
+use crate::replicas::IN_FLIGHT_MAX;
 
 /// Counts an entity without a replica until it is dropped.
 pub struct MissingReplica {

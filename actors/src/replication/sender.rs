@@ -17,13 +17,13 @@ use muster_proto::stanza::Condition;
 use tokio::time::Instant;
 
 use crate::context::NodeContext;
+use crate::journal::JournalDelta;
 use crate::kinds::EntityKind;
+use crate::message::body::{DecodedBody, MachineRef};
+use crate::message::{NodeMessage, ReplicaError};
 use crate::replication::encoding::{self, Encoding};
-use crate::replication::journal::JournalDelta;
 use crate::replication::repair::MissingReplica;
 use crate::sabotage;
-use crate::transport::body::{DecodedBody, MachineRef};
-use crate::transport::message::{NodeMessage, ReplicaError};
 
 /// How long inputs are accepted while two copies are required and there is no backup.
 const ALONE_TIME_MAX: Duration = Duration::from_secs(5);

@@ -5,8 +5,9 @@ use std::sync::Arc;
 use tokio::sync::mpsc;
 
 use super::System;
-use crate::account_service::{AccountService, AdministratorRemoval, FileDeleter};
+use crate::account_service::AccountService;
 use crate::accounts::AccountProviders;
+use crate::accounts::removal_hooks::{AdministratorRemoval, FileDeleter};
 
 impl System {
     /// The providers of the accounts.

@@ -14,10 +14,9 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 
+use crate::call::{Call, Inspector};
 use crate::clock::now;
 use crate::diagnostics::connections::{OnlineAccount, PageRange, PeerError, PeerStatus};
-use crate::entity::Call;
-use crate::entity::call::Inspector;
 use crate::kinds::EntityKind;
 use crate::system::System;
 

@@ -9,8 +9,8 @@ use muster_proto::stanza::{Stanza, Trace};
 
 use super::System;
 use crate::completion::{DeliveryContext, IdempotencyKey};
-use crate::entity_requests::{parse_response, until_safe};
 use crate::requests::{RequestError, Requests};
+use crate::router::entity_requests::{parse_response, until_safe};
 
 impl System {
     /// The requests between nodes and between sites.

@@ -13,8 +13,8 @@ use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
 use super::System;
+use crate::call::Call;
 use crate::completion::DeliveryContext;
-use crate::entity::Call;
 use crate::kinds::EntityKind;
 
 /// The time that other servers and components have to confirm the last presences of rooms.

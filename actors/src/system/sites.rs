@@ -11,8 +11,8 @@ use muster_proto::site::reads::Gathered;
 use muster_proto::store::StoreError;
 
 use super::{StartError, System};
+use crate::assembly::KindSpec;
 use crate::context::NodeContext;
-use crate::kinds::KindSpec;
 use crate::other_sites::OtherSites;
 use crate::storage::Storage;
 

@@ -20,12 +20,13 @@ use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 
 use super::says;
+use crate::call::Call;
 use crate::completion::{CompletionState, DeliveryContext};
 use crate::connection::tests::{client, hears};
 use crate::context::NodeContext;
-use crate::entity::{Call, EntitySnapshot};
 use crate::handover::HandoverReport;
-use crate::replication::journal::DeliveryJournal;
+use crate::journal::DeliveryJournal;
+use crate::message::body::EntitySnapshot;
 use crate::storage::{
     Backend, Batch, BatchId, CompressedArchives, Memory, MeteredStorage, Pending, RetryingStorage, Storage,
 };
@@ -287,7 +288,7 @@ fn presence_waits_for_an_account_that_is_handed_over() {
         let (node, (slot, snapshot)) = (Node::start().await, juliet_from_another_node());
         let table = |epoch, me, other| Arc::new(testing::table(epoch, &[("me", 7, me), ("other", 8, other)]));
         node.context.membership.set_table(table(2, State::Joining, State::Up));
-        node.context.apply_table(table(3, State::Up, State::Draining));
+        node.context.apply_table(table(3, State::Up, State::Draining), NodeContext::handle_message);
         says(&node.context, PRESENCE);
         assert_eq!(node.accounts_in_memory(), 0);
         let sessions = node.context.kinds.of::<Session>();

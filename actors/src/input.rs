@@ -1,19 +1,11 @@
-//! How an actor treats each input, for all kinds of entities: its order, its repetition and its refusal.
-
-use std::sync::Arc;
+//! How an actor treats each input, for all kinds of entities: its order and its repetition.
 
 use jid::BareJid;
-use muster_proto::machine::{Input, Order, SessionRequest, ToSocket};
+use muster_proto::machine::{Input, Order, SessionRequest};
 use muster_proto::session::SmEvent;
-use muster_proto::stanza::{Condition, Facts, Kind, MessageType, Stanza};
-use muster_proto::stream::{StreamCondition, StreamError};
+use muster_proto::stanza::{Facts, Kind, MessageType, Stanza};
 
-use super::registry::MUST_DELIVER_MAX;
-use super::{BLOCKED_STEPS_MAX, EntityActor, EntityKind};
-use crate::completion::DeliveryContext;
-use crate::context::NodeContext;
-use crate::other_sites::NodeEvent;
-use crate::poison::{Fingerprint, Reason};
+use crate::poison::Fingerprint;
 use crate::sabotage;
 
 /// How an input relates to the other inputs of its client.
@@ -71,7 +63,7 @@ pub fn stanza(input: &Input) -> Option<&Stanza> {
 }
 
 /// Whether the input ends the streams of an account that moves to another site.
-pub(super) fn is_relocation(input: &Input) -> bool {
+pub(crate) fn is_relocation(input: &Input) -> bool {
     matches!(input, Input::Order(Order::Relocate))
 }
 
@@ -121,104 +113,6 @@ pub fn without_stanza(input: Input) -> Option<Input> {
 /// A copy of a request for an acknowledgement, to handle it a second time.
 pub fn copy_ack_request(input: &Input) -> Option<Input> {
     matches!(input, Input::SmEvent { event: SmEvent::AckRequested(_), .. }).then(|| input.clone())
-}
-
-impl<M: EntityKind> EntityActor<M> {
-    /// Returns the input, unless this entity must refuse it now.
-    pub(super) fn admit(&self, input: Input, delivery: DeliveryContext) -> Option<(Input, DeliveryContext)> {
-        let is_owed = || matches!(&input, Input::Stanza(stanza) if must_be_delivered(stanza));
-        let held_max = || if !M::FANS_OUT && is_owed() { MUST_DELIVER_MAX } else { BLOCKED_STEPS_MAX };
-        let condition = if self.context.panic_guard.is_over_budget(self.address.as_str()) {
-            Condition::InternalServerError
-        } else if (self.is_blocked && self.held.len() >= held_max()) || self.replica.is_replica_overdue() {
-            Condition::ResourceConstraint
-        } else {
-            return self.check_quarantine(input, delivery);
-        };
-        self.context.refuse(input, condition, delivery);
-        None
-    }
-}
-
-impl NodeContext {
-    /// Refuses an input on behalf of an owner that cannot take it.
-    pub fn refuse(self: &Arc<Self>, input: Input, condition: Condition, delivery: DeliveryContext) {
-        crate::metrics::muster_refused_total(condition.name()).increment(1);
-        if let Input::Outbox(input) = input {
-            return self.sites.notify(NodeEvent::OutboxBusy(input, delivery));
-        }
-        self.report_refusal(input, condition, &delivery);
-        delivery.completion.settle();
-    }
-
-    /// Informs the sender of an input that it was refused.
-    fn report_refusal(self: &Arc<Self>, input: Input, condition: Condition, delivery: &DeliveryContext) {
-        match input {
-            Input::Stanza(stanza) => self.route_error(&stanza, condition, delivery),
-            Input::Login { socket, request, .. } if !matches!(request, SessionRequest::Resume { .. }) => {
-                self.send_to_socket(socket, ToSocket::Refused(condition.into()))
-            }
-            Input::SmEvent { socket, event: SmEvent::Enable { .. }, .. } => {
-                self.send_to_socket(socket, ToSocket::NotEnabled(condition));
-            }
-            Input::Client { stanza, .. } => {
-                let Some((socket, _)) = delivery.origin else { return };
-                match stanza.from {
-                    None => stanza
-                        .error(condition)
-                        .into_iter()
-                        .for_each(|error| self.send_to_socket(socket, ToSocket::Stanza(error))),
-                    // Another server or a component. The entity of its domain cannot send errors to it either.
-                    Some(_) => self.send_to_socket(socket, too_busy()),
-                }
-            }
-            Input::Outbox(input) => self.sites.notify(NodeEvent::OutboxRefused(&input, delivery)),
-            // The next acknowledgement includes this one.
-            Input::SmEvent { event: SmEvent::Acked(_), .. } => {}
-            // A stanza that was not handled must not be counted. The client resumes and repeats it.
-            Input::SmEvent { socket, .. } | Input::Login { socket, .. } | Input::Reattach { socket, .. } => {
-                self.send_to_socket(socket, too_busy());
-            }
-            Input::Closed { .. }
-            | Input::NodeLost(_)
-            | Input::AddressesLost(_)
-            | Input::Order(_)
-            | Input::GroupsChanged
-            | Input::Repair(_)
-            | Input::Shutdown => {}
-        }
-    }
-
-    /// Refuses an input that is in quarantine. Returns the input that the machine gets in its place.
-    pub(super) fn refuse_quarantined(
-        self: &Arc<Self>,
-        address: &BareJid,
-        input: Input,
-        delivery: &DeliveryContext,
-    ) -> Option<Input> {
-        let (sid, socket, number, stanza) = match (input, delivery.origin) {
-            (Input::SmEvent { sid, socket, event: SmEvent::Stanza(number, stanza) }, _) => {
-                (sid, socket, Some(number), stanza)
-            }
-            (Input::Client { sid, stanza }, Some((socket, _))) => (sid, socket, None, stanza),
-            (Input::Stanza(stanza), _) => {
-                self.refuse_poison(&stanza, Reason::Quarantine, delivery);
-                return None;
-            }
-            (input, _) => {
-                self.report_poison(Some(address), None, Reason::Quarantine);
-                self.report_refusal(input, Condition::InternalServerError, delivery);
-                return None;
-            }
-        };
-        let event = self.refuse_poison_of_socket((address, socket), number, &stanza, Reason::Quarantine);
-        Some(Input::SmEvent { sid, socket, event })
-    }
-}
-
-fn too_busy() -> ToSocket {
-    let why = "too busy; please resume in a while";
-    ToSocket::Interrupt(StreamError::with_text(StreamCondition::ResourceConstraint, why))
 }
 
 /// Ends the process if [`sabotage::POISON`] is on and the input is marked for this entity.

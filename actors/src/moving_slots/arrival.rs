@@ -18,16 +18,16 @@ const OWNER_TIME_MAX: Duration = Duration::from_secs(60);
 /// Parked calls. Each names the sender whose death discards it.
 type ParkedCalls = VecDeque<(Option<u64>, ParkedCall)>;
 
-pub(super) struct Arrival {
+pub(crate) struct Arrival {
     /// The backup of the sender, which has replicas if the sender dies.
-    pub(super) source_backup: Option<u64>,
-    pub(super) since: Instant,
+    pub(crate) source_backup: Option<u64>,
+    pub(crate) since: Instant,
     /// Set if the sender died during the move.
-    pub(super) orphaned: Option<OrphanedSlot>,
+    pub(crate) orphaned: Option<OrphanedSlot>,
     /// Everything has arrived. The slot waits only for earlier messages of other nodes.
-    pub(super) is_complete: bool,
+    pub(crate) is_complete: bool,
     /// Some entities may have died with all their replicas. The other nodes get a report when the rest has arrived.
-    pub(super) may_lack_state: bool,
+    pub(crate) may_lack_state: bool,
     /// Messages from earlier periods in which this node owned the slot.
     earlier: ParkedCalls,
     /// The periods in which this node owns the slot. A slot may leave and return before it has arrived completely; earlier
@@ -51,14 +51,14 @@ struct OwnershipPeriod {
 
 /// The previous owner died during the move. Its senders repeat their messages here. All of them have arrived when the senders
 /// have applied the view that removed the dead node.
-pub(super) struct OrphanedSlot {
+pub(crate) struct OrphanedSlot {
     /// The epoch of that view.
-    pub(super) epoch: u64,
-    pub(super) since: Instant,
+    pub(crate) epoch: u64,
+    pub(crate) since: Instant,
 }
 
 /// The part of a slot that a node has handed over.
-pub(super) enum ReceivedPart {
+pub(crate) enum ReceivedPart {
     /// The part that the slot waits for now.
     Current,
     /// A part that belongs to an earlier ownership period.
@@ -70,14 +70,14 @@ pub(super) enum ReceivedPart {
 impl OrphanedSlot {
     /// Whether earlier messages may still arrive, given the lowest epoch that the other nodes have applied. The wait is
     /// limited.
-    pub(super) fn may_receive_more(&self, lowest_applied_epoch: u64) -> bool {
+    pub(crate) fn may_receive_more(&self, lowest_applied_epoch: u64) -> bool {
         self.since.elapsed() <= VIEW_ACK_TIME_MAX && lowest_applied_epoch < self.epoch
     }
 }
 
 impl Arrival {
     /// The view of this epoch moves the slot here from this source.
-    pub(super) fn new(source: SlotSource, epoch: u64) -> Self {
+    pub(crate) fn new(source: SlotSource, epoch: u64) -> Self {
         let periods = VecDeque::from([OwnershipPeriod::new(source, epoch)]);
         let since = Instant::now();
         Self {
@@ -96,12 +96,12 @@ impl Arrival {
     }
 
     /// The node that hands the slot over now.
-    pub(super) fn from(&self) -> u64 {
+    pub(crate) fn from(&self) -> u64 {
         self.last().from
     }
 
     /// The sender is dead, so the slot is expected from the node that has its replicas.
-    pub(super) fn expect_from(&mut self, holder: u64) {
+    pub(crate) fn expect_from(&mut self, holder: u64) {
         let SlotSource { from, backup, is_owner } = SlotSource::replica_holder(holder);
         (self.source_backup, self.since, self.is_complete) = (backup, Instant::now(), false);
         if let Some(period) = self.periods.back_mut() {
@@ -111,7 +111,7 @@ impl Arrival {
 
     /// The slot left before it had arrived completely, and returns. Returns whether everything but repeated messages
     /// had arrived.
-    pub(super) fn arrive_again(&mut self, source: SlotSource, epoch: u64) -> bool {
+    pub(crate) fn arrive_again(&mut self, source: SlotSource, epoch: u64) -> bool {
         let is_over = self.is_complete && self.periods.len() == 1;
         if is_over {
             self.earlier.extend(self.periods.drain(..).flat_map(OwnershipPeriod::take));
@@ -123,12 +123,12 @@ impl Arrival {
     }
 
     /// Whether the slot is complete when that node has handed over its part.
-    pub(super) fn waits_only_for(&self, source_node: u64) -> bool {
+    pub(crate) fn waits_only_for(&self, source_node: u64) -> bool {
         self.periods.len() == 1 && self.from() == source_node
     }
 
     /// The node has handed over its part of the slot.
-    pub(super) fn is_handed_over_by(&mut self, source_node: u64) -> ReceivedPart {
+    pub(crate) fn is_handed_over_by(&mut self, source_node: u64) -> ReceivedPart {
         match self.ends_earlier_period(source_node) {
             true => ReceivedPart::Earlier,
             false if self.waits_only_for(source_node) => ReceivedPart::Current,
@@ -137,7 +137,7 @@ impl Arrival {
     }
 
     /// Whether the report of that node ends an earlier ownership period.
-    pub(super) fn ends_earlier_period(&mut self, source_node: u64) -> bool {
+    pub(crate) fn ends_earlier_period(&mut self, source_node: u64) -> bool {
         let ended = match self.periods.len() {
             0..2 => None,
             _ => self.periods.pop_front_if(|period| period.from == source_node),
@@ -148,7 +148,7 @@ impl Arrival {
     }
 
     /// Queues a call in its order. With `is_repeatable`, the successor of its sender repeats it if the sender dies.
-    pub(super) fn park(&mut self, source: Option<MessageSource>, is_repeatable: bool, waiting: ParkedCall) {
+    pub(crate) fn park(&mut self, source: Option<MessageSource>, is_repeatable: bool, waiting: ParkedCall) {
         let by = source.filter(|_| is_repeatable).map(|source| source.node);
         self.queue(source).push_back((by, waiting));
     }
@@ -176,7 +176,7 @@ impl Arrival {
     }
 
     /// Discards waiting messages of these nodes.
-    pub(super) fn discard_messages_from(&mut self, nodes: &HashSet<u64>) {
+    pub(crate) fn discard_messages_from(&mut self, nodes: &HashSet<u64>) {
         let stays = self.periods.iter_mut().flat_map(|period| [&mut period.forwarded, &mut period.waiting]);
         for queue in stays.chain([&mut self.earlier]) {
             queue.retain(|(by, _)| !by.is_some_and(|by| nodes.contains(&by)));
@@ -184,18 +184,18 @@ impl Arrival {
     }
 
     /// The duration of the move so far.
-    pub(super) fn time(&self, now: Instant) -> Duration {
+    pub(crate) fn time(&self, now: Instant) -> Duration {
         now.saturating_duration_since(self.since)
     }
 
-    pub(super) fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         let in_stays: usize =
             self.periods.iter().map(|period| period.forwarded.len() + period.waiting.len()).sum();
         self.earlier.len() + in_stays
     }
 
     /// Returns all waiting calls in the order in which they were sent.
-    pub(super) fn take(&mut self) -> Vec<ParkedCall> {
+    pub(crate) fn take(&mut self) -> Vec<ParkedCall> {
         let stays = self.periods.iter_mut();
         let in_stays = stays.flat_map(|period| period.forwarded.drain(..).chain(period.waiting.drain(..)));
         self.earlier.drain(..).chain(in_stays).map(|(_, waiting)| waiting).collect()
@@ -227,7 +227,7 @@ impl Handovers {
     }
 
     /// Slots that exceed their time limit.
-    pub(super) fn late(&self, now: Instant) -> Vec<SlotKey> {
+    pub(crate) fn late(&self, now: Instant) -> Vec<SlotKey> {
         let (arriving, mut last_received) = (self.arriving.lock(), self.last_received.lock());
         if arriving.is_empty() {
             last_received.clear();
@@ -249,17 +249,11 @@ impl Handovers {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use muster_cluster::Role;
-    use muster_proto::hooks::Features;
-    use muster_proto::options::Limits;
-    use parking_lot::Mutex;
 
     use super::*;
-    use crate::testing;
-
-    type Log = Arc<Mutex<Vec<&'static str>>>;
+    use crate::call::Call;
+    use crate::kinds::KindId;
 
     fn park(arrival: &mut Arrival, by: Option<(u64, u64)>, what: &'static str) {
         let source = by.map(|(node, epoch)| MessageSource { node, epoch, ..MessageSource::default() });
@@ -267,21 +261,16 @@ mod tests {
     }
 
     fn noted(what: &'static str) -> ParkedCall {
-        Box::new(move |_| LOG.with(|log| log.lock().push(what)))
+        let address = jid::BareJid::new(&what.replace(' ', "-")).unwrap();
+        Box::new((KindId(0), address, Call::Resume))
     }
 
-    thread_local! {
-        static LOG: Log = Log::default();
+    fn said(mut arrival: Arrival) -> Vec<String> {
+        arrival.take().iter().map(|parked| parked.1.as_str().replace('-', " ")).collect()
     }
 
-    async fn said(mut arrival: Arrival) -> Vec<&'static str> {
-        let context = testing::context(Features::new(vec![]), Limits::default()).await;
-        arrival.take().into_iter().for_each(|waiting| waiting(&context));
-        LOG.with(|log| std::mem::take(&mut *log.lock()))
-    }
-
-    #[actix_rt::test]
-    async fn forwarded_messages_go_first() {
+    #[test]
+    fn forwarded_messages_go_first() {
         let mut arrival = Arrival::new(SlotSource::owner(1, Some(2)), 7);
         park(&mut arrival, Some((3, 7)), "by another");
         park(&mut arrival, None, "by this node");
@@ -290,25 +279,25 @@ mod tests {
         arrival.park(Some(again), true, noted("said to the dead"));
         arrival.park(Some(MessageSource { is_forwarded: true, ..again }), true, noted("sent on to the dead"));
         let order = ["sent on to the dead", "sent on", "said to the dead", "by another", "by this node"];
-        assert_eq!(said(arrival).await, order);
+        assert_eq!(said(arrival), order);
     }
 
-    #[actix_rt::test]
-    async fn messages_of_a_replica_holder_are_not_forwarded_ones() {
+    #[test]
+    fn messages_of_a_replica_holder_are_not_forwarded_ones() {
         let mut arrival = Arrival::new(SlotSource::owner(1, Some(2)), 7);
         park(&mut arrival, Some((2, 7)), "earlier");
         arrival.expect_from(2);
         park(&mut arrival, Some((2, 8)), "later");
-        assert_eq!(said(arrival).await, ["earlier", "later"]);
+        assert_eq!(said(arrival), ["earlier", "later"]);
     }
 
-    #[actix_rt::test]
-    async fn messages_of_an_earlier_ownership_period_go_first() {
+    #[test]
+    fn messages_of_an_earlier_ownership_period_go_first() {
         let mut arrival = Arrival::new(SlotSource::owner(1, None), 7);
         park(&mut arrival, Some((3, 7)), "to the first stay");
         assert!(!arrival.arrive_again(SlotSource::owner(2, None), 9));
         park(&mut arrival, Some((2, 9)), "over the one in between");
-        park(&mut arrival, Some((3, 8)), "to the first stay, late");
+        park(&mut arrival, Some((3, 8)), "to the first stay but late");
         park(&mut arrival, Some((3, 6)), "when it was here before both");
         park(&mut arrival, Some((1, 9)), "sent on from before both");
         assert!(matches!(arrival.is_handed_over_by(2), ReceivedPart::OtherSource), "the first is not over");
@@ -318,21 +307,21 @@ mod tests {
             "when it was here before both",
             "sent on from before both",
             "to the first stay",
-            "to the first stay, late",
+            "to the first stay but late",
             "over the one in between",
         ];
-        assert_eq!(said(arrival).await, order);
+        assert_eq!(said(arrival), order);
     }
 
-    #[actix_rt::test]
-    async fn repeatable_messages_of_dead_nodes_are_dropped() {
+    #[test]
+    fn repeatable_messages_of_dead_nodes_are_dropped() {
         let mut arrival = Arrival::new(SlotSource::owner(1, None), 7);
         park(&mut arrival, Some((3, 7)), "by the dead");
         let dead = MessageSource { node: 3, epoch: 7, ..MessageSource::default() };
         arrival.park(Some(dead), false, noted("and nobody else has it"));
         park(&mut arrival, Some((4, 7)), "by the living");
         arrival.discard_messages_from(&HashSet::from_iter([3]));
-        assert_eq!(said(arrival).await, ["and nobody else has it", "by the living"]);
+        assert_eq!(said(arrival), ["and nobody else has it", "by the living"]);
     }
 
     #[test]

@@ -10,8 +10,8 @@ use muster_proto::stream::{StreamCondition, StreamError};
 
 use crate::context::NodeContext;
 use crate::kinds::KindId;
+use crate::message::{NodeMessage, ReplicaError};
 use crate::metrics::count_dropped;
-use crate::transport::message::{NodeMessage, ReplicaError};
 
 impl NodeContext {
     /// Informs the sender of a message that cannot be decoded.

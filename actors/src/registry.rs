@@ -1,24 +1,29 @@
 //! Finds the entities of one kind. There is one shard for each arbiter, and all entities of a slot are in the same
 //! shard.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use jid::BareJid;
-use muster_cluster::hash64;
+use jid::{BareJid, Jid};
 use muster_cluster::map::HashMap;
+use muster_cluster::{Body, BodyError, Role};
 use muster_proto::machine::Input;
+use muster_proto::options::Options;
 use muster_proto::session::{Session, Unloaded};
+use muster_proto::stanza::Stanza;
 use parking_lot::{Mutex, MutexGuard};
 
-use crate::context::NodeContext;
-use crate::entity::call::Inspector;
-use crate::entity::mailbox::Recipient;
-use crate::entity::session_count::SessionCount;
-use crate::entity::{Call, EntityMailbox, EntitySnapshot, input};
+use crate::call::Call;
+use crate::completion::DeliveryContext;
 use crate::executor::Executor;
-use crate::kinds::{EntityKind, KindSpec};
-use crate::replication::replicas::Replicas;
+use crate::input;
+use crate::journal::JournalTime;
+use crate::kinds::{EntityKind, KindId};
+use crate::mailbox::{Mailbox, Recipient};
+use crate::message::NodeMessage;
+use crate::message::body::{self, ChangesBody, DecodedBody, EntitySnapshot};
+use crate::poison::panic_guard::PanicGuard;
+use crate::replicas::Replicas;
+use crate::store_outage::StoreOutage;
 
 /// An entity refuses messages and requests with `resource-constraint` while this number of inputs waits. The limit exceeds the
 /// full windows of several clients, and the presence of all contacts of an account.
@@ -31,12 +36,28 @@ pub const MUST_DELIVER_MAX: usize = 32_768;
 /// Extra capacity during and after an outage of the store. A failover then repeats all messages of the outage at once.
 const OUTAGE_MAILBOX_MAX: usize = 65_536;
 
+/// Starts the actor for an address and its slot, from a snapshot or from the store.
+type Start = Box<dyn Fn(&Executor, BareJid, u16, Option<EntitySnapshot>) -> Recipient<Call> + Send + Sync>;
+/// [`Replicas::apply`] for a received body. It also returns the address in the body.
+type Apply = fn(&Replicas, &PanicGuard, (u64, u64), DecodedBody, JournalTime) -> Option<(BareJid, bool)>;
+
+/// A call that no entity has received.
+pub enum Undelivered {
+    /// The mailbox is full.
+    Full(Call),
+    /// This node no longer owns the slot.
+    Moved(Call),
+    /// The stanza does not need its account. The caller routes this answer and settles the completion.
+    Skipped(Option<Stanza>, DeliveryContext),
+}
+
 /// The entities and the replicas of one kind on this node.
 pub struct EntityRegistry {
     /// The kind.
-    pub kind: KindSpec,
+    pub kind: KindInfo,
     /// Replicas of entities that other nodes own.
     pub replicas: Replicas,
+    start: Start,
     shards: Vec<Shard>,
     count: AtomicUsize,
     sessions: AtomicUsize,
@@ -56,10 +77,11 @@ impl Shard {
 
 impl EntityRegistry {
     /// A registry with one shard for each executor.
-    pub fn new(kind: KindSpec, executors: &[Executor]) -> Self {
+    pub fn new(kind: KindInfo, start: Start, executors: &[Executor]) -> Self {
         let shard = |executor: &Executor| Shard { executor: executor.clone(), actors: Mutex::default() };
         Self {
             kind,
+            start,
             replicas: Replicas::default(),
             shards: executors.iter().map(shard).collect(),
             count: AtomicUsize::new(0),
@@ -69,59 +91,51 @@ impl EntityRegistry {
     }
 
     /// Calls the entity at this address and starts it if needed. `still_ours` is evaluated under the lock of the shard,
-    /// so no call can follow the one that tells the entity to leave. A call that `has_waited` in another bounded queue is
-    /// not refused, and always starts the entity. Other stanzas start an account only if they need it: see `Unloaded`.
+    /// so no call can follow the one that tells the entity to leave. A call without `checks` has waited in another bounded queue.
+    /// It is not refused, and always starts the entity. Other stanzas start an account only if they need it: see `Unloaded`.
     ///
     /// # Errors
-    /// Gives the call back. `true`: the mailbox is full. `false`: this node no longer owns the slot.
+    /// No entity has received the call.
     pub fn call(
         &self,
-        context: &Arc<NodeContext>,
         slot: u16,
         address: &BareJid,
         call: Call,
-        has_waited: bool,
+        checks: Option<(&Options, &StoreOutage)>,
         still_ours: impl FnOnce() -> bool,
-    ) -> Result<(), (Call, bool)> {
+    ) -> Result<(), Undelivered> {
         let shard = self.shard(slot);
         let mut actors = shard.actors();
         if !still_ours() {
-            return Err((call, false));
+            return Err(Undelivered::Moved(call));
         }
-        let bound = match &call {
+        let bound = match (&call, checks) {
             // The window of a connection bounds its stanzas.
-            Call::Input(input @ Input::Stanza(stanza), _) if !has_waited => {
+            (Call::Input(input @ Input::Stanza(stanza), _), Some((_, outage))) => {
                 let bound = match self.kind.fans_out && input::is_groupchat(input) {
                     true => GROUPCHAT_MAILBOX_MAX,
                     false if input::must_be_delivered(stanza) => MAILBOX_MAX + MUST_DELIVER_MAX,
                     false => MAILBOX_MAX,
                 };
-                if context.store_outage.is_recent() { bound + OUTAGE_MAILBOX_MAX } else { bound }
+                if outage.is_recent() { bound + OUTAGE_MAILBOX_MAX } else { bound }
             }
-            Call::Input(Input::Outbox(_), _) if !has_waited => MAILBOX_MAX + OUTAGE_MAILBOX_MAX,
+            (Call::Input(Input::Outbox(_), _), Some(_)) => MAILBOX_MAX + OUTAGE_MAILBOX_MAX,
             _ => usize::MAX,
         };
         match actors.get(address) {
-            Some(mailbox) if mailbox.connected() => mailbox.send(call, bound).map_err(|call| (call, true)),
+            Some(mailbox) if mailbox.connected() => mailbox.send(call, bound).map_err(Undelivered::Full),
             _ => {
                 // A call that has waited can come under the lock of the unconfirmed messages, and must not be settled there.
-                if let Call::Input(Input::Stanza(stanza), delivery) = &call
-                    && !has_waited
+                if let Call::Input(Input::Stanza(stanza), _) = &call
+                    && let Some((options, _)) = checks
                     && self.kind.id == Session::ID
-                    && let Unloaded::Skip(answer) = Unloaded::decide(stanza, &context.options)
+                    && let Unloaded::Skip(answer) = Unloaded::decide(stanza, options)
+                    && let Call::Input(_, delivery) = call
                 {
-                    drop(actors);
-                    if let Some(answer) = answer {
-                        context.route(answer, delivery.for_effect(hash64(address.as_str().as_bytes()), 0));
-                    }
-                    if let Call::Input(_, delivery) = call {
-                        delivery.completion.settle();
-                    }
-                    return Ok(());
+                    return Err(Undelivered::Skipped(answer, delivery));
                 }
-                let mailbox =
-                    (self.kind.start)(&shard.executor, context.clone(), address.clone(), slot, None);
-                let sent = mailbox.send(call, bound).map_err(|call| (call, true));
+                let mailbox = (self.start)(&shard.executor, address.clone(), slot, None);
+                let sent = mailbox.send(call, bound).map_err(Undelivered::Full);
                 if actors.insert(address.clone(), mailbox).is_none() {
                     self.count.fetch_add(1, Ordering::Relaxed);
                 }
@@ -143,19 +157,12 @@ impl EntityRegistry {
     }
 
     /// Starts an entity from the replica of a dead owner, unless it is running already.
-    pub fn inherit(
-        &self,
-        context: &Arc<NodeContext>,
-        slot: u16,
-        address: &BareJid,
-        mut snapshot: EntitySnapshot,
-    ) {
+    pub fn inherit(&self, slot: u16, address: &BareJid, mut snapshot: EntitySnapshot) {
         snapshot.journal.count_death();
         let shard = self.shard(slot);
         let mut actors = shard.actors();
         if !actors.get(address).is_some_and(Recipient::connected) {
-            let mailbox =
-                (self.kind.start)(&shard.executor, context.clone(), address.clone(), slot, Some(snapshot));
+            let mailbox = (self.start)(&shard.executor, address.clone(), slot, Some(snapshot));
             if actors.insert(address.clone(), mailbox).is_none() {
                 self.count.fetch_add(1, Ordering::Relaxed);
             }
@@ -163,11 +170,10 @@ impl EntityRegistry {
     }
 
     /// Starts an entity from a machine that another node handed over.
-    pub fn adopt(&self, context: &Arc<NodeContext>, slot: u16, address: &BareJid, snapshot: EntitySnapshot) {
+    pub fn adopt(&self, slot: u16, address: &BareJid, snapshot: EntitySnapshot) {
         let shard = self.shard(slot);
         let mut actors = shard.actors();
-        let mailbox =
-            (self.kind.start)(&shard.executor, context.clone(), address.clone(), slot, Some(snapshot));
+        let mailbox = (self.start)(&shard.executor, address.clone(), slot, Some(snapshot));
         match actors.insert(address.clone(), mailbox) {
             // The received machine is newer than one that was loaded from the store.
             Some(old) => drop(old.send(Call::Discard, usize::MAX)),
@@ -176,7 +182,7 @@ impl EntityRegistry {
     }
 
     /// Removes an entity, if it is still the one at its address.
-    pub fn retire<M: EntityKind>(&self, slot: u16, address: &BareJid, mailbox: &EntityMailbox<M>) {
+    pub fn retire<A: actix::Actor>(&self, slot: u16, address: &BareJid, mailbox: &Mailbox<A>) {
         let mut actors = self.shard(slot).actors();
         if actors.get(address).is_some_and(|there| there.is(mailbox)) {
             actors.remove(address);
@@ -233,7 +239,7 @@ impl EntityRegistry {
     }
 
     /// Replaces the numbers that one actor reported before.
-    pub(super) fn recount_sessions(&self, before: SessionCount, now: SessionCount) {
+    pub(crate) fn recount_sessions(&self, before: SessionCount, now: SessionCount) {
         // The sum wraps around if `now` is smaller, which subtracts the difference.
         let difference = |now: u32, before: u32| (now as usize).wrapping_sub(before as usize);
         self.sessions.fetch_add(difference(now.sessions, before.sessions), Ordering::Relaxed);
@@ -246,17 +252,88 @@ impl EntityRegistry {
     }
 }
 
-impl NodeContext {
-    /// Calls the function with the machine of each selected entity of that kind, on the thread of the entity.
-    pub fn inspect<M: EntityKind>(
-        &self,
-        is_selected: impl Fn(&BareJid) -> bool,
-        inspect: impl Fn(&M) + Send + Sync + 'static,
-    ) {
-        let inspect: Inspector =
-            Arc::new(move |machine| machine.downcast_ref().into_iter().for_each(&inspect));
-        self.kinds
-            .of::<M>()
-            .call_each(|address| is_selected(address).then(|| Call::Inspect(inspect.clone())));
+/// An [`EntityKind`] without its type: one entry of the table of kinds.
+#[derive(Clone, Copy, Debug)]
+pub struct KindInfo {
+    pub(crate) id: KindId,
+    pub(crate) name: &'static str,
+    pub(crate) role: Role,
+    pub(crate) fans_out: bool,
+    entity_for: fn(&Jid, Option<&Stanza>, &Options) -> Option<BareJid>,
+    pub(crate) apply: Apply,
+    pub(crate) decode: fn(&NodeMessage, Body<'_>) -> Result<DecodedBody, BodyError>,
+}
+
+impl KindInfo {
+    /// The entry for this kind.
+    pub const fn of<M: EntityKind>() -> Self {
+        Self {
+            id: M::ID,
+            name: M::NAME,
+            role: M::ROLE,
+            fans_out: M::FANS_OUT,
+            entity_for: M::entity_for,
+            apply: |replicas, panic_guard, (owner, lsn), body, time| {
+                let (address, changes, delta): ChangesBody<M::Change> = body.take()?;
+                let is_applied =
+                    replicas.apply::<M>(panic_guard, owner, &address, lsn, changes, (delta, time));
+                Some((address, is_applied))
+            },
+            decode: body::decode::<M>,
+        }
     }
+}
+
+/// The table of kinds, with the entities and the replicas of each on this node.
+pub struct Kinds(Vec<EntityRegistry>);
+
+impl Kinds {
+    /// The router asks the kinds in this order.
+    ///
+    /// # Panics
+    /// Two kinds have the same number.
+    pub fn new(registries: impl Iterator<Item = EntityRegistry>) -> Self {
+        let mut kinds = Self(Vec::new());
+        for registry in registries {
+            let kind = registry.kind;
+            assert!(kinds.get(kind.id).is_none(), "the kind {} has the number of another kind", kind.name);
+            kinds.0.push(registry);
+        }
+        kinds
+    }
+
+    /// All kinds.
+    pub fn iter(&self) -> impl Iterator<Item = &EntityRegistry> {
+        self.0.iter()
+    }
+
+    /// The kind of that number. `None`: only another node has this kind.
+    pub fn get(&self, id: KindId) -> Option<&EntityRegistry> {
+        self.iter().find(|registry| registry.kind.id == id)
+    }
+
+    /// The kind of that type.
+    ///
+    /// # Panics
+    /// The kind is not in the table.
+    pub fn of<M: EntityKind>(&self) -> &EntityRegistry {
+        self.get(M::ID).expect("a kind that is in use is in the table")
+    }
+
+    /// The kind and the address of the entity that serves `to`: see [`EntityKind::entity_for`].
+    pub fn entity_for(
+        &self,
+        to: &Jid,
+        stanza: Option<&Stanza>,
+        options: &Options,
+    ) -> Option<(&EntityRegistry, BareJid)> {
+        self.iter().find_map(|registry| Some((registry, (registry.kind.entity_for)(to, stanza, options)?)))
+    }
+}
+
+/// The clients of one entity.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct SessionCount {
+    pub(crate) sessions: u32,
+    pub(crate) sleeping_devices: u32,
 }

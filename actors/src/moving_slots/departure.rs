@@ -10,15 +10,14 @@ use muster_cluster::map::{HashMap, HashSet};
 use parking_lot::Mutex;
 
 use super::SlotKey;
-use crate::context::NodeContext;
 use crate::kinds::KindId;
 
 /// The kind and the address of an entity.
 pub type EntityId = (KindId, BareJid);
 
-/// All slots that are leaving.
+/// All slots that are leaving. Each `report` gets the role, the new owner and the slots of completed departures.
 #[derive(Default)]
-pub(super) struct Departures(Mutex<HashMap<SlotKey, VecDeque<Departure>>>);
+pub(crate) struct Departures(Mutex<HashMap<SlotKey, VecDeque<Departure>>>);
 
 struct Departure {
     to: u64,
@@ -40,7 +39,7 @@ impl Departure {
 
 impl Departures {
     /// A slot moves to that node. The departure is not complete before all entities were told.
-    pub(super) fn begin(&self, slot_key: SlotKey, to: u64) {
+    pub(crate) fn begin(&self, slot_key: SlotKey, to: u64) {
         let (actors, gone) = Default::default();
         let departure = Departure { to, is_notifying: true, is_awaited: false, actors, gone };
         match self.0.lock().entry(slot_key) {
@@ -51,13 +50,13 @@ impl Departures {
     }
 
     /// The destination of a leaving slot.
-    pub(super) fn destination(&self, slot_key: SlotKey) -> Option<u64> {
+    pub(crate) fn destination(&self, slot_key: SlotKey) -> Option<u64> {
         self.0.lock().get(&slot_key)?.back().map(|departure| departure.to)
     }
 
     /// Begins the departure of a slot that has arrived here but belongs to another node already. An unfinished departure is
     /// reused.
-    pub(super) fn begin_or_extend(&self, slot_key: SlotKey, to: u64) {
+    pub(crate) fn begin_or_extend(&self, slot_key: SlotKey, to: u64) {
         if let Some(departure) = self.0.lock().get_mut(&slot_key).and_then(VecDeque::back_mut) {
             departure.is_notifying = true;
             return;
@@ -66,7 +65,7 @@ impl Departures {
     }
 
     /// Records that an entity has to leave. Returns the destination if the slot is leaving.
-    pub(super) fn add_entity(&self, slot_key: SlotKey, entity: &EntityId) -> Option<u64> {
+    pub(crate) fn add_entity(&self, slot_key: SlotKey, entity: &EntityId) -> Option<u64> {
         let mut departures = self.0.lock();
         let departure = departures.get_mut(&slot_key)?.back_mut()?;
         departure.actors.insert(entity.clone());
@@ -74,11 +73,11 @@ impl Departures {
     }
 
     /// All entities of these slots were told to leave. `is_awaited` selects the slots that have not arrived here yet.
-    pub(super) fn all_are_notified(
+    pub(crate) fn all_are_notified(
         &self,
         slot_keys: impl Iterator<Item = SlotKey>,
         is_awaited: impl Fn(&SlotKey) -> bool,
-        context: &NodeContext,
+        report: impl Fn(Role, u64, Vec<u16>),
     ) {
         let mut departures = self.0.lock();
         let mut moved: HashMap<(Role, u64), Vec<u16>> = HashMap::default();
@@ -91,12 +90,12 @@ impl Departures {
             }
         }
         // The lock ensures that a request for a slot finds it either leaving or left.
-        moved.into_iter().for_each(|((role, to), slots)| context.departed(role, to, slots));
+        moved.into_iter().for_each(|((role, to), slots)| report(role, to, slots));
     }
 
     /// An entity has left. After the last one the slot is reported to the new owner.
-    pub(super) fn left(&self, slot_key: SlotKey, entity: &EntityId, context: &NodeContext) {
-        self.change(slot_key, context, |departure| {
+    pub(crate) fn left(&self, slot_key: SlotKey, entity: &EntityId, report: impl Fn(Role, u64, Vec<u16>)) {
+        self.change(slot_key, report, |departure| {
             let left = departure.actors.take(entity);
             let is_first = left.is_some();
             departure.gone.extend(left);
@@ -105,38 +104,38 @@ impl Departures {
     }
 
     /// Whether an entity has left while its slot is still leaving.
-    pub(super) fn has_left(&self, slot_key: SlotKey, entity: &EntityId) -> bool {
+    pub(crate) fn has_left(&self, slot_key: SlotKey, entity: &EntityId) -> bool {
         let departures = self.0.lock();
         departures.get(&slot_key).is_some_and(|queue| queue.iter().any(|it| it.gone.contains(entity)))
     }
 
     /// Records an incoming handover of the slot. Returns whether an outgoing handover was waiting for it.
-    pub(super) fn arrived(&self, slot_key: SlotKey, context: &NodeContext) -> bool {
-        self.change(slot_key, context, |departure| std::mem::take(&mut departure.is_awaited))
+    pub(crate) fn arrived(&self, slot_key: SlotKey, report: impl Fn(Role, u64, Vec<u16>)) -> bool {
+        self.change(slot_key, report, |departure| std::mem::take(&mut departure.is_awaited))
     }
 
     /// Changes the first departure of a slot to which the change applies.
     fn change(
         &self,
         slot_key: SlotKey,
-        context: &NodeContext,
+        report: impl Fn(Role, u64, Vec<u16>),
         change: impl FnMut(&mut Departure) -> bool,
     ) -> bool {
         let mut departures = self.0.lock();
         let is_changed = departures.get_mut(&slot_key).is_some_and(|queue| queue.iter_mut().any(change));
         if is_changed {
-            depart(&mut departures, slot_key, context);
+            depart(&mut departures, slot_key, report);
         }
         is_changed
     }
 
     /// Redirects slots from dead destinations to the node that `owner` names, or cancels their departure. Returns
     /// whether there are any.
-    pub(super) fn redirect(
+    pub(crate) fn redirect(
         &self,
         dead: &HashSet<u64>,
         owner: impl Fn(&SlotKey) -> Option<u64>,
-        context: &NodeContext,
+        report: impl Fn(Role, u64, Vec<u16>),
     ) -> bool {
         let mut departures = self.0.lock();
         let goes_there = |departure: &Departure| dead.contains(&departure.to);
@@ -151,28 +150,32 @@ impl Departures {
                 !goes_there(departure) || owner.map(|owner| departure.to = owner).is_some()
             });
             // The next departure may have waited for a cancelled one.
-            depart(&mut departures, *slot_key, context);
+            depart(&mut departures, *slot_key, &report);
         }
         !redirected.is_empty()
     }
 
     /// The slots of one role that are leaving.
-    pub(super) fn slots(&self, role: Role) -> HashSet<u16> {
+    pub(crate) fn slots(&self, role: Role) -> HashSet<u16> {
         self.0.lock().keys().filter(|slot_key| slot_key.0 == role).map(|slot_key| slot_key.1).collect()
     }
 
-    pub(super) fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         self.0.lock().len()
     }
 
-    pub(super) fn clear(&self) {
+    pub(crate) fn clear(&self) {
         self.0.lock().clear();
     }
 }
 
 /// Reports completed departures. The caller holds the lock.
-fn depart(departures: &mut HashMap<SlotKey, VecDeque<Departure>>, slot_key: SlotKey, context: &NodeContext) {
-    end(departures, slot_key).into_iter().for_each(|to| context.departed(slot_key.0, to, vec![slot_key.1]));
+fn depart(
+    departures: &mut HashMap<SlotKey, VecDeque<Departure>>,
+    slot_key: SlotKey,
+    report: impl Fn(Role, u64, Vec<u16>),
+) {
+    end(departures, slot_key).into_iter().for_each(|to| report(slot_key.0, to, vec![slot_key.1]));
 }
 
 /// Removes a completed departure and returns its destination.
@@ -188,13 +191,12 @@ fn end(departures: &mut HashMap<SlotKey, VecDeque<Departure>>, slot_key: SlotKey
 
 #[cfg(test)]
 mod tests {
-    use muster_proto::hooks::Features;
-    use muster_proto::options::Limits;
 
     use super::*;
-    use crate::testing;
 
     const PLACE: SlotKey = (Role::Sessions, 7);
+
+    fn ignore(_: Role, _: u64, _: Vec<u16>) {}
 
     fn departures(to: &[u64]) -> Departures {
         let departures = Departures::default();
@@ -206,47 +208,44 @@ mod tests {
         (KindId(0), BareJid::new(name).unwrap())
     }
 
-    #[actix_rt::test]
-    async fn a_slot_has_left_when_all_its_entities_have_left() {
-        let context = testing::context(Features::new(vec![]), Limits::default()).await;
+    #[test]
+    fn a_slot_has_left_when_all_its_entities_have_left() {
         let (leaving, romeo) = (departures(&[2]), address("romeo@capulet.lit"));
         assert_eq!(leaving.add_entity(PLACE, &romeo), Some(2));
         assert_eq!(leaving.add_entity(PLACE, &romeo), Some(2));
-        leaving.all_are_notified([PLACE].into_iter(), |_| true, &context);
-        leaving.left(PLACE, &romeo, &context);
-        leaving.left(PLACE, &romeo, &context);
+        leaving.all_are_notified([PLACE].into_iter(), |_| true, ignore);
+        leaving.left(PLACE, &romeo, ignore);
+        leaving.left(PLACE, &romeo, ignore);
         assert_eq!(leaving.count(), 1, "it has not come here yet");
         assert!(leaving.has_left(PLACE, &romeo));
-        assert!(leaving.arrived(PLACE, &context));
-        assert_eq!((leaving.count(), leaving.arrived(PLACE, &context)), (0, false));
+        assert!(leaving.arrived(PLACE, ignore));
+        assert_eq!((leaving.count(), leaving.arrived(PLACE, ignore)), (0, false));
     }
 
-    #[actix_rt::test]
-    async fn two_departures_of_a_slot_complete_in_order() {
-        let context = testing::context(Features::new(vec![]), Limits::default()).await;
+    #[test]
+    fn two_departures_of_a_slot_complete_in_order() {
         let (leaving, romeo) = (departures(&[2]), address("romeo@capulet.lit"));
         leaving.add_entity(PLACE, &romeo);
-        leaving.all_are_notified([PLACE].into_iter(), |_| false, &context);
+        leaving.all_are_notified([PLACE].into_iter(), |_| false, ignore);
         leaving.begin(PLACE, 3);
-        leaving.all_are_notified([PLACE].into_iter(), |_| false, &context);
+        leaving.all_are_notified([PLACE].into_iter(), |_| false, ignore);
         assert_eq!(leaving.count(), 1, "the second waits for the first");
-        leaving.left(PLACE, &romeo, &context);
+        leaving.left(PLACE, &romeo, ignore);
         assert_eq!(leaving.count(), 0);
     }
 
-    #[actix_rt::test]
-    async fn a_departure_to_a_dead_node_is_redirected_or_cancelled() {
-        let context = testing::context(Features::new(vec![]), Limits::default()).await;
+    #[test]
+    fn a_departure_to_a_dead_node_is_redirected_or_cancelled() {
         let (dead, leaving, romeo) =
             (HashSet::from_iter([2]), departures(&[2]), address("romeo@capulet.lit"));
         leaving.add_entity(PLACE, &romeo);
-        leaving.all_are_notified([PLACE].into_iter(), |_| false, &context);
-        assert!(leaving.redirect(&dead, |_| Some(4), &context));
+        leaving.all_are_notified([PLACE].into_iter(), |_| false, ignore);
+        assert!(leaving.redirect(&dead, |_| Some(4), ignore));
         assert_eq!(
-            (leaving.add_entity(PLACE, &romeo), leaving.redirect(&dead, |_| None, &context)),
+            (leaving.add_entity(PLACE, &romeo), leaving.redirect(&dead, |_| None, ignore)),
             (Some(4), false)
         );
-        assert!(leaving.redirect(&HashSet::from_iter([4]), |_| None, &context));
+        assert!(leaving.redirect(&HashSet::from_iter([4]), |_| None, ignore));
         assert_eq!(leaving.count(), 0);
     }
 }

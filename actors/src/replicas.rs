@@ -1,24 +1,20 @@
-//! The replicas that this node keeps as a backup. When an owner dies, its replicas become entities.
+//! The replicas that this node keeps as a backup, and its own entities that lack a replica.
 
 use std::any::Any;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use jid::BareJid;
-use muster_cluster::map::{HashMap, HashSet};
+use muster_cluster::map::HashMap;
 use muster_cluster::{Role, Slot};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
-use crate::context::NodeContext;
-use crate::entity::panic_guard::PanicGuard;
-use crate::entity::{Call, EntitySnapshot};
-use crate::handover::SLOT_MOVE_MAX;
+use crate::journal::{JournalDelta, JournalTime};
 use crate::kinds::{EntityKind, KindId};
-use crate::metrics::count_dropped;
-use crate::replication::journal::{JournalDelta, JournalTime};
-use crate::transport::message::{NodeMessage, ReplicaError};
+use crate::message::body::EntitySnapshot;
+use crate::poison::panic_guard::PanicGuard;
 
 /// The replicas of one kind.
 #[derive(Default)]
@@ -28,15 +24,15 @@ pub struct Replicas {
     some_stale: AtomicBool,
 }
 
-struct Replica {
+pub(crate) struct Replica {
     /// The incarnation of the owner.
-    owner: u64,
+    pub(crate) owner: u64,
     /// The epoch of the view in which the snapshot was made.
     epoch: u64,
     /// The number of the last applied change.
-    lsn: u64,
+    pub(crate) lsn: u64,
     /// The replica. If this node handed the machine over, the snapshot also lists the nodes that keep the older replicas.
-    snapshot: EntitySnapshot,
+    pub(crate) snapshot: EntitySnapshot,
     /// Since when the view no longer requires this replica. Another node may still need it.
     stale: Option<Instant>,
 }
@@ -105,7 +101,7 @@ impl Replicas {
     }
 
     /// Removes and returns replicas, selected by owner and slot.
-    fn take(&self, mut wanted: impl FnMut(u64, u16) -> bool) -> Vec<(BareJid, Replica)> {
+    pub(crate) fn take(&self, mut wanted: impl FnMut(u64, u16) -> bool) -> Vec<(BareJid, Replica)> {
         self.machines().extract_if(|address, replica| wanted(replica.owner, slot_of(address))).collect()
     }
 
@@ -157,94 +153,42 @@ fn old_holders(replica: Option<Replica>) -> Vec<u64> {
     replica.map(|replica| replica.snapshot.old_holders).unwrap_or_default()
 }
 
-fn slot_of(address: &BareJid) -> u16 {
+pub(crate) fn slot_of(address: &BareJid) -> u16 {
     Slot::of(address.as_str().as_bytes()).0
 }
 
-impl NodeContext {
-    /// Turns replicas of dead owners into entities, before any message is routed to them here. `wanted` gets the role,
-    /// the owner and the slot of each replica.
-    pub fn promote(self: &Arc<Self>, wanted: impl Fn(Role, u64, u16) -> bool) -> Vec<(KindId, BareJid)> {
-        let mut promoted = Vec::new();
-        for registry in self.kinds.iter() {
-            for (address, replica) in registry.replicas.take(|of, slot| wanted(registry.kind.role, of, slot))
-            {
-                registry.inherit(self, slot_of(&address), &address, replica.snapshot);
-                promoted.push((registry.kind.id, address));
-            }
-        }
-        promoted
-    }
+/// Snapshots that are sent at once.
+pub(crate) const IN_FLIGHT_MAX: usize = 64;
 
-    /// Repeats the pending effects of the previous owners of these entities, by the current table.
-    pub fn resume_pending(&self, promoted: &[(KindId, BareJid)]) {
-        promoted.iter().for_each(|(kind, address)| self.call_if_running(*kind, address, Call::Resume));
-    }
+/// The entities of this node that have no replica.
+pub struct ReplicaRepair {
+    /// The number of copies that a committed change needs, including the owner's: one or two.
+    pub copies_min: u8,
+    /// The number of entities without a replica, by slot.
+    pub(crate) missing: Mutex<HashMap<(Role, u16), usize>>,
+    pub(crate) in_flight: AtomicUsize,
+    pub(crate) waiting: Mutex<VecDeque<(KindId, BareJid)>>,
+}
 
-    /// Sends the replicas of dead owners in these slots to the new owner. Returns the slots for which not all could be
-    /// sent.
-    pub fn send_orphans(&self, new_owner: u64, role: Role, slots: &HashSet<u16>) -> HashSet<u16> {
-        let mut failed = HashSet::default();
-        for registry in self.kinds.iter().filter(|registry| registry.kind.role == role) {
-            let orphans =
-                registry.replicas.take(|owner, slot| slots.contains(&slot) && self.membership.is_dead(owner));
-            for (address, Replica { owner, lsn, snapshot, .. }) in orphans {
-                if snapshot.machine.send_orphan(self, new_owner, &address, &snapshot.journal).is_err() {
-                    failed.insert(slot_of(&address));
-                    registry.replicas.insert(owner, (0, lsn), address, snapshot);
-                }
-            }
-        }
-        failed
-    }
-
-    /// Marks replicas as stale if another node is the backup or the owner now.
-    pub fn mark_stale_replicas(&self) {
-        let (table, me) = (self.membership.table(), self.membership.me());
-        for registry in self.kinds.iter() {
-            registry.replicas.mark_stale(|of, slot| {
-                let owner = table.owner(registry.kind.role, Slot(slot)).map(|member| member.incarnation.0);
-                let backup = table.backup(registry.kind.role, Slot(slot)).map(|member| member.incarnation.0);
-                // The previous owner of a slot that is moving here could still die.
-                owner != Some(me) && (backup != Some(me) || owner != Some(of))
-            });
+impl ReplicaRepair {
+    /// A node on which nothing is missing.
+    pub fn new(copies_min: u8) -> Self {
+        Self {
+            copies_min,
+            missing: Mutex::default(),
+            in_flight: AtomicUsize::new(0),
+            waiting: Mutex::default(),
         }
     }
 
-    /// Drops replicas that no node has requested.
-    pub fn drop_unclaimed_replicas(&self) {
-        self.kinds.iter().for_each(|registry| registry.replicas.drop_stale(SLOT_MOVE_MAX));
+    /// The number of slots with an entity that has no replica at its backup.
+    pub fn under_replicated_slots(&self) -> usize {
+        self.missing.lock().len()
     }
 
-    /// Tells an owner that its replica here lacks the change of that number.
-    pub fn send_replica_error(&self, of: u64, kind: KindId, address: BareJid, lsn: u64, why: ReplicaError) {
-        if self.send(of, NodeMessage::ReplicaNack { kind, address, lsn, why }).is_err() {
-            count_dropped("replica_nack");
-        }
-    }
-
-    /// Tells these nodes that their replicas are no longer needed.
-    pub fn send_drop_replica(&self, holders: Vec<u64>, kind: KindId, address: &BareJid) {
-        for holder in holders {
-            if self.send(holder, NodeMessage::DropReplica { kind, address: address.clone() }).is_err() {
-                count_dropped("replica_removal");
-            }
-        }
-    }
-
-    /// The owner no longer needs its replica here, and no other node needs the older ones.
-    pub fn drop_replica(&self, of: u64, kind: KindId, address: &BareJid) {
-        if let Some(registry) = self.kinds.get(kind) {
-            self.send_drop_replica(registry.replicas.forget(of, address), kind, address);
-        }
-    }
-
-    /// Sends snapshots of all entities whose slot has another backup now.
-    pub fn replicate_to_new_backups(&self, moved: impl Fn(Role, u16) -> bool) {
-        for registry in self.kinds.iter() {
-            registry
-                .call_each(|address| moved(registry.kind.role, slot_of(address)).then_some(Call::Replicate));
-        }
+    /// Whether another snapshot may be sent now.
+    pub fn has_room(&self) -> bool {
+        self.in_flight.load(Ordering::Acquire) < IN_FLIGHT_MAX
     }
 }
 
@@ -254,7 +198,7 @@ mod tests {
     use muster_proto::session::{Change, Session};
 
     use super::*;
-    use crate::replication::journal::DeliveryJournal;
+    use crate::journal::DeliveryJournal;
 
     #[test]
     fn a_replica_takes_the_next_change_and_no_later_one() {

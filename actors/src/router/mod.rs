@@ -1,11 +1,15 @@
 //! Routes stanzas and calls to the owners of their addresses, on this node or another. The router is a shared handle,
 //! not an actor.
 
+mod deliveries;
+pub mod entity_requests;
+mod refusals;
+
 use std::sync::Arc;
 
 use jid::{BareJid, Jid};
 use muster_cluster::map::HashMap;
-use muster_cluster::{Incarnation, RoutingTable, SendError, Slot};
+use muster_cluster::{RoutingTable, Slot, hash64};
 use muster_proto::machine::{Input, Order, SocketId, ToSocket};
 use muster_proto::remote_domain::RemoteDomain;
 use muster_proto::session::Session;
@@ -13,17 +17,16 @@ use muster_proto::site::Location;
 use muster_proto::site::entry::Content;
 use muster_proto::stanza::{Condition, Stanza, StanzaError};
 
+use crate::call::Call;
 use crate::completion::DeliveryContext;
 use crate::context::NodeContext;
-use crate::entity::Call;
-use crate::entity::registry::EntityRegistry;
-use crate::entity_requests::until_safe;
-use crate::handover::ParkResult;
 use crate::kinds::{EntityKind, KindId};
+use crate::message::{NodeMessage, RoutedMessage};
 use crate::metrics::count_dropped;
+use crate::moving_slots::ParkResult;
+use crate::registry::{EntityRegistry, Undelivered};
 use crate::requests::RequestError;
-use crate::transport::deliveries::RoutedMessage;
-use crate::transport::message::NodeMessage;
+use crate::router::entity_requests::until_safe;
 
 /// The kind of idempotency keys for errors about refused stanzas.
 pub const REFUSED: u64 = 0;
@@ -136,11 +139,6 @@ impl NodeContext {
         delivery.completion.settle();
     }
 
-    /// Whether the address belongs to an account of a local domain.
-    pub fn is_account(&self, jid: &Jid) -> bool {
-        jid.node().is_some() && self.options.domain(jid.domain().as_str()).is_some()
-    }
-
     /// Sends an order to the entity at an address.
     pub fn order(self: &Arc<Self>, address: &BareJid, order: Order, delivery: DeliveryContext) {
         match self.options.location(address) {
@@ -207,12 +205,17 @@ impl NodeContext {
                     .filter(|to| !self.membership.is_dead(*to));
                 return self.call_remote(goes_to.unwrap_or(owner), &table, kind.id, address, call);
             }
-            match registry
-                .call(self, slot.0, address, call, false, || self.membership.is_current_table(&table))
-            {
+            let checks = Some((&self.options, &self.store_outage));
+            match registry.call(slot.0, address, call, checks, || self.membership.is_current_table(&table)) {
                 Ok(()) => return,
-                Err((full, true)) => return self.refuse_call(full, Condition::ResourceConstraint),
-                Err((again, false)) => call = again,
+                Err(Undelivered::Full(full)) => return self.refuse_call(full, Condition::ResourceConstraint),
+                Err(Undelivered::Moved(again)) => call = again,
+                Err(Undelivered::Skipped(answer, delivery)) => {
+                    if let Some(answer) = answer {
+                        self.route(answer, delivery.for_effect(hash64(address.as_str().as_bytes()), 0));
+                    }
+                    return delivery.completion.settle();
+                }
             }
         }
     }
@@ -227,7 +230,7 @@ impl NodeContext {
         if let Some(other) = owner.filter(|owner| *owner != self.membership.me()) {
             return self.call_remote(other, &table, kind, address, call);
         }
-        if registry.call(self, slot.0, address, call, true, || true).is_err() {
+        if registry.call(slot.0, address, call, None, || true).is_err() {
             count_dropped("parked_call");
         }
     }
@@ -242,7 +245,7 @@ impl NodeContext {
             ParkResult::Waits => return,
             ParkResult::Full(call) | ParkResult::Here(call) => call,
         };
-        if registry.call(self, slot, address, call, true, || true).is_err() {
+        if registry.call(slot, address, call, None, || true).is_err() {
             count_dropped("delivery");
         }
     }
@@ -316,36 +319,5 @@ impl NodeContext {
         };
         let gone = Input::Closed { socket, resumable: true };
         self.call_in(self.kind_at(&account), &account, Call::Input(gone, DeliveryContext::default()));
-    }
-
-    /// Whether the link to that node is so full that no new work should begin.
-    pub fn is_full(&self, node: u64) -> bool {
-        node != self.membership.me()
-            && self.cluster().is_some_and(|cluster| cluster.is_full(Incarnation(node)))
-    }
-
-    /// Sends a message to another node.
-    ///
-    /// # Errors
-    /// Gives the message back with the reason. `resource-constraint`: the link is full. `recipient-unavailable`: there
-    /// is no link. `feature-not-implemented`: the node runs a version that does not know the message.
-    /// `policy-violation`: the message is too large.
-    pub fn send(&self, to: u64, message: NodeMessage) -> Result<(), (NodeMessage, Condition)> {
-        let Some(cluster) = self.cluster() else { return Err((message, Condition::RecipientUnavailable)) };
-        let sent = match message.is_new_work() {
-            true => cluster.offer(Incarnation(to), message),
-            false => cluster.send(Incarnation(to), message),
-        };
-        sent.map_err(with_condition)
-    }
-}
-
-/// The message that was not sent, and the reason as a condition of XMPP.
-pub fn with_condition<M>(error: SendError<M>) -> (M, Condition) {
-    match error {
-        SendError::Full(message) => (message, Condition::ResourceConstraint),
-        SendError::Unreachable(message) => (message, Condition::RecipientUnavailable),
-        SendError::Unknown(message) => (message, Condition::FeatureNotImplemented),
-        SendError::TooLarge(message) => (message, Condition::PolicyViolation),
     }
 }

@@ -1,18 +1,20 @@
 //! The messages between nodes. [`muster_proto::wire`] has the rules for changing them.
 
-use jid::BareJid;
-use muster_cluster::{Message, Role};
+pub mod body;
+
+use jid::{BareJid, Jid};
+use muster_cluster::{Message, Role, SendError};
 use muster_proto::machine::{Arrival, Input, SocketId, ToSocket};
+use muster_proto::stanza::{Condition, Stanza};
 use muster_proto::wire;
 use muster_proto::write_queue::QueueState;
 use serde::{Deserialize, Serialize};
 
 use crate::completion::IdempotencyKey;
-use crate::handover::LostState;
+use crate::input;
 use crate::kinds::KindId;
+use crate::message::body::DecodedBody;
 use crate::requests::RequestMessage;
-use crate::transport::body::DecodedBody;
-use crate::transport::deliveries::RoutedMessage;
 
 /// A message between nodes.
 #[derive(Serialize, Deserialize)]
@@ -61,7 +63,7 @@ pub enum NodeMessage {
     Handover {
         /// The kind of the entity.
         kind: KindId,
-        /// A [`MachineBody`](super::body::MachineBody). Its bytes follow the message.
+        /// A [`MachineBody`](body::MachineBody). Its bytes follow the message.
         #[serde(skip)]
         body: DecodedBody,
     },
@@ -84,7 +86,7 @@ pub enum NodeMessage {
         lsn: u64,
         /// The kind of the entity.
         kind: KindId,
-        /// A [`MachineBody`](super::body::MachineBody). Its bytes follow the message.
+        /// A [`MachineBody`](body::MachineBody). Its bytes follow the message.
         #[serde(skip)]
         body: DecodedBody,
     },
@@ -96,7 +98,7 @@ pub enum NodeMessage {
         lsn: u64,
         /// The kind of the entity.
         kind: KindId,
-        /// A [`ChangesBody`](super::body::ChangesBody). Its bytes follow the message.
+        /// A [`ChangesBody`](body::ChangesBody). Its bytes follow the message.
         #[serde(skip)]
         body: DecodedBody,
     },
@@ -150,7 +152,7 @@ pub enum NodeMessage {
     Orphan {
         /// The kind of the entity.
         kind: KindId,
-        /// A [`MachineBody`](super::body::MachineBody). Its bytes follow the message.
+        /// A [`MachineBody`](body::MachineBody). Its bytes follow the message.
         #[serde(skip)]
         body: DecodedBody,
     },
@@ -246,6 +248,53 @@ impl NodeMessage {
             Self::Request(_) => None,
             #[cfg(feature = "next-version")]
             Self::Steps(_) => None,
+        }
+    }
+}
+
+/// The message that was not sent, and the reason as a condition of XMPP.
+pub fn with_condition<M>(error: SendError<M>) -> (M, Condition) {
+    match error {
+        SendError::Full(message) => (message, Condition::ResourceConstraint),
+        SendError::Unreachable(message) => (message, Condition::RecipientUnavailable),
+        SendError::Unknown(message) => (message, Condition::FeatureNotImplemented),
+        SendError::TooLarge(message) => (message, Condition::PolicyViolation),
+    }
+}
+
+/// The sessions and rooms of some slots are lost, except for those that the new owner has.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct LostState {
+    /// The epoch of the view in which the sender owns the slots.
+    pub epoch: u64,
+    /// The slots, each with its role.
+    pub slots: Vec<(Role, u16)>,
+    /// The [`muster_cluster::hash64`] of the address of each entity that was not lost.
+    pub survivors: Vec<u64>,
+}
+
+/// A message with its receivers.
+#[derive(Clone, Serialize, Deserialize)]
+pub enum RoutedMessage {
+    /// For one entity.
+    Input(KindId, BareJid, Input),
+    /// For many accounts. The `to` of the stanza is ignored.
+    Fanout(Stanza, Vec<Jid>),
+}
+
+impl RoutedMessage {
+    /// Whether the message waits for a full link. Other messages are refused, and their senders can repeat them.
+    pub(crate) fn must_be_delivered(&self) -> bool {
+        match self {
+            Self::Input(_, _, Input::Stanza(stanza)) => input::must_be_delivered(stanza),
+            Self::Input(..) | Self::Fanout(..) => true,
+        }
+    }
+
+    pub(crate) fn stanza(&self) -> Option<&Stanza> {
+        match self {
+            Self::Input(_, _, Input::Stanza(stanza)) | Self::Fanout(stanza, _) => Some(stanza),
+            Self::Input(..) => None,
         }
     }
 }

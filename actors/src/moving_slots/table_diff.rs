@@ -7,49 +7,49 @@ use super::{SLOTS, SlotKey};
 
 /// The source of a slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct SlotSource {
+pub(crate) struct SlotSource {
     /// The node that has the machines, or replicas of them.
-    pub(super) from: u64,
+    pub(crate) from: u64,
     /// The backup of the node that has the machines.
-    pub(super) backup: Option<u64>,
+    pub(crate) backup: Option<u64>,
     /// Whether the source was the owner. Then it has received messages for the slot and forwards them.
-    pub(super) is_owner: bool,
+    pub(crate) is_owner: bool,
 }
 
 impl SlotSource {
     /// An owner hands over its machines. Its backup has replicas.
-    pub(super) fn owner(from: u64, backup: Option<u64>) -> Self {
+    pub(crate) fn owner(from: u64, backup: Option<u64>) -> Self {
         Self { from, backup, is_owner: true }
     }
 
     /// The backup of a dead owner hands over its replicas.
-    pub(super) fn replica_holder(from: u64) -> Self {
+    pub(crate) fn replica_holder(from: u64) -> Self {
         Self { from, backup: None, is_owner: false }
     }
 }
 
 /// The differences for this node.
 #[derive(Default)]
-pub(super) struct TableDiff {
-    pub(super) arriving: Vec<(SlotKey, SlotSource)>,
-    pub(super) leaving: HashMap<SlotKey, u64>,
+pub(crate) struct TableDiff {
+    pub(crate) arriving: Vec<(SlotKey, SlotSource)>,
+    pub(crate) leaving: HashMap<SlotKey, u64>,
     /// Slots of dead owners that this node takes over as their backup.
-    pub(super) taken: HashSet<SlotKey>,
+    pub(crate) taken: HashSet<SlotKey>,
     /// Slots whose backup this node becomes, and the nodes that have replicas.
-    pub(super) replica_sources: Vec<(SlotKey, u64)>,
+    pub(crate) replica_sources: Vec<(SlotKey, u64)>,
     /// Slots of dead owners. Their sockets must attach again.
-    pub(super) owner_died: HashSet<SlotKey>,
+    pub(crate) owner_died: HashSet<SlotKey>,
     /// Slots whose owner and backup died. Nothing of them is left.
-    pub(super) state_lost: HashSet<SlotKey>,
+    pub(crate) state_lost: HashSet<SlotKey>,
     /// This node gets slots that had no owner, as at the start of the whole cluster.
-    pub(super) starts_empty: bool,
-    pub(super) dead: HashSet<u64>,
+    pub(crate) starts_empty: bool,
+    pub(crate) dead: HashSet<u64>,
     alive: HashSet<u64>,
     owned: HashSet<SlotKey>,
 }
 
 impl TableDiff {
-    pub(super) fn between(old: &RoutingTable, new: &RoutingTable, me: u64) -> Self {
+    pub(crate) fn between(old: &RoutingTable, new: &RoutingTable, me: u64) -> Self {
         let members = |table: &RoutingTable| -> HashSet<u64> {
             let is_there = |member: &&Member| member.state != State::Down;
             table.view().members.iter().filter(is_there).map(|member| member.incarnation.0).collect()
@@ -105,12 +105,12 @@ impl TableDiff {
     }
 
     /// Whether that node is a member.
-    pub(super) fn is_alive(&self, node: u64) -> bool {
+    pub(crate) fn is_alive(&self, node: u64) -> bool {
         self.alive.contains(&node)
     }
 
     /// Whether this node takes over a slot from that owner.
-    pub(super) fn inherits(&self, role: Role, of: u64, slot: u16) -> bool {
+    pub(crate) fn inherits(&self, role: Role, of: u64, slot: u16) -> bool {
         self.owned.contains(&(role, slot)) && !self.alive.contains(&of)
     }
 }

@@ -1,22 +1,22 @@
 //! Receives the messages of other nodes, each on one arbiter, and passes them on at once.
 
+mod unreadable;
+
 use std::sync::{Arc, OnceLock, Weak};
-use std::time::Duration;
 
 use jid::BareJid;
-use muster_cluster::{Body, BodyError, Inbox, Incarnation, Lsn, Peer, Slot, Unreadable};
-use muster_proto::site::SiteId;
+use muster_cluster::{Body, BodyError, Inbox, Lsn, Peer, Slot, Unreadable};
 
+use crate::call::Call;
 use crate::completion::DeliveryContext;
 use crate::context::NodeContext;
-use crate::entity::registry::EntityRegistry;
-use crate::entity::{Call, EntitySnapshot};
-use crate::handover::{HandoverReport, MessageOrigin};
-use crate::kinds::{EntityKind, KindId};
+use crate::handover::HandoverReport;
+use crate::kinds::KindId;
+use crate::message::body::{DecodedBody, EntitySnapshot};
+use crate::message::{Attempt, NodeMessage, ReplicaError};
 use crate::metrics::count_dropped;
-use crate::requests::{NodeLinks, RequestError, RequestMessage};
-use crate::transport::body::ChangesBody;
-use crate::transport::message::{Attempt, NodeMessage, ReplicaError};
+use crate::moving_slots::view_acks::MessageOrigin;
+use crate::registry::EntityRegistry;
 
 /// The inbox of the node. The cluster starts before the [`NodeContext`] exists, so that is set later.
 #[derive(Default)]
@@ -33,7 +33,9 @@ impl Inbox<NodeMessage> for Dispatcher {
     fn receive(&self, from: &Peer, message: NodeMessage) {
         let Some(context) = self.0.get().and_then(Weak::upgrade) else { return };
         let now = match message.epoch() {
-            Some(epoch) => context.handovers.defer_if_early(&context, epoch, from.incarnation.0, message),
+            Some(epoch) => {
+                context.handovers.defer_if_early(&context.membership, epoch, from.incarnation.0, message)
+            }
             None => Some(message),
         };
         if let Some(message) = now {
@@ -55,24 +57,6 @@ impl Inbox<NodeMessage> for Dispatcher {
     fn unreadable(&self, from: &Peer, message: &Unreadable<'_>) {
         let Some(context) = self.0.get().and_then(Weak::upgrade) else { return };
         context.refuse_unreadable(from.incarnation.0, message);
-    }
-}
-
-impl NodeLinks for NodeContext {
-    fn rtt(&self, node: u64) -> Duration {
-        self.cluster().and_then(|cluster| cluster.rtt(Incarnation(node))).unwrap_or_default()
-    }
-
-    fn site(&self) -> SiteId {
-        self.options.sites.me()
-    }
-
-    fn deliver(&self, to: u64, message: RequestMessage) -> Result<(), RequestError> {
-        if to != self.membership.me() {
-            return self.send(to, NodeMessage::Request(message)).map_err(|_| RequestError::Unreachable);
-        }
-        self.requests.receive(to, message);
-        Ok(())
     }
 }
 
@@ -106,13 +90,15 @@ impl NodeContext {
                 self.sockets.send(self, socket, message);
             }
             NodeMessage::Socket { .. } => {}
-            NodeMessage::Snapshot { body, .. }
-            | NodeMessage::Changes { body, .. }
-            | NodeMessage::Handover { body, .. }
-            | NodeMessage::Orphan { body, .. } => body.handle(self, from),
+            NodeMessage::Snapshot { epoch, lsn, kind, body } => {
+                self.receive_snapshot(from, (epoch, lsn), kind, body)
+            }
+            NodeMessage::Changes { lsn, kind, body, .. } => self.receive_changes(from, lsn, kind, body),
+            NodeMessage::Handover { kind, body } => self.receive_handover(from, kind, body),
+            NodeMessage::Orphan { kind, body } => self.receive_orphan(kind, body),
             NodeMessage::RequestSlots { role, slots, .. } => self.handle_slot_request(from, role, slots),
             NodeMessage::SlotsMoved { role, slots, is_requested, .. } => {
-                self.handovers.moved(self, role, HandoverReport { from, is_requested }, &slots);
+                self.handle_slots_moved(role, HandoverReport { from, is_requested }, &slots);
             }
             NodeMessage::ReplicaAck { kind, address, lsn } => {
                 self.call_if_running(kind, &address, Call::ReplicaAck(from, Lsn(lsn)));
@@ -132,51 +118,43 @@ impl NodeContext {
         }
     }
 
+    fn unpack(
+        &self,
+        kind: KindId,
+        body: DecodedBody,
+    ) -> Option<(&EntityRegistry, (BareJid, EntitySnapshot))> {
+        self.kinds.get(kind).zip(body.take())
+    }
+
     /// Receives a machine, with its journal, from its previous owner.
-    pub(super) fn receive_handover(
-        self: &Arc<Self>,
-        registry: &EntityRegistry,
-        from: u64,
-        address: &BareJid,
-        mut snapshot: EntitySnapshot,
-    ) {
+    fn receive_handover(&self, from: u64, kind: KindId, body: DecodedBody) {
+        let Some((registry, (ref address, mut snapshot))) = self.unpack(kind, body) else { return };
         let slot = Slot::of(address.as_str().as_bytes()).0;
         snapshot.old_holders = std::iter::once(from).chain(registry.replicas.remove(address)).collect();
-        registry.adopt(self, slot, address, snapshot);
+        registry.adopt(slot, address, snapshot);
         self.forward_entity(registry, slot, address);
         registry.call_if_running(slot, address, Call::Resume);
     }
 
     /// Receives the replica of a dead owner from the previous backup.
-    pub(super) fn receive_orphan(
-        self: &Arc<Self>,
-        registry: &EntityRegistry,
-        address: &BareJid,
-        snapshot: EntitySnapshot,
-    ) {
+    fn receive_orphan(&self, kind: KindId, body: DecodedBody) {
+        let Some((registry, (ref address, snapshot))) = self.unpack(kind, body) else { return };
         let slot = Slot::of(address.as_str().as_bytes()).0;
         if self.handovers.has_left((registry.kind.role, slot), &(registry.kind.id, address.clone())) {
             return;
         }
-        registry.inherit(self, slot, address, snapshot);
+        registry.inherit(slot, address, snapshot);
         self.forward_entity(registry, slot, address);
         registry.call_if_running(slot, address, Call::Resume);
     }
 
     /// Receives a snapshot from the owner `of`, and keeps it as a replica.
-    pub(super) fn receive_snapshot(
-        &self,
-        registry: &EntityRegistry,
-        owner: u64,
-        (epoch, lsn): (u64, u64),
-        address: BareJid,
-        snapshot: EntitySnapshot,
-    ) {
+    fn receive_snapshot(&self, owner: u64, (epoch, lsn): (u64, u64), kind: KindId, body: DecodedBody) {
+        let Some((registry, (address, snapshot))) = self.unpack(kind, body) else { return };
         // A removed owner must never commit again, because its replicas belong to its successor now.
         if self.membership.is_dead(owner) {
             return;
         }
-        let kind = registry.kind.id;
         match registry.replicas.insert(owner, (epoch, lsn), address.clone(), snapshot) {
             Some(old_holders) => {
                 self.send_drop_replica(old_holders, kind, &address);
@@ -187,34 +165,25 @@ impl NodeContext {
     }
 
     /// Receives changes from the owner `of`, and applies them to the replica.
-    pub(super) fn receive_changes<M: EntityKind>(
-        &self,
-        owner: u64,
-        lsn: u64,
-        (address, changes, delta): ChangesBody<M::Change>,
-    ) {
+    fn receive_changes(&self, owner: u64, lsn: u64, kind: KindId, body: DecodedBody) {
         if self.membership.is_dead(owner) {
             return;
         }
         let time = self.store_outage.journal_time(crate::clock::now());
-        let replicas = &self.kinds.of::<M>().replicas;
-        match replicas.apply::<M>(&self.panic_guard, owner, &address, lsn, changes, (delta, time)) {
-            true => self.send_replica_ack(owner, M::ID, address, lsn),
+        let Some(registry) = self.kinds.get(kind) else { return };
+        match (registry.kind.apply)(&registry.replicas, &self.panic_guard, (owner, lsn), body, time) {
+            None => {}
+            Some((address, true)) => self.send_replica_ack(owner, kind, address, lsn),
             // Without an answer the owner would wait without end.
-            false => self.send_replica_error(owner, M::ID, address, lsn, ReplicaError::Changes),
+            Some((address, false)) => {
+                self.send_replica_error(owner, kind, address, lsn, ReplicaError::Changes)
+            }
         }
     }
 
     fn send_replica_ack(&self, owner: u64, kind: KindId, address: BareJid, lsn: u64) {
         if self.send(owner, NodeMessage::ReplicaAck { kind, address, lsn }).is_err() {
             count_dropped("replica_ack");
-        }
-    }
-
-    /// Calls an entity if it is running on this node.
-    pub fn call_if_running(&self, kind: KindId, address: &BareJid, call: Call) {
-        if let Some(registry) = self.kinds.get(kind) {
-            registry.call_if_running(Slot::of(address.as_str().as_bytes()).0, address, call);
         }
     }
 }

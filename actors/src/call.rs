@@ -8,19 +8,7 @@ use muster_proto::machine::Input;
 use muster_proto::stanza::Condition;
 
 use crate::completion::DeliveryContext;
-use crate::replication::journal::DeliveryJournal;
-use crate::transport::body::AnyMachine;
-use crate::transport::message::ReplicaError;
-
-/// A machine that was received from another node, or restored from a replica.
-pub struct EntitySnapshot {
-    /// The machine.
-    pub machine: Box<dyn AnyMachine>,
-    /// The journal of its previous owner.
-    pub journal: DeliveryJournal,
-    /// Nodes that keep an older replica until the new backup has one.
-    pub old_holders: Vec<u64>,
-}
+use crate::message::ReplicaError;
 
 /// A function that reads the state of a machine.
 pub type Inspector = Arc<dyn Fn(&dyn Any) + Send + Sync>;

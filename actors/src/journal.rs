@@ -7,7 +7,6 @@ use muster_proto::machine::{Effect, Machine, Order, Timestamp};
 use muster_proto::sm_queue::is_ahead;
 use muster_proto::stanza::{Facts, Stanza};
 use muster_proto::store::Write;
-use muster_proto::wire;
 use serde::{Deserialize, Serialize};
 
 use crate::completion::IdempotencyKey;

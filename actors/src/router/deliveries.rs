@@ -1,71 +1,29 @@
 //! Messages to the owners on other nodes. Each message has a number on its link and is kept until the other node
 //! confirms it. When a node dies, its unconfirmed messages go to the new owners.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use jid::{BareJid, Jid};
-use muster_cluster::map::{HashMap, HashSet};
+use muster_cluster::map::HashSet;
 use muster_cluster::{Incarnation, RoutingTable, Slot};
 use muster_proto::machine::{Arrival, Input};
 use muster_proto::session::Session;
-use muster_proto::stanza::{Condition, Stanza};
-use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
+use muster_proto::stanza::Condition;
 use tokio::time::Instant;
 
+use crate::call::Call;
 use crate::completion::{Completion, DeliveryContext, IdempotencyKey};
 use crate::context::NodeContext;
-use crate::entity::{Call, input};
-use crate::executor::Executor;
-use crate::handover::MessageOrigin;
-use crate::kinds::{EntityKind, KindId, Kinds};
+use crate::deliveries::{InFlight, UNCONFIRMED_MAX, UnconfirmedMessages};
+use crate::kinds::EntityKind;
+use crate::message::{Attempt, NodeMessage, RoutedMessage};
 use crate::metrics::count_dropped;
-use crate::poison::{INPUT_DEATHS_MAX, Reason};
-use crate::transport::message::{Attempt, NodeMessage};
+use crate::moving_slots::view_acks::MessageOrigin;
+use crate::poison::Reason;
+use crate::registry::Kinds;
 
-/// Unconfirmed messages to one node. Beyond this limit its link counts as full.
-const UNCONFIRMED_MAX: usize = 262_144;
 /// An unconfirmed message is repeated after this time. The receiver knows it already, or it was lost.
 const RESEND_AFTER: Duration = Duration::from_secs(30);
-
-/// A message with its receivers.
-#[derive(Clone, Serialize, Deserialize)]
-pub enum RoutedMessage {
-    /// For one entity.
-    Input(KindId, BareJid, Input),
-    /// For many accounts. The `to` of the stanza is ignored.
-    Fanout(Stanza, Vec<Jid>),
-}
-
-/// Unconfirmed messages to other nodes, and confirmations that are due to them.
-pub struct Deliveries {
-    unconfirmed: Mutex<HashMap<u64, UnconfirmedMessages>>,
-    /// Numbers of messages that are safe here, by the node that waits for the confirmation.
-    confirmed: Mutex<HashMap<u64, Vec<u64>>>,
-    /// Sends confirmations after its other work, so that a busy node sends many at once.
-    executor: Executor,
-    /// When writes last waited for the store.
-    last_outage: Mutex<Option<Instant>>,
-}
-
-/// Unconfirmed messages to one node.
-#[derive(Default)]
-struct UnconfirmedMessages {
-    /// The number of the first message.
-    first: u64,
-    messages: VecDeque<Option<InFlight>>,
-    count: usize,
-    /// The numbers of messages that wait for room on the link, in order.
-    unsent: VecDeque<u64>,
-}
-
-struct InFlight {
-    routed: RoutedMessage,
-    delivery: DeliveryContext,
-    since: Instant,
-}
 
 /// Why a message was not sent.
 enum DeliveryError {
@@ -73,65 +31,6 @@ enum DeliveryError {
     Moved(RoutedMessage, DeliveryContext),
     /// The link is full, or the owner's version does not know the message.
     Refused(RoutedMessage, DeliveryContext, Condition),
-}
-
-impl UnconfirmedMessages {
-    fn push(&mut self, in_flight: InFlight) -> u64 {
-        self.messages.push_back(Some(in_flight));
-        self.count += 1;
-        self.first + self.messages.len() as u64 - 1
-    }
-
-    fn entry(&mut self, number: u64) -> Option<&mut Option<InFlight>> {
-        self.messages.get_mut(usize::try_from(number.checked_sub(self.first)?).ok()?)
-    }
-
-    fn take(&mut self, number: u64) -> Option<InFlight> {
-        let in_flight = self.entry(number)?.take()?;
-        self.count -= 1;
-        while let Some(None) = self.messages.front() {
-            self.messages.pop_front();
-            self.first += 1;
-        }
-        Some(in_flight)
-    }
-
-    /// Removes all messages. Their numbers are not used again, so a late confirmation cannot match another message.
-    fn clear(&mut self) -> VecDeque<Option<InFlight>> {
-        self.first += self.messages.len() as u64;
-        self.count = 0;
-        self.unsent.clear();
-        std::mem::take(&mut self.messages)
-    }
-}
-
-impl Deliveries {
-    /// An empty state.
-    pub fn new(executor: Executor) -> Self {
-        Self {
-            unconfirmed: Mutex::default(),
-            confirmed: Mutex::default(),
-            executor,
-            last_outage: Mutex::default(),
-        }
-    }
-
-    /// Whether any node has half of its limit of unconfirmed messages, or messages that wait for its link.
-    pub fn is_any_half_full(&self) -> bool {
-        self.unconfirmed.lock().values().any(|it| it.count >= UNCONFIRMED_MAX / 2 || !it.unsent.is_empty())
-    }
-
-    /// The number of unconfirmed messages.
-    pub fn count(&self) -> usize {
-        self.unconfirmed.lock().values().map(|unconfirmed| unconfirmed.count).sum()
-    }
-
-    /// Drops all messages, after the node was removed from the cluster.
-    pub fn clear(&self) {
-        let (unconfirmed, confirmed) =
-            (std::mem::take(&mut *self.unconfirmed.lock()), std::mem::take(&mut *self.confirmed.lock()));
-        drop((unconfirmed, confirmed));
-    }
 }
 
 impl NodeContext {
@@ -337,7 +236,7 @@ impl NodeContext {
                 .collect();
             exhausted.extend(orphans.extract_if(.., InFlight::count_death));
             let (here, elsewhere): (Vec<_>, Vec<_>) = orphans.into_iter().partition(|in_flight| {
-                in_flight.routed.owner(&self.kinds, new) == Some(self.membership.me())
+                owner_of(&in_flight.routed, &self.kinds, new) == Some(self.membership.me())
             });
             for in_flight in here {
                 let _origin = MessageOrigin::repeated(self.membership.me(), in_flight.delivery.is_forwarded);
@@ -345,7 +244,7 @@ impl NodeContext {
             }
             self.membership.set_table(new.clone());
             for InFlight { routed, delivery, .. } in elsewhere {
-                let Some(owner) = routed.owner(&self.kinds, new) else {
+                let Some(owner) = owner_of(&routed, &self.kinds, new) else {
                     refused.push((routed, delivery));
                     continue;
                 };
@@ -420,48 +319,8 @@ impl NodeContext {
     }
 }
 
-impl RoutedMessage {
-    /// Whether the message waits for a full link. Other messages are refused, and their senders can repeat them.
-    fn must_be_delivered(&self) -> bool {
-        match self {
-            Self::Input(_, _, Input::Stanza(stanza)) => input::must_be_delivered(stanza),
-            Self::Input(..) | Self::Fanout(..) => true,
-        }
-    }
-
-    fn stanza(&self) -> Option<&Stanza> {
-        match self {
-            Self::Input(_, _, Input::Stanza(stanza)) | Self::Fanout(stanza, _) => Some(stanza),
-            Self::Input(..) => None,
-        }
-    }
-
-    fn owner(&self, kinds: &Kinds, table: &RoutingTable) -> Option<u64> {
-        let Self::Input(kind, address, _) = self else { return None };
-        let role = kinds.get(*kind)?.kind.role;
-        table.owner(role, Slot::of(address.as_str().as_bytes())).map(|member| member.incarnation.0)
-    }
-}
-
-impl InFlight {
-    /// Counts the death of the receiving node. Returns whether the message has reached its repetition limit.
-    ///
-    /// Only the quarantine refuses an order or the end of a connection, because neither has a sender who could repeat it.
-    fn count_death(&mut self) -> bool {
-        self.delivery.deaths = self.delivery.deaths.saturating_add(1);
-        self.delivery.deaths >= INPUT_DEATHS_MAX && self.routed.stanza().is_some()
-    }
-
-    /// Splits a message to many receivers, because they may have different owners now.
-    fn for_each_receiver(self) -> Vec<Self> {
-        let RoutedMessage::Fanout(stanza, to) = self.routed else { return vec![self] };
-        let one = |receiver: Jid| {
-            let (address, delivery) = (receiver.to_bare(), self.delivery.copy_for(&receiver));
-            let input = Input::Stanza(stanza.clone().with_to(receiver));
-            Self { routed: RoutedMessage::Input(Session::ID, address, input), delivery, since: self.since }
-        };
-        let all = to.into_iter().map(one).collect();
-        self.delivery.completion.settle();
-        all
-    }
+fn owner_of(routed: &RoutedMessage, kinds: &Kinds, table: &RoutingTable) -> Option<u64> {
+    let RoutedMessage::Input(kind, address, _) = routed else { return None };
+    let role = kinds.get(*kind)?.kind.role;
+    table.owner(role, Slot::of(address.as_str().as_bytes())).map(|member| member.incarnation.0)
 }

@@ -1,0 +1,94 @@
+//! The bodies of the messages that carry a machine or its changes. The kind in the message gives their type.
+//!
+//! A sender encodes the body from references, directly into the frame. A receiver decodes it directly from the frame.
+
+use std::any::Any;
+
+use jid::BareJid;
+use muster_cluster::{Body, BodyError, Cluster, Incarnation};
+
+use crate::journal::{DeliveryJournal, JournalDelta};
+use crate::kinds::{EntityKind, KindId};
+use crate::message::NodeMessage;
+
+/// The body of [`NodeMessage::Snapshot`], [`NodeMessage::Handover`] and [`NodeMessage::Orphan`].
+pub type MachineBody<M> = (BareJid, Box<M>, DeliveryJournal);
+/// A [`MachineBody`] at its sender.
+pub type MachineRef<'a, M> = (&'a BareJid, &'a M, &'a DeliveryJournal);
+/// The body of [`NodeMessage::Changes`].
+pub type ChangesBody<C> = (BareJid, Vec<C>, JournalDelta);
+
+/// A received [`ChangesBody`], or an address with its [`EntitySnapshot`]. It is empty in a message that this node sends.
+#[derive(Default)]
+pub struct DecodedBody(Option<Box<dyn Any + Send>>);
+
+impl DecodedBody {
+    /// The content. `None`: the body is empty.
+    ///
+    /// # Panics
+    /// [`decode`] gives the body of this message another type.
+    pub fn take<T: Any>(self) -> Option<T> {
+        Some(*self.0?.downcast().expect("a message determines the type of its body"))
+    }
+}
+
+/// The machine of any kind.
+pub trait AnyMachine: Any + Send {
+    /// Sends the machine as a [`NodeMessage::Orphan`]. Returns whether the link has taken it.
+    fn send_orphan(
+        &self,
+        cluster: &Cluster<NodeMessage>,
+        to: u64,
+        address: &BareJid,
+        journal: &DeliveryJournal,
+    ) -> bool;
+}
+
+impl<M: EntityKind> AnyMachine for M {
+    fn send_orphan(
+        &self,
+        cluster: &Cluster<NodeMessage>,
+        to: u64,
+        address: &BareJid,
+        journal: &DeliveryJournal,
+    ) -> bool {
+        let message = NodeMessage::Orphan { kind: M::ID, body: DecodedBody::default() };
+        cluster.send_with(Incarnation(to), message, &(address, self, journal)).is_ok()
+    }
+}
+
+impl NodeMessage {
+    /// The kind and the place of the body, if the message has one.
+    pub(crate) fn body_mut(&mut self) -> Option<(KindId, &mut DecodedBody)> {
+        match self {
+            Self::Snapshot { kind, body, .. }
+            | Self::Changes { kind, body, .. }
+            | Self::Handover { kind, body }
+            | Self::Orphan { kind, body } => Some((*kind, body)),
+            _ => None,
+        }
+    }
+}
+
+/// Decodes the body of a message for the kind `M`.
+///
+/// # Errors
+/// The bytes do not have the type of that kind.
+pub fn decode<M: EntityKind>(message: &NodeMessage, body: Body<'_>) -> Result<DecodedBody, BodyError> {
+    if let NodeMessage::Changes { .. } = message {
+        let changes: ChangesBody<M::Change> = body.decode()?;
+        return Ok(DecodedBody(Some(Box::new(changes))));
+    }
+    let (address, machine, journal): MachineBody<M> = body.decode()?;
+    Ok(DecodedBody(Some(Box::new((address, EntitySnapshot { machine, journal, old_holders: vec![] })))))
+}
+
+/// A machine that was received from another node, or restored from a replica.
+pub struct EntitySnapshot {
+    /// The machine.
+    pub machine: Box<dyn AnyMachine>,
+    /// The journal of its previous owner.
+    pub journal: DeliveryJournal,
+    /// Nodes that keep an older replica until the new backup has one.
+    pub old_holders: Vec<u64>,
+}

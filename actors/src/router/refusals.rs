@@ -1,0 +1,144 @@
+//! Answers and reports the inputs that an entity cannot take, or that [`crate::poison`] refuses.
+
+use std::sync::Arc;
+
+use jid::BareJid;
+use muster_proto::machine::{Input, SessionRequest, SocketId, ToSocket};
+use muster_proto::session::SmEvent;
+use muster_proto::stanza::{Condition, Stanza};
+use muster_proto::stream::{StreamCondition, StreamError};
+
+use crate::completion::DeliveryContext;
+use crate::context::NodeContext;
+use crate::other_sites::NodeEvent;
+use crate::poison::Reason;
+
+impl NodeContext {
+    /// Counts and logs a refusal. `sender` is the account or room from which the input or effect came.
+    pub fn report_poison(&self, sender: Option<&jid::Jid>, stanza: Option<&Stanza>, reason: Reason) {
+        crate::metrics::muster_poison_refused_total(reason.name()).increment(1);
+        tracing::error!(
+            reason = reason.name(),
+            from = sender.map(|jid| display(self.redacted(jid))),
+            to = stanza.and_then(|stanza| stanza.to.as_ref()).map(|jid| display(self.redacted(jid))),
+            kind = stanza.map(|stanza| stanza.kind.name()),
+            bytes = stanza.map(Stanza::content_bytes),
+            "a possible poison message was refused"
+        );
+    }
+
+    /// Routes an error to the sender of a stanza. The caller settles the completion.
+    pub fn refuse_poison(self: &Arc<Self>, stanza: &Stanza, reason: Reason, delivery: &DeliveryContext) {
+        self.report_poison(stanza.from.as_ref(), Some(stanza), reason);
+        if let Some(error) = reason.answer(stanza) {
+            self.route(error, delivery.for_effect(crate::router::REFUSED, 0));
+        }
+    }
+
+    /// Refuses a stanza that a connection of `account` has read. `number` is its number in a managed stream.
+    ///
+    /// Returns the event that replaces the stanza, so that the numbers of the connection have no gap.
+    pub fn refuse_poison_of_socket(
+        self: &Arc<Self>,
+        (account, socket): (&jid::BareJid, SocketId),
+        number: Option<u32>,
+        stanza: &Stanza,
+        reason: Reason,
+    ) -> SmEvent {
+        // Only stanzas of other servers and components have a sender here. Their errors may need another connection.
+        let error = if stanza.from.is_some() {
+            self.refuse_poison(stanza, reason, &DeliveryContext::default());
+            None
+        } else {
+            self.report_poison(Some(account), Some(stanza), reason);
+            reason.answer(stanza)
+        };
+        if let Some(number) = number {
+            return SmEvent::Answered(number, error);
+        }
+        if let Some(error) = error {
+            self.send_to_socket(socket, ToSocket::Stanza(error));
+        }
+        // No stored message has the id 0, so this event has no effect.
+        SmEvent::Written(0)
+    }
+
+    /// Refuses an input on behalf of an owner that cannot take it.
+    pub fn refuse(self: &Arc<Self>, input: Input, condition: Condition, delivery: DeliveryContext) {
+        crate::metrics::muster_refused_total(condition.name()).increment(1);
+        if let Input::Outbox(input) = input {
+            return self.sites.notify(NodeEvent::OutboxBusy(input, delivery));
+        }
+        self.report_refusal(input, condition, &delivery);
+        delivery.completion.settle();
+    }
+
+    /// Informs the sender of an input that it was refused.
+    fn report_refusal(self: &Arc<Self>, input: Input, condition: Condition, delivery: &DeliveryContext) {
+        match input {
+            Input::Stanza(stanza) => self.route_error(&stanza, condition, delivery),
+            Input::Login { socket, request, .. } if !matches!(request, SessionRequest::Resume { .. }) => {
+                self.send_to_socket(socket, ToSocket::Refused(condition.into()))
+            }
+            Input::SmEvent { socket, event: SmEvent::Enable { .. }, .. } => {
+                self.send_to_socket(socket, ToSocket::NotEnabled(condition));
+            }
+            Input::Client { stanza, .. } => {
+                let Some((socket, _)) = delivery.origin else { return };
+                match stanza.from {
+                    None => stanza
+                        .error(condition)
+                        .into_iter()
+                        .for_each(|error| self.send_to_socket(socket, ToSocket::Stanza(error))),
+                    // Another server or a component. The entity of its domain cannot send errors to it either.
+                    Some(_) => self.send_to_socket(socket, too_busy()),
+                }
+            }
+            Input::Outbox(input) => self.sites.notify(NodeEvent::OutboxRefused(&input, delivery)),
+            // The next acknowledgement includes this one.
+            Input::SmEvent { event: SmEvent::Acked(_), .. } => {}
+            // A stanza that was not handled must not be counted. The client resumes and repeats it.
+            Input::SmEvent { socket, .. } | Input::Login { socket, .. } | Input::Reattach { socket, .. } => {
+                self.send_to_socket(socket, too_busy());
+            }
+            Input::Closed { .. }
+            | Input::NodeLost(_)
+            | Input::AddressesLost(_)
+            | Input::Order(_)
+            | Input::GroupsChanged
+            | Input::Repair(_)
+            | Input::Shutdown => {}
+        }
+    }
+
+    /// Refuses an input that is in quarantine. Returns the input that the machine gets in its place.
+    pub(crate) fn refuse_quarantined(
+        self: &Arc<Self>,
+        address: &BareJid,
+        input: Input,
+        delivery: &DeliveryContext,
+    ) -> Option<Input> {
+        let (sid, socket, number, stanza) = match (input, delivery.origin) {
+            (Input::SmEvent { sid, socket, event: SmEvent::Stanza(number, stanza) }, _) => {
+                (sid, socket, Some(number), stanza)
+            }
+            (Input::Client { sid, stanza }, Some((socket, _))) => (sid, socket, None, stanza),
+            (Input::Stanza(stanza), _) => {
+                self.refuse_poison(&stanza, Reason::Quarantine, delivery);
+                return None;
+            }
+            (input, _) => {
+                self.report_poison(Some(address), None, Reason::Quarantine);
+                self.report_refusal(input, Condition::InternalServerError, delivery);
+                return None;
+            }
+        };
+        let event = self.refuse_poison_of_socket((address, socket), number, &stanza, Reason::Quarantine);
+        Some(Input::SmEvent { sid, socket, event })
+    }
+}
+
+fn too_busy() -> ToSocket {
+    let why = "too busy; please resume in a while";
+    ToSocket::Interrupt(StreamError::with_text(StreamCondition::ResourceConstraint, why))
+}
