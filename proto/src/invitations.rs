@@ -56,7 +56,7 @@ pub struct Token {
 
 /// A stored invitation.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
+#[serde(deny_unknown_fields)]
 pub struct Invitation {
     /// The expiry time.
     pub expires: Timestamp,
@@ -65,14 +65,16 @@ pub struct Invitation {
     /// Whether its owner and the person who uses it become contacts.
     pub contact: bool,
     /// The address that is reserved for the newcomer.
+    #[serde(deserialize_with = "Option::deserialize")]
     pub name: Option<String>,
     /// The ids of the shared groups that the new account joins.
-    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub groups: BTreeSet<String>,
     /// The address of the new account.
+    #[serde(deserialize_with = "Option::deserialize")]
     pub used_by: Option<String>,
     /// The resource of the client that made the invitation. Empty for an invitation by an operator.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resource: Option<String>,
 }
 

@@ -16,5 +16,5 @@ crate::store::table! {
     owner: Account, removal: Retire, moved: Yes, readers: None, damaged: Skip;
     /// The searchable texts of users (XEP-0055): `first`, `last`, `nick` and `email`.
     pub USER_SEARCH: Map<BareJid, BTreeMap<String, String>> = "directory", Codec::JSON,
-    owner: Domain, removal: Erase, moved: Yes, readers: All, damaged: Skip
+    owner: Domain, removal: Erase, moved: Yes, readers: All, damaged: Skip, flags: [Indexed, Paged]
 }

@@ -43,6 +43,9 @@ pub struct Settings {
     pub admins: BTreeSet<String>,
     /// The rules for accounts that came from another server.
     pub imported: crate::imported::Imported,
+    /// The names of the damaged fields of which this node knows no earlier value.
+    #[serde(skip)]
+    damaged: BTreeSet<String>,
 }
 
 /// A text, and when it was written.
@@ -101,7 +104,13 @@ impl Settings {
         let is_in = |list: &BTreeSet<String>| {
             [jid.as_str(), bare.as_str(), jid.domain().as_str()].iter().any(|name| list.contains(*name))
         };
-        is_in(&self.blocked) || (!self.allowed.is_empty() && !is_in(&self.allowed))
+        let has_allowed = !self.allowed.is_empty() || self.damaged.contains("allowed");
+        self.blocks_all() || is_in(&self.blocked) || (has_allowed && !is_in(&self.allowed))
+    }
+
+    /// Whether [`Settings::blocked`] is damaged, so that it can have contained any address.
+    pub fn blocks_all(&self) -> bool {
+        self.damaged.contains("blocked")
     }
 }
 
@@ -121,10 +130,24 @@ struct Shared {
 
 #[derive(Debug, Default)]
 struct DomainEntry {
-    fields: BTreeMap<String, Value>,
+    /// `None`: the field is damaged.
+    fields: BTreeMap<String, Option<Value>>,
     settings: Arc<Settings>,
     /// See [`LiveSettings::revision`].
     revision: u64,
+}
+
+/// Decodes one field of [`Settings`]. `None`: the field is damaged.
+fn decode(domain: &str, name: &str, json: &[u8]) -> Option<Value> {
+    let is_address = |text: &String| jid::untrusted(|| Jid::stored(text)).is_ok();
+    let fits = |value: &Value| {
+        Settings::deserialize(json!({ name: value })).is_ok_and(|it| it.blocked.iter().all(is_address))
+    };
+    let value = serde_json::from_slice(json).ok().filter(fits);
+    if value.is_none() {
+        SETTINGS.report_damage(domain, name);
+    }
+    value
 }
 
 impl LiveSettings {
@@ -167,33 +190,27 @@ impl LiveSettings {
     pub fn set(&self, domain: &str, name: &str, json: Option<&str>) {
         self.update(domain, |known| {
             known.revision += 1;
-            match json.and_then(|json| serde_json::from_str(json).ok()) {
-                Some(value) => known.fields.insert(name.to_owned(), value),
-                None => known.fields.remove(name),
-            };
+            let old = known.fields.remove(name).flatten();
+            known
+                .fields
+                .extend(json.map(|json| (name.to_owned(), decode(domain, name, json.as_bytes()).or(old))));
         });
     }
 
     /// Replaces all fields of a domain with the stored ones. Has no effect if the domain has changed since `revision`, when
     /// the read began.
     ///
-    /// A damaged field keeps its known value. While a list of addresses has none, the domain allows no remote address.
+    /// A damaged field keeps its known value. A list without one forbids each address that it could have forbidden.
     pub fn replace(&self, domain: &str, revision: u64, stored: Vec<(String, Vec<u8>)>) {
         self.update(domain, |known| {
             if known.revision != revision {
                 return;
             }
-            let (mut old, mut lacks_list) = (std::mem::take(&mut known.fields), false);
+            let mut old = std::mem::take(&mut known.fields);
             for (name, json) in stored {
-                let fits = |value: &Value| Settings::deserialize(json!({ &name: value })).is_ok();
-                let value = serde_json::from_slice(&json).ok().filter(fits).or_else(|| {
-                    SETTINGS.report_damage(domain, &name);
-                    old.remove(&name)
-                });
-                lacks_list |= value.is_none() && ["blocked", "allowed"].contains(&name.as_str());
-                known.fields.extend(value.map(|value| (name, value)));
+                let value = decode(domain, &name, &json).or_else(|| old.remove(&name)?);
+                known.fields.insert(name, value);
             }
-            known.fields.extend(lacks_list.then(|| ("allowed".to_owned(), json!([domain]))));
         });
     }
 
@@ -202,13 +219,17 @@ impl LiveSettings {
         let known = domains.entry(domain.into()).or_default();
         let before = known.settings.clone();
         change(known);
-        let fields = known.fields.clone().into_iter().collect();
-        known.settings = serde_json::from_value(Value::Object(fields)).unwrap_or_default();
+        let fields = known.fields.iter().filter_map(|(name, value)| Some((name.clone(), value.clone()?)));
+        let damaged = known.fields.iter().filter(|(_, value)| value.is_none()).map(|(name, _)| name.clone());
+        let intact = serde_json::from_value(Value::Object(fields.collect())).unwrap_or_default();
+        known.settings = Arc::new(Settings { damaged: damaged.collect(), ..intact });
         let recount = |count: &AtomicUsize, has: fn(&Settings) -> bool| {
             count.fetch_add(has(&known.settings).into(), Ordering::Relaxed);
             count.fetch_sub(has(&before).into(), Ordering::Relaxed);
         };
-        recount(&self.0.with_lists, |settings| !settings.blocked.is_empty() || !settings.allowed.is_empty());
+        recount(&self.0.with_lists, |it| {
+            [&it.blocked, &it.allowed, &it.damaged].iter().any(|set| !set.is_empty())
+        });
         recount(&self.0.with_admins, |settings| !settings.admins.is_empty());
         if known.revision == 0 && known.fields.is_empty() {
             domains.remove(domain);
@@ -228,6 +249,8 @@ mod tests {
             ["d.e", "f.g"].map(|name| live.for_domain("capulet.lit").forbids(&Jid::new(name).unwrap()))
         };
         assert_eq!(["7", r#"["d.e"]"#, "["].map(forbidden), [[true, true], [true, false], [true, false]]);
+        live.set("capulet.lit", "allowed", Some("["));
+        assert!(live.for_domain("capulet.lit").forbids(&Jid::new("f.g").unwrap()));
     }
 
     #[test]

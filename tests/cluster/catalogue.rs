@@ -160,11 +160,10 @@ fn a_backup_restores_the_declared_tables() {
 
 #[test]
 fn the_back_ends_name_only_declared_tables() {
-    use collection::{ARCHIVE, HISTORY, LISTS, LOCK, PAGED, WITH_ARCHIVES};
-    for name in [ARCHIVE, HISTORY, LOCK].into_iter().chain(WITH_ARCHIVES) {
+    for name in [collection::ARCHIVE, collection::HISTORY, collection::LOCK] {
         assert!(catalogue::find(name).is_some(), "{name}");
     }
-    for name in LISTS.into_iter().chain(PAGED) {
-        assert_eq!(catalogue::find(name).map(|table| table.shape), Some(Shape::Map), "{name}");
+    for table in catalogue::all().filter(|table| table.shape != Shape::Map) {
+        assert!(table.flags.iter().all(|flag| *flag == catalogue::Flag::WithArchives), "{}", table.name);
     }
 }

@@ -16,12 +16,23 @@ const REPLY_PRODUCERS: &[&str] = &[
     "actors/sites/src/links/reads.rs",
 ];
 
+/// The code whose compare-and-set shares a batch with other writes, or must not be repeated after a conflict.
+const SINGLE_SWAPS: &[&str] = &[
+    "proto/store/",
+    "proto/src/accounts/stored.rs",
+    "proto/src/site/homes/stored.rs",
+    "node/import/writer/src/target.rs",
+    "node/src/admin/totp.rs",
+];
+
 /// A text, the beginnings of the paths that may contain it, and the mechanism that all other files use.
 const MECHANISMS: &[(&str, &[&str], &str)] = &[
     // Tables.
     (" Reply::", REPLY_PRODUCERS, "the `Select` of a table"),
     ("(Reply::", REPLY_PRODUCERS, "the `Select` of a table"),
-    ("collection::", &["proto/store/", "actors/storage/", "proto/src/lists/index.rs"], "a `table!`"),
+    ("collection::", &["proto/store/", "actors/storage/"], "a `table!`"),
+    (".with(Codec::BYTES)", &["proto/store/"], "`Typed::raw`"),
+    ("Write::swap(", SINGLE_SWAPS, "`Document::update`"),
     // Tasks.
     ("actix_rt::spawn(", SHORT_TASKS, "`Tasks`, or add a file with short tasks to `SHORT_TASKS`"),
     ("tokio::spawn(", &["cluster/", "actors/storage/", "node/dev/", "node/import/"], "`Tasks`"),

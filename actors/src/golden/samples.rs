@@ -424,9 +424,8 @@ pub(super) fn all() -> Vec<Record> {
     all.extend(of_kind::<Room>(bare(ROOM).as_str(), room_changes()));
     all.extend(of_kind::<RemoteDomain>("verona.lit", remote_domain_changes()));
     all.extend(of_kind::<Component>("gateway.capulet.lit", component_changes()));
-    let created = FeatureChange::new::<Nodes>(&from_json(
-        json!({ "node": "news", "config": { "creator": bare(JULIET) } }),
-    ));
+    let config = muster_proto::pubsub::Config { creator: Some(bare(JULIET)), ..Default::default() };
+    let created = FeatureChange::new::<Nodes>(&from_json(json!({ "node": "news", "config": config })));
     let node = PubsubNode::address_of("pubsub.capulet.lit", "news").unwrap();
     all.extend(of_kind::<PubsubNode>(node.as_str(), vec![created]));
     all.extend(of_kind::<Host>("capulet.lit", vec![]));

@@ -2,6 +2,8 @@
 
 use std::ops::ControlFlow;
 
+use muster_store::catalogue::{Flag, has_flag};
+
 use super::config::{Config, Kind};
 use super::{StartError, compression, postgres, redis, sqlite};
 
@@ -55,9 +57,7 @@ pub async fn scan(config: &Config, visit: Visitor<'_>) -> Result<(), ScanError> 
     for (store, has_archives) in stores {
         let mut visit = |record: Record<'_>| {
             // Archives that were written before the second store was configured are still in the first, and unused.
-            if config.archive.is_some()
-                && muster_store::collection::WITH_ARCHIVES.contains(&record.collection) != has_archives
-            {
+            if config.archive.is_some() && has_flag(record.collection, Flag::WithArchives) != has_archives {
                 return ControlFlow::Continue(());
             }
             let expanded = compression::expanded(record.collection, record.value);

@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use muster_cluster::ViewRegister;
-use muster_store::{Query, QueueState, Reply, Write, collection};
+use muster_store::catalogue::{Flag, has_flag};
+use muster_store::{Query, QueueState, Reply, Write};
 
 use super::{Batch, Pending, Storage};
 
@@ -23,11 +24,11 @@ impl SplitStorage {
 }
 
 fn is_archive(write: &Write) -> bool {
-    collection::WITH_ARCHIVES.contains(&write.key().collection)
+    has_flag(write.key().collection, Flag::WithArchives)
 }
 
 fn reads_archive(query: &Query) -> bool {
-    collection::WITH_ARCHIVES.contains(&query.key().collection)
+    has_flag(query.key().collection, Flag::WithArchives)
 }
 
 #[async_trait]
@@ -104,7 +105,7 @@ mod tests {
     fn archives_lie_in_the_second_store_and_everything_else_in_the_first() {
         let stores = [Arc::new(Memory::default()), Arc::new(Memory::default())];
         let split = SplitStorage::new(stores[0].clone(), stores[1].clone());
-        let archive = || Key::new(collection::ARCHIVE, "romeo@montague.lit");
+        let archive = || Key::new(muster_store::collection::ARCHIVE, "romeo@montague.lit");
         let vcard = || Key::new("vcard", "romeo@montague.lit");
         let count = async |store: &dyn Storage, key| store.query(Query::Count(key)).await;
         let document = async |store: &dyn Storage| store.query(Query::Document(vcard())).await;

@@ -1,11 +1,12 @@
-//! Notes the writes to the lists of domains ([`collection::LISTS`]), so that a node can update their indexes.
+//! Notes the writes to the lists of domains ([`Flag::Indexed`]), so that a node can update their indexes.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use async_trait::async_trait;
 use muster_cluster::ViewRegister;
-use muster_store::{Key, Query, QueueState, Reply, Write, collection};
+use muster_store::catalogue::{Flag, has_flag};
+use muster_store::{Key, Query, QueueState, Reply, Write};
 use parking_lot::Mutex;
 
 use super::{Batch, Pending, Storage};
@@ -30,7 +31,7 @@ impl<S> WatchedLists<S> {
 
 fn list_field(write: &Write) -> Option<(Key, String)> {
     let (Write::SetField(key, name, _) | Write::RemoveField(key, name)) = write else { return None };
-    collection::LISTS.contains(&key.collection).then(|| (key.clone(), name.clone()))
+    has_flag(key.collection, Flag::Indexed).then(|| (key.clone(), name.clone()))
 }
 
 fn note(changes: &mut ListChanges, fields: Vec<(Key, String)>) {

@@ -37,6 +37,7 @@ pub struct PasswordLink {
 
 /// A stored link.
 #[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 struct Record {
     hash: String,
     expires: Timestamp,

@@ -103,6 +103,7 @@ impl fmt::Display for SessionToken {
 
 /// A stored session.
 #[derive(Clone, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 struct DashboardSession {
     expires: Timestamp,
     /// The fingerprint of the credentials at login. Any later change of password ends the session, even one during the login.

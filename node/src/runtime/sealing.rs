@@ -8,7 +8,7 @@ use muster_actors::storage::{Batch, Storage};
 use muster_proto::options::Options;
 use muster_proto::secret::{LiveSecret, derive};
 use muster_proto::store::catalogue::Table;
-use muster_proto::store::{Document, FieldRange, StoreError, Write};
+use muster_proto::store::{Document, FieldRange, StoreError};
 use openssl::symm::{Cipher, decrypt_aead, encrypt_aead};
 
 const NONCE_BYTES: usize = 12;
@@ -84,14 +84,18 @@ impl SealingKey {
         field: Option<&str>,
         label: &str,
     ) -> Result<usize, StoreError> {
-        let old = field.map_or_else(|| table.document().get(owner), |field| table.map().get(owner, field));
-        let Some(old) = old.read(storage).await? else { return Ok(0) };
-        let write = match (self.reseal(label, &old)?, field) {
-            (None, _) => return Ok(0),
-            (Some(new), None) => Write::swap(table.key(owner), Some(old), new),
-            (Some(new), Some(field)) => table.map().set(owner, field, &new),
+        let Some(field) = field else {
+            let mut is_outdated = false;
+            let reseal = |old: Option<&Vec<u8>>| {
+                old.map_or(Ok(None), |old| self.reseal(label, old))
+                    .inspect(|new| is_outdated |= new.is_some())
+            };
+            table.document().update(storage, owner, reseal).await?;
+            return Ok(is_outdated.into());
         };
-        storage.write(Batch::unfenced(vec![write])).await.map(|()| 1)
+        let Some(old) = table.map().get(owner, field).read(storage).await? else { return Ok(0) };
+        let Some(new) = self.reseal(label, &old)? else { return Ok(0) };
+        storage.write(Batch::unfenced(vec![table.map().set(owner, field, &new)])).await.map(|()| 1)
     }
 
     /// Reseals one document of each account. The label of a document is the address of its account.

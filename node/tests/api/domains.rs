@@ -1,11 +1,11 @@
 //! Domains that are added at run time, with real clients: on three nodes, through a crash and a restart, and with quotas.
 
 use muster::config::Kind;
-use muster_proto::domains::DOMAINS;
+use muster_proto::domains::{DOMAIN_CHANGES, DOMAINS};
 use muster_proto::ns;
 use muster_proto::pubsub::{PUBSUB_NODES, PUBSUB_USAGE};
 use muster_proto::room::MEMBERSHIPS;
-use muster_proto::store::{CLUSTER, Select};
+use muster_proto::store::{CLUSTER, Select, Store};
 use openssl::ssl::{SslConnector, SslMethod, SslVerifyMode};
 
 use super::diagnostics::{Cluster, message};
@@ -251,4 +251,23 @@ fn the_next_user_of_a_removed_administrators_name_has_no_role() {
     api.does("DELETE", "/accounts/{jid}", &format!("/accounts/{PRINCE}"), Value::Null);
     api.add(PRINCE);
     assert_eq!(api.domain()["admins"], json!([JULIET]));
+}
+
+#[test]
+fn a_damaged_domain_is_suspended_until_its_record_is_repaired() {
+    let api = Api::with("");
+    api.does("POST", "/domains", "/domains", json!({ "name": VERONA }));
+    let storage = api.running.as_ref().unwrap().system().unwrap().storage();
+    let leads_to = |writes, state: &str| {
+        actix_rt::Runtime::new().unwrap().block_on(Store::write(&*storage, writes)).unwrap();
+        muster_kit::eventually(|| {
+            (api.domain()["state"] == state).then_some(()).ok_or_else(|| format!("not {state}"))
+        });
+    };
+    let intact = api.stored(DOMAINS.get(CLUSTER, VERONA)).unwrap();
+    let damaged = String::from_utf8_lossy(&intact).replace("state", "statd").into_bytes();
+    // Without the log, the node reads all records, as at its start.
+    leads_to(vec![DOMAINS.set(CLUSTER, VERONA, &damaged), DOMAIN_CHANGES.clear(CLUSTER)], "suspended");
+    assert!(api.outcome("POST /domains/verona.example/resume").0 >= 500);
+    leads_to(vec![DOMAINS.set(CLUSTER, VERONA, &intact)], "active");
 }

@@ -221,7 +221,8 @@ impl Tenant {
 
     /// The request for the administrator's invitation with this number.
     fn invitation_number(&self, number: usize) -> Value {
-        let json = json!({ "expires": i64::MAX });
+        let json =
+            json!({ "expires": i64::MAX, "account": false, "contact": false, "name": null, "used_by": null });
         self.store([INVITATIONS.clear(BOSS)].into_iter());
         self.store((1..number).map(|id| INVITATIONS.with(Codec::JSON).set(BOSS, &id.to_string(), &json)));
         json!({ "from": BOSS, "days": 1 })

@@ -6,7 +6,8 @@ thread_local! {
     static IS_UNTRUSTED: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Runs a decoder for data of another site. Meanwhile [`crate::Jid::stored`] and serde accept only prepared addresses.
+/// Runs a decoder for data of another site, or for stored bans.
+/// Meanwhile [`crate::Jid::stored`] and serde accept only prepared addresses.
 pub fn untrusted<T>(decode: impl FnOnce() -> T) -> T {
     struct Restore(bool);
 

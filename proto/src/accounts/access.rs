@@ -12,7 +12,7 @@ use crate::invitations::{INVITATIONS, ISSUED_INVITATIONS, Invitation, Token};
 use crate::machine::{Order, Timestamp};
 use crate::sasl::{Credentials, tokens};
 use crate::session::Resource;
-use crate::store::{Codec, StoreError, Write, table};
+use crate::store::{StoreError, Write, table};
 
 table! {
     /// The revocations that no session has confirmed, by address and device.
@@ -177,7 +177,7 @@ pub(super) async fn revoke_device(
 
 /// Repeats the revocations that no session has confirmed.
 pub(super) async fn resume(host: &impl AccountEnvironment, domain: &str) -> Result<(), StoreError> {
-    let mut pages = REVOCATIONS.with(Codec::BYTES).pages(domain, PAGE_SIZE);
+    let mut pages = REVOCATIONS.raw().pages(domain, PAGE_SIZE);
     let order = |(name, json): (String, Vec<u8>)| {
         let address = Jid::stored(&name).ok()?;
         // A damaged record revokes all access of its device or account.

@@ -14,10 +14,10 @@ table! {
     owner: Account, removal: Keep, moved: Last, readers: None, damaged: Fail;
     /// The addresses of the accounts.
     pub ACCOUNTS: Map<str, ()> = "accounts", Codec::EMPTY,
-    owner: Domain, removal: Keep, moved: Last, readers: None, damaged: Fail;
+    owner: Domain, removal: Keep, moved: Last, readers: None, damaged: Fail, flags: [Indexed, Paged];
     /// The addresses of the disabled accounts.
     pub DISABLED: Map<str, ()> = "disabled", Codec::EMPTY,
-    owner: Domain, removal: Keep, moved: Last, readers: None, damaged: Fail;
+    owner: Domain, removal: Keep, moved: Last, readers: None, damaged: Fail, flags: [Indexed, Paged];
 }
 
 /// The query of the store that answers a query about accounts.
@@ -122,7 +122,8 @@ pub fn writes(
             (to_json(&Credentials { disabled, generation, ..new.clone() }), vec![])
         }
         (Change::SetLogins(new, _), Some(stored)) => {
-            (with_logins(stored, new).ok_or(AccountError::Busy)?, vec![])
+            let (devices, subject) = (new.devices.clone(), new.subject.clone());
+            (to_json(&Credentials { devices, subject, ..intact(stored)? }), vec![])
         }
         (Change::AddKeys(keys), Some(stored)) => (keys.add_to(stored).ok_or(AccountError::Busy)?, vec![]),
         (Change::Disable(disabled), _) if old.external.as_ref().is_some_and(|it| !it.is_active()) => {
@@ -133,28 +134,21 @@ pub fn writes(
             (to_json(&Credentials { external, ..old }), vec![])
         }
         (Change::Disable(disabled), Some(stored)) => {
-            let damaged = || StoreError::Failed("the credentials cannot be read; set a new password".into());
-            (with_state(stored, disabled).ok_or_else(damaged)?, vec![entry(Selection::Disabled, disabled)])
+            let mut new = Credentials { disabled, ..intact(stored)? };
+            if disabled {
+                (new.devices, new.subject) = (vec![], None);
+            }
+            (to_json(&new), vec![entry(Selection::Disabled, disabled)])
         }
     };
     writes.push(Write::swap(CREDENTIALS.key(address), stored, json));
     Ok(writes)
 }
 
-/// Sets `disabled` in stored credentials. Fields of a newer version stay.
-fn with_state(stored: &[u8], disabled: bool) -> Option<Vec<u8>> {
-    let mut credentials: serde_json::Map<String, serde_json::Value> = serde_json::from_slice(stored).ok()?;
-    credentials.insert("disabled".to_owned(), disabled.into());
-    credentials.retain(|name, _| !(disabled && ["devices", "subject"].contains(&name.as_str())));
-    serde_json::to_vec(&credentials).ok()
-}
-
-/// Sets `devices` and `subject` in stored credentials. Fields of a newer version stay.
-fn with_logins(stored: &[u8], new: &Credentials) -> Option<Vec<u8>> {
-    let mut credentials: serde_json::Map<String, serde_json::Value> = serde_json::from_slice(stored).ok()?;
-    credentials.insert("devices".to_owned(), serde_json::to_value(&new.devices).ok()?);
-    credentials.insert("subject".to_owned(), new.subject.clone().into());
-    serde_json::to_vec(&credentials).ok()
+/// Reads credentials for a change that keeps their keys.
+fn intact(stored: &[u8]) -> Result<Credentials, StoreError> {
+    serde_json::from_slice(stored)
+        .map_err(|_| StoreError::Failed("the credentials cannot be read; set a new password".into()))
 }
 
 /// The map that lists these accounts of a domain.

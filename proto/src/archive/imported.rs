@@ -15,7 +15,7 @@ use crate::{datetime, ns};
 crate::store::table! {
     /// For each old id: the id of the entry, and a digest of the message as the old server had it.
     pub ARCHIVE_IDS: Map<str, (u64, u64)> = "archive-ids", ID_AND_DIGEST,
-    owner: Address, removal: Erase, moved: Yes, readers: None, damaged: Skip
+    owner: Address, removal: Erase, moved: Yes, readers: None, damaged: Skip, flags: [WithArchives]
 }
 
 /// The maximum length of an old id, in bytes.

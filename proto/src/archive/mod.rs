@@ -33,10 +33,10 @@ pub use search::{ArchiveQuery, LongSearch, form};
 crate::store::table! {
     /// The messages of an account.
     pub ARCHIVE: Log<Stanza> = "archive", crate::codecs::STANZA,
-    owner: Account, removal: Retire, moved: Yes, readers: None, damaged: Skip;
+    owner: Account, removal: Retire, moved: Yes, readers: None, damaged: Skip, flags: [WithArchives];
     /// The messages of a room.
     pub HISTORY: Log<Stanza> = "history", crate::codecs::STANZA,
-    owner: Room, removal: Erase, moved: Yes, readers: None, damaged: Skip
+    owner: Room, removal: Erase, moved: Yes, readers: None, damaged: Skip, flags: [WithArchives]
 }
 
 /// A day, in the unit of ids.

@@ -13,7 +13,7 @@ use crate::store::{Key, Page, Size};
 crate::store::table! {
     /// The size of an archive. A check counts a missing size again.
     pub ARCHIVE_SIZE: Document<StoredSize> = "archive-size", Codec::JSON,
-    owner: Address, removal: Retire, moved: Yes, readers: None, damaged: Skip
+    owner: Address, removal: Retire, moved: Yes, readers: None, damaged: Skip, flags: [WithArchives]
 }
 
 /// On average, one in this number of messages causes a check. So an archive can exceed its limits by some messages.

@@ -14,7 +14,7 @@ use super::{GROUPS_MAX, Group, GroupError, GroupId, Member, clean_name, invited,
 use crate::accounts::stored::ACCOUNTS;
 use crate::accounts::{AccountEnvironment, Lock, Message};
 use crate::profile::USER_SEARCH;
-use crate::store::{Codec, FieldRange, StoreError, Write};
+use crate::store::{FieldRange, StoreError, Write};
 
 /// The number of members in one query or one batch of writes.
 const BATCH_SIZE: usize = 512;
@@ -108,7 +108,7 @@ impl<'a, H: AccountEnvironment> Operation<'a, H> {
     /// Removes at most [`BATCH_SIZE`] members. Returns the number of addresses that were members.
     async fn remove(&mut self, addresses: &[BareJid]) -> Result<usize, StoreError> {
         let owner = self.id.to_string();
-        let known = GROUP_MEMBERS.with(Codec::BYTES).get_many(&owner, addresses).read(self.host).await?;
+        let known = GROUP_MEMBERS.raw().get_many(&owner, addresses).read(self.host).await?;
         if known.is_empty() {
             return Ok(0);
         }
@@ -358,7 +358,7 @@ pub(crate) async fn leave_all(host: &impl AccountEnvironment, account: &BareJid)
 /// Publishes the groups of a domain with a recorded operation, and completes removals of groups.
 pub(crate) async fn resume(host: &impl AccountEnvironment, domain: &str) -> Result<(), StoreError> {
     let mut records = vec![];
-    for (field, value) in GROUP_CHANGES.with(Codec::BYTES).all(domain).read(host).await? {
+    for (field, value) in GROUP_CHANGES.raw().all(domain).read(host).await? {
         match invited::read(&field, &value) {
             Some((account, groups)) => invited::join(host, &account, &groups).await?,
             None => records.push((GROUP_CHANGES.decode_value(domain, &field, value)?, field)),

@@ -53,7 +53,6 @@ pub struct GroupId {
 crate::with_defaults! {
     /// The settings of a group. The default is a group whose members see each other.
     #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-    #[serde(default)]
     pub struct Group {
         /// The name of the group in the rosters of its members.
         pub name: String,

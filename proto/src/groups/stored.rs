@@ -4,7 +4,7 @@ use jid::BareJid;
 
 use super::{Group, GroupId, Member};
 use crate::accounts::AccountEnvironment;
-use crate::store::{Codec, StoreError, table};
+use crate::store::{StoreError, table};
 
 table! {
     /// The groups of a domain, by id.
@@ -42,7 +42,7 @@ fn read_group(id: &GroupId, json: Vec<u8>) -> Group {
 /// # Errors
 /// The store failed.
 pub async fn get(host: &impl AccountEnvironment, id: &GroupId) -> Result<Option<Group>, StoreError> {
-    let stored = GROUPS.with(Codec::BYTES).get(&id.domain, &id.id).read(host).await?;
+    let stored = GROUPS.raw().get(&id.domain, &id.id).read(host).await?;
     Ok(stored.map(|json| read_group(id, json)))
 }
 
@@ -56,7 +56,7 @@ pub async fn list(
     after: &str,
     limit: usize,
 ) -> Result<Vec<(GroupId, Group)>, StoreError> {
-    let page = GROUPS.with(Codec::BYTES).pages(domain, limit).after(after).next(host).await?;
+    let page = GROUPS.raw().pages(domain, limit).after(after).next(host).await?;
     let read =
         |(id, json): (String, _)| (GroupId::new(domain, &id), read_group(&GroupId::new(domain, id), json));
     Ok(page.into_iter().flatten().map(read).collect())

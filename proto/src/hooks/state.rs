@@ -1,7 +1,7 @@
 //! Replicated state that features own. The core does not interpret it.
 //!
-//! State and changes are JSON, on links and in the store. A field that one version lacks has its default, and an
-//! unknown field is ignored. A node that does not know a feature keeps its state unchanged.
+//! State and changes are JSON, on links and in the store. [`crate::wire`] says how a version adds a field.
+//! A node that does not know a feature keeps its state unchanged.
 
 use std::any::Any;
 use std::collections::{BTreeMap, HashMap};

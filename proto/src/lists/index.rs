@@ -11,7 +11,8 @@ use super::{COUNTED_MAX, LIST_ENTRIES, LIST_STATE, LIST_TERMS, entries, names, s
 use crate::machine::Timestamp;
 use crate::profile::USER_SEARCH;
 use crate::room::{ROOM_OCCUPANTS, ROOMS};
-use crate::store::{Codec, FieldRange, Key, Query, Store, StoreError, Write, collection};
+use crate::store::catalogue::{self, Flag};
+use crate::store::{Codec, FieldRange, Key, Query, Store, StoreError, Write};
 
 /// A searchable list with more fields than this gets an index.
 const UNINDEXED_MAX: u64 = 1_000;
@@ -61,7 +62,8 @@ pub fn list_of(map: &Key) -> Key {
 
 /// The lists of a domain with this name and this conference domain.
 pub fn lists_of(domain: &str, conference: &str) -> impl Iterator<Item = Key> {
-    let lists = collection::LISTS.into_iter().filter(|name| *name != ROOM_OCCUPANTS.name);
+    let indexed = catalogue::all().filter(|table| table.flags.contains(&Flag::Indexed));
+    let lists = indexed.map(|table| table.name).filter(|name| *name != ROOM_OCCUPANTS.name);
     lists.map(move |name| Key::new(name, if name == ROOMS.name { conference } else { domain }))
 }
 

@@ -1,6 +1,7 @@
 //! Searches and counts in the lists of a domain, at a cost that does not depend on their length.
 //!
-//! Accounts and rooms write only the lists ([`crate::store::collection::LISTS`]). The nodes derive an index and a count from each long list
+//! Accounts and rooms write only the lists ([`crate::store::catalogue::Flag::Indexed`]).
+//! The nodes derive an index and a count from each long list
 //! ([`index`]). A short list has neither, and is read whole. The index only yields candidates: a [`Search`] checks each in the list.
 
 mod entries;
@@ -23,10 +24,10 @@ table! {
     owner: Domain, removal: Keep, moved: No, readers: None, damaged: Skip, backup: false;
     /// The search index. Each field is a term and an address.
     pub LIST_TERMS: Map<str, ()> = "list-terms", Codec::EMPTY,
-    owner: Domain, removal: Keep, moved: No, readers: None, damaged: Skip, backup: false;
+    owner: Domain, removal: Keep, moved: No, readers: None, damaged: Skip, backup: false, flags: [Paged];
     /// The terms of each address in the index.
     pub LIST_ENTRIES: Map<str, BTreeSet<String>> = "list-entries", Codec::JSON,
-    owner: Domain, removal: Keep, moved: No, readers: None, damaged: Skip, backup: false;
+    owner: Domain, removal: Keep, moved: No, readers: None, damaged: Skip, backup: false, flags: [Paged];
 }
 
 /// A list with more fields than this gets a stored count.

@@ -79,11 +79,11 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 crate::with_defaults! {
     /// A node's configuration. [`Config::default`] is that of a new node of an account (XEP-0163 §3).
     #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-    #[serde(default)]
+    #[serde(deny_unknown_fields)]
     #[allow(missing_docs)]
     pub struct Config {
         pub access: Access,
-        #[serde(skip_serializing_if = "Vec::is_empty")]
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
         pub groups: Vec<String>,
         pub publishers: Publishers,
         pub persist: bool = true,
@@ -96,43 +96,43 @@ crate::with_defaults! {
         pub notifies_retract: bool = true,
         pub notifies_delete: bool = true,
         pub notifies_config: bool = false,
-        #[serde(skip_serializing_if = "String::is_empty")]
+        #[serde(default, skip_serializing_if = "String::is_empty")]
         pub title: String,
-        #[serde(skip_serializing_if = "String::is_empty")]
+        #[serde(default, skip_serializing_if = "String::is_empty")]
         pub description: String,
-        #[serde(skip_serializing_if = "String::is_empty")]
+        #[serde(default, skip_serializing_if = "String::is_empty")]
         pub kind: String,
-        #[serde(skip_serializing_if = "is_default")]
+        #[serde(default, skip_serializing_if = "is_default")]
         pub language: String,
-        #[serde(skip_serializing_if = "is_default")]
+        #[serde(default, skip_serializing_if = "is_default")]
         pub contacts: Vec<String>,
-        #[serde(skip_serializing_if = "is_default")]
+        #[serde(default, skip_serializing_if = "is_default")]
         pub body_xslt: String,
-        #[serde(skip_serializing_if = "is_default")]
+        #[serde(default, skip_serializing_if = "is_default")]
         pub dataform_xslt: String,
         /// `None`: items name their publisher, unless it is the account itself.
-        #[serde(skip_serializing_if = "is_default")]
+        #[serde(default, skip_serializing_if = "is_default")]
         pub item_reply: Option<ItemReply>,
-        #[serde(skip_serializing_if = "is_default")]
+        #[serde(default, skip_serializing_if = "is_default")]
         pub when_full: WhenFull,
         /// 0: only the size of a stanza limits a payload.
-        #[serde(skip_serializing_if = "is_default")]
+        #[serde(default, skip_serializing_if = "is_default")]
         pub payload_bytes_max: usize = 0,
         /// Notifications have the type `normal`, not `headline`.
-        #[serde(skip_serializing_if = "is_default")]
+        #[serde(default, skip_serializing_if = "is_default")]
         pub normal_messages: bool = false,
-        #[serde(skip_serializing_if = "is_default")]
+        #[serde(default, skip_serializing_if = "is_default")]
         pub only_to_available: bool = false,
-        #[serde(skip_serializing_if = "is_default")]
+        #[serde(default, skip_serializing_if = "is_default")]
         pub notifies_subscriptions: bool = false,
-        #[serde(skip_serializing_if = "is_default")]
+        #[serde(default, skip_serializing_if = "is_default")]
         pub purges_offline: bool = false,
-        #[serde(skip_serializing_if = "is_default")]
+        #[serde(default, skip_serializing_if = "is_default")]
         pub temporary_subscriptions: bool = false,
-        #[serde(skip_serializing_if = "is_default")]
+        #[serde(default, skip_serializing_if = "is_default")]
         pub refuses_subscriptions: bool = false,
         /// At a service: the owner whose quota the node uses. At first this is the user who created the node.
-        #[serde(skip_serializing_if = "Option::is_none")]
+        #[serde(default, skip_serializing_if = "Option::is_none")]
         pub creator: Option<BareJid>,
         /// Only the user of the account can use the node. [`Config::for_node`] derives this from its name.
         #[serde(skip)]

@@ -16,7 +16,7 @@ use crate::store::{Collection, Key, Map, Write};
 crate::store::table! {
     /// The nodes of a service.
     pub PUBSUB_NODES: Map<BareJid, Listing> = "pubsub-nodes", Codec::JSON,
-    owner: Domain, removal: Keep, moved: No, readers: None, damaged: Skip;
+    owner: Domain, removal: Keep, moved: No, readers: None, damaged: Skip, flags: [Paged];
     /// The nodes of services that name a user.
     pub PUBSUB_MEMBERSHIPS: Map<BareJid, Membership> = "pubsub-memberships", Codec::JSON,
     owner: Account, removal: Keep, moved: No, readers: None, damaged: Skip;

@@ -415,7 +415,7 @@ impl Node {
             "i" => self.items.push(serde_json::from_str(json)?),
             "l" => self.last = Some(json.to_owned()),
             "m" => {
-                let jid = BareJid::stored(name).map_err(serde::de::Error::custom)?;
+                let jid = jid::untrusted(|| BareJid::stored(name)).map_err(serde::de::Error::custom)?;
                 self.members.insert(jid, serde_json::from_str(json)?);
             }
             "s" => {

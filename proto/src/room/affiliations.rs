@@ -39,11 +39,11 @@ pub enum Role {
 
 /// The affiliation of one user.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
 pub struct Entry {
     /// The affiliation.
     pub affiliation: Affiliation,
     /// The nickname that is reserved for the user (XEP-0045 §9.3).
+    #[serde(deserialize_with = "Option::deserialize")]
     pub nick: Option<String>,
     /// The reason for the affiliation.
     pub reason: Option<String>,

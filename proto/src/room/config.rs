@@ -16,7 +16,7 @@ pub(super) const TEXT_BYTES_MAX: usize = 4_096;
 crate::with_defaults! {
     /// The configuration of a room. It is stored as JSON, so fields can only be added. `stored_names.rs` completes its serialisation.
     #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-    #[serde(default, remote = "Self")]
+    #[serde(remote = "Self")]
     pub struct Config {
         /// The display name.
         pub name: String,
@@ -29,6 +29,7 @@ crate::with_defaults! {
         /// Whether the room is listed and can be found.
         pub public: bool = true,
         /// The password, if the room has one.
+        #[serde(deserialize_with = "Option::deserialize")]
         pub password: Option<String>,
         /// Whether only members can enter.
         pub members_only: bool = false,
@@ -37,6 +38,7 @@ crate::with_defaults! {
         /// The occupants who see real JIDs.
         pub whois: Whois = Whois::Moderators,
         /// The maximum number of occupants. `None`: the limit of the service.
+        #[serde(deserialize_with = "Option::deserialize")]
         pub occupants_max: Option<usize>,
         /// Whether participants can change the subject.
         pub change_subject: bool = false,

@@ -37,10 +37,10 @@ crate::store::table! {
     owner: Account, removal: Keep, moved: Copied, readers: None, damaged: Skip;
     /// The persistent or public rooms of a conference domain.
     pub ROOMS: Map<BareJid, Listing> = "rooms", Codec::JSON,
-    owner: Domain, removal: Erase, moved: Yes, readers: All, damaged: Skip;
+    owner: Domain, removal: Erase, moved: Yes, readers: All, damaged: Skip, flags: [Indexed, Paged];
     /// The number of occupants of each occupied open room.
     pub ROOM_OCCUPANTS: Map<BareJid, crate::lists::Occupants> = "room-occupants", Codec::JSON,
-    owner: Domain, removal: Keep, moved: Yes, readers: All, damaged: Skip, backup: false;
+    owner: Domain, removal: Keep, moved: Yes, readers: All, damaged: Skip, backup: false, flags: [Indexed];
     /// The state of a room with its occupants while it moves. The entries together are one JSON text.
     pub MOVED_ROOM: Log<Vec<u8>> = "moved-room", Codec::BYTES,
     owner: Room, removal: Keep, moved: Yes, readers: None, damaged: Fail
@@ -76,7 +76,6 @@ pub struct Listing {
 
 /// The document of a persistent room, as JSON.
 #[derive(Default, Serialize, Deserialize)]
-#[serde(default)]
 pub struct StoredRoom {
     config: Config,
     /// The message that set the subject, as XML.
@@ -85,6 +84,7 @@ pub struct StoredRoom {
     invitations: Invitations,
     /// See [`crate::next`].
     #[cfg(feature = "next-version")]
+    #[serde(default)]
     steps: u64,
 }
 

@@ -15,8 +15,7 @@ pub(super) const IN_CONFIG: [&str; 2] =
     ["muc#roomconfig_slow_mode_duration", "muc#roomconfig_forwardmentions"];
 
 /// The values of [`IN_CONFIG`].
-#[derive(Default, Serialize, Deserialize)]
-#[serde(default)]
+#[derive(Serialize, Deserialize)]
 struct Values {
     slow_mode_seconds: u32,
     forward_mentions: bool,

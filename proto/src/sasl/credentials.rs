@@ -97,6 +97,7 @@ impl Hash {
 
 /// The stored form of a password. An account can have any subset of the keys, or none.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct Credentials {
     /// For SCRAM-SHA-1.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -32,6 +32,7 @@ pub const VISITING: &str = "~visiting";
 
 /// The stored form of a device password.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct DevicePassword {
     /// The id, which is a part of the resource of each session with this password.
     pub id: String,

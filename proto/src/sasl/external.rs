@@ -33,19 +33,17 @@ pub enum ExternalState {
 
 /// The facts that a source reports about one user.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct External {
     /// The source.
     pub source: Source,
     /// The id that the source never gives to another user: `entryUUID`, `objectGUID` or `sub`.
     pub id: String,
     /// The state of the user.
-    #[serde(default)]
     pub state: ExternalState,
     /// The last change of the password, in seconds since 1970. A later time revokes all access. Zero: unknown.
-    #[serde(default)]
     pub password_changed: u64,
     /// The last change of the entry, in seconds since 1970. An earlier time reveals a replica that lags. Zero: unknown.
-    #[serde(default)]
     pub modified: u64,
     /// An administrator of Muster has disabled the account too, so it stays disabled when the user is active again.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]

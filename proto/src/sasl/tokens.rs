@@ -33,7 +33,7 @@ const DEVICE_BYTES: usize = 9;
 
 /// The tokens of one client: the token in use, and the new token that the client has not used yet (§5).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
+#[serde(default, deny_unknown_fields)]
 pub struct ClientTokens {
     current: Option<Token>,
     new: Option<Token>,

@@ -73,7 +73,7 @@ impl Upgrade {
 
 impl NewKeys {
     /// Adds the keys to stored credentials, as JSON. `None` if the password has changed since the login, or if the
-    /// credentials cannot be read. Fields of a newer version stay.
+    /// credentials cannot be read.
     pub fn add_to(&self, stored: &[u8]) -> Option<Vec<u8>> {
         let found: Credentials = serde_json::from_slice(stored).ok()?;
         if !bool::from(found.fingerprint().ct_eq(&self.fingerprint)) {
@@ -128,11 +128,11 @@ mod tests {
         assert_eq!(new, upgrade.derive(b"r0m30"));
 
         let mut stored = serde_json::to_value(&credentials).unwrap();
-        stored["newer"] = 7.into();
+        stored["generation"] = 7.into();
         let after = new.add_to(stored.to_string().as_bytes()).unwrap();
         let read: Credentials = serde_json::from_slice(&after).unwrap();
         assert_eq!(read.sha512, Some(new.keys[0].1.clone()));
-        assert_eq!(serde_json::from_slice::<Value>(&after).unwrap()["newer"], 7);
+        assert_eq!(serde_json::from_slice::<Value>(&after).unwrap()["generation"], 7);
         assert!(Upgrade::of(&read, "nonce", 16).is_none());
 
         let changed = serde_json::to_vec(&old("paris")).unwrap();

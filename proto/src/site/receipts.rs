@@ -17,7 +17,7 @@ table! {
     owner: Account, removal: Erase, moved: No, readers: None, damaged: Skip;
     /// The same for the archive of an account or a room. It is in the store of the archives.
     pub SITE_ARCHIVED: Map<str, Cursor> = "site-archived", Codec::JSON,
-    owner: Address, removal: Erase, moved: No, readers: None, damaged: Skip;
+    owner: Address, removal: Erase, moved: No, readers: None, damaged: Skip, flags: [WithArchives];
 }
 
 fn field(site: SiteId, partition: Partition) -> String {

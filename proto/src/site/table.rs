@@ -27,7 +27,6 @@ pub struct SiteTable {
 
 /// One site.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
 pub struct Site {
     /// Its name: lower-case letters, digits and hyphens.
     pub name: String,
@@ -38,6 +37,7 @@ pub struct Site {
     /// Rises with each recovery. Peers refuse a lower one.
     pub generation: u64,
     /// Shows the old nodes of the primary site that a copy of their store has this generation: see [`Site::proof_of`].
+    #[serde(default)]
     pub proof: u64,
     /// The site was removed. Its position stays in use.
     pub is_removed: bool,

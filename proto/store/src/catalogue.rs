@@ -18,7 +18,7 @@ use crate::{Collection, Key, StoreError};
 macro_rules! table {
     ($($(#[$doc:meta])* $visible:vis $table:ident: $shape:ident<$($types:ty),+> = $name:expr, $codec:expr,
         owner: $owner:ident, removal: $removal:ident, moved: $moved:ident, readers: $readers:ident, damaged: $damaged:ident
-        $(, backup: $backup:literal)?
+        $(, backup: $backup:literal)? $(, flags: [$($flag:ident),+])?
     );+ $(;)?) => {$(
         $(#[$doc])*
         $visible static $table: $crate::$shape<$($types),+> = {
@@ -33,6 +33,7 @@ macro_rules! table {
                 readers: catalogue::Readers::$readers,
                 damaged: catalogue::Damaged::$damaged,
                 backup: [$($backup,)? true][0],
+                flags: &[$($(catalogue::Flag::$flag),+)?],
                 damaged_reads: ::std::sync::atomic::AtomicU64::new(0),
             };
             catalogue::submit!(catalogue::Entry(&TABLE));
@@ -56,6 +57,11 @@ pub fn all() -> impl Iterator<Item = &'static Table> + Clone {
 /// The table with this name.
 pub fn find(name: &str) -> Option<&'static Table> {
     TABLES.binary_search_by_key(&name, |table| table.name).ok().map(|at| TABLES[at])
+}
+
+/// Whether the table with this name has a flag. An unknown table has none.
+pub fn has_flag(name: &str, flag: Flag) -> bool {
+    find(name).is_some_and(|table| table.flags.contains(&flag))
 }
 
 static TABLES: LazyLock<Vec<&Table>> = LazyLock::new(|| {
@@ -84,6 +90,8 @@ pub struct Table {
     pub damaged: Damaged,
     /// Whether backups contain it, which is the default. Tables that describe running processes or derive from others say `false`.
     pub backup: bool,
+    /// The special treatment by the store. The default is none.
+    pub flags: &'static [Flag],
     /// The number of damaged values that this process has read.
     pub damaged_reads: AtomicU64,
 }
@@ -147,6 +155,17 @@ pub enum Readers {
     Primary,
     /// All sites. The table holds no keys of users and no messages.
     All,
+}
+
+/// See [`Table::flags`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Flag {
+    /// The table is in the store for archives.
+    WithArchives,
+    /// Nodes derive counts and search indexes from the map.
+    Indexed,
+    /// The map grows with a domain. A store must find a page without reading all names.
+    Paged,
 }
 
 /// See [`Table::damaged`].

@@ -258,7 +258,7 @@ impl<V: 'static> Document<V> {
         owner: &str,
         mut change: impl FnMut(Option<&V>) -> Result<Option<V>, E>,
     ) -> Result<Option<V>, E> {
-        let raw = self.with(Codec::BYTES);
+        let raw = self.raw();
         let mut stored = raw.get(owner).read(store).await?;
         for _ in 0..UPDATES_MAX {
             let old = self.decode(owner, Reply::Document(stored.clone()))?;
@@ -325,7 +325,11 @@ impl<K: Field + ?Sized, V: 'static> Map<K, V> {
         let mut fields = Vec::with_capacity(stored.len());
         for (name, bytes) in stored {
             let value = self.decode_value(owner, &name, bytes)?;
-            let name = K::decode(name).map(Some).or_else(|name| self.on_damage(owner, &name))?;
+            let name = match self.damaged {
+                Damaged::Fail => jid::untrusted(|| K::decode(name)),
+                Damaged::Skip => K::decode(name),
+            };
+            let name = name.map(Some).or_else(|name| self.on_damage(owner, &name))?;
             fields.extend(name.zip(value));
         }
         Ok(fields)
@@ -461,7 +465,7 @@ mod tests {
             |name: &str, value: &str| BANS.decode("room", Reply::Map(vec![(name.into(), value.into())]));
         assert_eq!(ban("a@b", "1").unwrap()[0].1, 1);
         assert_eq!(ban("a@b", "{"), Err(StoreError::Damaged("bans")));
-        assert_eq!(ban("", "1"), Err(StoreError::Damaged("bans")));
+        assert_eq!(ban("a@@b", "1"), Err(StoreError::Damaged("bans")));
         assert_eq!(
             NOTES.decode("a@b", Reply::Page(vec![(1, "{".into()), (2, "7".into())])),
             Ok(vec![(2, 7)])

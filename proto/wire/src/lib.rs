@@ -27,6 +27,10 @@
 //! required that an older version did not write. Older versions ignore unknown fields. When an older version replaces
 //! a document, the new fields in it are lost: data of a new feature belongs into a collection of its own.
 //!
+//! A field that restricts access has no default, so its loss is damage. An `Option` needs `deserialize_with` for that.
+//! If stored values can lack such a field, the type has `deny_unknown_fields` instead, as credentials do.
+//! A new field of such a type takes two versions: the first only reads and keeps it, and the second sets it.
+//!
 //! `proto/features/src/tests/golden/` has the stored data of all versions, and `actors/src/golden/` the bytes of every record. Tests compare them.
 
 use std::cell::Cell;

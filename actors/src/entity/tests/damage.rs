@@ -51,7 +51,9 @@ async fn refusing(writes: Vec<Write>, stanzas: &[&str]) -> Arc<NodeContext> {
 fn a_damaged_block_list_admits_no_message() {
     actix::System::new().block_on(async {
         let message = format!("<message to='{JULIET}' type='chat' id='m'><body>Hist!</body></message>");
-        let context = refusing(vec![FEATURES.set(JULIET, "blocking", &"[".into())], &[&message]).await;
+        let context =
+            refusing(vec![FEATURES.set(JULIET, "blocking", &r#"["romeo@@apulet.lit"]"#.into())], &[&message])
+                .await;
         context.order(&JULIET.parse().unwrap(), Order::Remove, DeliveryContext::default());
         stored(&context, || FEATURES.count(JULIET), |count| count == 0).await;
     });
@@ -60,11 +62,11 @@ fn a_damaged_block_list_admits_no_message() {
 #[test]
 fn a_damaged_ban_or_configuration_closes_the_room() {
     let document = |json: &str| room::ROOM.raw().put(ROOM, &json.into());
-    let ban = room::AFFILIATIONS.raw().set(ROOM, &"romeo@capulet.lit".parse().unwrap(), &"{".into());
+    let ban = room::AFFILIATIONS.raw().set(ROOM, &"romeo@capulet.lit".parse().unwrap(), &"{}".into());
     let join = format!("<presence to='{ROOM}/Romeo'><x xmlns='{}'/></presence>", ns::MUC);
     let destroy =
         format!("<iq to='{ROOM}' type='set' id='d'><query xmlns='{}'><destroy/></query></iq>", ns::MUC_OWNER);
-    for writes in [vec![ban, document("{}")], vec![document("{")]] {
+    for writes in [vec![ban, room::ROOM.put(ROOM, &Default::default())], vec![document("{}")]] {
         actix::System::new().block_on(async {
             let context = refusing(writes, &[&join, &destroy]).await;
             says(&context, &destroy.replacen(' ', " from='capulet.lit' ", 1));
@@ -84,7 +86,7 @@ fn a_node_with_a_damaged_access_model_shows_nothing() {
                 format!("<iq to='pubsub.capulet.lit' type='{kind}' id='p'>{payload}</iq>")
             });
         let context =
-            refusing(vec![FEATURES.set(&node, "pubsub\ndiary\nc", &"{".into())], &[&items, &delete]).await;
+            refusing(vec![FEATURES.set(&node, "pubsub\ndiary\nc", &"{}".into())], &[&items, &delete]).await;
         says(&context, &delete.replacen(' ', " from='capulet.lit' ", 1));
         stored(&context, || FEATURES.count(&node), |count| count == 0).await;
     });

@@ -17,6 +17,18 @@ use muster_store::{Key, Page, Query, Reply, StoreError, Write};
 
 use super::{Backend, Batch, Storage};
 
+// The tests do not link the crate that declares these tables.
+muster_store::table! {
+    _ARCHIVE: Log<()> = "archive", Codec::EMPTY,
+    owner: Account, removal: Keep, moved: No, readers: None, damaged: Skip, flags: [WithArchives];
+    _HISTORY: Log<()> = "history", Codec::EMPTY,
+    owner: Room, removal: Keep, moved: No, readers: None, damaged: Skip, flags: [WithArchives];
+    _ROOMS: Map<str, ()> = "rooms", Codec::EMPTY,
+    owner: Domain, removal: Keep, moved: No, readers: None, damaged: Skip, flags: [Indexed, Paged];
+    _LIST_TERMS: Map<str, ()> = "list-terms", Codec::EMPTY,
+    owner: Domain, removal: Keep, moved: No, readers: None, damaged: Skip, flags: [Paged];
+}
+
 /// A store under test.
 #[derive(Clone)]
 pub(crate) struct StoreUnderTest(pub(crate) Arc<dyn Storage>);

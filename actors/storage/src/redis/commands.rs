@@ -2,12 +2,13 @@
 //!
 //! Every key contains its slot as hash tag, for example `m:{1234}:roster:juliet@capulet.lit`. So all keys of a slot lie
 //! on one server of a Redis Cluster. The member of a log is the entry's id in eight bytes and its value; its score is
-//! the id. A hash has no order, so a map in [`collection::PAGED`] also has its names in a sorted set.
+//! the id. A hash has no order, so a map with [`Flag::Paged`] also has its names in a sorted set.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Bound;
 
-use muster_store::{FieldRange, Key, Page, Query, Reply, Size, StoreError, Write, collection};
+use muster_store::catalogue::{Flag, has_flag};
+use muster_store::{FieldRange, Key, Page, Query, Reply, Size, StoreError, Write};
 use redis::{Cmd, Value, cmd};
 
 use super::super::remote::{Request, RequestBody};
@@ -23,7 +24,7 @@ fn redis_key(prefix: &str, key: &Key) -> String {
 
 /// The key of the sorted names of a map, if it has them. Scans skip keys with `mark`.
 fn names_key(prefix: &str, key: &Key) -> Option<String> {
-    let is_paged = collection::PAGED.contains(&key.collection);
+    let is_paged = has_flag(key.collection, Flag::Paged);
     is_paged.then(|| format!("{prefix}:{{{}}}:mark:names:{}:{}", slots::slot(key), key.collection, key.owner))
 }
 

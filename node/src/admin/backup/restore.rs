@@ -57,13 +57,11 @@ async fn claim(storage: &dyn Storage, seen: Option<Vec<u8>>) -> Result<(), Backu
     let mut value = seen.clone().unwrap_or_default();
     value.resize(64, 0);
     value.extend(rand::random::<[u8; 16]>());
-    storage
-        .write(Batch::unfenced(vec![Write::swap(LOCK.key(restore_marker::OWNER), seen, value.clone())]))
-        .await?;
-    match stored_marker(storage).await? == Some(value) {
-        true => Ok(()),
+    let replace = |old: Option<&Vec<u8>>| match old == seen.as_ref() {
+        true => Ok(Some(value.clone())),
         false => Err(refused("another restore has begun to fill this store. Run only one")),
-    }
+    };
+    LOCK.raw().update(storage, restore_marker::OWNER, replace).await.map(drop)
 }
 
 /// The changes that a restore will make.

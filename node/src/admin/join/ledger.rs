@@ -35,9 +35,11 @@ table! {
 type Entries = BTreeMap<String, Entry>;
 
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub(crate) struct Entry {
     /// Seconds since 1970.
     expires: u64,
+    #[serde(deserialize_with = "Option::deserialize")]
     used: Option<Usage>,
     /// The site that the holder becomes. `None`: the token is for a node.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -17,7 +17,7 @@ use muster_proto::site::homes::{HomeCounts, stored};
 use muster_proto::site::membership::check_addresses;
 use muster_proto::site::table::{RECOVERY_KEY, SITES};
 use muster_proto::site::{Site, SiteId, SiteTable};
-use muster_proto::store::{FieldRange, Write};
+use muster_proto::store::{FieldRange, StoreError};
 use muster_sites::{HasSite, read_site_table, recovery_proof};
 use openssl::hash::MessageDigest;
 use openssl::x509::X509;
@@ -136,8 +136,10 @@ pub(crate) async fn init(system: &System, description: &SiteDescription) -> Resu
         entry.certificate = next_serial(&entry);
         SiteCredentials::generate(&entry.name, entry.certificate).map_err(describe)?.store(system).await?;
     }
-    let key = Write::swap(SITES.key(RECOVERY_KEY), None, rand::random::<[u8; 32]>().to_vec());
-    system.storage().write(Batch::unfenced(vec![key])).await.map_err(describe)?;
+    let key = |old: Option<&Vec<u8>>| {
+        Ok::<_, StoreError>(old.is_none().then(|| rand::random::<[u8; 32]>().to_vec()))
+    };
+    SITES.raw().update(&*system.storage(), RECOVERY_KEY, key).await.map_err(describe)?;
     let mut change = |table: Option<SiteTable>| {
         let mut table = of_primary(table.or_else(|| Some(SiteTable::first(entry.clone()))))?;
         table.change(SiteId::PRIMARY, |site| {

@@ -112,7 +112,7 @@ pub(crate) async fn set_state_in_store(
         let old = all.records.remove(name).flatten().filter(|old| old.state != DomainState::Removing);
         let unknown = || format!("{name} was not added with `muster domain add`, or is being removed");
         let new = DomainRecord { state, ..old.ok_or_else(|| AccountError::Domain(unknown()))? };
-        Ok(storage.write(Batch::unfenced(all.position.writes(name, Some(&new)))).await?)
+        Ok(storage.write(Batch::unfenced(all.position.writes(name, Some(&new))?)).await?)
     };
     with_lock(host, LOCK, write).await?
 }
@@ -238,7 +238,16 @@ impl StoredDomains {
 
     async fn read_changes(&self) -> Result<Position, StoreError> {
         let mut position = self.position.lock().await;
-        let changes = record::read(self.storage()?, position.as_ref()).await?;
+        let mut changes = record::read(self.storage()?, position.as_ref()).await?;
+        // A repair in the store adds no entry to the log.
+        let damaged = self
+            .known()
+            .records
+            .iter()
+            .filter(|(_, it)| it.is_damaged)
+            .map(|(name, _)| name.clone())
+            .collect();
+        changes.records.extend(record::read_records(self.storage()?, damaged).await?);
         let mut records: BTreeMap<_, _> =
             changes.records.into_iter().map(|(name, record)| (name, record.map(Arc::new))).collect();
         if changes.is_complete {
@@ -285,7 +294,7 @@ impl StoredDomains {
             let old = self.record(name);
             let new = edit(old.as_deref().cloned())?;
             if new.as_ref() != old.as_deref() {
-                let batch = Batch::unfenced(position.writes(name, new.as_ref()));
+                let batch = Batch::unfenced(position.writes(name, new.as_ref()).map_err(AccountError::from)?);
                 system.storage().write(batch).await.map_err(AccountError::from)?;
             }
             Ok::<_, E>(())
@@ -331,7 +340,10 @@ impl StoredDomains {
     /// Prepares the provider and the certificate of a domain. A domain without its provider serves no user.
     fn load(&self, name: &str, record: Arc<DomainRecord>) -> Domain {
         let old = self.known().records.insert(name.to_owned(), record.clone());
-        if old.as_ref().is_some_and(|old| old.created != record.created) {
+        if old
+            .as_ref()
+            .is_some_and(|old| old.created != record.created && !old.is_damaged && !record.is_damaged)
+        {
             self.config.options.runtime_settings.remove(name);
         }
         let note = |problem: String| {

@@ -20,7 +20,6 @@ const PAGE_SIZE: usize = 512;
 
 /// A domain in the store. Secrets are encrypted, and then encoded in base64.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
 pub(crate) struct DomainRecord {
     /// When the domain was added, in milliseconds since 1970. A later domain with this name has another time.
     pub(crate) created: u64,
@@ -35,6 +34,9 @@ pub(crate) struct DomainRecord {
     pub(crate) issued: Option<(String, u64)>,
     pub(crate) renewal: RenewalStatus,
     pub(crate) request: RenewalRequest,
+    /// Whether this record stands for a stored value that cannot be decoded.
+    #[serde(skip)]
+    pub(crate) is_damaged: bool,
 }
 
 /// The last entry of the log that a node has read. Its value has a random number, so a rewritten log does not match it.
@@ -52,13 +54,19 @@ pub(super) struct Changes {
 
 impl Position {
     /// The writes of the next change. The caller holds the lock of the domains.
-    pub(super) fn writes(&self, name: &str, record: Option<&DomainRecord>) -> Vec<Write> {
+    ///
+    /// # Errors
+    /// The record is damaged, and the change is no removal. It would replace the settings with defaults.
+    pub(super) fn writes(&self, name: &str, record: Option<&DomainRecord>) -> Result<Vec<Write>, StoreError> {
+        if record.is_some_and(|record| record.is_damaged && record.state != DomainState::Removing) {
+            return Err(StoreError::Damaged(DOMAINS.name));
+        }
         let id = self.0.as_ref().map_or(1, |(id, _)| id + 1);
-        vec![
+        Ok(vec![
             DOMAINS.with(Codec::JSON).set_or_remove(CLUSTER, name, record),
             DOMAIN_CHANGES.append(CLUSTER, id, &Some((name.to_owned(), rand::random()))),
             DOMAIN_CHANGES.trim(CLUSTER, id.saturating_sub(CHANGES_KEPT)),
-        ]
+        ])
     }
 }
 
@@ -96,7 +104,8 @@ pub(super) async fn read_records(
 
 /// A damaged record keeps its name and its data, and serves no user.
 fn decode((name, json): (String, Vec<u8>)) -> (String, Option<DomainRecord>) {
-    let damaged = |_| Some(DomainRecord { state: DomainState::Suspended, ..DomainRecord::default() });
+    let damaged =
+        |_| Some(DomainRecord { state: DomainState::Suspended, is_damaged: true, ..DomainRecord::default() });
     let record = DOMAINS.with(Codec::JSON).decode_value(CLUSTER, &name, json).unwrap_or_else(damaged);
     (name, record)
 }
@@ -112,7 +121,7 @@ mod tests {
         let storage = Memory::default();
         let change = async |name: &str, record: Option<&DomainRecord>| {
             let position = read(&storage, None).await.unwrap().position;
-            storage.write(Batch::unfenced(position.writes(name, record))).await.unwrap();
+            storage.write(Batch::unfenced(position.writes(name, record).unwrap())).await.unwrap();
         };
         let record = DomainRecord::default();
         let empty = read(&storage, None).await.unwrap().position;

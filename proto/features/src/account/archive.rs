@@ -33,9 +33,9 @@ pub struct ArchivePreferences;
 
 /// Which conversations the user wants archived.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
 pub struct Preferences {
     /// `None`: the default of the server applies.
+    #[serde(deserialize_with = "Option::deserialize")]
     pub(super) default: Option<Preference>,
     pub(super) always: Vec<Jid>,
     pub(super) never: Vec<Jid>,

@@ -37,7 +37,12 @@ pub struct Blocking;
 
 /// Addresses that the user has blocked: domains, bare or full JIDs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Blocked(BTreeSet<Jid>);
+pub struct Blocked(#[serde(deserialize_with = "prepared")] BTreeSet<Jid>);
+
+/// Refuses an invalid address, because it would block no sender.
+fn prepared<'de, D: serde::Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Result<T, D::Error> {
+    jid::untrusted(|| T::deserialize(deserializer))
+}
 
 /// A change of the list.
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -110,6 +110,7 @@ fn check_lists(env: &Env<'_>, domain: Option<&Domain>, other: Option<&Jid>) -> V
     let settings = env.options.runtime_settings.for_domain(&domain.name);
     let is_here = env.options.host(other.domain().as_str()).is_some();
     let is_blocked = match is_here {
+        true if settings.blocks_all() => other.as_str() != domain.name,
         // The whitelist only applies to other domains.
         true => settings.blocked.contains(other.to_bare().as_str()),
         false => settings.forbids(other),

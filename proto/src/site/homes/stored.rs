@@ -111,9 +111,9 @@ pub fn seed(address: &BareJid, is_room: bool, home: SiteId) -> Write {
 
 /// The last change that this site has made to the record of an address, and its unfinished work. Stored as JSON.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
 pub struct Decision {
     /// The record. The index can have a newer one from another site.
+    #[serde(deserialize_with = "Option::deserialize")]
     pub record: Option<HomeRecord>,
     /// Whether the address is a room.
     pub is_room: bool,
@@ -122,6 +122,7 @@ pub struct Decision {
     /// The document is about to be removed. No change may replace it before this time.
     pub removing_until: Timestamp,
     /// The unfinished move from this site.
+    #[serde(deserialize_with = "Option::deserialize")]
     pub moving: Option<Move>,
     /// The last copy that this site has received.
     pub incoming: IncomingCopy,

@@ -26,7 +26,7 @@ const FIND_ID: &str = "blocked-occupants";
 
 /// Occupants whose presence has shown a blocked real address: the address in the room, and the real one.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct BlockedOccupants(Vec<(Jid, Jid)>);
+pub(super) struct BlockedOccupants(#[serde(deserialize_with = "super::prepared")] Vec<(Jid, Jid)>);
 
 impl State for BlockedOccupants {
     type Change = (Jid, Option<Jid>);

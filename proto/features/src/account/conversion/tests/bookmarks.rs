@@ -109,9 +109,13 @@ fn stored_and_replicated_nodes_become_private() {
         let name = format!("pubsub\n{}\n{name}", ns::BOOKMARKS);
         Write::SetField(FEATURES.key(JULIET), name, value.into())
     };
+    let open = muster_proto::pubsub::Config { access: Access::Open, ..Default::default() };
     let subscriber = format!("s{}", Stranger.account());
-    let stored =
-        [field("c", r#"{"access":"open"}"#), field("l", &new("")), field(&subscriber, "\"subscribed\"")];
+    let stored = [
+        field("c", &serde_json::to_string(&open).unwrap()),
+        field("l", &new("")),
+        field(&subscriber, "\"subscribed\""),
+    ];
     it.world.store.write(&stored).unwrap();
     it.clients[0] = it.world.enter(&format!("{JULIET}/again"));
     it.says(Friend, "<presence type='unavailable'/>");
