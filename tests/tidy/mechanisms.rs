@@ -23,10 +23,15 @@ const MECHANISMS: &[(&str, &[&str], &str)] = &[
     ("(Reply::", REPLY_PRODUCERS, "the `Select` of a table"),
     ("collection::", &["proto/store/", "actors/storage/", "proto/src/lists/index.rs"], "a `table!`"),
     // Tasks.
-    ("actix_rt::spawn(", SHORT_TASKS, "`Tasks`, or add a file with short tasks to `SHORT_TASKS`"),
-    ("tokio::spawn(", &["cluster/", "actors/storage/", "node/dev/", "node/import/"], "`Tasks`"),
     ("time::interval(", &["cluster/", "actors/src/system", "node/src/cli/"], "`Tasks::every`"),
     ("system.ring(", &[], "`System::on_owner`"),
+    // These tasks check the ownership again inside a long step.
+    (
+        ".owns_name(",
+        &["actors/src/system", "node/src/admin/domains/erasure.rs", "node/src/runtime/directories.rs"],
+        "`System::on_owner`",
+    ),
+    (".owns_name_among(", &["node/src/runtime/acme/"], "`Tasks::on_owner`"),
     ("Slot = Slot(0)", &[], "`Membership::owner_of_name`"),
     (".inject_panic(", &[], "it only in tests"),
     // Requests.
@@ -63,30 +68,25 @@ const MECHANISMS: &[(&str, &[&str], &str)] = &[
     ("ADD COLUMN", &[], "`StartError::OlderLayout` until the first release"),
 ];
 
-/// The supervisor, and the files whose tasks end with one request, connection or burst.
-const SHORT_TASKS: &[&str] = &[
-    "actors/sites/src/copy.rs",
-    "actors/sites/src/homes/mod.rs",
-    "actors/sites/src/homes/moves/held.rs",
-    "actors/sites/src/inbox/mod.rs",
-    "actors/sites/src/links/handshake.rs",
-    "actors/sites/src/links/multiplexer.rs",
-    "actors/src/connection/",
-    "actors/src/entity/",
-    "actors/src/executor.rs",
-    "actors/src/overload/",
-    "actors/src/replication/encoding.rs",
-    "actors/src/requests/exchange.rs",
-    "actors/src/tasks/",
-    "node/src/admin/join/server.rs",
-    "node/src/admin/rpc.rs",
-    "node/src/http/account/mod.rs",
-    "node/src/http/api/",
-    "node/src/http/bosh/mod.rs",
-    "node/src/http/chat_login.rs",
-    "node/src/http/forwarding.rs",
-    "node/src/http/password.rs",
-    "node/src/http/sso.rs",
+/// The limit of tasks and threads that start without `Tasks` and `critical`, by the beginning of the path. The first match counts.
+const SPAWNS: &[(&str, usize)] = &[
+    // The supervisor.
+    ("actors/src/tasks/", 3),
+    // The driver watches its permanent tasks, and the node watches the driver.
+    ("cluster/", 18),
+    // The command waits for these threads.
+    ("node/src/cli/", 4),
+    // The monitor of a server catches the panics of its probes.
+    ("node/directory/", 1),
+    // Each of the others ends with one request, timer or connection.
+    ("actors/sites/", 9),
+    ("actors/src/", 14),
+    ("actors/storage/", 2),
+    ("node/import/", 1),
+    ("node/src/admin/", 2),
+    ("node/src/http/", 13),
+    ("node/src/runtime/", 7),
+    ("", 0),
 ];
 
 /// The files of the server without their tests: path and text.
@@ -117,6 +117,28 @@ fn each_job_has_one_mechanism() {
         faults.extend(others.map(|(name, _)| format!("{name}: {word}: use {mechanism}")));
     }
     assert_none(faults);
+}
+
+#[test]
+fn every_permanent_task_is_supervised() {
+    const CALLS: [&str; 6] =
+        ["::spawn(", ".spawn(", "spawn_local(", "spawn_on(", "spawn_fn(", "run_interval("];
+    // A future of an actor ends with that actor.
+    const EXEMPT: [&str; 2] = ["ctx.spawn(", "critical::task("];
+    let is_spawn = |line: &&str| {
+        let has = |word: &&str| line.contains(word);
+        CALLS.iter().any(has) && !EXEMPT.iter().any(has) && !line.trim_start().starts_with("//")
+    };
+    let mut found = vec![vec![]; SPAWNS.len()];
+    for (name, text) in server_sources().into_iter().filter(|(name, _)| !name.starts_with("node/dev/")) {
+        let row = SPAWNS.iter().position(|(place, _)| name.starts_with(place)).unwrap();
+        found[row].extend(text.lines().filter(is_spawn).map(|_| name.clone()));
+    }
+    let advice = "use `Tasks` or `critical` for permanent work, and count other work in `SPAWNS`";
+    let wrong = SPAWNS.iter().zip(found).filter(|((_, count), files)| files.len() > *count);
+    assert_none(
+        wrong.map(|(row, files)| format!("{row:?}: found {} in {files:?}: {advice}", files.len())).collect(),
+    );
 }
 
 #[test]

@@ -117,3 +117,45 @@ fn a_singleton_ends_between_steps_when_it_loses_its_name() {
         });
     }
 }
+
+#[test]
+fn only_the_owner_runs_steps_and_confirms_a_refresh() {
+    run::<()>(async |tasks, log, seen| {
+        let (start, refresher) = (Instant::now(), Refresher::<()>::default());
+        let owns = move |_: &str| start.elapsed() >= 2 * SECOND;
+        tasks.on_owner(owns).follow("a", 60 * SECOND, &refresher, async |_| Ok(Next::Interval));
+        tasks.on_owner(owns).every("b", 60 * SECOND, async move || {
+            log.borrow_mut().push(());
+            Ok(Next::Interval)
+        });
+        for is_owner in [false, true] {
+            sleep(SECOND * 3 / 2).await;
+            assert_eq!(refresher.refresh(None).await, is_owner);
+            assert_eq!(seen.take().len(), usize::from(is_owner));
+        }
+    });
+}
+
+#[test]
+fn a_step_can_fail_with_its_own_pause_which_its_assignment_can_end() {
+    run(async |tasks, log, seen| {
+        let (start, assignments) = (Instant::now(), Assignments::<&str>::default());
+        let task = Singleton { name: "a", interval: SECOND, takes_turns: false };
+        tasks.on_owner(|_| true).for_each(
+            task,
+            assignments.clone(),
+            || vec!["x"],
+            move |_| {
+                let log = log.clone();
+                async move || {
+                    log.borrow_mut().push(start.elapsed().as_secs());
+                    Ok(Next::Retry(30 * SECOND, "no directory".into()))
+                }
+            },
+        );
+        sleep(40 * SECOND).await;
+        assignments.lock()["x"].wake.notify_one();
+        sleep(SECOND).await;
+        assert_eq!((seen.take(), tasks.status()[0].failing), (vec![0, 30, 40], 1));
+    });
+}

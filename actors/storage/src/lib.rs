@@ -12,6 +12,8 @@ mod contract;
 mod error;
 mod measured;
 mod memory;
+#[cfg(test)]
+mod panic_tests;
 mod pending;
 mod postgres;
 mod redis;

@@ -11,6 +11,7 @@ mod foreign_nodes;
 mod formation;
 mod identity;
 mod large;
+mod panics;
 mod partitions;
 mod proxy;
 mod versions;

@@ -225,14 +225,7 @@ impl Task {
             (it.users, it.disabled, it.removed, it.groups, it.skipped_count, it.error.is_some())
         };
         match &report.error {
-            Some(error) if before.error.is_none() => {
-                tracing::warn!(
-                    domain,
-                    error,
-                    "the synchronisation with the directory has failed and will be repeated"
-                );
-                return RETRY_PAUSE;
-            }
+            Some(_) if before.error.is_none() => return RETRY_PAUSE,
             None if counts(&before) != counts(&report) => {
                 tracing::info!(
                     domain,

@@ -176,6 +176,23 @@ fn add_directory(api: &Api, name: &str, listings: Option<mpsc::Sender<(TcpStream
 }
 
 #[test]
+fn an_unreachable_directory_is_a_failing_task() {
+    let api = Api::with(DOMAIN);
+    let ldap =
+        json!({ "urls": [format!("ldap://{}", free_address())], "base": "dc=test", "plaintext": true });
+    api.does("POST", "/domains", "/domains", json!({ "name": "a.test", "accounts": { "ldap": ldap } }));
+    let wait_for_failing = |count| {
+        eventually(|| {
+            let task = tasks(&api).status().into_iter().find(|task| task.name == "directories");
+            task.as_ref().is_some_and(|task| task.failing == count).then_some(()).ok_or(format!("{task:?}"))
+        })
+    };
+    wait_for_failing(1);
+    act(&api, "a.test", "suspend");
+    wait_for_failing(0);
+}
+
+#[test]
 fn an_endless_directory_delays_no_other_domain_and_ends_with_its_suspension() {
     let (api, (sender, listings)) = (Api::with(DOMAIN), mpsc::channel());
     add_directory(&api, "a.test", Some(sender));

@@ -372,3 +372,8 @@ fn a_query_is_answered_while_another_process_holds_the_write_lock() {
         other.execute_batch("ROLLBACK").unwrap();
     });
 }
+
+#[test]
+fn the_panic_of_a_thread_ends_the_process() {
+    crate::panic_tests::assert_aborts(|| super::worker::Worker::start("store", |_| panic!("a bug")));
+}
