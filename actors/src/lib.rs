@@ -64,13 +64,18 @@ pub use system::{Setup, StartError, System};
 pub mod extension {
     pub use crate::completion::{Completion, DeliveryContext, IdempotencyKey};
     pub use crate::connection::relay::accept_relay;
-    pub use crate::context::NodeContext;
+    pub use crate::context::{Lifecycle, NodeContext};
     pub use crate::entity::Call;
     pub use crate::entity::call::Inspector;
     pub use crate::entity::input::must_be_delivered;
     pub use crate::entity::registry::EntityRegistry;
     pub use crate::entity_requests::until_safe;
-    pub use crate::membership::slot_of_name;
+    pub use crate::executor::Executor;
+    pub use crate::handover::Handovers;
+    pub use crate::kinds::Kinds;
+    pub use crate::membership::{Membership, slot_of_name};
     pub use crate::metrics::{connection_refused, count_dropped};
+    pub use crate::overload::Overload;
     pub use crate::router::REFUSED;
+    pub use crate::store_outage::StoreOutage;
 }

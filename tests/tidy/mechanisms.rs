@@ -38,6 +38,11 @@ const MECHANISMS: &[(&str, &[&str], &str)] = &[
     ),
     ("NodeMessage::Request(", &["actors/src/transport/"], "`Requests::ask`"),
     // Sites.
+    (
+        "NodeContext",
+        &["actors/src/", "actors/sites/src/parts.rs", "actors/sites/src/local_site.rs"],
+        "the handles of `part!`",
+    ),
     (" for NodeContext", &["actors/src/"], "a type that has its own state"),
     ("muster_actors::extension", &["actors/sites/"], "`System`"),
     // Steps.

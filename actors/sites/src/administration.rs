@@ -1,12 +1,11 @@
 //! Administration across sites: announcements, online users, and calls of the API.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use jid::BareJid;
 use muster_actors::AccountService;
-use muster_actors::extension::NodeContext;
 use muster_actors::other_sites::SiteError;
 use muster_actors::requests::{Request, SiteSenders};
 use muster_proto::runtime_settings::{NodeBroadcast, OnlineUsers};
@@ -35,12 +34,12 @@ pub(crate) struct Announce {
 impl Request for Announce {
     const NAME: &'static str = "announce";
     const SENDERS: SiteSenders<Self> = Some(|_| Senders::Primary);
-    type State = NodeContext;
+    type State = LocalSite;
     type Response = usize;
 
-    async fn answer(self, context: Arc<NodeContext>, _: SiteId) -> Result<usize, String> {
+    async fn answer(self, local: Arc<LocalSite>, _: SiteId) -> Result<usize, String> {
         let message = Stanza::parse(self.xml.as_bytes()).map_err(|_| "The announcement is not a stanza.")?;
-        Ok(context.broadcast(NodeBroadcast::Announce(self.domain, message)).await)
+        Ok(local.cluster.broadcast(NodeBroadcast::Announce(self.domain, message)).await)
     }
 }
 
@@ -53,11 +52,11 @@ pub(crate) struct CountOnlineUsers {
 impl Request for CountOnlineUsers {
     const NAME: &'static str = "online-users";
     const SENDERS: SiteSenders<Self> = Some(|_| Senders::All);
-    type State = NodeContext;
+    type State = LocalSite;
     type Response = OnlineUsers;
 
-    async fn answer(self, context: Arc<NodeContext>, _: SiteId) -> Result<OnlineUsers, String> {
-        Ok(context.online_users(&self.domain).await)
+    async fn answer(self, local: Arc<LocalSite>, _: SiteId) -> Result<OnlineUsers, String> {
+        Ok(local.cluster.online_users(&self.domain).await)
     }
 }
 
@@ -70,13 +69,13 @@ pub(crate) struct IsNamedHome {
 impl Request for IsNamedHome {
     const NAME: &'static str = "is-named-home";
     const SENDERS: SiteSenders<Self> = Some(|_| Senders::All);
-    type State = NodeContext;
+    type State = LocalSite;
     type Response = bool;
 
-    async fn answer(self, context: Arc<NodeContext>, _: SiteId) -> Result<bool, String> {
-        for source in context.providers.sources(self.account.domain().as_str()) {
+    async fn answer(self, local: Arc<LocalSite>, _: SiteId) -> Result<bool, String> {
+        for source in local.providers.sources(self.account.domain().as_str()) {
             if let Some(name) = source.site_of(&self.account).await.map_err(|it| it.reason.to_string())? {
-                return Ok(context.options.sites.table().is_some_and(|table| table.name(table.me) == name));
+                return Ok(local.options.sites.table().is_some_and(|table| table.name(table.me) == name));
             }
         }
         Ok(false)
@@ -84,15 +83,13 @@ impl Request for IsNamedHome {
 }
 
 /// A call whose content only the administration API knows.
+///
+/// A queue passes it on, because the HTTP routes cannot leave their thread. They also start after the links announce this request.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct CallApi(Value);
 
 /// The calling site by its certificate, its call, and the sender of its result.
 pub type SiteCall = (SiteId, Value, oneshot::Sender<Result<Value, String>>);
-
-/// The queue of the calls for this node's administration API.
-#[derive(Default)]
-pub struct SiteCalls(OnceLock<mpsc::Sender<SiteCall>>);
 
 impl Request for CallApi {
     const NAME: &'static str = "api";
@@ -104,7 +101,7 @@ impl Request for CallApi {
     async fn answer(self, local: Arc<LocalSite>, from: SiteId) -> Result<Value, String> {
         let (sender, result) = oneshot::channel();
         // A call that is not queued drops its sender.
-        drop(local.calls.0.get().map(|queue| queue.try_send((from, self.0, sender))));
+        drop(local.calls.get().map(|queue| queue.try_send((from, self.0, sender))));
         result.await.map_err(|_| "The other site is starting or busy. Please try again.")?
     }
 }
@@ -114,7 +111,7 @@ impl LocalSite {
     pub(crate) async fn announce(&self, domain: &str, message: &Stanza) -> usize {
         let ask = |site| {
             let xml = String::from_utf8_lossy(&message.to_xml()).into_owned();
-            let announced = self.context.sites.ask(site, Announce { domain: domain.into(), xml });
+            let announced = self.sites.ask(site, Announce { domain: domain.into(), xml });
             announced.map(|unconfirmed| (unconfirmed == Ok(0)).then_some(())).boxed_local()
         };
         self.links.ask_peers(ANNOUNCE_TIME_MAX, ask).await.1.len()
@@ -122,14 +119,14 @@ impl LocalSite {
 
     /// The online users of a domain at each other site, and the names of the sites that have not answered in time.
     pub(crate) async fn count_online_users(&self, domain: &str) -> (Vec<OnlineUsers>, Vec<String>) {
-        let ask = |site| self.context.sites.ask(site, CountOnlineUsers { domain: domain.into() });
+        let ask = |site| self.sites.ask(site, CountOnlineUsers { domain: domain.into() });
         self.links.ask_peers(LIST_TIME_MAX, |site| ask(site).map(Result::ok).boxed_local()).await
     }
 
     /// The calls that other sites send by [`call_site`]. Only the first caller gets them.
     pub fn site_calls(&self) -> mpsc::Receiver<SiteCall> {
         let (queue, calls) = mpsc::channel(CALLS_WAITING_MAX);
-        let _ = self.calls.0.set(queue);
+        let _ = self.calls.set(queue);
         calls
     }
 
@@ -139,7 +136,7 @@ impl LocalSite {
     /// That site cannot be reached, its own directory server disagrees, or the move was refused.
     pub async fn move_to_named_site(&self, account: &BareJid, site: SiteId) -> Result<(), SiteError> {
         // Otherwise two sites whose servers differ would pass the account back and forth.
-        if !self.context.sites.ask(site, IsNamedHome { account: account.clone() }).await? {
+        if !self.sites.ask(site, IsNamedHome { account: account.clone() }).await? {
             return Err(SiteError::Failed(
                 "The directory of that site does not name it as the home yet.".into(),
             ));

@@ -3,12 +3,12 @@
 //! The owner of one name runs the passes: when the primary site reports a change, and at an interval.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Once};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::{join_all, try_join_all};
-use muster_actors::extension::{NodeContext, slot_of_name};
+use muster_actors::extension::slot_of_name;
 use muster_actors::requests::{Request, SiteSenders};
 use muster_actors::storage::Batch;
 use muster_actors::tasks::{Changes, Next, Refresher};
@@ -33,20 +33,14 @@ const DOMAINS_PER_POLL: usize = 128;
 /// The time for which a change waits until another site has it.
 pub const COPY_TIME_MAX: Duration = Duration::from_secs(5);
 
-/// This site's copy of the primary site's data.
-pub struct PrimaryCopy {
-    context: Arc<NodeContext>,
-    links: Arc<Links>,
-    repairs: Arc<Repairs>,
-    /// Starts the task that copies. The primary site, and a cluster that is no site, have no such task.
-    start: Once,
-    /// Requests a pass. The key is the domain whose settings have changed, or an empty name.
-    pub(crate) refresher: Refresher<Box<str>>,
-}
-
-impl PrimaryCopy {
-    pub(crate) fn new(context: Arc<NodeContext>, links: Arc<Links>, repairs: Arc<Repairs>) -> Self {
-        Self { start: Once::new(), refresher: Refresher::default(), context, links, repairs }
+crate::parts::part! {
+    /// This site's copy of the primary site's data.
+    pub struct PrimaryCopy(links: Arc<Links>, repairs: Arc<Repairs>)
+    uses cluster, executors, membership, options, requests, sites, storage, tasks {
+        /// Starts the task that copies. The primary site, and a cluster that is no site, have no such task.
+        start: OnceLock<()>,
+        /// Requests a pass. The key is the domain whose settings have changed, or an empty name.
+        pub(crate) refresher: Refresher<Box<str>>,
     }
 }
 
@@ -81,7 +75,7 @@ impl Request for RunPass {
     async fn answer(self, copy: Arc<PrimaryCopy>, _: SiteId) -> Result<bool, String> {
         // The step of another node succeeds without a pass.
         let epoch = || Keeper::of(&copy).map(|keeper| keeper.epoch);
-        let before = epoch().filter(|_| copy.start.is_completed());
+        let before = epoch().filter(|_| copy.start.get().is_some());
         Ok(before.is_some() && copy.refresher.refresh(Some(self.0)).await && epoch() == before)
     }
 }
@@ -94,9 +88,9 @@ struct Keeper {
 
 impl Keeper {
     fn of(copy: &Arc<PrimaryCopy>) -> Option<Self> {
-        let table = copy.context.membership.table();
-        let is_owner = copy.context.membership.owner_of_name(TASK)? == copy.context.membership.me();
-        (is_owner && !copy.context.is_fenced()).then(|| Self { copy: copy.clone(), epoch: table.epoch() })
+        let table = copy.membership.table();
+        let is_owner = copy.membership.owner_of_name(TASK)? == copy.membership.me();
+        (is_owner && !copy.cluster.is_fenced()).then(|| Self { copy: copy.clone(), epoch: table.epoch() })
     }
 
     async fn pass(&self, settings: BTreeSet<String>) -> Result<(), StoreError> {
@@ -108,13 +102,13 @@ impl Keeper {
 
 impl Store for Keeper {
     async fn query(&self, query: Query) -> Result<Reply, StoreError> {
-        self.copy.context.storage.query(query).await
+        self.copy.storage.query(query).await
     }
 
     async fn write(&self, writes: Vec<Write>) -> Result<(), StoreError> {
         // Another node can have kept the copy in between, so a pass ends with its view.
         Self::of(&self.copy).filter(|now| now.epoch == self.epoch).ok_or(StoreError::Stale)?;
-        self.copy.context.storage.write(Batch::fenced(slot_of_name(TASK).1.0, self.epoch, writes)).await
+        self.copy.storage.write(Batch::fenced(slot_of_name(TASK).1.0, self.epoch, writes)).await
     }
 }
 
@@ -125,32 +119,32 @@ impl CopyEnvironment for Keeper {
     }
 
     async fn announce_setting(&self, change: NodeBroadcast) {
-        self.copy.context.broadcast(change).await;
+        self.copy.cluster.broadcast(change).await;
     }
 
     async fn announce_group(&self, id: GroupId) {
-        self.copy.context.announce_group(id).await;
+        self.copy.cluster.announce_group(id).await;
     }
 }
 
 impl PrimaryCopy {
     /// Starts the task that copies, if this site needs one and it does not run yet.
     pub(crate) fn start_copy(self: &Arc<Self>) {
-        if !self.context.options.sites.is_primary() {
-            self.start.call_once(|| follow_primary(self));
+        if !self.options.sites.is_primary() {
+            self.start.get_or_init(|| follow_primary(self));
         }
     }
 
     /// Lets the keeper of the copy run a pass. Returns whether the pass has succeeded in time.
     pub(crate) async fn copy_now(self: &Arc<Self>, settings: Box<str>) -> bool {
-        let Some(owner) = self.context.membership.owner_of_name(TASK) else { return false };
-        self.context.requests.ask(owner, &RunPass(settings)).await == Ok(true)
+        let Some(owner) = self.membership.owner_of_name(TASK) else { return false };
+        self.requests.ask(owner, &RunPass(settings)).await == Ok(true)
     }
 
     /// Reports a change of the settings to the other sites. Returns the number of sites that have not copied it in time.
     pub(crate) async fn share_settings(self: &Arc<Self>, domain: &str) -> usize {
         let ask = |site| {
-            let copied = self.context.sites.ask(site, CopyChanges { settings: domain.into() });
+            let copied = self.sites.ask(site, CopyChanges { settings: domain.into() });
             copied.map(|copied| (copied == Ok(true)).then_some(())).boxed_local()
         };
         self.links.ask_peers(COPY_TIME_MAX, ask).await.1.len()
@@ -158,15 +152,14 @@ impl PrimaryCopy {
 
     /// Reports a change of the groups to the other sites, without waiting for them.
     pub(crate) fn share_groups(self: &Arc<Self>) {
-        let Some(table) = self.context.options.sites.table().filter(|table| table.me == SiteId::PRIMARY)
-        else {
+        let Some(table) = self.options.sites.table().filter(|table| table.me == SiteId::PRIMARY) else {
             return;
         };
         let copy = self.clone();
         // The caller can be on any thread.
-        self.context.executors[0].run(move || {
+        self.executors[0].run(move || {
             actix_rt::spawn(async move {
-                let ask = |(site, _)| copy.context.sites.ask(site, GroupsChanged {});
+                let ask = |(site, _)| copy.sites.ask(site, GroupsChanged {});
                 join_all(table.peers().map(ask)).await;
             });
         });
@@ -174,7 +167,7 @@ impl PrimaryCopy {
 
     /// Brings this site's copy of the primary site's domains and groups up to date. Returns whether that has succeeded in time.
     pub async fn copy_shared(self: &Arc<Self>) -> bool {
-        self.context.options.sites.is_primary() || self.copy_now("".into()).await
+        self.options.sites.is_primary() || self.copy_now("".into()).await
     }
 }
 
@@ -185,13 +178,13 @@ pub(crate) struct GroupsChanged {}
 impl Request for GroupsChanged {
     const NAME: &'static str = "groups-changed";
     const SENDERS: SiteSenders<Self> = Some(|_| Senders::Primary);
-    type State = NodeContext;
+    type State = PrimaryCopy;
     type Response = ();
 
-    async fn answer(self, context: Arc<NodeContext>, _: SiteId) -> Result<(), String> {
-        if let Some(owner) = context.membership.owner_of_name(TASK) {
+    async fn answer(self, copy: Arc<PrimaryCopy>, _: SiteId) -> Result<(), String> {
+        if let Some(owner) = copy.membership.owner_of_name(TASK) {
             // After a failure, the next poll finds the change.
-            drop(context.requests.tell(owner, &RunPass("".into())));
+            drop(copy.requests.tell(owner, &RunPass("".into())));
         }
         Ok(())
     }
@@ -201,10 +194,10 @@ fn follow_primary(node: &Arc<PrimaryCopy>) {
     let (copy, mut last_compared) = (node.clone(), String::new());
     // The generation of the groups before the first of the passes that have failed.
     let mut behind_since = None;
-    node.context.tasks.follow(TASK, POLL_INTERVAL, &node.refresher, async move |Changes { keys, is_all }| {
+    node.tasks.follow(TASK, POLL_INTERVAL, &node.refresher, async move |Changes { keys, is_all }| {
         let Some(keeper) = Keeper::of(&copy) else {
             // A node without a lease must not confirm a requested pass.
-            return if copy.context.is_fenced() && !keys.is_empty() {
+            return if copy.cluster.is_fenced() && !keys.is_empty() {
                 Err(StoreError::Stale.into())
             } else {
                 Ok(Next::Interval)
@@ -212,10 +205,10 @@ fn follow_primary(node: &Arc<PrimaryCopy>) {
         };
         let named = keys.into_iter().map(String::from).filter(|domain| !domain.is_empty());
         let polled = if is_all { next_domains(&copy, &last_compared) } else { vec![] };
-        let generation = copy.context.options.groups.generation();
+        let generation = copy.options.groups.generation();
         let copied = keeper.pass(named.chain(polled.clone()).collect()).await;
         copied.inspect_err(|_| _ = behind_since.get_or_insert(generation))?;
-        if behind_since.take().is_some_and(|before| before != copy.context.options.groups.generation()) {
+        if behind_since.take().is_some_and(|before| before != copy.options.groups.generation()) {
             // This site has refused the probes of new members, so their sites must ask for its presence again.
             copy.repairs.report_lost_state();
         }
@@ -228,7 +221,7 @@ fn follow_primary(node: &Arc<PrimaryCopy>) {
 
 /// The names of the next domains whose settings are compared, in order.
 fn next_domains(copy: &PrimaryCopy, after: &str) -> Vec<String> {
-    let following = copy.context.options.domains.iter().filter(|domain| domain.name.as_str() > after);
+    let following = copy.options.domains.iter().filter(|domain| domain.name.as_str() > after);
     let names: BTreeSet<_> = following.map(|domain| domain.name.clone()).collect();
     names.into_iter().take(DOMAINS_PER_POLL).collect()
 }

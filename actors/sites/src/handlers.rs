@@ -26,27 +26,26 @@ pub struct NoticeHandler {
 
 /// Registers the requests of other sites, and those that the nodes of a site send to each other.
 pub fn register_requests(local: &Arc<LocalSite>) {
-    let LocalSite { context, links, logs, repairs, copy, homes, .. } = &**local;
-    let requests = &context.requests;
+    let LocalSite { requests, links, logs, repairs, copy, homes, .. } = &**local;
     requests.register::<crate::homes::claims::Claim>(homes);
     requests.register::<crate::homes::records::NewRecord>(homes);
     requests.register::<crate::homes::upkeep::ForgetRecord>(homes);
     requests.register::<crate::homes::lost::ConfirmForgotten>(homes);
     requests.register::<crate::homes::exchange::ReadDigests>(homes);
     requests.register::<crate::homes::exchange::ReadRecords>(homes);
-    requests.register::<crate::homes::invitations::ReadInvitation>(context);
+    requests.register::<crate::homes::invitations::ReadInvitation>(homes);
     requests.register::<crate::homes::invitations::RegisterInvited>(homes);
     requests.register::<crate::homes::invitations::RegisterReserved>(homes);
     requests.register::<crate::homes::moves::ControlMove>(homes);
     requests.register::<crate::homes::moves::steps::DrainLogs>(homes);
     requests.register::<crate::homes::moves::copy::ReadCopySizes>(homes);
-    requests.register::<crate::links::reads::ReadStore>(context);
+    requests.register::<crate::links::reads::ReadStore>(links);
     requests.register::<crate::copy::CopyChanges>(copy);
-    requests.register::<crate::copy::GroupsChanged>(context);
-    requests.register::<crate::administration::Announce>(context);
-    requests.register::<crate::administration::CountOnlineUsers>(context);
+    requests.register::<crate::copy::GroupsChanged>(copy);
+    requests.register::<crate::administration::Announce>(local);
+    requests.register::<crate::administration::CountOnlineUsers>(local);
     requests.register::<crate::administration::CallApi>(local);
-    requests.register::<crate::administration::IsNamedHome>(context);
+    requests.register::<crate::administration::IsNamedHome>(local);
     requests.register::<crate::homes::records::HomesChanged>(homes);
     requests.register::<crate::homes::records::ListRooms>(homes);
     requests.register::<crate::homes::records::NodeRequest>(homes);
@@ -76,7 +75,7 @@ impl LocalSite {
         match purpose {
             Purpose::Requests => self.links.answer_site_requests(connection),
             Purpose::Log(partition) => crate::inbox::run_inbox(self, partition, connection),
-            Purpose::Relay => muster_actors::extension::accept_relay(&self.context, connection),
+            Purpose::Relay => self.router.accept_relay(connection),
         }
     }
 

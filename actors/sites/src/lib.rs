@@ -11,6 +11,7 @@ mod inbox;
 mod links;
 mod local_site;
 mod logs;
+mod parts;
 mod repair;
 #[cfg(test)]
 mod testing;

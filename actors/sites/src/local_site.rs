@@ -1,7 +1,7 @@
 //! Builds the parts of a site, and passes the calls of the actors to them.
 
 use std::any::Any;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -25,10 +25,11 @@ use muster_proto::stanza::{Stanza, StanzaError};
 use muster_proto::store::StoreError;
 use serde_json::Value;
 
-use crate::administration::SiteCalls;
+use crate::administration::SiteCall;
 use crate::homes::invitations::RegisterInvited;
 use crate::inbox::Inboxes;
 use crate::links::connections::Purpose;
+use crate::logs::retries::RetryQueues;
 use crate::repair::Repairs;
 use crate::{Homes, Links, Logs, PrimaryCopy};
 
@@ -39,20 +40,24 @@ pub const SITES: SiteSupport = SiteSupport {
     attach: |context| LocalSite::attach(context),
 };
 
-/// One node's share of the work of its site. The parts are idle until the cluster is a site.
-pub struct LocalSite {
-    pub(crate) context: Arc<NodeContext>,
-    /// The table of sites, and the connections to them.
-    pub links: Arc<Links>,
-    /// The logs to other sites.
-    pub logs: Arc<Logs>,
-    pub(crate) repairs: Arc<Repairs>,
-    /// The copy of the primary site's domains, settings and groups.
-    pub copy: Arc<PrimaryCopy>,
-    /// The home registry, and the moves.
-    pub homes: Arc<Homes>,
-    pub(crate) inboxes: Inboxes,
-    pub(crate) calls: SiteCalls,
+crate::parts::part! {
+    /// One node's share of the work of its site. The parts are idle until the cluster is a site.
+    pub struct LocalSite(
+        /// The table of sites, and the connections to them.
+        pub links: Arc<Links>,
+        /// The logs to other sites.
+        pub logs: Arc<Logs>,
+        pub(crate) repairs: Arc<Repairs>,
+        /// The copy of the primary site's domains, settings and groups.
+        pub copy: Arc<PrimaryCopy>,
+        /// The home registry, and the moves.
+        pub homes: Arc<Homes>
+    )
+    pub(crate) uses accounts, cluster, lifecycle, membership, options, overload, providers, requests,
+        router, sites, storage, store_outage {
+        pub(crate) inboxes: Inboxes,
+        pub(crate) calls: OnceLock<tokio::sync::mpsc::Sender<SiteCall>>,
+    }
 }
 
 /// Access to the [`LocalSite`] of a node.
@@ -74,19 +79,14 @@ impl HasSite for System {
 impl LocalSite {
     pub(crate) fn attach(context: &Arc<NodeContext>) -> Arc<Self> {
         let site = Arc::new_cyclic(|site| {
-            let links = Arc::new(Links::new(context.clone(), site.clone()));
-            let logs = Arc::new(Logs::new(context.clone(), links.clone()));
-            let repairs = Arc::new(Repairs::new(context.clone(), logs.clone()));
-            let copy = Arc::new(PrimaryCopy::new(context.clone(), links.clone(), repairs.clone()));
-            let homes = Arc::new(Homes::new(
-                context.clone(),
-                links.clone(),
-                logs.clone(),
-                repairs.clone(),
-                copy.clone(),
-            ));
-            let (inboxes, calls) = Default::default();
-            Self { context: context.clone(), links, logs, repairs, copy, homes, inboxes, calls }
+            let links = Arc::new(Links::new(context, site.clone()));
+            let retries = RetryQueues::new(context.sites.retries_full.clone());
+            let logs = Arc::new(Logs::new(context, links.clone(), retries));
+            let repairs = Arc::new(Repairs::new(context, logs.clone()));
+            let copy = Arc::new(PrimaryCopy::new(context, links.clone(), repairs.clone()));
+            let homes =
+                Arc::new(Homes::new(context, links.clone(), logs.clone(), repairs.clone(), copy.clone()));
+            Self::new(context, links, logs, repairs, copy, homes)
         });
         crate::handlers::register_requests(&site);
         context.sites.attach(Arc::<Self>::downgrade(&site));
@@ -194,7 +194,7 @@ impl OtherSites for LocalSite {
     ) -> Result<(), StanzaError> {
         let (site, _) = self.homes.find_invitation(token).await?;
         let request = RegisterInvited { account, credentials, token: token.to_string() };
-        self.context.sites.ask(site, request).await?.map_or(Ok(()), Err)
+        self.sites.ask(site, request).await?.map_or(Ok(()), Err)
     }
 
     async fn open_relay(&self, home: SiteId) -> Result<SiteConnection, SiteError> {

@@ -8,7 +8,6 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use jid::BareJid;
-use muster_actors::extension::NodeContext;
 use muster_actors::extension::{Call, DeliveryContext};
 use muster_actors::requests::Request;
 use muster_actors::{EntityKind, KindId, now, sabotage};
@@ -130,11 +129,12 @@ impl NodeWork {
     }
 }
 
-/// The repairs of this node.
-pub struct Repairs {
-    context: Arc<NodeContext>,
-    logs: Arc<Logs>,
-    state: Mutex<RepairState>,
+crate::parts::part! {
+    /// The repairs of this node.
+    pub struct Repairs(logs: Arc<Logs>)
+    uses cluster, executors, handovers, kinds, membership, options, requests, router, sites, tasks {
+        state: Mutex<RepairState>,
+    }
 }
 
 #[derive(Default)]
@@ -194,18 +194,14 @@ impl SiteNotice for Refresh {
 }
 
 impl Repairs {
-    pub(crate) fn new(context: Arc<NodeContext>, logs: Arc<Logs>) -> Self {
-        Self { state: Default::default(), context, logs }
-    }
-
     /// Hides the contacts at a site whose link is down, and repairs both sides when it is up again.
     pub(crate) fn repair_after_link_change(self: &Arc<Self>, site: SiteId, is_down: bool) {
         let mut work = NodeWork { resyncs: !is_down, ..NodeWork::both_ways() };
         let mut state = self.state.lock();
         if is_down {
             // A node that has started during a cut does not know when the cut began.
-            let since = Some(now().0.saturating_sub(DETECTION_MILLIS))
-                .filter(|at| *at > self.context.options.started.0);
+            let since =
+                Some(now().0.saturating_sub(DETECTION_MILLIS)).filter(|at| *at > self.options.started.0);
             state.dropping_since.entry(site).or_insert(Timestamp(since.unwrap_or(0)));
         } else {
             work.probes_since = state.dropping_since.remove(&site);
@@ -216,7 +212,7 @@ impl Repairs {
 
     /// Forgets removed sites, and repairs with recovered ones. A recovered site gets old presence again from the replayed logs.
     pub(crate) fn repair_after_site_table(self: &Arc<Self>) {
-        let Some(table) = self.context.options.sites.table() else { return };
+        let Some(table) = self.options.sites.table() else { return };
         let generations: BTreeMap<_, _> = table.peers().map(|(id, site)| (id, site.generation)).collect();
         let before = std::mem::replace(&mut self.state.lock().generations, generations.clone());
         for (site, old) in before {
@@ -232,7 +228,7 @@ impl Repairs {
 
     /// Tells all other sites that sessions and rooms of this site were lost.
     pub(crate) fn report_lost_state(self: &Arc<Self>) {
-        let table = self.context.options.sites.table();
+        let table = self.options.sites.table();
         for (site, _) in table.iter().flat_map(|table| table.peers()) {
             self.add_repair(site, NodeWork::both_ways());
         }
@@ -240,7 +236,7 @@ impl Repairs {
 
     /// Lets a room of this node check its occupants of all sites. No repair visits a room while a move copies it.
     pub(crate) fn check_occupants(&self, room: &BareJid) {
-        let Some(table) = self.context.options.sites.table() else { return };
+        let Some(table) = self.options.sites.table() else { return };
         for (site, _) in table.iter() {
             call(self, site, &mut Visits::from([(Room::ID, room.clone())]), 1, RepairStep::Refresh);
         }
@@ -251,7 +247,7 @@ impl Repairs {
         site: SiteId,
         work: RepairWork,
     ) -> Result<(), HomeError> {
-        let responses = self.context.requests.ask_all(&BeginRepair(site, work)).await;
+        let responses = self.requests.ask_all(&BeginRepair(site, work)).await;
         responses.into_iter().collect::<Result<(), _>>().map_err(|error| HomeError::Busy(error.to_string()))
     }
 
@@ -269,8 +265,8 @@ impl Repairs {
         state.requested.entry(site).or_default().merge(work);
         drop(state);
         if !is_running {
-            let (repairs, tasks) = (Arc::downgrade(self), self.context.tasks.clone());
-            self.context.executors[0].run(move || {
+            let (repairs, tasks) = (Arc::downgrade(self), self.tasks.clone());
+            self.executors[0].run(move || {
                 tasks.serve("site-repair", async move || RepairTask::new(site).run(repairs.clone()).await)
             });
         }
@@ -279,7 +275,7 @@ impl Repairs {
     /// The entities of a kind on this node that are senders of these partitions.
     fn senders_in<M: EntityKind>(&self, partitions: Partitions) -> Vec<(KindId, BareJid)> {
         let mut found = vec![];
-        self.context.kinds.of::<M>().call_each(|address| {
+        self.kinds.of::<M>().call_each(|address| {
             found.extend(partitions.has_sender(address).then(|| (M::ID, address.clone())));
             None
         });
@@ -288,7 +284,7 @@ impl Repairs {
 
     /// Selects the accounts and rooms of a removed site.
     fn addresses_of_removed(self: &Arc<Self>, site: SiteId) -> LostAddresses {
-        let (sites, table) = (self.context.options.sites.clone(), self.context.options.sites.table());
+        let (sites, table) = (self.options.sites.clone(), self.options.sites.table());
         let Site { prefix, .. } = table.and_then(|table| table.get(site).cloned()).unwrap_or_default();
         Arc::new(move |address| match sites.homes().get(address.as_str()) {
             Some(record) => record.home == site,
@@ -334,14 +330,14 @@ impl RepairTask {
             sleep(TICK).await;
             let Some(repairs) = repairs.upgrade() else { return };
             // An entity that is moving would miss its visit.
-            let is_settled = repairs.context.membership.epoch() > 0
-                && !repairs.context.is_fenced()
-                && repairs.context.handovers.arriving_count() == 0;
-            if tick == 0 && is_settled && !repairs.context.sites.are_retries_full() {
+            let is_settled = repairs.membership.epoch() > 0
+                && !repairs.cluster.is_fenced()
+                && repairs.handovers.arriving_count() == 0;
+            if tick == 0 && is_settled && !repairs.sites.are_retries_full() {
                 let mut state = repairs.state.lock();
                 let mut work = state.requested.get_mut(&self.site).map(std::mem::take).unwrap_or_default();
-                if std::mem::replace(&mut self.begun.1, repairs.context.membership.epoch())
-                    != repairs.context.membership.epoch()
+                if std::mem::replace(&mut self.begun.1, repairs.membership.epoch())
+                    != repairs.membership.epoch()
                 {
                     work.merge(self.begun.0.clone());
                 }
@@ -376,7 +372,7 @@ impl RepairTask {
             visit_all(RepairStep::Recovered, repairs.senders_in::<Session>(Partitions::ALL).into());
         }
         if !lost.is_empty() {
-            let node = repairs.context.clone();
+            let node = repairs.clone();
             let is_lost = move |room: &BareJid| {
                 lost.contains(&Slot::of(room.as_str().as_bytes()).0) && node.options.is_at(room, site)
             };
@@ -404,7 +400,7 @@ impl RepairTask {
                     .lock()
                     .extend(session.has_probed_since(since).then(|| (Session::ID, session.address.clone())));
             };
-            repairs.context.inspect(|_| true, add);
+            repairs.router.inspect_all(add);
         }
     }
 
@@ -415,7 +411,7 @@ impl RepairTask {
             self.doubted = (self.doubted.1, Partitions::default());
             self.doubts = repairs.senders_in::<Session>(Partitions::ALL).into();
         }
-        let is_down = repairs.context.options.sites.is_down(self.site);
+        let is_down = repairs.options.sites.is_down(self.site);
         let (site, partitions) = (self.site, self.doubted.0);
         let is_doubted = move |account: &BareJid| partitions.has_sender(account);
         call(repairs, site, &mut self.doubts, DOUBTS_PER_TICK, RepairStep::Doubt(Arc::new(is_doubted)));
@@ -439,7 +435,7 @@ impl RepairTask {
                 *since = self.probes_since.min(*since);
             }
         }
-        let share = |of_site: usize| of_site.div_ceil(repairs.context.membership.others().len() + 1);
+        let share = |of_site: usize| of_site.div_ceil(repairs.membership.others().len() + 1);
         call(repairs, site, &mut self.refreshes, share(REFRESHES_PER_TICK), RepairStep::Refresh);
         call(
             repairs,
@@ -456,7 +452,7 @@ impl RepairTask {
 fn call(repairs: &Repairs, site: SiteId, visits: &mut Visits, count: usize, step: RepairStep) {
     let repair = Repair { site, step };
     for (kind, address) in visits.drain(..count.min(visits.len())) {
-        repairs.context.call_if_running(
+        repairs.router.call_if_running(
             kind,
             &address,
             Call::Input(Input::Repair(repair.clone()), DeliveryContext::default()),

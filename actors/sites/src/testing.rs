@@ -21,6 +21,6 @@ pub async fn site() -> Arc<LocalSite> {
     let local = node().await;
     let site = |name: &str| Site { name: name.into(), prefix: format!("{name}-"), ..Site::default() };
     let sites = vec![site("verona"), site("mantua")];
-    local.context.options.sites.set_table(SiteTable { me: SiteId::PRIMARY, version: 1, sites });
+    local.options.sites.set_table(SiteTable { me: SiteId::PRIMARY, version: 1, sites });
     local
 }

@@ -26,25 +26,25 @@ const ADOPTED: HomeRecord = HomeRecord { version: 1, home: SiteId::PRIMARY, stat
 impl Homes {
     pub(super) async fn adopt_addresses(self: &Arc<Self>) -> Result<(), HomeError> {
         // A node that answers claims the names of its later accounts and rooms itself.
-        let epoch = self.context.membership.epoch();
-        for answer in self.context.requests.ask_all(&ListRooms).await {
+        let epoch = self.membership.epoch();
+        for answer in self.requests.ask_all(&ListRooms).await {
             let (_, rooms) = (answer.ok().flatten().filter(|(their_epoch, _)| *their_epoch == epoch))
                 .ok_or_else(|| HomeError::busy("A node does not know yet that its cluster is a site."))?;
             for rooms in rooms.chunks(NAMES_PER_PAGE) {
                 self.adopt(rooms.to_vec(), true, true).await?;
             }
         }
-        let domains = self.context.options.domains.iter().map(|it| (it.name.clone(), it.conference.clone()));
+        let domains = self.options.domains.iter().map(|it| (it.name.clone(), it.conference.clone()));
         for (name, conference) in domains.collect::<Vec<_>>() {
             let mut range = FieldRange { limit: NAMES_PER_PAGE, ..FieldRange::default() };
-            while let Some(accounts) = self.context.providers.next_page(&name, &mut range).await? {
+            while let Some(accounts) = self.providers.next_page(&name, &mut range).await? {
                 self.adopt(accounts, false, false).await?;
             }
             for (table, owner) in
                 [(RESERVATIONS.table, &name), (REMOVALS.table, &name), (ROOMS.table, &conference)]
             {
                 let mut pages = Map::<BareJid, ()>::new(table, Codec::EMPTY).pages(owner, NAMES_PER_PAGE);
-                while let Some(addresses) = pages.next_names(&*self.context.storage).await? {
+                while let Some(addresses) = pages.next_names(&*self.storage).await? {
                     self.adopt(addresses, *owner == conference, true).await?;
                 }
             }
@@ -55,15 +55,15 @@ impl Homes {
 
     /// The epoch of this node's view, and the rooms in its memory. `None`: the node is no site yet, or rooms move to it.
     pub(super) fn running_rooms(&self) -> Option<(u64, Vec<BareJid>)> {
-        let (epoch, mut rooms) = (self.context.membership.epoch(), vec![]);
-        if !self.context.options.sites.is_enabled() || self.context.handovers.arriving_count() > 0 {
+        let (epoch, mut rooms) = (self.membership.epoch(), vec![]);
+        if !self.options.sites.is_enabled() || self.handovers.arriving_count() > 0 {
             return None;
         }
-        self.context.kinds.of::<Room>().call_each(|address| {
+        self.kinds.of::<Room>().call_each(|address| {
             rooms.push(address.clone());
             None
         });
-        (self.context.membership.epoch() == epoch).then_some((epoch, rooms))
+        (self.membership.epoch() == epoch).then_some((epoch, rooms))
     }
 
     /// Writes the missing records. A name that can be temporary gets a check, which releases it later.
@@ -73,7 +73,7 @@ impl Homes {
         is_room: bool,
         is_temporary: bool,
     ) -> Result<(), HomeError> {
-        addresses.retain(|address| self.context.options.sites.homes().get(address.as_str()).is_none());
+        addresses.retain(|address| self.options.sites.homes().get(address.as_str()).is_none());
         if addresses.is_empty() {
             return Ok(());
         }

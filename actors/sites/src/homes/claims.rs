@@ -52,7 +52,7 @@ impl Request for Claim {
 
     async fn answer(self, homes: Arc<Homes>, from: SiteId) -> Result<Self::Response, String> {
         homes.homes_loaded().await;
-        let (options, address) = (&homes.context.options, &self.address);
+        let (options, address) = (&homes.options, &self.address);
         if self.creates
             && !options.trusts(from)
             && options.has_role(address)
@@ -85,11 +85,11 @@ impl Homes {
         }
         // A name that was released has had the same confirmation.
         let is_kept = found.record().is_some_and(|it| (it.home, it.state) == (table.me, HomeState::Active));
-        if is_kept && accounts::removed_at(&self.context.accounts(), address).await?.is_some() {
+        if is_kept && accounts::removed_at(&self.accounts.service(), address).await?.is_some() {
             self.await_forgotten(address).await?;
         }
         match self.claim(address, false, true).await? {
-            Some(record) if record.home != self.context.options.sites.me() => {
+            Some(record) if record.home != self.options.sites.me() => {
                 Err(AccountError::Elsewhere(record.home))
             }
             Some(record) if record.state == HomeState::Active => Ok(()),
@@ -128,7 +128,7 @@ impl Homes {
             return Ok(Residence::Here);
         }
         self.check_cleaned(address, &found)?;
-        let is_adopting = self.context.options.sites.homes().is_adopting();
+        let is_adopting = self.options.sites.homes().is_adopting();
         let residence = self.recorded_residence(address);
         if is_room && (matches!(residence, Some(Residence::Here)) || residence.is_none() && is_adopting) {
             if self.is_stored_room(address).await? {
@@ -141,7 +141,7 @@ impl Homes {
         Ok(match self.recorded_residence(address) {
             Some(residence) => residence,
             None if is_room => Residence::Unknown,
-            None if self.context.options.location(address) != Location::Here => Residence::Elsewhere,
+            None if self.options.location(address) != Location::Here => Residence::Elsewhere,
             None if is_adopting || self.progress.lock().is_complete(&table) => Residence::Here,
             None => Residence::Unknown,
         })
@@ -149,7 +149,7 @@ impl Homes {
 
     fn recorded_residence(&self, address: &BareJid) -> Option<Residence> {
         let record = self.record_in_use(address)?;
-        let is_here = record.home == self.context.options.sites.me() && record.state != HomeState::Copying;
+        let is_here = record.home == self.options.sites.me() && record.state != HomeState::Copying;
         Some(if is_here { Residence::Here } else { Residence::Elsewhere })
     }
 
@@ -162,7 +162,7 @@ impl Homes {
     }
 
     pub(super) async fn is_stored_room(&self, room: &BareJid) -> Result<bool, HomeError> {
-        Ok(ROOM.raw().get(room).read(&*self.context.storage).await?.is_some())
+        Ok(ROOM.raw().get(room).read(&*self.storage).await?.is_some())
     }
 
     /// The record of a name. Only a name without a record needs its registrar.
@@ -190,7 +190,7 @@ impl Homes {
         if !creates && !self.lookups.lock().take(1, &LOOKUP_RATE, simulation::wall_clock()) {
             return Err(HomeError::busy("Too many requests name rooms that this site does not know."));
         }
-        let answer = self.context.sites.ask(registrar, claim).await;
+        let answer = self.sites.ask(registrar, claim).await;
         let Some(record) = answer.map_err(|error| unanswered(&table, registrar, creates, error))? else {
             return Ok(None);
         };
@@ -204,7 +204,7 @@ impl Homes {
 
     /// Notes that a name of this site is needed now, and puts its record in front of its next stanzas.
     async fn renew_name(self: &Arc<Self>, address: &BareJid, is_room: bool) -> Result<StoredHome, HomeError> {
-        let me = self.context.options.sites.me();
+        let me = self.options.sites.me();
         let own =
             |found: &StoredHome| found.record().filter(|it| (it.home, it.state) == (me, HomeState::Active));
         let renew = |found: &StoredHome| {
@@ -224,7 +224,7 @@ impl Homes {
     ) -> Result<Option<HomeRecord>, HomeError> {
         let Claim { address, is_room, creates, known } = claim;
         let entry = |record| HomeEntry { address: address.clone(), is_room, record };
-        if let Some(known) = known.filter(|_| from != self.context.options.sites.me()) {
+        if let Some(known) = known.filter(|_| from != self.options.sites.me()) {
             self.keep_records(from, vec![entry(known)]).await?;
         }
         let table = self.table_as_registrar(&address, from).await?;
@@ -257,7 +257,7 @@ impl Homes {
     /// The table of sites, if this site may decide about this name now.
     async fn table_as_registrar(&self, address: &BareJid, from: SiteId) -> Result<Arc<SiteTable>, HomeError> {
         // The store knows a new site before this node does.
-        let stored = SITES.get(CLUSTER).read(&*self.context.storage).await?;
+        let stored = SITES.get(CLUSTER).read(&*self.storage).await?;
         let table = stored.map_or_else(|| self.table_of_sites(), |table| Ok(Arc::new(table)))?;
         if table.registrar(localpart(address)) != table.me && !sabotage::is_on(sabotage::SITE_GRANTS_TWICE) {
             return Err(HomeError::busy("The sites do not agree yet which of them grants this name."));
@@ -266,7 +266,7 @@ impl Homes {
         loop {
             let progress: Progress = *self.progress.lock();
             let sources = progress.sources(&table);
-            let is_down = |site: &&SiteId| self.context.options.sites.is_down(**site);
+            let is_down = |site: &&SiteId| self.options.sites.is_down(**site);
             if sources.is_empty() && (from == table.me || !progress.is_adopting(&table)) {
                 return Ok(table);
             }

@@ -42,7 +42,7 @@ impl Request for ReadDigests {
     type Response = Vec<u64>;
 
     async fn answer(self, homes: Arc<Homes>, _: SiteId) -> Result<Vec<u64>, String> {
-        let registry = homes.context.options.sites.homes();
+        let registry = homes.options.sites.homes();
         match homes.is_loaded.load(Ordering::Acquire) && !registry.is_adopting() {
             true => Ok(registry.digests()),
             false => Err("The site is still preparing its home registry.".into()),
@@ -65,7 +65,7 @@ impl Request for ReadRecords {
 
     async fn answer(self, homes: Arc<Homes>, _: SiteId) -> Result<Self::Response, String> {
         let mut pages = stored::pages(self.bucket, RECORDS_PER_PAGE).after(&self.after);
-        let entries = pages.next_names(&*homes.context.storage).await.map_err(HomeError::from)?;
+        let entries = pages.next_names(&*homes.storage).await.map_err(HomeError::from)?;
         Ok((entries.unwrap_or_default(), pages.position()))
     }
 }
@@ -75,7 +75,7 @@ pub(super) fn start(homes: Arc<Homes>) {
     // The sites whose records were fetched, with the generation of this site at that time.
     let (mut merged, mut next_round) = (vec![], Instant::now());
     let node = homes.clone();
-    node.context.tasks.follow(TASK, RETRY, &node.exchange_due, async move |_| {
+    node.tasks.follow(TASK, RETRY, &node.exchange_due, async move |_| {
         if homes.is_loaded.load(Ordering::Acquire) && homes.holds_slot(slot_of_name(TASK)) {
             if Instant::now() >= next_round {
                 next_round = Instant::now() + INTERVAL;
@@ -115,7 +115,7 @@ impl Homes {
         let is_wanted = |site: &SiteId| outdated & bit(*site) != 0 || missing.contains(site);
         let mut sites = self.other_sites();
         // A site is marked again when its link comes back.
-        sites.retain(|site| is_wanted(site) && !self.context.options.sites.is_down(*site));
+        sites.retain(|site| is_wanted(site) && !self.options.sites.is_down(*site));
         let results = join_all(sites.iter().map(|site| self.fetch_records(*site))).await;
         for (site, result) in sites.into_iter().zip(results) {
             match result {
@@ -138,7 +138,7 @@ impl Homes {
         missing: &[SiteId],
     ) -> Result<(), HomeError> {
         let (mut progress, generation) = (before, Progress::generation(table));
-        if missing.iter().all(|site| self.context.options.sites.is_down(*site)) {
+        if missing.iter().all(|site| self.options.sites.is_down(*site)) {
             progress.served = generation;
         }
         if missing.is_empty() {
@@ -151,13 +151,13 @@ impl Homes {
         self.write_unfenced(vec![progress.write()]).await?;
         self.set_progress(progress);
         let changes = HomeChanges { progress: Some(progress), ..HomeChanges::default() };
-        self.context.requests.ask_each(self.context.membership.others(), &HomesChanged(changes)).await;
+        self.requests.ask_each(self.membership.others(), &HomesChanged(changes)).await;
         Ok(())
     }
 
     async fn fetch_records(self: &Arc<Self>, site: SiteId) -> Result<(), HomeError> {
-        let registry = self.context.options.sites.homes();
-        let theirs = self.context.sites.ask(site, ReadDigests {}).await?;
+        let registry = self.options.sites.homes();
+        let theirs = self.sites.ask(site, ReadDigests {}).await?;
         let digests = (0..=u8::MAX).zip(registry.digests().into_iter().zip(theirs));
         let differing = digests.filter(|(_, (ours, theirs))| ours != theirs);
         let buckets = stream::iter(differing.map(|(bucket, _)| bucket)).map(Ok);
@@ -165,9 +165,9 @@ impl Homes {
     }
 
     async fn fetch_bucket(self: &Arc<Self>, site: SiteId, bucket: u8) -> Result<(), HomeError> {
-        let (registry, mut next) = (self.context.options.sites.homes(), Some(String::new()));
+        let (registry, mut next) = (self.options.sites.homes(), Some(String::new()));
         while let Some(after) = next {
-            let (mut entries, after) = self.context.sites.ask(site, ReadRecords { bucket, after }).await?;
+            let (mut entries, after) = self.sites.ask(site, ReadRecords { bucket, after }).await?;
             next = after;
             // This site may have forgotten a removal that the other site still keeps.
             entries.retain(|entry| match registry.get(entry.address.as_str()) {

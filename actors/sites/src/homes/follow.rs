@@ -33,7 +33,7 @@ type Cursors = BTreeMap<String, u64>;
 /// Keeps the registry of this node up to date while the node runs.
 pub(super) fn start(homes: Arc<Homes>) {
     let (mut cursors, mut read_at) = (None, now());
-    homes.context.tasks.clone().every("homes", INTERVAL, async move || {
+    homes.tasks.clone().every("homes", INTERVAL, async move || {
         let began = now();
         cursors.take_if(|_| began.0.abs_diff(read_at.0) > LAG_MAX);
         homes.follow_homes(&mut cursors).await?;
@@ -48,8 +48,8 @@ pub(super) fn start(homes: Arc<Homes>) {
 impl Homes {
     async fn follow_homes(self: &Arc<Self>, cursors: &mut Option<Cursors>) -> Result<(), StoreError> {
         // The records that the progress describes were written before it.
-        let progress = HOME_PROGRESS.get(CLUSTER).read(&*self.context.storage).await?.unwrap_or_default();
-        let ends = BTreeMap::from_iter(HOME_WRITERS.all(CLUSTER).read(&*self.context.storage).await?);
+        let progress = HOME_PROGRESS.get(CLUSTER).read(&*self.storage).await?.unwrap_or_default();
+        let ends = BTreeMap::from_iter(HOME_WRITERS.all(CLUSTER).read(&*self.storage).await?);
         let has_gap = |cursors: &Cursors| {
             let missed =
                 |(writer, end): (_, &LogEnd)| end.records.saturating_sub(*cursors.get(writer).unwrap_or(&0));
@@ -79,8 +79,8 @@ impl Homes {
             merged: known.merged.max(new.merged),
             served: known.served.max(new.served),
         };
-        let is_adopting = self.context.options.sites.table().is_some_and(|table| known.is_adopting(&table));
-        self.context.options.sites.homes().set_adopting(is_adopting);
+        let is_adopting = self.options.sites.table().is_some_and(|table| known.is_adopting(&table));
+        self.options.sites.homes().set_adopting(is_adopting);
     }
 
     async fn follow_log(
@@ -92,7 +92,7 @@ impl Homes {
         let owner = HomeChanges::owner(writer);
         while *cursor < end.records {
             let page = Page { after: Some(*cursor), limit: ENTRIES_PER_PAGE, ..Page::default() };
-            let entries = HOME_CHANGES.raw().page(&owner, page).read(&*self.context.storage).await?;
+            let entries = HOME_CHANGES.raw().page(&owner, page).read(&*self.storage).await?;
             if entries.is_empty() {
                 break;
             }
@@ -109,11 +109,11 @@ impl Homes {
     }
 
     async fn read_index(self: &Arc<Self>) -> Result<(), StoreError> {
-        let registry = self.context.options.sites.homes();
+        let registry = self.options.sites.homes();
         registry.begin_pass();
         let read_bucket = async |bucket| {
             let mut pages = stored::pages(bucket, RECORDS_PER_PAGE);
-            while let Some(entries) = pages.next_names(&*self.context.storage).await? {
+            while let Some(entries) = pages.next_names(&*self.storage).await? {
                 entries.iter().for_each(|entry| self.learn_record(entry));
             }
             Ok::<_, StoreError>(())

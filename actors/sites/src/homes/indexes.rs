@@ -49,7 +49,7 @@ impl SiteNotice for Memberships {
             MEMBERSHIPS.set_or_remove(account, &self.room, is_member.then_some(&()))
         };
         let writes = self.accounts.into_iter().map(write).collect();
-        Ok(local.context.providers.write(writes).await?)
+        Ok(local.providers.write(writes).await?)
     }
 }
 
@@ -71,7 +71,7 @@ impl SiteNotice for ForgetAccount {
 
     async fn apply(self, local: Arc<LocalSite>, _: SiteId, _: Partition) -> Result<(), HomeError> {
         let forgotten =
-            accounts::forget_removed(&local.context.accounts(), &self.account, self.removed_at, self.version)
+            accounts::forget_removed(&local.accounts.service(), &self.account, self.removed_at, self.version)
                 .await;
         // Only one small write can fail, so each error counts as an outage. Without this notice, a new account could get old rights.
         forgotten.map_err(|error| StoreError::Unavailable(error.to_string()).into())
@@ -81,13 +81,13 @@ impl SiteNotice for ForgetAccount {
 impl Homes {
     /// The other site that has the data of an account, also while the account moves.
     fn other_home(&self, account: &BareJid) -> Option<SiteId> {
-        let sites = &self.context.options.sites;
-        sites.is_enabled().then(|| self.context.options.home(account)).filter(|home| *home != sites.me())
+        let sites = &self.options.sites;
+        sites.is_enabled().then(|| self.options.home(account)).filter(|home| *home != sites.me())
     }
 
     /// The other sites that need a change for an account. During a move the copy can lack it, and only the old home knows the new one.
     fn possible_homes(&self, account: &BareJid) -> Vec<SiteId> {
-        match self.context.options.sites.table().filter(|_| self.context.options.is_moving(account)) {
+        match self.options.sites.table().filter(|_| self.options.is_moving(account)) {
             Some(table) => table.peers().map(|(site, _)| site).collect(),
             None => self.other_home(account).into_iter().collect(),
         }
@@ -98,7 +98,7 @@ impl Homes {
         let mut by_site = BTreeMap::<SiteId, Vec<(BareJid, bool)>>::new();
         for write in writes.iter().filter(|write| write.key().collection == MEMBERSHIPS.name) {
             if let Ok(account) = BareJid::stored(&write.key().owner)
-                && references::is_local(&account, &self.context.options)
+                && references::is_local(&account, &self.options)
             {
                 for site in self.possible_homes(&account) {
                     by_site
@@ -123,10 +123,9 @@ impl Homes {
 
     /// Tells all other sites that an account was removed. Returns whether all logs have the notice.
     pub(crate) async fn announce_removal(self: &Arc<Self>, account: BareJid, removed_at: Timestamp) -> bool {
-        let Some(table) = self.context.options.sites.table() else { return true };
+        let Some(table) = self.options.sites.table() else { return true };
         // An account without a record gets version 1 from the adoption.
-        let version =
-            self.context.options.sites.homes().get(account.as_str()).map_or(1, |record| record.version);
+        let version = self.options.sites.homes().get(account.as_str()).map_or(1, |record| record.version);
         let (partition, notice) = (partition_of(&account), &ForgetAccount { account, removed_at, version });
         let tell = |(site, _)| {
             self.logs.until_appended(move |done| {
@@ -140,14 +139,14 @@ impl Homes {
     ///
     /// Otherwise a new account of that name could get the stanzas of the old one, or lose its own rights.
     pub(crate) async fn await_forgotten(self: &Arc<Self>, account: &BareJid) -> Result<(), HomeError> {
-        let Some(table) = self.context.options.sites.table() else { return Ok(()) };
+        let Some(table) = self.options.sites.table() else { return Ok(()) };
         for (site, _) in table.peers() {
             let name = table.name(site);
             let confirmed = async {
                 let logged =
                     timeout(FORGET_TIME_MAX, self.logs.await_confirmed(site, partition_of(account))).await;
                 logged.map_err(|_| SiteError::Unreachable(name.to_owned()))??;
-                self.context.sites.ask(site, ConfirmForgotten { account: account.clone(), lost: None }).await
+                self.sites.ask(site, ConfirmForgotten { account: account.clone(), lost: None }).await
             };
             confirmed.await.map_err(|error| {
                 HomeError::Busy(format!(

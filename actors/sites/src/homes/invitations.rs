@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 use jid::BareJid;
-use muster_actors::extension::NodeContext;
 use muster_actors::now;
 use muster_actors::requests::{Request, SiteSenders};
 use muster_proto::accounts::{self, AccountError, Operation};
@@ -27,13 +26,17 @@ pub(crate) struct ReadInvitation(String);
 impl Request for ReadInvitation {
     const NAME: &'static str = "read-invitation";
     const SENDERS: SiteSenders<Self> = Some(|_| Senders::All);
-    type State = NodeContext;
+    type State = Homes;
     type Response = Option<Invitation>;
 
-    async fn answer(self, context: Arc<NodeContext>, _: SiteId) -> Result<Self::Response, String> {
+    async fn answer(self, homes: Arc<Homes>, _: SiteId) -> Result<Self::Response, String> {
         let Some(token) = Token::from_path(&self.0) else { return Ok(None) };
-        match accounts::invitation(&context.accounts(), &token, Timestamp(now().0.saturating_sub(GRACE)))
-            .await
+        match accounts::invitation(
+            &homes.accounts.service(),
+            &token,
+            Timestamp(now().0.saturating_sub(GRACE)),
+        )
+        .await
         {
             Ok(invitation) => Ok(Some(invitation)),
             Err(AccountError::NoInvitation) => Ok(None),
@@ -60,15 +63,15 @@ impl Request for RegisterInvited {
     async fn answer(self, homes: Arc<Homes>, from: SiteId) -> Result<Self::Response, String> {
         let token = Token::parse(&self.token, self.account.domain().as_str())
             .ok_or("The invitation cannot be read.")?;
-        if !homes.context.options.trusts(from) && homes.context.options.is_reserved(&self.account) {
+        if !homes.options.trusts(from) && homes.options.is_reserved(&self.account) {
             return Err(homes.refuse_site(from, Self::NAME));
         }
-        if let Err(error) = homes.context.check_reservation(&self.account, Some(&token)).await {
+        if let Err(error) = homes.accounts.check_reservation(&self.account, Some(&token)).await {
             return Ok(Some(error));
         }
         let created = homes.register_invited(&self.account, self.credentials, &token).await;
         let finish =
-            |is_contact| homes.context.finish_registration(from, &self.account, Some((is_contact, token)));
+            |is_contact| homes.accounts.finish_registration(from, &self.account, Some((is_contact, token)));
         Ok(created.map(finish).err())
     }
 }
@@ -91,21 +94,21 @@ impl Request for RegisterReserved {
         let RegisterInvited { account, credentials, token } = self.registration;
         let token =
             Token::parse(&token, account.domain().as_str()).ok_or("The invitation cannot be read.")?;
-        if let Err(error) = homes.context.check_reservation(&account, Some(&token)).await {
+        if let Err(error) = homes.accounts.check_reservation(&account, Some(&token)).await {
             return Ok(Err(error));
         }
         // Only the reservation shows that the invitation exists. It names no groups.
-        let reserved = homes.context.check_reservation(&account, None).await;
-        if !homes.context.options.trusts(from) {
+        let reserved = homes.accounts.check_reservation(&account, None).await;
+        if !homes.options.trusts(from) {
             if !reserved.is_err_and(|error| error.condition == Condition::Conflict)
-                || homes.context.options.is_reserved(&account)
+                || homes.options.is_reserved(&account)
             {
                 return Err(homes.refuse_site(from, Self::NAME));
             }
             self.invitation.groups.clear();
         }
         let end = RESERVATIONS.remove(account.domain().as_str(), account.as_str());
-        let (host, invitation) = (homes.context.accounts(), (&token, &self.invitation));
+        let (host, invitation) = (homes.accounts.service(), (&token, &self.invitation));
         Ok(accounts::create_invited(&host, &account, &credentials, invitation, vec![end])
             .await
             .map_err(Into::into))
@@ -120,18 +123,15 @@ impl Homes {
         credentials: Credentials,
         token: &Token,
     ) -> Result<bool, StanzaError> {
-        let (host, me) = (self.context.accounts(), self.context.options.sites.me());
+        let (host, me) = (self.accounts.service(), self.options.sites.me());
         if let Some(record) = self.record_in_use(account).filter(|record| record.home != me) {
             let invitation =
                 accounts::invitation(&host, token, Timestamp(now().0.saturating_sub(GRACE))).await?;
             if invitation.name.as_deref() == Some(account.as_str()) {
                 let registration =
                     RegisterInvited { account: account.clone(), credentials, token: token.to_string() };
-                let is_contact = self
-                    .context
-                    .sites
-                    .ask(record.home, RegisterReserved { registration, invitation })
-                    .await??;
+                let is_contact =
+                    self.sites.ask(record.home, RegisterReserved { registration, invitation }).await??;
                 // The invitation can create no second account, because its only name is taken.
                 if let Err(error) = Operation::Redeem(token.clone()).run(&host, account).await {
                     tracing::warn!(%error, "an invitation was not marked as used");
@@ -150,12 +150,12 @@ impl Homes {
         self: &Arc<Self>,
         token: &Token,
     ) -> Result<(SiteId, Invitation), StanzaError> {
-        let (home, read) = (self.context.options.home(&token.owner), || ReadInvitation(token.path()));
-        if let Some(invitation) = self.context.sites.ask(home, read()).await? {
+        let (home, read) = (self.options.home(&token.owner), || ReadInvitation(token.path()));
+        if let Some(invitation) = self.sites.ask(home, read()).await? {
             return Ok((home, invitation));
         }
         let sites = if token.owner.node().is_none() { self.other_sites() } else { vec![] };
-        let answers = join_all(sites.iter().map(|site| self.context.sites.ask(*site, read()))).await;
+        let answers = join_all(sites.iter().map(|site| self.sites.ask(*site, read()))).await;
         let mut error = AccountError::NoInvitation.into();
         for (site, answer) in sites.into_iter().zip(answers) {
             match answer {

@@ -40,19 +40,19 @@ impl Request for ConfirmForgotten {
 
     async fn answer(self, homes: Arc<Homes>, from: SiteId) -> Result<(), String> {
         if let Some(record) = self.lost {
-            let is_known = homes.context.options.sites.homes().get(self.account.as_str()).is_some();
+            let is_known = homes.options.sites.homes().get(self.account.as_str()).is_some();
             let is_lost = is_known && homes.record_in_use(&self.account).is_none();
-            if !is_lost && !homes.context.options.trusts(from) {
+            if !is_lost && !homes.options.trusts(from) {
                 return Err(homes.refuse_site(from, Self::NAME));
             }
             homes.forget_lost(&self.account, record).await?;
         }
-        let is_open = accounts::is_being_forgotten(&homes.context.accounts(), &self.account).await;
+        let is_open = accounts::is_being_forgotten(&homes.accounts.service(), &self.account).await;
         if is_open.map_err(HomeError::from)? {
             return Err("The rights of the previous account of this name are still being removed.".into());
         }
         let domain = self.account.domain().as_str();
-        if !homes.context.options.sites.is_primary() && !homes.copy.copy_now(domain.into()).await {
+        if !homes.options.sites.is_primary() && !homes.copy.copy_now(domain.into()).await {
             return Err("The groups and roles of the primary site are not copied yet.".into());
         }
         Ok(homes.ask_all_nodes(&NodeRequest::FlushTo(from)).await?)
@@ -62,19 +62,16 @@ impl Request for ConfirmForgotten {
 /// Removes the rights of lost accounts, once for each removed site. [`ConfirmForgotten`] covers an account that a node has missed.
 pub(super) fn start(homes: Arc<Homes>) {
     let mut done = Vec::<SiteId>::new();
-    homes.context.tasks.clone().every("lost-accounts", INTERVAL, async move || {
+    homes.tasks.clone().every("lost-accounts", INTERVAL, async move || {
         let mut outcome = Ok(Next::Interval);
-        let Some(table) = homes.context.options.sites.table() else { return outcome };
+        let Some(table) = homes.options.sites.table() else { return outcome };
         // A recovered site can have the record of an account that has left the removed site.
         let is_complete = homes.progress.lock().is_complete(&table);
         if !is_complete || !homes.is_loaded.load(Ordering::Acquire) {
             return outcome;
         }
         for (id, site) in (0..=u8::MAX).zip(table.sites.iter()).map(|(id, site)| (SiteId(id), site)) {
-            if site.is_removed
-                && !done.contains(&id)
-                && homes.context.options.sites.homes().counts(id).accounts > 0
-            {
+            if site.is_removed && !done.contains(&id) && homes.options.sites.homes().counts(id).accounts > 0 {
                 match homes.forget_accounts_of(id).await {
                     Ok(()) => done.push(id),
                     Err(error) => outcome = Err(error.into()),
@@ -98,12 +95,12 @@ impl Homes {
         let is_older = |it: HomeRecord| {
             (it.home, it.state) == (table.me, HomeState::Active) && it.version < recovered_at
         };
-        let domain = self.context.options.domain(address.domain().as_str());
+        let domain = self.options.domain(address.domain().as_str());
         Ok(!found.is_room()
             && found.record().is_some_and(is_older)
             && domain.is_some_and(|domain| !domain.provider.is_read_only)
             && self.usage_of(address, false).await? == Usage::Unused
-            && accounts::removed_at(&self.context.accounts(), address).await? < Some(recovered_at))
+            && accounts::removed_at(&self.accounts.service(), address).await? < Some(recovered_at))
     }
 
     /// Removes an account for which [`Homes::is_lost_in_recovery`] holds.
@@ -113,9 +110,9 @@ impl Homes {
         if !self.progress.lock().is_complete(&table) {
             return Err(HomeError::busy("This site is still preparing its home registry."));
         }
-        let removed = Box::pin(accounts::remove_lost(&self.context.accounts(), address)).await;
+        let removed = Box::pin(accounts::remove_lost(&self.accounts.service(), address)).await;
         removed.map_err(|error| HomeError::Busy(error.to_string()))?;
-        tracing::warn!(jid = %self.context.redacted(address), "the recovered store lacks an account, so its rights are removed");
+        tracing::warn!(jid = %self.accounts.redacted(address), "the recovered store lacks an account, so its rights are removed");
         Ok(())
     }
 
@@ -125,10 +122,10 @@ impl Homes {
         if !entry.is_room && entry.record.state != HomeState::Removed {
             let request = || ConfirmForgotten { account: entry.address.clone(), lost: Some(entry.record) };
             // The other sites copy the groups and roles that the primary site removes.
-            self.context.sites.ask(SiteId::PRIMARY, request()).await?;
-            let sites = self.other_sites().into_iter().chain([self.context.options.sites.me()]);
+            self.sites.ask(SiteId::PRIMARY, request()).await?;
+            let sites = self.other_sites().into_iter().chain([self.options.sites.me()]);
             let others = sites.filter(|site| *site != SiteId::PRIMARY);
-            try_join_all(others.map(|site| self.context.sites.ask(site, request()))).await?;
+            try_join_all(others.map(|site| self.sites.ask(site, request()))).await?;
         }
         Ok(())
     }
@@ -140,7 +137,7 @@ impl Homes {
             |it: &HomeEntry| !it.is_room && (it.record.home, it.record.state) == (site, HomeState::Active);
         for bucket in 0..=u8::MAX {
             let mut pages = stored::pages(bucket, RECORDS_PER_PAGE);
-            while let Some(entries) = pages.next_names(&*self.context.storage).await? {
+            while let Some(entries) = pages.next_names(&*self.storage).await? {
                 for entry in entries {
                     if is_lost(&entry) && self.holds_address(&entry.address) {
                         self.forget_lost(&entry.address, entry.record).await?;
@@ -159,7 +156,7 @@ impl Homes {
         {
             return Ok(());
         }
-        let begun = Box::pin(accounts::forget_lost(&self.context.accounts(), account, version)).await;
+        let begun = Box::pin(accounts::forget_lost(&self.accounts.service(), account, version)).await;
         begun.map_err(|error| HomeError::Busy(error.to_string()))?;
         let note =
             |found: &StoredHome| Some(Decision { forgotten_version: version, ..found.decision.clone() });

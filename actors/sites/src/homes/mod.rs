@@ -22,7 +22,6 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use jid::BareJid;
-use muster_actors::extension::NodeContext;
 use muster_actors::other_sites::SiteError;
 use muster_actors::tasks::Refresher;
 use muster_cluster::{Role, Slot};
@@ -43,27 +42,26 @@ use crate::repair::Repairs;
 /// The interval at which a task looks at a condition that it waits for.
 const POLL: Duration = Duration::from_millis(50);
 
-/// The state of one node's work on the registry.
-pub struct Homes {
-    context: Arc<NodeContext>,
-    links: Arc<Links>,
-    logs: Arc<Logs>,
-    repairs: Arc<Repairs>,
-    copy: Arc<PrimaryCopy>,
-    is_started: AtomicBool,
-    is_loaded: AtomicBool,
-    progress: Mutex<Progress>,
-    /// The name and the end of this node's log of changes.
-    log: Mutex<(String, LogEnd)>,
-    /// One bit for each site whose records this node must compare with its own.
-    outdated: AtomicU64,
-    exchange_due: Refresher<()>,
-    /// Limits the queries to other registrars about unknown rooms.
-    lookups: Mutex<TokenBucket>,
-    /// The addresses with a running task for their move, and whether the task must look at the store again.
-    moves: Mutex<BTreeMap<BareJid, bool>>,
-    gates: Mutex<BTreeMap<BareJid, moves::held::Gate>>,
-    unlocated: Mutex<muster_cluster::map::HashMap<BareJid, unlocated::UnlocatedRoom>>,
+crate::parts::part! {
+    /// The state of one node's work on the registry.
+    pub struct Homes(links: Arc<Links>, logs: Arc<Logs>, repairs: Arc<Repairs>, copy: Arc<PrimaryCopy>)
+    uses accounts, cluster, executors, handovers, kinds, membership, options, providers, requests, router,
+        sites, storage, tasks {
+        is_started: AtomicBool,
+        is_loaded: AtomicBool,
+        progress: Mutex<Progress>,
+        /// The name and the end of this node's log of changes.
+        log: Mutex<(String, LogEnd)>,
+        /// One bit for each site whose records this node must compare with its own.
+        outdated: AtomicU64,
+        exchange_due: Refresher<()>,
+        /// Limits the queries to other registrars about unknown rooms.
+        lookups: Mutex<TokenBucket>,
+        /// The addresses with a running task for their move, and whether the task must look at the store again.
+        moves: Mutex<BTreeMap<BareJid, bool>>,
+        gates: Mutex<BTreeMap<BareJid, moves::held::Gate>>,
+        unlocated: Mutex<muster_cluster::map::HashMap<BareJid, unlocated::UnlocatedRoom>>,
+    }
 }
 
 /// Why the registry could not answer or change. A later attempt can succeed. The texts are for users and administrators.
@@ -119,36 +117,10 @@ impl From<HomeError> for String {
 
 /// The node of a task, while that node runs.
 fn running(homes: &Weak<Homes>) -> Option<Arc<Homes>> {
-    homes.upgrade().filter(|homes| !homes.context.tasks.is_stopped())
+    homes.upgrade().filter(|homes| !homes.tasks.is_stopped())
 }
 
 impl Homes {
-    pub(crate) fn new(
-        context: Arc<NodeContext>,
-        links: Arc<Links>,
-        logs: Arc<Logs>,
-        repairs: Arc<Repairs>,
-        copy: Arc<PrimaryCopy>,
-    ) -> Self {
-        Self {
-            is_started: Default::default(),
-            is_loaded: Default::default(),
-            progress: Default::default(),
-            log: Default::default(),
-            outdated: Default::default(),
-            exchange_due: Default::default(),
-            lookups: Default::default(),
-            moves: Default::default(),
-            gates: Default::default(),
-            unlocated: Default::default(),
-            context,
-            links,
-            logs,
-            repairs,
-            copy,
-        }
-    }
-
     /// Starts the tasks of the registry if this cluster is a site, and waits until the records are in memory.
     pub(crate) async fn load_homes(self: &Arc<Self>) {
         self.start_homes();
@@ -157,7 +129,7 @@ impl Homes {
 
     /// Waits until the records are in memory. A cluster that is no site does not wait.
     pub async fn homes_loaded(&self) {
-        while self.context.options.sites.is_enabled() && !self.is_loaded.load(Ordering::Acquire) {
+        while self.options.sites.is_enabled() && !self.is_loaded.load(Ordering::Acquire) {
             tokio::time::sleep(POLL).await;
         }
     }
@@ -165,7 +137,7 @@ impl Homes {
     /// Starts the tasks of the registry, if this cluster is a site and they do not run yet.
     pub(crate) fn start_homes(self: &Arc<Self>) {
         self.exchange_due.request(None);
-        if self.context.options.sites.is_enabled() && !self.is_started.swap(true, Ordering::AcqRel) {
+        if self.options.sites.is_enabled() && !self.is_started.swap(true, Ordering::AcqRel) {
             follow::start(self.clone());
             exchange::start(self.clone());
             upkeep::start(self.clone());
@@ -175,8 +147,8 @@ impl Homes {
 
     /// Whether this site may run accounts and rooms: see [`Progress::is_serving`].
     pub(crate) fn knows_homes(&self) -> bool {
-        !self.context.options.sites.is_enabled()
-            || self.context.options.sites.table().is_none_or(|table| self.progress.lock().is_serving(&table))
+        !self.options.sites.is_enabled()
+            || self.options.sites.table().is_none_or(|table| self.progress.lock().is_serving(&table))
     }
 
     /// Whether this site was recovered, and has not read the records of all other sites yet.
@@ -184,40 +156,33 @@ impl Homes {
         let is_incomplete = |table: Arc<SiteTable>| {
             Progress::generation(&table) > 0 && !self.progress.lock().is_complete(&table)
         };
-        self.is_loaded.load(Ordering::Acquire)
-            && self.context.options.sites.table().is_some_and(is_incomplete)
+        self.is_loaded.load(Ordering::Acquire) && self.options.sites.table().is_some_and(is_incomplete)
     }
 
     /// Starts a task from any thread.
     fn spawn_home_task<F: Future<Output = ()> + 'static>(&self, task: impl FnOnce() -> F + Send + 'static) {
-        self.context.executors[0].run(move || drop(actix_rt::spawn(task())));
+        self.executors[0].run(move || drop(actix_rt::spawn(task())));
     }
 
     fn table_of_sites(&self) -> Result<Arc<SiteTable>, HomeError> {
-        self.context.options.sites.table().ok_or_else(|| HomeError::Busy("This cluster is no site.".into()))
+        self.options.sites.table().ok_or_else(|| HomeError::Busy("This cluster is no site.".into()))
     }
 
     fn other_sites(&self) -> Vec<SiteId> {
-        self.context.options.sites.table().map_or(vec![], |table| table.peers().map(|(id, _)| id).collect())
+        self.options.sites.table().map_or(vec![], |table| table.peers().map(|(id, _)| id).collect())
     }
 
     /// Whether the link to any other site is down.
     fn is_cut(&self) -> bool {
-        self.other_sites().into_iter().any(|site| self.context.options.sites.is_down(site))
+        self.other_sites().into_iter().any(|site| self.options.sites.is_down(site))
     }
 
     /// Whether this node has a lease and all entities of this slot.
     fn holds_slot(&self, (role, slot): (Role, Slot)) -> bool {
-        let is_owner = self
-            .context
-            .membership
-            .table()
-            .owner(role, slot)
-            .is_some_and(|owner| owner.incarnation.0 == self.context.membership.me());
-        is_owner && !self.context.is_fenced() && !self.context.handovers.awaits(role, slot.0)
+        self.membership.owns(role, slot) && !self.cluster.is_fenced() && !self.handovers.awaits(role, slot.0)
     }
 
     fn holds_address(&self, address: &BareJid) -> bool {
-        self.holds_slot(self.context.slot_of(address))
+        self.holds_slot(self.router.slot_of(address))
     }
 }

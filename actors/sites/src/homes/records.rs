@@ -92,7 +92,7 @@ impl Request for NodeRequest {
             Self::Pause(address) => homes.pause_holding(&address).await,
             Self::Evict(entry) => {
                 homes.evict(&entry);
-                homes.context.providers.evict(&entry.address);
+                homes.providers.evict(&entry.address);
                 true
             }
         })
@@ -134,11 +134,11 @@ pub(super) fn partition_of(address: &BareJid) -> Partition {
 
 impl Homes {
     pub(super) async fn write_unfenced(&self, writes: Vec<Write>) -> Result<(), StoreError> {
-        self.context.storage.write(Batch::unfenced(writes)).await
+        self.storage.write(Batch::unfenced(writes)).await
     }
 
     pub(super) async fn read_home(&self, address: &BareJid) -> Result<StoredHome, StoreError> {
-        let [decision, listed] = StoredHome::queries(address).map(|query| self.context.storage.query(query));
+        let [decision, listed] = StoredHome::queries(address).map(|query| self.storage.query(query));
         let (decision, listed) = try_join(decision, listed).await?;
         StoredHome::read(address, decision, listed)
     }
@@ -212,7 +212,7 @@ impl Homes {
 
     /// Waits until all other sites know this record, or a newer one.
     pub(super) async fn confirm_record(self: &Arc<Self>, entry: &HomeEntry) -> Result<(), HomeError> {
-        let ask = |site| self.context.sites.ask(site, NewRecord(entry.clone()));
+        let ask = |site| self.sites.ask(site, NewRecord(entry.clone()));
         try_join_all(self.other_sites().into_iter().map(ask)).await?;
         Ok(())
     }
@@ -226,11 +226,11 @@ impl Homes {
         mut kept: Vec<HomeEntry>,
     ) -> Result<bool, HomeError> {
         self.homes_loaded().await;
-        let (me, count) = (self.context.options.sites.me(), kept.len());
-        kept.retain(|entry| self.context.options.accepts_record(from, entry) || self.is_recovering());
+        let (me, count) = (self.options.sites.me(), kept.len());
+        kept.retain(|entry| self.options.accepts_record(from, entry) || self.is_recovering());
         let are_all = kept.len() == count;
         for HomeEntry { address, record, .. } in &mut kept {
-            let known = self.context.options.sites.homes().get(address.as_str());
+            let known = self.options.sites.homes().get(address.as_str());
             let Some(known) = known.filter(|known| *known < *record && known.state != HomeState::Removed)
             else {
                 continue;
@@ -272,12 +272,11 @@ impl Homes {
 
     /// Notes that the data of an address that has moved here is missing, if it is. Only a recovered site can lack it.
     async fn expect_copy(self: &Arc<Self>, address: &BareJid, old: HomeRecord) -> Result<bool, HomeError> {
-        let until = Timestamp(
-            now().0.saturating_add(self.context.options.links.replay_seconds.saturating_mul(1_000)),
-        );
+        let until =
+            Timestamp(now().0.saturating_add(self.options.links.replay_seconds.saturating_mul(1_000)));
         let expect = |found: &StoredHome| {
             // Another node of this site can have stored the new record already.
-            let is_new = found.record().is_some_and(|it| it.home != self.context.options.sites.me());
+            let is_new = found.record().is_some_and(|it| it.home != self.options.sites.me());
             (is_new && !found.decision.incoming.follows(old))
                 .then(|| Decision { awaits_copy_until: until, ..found.decision.clone() })
         };
@@ -286,9 +285,9 @@ impl Homes {
 
     /// Adds records to the index, unless it has newer ones. Returns when the nodes of this site know them.
     pub(super) async fn store_records(self: &Arc<Self>, kept: Vec<HomeEntry>) -> Result<(), HomeError> {
-        let (mut writes, me) = (vec![], self.context.options.sites.me());
+        let (mut writes, me) = (vec![], self.options.sites.me());
         for entry in &kept {
-            let known = self.context.options.sites.homes().get(entry.address.as_str());
+            let known = self.options.sites.homes().get(entry.address.as_str());
             if known < Some(entry.record) {
                 writes.push(entry.write());
                 writes.extend(known.map(|known| entry.with(known).removal()));
@@ -317,17 +316,17 @@ impl Homes {
                     (*writer, *end) = (format!("{:016x}", simulation::random()), Default::default());
                 }
                 let appended = changes.append(writer, end, now());
-                self.context.storage.write(Batch::unfenced(appended.into_iter().chain(writes).collect()))
+                self.storage.write(Batch::unfenced(appended.into_iter().chain(writes).collect()))
             };
             written.await?;
         }
         self.apply_home_changes(&changes);
-        self.context.requests.ask_each(self.context.membership.others(), &HomesChanged(changes)).await;
+        self.requests.ask_each(self.membership.others(), &HomesChanged(changes)).await;
         Ok(())
     }
 
     pub(super) fn apply_home_changes(self: &Arc<Self>, changes: &HomeChanges) {
-        let registry = self.context.options.sites.homes();
+        let registry = self.options.sites.homes();
         changes.kept.iter().for_each(|entry| self.learn_record(entry));
         changes.forgotten.iter().for_each(|entry| registry.forget(entry));
         changes.progress.into_iter().for_each(|progress| self.set_progress(progress));
@@ -335,7 +334,7 @@ impl Homes {
 
     /// Sends a request to all nodes of this site, and fails unless each has carried it out.
     pub(super) async fn ask_all_nodes(self: &Arc<Self>, request: &NodeRequest) -> Result<(), HomeError> {
-        let answers = self.context.requests.ask_all(request).await;
+        let answers = self.requests.ask_all(request).await;
         match answers.into_iter().all(|answer| answer == Ok(true)) {
             true => Ok(()),
             false => {
@@ -346,7 +345,7 @@ impl Homes {
 
     /// The record of an address in the memory of this node, if a site has the name.
     pub(super) fn record_in_use(&self, address: &BareJid) -> Option<HomeRecord> {
-        let table = self.context.options.sites.table()?;
-        self.context.options.sites.homes().get(address.as_str()).filter(|record| record.is_in_use(&table))
+        let table = self.options.sites.table()?;
+        self.options.sites.homes().get(address.as_str()).filter(|record| record.is_in_use(&table))
     }
 }

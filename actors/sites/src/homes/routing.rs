@@ -27,7 +27,7 @@ impl Homes {
         delivery: DeliveryContext,
     ) {
         let is_diverted =
-            sabotage::is_on(sabotage::SITE_SENDS_TO_PRIMARY) && !self.context.options.sites.is_primary();
+            sabotage::is_on(sabotage::SITE_SENDS_TO_PRIMARY) && !self.options.sites.is_primary();
         match (location, content) {
             (Location::At(_), Content::Stanza(stanza))
                 if is_diverted && stanza.kind == Kind::Message(MessageType::Chat) =>
@@ -51,7 +51,7 @@ impl Homes {
     ) -> Vec<Jid> {
         let (mut here, mut elsewhere) = (Vec::new(), BTreeMap::<SiteId, Vec<Jid>>::new());
         for receiver in to {
-            match self.context.options.location(&receiver) {
+            match self.options.location(&receiver) {
                 Location::Here => here.push(receiver),
                 // The caller routes these stanzas one by one.
                 _ if self.has_unlocated_stanzas(&receiver) => here.push(receiver),
@@ -72,9 +72,9 @@ impl Homes {
         let receivers_max = (FANOUT_BYTES_MAX / stanza.bytes()).clamp(1, receivers_max);
         for (site, mut to) in elsewhere {
             // The last presence of a client goes to its contacts and to its rooms at once. Only the latter wait.
-            if self.context.options.sites.is_down(site) {
+            if self.options.sites.is_down(site) {
                 let count = to.len();
-                to.retain(|to| !Class::of(stanza, to, &self.context.options).is_transient());
+                to.retain(|to| !Class::of(stanza, to, &self.options).is_transient());
                 self.logs.count_entries(
                     log_metrics::muster_site_entries_dropped_total,
                     site,

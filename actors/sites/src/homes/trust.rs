@@ -30,25 +30,19 @@ impl Homes {
             // A node without its records would regard every name as free.
             self.homes_loaded().await;
         }
-        self.context.options.is_among(from, senders).then_some(()).ok_or_else(|| self.refuse_site(from, name))
+        self.options.is_among(from, senders).then_some(()).ok_or_else(|| self.refuse_site(from, name))
     }
 
     /// Records a refusal, and returns its text.
     pub(crate) fn refuse_site(&self, from: SiteId, request: &str) -> String {
-        audit!(
-            self.context.options,
-            from,
-            SITE_CERTIFICATE,
-            request,
-            "a request of another site was refused"
-        );
-        self.context.options.site_refusal(from)
+        audit!(self.options, from, SITE_CERTIFICATE, request, "a request of another site was refused");
+        self.options.site_refusal(from)
     }
 
     /// Whether this site was recovered so recently that it depends on the facts of the branches.
     pub(crate) fn is_replaying(&self) -> bool {
-        let recovered_at = self.context.options.sites.table().map_or(0, |table| Progress::generation(&table));
-        let until = recovered_at.saturating_add(self.context.options.links.replay_seconds);
+        let recovered_at = self.options.sites.table().map_or(0, |table| Progress::generation(&table));
+        let until = recovered_at.saturating_add(self.options.links.replay_seconds);
         recovered_at > 0 && (now().0 / 1_000 < until || self.is_recovering())
     }
 
@@ -59,7 +53,7 @@ impl Homes {
         content: &Content,
         delivery: &DeliveryContext,
     ) -> Result<bool, StoreError> {
-        let options = &self.context.options;
+        let options = &self.options;
         self.homes_loaded().await;
         let fits = options.accepts_size(from, content);
         if fits && options.accepts_content(from, content, self.is_replaying()) {
@@ -67,8 +61,7 @@ impl Homes {
         }
         if fits
             && let Some(account) = content.forgotten_account()
-            && (options.foreign_home(&account).is_some()
-                || self.context.providers.exists(&account).await?.is_none())
+            && (options.foreign_home(&account).is_some() || self.providers.exists(&account).await?.is_none())
         {
             return Ok(true);
         }
@@ -78,7 +71,7 @@ impl Homes {
         let error = Condition::PolicyViolation.text(text).of_type(ErrorType::Wait);
         let error = if fits { error } else { Refusal::Oversized.error(options.sites.me(), options) };
         if let Some(error) = content.error(content.class(options), error) {
-            self.context.route(error, delivery.for_effect(REFUSED, 0));
+            self.router.route(error, delivery.for_effect(REFUSED, 0));
         }
         Ok(false)
     }
@@ -90,7 +83,7 @@ impl Homes {
         name: String,
         body: Value,
     ) -> Option<LocalBoxFuture<'static, Result<Value, String>>> {
-        let (homes, request) = (self.clone(), self.context.requests.decode_from_site(&name, body));
+        let (homes, request) = (self.clone(), self.requests.decode_from_site(&name, body));
         if matches!(request, Err(RequestError::Unknown(_))) {
             return None;
         }
@@ -135,7 +128,7 @@ mod tests {
             let (local, juliet) = (crate::testing::site().await, BareJid::new("juliet@capulet.lit").unwrap());
             local.homes.load_homes().await;
             let record = HomeRecord { version: 2, home: SiteId::PRIMARY, state: HomeState::Active };
-            local.context.options.sites.homes().merge(juliet.as_str(), record);
+            local.options.sites.homes().merge(juliet.as_str(), record);
             let entry =
                 json!({ "address": juliet, "is_room": false, "version": 9, "home": 1, "state": "copying" });
             let lost = json!({ "account": juliet, "lost": record });
@@ -150,8 +143,8 @@ mod tests {
                 let (_, handler) = NOTICES.iter().find(|(known, _)| *known == name).unwrap();
                 (handler.apply)(local.clone(), SiteId(1), Partition(0), body).unwrap().await.unwrap();
             }
-            assert_eq!(local.context.options.home_record(&juliet), Some(record));
-            assert!(local.context.providers.exists(&juliet).await.unwrap().is_some());
+            assert_eq!(local.options.home_record(&juliet), Some(record));
+            assert!(local.providers.exists(&juliet).await.unwrap().is_some());
         });
     }
 }

@@ -40,13 +40,12 @@ impl UnlocatedRoom {
 impl Homes {
     /// Routes a stanza at a site. The stanza passes no earlier one that waits for the record of its room.
     pub(crate) fn route_in_order(self: &Arc<Self>, stanza: Stanza, mut delivery: DeliveryContext) {
-        let Some(room) = stanza.to.as_ref().and_then(|to| Room::entity_for(to, None, &self.context.options))
-        else {
-            return self.context.route_again(stanza, delivery);
+        let Some(room) = stanza.to.as_ref().and_then(|to| Room::entity_for(to, None, &self.options)) else {
+            return self.router.route_again(stanza, delivery);
         };
         // The record is read first. If it arrives between both reads, the location follows it.
         let has_record = self.record_in_use(&room).is_some();
-        let location = self.context.options.location(&room);
+        let location = self.options.location(&room);
         if location == Location::Here {
             if !has_record {
                 let (reference, completion) = (self.note_unlocated(room), delivery.completion);
@@ -55,12 +54,12 @@ impl Homes {
                     completion.settle();
                 });
             }
-            return self.context.route_here(stanza, delivery);
+            return self.router.route_here(stanza, delivery);
         }
         let mut rooms = self.unlocated.lock();
         let Some(unlocated) = rooms.get_mut(&room).filter(|it| it.has_stanzas()) else {
             drop(rooms);
-            return self.context.route_to(location, stanza, delivery);
+            return self.router.route_to(location, stanza, delivery);
         };
         if unlocated.later.is_none() {
             let (homes, earlier) = (self.clone(), unlocated.earlier.clone());
@@ -76,7 +75,7 @@ impl Homes {
 
     /// Whether a stanza for this receiver must pass [`Homes::route_in_order`].
     pub(crate) fn has_unlocated_stanzas(&self, to: &Jid) -> bool {
-        Room::entity_for(to, None, &self.context.options)
+        Room::entity_for(to, None, &self.options)
             .is_some_and(|room| self.unlocated.lock().get(&room).is_some_and(UnlocatedRoom::has_stanzas))
     }
 
@@ -106,7 +105,7 @@ impl Homes {
             };
             drop(rooms);
             for (stanza, delivery) in later {
-                self.context.route_again(stanza, delivery);
+                self.router.route_again(stanza, delivery);
             }
         }
     }
@@ -119,7 +118,7 @@ impl Homes {
     }
 
     fn refuse_later(self: &Arc<Self>, stanza: &Stanza, text: &str, delivery: DeliveryContext) {
-        self.context.route_error(stanza, HomeError::busy(text), &delivery);
+        self.router.route_error(stanza, HomeError::busy(text), &delivery);
         delivery.completion.settle();
     }
 }
@@ -149,15 +148,14 @@ mod tests {
             };
             let sent = until_safe(|completion| {
                 let delivery = DeliveryContext::new(completion, None);
-                local.context.route(presence("first"), delivery.clone());
+                local.router.route(presence("first"), delivery.clone());
                 local
-                    .context
                     .options
                     .sites
                     .homes()
                     .merge(room, HomeRecord { version: 2, home, state: HomeState::Active });
-                local.context.route(presence("second"), delivery.clone());
-                local.context.fanout(
+                local.router.route(presence("second"), delivery.clone());
+                local.router.fanout(
                     presence("third"),
                     vec![Jid::new(&format!("{room}/r")).unwrap()],
                     delivery,
@@ -167,7 +165,7 @@ mod tests {
             sent.await.unwrap();
             let all = SITE_LOG
                 .page(outbox::address(home, partition_of(&romeo)), Page { limit: 10, ..Page::default() });
-            let entries = all.read(&*local.context.storage).await.unwrap();
+            let entries = all.read(&*local.storage).await.unwrap();
             let position =
                 |id| entries.iter().position(|(_, entry)| String::from_utf8_lossy(entry).contains(id));
             assert_eq!(["first", "second", "third"].map(position), [Some(0), Some(1), Some(2)]);

@@ -45,7 +45,7 @@ impl Request for ForgetRecord {
 
     async fn answer(self, homes: Arc<Homes>, from: SiteId) -> Result<(), String> {
         homes.homes_loaded().await;
-        let (options, address) = (&homes.context.options, &self.0.address);
+        let (options, address) = (&homes.options, &self.0.address);
         // Without its record, an administrator of a branch would count as one of the primary site.
         if !options.trusts(from) && (options.home_record(address).is_some() || options.has_role(address)) {
             return Ok(());
@@ -56,7 +56,7 @@ impl Request for ForgetRecord {
 
 /// Runs the checks while the node runs.
 pub(super) fn start(homes: Arc<Homes>) {
-    homes.context.tasks.clone().every("home-checks", INTERVAL, async move || {
+    homes.tasks.clone().every("home-checks", INTERVAL, async move || {
         if homes.is_loaded.load(Ordering::Acquire) && homes.knows_homes() {
             homes.run_due_checks().await?;
         }
@@ -67,7 +67,7 @@ pub(super) fn start(homes: Arc<Homes>) {
 impl Homes {
     async fn run_due_checks(self: &Arc<Self>) -> Result<(), HomeError> {
         let (start, mut pages) = (now(), HOME_CHECKS.pages(CLUSTER, CHECKS_PER_PAGE));
-        while let Some(checks) = pages.next_names(&*self.context.storage).await? {
+        while let Some(checks) = pages.next_names(&*self.storage).await? {
             let own =
                 checks.iter().filter(|Check(due, address)| *due <= start && self.holds_address(address));
             stream::iter(own).for_each_concurrent(CHECKS_AT_ONCE, |check| self.run_check(check)).await;
@@ -80,7 +80,7 @@ impl Homes {
 
     async fn run_check(self: &Arc<Self>, check @ Check(_, address): &Check) {
         let next = self.check_name(address).await.unwrap_or_else(|error| {
-            tracing::debug!(jid = %self.context.redacted(address), %error, "the check of a name will be repeated");
+            tracing::debug!(jid = %self.accounts.redacted(address), %error, "the check of a name will be repeated");
             Some(Timestamp(now().0 + RETRY))
         });
         let done = HOME_CHECKS.remove(CLUSTER, check);
@@ -91,7 +91,7 @@ impl Homes {
 
     /// Returns the time of the next check, unless a decision has written one.
     async fn check_name(self: &Arc<Self>, address: &BareJid) -> Result<Option<Timestamp>, HomeError> {
-        let (found, me) = (self.decide(address, |_| None).await?, self.context.options.sites.me());
+        let (found, me) = (self.decide(address, |_| None).await?, self.options.sites.me());
         if self.has_move_work(address, &found).await? {
             self.wake_move(address);
             return Ok(Some(Timestamp(now().0 + RETRY)));
@@ -113,7 +113,7 @@ impl Homes {
             Upkeep::Release(removed) => self.replace_record(address, &found, Some(removed)).await?,
             Upkeep::Forget(removed) => {
                 self.confirm_record(&entry(removed)).await?;
-                let forget = |site| self.context.sites.ask(site, ForgetRecord(entry(removed)));
+                let forget = |site| self.sites.ask(site, ForgetRecord(entry(removed)));
                 try_join_all(self.other_sites().into_iter().map(forget)).await?;
                 self.forget_record(entry(removed)).await?;
             }
@@ -128,19 +128,18 @@ impl Homes {
     ) -> Result<Usage, HomeError> {
         let is_stored = match is_room {
             true => self.is_stored_room(address).await?,
-            false => self.context.providers.exists(address).await?.is_some(),
+            false => self.providers.exists(address).await?.is_some(),
         };
         if is_stored {
             return Ok(Usage::Stored);
         }
         let is_needed = if is_room {
-            let is_running =
-                self.context.kinds.of::<Room>().is_running(self.context.slot_of(address).1.0, address);
+            let is_running = self.kinds.of::<Room>().is_running(self.router.slot_of(address).1.0, address);
             is_running || !self.holds_address(address)
         } else {
             let reservation = RESERVATIONS.get(address.domain().as_str(), address.as_str());
-            reservation.read(&*self.context.storage).await?.is_some_and(|it| it.expires > now())
-                || accounts::is_being_removed(&self.context.accounts(), address).await?
+            reservation.read(&*self.storage).await?.is_some_and(|it| it.expires > now())
+                || accounts::is_being_removed(&self.accounts.service(), address).await?
         };
         Ok(if is_needed { Usage::Temporary } else { Usage::Unused })
     }
@@ -171,7 +170,7 @@ impl Homes {
     ///
     /// The caller holds the lock of the account.
     pub(crate) async fn release_account(self: &Arc<Self>, address: &BareJid) -> Result<(), HomeError> {
-        let (found, me) = (self.read_home(address).await?, self.context.options.sites.me());
+        let (found, me) = (self.read_home(address).await?, self.options.sites.me());
         let own = found.record().filter(|record| (record.home, record.state) == (me, HomeState::Active));
         let Some(removed) = own.map(|record| record.with_state(HomeState::Removed)) else { return Ok(()) };
         if self.is_cut() || self.usage_of(address, false).await? != Usage::Unused {

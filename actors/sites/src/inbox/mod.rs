@@ -148,7 +148,7 @@ pub(crate) fn run_inbox(local: &Arc<LocalSite>, partition: Partition, connection
     }
     let (site, handle) = (connection.peer, Arc::new(InboxHandle::default()));
     local.inboxes.lock().insert((site, partition), handle.clone()).inspect(|older| older.close());
-    let (began, incarnation) = (Instant::now(), local.context.membership.me());
+    let (began, incarnation) = (Instant::now(), local.membership.me());
     let task = InboxTask { local: local.clone(), site, partition, handle, began, incarnation };
     actix_rt::spawn(async move {
         if let Err(error) = task.run(connection).await {
@@ -160,21 +160,20 @@ pub(crate) fn run_inbox(local: &Arc<LocalSite>, partition: Partition, connection
 }
 
 fn can_run_inbox(local: &LocalSite) -> bool {
-    let has_owners = local.context.membership.table().owner(Role::Sessions, Slot(0)).is_some();
+    let has_owners = local.membership.table().owner(Role::Sessions, Slot(0)).is_some();
     has_owners
         && local.homes.knows_homes()
-        && !local.context.is_fenced()
-        && !local.context.lifecycle.draining.load(Ordering::Relaxed)
+        && !local.cluster.is_fenced()
+        && !local.lifecycle.draining.load(Ordering::Relaxed)
 }
 
 impl InboxTask {
     async fn run(&self, connection: SiteConnection) -> io::Result<()> {
         self.local
-            .context
             .requests
-            .ask_each(self.local.context.membership.others(), &CloseInbox(self.site, self.partition))
+            .ask_each(self.local.membership.others(), &CloseInbox(self.site, self.partition))
             .await;
-        let stored = Inbox::select(self.site, self.partition).read(&*self.local.context.storage).await;
+        let stored = Inbox::select(self.site, self.partition).read(&*self.local.storage).await;
         let inbox = stored.map_err(io::Error::other)?;
         let first = Confirmation { cursors: inbox.cursors().to_vec() };
         *self.handle.inbox.lock() = inbox;
@@ -190,12 +189,12 @@ impl InboxTask {
     }
 
     async fn write(&self, write: Write) -> io::Result<()> {
-        self.local.context.storage.write(Batch::unfenced(vec![write])).await.map_err(io::Error::other)
+        self.local.storage.write(Batch::unfenced(vec![write])).await.map_err(io::Error::other)
     }
 
     fn check_open(&self) -> io::Result<()> {
-        let is_replaced = self.handle.is_closed.load(Ordering::Acquire)
-            || self.incarnation != self.local.context.membership.me();
+        let is_replaced =
+            self.handle.is_closed.load(Ordering::Acquire) || self.incarnation != self.local.membership.me();
         match is_replaced || !can_run_inbox(&self.local) {
             true => Err(io::Error::other(
                 "a newer connection exists, an entry was lost, or this node cannot route",
@@ -268,7 +267,7 @@ impl InboxTask {
             let next = {
                 let inbox = self.handle.inbox.lock();
                 if inbox.open_time(self.began.elapsed()) > OPEN_TIME_MAX
-                    && !self.local.context.store_outage.is_recent()
+                    && !self.local.store_outage.is_recent()
                 {
                     let (site, partition) = (self.local.logs.site_label(self.site), self.partition.0);
                     tracing::warn!(
@@ -303,12 +302,12 @@ impl InboxTask {
 
     /// Whether this node would have to refuse new stanzas, or let them wait in memory.
     fn must_pause(&self) -> bool {
-        let (local, storage) = (&self.local, &self.local.context.storage);
+        let (local, storage) = (&self.local, &self.local.storage);
         let has_store = storage.is_reachable() && storage.queue_state() == QueueState::Normal;
         !has_store
-            || local.context.store_outage.is_ongoing()
-            || local.context.is_congested()
-            || local.context.sites.are_retries_full()
+            || local.store_outage.is_ongoing()
+            || local.cluster.is_congested()
+            || local.sites.are_retries_full()
     }
 
     async fn route_entries(&self) -> io::Result<()> {
@@ -324,9 +323,9 @@ impl InboxTask {
                 // Writes that an earlier connection has caused can finish during the pause.
                 receipts.clear();
                 sleep(PAUSE_INTERVAL).await;
-                if !self.local.context.storage.is_reachable() {
+                if !self.local.storage.is_reachable() {
                     // Only a request shows that the store is back.
-                    let _ = Inbox::select(self.site, self.partition).read(&*self.local.context.storage).await;
+                    let _ = Inbox::select(self.site, self.partition).read(&*self.local.storage).await;
                 }
                 continue;
             }
@@ -345,7 +344,7 @@ impl InboxTask {
                 paced = (paced.0 + weight, paced.1 + copies);
                 if paced.0 >= PACED_ENTRIES
                     && let Some(admitted) =
-                        self.local.context.overload.pacer.pace(std::mem::take(&mut paced).1 / COPIES_PER_UNIT)
+                        self.local.overload.pacer.pace(std::mem::take(&mut paced).1 / COPIES_PER_UNIT)
                 {
                     admitted.await;
                 }
@@ -379,8 +378,7 @@ impl InboxTask {
             let receiver = receiver.to_bare();
             if !receipts.contains_key(receiver.as_str()) {
                 let queries = receipts::queries(receiver.as_str(), self.site, self.partition);
-                let replies =
-                    try_join_all(queries.map(|query| query.read(&*self.local.context.storage))).await;
+                let replies = try_join_all(queries.map(|query| query.read(&*self.local.storage))).await;
                 let cursors = replies.map_err(io::Error::other)?.into_iter().flatten().collect();
                 receipts.insert(receiver.as_str().to_owned(), cursors);
             }
@@ -405,7 +403,7 @@ impl InboxTask {
             Timestamp(now().0.saturating_sub(u64::try_from(age.as_millis()).unwrap_or(u64::MAX)));
         let is_backlog = age >= BACKLOG_AGE_MIN;
         if is_backlog {
-            content.stamp(written_at, &local.context.options);
+            content.stamp(written_at, &local.options);
         }
         // A journal compares the lower half of the number, which wraps around.
         let key = IdempotencyKey::new(cursor.producer, u64::from(self.site.0), cursor.number as u32);
@@ -418,15 +416,15 @@ impl InboxTask {
         delivery.arrival = Some(Box::new(arrival));
         match content {
             Content::Stanza(stanza)
-                if age >= REQUEST_AGE_MAX && entry::is_urgent_request(&stanza, &local.context.options) =>
+                if age >= REQUEST_AGE_MAX && entry::is_urgent_request(&stanza, &local.options) =>
             {
-                let error = Refusal::Expired.error(local.context.options.sites.me(), &local.context.options);
-                local.context.route_error(&stanza, error, &delivery);
+                let error = Refusal::Expired.error(local.options.sites.me(), &local.options);
+                local.router.route_error(&stanza, error, &delivery);
                 delivery.completion.settle();
             }
-            Content::Stanza(stanza) => local.context.route(stanza, delivery),
-            Content::Fanout { stanza, to } => local.context.fanout(stanza, to, delivery),
-            Content::Order { to, order } => local.context.order(&to, order, delivery),
+            Content::Stanza(stanza) => local.router.route(stanza, delivery),
+            Content::Fanout { stanza, to } => local.router.fanout(stanza, to, delivery),
+            Content::Order { to, order } => local.router.order(&to, order, delivery),
             Content::Notice { name, notice } => {
                 self.handle_notice(cursor.number, name, notice, &delivery).await?;
                 delivery.completion.settle();

@@ -78,7 +78,7 @@ impl InboxTask {
             };
             let (site, partition) = (self.local.logs.site_label(self.site), self.partition.0);
             tracing::warn!(site, partition, name, %error, "a notice of another site has failed; later entries wait for it");
-            let is_node_healthy = !self.must_pause() && !self.local.context.store_outage.is_recent();
+            let is_node_healthy = !self.must_pause() && !self.local.store_outage.is_recent();
             let Some(pause) = failures.count(&error, is_node_healthy) else { return Ok(false) };
             sleep(pause).await;
             self.check_open()?;

@@ -51,7 +51,7 @@ impl Links {
         purpose: Purpose,
     ) -> Result<(SiteConnection, SocketAddr), ConnectError> {
         // A node without a lease may run on a copy of the store that is not recovered yet.
-        if self.context.is_fenced() {
+        if self.cluster.is_fenced() {
             return Err(io::Error::other("this node has no lease").into());
         }
         // The future is large, and many callers await it.
@@ -114,7 +114,7 @@ impl Links {
 
     /// The IP addresses of a site, in the order of the attempts. The order is random, so that connections spread over the nodes.
     async fn resolve_site(&self, site: SiteId) -> io::Result<Vec<SocketAddr>> {
-        let table = self.context.options.sites.table().filter(|table| table.stop_reason().is_none());
+        let table = self.options.sites.table().filter(|table| table.stop_reason().is_none());
         let entry = table.as_deref().and_then(|table| table.get(site)).filter(|entry| !entry.is_removed);
         let entry = entry.ok_or_else(|| io::Error::other("one of the sites no longer exists"))?;
         let replaced = self.addresses.get().and_then(|all| all.get(&entry.name));

@@ -117,23 +117,21 @@ pub(crate) async fn in_time<T>(step: impl Future<Output = io::Result<T>>) -> io:
 impl Links {
     /// The facts about this node that must fit those of other sites.
     pub fn site_profile(&self) -> SiteProfile {
-        SiteProfile::new(&self.context.options, own_version(&self.context.requests))
+        SiteProfile::new(&self.options, own_version(&self.requests))
     }
 
     fn greeting(&self) -> io::Result<Greeting> {
-        let table =
-            self.context.options.sites.table().ok_or_else(|| io::Error::other("this cluster is no site"))?;
+        let table = self.options.sites.table().ok_or_else(|| io::Error::other("this cluster is no site"))?;
         Ok(Greeting { profile: self.site_profile(), table: (*table).clone() })
     }
 
     /// Whether this node takes connections of other sites. Otherwise these sites use another node.
     pub(crate) fn serves_sites(&self) -> bool {
-        self.context.cluster().is_none_or(|cluster| cluster.is_ready())
-            && !self.context.lifecycle.draining.load(Ordering::Relaxed)
+        self.cluster.is_ready() && !self.lifecycle.draining.load(Ordering::Relaxed)
     }
 
     fn invalid_certificate(&self, peer: &str, why: &str) -> SiteRefusal {
-        let own = self.site_name(self.context.options.sites.me());
+        let own = self.site_name(self.options.sites.me());
         RefusalReason::Certificate.because(format!(
             "{own} does not accept the certificate of {peer} ({why}). Check the addresses, the clocks, and that both \
              have joined the same primary site"
@@ -167,7 +165,7 @@ impl Links {
         let peer = theirs.table.me;
         let stream = GuardedStream {
             stream: secured.stream,
-            sites: self.context.options.sites.clone(),
+            sites: self.options.sites.clone(),
             peer,
             generation: theirs.table.own().map_or(0, |site| site.generation),
             serial: if let PeerCertificate::Valid(valid) = secured.certificate {
@@ -215,7 +213,7 @@ impl Links {
         };
         let purpose = match self.check_greeting(&theirs, &secured.certificate, None).await {
             Ok(()) => serde_json::from_value::<Purpose>(purpose).map_err(|error| {
-                let own = self.site_name(self.context.options.sites.me());
+                let own = self.site_name(self.options.sites.me());
                 RefusalReason::Version
                     .because(format!("{own} does not know this kind of connection: {error}"))
             }),
@@ -275,7 +273,7 @@ impl Links {
         let Some(permit) = links.handshakes.of(from).try_acquire(network(from)) else {
             return muster_actors::extension::connection_refused();
         };
-        let executors = &self.context.executors;
+        let executors = &self.executors;
         executors[simulation::random() as usize % executors.len()].run(move || {
             actix_rt::spawn(async move {
                 let accept = async {

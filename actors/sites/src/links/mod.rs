@@ -20,7 +20,6 @@ use std::time::Duration;
 use arc_swap::ArcSwapOption;
 use futures_util::future::{Either, join_all, select};
 use muster_actors::System;
-use muster_actors::extension::NodeContext;
 use muster_cluster::simulation::{self, Environment};
 use muster_cluster::{Member, State};
 use muster_proto::site::greeting::{RefusalReason, SiteRefusal, SiteVersion};
@@ -49,28 +48,32 @@ const JOIN_REQUESTS_MAX: usize = 8;
 /// The interval at which refusals of one site and reason are logged.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The links of this node, and everything that new connections need. Without sites it is empty.
-pub struct Links {
-    context: Arc<NodeContext>,
-    /// The receiver of connections and events. It is gone when the node has stopped.
-    local: Weak<LocalSite>,
-    /// The table by which this node acts.
-    table: watch::Sender<Option<Arc<SiteTable>>>,
-    table_reads: tokio::sync::Mutex<()>,
-    tls: ArcSwapOption<SiteTls>,
-    /// The network of a simulation.
-    simulated: OnceLock<Arc<dyn Environment>>,
-    /// Addresses that replace those of the table, by the name of the site.
-    addresses: OnceLock<BTreeMap<String, Vec<String>>>,
-    join_requests: OnceLock<mpsc::Sender<SiteJoinRequest>>,
-    /// The reason why other sites cannot connect to this node.
-    listener_error: Mutex<Option<String>>,
-    handshakes: HandshakeLimits,
-    /// The permits for the requests of each other site that this node is answering.
-    answers: Mutex<BTreeMap<SiteId, Arc<Semaphore>>>,
-    failed_addresses: Mutex<BTreeMap<SocketAddr, Instant>>,
-    logged_refusals: Mutex<BTreeMap<(String, &'static str), Instant>>,
-    by_site: Mutex<BTreeMap<SiteId, Arc<SiteLink>>>,
+crate::parts::part! {
+    /// The links of this node, and everything that new connections need. Without sites it is empty.
+    pub struct Links(
+        /// The receiver of connections and events. It is gone when the node has stopped.
+        local: Weak<LocalSite>
+    )
+    uses cluster, executors, lifecycle, membership, options, providers, requests, settings_outdated, sites,
+        storage, tasks {
+        /// The table by which this node acts.
+        table: watch::Sender<Option<Arc<SiteTable>>>,
+        table_reads: tokio::sync::Mutex<()>,
+        tls: ArcSwapOption<SiteTls>,
+        /// The network of a simulation.
+        simulated: OnceLock<Arc<dyn Environment>>,
+        /// Addresses that replace those of the table, by the name of the site.
+        addresses: OnceLock<BTreeMap<String, Vec<String>>>,
+        join_requests: OnceLock<mpsc::Sender<SiteJoinRequest>>,
+        /// The reason why other sites cannot connect to this node.
+        listener_error: Mutex<Option<String>>,
+        handshakes: HandshakeLimits,
+        /// The permits for the requests of each other site that this node is answering.
+        answers: Mutex<BTreeMap<SiteId, Arc<Semaphore>>>,
+        failed_addresses: Mutex<BTreeMap<SocketAddr, Instant>>,
+        logged_refusals: Mutex<BTreeMap<(String, &'static str), Instant>>,
+        by_site: Mutex<BTreeMap<SiteId, Arc<SiteLink>>>,
+    }
 }
 
 /// The link to one site.
@@ -138,7 +141,7 @@ impl SiteLink {
 
     fn set_down(&self, links: &Arc<Links>, is_down: bool) {
         muster_site_link_up(self.name.clone()).set(f64::from(u8::from(!is_down)));
-        if !links.context.options.sites.set_down(self.site, is_down) {
+        if !links.options.sites.set_down(self.site, is_down) {
             return;
         }
         self.is_down.send_replace(is_down);
@@ -187,9 +190,7 @@ impl SiteLink {
 
     /// Declares the link down when answers stay out. Returns `true` when the other site is removed, and `false` when this one stops.
     async fn watch(&self, links: &Arc<Links>) -> bool {
-        while let Some(table) =
-            links.context.options.sites.table().filter(|table| table.stop_reason().is_none())
-        {
+        while let Some(table) = links.options.sites.table().filter(|table| table.stop_reason().is_none()) {
             if table.get(self.site).is_some_and(|site| site.is_removed) {
                 return true;
             }
@@ -226,25 +227,6 @@ impl SiteLink {
 }
 
 impl Links {
-    pub(crate) fn new(context: Arc<NodeContext>, local: Weak<LocalSite>) -> Self {
-        Self {
-            table: Default::default(),
-            table_reads: Default::default(),
-            tls: Default::default(),
-            simulated: Default::default(),
-            addresses: Default::default(),
-            join_requests: Default::default(),
-            listener_error: Default::default(),
-            handshakes: Default::default(),
-            answers: Default::default(),
-            failed_addresses: Default::default(),
-            logged_refusals: Default::default(),
-            by_site: Default::default(),
-            context,
-            local,
-        }
-    }
-
     /// Starts a link to each site of the table that has none.
     pub(crate) fn add_site_links(self: &Arc<Self>, table: &SiteTable) {
         let mut by_site = self.by_site.lock();
@@ -264,8 +246,8 @@ impl Links {
                     health: Mutex::new(health),
                 });
                 let (links, running) = (self.clone(), link.clone());
-                let tasks = self.context.tasks.clone();
-                self.context.executors[0]
+                let tasks = self.tasks.clone();
+                self.executors[0]
                     .run(move || tasks.serve("site-link", async move || running.run(&links).await));
                 link
             });
@@ -278,11 +260,7 @@ impl Links {
 
     /// The name of a site, for messages.
     pub(crate) fn site_name(&self, site: SiteId) -> String {
-        self.context
-            .options
-            .sites
-            .table()
-            .map_or_else(|| "unknown".to_owned(), |table| table.name(site).to_owned())
+        self.options.sites.table().map_or_else(|| "unknown".to_owned(), |table| table.name(site).to_owned())
     }
 
     /// The versions and capabilities in the last greeting of that site. During its upgrade, its nodes can differ.
@@ -313,7 +291,7 @@ impl Links {
     /// This node's reports of its links.
     pub(crate) fn link_reports(&self) -> Vec<LinkReport> {
         let listener = self.listener_error.lock().clone().map(|error| LinkReport {
-            site: self.context.options.sites.me(),
+            site: self.options.sites.me(),
             state: LinkState::Down,
             reason: Some(error),
             round_trip: None,
@@ -351,12 +329,9 @@ impl Links {
     /// The reports of the links of each node that answers within two seconds, with the name of the node.
     pub async fn site_link_reports(&self) -> Vec<(String, Vec<LinkReport>)> {
         let ask = async |member: &Member| {
-            Some((
-                member.node.to_string(),
-                self.context.requests.ask(member.incarnation.0, &ReportLinks).await.ok()?,
-            ))
+            Some((member.node.to_string(), self.requests.ask(member.incarnation.0, &ReportLinks).await.ok()?))
         };
-        let table = self.context.membership.table();
+        let table = self.membership.table();
         let members = table.view().members.iter().filter(|member| member.state != State::Down);
         join_all(members.map(&ask)).await.into_iter().flatten().collect()
     }

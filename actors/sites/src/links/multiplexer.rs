@@ -258,7 +258,7 @@ impl AskingSide<'_> {
         for number in 0_u64.. {
             let ((pong, answer), sent_at) = (oneshot::channel(), Instant::now());
             self.pong.set(Some(pong));
-            let digest = self.links.context.options.sites.table().map_or(0, |table| digest(&table));
+            let digest = self.links.options.sites.table().map_or(0, |table| digest(&table));
             let heartbeat = async {
                 self.writer.send(&Message::Ping { digest }).await?;
                 answer.await.map_err(io::Error::other)
@@ -354,7 +354,7 @@ impl Links {
             let response = match message {
                 Message::Ping { .. } if !self.serves_sites() => return Ok(()),
                 Message::Ping { digest: theirs } => {
-                    let table = self.context.options.sites.table().filter(|table| digest(table) != theirs);
+                    let table = self.options.sites.table().filter(|table| digest(table) != theirs);
                     Message::Pong { table: table.map(Arc::unwrap_or_clone) }
                 }
                 Message::Request { id, name, body } => {
@@ -416,7 +416,7 @@ mod tests {
             let local = crate::testing::node().await;
             let (peer, table) =
                 (SiteId(1), SiteTable { me: SiteId(0), version: 1, sites: vec![Site::default(); 2] });
-            local.context.options.sites.set_table(table.clone());
+            local.options.sites.set_table(table.clone());
             local.links.add_site_links(&table);
             let ask =
                 |bytes, time_max| local.links.exchange(peer, "weather", "x".repeat(bytes).into(), time_max);

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::{LocalBoxFuture, join, join_all};
-use muster_actors::extension::NodeContext;
 use muster_actors::other_sites::SiteError;
 use muster_actors::requests::{Request, SiteSenders};
 use muster_proto::machine::Read;
@@ -34,14 +33,14 @@ pub(crate) struct ReadStore {
 impl Request for ReadStore {
     const NAME: &'static str = "read";
     const SENDERS: SiteSenders<Self> = Some(|request| request.read.senders());
-    type State = NodeContext;
+    type State = Links;
     type Response = ReplyPart;
 
-    async fn answer(self, context: Arc<NodeContext>, _: SiteId) -> Result<ReplyPart, String> {
+    async fn answer(self, links: Arc<Links>, _: SiteId) -> Result<ReplyPart, String> {
         let refusal = || "This data is not available to other sites.".to_owned();
         let Self { read, after } = self;
         read.is_permitted().then_some(()).ok_or_else(refusal)?;
-        let reply = context.providers.read(read).await;
+        let reply = links.providers.read(read).await;
         ReplyPart::of(reply.map_err(|error| error.to_string())?, after.as_deref()).ok_or_else(refusal)
     }
 }
@@ -52,8 +51,8 @@ impl Links {
     /// # Errors
     /// The site cannot be reached, or its store failed.
     pub(crate) async fn read_at(self: &Arc<Self>, site: SiteId, read: &Read) -> Result<Reply, StoreError> {
-        if site == self.context.options.sites.me() {
-            return self.context.providers.read(read.clone()).await;
+        if site == self.options.sites.me() {
+            return self.providers.read(read.clone()).await;
         }
         Ok(self.read_parts(site, read).await?)
     }
@@ -65,7 +64,7 @@ impl Links {
         for _ in 0..PARTS_MAX {
             let request =
                 ReadStore { read: read.clone(), after: fields.last().map(|(name, _)| name.clone()) };
-            match self.context.sites.ask(site, request).await?.decode() {
+            match self.sites.ask(site, request).await?.decode() {
                 Some((Reply::Map(part), has_more)) => {
                     bytes += part
                         .iter()
@@ -93,7 +92,7 @@ impl Links {
         ask: impl Fn(SiteId) -> LocalBoxFuture<'a, Option<T>>,
     ) -> (Vec<T>, Vec<String>) {
         let (mut answers, mut unanswered) = (vec![], vec![]);
-        let Some(table) = self.context.options.sites.table() else { return (answers, unanswered) };
+        let Some(table) = self.options.sites.table() else { return (answers, unanswered) };
         let all = join_all(table.peers().map(|(site, _)| timeout(time_max, ask(site)))).await;
         for ((_, site), answer) in table.peers().zip(all) {
             match answer.ok().flatten() {
@@ -107,11 +106,11 @@ impl Links {
     /// Reads a list of all sites, or the data of an account at its home.
     pub(crate) async fn gather(self: Arc<Self>, read: Read) -> Result<Gathered, StoreError> {
         if let Some(account) = read.account() {
-            return self.read_at(self.context.options.home(&account), &read).await.map(Gathered::from);
+            return self.read_at(self.options.home(&account), &read).await.map(Gathered::from);
         }
         let ask = |site| self.read_at(site, &read).map(Result::ok).boxed_local();
         let (own, (others, unanswered)) =
-            join(self.context.providers.read(read.clone()), self.ask_peers(LIST_TIME_MAX, ask)).await;
+            join(self.providers.read(read.clone()), self.ask_peers(LIST_TIME_MAX, ask)).await;
         Ok(Gathered { reply: others.into_iter().fold(own?, |all, other| read.merge(all, other)), unanswered })
     }
 }

@@ -93,7 +93,7 @@ impl Links {
     pub(crate) async fn refresh_site_table(self: &Arc<Self>) -> bool {
         // An earlier read must not be applied after a later one.
         let _turn = self.table_reads.lock().await;
-        let read = read_site_table(&*self.context.storage).await;
+        let read = read_site_table(&*self.storage).await;
         let read = read.inspect_err(|error| tracing::debug!(%error, "the table of sites could not be read"));
         read.map(|table| table.map(|table| self.apply_site_table(table))).is_ok()
     }
@@ -103,11 +103,11 @@ impl Links {
             return;
         }
         tracing::info!(site = table.name(table.me), version = table.version, "the table of sites was read");
-        self.context.options.sites.set_table(table.clone());
+        self.options.sites.set_table(table.clone());
         self.add_site_links(&table);
         self.table.send_replace(Some(Arc::new(table)));
         let links = self.clone();
-        self.context.executors[0].run(move || {
+        self.executors[0].run(move || {
             if let Some(local) = links.local.upgrade() {
                 local.on_site_table();
             }
@@ -125,15 +125,15 @@ impl Links {
     ) -> Result<SiteTable, SiteTableError> {
         let change =
             |old: Option<&SiteTable>| change(old.cloned()).map(Some).map_err(SiteTableError::Refused);
-        let next = SITES.update(&*self.context.storage, CLUSTER, change).await?;
+        let next = SITES.update(&*self.storage, CLUSTER, change).await?;
         self.reload_site_table_on_all_nodes().await;
         Ok(next.expect("each change stores a table"))
     }
 
     async fn reload_site_table_on_all_nodes(self: &Arc<Self>) {
-        let responses = self.context.requests.ask_each(self.context.membership.others(), &ReloadSiteTable);
+        let responses = self.requests.ask_each(self.membership.others(), &ReloadSiteTable);
         if !self.refresh_site_table().await {
-            self.context.settings_outdated.request(None);
+            self.settings_outdated.request(None);
         }
         if responses.await.iter().any(Result::is_err) {
             tracing::warn!("a node has not confirmed the new table of sites in time");
@@ -149,13 +149,13 @@ impl Links {
         from: SiteId,
         theirs: &SiteTable,
     ) -> Result<(), SiteTableError> {
-        let Some(ours) = self.context.options.sites.table() else { return Ok(()) };
+        let Some(ours) = self.options.sites.table() else { return Ok(()) };
         let is_primary = ours.me == SiteId::PRIMARY;
         let newer = theirs
             .get(ours.me)
             .filter(|it| is_primary && ours.own().is_some_and(|own| own.generation < it.generation));
         let is_proven = match newer {
-            Some(site) => recovery_proof(&*self.context.storage, site.generation).await? == site.proof,
+            Some(site) => recovery_proof(&*self.storage, site.generation).await? == site.proof,
             None => false,
         };
         let theirs = &match from {

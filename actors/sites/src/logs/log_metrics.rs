@@ -25,7 +25,7 @@ muster_metrics::declare! {
 impl Logs {
     /// The name of a site, for labels and log lines.
     pub(crate) fn site_label(&self, site: SiteId) -> String {
-        self.context.options.sites.table().map(|table| table.name(site).to_owned()).unwrap_or_default()
+        self.options.sites.table().map(|table| table.name(site).to_owned()).unwrap_or_default()
     }
 
     /// Adds to one of the counters of this module.

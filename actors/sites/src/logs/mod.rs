@@ -4,7 +4,7 @@
 //! only state is a stored cursor. After a recovery the cursors roll back with the store, and peers repeat the entries.
 
 pub(crate) mod log_metrics;
-mod retries;
+pub(crate) mod retries;
 mod routing;
 mod sender;
 
@@ -15,7 +15,6 @@ use std::time::Duration;
 use futures_util::future::{join_all, try_join_all};
 use jid::Jid;
 use muster_actors::extension::DeliveryContext;
-use muster_actors::extension::NodeContext;
 use muster_actors::other_sites::SiteError;
 use muster_actors::requests::Request;
 use muster_actors::{EntityKind, now};
@@ -66,27 +65,18 @@ pub trait SiteNotice: Serialize + DeserializeOwned + 'static {
 /// The other site and the partition.
 pub(crate) type LogId = (SiteId, Partition);
 
-/// The outboxes that this node runs, and the entries that wait for an outbox.
-pub struct Logs {
-    context: Arc<NodeContext>,
-    links: Arc<Links>,
-    outboxes: Mutex<BTreeMap<LogId, Arc<OutboxFeed>>>,
-    retries: RetryQueues,
-    /// The slots of the senders whose presence or room traffic has not reached its outbox.
-    losses: Mutex<BTreeMap<LogId, BTreeSet<u16>>>,
+crate::parts::part! {
+    /// The outboxes that this node runs, and the entries that wait for an outbox.
+    pub struct Logs(links: Arc<Links>, retries: RetryQueues)
+    uses cluster, diagnostics, executors, handovers, kinds, membership, options, requests, router, sites,
+        storage, store_outage, tasks {
+        outboxes: Mutex<BTreeMap<LogId, Arc<OutboxFeed>>>,
+        /// The slots of the senders whose presence or room traffic has not reached its outbox.
+        losses: Mutex<BTreeMap<LogId, BTreeSet<u16>>>,
+    }
 }
 
 impl Logs {
-    pub(crate) fn new(context: Arc<NodeContext>, links: Arc<Links>) -> Self {
-        Self {
-            outboxes: Default::default(),
-            retries: RetryQueues::new(context.sites.retries_full.clone()),
-            losses: Default::default(),
-            context,
-            links,
-        }
-    }
-
     /// Remembers that an entry which needs a repair has not reached its outbox.
     pub(crate) fn note_loss(&self, append: &Append) {
         self.losses.lock().entry((append.site, append.partition)).or_default().insert(append.slot);
@@ -172,13 +162,9 @@ impl Logs {
     ) -> Result<(), SiteError> {
         let unreachable = || SiteError::Unreachable(self.site_label(site));
         let is_reachable = || {
-            let is_peer = self
-                .context
-                .options
-                .sites
-                .table()
-                .is_some_and(|table| table.peers().any(|(id, _)| id == site));
-            is_peer && !self.context.options.sites.is_down(site)
+            let is_peer =
+                self.options.sites.table().is_some_and(|table| table.peers().any(|(id, _)| id == site));
+            is_peer && !self.options.sites.is_down(site)
         };
         if !is_reachable() {
             return Err(unreachable());
@@ -209,9 +195,8 @@ impl Logs {
         let missing = partitions.into_iter().filter(|partition| !statuses.contains_key(partition));
         let stored = join_all(missing.map(async |partition| {
             let address = outbox::address(site, partition);
-            let replies = try_join_all(
-                Outbox::load(&address).into_iter().map(|query| self.context.storage.query(query)),
-            );
+            let replies =
+                try_join_all(Outbox::load(&address).into_iter().map(|query| self.storage.query(query)));
             let mut outbox = Outbox::new(address);
             outbox.restore(replies.await.ok()?).ok()?;
             Some((partition, outbox.status()?))
@@ -227,11 +212,11 @@ impl Logs {
         site: SiteId,
         partitions: &[Partition],
     ) -> BTreeMap<Partition, Status> {
-        let table = self.context.membership.table();
+        let table = self.membership.table();
         let owner =
             |partition| Some(table.owner(Outbox::ROLE, outbox_slot((site, partition)))?.incarnation.0);
         let owners: BTreeSet<u64> = partitions.iter().copied().filter_map(owner).collect();
-        let ask = |node: &u64| self.context.requests.ask(*node, &ReportOutboxes(site));
+        let ask = |node: &u64| self.requests.ask(*node, &ReportOutboxes(site));
         let mut statuses = BTreeMap::new();
         for (node, response) in owners.iter().zip(join_all(owners.iter().map(ask)).await) {
             let Ok(reported) = response else { continue };
@@ -242,8 +227,8 @@ impl Logs {
 
     /// Loads the outboxes that this node owns, so that a backlog is sent without new input. Called periodically.
     pub(crate) fn wake_outboxes(self: &Arc<Self>) {
-        let Some(table) = self.context.options.sites.table() else { return };
-        let can_load = !self.context.is_fenced() && self.context.storage.is_reachable();
+        let Some(table) = self.options.sites.table() else { return };
+        let can_load = !self.cluster.is_fenced() && self.storage.is_reachable();
         // The outboxes for a removed site return their entries as errors.
         for (site, entry) in (0..=u8::MAX).map(SiteId).zip(&table.sites).filter(|(site, _)| *site != table.me)
         {
@@ -253,10 +238,8 @@ impl Logs {
             for partition in Partition::all().filter(is_missing).filter(|_| can_load) {
                 let (address, slot) = (outbox::address(site, partition), outbox_slot((site, partition)));
                 // A running outbox lacks its task if it has arrived before the table that names this node.
-                if self.context.membership.owns(Outbox::ROLE, slot)
-                    && !self.context.handovers.awaits(Outbox::ROLE, slot.0)
-                {
-                    self.context.call(
+                if self.membership.owns(Outbox::ROLE, slot) && !self.handovers.awaits(Outbox::ROLE, slot.0) {
+                    self.router.call(
                         Outbox::ID,
                         &address,
                         outbox_call(outbox::Input::Wake, DeliveryContext::default()),
@@ -264,7 +247,7 @@ impl Logs {
                 }
             }
         }
-        if can_load && !self.context.store_outage.is_ongoing() && !self.context.sites.are_retries_full() {
+        if can_load && !self.store_outage.is_ongoing() && !self.sites.are_retries_full() {
             let losses = std::mem::take(&mut *self.losses.lock());
             for ((site, partition), slots) in losses {
                 self.report_lost_room_traffic(site, partition, slots.into_iter().collect());

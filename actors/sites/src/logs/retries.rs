@@ -65,7 +65,7 @@ enum Queued {
 }
 
 impl RetryQueues {
-    pub(super) fn new(is_any_full: Arc<AtomicBool>) -> Self {
+    pub(crate) fn new(is_any_full: Arc<AtomicBool>) -> Self {
         Self { queues: Mutex::default(), is_any_full }
     }
 
@@ -121,7 +121,7 @@ impl RetryQueues {
 impl Logs {
     /// As [`until_safe`], for a function that appends orders or notices. It is not called while too many of them wait.
     pub(crate) async fn until_appended(&self, append: impl FnOnce(Completion)) -> Result<(), RequestError> {
-        if self.context.sites.are_retries_full() {
+        if self.sites.are_retries_full() {
             return Err(RequestError::Busy);
         }
         until_safe(append).await
@@ -133,8 +133,8 @@ impl Logs {
         match self.retries.push(append, delivery) {
             Queued::First => {
                 let logs = self.clone();
-                let tasks = self.context.tasks.clone();
-                self.context.executors[0].run(move || {
+                let tasks = self.tasks.clone();
+                self.executors[0].run(move || {
                     tasks.serve("site-retries", async move || logs.clone().offer_waiting(log).await)
                 });
             }
@@ -148,7 +148,7 @@ impl Logs {
         while let Some((append, key)) = self.retries.next_attempt(log) {
             let offer = |done| self.pass_to_outbox(append, DeliveryContext::new(done, Some(key)));
             // During an outage, each attempt would add a copy to the waiting writes.
-            if self.context.store_outage.is_ongoing() || until_safe(offer).await.is_err() {
+            if self.store_outage.is_ongoing() || until_safe(offer).await.is_err() {
                 sleep(RETRY_AFTER).await;
             } else if let Some(completion) = self.retries.pop(log) {
                 completion.settle();
@@ -215,8 +215,14 @@ mod tests {
             let is_refused_by_room = async || {
                 let xml = "<iq xmlns='jabber:client' type='set' id='1' to='hall@conference.capulet.lit'>\
                     <query xmlns='http://jabber.org/protocol/muc#admin'/></iq>";
-                let answer =
-                    local.context.request_entity(Stanza::parse(xml.as_bytes()).unwrap()).await.unwrap();
+                let answer = local
+                    .accounts
+                    .service()
+                    .node()
+                    .unwrap()
+                    .request_entity(Stanza::parse(xml.as_bytes()).unwrap())
+                    .await
+                    .unwrap();
                 String::from_utf8_lossy(&answer.inner).contains("resource-constraint")
             };
             (0..ENTRIES_MAX).for_each(|_| _ = retries.push(entry("a".into()), DeliveryContext::default()));

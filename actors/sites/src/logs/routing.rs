@@ -21,22 +21,17 @@ impl Logs {
         mut content: Content,
         mut delivery: DeliveryContext,
     ) {
-        content.shorten_error(&self.context.options);
+        content.shorten_error(&self.options);
         // An order has no sender that could repeat it, so it follows the record of its receiver. Sites soon agree on that record.
         if let Content::Order { to, .. } = &content
-            && self.context.options.sites.homes().get(to.as_str()).is_some_and(|record| record.home == site)
+            && self.options.sites.homes().get(to.as_str()).is_some_and(|record| record.home == site)
         {
             delivery.arrival = None;
         }
         let Some(sender) = content.sender() else { return delivery.completion.settle() };
-        let (class, is_down) =
-            (content.class(&self.context.options), self.context.options.sites.is_down(site));
-        let is_removed = self
-            .context
-            .options
-            .sites
-            .table()
-            .is_none_or(|table| table.get(site).is_none_or(|site| site.is_removed));
+        let (class, is_down) = (content.class(&self.options), self.options.sites.is_down(site));
+        let is_removed =
+            self.options.sites.table().is_none_or(|table| table.get(site).is_none_or(|site| site.is_removed));
         let refusal = match class {
             // No site forwards stanzas for another.
             _ if delivery.arrival.is_some() => Refusal::Misdirected,
@@ -50,7 +45,7 @@ impl Logs {
                 let (slot, encoded) = (Slot::of(sender.to_bare().as_str().as_bytes()).0, content.encode());
                 if encoded.len() <= CONTENT_BYTES_MAX {
                     let (partition, sender) =
-                        (Partition::of_slot(slot), hash64(self.context.options.quota_key(sender).as_bytes()));
+                        (Partition::of_slot(slot), hash64(self.options.quota_key(sender).as_bytes()));
                     return self
                         .append(Append { site, partition, class, slot, sender, content: encoded }, delivery);
                 }
@@ -58,11 +53,9 @@ impl Logs {
             }
         };
         self.count_refused_entry(site, refusal);
-        if let Some(error) = content.error(class, refusal.error(site, &self.context.options)) {
-            content
-                .stanza()
-                .inspect(|stanza| self.context.diagnostics.tracer.refused_by_node(stanza, &error));
-            self.context.route(error, delivery.for_effect(REFUSED, 0));
+        if let Some(error) = content.error(class, refusal.error(site, &self.options)) {
+            content.stanza().inspect(|stanza| self.diagnostics.tracer.refused_by_node(stanza, &error));
+            self.router.route(error, delivery.for_effect(REFUSED, 0));
         }
         delivery.completion.settle();
     }
@@ -80,11 +73,11 @@ impl Logs {
 
     /// As [`Logs::append`], but the entry passes those that wait for another attempt.
     pub(crate) fn pass_to_outbox(self: &Arc<Self>, append: Append, delivery: DeliveryContext) {
-        if sabotage::is_on(sabotage::SITE_ACK_WAITS) && self.context.options.sites.is_down(append.site) {
+        if sabotage::is_on(sabotage::SITE_ACK_WAITS) && self.options.sites.is_down(append.site) {
             std::mem::forget(delivery.completion.clone());
         }
         let address = outbox::address(append.site, append.partition);
-        self.context.call(Outbox::ID, &address, outbox_call(outbox::Input::Append(append), delivery));
+        self.router.call(Outbox::ID, &address, outbox_call(outbox::Input::Append(append), delivery));
     }
 
     /// An outbox cannot take an input now. An entry with reserved space is offered again, and any other is refused.
@@ -107,8 +100,8 @@ impl Logs {
         if append.class.needs_repair() {
             self.note_loss(append);
         }
-        if let Some(error) = append.error(Refusal::Busy, &self.context.options) {
-            self.context.route(error, delivery.for_effect(REFUSED, 0));
+        if let Some(error) = append.error(Refusal::Busy, &self.options) {
+            self.router.route(error, delivery.for_effect(REFUSED, 0));
         }
     }
 }

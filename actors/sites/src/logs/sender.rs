@@ -134,7 +134,7 @@ impl Logs {
     }
 
     fn start_outbox_task(self: &Arc<Self>, id: LogId, status: &Status) -> Option<Arc<OutboxFeed>> {
-        if !self.context.membership.owns(Outbox::ROLE, outbox_slot(id)) {
+        if !self.membership.owns(Outbox::ROLE, outbox_slot(id)) {
             return None;
         }
         let feed = Arc::new(OutboxFeed::default());
@@ -142,7 +142,7 @@ impl Logs {
         self.outboxes.lock().insert(id, feed.clone());
         let address = outbox::address(id.0, id.1);
         let task = OutboxTask { logs: self.clone(), id, address, feed: feed.clone() };
-        self.context.tasks.serve("site-outbox", async move || task.run().await);
+        self.tasks.serve("site-outbox", async move || task.run().await);
         Some(feed)
     }
 }
@@ -170,14 +170,14 @@ impl OutboxTask {
 
     fn is_owned(&self) -> bool {
         let slot = outbox_slot(self.id);
-        self.logs.context.membership.owns(Outbox::ROLE, slot)
-            && self.logs.context.kinds.of::<Outbox>().is_running(slot.0, &self.address)
+        self.logs.membership.owns(Outbox::ROLE, slot)
+            && self.logs.kinds.of::<Outbox>().is_running(slot.0, &self.address)
     }
 
     fn can_connect(&self) -> bool {
-        let (sites, site) = (&self.logs.context.options.sites, self.id.0);
+        let (sites, site) = (&self.logs.options.sites, self.id.0);
         let is_peer = sites.table().is_some_and(|table| table.peers().any(|(id, _)| id == site));
-        is_peer && !sites.is_down(site) && !self.logs.context.is_fenced() && self.is_owned()
+        is_peer && !sites.is_down(site) && !self.logs.cluster.is_fenced() && self.is_owned()
     }
 
     async fn until(&self, is_true: impl Fn() -> bool) {
@@ -187,7 +187,7 @@ impl OutboxTask {
     }
 
     fn tell_outbox(&self, input: Input) {
-        self.logs.context.call_if_running(
+        self.logs.router.call_if_running(
             Outbox::ID,
             &self.address,
             outbox_call(input, DeliveryContext::default()),
@@ -265,11 +265,11 @@ impl OutboxTask {
                 self.tell_outbox(Input::Confirmed(confirmed));
             }
             // A repair causes more traffic, so it waits for room in the outbox.
-            let limits = &self.logs.context.options.links;
+            let limits = &self.logs.options.links;
             let has_room = status.bytes <= limits.partition_bytes_max().min(limits.sender_bytes_max) / 2;
             if !status.lost_slots.is_empty()
                 && has_room
-                && !self.logs.context.sites.are_retries_full()
+                && !self.logs.sites.are_retries_full()
                 && repaired_at.is_none_or(|at| at.elapsed() >= REPAIR_INTERVAL)
             {
                 repaired_at = Some(Instant::now());
@@ -280,7 +280,7 @@ impl OutboxTask {
     }
 
     fn is_any_link_down(&self) -> bool {
-        let sites = &self.logs.context.options.sites;
+        let sites = &self.logs.options.sites;
         sites.table().is_some_and(|table| table.peers().any(|(site, _)| sites.is_down(site)))
     }
 
@@ -335,7 +335,7 @@ impl OutboxTask {
         }
         let page =
             Page { after: Some(position), before: Some(written + 1), limit: *page_entries, newest: false };
-        let stored = SITE_LOG.page(&self.address, page).read(&*self.logs.context.storage).await;
+        let stored = SITE_LOG.page(&self.address, page).read(&*self.logs.storage).await;
         let mut entries = stored.map_err(io::Error::other)?;
         if entries.is_empty() {
             // The last entries have expired. The inbox must confirm their numbers all the same.

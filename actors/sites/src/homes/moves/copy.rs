@@ -89,7 +89,7 @@ impl Homes {
             return Ok(None);
         }
         // Each attempt during a cut would add the same data to the log.
-        if self.context.options.sites.is_down(to) {
+        if self.options.sites.is_down(to) {
             return Err(SiteError::Unreachable(self.table_of_sites()?.name(to).into()).into());
         }
         let send = async |rows, is_last| {
@@ -102,7 +102,7 @@ impl Homes {
         }
         let mut at = known.unwrap_or(0);
         while let Some(part) = parts.get(at).filter(|_| sent_bytes < ROUND_BYTES) {
-            let (rows, last) = part.rows(&*self.context.storage, &position.after).await?;
+            let (rows, last) = part.rows(&*self.storage, &position.after).await?;
             position.rows += rows.len() as u64;
             (at, position.after) = last.map_or((at + 1, String::new()), |last| (at, last));
             for row in rows {
@@ -145,7 +145,7 @@ impl Homes {
         // A replayed log can bring a copy after a later change of the record. The copy is needed only if this site is the home.
         let is_home = found
             .record()
-            .is_some_and(|it| it.home == self.context.options.sites.me() && it.state != HomeState::Removed);
+            .is_some_and(|it| it.home == self.options.sites.me() && it.state != HomeState::Removed);
         let is_outdated = found.record().is_some_and(|it| it.version > version) && !is_home;
         let is_discard = entry.record.state != HomeState::Copying;
         let is_needless =
@@ -160,7 +160,7 @@ impl Homes {
             false => record.home == from || (is_discard && rows.is_empty() && version <= record.version),
         });
         // A branch knows the keys that it sends, so it must not send those of an administrator.
-        if !self.context.options.trusts(from) && (!is_permitted || self.context.options.has_role(address)) {
+        if !self.options.trusts(from) && (!is_permitted || self.options.has_role(address)) {
             self.refuse_site(from, CopiedRows::NAME);
             return Ok(());
         }
@@ -178,7 +178,7 @@ impl Homes {
         }
         if is_last {
             let external =
-                mirror::read(&self.context.accounts(), address).await?.and_then(|found| found.external);
+                mirror::read(&self.accounts.service(), address).await?.and_then(|found| found.external);
             if let Some(notice) = mirror::change_notice(address, external.as_ref()) {
                 self.write_unfenced(vec![notice]).await?;
             }
@@ -209,7 +209,7 @@ impl Homes {
 
     /// Fails while a recovered site waits for the data of an address that has moved to it.
     pub(in crate::homes) fn check_copied(&self, found: &StoredHome) -> Result<(), HomeError> {
-        match found.awaits_copy(self.context.options.sites.me(), now()) {
+        match found.awaits_copy(self.options.sites.me(), now()) {
             true => Err(HomeError::busy("This site was recovered, and waits for the data of this address.")),
             false => Ok(()),
         }
@@ -221,7 +221,7 @@ impl Homes {
         entry: &HomeEntry,
         to: SiteId,
     ) -> Result<bool, HomeError> {
-        let theirs = self.context.sites.ask(to, ReadCopySizes(entry.clone())).await?;
+        let theirs = self.sites.ask(to, ReadCopySizes(entry.clone())).await?;
         let is_unchecked = sabotage::is_on(sabotage::SITE_MOVE_LOSES_TOKENS) && theirs.is_some();
         Ok(is_unchecked || theirs == Some(self.sizes_of(&entry.address).await?))
     }
@@ -230,7 +230,7 @@ impl Homes {
     async fn sizes_of(&self, address: &BareJid) -> Result<BTreeMap<String, u64>, HomeError> {
         let sizes = Part::all(address).into_iter().filter_map(|part| {
             let name = part.table.name.to_owned();
-            Some(part.size()?.map(|size| (name, size)).read(&*self.context.storage))
+            Some(part.size()?.map(|size| (name, size)).read(&*self.storage))
         });
         Ok(try_join_all(sizes).await?.into_iter().filter(|(_, size)| *size > 0).collect())
     }
@@ -261,7 +261,7 @@ impl Homes {
             return Ok(None);
         }
         let all = MOVED_ROOM.page(address, Page { limit: 1 << 16, ..Page::default() });
-        let chunks = all.read(&*self.context.storage).await?;
+        let chunks = all.read(&*self.storage).await?;
         let json: Vec<u8> = chunks.into_iter().flat_map(|(_, chunk)| chunk).collect();
         let read = (!json.is_empty()).then(|| jid::untrusted(|| serde_json::from_slice(&json))).transpose();
         Ok(read.map_err(|_| MOVED_ROOM.report_damage(address.as_str(), "")).unwrap_or_default())

@@ -97,10 +97,10 @@ impl SiteNotice for HeldEntries {
     }
 
     fn refuse(self, local: &Arc<LocalSite>, delivery: &DeliveryContext) {
-        let (options, refusal) = (&local.context.options, Refusal::Expired);
+        let (options, refusal) = (&local.options, Refusal::Expired);
         for HeldEntry { id, content, .. } in self.entries {
             let error = content.error(content.class(options), refusal.error(options.sites.me(), options));
-            error.into_iter().for_each(|error| local.context.route(error, delivery.for_effect(REFUSED, id)));
+            error.into_iter().for_each(|error| local.router.route(error, delivery.for_effect(REFUSED, id)));
         }
     }
 }
@@ -115,7 +115,7 @@ impl Homes {
     ) {
         let mut gates = self.gates.lock();
         // The record changes under this lock.
-        let location = self.context.options.location(address);
+        let location = self.options.location(address);
         if location != Location::Moving {
             drop(gates);
             return self.pass_content(location, content, delivery);
@@ -129,7 +129,7 @@ impl Homes {
         match content {
             Content::Stanza(stanza) if gate.paused.len() >= PAUSED_MAX => {
                 drop(gates);
-                self.context.route_error(&stanza, held::refusal(), &delivery);
+                self.router.route_error(&stanza, held::refusal(), &delivery);
                 delivery.completion.settle();
             }
             content => gate.paused.push((content, delivery)),
@@ -153,28 +153,27 @@ impl Homes {
             drop(writing);
             completion.settle();
         });
-        self.context.call(HeldStanzas::ID, address, Call::Input(input, delivery));
+        self.router.call(HeldStanzas::ID, address, Call::Input(input, delivery));
     }
 
     fn pass_content(self: &Arc<Self>, location: Location, content: Content, delivery: DeliveryContext) {
         match (location, content) {
-            (Location::Here, Content::Stanza(stanza)) => self.context.route_here(stanza, delivery),
-            (Location::Here, Content::Order { to, order }) => self.context.order_here(&to, order, delivery),
+            (Location::Here, Content::Stanza(stanza)) => self.router.route_here(stanza, delivery),
+            (Location::Here, Content::Order { to, order }) => self.router.order_here(&to, order, delivery),
             (Location::Here, _) => delivery.completion.settle(),
             (location, content) => self.route_elsewhere(location, content, delivery),
         }
     }
 
     fn location_at(&self, home: SiteId) -> Location {
-        if home == self.context.options.sites.me() { Location::Here } else { Location::At(home) }
+        if home == self.options.sites.me() { Location::Here } else { Location::At(home) }
     }
 
     /// Merges a stored record into the memory of this node. At the end of a move, the paused stanzas go first.
     pub(in crate::homes) fn learn_record(self: &Arc<Self>, entry: &HomeEntry) {
-        let (registry, HomeEntry { address, record, .. }) = (self.context.options.sites.homes(), entry);
+        let (registry, HomeEntry { address, record, .. }) = (self.options.sites.homes(), entry);
         if !matches!(record.state, HomeState::Active | HomeState::Removed) {
-            let has_work =
-                record.state == HomeState::Releasing || record.home == self.context.options.sites.me();
+            let has_work = record.state == HomeState::Releasing || record.home == self.options.sites.me();
             if registry.merge_entry(entry) && has_work {
                 self.wake_move(address);
             }
@@ -207,7 +206,7 @@ impl Homes {
 
     /// Merges a new record after another thread has sent the paused stanzas.
     fn learn_later(self: &Arc<Self>, entry: &HomeEntry) {
-        if self.context.options.sites.homes().get(entry.address.as_str()) < Some(entry.record) {
+        if self.options.sites.homes().get(entry.address.as_str()) < Some(entry.record) {
             let (homes, entry) = (self.clone(), entry.clone());
             self.spawn_home_task(move || async move {
                 sleep(WRITE_CHECK_INTERVAL).await;
@@ -249,7 +248,7 @@ impl Homes {
             let Some(gate) = gates.get_mut(address).filter(is_due) else { return };
             if gate.paused.is_empty() {
                 (gate.paused_until, gate.is_opening) = (None, false);
-                if self.context.options.location(address) != Location::Moving {
+                if self.options.location(address) != Location::Moving {
                     gates.remove(address);
                 }
                 return;
@@ -265,7 +264,7 @@ impl Homes {
 
     pub(super) async fn has_held(&self, address: &BareJid) -> Result<bool, HomeError> {
         let first = MOVE_HELD.raw().page(address, Page { limit: 1, ..Page::default() });
-        Ok(!first.read(&*self.context.storage).await?.is_empty())
+        Ok(!first.read(&*self.storage).await?.is_empty())
     }
 
     /// Delivers the log of an address, and ends its move at this site.
@@ -275,19 +274,18 @@ impl Homes {
         entry: Option<HomeEntry>,
     ) -> Result<(), HomeError> {
         let releasing = entry.as_ref().filter(|entry| entry.record.state == HomeState::Releasing);
-        if releasing.is_some_and(|entry| entry.record.home == self.context.options.sites.me()) {
+        if releasing.is_some_and(|entry| entry.record.home == self.options.sites.me()) {
             // The entity continues with its occupants and its timers. It ignores an answer that it has not asked for.
             let answer = Stanza::iq(IqType::Result, "load", None).with_from(address.to_domain());
             let load = |done| {
-                self.context
+                self.router
                     .route_here(answer.with_to(Jid::from(address.clone())), DeliveryContext::new(done, None))
             };
             until_safe(load)
                 .await
                 .map_err(|_| HomeError::busy("The account or room could not be loaded."))?;
             // A refused stanza also counts as safe.
-            let is_running =
-                self.context.kinds.of::<Room>().is_running(self.context.slot_of(address).1.0, address);
+            let is_running = self.kinds.of::<Room>().is_running(self.router.slot_of(address).1.0, address);
             if !is_running && self.moved_room(address).await?.is_some() {
                 return Err(HomeError::busy("The room could not be loaded."));
             }
@@ -314,7 +312,7 @@ impl Homes {
         entry: &Option<HomeEntry>,
     ) -> Result<usize, HomeError> {
         let first = MOVE_HELD.raw().page(address, Page { limit: ENTRIES_PER_PAGE, ..Page::default() });
-        let page = first.read(&*self.context.storage).await?;
+        let page = first.read(&*self.storage).await?;
         let (mut groups, mut bytes, mut last) = (BTreeMap::<Partition, Vec<HeldEntry>>::new(), 0, None);
         for (id, json) in &page {
             if bytes > 0 && bytes + json.len() > PAGE_BYTES {
@@ -336,7 +334,7 @@ impl Homes {
         if !is_current || !self.holds_address(address) {
             return Err(HomeError::busy("The address has another home or another owner now."));
         }
-        let (me, home) = (self.context.options.sites.me(), self.context.options.home(address));
+        let (me, home) = (self.options.sites.me(), self.options.home(address));
         let pass = async |(partition, entries)| {
             let notice = HeldEntries { address: address.clone(), entry: entry.clone(), now: now(), entries };
             if home == me {
@@ -364,10 +362,10 @@ impl Homes {
         else {
             return Ok(());
         };
-        let queries = receipts::queries(address.as_str(), site, partition)
-            .map(|query| query.read(&*self.context.storage));
+        let queries =
+            receipts::queries(address.as_str(), site, partition).map(|query| query.read(&*self.storage));
         let stored: Vec<_> = try_join_all(queries).await?.into_iter().flatten().collect();
-        let awaits_copy = self.read_home(&address).await?.awaits_copy(self.context.options.sites.me(), now());
+        let awaits_copy = self.read_home(&address).await?.awaits_copy(self.options.sites.me(), now());
         let source = hash64(format!("held {address} {}", site.0).as_bytes());
         let delivered = until_safe(|completion| {
             for (number, HeldEntry { id, at, content }) in (2..).zip(entries) {
@@ -412,23 +410,23 @@ impl Homes {
         let age = Duration::from_millis(now().0.saturating_sub(arrival.written_at.0));
         if let Some(request) = content.stanza().filter(|stanza| stanza.is_request() && age >= REQUEST_AGE_MAX)
         {
-            self.context.route_error(
+            self.router.route_error(
                 request,
-                Refusal::Expired.error(self.context.options.sites.me(), &self.context.options),
+                Refusal::Expired.error(self.options.sites.me(), &self.options),
                 &delivery,
             );
             return delivery.completion.settle();
         }
         if arrival.is_backlog {
-            content.stamp(arrival.written_at, &self.context.options);
+            content.stamp(arrival.written_at, &self.options);
         }
-        let me = self.context.options.sites.me();
+        let me = self.options.sites.me();
         let location = match self.record_in_use(address) {
             Some(record) if record.home == me && record.state != HomeState::Copying && !awaits_copy => {
                 Location::Here
             }
             // The address has begun its next move, or its data has not been replayed yet.
-            _ => self.context.options.location(address),
+            _ => self.options.location(address),
         };
         delivery.arrival = (!matches!(location, Location::At(_))).then(|| Box::new(arrival));
         self.pass_content(location, content, delivery);
@@ -445,10 +443,10 @@ mod tests {
         actix_rt::System::new().block_on(async {
             let (local, juliet) = (testing::site().await, BareJid::new("juliet@capulet.lit").unwrap());
             let record = HomeRecord { version: 2, home: SiteId(1), state: HomeState::Releasing };
-            local.context.options.sites.homes().merge(juliet.as_str(), record);
+            local.options.sites.homes().merge(juliet.as_str(), record);
             assert!(local.homes.pause_holding(&juliet).await);
             let xml = b"<message xmlns='jabber:client' to='juliet@capulet.lit'><body>Hist!</body></message>";
-            local.context.route(Stanza::parse(xml).unwrap(), DeliveryContext::default());
+            local.router.route(Stanza::parse(xml).unwrap(), DeliveryContext::default());
             assert!(!local.homes.has_held(&juliet).await.unwrap());
             assert!(local.homes.pause_holding(&juliet).await);
             assert!(local.homes.has_held(&juliet).await.unwrap());

@@ -55,7 +55,7 @@ impl Request for ControlMove {
     type Response = MoveStatus;
 
     async fn answer(self, homes: Arc<Homes>, from: SiteId) -> Result<MoveStatus, String> {
-        let (address, me) = (&self.address, homes.context.options.sites.me());
+        let (address, me) = (&self.address, homes.options.sites.me());
         let table = homes.table_of_sites()?;
         let mut found = homes.decide(address, |_| None).await?;
         let record = found.record().filter(|record| record.is_in_use(&table));
@@ -85,8 +85,8 @@ fn status(found: &StoredHome, record: HomeRecord) -> MoveStatus {
 
 impl Homes {
     async fn control_move(&self, address: &BareJid, command: MoveCommand) -> Result<MoveStatus, SiteError> {
-        let ask = |site| self.context.sites.ask(site, ControlMove { address: address.clone(), command });
-        let asked = self.context.options.home(address);
+        let ask = |site| self.sites.ask(site, ControlMove { address: address.clone(), command });
+        let asked = self.options.home(address);
         let first = ask(asked).await?;
         // The old home reports the move until it has removed its data.
         let is_answered = first.home == asked || matches!(command, MoveCommand::Status) && first.to.is_some();
@@ -106,7 +106,7 @@ impl Homes {
         address: &BareJid,
         to: SiteId,
     ) -> Result<StoredHome, String> {
-        let (me, until) = (self.context.options.sites.me(), Instant::now() + PREVIOUS_TIME_MAX);
+        let (me, until) = (self.options.sites.me(), Instant::now() + PREVIOUS_TIME_MAX);
         let is_at_rest = |found: &StoredHome| {
             let is_active = found.record().is_some_and(|it| (it.home, it.state) == (me, HomeState::Active));
             is_active && found.decision.moving.is_none()
@@ -127,7 +127,7 @@ impl Homes {
             }
         };
         self.check_sites_for_move(to)?;
-        if me != SiteId::PRIMARY && self.context.options.has_role(address) {
+        if me != SiteId::PRIMARY && self.options.has_role(address) {
             return Err(format!(
                 "{address} has an administrative role, so it cannot leave a branch. Remove the role first."
             ));
@@ -146,16 +146,16 @@ impl Homes {
             })
         };
         // The lock excludes the creation and the removal of the account.
-        let begun = accounts::with_lock(&self.context.accounts(), address.as_str(), async {
-            if !found.is_room() && self.context.providers.exists(address).await?.is_none() {
+        let begun = accounts::with_lock(&self.accounts.service(), address.as_str(), async {
+            if !found.is_room() && self.providers.exists(address).await?.is_none() {
                 return Err(HomeError::Busy(format!("The account {address} does not exist.")));
             }
             self.decide(address, begin).await
         })
         .await;
         let found = begun.map_err(|error| error.to_string())??;
-        let (moved, home) = (self.context.redacted(address), self.context.options.site_name(to));
-        audit!(self.context.options, from, audit::SITE_CERTIFICATE, address = %moved, to = home, "a move has begun");
+        let (moved, home) = (self.accounts.redacted(address), self.options.site_name(to));
+        audit!(self.options, from, audit::SITE_CERTIFICATE, address = %moved, to = home, "a move has begun");
         if is_begun(&found) || found.record().is_some_and(|it| it.home == to) {
             Ok(found)
         } else {
@@ -170,13 +170,13 @@ impl Homes {
         }
         for (id, site) in table.peers() {
             let name = &site.name;
-            match self.links.site_version(id).filter(|_| !self.context.options.sites.is_down(id)) {
+            match self.links.site_version(id).filter(|_| !self.options.sites.is_down(id)) {
                 None => {
                     return Err(format!(
                         "A move needs all sites, and the site {name} cannot be reached now."
                     ));
                 }
-                Some(version) if version != own_version(&self.context.requests) => {
+                Some(version) if version != own_version(&self.requests) => {
                     let own = table.name(table.me);
                     return Err(format!(
                         "A move needs equal versions, and those of the sites {own} and {name} differ."

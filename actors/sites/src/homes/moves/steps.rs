@@ -81,8 +81,8 @@ impl Homes {
                 }
             }
         };
-        let tasks = self.context.tasks.clone();
-        self.context.executors[0].run(move || tasks.serve("site-move", work));
+        let tasks = self.tasks.clone();
+        self.executors[0].run(move || tasks.serve("site-move", work));
     }
 
     /// Whether this site has work for a move of this address.
@@ -91,14 +91,11 @@ impl Homes {
         address: &BareJid,
         found: &StoredHome,
     ) -> Result<bool, HomeError> {
-        let state =
-            found.record().map(|record| (record.state, record.home == self.context.options.sites.me()));
+        let state = found.record().map(|record| (record.state, record.home == self.options.sites.me()));
         Ok(match state {
             _ if found.decision.moving.is_some() => true,
             Some((HomeState::Releasing, _)) => true,
-            Some((HomeState::Moving | HomeState::Copying, is_home))
-                if self.context.options.is_moving(address) =>
-            {
+            Some((HomeState::Moving | HomeState::Copying, is_home)) if self.options.is_moving(address) => {
                 is_home
             }
             _ => self.has_held(address).await?,
@@ -192,7 +189,7 @@ impl Homes {
                     let confirmed = |site| self.logs.await_confirmed(site, partition_of(address));
                     try_join_all(self.other_sites().into_iter().map(confirmed)).await?;
                     if !self.is_copy_complete(entry, moving.to).await? {
-                        tracing::error!(jid = %self.context.redacted(address), "a move is cancelled, because the copy differs from the data");
+                        tracing::error!(jid = %self.accounts.redacted(address), "a move is cancelled, because the copy differs from the data");
                         return self.stop_move(address).await.map(drop);
                     }
                     let committed = HomeRecord { home: moving.to, ..record.with_state(HomeState::Releasing) };
@@ -229,18 +226,18 @@ impl Homes {
             })
         };
         let is_noted = self.decide(address, note).await.is_ok();
-        tracing::debug!(jid = %self.context.redacted(address), %error, is_noted, "a step of a move will be repeated");
+        tracing::debug!(jid = %self.accounts.redacted(address), %error, is_noted, "a step of a move will be repeated");
     }
 
     async fn drain_sites(self: &Arc<Self>, entry: &HomeEntry) -> Result<(), HomeError> {
         if !sabotage::is_on(sabotage::SITE_MOVE_NO_MARKERS) {
-            let drain = |site| self.context.sites.ask(site, DrainLogs(entry.clone()));
+            let drain = |site| self.sites.ask(site, DrainLogs(entry.clone()));
             try_join_all(self.other_sites().into_iter().map(drain)).await?;
         }
         // A session confirms a revocation in the store of its own site.
         let (address, domain) = (entry.address.as_str(), entry.address.domain().as_str());
         let range = FieldRange { prefix: address.to_owned(), after: String::new(), limit: 64 };
-        let names = REVOCATIONS.names(domain, range).read(&*self.context.storage).await?;
+        let names = REVOCATIONS.names(domain, range).read(&*self.storage).await?;
         match names.iter().any(|name| name.split('/').next() == Some(address)) {
             true => Err(HomeError::busy("The sessions of the account must first confirm a revocation.")),
             false => Ok(()),
@@ -249,17 +246,16 @@ impl Homes {
 
     /// Waits until a site has the stanzas that this node has routed before.
     pub(in crate::homes) async fn flush_routes(self: &Arc<Self>, site: SiteId) -> bool {
-        join_all(self.context.executors.iter().map(|executor| executor.barrier())).await;
-        site == self.context.options.sites.me()
+        join_all(self.executors.iter().map(|executor| executor.barrier())).await;
+        site == self.options.sites.me()
             || try_join_all(Partition::all().map(|partition| self.logs.await_confirmed(site, partition)))
                 .await
                 .is_ok()
     }
 
     fn registry_of(&self, entry: &HomeEntry) -> (&EntityRegistry, u16) {
-        let registry =
-            if entry.is_room { self.context.kinds.of::<Room>() } else { self.context.kinds.of::<Session>() };
-        (registry, self.context.slot_of(&entry.address).1.0)
+        let registry = if entry.is_room { self.kinds.of::<Room>() } else { self.kinds.of::<Session>() };
+        (registry, self.router.slot_of(&entry.address).1.0)
     }
 
     /// Asks the connected clients of an account for acknowledgements, until they have acknowledged all stanzas.
@@ -276,7 +272,7 @@ impl Homes {
                 return;
             }
             for (socket, request) in requests {
-                self.context.send_to_socket(socket, request);
+                self.router.send_to_socket(socket, request);
             }
             sleep(POLL).await;
         }
