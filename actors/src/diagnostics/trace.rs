@@ -299,4 +299,12 @@ mod tests {
         assert_eq!(["a", "b", "c", "d", "e", "f"].map(Some).map(start_all), [4, 4, 4, 2, 1, 1]);
         assert_eq!(start_all(None), RUNNING_MAX);
     }
+
+    #[test]
+    fn the_traces_that_a_domain_starts_at_many_nodes_at_once_are_bounded() {
+        let (tracer, jid) = (Tracer::default(), BareJid::new("juliet@capulet.lit").unwrap());
+        let start = |_| Tracer::default().start(&jid, ("", Some("a")), Duration::MAX, Timestamp(0)).unwrap();
+        tracer.merge((0..99).map(start).collect(), Timestamp(0));
+        assert_eq!(tracer.all().len(), KEPT_PER_TENANT_MAX);
+    }
 }

@@ -223,10 +223,14 @@ impl States {
             Some((name, json))
         };
         *self = Self::collect(&fields.into_iter().filter_map(text).collect::<Vec<_>>());
-        let is_damaged =
-            |entry: &mut Entry| matches!(entry, Entry::Unknown(name, _) if kind_of_field(name).is_some());
-        self.0.extract_if(.., is_damaged).for_each(|entry| report(entry.name()));
+        self.0.extract_if(.., |entry| entry.is_damaged()).for_each(|entry| report(entry.name()));
         result
+    }
+
+    /// Whether a field of [`FEATURES`] has the type of its state. An unknown state has no type.
+    pub(crate) fn decodes(field: &str, json: &[u8]) -> bool {
+        let states = Self::collect(&[(field.to_owned(), String::from_utf8_lossy(json).into_owned())]);
+        !states.0.iter().any(Entry::is_damaged)
     }
 
     /// The write of the state with this name.
@@ -277,6 +281,10 @@ impl Entry {
         }
     }
 
+    fn is_damaged(&self) -> bool {
+        matches!(self, Self::Unknown(name, _) if kind_of_field(name).is_some())
+    }
+
     fn name(&self) -> &str {
         match self {
             Self::Known(state) => state.name(),
@@ -301,7 +309,12 @@ impl Serialize for States {
 impl<'de> Deserialize<'de> for States {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let all = Vec::<(String, String)>::deserialize(deserializer)?;
-        Ok(Self::collect(&all))
+        let states = Self::collect(&all);
+        // The backup node would decode the kept JSON without the checks for other sites.
+        match jid::is_untrusted() && states.0.iter().any(Entry::is_damaged) {
+            true => Err(D::Error::custom("the state of a feature is malformed")),
+            false => Ok(states),
+        }
     }
 }
 

@@ -112,6 +112,7 @@ impl Room {
             let affiliation = self.affiliation(&user, step);
             // The room may have ended between the write of a ban and the write of the departure.
             let may_enter = affiliation >= least
+                && occupant.to_bare() == self.address
                 && nickname(&occupant).and_then(|nick| self.nick_is_free(&nick, &user)).is_ok();
             let (Ok(join), true) = (Stanza::parse(join.as_bytes()), may_enter) else {
                 self.set_kept_session(&jid, None, step);

@@ -23,6 +23,7 @@ mod kept_sessions;
 mod key;
 mod leave;
 mod message;
+pub(crate) mod moved;
 mod nick_index;
 pub mod occupants;
 mod owner;

@@ -79,7 +79,7 @@ pub struct Listing {
 pub struct StoredRoom {
     config: Config,
     /// The message that set the subject, as XML.
-    subject: Option<String>,
+    pub(super) subject: Option<String>,
     subject_at: Option<u64>,
     invitations: Invitations,
     /// See [`crate::next`].

@@ -101,6 +101,20 @@ impl Options {
             || (self.may_be_home(from, address) && (record.home == from || may_pass_on()))
     }
 
+    /// Whether a recovered site believes a record that [`Options::accepts_record`] refuses.
+    ///
+    /// The site has lost its last moves and removals, and can learn them from any branch. A name with a role can only stay here.
+    pub fn accepts_lost_record(&self, HomeEntry { address, record, .. }: &HomeEntry) -> bool {
+        let me = self.sites.me();
+        let (was_here, is_here) = (self.authenticating_site(address) == me, record.home == me);
+        self.can_have_record(address)
+            && self.sites.table().is_some_and(|table| table.get(record.home).is_some())
+            && match self.has_role(address) {
+                true => was_here && is_here && record.state != HomeState::Removed,
+                false => was_here || is_here,
+            }
+    }
+
     /// Whether a site may send an entry of this size. A result can be a long list, so only the limits of the decoder apply to it.
     pub fn accepts_size(&self, from: SiteId, content: &Content) -> bool {
         let Some(stanza) = content.stanza().filter(|_| !self.trusts(from)) else { return true };

@@ -34,6 +34,7 @@ macro_rules! table {
                 damaged: catalogue::Damaged::$damaged,
                 backup: [$($backup,)? true][0],
                 flags: &[$($(catalogue::Flag::$flag),+)?],
+                decodes: |field, value| $table.decodes(field, value),
                 damaged_reads: ::std::sync::atomic::AtomicU64::new(0),
             };
             catalogue::submit!(catalogue::Entry(&TABLE));
@@ -92,6 +93,8 @@ pub struct Table {
     pub backup: bool,
     /// The special treatment by the store. The default is none.
     pub flags: &'static [Flag],
+    /// Whether a field and its value have the declared types. Only a map examines the field.
+    pub decodes: fn(&str, &[u8]) -> bool,
     /// The number of damaged values that this process has read.
     pub damaged_reads: AtomicU64,
 }

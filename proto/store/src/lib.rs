@@ -15,7 +15,7 @@ use muster_wire::byte_list;
 use parking_lot::Mutex;
 use serde::{Deserialize, Deserializer, Serialize, de::Error};
 
-pub use tables::{Codec, Document, Field, Log, Map, Pages, Select, Store, Typed};
+pub use tables::{Codec, Document, Field, Log, Map, Pages, Select, Store, Typed, TypedShape};
 
 /// A named set of records of one shape, one record for each owner.
 pub type Collection = &'static str;

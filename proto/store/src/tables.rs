@@ -124,6 +124,24 @@ impl Field for BareJid {
     }
 }
 
+/// The shape of a [`Typed`] table.
+pub trait TypedShape {
+    /// Whether this name can be a field. Only a map has fields.
+    fn accepts(_field: &str) -> bool {
+        true
+    }
+}
+
+impl TypedShape for () {}
+
+impl TypedShape for u64 {}
+
+impl<K: Field + ?Sized> TypedShape for Box<K> {
+    fn accepts(field: &str) -> bool {
+        K::decode(field.to_owned()).is_ok()
+    }
+}
+
 /// A table with values of type `V`. `S` tells the three shapes apart.
 pub struct Typed<S, V> {
     /// The entry in the catalogue.
@@ -192,6 +210,14 @@ impl<S: 'static, V: 'static> Typed<S, V> {
     /// The same table with its stored bytes, for a reader that decodes on demand.
     pub const fn raw(self) -> Typed<S, Vec<u8>> {
         self.with(Codec::BYTES)
+    }
+
+    /// See [`Table::decodes`].
+    pub fn decodes(self, field: &str, value: &[u8]) -> bool
+    where
+        S: TypedShape,
+    {
+        S::accepts(field) && (self.decode)(value.to_vec()).is_some()
     }
 
     /// Removes the whole record of an owner.

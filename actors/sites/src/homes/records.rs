@@ -227,7 +227,10 @@ impl Homes {
     ) -> Result<bool, HomeError> {
         self.homes_loaded().await;
         let (me, count) = (self.context.options.sites.me(), kept.len());
-        kept.retain(|entry| self.context.options.accepts_record(from, entry) || self.is_recovering());
+        kept.retain(|entry| {
+            self.context.options.accepts_record(from, entry)
+                || (self.is_recovering() && self.context.options.accepts_lost_record(entry))
+        });
         let are_all = kept.len() == count;
         for HomeEntry { address, record, .. } in &mut kept {
             let known = self.context.options.sites.homes().get(address.as_str());

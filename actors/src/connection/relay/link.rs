@@ -108,7 +108,14 @@ impl RelayLink {
                     return Poll::Ready(Some(frame));
                 }
                 Ok(None) if !self.is_closed => ready!(self.poll_read(cx)),
-                Ok(None) | Err(_) => return Poll::Ready(None),
+                Ok(None) => return Poll::Ready(None),
+                Err(_) => {
+                    tracing::warn!(
+                        site = self.peer.0,
+                        "a relayed stream ends, because a frame is unreadable"
+                    );
+                    return Poll::Ready(None);
+                }
             }
         }
     }

@@ -7,12 +7,20 @@ use jid::BareJid;
 use serde::{Deserialize, Serialize};
 
 use super::{HomeRecord, HomeState};
+use crate::archive::imported::ARCHIVE_IDS;
+use crate::archive::{ARCHIVE, HISTORY};
+use crate::hooks::{FEATURES, States};
+use crate::invitations::{INVITATIONS, Invitation};
+use crate::room::moved::has_foreign_stanza;
+use crate::session::offline::OFFLINE;
 use crate::site::SiteId;
 use crate::store::catalogue::{self, Moved, RecordOwner, Shape, Table};
 use crate::store::{Page, Select, Store, StoreError, Write};
 
 /// The number of fields or entries that one query reads.
 const ROWS_PER_PAGE: usize = 128;
+/// The limit for the sum of [`Row::state_bytes`] in one copy from a branch.
+pub const STATE_BYTES_MAX: usize = 64 << 20;
 
 /// The steps of a move, in their order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -170,9 +178,32 @@ impl<'a> Part<'a> {
         Ok((fields.into_iter().map(|(name, value)| row(name, value)).collect(), pages.position()))
     }
 
-    /// The write of a row of this part. `None`: the row is malformed.
-    pub fn write(self, row: &Row) -> Option<Write> {
+    /// The value to store for a row of a branch. `None`: the row is refused.
+    fn checked(self, field: &str, value: Vec<u8>) -> Option<Vec<u8>> {
+        let name = self.table.name;
+        let field = if self.domain().is_some() { self.address.as_str() } else { field };
+        let decodes = || match name == FEATURES.name {
+            true => States::decodes(field, &value),
+            false => (self.table.decodes)(field, &value),
+        };
+        // Readers trust the store. A value that they cannot decode either is only damaged, and moves as it is.
+        if (!jid::untrusted(decodes) && decodes()) || has_foreign_stanza(self.address, name, &value) {
+            return None;
+        }
+        // Only the primary site grants memberships of groups.
+        if name == INVITATIONS.name
+            && let Ok(mut invitation) = serde_json::from_slice::<Invitation>(&value)
+        {
+            invitation.groups.clear();
+            return serde_json::to_vec(&invitation).ok();
+        }
+        Some(value)
+    }
+
+    /// The write of a row of this part. `None`: the row is malformed, or its site is not trusted and may not send it.
+    pub fn write(self, row: &Row, is_trusted: bool) -> Option<Write> {
         let (Self { table, address }, value) = (self, STANDARD.decode(&row.value).ok()?);
+        let value = if is_trusted { value } else { self.checked(&row.name, value)? };
         Some(match (self.domain(), table.shape) {
             (Some(domain), _) => table.map().set(domain, address.as_str(), &value),
             (None, Shape::Document) => table.document().put(address, &value),
@@ -197,6 +228,12 @@ impl Row {
     /// The approximate size as JSON, in bytes.
     pub fn bytes(&self) -> usize {
         self.value.len() + 2 * self.name.len() + 64
+    }
+
+    /// As [`Row::bytes`], but 0 for the tables of messages. A node never loads those as a whole.
+    pub fn state_bytes(&self) -> usize {
+        let of_messages = [ARCHIVE.name, ARCHIVE_IDS.name, HISTORY.name, OFFLINE.name];
+        if of_messages.contains(&self.collection.as_str()) { 0 } else { self.bytes() }
     }
 }
 
@@ -224,5 +261,42 @@ mod tests {
                 .is_sorted()
         );
         assert_eq!(["uploads", "home", "move-held"].map(at), [None; 3]);
+    }
+
+    fn write(table: &str, field: &str, value: &str, is_trusted: bool) -> Option<Write> {
+        let address = BareJid::new("a@b").unwrap();
+        let row = Row { collection: table.into(), name: field.into(), value: STANDARD.encode(value) };
+        Part { table: catalogue::find(table).unwrap(), address: &address }.write(&row, is_trusted)
+    }
+
+    #[test]
+    fn a_row_of_a_branch_has_normal_addresses_and_no_stanza_of_another_room() {
+        let message = "<message xmlns='jabber:client' from='a@b/n'/>";
+        let config = crate::room::config::Config::default();
+        let document =
+            serde_json::json!({ "config": config, "subject": message, "subject_at": 1, "invitations": [] })
+                .to_string();
+        for (table, field, value, (good, bad)) in [
+            ("memberships", "a@b", "", ("a@", "A@")),
+            ("offline", "1", message, ("a@", "A@")),
+            ("features", "kept-sessions\nc@d/e", r#"{"occupant":"a@b/n","join":""}"#, ("a@", "A@")),
+            ("history", "1", message, ("a@", "admin@")),
+            ("history", "1", message, ("message", "iq type='set'")),
+            ("room", "", &document, ("a@", "admin@")),
+        ] {
+            assert!(write(table, field, value, false).is_some(), "{table}");
+            let [field, value] = [field, value].map(|text| text.replace(good, bad));
+            assert!(write(table, &field, &value, false).is_none(), "{table}");
+        }
+        assert!(write("offline", "1", "damaged", false).is_some());
+    }
+
+    #[test]
+    fn an_invitation_of_a_branch_loses_its_groups() {
+        let stored = |it: Invitation, is_trusted| {
+            write("invitations", "id", &serde_json::to_string(&it).unwrap(), is_trusted).unwrap()
+        };
+        let with_groups = Invitation { groups: ["board".into()].into(), ..Invitation::default() };
+        assert_eq!(stored(with_groups, false), stored(Invitation::default(), true));
     }
 }

@@ -126,6 +126,9 @@ pub struct Decision {
     pub moving: Option<Move>,
     /// The last copy that this site has received.
     pub incoming: IncomingCopy,
+    /// The sum of [`super::moves::Row::state_bytes`] in an unfinished copy from a branch.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub incoming_bytes: Option<usize>,
     /// This site was recovered from before a move to it. The address waits for the replayed copy until this time.
     pub awaits_copy_until: Timestamp,
     /// The version of the record for which this site has removed the rights of an account of a removed site.

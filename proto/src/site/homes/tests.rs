@@ -163,3 +163,23 @@ fn a_new_site_needs_the_primary_site_and_a_recovered_site_needs_all() {
     padua.sites[2].generation = 9;
     assert_eq!((merged.sources(&padua), merged.is_serving(&padua)), (vec![VERONA, MANTUA], false));
 }
+
+#[test]
+fn a_recovered_site_believes_a_branch_only_about_its_own_names_without_a_role() {
+    let options = crate::testing::options();
+    options.sites.set_table(table(VERONA));
+    options.sites.homes().merge("kate@capulet.lit", record(1, PADUA, HomeState::Active));
+    for (address, home, state, is_accepted) in [
+        ("juliet@capulet.lit", MANTUA, HomeState::Active, true),
+        ("juliet@capulet.lit", SiteId(9), HomeState::Active, false),
+        ("kate@capulet.lit", VERONA, HomeState::Active, true),
+        ("kate@capulet.lit", MANTUA, HomeState::Active, false),
+        ("admin@capulet.lit", VERONA, HomeState::Active, true),
+        ("admin@capulet.lit", VERONA, HomeState::Removed, false),
+        ("admin@capulet.lit", MANTUA, HomeState::Active, false),
+        ("capulet.lit", MANTUA, HomeState::Active, false),
+    ] {
+        let entry = entry(address, record(9, home, state));
+        assert_eq!(options.accepts_lost_record(&entry), is_accepted, "{entry:?}");
+    }
+}

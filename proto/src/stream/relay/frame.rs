@@ -16,7 +16,7 @@ const HEADER_BYTES: usize = 5;
 const DATA: u8 = 0;
 const CONTROL: u8 = 1;
 
-/// One frame of a relay.
+/// One frame of a relay. An unknown frame ends the relay, so a new variant needs a capability of the other site.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum RelayFrame {
@@ -89,11 +89,10 @@ impl RelayFrame {
         bytes.chunks(DATA_BYTES_MAX).for_each(|chunk| write(DATA, chunk, out));
     }
 
-    /// The first frame of `bytes` with its size. `None`: the frame is incomplete. A control frame of a later version
-    /// counts as a heartbeat.
+    /// The first frame of `bytes` with its size. `None`: the frame is incomplete.
     ///
     /// # Errors
-    /// The kind is unknown, or the frame exceeds [`FRAME_BYTES_MAX`].
+    /// The kind is unknown, a control frame is unreadable, or the frame exceeds [`FRAME_BYTES_MAX`].
     pub fn read(bytes: &[u8]) -> Result<Option<(Self, usize)>, BadFrame> {
         let Some(([kind, length @ ..], rest)) = bytes.split_first_chunk::<HEADER_BYTES>() else {
             return Ok(None);
@@ -102,13 +101,12 @@ impl RelayFrame {
         if *kind > CONTROL || length > FRAME_BYTES_MAX - HEADER_BYTES {
             return Err(BadFrame);
         }
-        let frame = |content: &[u8]| match *kind {
+        let Some(content) = rest.get(..length) else { return Ok(None) };
+        let frame = match *kind {
             DATA => Self::Data(content.to_vec()),
-            _ => jid::untrusted(|| serde_json::from_slice(content))
-                .inspect_err(|_| tracing::debug!("an unreadable frame of a relay was ignored"))
-                .unwrap_or(Self::Heartbeat),
+            _ => jid::untrusted(|| serde_json::from_slice(content)).map_err(|_| BadFrame)?,
         };
-        Ok(rest.get(..length).map(|content| (frame(content), HEADER_BYTES + length)))
+        Ok(Some((frame, HEADER_BYTES + length)))
     }
 }
 

@@ -294,10 +294,10 @@ fn the_home_writes_the_error_of_the_visited_node_and_a_lost_home_closes_the_conn
 }
 
 #[test]
-fn frames_are_bounded_and_unknown_control_frames_are_skipped() {
+fn frames_are_bounded_and_unreadable_control_frames_are_errors() {
     assert_eq!(RelayFrame::read(&[0, 0, 1, 0, 0]), Err(BadFrame));
     assert_eq!(RelayFrame::read(&[2, 0, 0, 0, 0]), Err(BadFrame));
-    assert_eq!(RelayFrame::read(b"\x01\0\0\0\x05\"new\""), Ok(Some((RelayFrame::Heartbeat, 10))));
+    assert_eq!(RelayFrame::read(b"\x01\0\0\0\x05\"new\""), Err(BadFrame));
 }
 
 #[test]

@@ -15,7 +15,7 @@ use muster_proto::machine::Timestamp;
 use muster_proto::room::{MOVED_ROOM, Room};
 use muster_proto::sasl::tokens::TOKENS;
 use muster_proto::site::entry::CONTENT_BYTES_MAX;
-use muster_proto::site::homes::moves::{IncomingCopy, Part, Position, Row};
+use muster_proto::site::homes::moves::{IncomingCopy, Part, Position, Row, STATE_BYTES_MAX};
 use muster_proto::site::homes::stored::{Decision, StoredHome};
 use muster_proto::site::homes::{HomeEntry, HomeState};
 use muster_proto::site::trust::Senders;
@@ -168,14 +168,7 @@ impl Homes {
             self.erase_copy(&entry).await?;
             self.set_incoming(&entry, begun).await?;
         }
-        let parts = Part::all(address);
-        let write = |row: &Row| parts.iter().find(|part| part.table.name == row.collection)?.write(row);
-        let loses_tokens = sabotage::is_on(sabotage::SITE_MOVE_LOSES_TOKENS);
-        let rows = rows.iter().filter(|row| !(loses_tokens && row.collection == TOKENS.name));
-        let writes: Vec<_> = rows.filter_map(write).collect();
-        if !writes.is_empty() {
-            self.write_unfenced(writes).await?;
-        }
+        self.store_rows(from, address, rows).await?;
         if is_last {
             let external =
                 mirror::read(&self.context.accounts(), address).await?.and_then(|found| found.external);
@@ -188,6 +181,41 @@ impl Homes {
         Ok(())
     }
 
+    /// Stores the rows that a site may send. The old home cancels the move if a row is missing.
+    async fn store_rows(
+        self: &Arc<Self>,
+        from: SiteId,
+        address: &BareJid,
+        mut rows: Vec<Row>,
+    ) -> Result<(), HomeError> {
+        let (parts, is_trusted) = (Part::all(address), self.context.options.trusts(from));
+        let bytes: usize = rows.iter().map(Row::state_bytes).sum();
+        let count = |found: &StoredHome| {
+            let incoming_bytes = Some(found.decision.incoming_bytes.unwrap_or(0).saturating_add(bytes));
+            Some(Decision { incoming_bytes, ..found.decision.clone() })
+        };
+        if !is_trusted
+            && bytes > 0
+            && self.decide(address, count).await?.decision.incoming_bytes > Some(STATE_BYTES_MAX)
+        {
+            self.refuse_site(from, "oversized move");
+            return Ok(());
+        }
+        if sabotage::is_on(sabotage::SITE_MOVE_LOSES_TOKENS) {
+            rows.retain(|row| row.collection != TOKENS.name);
+        }
+        let write =
+            |row: &Row| parts.iter().find(|part| part.table.name == row.collection)?.write(row, is_trusted);
+        let writes: Vec<_> = rows.iter().filter_map(write).collect();
+        if writes.len() < rows.len() {
+            self.refuse_site(from, "moved row");
+        }
+        if !writes.is_empty() {
+            self.write_unfenced(writes).await?;
+        }
+        Ok(())
+    }
+
     async fn set_incoming(
         self: &Arc<Self>,
         entry: &HomeEntry,
@@ -196,6 +224,7 @@ impl Homes {
         let set = |found: &StoredHome| {
             (found.decision.incoming < incoming).then(|| Decision {
                 incoming,
+                incoming_bytes: None,
                 is_room: entry.is_room,
                 awaits_copy_until: match incoming.is_complete {
                     true => Timestamp::default(),
@@ -263,11 +292,43 @@ impl Homes {
         let all = MOVED_ROOM.page(address, Page { limit: 1 << 16, ..Page::default() });
         let chunks = all.read(&*self.context.storage).await?;
         let json: Vec<u8> = chunks.into_iter().flat_map(|(_, chunk)| chunk).collect();
-        let read = (!json.is_empty()).then(|| jid::untrusted(|| serde_json::from_slice(&json))).transpose();
-        Ok(read.map_err(|_| MOVED_ROOM.report_damage(address.as_str(), "")).unwrap_or_default())
+        let read = (!json.is_empty()).then(|| Room::read_moved(address, &json).ok_or(())).transpose();
+        Ok(read.map_err(|()| MOVED_ROOM.report_damage(address.as_str(), "")).unwrap_or_default())
     }
 
     pub(super) async fn remove_moved_room(&self, address: &BareJid) -> Result<(), HomeError> {
         Ok(self.write_unfenced(vec![MOVED_ROOM.clear(address)]).await?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_proto::accounts::files::UPLOADS;
+    use muster_proto::archive::HISTORY;
+
+    use super::*;
+
+    #[test]
+    fn a_branch_fills_only_moved_tables_and_only_up_to_the_limit() {
+        actix_rt::System::new().block_on(async {
+            let local = crate::testing::site().await;
+            let (homes, hall) = (&local.homes, BareJid::new("hall@conference.capulet.lit").unwrap());
+            let row = |table: &str, id: u8| Row {
+                collection: table.into(),
+                name: id.to_string(),
+                value: "AAAA".into(),
+            };
+            let incoming_bytes = Some(STATE_BYTES_MAX - 3 * row("", 1).bytes());
+            homes.decide(&hall, |_| Some(Decision { incoming_bytes, ..Decision::default() })).await.unwrap();
+            for (table, sent, stored) in
+                [(UPLOADS.table, 1, 0), (MOVED_ROOM.table, 3, 2), (HISTORY.table, 3, 3)]
+            {
+                for id in 1..=sent {
+                    homes.store_rows(SiteId(1), &hall, vec![row(table.name, id)]).await.unwrap();
+                }
+                let count = table.map().count(&hall).read(&*homes.context.storage).await.unwrap();
+                assert_eq!(count, stored, "{}", table.name);
+            }
+        });
     }
 }
