@@ -94,12 +94,12 @@ fn a_singleton_ends_between_steps_when_it_loses_its_name() {
             let names = move || {
                 ["a", "foreign"].into_iter().chain((seconds() < 15).then_some("b")).map(Into::into).collect()
             };
-            tasks.on_owner(
+            tasks.on_owner(owns).for_each::<String, _>(
                 Singleton { name: "a", interval: SECOND, takes_turns },
-                owns,
+                Arc::default(),
                 names,
-                move |name| {
-                    let log = log.clone();
+                move |assignment| {
+                    let (log, name) = (log.clone(), assignment.work.clone());
                     async move || {
                         sleep(10 * SECOND).await;
                         log.borrow_mut().push(format!("{name}{}", seconds()));
@@ -116,4 +116,46 @@ fn a_singleton_ends_between_steps_when_it_loses_its_name() {
             assert_eq!(tasks.status()[0].running, 1, "only the listing remains");
         });
     }
+}
+
+#[test]
+fn only_the_owner_runs_steps_and_confirms_a_refresh() {
+    run::<()>(async |tasks, log, seen| {
+        let (start, refresher) = (Instant::now(), Refresher::<()>::default());
+        let owns = move |_: &str| start.elapsed() >= 2 * SECOND;
+        tasks.on_owner(owns).follow("a", 60 * SECOND, &refresher, async |_| Ok(Next::Interval));
+        tasks.on_owner(owns).every("b", 60 * SECOND, async move || {
+            log.borrow_mut().push(());
+            Ok(Next::Interval)
+        });
+        for is_owner in [false, true] {
+            sleep(SECOND * 3 / 2).await;
+            assert_eq!(refresher.refresh(None).await, is_owner);
+            assert_eq!(seen.take().len(), usize::from(is_owner));
+        }
+    });
+}
+
+#[test]
+fn a_step_can_fail_with_its_own_pause_which_its_assignment_can_end() {
+    run(async |tasks, log, seen| {
+        let (start, assignments) = (Instant::now(), Assignments::<&str>::default());
+        let task = Singleton { name: "a", interval: SECOND, takes_turns: false };
+        tasks.on_owner(|_| true).for_each(
+            task,
+            assignments.clone(),
+            || vec!["x"],
+            move |_| {
+                let log = log.clone();
+                async move || {
+                    log.borrow_mut().push(start.elapsed().as_secs());
+                    Ok(Next::Retry(30 * SECOND, "no directory".into()))
+                }
+            },
+        );
+        sleep(40 * SECOND).await;
+        assignments.lock()["x"].wake.notify_one();
+        sleep(SECOND).await;
+        assert_eq!((seen.take(), tasks.status()[0].failing), (vec![0, 30, 40], 1));
+    });
 }

@@ -18,7 +18,7 @@ use crate::{Collection, Key, StoreError};
 macro_rules! table {
     ($($(#[$doc:meta])* $visible:vis $table:ident: $shape:ident<$($types:ty),+> = $name:expr, $codec:expr,
         owner: $owner:ident, removal: $removal:ident, moved: $moved:ident, readers: $readers:ident, damaged: $damaged:ident
-        $(, backup: $backup:literal)?
+        $(, backup: $backup:literal)? $(, flags: [$($flag:ident),+])?
     );+ $(;)?) => {$(
         $(#[$doc])*
         $visible static $table: $crate::$shape<$($types),+> = {
@@ -33,6 +33,8 @@ macro_rules! table {
                 readers: catalogue::Readers::$readers,
                 damaged: catalogue::Damaged::$damaged,
                 backup: [$($backup,)? true][0],
+                flags: &[$($(catalogue::Flag::$flag),+)?],
+                decodes: |field, value| $table.decodes(field, value),
                 damaged_reads: ::std::sync::atomic::AtomicU64::new(0),
             };
             catalogue::submit!(catalogue::Entry(&TABLE));
@@ -58,6 +60,11 @@ pub fn find(name: &str) -> Option<&'static Table> {
     TABLES.binary_search_by_key(&name, |table| table.name).ok().map(|at| TABLES[at])
 }
 
+/// Whether the table with this name has a flag. An unknown table has none.
+pub fn has_flag(name: &str, flag: Flag) -> bool {
+    find(name).is_some_and(|table| table.flags.contains(&flag))
+}
+
 static TABLES: LazyLock<Vec<&Table>> = LazyLock::new(|| {
     let mut all: Vec<_> = inventory::iter::<Entry>().map(|entry| entry.0).collect();
     all.sort_by_key(|table| table.name);
@@ -70,9 +77,9 @@ static TABLES: LazyLock<Vec<&Table>> = LazyLock::new(|| {
 pub struct Table {
     /// The name in the store and in backups. It never changes.
     pub name: Collection,
-    /// The shape of each owner's record.
+    /// The shape of each record.
     pub shape: Shape,
-    /// The kind of its owners.
+    /// The kind of its record owners.
     pub owner: RecordOwner,
     /// The effect of removing an account or a room. The removal of a domain erases its records in all tables.
     pub removal: Removal,
@@ -84,6 +91,10 @@ pub struct Table {
     pub damaged: Damaged,
     /// Whether backups contain it, which is the default. Tables that describe running processes or derive from others say `false`.
     pub backup: bool,
+    /// The special treatment by the store. The default is none.
+    pub flags: &'static [Flag],
+    /// Whether a field and its value have the declared types. Only a map examines the field.
+    pub decodes: fn(&str, &[u8]) -> bool,
     /// The number of damaged values that this process has read.
     pub damaged_reads: AtomicU64,
 }
@@ -147,6 +158,17 @@ pub enum Readers {
     Primary,
     /// All sites. The table holds no keys of users and no messages.
     All,
+}
+
+/// See [`Table::flags`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Flag {
+    /// The table is in the store for archives.
+    WithArchives,
+    /// Nodes derive counts and search indexes from the map.
+    Indexed,
+    /// The map grows with a domain. A store must find a page without reading all names.
+    Paged,
 }
 
 /// See [`Table::damaged`].

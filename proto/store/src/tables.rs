@@ -124,6 +124,24 @@ impl Field for BareJid {
     }
 }
 
+/// The shape of a [`Typed`] table.
+pub trait TypedShape {
+    /// Whether this name can be a field. Only a map has fields.
+    fn accepts(_field: &str) -> bool {
+        true
+    }
+}
+
+impl TypedShape for () {}
+
+impl TypedShape for u64 {}
+
+impl<K: Field + ?Sized> TypedShape for Box<K> {
+    fn accepts(field: &str) -> bool {
+        K::decode(field.to_owned()).is_ok()
+    }
+}
+
 /// A table with values of type `V`. `S` tells the three shapes apart.
 pub struct Typed<S, V> {
     /// The entry in the catalogue.
@@ -194,6 +212,14 @@ impl<S: 'static, V: 'static> Typed<S, V> {
         self.with(Codec::BYTES)
     }
 
+    /// See [`Table::decodes`].
+    pub fn decodes(self, field: &str, value: &[u8]) -> bool
+    where
+        S: TypedShape,
+    {
+        S::accepts(field) && (self.decode)(value.to_vec()).is_some()
+    }
+
     /// Removes the whole record of an owner.
     pub fn clear(self, owner: impl AsRef<str>) -> Write {
         Write::Remove(self.key(owner))
@@ -258,7 +284,7 @@ impl<V: 'static> Document<V> {
         owner: &str,
         mut change: impl FnMut(Option<&V>) -> Result<Option<V>, E>,
     ) -> Result<Option<V>, E> {
-        let raw = self.with(Codec::BYTES);
+        let raw = self.raw();
         let mut stored = raw.get(owner).read(store).await?;
         for _ in 0..UPDATES_MAX {
             let old = self.decode(owner, Reply::Document(stored.clone()))?;
@@ -325,7 +351,11 @@ impl<K: Field + ?Sized, V: 'static> Map<K, V> {
         let mut fields = Vec::with_capacity(stored.len());
         for (name, bytes) in stored {
             let value = self.decode_value(owner, &name, bytes)?;
-            let name = K::decode(name).map(Some).or_else(|name| self.on_damage(owner, &name))?;
+            let name = match self.damaged {
+                Damaged::Fail => jid::untrusted(|| K::decode(name)),
+                Damaged::Skip => K::decode(name),
+            };
+            let name = name.map(Some).or_else(|name| self.on_damage(owner, &name))?;
             fields.extend(name.zip(value));
         }
         Ok(fields)
@@ -461,7 +491,7 @@ mod tests {
             |name: &str, value: &str| BANS.decode("room", Reply::Map(vec![(name.into(), value.into())]));
         assert_eq!(ban("a@b", "1").unwrap()[0].1, 1);
         assert_eq!(ban("a@b", "{"), Err(StoreError::Damaged("bans")));
-        assert_eq!(ban("", "1"), Err(StoreError::Damaged("bans")));
+        assert_eq!(ban("a@@b", "1"), Err(StoreError::Damaged("bans")));
         assert_eq!(
             NOTES.decode("a@b", Reply::Page(vec![(1, "{".into()), (2, "7".into())])),
             Ok(vec![(2, 7)])
