@@ -75,11 +75,15 @@ pub mod extension {
     pub use crate::call::{Call, Inspector};
     pub use crate::completion::{Completion, DeliveryContext, IdempotencyKey};
     pub use crate::connection::relay::accept_relay;
-    pub use crate::context::NodeContext;
+    pub use crate::context::{Lifecycle, NodeContext};
+    pub use crate::executor::Executor;
     pub use crate::input::must_be_delivered;
-    pub use crate::membership::slot_of_name;
+    pub use crate::membership::{Membership, slot_of_name};
     pub use crate::metrics::{connection_refused, count_dropped};
-    pub use crate::registry::EntityRegistry;
+    pub use crate::moving_slots::Handovers;
+    pub use crate::overload::Overload;
+    pub use crate::registry::{EntityRegistry, Kinds};
     pub use crate::router::REFUSED;
     pub use crate::router::entity_requests::until_safe;
+    pub use crate::store_outage::StoreOutage;
 }

@@ -275,7 +275,7 @@ fn presence_reaches_an_account_during_its_failover() {
     actix::System::new().block_on(async {
         let (node, (slot, snapshot)) = (Node::start().await, juliet_from_another_node());
         let sessions = node.context.kinds.of::<Session>();
-        sessions.inherit(&node.context, slot, &bare(JULIET), snapshot);
+        sessions.inherit(slot, &bare(JULIET), snapshot);
         says(&node.context, PRESENCE);
         sessions.call_if_running(slot, &bare(JULIET), Call::Resume);
         node.until_presence_arrives().await;
@@ -292,10 +292,10 @@ fn presence_waits_for_an_account_that_is_handed_over() {
         says(&node.context, PRESENCE);
         assert_eq!(node.accounts_in_memory(), 0);
         let sessions = node.context.kinds.of::<Session>();
-        sessions.adopt(&node.context, slot, &bare(JULIET), snapshot);
+        sessions.adopt(slot, &bare(JULIET), snapshot);
         sessions.call_if_running(slot, &bare(JULIET), Call::Resume);
         let report = HandoverReport { from: 8, is_requested: false };
-        node.context.handovers.moved(&node.context, Role::Sessions, report, &[slot]);
+        node.context.handle_slots_moved(Role::Sessions, report, &[slot]);
         node.until_presence_arrives().await;
     });
 }

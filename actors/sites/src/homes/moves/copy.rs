@@ -15,7 +15,7 @@ use muster_proto::machine::Timestamp;
 use muster_proto::room::{MOVED_ROOM, Room};
 use muster_proto::sasl::tokens::TOKENS;
 use muster_proto::site::entry::CONTENT_BYTES_MAX;
-use muster_proto::site::homes::moves::{IncomingCopy, Part, Position, Row};
+use muster_proto::site::homes::moves::{IncomingCopy, Part, Position, Row, STATE_BYTES_MAX};
 use muster_proto::site::homes::stored::{Decision, StoredHome};
 use muster_proto::site::homes::{HomeEntry, HomeState};
 use muster_proto::site::trust::Senders;
@@ -89,7 +89,7 @@ impl Homes {
             return Ok(None);
         }
         // Each attempt during a cut would add the same data to the log.
-        if self.context.options.sites.is_down(to) {
+        if self.options.sites.is_down(to) {
             return Err(SiteError::Unreachable(self.table_of_sites()?.name(to).into()).into());
         }
         let send = async |rows, is_last| {
@@ -102,7 +102,7 @@ impl Homes {
         }
         let mut at = known.unwrap_or(0);
         while let Some(part) = parts.get(at).filter(|_| sent_bytes < ROUND_BYTES) {
-            let (rows, last) = part.rows(&*self.context.storage, &position.after).await?;
+            let (rows, last) = part.rows(&*self.storage, &position.after).await?;
             position.rows += rows.len() as u64;
             (at, position.after) = last.map_or((at + 1, String::new()), |last| (at, last));
             for row in rows {
@@ -145,7 +145,7 @@ impl Homes {
         // A replayed log can bring a copy after a later change of the record. The copy is needed only if this site is the home.
         let is_home = found
             .record()
-            .is_some_and(|it| it.home == self.context.options.sites.me() && it.state != HomeState::Removed);
+            .is_some_and(|it| it.home == self.options.sites.me() && it.state != HomeState::Removed);
         let is_outdated = found.record().is_some_and(|it| it.version > version) && !is_home;
         let is_discard = entry.record.state != HomeState::Copying;
         let is_needless =
@@ -160,7 +160,7 @@ impl Homes {
             false => record.home == from || (is_discard && rows.is_empty() && version <= record.version),
         });
         // A branch knows the keys that it sends, so it must not send those of an administrator.
-        if !self.context.options.trusts(from) && (!is_permitted || self.context.options.has_role(address)) {
+        if !self.options.trusts(from) && (!is_permitted || self.options.has_role(address)) {
             self.refuse_site(from, CopiedRows::NAME);
             return Ok(());
         }
@@ -168,22 +168,50 @@ impl Homes {
             self.erase_copy(&entry).await?;
             self.set_incoming(&entry, begun).await?;
         }
-        let parts = Part::all(address);
-        let write = |row: &Row| parts.iter().find(|part| part.table.name == row.collection)?.write(row);
-        let loses_tokens = sabotage::is_on(sabotage::SITE_MOVE_LOSES_TOKENS);
-        let rows = rows.iter().filter(|row| !(loses_tokens && row.collection == TOKENS.name));
-        let writes: Vec<_> = rows.filter_map(write).collect();
-        if !writes.is_empty() {
-            self.write_unfenced(writes).await?;
-        }
+        self.store_rows(from, address, rows).await?;
         if is_last {
             let external =
-                mirror::read(&self.context.accounts(), address).await?.and_then(|found| found.external);
+                mirror::read(&self.accounts.service(), address).await?.and_then(|found| found.external);
             if let Some(notice) = mirror::change_notice(address, external.as_ref()) {
                 self.write_unfenced(vec![notice]).await?;
             }
             self.forget_loaded(&entry).await?;
             self.set_incoming(&entry, IncomingCopy { version, is_complete: true }).await?;
+        }
+        Ok(())
+    }
+
+    /// Stores the rows that a site may send. The old home cancels the move if a row is missing.
+    async fn store_rows(
+        self: &Arc<Self>,
+        from: SiteId,
+        address: &BareJid,
+        mut rows: Vec<Row>,
+    ) -> Result<(), HomeError> {
+        let (parts, is_trusted) = (Part::all(address), self.options.trusts(from));
+        let bytes: usize = rows.iter().map(Row::state_bytes).sum();
+        let count = |found: &StoredHome| {
+            let incoming_bytes = Some(found.decision.incoming_bytes.unwrap_or(0).saturating_add(bytes));
+            Some(Decision { incoming_bytes, ..found.decision.clone() })
+        };
+        if !is_trusted
+            && bytes > 0
+            && self.decide(address, count).await?.decision.incoming_bytes > Some(STATE_BYTES_MAX)
+        {
+            self.refuse_site(from, "oversized move");
+            return Ok(());
+        }
+        if sabotage::is_on(sabotage::SITE_MOVE_LOSES_TOKENS) {
+            rows.retain(|row| row.collection != TOKENS.name);
+        }
+        let write =
+            |row: &Row| parts.iter().find(|part| part.table.name == row.collection)?.write(row, is_trusted);
+        let writes: Vec<_> = rows.iter().filter_map(write).collect();
+        if writes.len() < rows.len() {
+            self.refuse_site(from, "moved row");
+        }
+        if !writes.is_empty() {
+            self.write_unfenced(writes).await?;
         }
         Ok(())
     }
@@ -196,6 +224,7 @@ impl Homes {
         let set = |found: &StoredHome| {
             (found.decision.incoming < incoming).then(|| Decision {
                 incoming,
+                incoming_bytes: None,
                 is_room: entry.is_room,
                 awaits_copy_until: match incoming.is_complete {
                     true => Timestamp::default(),
@@ -209,7 +238,7 @@ impl Homes {
 
     /// Fails while a recovered site waits for the data of an address that has moved to it.
     pub(in crate::homes) fn check_copied(&self, found: &StoredHome) -> Result<(), HomeError> {
-        match found.awaits_copy(self.context.options.sites.me(), now()) {
+        match found.awaits_copy(self.options.sites.me(), now()) {
             true => Err(HomeError::busy("This site was recovered, and waits for the data of this address.")),
             false => Ok(()),
         }
@@ -221,7 +250,7 @@ impl Homes {
         entry: &HomeEntry,
         to: SiteId,
     ) -> Result<bool, HomeError> {
-        let theirs = self.context.sites.ask(to, ReadCopySizes(entry.clone())).await?;
+        let theirs = self.sites.ask(to, ReadCopySizes(entry.clone())).await?;
         let is_unchecked = sabotage::is_on(sabotage::SITE_MOVE_LOSES_TOKENS) && theirs.is_some();
         Ok(is_unchecked || theirs == Some(self.sizes_of(&entry.address).await?))
     }
@@ -230,7 +259,7 @@ impl Homes {
     async fn sizes_of(&self, address: &BareJid) -> Result<BTreeMap<String, u64>, HomeError> {
         let sizes = Part::all(address).into_iter().filter_map(|part| {
             let name = part.table.name.to_owned();
-            Some(part.size()?.map(|size| (name, size)).read(&*self.context.storage))
+            Some(part.size()?.map(|size| (name, size)).read(&*self.storage))
         });
         Ok(try_join_all(sizes).await?.into_iter().filter(|(_, size)| *size > 0).collect())
     }
@@ -261,13 +290,45 @@ impl Homes {
             return Ok(None);
         }
         let all = MOVED_ROOM.page(address, Page { limit: 1 << 16, ..Page::default() });
-        let chunks = all.read(&*self.context.storage).await?;
+        let chunks = all.read(&*self.storage).await?;
         let json: Vec<u8> = chunks.into_iter().flat_map(|(_, chunk)| chunk).collect();
-        let read = (!json.is_empty()).then(|| jid::untrusted(|| serde_json::from_slice(&json))).transpose();
-        Ok(read.map_err(|_| MOVED_ROOM.report_damage(address.as_str(), "")).unwrap_or_default())
+        let read = (!json.is_empty()).then(|| Room::read_moved(address, &json).ok_or(())).transpose();
+        Ok(read.map_err(|()| MOVED_ROOM.report_damage(address.as_str(), "")).unwrap_or_default())
     }
 
     pub(super) async fn remove_moved_room(&self, address: &BareJid) -> Result<(), HomeError> {
         Ok(self.write_unfenced(vec![MOVED_ROOM.clear(address)]).await?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_proto::accounts::files::UPLOADS;
+    use muster_proto::archive::HISTORY;
+
+    use super::*;
+
+    #[test]
+    fn a_branch_fills_only_moved_tables_and_only_up_to_the_limit() {
+        actix_rt::System::new().block_on(async {
+            let local = crate::testing::site().await;
+            let (homes, hall) = (&local.homes, BareJid::new("hall@conference.capulet.lit").unwrap());
+            let row = |table: &str, id: u8| Row {
+                collection: table.into(),
+                name: id.to_string(),
+                value: "AAAA".into(),
+            };
+            let incoming_bytes = Some(STATE_BYTES_MAX - 3 * row("", 1).bytes());
+            homes.decide(&hall, |_| Some(Decision { incoming_bytes, ..Decision::default() })).await.unwrap();
+            for (table, sent, stored) in
+                [(UPLOADS.table, 1, 0), (MOVED_ROOM.table, 3, 2), (HISTORY.table, 3, 3)]
+            {
+                for id in 1..=sent {
+                    homes.store_rows(SiteId(1), &hall, vec![row(table.name, id)]).await.unwrap();
+                }
+                let count = table.map().count(&hall).read(&*homes.storage).await.unwrap();
+                assert_eq!(count, stored, "{}", table.name);
+            }
+        });
     }
 }
