@@ -56,7 +56,7 @@ const ACTORS_LAYERS: &[&str] = &[
 ];
 
 /// The fields of `NodeContext`, its inherent methods, and the files with such methods.
-const CONTEXT_MAX: [usize; 3] = [28, 160, 25];
+const CONTEXT_MAX: [usize; 3] = [28, 150, 20];
 
 fn first_name(text: &str) -> &str {
     text.split(|char: char| !char.is_alphanumeric() && char != '_').next().unwrap()
