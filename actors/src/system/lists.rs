@@ -17,7 +17,7 @@ use crate::system::System;
 
 /// The time in which writes are collected for one update.
 const UPDATE_INTERVAL: Duration = Duration::from_millis(500);
-/// One node checks all lists after this time, and after each change of the view.
+/// The owner of a domain's name checks its lists after this time, and after each change of the view.
 const CHECK_INTERVAL: Duration = Duration::from_secs(3_600);
 /// The pause after a check that has failed.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
@@ -53,20 +53,16 @@ impl System {
 
     fn check_lists(self, due: Rc<DueLists>) {
         let (mut epoch, mut next) = (0, Instant::now());
-        let (system, all) = (self.clone(), due.clone());
-        self.on_owner().every("list-checks", UPDATE_INTERVAL, async move || {
-            if std::mem::replace(&mut epoch, system.epoch()) != epoch || next <= Instant::now() {
-                next = Instant::now() + CHECK_INTERVAL;
-                for domain in system.options().domains.iter() {
-                    all.borrow_mut().extend(index::lists_of(&domain.name, &domain.conference));
-                }
-            }
-            Ok(Next::Interval)
-        });
         self.tasks().clone().every("list-checks", UPDATE_INTERVAL, async move || {
             let mut outcome = Ok(Next::Interval);
             if self.is_ready().is_err() {
                 return outcome;
+            }
+            if std::mem::replace(&mut epoch, self.epoch()) != epoch || next <= Instant::now() {
+                next = Instant::now() + CHECK_INTERVAL;
+                for domain in self.options().domains.iter().filter(|it| self.owns_name(&it.name)) {
+                    due.borrow_mut().extend(index::lists_of(&domain.name, &domain.conference));
+                }
             }
             for list in due.take() {
                 if let Err(error) = index::check(&**self.providers(), &list).await {

@@ -23,9 +23,10 @@ use crate::runtime::auth_password;
 const CONCURRENT_IMPORTS_MAX: usize = 32;
 /// The attempts to import one account while the store is overloaded, a second apart. A lost lock expires within this time.
 const IMPORT_ATTEMPTS_MAX: usize = 90;
-/// The interval at which one node continues unfinished operations on accounts.
+/// The interval at which a node continues unfinished operations on accounts.
 const RESUME_INTERVAL: Duration = Duration::from_secs(10);
-/// The number of stored domains in one round of that work, for each node of the cluster.
+
+/// The number of stored domains whose operations a node continues in one interval.
 const RESUMED_DOMAINS_MAX: usize = 100;
 
 /// The error of an operation on an account.
@@ -305,16 +306,21 @@ impl Users {
 
 /// Continues unfinished operations on accounts while the node runs.
 ///
-/// Each round handles the domains of the configuration file. It handles a part of the others, or all after a node has come or gone.
+/// Each round handles the domains of the configuration file. Of the others, the owner of the name handles a part in each round,
+/// and all after a node has come or gone.
 pub(crate) fn resume_operations(system: System) {
     let (mut epoch, mut after) = (0, String::new());
-    system.on_owner().every("account-operations", RESUME_INTERVAL, async move || {
+    system.tasks().clone().every("account-operations", RESUME_INTERVAL, async move || {
+        if system.is_ready().is_err() {
+            return Ok(Next::After(Duration::from_millis(100)));
+        }
         let is_new_view = std::mem::replace(&mut epoch, system.epoch()) != epoch;
         let domains = &system.options().domains;
         let stored = domains.iter().filter(|it| it.is_stored && (is_new_view || it.name > after));
-        let count = if is_new_view { usize::MAX } else { RESUMED_DOMAINS_MAX * system.members().len() };
-        let mut names = Vec::from_iter(stored.take(count).map(|domain| domain.name.clone()));
-        after = names.last().filter(|_| names.len() == count).cloned().unwrap_or_default();
+        let owned = stored.filter(|domain| system.owns_name(&domain.name)).map(|domain| domain.name.clone());
+        let mut names =
+            Vec::from_iter(owned.take(if is_new_view { usize::MAX } else { RESUMED_DOMAINS_MAX }));
+        after = names.last().filter(|_| names.len() == RESUMED_DOMAINS_MAX).cloned().unwrap_or_default();
         names.splice(..0, domains.configured().map(|domain| domain.name.clone()));
         for name in names {
             accounts::resume(&system.accounts(), &name).await?;

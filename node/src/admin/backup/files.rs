@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use http1::Request;
 use muster_actors::now;
-use muster_proto::upload::{Bucket, FileLocation, IMPORTED_DAY, UploadRequest};
+use muster_proto::upload::{Bucket, FileLocation, UploadRequest};
 
 use super::{BackupError, refused};
 use crate::config::Config;
@@ -22,25 +22,8 @@ const ERROR_BYTES_MAX: u64 = 4_096;
 /// The configured store of uploaded files.
 pub(crate) enum FileStore {
     Directory(FileDirectory),
-    /// A bucket, its client, and the limits for the files that are read.
-    Bucket(Box<Bucket>, HttpClient, SizeLimits),
-}
-
-/// The settings that bound the size of a file, because the index of uploads has no sizes.
-#[derive(Clone, Copy)]
-pub(crate) struct SizeLimits {
-    file_bytes_max: u64,
-    account_bytes_max: u64,
-}
-
-impl SizeLimits {
-    /// The limit in bytes for a file of this day, and its key. An import ignores the limit for one file.
-    fn of_day(self, day: u64) -> (u64, &'static str) {
-        match day {
-            IMPORTED_DAY => (self.account_bytes_max, "upload.account_bytes_max"),
-            _ => (self.file_bytes_max, "upload.file_bytes_max"),
-        }
-    }
+    /// A bucket, its client, and the size of the largest file that is read, in bytes.
+    Bucket(Box<Bucket>, HttpClient, u64),
 }
 
 /// The answer to a request for a file.
@@ -60,14 +43,15 @@ impl FileStore {
     pub(crate) fn of(config: &Config) -> Result<Option<Self>, BackupError> {
         let Some(upload) = &config.options.upload else { return Ok(None) };
         Ok(Some(match setup::bucket(config).map_err(refused)? {
-            Some(bucket) => Self::Bucket(
-                Box::new(bucket.clone()),
-                file_store::client(&bucket, TRANSFER_TIME_MAX),
-                SizeLimits {
-                    file_bytes_max: upload.file_bytes_max,
-                    account_bytes_max: upload.account_bytes_max,
-                },
-            ),
+            Some(bucket) => {
+                // The index has no sizes, and an old or imported file can exceed the present limit for one file.
+                let bytes_max = upload.file_bytes_max.max(upload.account_bytes_max);
+                Self::Bucket(
+                    Box::new(bucket.clone()),
+                    file_store::client(&bucket, TRANSFER_TIME_MAX),
+                    bytes_max,
+                )
+            }
             None => Self::Directory(FileDirectory::at(&config.upload.directory, upload.days_max)),
         }))
     }
@@ -80,9 +64,9 @@ impl FileStore {
                     Ok(Download::Found { bytes: it.metadata()?.len(), content: Box::new(it) })
                 }),
             },
-            Self::Bucket(bucket, client, limits) => client
+            Self::Bucket(bucket, client, bytes_max) => client
                 .open(Request::get(bucket.download_url("GET", location, now())), &[])
-                .and_then(|answer| of_answer(answer, limits.of_day(location.day()))),
+                .and_then(|answer| of_answer(answer, *bytes_max)),
         };
         download.map_err(|error| BackupError::Files(format!("{} cannot be read: {error}", location.path())))
     }
@@ -115,13 +99,13 @@ impl FileStore {
     }
 }
 
-fn of_answer(answer: Streamed, (bytes_max, key): (u64, &str)) -> io::Result<Download> {
+fn of_answer(answer: Streamed, bytes_max: u64) -> io::Result<Download> {
     let status = answer.status().as_u16();
     let length = answer.headers().get("content-length").and_then(|value| value.to_str().ok()?.parse().ok());
     if let (200, Some(bytes)) = (status, length) {
         if bytes > bytes_max {
             return Err(io::Error::other(format!(
-                "the bucket offers {bytes} bytes, more than {key}. Raise that key if it was higher before"
+                "the bucket offers {bytes} bytes, more than upload.file_bytes_max and upload.account_bytes_max"
             )));
         }
         return Ok(Download::Found { content: Box::new(answer.into_body().take(bytes)), bytes });
@@ -150,14 +134,10 @@ mod tests {
 
     #[test]
     fn a_file_that_no_account_could_upload_is_refused() {
-        let is_read = |(day, bytes): (u64, u64)| {
-            let limit = SizeLimits { file_bytes_max: 10, account_bytes_max: 20 }.of_day(day);
+        let is_read = |bytes: u64| {
             let head = http1::Response::builder().header("content-length", bytes);
-            of_answer(head.body(Box::new(io::empty()) as Box<dyn Read>).unwrap(), limit).is_ok()
+            of_answer(head.body(Box::new(io::empty()) as Box<dyn Read>).unwrap(), 10).is_ok()
         };
-        assert_eq!(
-            [(1, 10), (1, 11), (IMPORTED_DAY, 20), (IMPORTED_DAY, 21)].map(is_read),
-            [true, false, true, false]
-        );
+        assert_eq!([10, 11].map(is_read), [true, false]);
     }
 }
