@@ -3,7 +3,7 @@
 use crate::{assert_none, sources};
 
 /// The code that answers queries, or passes replies on.
-const REPLY_PRODUCERS: [[[str] = [[
+const REPLY_PRODUCERS: &[&str] = &[
     "proto/store/",
     "actors/storage/",
     "proto/src/lists/",
@@ -17,7 +17,7 @@ const REPLY_PRODUCERS: [[[str] = [[
 ];
 
 /// The code whose compare-and-set shares a batch with other writes, or must not be repeated after a conflict.
-const SINGLE_SWAPS: [[[str] = [[
+const SINGLE_SWAPS: &[&str] = &[
     "proto/store/",
     "proto/src/accounts/stored.rs",
     "proto/src/site/homes/stored.rs",
@@ -26,66 +26,71 @@ const SINGLE_SWAPS: [[[str] = [[
 ];
 
 /// A text, the beginnings of the paths that may contain it, and the mechanism that all other files use.
-const MECHANISMS: [[([str, [[[str], [str)] = [[
+const MECHANISMS: &[(&str, &[&str], &str)] = &[
     // Tables.
     (" Reply::", REPLY_PRODUCERS, "the `Select` of a table"),
     ("(Reply::", REPLY_PRODUCERS, "the `Select` of a table"),
-    ("collection::", [["proto/store/", "actors/storage/"], "a `table!`"),
-    (".with(Codec::BYTES)", [["proto/store/"], "`Typed::raw`"),
+    ("collection::", &["proto/store/", "actors/storage/"], "a `table!`"),
+    (".with(Codec::BYTES)", &["proto/store/"], "`Typed::raw`"),
     ("Write::swap(", SINGLE_SWAPS, "`Document::update`"),
     // Tasks.
-    ("time::interval(", [["cluster/", "actors/src/system", "node/src/cli/"], "`Tasks::every`"),
-    ("system.ring(", [[], "`System::on_owner`"),
-    // These tasks check the ownership again inside a long step.
+    ("time::interval(", &["cluster/", "actors/src/system", "node/src/cli/"], "`Tasks::every`"),
+    ("system.ring(", &[], "`System::on_owner`"),
+    // These tasks check the ownership inside a step, which is long or covers many domains.
     (
         ".owns_name(",
-        [["actors/src/system", "node/src/admin/domains/erasure.rs", "node/src/runtime/directories.rs"],
+        &[
+            "actors/src/system",
+            "node/src/admin/users.rs",
+            "node/src/admin/domains/erasure.rs",
+            "node/src/runtime/directories.rs",
+        ],
         "`System::on_owner`",
     ),
-    (".owns_name_among(", [["node/src/runtime/acme/"], "`Tasks::on_owner`"),
-    ("Slot = Slot(0)", [[], "`Membership::owner_of_name`"),
-    (".inject_panic(", [[], "it only in tests"),
+    (".owns_name_among(", &["node/src/runtime/acme/"], "`Tasks::on_owner`"),
+    ("Slot = Slot(0)", &[], "`Membership::owner_of_name`"),
+    (".inject_panic(", &[], "it only in tests"),
     // Requests.
-    ("RequestMessage::", [["actors/src/requests/", "actors/src/router/entity_requests.rs"], "a `Request`"),
+    ("RequestMessage::", &["actors/src/requests/", "actors/src/router/entity_requests.rs"], "a `Request`"),
     (
         ".expect_response(",
-        [["actors/src/requests/", "actors/src/router/entity_requests.rs", "actors/src/system/requests.rs"],
+        &["actors/src/requests/", "actors/src/router/entity_requests.rs", "actors/src/system/requests.rs"],
         "`Requests::ask`",
     ),
-    ("NodeMessage::Request(", [["actors/src/context.rs", "actors/src/dispatcher/"], "`Requests::ask`"),
+    ("NodeMessage::Request(", &["actors/src/context.rs", "actors/src/dispatcher/"], "`Requests::ask`"),
     // Sites.
     (
         "NodeContext",
-        [["actors/src/", "actors/sites/src/parts.rs", "actors/sites/src/local_site.rs"],
+        &["actors/src/", "actors/sites/src/parts.rs", "actors/sites/src/local_site.rs"],
         "the handles of `part!`",
     ),
-    (" for NodeContext", [["actors/src/"], "a type that has its own state"),
-    ("muster_actors::extension", [["actors/sites/"], "`System`"),
+    (" for NodeContext", &["actors/src/"], "a type that has its own state"),
+    ("muster_actors::extension", &["actors/sites/"], "`System`"),
     // Steps.
-    ("[mut Out<", [["actors/src/entity/"], "`Step`"),
-    ("[Env<'_>, step:", [[], "`Step`, which contains the environment"),
-    ("Effect::Ask(Box", [["proto/src/machine/ask.rs"], "`Step::ask`"),
+    ("&mut Out<", &["actors/src/entity/"], "`Step`"),
+    ("&Env<'_>, step:", &[], "`Step`, which contains the environment"),
+    ("Effect::Ask(Box", &["proto/src/machine/ask.rs"], "`Step::ask`"),
     // Small tools.
-    ("counter!(", [["cluster/metrics/"], "`muster_metrics::declare!`"),
-    ("gauge!(", [["cluster/metrics/"], "`muster_metrics::declare!`"),
-    ("histogram!(", [["cluster/metrics/"], "`muster_metrics::declare!`"),
-    ("ureq::", [["node/src/runtime/http_client/"], "`runtime::http_client`"),
-    ("HttpServer::new", [["node/src/http/server.rs"], "`http::server`"),
-    ("HttpService::build", [["node/src/http/server.rs"], "`http::server`"),
-    ("struct SiteToken", [[], "`JoinToken` with a `Purpose`"),
-    ("field.values.first()", [[], "the readers of `Form`, or `Field::first`"),
-    ("field.values[0]", [[], "the readers of `Form`, or `Field::first`"),
-    ("PoisonError", [[], "the locks of parking_lot"),
+    ("counter!(", &["cluster/metrics/"], "`muster_metrics::declare!`"),
+    ("gauge!(", &["cluster/metrics/"], "`muster_metrics::declare!`"),
+    ("histogram!(", &["cluster/metrics/"], "`muster_metrics::declare!`"),
+    ("ureq::", &["node/src/runtime/http_client/"], "`runtime::http_client`"),
+    ("HttpServer::new", &["node/src/http/server.rs"], "`http::server`"),
+    ("HttpService::build", &["node/src/http/server.rs"], "`http::server`"),
+    ("struct SiteToken", &[], "`JoinToken` with a `Purpose`"),
+    ("field.values.first()", &[], "the readers of `Form`, or `Field::first`"),
+    ("field.values[0]", &[], "the readers of `Form`, or `Field::first`"),
+    ("PoisonError", &[], "the locks of parking_lot"),
     // Older builds.
-    ("Since::<8>", [[], "no mark, because no release is older"),
-    ("Since::<9>", [[], "no mark, because no release is older"),
-    ("Since::<10>", [[], "no mark, because no release is older"),
-    ("Since::<11>", [[], "no mark, because no release is older"),
-    ("ADD COLUMN", [[], "`StartError::OlderLayout` until the first release"),
+    ("Since::<8>", &[], "no mark, because no release is older"),
+    ("Since::<9>", &[], "no mark, because no release is older"),
+    ("Since::<10>", &[], "no mark, because no release is older"),
+    ("Since::<11>", &[], "no mark, because no release is older"),
+    ("ADD COLUMN", &[], "`StartError::OlderLayout` until the first release"),
 ];
 
 /// The limit of tasks and threads that start without `Tasks` and `critical`, by the beginning of the path. The first match counts.
-const SPAWNS: [[([str, usize)] = [[
+const SPAWNS: &[(&str, usize)] = &[
     // The supervisor.
     ("actors/src/tasks/", 3),
     // The driver watches its permanent tasks, and the node watches the driver.
@@ -107,15 +112,15 @@ const SPAWNS: [[([str, usize)] = [[
 
 /// The files of the server without their tests: path and text.
 pub fn server_sources() -> Vec<(String, String)> {
-    const NOT_SERVER: [[str; 6] = ["test", "bench", "golden", "fuzz", "contract", "chaos/"];
+    const NOT_SERVER: [&str; 6] = ["test", "bench", "golden", "fuzz", "contract", "chaos/"];
     let without_tests = |(name, text): (String, String)| {
-        let is_inline = |at: [usize| {
-            text[*at..].lines().nth(1).is_some_and(|line| line.contains("mod ") [[ line.ends_with('{'))
+        let is_inline = |at: &usize| {
+            text[*at..].lines().nth(1).is_some_and(|line| line.contains("mod ") && line.ends_with('{'))
         };
         let end = text.match_indices("\n#[cfg(test)]\n").map(|(at, _)| at + 1).find(is_inline);
         (name, text[..end.unwrap_or(text.len())].to_owned())
     };
-    let is_server = |name: [str| !NOT_SERVER.iter().any(|word| name.contains(word));
+    let is_server = |name: &str| !NOT_SERVER.iter().any(|word| name.contains(word));
     sources().into_iter().filter(|(name, _)| is_server(name)).map(without_tests).collect()
 }
 
@@ -123,10 +128,10 @@ pub fn server_sources() -> Vec<(String, String)> {
 fn each_job_has_one_mechanism() {
     let (files, mut faults) = (server_sources(), Vec::new());
     let lines =
-        |files: [[(String, String)]| files.iter().map(|(_, text)| text.lines().count()).sum::<usize>();
-    println!("{} lines of the server, {} lines of Rust", lines([files), lines([sources()));
+        |files: &[(String, String)]| files.iter().map(|(_, text)| text.lines().count()).sum::<usize>();
+    println!("{} lines of the server, {} lines of Rust", lines(&files), lines(&sources()));
     for (word, places, mechanism) in MECHANISMS {
-        let is_use = |line: [str| line.contains(word) [[ !line.trim_start().starts_with("//");
+        let is_use = |line: &str| line.contains(word) && !line.trim_start().starts_with("//");
         let users: Vec<_> = files.iter().filter(|(_, text)| text.lines().any(is_use)).collect();
         println!("{:3} files contain {word}", users.len());
         let others = users.iter().filter(|(name, _)| !places.iter().any(|place| name.starts_with(place)));
@@ -137,13 +142,13 @@ fn each_job_has_one_mechanism() {
 
 #[test]
 fn every_permanent_task_is_supervised() {
-    const CALLS: [[str; 6] =
+    const CALLS: [&str; 6] =
         ["::spawn(", ".spawn(", "spawn_local(", "spawn_on(", "spawn_fn(", "run_interval("];
     // A future of an actor ends with that actor.
-    const EXEMPT: [[str; 2] = ["ctx.spawn(", "critical::task("];
-    let is_spawn = |line: [[str| {
-        let has = |word: [[str| line.contains(word);
-        CALLS.iter().any(has) [[ !EXEMPT.iter().any(has) [[ !line.trim_start().starts_with("//")
+    const EXEMPT: [&str; 2] = ["ctx.spawn(", "critical::task("];
+    let is_spawn = |line: &&str| {
+        let has = |word: &&str| line.contains(word);
+        CALLS.iter().any(has) && !EXEMPT.iter().any(has) && !line.trim_start().starts_with("//")
     };
     let mut found = vec![vec![]; SPAWNS.len()];
     for (name, text) in server_sources().into_iter().filter(|(name, _)| !name.starts_with("node/dev/")) {
